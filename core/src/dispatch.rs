@@ -17,13 +17,16 @@ use crate::advisory::service;
 use crate::ddl::{self, decision};
 use crate::errors::{check_ring_change_size, outcome_unknown};
 use crate::follower;
+use crate::follower::participant::snapshot_position;
 use crate::monitor::activity::is_large_report;
 use crate::monitor::signals;
 use crate::query::forward;
+use crate::quorum_loss::survey::force_group;
 use crate::replicas::ring_replica::ProposalOutcome;
 use crate::rpc::message::{Body, Request, RequestKind, Response, ResponseKind, ShardRequest};
 use crate::rpc::{inflight_requests, stream_sender};
 use crate::state::{InstanceHandle, State};
+use crate::txn::forwarded_write::reject_outdated_write;
 use crate::txn::{commit, forwarded_write, participant};
 use crate::wait::{with_background, with_timeout};
 
@@ -35,9 +38,15 @@ pub fn spawn_request(
     request: Request,
 ) {
     // Register the request before its task runs, because a cancellation can arrive in this turn.
-    let (interrupted, waker) = state.spawner.completion();
-    let interrupt = state.rpc.inflight.begin(&from, request.id, state.now.mono, waker);
-    state.spawner.spawn(handle_request(instance.clone(), from, request, interrupt, interrupted));
+    let (interrupted, waker) = state.env.spawner.completion();
+    let interrupt = state.rpc.inflight.begin(&from, request.id, state.env.now.mono, waker);
+    state.env.spawner.spawn(handle_request(
+        instance.clone(),
+        from,
+        request,
+        interrupt,
+        interrupted,
+    ));
 }
 
 async fn handle_request(
@@ -65,7 +74,11 @@ async fn handle_request(
     instance.borrow_mut().rpc.inflight.end(&from, id);
     if may_ride && matches!(kind, ResponseKind::Done) {
         let state = &mut *instance.borrow_mut();
-        return state.rpc.riders.push(from, Body::Response(Response { id, kind }), state.now.mono);
+        return state.rpc.riders.push(
+            from,
+            Body::Response(Response { id, kind }),
+            state.env.now.mono,
+        );
     }
     // A long result must not delay heartbeats and commits.
     let lane = match &kind {
@@ -92,11 +105,12 @@ pub async fn dispatch(
         RequestKind::Write { group, .. } if !is_leader_of(instance, group) => {
             return not_leader(instance, group);
         }
-        RequestKind::Write { id, request, .. } => match instance.borrow().reject_outdated_write(id)
-        {
-            Some(rejection) => return rejection,
-            None => (Some(id), *request),
-        },
+        RequestKind::Write { id, request, .. } => {
+            match reject_outdated_write(&instance.borrow().replicas, id) {
+                Some(rejection) => return rejection,
+                None => (Some(id), *request),
+            }
+        }
         kind => (None, kind),
     };
     match kind {
@@ -108,7 +122,7 @@ pub async fn dispatch(
         }
         RequestKind::Statement { group, statement } => {
             if !is_leader_of(instance, group)
-                || !instance.borrow().membership.caught_up
+                || !instance.borrow().replicas.caught_up
                 || basalt_runtime::buggify!("serve: spurious NotLeader response")
             {
                 return not_leader(instance, group);
@@ -116,7 +130,7 @@ pub async fn dispatch(
             Box::pin(forward::run_forwarded(instance, &statement, write_id, interrupt)).await
         }
         RequestKind::Batch { group, batch } => {
-            if !instance.borrow().serves_group(group) || !instance.borrow().membership.caught_up {
+            if !instance.borrow().serves_group(group) || !instance.borrow().replicas.caught_up {
                 return not_leader(instance, group);
             }
             Box::pin(crate::query::batch::serve(instance, &batch, interrupt)).await
@@ -151,7 +165,10 @@ pub async fn dispatch(
             not_leader(instance, group)
         }
         RequestKind::SnapshotPosition { transaction, .. } => {
-            let position = instance.borrow().snapshot_position(transaction);
+            let position = {
+                let state = &*instance.borrow();
+                snapshot_position(&state.replicas, &state.transactions, transaction)
+            };
             position.map_or_else(ResponseKind::Failed, ResponseKind::SnapshotPosition)
         }
         RequestKind::Follower { group, request } => {
@@ -182,11 +199,12 @@ pub async fn dispatch(
         RequestKind::IsOpen { transaction } => commit::is_open(instance, transaction),
         RequestKind::RecoveryFacts => {
             let state = instance.borrow();
-            let respond = |facts| ResponseKind::RecoveryFacts(state.instance_id(), Box::new(facts));
+            let respond =
+                |facts| ResponseKind::RecoveryFacts(state.env.instance_id(), Box::new(facts));
             state.recovery_facts().map_or_else(ResponseKind::Failed, respond)
         }
         RequestKind::ForceGroup(request) => {
-            let forced = instance.borrow_mut().force_group(&request);
+            let forced = force_group(&mut instance.borrow_mut().replicas, &request);
             forced.map_or_else(ResponseKind::Failed, |()| ResponseKind::Done)
         }
         RequestKind::Activity => ResponseKind::Activity(Box::new(instance.borrow().activity())),
@@ -217,7 +235,8 @@ pub async fn dispatch(
             written.map_or_else(ResponseKind::Failed, |()| ResponseKind::Done)
         }
         RequestKind::ResetStatements(filter) => {
-            instance.borrow_mut().reset_statements(filter);
+            let state = &mut *instance.borrow_mut();
+            state.monitor.reset_statements(&state.env, filter);
             ResponseKind::Done
         }
         RequestKind::Shard { group, .. } if !instance.borrow().serves_group(group) => {
@@ -272,12 +291,14 @@ pub async fn dispatch(
 }
 
 fn is_leader_of(instance: &InstanceHandle, group: GroupId) -> bool {
-    instance.borrow().group(group).is_some_and(|g| g.is_leader())
+    instance.borrow().replicas.group(group).is_some_and(|g| g.is_leader())
 }
 
 fn not_leader(instance: &InstanceHandle, group: GroupId) -> ResponseKind {
     let state = instance.borrow();
-    ResponseKind::NotLeader(state.leader_of(group).filter(|id| *id != state.instance_id()))
+    ResponseKind::NotLeader(
+        state.replicas.leader_of(group).filter(|id| *id != state.env.instance_id()),
+    )
 }
 
 fn malformed(error: &CodecError) -> ResponseKind {
@@ -294,8 +315,8 @@ async fn propose_ring_entry(instance: &InstanceHandle, entry: Bytes) -> Response
     };
     let proposed = {
         let state = &mut *instance.borrow_mut();
-        let Some(ring) = &mut state.ring else { return ResponseKind::NotLeader(None) };
-        ring.propose(&state.spawner, &entry)
+        let Some(ring) = &mut state.replicas.ring else { return ResponseKind::NotLeader(None) };
+        ring.propose(&state.env.spawner, &entry)
     };
     let Some(proposed) = proposed else { return not_leader(instance, GroupId::RING) };
     match proposed.await {
@@ -312,8 +333,10 @@ fn change_membership(
     changes: &[MemberChange],
 ) -> ResponseKind {
     let state = &mut *instance.borrow_mut();
-    let now = state.now.mono;
-    let Some(member) = state.group_mut(group) else { return ResponseKind::NotLeader(None) };
+    let now = state.env.now.mono;
+    let Some(member) = state.replicas.group_mut(group) else {
+        return ResponseKind::NotLeader(None);
+    };
     if !member.may_serve(now) {
         return ResponseKind::NotLeader(member.leader());
     }
@@ -327,11 +350,13 @@ fn change_membership(
 
 fn transfer_leadership(instance: &InstanceHandle, group: GroupId, to: InstanceId) -> ResponseKind {
     let state = &mut *instance.borrow_mut();
-    if group == state.own_group() && must_keep_leadership(state) {
+    if group == state.replicas.own_group() && must_keep_leadership(state) {
         // The governor sees from the next report that leadership has not changed, and retries.
         return ResponseKind::Done;
     }
-    let Some(member) = state.group_mut(group) else { return ResponseKind::NotLeader(None) };
+    let Some(member) = state.replicas.group_mut(group) else {
+        return ResponseKind::NotLeader(None);
+    };
     if !member.is_leader() {
         return ResponseKind::NotLeader(member.leader());
     }
@@ -345,10 +370,14 @@ fn transfer_leadership(instance: &InstanceHandle, group: GroupId, to: InstanceId
 /// Returns whether to ignore a leadership transfer, because it would abort long-running work and
 /// this instance is not being expelled.
 fn must_keep_leadership(state: &State) -> bool {
-    let own = state.ring.as_ref().and_then(|ring| ring.state.instances.get(&state.instance_id()));
-    let has_long_work = state.transactions.has_large_writer(state.now.mono)
-        || state.query.scheduler.exclusive_locks() > 0
-        || state.has_large_commit()
+    let own = state
+        .replicas
+        .ring
+        .as_ref()
+        .and_then(|ring| ring.state.instances.get(&state.env.instance_id()));
+    let has_long_work = state.transactions.has_large_writer(state.env.now.mono)
+        || state.env.scheduler.exclusive_locks() > 0
+        || state.replicas.has_large_commit()
         || state.transactions.has_schema_locks();
     has_long_work && own.is_some_and(|own| own.is_member())
 }
@@ -357,15 +386,15 @@ fn must_keep_leadership(state: &State) -> bool {
 async fn ring_index(instance: &InstanceHandle) -> ResponseKind {
     let (index, reached) = {
         let state = &mut *instance.borrow_mut();
-        let now = state.now.mono;
-        let Some(ring) = &mut state.ring else { return ResponseKind::NotLeader(None) };
+        let now = state.env.now.mono;
+        let Some(ring) = &mut state.replicas.ring else { return ResponseKind::NotLeader(None) };
         if !ring.group.may_serve(now) {
             return ResponseKind::NotLeader(
                 ring.group.leader().filter(|_| !ring.group.is_leader()),
             );
         }
         let index = ring.group.committed();
-        (index, ring.wait_applied(&state.spawner, index))
+        (index, ring.wait_applied(&state.env.spawner, index))
     };
     reached.await;
     ResponseKind::Applied { index }
@@ -380,16 +409,16 @@ const RING_APPLIED_TIMEOUT: Duration = Duration::from_secs(5);
 async fn wait_ring_applied(instance: &InstanceHandle, index: LogIndex) -> ResponseKind {
     let (reached, timer) = {
         let state = &mut *instance.borrow_mut();
-        let Some(ring) = &mut state.ring else { return ResponseKind::NotLeader(None) };
-        let reached = ring.wait_applied(&state.spawner, index);
-        let timer = state.now.mono + RING_APPLIED_TIMEOUT;
-        (reached, state.deadline(timer))
+        let Some(ring) = &mut state.replicas.ring else { return ResponseKind::NotLeader(None) };
+        let reached = ring.wait_applied(&state.env.spawner, index);
+        let timer = state.env.now.mono + RING_APPLIED_TIMEOUT;
+        (reached, state.env.deadline(timer))
     };
     if with_timeout(reached, timer).await.is_some() {
         return ResponseKind::Done;
     }
     basalt_runtime::sometimes!("serve: timed out waiting for the ring index");
-    if let Some(ring) = &mut instance.borrow_mut().ring {
+    if let Some(ring) = &mut instance.borrow_mut().replicas.ring {
         ring.remove_abandoned_waiters();
     }
     ResponseKind::NotLeader(None)

@@ -25,6 +25,7 @@ use basalt_storage::wal::{Wal, WalEvent};
 use uuid::Uuid;
 
 use crate::config::Config;
+use crate::env::Env;
 use crate::membership::{admit, instance_startup, peer_file_update, readiness, shutdown, upgrade};
 use crate::phase::Phase;
 use crate::plugin;
@@ -55,9 +56,7 @@ impl Instance {
     pub fn new(config: Config, seed: [u8; 32]) -> Instance {
         let executor = Executor::new();
         let state = State::new(
-            config,
-            Rng::from_seed(seed),
-            executor.spawner(),
+            Env::new(config, Rng::from_seed(seed), executor.spawner()),
             crate::dispatch::dispatch_local,
             crate::routine::call::execute,
         );
@@ -108,8 +107,8 @@ impl Instance {
     /// Dispatches one event. Its effects are emitted no later than the next [`Instance::end_turn`].
     pub fn step(&mut self, now: Now, event: Event<Msg>, effects: &mut Effects<Msg>) {
         let state = &mut *self.state.borrow_mut();
-        state.now = now;
-        if state.phase == Phase::Stopped {
+        state.env.now = now;
+        if state.env.phase == Phase::Stopped {
             return;
         }
         self.has_events |= !matches!(
@@ -118,10 +117,10 @@ impl Instance {
         );
         match event {
             Event::Boot => {
-                state.monitor.collector.booted(now);
-                state.spawner.spawn(instance_startup::boot(self.state.clone()));
+                state.env.collector.booted(now);
+                state.env.spawner.spawn(instance_startup::boot(self.state.clone()));
             }
-            Event::Tick => state.requested_wake = Mono::NEVER,
+            Event::Tick => state.env.requested_wake = Mono::NEVER,
             Event::Accepted { conn, kind, remote } => {
                 crate::clients::on_accept(&self.state, state, conn, kind, &remote);
             }
@@ -131,28 +130,34 @@ impl Instance {
             Event::Flushed { conn, bytes } => state.clients.flushed(conn, bytes),
             Event::Closed { conn } => {
                 let closed = state.clients.closed(conn);
-                state.monitor.collector.metrics.connections_closed += u64::from(closed);
+                state.env.collector.metrics.connections_closed += u64::from(closed);
             }
             Event::Peer { from, msg } => Self::on_peer_message(&self.state, state, from, msg),
             Event::LinkUp { peer } => {
                 state.rpc.broken_links.remove(&peer);
                 state.rpc.reconnect_deadlines.remove(&peer);
             }
-            Event::LinkDown { peer } => state.on_link_down(&peer),
+            Event::LinkDown { peer } => {
+                state.rpc.on_link_down(&state.env, &mut state.replicas, &peer)
+            }
             Event::DiskDone { op, result } => {
-                if let Some(result) = state.disk.complete(op, result) {
+                if let Some(result) = state.env.disk.complete(op, result) {
                     state.on_wal_io_done(&self.state, op, &result);
                 }
             }
             Event::Inspect { request, subject: Inspect::Cluster } => {
-                state.spawner.spawn(crate::monitor::inspect::handle_cluster_page(
+                state.env.spawner.spawn(crate::monitor::inspect::handle_cluster_page(
                     self.state.clone(),
                     request,
                 ));
             }
             Event::Inspect { request, subject: Inspect::Metrics } if !state.plugins.is_empty() => {
                 let page = state.inspect(Inspect::Metrics);
-                state.spawner.spawn(plugin::metrics::respond(self.state.clone(), request, page));
+                state.env.spawner.spawn(plugin::metrics::respond(
+                    self.state.clone(),
+                    request,
+                    page,
+                ));
             }
             Event::Plugin { exchange, message } => {
                 plugin::http::on_message(&self.state, state, exchange, &message);
@@ -164,20 +169,21 @@ impl Instance {
             Event::TurnEnded(at) => state.monitor.statements.turn_ended = at,
             Event::Memory(held) => state.record_memory_sample(held),
             Event::Shutdown => {
-                state.spawner.spawn(shutdown::shut_down(self.state.clone()));
+                state.env.spawner.spawn(shutdown::shut_down(self.state.clone()));
             }
         }
     }
 
     /// Returns the accounted memory of rows, Raft logs and statements, in bytes.
     pub fn counted_bytes(&self) -> u64 {
-        self.state.borrow().counted_bytes()
+        let state = &*self.state.borrow();
+        state.memory.counted_bytes(&state.replicas)
     }
 
     /// Returns the UUID of this instance's cluster, or `None` until it has joined or bootstrapped
     /// one.
     pub fn cluster(&self) -> Option<Uuid> {
-        self.state.borrow().membership.identity.as_ref().map(|identity| identity.cluster)
+        self.state.borrow().env.identity.as_ref().map(|identity| identity.cluster)
     }
 
     /// Ends a turn: runs the work triggered by its events and by expired timers, and appends the
@@ -185,16 +191,16 @@ impl Instance {
     pub fn end_turn(&mut self, now: Now, effects: &mut Effects<Msg>) {
         let runs_housekeeping = {
             let state = &mut *self.state.borrow_mut();
-            state.now = now;
-            if state.phase == Phase::Stopped {
-                effects.append(&mut state.effects);
+            state.env.now = now;
+            if state.env.phase == Phase::Stopped {
+                effects.append(&mut state.env.effects);
                 return;
             }
-            state.measure_statements();
+            state.monitor.measure_statements(&state.replicas);
             let has_events = std::mem::take(&mut self.has_events) || self.has_more_work;
             if !has_events && !self.executor.has_ready() && state.is_idle() {
                 state.end_idle_turn();
-                effects.append(&mut state.effects);
+                effects.append(&mut state.env.effects);
                 return;
             }
             let is_due = state.advance_time();
@@ -237,32 +243,32 @@ impl Instance {
             }
         }
         let state = &mut *self.state.borrow_mut();
-        let disk = state.disk.clone();
+        let disk = state.env.disk.clone();
         state.replication.persistence.flush(&disk);
-        state.effects.extend(
+        state.env.effects.extend(
             disk.take_ops().into_iter().map(|(op, kind)| Effect::Disk { op, operation: kind }),
         );
-        state.flush_raft();
+        state.rpc.flush_raft(&mut state.env, &state.replicas);
         state.track_leader_changes();
-        state.flush_clients();
+        state.clients.flush(&mut state.env);
         state.record_turn_metrics();
         // Flushing output can unblock a session, so check for ready tasks again.
         self.has_more_work = has_more_work || self.executor.has_ready();
         state.schedule(self.has_more_work);
         match effects.is_empty() {
-            true => std::mem::swap(effects, &mut state.effects),
-            false => effects.append(&mut state.effects),
+            true => std::mem::swap(effects, &mut state.env.effects),
+            false => effects.append(&mut state.env.effects),
         }
     }
 
     /// Returns and resets the work counters. If called after every turn, they cover one turn.
     pub fn take_work(&mut self) -> TurnWork {
-        self.state.borrow().work.take()
+        self.state.borrow().env.work.take()
     }
 
     fn on_peer_message(shared: &InstanceHandle, state: &mut State, from: PeerAddr, msg: Msg) {
-        state.monitor.collector.metrics.messages_received += 1;
-        let own = state.cluster_tag();
+        state.env.collector.metrics.messages_received += 1;
+        let own = state.env.cluster_tag();
         let is_cluster_agnostic = matches!(
             msg.body,
             Body::Join(_)
@@ -280,10 +286,17 @@ impl Instance {
             // This is expected during a join: members may contact the new instance before it learns
             // that it was accepted.
             tracing::debug!(from = %from.0, "dropped a message from another cluster or before joining");
-            state.handle_foreign_message(from, msg.cluster, &msg.body);
+            state.membership.handle_foreign_message(
+                &mut state.env,
+                &state.replicas,
+                &mut state.rpc,
+                from,
+                msg.cluster,
+                &msg.body,
+            );
             return;
         }
-        state.membership.catalog_clock.observe(msg.catalog);
+        state.replicas.catalog_clock.observe(msg.catalog);
         for rider in msg.riders {
             Self::on_body(shared, state, from.clone(), rider);
         }
@@ -297,16 +310,16 @@ impl Instance {
                     state.on_raft_message(shared, &from, group, message);
                 }
             }
-            Body::Join(join) if matches!(state.phase, Phase::Booting | Phase::Joining) => {
-                let reply = state.defer_join(&join);
+            Body::Join(join) if matches!(state.env.phase, Phase::Booting | Phase::Joining) => {
+                let reply = state.membership.defer_join(&state.env, &join);
                 state.send(from, Lane::Fast, Body::JoinReply(reply));
             }
             Body::Join(join) => {
-                state.spawner.spawn(admit::handle_join(shared.clone(), from, *join));
+                state.env.spawner.spawn(admit::handle_join(shared.clone(), from, *join));
             }
             Body::JoinReply(reply) => {
                 state.forward_join_reply(&from, &reply);
-                state.on_join_reply(reply);
+                state.membership.on_join_reply(&state.env, reply);
             }
             Body::Request(request) if request.boot != Some(state.rpc.request_dedup.boot) => {
                 let kind = ResponseKind::WrongBootId(state.rpc.request_dedup.boot);
@@ -323,20 +336,22 @@ impl Instance {
                 }
                 crate::dispatch::spawn_request(shared, state, from, request);
             }
-            Body::Response(response) => state.on_response(from, response),
+            Body::Response(response) => {
+                state.rpc.on_response(&mut state.env, &state.replicas, from, response)
+            }
             Body::SnapshotPull(pull) => {
-                state.spawner.spawn(send::send_chunks(shared.clone(), from, pull));
+                state.env.spawner.spawn(send::send_chunks(shared.clone(), from, pull));
             }
             Body::SnapshotChunk(chunk) => state.replication.snapshots.on_chunk(&from, chunk),
             Body::Report(report) => {
-                if state.is_member(report.from, &from) {
-                    state.learn_address(report.from, &from);
-                    state.rpc.reachability.watch(report.from, Interest::Active, state.now.mono);
+                if state.rpc.is_member(&mut state.env, &state.replicas, report.from, &from) {
+                    state.rpc.learn_address(report.from, &from);
+                    state.rpc.reachability.watch(report.from, Interest::Active, state.env.now.mono);
                     state.record_report(report);
                 }
             }
             Body::Status { request } => {
-                state.spawner.spawn(crate::monitor::inspect::handle_status_request(
+                state.env.spawner.spawn(crate::monitor::inspect::handle_status_request(
                     shared.clone(),
                     from,
                     request,
@@ -344,10 +359,10 @@ impl Instance {
             }
             Body::Expel { request, uuid, force } => {
                 let task = shutdown::expel(shared.clone(), from, request, uuid, force);
-                state.spawner.spawn(task);
+                state.env.spawner.spawn(task);
             }
             Body::ExpelReplicaset { request, name } => {
-                state.spawner.spawn(shutdown::expel_replicaset(
+                state.env.spawner.spawn(shutdown::expel_replicaset(
                     shared.clone(),
                     from,
                     request,
@@ -357,20 +372,20 @@ impl Instance {
             Body::Control { request, command } => {
                 let task =
                     crate::membership::controls::handle(shared.clone(), from, request, command);
-                state.spawner.spawn(task);
+                state.env.spawner.spawn(task);
             }
             Body::Recover { request, plan } => {
                 let task =
                     crate::quorum_loss::command::recover(shared.clone(), from, request, plan);
-                state.spawner.spawn(task);
+                state.env.spawner.spawn(task);
             }
             Body::FinalizeUpgrade { request } => {
-                state.spawner.spawn(upgrade::handle_finalize(shared.clone(), from, request));
+                state.env.spawner.spawn(upgrade::handle_finalize(shared.clone(), from, request));
             }
             Body::Verify { request } => {
                 let task =
                     crate::verify::coordinator::handle_command(shared.clone(), from, request);
-                state.spawner.spawn(task);
+                state.env.spawner.spawn(task);
             }
             Body::Unsupported { request } => {
                 tracing::debug!(from = %from.0, "received a message of a newer release");
@@ -381,21 +396,23 @@ impl Instance {
                 }
             }
             Body::Expelled(id) => {
-                let runs = matches!(state.phase, Phase::Running | Phase::ShuttingDown);
-                if id == state.instance_id()
+                let runs = matches!(state.env.phase, Phase::Running | Phase::ShuttingDown);
+                if id == state.env.instance_id()
                     && runs
                     && !std::mem::replace(&mut state.membership.is_expelled, true)
                 {
-                    state.phase = Phase::ShuttingDown;
-                    state.spawner.spawn(shutdown::stop_expelled(shared.clone()));
+                    state.env.phase = Phase::ShuttingDown;
+                    state.env.spawner.spawn(shutdown::stop_expelled(shared.clone()));
                 }
             }
-            Body::UnknownPeer { cluster } => state.record_unknown_peer(from, cluster),
+            Body::UnknownPeer { cluster } => state.membership.record_unknown_peer(from, cluster),
             Body::CancelRequest { request } => state.rpc.inflight.cancel(&from, request),
             Body::StatusReply { .. } | Body::CommandReply { .. } => {}
-            Body::Hello(hello) => state.on_hello(from, hello),
+            Body::Hello(hello) => state.rpc.on_hello(&mut state.env, &state.replicas, from, hello),
             Body::Envelope(envelope) => {
-                if let Some((from, msg)) = state.on_envelope(envelope) {
+                if let Some((from, msg)) =
+                    state.rpc.on_envelope(&mut state.env, &state.replicas, envelope)
+                {
                     Self::on_peer_message(shared, state, from, msg);
                 }
             }
@@ -411,19 +428,19 @@ impl State {
         group: basalt_base::GroupId,
         message: basalt_consensus::raft::Message,
     ) {
-        let idle = matches!(self.phase, Phase::Booting | Phase::Joining | Phase::Damaged);
-        if message.to().host() != self.instance_id() || idle {
+        let idle = matches!(self.env.phase, Phase::Booting | Phase::Joining | Phase::Damaged);
+        if message.to().host() != self.env.instance_id() || idle {
             return;
         }
-        self.learn_address(message.from().host(), from);
+        self.rpc.learn_address(message.from().host(), from);
         if message.to().is_witness() {
-            return self.on_witness_message(group, message);
+            return self.replication.on_witness_message(&self.env, &self.replicas, group, message);
         }
         // Never acknowledge an entry that could not be applied.
-        let formats = self.config.formats;
+        let formats = self.env.config.formats;
         let readable = message.commands().try_for_each(|entry| formats.check_frame(entry));
         if let Err(mismatch) = readable {
-            return self.stop_incompatible(mismatch);
+            return self.env.stop_incompatible(mismatch);
         }
         if let Some(offer) = message.snapshot() {
             install::on_snapshot_offer(shared, self, group, offer, message);
@@ -433,65 +450,9 @@ impl State {
         if self.refuses_entries(group, is_catching_up) && message.entry_bytes() > 0 {
             return;
         }
-        let now = self.now.mono;
-        if let Some(member) = self.group_mut(group) {
+        let now = self.env.now.mono;
+        if let Some(member) = self.replicas.group_mut(group) {
             member.step(now, message);
-        }
-    }
-
-    fn on_response(&mut self, from: PeerAddr, Response { id, kind }: Response) {
-        let Some(sender) = self.instance_at(&from) else { return };
-        match kind {
-            ResponseKind::StillRunning => {
-                let deadline = self.now.mono + self.config.times.leader_wait_timeout;
-                self.rpc.requests.extend_deadline(id, sender, deadline);
-            }
-            ResponseKind::WrongBootId(boot) => {
-                if let Some(request) = self.rpc.requests.readdress(id, sender, boot) {
-                    self.send(from, Lane::Fast, Body::Request(request));
-                }
-            }
-            ResponseKind::UnknownHandle => {
-                if let Some(request) = self.rpc.requests.with_template(id, sender) {
-                    basalt_runtime::sometimes!("requests: resent with a template");
-                    self.send(from.clone(), Lane::Fast, Body::Request(request));
-                    // The first cancellation has found nothing to stop.
-                    if self.rpc.requests.is_interrupted(id) {
-                        self.send(from, Lane::Fast, Body::CancelRequest { request: id });
-                    }
-                }
-            }
-            kind => self.rpc.requests.complete(id, sender, kind),
-        }
-    }
-
-    fn on_link_down(&mut self, peer: &PeerAddr) {
-        if !peer.is_reply_only() {
-            self.rpc.broken_links.insert(peer.clone());
-        }
-        if self.rpc.reachability.relay_for(peer).is_none() {
-            self.rpc.inflight.link_down(peer);
-        }
-        let Some(id) = self.instance_at(peer) else { return };
-        self.rpc.requests.forget_boot(id);
-        if self.rpc.reachability.link_down(id) {
-            self.update_relays();
-        }
-        if self.rpc.reachability.relay_for(peer).is_none() {
-            let deadline = self.now.mono + self.config.times.group.heartbeat();
-            self.rpc.requests.link_down(id, deadline);
-            // The peer may have crashed, and its sessions would then never end their transactions.
-            // If it restarts before the deadline, liveness probes find them instead.
-            let deadline = self.now.mono + 2 * self.config.times.group.election_timeout();
-            self.rpc.reconnect_deadlines.entry(peer.clone()).or_insert(deadline);
-        }
-        for group in
-            [self.ring.as_mut().map(|r| &mut r.group), self.shard.as_mut().map(|s| &mut s.group)]
-                .into_iter()
-                .flatten()
-        {
-            group.report_unreachable(id);
-            group.report_unreachable(id.as_witness());
         }
     }
 
@@ -504,14 +465,14 @@ impl State {
         op: basalt_base::OpId,
         result: &basalt_runtime::DiskResult,
     ) {
-        let disk = self.disk.clone();
+        let disk = self.env.disk.clone();
         let Some(wal) = self.replication.persistence.wal_mut() else { return };
         match wal.disk_done(op, result, &disk) {
-            WalEvent::Failed(error) => self.stop(StopReason::DiskFailed(error)),
+            WalEvent::Failed(error) => self.env.stop(StopReason::DiskFailed(error)),
             WalEvent::DiskFull(error) => self.retry_on_full_disk(shared, &error),
             WalEvent::Durable(_) => {
                 self.replication.persistence.is_waiting_for_space = false;
-                self.monitor.collector.record_wal_sync(self.now.mono);
+                self.env.collector.record_wal_sync(self.env.now.mono);
             }
             WalEvent::Unrelated | WalEvent::Progress => {}
         }
@@ -519,15 +480,16 @@ impl State {
 
     /// Schedules a retry of a WAL write that failed on a full disk. Writes wait in the meantime.
     fn retry_on_full_disk(&mut self, shared: &InstanceHandle, error: &DiskError) {
-        let now = self.now.mono;
+        let now = self.env.now.mono;
         if !std::mem::replace(&mut self.replication.persistence.is_waiting_for_space, true) {
             tracing::error!(
                 error = error.message,
                 "could not extend the WAL: waiting for disk space"
             );
         }
-        let (instance, pause) = (shared.clone(), self.sleep_until(now + DISK_FULL_RETRY_INTERVAL));
-        self.spawner.spawn(async move {
+        let (instance, pause) =
+            (shared.clone(), self.env.sleep_until(now + DISK_FULL_RETRY_INTERVAL));
+        self.env.spawner.spawn(async move {
             pause.await;
             instance
                 .borrow_mut()

@@ -64,6 +64,7 @@ pub mod config;
 mod ddl;
 mod disk_space;
 mod dispatch;
+mod env;
 mod errors;
 mod feed;
 mod follower;

@@ -23,6 +23,7 @@ use crate::phase::Phase;
 use crate::replicas::bucket_map::BucketMap;
 use crate::replicas::ring_replica::RingReplica;
 use crate::rpc::message::{Body, Response, ResponseKind};
+use crate::txn::large_commit::abort_orphaned_intents;
 use crate::txn::leader_state::LeaderState;
 
 /// The maximum number of rounds of tasks and Raft per turn. Remaining work runs in the next turn,
@@ -37,13 +38,19 @@ impl State {
     /// Fires timers, expires requests, ticks the Raft groups, and handles role changes caused by
     /// this turn's messages. Returns whether any timed work was due.
     pub fn advance_time(&mut self) -> bool {
-        let now = self.now.mono;
+        let now = self.env.now.mono;
         let is_due = now >= self.deadlines.next_timer;
         if is_due {
-            self.timers.fire(now);
+            self.env.timers.fire(now);
             self.rpc.requests.expire(now);
             for (to, request) in self.rpc.requests.due_boot_id_requests(now) {
-                self.send_to(to, Lane::Fast, Body::Request(request));
+                self.rpc.send_to(
+                    &mut self.env,
+                    &self.replicas,
+                    to,
+                    Lane::Fast,
+                    Body::Request(request),
+                );
             }
             while let Some((to, body)) = self.rpc.riders.take_due(now) {
                 self.send(to, Lane::Fast, body);
@@ -53,32 +60,32 @@ impl State {
                 self.send(caller, Lane::Fast, Body::Response(keepalive));
             }
         }
-        self.query.scheduler.begin_turn();
-        self.clients.begin_turn(self.query.scheduler.was_overloaded());
-        self.budgets.plans.release_dropped();
-        let until = now + self.config.times.leader_wait_timeout;
+        self.env.scheduler.begin_turn();
+        self.clients.begin_turn(self.env.scheduler.was_overloaded());
+        self.memory.budgets.plans.release_dropped();
+        let until = now + self.env.config.times.leader_wait_timeout;
         let advances = |group: &Group| is_due || group.has_new_role();
-        if let Some(ring) = &mut self.ring
+        if let Some(ring) = &mut self.replicas.ring
             && advances(&ring.group)
         {
             ring.group.advance(now);
             ring.sync_role(now, until);
             ring.expire(now);
             self.update_governor_role();
-            self.advisory.table.set_term(self.ring_leader_term(), AdvisoryTable::new);
-            self.decisions.set_term(self.ring_leader_term(), |_| Default::default());
+            self.advisory.table.set_term(self.replicas.ring_leader_term(), AdvisoryTable::new);
+            self.decisions.set_term(self.replicas.ring_leader_term(), |_| Default::default());
         }
-        self.shard.iter_mut().for_each(ShardReplica::begin_turn);
-        if let Some(shard) = &mut self.shard
+        self.replicas.shard.iter_mut().for_each(ShardReplica::begin_turn);
+        if let Some(shard) = &mut self.replicas.shard
             && advances(&shard.group)
         {
             shard.group.advance(now);
             // Handle role changes now, before any statement runs in this turn.
             shard.handle_role_change(until);
-            self.leader.set_term(shard.leader_term(), |_| LeaderState::default());
+            self.replicas.leader.set_term(shard.leader_term(), |_| LeaderState::default());
             shard.expire(now);
         }
-        if is_due && matches!(self.phase, Phase::Running | Phase::ShuttingDown) {
+        if is_due && matches!(self.env.phase, Phase::Running | Phase::ShuttingDown) {
             self.advance_reachability();
         }
         is_due
@@ -88,14 +95,14 @@ impl State {
     /// run. It runs when `is_due` reports that timed work is due, at least once per Raft tick, and
     /// whenever the state that it depends on has changed.
     pub fn housekeeping_due(&mut self, is_due: bool) -> bool {
-        let now = self.now.mono;
+        let now = self.env.now.mono;
         let view = self.housekeeping_view();
         let should_run = is_due
             || now >= self.deadlines.housekeeping
             || view != self.deadlines.last_view
             || self.needs_planning();
         if should_run {
-            self.deadlines.housekeeping = now + self.config.times.group.tick;
+            self.deadlines.housekeeping = now + self.env.config.times.group.tick;
             self.deadlines.last_view = view;
         }
         should_run
@@ -104,27 +111,27 @@ impl State {
     /// Runs storage and transaction maintenance as part of housekeeping: garbage collection, index
     /// builds, and aborting stale transactions and intents.
     pub fn run_maintenance(&mut self) {
-        self.shard.iter_mut().for_each(ShardReplica::run_maintenance);
-        self.build_directories();
+        self.replicas.shard.iter_mut().for_each(ShardReplica::run_maintenance);
+        self.memory.build_directories(&self.env, &mut self.replicas);
         self.enforce_budgets();
         self.expire_transactions();
         self.expire_streams();
         self.expire_held_writes();
         self.transactions.locks.continue_releasing();
-        self.abort_orphaned_intents();
+        abort_orphaned_intents(&self.env, &mut self.replicas);
         self.sync_schema();
-        self.sync_degraded_writes();
+        self.replicas.sync_degraded_writes();
         self.close_dropped_databases();
-        self.advance_statistics();
+        self.monitor.advance_statistics(&self.env, &mut self.replicas);
     }
 
     fn housekeeping_view(&self) -> HousekeepingView {
-        let (ring, shard) = (self.ring.as_ref(), self.shard.as_ref());
+        let (ring, shard) = (self.replicas.ring.as_ref(), self.replicas.shard.as_ref());
         HousekeepingView {
-            phase: Some(self.phase),
+            phase: Some(self.env.phase),
             ring: ring.map(|r| GroupView::new(&r.group, r.applied)),
             ring_applied: ring.map_or(LogIndex(0), |r| r.applied),
-            leads_ring: ring.is_some_and(|r| r.group.may_serve(self.now.mono)),
+            leads_ring: ring.is_some_and(|r| r.group.may_serve(self.env.now.mono)),
             shard: shard.map(|s| GroupView::new(&s.group, s.applied)),
             schema: (
                 shard.map_or_else(Default::default, |s| s.schema),
@@ -135,54 +142,54 @@ impl State {
 
     /// Runs one round of Raft for all groups. Returns whether another round may make progress.
     pub fn drive_groups(&mut self) -> bool {
-        if matches!(self.phase, Phase::Damaged | Phase::Stopped) {
+        if matches!(self.env.phase, Phase::Damaged | Phase::Stopped) {
             return false;
         }
         self.release_durable();
         let ring = self.drive_ring();
-        self.commit_read_indexes();
+        self.followers.commit_read_indexes(&mut self.replicas);
         let shard = self.drive_shard();
-        if let Some(shard) = &mut self.shard {
+        if let Some(shard) = &mut self.replicas.shard {
             let (group, released) = (shard.group.id(), shard.group.take_witness_messages());
-            self.send_raft(group, released);
+            self.rpc.send_raft(group, released);
         }
-        let witnesses = self.drive_witnesses();
-        self.confirm_read_indexes();
-        self.drop_staged();
+        let witnesses = self.replication.drive_witnesses(&mut self.rpc);
+        self.followers.confirm_read_indexes(&self.replicas);
+        self.replication.drop_staged();
         ring || shard || witnesses
     }
 
     /// Notifies Raft of newly durable `Ready`s, and sends the messages that were waiting for them.
     fn release_durable(&mut self) {
         let durable = self.replication.persistence.durable_lsn();
-        if let Some(ring) = &mut self.ring {
+        if let Some(ring) = &mut self.replicas.ring {
             let responses = ring.group.durable(durable);
             ring.group.applied(ring.applied);
-            self.send_raft(GroupId::RING, responses);
+            self.rpc.send_raft(GroupId::RING, responses);
         }
         // A snapshot does not count as installed until its rows are loaded.
-        if let Some(shard) = self.shard.as_mut().filter(|shard| !shard.is_loading()) {
+        if let Some(shard) = self.replicas.shard.as_mut().filter(|shard| !shard.is_loading()) {
             let responses = shard.group.durable(durable);
             let group = shard.group.id();
             shard.group.applied(shard.applied);
-            self.send_raft(group, responses);
+            self.rpc.send_raft(group, responses);
         }
     }
 
     /// Refreshes the bucket map, shortens the deadlines of requests to deposed leaders, and wakes
     /// the tasks that are waiting for a leader.
     pub fn track_leader_changes(&mut self) {
-        let now = self.now.mono;
-        let soon = now + self.config.times.group.election_timeout();
-        let later = now + self.config.times.leader_wait_timeout / PROPOSAL_GRACE_DIVISOR;
+        let now = self.env.now.mono;
+        let soon = now + self.env.config.times.group.election_timeout();
+        let later = now + self.env.config.times.leader_wait_timeout / PROPOSAL_GRACE_DIVISOR;
         // The leaders of other replica sets are known only from the ring.
         let mut others = Vec::new();
-        if let Some(ring) = &mut self.ring {
-            BucketMap::refresh(&mut self.bucket_map, &ring.state);
+        if let Some(ring) = &mut self.replicas.ring {
+            BucketMap::refresh(&mut self.replicas.bucket_map, &ring.state);
             others = std::mem::take(&mut ring.changed_leaders);
         }
-        for group in [GroupId::RING, self.own_group()].into_iter().chain(others) {
-            let leader = self.leader_of(group);
+        for group in [GroupId::RING, self.replicas.own_group()].into_iter().chain(others) {
+            let leader = self.replicas.leader_of(group);
             if let Some(leader) = leader
                 && self.rpc.leaders.insert(group, leader) != Some(leader)
             {
@@ -192,32 +199,35 @@ impl State {
         if !self.rpc.waiting_for_leader.is_empty() {
             let mut waiting = std::mem::take(&mut self.rpc.waiting_for_leader);
             waiting.retain(|(group, waiter)| {
-                self.leader_of(*group).is_none() && !waiter.is_abandoned()
+                self.replicas.leader_of(*group).is_none() && !waiter.is_abandoned()
             });
             self.rpc.waiting_for_leader = waiting;
         }
     }
 
     fn drive_ring(&mut self) -> bool {
-        let Some(ring) = &mut self.ring else { return false };
+        let Some(ring) = &mut self.replicas.ring else { return false };
         let Some(mut ready) = ring.group.take_ready() else { return false };
         let ticket = self.replication.persistence.persist(GroupId::RING, &ready);
         let persisted = std::mem::take(&mut ready.persisted_messages);
         ring.group.hold(ready.number, ticket, persisted);
-        ring.sync_role(self.now.mono, self.now.mono + self.config.times.leader_wait_timeout);
+        ring.sync_role(
+            self.env.now.mono,
+            self.env.now.mono + self.env.config.times.leader_wait_timeout,
+        );
         self.install_snapshot(GroupId::RING, &ready);
         self.send_ready(GroupId::RING, &mut ready);
-        let Some(ring) = &mut self.ring else { return true };
+        let Some(ring) = &mut self.replicas.ring else { return true };
         let applied = ready.committed.iter().try_for_each(|entry| ring.apply(entry));
         ring.group.applied(ring.applied);
         if let Err(reason) = applied {
-            self.stop(StopReason::Unusable(reason));
+            self.env.stop(StopReason::Unusable(reason));
         }
         true
     }
 
     fn drive_shard(&mut self) -> bool {
-        let Some(shard) = &mut self.shard else { return false };
+        let Some(shard) = &mut self.replicas.shard else { return false };
         let Some(mut ready) = shard.group.take_ready() else {
             shard.advance();
             return false;
@@ -226,11 +236,11 @@ impl State {
         let ticket = self.replication.persistence.persist(group, &ready);
         let persisted = std::mem::take(&mut ready.persisted_messages);
         shard.group.hold(ready.number, ticket, persisted);
-        shard.handle_role_change(self.now.mono + self.config.times.leader_wait_timeout);
-        self.leader.set_term(shard.leader_term(), |_| LeaderState::default());
+        shard.handle_role_change(self.env.now.mono + self.env.config.times.leader_wait_timeout);
+        self.replicas.leader.set_term(shard.leader_term(), |_| LeaderState::default());
         self.install_snapshot(group, &ready);
         self.send_ready(group, &mut ready);
-        let Some(shard) = &mut self.shard else { return true };
+        let Some(shard) = &mut self.replicas.shard else { return true };
         shard.enqueue_committed(ready.committed);
         shard.advance();
         shard.group.applied(shard.applied);
@@ -239,54 +249,45 @@ impl State {
 
     fn send_ready(&mut self, group: GroupId, ready: &mut Ready) {
         let messages = std::mem::take(&mut ready.messages);
-        self.send_raft(group, messages);
+        self.rpc.send_raft(group, messages);
     }
 
     /// Requests the next wakeup from the host. With `more_work`, the next turn follows immediately.
     pub fn schedule(&mut self, more_work: bool) {
-        let at = if more_work { self.now.mono } else { self.next_work() };
+        let at = if more_work { self.env.now.mono } else { self.next_work() };
         self.deadlines.next_timer = at;
-        self.wake_at(at);
+        self.env.wake_at(at);
     }
 
     /// Returns whether no timed or background work is due, so that a turn without significant
     /// events can be skipped.
     pub fn is_idle(&self) -> bool {
-        self.next_work() > self.now.mono && !self.needs_planning()
+        self.next_work() > self.env.now.mono && !self.needs_planning()
     }
 
     /// Ends a turn that has no work, only scheduling the next wakeup.
     pub fn end_idle_turn(&mut self) {
-        self.monitor.collector.metrics.turns += 1;
+        self.env.collector.metrics.turns += 1;
         self.schedule(false);
-    }
-
-    /// Requests a wakeup at `at`, unless one that is at least as early is pending. That turn then
-    /// schedules the next one.
-    fn wake_at(&mut self, at: Mono) {
-        if at < self.requested_wake && self.phase != Phase::Stopped {
-            self.requested_wake = at;
-            self.effects.push(Effect::Wake { at });
-        }
     }
 
     /// Returns the earliest time at which there is work if no events arrive.
     fn next_work(&self) -> Mono {
         let has_more = |shard: &ShardReplica| shard.needs_maintenance() || shard.has_backlog();
-        let has_background_work = self.shard.as_ref().is_some_and(has_more);
+        let has_background_work = self.replicas.shard.as_ref().is_some_and(has_more);
         if has_background_work
             || self.transactions.locks.is_releasing()
-            || self.query.scheduler.has_waiters()
+            || self.env.scheduler.has_waiters()
             || self.clients.has_pending_work()
         {
-            return self.now.mono;
+            return self.env.now.mono;
         }
-        let mut at = self.timers.next_wake().min(self.rpc.requests.next_wake());
+        let mut at = self.env.timers.next_wake().min(self.rpc.requests.next_wake());
         at = at.min(self.rpc.inflight.next_wake()).min(self.rpc.riders.next_wake());
-        let ring = self.ring.as_ref().map(RingReplica::next_wake);
-        let shard = self.shard.as_ref().map(ShardReplica::next_wake);
+        let ring = self.replicas.ring.as_ref().map(RingReplica::next_wake);
+        let shard = self.replicas.shard.as_ref().map(ShardReplica::next_wake);
         at = ring.into_iter().chain(shard).fold(at, Mono::min);
-        if matches!(self.phase, Phase::Running | Phase::ShuttingDown) {
+        if matches!(self.env.phase, Phase::Running | Phase::ShuttingDown) {
             at = at.min(self.membership.reports.next_report).min(self.rpc.reachability.next_wake());
         }
         at
@@ -294,29 +295,29 @@ impl State {
 
     /// Updates the metrics at the end of a turn.
     pub fn record_turn_metrics(&mut self) {
-        let now = self.now.mono;
-        self.monitor.collector.metrics.turns += 1;
+        let now = self.env.now.mono;
+        self.env.collector.metrics.turns += 1;
         self.monitor.statements.end_turn(now);
-        if self.monitor.collector.is_period_over(now) {
+        if self.env.collector.is_period_over(now) {
             let statements = self.clients.counters().statements;
-            self.monitor.collector.end_period(now, statements);
+            self.env.collector.end_period(now, statements);
         }
         let sent =
-            self.effects.iter().filter(|effect| matches!(effect, Effect::Send { .. })).count();
-        self.monitor.collector.metrics.messages_sent += sent as u64;
-        if let Some(ring) = &self.ring {
-            self.monitor.collector.record_leadership(&ring.group);
+            self.env.effects.iter().filter(|effect| matches!(effect, Effect::Send { .. })).count();
+        self.env.collector.metrics.messages_sent += sent as u64;
+        if let Some(ring) = &self.replicas.ring {
+            self.env.collector.record_leadership(&ring.group);
         }
-        if let Some(shard) = &self.shard {
-            self.monitor.collector.record_leadership(&shard.group);
+        if let Some(shard) = &self.replicas.shard {
+            self.env.collector.record_leadership(&shard.group);
             let committed = shard.group.is_leader().then(|| shard.group.committed());
-            self.monitor.collector.record_commit(now, committed);
+            self.env.collector.record_commit(now, committed);
         }
         if let Some(wal) = self.replication.persistence.wal() {
             let written = wal.written();
-            self.monitor.collector.metrics.wal_batches = written.batches;
-            self.monitor.collector.metrics.wal_bytes = written.bytes;
-            self.monitor.collector.record_wal_batch(now, written.batches);
+            self.env.collector.metrics.wal_batches = written.batches;
+            self.env.collector.metrics.wal_bytes = written.bytes;
+            self.env.collector.record_wal_batch(now, written.batches);
         }
     }
 }

@@ -46,8 +46,8 @@ pub async fn pause(instance: &InstanceHandle) {
 pub async fn pause_for(instance: &InstanceHandle, time: Duration) {
     let pause = {
         let state = &mut *instance.borrow_mut();
-        let at = state.now.mono + time;
-        state.sleep_until(at)
+        let at = state.env.now.mono + time;
+        state.env.sleep_until(at)
     };
     pause.await;
 }
@@ -62,9 +62,10 @@ pub async fn pause_for_leader(
 ) {
     let leaderless = {
         let state = &mut *instance.borrow_mut();
-        let timer = deadline.min(state.now.mono + LEADERLESS_PAUSE);
-        let has_leader = state.leader_of(group).is_some();
-        (!has_leader).then(|| (state.wait_for_leader(group), state.deadline(timer)))
+        let timer = deadline.min(state.env.now.mono + LEADERLESS_PAUSE);
+        let has_leader = state.replicas.leader_of(group).is_some();
+        (!has_leader)
+            .then(|| (state.rpc.wait_for_leader(&state.env, group), state.env.deadline(timer)))
     };
     match leaderless {
         Some((leader_known, timer)) => drop(with_timeout(leader_known, timer).await),
@@ -86,7 +87,7 @@ pub async fn suspend_once() {
 pub async fn next_turn(instance: &InstanceHandle) {
     let turn = {
         let state = &mut *instance.borrow_mut();
-        state.query.scheduler.enqueue(&state.spawner)
+        state.env.scheduler.enqueue(&state.env.spawner)
     };
     turn.await;
 }
@@ -94,7 +95,7 @@ pub async fn next_turn(instance: &InstanceHandle) {
 /// Yields to other tasks until a later turn of the event loop if this turn's time slice is used up,
 /// and otherwise returns immediately. Call it before each small unit of work.
 pub async fn yield_if_slice_spent(instance: &InstanceHandle) {
-    let is_spent = instance.borrow().query.scheduler.is_slice_spent();
+    let is_spent = instance.borrow().env.scheduler.is_slice_spent();
     if is_spent {
         next_turn(instance).await;
     }
@@ -164,13 +165,13 @@ pub async fn wait_wal_durable(instance: &InstanceHandle) {
     loop {
         let pause = {
             let state = &mut *instance.borrow_mut();
-            if state.phase == Phase::Stopped
+            if state.env.phase == Phase::Stopped
                 || state.replication.persistence.durable_lsn() >= target
             {
                 return;
             }
-            let at = state.now.mono + WAL_POLL_INTERVAL;
-            state.sleep_until(at)
+            let at = state.env.now.mono + WAL_POLL_INTERVAL;
+            state.env.sleep_until(at)
         };
         pause.await;
     }
@@ -186,8 +187,8 @@ pub async fn respond_when_committed(
 ) -> ResponseKind {
     let waiting = {
         let state = &mut *instance.borrow_mut();
-        let spawner = state.spawner.clone();
-        let shard = state.shard.as_mut();
+        let spawner = state.env.spawner.clone();
+        let shard = state.replicas.shard.as_mut();
         index.and_then(|index| shard.map(|shard| shard.wait_committed(&spawner, index)))
     };
     let Some(waiting) = waiting else { return response };
@@ -213,7 +214,7 @@ pub async fn first_of_repeated<F: Future>(
         });
         let timer = {
             let state = &mut *instance.borrow_mut();
-            state.deadline(state.now.mono + interval)
+            state.env.deadline(state.env.now.mono + interval)
         };
         if let Some(output) = with_timeout(first, timer).await {
             return output;

@@ -39,13 +39,17 @@ use basalt_types::lock_tag::AdvisoryLock;
 use super::held_locks::LockScope;
 use super::lock_table::{AcquireResult, AdvisoryTable};
 use super::message::{AdvisoryRequest, Claim, Incarnation, Registration};
+use super::state::AdvisoryState;
+use crate::clients::state::Clients;
+use crate::env::Env;
 use crate::errors::no_leader;
 use crate::monitor::activity;
+use crate::replicas::Replicas;
 use crate::rpc::broadcast::broadcast;
 use crate::rpc::client;
 use crate::rpc::message::{RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
-use crate::state::{InstanceHandle, State};
+use crate::state::InstanceHandle;
 use crate::wait::{self, INTERRUPT_POLL_INTERVAL};
 
 /// How long the leader keeps an instance's locks after it last heard from that instance.
@@ -86,7 +90,7 @@ pub async fn handle_request(
             // does not know of them and may grant the same locks to other sessions.
             let known = &mut state.advisory.claims.registration;
             *known = (*known).max(Registration { term, number: 0 });
-            ResponseKind::Claims(state.own_claims())
+            ResponseKind::Claims(state.advisory.own_claims(&mut state.env))
         }
         AdvisoryRequest::Acquire { of: incarnation, claim, waits } => {
             match grant(shared, incarnation, claim, waits, interrupt).await {
@@ -97,22 +101,25 @@ pub async fn handle_request(
         }
         AdvisoryRequest::Release { of: incarnation, number, claims } => {
             let state = &mut *shared.borrow_mut();
-            match state.leader_lock_table().map(|table| table.release(incarnation, number, &claims))
+            match state
+                .advisory
+                .leader_lock_table(&state.env, &state.replicas)
+                .map(|table| table.release(incarnation, number, &claims))
             {
                 Ok(true) => ResponseKind::Done,
                 // The sender retries until the new leader has collected its locks.
-                Ok(false) => ResponseKind::NotLeader(Some(state.instance_id())),
+                Ok(false) => ResponseKind::NotLeader(Some(state.env.instance_id())),
                 Err(declined) => declined.into(),
             }
         }
         AdvisoryRequest::Renew(claims) => {
             let state = &mut *shared.borrow_mut();
-            let now = state.now.mono;
+            let now = state.env.now.mono;
             let instance = claims.incarnation.instance;
             let renew = |table: &mut AdvisoryTable| {
                 (table.renew(claims, now), table.registration(instance))
             };
-            match state.leader_lock_table().map(renew) {
+            match state.advisory.leader_lock_table(&state.env, &state.replicas).map(renew) {
                 Ok((lost, registration)) if lost.is_empty() => {
                     ResponseKind::Registered(registration)
                 }
@@ -178,19 +185,19 @@ pub async fn acquire(
         if state.advisory.claims.reacquire(pid, lock, scope) {
             return Ok(true);
         }
-        let now = state.now.mono;
+        let now = state.env.now.mono;
         let claim = state.advisory.claims.request(pid, lock, now)?;
         let until = timeout.map_or(Mono::NEVER, |timeout| now + timeout);
         if waits {
             state.begin_wait(pid, WaitEvent::AdvisoryLock, None);
         }
-        (claim, state.incarnation(), until)
+        (claim, state.advisory.incarnation(&mut state.env), until)
     };
     let pending = PendingClaim { instance, claim: Some(claim) };
     ensure_renewal_task(instance);
     let request = RequestKind::Advisory(AdvisoryRequest::Acquire { of: incarnation, claim, waits });
     let response = pin!(request_until_decided(instance, &request));
-    let timer = instance.borrow_mut().deadline(until);
+    let timer = instance.borrow_mut().env.deadline(until);
     let response = wait::with_timeout(async { Some(response.await) }, timer);
     let outcome = wait::unless_interrupted(interrupt, response).await;
     interrupt.check()?;
@@ -217,19 +224,23 @@ async fn request_until_decided(
 ) -> SqlResult<bool> {
     loop {
         let (sent, deadline) =
-            (instance.borrow().now.mono, instance.borrow().leader_wait_deadline());
+            (instance.borrow().env.now.mono, instance.borrow().env.leader_wait_deadline());
         match client::call_leader(instance, GroupId::RING, request.clone(), deadline).await {
             RpcOutcome::Response(ResponseKind::Locked(granted)) => return Ok(granted),
             RpcOutcome::Response(ResponseKind::Registered(registration)) => {
                 let state = &mut *instance.borrow_mut();
                 let is_current = state.advisory.claims.record_ack(registration, sent);
-                if is_current && state.now.mono < state.advisory.claims.lease_start + HOLDER_LEASE {
+                if is_current
+                    && state.env.now.mono < state.advisory.claims.lease_start + HOLDER_LEASE
+                {
                     return Ok(true);
                 }
                 basalt_runtime::sometimes!("advisory locks: grant arrived after its lease expired");
             }
             RpcOutcome::Response(ResponseKind::Failed(error)) => return Err(error),
-            RpcOutcome::NotExecuted if instance.borrow().leader_of(GroupId::RING).is_none() => {
+            RpcOutcome::NotExecuted
+                if instance.borrow().replicas.leader_of(GroupId::RING).is_none() =>
+            {
                 return Err(no_leader(GroupId::RING));
             }
             _ => {}
@@ -264,7 +275,7 @@ impl Drop for PendingClaim<'_> {
         state.advisory.claims.resolve(claim, None);
         state.end_wait(claim.pid);
         let instance = self.instance.clone();
-        state.spawner.spawn(async move { release(&instance, vec![claim.number]).await });
+        state.env.spawner.spawn(async move { release(&instance, vec![claim.number]).await });
     }
 }
 
@@ -276,10 +287,11 @@ async fn release(instance: &InstanceHandle, claims: Vec<u64>) {
     }
     let (request, deadline) = {
         let state = &mut *instance.borrow_mut();
-        let (incarnation, number) = (state.incarnation(), state.advisory.claims.next_number());
+        let (incarnation, number) =
+            (state.advisory.incarnation(&mut state.env), state.advisory.claims.next_number());
         (
             AdvisoryRequest::Release { of: incarnation, number, claims },
-            state.now.mono + RENEWAL_INTERVAL,
+            state.env.now.mono + RENEWAL_INTERVAL,
         )
     };
     client::call_leader(instance, GroupId::RING, RequestKind::Advisory(request), deadline).await;
@@ -288,7 +300,7 @@ async fn release(instance: &InstanceHandle, claims: Vec<u64>) {
 fn ensure_renewal_task(instance: &InstanceHandle) {
     let state = &mut *instance.borrow_mut();
     if !std::mem::replace(&mut state.advisory.claims.is_renewing, true) {
-        state.spawner.spawn(renew(instance.clone()));
+        state.env.spawner.spawn(renew(instance.clone()));
     }
 }
 
@@ -297,8 +309,8 @@ async fn renew(instance: InstanceHandle) {
     loop {
         let pause = {
             let state = &mut *instance.borrow_mut();
-            let at = state.now.mono + RENEWAL_INTERVAL;
-            state.sleep_until(at.min(state.advisory.claims.lease_start + HOLDER_LEASE))
+            let at = state.env.now.mono + RENEWAL_INTERVAL;
+            state.env.sleep_until(at.min(state.advisory.claims.lease_start + HOLDER_LEASE))
         };
         pause.await;
         let (claims, sent) = {
@@ -307,8 +319,8 @@ async fn renew(instance: InstanceHandle) {
                 state.advisory.claims.is_renewing = false;
                 return;
             }
-            state.expire_advisory_lease();
-            (state.own_claims(), state.now.mono)
+            state.advisory.expire_lease(&state.env, &state.clients);
+            (state.advisory.own_claims(&mut state.env), state.env.now.mono)
         };
         let request = RequestKind::Advisory(AdvisoryRequest::Renew(claims));
         let deadline = {
@@ -328,39 +340,41 @@ async fn renew(instance: InstanceHandle) {
                     state.advisory.claims.lease_start = state.advisory.claims.lease_start.max(sent);
                 }
             }
-            RpcOutcome::Response(ResponseKind::Failed(_)) => state.lose_locks(),
-            _ => state.expire_advisory_lease(),
+            RpcOutcome::Response(ResponseKind::Failed(_)) => {
+                state.advisory.lose_locks(&state.clients)
+            }
+            _ => state.advisory.expire_lease(&state.env, &state.clients),
         }
     }
 }
 
-impl State {
-    fn incarnation(&mut self) -> Incarnation {
-        while self.advisory.claims.incarnation == 0 {
-            self.advisory.claims.incarnation = u64::from_le_bytes(self.random());
+impl AdvisoryState {
+    fn incarnation(&mut self, env: &mut Env) -> Incarnation {
+        while self.claims.incarnation == 0 {
+            self.claims.incarnation = u64::from_le_bytes(env.random());
         }
-        Incarnation { instance: self.instance_id(), number: self.advisory.claims.incarnation }
+        Incarnation { instance: env.instance_id(), number: self.claims.incarnation }
     }
 
-    fn own_claims(&mut self) -> super::message::ClaimReport {
-        let incarnation = self.incarnation();
-        self.advisory.claims.report(incarnation.instance)
+    fn own_claims(&mut self, env: &mut Env) -> super::message::ClaimReport {
+        let incarnation = self.incarnation(env);
+        self.claims.report(incarnation.instance)
     }
 
-    fn expire_advisory_lease(&mut self) {
-        if self.now.mono >= self.advisory.claims.lease_start + HOLDER_LEASE {
-            self.lose_locks();
+    fn expire_lease(&mut self, env: &Env, clients: &Clients) {
+        if env.now.mono >= self.claims.lease_start + HOLDER_LEASE {
+            self.lose_locks(clients);
         }
     }
 
     /// Terminates every local session that holds advisory locks, because the lease on them is lost.
-    fn lose_locks(&mut self) {
-        for pid in self.advisory.claims.holders() {
+    fn lose_locks(&mut self, clients: &Clients) {
+        for pid in self.claims.holders() {
             basalt_runtime::sometimes!("advisory locks: session terminated after losing its lease");
-            if let Some(session) = self.clients.session(pid.cast_unsigned()) {
+            if let Some(session) = clients.session(pid.cast_unsigned()) {
                 session.lose_locks();
             }
-            self.advisory.claims.end_session(pid);
+            self.claims.end_session(pid);
         }
     }
 }
@@ -387,29 +401,37 @@ impl From<GrantError> for ResponseKind {
     }
 }
 
-impl State {
+impl AdvisoryState {
     /// Returns the cluster-wide lock table, after expiring leases, if this instance holds the
     /// ring's leader lease.
-    fn leader_lock_table(&mut self) -> Result<&mut AdvisoryTable, GrantError> {
-        let (now, own) = (self.now.mono, self.instance_id());
-        let leader = self.leader_of(GroupId::RING).filter(|id| *id != own);
-        let ring = self.ring.as_ref().filter(|ring| ring.group.may_serve(now));
-        let table = ring.and_then(|ring| self.advisory.table.get_mut(ring.group.term()));
+    fn leader_lock_table(
+        &mut self,
+        env: &Env,
+        replicas: &Replicas,
+    ) -> Result<&mut AdvisoryTable, GrantError> {
+        let (now, own) = (env.now.mono, env.instance_id());
+        let leader = replicas.leader_of(GroupId::RING).filter(|id| *id != own);
+        let ring = replicas.ring.as_ref().filter(|ring| ring.group.may_serve(now));
+        let table = ring.and_then(|ring| self.table.get_mut(ring.group.term()));
         let table = table.ok_or(GrantError::NotLeader(leader))?;
         table.expire(now, LEASE);
         Ok(table)
     }
 
     /// Returns the instances that may hold locks that are not yet in the lock table.
-    fn unreported_instances(&mut self) -> Result<BTreeSet<InstanceId>, GrantError> {
-        self.leader_lock_table()?;
-        let now = self.now;
-        let claims = self.own_claims();
-        let table = self.leader_lock_table()?;
+    fn unreported_instances(
+        &mut self,
+        env: &mut Env,
+        replicas: &Replicas,
+    ) -> Result<BTreeSet<InstanceId>, GrantError> {
+        self.leader_lock_table(env, replicas)?;
+        let now = env.now;
+        let claims = self.own_claims(env);
+        let table = self.leader_lock_table(env, replicas)?;
         if !table.is_registered(claims.incarnation.instance) {
             table.renew(claims, now.mono);
         }
-        let Some(ring) = &self.ring else { return Ok(BTreeSet::new()) };
+        let Some(ring) = &replicas.ring else { return Ok(BTreeSet::new()) };
         if now.mono >= ring.leader_since + LEASE {
             return Ok(BTreeSet::new());
         }
@@ -418,7 +440,7 @@ impl State {
             instance.is_online() || instance.target_changed.since_2000() > long_ago
         });
         let mut ids: BTreeSet<InstanceId> = possible_holders.map(|instance| instance.id).collect();
-        let table = self.leader_lock_table()?;
+        let table = self.leader_lock_table(env, replicas)?;
         ids.retain(|id| !table.is_registered(*id));
         Ok(ids)
     }
@@ -430,19 +452,22 @@ async fn rebuild_lock_table(instance: &InstanceHandle) -> Result<(), GrantError>
     loop {
         let unreported = {
             let state = &mut *instance.borrow_mut();
-            let unreported = state.unreported_instances()?;
+            let unreported =
+                state.advisory.unreported_instances(&mut state.env, &state.replicas)?;
             if unreported.is_empty() {
                 return Ok(());
             }
-            let is_collecting =
-                std::mem::replace(&mut state.leader_lock_table()?.is_collecting, true);
+            let is_collecting = std::mem::replace(
+                &mut state.advisory.leader_lock_table(&state.env, &state.replicas)?.is_collecting,
+                true,
+            );
             (!is_collecting).then_some(unreported)
         };
         if let Some(unreported) = unreported {
             let (term, deadline) = {
                 let state = instance.borrow();
-                let term = state.ring_leader_term().ok_or(GrantError::NotLeader(None))?;
-                (term, state.now.mono + COLLECT_TIMEOUT)
+                let term = state.replicas.ring_leader_term().ok_or(GrantError::NotLeader(None))?;
+                (term, state.env.now.mono + COLLECT_TIMEOUT)
             };
             let recall = RequestKind::Advisory(AdvisoryRequest::CollectClaims { term: term.0 });
             let outcomes = broadcast(instance, &unreported, &recall, deadline).await;
@@ -451,14 +476,14 @@ async fn rebuild_lock_table(instance: &InstanceHandle) -> Result<(), GrantError>
             // locks.
             state.advisory.table.get_mut(term).ok_or(GrantError::NotLeader(None))?.is_collecting =
                 false;
-            let now = state.now.mono;
-            let table = state.leader_lock_table()?;
+            let now = state.env.now.mono;
+            let table = state.advisory.leader_lock_table(&state.env, &state.replicas)?;
             for outcome in outcomes.into_values() {
                 if let RpcOutcome::Response(ResponseKind::Claims(claims)) = outcome {
                     table.renew(claims, now);
                 }
             }
-            if state.unreported_instances()?.is_empty() {
+            if state.advisory.unreported_instances(&mut state.env, &state.replicas)?.is_empty() {
                 return Ok(());
             }
         }
@@ -479,8 +504,8 @@ async fn grant(
     rebuild_lock_table(instance).await?;
     let (granted, term) = {
         let state = &mut *instance.borrow_mut();
-        let (now, spawner) = (state.now, state.spawner.clone());
-        let table = state.leader_lock_table()?;
+        let (now, spawner) = (state.env.now, state.env.spawner.clone());
+        let table = state.advisory.leader_lock_table(&state.env, &state.replicas)?;
         table.register(owner, now.mono);
         match table.acquire(&spawner, owner, claim, waits, now.mono, now.wall.since_2000()) {
             Some(AcquireResult::Granted) => return Ok(Some(table.registration(owner.instance))),
@@ -494,12 +519,12 @@ async fn grant(
     let pid = claim.pid;
     let mut granted = pin!(granted);
     let mut pause = DEADLOCK_TIMEOUT;
-    let mut search_at = instance.borrow().now.mono + pause;
+    let mut search_at = instance.borrow().env.now.mono + pause;
     loop {
         let poll_timer = {
             let state = &mut *instance.borrow_mut();
-            let at = state.now.mono + INTERRUPT_POLL_INTERVAL;
-            state.deadline(at)
+            let at = state.env.now.mono + INTERRUPT_POLL_INTERVAL;
+            state.env.deadline(at)
         };
         let mut poll_timer = pin!(poll_timer);
         let ended = poll_fn(|context| match granted.as_mut().poll(context) {
@@ -510,7 +535,10 @@ async fn grant(
         match ended.await {
             Some(Some(())) => {
                 let state = &mut *instance.borrow_mut();
-                let registration = state.leader_lock_table()?.registration(owner.instance);
+                let registration = state
+                    .advisory
+                    .leader_lock_table(&state.env, &state.replicas)?
+                    .registration(owner.instance);
                 // A grant from an earlier term is void, because an intervening leader did not know
                 // of it.
                 let is_valid = registration.term == term;
@@ -519,13 +547,16 @@ async fn grant(
             Some(None) => return Err(GrantError::NotLeader(None)),
             None => {}
         }
-        instance.borrow_mut().leader_lock_table()?;
-        if instance.borrow().now.mono >= search_at {
+        {
+            let state = &mut *instance.borrow_mut();
+            state.advisory.leader_lock_table(&state.env, &state.replicas)?;
+        }
+        if instance.borrow().env.now.mono >= search_at {
             if is_deadlocked(instance, pid).await {
                 return Err(GrantError::Deadlock);
             }
             pause = DEADLOCK_CHECK_INTERVAL_MAX.min(2 * pause);
-            search_at = instance.borrow().now.mono + pause;
+            search_at = instance.borrow().env.now.mono + pause;
         }
     }
 }

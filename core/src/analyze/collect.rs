@@ -11,24 +11,23 @@ use basalt_types::schema::TableDef;
 
 use super::refresh::PEER_TIMEOUT;
 use super::sample::{SampleScope, sample_table};
+use crate::replicas::Replicas;
 use crate::rpc::client::call_leader;
 use crate::rpc::message::{RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
-use crate::state::{InstanceHandle, State};
+use crate::state::InstanceHandle;
 use crate::wait;
 
 /// The time for which a replica set may scan its rows, which can be on disk.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-impl State {
-    /// Returns whether the replica sets of `table` can have very different rows, because many rows
-    /// can share a value of its distribution key. One large tenant is on one replica set.
-    pub fn may_be_skewed(&self, table: &TableDef) -> bool {
-        table.has_rows()
-            && !table.is_global()
-            && table.distribution_columns().len() < table.primary_key.len()
-            && self.bucket_map.groups_in(table.buckets()).len() > 1
-    }
+/// Returns whether the replica sets of `table` can have very different rows, because many rows
+/// can share a value of its distribution key. One large tenant is on one replica set.
+pub fn may_be_skewed(replicas: &Replicas, table: &TableDef) -> bool {
+    table.has_rows()
+        && !table.is_global()
+        && table.distribution_columns().len() < table.primary_key.len()
+        && replicas.bucket_map.groups_in(table.buckets()).len() > 1
 }
 
 /// Sends a [`RequestKind::Sample`] to each replica set of `table`. Returns `None` unless all
@@ -41,10 +40,10 @@ async fn request_samples(
     let timeout = if total_keys.is_some() { SAMPLE_TIMEOUT } else { PEER_TIMEOUT };
     let (groups, deadline) = {
         let state = instance.borrow();
-        let owners = state.bucket_map.groups_in(table.buckets()).iter();
+        let owners = state.replicas.bucket_map.groups_in(table.buckets()).iter();
         let groups: Option<Vec<GroupId>> =
-            owners.map(|group| (!state.is_down(*group)).then_some(*group)).collect();
-        (groups?, state.now.mono + timeout)
+            owners.map(|group| (!state.replicas.is_down(*group)).then_some(*group)).collect();
+        (groups?, state.env.now.mono + timeout)
     };
     let call = async |group| {
         let request = RequestKind::Sample { table: table.id, total_keys };
@@ -78,7 +77,7 @@ pub async fn serve(
     total_keys: Option<u64>,
 ) -> Option<TableSample> {
     let Some(total_keys) = total_keys else {
-        let rows = instance.borrow().shard.as_ref()?.store.table_keys(table);
+        let rows = instance.borrow().replicas.shard.as_ref()?.store.table_keys(table);
         return Some(TableSample { rows, ..TableSample::default() });
     };
     sample_table(instance, table, SampleScope::Share { total_keys }).await

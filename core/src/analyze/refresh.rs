@@ -11,9 +11,9 @@ use basalt_plan::selectivity::SMALL_TABLE_ROWS;
 use basalt_session::{Interrupt, Notice, SessionContext};
 use basalt_types::schema::{TableDef, TableRef};
 
-use super::collect::count_keys;
+use super::collect::{count_keys, may_be_skewed};
 use super::sample::analyze_table;
-use super::state::{SampleOrigin, StoredRelation};
+use super::state::{SampleOrigin, StoredRelation, estimate_size};
 use crate::rpc::broadcast;
 use crate::rpc::client::call_leader;
 use crate::rpc::message::RequestKind;
@@ -34,12 +34,12 @@ const PUBLISHED_COLUMNS_MAX: usize = 128;
 /// progress.
 pub fn advance(instance: &InstanceHandle) {
     let state = &mut *instance.borrow_mut();
-    let now = state.now.mono;
+    let now = state.env.now.mono;
     if now < state.analyze.next_check || state.analyze.is_refreshing {
         return;
     }
     state.analyze.next_check = now + CHECK_INTERVAL;
-    let Some(shard) = &state.shard else { return };
+    let Some(shard) = &state.replicas.shard else { return };
     state.analyze.remove_dropped(&shard.store);
     let due = shard.store.tables().filter_map(|table| Some((table.id, next_action(state, table)?)));
     let due: Vec<_> = due.collect();
@@ -48,7 +48,7 @@ pub fn advance(instance: &InstanceHandle) {
     }
     state.analyze.is_refreshing = true;
     let instance = instance.clone();
-    state.spawner.spawn(async move {
+    state.env.spawner.spawn(async move {
         refresh(&instance, due).await;
         instance.borrow_mut().analyze.is_refreshing = false;
     });
@@ -69,14 +69,17 @@ enum Action {
 }
 
 fn next_action(state: &State, table: &TableRef) -> Option<Action> {
-    let (store, analyze, now) = (&state.shard.as_ref()?.store, &state.analyze, state.now.mono);
-    let is_outdated =
-        state.scale_of(table).is_some_and(|scale| analyze.is_due(store, table, scale, now));
+    let (store, analyze, now) =
+        (&state.replicas.shard.as_ref()?.store, &state.analyze, state.env.now.mono);
+    let is_outdated = state
+        .replicas
+        .scale_of(table)
+        .is_some_and(|scale| analyze.is_due(store, table, scale, now));
     let has_statistics = analyze.tables.contains_key(&table.id);
-    match analyze.requested.get(&table.id).filter(|_| state.scale_of(table).is_some()) {
+    match analyze.requested.get(&table.id).filter(|_| state.replicas.scale_of(table).is_some()) {
         Some(true) => return Some(Action::Sample),
         Some(false) if has_statistics => return Some(Action::Publish),
-        Some(false) if state.may_be_skewed(table) => {
+        Some(false) if may_be_skewed(&state.replicas, table) => {
             return Some(Action::SampleIfLarge(table.clone()));
         }
         _ => {}
@@ -90,24 +93,25 @@ fn next_action(state: &State, table: &TableRef) -> Option<Action> {
         Some(time) => is_outdated && now.since(*time) >= ASK_INTERVAL,
         None => true,
     };
-    let group =
-        publishing_group(state, table).filter(|group| should_ask && !state.is_down(*group))?;
+    let group = publishing_group(state, table)
+        .filter(|group| should_ask && !state.replicas.is_down(*group))?;
     Some(Action::Ask { group, is_outdated })
 }
 
 /// Returns whether the local replica is a sample of `table`.
 fn samples_alone(state: &State, table: &TableDef) -> bool {
-    state.scale_of(table).is_some() && !state.may_be_skewed(table)
+    state.replicas.scale_of(table).is_some() && !may_be_skewed(&state.replicas, table)
 }
 
 /// Returns the replica set whose leader provides the other instances with statistics of `table`.
 fn publishing_group(state: &State, table: &TableDef) -> Option<GroupId> {
     (table.has_rows() && !table.is_global()).then_some(())?;
-    state.bucket_map.groups_in(table.buckets()).first().copied()
+    state.replicas.bucket_map.groups_in(table.buckets()).first().copied()
 }
 
 fn is_publisher(state: &State, table: &TableDef) -> bool {
-    state.leads_own_group() && publishing_group(state, table) == Some(state.own_group())
+    state.replicas.leads_own_group()
+        && publishing_group(state, table) == Some(state.replicas.own_group())
 }
 
 async fn refresh(instance: &InstanceHandle, due: Vec<(TableId, Action)>) {
@@ -136,7 +140,7 @@ async fn refresh(instance: &InstanceHandle, due: Vec<(TableId, Action)>) {
     }
     for (group, tables) in requests {
         let (request, now) =
-            (RequestKind::PublishStatistics(tables.clone()), instance.borrow().now.mono);
+            (RequestKind::PublishStatistics(tables.clone()), instance.borrow().env.now.mono);
         if let RpcOutcome::Response(_) =
             call_leader(instance, group, request, now + PEER_TIMEOUT).await
         {
@@ -161,7 +165,7 @@ pub fn request_publication(state: &mut State, tables: Vec<(TableId, bool)>) {
 pub async fn analyze_for_peer(instance: &InstanceHandle, mut tables: Vec<TableId>) {
     tables.retain(|id| {
         let state = instance.borrow();
-        let table = state.shard.as_ref().and_then(|shard| shard.store.table(*id));
+        let table = state.replicas.shard.as_ref().and_then(|shard| shard.store.table(*id));
         table.is_some_and(|table| samples_alone(&state, table) || is_publisher(&state, table))
     });
     analyze_locally(instance, &tables).await;
@@ -187,10 +191,13 @@ async fn publish(
     let mut peers = &broadcast::online_peers(instance) - unresponsive;
     let (mut statistics, sizes, deadline) = {
         let state = instance.borrow();
-        let def = state.shard.as_ref()?.store.table(table).filter(|def| !def.is_global())?;
-        let (owners, ring) =
-            (state.bucket_map.groups_in(def.buckets()), &state.ring.as_ref()?.state);
-        if !state.may_be_skewed(def) {
+        let def =
+            state.replicas.shard.as_ref()?.store.table(table).filter(|def| !def.is_global())?;
+        let (owners, ring) = (
+            state.replicas.bucket_map.groups_in(def.buckets()),
+            &state.replicas.ring.as_ref()?.state,
+        );
+        if !may_be_skewed(&state.replicas, def) {
             let is_requested = state.analyze.requested.contains_key(&table);
             (is_requested || is_publisher(&state, def)).then_some(())?;
             peers.retain(|id| {
@@ -200,12 +207,14 @@ async fn publish(
         let tables = def.index_tables().chain([def]).map(|stored| (stored.id, None));
         let relations = tables.chain(def.indexes.iter().map(|index| (table, Some(index.id))));
         let sizes = relations
-            .map(|(table, index)| ((table, index), state.estimate_size(table, index)))
+            .map(|(table, index)| {
+                ((table, index), estimate_size(&state.replicas, &state.analyze, table, index))
+            })
             .collect();
         (
             TableStatistics::clone(state.analyze.tables.get(&table)?),
             sizes,
-            state.now.mono + PEER_TIMEOUT,
+            state.env.now.mono + PEER_TIMEOUT,
         )
     };
     statistics.columns.truncate(PUBLISHED_COLUMNS_MAX);
@@ -226,14 +235,14 @@ pub fn receive(
     statistics: Arc<TableStatistics>,
     sizes: Vec<(StoredRelation, u64)>,
 ) {
-    if let Some(shard) = &state.shard
+    if let Some(shard) = &state.replicas.shard
         && let Some(def) = shard.store.table(table)
         && !samples_alone(state, def)
     {
         state.analyze.sizes.extend(sizes);
         state.analyze.insert(
             table,
-            SampleOrigin::new(&shard.store, def, state.now.mono),
+            SampleOrigin::new(&shard.store, def, state.env.now.mono),
             statistics,
         );
     }
@@ -253,7 +262,7 @@ pub async fn analyze(
     let (mut stored, mut on_peers, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
     {
         let state = instance.borrow();
-        let catalog = &state.ring_for(context)?.catalog;
+        let catalog = &state.replicas.ring_for(context)?.catalog;
         let rights = catalog.rights(context.user);
         let mut pending: Vec<&TableRef> = match tables {
             Some(tables) => tables.iter().filter_map(|id| catalog.by_id(*id)).collect(),
@@ -265,7 +274,8 @@ pub async fn analyze(
                 pending.extend(partitions.filter_map(|partition| catalog.by_id(partition.table)));
                 stored.push(table.id);
                 // One instance collects such a sample for all others.
-                let is_collected = state.may_be_skewed(table) && state.scale_of(table).is_some();
+                let is_collected = may_be_skewed(&state.replicas, table)
+                    && state.replicas.scale_of(table).is_some();
                 on_peers.extend((!is_collected).then_some(table.id));
             } else if tables.is_some() {
                 let message =
@@ -274,7 +284,7 @@ pub async fn analyze(
             }
         }
     }
-    let deadline = instance.borrow().now.mono + PEER_TIMEOUT;
+    let deadline = instance.borrow().env.now.mono + PEER_TIMEOUT;
     let (peers, request) = (broadcast::online_peers(instance), RequestKind::Analyze(on_peers));
     let everywhere = wait::join([true, false].map(|is_local| {
         let (stored, peers, request) = (&stored, &peers, &request);

@@ -21,6 +21,7 @@ use basalt_types::schema::{ColumnIndex, TableRef};
 use basalt_types::{RowLayout, RowRef};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::collect;
 use super::state::SampleOrigin;
 use crate::state::InstanceHandle;
 use crate::wait;
@@ -82,8 +83,8 @@ pub async fn sample_table(
 ) -> Option<TableSample> {
     let (mut sampler, buckets) = {
         let state = instance.borrow();
-        let ShardReplica { store, ledger, .. } = state.shard.as_ref()?;
-        let table = store.table(id).filter(|table| state.scale_of(table).is_some())?;
+        let ShardReplica { store, ledger, .. } = state.replicas.shard.as_ref()?;
+        let table = store.table(id).filter(|table| state.replicas.scale_of(table).is_some())?;
         let sampler =
             Sampler::new(table.clone(), store.table_keys(id), store.bucket_count(id) as u64, scope);
         (sampler, if table.is_global() { 1 } else { ledger.owned_count(table.buckets()) as u64 })
@@ -92,7 +93,7 @@ pub async fn sample_table(
     loop {
         wait::next_turn(instance).await;
         let before = sampler.position.clone();
-        let pause = sampler.advance(instance.borrow().shard.as_ref()?)?;
+        let pause = sampler.advance(instance.borrow().replicas.shard.as_ref()?)?;
         // The next row can need a block of every file at once. With a small cache, the loads would
         // evict each other unless all are kept until the scan has moved on.
         if sampler.position != before {
@@ -113,9 +114,13 @@ pub async fn sample_table(
 pub async fn analyze_table(instance: &InstanceHandle, id: TableId) -> Option<()> {
     let (table, origin, may_be_skewed) = {
         let state = instance.borrow();
-        let store = &state.shard.as_ref()?.store;
-        let table = store.table(id).filter(|table| state.scale_of(table).is_some())?;
-        (table.clone(), SampleOrigin::new(store, table, state.now.mono), state.may_be_skewed(table))
+        let store = &state.replicas.shard.as_ref()?.store;
+        let table = store.table(id).filter(|table| state.replicas.scale_of(table).is_some())?;
+        (
+            table.clone(),
+            SampleOrigin::new(store, table, state.env.now.mono),
+            collect::may_be_skewed(&state.replicas, table),
+        )
     };
     let sample = if may_be_skewed {
         Box::pin(super::collect::collect(instance, &table)).await?

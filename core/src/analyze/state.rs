@@ -12,6 +12,8 @@ use basalt_runtime::Mono;
 use basalt_storage::Store;
 use basalt_types::schema::TableDef;
 
+use crate::replicas::Replicas;
+
 /// The number of rows from which a table in memory is sampled before any plan needs its statistics.
 const LARGE_TABLE_ROWS: f64 = 10_000.0;
 /// The minimum interval between samples of a table whose size has not changed much.
@@ -135,4 +137,28 @@ impl AnalyzeState {
         old.max(new) >= 2 * old.min(new)
             || has_changed && now.since(origin.time) >= RESAMPLE_INTERVAL
     }
+}
+
+/// Estimates the bytes in the whole cluster of `table`, or only of its `index`. The replica's
+/// buckets serve as a sample of a sharded table. If it has none, the last published size is
+/// used.
+pub fn estimate_size(
+    replicas: &Replicas,
+    analyze: &AnalyzeState,
+    table: basalt_base::TableId,
+    index: Option<basalt_base::IndexId>,
+) -> u64 {
+    let Some(shard) = &replicas.shard else { return 0 };
+    let bytes = index.map_or_else(
+        || shard.store.table_size(table),
+        |index| shard.store.index_size(table, index),
+    );
+    let Some(def) = shard.store.table(table).filter(|def| !def.is_global()) else {
+        return bytes;
+    };
+    let owned = shard.ledger.owned_count(def.buckets());
+    if owned == 0 {
+        return analyze.sizes.get(&(table, index)).copied().unwrap_or(0);
+    }
+    bytes.saturating_mul(u64::from(def.buckets().count())) / owned as u64
 }

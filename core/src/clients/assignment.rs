@@ -24,7 +24,7 @@ impl State {
         if startup.settings.iter().any(|(name, _)| EXACT_INSTANCE_SETTINGS.contains(&&**name)) {
             return None;
         }
-        let ring = &self.ring.as_ref()?.state;
+        let ring = &self.replicas.ring.as_ref()?.state;
         let database = ring.catalog.databases.by_name(&startup.database)?.id;
         // A pool can connect before the first table is created, and stay for good.
         let is_empty = ring.catalog.databases.objects(database).tables.stored().next().is_none();
@@ -32,20 +32,23 @@ impl State {
         let future_home = future_home.filter(|_| is_empty && ring.uses_homes());
         // The home's leader has a copy of the global tables.
         let mut tables = ring.catalog.databases.objects(database).tables.stored();
-        let owner = self.sole_owner(database).or_else(|| match future_home {
-            Some(home) => self.bucket_map.sole_owner_of(home),
+        let owner = self.replicas.sole_owner(database).or_else(|| match future_home {
+            Some(home) => self.replicas.bucket_map.sole_owner_of(home),
             None if tables.all(|table| table.is_at_home() || table.is_global()) => {
-                self.home_owner(database)
+                self.replicas.home_owner(database)
             }
             None => None,
         });
-        let leader = owner.and_then(|group| self.leader_of(group));
-        if leader == Some(self.instance_id()) {
+        let leader = owner.and_then(|group| self.replicas.leader_of(group));
+        if leader == Some(self.env.instance_id()) {
             return None;
         }
         let mut online = Vec::new();
         for address in neighbors.iter().filter(|at| !self.rpc.broken_links.contains(at)) {
-            let instance = self.instance_at(address).and_then(|id| ring.instances.get(&id));
+            let instance = self
+                .rpc
+                .instance_at(&self.replicas, address)
+                .and_then(|id| ring.instances.get(&id));
             match instance.filter(|instance| instance.is_online()) {
                 Some(instance) if Some(instance.id) == leader => return Some(address.clone()),
                 Some(_) => online.push(address),

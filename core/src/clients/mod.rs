@@ -13,10 +13,13 @@ use basalt_runtime::{ConnKind, Effect};
 use basalt_session::{SessionLimits, Sessions};
 use bytes::Bytes;
 
+use self::state::Clients;
 use super::state::{InstanceHandle, State};
+use crate::env::Env;
 use crate::monitor::signals;
 use crate::phase::Phase;
 use crate::query::engine::InstanceEngine;
+use crate::replicas::Replicas;
 use state::RejectedClient;
 
 /// The maximum number of rejected connections that wait for a startup message. Further connections
@@ -36,28 +39,28 @@ pub fn on_accept(
     kind: ConnKind,
     remote: &str,
 ) {
-    let full = state.clients.open.len() >= state.config.limits.connections;
+    let full = state.clients.open.len() >= state.env.config.limits.connections;
     if full && kind == ConnKind::Postgres {
         tracing::warn!(remote, "too many clients");
-        state.monitor.collector.metrics.connections_refused += 1;
+        state.env.collector.metrics.connections_refused += 1;
         // PostgreSQL reports 53300, but multi-host clients fail over to the next host only on
         // 57P03.
         let error = SqlError::new(SqlState::CannotConnectNow, "sorry, too many clients already");
         reject(shared, state, conn, error);
         return;
     }
-    if kind == ConnKind::Postgres && state.is_arbiter() {
+    if kind == ConnKind::Postgres && state.replicas.is_arbiter() {
         let message = "this instance is an arbiter and accepts no clients";
         reject(shared, state, conn, SqlError::new(SqlState::CannotConnectNow, message));
         return;
     }
-    if state.phase == Phase::ShuttingDown {
+    if state.env.phase == Phase::ShuttingDown {
         let message = "the database system is shutting down";
         reject(shared, state, conn, SqlError::new(SqlState::CannotConnectNow, message));
         return;
     }
     let is_admitted =
-        state.membership.caught_up || (kind == ConnKind::Admin && state.knows_cluster());
+        state.replicas.caught_up || (kind == ConnKind::Admin && knows_cluster(&state.replicas));
     if !is_admitted {
         let error = SqlError::new(SqlState::CannotConnectNow, "the database system is starting up");
         reject(shared, state, conn, error);
@@ -67,9 +70,9 @@ pub fn on_accept(
         state.clients.sessions = Some(new_sessions(state));
     }
     let Some(sessions) = &state.clients.sessions else { return };
-    state.monitor.collector.metrics.connections_opened += 1;
+    state.env.collector.metrics.connections_opened += 1;
     let engine = Rc::new(InstanceEngine::new(shared.clone()));
-    let handle = sessions.open(&engine, conn, kind, remote, state.now.wall.since_2000());
+    let handle = sessions.open(&engine, conn, kind, remote, state.env.now.wall.since_2000());
     state.clients.open.insert(conn, handle);
 }
 
@@ -81,11 +84,11 @@ fn reject(shared: &InstanceHandle, state: &mut State, conn: ConnId, error: SqlEr
         close_with_error(state, conn, &error);
         return;
     }
-    let connection = Connection::new(state.config.limits.message);
-    let deadline = state.now.mono + STARTUP_TIMEOUT;
+    let connection = Connection::new(state.env.config.limits.message);
+    let deadline = state.env.now.mono + STARTUP_TIMEOUT;
     clients.rejected.insert(conn, RejectedClient { connection, error, deadline });
     if !std::mem::replace(&mut clients.is_expiring_rejected, true) {
-        state.spawner.spawn(expire_rejected_clients(shared.clone()));
+        state.env.spawner.spawn(expire_rejected_clients(shared.clone()));
     }
 }
 
@@ -95,7 +98,7 @@ async fn expire_rejected_clients(instance: InstanceHandle) {
     loop {
         let next = {
             let state = &mut *instance.borrow_mut();
-            let now = state.now.mono;
+            let now = state.env.now.mono;
             let expired =
                 state.clients.rejected.iter().filter(|(_, client)| client.deadline <= now);
             let expired: Vec<ConnId> = expired.map(|(conn, _)| *conn).collect();
@@ -109,7 +112,7 @@ async fn expire_rejected_clients(instance: InstanceHandle) {
                 state.clients.is_expiring_rejected = false;
                 return;
             };
-            state.sleep_until(next)
+            state.env.sleep_until(next)
         };
         next.await;
     }
@@ -127,7 +130,7 @@ pub fn on_receive(shared: &InstanceHandle, state: &mut State, conn: ConnId, byte
     let mut out = Vec::new();
     let item = client.connection.next(&mut out);
     if !out.is_empty() {
-        state.effects.push(Effect::Write { conn, bytes: out.into() });
+        state.env.effects.push(Effect::Write { conn, bytes: out.into() });
     }
     if item == ConnectionEvent::Wait {
         return;
@@ -135,7 +138,7 @@ pub fn on_receive(shared: &InstanceHandle, state: &mut State, conn: ConnId, byte
     // Cancel requests for existing sessions are honored even while new sessions are rejected.
     if let ConnectionEvent::Cancel(key) = item {
         state.clients.cancel(&key);
-        state.spawner.spawn(signals::forward_cancel(shared.clone(), key));
+        state.env.spawner.spawn(signals::forward_cancel(shared.clone(), key));
     }
     if let Some(client) = state.clients.rejected.remove(&conn) {
         close_with_error(state, conn, &client.error);
@@ -145,49 +148,49 @@ pub fn on_receive(shared: &InstanceHandle, state: &mut State, conn: ConnId, byte
 fn close_with_error(state: &mut State, conn: ConnId, error: &SqlError) {
     let mut out = Vec::new();
     backend::error_response(&mut out, Severity::Fatal, error);
-    state.effects.push(Effect::Write { conn, bytes: out.into() });
-    state.effects.push(Effect::Close { conn });
+    state.env.effects.push(Effect::Write { conn, bytes: out.into() });
+    state.env.effects.push(Effect::Close { conn });
 }
 
 fn new_sessions(state: &mut State) -> Rc<Sessions> {
     let limits = SessionLimits {
-        message_bytes: state.config.limits.message,
-        result_bytes: state.config.limits.statement_memory,
+        message_bytes: state.env.config.limits.message,
+        result_bytes: state.env.config.limits.statement_memory,
         ..SessionLimits::default()
     };
     Sessions::new(
-        state.instance_id(),
-        state.spawner.clone(),
-        state.rng.fork("sessions"),
+        state.env.instance_id(),
+        state.env.spawner.clone(),
+        state.env.rng.fork("sessions"),
         limits,
-        state.spool_space(&state.budgets.instance),
+        state.env.spool_space(&state.memory.budgets.instance),
     )
 }
 
-impl State {
-    /// Returns whether this instance has a catalog of its cluster, possibly a stale one.
-    fn knows_cluster(&self) -> bool {
-        self.ring.as_ref().is_some_and(|ring| ring.state.cluster.is_some())
-    }
-
+impl Clients {
     /// Emits the sessions' pending output, backpressure changes and close requests as effects for
     /// the host.
-    pub fn flush_clients(&mut self) {
-        let Some(sessions) = &self.clients.sessions else { return };
-        sessions.flush_list().take(&mut self.clients.to_flush);
-        for conn in self.clients.to_flush.drain(..) {
-            let Some(handle) = self.clients.open.get(&conn) else { continue };
+    pub fn flush(&mut self, env: &mut Env) {
+        let Some(sessions) = &self.sessions else { return };
+        sessions.flush_list().take(&mut self.to_flush);
+        for conn in self.to_flush.drain(..) {
+            let Some(handle) = self.open.get(&conn) else { continue };
             let flush = handle.drain();
             flush.errors.into_iter().for_each(|error| sessions.count_error(error));
             if !flush.bytes.is_empty() {
-                self.effects.push(Effect::Write { conn, bytes: flush.bytes });
+                env.effects.push(Effect::Write { conn, bytes: flush.bytes });
             }
             if let Some(paused) = flush.throttle {
-                self.effects.push(Effect::Throttle { conn, paused });
+                env.effects.push(Effect::Throttle { conn, paused });
             }
             if flush.close {
-                self.effects.push(Effect::Close { conn });
+                env.effects.push(Effect::Close { conn });
             }
         }
     }
+}
+
+/// Returns whether this instance has a catalog of its cluster, possibly a stale one.
+fn knows_cluster(replicas: &Replicas) -> bool {
+    replicas.ring.as_ref().is_some_and(|ring| ring.state.cluster.is_some())
 }

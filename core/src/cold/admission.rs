@@ -17,7 +17,10 @@ use std::time::Duration;
 use basalt_base::{GroupId, TableId};
 use basalt_runtime::memory::MemoryUse;
 
-use super::state::RUNS_BEFORE_COMPACTION;
+use super::state::{ColdState, RUNS_BEFORE_COMPACTION};
+use crate::env::Env;
+use crate::memory::state::MemoryState;
+use crate::replicas::Replicas;
 use crate::state::State;
 
 /// The backlog at which writes stop, in the unit of [`share`].
@@ -44,34 +47,28 @@ pub fn share(value: u64, start: u64, end: u64) -> u64 {
     (value.saturating_sub(start).saturating_mul(FULL) / end.saturating_sub(start).max(1)).min(FULL)
 }
 
-impl State {
-    /// Returns the bytes in the write buffers that a flush can free.
-    pub fn cold_buffer_bytes(&self) -> u64 {
-        self.shard.as_ref().map_or(0, |shard| shard.store.cold_buffer_bytes())
-    }
-
+impl ColdState {
     /// Returns how far the background work has fallen behind, from 0 to [`FULL`].
-    fn cold_backlog(&self) -> u64 {
-        let limit = self.config.limits.cold.write_buffer;
-        let runs =
-            share(self.cold.young_runs, 2 * RUNS_BEFORE_COMPACTION, 6 * RUNS_BEFORE_COMPACTION);
-        share(self.cold_buffer_bytes(), limit / 2, limit).max(runs.min(COMPACTION_BACKLOG_MAX))
+    fn backlog(&self, env: &Env, replicas: &Replicas) -> u64 {
+        let limit = env.config.limits.cold.write_buffer;
+        let runs = share(self.young_runs, 2 * RUNS_BEFORE_COMPACTION, 6 * RUNS_BEFORE_COMPACTION);
+        share(replicas.cold_buffer_bytes(), limit / 2, limit).max(runs.min(COMPACTION_BACKLOG_MAX))
     }
 
     /// Charges the writes since the last call to the throttle, and pauses or resumes a follower.
-    pub fn update_cold_throttle(&mut self) {
-        let (backlog, now) = (self.cold_backlog(), self.now.mono);
-        let Some(shard) = &mut self.shard else { return };
+    pub fn update_throttle(&mut self, env: &Env, replicas: &mut Replicas) {
+        let (backlog, now) = (self.backlog(env, replicas), env.now.mono);
+        let Some(shard) = &mut replicas.shard else { return };
         // A replica that cannot flush must still finish its recovery, or it could not drop a table.
-        let is_stuck = self.cold.has_flush_failed && !shard.has_replayed();
-        shard.is_apply_paused = self.cold.is_repairing || backlog == FULL && !is_stuck;
-        let (throttle, growth) = (&mut self.cold.throttle, shard.store.cold_growth());
+        let is_stuck = self.has_flush_failed && !shard.has_replayed();
+        shard.is_apply_paused = self.is_repairing || backlog == FULL && !is_stuck;
+        let (throttle, growth) = (&mut self.throttle, shard.store.cold_growth());
         let written = growth.saturating_sub(std::mem::replace(&mut throttle.growth, growth));
         let elapsed = now.since(std::mem::replace(&mut throttle.updated_at, now));
         if throttle.is_delaying && shard.group.is_leader() {
             throttle.delayed_ns += elapsed.as_nanos() as u64;
         }
-        let buffer = self.config.limits.cold.write_buffer.max(RATE_BUFFER_BYTES_MIN);
+        let buffer = env.config.limits.cold.write_buffer.max(RATE_BUFFER_BYTES_MIN);
         let rate = (buffer * BUFFERS_PER_SECOND).saturating_mul(FULL - backlog) / backlog.max(1);
         let allowed = |time: Duration| (u128::from(rate) * time.as_nanos() / 1_000_000_000) as u64;
         // Cap the excess, or one large commit would delay the writes after it for long.
@@ -81,9 +78,12 @@ impl State {
     }
 
     /// Returns whether writes to any of `tables` must wait because it is cold.
-    pub fn is_cold_write_delayed(&self, mut tables: impl Iterator<Item = TableId>) -> bool {
-        let store =
-            self.shard.as_ref().filter(|_| self.cold.throttle.is_delaying).map(|s| &s.store);
+    pub fn is_write_delayed(
+        &self,
+        replicas: &Replicas,
+        mut tables: impl Iterator<Item = TableId>,
+    ) -> bool {
+        let store = replicas.shard.as_ref().filter(|_| self.throttle.is_delaying).map(|s| &s.store);
         let is_delayed = store.is_some_and(|store| tables.any(|table| store.is_cold(table)));
         if is_delayed {
             basalt_runtime::sometimes!("cold: a write is throttled");
@@ -91,11 +91,25 @@ impl State {
         is_delayed
     }
 
-    /// Returns whether the write buffers are full, so that writes wait for a flush to end.
-    pub fn are_cold_buffers_full(&self) -> bool {
-        self.cold_buffer_bytes() >= self.config.limits.cold.write_buffer
+    /// Gives the block cache the memory that nothing else uses.
+    pub fn resize_block_cache(&self, env: &Env, replicas: &Replicas, memory: &MemoryState) {
+        let (largest, space) = (env.config.limits.cold.cache, &self.space);
+        let MemoryUse { limit, held, resident, .. } = memory.usage(env, replicas);
+        let unused = (limit / 100 * CACHE_CEILING_PERCENT).saturating_sub(held);
+        // The allocator keeps more than is in use, by an amount that only the resident size shows.
+        let resident_room =
+            (limit / 100 * RESIDENT_CEILING_PERCENT + space.cache_bytes()).saturating_sub(resident);
+        let capacity = unused.min(resident_room).clamp(largest / CACHE_FLOOR_DIVISOR, largest);
+        space.set_cache_capacity(if space.has_files() { capacity } else { 0 });
     }
+}
 
+/// Returns whether the write buffers are full, so that writes wait for a flush to end.
+pub fn are_cold_buffers_full(env: &Env, replicas: &Replicas) -> bool {
+    replicas.cold_buffer_bytes() >= env.config.limits.cold.write_buffer
+}
+
+impl State {
     /// Returns whether this replica of `group` must ignore new log entries, because they
     /// would exhaust its memory: it is not applying any, or it `is_catching_up` and receives them
     /// faster than it applies them. The leader sends them again.
@@ -103,27 +117,15 @@ impl State {
     /// A [repair](super::repair) cannot end without the entries up to its snapshot, so those are
     /// accepted.
     pub fn refuses_entries(&self, group: GroupId, is_catching_up: bool) -> bool {
-        let limit = (2 * self.config.limits.log_before_snapshot).max(PAUSED_LOG_BYTES_MIN);
+        let limit = (2 * self.env.config.limits.log_before_snapshot).max(PAUSED_LOG_BYTES_MIN);
         let repair =
             || self.replication.snapshots.fetching.get(&group).filter(|_| self.cold.is_repairing);
-        self.shard.as_ref().is_some_and(|shard| {
+        self.replicas.shard.as_ref().is_some_and(|shard| {
             (shard.is_apply_paused || shard.is_loading() || is_catching_up)
                 && shard.group.id() == group
                 && shard.group.committed() > shard.applied
                 && shard.group.node().log_bytes() as u64 > limit
                 && repair().is_none_or(|fetch| fetch.index <= shard.last_queued())
         })
-    }
-
-    /// Gives the block cache the memory that nothing else uses.
-    pub fn resize_block_cache(&self) {
-        let (largest, space) = (self.config.limits.cold.cache, &self.cold.space);
-        let MemoryUse { limit, held, resident, .. } = self.memory_use();
-        let unused = (limit / 100 * CACHE_CEILING_PERCENT).saturating_sub(held);
-        // The allocator keeps more than is in use, by an amount that only the resident size shows.
-        let resident_room =
-            (limit / 100 * RESIDENT_CEILING_PERCENT + space.cache_bytes()).saturating_sub(resident);
-        let capacity = unused.min(resident_room).clamp(largest / CACHE_FLOOR_DIVISOR, largest);
-        space.set_cache_capacity(if space.has_files() { capacity } else { 0 });
     }
 }

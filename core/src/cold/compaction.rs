@@ -7,14 +7,17 @@
 
 use std::time::Duration;
 
-use basalt_runtime::DiskErrorKind;
 use basalt_storage::cold::TreeCompaction;
 use basalt_storage::lsm::{LsmError, Merge, Tree};
 
-use super::admission::{FULL, share};
-use super::state::RUNS_BEFORE_COMPACTION;
+use super::admission::{FULL, are_cold_buffers_full, share};
+use super::state::{ColdState, RUNS_BEFORE_COMPACTION};
+use crate::disk_space::log_reserve;
+use crate::disk_space::state::DiskSpace;
+use crate::env::Env;
 use crate::phase::Phase;
-use crate::state::{InstanceHandle, State};
+use crate::replicas::Replicas;
+use crate::state::InstanceHandle;
 use crate::wait;
 
 /// The delay before a failed flush or compaction is tried again.
@@ -31,13 +34,14 @@ pub const BYTES_PER_KEY: usize = 256;
 /// Starts the task if a compaction is due and none is running.
 pub fn start(instance: &InstanceHandle) {
     let state = &mut *instance.borrow_mut();
-    state.count_young_runs();
-    if state.cold.is_compacting || state.now.mono < state.cold.compaction_not_before {
+    state.cold.count_young_runs(&state.replicas);
+    if state.cold.is_compacting || state.env.now.mono < state.cold.compaction_not_before {
         return;
     }
-    if let Some(first) = state.plan_compaction() {
+    if let Some(first) = state.cold.plan_compaction(&state.env, &state.replicas, &state.disk_space)
+    {
         state.cold.is_compacting = true;
-        state.spawner.spawn(compact_all(instance.clone(), first));
+        state.env.spawner.spawn(compact_all(instance.clone(), first));
     }
 }
 
@@ -46,13 +50,13 @@ async fn compact_all(instance: InstanceHandle, first: TreeCompaction) {
     while let Some(compaction) = next {
         let result = compact(&instance, compaction).await;
         let state = &mut *instance.borrow_mut();
-        state.count_young_runs();
+        state.cold.count_young_runs(&state.replicas);
         next = match result {
-            Ok(()) => state.plan_compaction(),
+            Ok(()) => state.cold.plan_compaction(&state.env, &state.replicas, &state.disk_space),
             Err(error) => {
                 tracing::warn!(%error, "could not compact a cold table");
-                state.cold.compaction_not_before = state.now.mono + RETRY_DELAY;
-                state.note_write_error(&error);
+                state.cold.compaction_not_before = state.env.now.mono + RETRY_DELAY;
+                state.disk_space.note_write_error(&error);
                 None
             }
         };
@@ -66,12 +70,21 @@ async fn compact(instance: &InstanceHandle, compaction: TreeCompaction) -> Resul
         next_slice(instance).await;
         let budget = {
             let state = instance.borrow();
-            if !state.shard.as_ref().is_some_and(|shard| compaction.is_wanted(&shard.store)) {
+            if !state
+                .replicas
+                .shard
+                .as_ref()
+                .is_some_and(|shard| compaction.is_wanted(&shard.store))
+            {
                 basalt_runtime::sometimes!("cold: a table is dropped during a compaction");
                 return Ok(());
             }
             let runs = state.cold.young_runs;
-            state.slice_keys(share(runs, RUNS_BEFORE_COMPACTION, 2 * RUNS_BEFORE_COMPACTION))
+            state.cold.slice_keys(
+                &state.env,
+                &state.replicas,
+                share(runs, RUNS_BEFORE_COMPACTION, 2 * RUNS_BEFORE_COMPACTION),
+            )
         };
         if merge.advance(budget * BYTES_PER_KEY).await? {
             break;
@@ -82,11 +95,11 @@ async fn compact(instance: &InstanceHandle, compaction: TreeCompaction) -> Resul
     // A snapshot may keep the inputs on the disk, so the next compaction has that much less room.
     let written: u64 = outputs.iter().map(|file| file.bytes()).sum();
     state.disk_space.free = state.disk_space.free.map(|free| free.saturating_sub(written));
-    if let Some(shard) = &mut state.shard {
+    if let Some(shard) = &mut state.replicas.shard {
         basalt_runtime::sometimes!("cold: a compaction completes");
         compaction.install(&mut shard.store, outputs);
     }
-    state.cold.changed_at = state.now.mono;
+    state.cold.changed_at = state.env.now.mono;
     Ok(())
 }
 
@@ -96,42 +109,38 @@ pub async fn next_slice(instance: &InstanceHandle) {
     wait::pause_for(instance, Duration::ZERO).await;
 }
 
-impl State {
+impl ColdState {
     /// Returns the number of keys in a time slice of work that is behind by `backlog`, which is at most
     /// [`FULL`].
-    pub fn slice_keys(&self, backlog: u64) -> usize {
+    pub fn slice_keys(&self, env: &Env, replicas: &Replicas, backlog: u64) -> usize {
         let wanted = (SLICE_GROWTH_MAX - 1) * backlog / FULL;
         // At the full backlog, writes have stopped and only wait for this work.
-        let is_urgent = self.are_cold_buffers_full();
-        let allowed = self.cold.foreground_rows / FOREGROUND_ROWS_PER_GROWTH;
+        let is_urgent = are_cold_buffers_full(env, replicas);
+        let allowed = self.foreground_rows / FOREGROUND_ROWS_PER_GROWTH;
         let growth = 1 + if is_urgent { wanted } else { wanted.min(allowed) };
-        self.config.limits.cold.slice_keys.max(1) * growth as usize
+        env.config.limits.cold.slice_keys.max(1) * growth as usize
     }
 
     /// Records how much work other than flushes and compactions the last turn did.
-    pub fn measure_foreground_work(&mut self) {
-        let growth = self.shard.as_ref().map_or(0, |shard| shard.store.cold_growth());
-        let written =
-            growth.saturating_sub(std::mem::replace(&mut self.cold.growth_at_turn, growth));
-        self.cold.foreground_rows =
-            (written / BYTES_PER_WRITE).max(self.query.scheduler.rows_last_turn as u64);
+    pub fn measure_foreground_work(&mut self, env: &Env, replicas: &Replicas) {
+        let growth = replicas.shard.as_ref().map_or(0, |shard| shard.store.cold_growth());
+        let written = growth.saturating_sub(std::mem::replace(&mut self.growth_at_turn, growth));
+        self.foreground_rows = (written / BYTES_PER_WRITE).max(env.scheduler.rows_last_turn as u64);
     }
 
-    /// Refuses further growth until the next measurement if `error` shows that the disk is full.
-    pub fn note_write_error(&mut self, error: &LsmError) {
-        if matches!(error, LsmError::Disk(error) if error.kind == DiskErrorKind::NoSpace) {
-            self.disk_space.free = Some(0);
-        }
+    fn count_young_runs(&mut self, replicas: &Replicas) {
+        self.young_runs = replicas.shard.as_ref().map_or(0, |shard| shard.store.young_runs());
     }
 
-    fn count_young_runs(&mut self) {
-        self.cold.young_runs = self.shard.as_ref().map_or(0, |shard| shard.store.young_runs());
-    }
-
-    fn plan_compaction(&self) -> Option<TreeCompaction> {
-        let shard = self.shard.as_ref().filter(|_| self.phase == Phase::Running)?;
-        let room = self.disk_space.free.unwrap_or(u64::MAX).saturating_sub(self.log_reserve());
-        let (options, is_disk_low) = (self.cold.space.options(), self.is_disk_low());
+    fn plan_compaction(
+        &self,
+        env: &Env,
+        replicas: &Replicas,
+        disk_space: &DiskSpace,
+    ) -> Option<TreeCompaction> {
+        let shard = replicas.shard.as_ref().filter(|_| env.phase == Phase::Running)?;
+        let room = disk_space.free.unwrap_or(u64::MAX).saturating_sub(log_reserve(env, replicas));
+        let (options, is_disk_low) = (self.space.options(), disk_space.is_low(env, replicas));
         // No further writes will push the tombstones down, so even a few are worth a compaction.
         let reclaim = |tree: &Tree| is_disk_low.then(|| tree.plan_for_tombstones()).flatten();
         let plan = |tree: &Tree| tree.plan_compaction(&options).or_else(|| reclaim(tree));

@@ -12,8 +12,13 @@ use basalt_storage::{AsOf, Store};
 
 use super::admission::share;
 use super::compaction::{self, RETRY_DELAY, next_slice};
+use super::state::ColdState;
+use crate::disk_space::state::DiskSpace;
+use crate::env::Env;
+use crate::memory::state::MemoryState;
 use crate::phase::Phase;
-use crate::state::{InstanceHandle, State};
+use crate::replicas::Replicas;
+use crate::state::InstanceHandle;
 use crate::wait;
 
 /// The delay after a round that freed nothing, and between checks of a blocked eviction.
@@ -24,9 +29,9 @@ const SNAPSHOT_FLUSH_DIVISOR: u64 = 4;
 /// Starts the task unless it is running or has recently failed.
 pub fn start(instance: &InstanceHandle) {
     let state = &mut *instance.borrow_mut();
-    if !state.cold.is_flushing && state.now.mono >= state.cold.flush_not_before {
+    if !state.cold.is_flushing && state.env.now.mono >= state.cold.flush_not_before {
         state.cold.is_flushing = true;
-        state.spawner.spawn(run(instance.clone()));
+        state.env.spawner.spawn(run(instance.clone()));
     }
 }
 
@@ -36,22 +41,24 @@ async fn run(instance: InstanceHandle) {
     (state.cold.is_flushing, state.cold.has_flush_failed) = (false, result.is_err());
     if let Err(error) = result {
         tracing::warn!(%error, "could not flush or index a cold table");
-        state.cold.flush_not_before = state.now.mono + RETRY_DELAY;
-        state.note_write_error(&error);
+        state.cold.flush_not_before = state.env.now.mono + RETRY_DELAY;
+        state.disk_space.note_write_error(&error);
     }
 }
 
 /// Runs rounds and index build steps for as long as they are due and make progress.
 async fn work(instance: &InstanceHandle) -> Result<(), LsmError> {
-    while instance.borrow().phase == Phase::Running {
-        let is_due = instance.borrow().is_flush_due();
-        let has_flushed = is_due && flush_all(instance).await?;
-        let step = instance.borrow().begin_index_build_step();
+    while instance.borrow().env.phase == Phase::Running {
+        let has_flushed = is_flush_due(instance) && flush_all(instance).await?;
+        let step = {
+            let state = &*instance.borrow();
+            state.cold.begin_index_build_step(&state.env, &state.replicas, &state.disk_space)
+        };
         if let Some(step) = step {
             build_index(instance, step).await?;
         } else if !has_flushed {
             let state = &mut *instance.borrow_mut();
-            state.cold.flush_not_before = state.now.mono + POLL_INTERVAL;
+            state.cold.flush_not_before = state.env.now.mono + POLL_INTERVAL;
             break;
         }
         next_slice(instance).await;
@@ -67,7 +74,10 @@ async fn flush_all(instance: &InstanceHandle) -> Result<bool, LsmError> {
     let growth = with_store(instance, |store| store.cold_growth());
     let (mut has_flushed, mut result) = (false, Ok(()));
     for table in tables {
-        let flush = instance.borrow_mut().begin_flush(table);
+        let flush = {
+            let state = &mut *instance.borrow_mut();
+            state.cold.begin_flush(&state.env, &mut state.replicas, &state.memory, table)
+        };
         if let Some(flush) = flush {
             has_flushed = true;
             // A damaged table must not keep the others in memory.
@@ -81,7 +91,7 @@ async fn flush_all(instance: &InstanceHandle) -> Result<bool, LsmError> {
     let written = with_store(instance, |store| store.cold_growth()).saturating_sub(growth);
     let state = &mut *instance.borrow_mut();
     state.cold.flush_rounds += 1;
-    state.cold.unflushable_bytes = state.cold_buffer_bytes().saturating_sub(written);
+    state.cold.unflushable_bytes = state.replicas.cold_buffer_bytes().saturating_sub(written);
     result.map(|()| has_flushed)
 }
 
@@ -128,12 +138,12 @@ async fn evict(instance: &InstanceHandle, mut eviction: Eviction) {
 
 async fn build_index(instance: &InstanceHandle, mut step: IndexBuildStep) -> Result<(), LsmError> {
     let (space, limits) =
-        (instance.borrow().cold.space.clone(), instance.borrow().config.limits.cold);
+        (instance.borrow().cold.space.clone(), instance.borrow().env.config.limits.cold);
     let mut pins = Pins::default();
     loop {
         match with_store(instance, |store| step.scan(store, 4 * limits.slice_keys.max(1))) {
             Ok(true) => break,
-            Ok(false) if step.bytes() >= limits.flush_at || instance.borrow().is_flush_due() => {
+            Ok(false) if step.bytes() >= limits.flush_at || is_flush_due(instance) => {
                 break;
             }
             Ok(false) => next_slice(instance).await,
@@ -153,63 +163,97 @@ async fn build_index(instance: &InstanceHandle, mut step: IndexBuildStep) -> Res
 }
 
 fn note_new_run(instance: &InstanceHandle) {
-    let now = instance.borrow().now.mono;
+    let now = instance.borrow().env.now.mono;
     instance.borrow_mut().cold.changed_at = now;
     compaction::start(instance);
 }
 
+fn is_flush_due(instance: &InstanceHandle) -> bool {
+    let state = &*instance.borrow();
+    state.cold.is_flush_due(&state.env, &state.replicas)
+}
+
 fn flush_slice(instance: &InstanceHandle) -> usize {
-    instance.borrow().flush_slice()
+    let state = &*instance.borrow();
+    state.cold.flush_slice(&state.env, &state.replicas)
 }
 
 fn with_store<T>(instance: &InstanceHandle, access: impl FnOnce(&mut Store) -> T) -> T {
-    access(&mut instance.borrow_mut().shard.as_mut().expect("the task starts after recovery").store)
+    access(
+        &mut instance
+            .borrow_mut()
+            .replicas
+            .shard
+            .as_mut()
+            .expect("the task starts after recovery")
+            .store,
+    )
 }
 
-impl State {
+impl ColdState {
     /// Returns whether the write buffers should be flushed now.
-    pub fn is_flush_due(&self) -> bool {
-        let limits = self.config.limits.cold;
+    pub fn is_flush_due(&self, env: &Env, replicas: &Replicas) -> bool {
+        let limits = env.config.limits.cold;
         // If readers held back the last round, wait for enough new writes to make another worthwhile.
         let worthwhile =
-            (self.cold.unflushable_bytes + limits.flush_at / 2).min(limits.write_buffer / 2);
-        self.cold.is_flush_requested || self.cold_buffer_bytes() >= limits.flush_at.max(worthwhile)
+            (self.unflushable_bytes + limits.flush_at / 2).min(limits.write_buffer / 2);
+        self.is_flush_requested || replicas.cold_buffer_bytes() >= limits.flush_at.max(worthwhile)
     }
 
     /// Returns whether a snapshot of `group` may start. If it would have to copy large write buffers,
     /// requests a flush, whose files it can refer to instead.
-    pub fn flush_before_snapshot(&mut self, group: GroupId) -> bool {
+    pub fn flush_before_snapshot(
+        &mut self,
+        env: &Env,
+        replicas: &Replicas,
+        group: GroupId,
+    ) -> bool {
         let is_small =
-            self.cold_buffer_bytes() < self.config.limits.cold.flush_at / SNAPSHOT_FLUSH_DIVISOR;
-        if group == GroupId::RING || is_small || self.cold.has_flush_failed {
+            replicas.cold_buffer_bytes() < env.config.limits.cold.flush_at / SNAPSHOT_FLUSH_DIVISOR;
+        if group == GroupId::RING || is_small || self.has_flush_failed {
             return true;
         }
-        let cold = &mut self.cold;
-        let round = *cold.round_before_snapshot.get_or_insert(cold.flush_rounds + 1);
-        cold.is_flush_requested |= cold.flush_rounds < round;
-        cold.flush_rounds >= round
+        let round = *self.round_before_snapshot.get_or_insert(self.flush_rounds + 1);
+        self.is_flush_requested |= self.flush_rounds < round;
+        self.flush_rounds >= round
     }
 
-    fn flush_slice(&self) -> usize {
-        let limits = self.config.limits.cold;
-        self.slice_keys(share(self.cold_buffer_bytes(), limits.flush_at, limits.write_buffer / 2))
+    fn flush_slice(&self, env: &Env, replicas: &Replicas) -> usize {
+        let limits = env.config.limits.cold;
+        self.slice_keys(
+            env,
+            replicas,
+            share(replicas.cold_buffer_bytes(), limits.flush_at, limits.write_buffer / 2),
+        )
     }
 
-    fn begin_flush(&mut self, table: TableId) -> Option<Flush> {
-        let may_pass_readers = self.cold_buffer_bytes() >= self.config.limits.cold.write_buffer / 2
-            || self.is_under_memory_pressure()
+    fn begin_flush(
+        &self,
+        env: &Env,
+        replicas: &mut Replicas,
+        memory: &MemoryState,
+        table: TableId,
+    ) -> Option<Flush> {
+        let may_pass_readers = replicas.cold_buffer_bytes()
+            >= env.config.limits.cold.write_buffer / 2
+            || memory.is_under_pressure(env)
             || basalt_runtime::buggify!("cold: a flush passes readers early");
         let may_stage =
-            may_pass_readers || self.cold_buffer_bytes() >= self.config.limits.cold.stage_at;
-        let shard = self.shard.as_mut()?;
+            may_pass_readers || replicas.cold_buffer_bytes() >= env.config.limits.cold.stage_at;
+        let shard = replicas.shard.as_mut()?;
         let applied = AsOf { ts: shard.applied_at, log_index: shard.applied };
         let horizon = FlushHorizon { applied, may_pass_readers, may_stage };
-        shard.store.begin_flush(table, horizon, &self.cold.space)
+        shard.store.begin_flush(table, horizon, &self.space)
     }
 
     /// Starts the next step of an index build, unless there is none or the disk has no room for it.
-    pub fn begin_index_build_step(&self) -> Option<IndexBuildStep> {
-        let store = &self.shard.as_ref().filter(|_| !self.is_disk_low())?.store;
-        store.cold_tables().find_map(|table| store.begin_index_build_step(table, &self.cold.space))
+    pub fn begin_index_build_step(
+        &self,
+        env: &Env,
+        replicas: &Replicas,
+        disk_space: &DiskSpace,
+    ) -> Option<IndexBuildStep> {
+        let store = &replicas.shard.as_ref().filter(|_| !disk_space.is_low(env, replicas))?.store;
+        store.cold_tables().find_map(|table| store.begin_index_build_step(table, &self.space))
     }
 }

@@ -2,9 +2,14 @@
 
 use std::time::Duration;
 
+use super::state::ColdState;
 use super::{compaction, flush, read, repair, spill};
+use crate::disk_space::state::DiskSpace;
+use crate::env::Env;
+use crate::memory::state::MemoryState;
 use crate::phase::Phase;
-use crate::state::{InstanceHandle, State};
+use crate::replicas::Replicas;
+use crate::state::InstanceHandle;
 
 /// The interval between the checks that examine all files.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -17,23 +22,33 @@ const REMOVALS_PER_TURN: usize = 64;
 pub fn advance(instance: &InstanceHandle) {
     let (is_flush_due, checks_tables, checks_files) = {
         let state = &mut *instance.borrow_mut();
-        if !state.has_cold_work() {
+        if !state.cold.has_work(&state.env, &state.replicas) {
             return;
         }
         read::transfer_if_disk_stalled(state);
-        state.update_cold_throttle();
-        state.measure_foreground_work();
-        state.resize_block_cache();
+        state.cold.update_throttle(&state.env, &mut state.replicas);
+        state.cold.measure_foreground_work(&state.env, &state.replicas);
+        state.cold.resize_block_cache(&state.env, &state.replicas, &state.memory);
         state.cold.space.remove_obsolete_files(REMOVALS_PER_TURN);
-        state.cold.unflushable_bytes = state.cold.unflushable_bytes.min(state.cold_buffer_bytes());
-        let now = state.now.mono;
+        state.cold.unflushable_bytes =
+            state.cold.unflushable_bytes.min(state.replicas.cold_buffer_bytes());
+        let now = state.env.now.mono;
         (
-            state.is_flush_due(),
+            state.cold.is_flush_due(&state.env, &state.replicas),
             now >= state.cold.next_table_check,
             now >= state.cold.next_file_check,
         )
     };
-    let has_work = checks_tables && instance.borrow_mut().check_cold_tables();
+    let has_work = {
+        let state = &mut *instance.borrow_mut();
+        checks_tables
+            && state.cold.check_tables(
+                &state.env,
+                &mut state.replicas,
+                &state.memory,
+                &state.disk_space,
+            )
+    };
     if is_flush_due || has_work {
         flush::start(instance);
     }
@@ -49,18 +64,20 @@ pub fn advance(instance: &InstanceHandle) {
 
 fn check_files(instance: &InstanceHandle) {
     let state = &mut *instance.borrow_mut();
-    state.cold.next_file_check = state.now.mono + FILE_CHECK_INTERVAL;
+    state.cold.next_file_check = state.env.now.mono + FILE_CHECK_INTERVAL;
     // The readers that held back the last flush may have ended.
     state.cold.unflushable_bytes = 0;
     // Deletions free disk space only after they are flushed.
-    let (now, has_rows) = (state.now.mono, state.cold_buffer_bytes() > 0);
+    let (now, has_rows) = (state.env.now.mono, state.replicas.cold_buffer_bytes() > 0);
     let since = has_rows.then(|| state.cold.buffered_since.unwrap_or(now));
-    let is_due = since.is_some_and(|at| state.is_disk_low() || now.since(at) >= BUFFER_AGE_MAX);
+    let is_due = since.is_some_and(|at| {
+        state.disk_space.is_low(&state.env, &state.replicas) || now.since(at) >= BUFFER_AGE_MAX
+    });
     state.cold.buffered_since = since;
     state.cold.is_flush_requested |= is_due;
     state.release_snapshot_files();
     if !std::mem::replace(&mut state.cold.is_checking_disk, true) {
-        state.spawner.spawn(check_disk(instance.clone()));
+        state.env.spawner.spawn(check_disk(instance.clone()));
     }
 }
 
@@ -71,26 +88,33 @@ async fn check_disk(instance: InstanceHandle) {
     (cold.is_checking_disk, cold.is_damage_confirmed) = (false, is_damaged);
 }
 
-impl State {
-    fn has_cold_work(&self) -> bool {
-        let (space, shard) = (&self.cold.space, self.shard.as_ref());
+impl ColdState {
+    fn has_work(&self, env: &Env, replicas: &Replicas) -> bool {
+        let (space, shard) = (&self.space, replicas.shard.as_ref());
         let is_in_use = shard
             .is_some_and(|shard| shard.store.has_cold_tables() || shard.is_apply_paused)
-            || self.cold.throttle.is_delaying
+            || self.throttle.is_delaying
             || space.has_files()
             || space.obsolete_files() > 0
             || space.cache_bytes() > 0;
-        is_in_use && self.phase == Phase::Running
+        is_in_use && env.phase == Phase::Running
     }
 
     /// Runs the checks that examine all tables, and returns whether the flush task has work.
-    fn check_cold_tables(&mut self) -> bool {
-        self.cold.next_table_check = self.now.mono + self.config.times.group.tick;
-        self.cold.is_flush_requested |=
-            self.is_under_memory_pressure() && self.cold_buffer_bytes() > 0;
-        self.shard
+    fn check_tables(
+        &mut self,
+        env: &Env,
+        replicas: &mut Replicas,
+        memory: &MemoryState,
+        disk_space: &DiskSpace,
+    ) -> bool {
+        self.next_table_check = env.now.mono + env.config.times.group.tick;
+        self.is_flush_requested |=
+            memory.is_under_pressure(env) && replicas.cold_buffer_bytes() > 0;
+        replicas
+            .shard
             .iter_mut()
             .for_each(|shard| shard.store.release_retained_files(shard.applied_at));
-        self.cold.is_flush_requested || self.begin_index_build_step().is_some()
+        self.is_flush_requested || self.begin_index_build_step(env, replicas, disk_space).is_some()
     }
 }

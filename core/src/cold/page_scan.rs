@@ -45,7 +45,7 @@ pub async fn read_page<T>(
     loop {
         wait::yield_if_slice_spent(instance).await;
         let (mut page, result) = read()?;
-        instance.borrow().charge_rows(page.examined);
+        instance.borrow().env.charge_rows(page.examined);
         match page.wait.take().filter(|_| page.examined == 0) {
             Some(wait) => pins.absorb(super::read::load(instance, wait).await?),
             None => return Ok((page, result)),

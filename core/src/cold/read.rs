@@ -31,11 +31,11 @@ pub fn load(
 ) -> impl Future<Output = SqlResult<Pins>> + use<> {
     basalt_runtime::sometimes!("cold: a read waits for the disk");
     let state = &mut *instance.borrow_mut();
-    let (loaded, resolver) = state.spawner.completion();
-    let (space, retry_at) = (state.cold.space.clone(), state.now.mono + wait::RETRY_DELAY);
-    let pause = wait.needs_index.then(|| state.sleep_until(retry_at));
+    let (loaded, resolver) = state.env.spawner.completion();
+    let (space, retry_at) = (state.cold.space.clone(), state.env.now.mono + wait::RETRY_DELAY);
+    let pause = wait.needs_index.then(|| state.env.sleep_until(retry_at));
     let instance = instance.clone();
-    state.spawner.spawn(async move {
+    state.env.spawner.spawn(async move {
         if let Some(pause) = pause {
             pause.await;
         }
@@ -50,7 +50,7 @@ pub fn load(
 fn begin_load(state: &mut State) -> u64 {
     let number = state.cold.pending_loads.last().map_or(0, |last| last + 1);
     if number == 0 {
-        state.cold.read_progress_at = state.now.mono;
+        state.cold.read_progress_at = state.env.now.mono;
     }
     state.cold.pending_loads.insert(number);
     number
@@ -60,14 +60,15 @@ fn begin_load(state: &mut State) -> u64 {
 /// later ones while the disk hangs. On a disk that is merely overloaded, the oldest ones keep ending.
 fn end_load(state: &mut State, number: u64) {
     if state.cold.pending_loads.first() == Some(&number) {
-        state.cold.read_progress_at = state.now.mono;
+        state.cold.read_progress_at = state.env.now.mono;
     }
     state.cold.pending_loads.remove(&number);
 }
 
 fn is_disk_stalled(state: &State) -> bool {
-    let timeout = state.config.times.group.election_timeout() * STALLED_TIMEOUTS;
-    !state.cold.pending_loads.is_empty() && state.now.mono >= state.cold.read_progress_at + timeout
+    let timeout = state.env.config.times.group.election_timeout() * STALLED_TIMEOUTS;
+    !state.cold.pending_loads.is_empty()
+        && state.env.now.mono >= state.cold.read_progress_at + timeout
 }
 
 /// Runs a follower's `read`, or abandons it and returns `None` if the disk stops answering. The
@@ -76,11 +77,10 @@ pub async fn unless_disk_stalls<T>(
     instance: &InstanceHandle,
     read: impl Future<Output = T>,
 ) -> Option<T> {
-    let has_cold_tables =
-        instance.borrow().shard.as_ref().is_some_and(|shard| shard.store.has_cold_tables());
+    let has_cold_tables = instance.borrow().replicas.has_cold_tables();
     let mut read = pin!(read);
     let mut stall = pin!(async {
-        let interval = instance.borrow().config.times.group.election_timeout();
+        let interval = instance.borrow().env.config.times.group.election_timeout();
         while !is_disk_stalled(&instance.borrow()) {
             wait::pause_for(instance, interval).await;
         }
@@ -99,11 +99,13 @@ pub fn transfer_if_disk_stalled(state: &mut State) {
     if !is_disk_stalled(state) {
         return;
     }
-    let Some(shard) = state.shard.as_mut().filter(|shard| shard.group.is_leader()) else { return };
+    let Some(shard) = state.replicas.shard.as_mut().filter(|shard| shard.group.is_leader()) else {
+        return;
+    };
     if let Some(successor) = shard.group.successor() {
         basalt_runtime::sometimes!("cold: a leader with stalled reads transfers leadership");
         tracing::warn!("reads of cold tables are stalled, transferring leadership");
-        state.cold.read_progress_at = state.now.mono;
+        state.cold.read_progress_at = state.env.now.mono;
         shard.group.transfer_leader(successor);
     }
 }
@@ -146,7 +148,7 @@ pub async fn find_existing(
         let (batch, mut wait) = (writes.iter().enumerate().skip(checked), ColdWait::default());
         {
             let state = instance.borrow();
-            let store = &state.shard.as_ref().ok_or_else(starting)?.store;
+            let store = &state.replicas.shard.as_ref().ok_or_else(starting)?.store;
             for (at, write) in batch.take(CONCURRENT_READS) {
                 let reader = store.cold_reader(write.table, Timestamp::MAX, Access::Background);
                 match reader.and_then(Result::ok).map(|cold| cold.get(write.bucket, &write.key)) {

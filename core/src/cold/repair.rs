@@ -16,6 +16,7 @@ use basalt_consensus::raft;
 use basalt_storage::snapshot::SnapshotError;
 
 use super::message::ColdRequest;
+use crate::replicas::Replicas;
 use crate::replication::snapshot::install::{fetch, load_installed};
 use crate::replication::snapshot::state::{SnapshotFetch, StagedSnapshot};
 use crate::rpc::client::call_instance;
@@ -37,26 +38,26 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Hands over leadership or starts a repair if this replica has a damaged file.
 pub fn advance(instance: &InstanceHandle) {
     let state = &mut *instance.borrow_mut();
-    let now = state.now.mono;
+    let now = state.env.now.mono;
     if state.cold.is_repairing || now < state.cold.repair_not_before {
         return;
     }
     state.cold.repair_not_before = now + CHECK_INTERVAL;
-    if !state.cold.is_damage_confirmed || !state.has_damaged_files() {
+    if !state.cold.is_damage_confirmed || !state.cold.has_damaged_files(&state.replicas) {
         return;
     }
-    let Some(shard) = &mut state.shard else { return };
+    let Some(shard) = &mut state.replicas.shard else { return };
     if shard.group.is_leader() && now >= state.cold.handover_not_before {
         // Choose at random, because the best candidate may be damaged too.
         let candidates: Vec<InstanceId> = shard.group.transfer_candidates().map(|p| p.id).collect();
-        if let Some(successor) = state.rng.choose(&candidates) {
+        if let Some(successor) = state.env.rng.choose(&candidates) {
             tracing::warn!("a cold table has a damaged file: transferring leadership");
             state.cold.handover_not_before = now + HANDOVER_INTERVAL;
             shard.group.transfer_leader(*successor);
         }
     } else if let Some(leader) = shard.group.leader().filter(|_| shard.is_following()) {
         (state.cold.is_repairing, shard.is_apply_paused) = (true, true);
-        state.spawner.spawn(run(instance.clone(), shard.group.id(), leader));
+        state.env.spawner.spawn(run(instance.clone(), shard.group.id(), leader));
     }
 }
 
@@ -72,11 +73,11 @@ async fn run(instance: InstanceHandle, group: GroupId, leader: InstanceId) {
         }
         Err(error) => {
             tracing::warn!(%error, "could not replace the damaged files");
-            state.cold.repair_not_before = state.now.mono + RETRY_DELAY;
+            state.cold.repair_not_before = state.env.now.mono + RETRY_DELAY;
         }
     }
     state.cold.is_repairing = false;
-    state.update_cold_throttle();
+    state.cold.update_throttle(&state.env, &mut state.replicas);
 }
 
 async fn repair(
@@ -88,19 +89,24 @@ async fn repair(
     let address = {
         let state = &mut *instance.borrow_mut();
         let is_free = !state.replication.snapshots.fetching.contains_key(&group);
-        let found = state.address_of(leader).zip(state.group(group).map(|member| member.term()));
-        let (address, term) =
-            found.filter(|_| is_free && state.may_skip_to(index)).ok_or_else(superseded)?;
-        let begun = SnapshotFetch::new(term, index, address.clone(), state.now.mono);
+        let found = state
+            .rpc
+            .address_of(&state.replicas, leader)
+            .zip(state.replicas.group(group).map(|member| member.term()));
+        let (address, term) = found
+            .filter(|_| is_free && may_skip_to(&state.replicas, index))
+            .ok_or_else(superseded)?;
+        let begun = SnapshotFetch::new(term, index, address.clone(), state.env.now.mono);
         state.replication.snapshots.fetching.insert(group, begun);
         address
     };
     let result = match fetch(instance, group, index, &address).await {
         Ok(staged) => {
-            let deadline = instance.borrow().now.mono + STEP_TIMEOUT;
-            let is_behind =
-                |state: &State| state.shard.as_ref().is_some_and(|s| s.last_queued() < index);
-            while is_behind(&instance.borrow()) && instance.borrow().now.mono < deadline {
+            let deadline = instance.borrow().env.now.mono + STEP_TIMEOUT;
+            let is_behind = |state: &State| {
+                state.replicas.shard.as_ref().is_some_and(|s| s.last_queued() < index)
+            };
+            while is_behind(&instance.borrow()) && instance.borrow().env.now.mono < deadline {
                 wait::pause(instance).await;
             }
             instance.borrow_mut().install_repair(index, staged)
@@ -122,11 +128,12 @@ async fn find_snapshot(
     leader: InstanceId,
 ) -> Result<LogIndex, SnapshotError> {
     // Give up eventually, because the leader's snapshots may be failing.
-    let give_up_at = instance.borrow().leader_wait_deadline();
-    while instance.borrow().now.mono < give_up_at {
-        let after = instance.borrow().shard.as_ref().map_or(LogIndex(0), |shard| shard.applied);
+    let give_up_at = instance.borrow().env.leader_wait_deadline();
+    while instance.borrow().env.now.mono < give_up_at {
+        let after =
+            instance.borrow().replicas.shard.as_ref().map_or(LogIndex(0), |shard| shard.applied);
         let request = RequestKind::Cold(ColdRequest::FindSnapshot { after });
-        let deadline = instance.borrow().now.mono + STEP_TIMEOUT;
+        let deadline = instance.borrow().env.now.mono + STEP_TIMEOUT;
         match call_instance(instance, leader, group, request, deadline).await {
             RpcOutcome::Response(ResponseKind::Applied { index }) => return Ok(index),
             RpcOutcome::Response(ResponseKind::Done) => {
@@ -142,18 +149,19 @@ fn superseded() -> SnapshotError {
     SnapshotError::Corrupt("it no longer follows this replica's state".into())
 }
 
-impl State {
-    fn may_skip_to(&self, index: LogIndex) -> bool {
-        self.shard.as_ref().is_some_and(|shard| shard.is_following() && shard.applied < index)
-    }
+fn may_skip_to(replicas: &Replicas, index: LogIndex) -> bool {
+    replicas.shard.as_ref().is_some_and(|shard| shard.is_following() && shard.applied < index)
+}
 
+impl State {
     fn install_repair(
         &mut self,
         index: LogIndex,
         staged: StagedSnapshot,
     ) -> Result<(), SnapshotError> {
-        let may_skip = self.may_skip_to(index);
-        let (Some(shard), StagedSnapshot::Shard(fetched)) = (&mut self.shard, staged) else {
+        let may_skip = may_skip_to(&self.replicas, index);
+        let (Some(shard), StagedSnapshot::Shard(fetched)) = (&mut self.replicas.shard, staged)
+        else {
             return Err(superseded());
         };
         let (unloaded, position) = *fetched;
@@ -165,7 +173,12 @@ impl State {
         let (group, term) = (shard.group.id(), shard.applied_term);
         let membership = shard.group.membership().clone();
         self.transactions.close_all();
-        self.register_snapshot(group, raft::SnapshotMeta { index, term, membership });
+        self.replication.register_snapshot(
+            &mut self.env,
+            &mut self.replicas,
+            group,
+            raft::SnapshotMeta { index, term, membership },
+        );
         Ok(())
     }
 }

@@ -12,7 +12,12 @@ use basalt_runtime::DiskError;
 use basalt_storage::lsm::{COLD_DIR, FileName};
 use basalt_storage::snapshot::{self, SnapshotError};
 
+use super::state::ColdState;
+use crate::disk_space::state::DiskSpace;
+use crate::env::Env;
+use crate::replicas::Replicas;
 use crate::replication::snapshot::file::read_cold_files;
+use crate::replication::state::ReplicationState;
 use crate::state::{InstanceHandle, State};
 
 /// The time without a flush or compaction after which the instance counts as idle.
@@ -26,7 +31,7 @@ const BUSY_GARBAGE_INTERVALS: u64 = 8;
 /// Registers the files of the snapshots of `group` that recovery has not loaded, and queues all other
 /// files for removal.
 pub async fn finish_recovery(instance: &InstanceHandle, group: GroupId) -> Result<(), DiskError> {
-    let (disk, space) = (instance.borrow().disk.clone(), instance.borrow().cold.space.clone());
+    let (disk, space) = (instance.borrow().env.disk.clone(), instance.borrow().cold.space.clone());
     if disk.list(COLD_DIR).await?.is_empty() {
         return Ok(());
     }
@@ -35,7 +40,7 @@ pub async fn finish_recovery(instance: &InstanceHandle, group: GroupId) -> Resul
     for index in indexes.unwrap_or_default() {
         if !instance.borrow().cold.snapshot_files.contains_key(&index) {
             match read_cold_files(instance, group, index).await {
-                Ok(files) => instance.borrow_mut().retain_snapshot_files(index, files),
+                Ok(files) => instance.borrow_mut().cold.retain_snapshot_files(index, files),
                 // The next startup may be able to read this snapshot, and to need it.
                 Err(SnapshotError::Disk(_)) => is_complete = false,
                 Err(_) => {}
@@ -47,22 +52,53 @@ pub async fn finish_recovery(instance: &InstanceHandle, group: GroupId) -> Resul
     if is_complete { space.find_orphans().await } else { Ok(()) }
 }
 
-impl State {
+impl ColdState {
     /// Keeps `files` on the disk until the snapshot at `index` is removed.
     pub fn retain_snapshot_files(&mut self, index: LogIndex, files: super::state::Files) {
-        self.cold.snapshot_files.insert(index, files);
+        self.snapshot_files.insert(index, files);
     }
 
     /// Returns the replica set if it needs a new snapshot because of its cold files.
-    pub fn group_wanting_cold_snapshot(&self) -> Option<GroupId> {
-        let group = &self.shard.as_ref()?.group;
-        (group.node().snapshot().index <= self.cold.snapshot_wanted_after?).then(|| group.id())
+    pub fn group_wanting_snapshot(&self, replicas: &Replicas) -> Option<GroupId> {
+        let group = &replicas.shard.as_ref()?.group;
+        (group.node().snapshot().index <= self.snapshot_wanted_after?).then(|| group.id())
     }
 
+    /// Returns the bytes of obsolete files that justify a snapshot of `cost` bytes, beside `live` bytes
+    /// of current files.
+    fn garbage_limit(
+        &self,
+        env: &Env,
+        replicas: &Replicas,
+        disk_space: &DiskSpace,
+        live: u64,
+        cost: u64,
+    ) -> u64 {
+        if disk_space.is_low(env, replicas) {
+            cost / 4
+        } else if env.now.mono.since(self.changed_at) >= IDLE_AFTER {
+            cost.max(live / IDLE_GARBAGE_DIVISOR)
+        } else {
+            (live / BUSY_GARBAGE_DIVISOR)
+                .max(BUSY_GARBAGE_INTERVALS * replicas.snapshot_interval(env))
+        }
+    }
+}
+
+fn drop_fallback(replication: &mut ReplicationState, group: GroupId, newest: LogIndex) {
+    if replication.snapshots.fallback.remove(&group).is_some() {
+        replication.persistence.release(group, newest);
+        replication.snapshots.needs_cleanup.insert(group);
+    }
+}
+
+impl State {
     /// Frees the files that only an abandoned transfer needs, and requests a snapshot if that would
     /// free enough space or replace a damaged file.
     pub fn release_snapshot_files(&mut self) {
-        let Some(shard) = self.shard.as_ref().filter(|shard| !shard.is_loading()) else { return };
+        let Some(shard) = self.replicas.shard.as_ref().filter(|shard| !shard.is_loading()) else {
+            return;
+        };
         let (group, newest) = (shard.group.id(), shard.group.node().snapshot().index);
         self.cold.fetched.take_if(|(index, _)| *index <= shard.applied);
         let live: BTreeMap<FileName, u64> =
@@ -75,7 +111,14 @@ impl State {
         let obsolete = obsolete_in(newest).chain(fallback.into_iter().flat_map(obsolete_in));
         let obsolete: BTreeSet<_> = obsolete.map(|file| (file.name(), file.bytes())).collect();
         let garbage: u64 = obsolete.iter().map(|(_, bytes)| bytes).sum();
-        let is_due = garbage > self.garbage_limit(live.values().sum(), shard.store.bytes());
+        let is_due = garbage
+            > self.cold.garbage_limit(
+                &self.env,
+                &self.replicas,
+                &self.disk_space,
+                live.values().sum(),
+                shard.store.bytes(),
+            );
         if !is_due && !obsolete_in(newest).any(|file| file.is_damaged()) {
             return;
         }
@@ -84,28 +127,11 @@ impl State {
         // Only a leader can append the entry that a further snapshot needs.
         let is_stuck = !shard.group.is_leader() && shard.applied == newest;
         let snapshots = &self.replication.snapshots;
-        if is_due && (is_stuck || self.is_disk_low()) && !snapshots.unreadable.contains_key(&group)
+        if is_due
+            && (is_stuck || self.disk_space.is_low(&self.env, &self.replicas))
+            && !snapshots.unreadable.contains_key(&group)
         {
-            self.drop_fallback(group, newest);
-        }
-    }
-
-    /// Returns the bytes of obsolete files that justify a snapshot of `cost` bytes, beside `live` bytes
-    /// of current files.
-    fn garbage_limit(&self, live: u64, cost: u64) -> u64 {
-        if self.is_disk_low() {
-            cost / 4
-        } else if self.now.mono.since(self.cold.changed_at) >= IDLE_AFTER {
-            cost.max(live / IDLE_GARBAGE_DIVISOR)
-        } else {
-            (live / BUSY_GARBAGE_DIVISOR).max(BUSY_GARBAGE_INTERVALS * self.snapshot_interval())
-        }
-    }
-
-    fn drop_fallback(&mut self, group: GroupId, newest: LogIndex) {
-        if self.replication.snapshots.fallback.remove(&group).is_some() {
-            self.replication.persistence.release(group, newest);
-            self.replication.snapshots.needs_cleanup.insert(group);
+            drop_fallback(&mut self.replication, group, newest);
         }
     }
 }

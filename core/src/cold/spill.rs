@@ -13,6 +13,7 @@ use basalt_storage::lsm::{Compaction, LsmError, Merge};
 
 use super::compaction::{BYTES_PER_KEY, next_slice};
 use super::read::read_error;
+use crate::env::Env;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 
@@ -51,7 +52,7 @@ fn start(instance: &InstanceHandle, id: TransactionId) -> Option<Rc<SpillTask>> 
     let state = &mut *instance.borrow_mut();
     let (task, is_new) = state.transactions.spill_task(id)?;
     if is_new {
-        state.spawner.spawn(Spiller { instance: instance.clone(), task: task.clone() }.run());
+        state.env.spawner.spawn(Spiller { instance: instance.clone(), task: task.clone() }.run());
     }
     Some(task)
 }
@@ -73,7 +74,7 @@ impl Spiller {
         loop {
             let next = {
                 let state = &mut *self.instance.borrow_mut();
-                let limits = state.spill_limits();
+                let limits = spill_limits(&state.env);
                 state.transactions.next_spill_work(&self.task, &state.cold.space, limits)
             };
             match next {
@@ -92,13 +93,13 @@ impl Spiller {
         next_slice(&self.instance).await;
         let state = &mut *self.instance.borrow_mut();
         state.transactions.spilling_buffer(&self.task)?;
-        Some(SLICE_FACTOR * state.slice_keys(0))
+        Some(SLICE_FACTOR * state.cold.slice_keys(&state.env, &state.replicas, 0))
     }
 
     async fn write(&self, table: TableId, mut spill: Spill) -> Result<(), LsmError> {
         let (space, limits) = {
             let state = self.instance.borrow();
-            (state.cold.space.clone(), state.spill_limits())
+            (state.cold.space.clone(), spill_limits(&state.env))
         };
         let mut is_last = false;
         while !is_last {
@@ -144,30 +145,32 @@ impl Spiller {
     }
 }
 
-impl State {
-    fn spill_limits(&self) -> SpillLimits {
-        let limits = &self.config.limits;
-        SpillLimits { writes: limits.cold.spill_at, locks: limits.statement_memory as u64 / 3 }
-    }
+fn spill_limits(env: &Env) -> SpillLimits {
+    let limits = &env.config.limits;
+    SpillLimits { writes: limits.cold.spill_at, locks: limits.statement_memory as u64 / 3 }
+}
 
+impl State {
     fn is_spill_due(&self, id: TransactionId) -> bool {
-        self.transactions.is_spill_due(id, self.spill_limits())
+        self.transactions.is_spill_due(id, spill_limits(&self.env))
     }
 
     /// Returns the transaction of `context` if it must spill before it buffers more writes.
     #[inline]
     pub fn transaction_to_spill(&self, context: &SessionContext) -> Option<TransactionId> {
         let has_cold_tables =
-            self.shard.as_ref().is_some_and(|shard| shard.store.has_cold_tables());
+            self.replicas.shard.as_ref().is_some_and(|shard| shard.store.has_cold_tables());
         let id = context.transaction.as_ref().filter(|_| has_cold_tables)?.id();
         self.is_spill_due(id).then_some(id)
     }
 
     /// Converts the failure of a spill to the error that the waiting statement reports.
     fn spill_error(&mut self, error: LsmError) -> SqlError {
-        self.note_write_error(&error);
+        self.disk_space.note_write_error(&error);
         match &error {
-            LsmError::Disk(disk) if disk.kind == DiskErrorKind::NoSpace => self.disk_full_error(),
+            LsmError::Disk(disk) if disk.kind == DiskErrorKind::NoSpace => {
+                self.disk_space.full_error()
+            }
             LsmError::Disk(_) => {
                 SqlError::new(SqlState::IoError, format!("could not spill rows to disk: {error}"))
             }

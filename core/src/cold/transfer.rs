@@ -12,12 +12,13 @@ use basalt_storage::snapshot::SnapshotError;
 
 use super::message::ColdRequest;
 use super::read::read_error;
-use super::state::Files;
+use super::state::{ColdState, Files};
+use crate::replicas::Replicas;
 use crate::replication::copy_rate;
 use crate::rpc::client::call_instance;
 use crate::rpc::message::{RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
-use crate::state::{InstanceHandle, State};
+use crate::state::InstanceHandle;
 use crate::wait;
 
 /// The number of files that are fetched concurrently.
@@ -30,10 +31,13 @@ const CHUNK_ATTEMPTS: usize = 3;
 pub async fn handle_request(instance: &InstanceHandle, request: ColdRequest) -> ResponseKind {
     let (name, offset) = match request {
         ColdRequest::ReadFile { name, offset } => (FileName(name), offset),
-        ColdRequest::FindSnapshot { after } => return instance.borrow_mut().find_snapshot(after),
+        ColdRequest::FindSnapshot { after } => {
+            let state = &mut *instance.borrow_mut();
+            return state.cold.find_snapshot(&state.replicas, after);
+        }
     };
     let space = instance.borrow().cold.space.clone();
-    let chunk_bytes = instance.borrow().config.limits.snapshot_chunk as u64;
+    let chunk_bytes = instance.borrow().env.config.limits.snapshot_chunk as u64;
     let Some(file) = space.file(name).filter(|file| file.is_present() && offset < file.bytes())
     else {
         let message = format!("file \"{}\" has no chunk at offset {offset}", name.path());
@@ -45,11 +49,11 @@ pub async fn handle_request(instance: &InstanceHandle, request: ColdRequest) -> 
     }
 }
 
-impl State {
-    fn find_snapshot(&mut self, after: LogIndex) -> ResponseKind {
-        let leads = self.shard.as_ref().filter(|shard| shard.group.is_leader());
+impl ColdState {
+    fn find_snapshot(&mut self, replicas: &Replicas, after: LogIndex) -> ResponseKind {
+        let leads = replicas.shard.as_ref().filter(|shard| shard.group.is_leader());
         let Some(shard) =
-            leads.filter(|s| after <= s.group.last_index() && !self.has_damaged_files())
+            leads.filter(|s| after <= s.group.last_index() && !self.has_damaged_files(replicas))
         else {
             return ResponseKind::NotLeader(None);
         };
@@ -57,13 +61,13 @@ impl State {
         if index > after {
             return ResponseKind::Applied { index };
         }
-        self.cold.snapshot_wanted_after = self.cold.snapshot_wanted_after.max(Some(after));
+        self.snapshot_wanted_after = self.snapshot_wanted_after.max(Some(after));
         ResponseKind::Done
     }
 
     /// Returns whether a cold table of this replica has a damaged file.
-    pub fn has_damaged_files(&self) -> bool {
-        let shard = self.shard.as_ref().filter(|_| self.cold.space.counters().corrupt_blocks > 0);
+    pub fn has_damaged_files(&self, replicas: &Replicas) -> bool {
+        let shard = replicas.shard.as_ref().filter(|_| self.space.counters().corrupt_blocks > 0);
         shard.is_some_and(|shard| shard.store.cold_files().any(|file| file.is_damaged()))
     }
 }
@@ -103,7 +107,7 @@ impl FileSource<'_> {
         while let Some(offset) = receiver.next_offset() {
             (self.keep_alive)()?;
             let request = RequestKind::Cold(ColdRequest::ReadFile { name: file.name().0, offset });
-            let deadline = instance.borrow().now.mono + CHUNK_TIMEOUT;
+            let deadline = instance.borrow().env.now.mono + CHUNK_TIMEOUT;
             match call_instance(instance, leader, group, request, deadline).await {
                 RpcOutcome::Response(ResponseKind::FileChunk(chunk)) => {
                     failures = 0;

@@ -86,7 +86,7 @@ pub async fn run(
         owners.send_installations(vec![copy]).await?;
     }
     let mut rewrite = plan_rewrite(old, into, spec, ops)?;
-    let time = owners.instance.borrow().now.wall.since_2000();
+    let time = owners.instance.borrow().env.now.wall.since_2000();
     let mut bucket_rows: BTreeMap<BucketId, u64> = BTreeMap::new();
     let convert = async |rows: &[Bytes]| {
         let writes = if rewrite.calls_user_code() {
@@ -118,9 +118,14 @@ pub async fn fill_from(
     let (memory, bytes_max) = {
         let state = owners.instance.borrow();
         // Leave most of the free memory for the rows that are written.
-        let free = usize::try_from(state.memory_use().available(MemoryDemand::Delete));
-        let usable = state.config.limits.statement_memory.min(free.unwrap_or(usize::MAX));
-        (state.statement_memory(&state.budgets.instance), SORTED_BYTES_MAX.min(usable / 4))
+        let free = usize::try_from(
+            state.memory.usage(&state.env, &state.replicas).available(MemoryDemand::Delete),
+        );
+        let usable = state.env.config.limits.statement_memory.min(free.unwrap_or(usize::MAX));
+        (
+            state.env.statement_memory(&state.memory.budgets.instance),
+            SORTED_BYTES_MAX.min(usable / 4),
+        )
     };
     let (mut sorter, mut target) = (WriteSorter::default(), table.id);
     let store = async |rows: &[Bytes]| {
@@ -172,7 +177,8 @@ pub async fn for_each_page(
 
 /// Stores the rows of `sorter` in the private storage `table`, one log entry at a time.
 async fn fill_sorted(owners: Owners<'_>, mut sorter: WriteSorter, table: TableId) -> SqlResult<()> {
-    let (mut writes, page_rows) = (Vec::new(), owners.instance.borrow().config.limits.page_rows);
+    let (mut writes, page_rows) =
+        (Vec::new(), owners.instance.borrow().env.config.limits.page_rows);
     while !sorter.is_drained() || !writes.is_empty() {
         wait::next_turn(owners.instance).await;
         if writes.len() < page_rows {
@@ -229,7 +235,7 @@ pub async fn fill_global_index(
         owners.with_draft(|draft, _| draft.relations()[&hidden.definition().id].storage)?;
     let layout = layout_of(table);
     let convert = async |rows: &[Bytes]| {
-        owners.instance.borrow().charge_rows(rows.len());
+        owners.instance.borrow().env.charge_rows(rows.len());
         let mut writes = Vec::with_capacity(rows.len());
         for row in rows {
             let entry = hidden.entry_for(&RowRef::new(&layout, row)?.datums()?)?;
@@ -300,7 +306,7 @@ pub async fn fill(owners: Owners<'_>, writes: Vec<RowWrite>) -> SqlResult<()> {
     let mut by_group: BTreeMap<GroupId, Vec<RowWrite>> = BTreeMap::new();
     let (map, deadline) = {
         let state = owners.instance.borrow();
-        (state.bucket_map.clone(), state.leader_wait_deadline())
+        (state.replicas.bucket_map.clone(), state.env.leader_wait_deadline())
     };
     for same_bucket in writes.chunk_by(|a, b| a.bucket == b.bucket) {
         for group in map.owners(same_bucket[0].bucket) {
@@ -326,8 +332,8 @@ async fn convert_rows(
     let Call { prepared, params, context, interrupt, .. } = *call;
     let (ring, memory) = {
         let state = instance.borrow();
-        state.charge_rows(rows.len());
-        (state.shared_ring_for(context)?, &state.statement_memory(&context.memory))
+        state.env.charge_rows(rows.len());
+        (state.replicas.shared_ring_for(context)?, &state.env.statement_memory(&context.memory))
     };
     let side_effects = &SideEffects::default();
     let statement = Statement { prepared, params, context, side_effects, receipt: None };

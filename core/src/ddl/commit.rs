@@ -33,6 +33,7 @@ use crate::rpc::pending_requests::RpcOutcome;
 use crate::rpc::{broadcast, client};
 use crate::state::InstanceHandle;
 use crate::txn::coordinator::CommitDecision;
+use crate::txn::definitions::validate_definitions;
 use crate::txn::{self, coordinator, deferred_fk};
 use crate::wait;
 
@@ -41,7 +42,7 @@ const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the time until which a catalog change that commits now waits for other instances.
 pub fn propagation_deadline(instance: &InstanceHandle) -> Mono {
-    instance.borrow().now.mono + PROPAGATION_TIMEOUT
+    instance.borrow().env.now.mono + PROPAGATION_TIMEOUT
 }
 
 /// Commits a transaction that has a draft. Unless the statement has a `WAIT APPLIED` option `wait`,
@@ -59,7 +60,7 @@ pub async fn commit(
         Ok(request) => decide(instance, request).await,
         Err(error) => Err(error),
     };
-    instance.borrow_mut().record_commit_reply(transaction.id(), decided.as_ref().err());
+    instance.borrow_mut().monitor.record_commit_reply(transaction.id(), decided.as_ref().err());
     for (_, record) in transaction.audit_records.take() {
         record.resolve(AuditOutcome::of(decided.as_ref().err()));
     }
@@ -95,7 +96,8 @@ pub fn roll_back(instance: &InstanceHandle, transaction: &Transaction) {
         return;
     }
     let entry = RingEntry::Draft(DraftEntry::Abort { transaction: transaction.id() }).encode();
-    let (deadline, spawner) = (propagation_deadline(instance), instance.borrow().spawner.clone());
+    let (deadline, spawner) =
+        (propagation_deadline(instance), instance.borrow().env.spawner.clone());
     let instance = instance.clone();
     spawner.spawn(async move {
         client::call_leader(&instance, GroupId::RING, RequestKind::Ring { entry }, deadline).await;
@@ -121,7 +123,7 @@ async fn prepare(owners: Owners<'_>) -> SqlResult<CommitRequest> {
     groups.extend(writers.map(|(group, _)| group));
     let groups: Vec<GroupId> = groups.into_iter().collect();
     transaction.next_attempt();
-    let deadline = instance.borrow().leader_wait_deadline();
+    let deadline = instance.borrow().env.leader_wait_deadline();
     let fence = async |group: &GroupId| {
         let transaction = transaction.progress(*group);
         let request = || DraftRequest::Fence {
@@ -148,8 +150,8 @@ async fn prepare(owners: Owners<'_>) -> SqlResult<CommitRequest> {
         hold_reads(owners, opened_at).await?;
     }
     readiness::wait_for_known_catalog(instance, interrupt).await?;
-    instance.borrow().validate_definitions(transaction)?;
-    let clock = transaction.clock().max(Timestamp::from_micros(instance.borrow().now.wall.0));
+    validate_definitions(&instance.borrow().replicas, transaction)?;
+    let clock = transaction.clock().max(Timestamp::from_micros(instance.borrow().env.now.wall.0));
     owners.with_draft(|draft, _| draft.commit_request(transaction.id(), groups, clock))
 }
 
@@ -158,7 +160,7 @@ async fn prepare(owners: Owners<'_>) -> SqlResult<CommitRequest> {
 /// This follows the prepares, so a transaction that holds tables no longer waits for another one.
 async fn hold_reads(owners: Owners<'_>, opened_at: LogIndex) -> SqlResult<()> {
     let Owners { instance, transaction, interrupt } = owners;
-    let deadline = instance.borrow().leader_wait_deadline();
+    let deadline = instance.borrow().env.leader_wait_deadline();
     let request = || DraftRequest::HoldReads { transaction: transaction.id(), opened_at };
     let hold = |(group, _)| owners.complete(group, request, deadline);
     for held in wait::join(transaction.participants().into_iter().map(hold)).await {
@@ -173,7 +175,7 @@ async fn decide(instance: &InstanceHandle, request: CommitRequest) -> SqlResult<
     check_ring_change_size(&basalt_base::format::encode(&request))?;
     let (deadline, timeout) = {
         let state = instance.borrow();
-        (state.leader_wait_deadline(), state.config.times.leader_wait_timeout)
+        (state.env.leader_wait_deadline(), state.env.config.times.leader_wait_timeout)
     };
     let mut may_have_committed = false;
     let failure =
@@ -185,7 +187,7 @@ async fn decide(instance: &InstanceHandle, request: CommitRequest) -> SqlResult<
             RpcOutcome::Response(ResponseKind::Failed(error))
                 if error.state != SqlState::TransactionResolutionUnknown =>
             {
-                let may_be_forgotten = instance.borrow().now.mono >= deadline + timeout / 2;
+                let may_be_forgotten = instance.borrow().env.now.mono >= deadline + timeout / 2;
                 return Err(failure(error, may_be_forgotten));
             }
             RpcOutcome::NotExecuted => {
@@ -203,10 +205,10 @@ async fn decide(instance: &InstanceHandle, request: CommitRequest) -> SqlResult<
 /// Waits until this instance has applied the ring up to `index`, which has committed `transaction`,
 /// and then notifies the participants. If that times out, they learn the outcome from the ring.
 async fn announce_commit(instance: &InstanceHandle, transaction: &Transaction, index: LogIndex) {
-    let deadline = instance.borrow().leader_wait_deadline();
+    let deadline = instance.borrow().env.leader_wait_deadline();
     readiness::wait_ring_applied(instance, index, deadline).await;
     let stamp_in = |ring: &RingReplica| ring.state.drafts.stamp_of(transaction.id());
-    let stamp = instance.borrow().ring.as_ref().and_then(stamp_in);
+    let stamp = instance.borrow().replicas.ring.as_ref().and_then(stamp_in);
     if let Some(stamp) = stamp {
         let decision = CommitDecision { primary: GroupId::RING, stamp, is_logged: true };
         coordinator::broadcast_outcome(instance, transaction, Some(decision));
@@ -218,10 +220,12 @@ async fn propagate(instance: &InstanceHandle) -> Mono {
     let deadline = propagation_deadline(instance);
     let (groups, version) = {
         let state = instance.borrow();
-        let Some(ring) = state.ring.as_ref().map(|ring| &ring.state) else { return deadline };
+        let Some(ring) = state.replicas.ring.as_ref().map(|ring| &ring.state) else {
+            return deadline;
+        };
         let is_up = |group: &&GroupId| ring.has_online_majority(**group);
         let groups: BTreeSet<GroupId> =
-            state.bucket_map.groups().iter().filter(is_up).copied().collect();
+            state.replicas.bucket_map.groups().iter().filter(is_up).copied().collect();
         (groups, ring.catalog.schema_version)
     };
     wait::join(groups.iter().map(|group| wait_for_schema(instance, *group, version, deadline)))

@@ -111,7 +111,7 @@ pub async fn create(
 
 async fn run_stage(instance: &InstanceHandle, call: &Call<'_>, stage: IndexStage) -> SqlResult<()> {
     let call = &Call { prepared: &plan_stage(call.prepared, stage), ..*call };
-    let deadline = instance.borrow().leader_wait_deadline();
+    let deadline = instance.borrow().env.leader_wait_deadline();
     apply_and_commit(instance, call, deadline, async |_| Ok(())).await.map(drop)
 }
 

@@ -34,7 +34,7 @@ use super::message::SequenceOperation;
 use super::owners::Owners;
 use super::propose::propose_repeatedly;
 use crate::monitor::activity::collect_from_all;
-use crate::monitor::signals;
+use crate::monitor::signals::{self, check_may_signal};
 use crate::rpc::broadcast;
 use crate::rpc::message::Signal;
 use crate::state::{InstanceHandle, State};
@@ -76,12 +76,12 @@ pub async fn vacate(
     let Some(request) = request_of(call.prepared) else { return Ok(()) };
     let entry = RingEntry::Draft(DraftEntry::Exclude { transaction: transaction.id(), database });
     let index = propose_repeatedly(instance, interrupt, &entry, deadline).await?;
-    let wait_end = instance.borrow().now.mono + SESSION_WAIT;
+    let wait_end = instance.borrow().env.now.mono + SESSION_WAIT;
     loop {
         let (mut sessions, silent) = sessions_after(instance, index).await;
         interrupt.check()?;
         sessions.retain(|of| of.database == database && of.pid != call.context.values.backend_pid);
-        let now = instance.borrow().now.mono;
+        let now = instance.borrow().env.now.mono;
         if sessions.is_empty() && silent.is_empty() {
             return Ok(());
         } else if !sessions.is_empty() && now >= wait_end {
@@ -106,7 +106,7 @@ async fn sessions_after(
     index: LogIndex,
 ) -> (Vec<Backend>, BTreeSet<InstanceId>) {
     let (peers, deadline) =
-        (broadcast::online_peers(instance), instance.borrow().now.mono + CONFIRMATION_TIMEOUT);
+        (broadcast::online_peers(instance), instance.borrow().env.now.mono + CONFIRMATION_TIMEOUT);
     let lagging = broadcast::lagging_instances(instance, index, &peers, deadline).await;
     // An instance that comes online later has applied `index`, because the ring entry that marks it
     // online follows that one.
@@ -118,7 +118,7 @@ async fn sessions_after(
 async fn terminate(owners: Owners<'_>, by: UserId, sessions: &[Backend]) -> SqlResult<()> {
     let words = ["terminate", "process", "terminated"];
     for session in sessions {
-        owners.instance.borrow().check_may_signal(by, Some(session.user), words)?;
+        check_may_signal(&owners.instance.borrow().replicas, by, Some(session.user), words)?;
     }
     let send = |session: &Backend| {
         let signal = Signal::Terminate { by, wait_ms: 0 };
@@ -231,7 +231,7 @@ async fn copy_table(
         Ok(RowWrite { table: copy.id, bucket, key, row: Some(row) })
     };
     let convert = async |rows: &[Bytes]| {
-        owners.instance.borrow().charge_rows(rows.len());
+        owners.instance.borrow().env.charge_rows(rows.len());
         rows.iter().map(write).collect()
     };
     fill_from(owners, source, RowAccess::Exclusive, convert).await
@@ -257,7 +257,9 @@ async fn copy_sequence(owners: Owners<'_>, source: &TableDef, copy: &TableDef) -
 impl State {
     /// Terminates the sessions whose database was dropped while this instance was offline.
     pub fn close_dropped_databases(&self) {
-        let (Some(ring), Some(sessions)) = (&self.ring, &self.clients.sessions) else { return };
+        let (Some(ring), Some(sessions)) = (&self.replicas.ring, &self.clients.sessions) else {
+            return;
+        };
         sessions.close_dropped_databases(|id| ring.state.catalog.databases.get(id).is_some());
     }
 }

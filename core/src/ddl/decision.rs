@@ -31,7 +31,7 @@ const STEPS_PER_TURN: usize = 100;
 /// An error other than `08007` means that it is aborted and can never commit.
 pub async fn handle_commit(instance: &InstanceHandle, request: CommitRequest) -> ResponseKind {
     // Use a separate task, because the request may be canceled while it holds the queue.
-    let spawner = instance.borrow().spawner.clone();
+    let spawner = instance.borrow().env.spawner.clone();
     let (response, resolver) = spawner.completion();
     let instance = instance.clone();
     spawner.spawn(async move { resolver.resolve(commit_in_turn(&instance, &request).await) });
@@ -40,7 +40,7 @@ pub async fn handle_commit(instance: &InstanceHandle, request: CommitRequest) ->
 
 /// Waits for the commits that arrived earlier, and then commits `request`.
 async fn commit_in_turn(instance: &InstanceHandle, request: &CommitRequest) -> ResponseKind {
-    let Some(term) = instance.borrow().ring_leader_term() else {
+    let Some(term) = instance.borrow().replicas.ring_leader_term() else {
         return ResponseKind::NotLeader(None);
     };
     loop {
@@ -68,7 +68,7 @@ async fn commit(instance: &InstanceHandle, term: Term, request: &CommitRequest) 
     loop {
         let (replay, is_current) = {
             let state = instance.borrow();
-            let Some(ring) = &state.ring else { return ResponseKind::NotLeader(None) };
+            let Some(ring) = &state.replicas.ring else { return ResponseKind::NotLeader(None) };
             if ring.state.drafts.committed.contains_key(&transaction) {
                 return ResponseKind::Applied { index: ring.applied };
             }
@@ -77,7 +77,7 @@ async fn commit(instance: &InstanceHandle, term: Term, request: &CommitRequest) 
             {
                 return ResponseKind::Failed(failure.unwrap_or_else(transaction_lost));
             }
-            (request.replay(&ring.state), ring.group.may_serve(state.now.mono))
+            (request.replay(&ring.state), ring.group.may_serve(state.env.now.mono))
         };
         if !is_current {
             return ResponseKind::NotLeader(None);
@@ -95,7 +95,7 @@ async fn commit(instance: &InstanceHandle, term: Term, request: &CommitRequest) 
         match propose(instance, entry).await {
             // The entry is rejected if an entry of an earlier leader has changed the catalog since.
             Some(ProposalOutcome::Applied(_, Err(error)))
-                if instance.borrow().catalog_version() == base =>
+                if instance.borrow().replicas.catalog_version() == base =>
             {
                 failure = Some(error);
             }
@@ -134,7 +134,11 @@ async fn replay_in_slices(
 async fn propose(instance: &InstanceHandle, entry: DraftEntry) -> Option<ProposalOutcome> {
     let proposed = {
         let state = &mut *instance.borrow_mut();
-        state.ring.as_mut().and_then(|ring| ring.propose(&state.spawner, &RingEntry::Draft(entry)))
+        state
+            .replicas
+            .ring
+            .as_mut()
+            .and_then(|ring| ring.propose(&state.env.spawner, &RingEntry::Draft(entry)))
     };
     match proposed {
         Some(outcome) => outcome.await,
@@ -145,9 +149,9 @@ async fn propose(instance: &InstanceHandle, entry: DraftEntry) -> Option<Proposa
 /// Starts a cleanup, as part of housekeeping on the ring leader, if one is due.
 pub fn advance(instance: &InstanceHandle) {
     let state = &mut *instance.borrow_mut();
-    let Some(term) = state.ring_leader_term() else { return };
+    let Some(term) = state.replicas.ring_leader_term() else { return };
     if let Some(cleanup) = state.begin_draft_cleanup(term) {
-        state.spawner.spawn(clean_up(instance.clone(), term, cleanup));
+        state.env.spawner.spawn(clean_up(instance.clone(), term, cleanup));
     }
 }
 
@@ -172,13 +176,13 @@ fn older_than<'a>(
 
 impl State {
     fn begin_draft_cleanup(&mut self, term: Term) -> Option<Cleanup> {
-        let (now, drafts) = (self.now.mono, &self.ring.as_ref()?.state.drafts);
+        let (now, drafts) = (self.env.now.mono, &self.replicas.ring.as_ref()?.state.drafts);
         let decisions = self.decisions.get_mut(term)?;
         if decisions.is_cleaning_up || now < decisions.next_cleanup {
             return None;
         }
         decisions.next_cleanup = now + CLEANUP_INTERVAL / 2;
-        let retention = 2 * self.config.times.leader_wait_timeout;
+        let retention = 2 * self.env.config.times.leader_wait_timeout;
         let open =
             older_than(&mut decisions.open_since, drafts.open.keys(), now, CLEANUP_INTERVAL / 2);
         let old =
@@ -192,7 +196,7 @@ impl State {
 
 async fn clean_up(instance: InstanceHandle, term: Term, cleanup: Cleanup) {
     let instance = &instance;
-    let deadline = instance.borrow().now.mono + CLEANUP_INTERVAL;
+    let deadline = instance.borrow().env.now.mono + CLEANUP_INTERVAL;
     let probes = wait::join(cleanup.open.iter().map(|id| probe(instance, *id, deadline))).await;
     let silent = match instance.borrow_mut().decisions.get_mut(term) {
         Some(decisions) => std::mem::take(&mut decisions.unresponsive),
@@ -226,7 +230,7 @@ async fn probe(
     transaction: TransactionId,
     deadline: Mono,
 ) -> Option<bool> {
-    if transaction.instance == instance.borrow().instance_id() {
+    if transaction.instance == instance.borrow().env.instance_id() {
         return Some(instance.borrow().transactions.is_open(transaction));
     }
     let request = RequestKind::IsOpen { transaction };
@@ -247,8 +251,9 @@ async fn applied_decisions(
 ) -> Vec<TransactionId> {
     let mut needed = BTreeMap::new();
     for (_, CommittedDraft { version, participants, .. }) in &decisions {
-        for group in
-            participants.iter().filter(|group| !instance.borrow().is_group_removed(**group))
+        for group in participants
+            .iter()
+            .filter(|group| !instance.borrow().replicas.is_group_removed(**group))
         {
             needed
                 .entry(*group)
@@ -256,7 +261,7 @@ async fn applied_decisions(
                 .or_insert(*version);
         }
     }
-    let deadline = instance.borrow().now.mono + CLEANUP_INTERVAL;
+    let deadline = instance.borrow().env.now.mono + CLEANUP_INTERVAL;
     let waits =
         needed.iter().map(|(group, version)| wait_for_schema(instance, *group, *version, deadline));
     let reached = wait::join(waits).await;

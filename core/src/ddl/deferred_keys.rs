@@ -20,6 +20,7 @@ use basalt_types::schema::{ForeignKeyDef, TableDef, TableRef};
 use super::backfill;
 use super::owners::Owners;
 use crate::txn::deferred_fk;
+use crate::txn::open_transactions::resolve_deferrable;
 
 /// Settles the pending checks that were planned for any of `tables`, which a statement in `context`
 /// is about to change.
@@ -99,8 +100,12 @@ fn pending_checks_error(violation: &SqlError) -> SqlError {
 /// `23503` for a violation, or `42704` for an unknown name.
 pub async fn make_immediate(owners: Owners<'_>, names: &[QualifiedName]) -> SqlResult<()> {
     let database = owners.with_draft(|_, ring| ring.catalog.database_id())?;
-    let names =
-        owners.instance.borrow().resolve_deferrable(database, Some(owners.transaction), names)?;
+    let names = resolve_deferrable(
+        &owners.instance.borrow().replicas,
+        database,
+        Some(owners.transaction),
+        names,
+    )?;
     owners.transaction.next_attempt();
     validate(owners, &names).await
 }

@@ -95,7 +95,7 @@ impl IndexFill<'_> {
             RemoteExecutor { instance, transaction, access: &self.access, waiter, interrupt };
         transaction.begin_statement();
         transaction.next_attempt();
-        instance.borrow().charge_rows(rows.len());
+        instance.borrow().env.charge_rows(rows.len());
         let cache = &RemoteRowCache::new(&instance.borrow(), transaction);
         let find = |context: &ExecContext<'_>| self.hidden.missing_entries(rows, context);
         let missing = executor.run_internal(cache, find).await?;

@@ -75,14 +75,14 @@ impl Owners<'_> {
     /// Calls `change` on the transaction's draft, after rebasing it. Panics if there is none.
     pub fn with_draft<T>(&self, change: impl FnOnce(&mut Draft, &RingState) -> T) -> SqlResult<T> {
         let state = self.instance.borrow();
-        let ring = RingView::new(state.ring.as_ref(), Some(self.transaction))?;
+        let ring = RingView::new(state.replicas.ring.as_ref(), Some(self.transaction))?;
         let mut draft = self.transaction.draft.borrow_mut();
         Ok(change(draft.as_mut().expect("the transaction has a draft"), &ring))
     }
 
     /// Returns the replica sets that, by this instance's bucket map, store tables of `placement`.
     pub fn groups(&self, placement: &Placement) -> Vec<GroupId> {
-        let map = &self.instance.borrow().bucket_map;
+        let map = &self.instance.borrow().replicas.bucket_map;
         map.groups().iter().copied().filter(|group| placement.includes(map, *group)).collect()
     }
 
@@ -91,7 +91,7 @@ impl Owners<'_> {
     /// # Errors
     /// `57P03` if there is no leader, `40001` if the response is lost, or the leader's error.
     pub async fn send(&self, group: GroupId, request: ShardRequest) -> SqlResult<ResponseKind> {
-        let deadline = self.instance.borrow().leader_wait_deadline();
+        let deadline = self.instance.borrow().env.leader_wait_deadline();
         let pending = call_shard(self.instance, group, request, deadline);
         let outcome = unless_interrupted(self.interrupt, pending).await;
         self.interrupt.check()?;
@@ -140,7 +140,7 @@ impl Owners<'_> {
             if status.is_ready {
                 return Ok(status);
             }
-            if self.instance.borrow().now.mono >= deadline {
+            if self.instance.borrow().env.now.mono >= deadline {
                 return Err(no_leader(group));
             }
         }
@@ -161,8 +161,8 @@ impl Owners<'_> {
     async fn wait_for_schema(&self, placement: &Placement) -> SqlResult<()> {
         let (version, deadline) = {
             let state = self.instance.borrow();
-            let ring = &state.ring.as_ref().ok_or_else(starting)?.state;
-            (ring.catalog.schema_version, state.leader_wait_deadline())
+            let ring = &state.replicas.ring.as_ref().ok_or_else(starting)?.state;
+            (ring.catalog.schema_version, state.env.leader_wait_deadline())
         };
         let request = || DraftRequest::WaitForSchema { version };
         let reach = async |group: GroupId| loop {
@@ -171,7 +171,7 @@ impl Owners<'_> {
                 Err(error) if error == transaction_lost() => wait::pause(self.instance).await,
                 reached => return reached.map(drop),
             }
-            if self.instance.borrow().now.mono >= deadline {
+            if self.instance.borrow().env.now.mono >= deadline {
                 return Err(no_leader(group));
             }
         };
@@ -192,7 +192,7 @@ impl Owners<'_> {
     ) -> SqlResult<bool> {
         let is_covered = {
             let state = self.instance.borrow();
-            let map = &state.bucket_map;
+            let map = &state.replicas.bucket_map;
             let mut copies = map.global_copies().iter().filter(|at| placement.includes(map, **at));
             let has_global = copies.all(|group| {
                 let copied_at = statuses.get(group).and_then(|status| status.global_copy);
@@ -214,7 +214,7 @@ impl Owners<'_> {
             if let Some(draft) = self.transaction.draft.borrow_mut().as_mut() {
                 draft.groups.extend(statuses.iter().filter(owns).map(|(group, _)| *group));
             }
-        } else if self.instance.borrow().now.mono < deadline {
+        } else if self.instance.borrow().env.now.mono < deadline {
             basalt_runtime::sometimes!("schema: a change waits for a bucket migration");
             wait::pause(self.instance).await;
         } else {
@@ -254,7 +254,7 @@ impl Owners<'_> {
         }
         let (is_stale, deadline) = {
             let state = self.instance.borrow();
-            (state.catalog_version() < schema, state.leader_wait_deadline())
+            (state.replicas.catalog_version() < schema, state.env.leader_wait_deadline())
         };
         if is_stale && readiness::sync_with_ring(self.instance, deadline).await.is_none() {
             return Err(no_leader(GroupId::RING));
@@ -276,8 +276,8 @@ impl Owners<'_> {
         mode: TableLockMode,
         wait: LockWait,
     ) -> SqlResult<Option<CatalogVersion>> {
-        let (placement, began) = (&Placement::of(table), self.instance.borrow().now.mono);
-        let mut deadline = self.instance.borrow().leader_wait_deadline();
+        let (placement, began) = (&Placement::of(table), self.instance.borrow().env.now.mono);
+        let mut deadline = self.instance.borrow().env.leader_wait_deadline();
         // `holds_first` is set once the first replica set has granted the lock.
         let (mut exempt, mut holds_first) = (Vec::<TransactionId>::new(), false);
         loop {
@@ -292,13 +292,15 @@ impl Owners<'_> {
             let is_queued = statuses.values().any(|status| status.is_queued);
             holds_first |= !is_queued;
             if is_queued || !users.is_empty() {
-                let waited = self.instance.borrow().now.mono.since(began);
+                let waited = self.instance.borrow().env.now.mono.since(began);
                 match wait {
                     LockWait::NoWait => return Ok(None),
                     LockWait::AtMost(Some(timeout)) if waited >= timeout => {
                         return Err(lock_timeout());
                     }
-                    LockWait::AtMost(_) => deadline = self.instance.borrow().leader_wait_deadline(),
+                    LockWait::AtMost(_) => {
+                        deadline = self.instance.borrow().env.leader_wait_deadline()
+                    }
                 }
             } else if exempt.is_empty() && groups.len() == all.len() {
                 // A weak lock only keeps out other table locks, for which one replica set is enough.
@@ -349,7 +351,7 @@ impl Owners<'_> {
         let opened_at = self.with_draft(|draft, _| draft.opened_at)?;
         self.transaction.next_attempt();
         self.transaction.drop_global_snapshot();
-        let mut deadline = self.instance.borrow().leader_wait_deadline();
+        let mut deadline = self.instance.borrow().env.leader_wait_deadline();
         loop {
             // Earlier participants may serve an older definition of a relation that was rolled back.
             let mut groups = self.with_draft(|draft, _| draft.groups.clone())?;
@@ -360,7 +362,7 @@ impl Owners<'_> {
             };
             let statuses = self.round(&Vec::from_iter(groups), request).await?;
             if statuses.values().any(|status| !status.is_ready) {
-                deadline = self.instance.borrow().leader_wait_deadline();
+                deadline = self.instance.borrow().env.leader_wait_deadline();
             } else if self.cover(placement, &statuses, deadline).await? {
                 return Ok(());
             }

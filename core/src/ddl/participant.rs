@@ -16,7 +16,7 @@ use basalt_shard::ShardReplica;
 use basalt_shard::schema_change::{SchemaChange, ShardDraft, StorageOp};
 use basalt_shard::sequences::{self, SequenceRef};
 use basalt_shard::table_locks::TableRequest;
-use basalt_shard::transactions::transaction_lost;
+use basalt_shard::transactions::{Transactions, transaction_lost};
 use basalt_storage::Store;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::{TableDef, TableRef};
@@ -24,6 +24,8 @@ use basalt_types::sequence::SequenceValue;
 use basalt_types::{RowRef, RowWrite};
 
 use super::message::{DraftRequest, DraftStatus, Installation, SequenceOperation};
+use crate::env::Env;
+use crate::replicas::Replicas;
 use crate::rpc::message::ResponseKind;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, respond_when_committed, yield_if_slice_spent};
@@ -47,7 +49,7 @@ pub async fn handle_request(instance: &InstanceHandle, request: DraftRequest) ->
     {
         crate::txn::commit::wait_for_rollback(instance, transaction.id).await;
     }
-    let (until, mut delay) = (instance.borrow().now.mono + ATTEMPT_PERIOD, FIRST_DELAY);
+    let (until, mut delay) = (instance.borrow().env.now.mono + ATTEMPT_PERIOD, FIRST_DELAY);
     let duplicate = match &request {
         DraftRequest::Fill { writes, .. } => {
             crate::cold::read::find_existing(instance, writes).await
@@ -68,16 +70,39 @@ pub async fn handle_request(instance: &InstanceHandle, request: DraftRequest) ->
             Err(error) => return ResponseKind::Failed(error),
             Ok(status) if !status.values.is_empty() => {
                 // Other transactions may use the same sequence, so its values must be durable.
-                let index = instance.borrow().last_uncommitted_index();
+                let index = instance.borrow().replicas.last_uncommitted_index();
                 return respond_when_committed(instance, index, ResponseKind::Draft(status)).await;
             }
-            Ok(status) if status.is_ready || instance.borrow().now.mono >= until => {
+            Ok(status) if status.is_ready || instance.borrow().env.now.mono >= until => {
                 return ResponseKind::Draft(status);
             }
             Ok(_) => wait::pause_for(instance, delay).await,
         }
         delay += delay / DELAY_GROWTH_DIVISOR;
     }
+}
+
+fn led_shard(replicas: &Replicas) -> SqlResult<&ShardReplica> {
+    replicas.shard.as_ref().ok_or_else(transaction_lost)
+}
+
+/// Returns the transactions, all or those `among`, whose use of the table conflicts with
+/// `request`. Records the wait for them, so that a deadlock is detected.
+fn await_users(
+    env: &Env,
+    transactions: &mut Transactions,
+    request: TableRequest,
+    among: Option<&[TransactionId]>,
+) -> SqlResult<Vec<TransactionId>> {
+    let TableRequest { transaction: id, table, mode, .. } = request;
+    let users = transactions.implicit_holders(id, table, mode);
+    let users: Vec<_> = users.filter(|id| among.is_none_or(|among| among.contains(id))).collect();
+    if users.is_empty() {
+        transactions.table_locks.stop_waiting(id);
+    } else {
+        transactions.table_locks.wait(request, users.clone(), env.now)?;
+    }
+    Ok(users)
 }
 
 impl State {
@@ -89,13 +114,13 @@ impl State {
         duplicate: Option<usize>,
     ) -> SqlResult<DraftStatus> {
         if !matches!(request, DraftRequest::WaitForSchema { .. } | DraftRequest::Lock { .. }) {
-            self.check_redundancy()?;
+            self.replicas.check_redundancy()?;
         }
         let mut status = DraftStatus::default();
         status.is_ready = match request {
             DraftRequest::WaitForSchema { version } => {
                 self.membership.requested_schema = self.membership.requested_schema.max(*version);
-                self.led_shard()?.schema >= *version
+                led_shard(&self.replicas)?.schema >= *version
             }
             DraftRequest::Lock { transaction, pid, table, mode, exempt } => {
                 let (pid, table, mode) = (*pid, *table, *mode);
@@ -106,7 +131,8 @@ impl State {
                 let (pid, table, mode) = (*pid, *table, *mode);
                 let request = TableRequest { transaction: transaction.id, pid, table, mode };
                 self.begin_statement(*transaction, std::iter::empty())?;
-                status.users = self.await_users(request, among.as_deref())?;
+                status.users =
+                    await_users(&self.env, &mut self.transactions, request, among.as_deref())?;
                 status.users.is_empty()
             }
             DraftRequest::Install { transaction, opened_at, tables } => {
@@ -132,26 +158,24 @@ impl State {
                 true
             }
         };
-        status.buckets = u16::try_from(self.owned_bucket_count()).unwrap_or(u16::MAX);
-        status.global_copy =
-            self.owns(BucketId::GLOBAL).then_some(self.led_shard()?.ledger.copied_at());
-        status.schema = self.led_shard()?.schema;
+        status.buckets = u16::try_from(self.replicas.owned_bucket_count()).unwrap_or(u16::MAX);
+        status.global_copy = self
+            .replicas
+            .owns(BucketId::GLOBAL)
+            .then_some(led_shard(&self.replicas)?.ledger.copied_at());
+        status.schema = led_shard(&self.replicas)?.schema;
         Ok(status)
-    }
-
-    fn led_shard(&self) -> SqlResult<&ShardReplica> {
-        self.shard.as_ref().ok_or_else(transaction_lost)
     }
 
     /// Opens or continues the transaction, keeps buckets from leaving until it ends, and returns
     /// whether none is leaving now. A handover that is imminent goes first.
     fn begin_with_pinned_buckets(&mut self, progress: TransactionProgress) -> SqlResult<bool> {
         self.begin_statement(progress, std::iter::empty())?;
-        if self.holds_back_pin(progress.id) {
+        if self.admission().holds_back_pin(progress.id) {
             return Ok(false);
         }
         self.transactions.pin_buckets_for_draft(progress.id);
-        Ok(!self.has_frozen_buckets())
+        Ok(!self.replicas.has_frozen_buckets())
     }
 
     /// Takes the table lock `request` unless another table lock conflicts with it, and returns
@@ -168,7 +192,7 @@ impl State {
             true => self.begin_with_pinned_buckets(progress)?,
             false => self.begin_statement(progress, std::iter::empty()).map(|_| true)?,
         };
-        let shard = self.led_shard()?;
+        let shard = led_shard(&self.replicas)?;
         // A writer of the table may have reached only an index table on this replica set.
         let hidden = shard.store.table(table).into_iter().flat_map(|table| table.index_tables());
         let covered: Vec<TableId> = hidden.map(|hidden| hidden.id).chain([table]).collect();
@@ -188,30 +212,15 @@ impl State {
         }
         if !blockers.is_empty() {
             basalt_runtime::sometimes!("schema: a table lock waits for other transactions");
-            return self.transactions.table_locks.wait(request, blockers, self.now).map(|()| false);
+            return self
+                .transactions
+                .table_locks
+                .wait(request, blockers, self.env.now)
+                .map(|()| false);
         }
         self.transactions.table_locks.stop_waiting(id);
-        let has_large_commit = covered.iter().any(|table| self.is_table_locked(*table));
+        let has_large_commit = covered.iter().any(|table| self.replicas.is_table_locked(*table));
         Ok(is_at_rest && !(mode.blocks_writes() && has_large_commit))
-    }
-
-    /// Returns the transactions, all or those `among`, whose use of the table conflicts with
-    /// `request`. Records the wait for them, so that a deadlock is detected.
-    fn await_users(
-        &mut self,
-        request: TableRequest,
-        among: Option<&[TransactionId]>,
-    ) -> SqlResult<Vec<TransactionId>> {
-        let TableRequest { transaction: id, table, mode, .. } = request;
-        let users = self.transactions.implicit_holders(id, table, mode);
-        let users: Vec<_> =
-            users.filter(|id| among.is_none_or(|among| among.contains(id))).collect();
-        if users.is_empty() {
-            self.transactions.table_locks.stop_waiting(id);
-        } else {
-            self.transactions.table_locks.wait(request, users.clone(), self.now)?;
-        }
-        Ok(users)
     }
 
     /// Takes one step toward serving `tables` to the transaction, and returns whether none is left.
@@ -223,13 +232,13 @@ impl State {
     ) -> SqlResult<bool> {
         let id = progress.id;
         // A delayed request would give a table that has since been committed an old definition.
-        let ring = &self.ring.as_ref().ok_or_else(transaction_lost)?.state;
+        let ring = &self.replicas.ring.as_ref().ok_or_else(transaction_lost)?.state;
         if ring.applied >= opened_at && !ring.drafts.is_open(id, opened_at) {
             return Err(transaction_lost());
         }
         // The local ring may lag, so the replica set's own log counts as well: the draft is fenced
         // from the start of its commit, until a schema version that such a ring does not have yet.
-        let shard = self.led_shard()?;
+        let shard = led_shard(&self.replicas)?;
         if shard.drafts().get(&id).is_some_and(|draft| draft.is_committing()) {
             return Err(transaction_lost());
         }
@@ -239,7 +248,7 @@ impl State {
         for (one, draft) in definitions() {
             self.transactions.claim(id, draft.id, one.committed.is_some());
         }
-        let shard = self.led_shard()?;
+        let shard = led_shard(&self.replicas)?;
         if !is_at_rest
             || is_ring_behind
             || shard.has_pending_schema_change()
@@ -248,7 +257,11 @@ impl State {
             return Ok(false);
         }
         if definitions().any(|(_, draft)| shard.store.has_unbuilt_index(draft.id)) {
-            return if self.is_disk_low() { Err(self.disk_full_error()) } else { Ok(false) };
+            return if self.disk_space.is_low(&self.env, &self.replicas) {
+                Err(self.disk_space.full_error())
+            } else {
+                Ok(false)
+            };
         }
         let mut state = draft_state(shard, id, opened_at);
         let mut ops = Vec::new();
@@ -272,7 +285,9 @@ impl State {
         }
         // The build was admitted on an estimate. The rollback frees an index that has proved too
         // large.
-        if has_built_index && self.memory_use().available(MemoryDemand::Growth) == 0 {
+        if has_built_index
+            && self.memory.usage(&self.env, &self.replicas).available(MemoryDemand::Growth) == 0
+        {
             self.admit(MemoryRequest { bytes: 1, demand: MemoryDemand::Growth })?;
         }
         for Installation { table, draft, .. } in tables {
@@ -294,7 +309,7 @@ impl State {
         draft: ShardDraft,
         mut ops: Vec<StorageOp>,
     ) -> SqlResult<bool> {
-        let shard = self.led_shard()?;
+        let shard = led_shard(&self.replicas)?;
         if ops.is_empty() && shard.drafts().get(&id) == Some(&draft) {
             return Ok(true);
         }
@@ -307,8 +322,8 @@ impl State {
             self.admit(MemoryRequest { bytes, demand: MemoryDemand::Growth })?;
         }
         ops.push(StorageOp::PutDraft { transaction: id, draft: Some(draft) });
-        let now = self.now;
-        let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
+        let now = self.env.now;
+        let shard = self.replicas.shard.as_mut().ok_or_else(transaction_lost)?;
         let proposed = shard.propose_schema(now, shard.schema, &SchemaChange(ops));
         proposed.map(|_| false).map_err(|_| transaction_lost())
     }
@@ -325,11 +340,12 @@ impl State {
         duplicate: Option<usize>,
     ) -> SqlResult<bool> {
         self.begin_statement(progress, std::iter::empty())?;
-        if self.is_log_full() || self.is_cold_write_delayed(writes.iter().map(|write| write.table))
+        if self.admission().is_log_full()
+            || self.cold.is_write_delayed(&self.replicas, writes.iter().map(|write| write.table))
         {
             return Ok(false);
         }
-        let (mut wanted, store) = (Store::memory_for(writes), &self.led_shard()?.store);
+        let (mut wanted, store) = (Store::memory_for(writes), &led_shard(&self.replicas)?.store);
         if writes.iter().all(|write| store.is_cold(write.table)) {
             // Moving a table to the disk frees memory, so it may use the reserve of deletes.
             wanted.demand = MemoryDemand::Delete;
@@ -342,10 +358,10 @@ impl State {
         if !self.transactions.is_new_fill(progress) {
             return Ok(true);
         }
-        if !self.owns_all_of(writes) {
+        if !self.replicas.owns_all_of(writes) {
             return Err(transaction_lost());
         }
-        let store = &self.led_shard()?.store;
+        let store = &led_shard(&self.replicas)?.store;
         let mut previous = None;
         for (at, RowWrite { table, bucket, key, row }) in writes.iter().enumerate() {
             let is_stored = match store.is_cold(*table) {
@@ -360,11 +376,11 @@ impl State {
                 return Err(constraint_errors::duplicated(table, name, columns, &row));
             }
         }
-        self.charge_rows(writes.len());
+        self.env.charge_rows(writes.len());
         admitted?;
-        self.check_disk_space(writes)?;
-        let now = self.now;
-        let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
+        self.disk_space.check(&self.env, &self.replicas, writes)?;
+        let now = self.env.now;
+        let shard = self.replicas.shard.as_mut().ok_or_else(transaction_lost)?;
         shard.fill(now, progress.id, writes).map(|_| true).map_err(|_| transaction_lost())
     }
 
@@ -381,10 +397,10 @@ impl State {
         let (storage, table) = (stored.id, TableDef { id: sequence, ..TableDef::clone(stored) });
         let def =
             table.sequence().ok_or_else(|| SqlError::internal("relation is not a sequence"))?;
-        if !self.owns(sequences::row_location(&table)?.0) {
+        if !self.replicas.owns(sequences::row_location(&table)?.0) {
             return Err(SqlError::bucket_not_owned());
         }
-        let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
+        let shard = self.replicas.shard.as_ref().ok_or_else(transaction_lost)?;
         let located = SequenceRef { shard, table: &table, def };
         let mut value = self.query.sequences.get_mut().take_value(located, storage)?;
         let mut values = Vec::new();
@@ -408,12 +424,12 @@ impl State {
         }
         let write = RowWrite { table: storage, ..sequences::write_of(&table, value)? };
         // Other transactions share the value only if the draft uses the committed storage.
-        let mut catalogs = self.ring.iter().map(|ring| &ring.state.catalog);
+        let mut catalogs = self.replicas.ring.iter().map(|ring| &ring.state.catalog);
         if catalogs.any(|catalog| catalog.by_id(storage).is_some()) {
             return self.commit(&[write], &Default::default(), None).map(|_| values);
         }
-        let now = self.now;
-        let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
+        let now = self.env.now;
+        let shard = self.replicas.shard.as_mut().ok_or_else(transaction_lost)?;
         shard.fill(now, id, &[write]).map(|_| values).map_err(|_| transaction_lost())
     }
 
@@ -449,7 +465,7 @@ impl State {
         if !self.transactions.contains(id) {
             return Err(transaction_lost());
         }
-        let shard = self.led_shard()?;
+        let shard = led_shard(&self.replicas)?;
         let mut state = draft_state(shard, id, opened_at);
         state.held = self.transactions.tables_of(id);
         state.held.retain(|table| {
@@ -460,12 +476,12 @@ impl State {
             return Ok(true);
         }
         let has_pending_change = shard.has_pending_schema_change();
-        let has_large_commit = self.current_leader_state().is_some_and(|leader| {
+        let has_large_commit = self.replicas.current_leader_state().is_some_and(|leader| {
             state.held.iter().any(|table| leader.large_commit_lock.contains(*table))
         });
         // The rows would escape the hold if their buckets moved.
         self.transactions.pin_buckets_for_draft(id);
-        if has_pending_change || self.has_frozen_buckets() {
+        if has_pending_change || self.replicas.has_frozen_buckets() {
             return Ok(false);
         }
         Ok(self.propose_draft_change(id, state, Vec::new())? && !has_large_commit)

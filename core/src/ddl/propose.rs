@@ -37,8 +37,8 @@ pub async fn propose(
             RpcOutcome::Response(ResponseKind::Applied { index }) => {
                 let reached = {
                     let state = &mut *instance.borrow_mut();
-                    let Some(ring) = &mut state.ring else { return Err(starting()) };
-                    ring.wait_applied(&state.spawner, index)
+                    let Some(ring) = &mut state.replicas.ring else { return Err(starting()) };
+                    ring.wait_applied(&state.env.spawner, index)
                 };
                 reached.await.map(|()| index).ok_or_else(outcome_unknown)
             }
@@ -48,9 +48,9 @@ pub async fn propose(
         }
     };
     // Bound the wait, because a partitioned instance may never get the response or apply the entry.
-    let timer = instance.borrow_mut().deadline(deadline);
+    let timer = instance.borrow_mut().env.deadline(deadline);
     let proposed = wait::with_timeout(unless_interrupted(interrupt, proposed), timer).await;
-    if let Some(ring) = &mut instance.borrow_mut().ring {
+    if let Some(ring) = &mut instance.borrow_mut().replicas.ring {
         ring.remove_abandoned_waiters();
     }
     match proposed {
@@ -80,7 +80,7 @@ pub async fn propose_repeatedly(
         if error.state != SqlState::TransactionResolutionUnknown {
             return Err(error);
         }
-        if instance.borrow().now.mono >= deadline {
+        if instance.borrow().env.now.mono >= deadline {
             return Err(no_leader(GroupId::RING));
         }
     }

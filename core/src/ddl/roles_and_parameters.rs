@@ -41,9 +41,9 @@ pub struct AccessInputs {
 impl AccessInputs {
     pub fn new(state: &mut State) -> AccessInputs {
         AccessInputs {
-            scram_iterations: state.config.limits.scram_iterations,
-            rng: Rng::from_seed(state.random()),
-            now: state.now.wall.since_2000(),
+            scram_iterations: state.env.config.limits.scram_iterations,
+            rng: Rng::from_seed(state.env.random()),
+            now: state.env.now.wall.since_2000(),
         }
     }
 }

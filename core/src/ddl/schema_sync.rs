@@ -36,7 +36,7 @@ impl State {
     /// Applies the outcomes of closed drafts and the changes to the catalog, as part of
     /// housekeeping on a replica set's leader.
     pub fn sync_schema(&mut self) {
-        let (Some(ring), Some(shard)) = (&self.ring, &self.shard) else { return };
+        let (Some(ring), Some(shard)) = (&self.replicas.ring, &self.replicas.shard) else { return };
         if !self.is_shard_leader() || shard.has_pending_schema_change() {
             return;
         }
@@ -44,8 +44,10 @@ impl State {
             // If leadership is lost, the next leader applies the outcome.
             let _ = self.apply_outcome(id, commit, false);
         }
-        let (now, has_buckets) = (self.now, self.has_buckets());
-        let (Some(ring), Some(shard)) = (&self.ring, &mut self.shard) else { return };
+        let (now, has_buckets) = (self.env.now, self.replicas.has_buckets());
+        let (Some(ring), Some(shard)) = (&self.replicas.ring, &mut self.replicas.shard) else {
+            return;
+        };
         let version = ring.state.catalog.schema_version;
         // Rows must follow the creation of their table in the feed, even if clocks disagree.
         if shard.feed.is_recording()

@@ -28,7 +28,7 @@ impl Owners<'_> {
                 ring.catalog.databases.table(sequence).ok_or_else(SqlError::table_changed)?;
             row_location(table)
         })??;
-        let group = self.instance.borrow().bucket_map.owner(bucket);
+        let group = self.instance.borrow().replicas.bucket_map.owner(bucket);
         let transaction = self.transaction.id();
         let request = DraftRequest::Sequence { transaction, sequence, operation };
         Ok(self.call(group, request).await?.values)

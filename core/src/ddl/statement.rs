@@ -44,11 +44,12 @@ use super::{
     validation,
 };
 use crate::errors::{no_leader, starting};
-use crate::logical::read_only;
+use crate::logical::read_only::{self, is_read_only_for};
 use crate::membership::readiness;
 use crate::query::call_context::{CallContext, CallMode};
 use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
+use crate::replicas::Replicas;
 use crate::rpc::broadcast;
 use crate::state::{InstanceHandle, State};
 use crate::txn;
@@ -61,12 +62,13 @@ pub async fn alter_system(
 ) -> SqlResult<CommandCompletion> {
     let (entries, deadline) = {
         let state = instance.borrow();
-        let (Plan::AlterSystem(stmt), Some(ring)) = (&call.prepared.plan, &state.ring) else {
+        let (Plan::AlterSystem(stmt), Some(ring)) = (&call.prepared.plan, &state.replicas.ring)
+        else {
             return Err(starting());
         };
         let entries =
             roles_and_parameters::alter_system_entries(&ring.state, call.context.user, stmt)?;
-        (entries, state.leader_wait_deadline())
+        (entries, state.env.leader_wait_deadline())
     };
     let sets_read_only = entries
         .iter()
@@ -83,14 +85,22 @@ pub async fn alter_system(
 
 /// If the cluster is [read-only](read_only), waits until no client's write can commit any more.
 async fn fence_writes(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<()> {
-    if !instance.borrow().is_read_only_for(call.context) {
+    if !is_read_only_for(&instance.borrow().replicas, call.context) {
         return Ok(());
     }
     let request = DdlRequest::Replication(Box::new(ReplicationRequest::FenceWrites));
     let plan = Plan::Ddl(Ddl::new("ALTER SYSTEM", request), Default::default());
     let prepared = &Arc::new(Prepared { plan, ..Prepared::clone(call.prepared) });
-    let databases =
-        instance.borrow().ring.as_ref().ok_or_else(starting)?.state.catalog.databases.clone();
+    let databases = instance
+        .borrow()
+        .replicas
+        .ring
+        .as_ref()
+        .ok_or_else(starting)?
+        .state
+        .catalog
+        .databases
+        .clone();
     for def in databases.iter().filter(|def| !databases.objects(def.id).tables.is_empty()) {
         let context = &SessionContext { database: def.id, ..call.context.clone() };
         execute(instance, &Call { prepared, context, ..*call }).await.map_err(|error| {
@@ -111,7 +121,7 @@ pub async fn execute(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<Co
     };
     let deadline = {
         let state = instance.borrow();
-        timeout.map_or(state.leader_wait_deadline(), |timeout| state.now.mono + timeout)
+        timeout.map_or(state.env.leader_wait_deadline(), |timeout| state.env.now.mono + timeout)
     };
     let mut messages = match &call.context.transaction {
         Some(transaction) => {
@@ -190,8 +200,8 @@ pub(super) async fn apply_and_commit(
     loop {
         let transaction = {
             let state = &mut *instance.borrow_mut();
-            let id = state.transactions.begin(state.instance_id());
-            Rc::new(Transaction::begin(id, state.now.wall.since_2000()))
+            let id = state.transactions.begin(state.env.instance_id());
+            Rc::new(Transaction::begin(id, state.env.now.wall.since_2000()))
         };
         let context =
             SessionContext { transaction: Some(transaction.clone()), ..call.context.clone() };
@@ -331,7 +341,7 @@ async fn lock_for_refresh(
 ) -> SqlResult<()> {
     let find = |transaction: Option<&Transaction>| -> SqlResult<Option<TableRef>> {
         let state = owners.instance.borrow();
-        let ring = RingView::new(state.ring.as_ref(), transaction)?;
+        let ring = RingView::new(state.replicas.ring.as_ref(), transaction)?;
         Ok(ring.catalog.by_id(view).cloned())
     };
     // Other transactions cannot see a view that is not in the committed catalog.
@@ -349,7 +359,8 @@ async fn lock_for_refresh(
 /// `55000` if the current catalog is not the one that `request` expects, or as [`Owners::lock`].
 pub async fn import(owners: Owners<'_>, request: ImportRequest) -> SqlResult<()> {
     // The draft's database must survive the import. The first one is a template.
-    let catalog = RingView::new(owners.instance.borrow().ring.as_ref(), None)?.catalog.clone();
+    let catalog =
+        RingView::new(owners.instance.borrow().replicas.ring.as_ref(), None)?.catalog.clone();
     let database = catalog.databases.iter().next().map_or(DatabaseId::DEFAULT, |def| def.id);
     apply_without_session(owners, database, Change::Import(request)).await
 }
@@ -369,7 +380,7 @@ async fn apply_without_session(
     change: Change,
 ) -> SqlResult<()> {
     let Owners { instance, transaction, .. } = owners;
-    let (mut held, deadline) = (BTreeMap::new(), instance.borrow().leader_wait_deadline());
+    let (mut held, deadline) = (BTreeMap::new(), instance.borrow().env.leader_wait_deadline());
     if !transaction.has_draft() {
         reserve(owners, database, 0, deadline).await?;
     }
@@ -423,7 +434,7 @@ async fn reserve(
     // A lost response leaves only an unused reservation.
     propose_repeatedly(instance, interrupt, &entry, deadline).await?;
     let state = instance.borrow();
-    let ring = &state.ring.as_ref().ok_or_else(starting)?.state;
+    let ring = &state.replicas.ring.as_ref().ok_or_else(starting)?.state;
     let open = ring.drafts.open.get(&transaction.id()).ok_or_else(transaction_lost)?;
     match &mut *transaction.draft.borrow_mut() {
         Some(draft) if draft.opened_at != open.opened_at => return Err(transaction_lost()),
@@ -639,18 +650,18 @@ async fn fill_global_indexes(
     Ok(())
 }
 
-impl State {
-    /// Names the default tier in the request for a `table` that names an engine. Picodata shards such a
-    /// table, so it must not go to the home of its database.
-    fn keep_declared_engine_sharded(&self, table: &mut CreateTableRequest) {
-        if let DistributionRequest::Sharded { tier: tier @ None, .. } = &mut table.distribution
-            && table.engine.is_some()
-        {
-            let mut tiers = self.ring.iter().flat_map(|ring| ring.state.tiers.values());
-            *tier = tiers.find(|tier| tier.is_default).map(|tier| tier.name.clone());
-        }
+/// Names the default tier in the request for a `table` that names an engine. Picodata shards such a
+/// table, so it must not go to the home of its database.
+fn keep_declared_engine_sharded(replicas: &Replicas, table: &mut CreateTableRequest) {
+    if let DistributionRequest::Sharded { tier: tier @ None, .. } = &mut table.distribution
+        && table.engine.is_some()
+    {
+        let mut tiers = replicas.ring.iter().flat_map(|ring| ring.state.tiers.values());
+        *tier = tiers.find(|tier| tier.is_default).map(|tier| tier.name.clone());
     }
+}
 
+impl State {
     /// Resolves the statement of `call` against the catalog that `transaction` sees.
     fn resolve_change(
         &mut self,
@@ -665,20 +676,24 @@ impl State {
                 if let DdlRequest::CreateTable(table)
                 | DdlRequest::CreateMaterializedView { table, .. } = &mut *request
                 {
-                    self.keep_declared_engine_sharded(table);
+                    keep_declared_engine_sharded(&self.replicas, table);
                     table.engine = table.engine.or(call.context.settings.borrow().default_engine());
                 }
                 Change::Schema { requester: call.context.user, request }
             }
             Plan::Access(stmt) => {
                 let inputs = AccessInputs::new(self);
-                let ring =
-                    RingView::of(self.ring.as_ref(), call.context.database, Some(transaction))?;
+                let ring = RingView::of(
+                    self.replicas.ring.as_ref(),
+                    call.context.database,
+                    Some(transaction),
+                )?;
                 Change::Access(Box::new(access_request(&ring, call.context, stmt, inputs)?))
             }
             _ => return Err(SqlError::internal("statement does not change the catalog")),
         };
-        let ring = RingView::of(self.ring.as_ref(), call.context.database, Some(transaction))?;
+        let ring =
+            RingView::of(self.replicas.ring.as_ref(), call.context.database, Some(transaction))?;
         match &*transaction.draft.borrow() {
             Some(draft) => draft.resolve(&change),
             None => ring.resolve(&change, ring.catalog.next_oid, ring.catalog.version),
@@ -707,7 +722,8 @@ impl State {
         let side_effects = &SideEffects::default();
         let statement = Statement { prepared, params, context, side_effects, receipt: None };
         let calls = CallContext::new(CallMode::DryRun(self), statement);
-        let (slice, time) = (Slice::new(self.config.limits.slice_rows), self.now.wall.since_2000());
+        let (slice, time) =
+            (Slice::new(self.env.config.limits.slice_rows), self.env.now.wall.since_2000());
         let found = calls.evaluate(time, &slice, |eval| value.eval(&NoRow, &eval));
         if calls.was_stopped.get() {
             return Err(SqlError::unsupported("a function with side effects in a definition"));

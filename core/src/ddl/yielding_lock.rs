@@ -35,14 +35,15 @@ impl Owners<'_> {
         mode: TableLockMode,
         timeout: Option<Duration>,
     ) -> SqlResult<()> {
-        let deadline = timeout.map(|timeout| self.instance.borrow().now.mono + timeout);
+        let deadline = timeout.map(|timeout| self.instance.borrow().env.now.mono + timeout);
         let mut queue_time = FIRST_QUEUE_TIME;
         loop {
             self.instance.borrow_mut().begin_wait(pid, WaitEvent::TableLock, None);
             let awaited = self.await_users(pid, table, mode, deadline).await;
             self.instance.borrow_mut().end_wait(pid);
             awaited?;
-            let (done, now) = (self.transaction.completed_statements(), self.instance.borrow().now);
+            let (done, now) =
+                (self.transaction.completed_statements(), self.instance.borrow().env.now);
             let wait = deadline.map_or(queue_time, |end| queue_time.min(end.since(now.mono)));
             match self.lock(pid, table, mode, LockWait::AtMost(Some(wait))).await {
                 Err(error) if error.state == SqlState::LockNotAvailable && wait == queue_time => {}
@@ -75,7 +76,7 @@ impl Owners<'_> {
             if users.is_empty() {
                 return Ok(());
             }
-            if deadline.is_some_and(|deadline| self.instance.borrow().now.mono >= deadline) {
+            if deadline.is_some_and(|deadline| self.instance.borrow().env.now.mono >= deadline) {
                 return Err(lock_timeout());
             }
             among = Some(Vec::from_iter(users));

@@ -49,8 +49,8 @@ pub struct Applier<'a> {
 impl<'a> Applier<'a> {
     pub fn begin(instance: &'a InstanceHandle, interrupt: &'a Interrupt, owner: &'a str) -> Self {
         let state = &mut *instance.borrow_mut();
-        let id = state.transactions.begin(state.instance_id());
-        let transaction = Transaction::begin(id, state.now.wall.since_2000());
+        let id = state.transactions.begin(state.env.instance_id());
+        let transaction = Transaction::begin(id, state.env.now.wall.since_2000());
         Applier { instance, interrupt, owner, transaction, pending: Vec::new() }
     }
 
@@ -65,14 +65,14 @@ impl<'a> Applier<'a> {
     /// Returns the fingerprint of the catalog as the transaction sees it.
     fn fingerprint(&self) -> SqlResult<u64> {
         let state = self.instance.borrow();
-        let ring = RingView::new(state.ring.as_ref(), Some(&self.transaction))?;
+        let ring = RingView::new(state.replicas.ring.as_ref(), Some(&self.transaction))?;
         Ok(ring.catalog.portable()?.fingerprint())
     }
 
     /// Returns the table `id` as the transaction sees it.
     fn table(&self, id: TableId) -> SqlResult<Option<TableRef>> {
         let state = self.instance.borrow();
-        let ring = RingView::new(state.ring.as_ref(), Some(&self.transaction))?;
+        let ring = RingView::new(state.replicas.ring.as_ref(), Some(&self.transaction))?;
         Ok(ring.catalog.databases.table(id).filter(|table| table.has_storage()).cloned())
     }
 
@@ -86,7 +86,7 @@ impl<'a> Applier<'a> {
     pub async fn read_value(&self, id: i32) -> SqlResult<Option<Bytes>> {
         let Some(table) = self.table(TableId::IMPORT_PROGRESS)? else { return Ok(None) };
         let RowWrite { bucket, key, .. } = self.progress_row(&table, id, &[])?;
-        let group = self.instance.borrow().bucket_map.owner(bucket);
+        let group = self.instance.borrow().replicas.bucket_map.owner(bucket);
         let kind = LookupKind::Key { bucket, key: key.to_vec() };
         let lookups = vec![Lookup { table: table.id, version: table.version, kind }];
         self.transaction.begin_statement();
@@ -193,7 +193,8 @@ impl<'a> Applier<'a> {
         writes.iter_mut().for_each(|write| write.table = storage);
         writes.sort_by(|a, b| (a.bucket, &a.key).cmp(&(b.bucket, &b.key)));
         while !writes.is_empty() {
-            let count = entry_batch_len(&writes, self.instance.borrow().config.limits.page_rows);
+            let count =
+                entry_batch_len(&writes, self.instance.borrow().env.config.limits.page_rows);
             self.transaction.next_attempt();
             backfill::fill(self.owners(), writes.drain(..count.min(writes.len())).collect())
                 .await?;
@@ -272,7 +273,7 @@ pub(super) async fn convert_rows(
     let converter = Converter { table, layout: &layout, source: rows, keeps_keys };
     let mut writes = Vec::with_capacity(rows.rows.len());
     for step in rows.rows.chunks(ROWS_PER_STEP) {
-        instance.borrow().charge_rows(step.len());
+        instance.borrow().env.charge_rows(step.len());
         wait::yield_if_slice_spent(instance).await;
         for row in step {
             writes.push(converter.convert(row, &mut arena)?);

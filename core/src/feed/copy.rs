@@ -147,13 +147,13 @@ impl CopyTask {
     /// # Errors
     /// `57P03` if a replica set has no leader, or as [`check_batch_size`].
     pub async fn run(&mut self, instance: &InstanceHandle, size: usize) -> SqlResult<Vec<u8>> {
-        let (mut out, end) = (Vec::new(), instance.borrow().now.mono + COPY_TIME);
+        let (mut out, end) = (Vec::new(), instance.borrow().env.now.mono + COPY_TIME);
         while out.len() < size
-            && instance.borrow().now.mono < end
+            && instance.borrow().env.now.mono < end
             && let Some((from, next)) = self.position().zip(self.tables.last())
         {
             let TableToCopy { id: table, version, shape, buckets } = *next;
-            let owner = instance.borrow().bucket_map.owner(from.bucket);
+            let owner = instance.borrow().replicas.bucket_map.owner(from.bucket);
             let request =
                 FeedRequest::Copy { table, version, from, buckets: self.lane.buckets.clone() };
             let page = match call(instance, owner, request).await {
@@ -169,7 +169,7 @@ impl CopyTask {
                 }
                 Err(error) => return Err(error),
             };
-            instance.borrow().charge_rows(page.rows.len());
+            instance.borrow().env.charge_rows(page.rows.len());
             self.clock = self.clock.max(group_end(page.clock));
             self.copied_rows = self.copied_rows.saturating_add(page.rows.len() as u64);
             if !page.rows.is_empty() {

@@ -58,7 +58,7 @@ pub async fn load(
             return Err(invalid());
         }
         let writes = convert_rows(instance, &table, &rows, r.format()).await?;
-        let map = instance.borrow().bucket_map.clone();
+        let map = instance.borrow().replicas.bucket_map.clone();
         for write in writes {
             let request = requests.entry(map.owner(write.bucket)).or_insert_with(|| empty.clone());
             if request.versions.last() != Some(&(table.id, table.version)) {
@@ -89,15 +89,15 @@ pub async fn serve(
     request: &LoadRequest,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    let term = instance.borrow().leading_term()?;
-    let mut deadline = instance.borrow().leader_wait_deadline();
+    let term = instance.borrow().replicas.leading_term()?;
+    let mut deadline = instance.borrow().env.leader_wait_deadline();
     let (mut rest, mut checked) = (&request.writes[..], None);
     while !rest.is_empty() {
-        let count = entry_batch_len(rest, instance.borrow().config.limits.entry_rows);
+        let count = entry_batch_len(rest, instance.borrow().env.config.limits.entry_rows);
         let writes = &rest[..count];
         wait::next_turn(instance).await;
         wait_for_memory(instance, Store::memory_for(writes), interrupt).await?;
-        if interrupt.check().is_err() || instance.borrow().now.mono >= deadline {
+        if interrupt.check().is_err() || instance.borrow().env.now.mono >= deadline {
             let message = "the replica set is too busy to load rows";
             return Err(SqlError::new(SqlState::SerializationFailure, message));
         }
@@ -105,7 +105,7 @@ pub async fn serve(
         if checked.replace(other_entries) != Some(other_entries) {
             check_progress(instance, request, interrupt).await?;
         } else if try_append(&mut instance.borrow_mut(), request, writes)? {
-            (rest, deadline) = (&rest[count..], instance.borrow().leader_wait_deadline());
+            (rest, deadline) = (&rest[count..], instance.borrow().env.leader_wait_deadline());
         } else {
             write_admission::pause(instance).await;
         }
@@ -116,8 +116,8 @@ pub async fn serve(
 /// Returns the number of log entries that are not loads of `term`, or fails with `40001` unless this
 /// instance leads in that term.
 fn count_other_entries(state: &mut State, term: Term) -> SqlResult<u64> {
-    let loads = state.leader_state_in(term).map(|leader| leader.load_entries);
-    let entries = state.shard.as_ref().map(|shard| shard.group.last_index().0);
+    let loads = state.replicas.leader_state_in(term).map(|leader| leader.load_entries);
+    let entries = state.replicas.shard.as_ref().map(|shard| shard.group.last_index().0);
     let others = entries.zip(loads).map(|(entries, loads)| entries - loads);
     others.ok_or_else(basalt_shard::transactions::transaction_lost)
 }
@@ -136,7 +136,7 @@ async fn check_progress(
 
 /// Appends one entry with `writes`, which belong to `request`. Returns `false` if they must wait.
 fn try_append(state: &mut State, request: &LoadRequest, writes: &[RowWrite]) -> SqlResult<bool> {
-    let Some(shard) = state.shard.as_ref().filter(|_| state.is_shard_leader()) else {
+    let Some(shard) = state.replicas.shard.as_ref().filter(|_| state.is_shard_leader()) else {
         return Ok(false);
     };
     if !writes.iter().all(|write| shard.ledger.owns(write.bucket)) {
@@ -149,12 +149,16 @@ fn try_append(state: &mut State, request: &LoadRequest, writes: &[RowWrite]) -> 
     let tables: Vec<TableId> = request.versions.iter().map(|(id, _)| *id).collect();
     if !is_current
         || shard.ledger.conflicting_writer(writes, None).is_some()
-        || state.write_delay_for_tables(&tables).is_some()
+        || state.admission().write_delay_for_tables(&tables).is_some()
     {
         return Ok(false);
     }
     basalt_runtime::sometimes!("backup: copied rows are loaded without a transaction");
     state.commit(writes, &WriteHistory::default(), None)?;
-    state.current_leader_state_mut().expect("a leader has appended the entry").load_entries += 1;
+    state
+        .replicas
+        .current_leader_state_mut()
+        .expect("a leader has appended the entry")
+        .load_entries += 1;
     Ok(true)
 }

@@ -10,9 +10,14 @@ use basalt_shard::ShardReplica;
 use basalt_shard::feed::{FeedChange, FeedRetention};
 use basalt_storage::cold::ColdWait;
 
+use super::source::change_feed;
+use super::state::FeedState;
+use crate::disk_space::state::DiskSpace;
+use crate::env::Env;
 use crate::phase::Phase;
 use crate::rebalance::global_copies::announce;
-use crate::state::{InstanceHandle, State};
+use crate::replicas::Replicas;
+use crate::state::InstanceHandle;
 use crate::{cold, wait};
 
 /// The shortest interval between an instance's updates of the slots in the ring.
@@ -25,23 +30,23 @@ const SEGMENT_SHARE: u64 = 8;
 /// Runs as part of housekeeping. It does nothing in a cluster without slots.
 pub fn advance(instance: &InstanceHandle) {
     let state = &mut *instance.borrow_mut();
-    if state.phase != Phase::Running {
+    if state.env.phase != Phase::Running {
         return;
     }
-    let now = state.now.mono;
+    let now = state.env.now.mono;
     state.feed.parked.retain(|_, parked| now < parked.expires_at);
-    if let Some(change) = state.due_segment_change()
-        && let Ok(index) = state.change_feed(change)
+    if let Some(change) = state.feed.due_segment_change(&state.env, &state.replicas)
+        && let Ok(index) = change_feed(&state.env, &mut state.replicas, change)
     {
         state.feed.last_proposal = index;
     }
     if state.feed.is_updating_slots || now < state.feed.next_slot_update {
         return;
     }
-    let entries = state.due_slot_entries();
+    let entries = state.feed.due_slot_entries(&state.env, &state.replicas, &state.disk_space);
     if !entries.is_empty() {
         state.feed.is_updating_slots = true;
-        state.spawner.spawn(update_slots(instance.clone(), entries));
+        state.env.spawner.spawn(update_slots(instance.clone(), entries));
     }
 }
 
@@ -54,19 +59,19 @@ async fn update_slots(instance: InstanceHandle, entries: Vec<SlotEntry>) {
     }
     let state = &mut *instance.borrow_mut();
     state.feed.is_updating_slots = false;
-    state.feed.next_slot_update = state.now.mono + UPDATE_INTERVAL;
+    state.feed.next_slot_update = state.env.now.mono + UPDATE_INTERVAL;
 }
 
 /// Runs after the replica set may have applied entries: wakes the requests that wait for that, and
 /// starts the disk reads that the next entry needs.
 pub fn after_apply(instance: &InstanceHandle) {
     let state = &mut *instance.borrow_mut();
-    let Some(shard) = &mut state.shard else { return };
+    let Some(shard) = &mut state.replicas.shard else { return };
     if std::mem::replace(&mut state.feed.woken_at, shard.applied) != shard.applied {
         state.feed.waiting.drain(..).for_each(|waiter| waiter.resolve(()));
     }
     if let Some(wait) = shard.replaced_rows.wanted.take() {
-        state.spawner.spawn(read_replaced_rows(instance.clone(), wait));
+        state.env.spawner.spawn(read_replaced_rows(instance.clone(), wait));
     }
 }
 
@@ -75,7 +80,7 @@ async fn read_replaced_rows(instance: InstanceHandle, wait: ColdWait) {
     if loaded.is_err() {
         wait::pause_for(&instance, READ_RETRY_DELAY).await;
     }
-    let Some(shard) = &mut instance.borrow_mut().shard else { return };
+    let Some(shard) = &mut instance.borrow_mut().replicas.shard else { return };
     let members = shard.group.membership();
     let is_alone = members.voters.len() + members.learners.len() == 1;
     shard.replaced_rows.is_waiting = false;
@@ -89,27 +94,16 @@ async fn read_replaced_rows(instance: InstanceHandle, wait: ColdWait) {
     }
 }
 
-impl State {
-    /// Returns the size in bytes of the changes that this replica keeps, before compression.
-    pub fn feed_bytes(&self) -> u64 {
-        self.shard.as_ref().map_or(0, |shard| shard.feed.bytes())
-    }
-
-    /// Returns the replica and the ring if this instance leads a replica set that records changes.
-    fn recording_leader(&self) -> Option<(&ShardReplica, &RingState)> {
-        let shard = self.shard.as_ref().filter(|shard| shard.feed.is_recording())?;
-        Some((shard, &self.ring.as_ref()?.state)).filter(|_| self.is_shard_leader())
-    }
-
+impl FeedState {
     /// Returns the entry that drops or adds a segment, if one is due.
-    fn due_segment_change(&self) -> Option<FeedChange> {
-        let (shard, ring) = self.recording_leader()?;
-        if shard.applied < self.feed.last_proposal.min(shard.group.last_index()) {
+    fn due_segment_change(&self, env: &Env, replicas: &Replicas) -> Option<FeedChange> {
+        let (shard, ring) = recording_leader(env, replicas)?;
+        if shard.applied < self.last_proposal.min(shard.group.last_index()) {
             return None;
         }
         let retention =
             FeedRetention { ring_index: ring.applied, after: ring.slots.needed_after() };
-        let full_at = self.config.limits.cold.file.min(keep_bytes(ring) / SEGMENT_SHARE);
+        let full_at = env.config.limits.cold.file.min(keep_bytes(ring) / SEGMENT_SHARE);
         if shard.feed.would_drop(retention) {
             Some(FeedChange::Retain(retention))
         } else {
@@ -119,60 +113,87 @@ impl State {
     }
 
     /// Returns the entries that bring the ring's slots up to date with what this instance knows.
-    fn due_slot_entries(&mut self) -> Vec<SlotEntry> {
-        let Some(ring) = self.ring.as_ref().map(|ring| &ring.state) else { return Vec::new() };
+    fn due_slot_entries(
+        &mut self,
+        env: &Env,
+        replicas: &Replicas,
+        disk_space: &DiskSpace,
+    ) -> Vec<SlotEntry> {
+        let Some(ring) = replicas.ring.as_ref().map(|ring| &ring.state) else {
+            return Vec::new();
+        };
         let slots = || ring.slots.by_name.values();
         let is_named = |id: TransactionId| slots().any(|slot| leases_of(slot).any(|of| of == id));
-        let ended: Vec<TransactionId> = (self.feed.leases.keys().copied())
-            .filter(|id| !self.feed.is_lease_held(*id) && !is_named(*id))
+        let ended: Vec<TransactionId> = (self.leases.keys().copied())
+            .filter(|id| !self.is_lease_held(*id) && !is_named(*id))
             .collect();
-        self.feed.leases.retain(|id, _| !ended.contains(id));
+        self.leases.retain(|id, _| !ended.contains(id));
         let mut entries = Vec::new();
         for slot in slots() {
-            let lease = slot.reader.and_then(|reader| self.feed.leases.get(&reader.id));
+            let lease = slot.reader.and_then(|reader| self.leases.get(&reader.id));
             if let Some(lease) = lease.filter(|lease| lease.confirmed.get() > slot.confirmed) {
                 entries.push(SlotEntry::Confirm {
                     lease: lease.slot.id,
                     stamp: lease.confirmed.get(),
                 });
             }
-            let ended = leases_of(slot).filter(|lease| self.has_lease_ended(ring, *lease));
+            let ended =
+                leases_of(slot).filter(|lease| self.has_lease_ended(env, replicas, ring, *lease));
             entries.extend(ended.map(|lease| SlotEntry::Release { lease }));
         }
-        entries.extend(self.due_retention_entry());
+        entries.extend(due_retention_entry(env, replicas, disk_space));
         entries
     }
 
     /// Returns whether this instance is responsible for ending the lease `id`.
-    fn has_lease_ended(&self, ring: &RingState, id: TransactionId) -> bool {
-        if id.instance == self.instance_id() {
-            return !self.feed.is_lease_held(id);
+    fn has_lease_ended(
+        &self,
+        env: &Env,
+        replicas: &Replicas,
+        ring: &RingState,
+        id: TransactionId,
+    ) -> bool {
+        if id.instance == env.instance_id() {
+            return !self.is_lease_held(id);
         }
         let is_online = ring.instances.get(&id.instance).is_some_and(|issuer| issuer.is_online());
-        !is_online && self.ring_leader_term().is_some()
+        !is_online && replicas.ring_leader_term().is_some()
     }
+}
 
-    /// Returns the entry that invalidates slots which exceed the size limit on this replica set, or
-    /// that lets it leave the cluster.
-    fn due_retention_entry(&self) -> Option<SlotEntry> {
-        let (shard, ring) = self.recording_leader()?;
-        let (feed, set, after) = (&shard.feed, shard.group.id(), ring.slots.needed_after()?);
-        if ring.slots.drained.contains(&set) {
-            let is_empty =
-                !self.owns(BucketId::GLOBAL) && shard.applied == shard.group.last_index();
-            let is_consumed = is_empty && !feed.has_undecided() && feed.newest() <= after;
-            return is_consumed.then_some(SlotEntry::ForgetDrained { set });
-        }
-        let is_too_large = feed.bytes() > keep_bytes(ring) || self.is_disk_low();
-        let before = feed.oldest_segment_end().filter(|end| is_too_large && *end > after)?;
-        basalt_runtime::sometimes!("feed: a slot exceeds the size limit");
-        tracing::error!(
-            bytes = feed.bytes(),
-            is_disk_low = self.is_disk_low(),
-            "too many changes are unconfirmed, invalidating the slowest replication slots"
-        );
-        Some(SlotEntry::Invalidate { before })
+/// Returns the replica and the ring if this instance leads a replica set that records changes.
+fn recording_leader<'a>(
+    env: &Env,
+    replicas: &'a Replicas,
+) -> Option<(&'a ShardReplica, &'a RingState)> {
+    let shard = replicas.shard.as_ref().filter(|shard| shard.feed.is_recording())?;
+    Some((shard, &replicas.ring.as_ref()?.state)).filter(|_| replicas.is_shard_leader(env))
+}
+
+/// Returns the entry that invalidates slots which exceed the size limit on this replica set, or
+/// that lets it leave the cluster.
+fn due_retention_entry(
+    env: &Env,
+    replicas: &Replicas,
+    disk_space: &DiskSpace,
+) -> Option<SlotEntry> {
+    let (shard, ring) = recording_leader(env, replicas)?;
+    let (feed, set, after) = (&shard.feed, shard.group.id(), ring.slots.needed_after()?);
+    if ring.slots.drained.contains(&set) {
+        let is_empty =
+            !replicas.owns(BucketId::GLOBAL) && shard.applied == shard.group.last_index();
+        let is_consumed = is_empty && !feed.has_undecided() && feed.newest() <= after;
+        return is_consumed.then_some(SlotEntry::ForgetDrained { set });
     }
+    let is_too_large = feed.bytes() > keep_bytes(ring) || disk_space.is_low(env, replicas);
+    let before = feed.oldest_segment_end().filter(|end| is_too_large && *end > after)?;
+    basalt_runtime::sometimes!("feed: a slot exceeds the size limit");
+    tracing::error!(
+        bytes = feed.bytes(),
+        is_disk_low = disk_space.is_low(env, replicas),
+        "too many changes are unconfirmed, invalidating the slowest replication slots"
+    );
+    Some(SlotEntry::Invalidate { before })
 }
 
 /// Returns the leases that the ring must be told about when they end.

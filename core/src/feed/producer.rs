@@ -64,7 +64,7 @@ impl Cursor {
     ) -> SqlResult<Cursor> {
         let mut cursor =
             Cursor { stamp, last_table: TableId(catalog.next_oid), ..Cursor::default() };
-        let map = instance.borrow().bucket_map.clone();
+        let map = instance.borrow().replicas.bucket_map.clone();
         cursor.lanes = Lane::divide(&cursor.tables_to_copy(catalog), &map);
         let count = |group: &GroupId| call(instance, *group, FeedRequest::CountRows);
         for response in wait::join(map.groups().iter().map(count)).await {
@@ -303,7 +303,7 @@ impl Producer {
         }
         let tables = self.cursor.tables_to_copy(self.reader.catalog());
         for lane in std::mem::take(&mut self.cursor.lanes) {
-            instance.borrow().charge_rows(tables.len());
+            instance.borrow().env.charge_rows(tables.len());
             wait::yield_if_slice_spent(instance).await;
             let Some(task) = lane.next_task(&tables) else { continue };
             // A restore needs a transaction to write all copies of a global table.
@@ -311,7 +311,8 @@ impl Producer {
                 own.push(task);
             } else {
                 let state = instance.borrow();
-                let owner = state.bucket_map.owner(task.position().unwrap_or_default().bucket);
+                let owner =
+                    state.replicas.bucket_map.owner(task.position().unwrap_or_default().bucket);
                 let address = leader_address(&state, owner);
                 assignments.push(CopyAssignment { address, task: protocol::encode(&task) });
             }
@@ -336,7 +337,7 @@ impl Producer {
 /// Returns the `host:port` at which the leader of `group` accepts clients, or an empty string if
 /// that is unknown.
 pub fn leader_address(state: &State, group: GroupId) -> String {
-    let leader = state.leader_of(group).zip(state.ring.as_ref());
+    let leader = state.replicas.leader_of(group).zip(state.replicas.ring.as_ref());
     let leader = leader.and_then(|(id, ring)| ring.state.instances.get(&id));
     leader.map(|instance| instance.endpoints.pg.clone()).unwrap_or_default()
 }

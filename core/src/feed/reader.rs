@@ -514,7 +514,7 @@ impl FeedReader {
         if is_done {
             self.steps.pop_front();
         }
-        instance.borrow().charge_rows(rows.len());
+        instance.borrow().env.charge_rows(rows.len());
         let mut changes = Vec::new();
         for (group, row) in rows.iter() {
             if later_rewrites.is_some_and(|count| count != self.context.later_rewrites(row)) {

@@ -42,7 +42,7 @@ pub async fn execute(
     request: Bytes,
 ) -> SqlResult<Bytes> {
     let request = Request::decode(request)?;
-    let spawner = instance.borrow().spawner.clone();
+    let spawner = instance.borrow().env.spawner.clone();
     let ((response, resolver), instance) = (spawner.completion(), instance.clone());
     spawner.spawn(async move {
         let client =
@@ -138,7 +138,7 @@ fn unpark(instance: &InstanceHandle, slot: &str) -> Option<Box<Producer>> {
 
 fn park(instance: &InstanceHandle, slot: &str, stream: Box<Producer>) {
     let state = &mut *instance.borrow_mut();
-    let expires_at = state.now.mono + PARK_TIME;
+    let expires_at = state.env.now.mono + PARK_TIME;
     state.feed.parked.insert(slot.to_owned(), ParkedStream { expires_at, stream });
 }
 
@@ -235,8 +235,8 @@ async fn load(instance: &InstanceHandle, request: Load) -> SqlResult<String> {
     let majority = loader::load(instance, &owner, request).await?;
     // Rows that are spread evenly, as after a change of the bucket count, can go to any leader.
     let state = &mut *instance.borrow_mut();
-    let groups: Vec<GroupId> = state.bucket_map.groups().iter().copied().collect();
-    let group = majority.or_else(|| state.rng.choose(&groups).copied());
+    let groups: Vec<GroupId> = state.replicas.bucket_map.groups().iter().copied().collect();
+    let group = majority.or_else(|| state.env.rng.choose(&groups).copied());
     Ok(group.map(|group| leader_address(state, group)).unwrap_or_default())
 }
 

@@ -9,17 +9,19 @@ use basalt_base::{GroupId, SqlError, SqlResult, SqlState, Timestamp};
 use basalt_cluster::slots::{Slot, SlotEntry, SlotLease, slot_in_use, slot_lost};
 use basalt_cluster::{RingEntry, RingState};
 use basalt_session::{Interrupt, Transaction};
+use basalt_shard::transactions::Transactions;
 
 use super::message::FeedRequest;
 use super::position::{Position, group_end};
-use super::state::Lease;
+use super::state::{FeedState, Lease};
 use crate::ddl::propose::propose;
+use crate::env::Env;
 use crate::errors::{no_leader, starting};
 use crate::membership::readiness;
 use crate::rpc::client::{call_instance, call_shard};
 use crate::rpc::message::{RequestKind, ResponseKind, ShardRequest};
 use crate::rpc::pending_requests::RpcOutcome;
-use crate::state::{InstanceHandle, State};
+use crate::state::InstanceHandle;
 use crate::txn::{commit, global_snapshot};
 use crate::wait::{self, unless_interrupted};
 
@@ -73,7 +75,7 @@ pub async fn call(
     group: GroupId,
     request: FeedRequest,
 ) -> SqlResult<ResponseKind> {
-    let deadline = instance.borrow().leader_wait_deadline();
+    let deadline = instance.borrow().env.leader_wait_deadline();
     loop {
         match call_shard(instance, group, ShardRequest::Feed(request.clone()), deadline).await {
             RpcOutcome::Response(ResponseKind::Failed(error)) => return Err(error),
@@ -86,14 +88,14 @@ pub async fn call(
 
 /// Waits until this instance has every ring entry that was committed before the call.
 pub async fn sync_with_ring(instance: &InstanceHandle) -> SqlResult<()> {
-    let deadline = instance.borrow().leader_wait_deadline();
+    let deadline = instance.borrow().env.leader_wait_deadline();
     let synced = readiness::sync_with_ring(instance, deadline).await;
     synced.map(drop).ok_or_else(|| no_leader(GroupId::RING))
 }
 
 /// Calls `read` on this instance's replica of the ring, or fails with `57P03` if it has none.
 pub fn with_ring<T>(instance: &InstanceHandle, read: impl FnOnce(&RingState) -> T) -> SqlResult<T> {
-    instance.borrow().ring.as_ref().map(|ring| read(&ring.state)).ok_or_else(starting)
+    instance.borrow().replicas.ring.as_ref().map(|ring| read(&ring.state)).ok_or_else(starting)
 }
 
 /// Returns the end of a group that is at or after the stamps of all transactions that `groups` have
@@ -153,15 +155,18 @@ impl SlotClient<'_> {
     ) -> SqlResult<CreatedSlot> {
         check_name(slot.name)?;
         self.drop_abandoned_slots().await?;
-        let lease = self.instance.borrow_mut().issue_lease(self.pid);
+        let lease = {
+            let state = &mut *self.instance.borrow_mut();
+            state.feed.issue_lease(&state.env, &mut state.transactions, self.pid)
+        };
         let (name, plugin) = (slot.name.to_owned(), slot.plugin.to_owned());
         let (database, creator) = (slot.database, lease.slot);
         self.propose(SlotEntry::Create { name: name.clone(), plugin, database, creator }).await?;
         let own = snapshot.is_none().then(|| {
             let state = &mut *self.instance.borrow_mut();
             Transaction::begin(
-                state.transactions.begin(state.instance_id()),
-                state.now.wall.since_2000(),
+                state.transactions.begin(state.env.instance_id()),
+                state.env.now.wall.since_2000(),
             )
         });
         let transaction = snapshot.or(own.as_ref()).expect("there is a transaction");
@@ -186,7 +191,9 @@ impl SlotClient<'_> {
             let state = self.instance.borrow();
             let temporary = ring.slots.by_name.values().filter(|slot| slot.is_temporary);
             (temporary.map(|slot| slot.creator.id))
-                .filter(|id| id.instance == state.instance_id() && !state.feed.is_lease_held(*id))
+                .filter(|id| {
+                    id.instance == state.env.instance_id() && !state.feed.is_lease_held(*id)
+                })
                 .collect()
         })?;
         for lease in abandoned {
@@ -246,7 +253,10 @@ impl SlotClient<'_> {
     /// `42704` if the slot does not exist, `55006` if it is in use, or `55000` if it is invalid.
     pub async fn acquire(self, name: &str, if_active: IfActive) -> SqlResult<(Lease, Slot)> {
         let previous = self.wait_until_free(name, if_active).await?.reader.map(|reader| reader.id);
-        let lease = self.instance.borrow_mut().issue_lease(self.pid);
+        let lease = {
+            let state = &mut *self.instance.borrow_mut();
+            state.feed.issue_lease(&state.env, &mut state.transactions, self.pid)
+        };
         self.propose(SlotEntry::Acquire { name: name.to_owned(), previous, reader: lease.slot })
             .await?;
         let mut slot = with_ring(self.instance, |ring| ring.slots.get(name).cloned())??;
@@ -309,10 +319,10 @@ impl SlotClient<'_> {
     /// Returns whether the instance that has issued `lease` confirms that it is still held.
     async fn is_held(self, lease: SlotLease) -> bool {
         let (instance, transaction) = (self.instance, lease.id);
-        if transaction.instance == instance.borrow().instance_id() {
+        if transaction.instance == instance.borrow().env.instance_id() {
             return instance.borrow().feed.is_lease_held(transaction);
         }
-        let deadline = instance.borrow().now.mono + PROBE_TIMEOUT;
+        let deadline = instance.borrow().env.now.mono + PROBE_TIMEOUT;
         let request = RequestKind::IsOpen { transaction };
         let outcome =
             call_instance(instance, transaction.instance, GroupId::RING, request, deadline);
@@ -323,12 +333,12 @@ impl SlotClient<'_> {
     /// outcome is unknown.
     pub async fn propose(self, entry: SlotEntry) -> SqlResult<()> {
         let (entry, deadline) =
-            (RingEntry::Slot(entry), self.instance.borrow().leader_wait_deadline());
+            (RingEntry::Slot(entry), self.instance.borrow().env.leader_wait_deadline());
         loop {
             match propose(self.instance, self.interrupt, &entry, deadline).await {
                 Err(error)
                     if error.state == SqlState::TransactionResolutionUnknown
-                        && self.instance.borrow().now.mono < deadline
+                        && self.instance.borrow().env.now.mono < deadline
                         && self.interrupt.check().is_ok() =>
                 {
                     wait::pause(self.instance).await;
@@ -339,11 +349,11 @@ impl SlotClient<'_> {
     }
 }
 
-impl State {
-    fn issue_lease(&mut self, pid: i32) -> Lease {
-        let id = self.transactions.next_id(self.instance_id());
+impl FeedState {
+    fn issue_lease(&mut self, env: &Env, transactions: &mut Transactions, pid: i32) -> Lease {
+        let id = transactions.next_id(env.instance_id());
         let lease = Lease { slot: SlotLease { id, pid }, confirmed: Rc::default() };
-        self.feed.leases.insert(id, lease.clone());
+        self.leases.insert(id, lease.clone());
         lease
     }
 }

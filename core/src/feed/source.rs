@@ -17,8 +17,10 @@ use basalt_types::RowWrite;
 use super::loader;
 use super::message::{BucketRanges, CopiedRows, CopyPosition, FeedPage, FeedRequest};
 use crate::cold::page_scan::{PageScan, read_page};
+use crate::env::Env;
+use crate::replicas::Replicas;
 use crate::rpc::message::ResponseKind;
-use crate::state::{InstanceHandle, State};
+use crate::state::InstanceHandle;
 use crate::wait::{self, INTERRUPT_POLL_INTERVAL, respond_when_committed};
 
 /// How long a request waits for a new record, or for a stamp to be resolved. An idle feed advances
@@ -83,7 +85,7 @@ impl Leader<'_> {
     /// Calls `access` on the replica, or fails with [`transaction_lost`] unless it may serve.
     fn with_shard<T>(self, access: impl FnOnce(&ShardReplica) -> T) -> SqlResult<T> {
         let state = self.instance.borrow();
-        let shard = state.shard.as_ref().filter(|_| state.is_shard_leader());
+        let shard = state.replicas.shard.as_ref().filter(|_| state.is_shard_leader());
         shard.map(access).ok_or_else(transaction_lost)
     }
 
@@ -93,18 +95,24 @@ impl Leader<'_> {
         timeout: Option<Duration>,
         mut is_ready: impl FnMut(&ShardReplica) -> bool,
     ) -> SqlResult<bool> {
-        let deadline = timeout.map_or(Mono::NEVER, |time| self.instance.borrow().now.mono + time);
+        let deadline =
+            timeout.map_or(Mono::NEVER, |time| self.instance.borrow().env.now.mono + time);
         while !self.with_shard(&mut is_ready)? {
             self.interrupt.check().map_err(|_| transaction_lost())?;
             let (applied, timer) = {
                 let state = &mut *self.instance.borrow_mut();
-                if state.now.mono >= deadline {
+                if state.env.now.mono >= deadline {
                     return Ok(false);
                 }
-                let (applied, resolver) = state.spawner.completion();
+                let (applied, resolver) = state.env.spawner.completion();
                 state.feed.waiting.retain(|waiter| !waiter.is_abandoned());
                 state.feed.waiting.push(resolver);
-                (applied, state.sleep_until(deadline.min(state.now.mono + INTERRUPT_POLL_INTERVAL)))
+                (
+                    applied,
+                    state
+                        .env
+                        .sleep_until(deadline.min(state.env.now.mono + INTERRUPT_POLL_INTERVAL)),
+                )
             };
             wait::with_timeout(applied, timer).await;
         }
@@ -112,9 +120,12 @@ impl Leader<'_> {
     }
 
     async fn start(self, ring_index: LogIndex) -> SqlResult<ResponseKind> {
-        let term = self.instance.borrow().leading_term()?;
+        let term = self.instance.borrow().replicas.leading_term()?;
         let retention = FeedRetention { ring_index, after: Some(Timestamp(0)) };
-        let index = self.instance.borrow_mut().change_feed(FeedChange::Retain(retention))?;
+        let index = {
+            let state = &mut *self.instance.borrow_mut();
+            change_feed(&state.env, &mut state.replicas, FeedChange::Retain(retention))?
+        };
         self.wait_until(None, |shard| shard.applied >= index).await?;
         let (mut earlier, mut has_intents): (Vec<TransactionId>, bool) =
             self.with_shard(|shard| {
@@ -129,7 +140,7 @@ impl Leader<'_> {
         };
         self.wait_until(None, have_ended).await?;
         // In another term, the entry may have been replaced.
-        if self.instance.borrow().leading_term()? != term {
+        if self.instance.borrow().replicas.leading_term()? != term {
             return Err(transaction_lost());
         }
         Ok(self.when_committed(ResponseKind::Done).await)
@@ -137,7 +148,7 @@ impl Leader<'_> {
 
     /// Returns `response` once everything in the log is committed.
     async fn when_committed(self, response: ResponseKind) -> ResponseKind {
-        let index = self.instance.borrow().last_uncommitted_index();
+        let index = self.instance.borrow().replicas.last_uncommitted_index();
         respond_when_committed(self.instance, index, response).await
     }
 
@@ -145,12 +156,18 @@ impl Leader<'_> {
         if !self.with_shard(|shard| shard.feed.is_recording())? {
             return Err(changes_missing());
         }
-        self.instance.borrow_mut().advance_stamp(to)?;
+        {
+            let state = &mut *self.instance.borrow_mut();
+            advance_stamp(&state.env, &mut state.replicas, to)?;
+        }
         Ok(self.when_committed(ResponseKind::Done).await)
     }
 
     async fn read(self, after: RecordKey, through: Timestamp) -> SqlResult<ResponseKind> {
-        self.instance.borrow_mut().advance_stamp(through)?;
+        {
+            let state = &mut *self.instance.borrow_mut();
+            advance_stamp(&state.env, &mut state.replicas, through)?;
+        }
         let is_resolved = |shard: &ShardReplica| shard.feed.resolved() >= through;
         if !self.wait_until(Some(WAIT_MAX), is_resolved).await? {
             basalt_runtime::sometimes!("feed: a reader waits for a prepared transaction");
@@ -229,40 +246,33 @@ impl Leader<'_> {
     }
 }
 
-impl State {
-    /// Returns a stamp that is at least the current time and that of every transaction in the log of
-    /// this instance's replica set.
-    pub fn current_stamp(&self) -> Timestamp {
-        self.shard.as_ref().map(|shard| shard.current_stamp(self.now)).unwrap_or_default()
-    }
+fn serving_shard<'a>(env: &Env, replicas: &'a mut Replicas) -> SqlResult<&'a mut ShardReplica> {
+    let now = env.now;
+    replicas.shard.as_mut().filter(|shard| shard.may_serve(now)).ok_or_else(transaction_lost)
+}
 
-    fn serving_shard(&mut self) -> SqlResult<&mut ShardReplica> {
-        let now = self.now;
-        self.shard.as_mut().filter(|shard| shard.may_serve(now)).ok_or_else(transaction_lost)
-    }
+/// Proposes `change` to this replica set, or fails with `40001` unless this instance leads it.
+pub fn change_feed(env: &Env, replicas: &mut Replicas, change: FeedChange) -> SqlResult<LogIndex> {
+    let now = env.now;
+    serving_shard(env, replicas)?.change_feed(now, change).map_err(|_| transaction_lost())
+}
 
-    /// Proposes `change` to this replica set, or fails with `40001` unless this instance leads it.
-    pub fn change_feed(&mut self, change: FeedChange) -> SqlResult<LogIndex> {
-        let now = self.now;
-        self.serving_shard()?.change_feed(now, change).map_err(|_| transaction_lost())
-    }
+fn advance_stamp(env: &Env, replicas: &mut Replicas, stamp: Timestamp) -> SqlResult<()> {
+    let now = env.now;
+    serving_shard(env, replicas)?.advance_stamp(now, stamp).map_err(|_| transaction_lost())
+}
 
-    fn advance_stamp(&mut self, stamp: Timestamp) -> SqlResult<()> {
-        let now = self.now;
-        self.serving_shard()?.advance_stamp(now, stamp).map_err(|_| transaction_lost())
-    }
-
-    /// Prepares the feed for buckets whose previous owner has `clock` and `retention`.
-    ///
-    /// # Errors
-    /// `40001` unless this instance is the leader.
-    pub fn inherit_feed(
-        &mut self,
-        clock: Timestamp,
-        retention: Option<FeedRetention>,
-    ) -> SqlResult<()> {
-        let Some(retention) = retention else { return Ok(()) };
-        self.change_feed(FeedChange::Retain(retention))?;
-        self.advance_stamp(clock)
-    }
+/// Prepares the feed for buckets whose previous owner has `clock` and `retention`.
+///
+/// # Errors
+/// `40001` unless this instance is the leader.
+pub fn inherit_feed(
+    env: &Env,
+    replicas: &mut Replicas,
+    clock: Timestamp,
+    retention: Option<FeedRetention>,
+) -> SqlResult<()> {
+    let Some(retention) = retention else { return Ok(()) };
+    change_feed(env, replicas, FeedChange::Retain(retention))?;
+    advance_stamp(env, replicas, clock)
 }

@@ -13,10 +13,14 @@ use basalt_session::follower_reads::FollowerSnapshot;
 use basalt_shard::transactions::transaction_lost;
 
 use super::message::FollowerRequest;
+use super::state::FollowerState;
+use crate::env::Env;
+use crate::replicas::Replicas;
 use crate::rpc::client::{call_follower, call_shard};
 use crate::rpc::message::{RequestKind, ResponseKind, ShardRequest};
 use crate::rpc::pending_requests::RpcOutcome;
-use crate::state::{InstanceHandle, State};
+use crate::rpc::state::RpcState;
+use crate::state::InstanceHandle;
 use crate::wait;
 
 /// Sends `request` to the replica that serves `transaction` on `group`: a follower if the running
@@ -28,7 +32,10 @@ pub async fn call_participant(
     request: ShardRequest,
     deadline: Mono,
 ) -> RpcOutcome {
-    let server = instance.borrow().follower_for(transaction, group);
+    let server = {
+        let state = &*instance.borrow();
+        state.followers.follower_for(&state.env, &state.replicas, &state.rpc, transaction, group)
+    };
     if let Some(server) = server
         && let Some(response) = Box::pin(execute(instance, transaction, server, &request)).await
     {
@@ -46,10 +53,17 @@ struct Server {
     opened_by: Option<u64>,
 }
 
-impl State {
+impl FollowerState {
     /// Returns the follower for the next request of `transaction` to `group`, or `None` for the
     /// leader. The first request makes the choice.
-    fn follower_for(&self, transaction: &Transaction, group: GroupId) -> Option<Server> {
+    fn follower_for(
+        &self,
+        env: &Env,
+        replicas: &Replicas,
+        rpc: &RpcState,
+        transaction: &Transaction,
+        group: GroupId,
+    ) -> Option<Server> {
         let followers = &mut *transaction.followers.borrow_mut();
         let policy = followers.policy()?;
         let existing = |FollowerSnapshot { follower, opened_by }| Server {
@@ -66,7 +80,7 @@ impl State {
         if let Some(assigned) = followers.assigned.get(&group) {
             return assigned.map(existing);
         }
-        let follower = self.preferred_followers(group, policy).first().copied();
+        let follower = self.preferred_followers(env, replicas, rpc, group, policy).first().copied();
         let opened_by = transaction.progress(group).attempt;
         let snapshot = follower.map(|follower| FollowerSnapshot { follower, opened_by });
         followers.assigned.insert(group, snapshot);
@@ -113,7 +127,8 @@ async fn send(
     let request = RequestKind::Follower { group, request };
     let response = call_follower(instance, follower, group, request).await;
     if response.is_none() {
-        instance.borrow_mut().suspect_follower(follower);
+        let state = &mut *instance.borrow_mut();
+        state.followers.suspect(&mut state.env, follower);
     }
     response
 }
@@ -129,7 +144,13 @@ pub async fn begin_copies(
     transaction.followers.borrow_mut().copies.clear();
     let Some(policy) = transaction.followers.borrow().policy() else { return BTreeMap::new() };
     let begin = async |group: GroupId| {
-        let follower = *instance.borrow().preferred_followers(group, policy).first()?;
+        let follower = {
+            let state = &*instance.borrow();
+            *state
+                .followers
+                .preferred_followers(&state.env, &state.replicas, &state.rpc, group, policy)
+                .first()?
+        };
         let request = FollowerRequest::BeginCopy { transaction: transaction.progress(group) };
         let response = send(instance, transaction, group, follower, request).await?;
         (response == ResponseKind::Done).then_some((group, follower))
@@ -163,10 +184,11 @@ pub async fn finish_copies(
 pub fn close(instance: &InstanceHandle, transaction: &Transaction) {
     let contacted = std::mem::take(&mut transaction.followers.borrow_mut().contacted);
     let state = instance.borrow();
-    for (follower, group) in contacted.into_iter().filter(|(id, _)| *id != state.instance_id()) {
+    for (follower, group) in contacted.into_iter().filter(|(id, _)| *id != state.env.instance_id())
+    {
         let request = FollowerRequest::Close { transaction: transaction.id() };
         let (instance, request) = (instance.clone(), RequestKind::Follower { group, request });
-        state.spawner.spawn(async move {
+        state.env.spawner.spawn(async move {
             call_follower(&instance, follower, group, request).await;
         });
     }

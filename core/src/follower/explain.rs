@@ -9,8 +9,8 @@ use basalt_session::follower_reads::{ReadPreference, SnapshotKind};
 use basalt_session::{Call, Outcome};
 use basalt_types::Datum;
 
-use super::routing::exclusive_target;
-use crate::query::route::Route;
+use super::routing::{exclusive_target, follower_policy};
+use crate::query::route::{Route, predicted_groups};
 use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
 use crate::state::State;
@@ -50,7 +50,7 @@ impl State {
             }
             _ => context.reads.followers_used.take(),
         };
-        let ring = self.ring_for(context)?;
+        let ring = self.replicas.ring_for(context)?;
         let name = |id: &InstanceId| Some(ring.instances.get(id)?.name.as_str());
         let names: Vec<&str> = followers.iter().filter_map(name).collect();
         let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
@@ -59,7 +59,7 @@ impl State {
 
     fn predict_followers(&self, statement: Statement<'_>) -> BTreeSet<InstanceId> {
         let context = statement.context;
-        let Some(policy) = self.follower_policy(context, statement.prepared) else {
+        let Some(policy) = follower_policy(&self.replicas, context, statement.prepared) else {
             return BTreeSet::new();
         };
         if let Some(target) = exclusive_target(context) {
@@ -67,14 +67,22 @@ impl State {
         }
         let groups = match (self.route(&statement), self.predict_buckets(&statement)) {
             (Route::One(group), _) => [group].into(),
-            (Route::Several, Ok(access)) => self.predicted_groups(&access, &statement),
-            (Route::Several, _) => self.bucket_map.groups().clone(),
+            (Route::Several, Ok(access)) => predicted_groups(&self.replicas, &access, &statement),
+            (Route::Several, _) => self.replicas.bucket_map.groups().clone(),
         };
         let has_copies = policy.kind == SnapshotKind::Copied
             && context.transaction.as_ref().is_some_and(|own| !own.participants().is_empty());
         let first = |group: GroupId| match has_copies {
-            true => self.follower_targets(context, policy, group).first().map(|to| to.follower),
-            false => self.preferred_followers(group, policy).first().copied(),
+            true => self
+                .followers
+                .follower_targets(&self.env, &self.replicas, &self.rpc, context, policy, group)
+                .first()
+                .map(|to| to.follower),
+            false => self
+                .followers
+                .preferred_followers(&self.env, &self.replicas, &self.rpc, group, policy)
+                .first()
+                .copied(),
         };
         groups.into_iter().filter_map(first).collect()
     }

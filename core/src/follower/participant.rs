@@ -20,15 +20,17 @@
 
 use basalt_base::{GroupId, SqlError, SqlResult, TransactionProgress};
 use basalt_session::Interrupt;
-use basalt_shard::transactions::transaction_lost;
+use basalt_shard::transactions::{Transactions, transaction_lost};
 
 use super::message::{FollowerRequest, SnapshotPosition};
-use super::read_index::catch_up_strictly;
+use super::query::check_opened_by;
+use super::read_index::{catch_up_strictly, follower_deadline};
 use crate::cold::read::unless_disk_stalls;
+use crate::replicas::Replicas;
 use crate::rpc::client;
 use crate::rpc::message::{RequestKind, ResponseKind, ShardRequest};
 use crate::rpc::pending_requests::RpcOutcome;
-use crate::state::{InstanceHandle, State};
+use crate::state::InstanceHandle;
 use crate::txn::participant;
 
 /// Executes `request` as a follower of `group`. The response is `NotLeader` if this instance is not
@@ -84,9 +86,13 @@ async fn execute(
     if !is_current && !catch_up_strictly(instance, interrupt).await {
         return Ok(None);
     }
-    instance.borrow().check_opened_by(progress, opened_by.unwrap_or(progress.attempt))?;
+    check_opened_by(
+        &instance.borrow().transactions,
+        progress,
+        opened_by.unwrap_or(progress.attempt),
+    )?;
     basalt_runtime::sometimes!("follower: serves part of a distributed query");
-    instance.borrow_mut().monitor.collector.metrics.follower_reads += u64::from(!is_validation);
+    instance.borrow_mut().env.collector.metrics.follower_reads += u64::from(!is_validation);
     let response = Box::pin(participant::handle_request(instance, request, interrupt));
     Ok(unless_disk_stalls(instance, response).await)
 }
@@ -109,7 +115,7 @@ async fn finish_copy(
     progress: TransactionProgress,
     interrupt: &Interrupt,
 ) -> SqlResult<Option<ResponseKind>> {
-    let deadline = instance.borrow().follower_deadline();
+    let deadline = follower_deadline(&instance.borrow().env);
     let request = RequestKind::SnapshotPosition { group, transaction: progress };
     let SnapshotPosition { at, term } =
         match client::call_leader(instance, group, request, deadline).await {
@@ -121,23 +127,24 @@ async fn finish_copy(
         return Ok(None);
     }
     let state = &mut *instance.borrow_mut();
-    state.check_opened_by(progress, progress.attempt)?;
+    check_opened_by(&state.transactions, progress, progress.attempt)?;
     let (transactions, shard) = state.transactions_and_shard()?;
     transactions.copy_snapshot(shard, progress.id, at, term)?;
     basalt_runtime::sometimes!("follower: copies a global snapshot");
     Ok(Some(ResponseKind::Done))
 }
 
-impl State {
-    /// Returns the position of the global snapshot that the attempt in `progress` has pinned on this
-    /// leader.
-    ///
-    /// # Errors
-    /// `40001` if there is no such snapshot.
-    pub fn snapshot_position(&self, progress: TransactionProgress) -> SqlResult<SnapshotPosition> {
-        let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
-        let at =
-            self.transactions.pinned_timestamp(shard, progress).ok_or_else(transaction_lost)?;
-        Ok(SnapshotPosition { at, term: self.leading_term()? })
-    }
+/// Returns the position of the global snapshot that the attempt in `progress` has pinned on this
+/// leader.
+///
+/// # Errors
+/// `40001` if there is no such snapshot.
+pub fn snapshot_position(
+    replicas: &Replicas,
+    transactions: &Transactions,
+    progress: TransactionProgress,
+) -> SqlResult<SnapshotPosition> {
+    let shard = replicas.shard.as_ref().ok_or_else(transaction_lost)?;
+    let at = transactions.pinned_timestamp(shard, progress).ok_or_else(transaction_lost)?;
+    Ok(SnapshotPosition { at, term: replicas.leading_term()? })
 }

@@ -7,15 +7,17 @@ use basalt_exec::{CommandTag, Memory, RowSink};
 use basalt_plan::{Plan, Prepared};
 use basalt_session::Interrupt;
 use basalt_session::follower_reads::Staleness;
-use basalt_shard::transactions::transaction_lost;
+use basalt_shard::transactions::{Transactions, transaction_lost};
 
 use super::message::QuerySnapshot;
-use super::read_index::{catch_up, wait_for_outcome};
-use super::state::Freshness;
+use super::read_index::{catch_up, follower_deadline, wait_for_outcome};
+use super::state::{FollowerState, Freshness};
 use crate::cold::read::unless_disk_stalls;
+use crate::env::Env;
 use crate::query::attempt::{AttemptOutcome, StatementAttempt};
-use crate::query::local;
 use crate::query::statement::Statement;
+use crate::query::{local, point_query};
+use crate::replicas::Replicas;
 use crate::state::{InstanceHandle, State};
 
 /// Returns whether `prepared` is a query that needs nothing but a snapshot of the rows. Locks and
@@ -46,7 +48,10 @@ pub async fn run(
     }
     let (freshness, deadline) = {
         let state = instance.borrow();
-        (state.query_freshness(statement, snapshot), state.follower_deadline())
+        (
+            state.followers.query_freshness(&state.env, &state.replicas, statement, snapshot),
+            follower_deadline(&state.env),
+        )
     };
     if let Some(freshness) = freshness
         && !catch_up(instance, freshness, deadline, interrupt).await
@@ -57,13 +62,14 @@ pub async fn run(
         let attempt = Box::pin(run_once(instance, statement, snapshot, interrupt, sink));
         let may_retry = match unless_disk_stalls(instance, attempt).await? {
             AttemptOutcome::Finished((result, _)) => {
-                instance.borrow_mut().record_query(instance, statement, &result);
+                let state = &mut *instance.borrow_mut();
+                state.followers.record_query(&mut state.env, instance, statement, &result);
                 return Some(result);
             }
             AttemptOutcome::InDoubt(id) => {
                 wait_for_outcome(instance, id, deadline, interrupt).await
             }
-            AttemptOutcome::Outdated => instance.borrow().now.mono < deadline,
+            AttemptOutcome::Outdated => instance.borrow().env.now.mono < deadline,
             _ => return None,
         };
         if !may_retry {
@@ -86,10 +92,10 @@ async fn run_once(
     }
     let begun = {
         let state = &mut *instance.borrow_mut();
-        if !state.is_following() {
+        if !state.replicas.is_following(&state.env) {
             return AttemptOutcome::LeadershipLost;
         }
-        if let Some(id) = state.blocker_of(snapshot) {
+        if let Some(id) = blocker_of(&state.replicas, snapshot) {
             return AttemptOutcome::InDoubt(id);
         }
         let pinned = state.begin_query(statement, snapshot);
@@ -98,6 +104,62 @@ async fn run_once(
     match begun {
         Ok(attempt) => local::run_attempt(instance, attempt, interrupt, sink).await,
         Err(error) => failed(error),
+    }
+}
+
+impl FollowerState {
+    /// Returns the read index that a query needs before it reads `snapshot`, if any.
+    fn query_freshness(
+        &self,
+        env: &Env,
+        replicas: &Replicas,
+        statement: Statement<'_>,
+        snapshot: QuerySnapshot,
+    ) -> Option<Freshness> {
+        if matches!(snapshot, QuerySnapshot::Transaction { .. }) {
+            return None;
+        }
+        let context = statement.context;
+        self.freshness_for(env, replicas, &context.reads, context.settings.borrow().max_staleness())
+    }
+
+    /// Updates the metrics and renews the read index after a query has ended with `result`.
+    pub fn record_query(
+        &mut self,
+        env: &mut Env,
+        instance: &InstanceHandle,
+        statement: Statement<'_>,
+        result: &SqlResult<CommandTag>,
+    ) {
+        if result.is_err() {
+            return;
+        }
+        basalt_runtime::sometimes!("follower: serves a query");
+        let staleness = statement.context.settings.borrow().max_staleness();
+        let metrics = &mut env.collector.metrics;
+        metrics.follower_reads += 1;
+        metrics.follower_stale_reads += u64::from(staleness != Staleness::Strict);
+        self.renew_read_index(env, instance, staleness);
+    }
+}
+
+/// Returns a prepared transaction that must end before `snapshot` can be taken. The snapshot of
+/// a whole transaction waits for all of them, because its later reads are unknown.
+fn blocker_of(replicas: &Replicas, snapshot: QuerySnapshot) -> Option<TransactionId> {
+    let shard = replicas.shard.as_ref().filter(|_| snapshot == QuerySnapshot::NewTransaction)?;
+    shard.ledger.prepared().map(|(id, _)| id).next()
+}
+
+/// Fails with SQLSTATE `40001` unless this follower holds the transaction that `progress`
+/// identifies, as the attempt `opened_by` has opened it.
+pub fn check_opened_by(
+    transactions: &Transactions,
+    progress: TransactionProgress,
+    opened_by: u64,
+) -> SqlResult<()> {
+    match transactions.opened_on_follower_by(progress.id) {
+        Some(attempt) if attempt == opened_by => Ok(()),
+        _ => Err(transaction_lost()),
     }
 }
 
@@ -111,20 +173,29 @@ impl State {
         snapshot: QuerySnapshot,
         sink: &mut dyn RowSink,
     ) -> Poll<SqlResult<CommandTag>> {
-        let freshness = self.query_freshness(statement, snapshot);
-        if !self.is_following()
+        let freshness =
+            self.followers.query_freshness(&self.env, &self.replicas, statement, snapshot);
+        if !self.replicas.is_following(&self.env)
             || freshness.is_some_and(|wanted| !self.followers.read_indexes.has_reached(wanted))
-            || self.blocker_of(snapshot).is_some()
+            || blocker_of(&self.replicas, snapshot).is_some()
             || local::needs_fiber(statement)
         {
             return Poll::Pending;
         }
         let Ok(pinned) = self.begin_query(statement, snapshot) else { return Poll::Pending };
-        let has_prepared = self.shard.as_ref().is_some_and(|shard| shard.ledger.has_prepared());
+        let has_prepared =
+            self.replicas.shard.as_ref().is_some_and(|shard| shard.ledger.has_prepared());
         let result = match &statement.prepared.plan {
             Plan::Point(plan) if pinned.is_some() || !has_prepared => {
                 let at = pinned.unwrap_or(Timestamp::MAX);
-                let Some((result, _)) = self.point(plan, statement.params, at, sink) else {
+                let Some((result, _)) = point_query::point(
+                    &self.replicas,
+                    &mut self.query,
+                    plan,
+                    statement.params,
+                    at,
+                    sink,
+                ) else {
                     return Poll::Pending;
                 };
                 result
@@ -137,28 +208,8 @@ impl State {
         if result.as_ref().is_err_and(|error| error.retry_reason.is_some()) {
             return Poll::Pending;
         }
-        self.record_query(instance, statement, &result);
+        self.followers.record_query(&mut self.env, instance, statement, &result);
         Poll::Ready(result)
-    }
-
-    /// Returns the read index that a query needs before it reads `snapshot`, if any.
-    fn query_freshness(
-        &self,
-        statement: Statement<'_>,
-        snapshot: QuerySnapshot,
-    ) -> Option<Freshness> {
-        if matches!(snapshot, QuerySnapshot::Transaction { .. }) {
-            return None;
-        }
-        let context = statement.context;
-        self.freshness_for(&context.reads, context.settings.borrow().max_staleness())
-    }
-
-    /// Returns a prepared transaction that must end before `snapshot` can be taken. The snapshot of
-    /// a whole transaction waits for all of them, because its later reads are unknown.
-    fn blocker_of(&self, snapshot: QuerySnapshot) -> Option<TransactionId> {
-        let shard = self.shard.as_ref().filter(|_| snapshot == QuerySnapshot::NewTransaction)?;
-        shard.ledger.prepared().map(|(id, _)| id).next()
     }
 
     /// Starts a query against `snapshot`. Returns the timestamp at which its transaction is pinned,
@@ -171,7 +222,7 @@ impl State {
         statement: Statement<'_>,
         snapshot: QuerySnapshot,
     ) -> SqlResult<Option<Timestamp>> {
-        if self.is_catalog_behind() {
+        if self.replicas.is_catalog_behind() {
             // The rows may be newer than the definitions.
             return Err(SqlError::statement_outdated());
         }
@@ -180,12 +231,12 @@ impl State {
             return Ok(None);
         }
         let transaction = statement.context.transaction.as_ref().ok_or_else(transaction_lost)?;
-        let progress = transaction.progress(self.own_group());
+        let progress = transaction.progress(self.replicas.own_group());
         match snapshot {
             QuerySnapshot::Transaction { opened_by } => {
-                self.check_opened_by(progress, opened_by)?
+                check_opened_by(&self.transactions, progress, opened_by)?
             }
-            _ if !self.owns_all_buckets() => return Err(SqlError::bucket_not_owned()),
+            _ if !self.replicas.owns_all_buckets() => return Err(SqlError::bucket_not_owned()),
             _ => {
                 self.open_on_follower(progress)?;
                 self.transactions.pin_on_follower(progress.id);
@@ -199,7 +250,7 @@ impl State {
     fn check_plan(&mut self, statement: Statement<'_>) -> SqlResult<()> {
         let Statement { prepared, context, .. } = statement;
         // A transaction can have a draft only because of `LOCK TABLE`, and then has its own catalog.
-        if prepared.catalog_version == self.ring_for(context)?.catalog.version {
+        if prepared.catalog_version == self.replicas.ring_for(context)?.catalog.version {
             return Ok(());
         }
         match self.prepare(context, &prepared.text, &prepared.params) {
@@ -218,36 +269,10 @@ impl State {
     /// # Errors
     /// `40001` if this instance is not following, or a later attempt has arrived.
     pub fn open_on_follower(&mut self, progress: TransactionProgress) -> SqlResult<()> {
-        let memory = Memory::new(self.config.limits.statement_memory, &self.budgets.instance);
-        let now = self.now.mono;
+        let memory =
+            Memory::new(self.env.config.limits.statement_memory, &self.memory.budgets.instance);
+        let now = self.env.now.mono;
         let (transactions, shard) = self.transactions_and_shard()?;
         transactions.open_on_follower(shard, progress, now, memory)
-    }
-
-    /// Fails with SQLSTATE `40001` unless this follower holds the transaction that `progress`
-    /// identifies, as the attempt `opened_by` has opened it.
-    pub fn check_opened_by(&self, progress: TransactionProgress, opened_by: u64) -> SqlResult<()> {
-        match self.transactions.opened_on_follower_by(progress.id) {
-            Some(attempt) if attempt == opened_by => Ok(()),
-            _ => Err(transaction_lost()),
-        }
-    }
-
-    /// Updates the metrics and renews the read index after a query has ended with `result`.
-    fn record_query(
-        &mut self,
-        instance: &InstanceHandle,
-        statement: Statement<'_>,
-        result: &SqlResult<CommandTag>,
-    ) {
-        if result.is_err() {
-            return;
-        }
-        basalt_runtime::sometimes!("follower: serves a query");
-        let staleness = statement.context.settings.borrow().max_staleness();
-        let metrics = &mut self.monitor.collector.metrics;
-        metrics.follower_reads += 1;
-        metrics.follower_stale_reads += u64::from(staleness != Staleness::Strict);
-        self.renew_read_index(instance, staleness);
     }
 }

@@ -10,12 +10,12 @@ use basalt_base::{GroupId, SqlResult, TransactionId};
 use basalt_runtime::Mono;
 use basalt_session::Interrupt;
 use basalt_session::follower_reads::{SessionReads, Staleness};
-use basalt_shard::ShardReplica;
 use basalt_shard::transactions::transaction_lost;
 
 use super::message::ReadIndex;
-use super::state::{Freshness, IndexRequest};
-use crate::phase::Phase;
+use super::state::{FollowerState, Freshness, IndexRequest};
+use crate::env::Env;
+use crate::replicas::Replicas;
 use crate::rpc::client;
 use crate::rpc::message::{RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
@@ -33,92 +33,97 @@ const RENEW_PERCENT: u32 = 40;
 /// The delay between two read indexes of a reader that waits for a prepared transaction.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-impl State {
-    /// Returns whether this instance can serve reads as a follower of the replica set `group`.
-    pub fn follows_group(&self, group: GroupId) -> bool {
-        let shard = self.shard.as_ref().filter(|shard| shard.group.id() == group);
-        matches!(self.phase, Phase::Running | Phase::ShuttingDown)
-            && self.membership.caught_up
-            && shard.is_some_and(ShardReplica::is_following)
-    }
-
-    /// Returns whether this instance can serve reads as a follower of its replica set.
-    pub fn is_following(&self) -> bool {
-        self.follows_group(self.own_group())
-    }
-
-    /// Returns whether this instance may serve reads of the transaction `id`, as the leader or as
-    /// the follower that holds it.
-    pub fn serves_reads_of(&self, id: TransactionId) -> bool {
-        let is_held = |shard| self.transactions.is_served_by_follower(shard, id);
-        self.is_shard_leader() || self.shard.as_ref().is_some_and(is_held)
-    }
-
-    /// Returns the time at which a read that arrives now gives up waiting for this follower.
-    pub fn follower_deadline(&self) -> Mono {
-        self.now.mono + self.config.times.group.election_timeout() * CATCH_UP_TIMEOUTS
-    }
-
+impl FollowerState {
     /// Returns the freshness that a strict read needs if it arrives now.
     pub fn strict_freshness(&self) -> Freshness {
-        Freshness::Ticket(self.followers.read_indexes.next_ticket())
+        Freshness::Ticket(self.read_indexes.next_ticket())
     }
 
     /// Returns the freshness that a statement of `session` needs, or `None` if the local state will
     /// do as it is.
-    pub fn freshness_for(&self, session: &SessionReads, staleness: Staleness) -> Option<Freshness> {
+    pub fn freshness_for(
+        &self,
+        env: &Env,
+        replicas: &Replicas,
+        session: &SessionReads,
+        staleness: Staleness,
+    ) -> Option<Freshness> {
         let any = Freshness::SentSince(Mono(0));
         match staleness {
             Staleness::Strict if basalt_runtime::canary!(SkipReadIndex) => None,
             Staleness::Strict => {
-                let next = || self.followers.read_indexes.next_ticket();
+                let next = || self.read_indexes.next_ticket();
                 session.ticket.update(|ticket| ticket.or_else(|| Some(next())));
                 session.ticket.get().map(Freshness::Ticket)
             }
             Staleness::AtMost(_) if basalt_runtime::canary!(IgnoreMaxStaleness) => Some(any),
-            Staleness::AtMost(bound) => Some(self.sent_within(bound * USABLE_PERCENT / 100)),
+            Staleness::AtMost(bound) => Some(sent_within(env, bound * USABLE_PERCENT / 100)),
             // A new replica is empty at first, and a restarted one replays its log.
-            Staleness::Unbounded => (!self.membership.replica_caught_up).then_some(any),
+            Staleness::Unbounded => (!replicas.replica_caught_up).then_some(any),
         }
-    }
-
-    fn sent_within(&self, age: Duration) -> Freshness {
-        let age_ns = u64::try_from(age.as_nanos()).unwrap_or(u64::MAX);
-        Freshness::SentSince(Mono(self.now.mono.0.saturating_sub(age_ns)))
     }
 
     /// Renews the read index before it becomes too old for `staleness`, so that a steady stream of
     /// reads never waits. `instance` is the handle of this state.
-    pub fn renew_read_index(&mut self, instance: &InstanceHandle, staleness: Staleness) {
+    pub fn renew_read_index(
+        &mut self,
+        env: &mut Env,
+        instance: &InstanceHandle,
+        staleness: Staleness,
+    ) {
         if let Staleness::AtMost(bound) = staleness {
-            self.request_read_index(instance, self.sent_within(bound * RENEW_PERCENT / 100));
+            self.request_read_index(env, instance, sent_within(env, bound * RENEW_PERCENT / 100));
         }
     }
 
-    fn request_read_index(&mut self, instance: &InstanceHandle, freshness: Freshness) {
-        if let Some(request) = self.followers.read_indexes.begin_request(freshness, self.now.mono) {
-            self.monitor.collector.metrics.read_index_requests += 1;
-            self.spawner.spawn(fetch_read_index(instance.clone(), request));
+    fn request_read_index(
+        &mut self,
+        env: &mut Env,
+        instance: &InstanceHandle,
+        freshness: Freshness,
+    ) {
+        if let Some(request) = self.read_indexes.begin_request(freshness, env.now.mono) {
+            env.collector.metrics.read_index_requests += 1;
+            env.spawner.spawn(fetch_read_index(instance.clone(), request));
         }
     }
 
     /// Passes the pending read indexes to Raft as commit indexes, because the leader's next message
     /// may be a heartbeat interval away.
-    pub fn commit_read_indexes(&mut self) {
-        let Some(shard) = &mut self.shard else { return };
-        for ReadIndex { index, term, .. } in self.followers.read_indexes.pending() {
+    pub fn commit_read_indexes(&mut self, replicas: &mut Replicas) {
+        let Some(shard) = &mut replicas.shard else { return };
+        for ReadIndex { index, term, .. } in self.read_indexes.pending() {
             shard.group.learn_commit(*index, *term);
         }
     }
 
     /// Wakes the readers whose read indexes the local replicas have reached.
-    pub fn confirm_read_indexes(&mut self) {
-        let Some(applied) = self.shard.as_ref().map(|shard| shard.applied) else { return };
-        let catalog = self.catalog_version();
-        self.followers.read_indexes.advance(|wanted| {
+    pub fn confirm_read_indexes(&mut self, replicas: &Replicas) {
+        let Some(applied) = replicas.shard.as_ref().map(|shard| shard.applied) else { return };
+        let catalog = replicas.catalog_version();
+        self.read_indexes.advance(|wanted| {
             (applied >= wanted.index || basalt_runtime::canary!(ReadBeforeApplied))
                 && catalog >= wanted.catalog
         });
+    }
+}
+
+/// Returns the time at which a read that arrives now gives up waiting for this follower.
+pub fn follower_deadline(env: &Env) -> Mono {
+    env.now.mono + env.config.times.group.election_timeout() * CATCH_UP_TIMEOUTS
+}
+
+fn sent_within(env: &Env, age: Duration) -> Freshness {
+    let age_ns = u64::try_from(age.as_nanos()).unwrap_or(u64::MAX);
+    Freshness::SentSince(Mono(env.now.mono.0.saturating_sub(age_ns)))
+}
+
+impl State {
+    /// Returns whether this instance may serve reads of the transaction `id`, as the leader or as
+    /// the follower that holds it.
+    pub fn serves_reads_of(&self, id: TransactionId) -> bool {
+        let is_held = |shard| self.transactions.is_served_by_follower(shard, id);
+        self.is_shard_leader() || self.replicas.shard.as_ref().is_some_and(is_held)
     }
 }
 
@@ -127,9 +132,9 @@ impl State {
 pub async fn report(instance: &InstanceHandle, group: GroupId) -> Option<ResponseKind> {
     let (response, uncommitted) = {
         let state = instance.borrow();
-        let shard = state.shard.as_ref().filter(|shard| shard.group.id() == group)?;
-        let index = shard.group.may_serve(state.now.mono).then(|| shard.read_index())?;
-        let (term, catalog) = (shard.group.term(), state.catalog_version());
+        let shard = state.replicas.shard.as_ref().filter(|shard| shard.group.id() == group)?;
+        let index = shard.group.may_serve(state.env.now.mono).then(|| shard.read_index())?;
+        let (term, catalog) = (shard.group.term(), state.replicas.catalog_version());
         (ReadIndex { index, term, catalog }, Some(index).filter(|at| *at > shard.group.committed()))
     };
     Some(
@@ -141,7 +146,7 @@ pub async fn report(instance: &InstanceHandle, group: GroupId) -> Option<Respons
 async fn fetch_read_index(instance: InstanceHandle, request: IndexRequest) {
     let (group, deadline) = {
         let state = instance.borrow();
-        (state.own_group(), state.follower_deadline())
+        (state.replicas.own_group(), follower_deadline(&state.env))
     };
     let kind = RequestKind::ReadIndex { group };
     let response = match client::call_leader(&instance, group, kind, deadline).await {
@@ -150,7 +155,7 @@ async fn fetch_read_index(instance: InstanceHandle, request: IndexRequest) {
     };
     let state = &mut *instance.borrow_mut();
     state.followers.read_indexes.end_request(request, response);
-    state.confirm_read_indexes();
+    state.followers.confirm_read_indexes(&state.replicas);
 }
 
 /// Waits until the local state has reached a read index that `freshness` accepts. Returns `false` if
@@ -165,21 +170,21 @@ pub async fn catch_up(
         loop {
             let changed = {
                 let state = &mut *instance.borrow_mut();
-                if !state.is_following() {
+                if !state.replicas.is_following(&state.env) {
                     return None;
                 }
                 if state.followers.read_indexes.has_reached(freshness) {
                     return Some(());
                 }
-                state.request_read_index(instance, freshness);
-                let (changed, waiter) = state.spawner.completion();
+                state.followers.request_read_index(&mut state.env, instance, freshness);
+                let (changed, waiter) = state.env.spawner.completion();
                 state.followers.read_indexes.waiters.push(waiter);
                 changed
             };
             changed.await;
         }
     };
-    let timer = instance.borrow_mut().deadline(deadline);
+    let timer = instance.borrow_mut().env.deadline(deadline);
     unless_interrupted(interrupt, wait::with_timeout(reached, timer)).await.flatten().is_some()
 }
 
@@ -188,7 +193,7 @@ pub async fn catch_up(
 pub async fn catch_up_strictly(instance: &InstanceHandle, interrupt: &Interrupt) -> bool {
     let (freshness, deadline) = {
         let state = instance.borrow();
-        (state.strict_freshness(), state.follower_deadline())
+        (state.followers.strict_freshness(), follower_deadline(&state.env))
     };
     catch_up(instance, freshness, deadline, interrupt).await
 }
@@ -202,10 +207,10 @@ pub async fn wait_for_outcome(
     interrupt: &Interrupt,
 ) -> bool {
     basalt_runtime::sometimes!("follower: read waits for a prepared transaction");
-    while instance.borrow().has_prepared(id) {
+    while instance.borrow().replicas.has_prepared(id) {
         wait::pause_for(instance, POLL_INTERVAL).await;
-        let freshness = instance.borrow().strict_freshness();
-        if instance.borrow().now.mono >= deadline
+        let freshness = instance.borrow().followers.strict_freshness();
+        if instance.borrow().env.now.mono >= deadline
             || !catch_up(instance, freshness, deadline, interrupt).await
         {
             return false;
@@ -229,7 +234,7 @@ pub async fn wait_for_writer(
     if instance.borrow().transactions.opened_on_follower_by(reader).is_none() {
         return wait_for_resolution(instance, writer, deadline, interrupt).await;
     }
-    let deadline = deadline.min(instance.borrow().follower_deadline());
+    let deadline = deadline.min(follower_deadline(&instance.borrow().env));
     let is_resolved = wait_for_outcome(instance, writer, deadline, interrupt).await;
     interrupt.check()?;
     if is_resolved { Ok(()) } else { Err(transaction_lost()) }

@@ -24,14 +24,19 @@ use basalt_shard::transactions::{read_conflict, transaction_lost};
 
 use super::message::QuerySnapshot;
 use super::query::{self, is_snapshot_query};
+use super::selection::nearest_replicas;
+use super::state::FollowerState;
+use crate::env::Env;
 use crate::query::call_context::{CallContext, CallMode};
 use crate::query::forward;
 use crate::query::forwarded_rows::Inbox;
 use crate::query::planning::reads_ring_only;
 use crate::query::route::Route;
 use crate::query::statement::Statement;
+use crate::replicas::Replicas;
 use crate::rpc::client::call_follower;
 use crate::rpc::message::{RequestKind, ResponseKind};
+use crate::rpc::state::RpcState;
 use crate::rpc::stream_reader::read_result;
 use crate::state::{InstanceHandle, State};
 use crate::wait::unless_interrupted;
@@ -83,74 +88,13 @@ pub fn exclusive_target(context: &SessionContext) -> Option<Target> {
     Some(Target::holding(group, snapshot))
 }
 
-impl State {
-    /// Returns the rules by which the statement `prepared` of the session `context` may use
-    /// followers, or `None` if it must run on leaders.
-    #[inline(always)]
-    pub fn follower_policy(
-        &self,
-        context: &SessionContext,
-        prepared: &Prepared,
-    ) -> Option<FollowerPolicy> {
-        let settings = context.settings.borrow();
-        let (preference, access) = (settings.read_preference(), &prepared.access);
-        let kind = if exclusive_target(context).is_some() {
-            self.reads_rows(prepared).then_some(SnapshotKind::Exclusive)?
-        } else if preference == ReadPreference::Leader
-            || access.is_internal
-            || !is_snapshot_query(prepared)
-            || reads_ring_only(prepared)
-            // A function that waits may have effects that cannot be repeated on another replica.
-            || access.effects.may_wait
-            || access.effects.exports_snapshot
-            // The client has sent the statement to the leader on purpose.
-            || access.forward.unwrap_or(settings.routing().forward) == ForwardMode::Off
-        {
-            return None;
-        } else if let Some(transaction) = &context.transaction {
-            settings.read_only().then_some(())?;
-            self.snapshot_kind(transaction, settings.is_read_committed())?
-        } else {
-            SnapshotKind::PerStatement
-        };
-        let (staleness, backend_pid) = (settings.max_staleness(), context.values.backend_pid);
-        Some(FollowerPolicy { preference, staleness, kind, backend_pid })
-    }
-
-    /// Returns the kind of snapshot that the next query of a `READ ONLY` transaction can read on
-    /// followers, or `None` if the transaction depends on its state on the leaders.
-    fn snapshot_kind(
-        &self,
-        transaction: &Transaction,
-        is_read_committed: bool,
-    ) -> Option<SnapshotKind> {
-        if transaction.has_draft() || transaction.has_written() || transaction.has_locked() {
-            return None;
-        }
-        let is_new =
-            transaction.participants().is_empty() && !transaction.reads_retained_snapshot();
-        match is_read_committed {
-            true => is_new.then_some(SnapshotKind::PerStatement),
-            false if is_new && self.bucket_map.sole_owner().is_some() => {
-                Some(SnapshotKind::Exclusive)
-            }
-            false => Some(SnapshotKind::Copied),
-        }
-    }
-
-    /// Returns whether `prepared` is a query that reads a stored table other than a sequence.
-    fn reads_rows(&self, prepared: &Prepared) -> bool {
-        let is_table = |id: &TableId| {
-            let table = self.ring.as_ref().and_then(|ring| ring.state.catalog.by_id(*id));
-            *id >= TableId::FIRST_USER && table.is_none_or(|table| table.sequence().is_none())
-        };
-        let is_query = matches!(prepared.plan, Plan::Query(_) | Plan::Point(_));
-        is_query && prepared.access.relations.reads.iter().any(is_table)
-    }
-
+impl FollowerState {
     /// Returns the followers of `group` on which to try a statement of `context`, in order.
     pub fn follower_targets(
         &self,
+        env: &Env,
+        replicas: &Replicas,
+        rpc: &RpcState,
         context: &SessionContext,
         policy: FollowerPolicy,
         group: GroupId,
@@ -158,10 +102,75 @@ impl State {
         if policy.kind == SnapshotKind::Copied {
             return copy_target(context, group).into_iter().collect();
         }
-        let followers = self.preferred_followers(group, policy).into_iter();
+        let followers = self.preferred_followers(env, replicas, rpc, group, policy).into_iter();
         followers.map(|follower| new_target(policy, group, follower)).collect()
     }
+}
 
+/// Returns the rules by which the statement `prepared` of the session `context` may use
+/// followers, or `None` if it must run on leaders.
+#[inline(always)]
+pub fn follower_policy(
+    replicas: &Replicas,
+    context: &SessionContext,
+    prepared: &Prepared,
+) -> Option<FollowerPolicy> {
+    let settings = context.settings.borrow();
+    let (preference, access) = (settings.read_preference(), &prepared.access);
+    let kind = if exclusive_target(context).is_some() {
+        reads_rows(replicas, prepared).then_some(SnapshotKind::Exclusive)?
+    } else if preference == ReadPreference::Leader
+        || access.is_internal
+        || !is_snapshot_query(prepared)
+        || reads_ring_only(prepared)
+        // A function that waits may have effects that cannot be repeated on another replica.
+        || access.effects.may_wait
+        || access.effects.exports_snapshot
+        // The client has sent the statement to the leader on purpose.
+        || access.forward.unwrap_or(settings.routing().forward) == ForwardMode::Off
+    {
+        return None;
+    } else if let Some(transaction) = &context.transaction {
+        settings.read_only().then_some(())?;
+        snapshot_kind(replicas, transaction, settings.is_read_committed())?
+    } else {
+        SnapshotKind::PerStatement
+    };
+    let (staleness, backend_pid) = (settings.max_staleness(), context.values.backend_pid);
+    Some(FollowerPolicy { preference, staleness, kind, backend_pid })
+}
+
+/// Returns the kind of snapshot that the next query of a `READ ONLY` transaction can read on
+/// followers, or `None` if the transaction depends on its state on the leaders.
+fn snapshot_kind(
+    replicas: &Replicas,
+    transaction: &Transaction,
+    is_read_committed: bool,
+) -> Option<SnapshotKind> {
+    if transaction.has_draft() || transaction.has_written() || transaction.has_locked() {
+        return None;
+    }
+    let is_new = transaction.participants().is_empty() && !transaction.reads_retained_snapshot();
+    match is_read_committed {
+        true => is_new.then_some(SnapshotKind::PerStatement),
+        false if is_new && replicas.bucket_map.sole_owner().is_some() => {
+            Some(SnapshotKind::Exclusive)
+        }
+        false => Some(SnapshotKind::Copied),
+    }
+}
+
+/// Returns whether `prepared` is a query that reads a stored table other than a sequence.
+fn reads_rows(replicas: &Replicas, prepared: &Prepared) -> bool {
+    let is_table = |id: &TableId| {
+        let table = replicas.ring.as_ref().and_then(|ring| ring.state.catalog.by_id(*id));
+        *id >= TableId::FIRST_USER && table.is_none_or(|table| table.sequence().is_none())
+    };
+    let is_query = matches!(prepared.plan, Plan::Query(_) | Plan::Point(_));
+    is_query && prepared.access.relations.reads.iter().any(is_table)
+}
+
+impl State {
     /// Tries to run `statement` on this instance, as a follower, within the current turn. Returns
     /// `None` if it is not meant for followers, and `Pending` if it needs a [`FollowerRouter`].
     /// `instance` is the handle of this state.
@@ -173,8 +182,8 @@ impl State {
         rows: &mut dyn RowSink,
     ) -> Option<Poll<SqlResult<CommandTag>>> {
         let context = statement.context;
-        let policy = self.follower_policy(context, statement.prepared)?;
-        let own_id = self.instance_id();
+        let policy = follower_policy(&self.replicas, context, statement.prepared)?;
+        let own_id = self.env.instance_id();
         let target = match exclusive_target(context) {
             Some(target) => target,
             // The leader is the nearest replica of its own replica set.
@@ -186,11 +195,15 @@ impl State {
             None => match self.route(&statement) {
                 Route::Several => return Some(Poll::Pending),
                 Route::One(group)
-                    if policy.kind != SnapshotKind::Copied && self.prefers_itself(group) =>
+                    if policy.kind != SnapshotKind::Copied
+                        && self.followers.prefers_itself(&self.env, &self.replicas, group) =>
                 {
                     new_target(policy, group, own_id)
                 }
-                Route::One(group) => *self.follower_targets(context, policy, group).first()?,
+                Route::One(group) => *self
+                    .followers
+                    .follower_targets(&self.env, &self.replicas, &self.rpc, context, policy, group)
+                    .first()?,
             },
         };
         let prepared = statement.prepared;
@@ -259,7 +272,7 @@ impl<'a> FollowerRouter<'a> {
         call: &'a Call<'a>,
         statement: Statement<'a>,
     ) -> Option<FollowerRouter<'a>> {
-        let policy = instance.borrow().follower_policy(call.context, call.prepared)?;
+        let policy = follower_policy(&instance.borrow().replicas, call.context, call.prepared)?;
         call.context.reads.policy.set(Some(policy));
         Some(FollowerRouter { instance, call, statement, policy, is_retry: false })
     }
@@ -287,15 +300,17 @@ impl<'a> FollowerRouter<'a> {
                 return FollowerOutcome::Done { target, result: self.finish(target, result) };
             }
             match result {
-                None => self.instance.borrow_mut().suspect_follower(target.follower),
+                None => {
+                    let state = &mut *self.instance.borrow_mut();
+                    state.followers.suspect(&mut state.env, target.follower);
+                }
                 Some(Err(error)) if error.is_bucket_not_owned() => {
                     rows.restart();
                     return FollowerOutcome::Distributed;
                 }
                 Some(Err(error)) if is_conflict(&error) => {
                     basalt_runtime::sometimes!("follower: passes a query on to the leader");
-                    self.instance.borrow_mut().monitor.collector.metrics.follower_read_fallbacks +=
-                        1;
+                    self.instance.borrow_mut().env.collector.metrics.follower_read_fallbacks += 1;
                     break;
                 }
                 Some(result) => {
@@ -317,10 +332,19 @@ impl<'a> FollowerRouter<'a> {
         let needs_no_leader =
             policy.staleness == Staleness::Unbounded && policy.kind != SnapshotKind::Copied;
         if !(self.is_retry && needs_no_leader) {
-            return state.follower_targets(self.call.context, policy, group);
+            return state.followers.follower_targets(
+                &state.env,
+                &state.replicas,
+                &state.rpc,
+                self.call.context,
+                policy,
+                group,
+            );
         }
         // There may be no leader, in which case any replica is better than none.
-        let replicas = state.nearest_replicas(group, policy, |_| true).into_iter();
+        let replicas =
+            nearest_replicas(&state.env, &state.replicas, &state.rpc, group, policy, |_| true)
+                .into_iter();
         replicas.map(|follower| new_target(policy, group, follower)).collect()
     }
 
@@ -342,7 +366,8 @@ impl<'a> FollowerRouter<'a> {
                 .with_hint("Use a separate statement that reads no table."));
         }
         let Some(result) = self.run_on(target, rows).await else {
-            self.instance.borrow_mut().suspect_follower(target.follower);
+            let state = &mut *self.instance.borrow_mut();
+            state.followers.suspect(&mut state.env, target.follower);
             return Err(follower_lost());
         };
         match result {
@@ -366,7 +391,7 @@ impl<'a> FollowerRouter<'a> {
     ) -> Option<SqlResult<CommandTag>> {
         let FollowerRouter { instance, call, statement, .. } = *self;
         target.begin_attempt(call.context.transaction.as_deref());
-        let is_local = target.follower == instance.borrow().instance_id();
+        let is_local = target.follower == instance.borrow().env.instance_id();
         if !is_local || call.prepared.access.effects.may_wait {
             // The session's next read must not see an older state than this statement did.
             call.context.reads.ticket.set(None);

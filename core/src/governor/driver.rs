@@ -29,18 +29,18 @@ impl State {
     /// Creates the governor's state when this instance becomes the ring leader, and drops it when
     /// the term ends. Planning happens in [`advance`].
     pub fn update_governor_role(&mut self) {
-        self.governor.set_term(self.ring_leader_term(), |_| {
+        self.governor.set_term(self.replicas.ring_leader_term(), |_| {
             // An offline instance is not presumed reachable until it sends a report.
             let is_expected =
                 |i: &&Instance| i.current.state != Expelled && i.target.state != Offline;
-            let all = self.ring.iter().flat_map(|r| r.state.instances.values());
-            GovernorState::new(self.now.mono, all.filter(is_expected).map(|i| i.id))
+            let all = self.replicas.ring.iter().flat_map(|r| r.state.instances.values());
+            GovernorState::new(self.env.now.mono, all.filter(is_expected).map(|i| i.id))
         });
     }
 
     /// Returns the governor of the current term, if this instance is the ring leader.
     pub fn current_governor(&self) -> Option<&GovernorState> {
-        self.governor.get(self.ring_leader_term()?)
+        self.governor.get(self.replicas.ring_leader_term()?)
     }
 
     /// Returns whether this instance is the ring leader and planning is needed.
@@ -50,9 +50,10 @@ impl State {
 
     /// Passes a status report to the governor. Ignores it unless this instance is the ring leader.
     pub fn record_report(&mut self, report: Report) {
-        if let Some(governor) = self.ring_leader_term().and_then(|term| self.governor.get_mut(term))
+        if let Some(governor) =
+            self.replicas.ring_leader_term().and_then(|term| self.governor.get_mut(term))
         {
-            governor.record_report(self.now.mono, report);
+            governor.record_report(self.env.now.mono, report);
         }
     }
 }
@@ -62,32 +63,32 @@ impl State {
 pub fn advance(instance: &InstanceHandle) {
     let (term, steps) = {
         let state = &mut *instance.borrow_mut();
-        if !matches!(state.phase, Phase::Running | Phase::ShuttingDown) {
+        if !matches!(state.env.phase, Phase::Running | Phase::ShuttingDown) {
             return;
         }
         state.report_if_due();
         bootstrap_if_due(instance, state);
         register_if_changed(instance, state);
-        let Some(term) = state.ring_leader_term() else { return };
+        let Some(term) = state.replicas.ring_leader_term() else { return };
         (term, plan(state, term))
     };
     for step in steps {
         let task = execute_step(instance.clone(), term, step);
-        instance.borrow().spawner.spawn(task);
+        instance.borrow().env.spawner.spawn(task);
     }
 }
 
 /// Returns the governor steps to start now, and marks them as in flight. Returns no steps unless
 /// this instance is the ring leader of `term` and holds its lease.
 fn plan(state: &mut State, term: Term) -> Vec<Step> {
-    let now = state.now;
-    let (Some(ring), Some(driver)) = (&state.ring, state.governor.get_mut(term)) else {
+    let now = state.env.now;
+    let (Some(ring), Some(driver)) = (&state.replicas.ring, state.governor.get_mut(term)) else {
         return Vec::new();
     };
     if !ring.group.may_serve(now.mono) {
         return Vec::new();
     }
-    let timeout = state.config.times.report * MISSED_REPORTS_MAX;
+    let timeout = state.env.config.times.report * MISSED_REPORTS_MAX;
     driver.update_reachability(now.mono, timeout, || governor::auto_offline_timeout(&ring.state));
     let is_balancing_due = governor::balancing_period(&ring.state)
         .is_some_and(|period| now.mono.since(driver.balanced_at) >= period);
@@ -170,7 +171,7 @@ fn same_step(a: &Step, b: &Step) -> bool {
 
 async fn execute_step(instance: InstanceHandle, term: Term, step: Step) {
     tracing::debug!(%step, "governor");
-    instance.borrow_mut().monitor.collector.metrics.governor_steps += 1;
+    instance.borrow_mut().env.collector.metrics.governor_steps += 1;
     send_step(&instance, step.clone()).await;
     let state = &mut *instance.borrow_mut();
     let Some(driver) = state.governor.get_mut(term) else { return };
@@ -182,8 +183,8 @@ async fn execute_step(instance: InstanceHandle, term: Term, step: Step) {
 async fn send_step(instance: &InstanceHandle, step: Step) {
     let (deadline, timer) = {
         let state = &mut *instance.borrow_mut();
-        let deadline = state.now.mono + STEP_TIMEOUT;
-        (deadline, state.deadline(deadline))
+        let deadline = state.env.now.mono + STEP_TIMEOUT;
+        (deadline, state.env.deadline(deadline))
     };
     let description = step.to_string();
     let request = match step {

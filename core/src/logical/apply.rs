@@ -70,7 +70,7 @@ pub fn stream(host: &mut SqlHost<'_>, worker: &Worker, progress: Progress) -> Sq
     let def = worker_session::current_definition(host, worker)?;
     let mut upstream = worker_session::connect(host, worker)?;
     host.wait(upstream.start_copy(&start_command(&def, progress.lsn)))??;
-    let now = host.instance.borrow().now.mono;
+    let now = host.instance.borrow().env.now.mono;
     let mut applier = Applier {
         worker,
         upstream,
@@ -126,7 +126,7 @@ impl Applier<'_> {
         if !self.is_in_transaction && (event.is_none() || is_full) {
             self.commit(host)?;
         }
-        let now = host.instance.borrow().now.mono;
+        let now = host.instance.borrow().env.now.mono;
         if now >= self.last_feedback + FEEDBACK_INTERVAL {
             self.send_feedback(host, now >= self.last_input + FEEDBACK_INTERVAL)?;
         }
@@ -134,7 +134,7 @@ impl Applier<'_> {
             event = host
                 .wait(self.upstream.copy_event_before(self.last_feedback + FEEDBACK_INTERVAL))??;
         }
-        let now = host.instance.borrow().now.mono;
+        let now = host.instance.borrow().env.now.mono;
         let lost = |message: &str| Err(SqlError::new(SqlState::ConnectionFailure, message));
         match event {
             Some(CopyEvent::Data(bytes)) => {
@@ -166,7 +166,7 @@ impl Applier<'_> {
             let activity = &mut *self.worker.activity.borrow_mut();
             activity.received_lsn = activity.received_lsn.max(lsn);
             (activity.sent_at, activity.received_at) =
-                (time, host.instance.borrow().now.wall.since_2000());
+                (time, host.instance.borrow().env.now.wall.since_2000());
         }
         match message {
             StreamMessage::Data { payload, .. } => {
@@ -287,7 +287,7 @@ impl Applier<'_> {
 
     /// Discards the mappings to local tables if the catalog has changed.
     fn follow_catalog(&mut self, host: &mut SqlHost<'_>) -> SqlResult<()> {
-        let version = host.instance.borrow().catalog_version();
+        let version = host.instance.borrow().replicas.catalog_version();
         if std::mem::replace(&mut self.catalog_version, version) != version {
             self.flush(host)?;
             self.targets.clear();
@@ -341,7 +341,7 @@ impl Applier<'_> {
     }
 
     fn send_feedback(&mut self, host: &SqlHost<'_>, wants_reply: bool) -> SqlResult<()> {
-        let (now, lsn) = (host.instance.borrow().now, self.confirmed_lsn);
+        let (now, lsn) = (host.instance.borrow().env.now, self.confirmed_lsn);
         let time = now.wall.since_2000();
         self.last_feedback = now.mono;
         {

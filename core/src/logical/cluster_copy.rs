@@ -95,7 +95,7 @@ struct Source {
 /// Applies the source's stream until an error occurs or the worker is interrupted.
 pub async fn run(instance: &InstanceHandle, worker: &Worker, copies_data: bool) -> SqlResult<()> {
     let def = &worker.subscription;
-    let pid = pid::without_session(instance.borrow().instance_id()).cast_signed();
+    let pid = pid::without_session(instance.borrow().env.instance_id()).cast_signed();
     let client = SlotClient { instance, pid, interrupt: &worker.interrupt };
     let owner = &format!("subscription {}", def.oid);
     let recorded = recorded_position(client, owner).await?;
@@ -193,7 +193,7 @@ impl<'a> Follower<'a> {
         source: &mut Source,
         mut batch: Batch,
     ) -> SqlResult<Boundary> {
-        let attempt = u64::from_be_bytes(self.client.instance.borrow_mut().random::<8>());
+        let attempt = u64::from_be_bytes(self.client.instance.borrow_mut().env.random::<8>());
         let mut stored = StoredBatches { attempt, next_row: 1, end_row: 1, boundary: None };
         loop {
             self.transact(async |applier, progress| {
@@ -268,7 +268,7 @@ impl<'a> Follower<'a> {
         let SlotClient { instance, interrupt, .. } = self.client;
         let timer = {
             let state = &mut *instance.borrow_mut();
-            state.deadline(state.now.mono + RESPONSE_TIMEOUT)
+            state.env.deadline(state.env.now.mono + RESPONSE_TIMEOUT)
         };
         let request = Request::Read(source.read.clone());
         let response = with_timeout(
@@ -279,7 +279,7 @@ impl<'a> Follower<'a> {
         interrupt.check()?;
         let timeout =
             || SqlError::new(SqlState::ConnectionFailure, "the publisher does not respond");
-        self.worker.activity.borrow_mut().received_at = instance.borrow().now.wall.since_2000();
+        self.worker.activity.borrow_mut().received_at = instance.borrow().env.now.wall.since_2000();
         batch.ok_or_else(timeout)?
     }
 
@@ -317,7 +317,7 @@ impl<'a> Follower<'a> {
             (Position::after_group(end.stamp), &mut *self.worker.activity.borrow_mut());
         (activity.received_lsn, activity.sent_at) = (position.0, position.time());
         (activity.applied_lsn, activity.applied_at) =
-            (position.0, instance.borrow().now.wall.since_2000());
+            (position.0, instance.borrow().env.now.wall.since_2000());
         activity.last_error = None;
         Ok(())
     }

@@ -13,28 +13,26 @@ use basalt_plan::{Ddl, Plan, Prepared};
 use basalt_planner::bind::is_temporary;
 use basalt_session::{SessionContext, write_command};
 
-use crate::state::State;
+use crate::replicas::Replicas;
 
-impl State {
-    /// Fails with `25006` if the cluster is read-only and `prepared` is a client's write.
-    #[inline(always)]
-    pub fn check_cluster_writable(
-        &self,
-        prepared: &Prepared,
-        context: &SessionContext,
-    ) -> SqlResult<()> {
-        let command = write_command(&prepared.plan);
-        let writes = command.is_some() || !prepared.access.relations.writes.is_empty();
-        match writes && self.is_read_only_for(context) && !is_allowed(prepared) {
-            true => Err(read_only_error(command.unwrap_or("this statement"))),
-            false => Ok(()),
-        }
+/// Fails with `25006` if the cluster is read-only and `prepared` is a client's write.
+#[inline(always)]
+pub fn check_cluster_writable(
+    replicas: &Replicas,
+    prepared: &Prepared,
+    context: &SessionContext,
+) -> SqlResult<()> {
+    let command = write_command(&prepared.plan);
+    let writes = command.is_some() || !prepared.access.relations.writes.is_empty();
+    match writes && is_read_only_for(replicas, context) && !is_allowed(prepared) {
+        true => Err(read_only_error(command.unwrap_or("this statement"))),
+        false => Ok(()),
     }
+}
 
-    /// Returns whether `read_only` is set and applies to the session of `context`.
-    pub fn is_read_only_for(&self, context: &SessionContext) -> bool {
-        self.ring.as_ref().is_some_and(|ring| ring.state.is_read_only()) && !is_worker(context)
-    }
+/// Returns whether `read_only` is set and applies to the session of `context`.
+pub fn is_read_only_for(replicas: &Replicas, context: &SessionContext) -> bool {
+    replicas.ring.as_ref().is_some_and(|ring| ring.state.is_read_only()) && !is_worker(context)
 }
 
 /// Returns whether `context` is that of a subscription's worker. No client has the process ID 0, and

@@ -49,7 +49,14 @@ impl<'a> SessionSlots<'a> {
 
     /// Records the `result` of `command` in the audit log, and returns it.
     fn audited<T>(self, command: &str, name: &str, result: SqlResult<T>) -> SqlResult<T> {
-        self.instance.borrow().audit_slot(self.context, command, name, result.as_ref().err());
+        let state = &*self.instance.borrow();
+        state.security.audit_slot(
+            &state.clients,
+            self.context,
+            command,
+            name,
+            result.as_ref().err(),
+        );
         result
     }
 

@@ -65,13 +65,13 @@ impl CallContext<'_> {
     fn use_slot(&self, name: &Datum, call: SlotCall<'_>) -> SqlResult<Datum> {
         let context = self.statement.context;
         self.with_state(|state| {
-            let ring = state.ring_for(context)?;
+            let ring = state.replicas.ring_for(context)?;
             let allowed =
                 check_replication_role(&ring.catalog, context.user, "use replication slots");
             if let (Err(error), Some(command), Datum::Text(name)) =
                 (&allowed, call.audited_command(), name)
             {
-                state.audit_slot(context, command, name, Some(error));
+                state.security.audit_slot(&state.clients, context, command, name, Some(error));
             }
             allowed
         })?;
@@ -246,13 +246,13 @@ impl Changes {
                 for step in changes.chunks(CHANGES_PER_STEP) {
                     wait::yield_if_slice_spent(slots.instance).await;
                     decoder.changes(step, &mut sink)?;
-                    slots.instance.borrow().charge_rows(step.len());
+                    slots.instance.borrow().env.charge_rows(step.len());
                 }
             }
             FeedEvent::Commit(_) => decoder.commit(&mut sink),
             FeedEvent::Keepalive(_) | FeedEvent::Catalog { .. } => {}
         }
-        if *bytes > slots.instance.borrow().config.limits.statement_memory / RESULT_SHARE {
+        if *bytes > slots.instance.borrow().env.config.limits.statement_memory / RESULT_SHARE {
             let message = "the changes are too large to return from one call";
             return Err(SqlError::new(SqlState::ProgramLimitExceeded, message)
                 .with_hint("Pass a smaller upto_nchanges, or use a replication connection."));

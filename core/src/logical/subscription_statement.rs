@@ -47,7 +47,7 @@ pub async fn execute(
     let tag = basalt_session::write_command(&call.prepared.plan).unwrap_or_default();
     let mut statement =
         Statement { instance, call, tag, request: request.clone(), notices: Vec::new() };
-    let deadline = instance.borrow().leader_wait_deadline();
+    let deadline = instance.borrow().env.leader_wait_deadline();
     let synced =
         async { sync_with_ring(instance, deadline).await.ok_or_else(|| no_leader(GroupId::RING)) };
     statement.wait(synced).await?;
@@ -210,7 +210,7 @@ impl Statement<'_> {
     /// dropped. Returns `None` if there is nothing to drop.
     fn definition(&self) -> SqlResult<Option<Arc<SubscriptionDef>>> {
         let (state, context) = (self.instance.borrow(), self.call.context);
-        let ring = state.ring_for(context)?;
+        let ring = state.replicas.ring_for(context)?;
         let change =
             Change::Schema { requester: context.user, request: Box::new(self.ddl_request()) };
         let resolution = ring.resolve(&change, ring.catalog.next_oid, ring.catalog.version)?;
@@ -269,7 +269,8 @@ impl Statement<'_> {
     /// Fails with `55000` unless this cluster has the same catalog as `source`.
     async fn check_same_catalog(&self, source: &mut Upstream) -> SqlResult<()> {
         let theirs: Description = self.wait(cluster_copy::call(source, &Request::Describe)).await?;
-        let own = self.instance.borrow().ring_for(self.call.context)?.catalog.portable()?;
+        let own =
+            self.instance.borrow().replicas.ring_for(self.call.context)?.catalog.portable()?;
         if own.fingerprint() == theirs.fingerprint { Ok(()) } else { Err(diverged("the catalog")) }
     }
 

@@ -51,9 +51,9 @@ pub fn advance(instance: &InstanceHandle) {
         let activity = state.logical.statistics.entry(oid).or_insert_with(new).clone();
         let (interrupt, unbatched_until) = (Interrupt::default(), Cell::new(0));
         let worker = Rc::new(Worker { subscription, interrupt, activity, unbatched_until });
-        let ((woken, waker), instance) = (state.spawner.completion(), instance.clone());
+        let ((woken, waker), instance) = (state.env.spawner.completion(), instance.clone());
         state.logical.workers.insert(oid, (worker.clone(), Some(waker)));
-        state.spawner.spawn(async move {
+        state.env.spawner.spawn(async move {
             let wake = async {
                 woken.await;
                 std::future::pending().await
@@ -67,8 +67,10 @@ pub fn advance(instance: &InstanceHandle) {
 
 /// Returns the subscriptions that this instance is responsible for, by OID.
 fn assigned_subscriptions(state: &State) -> BTreeMap<u32, Arc<SubscriptionDef>> {
-    let may_run = state.phase == Phase::Running && state.membership.caught_up;
-    let Some(ring) = state.ring.as_ref().filter(|_| may_run && state.leads_own_group()) else {
+    let may_run = state.env.phase == Phase::Running && state.replicas.caught_up;
+    let Some(ring) =
+        state.replicas.ring.as_ref().filter(|_| may_run && state.replicas.leads_own_group())
+    else {
         return BTreeMap::new();
     };
     let catalog = &ring.state.catalog;
@@ -80,7 +82,7 @@ fn assigned_subscriptions(state: &State) -> BTreeMap<u32, Arc<SubscriptionDef>> 
         buckets.filter(|buckets| !buckets.is_empty()).is_some_and(|buckets| {
             // The multiplier spreads consecutive OIDs over the ranges of different replica sets.
             let number = def.oid.wrapping_mul(2_654_435_761) % u32::from(buckets.count());
-            state.bucket_map.owner(buckets.id(number as u16)) == state.own_group()
+            state.replicas.bucket_map.owner(buckets.id(number as u16)) == state.replicas.own_group()
         })
     };
     let subscriptions = catalog.databases.subscriptions();

@@ -76,7 +76,7 @@ pub fn within(mut error: SqlError, context: String) -> SqlError {
 
 /// Begins a transaction on the publisher, and returns the position of its snapshot.
 fn open_snapshot(host: &SqlHost<'_>, upstream: &mut Upstream) -> SqlResult<u64> {
-    let number = u64::from_be_bytes(host.instance.borrow_mut().random());
+    let number = u64::from_be_bytes(host.instance.borrow_mut().env.random());
     let sql = format!(
         "CREATE_REPLICATION_SLOT basalt_copy_{number:016x} TEMPORARY LOGICAL pgoutput USE_SNAPSHOT"
     );

@@ -73,7 +73,7 @@ impl Upstream {
             };
             let timer = {
                 let state = &mut *instance.borrow_mut();
-                state.deadline(state.now.mono + options.connect_timeout())
+                state.env.deadline(state.env.now.mono + options.connect_timeout())
             };
             let cause = match with_timeout(async { Some(attempt.await) }, timer).await {
                 Some(Ok(upstream)) => return Ok(upstream),
@@ -93,7 +93,7 @@ impl Upstream {
     ) -> SqlResult<Upstream> {
         let user = options.get("user").ok_or_else(|| lost("no user name was specified"))?;
         let database = options.get("dbname").unwrap_or(user);
-        let random = socket.instance.borrow_mut().random::<16>();
+        let random = socket.instance.borrow_mut().env.random::<16>();
         let nonce = &format!("{:032x}", u128::from_be_bytes(random));
         let login = Login { user, database, password: options.get("password"), nonce };
         let client = Client::new(login).streaming_copies();
@@ -199,7 +199,7 @@ impl Upstream {
         if let Some(event) = self.buffered_copy_event() {
             return Ok(Some(event));
         }
-        let timer = self.socket.instance.borrow_mut().sleep_until(deadline);
+        let timer = self.socket.instance.borrow_mut().env.sleep_until(deadline);
         with_timeout(async { Some(self.next_copy_event().await) }, timer).await.transpose()
     }
 
@@ -266,10 +266,10 @@ impl Socket {
         let opened = {
             let state = &mut *instance.borrow_mut();
             let (_, connected) = outbound::start(state, &request);
-            let ((opened, resolver), instance) = (state.spawner.completion(), instance.clone());
+            let ((opened, resolver), instance) = (state.env.spawner.completion(), instance.clone());
             // The host cannot cancel the request. If the caller has stopped waiting, this task
             // drops the socket.
-            state.spawner.spawn(async move {
+            state.env.spawner.spawn(async move {
                 resolver.resolve(host_reply(connected.await).and_then(|reply| match reply {
                     HostReply::Accepted { connection, .. } => Ok(Socket { instance, connection }),
                     _ => Err(protocol_violation("unexpected result of connecting")),

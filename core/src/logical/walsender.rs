@@ -71,7 +71,7 @@ pub async fn execute(
 /// Returns a positive 64-bit number that identifies the cluster.
 fn system_identifier(instance: &InstanceHandle) -> u64 {
     let state = instance.borrow();
-    let cluster = state.membership.identity.as_ref().map(|identity| identity.cluster.as_bytes());
+    let cluster = state.env.identity.as_ref().map(|identity| identity.cluster.as_bytes());
     let leading = cluster.and_then(|uuid| uuid.first_chunk().copied());
     u64::from_be_bytes(leading.unwrap_or_default()) >> 1
 }
@@ -131,7 +131,7 @@ impl<'s, 'c> Stream<'s, 'c> {
         let (last_reply, tick) = {
             let state = &mut *slots.instance.borrow_mut();
             state.logical.add_sender(&activity);
-            (state.now.mono, state.deadline(state.now.mono + TICK_INTERVAL))
+            (state.env.now.mono, state.env.deadline(state.env.now.mono + TICK_INTERVAL))
         };
         let timeout = slots.context.settings.borrow().timeouts().wal_sender;
         let lease = reader.lease().clone();
@@ -174,7 +174,7 @@ impl<'s, 'c> Stream<'s, 'c> {
                     for step in changes.chunks(CHANGES_PER_STEP) {
                         self.serve_during(wait::yield_if_slice_spent(instance)).await?;
                         decoder.changes(step, &mut self.sink())?;
-                        instance.borrow().charge_rows(step.len());
+                        instance.borrow().env.charge_rows(step.len());
                     }
                 }
                 FeedEvent::Commit(group) => {
@@ -191,7 +191,7 @@ impl<'s, 'c> Stream<'s, 'c> {
     }
 
     fn sink(&mut self) -> impl FnMut(Position, &[u8]) {
-        let now = self.slots.instance.borrow().now.wall.since_2000();
+        let now = self.slots.instance.borrow().env.now.wall.since_2000();
         let (out, has_written) = (self.client.output(), &mut self.has_written);
         move |position: Position, message: &[u8]| {
             *has_written = true;
@@ -231,7 +231,7 @@ impl<'s, 'c> Stream<'s, 'c> {
     }
 
     fn accept(&mut self, feedback: Feedback) {
-        let now = self.slots.instance.borrow().now;
+        let now = self.slots.instance.borrow().env.now;
         self.last_reply = now.mono;
         self.update(|activity| {
             activity.written_lsn = feedback.written;
@@ -251,8 +251,8 @@ impl<'s, 'c> Stream<'s, 'c> {
 
     /// Closes the connection if the client has not replied in time. Halfway there, asks for a reply.
     fn on_tick(&mut self) -> SqlResult<()> {
-        let now = self.slots.instance.borrow().now.mono;
-        self.tick = self.slots.instance.borrow_mut().deadline(now + TICK_INTERVAL);
+        let now = self.slots.instance.borrow().env.now.mono;
+        self.tick = self.slots.instance.borrow_mut().env.deadline(now + TICK_INTERVAL);
         let silence = now - self.last_reply;
         if self.timeout.is_some_and(|timeout| silence > timeout.max(2 * TICK_INTERVAL)) {
             let message = "terminating walsender process due to replication timeout";
@@ -270,7 +270,7 @@ impl<'s, 'c> Stream<'s, 'c> {
     }
 
     fn send_keepalive(&mut self, wants_reply: bool) {
-        let now = self.slots.instance.borrow().now.wall.since_2000();
+        let now = self.slots.instance.borrow().env.now.wall.since_2000();
         replication::keepalive(
             self.client.output(),
             self.activity.get().sent_lsn,

@@ -52,7 +52,8 @@ pub async fn run<T>(
     interrupt: &Interrupt,
     body: impl FnOnce(&mut SqlHost<'_>) -> SqlResult<T>,
 ) -> SqlResult<T> {
-    let catalog = instance.borrow().ring.as_ref().ok_or_else(starting)?.state.catalog.clone();
+    let catalog =
+        instance.borrow().replicas.ring.as_ref().ok_or_else(starting)?.state.catalog.clone();
     if !catalog.is_superuser(subscription.owner) {
         let message =
             format!("the owner of subscription \"{}\" is not a superuser", subscription.name);
@@ -67,7 +68,7 @@ pub async fn run<T>(
         (subscription.database, session_values(&user, 0, settings.text_style()));
     settings.set_ctype(catalog.databases.ctype(database));
     values.database = catalog.databases.name(database).into();
-    let memory = instance.borrow().budgets.guest(&catalog, 0, subscription.owner, &user);
+    let memory = instance.borrow().memory.budgets.guest(&catalog, 0, subscription.owner, &user);
     let context = SessionContext::detached(subscription.owner, values, settings, memory);
     SqlHost::run(
         instance,
@@ -95,7 +96,14 @@ pub fn is_transient(error: &SqlError) -> bool {
 /// Returns the committed catalog of the worker's database.
 pub fn catalog(host: &SqlHost<'_>) -> SqlResult<Catalog> {
     let state = host.instance.borrow();
-    Ok(state.ring.as_ref().ok_or_else(starting)?.state.catalog.in_database(host.context.database))
+    Ok(state
+        .replicas
+        .ring
+        .as_ref()
+        .ok_or_else(starting)?
+        .state
+        .catalog
+        .in_database(host.context.database))
 }
 
 /// Returns the current definition of the worker's subscription, which has its latest table states.
@@ -111,7 +119,7 @@ pub fn connect(host: &SqlHost<'_>, worker: &Worker) -> SqlResult<Upstream> {
     let connecting =
         Upstream::connect(host.instance, &options, &def.name, SessionKind::Replication);
     let upstream = host.wait(connecting)??;
-    let pid = pid::without_session(host.instance.borrow().instance_id());
+    let pid = pid::without_session(host.instance.borrow().env.instance_id());
     worker.activity.borrow_mut().pid = Some(pid.cast_signed());
     Ok(upstream)
 }
@@ -184,7 +192,7 @@ impl Progress {
         else {
             return Err(SqlError::internal(format!("table {table} has an invalid row")));
         };
-        let deadline = host.instance.borrow().leader_wait_deadline();
+        let deadline = host.instance.borrow().env.leader_wait_deadline();
         host.wait(sync_with_ring(host.instance, deadline))?
             .ok_or_else(|| no_leader(GroupId::RING))?;
         let partial_copy = (copied != 0).then_some((TableId(copied as u32), count.cast_unsigned()));

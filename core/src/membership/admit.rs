@@ -6,8 +6,12 @@ use basalt_cluster::placement::{self, JoinPlan, JoinRequest};
 use basalt_cluster::topology::{Endpoints, FailureDomain, Instance};
 use basalt_runtime::{Lane, PeerAddr};
 
+use super::state::MembershipState;
+use crate::env::Env;
+use crate::replicas::Replicas;
 use crate::replicas::ring_replica::ProposalOutcome;
 use crate::rpc::message::{Body, Join, JoinReply};
+use crate::rpc::state::RpcState;
 use crate::state::{InstanceHandle, State};
 
 /// Handles a request to join the cluster, and sends the reply to the address `from`. Some requests
@@ -15,8 +19,11 @@ use crate::state::{InstanceHandle, State};
 ///
 /// The leader admits one instance at a time, because concurrent plans would all claim the same ID.
 pub async fn handle_join(instance: InstanceHandle, from: PeerAddr, join: Join) {
-    if instance.borrow().ring_leader_term().is_none() {
-        instance.borrow_mut().forward_join(&from, &join);
+    if instance.borrow().replicas.ring_leader_term().is_none() {
+        {
+            let State { membership, env, replicas, rpc, .. } = &mut *instance.borrow_mut();
+            membership.forward_join(env, replicas, rpc, &from, &join);
+        }
         return admit(&instance, from, join).await;
     }
     {
@@ -46,40 +53,51 @@ pub async fn handle_join(instance: InstanceHandle, from: PeerAddr, join: Join) {
 /// forward its request.
 pub const DIRECT_JOIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
-impl State {
+impl MembershipState {
     /// Forwards a join request to the ring leader if redirects have not helped. The joining
     /// instance cannot use relays if its link to the leader is down.
-    fn forward_join(&mut self, from: &PeerAddr, join: &Join) {
+    fn forward_join(
+        &mut self,
+        env: &mut Env,
+        replicas: &Replicas,
+        rpc: &mut RpcState,
+        from: &PeerAddr,
+        join: &Join,
+    ) {
         // Forward a request only once, so that stale views of the leader cannot form a loop.
-        let leader = self.remote_ring_leader_address().filter(|_| *from.0 == *join.address);
+        let leader =
+            remote_ring_leader_address(env, replicas, rpc).filter(|_| *from.0 == *join.address);
         let Some(leader) = leader else { return };
-        let (now, redirected) = (self.now.mono, &mut self.membership.redirected_joins);
+        let (now, redirected) = (env.now.mono, &mut self.redirected_joins);
         if redirected.len() > placement::INSTANCES_MAX {
             // Entries are not removed on admission. Losing one only delays the forwarding.
             redirected.clear();
         }
         if now.since(*redirected.entry(join.uuid).or_insert(now)) >= DIRECT_JOIN_TIMEOUT {
             basalt_runtime::sometimes!("join: request forwarded to the ring leader");
-            self.send(leader, Lane::Fast, Body::Join(Box::new(join.clone())));
+            rpc.send(env, replicas, leader, Lane::Fast, Body::Join(Box::new(join.clone())));
         }
     }
+}
 
+/// Returns the address of the ring leader, if another instance is known to lead.
+fn remote_ring_leader_address(env: &Env, replicas: &Replicas, rpc: &RpcState) -> Option<PeerAddr> {
+    let leader = replicas.ring.as_ref()?.group.leader().filter(|id| *id != env.instance_id())?;
+    rpc.address_of(replicas, leader)
+}
+
+impl State {
     /// Passes the ring leader's acceptance of a forwarded join request to the joining instance.
     /// Other replies are not forwarded, because they do not identify their recipient.
     pub fn forward_join_reply(&mut self, from: &PeerAddr, reply: &JoinReply) {
         if let JoinReply::Accepted { id, addresses, .. } = reply
-            && self.remote_ring_leader_address().as_ref() == Some(from)
+            && remote_ring_leader_address(&self.env, &self.replicas, &self.rpc).as_ref()
+                == Some(from)
             && let Some((_, address)) = addresses.iter().find(|(member, _)| member == id)
-            && *address != self.config.address
+            && *address != self.env.config.address
         {
             self.send(PeerAddr::new(address.as_str()), Lane::Fast, Body::JoinReply(reply.clone()));
         }
-    }
-
-    /// Returns the address of the ring leader, if another instance is known to lead.
-    fn remote_ring_leader_address(&self) -> Option<PeerAddr> {
-        let leader = self.ring.as_ref()?.group.leader().filter(|id| *id != self.instance_id())?;
-        self.address_of(leader)
     }
 }
 
@@ -95,14 +113,15 @@ const JOIN_ATTEMPTS_MAX: usize = 8;
 async fn join_reply(instance: &InstanceHandle, join: Join) -> Option<JoinReply> {
     let request = {
         let state = &mut *instance.borrow_mut();
-        join_request(state.random_uuid(), join.clone())
+        join_request(state.env.random_uuid(), join.clone())
     };
     for _ in 0..JOIN_ATTEMPTS_MAX {
         let (entries, at) = {
             let state = instance.borrow();
-            let ring = state.ring.as_ref()?;
-            if !ring.group.may_serve(state.now.mono) {
-                let address = state.remote_ring_leader_address().map(|a| a.0.to_string());
+            let ring = state.replicas.ring.as_ref()?;
+            if !ring.group.may_serve(state.env.now.mono) {
+                let address = remote_ring_leader_address(&state.env, &state.replicas, &state.rpc)
+                    .map(|a| a.0.to_string());
                 return Some(JoinReply::Redirect(address));
             }
             let cluster = ring.state.cluster.as_ref()?;
@@ -121,7 +140,7 @@ async fn join_reply(instance: &InstanceHandle, join: Join) -> Option<JoinReply> 
                     old.name
                 )));
             }
-            match placement::plan_join(&ring.state, &request, state.now.wall) {
+            match placement::plan_join(&ring.state, &request, state.env.now.wall) {
                 Ok(JoinPlan::Member(id)) => return accepted_reply(&ring.state, &state, id),
                 Ok(JoinPlan::Propose(entries)) => {
                     let old = placement::replaced_instance(&ring.state, &request);
@@ -144,7 +163,7 @@ async fn join_reply(instance: &InstanceHandle, join: Join) -> Option<JoinReply> 
         for entry in entries {
             let proposed = {
                 let state = &mut *instance.borrow_mut();
-                state.ring.as_mut().and_then(|r| r.propose(&state.spawner, &entry))
+                state.replicas.ring.as_mut().and_then(|r| r.propose(&state.env.spawner, &entry))
             };
             match proposed?.await? {
                 ProposalOutcome::Applied(_, Ok(_)) => {}
@@ -197,7 +216,7 @@ fn join_request(new_replicaset_uuid: uuid::Uuid, join: Join) -> JoinRequest {
 fn accepted_reply(ring: &RingState, state: &State, id: InstanceId) -> Option<JoinReply> {
     let instance = ring.instances.get(&id)?;
     let set = ring.replicasets.get(&instance.replicaset)?;
-    let voters = state.ring.iter().flat_map(|own| &own.group.membership().voters);
+    let voters = state.replicas.ring.iter().flat_map(|own| &own.group.membership().voters);
     let known = voters.filter_map(|id| ring.instances.get(id)).chain(ring.members(set.id));
     Some(JoinReply::Accepted {
         cluster: ring.cluster.as_ref()?.uuid,
@@ -205,7 +224,7 @@ fn accepted_reply(ring: &RingState, state: &State, id: InstanceId) -> Option<Joi
         id,
         name: instance.name.clone(),
         group: set.id,
-        ring_founder: state.membership.identity.as_ref()?.ring_founder,
+        ring_founder: state.env.identity.as_ref()?.ring_founder,
         group_founder: set.founder.unwrap_or(id),
         addresses: known.map(|i| (i.id, i.endpoints.peer.clone())).collect(),
     })

@@ -58,9 +58,9 @@ async fn promote(instance: &InstanceHandle, name: &str) -> SqlResult<String> {
     if !is_online {
         return Err(refuse("is not online"));
     }
-    let deadline = instance.borrow().leader_wait_deadline();
-    while instance.borrow().leader_of(group) != Some(to) {
-        if instance.borrow().now.mono >= deadline {
+    let deadline = instance.borrow().env.leader_wait_deadline();
+    while instance.borrow().replicas.leader_of(group) != Some(to) {
+        if instance.borrow().env.now.mono >= deadline {
             return Err(refuse("has not become the leader").with_hint(
                 "Retry once it has caught up, and the leader has no schema change or large write.",
             ));

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!   n2, without a leader            the instance at one of its --peer addresses
-//!        Report ─────────────────────►  learns n2's address (`State::learn_address`)
+//!        Report ─────────────────────►  learns n2's address (`RpcState::learn_address`)
 //!        ◄───────────────────── Hello   sends its own address, and those of the peers that n2 misses
 //! ```
 //! One correct address is therefore enough to reconnect many instances. Once there is a leader, the
@@ -25,8 +25,11 @@ use basalt_consensus::group::Group;
 use basalt_runtime::{Lane, PeerAddr};
 
 use super::discovery_state::UnknownPeer;
+use super::state::MembershipState;
+use crate::env::Env;
+use crate::replicas::Replicas;
 use crate::rpc::message::{Body, Hello};
-use crate::state::State;
+use crate::rpc::state::RpcState;
 
 /// How long a group may be leaderless before a warning is logged. A normal election finishes
 /// sooner.
@@ -86,16 +89,17 @@ impl std::fmt::Display for LeaderlessDiagnosis {
     }
 }
 
-impl State {
+impl MembershipState {
     /// Sends the ring leader's address to the admitted instances that remain outside the ring.
     ///
     /// An instance is added to the ring after it has reported to the leader. Until then, it knows
     /// only the addresses from the time of its admission, which may not include the current leader.
-    pub fn greet_new_instances(&mut self) {
-        let (own_id, now) = (self.instance_id(), self.now.mono);
-        let discovery = &mut self.membership.discovery;
+    pub fn greet_new_instances(&mut self, env: &mut Env, replicas: &Replicas, rpc: &mut RpcState) {
+        let (own_id, now) = (env.instance_id(), env.now.mono);
+        let discovery = &mut self.discovery;
         let is_due = now >= discovery.next_greeting;
-        let Some(ring) = self.ring.as_ref().filter(|ring| is_due && ring.group.is_leader()) else {
+        let Some(ring) = replicas.ring.as_ref().filter(|ring| is_due && ring.group.is_leader())
+        else {
             return;
         };
         let inside: BTreeSet<_> = ring.group.membership().members().collect();
@@ -105,69 +109,83 @@ impl State {
         let overdue = &outside & &discovery.outside_ring;
         (discovery.outside_ring, discovery.next_greeting) = (outside, now + GREETING_PERIOD);
         for to in overdue {
-            let Some(address) = self.address_of(to) else { continue };
+            let Some(address) = rpc.address_of(replicas, to) else { continue };
             let hello = Hello {
                 from: own_id,
                 to,
                 is_watching: false,
-                hears_recipient: self.rpc.reachability.hears(to),
+                hears_recipient: rpc.reachability.hears(to),
                 suspects: Vec::new(),
                 reached: Vec::new(),
             };
-            self.send(address, Lane::Fast, Body::Hello(hello));
+            rpc.send(env, replicas, address, Lane::Fast, Body::Hello(hello));
         }
     }
 
     /// Logs a periodic warning while a local Raft group has been leaderless for too long.
-    pub fn warn_if_leaderless(&mut self) {
-        let now = self.now.mono;
-        let Some(diagnosis) = self.diagnose_leaderless() else {
-            self.membership.discovery.leaderless_since = None;
-            self.membership.discovery.unknown_peers.clear();
+    pub fn warn_if_leaderless(&mut self, env: &Env, replicas: &Replicas, rpc: &RpcState) {
+        let now = env.now.mono;
+        let Some(diagnosis) = self.diagnose_leaderless(env, replicas, rpc) else {
+            self.discovery.leaderless_since = None;
+            self.discovery.unknown_peers.clear();
             return;
         };
-        let since = *self.membership.discovery.leaderless_since.get_or_insert(now);
-        if now.since(since) >= LEADERLESS_WARNING_DELAY
-            && now >= self.membership.discovery.next_warning
-        {
-            self.membership.discovery.next_warning = now + WARNING_PERIOD;
+        let since = *self.discovery.leaderless_since.get_or_insert(now);
+        if now.since(since) >= LEADERLESS_WARNING_DELAY && now >= self.discovery.next_warning {
+            self.discovery.next_warning = now + WARNING_PERIOD;
             basalt_runtime::sometimes!("discovery: leaderless warning logged");
             tracing::warn!("{diagnosis}");
         }
     }
 
     /// Returns a diagnosis if this instance knows no leader of the ring or of its replica set.
-    pub fn diagnose_leaderless(&self) -> Option<LeaderlessDiagnosis> {
-        let groups = [self.ring.as_ref().map(|r| &r.group), self.shard.as_ref().map(|s| &s.group)];
+    pub fn diagnose_leaderless(
+        &self,
+        env: &Env,
+        replicas: &Replicas,
+        rpc: &RpcState,
+    ) -> Option<LeaderlessDiagnosis> {
+        let groups =
+            [replicas.ring.as_ref().map(|r| &r.group), replicas.shard.as_ref().map(|s| &s.group)];
         let group = groups.into_iter().flatten().find(|group| group.leader().is_none())?;
-        Some(self.diagnose_group(group))
+        Some(self.diagnose_group(env, replicas, rpc, group))
     }
 
-    fn diagnose_group(&self, group: &Group) -> LeaderlessDiagnosis {
-        let instances = self.ring.as_ref().map(|ring| &ring.state.instances);
+    fn diagnose_group(
+        &self,
+        env: &Env,
+        replicas: &Replicas,
+        rpc: &RpcState,
+        group: &Group,
+    ) -> LeaderlessDiagnosis {
+        let instances = replicas.ring.as_ref().map(|ring| &ring.state.instances);
         let voters = group.membership().voters.iter().map(|voter| {
             let id = &voter.host();
             let known = instances.and_then(|instances| instances.get(id));
             let name = known.map_or_else(|| format!("instance {id}"), |i| i.name.clone());
-            let at = self.address_of(*id).map_or_else(String::new, |at| format!(" at {}", at.0));
-            let is_reachable = *id == self.instance_id() || self.rpc.reachability.hears(*id);
+            let at = rpc
+                .address_of(replicas, *id)
+                .map_or_else(String::new, |at| format!(" at {}", at.0));
+            let is_reachable = *id == env.instance_id() || rpc.reachability.hears(*id);
             Voter { name: format!("{name}{at}"), is_reachable }
         });
-        let others = self.config.peers.iter().filter(|peer| **peer != self.config.address);
+        let others = env.config.peers.iter().filter(|peer| **peer != env.config.address);
         LeaderlessDiagnosis {
             group: match group.id() {
                 GroupId::RING => "the ring".to_owned(),
                 id => format!("replica set {id}"),
             },
             voters: voters.collect(),
-            peers: others.map(|peer| (peer.clone(), self.describe_peer(peer))).collect(),
+            peers: others
+                .map(|peer| (peer.clone(), self.describe_peer(replicas, rpc, peer)))
+                .collect(),
         }
     }
 
-    fn describe_peer(&self, peer: &str) -> String {
+    fn describe_peer(&self, replicas: &Replicas, rpc: &RpcState, peer: &str) -> String {
         let address = PeerAddr::new(peer);
-        let member = self.instance_at(&address).filter(|id| self.rpc.reachability.hears(*id));
-        match (member, self.membership.discovery.unknown_peers.get(&address)) {
+        let member = rpc.instance_at(replicas, &address).filter(|id| rpc.reachability.hears(*id));
+        match (member, self.discovery.unknown_peers.get(&address)) {
             (Some(_), _) => "answers".to_owned(),
             (None, Some(unknown_peer)) => unknown_peer.to_string(),
             (None, None) => "does not answer".to_owned(),
@@ -177,29 +195,34 @@ impl State {
     /// Handles a message that does not belong to this instance's cluster, or that arrives before it
     /// has joined one. `cluster` is the cluster tag in the message, or 0 if the sender has none. If
     /// the message is a status report, tells the sender that it has the wrong address.
-    pub fn handle_foreign_message(&mut self, from: PeerAddr, cluster: u64, body: &Body) {
-        let is_member = self.membership.identity.is_some();
-        if is_member
-            && cluster != 0
-            && self.now.mono >= self.membership.discovery.next_foreign_warning
-        {
-            self.membership.discovery.next_foreign_warning = self.now.mono + WARNING_PERIOD;
+    pub fn handle_foreign_message(
+        &mut self,
+        env: &mut Env,
+        replicas: &Replicas,
+        rpc: &mut RpcState,
+        from: PeerAddr,
+        cluster: u64,
+        body: &Body,
+    ) {
+        let is_member = env.identity.is_some();
+        if is_member && cluster != 0 && env.now.mono >= self.discovery.next_foreign_warning {
+            self.discovery.next_foreign_warning = env.now.mono + WARNING_PERIOD;
             tracing::warn!(from = %from.0, "dropping messages from another cluster");
         }
         if cluster == 0 || !matches!(body, Body::Report(_)) {
             return;
         }
-        let own = self.ring.as_ref().and_then(|ring| ring.state.cluster.as_ref());
+        let own = replicas.ring.as_ref().and_then(|ring| ring.state.cluster.as_ref());
         let own = own.map(|cluster| cluster.name.clone());
         if own.is_some() || !is_member {
-            self.send(from, Lane::Fast, Body::UnknownPeer { cluster: own });
+            rpc.send(env, replicas, from, Lane::Fast, Body::UnknownPeer { cluster: own });
         }
     }
 
     /// Records that the peer at `from` belongs to another cluster, or to none if `cluster` is
     /// `None`.
     pub fn record_unknown_peer(&mut self, from: PeerAddr, cluster: Option<String>) {
-        let unknown_peers = &mut self.membership.discovery.unknown_peers;
+        let unknown_peers = &mut self.discovery.unknown_peers;
         if unknown_peers.len() < UNKNOWN_PEERS_MAX || unknown_peers.contains_key(&from) {
             let unknown_peer = cluster.map_or(UnknownPeer::NotJoined, UnknownPeer::OtherCluster);
             unknown_peers.insert(from, unknown_peer);

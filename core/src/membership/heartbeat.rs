@@ -9,8 +9,13 @@ use basalt_consensus::group::Group;
 use basalt_runtime::{Lane, PeerAddr};
 use basalt_shard::ShardReplica;
 
+use super::state::MembershipState;
+use crate::env::Env;
 use crate::phase::Phase;
+use crate::rebalance::migration::handover_timeout;
+use crate::replicas::Replicas;
 use crate::rpc::message::{Body, GroupReport, Report};
+use crate::rpc::state::RpcState;
 use crate::state::State;
 
 /// The report interval of a leader whose learners are catching up. It is short because their
@@ -19,40 +24,87 @@ const LEARNER_REPORT_INTERVAL: Duration = Duration::from_millis(50);
 /// The maximum number of addresses, from each source, that get a report while no leader is known.
 const CANDIDATES_MAX: usize = 12;
 
+impl MembershipState {
+    /// Returns the addresses at which the ring's leader, or an instance that knows it, is most
+    /// likely found. Their number is bounded, because all instances use them during an election.
+    fn known_addresses(
+        &self,
+        env: &Env,
+        replicas: &Replicas,
+        rpc: &RpcState,
+    ) -> BTreeSet<PeerAddr> {
+        let voters = replicas.ring.iter().flat_map(|ring| &ring.group.membership().voters);
+        let mut all: BTreeSet<PeerAddr> =
+            voters.filter_map(|id| rpc.address_of(replicas, *id)).collect();
+        let members = replicas.ring.iter().flat_map(|r| r.state.instances.values());
+        let registered = members.filter(|i| i.is_member()).map(|i| i.endpoints.peer.as_str());
+        all.extend(registered.take(CANDIDATES_MAX).map(PeerAddr::new));
+        // An instance that rejoined and stopped before it received the ring state knows its peers
+        // only from the `members` file.
+        all.extend(self.join_candidates(env).into_iter().take(CANDIDATES_MAX).map(PeerAddr::new));
+        all.extend(rpc.addresses.all().take(CANDIDATES_MAX).cloned());
+        all.remove(&PeerAddr::new(env.config.address.as_str()));
+        all
+    }
+}
+
+/// Returns whether a group led by this instance has a joining or returning learner that is
+/// still catching up.
+fn has_lagging_learner(replicas: &Replicas, group: &GroupReport) -> bool {
+    let Some(membership) = &group.membership else { return false };
+    let Some(ring) = &replicas.ring else { return false };
+    let is_offline = |id: InstanceId| {
+        let target = ring.state.instances.get(&id.host()).map(|i| i.target);
+        target.is_some_and(|t| t.state != InstanceState::Online && t.incarnation > 0)
+    };
+    let lagging = group.progress.iter().filter(|(_, matched, _)| *matched < group.committed);
+    let mut lagging = lagging.map(|(id, ..)| *id);
+    lagging.any(|id| membership.learners.contains(&id) && !is_offline(id))
+}
+
 impl State {
     /// Sends a status report to the ring leader if one is due or the reported state has changed.
     pub fn report_if_due(&mut self) {
-        let now = self.now.mono;
-        let leader = self.leader_of(GroupId::RING);
+        let now = self.env.now.mono;
+        let leader = self.replicas.leader_of(GroupId::RING);
         let changed =
             leader != self.membership.reports.reported_to || self.differs_from_last_report();
         if now < self.membership.reports.next_report && !changed {
             return;
         }
         let report = self.report();
-        let period = self.config.times.report;
-        let has_learner = report.groups.iter().any(|group| self.has_lagging_learner(group));
+        let period = self.env.config.times.report;
+        let has_learner =
+            report.groups.iter().any(|group| has_lagging_learner(&self.replicas, group));
         self.membership.reports.next_report =
             now + if has_learner { period.min(LEARNER_REPORT_INTERVAL) } else { period };
         self.membership.reports.last_report.clone_from(&report.groups);
         self.membership.reports.reported_to = leader;
         match leader {
-            Some(id) if id == self.instance_id() => self.record_report(report),
+            Some(id) if id == self.env.instance_id() => self.record_report(report),
             Some(id) => {
-                self.send_to(id, Lane::Fast, Body::Report(report));
+                self.rpc.send_to(
+                    &mut self.env,
+                    &self.replicas,
+                    id,
+                    Lane::Fast,
+                    Body::Report(report),
+                );
             }
             // Broadcast, because a new instance learns the leader only after the governor has heard
             // from it.
             None => {
-                for to in self.known_addresses() {
+                for to in self.membership.known_addresses(&self.env, &self.replicas, &self.rpc) {
                     self.send(to, Lane::Fast, Body::Report(report.clone()));
                 }
             }
         }
-        for group in
-            [self.ring.as_mut().map(|r| &mut r.group), self.shard.as_mut().map(|s| &mut s.group)]
-                .into_iter()
-                .flatten()
+        for group in [
+            self.replicas.ring.as_mut().map(|r| &mut r.group),
+            self.replicas.shard.as_mut().map(|s| &mut s.group),
+        ]
+        .into_iter()
+        .flatten()
         {
             if group.is_leader() && group.membership().is_joint() {
                 // This fails while the change is still pending, in which case Raft leaves the joint
@@ -63,16 +115,20 @@ impl State {
     }
 
     fn report(&self) -> Report {
-        let groups = self.local_groups().map(|(group, applied)| self.group_report(group, applied));
+        let groups =
+            self.replicas.local_groups().map(|(group, applied)| self.group_report(group, applied));
         let groups = groups.collect();
-        let leaving = self.phase == Phase::ShuttingDown;
-        let (memory, disk) = (self.memory_use(), self.disk_use());
-        Report { from: self.instance_id(), leaving, memory, disk, groups }
+        let leaving = self.env.phase == Phase::ShuttingDown;
+        let (memory, disk) = (
+            self.memory.usage(&self.env, &self.replicas),
+            self.disk_space.usage(&self.env, &self.replicas),
+        );
+        Report { from: self.env.instance_id(), leaving, memory, disk, groups }
     }
 
     fn group_report(&self, group: &Group, applied: LogIndex) -> GroupReport {
         let is_leader = is_active_leader(group);
-        let shard = self.shard.as_ref().filter(|s| s.group.id() == group.id());
+        let shard = self.replicas.shard.as_ref().filter(|s| s.group.id() == group.id());
         GroupReport {
             group: group.id(),
             term: group.term(),
@@ -99,16 +155,11 @@ impl State {
     fn is_needed(&self, shard: &ShardReplica) -> bool {
         let is_replaying = shard.group.is_leader() && shard.applied_term != shard.group.term();
         is_replaying
-            || self.has_buckets()
+            || self.replicas.has_buckets()
             || shard.ledger.has_transactions()
-            || self.transactions.has_younger_than(self.handover_timeout(), self.now.mono)
-    }
-
-    /// Returns the local Raft groups with their applied indexes.
-    fn local_groups(&self) -> impl Iterator<Item = (&Group, LogIndex)> {
-        let ring = self.ring.as_ref().map(|ring| (&ring.group, ring.applied));
-        let shard = self.shard.as_ref().map(|shard| (&shard.group, shard.applied));
-        ring.into_iter().chain(shard)
+            || self
+                .transactions
+                .has_younger_than(handover_timeout(&self.env, &self.replicas), self.env.now.mono)
     }
 
     /// Returns whether the state has changed since the last report, ignoring values that change
@@ -117,7 +168,7 @@ impl State {
         let last = &self.membership.reports.last_report;
         let same = |((group, applied), last): ((&Group, LogIndex), &GroupReport)| {
             let leads = is_active_leader(group);
-            let shard = self.shard.as_ref().filter(|s| s.group.id() == group.id());
+            let shard = self.replicas.shard.as_ref().filter(|s| s.group.id() == group.id());
             last.group == group.id()
                 && last.term == group.term()
                 && last.is_leader == leads
@@ -127,37 +178,8 @@ impl State {
                 && last.is_degraded == group.is_degraded()
                 && last.schema == shard.map_or_else(Default::default, |s| s.schema)
         };
-        self.local_groups().count() != last.len() || !self.local_groups().zip(last).all(same)
-    }
-
-    /// Returns whether a group led by this instance has a joining or returning learner that is
-    /// still catching up.
-    fn has_lagging_learner(&self, group: &GroupReport) -> bool {
-        let Some(membership) = &group.membership else { return false };
-        let Some(ring) = &self.ring else { return false };
-        let is_offline = |id: InstanceId| {
-            let target = ring.state.instances.get(&id.host()).map(|i| i.target);
-            target.is_some_and(|t| t.state != InstanceState::Online && t.incarnation > 0)
-        };
-        let lagging = group.progress.iter().filter(|(_, matched, _)| *matched < group.committed);
-        let mut lagging = lagging.map(|(id, ..)| *id);
-        lagging.any(|id| membership.learners.contains(&id) && !is_offline(id))
-    }
-
-    /// Returns the addresses at which the ring's leader, or an instance that knows it, is most
-    /// likely found. Their number is bounded, because all instances use them during an election.
-    fn known_addresses(&self) -> BTreeSet<PeerAddr> {
-        let voters = self.ring.iter().flat_map(|ring| &ring.group.membership().voters);
-        let mut all: BTreeSet<PeerAddr> = voters.filter_map(|id| self.address_of(*id)).collect();
-        let members = self.ring.iter().flat_map(|r| r.state.instances.values());
-        let registered = members.filter(|i| i.is_member()).map(|i| i.endpoints.peer.as_str());
-        all.extend(registered.take(CANDIDATES_MAX).map(PeerAddr::new));
-        // An instance that rejoined and stopped before it received the ring state knows its peers
-        // only from the `members` file.
-        all.extend(self.join_candidates().into_iter().take(CANDIDATES_MAX).map(PeerAddr::new));
-        all.extend(self.rpc.addresses.all().take(CANDIDATES_MAX).cloned());
-        all.remove(&PeerAddr::new(self.config.address.as_str()));
-        all
+        self.replicas.local_groups().count() != last.len()
+            || !self.replicas.local_groups().zip(last).all(same)
     }
 }
 

@@ -40,6 +40,7 @@ use uuid::Uuid;
 use super::boot_error::{BootError, unusable};
 use super::join::join;
 use super::peer_file::{self, PeerList};
+use super::peer_file_update::has_configured_peers;
 use super::recovery::start_groups;
 use super::{readiness, upgrade};
 use crate::atomic_file;
@@ -63,12 +64,12 @@ pub async fn boot(instance: InstanceHandle) {
             BootError::Stop(reason) => reason,
             BootError::Corrupt(detail) => StopReason::Unusable(detail),
         };
-        instance.borrow_mut().stop(reason);
+        instance.borrow_mut().env.stop(reason);
     }
 }
 
 async fn start(instance: &InstanceHandle) -> Result<(), BootError> {
-    let disk = instance.borrow().disk.clone();
+    let disk = instance.borrow().env.disk.clone();
     upgrade::check_data_directory(instance, &disk).await?;
     load_peer_file(instance, &disk).await;
     if let Err(error) = spill::remove_leftovers(&disk).await {
@@ -80,7 +81,7 @@ async fn start(instance: &InstanceHandle) -> Result<(), BootError> {
     match resume(instance, &disk).await {
         Ok(true) => {}
         Ok(false) => {
-            if instance.borrow().has_configured_peers() {
+            if has_configured_peers(&instance.borrow().env) {
                 instance.borrow_mut().membership.peer_file.clear_addresses();
             }
             let is_new = !instance.borrow().membership.peer_file.had_others();
@@ -101,9 +102,9 @@ async fn start(instance: &InstanceHandle) -> Result<(), BootError> {
         Err(BootError::Corrupt(detail)) if !should_bootstrap(instance) => {
             tracing::error!(reason = %detail, "local data is unusable: rejoining as a new instance");
             basalt_runtime::sometimes!("boot: corrupt data quarantined");
-            let old = instance.borrow_mut().membership.identity.take();
+            let old = instance.borrow_mut().env.identity.take();
 
-            let uuid = instance.borrow_mut().random_uuid();
+            let uuid = instance.borrow_mut().env.random_uuid();
             let identity = join(instance, uuid, old.map(|old| old.uuid)).await?;
             let identity = identity.expect("an instance that has had data never bootstraps");
             initialize(instance, &disk, identity).await?;
@@ -117,11 +118,11 @@ async fn start(instance: &InstanceHandle) -> Result<(), BootError> {
         }
         Err(failure) => return Err(failure),
     }
-    instance.borrow().spawner.spawn(readiness::catch_up(instance.clone()));
+    instance.borrow().env.spawner.spawn(readiness::catch_up(instance.clone()));
     let mut state = instance.borrow_mut();
-    if state.phase != Phase::Stopped {
-        state.phase = Phase::Running;
-        tracing::info!(address = state.config.address, "running");
+    if state.env.phase != Phase::Stopped {
+        state.env.phase = Phase::Running;
+        tracing::info!(address = state.env.config.address, "running");
     }
     Ok(())
 }
@@ -131,7 +132,7 @@ async fn start(instance: &InstanceHandle) -> Result<(), BootError> {
 async fn resume(instance: &InstanceHandle, disk: &DiskHandle) -> Result<bool, BootError> {
     let Some(identity) = read_identity(disk).await? else { return Ok(false) };
     tracing::info!(name = identity.name, id = %identity.id, "resuming");
-    instance.borrow_mut().membership.identity = Some(identity.clone());
+    instance.borrow_mut().env.identity = Some(identity.clone());
     instance.borrow_mut().membership.peer_file.ignore_if_foreign(identity.cluster);
     if let Some(detail) = atomic_file::read(disk, identity::LOST_FILE, identity::MAX_BYTES).await? {
         return Err(BootError::Corrupt(String::from_utf8_lossy(&detail).into_owned()));
@@ -149,7 +150,7 @@ async fn joining_uuid(instance: &InstanceHandle, disk: &DiskHandle) -> Result<Uu
         basalt_runtime::sometimes!("boot: interrupted join resumed");
         return Ok(uuid);
     }
-    let uuid = instance.borrow_mut().random_uuid();
+    let uuid = instance.borrow_mut().env.random_uuid();
     atomic_file::write(disk, identity::JOINING_FILE, uuid.as_bytes().to_vec().into()).await?;
     Ok(uuid)
 }
@@ -184,23 +185,25 @@ async fn load_peer_file(instance: &InstanceHandle, disk: &DiskHandle) {
 pub fn stop_if_entries_lost(instance: &InstanceHandle) {
     let detail = {
         let state = &mut *instance.borrow_mut();
-        if !matches!(state.phase, Phase::Running | Phase::ShuttingDown) {
+        if !matches!(state.env.phase, Phase::Running | Phase::ShuttingDown) {
             return;
         }
-        let groups =
-            [state.ring.as_ref().map(|r| &r.group), state.shard.as_ref().map(|s| &s.group)];
-        let witnesses = state.witnesses.values().map(|witness| &witness.group);
+        let groups = [
+            state.replicas.ring.as_ref().map(|r| &r.group),
+            state.replicas.shard.as_ref().map(|s| &s.group),
+        ];
+        let witnesses = state.replication.witnesses.values().map(|witness| &witness.group);
         let Some(detail) =
             groups.into_iter().flatten().chain(witnesses).find_map(Group::lost_entries)
         else {
             return;
         };
         let detail = detail.to_owned();
-        state.phase = Phase::Damaged;
+        state.env.phase = Phase::Damaged;
         detail
     };
     let task = record_loss_and_stop(instance.clone(), detail);
-    instance.borrow().spawner.spawn(task);
+    instance.borrow().env.spawner.spawn(task);
 }
 
 async fn record_loss_and_stop(instance: InstanceHandle, detail: String) {
@@ -209,13 +212,13 @@ async fn record_loss_and_stop(instance: InstanceHandle, detail: String) {
         "acknowledged log entries are missing: stopping, will rejoin as a new instance"
     );
     basalt_runtime::sometimes!("boot: acknowledged entries found lost");
-    let disk = instance.borrow().disk.clone();
+    let disk = instance.borrow().env.disk.clone();
     let written = atomic_file::write(&disk, identity::LOST_FILE, detail.clone().into()).await;
     let reason = match written {
         Ok(()) => StopReason::LostEntries(detail),
         Err(error) => StopReason::DiskFailed(error),
     };
-    instance.borrow_mut().stop(reason);
+    instance.borrow_mut().env.stop(reason);
 }
 
 /// Initializes the data directory for a new identity and starts its Raft groups.
@@ -225,10 +228,10 @@ async fn initialize(
     identity: Identity,
 ) -> Result<(), BootError> {
     quarantine_data(disk, &identity.uuid.simple().to_string()).await?;
-    instance.borrow_mut().membership.identity = Some(identity.clone());
+    instance.borrow_mut().env.identity = Some(identity.clone());
     start_groups(instance, disk, &identity, false).await?;
     wait_wal_durable(instance).await;
-    let oldest = instance.borrow().config.formats.oldest;
+    let oldest = instance.borrow().env.config.formats.oldest;
     upgrade::record(instance, oldest).await?;
     atomic_file::write(disk, identity::FILE, identity.encode()).await?;
     remove_joining_file(disk).await?;
@@ -280,18 +283,18 @@ async fn quarantine_data(disk: &DiskHandle, mark: &str) -> Result<(), BootError>
 /// The configured tiers are invalid, which must be found before the data directory is initialized.
 fn bootstrap_identity(instance: &InstanceHandle) -> Result<Identity, BootError> {
     let state = &mut *instance.borrow_mut();
-    basalt_cluster::tiers::bootstrap(&state.config.tier, &state.config.bootstrap_tiers())
+    basalt_cluster::tiers::bootstrap(&state.env.config.tier, &state.env.config.bootstrap_tiers())
         .map_err(|error| BootError::Stop(StopReason::Rejected(error.message)))?;
     let first = InstanceId(1);
     Ok(Identity {
-        cluster: state.random_uuid(),
-        uuid: state.random_uuid(),
+        cluster: state.env.random_uuid(),
+        uuid: state.env.random_uuid(),
         id: first,
         group: GroupId(1),
         ring_founder: first,
         group_founder: first,
-        name: state.config.instance_name.clone().unwrap_or_else(|| {
-            let tier = &state.config.tier;
+        name: state.env.config.instance_name.clone().unwrap_or_else(|| {
+            let tier = &state.env.config.tier;
             format!("{tier}_1_1")
         }),
     })
@@ -315,5 +318,6 @@ async fn read_identity(disk: &DiskHandle) -> Result<Option<Identity>, BootError>
 /// Returns whether this instance should bootstrap a cluster, which is the case if neither its
 /// configuration nor the `members` file lists a peer.
 fn should_bootstrap(instance: &InstanceHandle) -> bool {
-    instance.borrow().join_candidates().is_empty()
+    let state = &*instance.borrow();
+    state.membership.join_candidates(&state.env).is_empty()
 }

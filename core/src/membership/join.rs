@@ -10,11 +10,14 @@ use basalt_runtime::{Lane, PeerAddr, StopReason};
 
 use super::boot_error::BootError;
 use super::discovery::WARNING_PERIOD;
+use super::peer_file_update::has_configured_peers;
+use super::state::MembershipState;
 use crate::config::Config;
+use crate::env::Env;
 use crate::identity::Identity;
 use crate::phase::Phase;
 use crate::rpc::message::{Body, Join, JoinReply};
-use crate::state::{InstanceHandle, State};
+use crate::state::InstanceHandle;
 
 /// The maximum number of unprocessed join replies to buffer.
 const JOIN_REPLIES_MAX: usize = 16;
@@ -30,16 +33,19 @@ pub async fn join(
 ) -> Result<Option<Identity>, BootError> {
     let (request, peers) = {
         let mut state = instance.borrow_mut();
-        state.phase = Phase::Joining;
-        if !state.has_configured_peers() {
+        state.env.phase = Phase::Joining;
+        if !has_configured_peers(&state.env) {
             basalt_runtime::sometimes!("boot: peers known only from the members file");
         }
-        (join_request(&state.config, uuid, replaces), state.join_candidates())
+        (
+            join_request(&state.env.config, uuid, replaces),
+            state.membership.join_candidates(&state.env),
+        )
     };
     let mut next = 0;
     let mut redirect: Option<String> = None;
     let mut progress = JoinProgress::default();
-    let mut last_warning = instance.borrow().now.mono;
+    let mut last_warning = instance.borrow().env.now.mono;
     // The peers that have reported in this round of requests that they are new.
     let mut new_peers = BTreeSet::new();
     loop {
@@ -50,7 +56,7 @@ pub async fn join(
             next += 1;
             peers[(next - 1) % peers.len()].clone()
         });
-        let now = instance.borrow().now.mono;
+        let now = instance.borrow().env.now.mono;
         if next <= peers.len() {
             tracing::info!(peer = address, "requesting to join");
         } else if now.since(last_warning) >= WARNING_PERIOD {
@@ -63,8 +69,8 @@ pub async fn join(
             state.membership.join_replies.clear();
             let to = PeerAddr::new(address.as_str());
             state.send(to, Lane::Fast, Body::Join(Box::new(request.clone())));
-            let at = state.now.mono + state.config.times.join_retry;
-            state.sleep_until(at)
+            let at = state.env.now.mono + state.env.config.times.join_retry;
+            state.env.sleep_until(at)
         };
         pause.await;
         let replies = std::mem::take(&mut instance.borrow_mut().membership.join_replies);
@@ -84,7 +90,7 @@ pub async fn join(
                     addresses,
                 } => {
                     for (id, address) in addresses {
-                        instance.borrow_mut().learn_address(id, &PeerAddr::new(address));
+                        instance.borrow_mut().rpc.learn_address(id, &PeerAddr::new(address));
                     }
                     return Ok(Some(Identity {
                         cluster,
@@ -110,7 +116,7 @@ pub async fn join(
                     progress.0.insert(address.clone(), format!("says \"{reason}\""));
                 }
                 JoinReply::Unjoined { uuid, address, peers: listed } => {
-                    let is_same_list = listed == instance.borrow().config.peers;
+                    let is_same_list = listed == instance.borrow().env.config.peers;
                     let other_list =
                         if is_same_list { "" } else { ", with a different --peer list" };
                     if let Some(status) = progress.0.get_mut(&address) {
@@ -123,12 +129,14 @@ pub async fn join(
                 }
             }
         }
-        if instance.borrow().may_found_cluster()
-            && peers.iter().all(|peer| new_peers.contains(peer))
-        {
+        let may_found = {
+            let state = &*instance.borrow();
+            state.membership.may_found_cluster(&state.env)
+        };
+        if may_found && peers.iter().all(|peer| new_peers.contains(peer)) {
             basalt_runtime::sometimes!("boot: new peers agree on a founder");
             tracing::info!("all peers are new: bootstrapping a cluster");
-            instance.borrow_mut().phase = Phase::Booting;
+            instance.borrow_mut().env.phase = Phase::Booting;
             return Ok(None);
         }
     }
@@ -167,21 +175,21 @@ fn join_request(config: &Config, uuid: uuid::Uuid, replaces: Option<uuid::Uuid>)
     }
 }
 
-impl State {
+impl MembershipState {
     /// Returns whether this instance is new, and is the first of its own peers.
-    fn may_found_cluster(&self) -> bool {
-        self.membership.is_new && self.config.peers.first() == Some(&self.config.address)
+    fn may_found_cluster(&self, env: &Env) -> bool {
+        self.is_new && env.config.peers.first() == Some(&env.config.address)
     }
 
     /// Returns the reply to the request `join` while this instance is not yet a cluster member
     /// itself and so cannot admit others.
-    pub fn defer_join(&self, join: &Join) -> JoinReply {
-        let reason = if join.address == self.config.address {
+    pub fn defer_join(&self, env: &Env, join: &Join) -> JoinReply {
+        let reason = if join.address == env.config.address {
             "the peer address is the joining instance's own"
-        } else if self.phase != Phase::Joining || self.membership.identity.is_some() {
+        } else if env.phase != Phase::Joining || env.identity.is_some() {
             "the peer is starting up"
-        } else if self.membership.is_new {
-            let (address, peers) = (self.config.address.clone(), self.config.peers.clone());
+        } else if self.is_new {
+            let (address, peers) = (env.config.address.clone(), env.config.peers.clone());
             return JoinReply::Unjoined { uuid: join.uuid, address, peers };
         } else {
             "the peer has lost its data, and is waiting to rejoin its cluster"
@@ -191,9 +199,9 @@ impl State {
 
     /// Buffers a reply to this instance's join request. Replies that arrive after joining are
     /// dropped.
-    pub fn on_join_reply(&mut self, reply: JoinReply) {
-        if self.phase == Phase::Joining && self.membership.join_replies.len() < JOIN_REPLIES_MAX {
-            self.membership.join_replies.push(reply);
+    pub fn on_join_reply(&mut self, env: &Env, reply: JoinReply) {
+        if env.phase == Phase::Joining && self.join_replies.len() < JOIN_REPLIES_MAX {
+            self.join_replies.push(reply);
         }
     }
 }

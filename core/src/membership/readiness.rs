@@ -21,8 +21,11 @@ use basalt_session::Interrupt;
 use basalt_shard::schema_change::ShardDraft;
 
 use super::catalog_lag::CatalogLag;
+use super::state::MembershipState;
+use crate::env::Env;
 use crate::errors::stale_catalog;
 use crate::phase::Phase;
+use crate::replicas::Replicas;
 use crate::replicas::ring_replica::RingReplica;
 use crate::rpc::message::{ReadIndex, RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
@@ -53,16 +56,16 @@ pub async fn catch_up(instance: InstanceHandle) {
     loop {
         let deadline = {
             let state = instance.borrow();
-            if matches!(state.phase, Phase::Damaged | Phase::Stopped) {
+            if matches!(state.env.phase, Phase::Damaged | Phase::Stopped) {
                 return;
             }
-            state.catch_up_deadline()
+            catch_up_deadline(&state.env)
         };
         let index = fetch_ring_index(&instance, deadline).await;
         if let Some(index) = index
             && wait_ring_applied(&instance, index, deadline).await
         {
-            instance.borrow_mut().membership.caught_up = true;
+            instance.borrow_mut().replicas.caught_up = true;
             tracing::info!(ring = %index, "caught up with the ring: accepting clients");
             break;
         }
@@ -76,7 +79,7 @@ pub async fn catch_up(instance: InstanceHandle) {
         }
         wait::pause_for(&instance, REPLICA_POLL_INTERVAL).await;
     }
-    instance.borrow_mut().membership.replica_caught_up = true;
+    instance.borrow_mut().replicas.replica_caught_up = true;
 }
 
 /// Fetches the commit index of this instance's replica set, and returns whether the local replica
@@ -84,7 +87,7 @@ pub async fn catch_up(instance: InstanceHandle) {
 async fn catch_up_with_replica_set(instance: &InstanceHandle) -> bool {
     let (group, deadline) = {
         let state = instance.borrow();
-        (state.own_group(), state.catch_up_deadline())
+        (state.replicas.own_group(), catch_up_deadline(&state.env))
     };
     let request = RequestKind::ReadIndex { group };
     let RpcOutcome::Response(ResponseKind::ReadIndex(ReadIndex { index, .. })) =
@@ -92,8 +95,9 @@ async fn catch_up_with_replica_set(instance: &InstanceHandle) -> bool {
     else {
         return false;
     };
-    let has_applied = |state: &State| state.shard.as_ref().is_some_and(|s| s.has_applied(index));
-    while !has_applied(&instance.borrow()) && instance.borrow().now.mono < deadline {
+    let has_applied =
+        |state: &State| state.replicas.shard.as_ref().is_some_and(|s| s.has_applied(index));
+    while !has_applied(&instance.borrow()) && instance.borrow().env.now.mono < deadline {
         wait::pause(instance).await;
     }
     has_applied(&instance.borrow())
@@ -115,26 +119,29 @@ pub async fn wait_for_known_catalog(
     instance: &InstanceHandle,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    if !instance.borrow().is_catalog_behind() {
+    if !instance.borrow().replicas.is_catalog_behind() {
         return Ok(());
     }
     basalt_runtime::sometimes!("statement: waits for a catalog that another instance has reported");
     let (overdue, deadline) = {
         let state = instance.borrow();
-        (state.now.mono + state.config.times.group.election_timeout(), state.leader_wait_deadline())
+        (
+            state.env.now.mono + state.env.config.times.group.election_timeout(),
+            state.env.leader_wait_deadline(),
+        )
     };
     let arrived = async {
-        while instance.borrow().is_catalog_behind() {
+        while instance.borrow().replicas.is_catalog_behind() {
             // The entry is normally on its way, so the ring leader is asked only if it is overdue.
-            if instance.borrow().now.mono < overdue {
+            if instance.borrow().env.now.mono < overdue {
                 wait::pause_for(instance, CATALOG_POLL_INTERVAL).await;
                 continue;
             }
-            let wanted = instance.borrow().known_catalog_version();
+            let wanted = instance.borrow().replicas.known_catalog_version();
             sync_with_ring(instance, deadline).await.ok_or_else(stale_catalog)?;
             let state = &mut *instance.borrow_mut();
-            if state.catalog_version() < wanted {
-                state.membership.catalog_clock.discard(wanted);
+            if state.replicas.catalog_version() < wanted {
+                state.replicas.catalog_clock.discard(wanted);
             }
         }
         Ok(())
@@ -150,7 +157,7 @@ async fn fetch_ring_index(instance: &InstanceHandle, deadline: Mono) -> Option<L
         match client::call_leader(instance, GroupId::RING, RequestKind::RingIndex, deadline).await {
             RpcOutcome::Response(ResponseKind::Applied { index }) => return Some(index),
             // The response was lost. Retrying is safe because the request is read-only.
-            RpcOutcome::Unknown if instance.borrow().now.mono < deadline => {
+            RpcOutcome::Unknown if instance.borrow().env.now.mono < deadline => {
                 wait::pause(instance).await
             }
             _ => return None,
@@ -164,37 +171,43 @@ pub async fn wait_ring_applied(instance: &InstanceHandle, index: LogIndex, deadl
     loop {
         let (applied, timer) = {
             let state = &mut *instance.borrow_mut();
-            if state.ring.as_ref().is_some_and(|ring| ring.applied >= index) {
+            if state.replicas.ring.as_ref().is_some_and(|ring| ring.applied >= index) {
                 return true;
             }
-            let now = state.now.mono;
-            if state.phase == Phase::Stopped || now >= deadline {
+            let now = state.env.now.mono;
+            if state.env.phase == Phase::Stopped || now >= deadline {
                 return false;
             }
-            let timer = state.deadline(deadline.min(now + wait::INTERRUPT_POLL_INTERVAL));
-            let Some(ring) = &mut state.ring else { return false };
-            (ring.wait_applied(&state.spawner, index), timer)
+            let timer = state.env.deadline(deadline.min(now + wait::INTERRUPT_POLL_INTERVAL));
+            let Some(ring) = &mut state.replicas.ring else { return false };
+            (ring.wait_applied(&state.env.spawner, index), timer)
         };
         wait::with_timeout(applied, timer).await;
-        instance.borrow_mut().ring.iter_mut().for_each(RingReplica::remove_abandoned_waiters);
+        instance
+            .borrow_mut()
+            .replicas
+            .ring
+            .iter_mut()
+            .for_each(RingReplica::remove_abandoned_waiters);
     }
 }
 
 /// Checks, as part of housekeeping, whether this leader's catalog lags behind its replica set's
 /// schema, and if so starts a task that may transfer leadership.
 pub fn advance(instance: &InstanceHandle) {
-    if instance.borrow_mut().check_catalog_lag() {
+    let state = &mut *instance.borrow_mut();
+    if state.membership.check_catalog_lag(&state.env, &state.replicas) {
         let task = transfer_if_catalog_stale(instance.clone());
-        instance.borrow().spawner.spawn(task);
+        state.env.spawner.spawn(task);
     }
 }
 
 /// Transfers leadership of the replica set if the local ring replica cannot catch up. Does nothing
 /// while the ring has no leader, because no replica is then known to have a newer catalog.
 async fn transfer_if_catalog_stale(instance: InstanceHandle) {
-    let deadline = instance.borrow().catch_up_deadline();
+    let deadline = catch_up_deadline(&instance.borrow().env);
     if let Some(index) = fetch_ring_index(&instance, deadline).await {
-        let deadline = instance.borrow().catch_up_deadline();
+        let deadline = catch_up_deadline(&instance.borrow().env);
         if !wait_ring_applied(&instance, index, deadline).await {
             basalt_runtime::sometimes!("catch-up: catalog lags the replica set's schema");
             transfer_to_current_replica(&instance, Some(index)).await;
@@ -207,83 +220,83 @@ async fn transfer_if_catalog_stale(instance: InstanceHandle) {
 /// `index`, because an equally stale replica would only transfer it back. If `index` is `None`, any
 /// candidate qualifies.
 pub async fn transfer_to_current_replica(instance: &InstanceHandle, index: Option<LogIndex>) {
-    let Some((term, candidates)) = instance.borrow().transfer_candidates() else { return };
+    let Some((term, candidates)) = transfer_candidates(&instance.borrow().replicas) else { return };
     let lagging = match index {
         Some(index) => {
             let deadline = {
                 let state = instance.borrow();
-                state.now.mono + state.config.times.group.election_timeout() * CANDIDATE_TIMEOUTS
+                state.env.now.mono
+                    + state.env.config.times.group.election_timeout() * CANDIDATE_TIMEOUTS
             };
             broadcast::lagging_instances(instance, index, &candidates, deadline).await
         }
         None => BTreeSet::new(),
     };
     let state = &mut *instance.borrow_mut();
-    let is_applied = |index| state.ring.as_ref().is_some_and(|ring| ring.applied >= index);
+    let is_applied = |index| state.replicas.ring.as_ref().is_some_and(|ring| ring.applied >= index);
     if !index.is_some_and(is_applied) {
-        state.transfer_shard_leadership(term, &(&candidates - &lagging));
+        transfer_shard_leadership(&mut state.replicas, term, &(&candidates - &lagging));
     }
 }
 
-impl State {
-    /// Returns whether this instance is the Raft leader of its replica set, which implies that its
-    /// log is complete.
-    pub fn leads_own_group(&self) -> bool {
-        self.shard.as_ref().is_some_and(|shard| shard.group.is_leader())
-    }
-
-    fn is_marked_online(&self) -> bool {
-        let own = self.ring.as_ref().and_then(|ring| ring.state.instances.get(&self.instance_id()));
-        own.is_some_and(|own| own.is_online() && own.current == own.target)
-    }
-
-    fn catch_up_deadline(&self) -> Mono {
-        self.now.mono + self.config.times.leader_wait_timeout / CATCH_UP_TIMEOUT_DIVISOR
-    }
-
+impl MembershipState {
     /// Updates the catalog lag state. Returns `true` when the replica set's schema has been ahead
     /// of the local catalog for so long that the ring leader should be consulted.
-    fn check_catalog_lag(&mut self) -> bool {
-        let is_ahead = match (&self.ring, &self.shard) {
-            (Some(ring), Some(shard)) if self.membership.caught_up && shard.group.is_leader() => {
+    fn check_catalog_lag(&mut self, env: &Env, replicas: &Replicas) -> bool {
+        let is_ahead = match (&replicas.ring, &replicas.shard) {
+            (Some(ring), Some(shard)) if replicas.caught_up && shard.group.is_leader() => {
                 // A fence is lifted only once the local ring replica has the draft's outcome.
-                shard.schema.max(self.membership.requested_schema)
-                    > ring.state.catalog.schema_version
+                shard.schema.max(self.requested_schema) > ring.state.catalog.schema_version
                     || shard.drafts().values().any(ShardDraft::is_committing)
-                    || self.is_catalog_behind()
+                    || replicas.is_catalog_behind()
             }
             _ => false,
         };
-        let now = self.now.mono;
-        let max_lag = self.config.times.group.election_timeout() * CATALOG_LAG_TIMEOUTS;
-        self.membership.catalog_lag = match self.membership.catalog_lag {
+        let now = env.now.mono;
+        let max_lag = env.config.times.group.election_timeout() * CATALOG_LAG_TIMEOUTS;
+        self.catalog_lag = match self.catalog_lag {
             CatalogLag::Checking => return false,
             _ if !is_ahead => CatalogLag::None,
             CatalogLag::None => CatalogLag::Since(now),
             CatalogLag::Since(since) if now.since(since) > max_lag => CatalogLag::Checking,
             unchanged => unchanged,
         };
-        matches!(self.membership.catalog_lag, CatalogLag::Checking)
+        matches!(self.catalog_lag, CatalogLag::Checking)
     }
+}
 
-    /// Returns the current term and the replicas that could take over leadership, or `None` if this
-    /// instance does not lead its replica set.
-    fn transfer_candidates(&self) -> Option<(Term, BTreeSet<InstanceId>)> {
-        let group = &self.shard.as_ref().filter(|shard| shard.group.is_leader())?.group;
-        Some((group.term(), group.transfer_candidates().map(|member| member.id).collect()))
+fn catch_up_deadline(env: &Env) -> Mono {
+    env.now.mono + env.config.times.leader_wait_timeout / CATCH_UP_TIMEOUT_DIVISOR
+}
+
+/// Returns the current term and the replicas that could take over leadership, or `None` if this
+/// instance does not lead its replica set.
+fn transfer_candidates(replicas: &Replicas) -> Option<(Term, BTreeSet<InstanceId>)> {
+    let group = &replicas.shard.as_ref().filter(|shard| shard.group.is_leader())?.group;
+    Some((group.term(), group.transfer_candidates().map(|member| member.id).collect()))
+}
+
+/// Transfers leadership of the replica set to one of `to`, provided that this instance is still
+/// the leader in `term`.
+fn transfer_shard_leadership(replicas: &mut Replicas, term: Term, to: &BTreeSet<InstanceId>) {
+    let Some(shard) = &mut replicas.shard else { return };
+    if !shard.group.is_leader() || shard.group.term() != term {
+        return;
     }
+    if let Some(successor) = shard.group.successor_among(|id| to.contains(&id)) {
+        basalt_runtime::sometimes!("catch-up: leadership transferred due to a stale catalog");
+        tracing::warn!(to = %successor, "catalog is stale: transferring leadership");
+        shard.group.transfer_leader(successor);
+    }
+}
 
-    /// Transfers leadership of the replica set to one of `to`, provided that this instance is still
-    /// the leader in `term`.
-    fn transfer_shard_leadership(&mut self, term: Term, to: &BTreeSet<InstanceId>) {
-        let Some(shard) = &mut self.shard else { return };
-        if !shard.group.is_leader() || shard.group.term() != term {
-            return;
-        }
-        if let Some(successor) = shard.group.successor_among(|id| to.contains(&id)) {
-            basalt_runtime::sometimes!("catch-up: leadership transferred due to a stale catalog");
-            tracing::warn!(to = %successor, "catalog is stale: transferring leadership");
-            shard.group.transfer_leader(successor);
-        }
+impl State {
+    fn is_marked_online(&self) -> bool {
+        let own = self
+            .replicas
+            .ring
+            .as_ref()
+            .and_then(|ring| ring.state.instances.get(&self.env.instance_id()));
+        own.is_some_and(|own| own.is_online() && own.current == own.target)
     }
 }

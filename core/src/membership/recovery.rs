@@ -36,12 +36,12 @@ pub async fn start_groups(
     identity: &Identity,
     restarted: bool,
 ) -> Result<(), BootError> {
-    let segment_bytes = instance.borrow().config.limits.wal_segment;
+    let segment_bytes = instance.borrow().env.config.limits.wal_segment;
     let mut config = WalConfig { segment_bytes, ..WalConfig::default() };
     if basalt_runtime::buggify!("wal: segments in four pieces") {
         config.allocation_step_bytes = segment_bytes / 4;
     }
-    let salt = instance.borrow().rng.fork("log").next_u64();
+    let salt = instance.borrow().env.rng.fork("log").next_u64();
     let recovering = wal::recover(disk.clone(), log_owner(identity), config, salt);
     let (log, recovered) = recovering.await.map_err(classify_wal_error)?;
     let log_file = log.file();
@@ -86,7 +86,7 @@ async fn start_recovered(
         load_snapshot(disk, GroupId::RING, &ring, identity.ring_founder, load_ring).await?;
     // An earlier attempt of this process may have loaded files that have since been moved aside.
     instance.borrow_mut().cold.snapshot_files.clear();
-    let work = instance.borrow().work.clone();
+    let work = instance.borrow().env.work.clone();
     let load_shard = async |index| match index {
         index if index == ORIGIN => {
             let ledger = Ledger::new(identity.group);
@@ -108,7 +108,7 @@ async fn start_recovered(
     let state = &mut *instance.borrow_mut();
     hard.extend([(ring.group, ring.hard_state), (data.group, data.hard_state)]);
     state.replication.persistence.start(log, &hard);
-    for (group, witness) in &state.witnesses {
+    for (group, witness) in &state.replication.witnesses {
         state.replication.persistence.release(*group, witness.applied.0);
     }
     for start in [&ring, &data] {
@@ -126,12 +126,11 @@ async fn start_recovered(
             if !loaded.newest_is_damaged {
                 state.replication.snapshots.needs_cleanup.insert(start.group);
             }
-            state.monitor.collector.metrics.snapshots_unreadable +=
-                u64::from(loaded.newest_is_damaged);
+            state.env.collector.metrics.snapshots_unreadable += u64::from(loaded.newest_is_damaged);
         }
     }
-    let seed = state.rng.fork("elections").next_u64();
-    let (now, times) = (state.now.mono, state.config.times.group);
+    let seed = state.env.rng.fork("elections").next_u64();
+    let (now, times) = (state.env.now.mono, state.env.config.times.group);
     let begin = |start: &GroupStart, log| {
         let mut group = Group::new(start.group, identity.id, times, seed, now, restarted, log);
         if start.meta.membership == Membership::single(identity.id) {
@@ -139,11 +138,13 @@ async fn start_recovered(
         }
         group
     };
-    state.ring = Some(RingReplica::new(begin(&ring, ring_log), ring_state, ring.meta.index));
+    state.replicas.ring =
+        Some(RingReplica::new(begin(&ring, ring_log), ring_state, ring.meta.index));
     let (applied, term) = (data.meta.index, data.meta.term);
-    let index_rows = state.config.limits.slice_rows;
+    let index_rows = state.env.config.limits.slice_rows;
     let group = begin(&data, data_log);
-    state.shard = Some(ShardReplica::new(group, store, applied, term, position, index_rows));
+    state.replicas.shard =
+        Some(ShardReplica::new(group, store, applied, term, position, index_rows));
     Ok(())
 }
 
@@ -161,12 +162,13 @@ async fn start_witnesses(
             return Err(corrupt_group(group, "the log of a witness has no snapshot mark"));
         }
         let log = build_log(instance, log_owner(identity), &start, recovered.entries).await?;
-        let (now, times) = (instance.borrow().now.mono, instance.borrow().config.times.group);
+        let (now, times) =
+            (instance.borrow().env.now.mono, instance.borrow().env.config.times.group);
         let member = Group::new(group, identity.id.as_witness(), times, 0, now, true, log);
         witnesses.insert(group, Witness::new(member));
         hard_states.insert(group, start.hard_state);
     }
-    instance.borrow_mut().witnesses = witnesses;
+    instance.borrow_mut().replication.witnesses = witnesses;
     Ok(hard_states)
 }
 
@@ -181,14 +183,14 @@ async fn build_log(
 ) -> Result<RecoveredLog, BootError> {
     let mut log = RecoveredLog::new(start.meta.clone(), start.hard_state);
     let entries = if start.loaded.newest_is_damaged {
-        let disk = instance.borrow().disk.clone();
+        let disk = instance.borrow().env.disk.clone();
         let reread = wal::entries_after(&disk, owner, start.group, start.meta.index);
         reread.await.map_err(classify_wal_error)?
     } else {
         recovered
     };
     let mut entries = entries.into_iter().skip_while(|entry| entry.index <= start.meta.index);
-    let (mut term, formats) = (start.meta.term, instance.borrow().config.formats);
+    let (mut term, formats) = (start.meta.term, instance.borrow().env.config.formats);
     loop {
         for entry in entries.by_ref().take(ENTRIES_PER_TURN) {
             let entry = from_log(&entry).map_err(|detail| corrupt_group(start.group, &detail))?;
@@ -207,8 +209,8 @@ async fn build_log(
         }
         let next_turn = {
             let state = &mut *instance.borrow_mut();
-            let now = state.now.mono;
-            state.sleep_until(now)
+            let now = state.env.now.mono;
+            state.env.sleep_until(now)
         };
         next_turn.await;
     }

@@ -12,6 +12,7 @@ use basalt_cluster::topology::{Endpoints, FailureDomain, InstanceSeed, Replicase
 use basalt_cluster::{RingEntry, RingState, tiers};
 use basalt_runtime::StopReason;
 
+use super::peer_file_update::has_configured_peers;
 use crate::config::Config;
 use crate::identity::Identity;
 use crate::replicas::ring_replica::ProposalOutcome;
@@ -31,11 +32,11 @@ const PEER_ADVICE: &str = "; once it has other instances, pass one of them as --
 /// Proposes the ring's bootstrap entry if this instance is the ring's first voter, is its leader,
 /// and the entry has not been applied yet.
 pub fn bootstrap_if_due(instance: &InstanceHandle, state: &mut State) {
-    let now = state.now;
-    let Some(identity) = &state.membership.identity else { return };
+    let now = state.env.now;
+    let Some(identity) = &state.env.identity else { return };
     let due = identity.ring_founder == identity.id
         && !state.membership.reports.is_bootstrapping
-        && state.ring.as_ref().is_some_and(|r| {
+        && state.replicas.ring.as_ref().is_some_and(|r| {
             r.state.cluster.is_none()
                 && r.group.may_serve(now.mono)
                 && r.applied >= r.group.committed()
@@ -45,23 +46,23 @@ pub fn bootstrap_if_due(instance: &InstanceHandle, state: &mut State) {
     }
     let identity = identity.clone();
     state.membership.reports.is_bootstrapping = true;
-    let secret = Secret(state.random());
+    let secret = Secret(state.env.random());
     let entry = RingEntry::Bootstrap(Box::new(bootstrap(state, &identity)), Some(secret));
     let instance = instance.clone();
-    state.spawner.clone().spawn(async move {
+    state.env.spawner.clone().spawn(async move {
         let proposed = {
             let state = &mut *instance.borrow_mut();
-            state.ring.as_mut().and_then(|r| r.propose(&state.spawner, &entry))
+            state.replicas.ring.as_mut().and_then(|r| r.propose(&state.env.spawner, &entry))
         };
         if let Some(proposed) = proposed {
             match proposed.await {
                 Some(ProposalOutcome::Applied(_, Ok(_))) => {
-                    let has_peers = instance.borrow().has_configured_peers();
+                    let has_peers = has_configured_peers(&instance.borrow().env);
                     let advice = if has_peers { "" } else { PEER_ADVICE };
                     tracing::info!("bootstrapped a new cluster{advice}");
                 }
                 Some(ProposalOutcome::Applied(_, Err(error))) => {
-                    return instance.borrow_mut().stop(StopReason::Rejected(error.message));
+                    return instance.borrow_mut().env.stop(StopReason::Rejected(error.message));
                 }
                 _ => {}
             }
@@ -71,32 +72,32 @@ pub fn bootstrap_if_due(instance: &InstanceHandle, state: &mut State) {
 }
 
 fn bootstrap(state: &mut State, identity: &Identity) -> Bootstrap {
-    let tier = state.config.tier.clone();
+    let tier = state.env.config.tier.clone();
     let replicaset = ReplicasetSeed {
         id: identity.group,
-        name: state.config.replicaset_name.clone().unwrap_or_else(|| format!("{tier}_1")),
-        uuid: state.random_uuid(),
+        name: state.env.config.replicaset_name.clone().unwrap_or_else(|| format!("{tier}_1")),
+        uuid: state.env.random_uuid(),
         tier,
     };
     Bootstrap {
         cluster_uuid: identity.cluster,
-        cluster_name: state.config.cluster_name.clone().unwrap_or_else(|| "basalt".into()),
+        cluster_name: state.env.config.cluster_name.clone().unwrap_or_else(|| "basalt".into()),
         version: FormatVersion::CURRENT,
-        tiers: state.config.bootstrap_tiers(),
+        tiers: state.env.config.bootstrap_tiers(),
         replicaset,
         instance: InstanceSeed {
             id: identity.id,
             name: identity.name.clone(),
             uuid: identity.uuid,
             replicaset: identity.group,
-            failure_domain: FailureDomain(state.config.failure_domain.clone().into()),
-            endpoints: endpoints(&state.config),
+            failure_domain: FailureDomain(state.env.config.failure_domain.clone().into()),
+            endpoints: endpoints(&state.env.config),
             version: env!("CARGO_PKG_VERSION").into(),
-            format_version: state.config.formats.newest,
+            format_version: state.env.config.formats.newest,
         },
         admin: None,
-        at: state.now.wall,
-        parameters: state.config.parameters.clone(),
+        at: state.env.now.wall,
+        parameters: state.env.config.parameters.clone(),
     }
 }
 
@@ -104,23 +105,23 @@ fn bootstrap(state: &mut State, identity: &Identity) -> Bootstrap {
 /// domain or version, and adds the tiers of its configuration. Stops the instance if the cluster's
 /// tiers contradict the configuration.
 pub fn register_if_changed(instance: &InstanceHandle, state: &mut State) {
-    let Some(ring) = &state.ring else { return };
+    let Some(ring) = &state.replicas.ring else { return };
     if state.membership.reports.registered_at == ring.applied {
         return;
     }
-    let Some(own) = ring.state.instances.get(&state.instance_id()) else { return };
-    let format_version = state.config.formats.newest;
+    let Some(own) = ring.state.instances.get(&state.env.instance_id()) else { return };
+    let format_version = state.env.config.formats.newest;
     let version = env!("CARGO_PKG_VERSION");
     // Without a configured failure domain, keep the recorded one.
-    let failure_domain = match &state.config.failure_domain {
+    let failure_domain = match &state.env.config.failure_domain {
         configured if configured.is_empty() => own.failure_domain.clone(),
         configured => FailureDomain(configured.clone().into()),
     };
-    let has_new_tiers = match has_new_tiers(&state.config, &ring.state, &own.tier) {
+    let has_new_tiers = match has_new_tiers(&state.env.config, &ring.state, &own.tier) {
         Ok(has_new_tiers) => has_new_tiers,
-        Err(reason) => return state.stop(StopReason::Rejected(reason)),
+        Err(reason) => return state.env.stop(StopReason::Rejected(reason)),
     };
-    let mut endpoints = endpoints(&state.config);
+    let mut endpoints = endpoints(&state.env.config);
     if ring.state.is_arbiter(own) {
         // Drivers must not connect to an instance that accepts no clients.
         endpoints.pg.clear();
@@ -138,7 +139,7 @@ pub fn register_if_changed(instance: &InstanceHandle, state: &mut State) {
     }
     state.membership.reports.is_registering = true;
     let entry = match has_new_tiers {
-        true => RingEntry::DefineTiers(state.config.tiers.clone()),
+        true => RingEntry::DefineTiers(state.env.config.tiers.clone()),
         false => RingEntry::UpdateInstance {
             id: own.id,
             endpoints,
@@ -148,8 +149,8 @@ pub fn register_if_changed(instance: &InstanceHandle, state: &mut State) {
         },
     };
     let instance = instance.clone();
-    let deadline = state.now.mono + STEP_TIMEOUT;
-    state.spawner.spawn(async move {
+    let deadline = state.env.now.mono + STEP_TIMEOUT;
+    state.env.spawner.spawn(async move {
         let request = RequestKind::Ring { entry: entry.encode() };
         let outcome = client::call_leader(&instance, GroupId::RING, request, deadline).await;
         if let RpcOutcome::Response(ResponseKind::Failed(error)) = outcome {

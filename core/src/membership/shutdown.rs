@@ -9,13 +9,15 @@ use basalt_cluster::topology::ReplicasetState;
 use basalt_runtime::{Lane, PeerAddr, StopReason};
 use basalt_shard::ShardReplica;
 
+use crate::env::Env;
 use crate::notify;
 use crate::phase::Phase;
+use crate::replicas::Replicas;
 use crate::replicas::ring_replica::RingReplica;
 use crate::rpc::client;
 use crate::rpc::message::{Body, RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
-use crate::state::{InstanceHandle, State};
+use crate::state::InstanceHandle;
 use crate::{errors, wait};
 
 /// How long a stopping instance waits for leadership transfers and running statements.
@@ -31,35 +33,36 @@ const EXPEL_TIMEOUT: Duration = Duration::from_millis(500);
 pub async fn shut_down(instance: InstanceHandle) {
     let (began, followers_known_at) = {
         let state = &mut *instance.borrow_mut();
-        if state.phase != Phase::Running {
-            state.stop(StopReason::Shutdown);
+        if state.env.phase != Phase::Running {
+            state.env.stop(StopReason::Shutdown);
             return;
         }
-        state.phase = Phase::ShuttingDown;
+        state.env.phase = Phase::ShuttingDown;
         tracing::info!("shutting down: transferring leadership");
         // A leader resets its followers' activity flags once per election timeout, so allow time
         // for their next responses before treating them as unreachable.
-        let times = &state.config.times.group;
+        let times = &state.env.config.times.group;
         let ticks = u32::try_from(times.election_ticks + times.heartbeat_ticks);
-        let began = state.now.mono;
+        let began = state.env.now.mono;
         (began, began + times.tick * ticks.unwrap_or(u32::MAX))
     };
     loop {
         let pause = {
             let state = &mut *instance.borrow_mut();
             state.report_if_due();
-            let now = state.now.mono;
-            let leads_no_group = !state.transfer_all_leadership(now < followers_known_at);
+            let now = state.env.now.mono;
+            let leads_no_group =
+                !transfer_all_leadership(&state.env, &mut state.replicas, now < followers_known_at);
             let is_drained = leads_no_group
-                && state.shard.as_ref().is_none_or(|s| s.uncommitted_index().is_none());
+                && state.replicas.shard.as_ref().is_none_or(|s| s.uncommitted_index().is_none());
             if is_drained {
                 // Close sessions last, when every committed write has been or is about to be
                 // acknowledged.
                 state.clients.wind_down();
             }
             if now >= began + INTERRUPT_AFTER {
-                state.ring.iter_mut().for_each(RingReplica::stop_waiting);
-                state.shard.iter_mut().for_each(ShardReplica::stop_waiting);
+                state.replicas.ring.iter_mut().for_each(RingReplica::stop_waiting);
+                state.replicas.shard.iter_mut().for_each(ShardReplica::stop_waiting);
                 state.clients.shutdown();
             }
             let late = now >= began + SHUTDOWN_TIMEOUT;
@@ -69,23 +72,23 @@ pub async fn shut_down(instance: InstanceHandle) {
             if (is_drained && idle && state.plugins.is_empty()) || late {
                 break;
             }
-            let at = state.now.mono + state.config.times.group.tick;
-            state.sleep_until(at)
+            let at = state.env.now.mono + state.env.config.times.group.tick;
+            state.env.sleep_until(at)
         };
         pause.await;
     }
     notify::withdraw(&instance).await;
-    instance.borrow_mut().stop(StopReason::Shutdown);
+    instance.borrow_mut().env.stop(StopReason::Shutdown);
 }
 
 /// Stops an expelled instance, after terminating its sessions with SQLSTATE `57P01`.
 pub async fn stop_expelled(instance: InstanceHandle) {
-    let late = instance.borrow().now.mono + EXPEL_TIMEOUT;
-    while instance.borrow().clients.count() > 0 && instance.borrow().now.mono < late {
+    let late = instance.borrow().env.now.mono + EXPEL_TIMEOUT;
+    while instance.borrow().clients.count() > 0 && instance.borrow().env.now.mono < late {
         instance.borrow().clients.shutdown();
         wait::pause(&instance).await;
     }
-    instance.borrow_mut().stop(StopReason::Expelled);
+    instance.borrow_mut().env.stop(StopReason::Expelled);
 }
 
 /// Handles an operator's request to expel the instance `uuid`, and sends the outcome to `from`
@@ -117,7 +120,7 @@ pub async fn expel_replicaset(
 async fn drain(instance: &InstanceHandle, name: &str) -> SqlResult<String> {
     let (id, has_ended) = {
         let state = instance.borrow();
-        let mut sets = state.ring.iter().flat_map(|ring| ring.state.replicasets.values());
+        let mut sets = state.replicas.ring.iter().flat_map(|ring| ring.state.replicasets.values());
         let Some(set) = sets.find(|set| set.name == name) else {
             let message = format!("no replica set has the name \"{name}\"");
             return Err(SqlError::new(SqlState::UndefinedObject, message)
@@ -129,8 +132,12 @@ async fn drain(instance: &InstanceHandle, name: &str) -> SqlResult<String> {
         return Ok(format!("replica set {name} is expelled"));
     }
     apply_in_ring(instance, RingEntry::ExpelReplicaset { id }).await?;
-    let wait =
-        instance.borrow().ring.as_ref().and_then(|ring| ring.state.slots.describe_drain_wait());
+    let wait = instance
+        .borrow()
+        .replicas
+        .ring
+        .as_ref()
+        .and_then(|ring| ring.state.slots.describe_drain_wait());
     let slots = wait.map(|wait| format!(" and {wait}")).unwrap_or_default();
     Ok(format!(
         "replica set {name} is being drained; its instances stop about 20 s after its buckets have moved{slots}"
@@ -144,28 +151,32 @@ async fn expel_instance(
 ) -> SqlResult<String> {
     let (entry, name) = {
         let state = shared.borrow();
-        let known = state.ring.iter().flat_map(|r| r.state.instances.values());
+        let known = state.replicas.ring.iter().flat_map(|r| r.state.instances.values());
         let Some(instance) = known.into_iter().find(|i| i.uuid == uuid) else {
             let message = format!("no instance has the uuid {uuid}");
             return Err(SqlError::new(SqlState::UndefinedObject, message)
                 .with_hint("Query _pico_instance to list the instances."));
         };
-        let entry = RingEntry::Expel { id: instance.id, force, at: state.now.wall };
+        let entry = RingEntry::Expel { id: instance.id, force, at: state.env.now.wall };
         (entry, instance.name.clone())
     };
     apply_in_ring(shared, entry).await?;
-    Ok(shared.borrow().describe_expulsion(uuid, &name))
+    Ok(describe_expulsion(&shared.borrow().replicas, uuid, &name))
 }
 
 /// Proposes `entry` to the ring and waits until this instance has applied it.
 pub async fn apply_in_ring(instance: &InstanceHandle, entry: RingEntry) -> SqlResult<()> {
-    let (entry, deadline) = (entry.encode(), instance.borrow().leader_wait_deadline());
+    let (entry, deadline) = (entry.encode(), instance.borrow().env.leader_wait_deadline());
     match client::call_leader(instance, GroupId::RING, RequestKind::Ring { entry }, deadline).await
     {
         RpcOutcome::Response(ResponseKind::Applied { index }) => {
             let reached = {
                 let state = &mut *instance.borrow_mut();
-                state.ring.as_mut().map(|ring| ring.wait_applied(&state.spawner, index))
+                state
+                    .replicas
+                    .ring
+                    .as_mut()
+                    .map(|ring| ring.wait_applied(&state.env.spawner, index))
             };
             if let Some(reached) = reached {
                 reached.await;
@@ -181,44 +192,44 @@ pub async fn apply_in_ring(instance: &InstanceHandle, entry: RingEntry) -> SqlRe
     }
 }
 
-impl State {
-    /// Describes the expulsion status of an instance for the operator.
-    fn describe_expulsion(&self, uuid: uuid::Uuid, name: &str) -> String {
-        let known = self.ring.as_ref().and_then(|ring| {
-            Some((&ring.state, ring.state.instances.values().find(|i| i.uuid == uuid)?))
-        });
-        let status = match known {
-            Some((_, instance)) if instance.is_member() => {
-                "will be expelled after its replica set's buckets have moved to other replica sets"
-            }
-            Some((ring, instance)) if ring.is_retiring(instance.replicaset) => {
-                "is expelled; it stops by itself once no other replica set needs its commit decisions"
-            }
-            _ => "is expelled",
-        };
-        format!("instance {name} {status}")
-    }
-
-    /// Starts transferring leadership of each group led by this instance to its most up-to-date
-    /// follower. Returns whether any such group still has a possible successor, so that the
-    /// shutdown should keep waiting. With `may_respond`, a voter that has not been active recently
-    /// also counts as a possible successor.
-    fn transfer_all_leadership(&mut self, may_respond: bool) -> bool {
-        let own_id = self.instance_id();
-        let mut leads = false;
-        for group in
-            [self.ring.as_mut().map(|r| &mut r.group), self.shard.as_mut().map(|s| &mut s.group)]
-                .into_iter()
-                .flatten()
-        {
-            let has_others =
-                group.membership().voters.iter().any(|id| *id != own_id && !id.is_witness());
-            leads |= may_respond && group.is_leader() && has_others;
-            if let Some(successor) = group.successor() {
-                leads = true;
-                group.transfer_leader(successor);
-            }
+/// Describes the expulsion status of an instance for the operator.
+fn describe_expulsion(replicas: &Replicas, uuid: uuid::Uuid, name: &str) -> String {
+    let known = replicas.ring.as_ref().and_then(|ring| {
+        Some((&ring.state, ring.state.instances.values().find(|i| i.uuid == uuid)?))
+    });
+    let status = match known {
+        Some((_, instance)) if instance.is_member() => {
+            "will be expelled after its replica set's buckets have moved to other replica sets"
         }
-        leads
+        Some((ring, instance)) if ring.is_retiring(instance.replicaset) => {
+            "is expelled; it stops by itself once no other replica set needs its commit decisions"
+        }
+        _ => "is expelled",
+    };
+    format!("instance {name} {status}")
+}
+
+/// Starts transferring leadership of each group led by this instance to its most up-to-date
+/// follower. Returns whether any such group still has a possible successor, so that the
+/// shutdown should keep waiting. With `may_respond`, a voter that has not been active recently
+/// also counts as a possible successor.
+fn transfer_all_leadership(env: &Env, replicas: &mut Replicas, may_respond: bool) -> bool {
+    let own_id = env.instance_id();
+    let mut leads = false;
+    for group in [
+        replicas.ring.as_mut().map(|r| &mut r.group),
+        replicas.shard.as_mut().map(|s| &mut s.group),
+    ]
+    .into_iter()
+    .flatten()
+    {
+        let has_others =
+            group.membership().voters.iter().any(|id| *id != own_id && !id.is_witness());
+        leads |= may_respond && group.is_leader() && has_others;
+        if let Some(successor) = group.successor() {
+            leads = true;
+            group.transfer_leader(successor);
+        }
     }
+    leads
 }

@@ -9,26 +9,16 @@ use super::catalog_lag::CatalogLag;
 use super::discovery_state::Discovery;
 use super::peer_file::PeerFile;
 use super::status_report_state::ReportState;
-use crate::identity::Identity;
-use crate::replicas::catalog_clock::CatalogClock;
 use crate::rpc::message::{Join, JoinReply};
 
 /// An instance's identity, its progress in joining the cluster, and its status reports.
 #[derive(Default)]
 pub struct MembershipState {
-    pub identity: Option<Identity>,
-    /// Whether the local ring replica has caught up with the leader at least once since startup.
-    /// Until then, the catalog may be stale and must not be used to serve clients.
-    pub caught_up: bool,
-    /// Whether the local data replica has caught up with its replica set at least once since
-    /// startup.
-    pub replica_caught_up: bool,
     /// Whether this instance has been notified that it was expelled.
     pub is_expelled: bool,
     /// Whether the local catalog lags behind the schema of the replica set that this instance
     /// leads.
     pub catalog_lag: CatalogLag,
-    pub catalog_clock: CatalogClock,
     /// The highest schema version that a coordinator has asked this instance to reach.
     pub requested_schema: basalt_base::CatalogVersion,
     /// Whether this instance is coordinating a recovery from the loss of a quorum.

@@ -23,11 +23,13 @@ use basalt_storage::disk::DiskHandle;
 use super::boot_error::BootError;
 use super::{readiness, shutdown};
 use crate::atomic_file::{self, FileFraming};
+use crate::env::Env;
 use crate::errors::no_leader;
 use crate::identity;
 use crate::phase::Phase;
+use crate::replicas::Replicas;
 use crate::rpc::message::Body;
-use crate::state::{InstanceHandle, State};
+use crate::state::InstanceHandle;
 use crate::wait;
 
 /// The file that has a lower bound of the cluster's format. It is absent for the base format.
@@ -51,7 +53,7 @@ pub async fn check_data_directory(
     instance: &InstanceHandle,
     disk: &DiskHandle,
 ) -> Result<(), BootError> {
-    let formats = instance.borrow().config.formats;
+    let formats = instance.borrow().env.config.formats;
     let recorded = match atomic_file::read(disk, FILE, identity::MAX_BYTES).await? {
         Some(bytes) => match FRAME.decode(bytes, FormatVersion::read) {
             Ok(format) => format,
@@ -75,7 +77,7 @@ pub async fn check_data_directory(
 /// Durably records that the cluster uses at least `format`, unless the `format` file says so.
 pub async fn record(instance: &InstanceHandle, format: FormatVersion) -> Result<(), DiskError> {
     if instance.borrow().membership.format_file.recorded < format {
-        let disk = instance.borrow().disk.clone();
+        let disk = instance.borrow().env.disk.clone();
         atomic_file::write(&disk, FILE, FRAME.encode(|w| format.write(w))).await?;
         instance.borrow_mut().membership.format_file.recorded = format;
     }
@@ -86,17 +88,17 @@ pub async fn record(instance: &InstanceHandle, format: FormatVersion) -> Result<
 /// leader, the replica set. Stops the instance if its release is too old.
 pub fn advance(instance: &InstanceHandle) {
     let state = &mut *instance.borrow_mut();
-    let format = state.cluster_format();
-    if !matches!(state.phase, Phase::Running | Phase::ShuttingDown) {
+    let format = state.replicas.cluster_format();
+    if !matches!(state.env.phase, Phase::Running | Phase::ShuttingDown) {
         return;
     }
     // An older format is not a mismatch, because the ring's log may still be being replayed.
-    if let Err(mismatch @ FormatMismatch::TooOld { .. }) = state.config.formats.check(format) {
-        return state.stop_incompatible(mismatch);
+    if let Err(mismatch @ FormatMismatch::TooOld { .. }) = state.env.config.formats.check(format) {
+        return state.env.stop_incompatible(mismatch);
     }
-    let (now, newest) = (state.now, state.config.formats.newest);
+    let (now, newest) = (state.env.now, state.env.config.formats.newest);
     let wanted = if basalt_runtime::canary!(SwitchFormatEarly) { newest } else { format };
-    if let Some(shard) = &mut state.shard
+    if let Some(shard) = &mut state.replicas.shard
         && shard.format() < wanted
         && shard.may_serve(now)
         && shard.switch_format(now, wanted).is_ok()
@@ -106,7 +108,7 @@ pub fn advance(instance: &InstanceHandle) {
     }
     let file = &mut state.membership.format_file;
     if file.recorded < format && !std::mem::replace(&mut file.is_writing, true) {
-        state.spawner.spawn(update_file(instance.clone(), format));
+        state.env.spawner.spawn(update_file(instance.clone(), format));
     }
 }
 
@@ -126,11 +128,12 @@ pub async fn handle_finalize(instance: InstanceHandle, from: PeerAddr, request: 
 
 async fn finalize(instance: &InstanceHandle) -> SqlResult<String> {
     // The answer must reflect an instance that the operator has just restarted.
-    let deadline = instance.borrow().leader_wait_deadline();
+    let deadline = instance.borrow().env.leader_wait_deadline();
     let synced = readiness::sync_with_ring(instance, deadline).await;
     synced.ok_or_else(|| no_leader(basalt_base::GroupId::RING))?;
-    let current = instance.borrow().cluster_format();
-    let target = instance.borrow().ring.as_ref().and_then(|ring| ring.state.pending_format());
+    let current = instance.borrow().replicas.cluster_format();
+    let target =
+        instance.borrow().replicas.ring.as_ref().and_then(|ring| ring.state.pending_format());
     let Some(version) = target else {
         return Ok(format!("no upgrade is pending: the cluster uses format {current}"));
     };
@@ -138,24 +141,9 @@ async fn finalize(instance: &InstanceHandle) -> SqlResult<String> {
     Ok(format!("the upgrade is finalized: the cluster uses format {version}"))
 }
 
-impl State {
-    /// Returns the cluster's format according to the local replica of the ring. New fields, messages
-    /// and SQL features may be used once this has reached their format. Code that applies a replica
-    /// set's log must use the replica set's format instead.
-    pub fn cluster_format(&self) -> FormatVersion {
-        self.ring.as_ref().map_or(FormatVersion::BASE, |ring| ring.state.format())
-    }
-
-    /// Stops the instance because its release cannot be a member of the cluster.
-    pub fn stop_incompatible(&mut self, mismatch: FormatMismatch) {
-        basalt_runtime::sometimes!("upgrade: an old release learns of the finalization");
-        self.stop(StopReason::IncompatibleRelease(mismatch.to_string()));
-    }
-
-    /// Returns whether the ring knows which release this instance runs. Until then, it could
-    /// finalize an upgrade that this instance has just left.
-    pub fn has_registered_release(&self) -> bool {
-        let own = self.ring.as_ref().and_then(|ring| ring.state.instances.get(&self.instance_id()));
-        own.is_none_or(|own| !own.is_member() || own.format_version == self.config.formats.newest)
-    }
+/// Returns whether the ring knows which release this instance runs. Until then, it could
+/// finalize an upgrade that this instance has just left.
+pub fn has_registered_release(env: &Env, replicas: &Replicas) -> bool {
+    let own = replicas.ring.as_ref().and_then(|ring| ring.state.instances.get(&env.instance_id()));
+    own.is_none_or(|own| !own.is_member() || own.format_version == env.config.formats.newest)
 }

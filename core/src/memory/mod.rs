@@ -36,8 +36,11 @@ use basalt_runtime::memory::{MemoryDemand, MemoryRequest, MemoryUse};
 use basalt_session::{Interrupt, SessionHandle, StatementMemory};
 use basalt_shard::ShardReplica;
 
-use self::budgets::Budgets;
-use self::state::MemorySample;
+use self::budgets::{Budgets, ChargedSession};
+use self::state::{MemorySample, MemoryState};
+use crate::clients::state::Clients;
+use crate::env::Env;
+use crate::replicas::Replicas;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 
@@ -79,114 +82,38 @@ pub fn planning_bytes(sql: &str) -> usize {
     basalt_parser::split::lexemes(sql).map(token_bytes).sum::<usize>() + LITERAL_COPIES * sql.len()
 }
 
-impl State {
+impl MemoryState {
+    /// Returns the budget of `session`, wherever its client is connected.
+    pub fn budget_of(
+        &self,
+        replicas: &Replicas,
+        clients: &Clients,
+        session: &ChargedSession,
+    ) -> Rc<Budget> {
+        let ChargedSession { pid, user, session_user } = session;
+        match (clients.session(*pid).and_then(|local| local.budget()), &replicas.ring) {
+            (Some(budget), _) => budget,
+            (None, Some(ring)) => {
+                self.budgets.guest(&ring.state.catalog, pid.cast_signed(), *user, session_user)
+            }
+            (None, None) => self.budgets.instance.clone(),
+        }
+    }
+
     /// Returns the accounted memory of rows, logs and sessions, in bytes. Uncommitted writes
     /// count twice, because they are also buffered for the disk and the followers.
-    pub fn counted_bytes(&self) -> u64 {
-        let logs = self.groups().map(|group| group.node().log_bytes() as u64);
-        let rows = self.shard.as_ref().map_or(0, |s| s.store.bytes() + s.uncommitted_bytes());
+    pub fn counted_bytes(&self, replicas: &Replicas) -> u64 {
+        let logs = replicas.groups().map(|group| group.node().log_bytes() as u64);
+        let rows = replicas.shard.as_ref().map_or(0, |s| s.store.bytes() + s.uncommitted_bytes());
         logs.sum::<u64>() + rows + self.budgets.instance.used() as u64
     }
 
-    fn groups(&self) -> impl Iterator<Item = &Group> {
-        let ring = self.ring.as_ref().map(|ring| &ring.group);
-        ring.into_iter().chain(self.shard.as_ref().map(|shard| &shard.group))
-    }
-
     /// Returns the current memory use and the limit.
-    pub fn memory_use(&self) -> MemoryUse {
-        let counted = self.counted_bytes();
-        let MemorySample { uncounted, resident, .. } = self.memory_sample;
-        let limit = self.config.limits.memory;
+    pub fn usage(&self, env: &Env, replicas: &Replicas) -> MemoryUse {
+        let counted = self.counted_bytes(replicas);
+        let MemorySample { uncounted, resident, .. } = self.sample;
+        let limit = env.config.limits.memory;
         MemoryUse { limit, counted, held: counted + uncounted, resident }
-    }
-
-    /// Records `held`, the host's measurement of allocated and resident memory, and resizes the
-    /// instance's budget to the remaining capacity. Clears the plan cache if no capacity
-    /// remains, or if it may be the reason that writes are about to fail.
-    pub fn record_memory_sample(&mut self, held: AllocatorMemory) {
-        let uncounted =
-            held.allocated.saturating_sub(self.counted_bytes() + self.cold.space.cache_bytes());
-        self.memory_sample =
-            MemorySample { uncounted, resident: held.resident, ..self.memory_sample };
-        let current = self.memory_use();
-        let may_block_writes = current.is_nearly_full() && uncounted > current.limit / 8;
-        if may_block_writes || current.available(MemoryDemand::Delete) == 0 {
-            self.query.resources.plans.clear();
-        }
-        let available = usize::try_from(self.memory_use().available(MemoryDemand::Delete))
-            .unwrap_or(usize::MAX);
-        let Budgets { instance, plans, .. } = &self.budgets;
-        let capacity = instance.used().saturating_add(available);
-        let capacity = capacity.max(plans.bytes().min(WORKING_BYTES_MIN) + WORKING_BYTES_MIN);
-        instance.set_limit(capacity.min(self.config.limits.working_memory));
-    }
-
-    /// Returns an account in `budget` for a time-sliced statement. Operators that can spill use
-    /// temporary files above the spill threshold.
-    pub fn statement_memory(&self, budget: &Rc<Budget>) -> Memory {
-        let limits = &self.config.limits;
-        let memory = Memory::new(limits.statement_memory, budget);
-        memory.with_spill(&self.temporary, limits.spill_from)
-    }
-
-    /// Checks that there is memory for the allocation `wanted`. A refusal starts a period of memory
-    /// pressure.
-    ///
-    /// # Errors
-    /// `53200`. A retry may succeed soon if [`State::is_reclaiming_memory`]. Every write passes
-    /// this check, so it also fails as [`State::check_redundancy`] does.
-    pub fn admit(&mut self, wanted: MemoryRequest) -> SqlResult<()> {
-        self.check_redundancy()?;
-        let mut current = self.memory_use();
-        if wanted.demand == MemoryDemand::Delete {
-            // Even a full instance prepares statements, which must not take the room for deletes.
-            current.held -= self.budgets.plans.bytes().min(WORKING_BYTES_MIN) as u64;
-        }
-        current.admit(wanted).inspect_err(|_| {
-            self.memory_sample.pressure_until = self.now.mono + PRESSURE_DURATION;
-            self.revoke_for(wanted);
-        })
-    }
-
-    /// Revokes the memory of the largest session that is waiting for its client, if the sessions
-    /// are the reason that `wanted` does not fit.
-    fn revoke_for(&self, wanted: MemoryRequest) {
-        let (current, sessions) = (self.memory_use(), &self.budgets.instance);
-        let held = current.held - sessions.used() as u64;
-        let fits_alone = MemoryUse { held, ..current }.available(wanted.demand) >= wanted.bytes;
-        if !fits_alone || !self.is_large(sessions) || self.is_reclaiming_memory() {
-            return;
-        }
-        let waiting = self.clients.open.values().filter(|session| session.waits_for_client());
-        let largest = waiting.filter_map(SessionHandle::budget).max_by_key(|budget| budget.used());
-        if let Some(budget) = largest.filter(|budget| self.is_large(budget))
-            && budget.used() as u64 / 2 > wanted.bytes
-        {
-            budget.revoke();
-        }
-    }
-
-    /// Returns whether `budget` holds enough to be the cause of a shortage of memory.
-    fn is_large(&self, budget: &Budget) -> bool {
-        let share = self.config.limits.memory / LARGE_SESSION_DIVISOR;
-        budget.used() as u64 > share.max(LARGE_SESSION_BYTES_MIN)
-    }
-
-    /// Updates the limits of roles, and interrupts the sessions whose memory has been revoked. A
-    /// session on another instance loses its transaction on this one.
-    pub fn enforce_budgets(&mut self) {
-        self.ring.iter().for_each(|ring| self.budgets.refresh(&ring.state.catalog));
-        if !self.budgets.instance.has_revoked_sessions() {
-            return;
-        }
-        for session in self.clients.open.values() {
-            if session.budget().is_some_and(|budget| budget.is_revoked()) {
-                session.reclaim_memory();
-            }
-        }
-        let own_id = self.instance_id();
-        self.transactions.close_revoked(|id| id.instance != own_id);
     }
 
     /// Checks that there is memory for another session. An idle session is not
@@ -194,11 +121,11 @@ impl State {
     ///
     /// # Errors
     /// `53200`.
-    pub fn admit_session(&self) -> SqlResult<()> {
-        if self.memory_sample.resident == 0 {
+    pub fn admit_session(&self, env: &Env, replicas: &Replicas) -> SqlResult<()> {
+        if self.sample.resident == 0 {
             return Ok(());
         }
-        self.memory_use()
+        self.usage(env, replicas)
             .admit(MemoryRequest { bytes: SESSION_BYTES, demand: MemoryDemand::Delete })
     }
 
@@ -208,9 +135,13 @@ impl State {
     /// # Errors
     /// `53200`.
     #[inline]
-    pub fn admit_text(&self, sql: &str) -> SqlResult<()> {
+    pub fn admit_text(&self, env: &Env, replicas: &Replicas, sql: &str) -> SqlResult<()> {
         let is_short = sql.len() <= WORKING_BYTES_MIN / TOKEN_BYTES;
-        if is_short { Ok(()) } else { self.admit_planning(planning_bytes(sql), None) }
+        if is_short {
+            Ok(())
+        } else {
+            self.admit_planning(env, replicas, planning_bytes(sql), None)
+        }
     }
 
     /// Checks that the `needed` bytes for planning a statement are free. If planning takes several
@@ -218,8 +149,14 @@ impl State {
     ///
     /// # Errors
     /// `53200`.
-    pub fn admit_planning(&self, needed: usize, memory: Option<&Memory>) -> SqlResult<()> {
-        let fits = || needed as u64 <= self.memory_use().available(MemoryDemand::Delete);
+    pub fn admit_planning(
+        &self,
+        env: &Env,
+        replicas: &Replicas,
+        needed: usize,
+        memory: Option<&Memory>,
+    ) -> SqlResult<()> {
+        let fits = || needed as u64 <= self.usage(env, replicas).available(MemoryDemand::Delete);
         if needed <= WORKING_BYTES_MIN
             || fits() && memory.is_none_or(|memory| memory.reserve(needed).is_ok())
         {
@@ -238,10 +175,12 @@ impl State {
     /// `53200`.
     pub fn reserve_statement(
         &self,
+        env: &Env,
+        replicas: &Replicas,
         budget: &Rc<Budget>,
         prepared: &Arc<Prepared>,
     ) -> SqlResult<StatementMemory> {
-        if self.is_large(budget) && self.is_short_of_memory() {
+        if is_large(env, budget) && self.is_short(env, replicas) {
             let detail =
                 format!("Memory is short, and this session holds {} bytes.", budget.used());
             return Err(SqlError::new(SqlState::OutOfMemory, "out of memory")
@@ -252,38 +191,126 @@ impl State {
     }
 
     /// Returns whether memory use is close to the level at which writes fail.
-    pub fn is_short_of_memory(&self) -> bool {
-        self.memory_use().held > self.config.limits.memory / 100 * SHORTAGE_PERCENT
+    pub fn is_short(&self, env: &Env, replicas: &Replicas) -> bool {
+        self.usage(env, replicas).held > env.config.limits.memory / 100 * SHORTAGE_PERCENT
     }
 
     /// Continues the key directories that scans have asked for, while memory is not short.
-    pub fn build_directories(&mut self) {
-        let has_memory = self.shard.as_ref().is_some_and(|shard| shard.store.wants_directories())
-            && self.memory_use().held < self.config.limits.memory / 100 * DIRECTORY_MEMORY_PERCENT;
-        self.shard.iter_mut().for_each(|shard| shard.build_directories(has_memory));
+    pub fn build_directories(&self, env: &Env, replicas: &mut Replicas) {
+        let has_memory =
+            replicas.shard.as_ref().is_some_and(|shard| shard.store.wants_directories())
+                && self.usage(env, replicas).held
+                    < env.config.limits.memory / 100 * DIRECTORY_MEMORY_PERCENT;
+        replicas.shard.iter_mut().for_each(|shard| shard.build_directories(has_memory));
     }
 
     /// Returns whether a write was recently refused for lack of memory.
-    pub fn is_under_memory_pressure(&self) -> bool {
-        self.now.mono < self.memory_sample.pressure_until
+    pub fn is_under_pressure(&self, env: &Env) -> bool {
+        env.now.mono < self.sample.pressure_until
     }
 
     /// Returns the in-memory size of a Raft log, in bytes, above which it is compacted. The
     /// threshold is lower under memory pressure.
-    pub fn log_limit(&self) -> u64 {
-        let limits = &self.config.limits;
-        let pressure_limit = if self.is_under_memory_pressure() {
+    pub fn log_limit(&self, env: &Env) -> u64 {
+        let limits = &env.config.limits;
+        let pressure_limit = if self.is_under_pressure(env) {
             limits.memory / PRESSURE_LOG_DIVISOR
         } else {
             u64::MAX
         };
         limits.log_before_snapshot.min(pressure_limit)
     }
+}
+
+/// Returns whether `budget` holds enough to be the cause of a shortage of memory.
+fn is_large(env: &Env, budget: &Budget) -> bool {
+    let share = env.config.limits.memory / LARGE_SESSION_DIVISOR;
+    budget.used() as u64 > share.max(LARGE_SESSION_BYTES_MIN)
+}
+
+impl State {
+    /// Records `held`, the host's measurement of allocated and resident memory, and resizes the
+    /// instance's budget to the remaining capacity. Clears the plan cache if no capacity
+    /// remains, or if it may be the reason that writes are about to fail.
+    pub fn record_memory_sample(&mut self, held: AllocatorMemory) {
+        let uncounted = held.allocated.saturating_sub(
+            self.memory.counted_bytes(&self.replicas) + self.cold.space.cache_bytes(),
+        );
+        self.memory.sample =
+            MemorySample { uncounted, resident: held.resident, ..self.memory.sample };
+        let current = self.memory.usage(&self.env, &self.replicas);
+        let may_block_writes = current.is_nearly_full() && uncounted > current.limit / 8;
+        if may_block_writes || current.available(MemoryDemand::Delete) == 0 {
+            self.query.resources.plans.clear();
+        }
+        let available = usize::try_from(
+            self.memory.usage(&self.env, &self.replicas).available(MemoryDemand::Delete),
+        )
+        .unwrap_or(usize::MAX);
+        let Budgets { instance, plans, .. } = &self.memory.budgets;
+        let capacity = instance.used().saturating_add(available);
+        let capacity = capacity.max(plans.bytes().min(WORKING_BYTES_MIN) + WORKING_BYTES_MIN);
+        instance.set_limit(capacity.min(self.env.config.limits.working_memory));
+    }
+
+    /// Checks that there is memory for the allocation `wanted`. A refusal starts a period of memory
+    /// pressure.
+    ///
+    /// # Errors
+    /// `53200`. A retry may succeed soon if [`State::is_reclaiming_memory`]. Every write passes
+    /// this check, so it also fails as [`Replicas::check_redundancy`] does.
+    pub fn admit(&mut self, wanted: MemoryRequest) -> SqlResult<()> {
+        self.replicas.check_redundancy()?;
+        let mut current = self.memory.usage(&self.env, &self.replicas);
+        if wanted.demand == MemoryDemand::Delete {
+            // Even a full instance prepares statements, which must not take the room for deletes.
+            current.held -= self.memory.budgets.plans.bytes().min(WORKING_BYTES_MIN) as u64;
+        }
+        current.admit(wanted).inspect_err(|_| {
+            self.memory.sample.pressure_until = self.env.now.mono + PRESSURE_DURATION;
+            self.revoke_for(wanted);
+        })
+    }
+
+    /// Revokes the memory of the largest session that is waiting for its client, if the sessions
+    /// are the reason that `wanted` does not fit.
+    fn revoke_for(&self, wanted: MemoryRequest) {
+        let (current, sessions) =
+            (self.memory.usage(&self.env, &self.replicas), &self.memory.budgets.instance);
+        let held = current.held - sessions.used() as u64;
+        let fits_alone = MemoryUse { held, ..current }.available(wanted.demand) >= wanted.bytes;
+        if !fits_alone || !is_large(&self.env, sessions) || self.is_reclaiming_memory() {
+            return;
+        }
+        let waiting = self.clients.open.values().filter(|session| session.waits_for_client());
+        let largest = waiting.filter_map(SessionHandle::budget).max_by_key(|budget| budget.used());
+        if let Some(budget) = largest.filter(|budget| is_large(&self.env, budget))
+            && budget.used() as u64 / 2 > wanted.bytes
+        {
+            budget.revoke();
+        }
+    }
+
+    /// Updates the limits of roles, and interrupts the sessions whose memory has been revoked. A
+    /// session on another instance loses its transaction on this one.
+    pub fn enforce_budgets(&mut self) {
+        self.replicas.ring.iter().for_each(|ring| self.memory.budgets.refresh(&ring.state.catalog));
+        if !self.memory.budgets.instance.has_revoked_sessions() {
+            return;
+        }
+        for session in self.clients.open.values() {
+            if session.budget().is_some_and(|budget| budget.is_revoked()) {
+                session.reclaim_memory();
+            }
+        }
+        let own_id = self.env.instance_id();
+        self.transactions.close_revoked(|id| id.instance != own_id);
+    }
 
     /// Returns whether log compaction, a flush, MVCC garbage collection, a bucket move or a
     /// revocation is about to free memory.
     pub fn is_reclaiming_memory(&self) -> bool {
-        let limit = self.log_limit();
+        let limit = self.memory.log_limit(&self.env);
         let will_be_compacted = |group: &Group| {
             group.node().log_bytes_to_free() as u64 > limit
                 && !self.replication.snapshots.failures.contains_key(&group.id())
@@ -292,16 +319,19 @@ impl State {
             shard.store.superseded() > GARBAGE_ROWS && shard.store.pins() == 0
         };
         // Memory pressure starts a flush, and the allocator returns its memory only after a delay.
-        let has_flushed_recently =
-            self.cold.space.has_files() && self.now.mono < self.cold.changed_at + PRESSURE_DURATION;
+        let has_flushed_recently = self.cold.space.has_files()
+            && self.env.now.mono < self.cold.changed_at + PRESSURE_DURATION;
         self.replication.snapshots.in_progress() > 0
-            || self.budgets.instance.has_revoked_sessions()
-            || self.current_leader_state().is_some_and(|leader| leader.migration.outbound.is_some())
+            || self.memory.budgets.instance.has_revoked_sessions()
+            || self
+                .replicas
+                .current_leader_state()
+                .is_some_and(|leader| leader.migration.outbound.is_some())
             || self.cold.is_flushing
             || has_flushed_recently
-            || self.cold_buffer_bytes() > self.cold.unflushable_bytes
-            || self.groups().any(will_be_compacted)
-            || self.shard.as_ref().is_some_and(has_garbage)
+            || self.replicas.cold_buffer_bytes() > self.cold.unflushable_bytes
+            || self.replicas.groups().any(will_be_compacted)
+            || self.replicas.shard.as_ref().is_some_and(has_garbage)
     }
 }
 
@@ -315,11 +345,12 @@ pub async fn wait_for_memory(
     wanted: MemoryRequest,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    let deadline = instance.borrow().now.mono + instance.borrow().config.times.leader_wait_timeout;
+    let deadline =
+        instance.borrow().env.now.mono + instance.borrow().env.config.times.leader_wait_timeout;
     loop {
         let admitted = instance.borrow_mut().admit(wanted);
         let should_give_up =
-            !instance.borrow().is_reclaiming_memory() || instance.borrow().now.mono >= deadline;
+            !instance.borrow().is_reclaiming_memory() || instance.borrow().env.now.mono >= deadline;
         if admitted.is_ok() || should_give_up {
             return admitted;
         }

@@ -2,6 +2,21 @@
 
 use basalt_runtime::Mono;
 
+use super::budgets::Budgets;
+
+/// An instance's memory budgets and the latest measurement of its memory.
+pub struct MemoryState {
+    pub budgets: Budgets,
+    pub sample: MemorySample,
+}
+
+impl MemoryState {
+    /// Creates the state of an instance with `limit` bytes of working memory.
+    pub fn new(limit: usize) -> MemoryState {
+        MemoryState { budgets: Budgets::new(limit), sample: MemorySample::default() }
+    }
+}
+
 /// The latest memory measurement from the host.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MemorySample {

@@ -9,6 +9,7 @@ use basalt_cluster::activity::{Activity, StatementWait};
 use basalt_session::Interrupt;
 
 use super::wait_events::SessionWait;
+use crate::rebalance::migration::migration_progress;
 use crate::rpc::broadcast;
 use crate::rpc::message::{RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
@@ -65,7 +66,7 @@ pub async fn collect(
 ) -> (Activity, BTreeSet<InstanceId>) {
     let is_large = statements > Some(SMALL_REPORT_STATEMENTS);
     let timeout = if is_large { LARGE_REPORT_TIMEOUT } else { ACTIVITY_TIMEOUT };
-    let deadline = shared.borrow().now.mono + timeout;
+    let deadline = shared.borrow().env.now.mono + timeout;
     let request = statements
         .map_or(RequestKind::Activity, |statements| RequestKind::Statistics { statements });
     let mut unresponsive = broadcast::online_peers(shared);
@@ -96,7 +97,8 @@ impl State {
     pub fn activity(&self) -> Activity {
         let mut wanted = self.transactions.locks.wanted_locks();
         for lock in wanted.values_mut() {
-            let stored = self.shard.as_ref().and_then(|shard| shard.store.table(lock.table));
+            let stored =
+                self.replicas.shard.as_ref().and_then(|shard| shard.store.table(lock.table));
             lock.table = stored.and_then(|table| table.indexed_table()).unwrap_or(lock.table);
         }
         let wait = |(pid, waiting): (&i32, &SessionWait)| StatementWait {
@@ -105,29 +107,34 @@ impl State {
             since: waiting.since,
             lock: waiting.transaction.and_then(|transaction| wanted.remove(&transaction)),
         };
-        let leads_ring =
-            self.group(GroupId::RING).is_some_and(|ring| ring.may_serve(self.now.mono));
-        let led = self.shard.as_ref().filter(|_| self.is_shard_leader());
+        let leads_ring = self
+            .replicas
+            .group(GroupId::RING)
+            .is_some_and(|ring| ring.may_serve(self.env.now.mono));
+        let led = self.replicas.shard.as_ref().filter(|_| self.is_shard_leader());
         let tables =
             led.into_iter().flat_map(|shard| shard.store.tables().map(move |t| (shard, t)));
-        let advisory_table = self.ring_leader_term().and_then(|term| self.advisory.table.get(term));
+        let advisory_table =
+            self.replicas.ring_leader_term().and_then(|term| self.advisory.table.get(term));
         Activity {
             rows: tables.map(|(shard, t)| (t.id, shard.store.bucket_usage(t.id))).collect(),
             scans: self
+                .replicas
                 .shard
                 .as_ref()
                 .map(|shard| shard.load.scans(&shard.store))
                 .unwrap_or_default(),
             counts: self.clients.sessions.iter().flat_map(|all| all.database_counters()).collect(),
             cold: self
-                .cold_statistics()
-                .map(|cold| (self.instance_id(), cold))
+                .cold
+                .statistics(&self.env, &self.replicas, &self.disk_space)
+                .map(|cold| (self.env.instance_id(), cold))
                 .into_iter()
                 .collect(),
-            replication: self.logical.activity(self.feed_bytes()),
-            migrations: self.migration_progress().into_iter().collect(),
-            loads: [(self.instance_id(), self.monitor.collector.loads())].into(),
-            routing: [(self.instance_id(), self.monitor.collector.metrics.routing)].into(),
+            replication: self.logical.activity(self.replicas.feed_bytes()),
+            migrations: migration_progress(&self.replicas).into_iter().collect(),
+            loads: [(self.env.instance_id(), self.env.collector.loads())].into(),
+            routing: [(self.env.instance_id(), self.env.collector.metrics.routing)].into(),
             waits: self.monitor.wait_events.0.iter().map(wait).collect(),
             backends: self.clients.backends(),
             statistics: Default::default(),

@@ -38,7 +38,7 @@ impl Instance {
     /// Returns the local replica's part in handovers. This scans the rows of their buckets.
     pub fn handovers(&self) -> Option<HandoverView> {
         let state = self.state.borrow();
-        let (ring, shard) = (state.ring.as_ref()?, state.shard.as_ref()?);
+        let (ring, shard) = (state.replicas.ring.as_ref()?, state.replicas.shard.as_ref()?);
         let group = shard.group.id();
         let rows = |source, destination, attempt, buckets: &[BucketId]| {
             let digests = digests(&shard.store, buckets);
@@ -46,6 +46,7 @@ impl Instance {
         };
         let frozen: Vec<BucketId> = shard.ledger.frozen().iter().copied().collect();
         let frozen = state
+            .replicas
             .outbound_migration()
             .and_then(|out| rows(group, out.progress.destination?, out.attempt, &frozen));
         let mut complete: BTreeMap<(GroupId, u64), Vec<BucketId>> = BTreeMap::new();

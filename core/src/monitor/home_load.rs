@@ -27,11 +27,13 @@ impl Instance {
     /// Returns the home with more than half of the recent accesses to this instance's rows, if any.
     pub fn busiest_home(&self) -> Option<BusyHome> {
         let state = self.state.borrow();
-        let (shard, databases) =
-            (state.shard.as_ref()?, &state.ring.as_ref()?.state.catalog.databases);
+        let (shard, databases) = (
+            state.replicas.shard.as_ref()?,
+            &state.replicas.ring.as_ref()?.state.catalog.databases,
+        );
         let mut homes: BTreeMap<DatabaseId, BTreeMap<TableId, u64>> = BTreeMap::new();
         let mut total = 0;
-        for ((id, _), rates) in shard.load.rates(state.now.mono, BUCKETS_MAX) {
+        for ((id, _), rates) in shard.load.rates(state.env.now.mono, BUCKETS_MAX) {
             total += rates.total();
             let id = shard.store.table(id).and_then(|table| table.indexed_table()).unwrap_or(id);
             if let Some(database) = databases.database_of(id)

@@ -80,7 +80,7 @@ impl Instance {
     /// it leads that set and has no unfinished commit or schema change. This scans all indexed rows.
     pub fn audit_global_indexes(&self) -> Option<IndexAudit> {
         let state = self.state.borrow();
-        let (ring, shard) = (&state.ring.as_ref()?.state, state.shard.as_ref()?);
+        let (ring, shard) = (&state.replicas.ring.as_ref()?.state, state.replicas.shard.as_ref()?);
         let is_settled = !shard.ledger.has_prepared()
             && shard.drafts().is_empty()
             && shard.schema == ring.catalog.schema_version;
@@ -96,7 +96,7 @@ impl Instance {
             }
         }
         let all_buckets = ring.assigned_buckets().map(|tier| usize::from(tier.count())).sum();
-        let (group, owned_buckets) = (shard.group.id(), state.owned_bucket_count());
+        let (group, owned_buckets) = (shard.group.id(), state.replicas.owned_bucket_count());
         Some(IndexAudit { group, owned_buckets, all_buckets, balances })
     }
 }

@@ -16,6 +16,7 @@ use basalt_consensus::group::Group;
 use basalt_runtime::{Effect, Inspect, Lane, PeerAddr};
 
 use super::activity;
+use crate::membership::upgrade::has_registered_release;
 use crate::phase::Phase;
 use crate::rpc::client;
 use crate::rpc::message::{Body, DescribeFormat, RequestKind, ResponseKind};
@@ -38,18 +39,18 @@ pub async fn handle_status_request(instance: InstanceHandle, from: PeerAddr, req
 /// and the session activity. `request` is the ID by which the host matches the response.
 pub async fn handle_cluster_page(instance: InstanceHandle, request: u64) {
     let mut body = describe_cluster(&instance, DescribeFormat::Cluster).await;
-    let is_member = instance.borrow().ring.is_some();
+    let is_member = instance.borrow().replicas.ring.is_some();
     if is_member && body.ends_with('}') {
         let (activity, _) =
             activity::collect(&instance, Some(activity::SMALL_REPORT_STATEMENTS)).await;
         let state = instance.borrow();
-        if let Some(ring) = &state.ring {
-            let json = activity_json(&activity, &ring.state, state.now.wall.since_2000());
+        if let Some(ring) = &state.replicas.ring {
+            let json = activity_json(&activity, &ring.state, state.env.now.wall.since_2000());
             body.pop();
             body.push_str(&format!(",\"activity\":{json}}}"));
         }
     }
-    instance.borrow_mut().effects.push(Effect::Inspected { request, body });
+    instance.borrow_mut().env.effects.push(Effect::Inspected { request, body });
 }
 
 /// Returns the ring leader's description of the cluster, falling back to this instance's local
@@ -57,12 +58,13 @@ pub async fn handle_cluster_page(instance: InstanceHandle, request: u64) {
 async fn describe_cluster(instance: &InstanceHandle, page: DescribeFormat) -> String {
     let (is_member, deadline) = {
         let state = instance.borrow();
-        let is_member = state.ring.as_ref().is_some_and(|ring| ring.state.cluster.is_some());
+        let is_member =
+            state.replicas.ring.as_ref().is_some_and(|ring| ring.state.cluster.is_some());
         let timeout = match page {
             DescribeFormat::Status => STATUS_TIMEOUT,
             DescribeFormat::Cluster => DESCRIBE_TIMEOUT,
         };
-        (is_member, state.now.mono + timeout)
+        (is_member, state.env.now.mono + timeout)
     };
     if is_member {
         let request = RequestKind::Describe(page);
@@ -77,7 +79,7 @@ async fn describe_cluster(instance: &InstanceHandle, page: DescribeFormat) -> St
 /// Returns this instance's description of the cluster.
 pub async fn describe_locally(instance: &InstanceHandle, page: DescribeFormat) -> String {
     // Only these objects have status alerts for which every instance must be asked.
-    let needs_activity = instance.borrow().ring.as_ref().is_some_and(|ring| {
+    let needs_activity = instance.borrow().replicas.ring.as_ref().is_some_and(|ring| {
         let catalog = &ring.state.catalog;
         catalog.databases.subscriptions().next().is_some()
             || catalog.databases.stored_tables().any(|table| table.is_cold())
@@ -119,8 +121,11 @@ impl State {
             Inspect::Metrics => render(&self.metrics()),
             Inspect::Cluster => self.with_view(cluster_json),
             Inspect::Health => {
-                let live = self.phase != Phase::Stopped;
-                match self.not_ready_reason().or_else(|| self.awaited_plugin()) {
+                let live = self.env.phase != Phase::Stopped;
+                match self
+                    .not_ready_reason()
+                    .or_else(|| self.plugins.awaited_plugin(&self.env, &self.replicas))
+                {
                     None => serde_json::json!({ "live": live, "ready": true }),
                     Some(reason) => {
                         serde_json::json!({ "live": live, "ready": false, "waits_for": reason })
@@ -142,13 +147,13 @@ impl State {
     /// Returns whether this instance is ready for clients: it is running, has caught up with the
     /// ring and its replica set, and knows the leaders of the ring and of the data.
     pub fn is_ready(&self) -> bool {
-        self.phase == Phase::Running
-            && self.membership.caught_up
-            && self.has_registered_release()
-            && (self.membership.replica_caught_up || self.is_shard_leader())
-            && self.leader_of(GroupId::RING).is_some()
-            && self.leader_of(self.data_group()).is_some()
-            && self.ring.as_ref().is_some_and(|r| r.state.cluster.is_some())
+        self.env.phase == Phase::Running
+            && self.replicas.caught_up
+            && has_registered_release(&self.env, &self.replicas)
+            && (self.replicas.replica_caught_up || self.is_shard_leader())
+            && self.replicas.leader_of(GroupId::RING).is_some()
+            && self.replicas.leader_of(self.replicas.data_group()).is_some()
+            && self.replicas.ring.as_ref().is_some_and(|r| r.state.cluster.is_some())
     }
 
     /// Returns a description of the condition that this instance is waiting for, or `None` if it is
@@ -157,51 +162,58 @@ impl State {
         if self.is_ready() {
             return None;
         }
-        let reason = match self.phase {
+        let reason = match self.env.phase {
             Phase::Booting => "reading the data directory",
             Phase::Joining => "a cluster to accept this instance",
             Phase::ShuttingDown | Phase::Damaged | Phase::Stopped => "this instance to stop",
-            Phase::Running => match self.diagnose_leaderless() {
-                Some(waiting) => return Some(waiting.to_string()),
-                None if self.leader_of(self.data_group()).is_none() => {
-                    "a leader of the replica set that holds the rows"
+            Phase::Running => {
+                match self.membership.diagnose_leaderless(&self.env, &self.replicas, &self.rpc) {
+                    Some(waiting) => return Some(waiting.to_string()),
+                    None if self.replicas.leader_of(self.replicas.data_group()).is_none() => {
+                        "a leader of the replica set that holds the rows"
+                    }
+                    None if !self.replicas.caught_up => "the current catalog of the cluster",
+                    None if !has_registered_release(&self.env, &self.replicas) => {
+                        "the ring to record its release"
+                    }
+                    None => "the rows of its replica set",
                 }
-                None if !self.membership.caught_up => "the current catalog of the cluster",
-                None if !self.has_registered_release() => "the ring to record its release",
-                None => "the rows of its replica set",
-            },
+            }
         };
         Some(reason.to_owned())
     }
 
     fn with_view(&self, render: impl FnOnce(&ClusterView<'_>) -> String) -> String {
-        let Some(ring) = &self.ring else { return String::new() };
+        let Some(ring) = &self.replicas.ring else { return String::new() };
         let mut instances = BTreeMap::new();
         let ring_facts = local_group_facts(&ring.group, ring.state.catalog.schema_version);
         let mut groups: BTreeMap<_, _> = [(GroupId::RING, ring_facts)].into();
-        if let Some(shard) = &self.shard {
+        if let Some(shard) = &self.replicas.shard {
             groups.insert(shard.group.id(), local_group_facts(&shard.group, shard.schema));
         }
         if let Some(governor) = self.current_governor() {
-            instances = governor.instance_facts(self.now.mono);
+            instances = governor.instance_facts(self.env.now.mono);
             groups.extend(governor.group_facts());
         }
         render(&ClusterView {
             ring: &ring.state,
             instances: &instances,
             groups: &groups,
-            now: self.now.wall,
+            now: self.env.now.wall,
         })
     }
 
     fn metrics(&self) -> Metrics {
-        let stats = &self.monitor.collector;
+        let stats = &self.env.collector;
         let sessions = self.clients.counters();
         let mut metrics = Metrics {
-            uptime_seconds: stats.uptime_seconds(self.now.mono),
-            memory: self.memory_use(),
-            disk: self.disk_use().unwrap_or_default(),
-            cold: self.cold_statistics().unwrap_or_default(),
+            uptime_seconds: stats.uptime_seconds(self.env.now.mono),
+            memory: self.memory.usage(&self.env, &self.replicas),
+            disk: self.disk_space.usage(&self.env, &self.replicas).unwrap_or_default(),
+            cold: self
+                .cold
+                .statistics(&self.env, &self.replicas, &self.disk_space)
+                .unwrap_or_default(),
             statements: sessions.statements,
             slow_statements: self.monitor.statements.slow_statements,
             lock_waiters: self.monitor.wait_events.lock_waiters() as u64,
@@ -209,10 +221,11 @@ impl State {
             failing_subscriptions: self.logical.failing_subscriptions() as u64,
             transactions: self.transactions.count() as u64,
             locked_rows: self.transactions.locks.count() as u64,
-            rows_examined: self.shard.as_ref().map_or(0, |shard| shard.load.examined()),
+            rows_examined: self.replicas.shard.as_ref().map_or(0, |shard| shard.load.examined()),
             ..stats.metrics.clone()
         };
-        let blockers = self.outbound_migration().map_or(0, |out| out.drain.blockers().len());
+        let blockers =
+            self.replicas.outbound_migration().map_or(0, |out| out.drain.blockers().len());
         metrics.migrations.blockers = blockers as u64;
         let group_metrics = |group: &Group, applied: LogIndex| GroupMetrics {
             term: group.term().0,
@@ -222,19 +235,23 @@ impl State {
             is_degraded: group.is_degraded(),
             elections_won: stats.elections_won(group.id()),
         };
-        if let Some(ring) = &self.ring {
-            metrics.feed = FeedMetrics::new(&ring.state.slots, self.now.wall, self.feed_bytes());
+        if let Some(ring) = &self.replicas.ring {
+            metrics.feed =
+                FeedMetrics::new(&ring.state.slots, self.env.now.wall, self.replicas.feed_bytes());
             metrics.groups.insert(GroupId::RING, group_metrics(&ring.group, ring.applied));
         }
-        if let Some(shard) = &self.shard {
+        if let Some(shard) = &self.replicas.shard {
             metrics.groups.insert(shard.group.id(), group_metrics(&shard.group, shard.applied));
             for table in shard.store.tables().filter(|table| table.indexed_table().is_none()) {
                 let stored = || table.index_tables().chain([table]).map(|stored| stored.id);
                 let bytes = stored().map(|id| shard.store.table_bytes(id)).sum();
                 let disk_bytes = stored().map(|id| shard.store.table_size(id)).sum::<u64>() - bytes;
                 let rows = shard.store.table_keys(table.id);
-                if let Some(name) =
-                    self.ring.as_ref().and_then(|ring| table_label(&ring.state.catalog, table.id))
+                if let Some(name) = self
+                    .replicas
+                    .ring
+                    .as_ref()
+                    .and_then(|ring| table_label(&ring.state.catalog, table.id))
                 {
                     metrics.tables.insert(name, TableMetrics { rows, bytes, disk_bytes });
                 }

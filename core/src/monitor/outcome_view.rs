@@ -4,8 +4,8 @@ use basalt_base::{GroupId, LogIndex, SqlError, SqlState, TransactionId};
 use basalt_consensus::raft::EntryKind;
 use basalt_shard::txn::ShardEntry;
 
+use super::state::MonitorState;
 use crate::Instance;
-use crate::state::State;
 
 /// The number of replies that are kept until the simulator takes them.
 const REPLIES_MAX: usize = 1_000;
@@ -28,12 +28,12 @@ pub enum TwoPhaseStep {
     },
 }
 
-impl State {
+impl MonitorState {
     /// Records that a commit that this instance has coordinated has succeeded or failed with
     /// `error`, unless the outcome is unknown or this build has no probes.
     pub fn record_commit_reply(&mut self, transaction: TransactionId, error: Option<&SqlError>) {
         let is_unknown = error.is_some_and(|e| e.state == SqlState::TransactionResolutionUnknown);
-        let replies = &mut self.monitor.commit_replies;
+        let replies = &mut self.commit_replies;
         if basalt_runtime::probe::PRESENT && !is_unknown && replies.len() < REPLIES_MAX {
             replies.push((transaction, error.is_none()));
         }
@@ -44,7 +44,7 @@ impl Instance {
     /// Returns the entry at `index` of the replica set `group`, or `None` if it is not in memory or
     /// belongs to Raft itself.
     pub fn shard_entry(&self, group: GroupId, index: LogIndex) -> Option<ShardEntry> {
-        let entry = self.state.borrow().group(group)?.node().entry(index);
+        let entry = self.state.borrow().replicas.group(group)?.node().entry(index);
         ShardEntry::decode(entry.filter(|entry| entry.kind == EntryKind::Normal)?.data).ok()
     }
 
@@ -70,7 +70,12 @@ impl Instance {
     /// Returns the transactions whose commit decision the local replica of the ring holds.
     pub fn committed_drafts(&self) -> Vec<TransactionId> {
         let state = self.state.borrow();
-        state.ring.iter().flat_map(|ring| ring.state.drafts.committed.keys().copied()).collect()
+        state
+            .replicas
+            .ring
+            .iter()
+            .flat_map(|ring| ring.state.drafts.committed.keys().copied())
+            .collect()
     }
 
     /// Takes the transactions whose commit this instance has reported since the last call, each

@@ -12,6 +12,7 @@ use basalt_runtime::Mono;
 use basalt_session::{Interrupt, pid};
 
 use crate::errors::starting;
+use crate::replicas::Replicas;
 use crate::rpc::message::{RequestKind, ResponseKind, Signal, SignalOutcome};
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::rpc::{broadcast, client};
@@ -41,10 +42,11 @@ pub async fn send(
         Signal::Terminate { wait_ms, .. } => wait_ms,
         _ => 0,
     };
-    let outcome = if home == instance.borrow().instance_id() {
+    let outcome = if home == instance.borrow().env.instance_id() {
         RpcOutcome::Response(receive(instance, session, &signal, interrupt).await)
     } else {
-        let deadline = instance.borrow().now.mono + SIGNAL_TIMEOUT + Duration::from_millis(wait_ms);
+        let deadline =
+            instance.borrow().env.now.mono + SIGNAL_TIMEOUT + Duration::from_millis(wait_ms);
         let request = RequestKind::Signal { pid: session, signal };
         client::call_instance(instance, home, GroupId::RING, request, deadline).await
     };
@@ -73,8 +75,8 @@ pub async fn forward_cancel(instance: InstanceHandle, key: CancelKey) {
     let (home, deadline) = {
         let state = instance.borrow();
         (
-            state.home_instance(key.pid).filter(|home| *home != state.instance_id()),
-            state.now.mono + SIGNAL_TIMEOUT,
+            state.home_instance(key.pid).filter(|home| *home != state.env.instance_id()),
+            state.env.now.mono + SIGNAL_TIMEOUT,
         )
     };
     let Some(home) = home else { return };
@@ -99,7 +101,7 @@ pub async fn receive(
         (Ok(outcome), _) => return ResponseKind::SignalOutcome(outcome),
         (Err(error), _) => return ResponseKind::Failed(error),
     };
-    let deadline = instance.borrow().now.mono + Duration::from_millis(wait_ms);
+    let deadline = instance.borrow().env.now.mono + Duration::from_millis(wait_ms);
     ResponseKind::SignalOutcome(wait_for_session_end(instance, pid, deadline, interrupt).await)
 }
 
@@ -115,7 +117,7 @@ async fn wait_for_session_end(
             if state.clients.session(pid).is_none() {
                 return SignalOutcome::Sent;
             }
-            if state.now.mono >= deadline || interrupt.reason().is_some() {
+            if state.env.now.mono >= deadline || interrupt.reason().is_some() {
                 return SignalOutcome::TimedOut;
             }
         }
@@ -123,14 +125,43 @@ async fn wait_for_session_end(
     }
 }
 
+/// Checks that the user `by` may cancel or terminate a session of the user `target`. If
+/// `target` is `None`, only a superuser may. `words` are the verb, object and past participle
+/// for the `42501` error message.
+pub fn check_may_signal(
+    replicas: &Replicas,
+    by: UserId,
+    target: Option<UserId>,
+    words: [&str; 3],
+) -> SqlResult<()> {
+    let [verb, object, done] = words;
+    let Some(catalog) = replicas.ring.as_ref().map(|ring| &ring.state.catalog) else {
+        return Err(starting());
+    };
+    if catalog.is_superuser(by) {
+        return Ok(());
+    }
+    let denied = |message| Err(SqlError::new(SqlState::InsufficientPrivilege, message));
+    if target.is_some_and(|target| catalog.is_superuser(target)) {
+        return denied(format!("must be a superuser to {verb} superuser {object}"));
+    }
+    let rights = catalog.rights(by);
+    if !target.is_some_and(|target| rights.includes(target) || rights.includes(SIGNAL_BACKEND)) {
+        return denied(format!(
+            "must be a member of the role whose {object} is being {done} or member of pg_signal_backend"
+        ));
+    }
+    Ok(())
+}
+
 impl State {
     /// Returns the instance that hosts the session `pid`, or `None` if the process ID matches no
     /// member.
     pub fn home_instance(&self, pid: u32) -> Option<InstanceId> {
-        if pid::belongs_to(pid, self.instance_id()) {
-            return Some(self.instance_id());
+        if pid::belongs_to(pid, self.env.instance_id()) {
+            return Some(self.env.instance_id());
         }
-        let instances = &self.ring.as_ref()?.state.instances;
+        let instances = &self.replicas.ring.as_ref()?.state.instances;
         let members = instances.values().filter(|instance| instance.is_member());
         members.map(|instance| instance.id).rfind(|id| pid::belongs_to(pid, *id))
     }
@@ -148,45 +179,20 @@ impl State {
                 self.clients.cancel(&CancelKey { pid, secret: secret.clone() });
             }
             Signal::Cancel { by } => {
-                self.check_may_signal(*by, session.user(), ["cancel", "query", "canceled"])?;
+                check_may_signal(
+                    &self.replicas,
+                    *by,
+                    session.user(),
+                    ["cancel", "query", "canceled"],
+                )?;
                 session.cancel();
             }
             Signal::Terminate { by, .. } => {
                 let words = ["terminate", "process", "terminated"];
-                self.check_may_signal(*by, session.user(), words)?;
+                check_may_signal(&self.replicas, *by, session.user(), words)?;
                 session.terminate();
             }
         }
         Ok(SignalOutcome::Sent)
-    }
-
-    /// Checks that the user `by` may cancel or terminate a session of the user `target`. If
-    /// `target` is `None`, only a superuser may. `words` are the verb, object and past participle
-    /// for the `42501` error message.
-    pub fn check_may_signal(
-        &self,
-        by: UserId,
-        target: Option<UserId>,
-        words: [&str; 3],
-    ) -> SqlResult<()> {
-        let [verb, object, done] = words;
-        let Some(catalog) = self.ring.as_ref().map(|ring| &ring.state.catalog) else {
-            return Err(starting());
-        };
-        if catalog.is_superuser(by) {
-            return Ok(());
-        }
-        let denied = |message| Err(SqlError::new(SqlState::InsufficientPrivilege, message));
-        if target.is_some_and(|target| catalog.is_superuser(target)) {
-            return denied(format!("must be a superuser to {verb} superuser {object}"));
-        }
-        let rights = catalog.rights(by);
-        if !target.is_some_and(|target| rights.includes(target) || rights.includes(SIGNAL_BACKEND))
-        {
-            return denied(format!(
-                "must be a member of the role whose {object} is being {done} or member of pg_signal_backend"
-            ));
-        }
-        Ok(())
     }
 }

@@ -16,6 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Instance;
 use crate::phase::Phase;
+use crate::rebalance::handover::unfinished_handovers;
 use crate::replicas::ring_replica::RingReplica;
 use crate::state::State;
 
@@ -116,7 +117,9 @@ pub struct HeldResources {
 /// Returns whether a schema change is pending or unapplied. A leaderless replica set is exempt,
 /// because it cannot apply one.
 fn schema_is_stale(state: &State) -> bool {
-    let (Some(ring), Some(shard)) = (&state.ring, &state.shard) else { return false };
+    let (Some(ring), Some(shard)) = (&state.replicas.ring, &state.replicas.shard) else {
+        return false;
+    };
     let is_current = shard.drafts().is_empty() && shard.schema == ring.state.catalog.schema_version;
     shard.group.leader().is_some() && !is_current
 }
@@ -138,34 +141,35 @@ impl Instance {
     pub fn memory_view(&self) -> MemoryView {
         let state = self.state.borrow();
         MemoryView {
-            session_bytes: state.budgets.instance.used() as u64,
-            session_limit: state.config.limits.working_memory as u64,
+            session_bytes: state.memory.budgets.instance.used() as u64,
+            session_limit: state.env.config.limits.working_memory as u64,
         }
     }
 
     /// Returns the counts of the resources that the instance currently holds.
     pub fn held_resources(&self) -> HeldResources {
         let state = self.state.borrow();
-        let shard = state.shard.as_ref();
+        let shard = state.replicas.shard.as_ref();
         let of_store = |count: fn(&Store) -> usize| shard.map_or(0, |s| count(&s.store) as u64);
         HeldResources {
             sessions: state.clients.count() as u64,
-            tasks: self.awake_task_count(state.timers.sleeping_tasks()),
+            tasks: self.awake_task_count(state.env.timers.sleeping_tasks()),
             commit_waiters: shard.map_or(0, |s| s.commit_waiters() as u64),
-            ring_waiters: state.ring.as_ref().map_or(0, |r| r.waiter_count() as u64),
+            ring_waiters: state.replicas.ring.as_ref().map_or(0, |r| r.waiter_count() as u64),
             requests: state.rpc.requests.len() as u64,
             serving: state.rpc.inflight.len() as u64,
             streams: (state.rpc.streams.count() + state.query.held_writes.len()) as u64,
             steps: state.current_governor().map_or(0, |governor| governor.steps_in_flight() as u64),
-            exclusive_locks: state.query.scheduler.exclusive_locks() as u64,
+            exclusive_locks: state.env.scheduler.exclusive_locks() as u64,
             transactions: (state.transactions.count() + state.transactions.begun()) as u64,
             prepared: shard.map_or(0, |s| s.ledger.prepared().count() as u64),
             migrations: u64::from(
-                state.outbound_migration().is_some() || state.has_frozen_buckets(),
+                state.replicas.outbound_migration().is_some()
+                    || state.replicas.has_frozen_buckets(),
             ) + shard.map_or(0, |s| s.ledger.staged_attempts().len() as u64),
             unowned_rows: shard.map_or(0, unowned_rows),
             locked_rows: state.transactions.locks.count() as u64,
-            statement_bytes: state.budgets.statement_bytes() as u64,
+            statement_bytes: state.memory.budgets.statement_bytes() as u64,
             uncommitted_bytes: shard.map_or(0, ShardReplica::uncommitted_bytes),
             gc_pins: of_store(Store::pins),
             superseded: of_store(Store::superseded),
@@ -176,7 +180,7 @@ impl Instance {
             snapshots_staged: state.replication.snapshots.staged() as u64,
             snapshot_readers: state.replication.snapshots.readers() as u64,
             log_bytes: state.replication.persistence.wal().map_or(0, Wal::bytes_retained),
-            snapshot_interval: state.snapshot_interval(),
+            snapshot_interval: state.replicas.snapshot_interval(&state.env),
             cold_jobs: [state.cold.is_flushing, state.cold.is_compacting, state.cold.is_repairing]
                 .map(u64::from)
                 .iter()
@@ -209,14 +213,14 @@ impl Instance {
     pub fn surplus_bytes(&self) -> u64 {
         let state = self.state.borrow();
         let surplus = |store: &Store| store.bytes().saturating_sub(store.needed_bytes());
-        state.shard.as_ref().map_or(0, |shard| surplus(&shard.store))
+        state.replicas.shard.as_ref().map_or(0, |shard| surplus(&shard.store))
     }
 
     /// Describes the instance's surplus storage and live tasks, for diagnosing a leak found through
     /// [`Instance::held_resources`].
     pub fn describe_activity(&self) -> String {
         let state = self.state.borrow();
-        let surplus = state.shard.as_ref().map(|shard| shard.store.describe_surplus());
+        let surplus = state.replicas.shard.as_ref().map(|shard| shard.store.describe_surplus());
         let tasks: BTreeSet<&str> = self.executor.names().collect();
         let tasks: Vec<&str> = tasks.into_iter().collect();
         format!("{}; tasks: {}", surplus.unwrap_or_default(), tasks.join(", "))
@@ -237,14 +241,14 @@ impl Instance {
 
     /// Returns whether the instance has finished startup and is not shutting down.
     pub fn is_running(&self) -> bool {
-        self.state.borrow().phase == Phase::Running
+        self.state.borrow().env.phase == Phase::Running
     }
 
     /// Returns whether the instance has caught up with both the ring and its replica set since it
     /// started.
     pub fn is_caught_up(&self) -> bool {
         let state = self.state.borrow();
-        state.membership.caught_up && state.membership.replica_caught_up
+        state.replicas.caught_up && state.replicas.replica_caught_up
     }
 
     /// Returns whether the health endpoint reports the instance as ready.
@@ -261,38 +265,48 @@ impl Instance {
 
     /// Returns the cluster's format according to the local replica of the ring.
     pub fn cluster_format(&self) -> basalt_base::format::FormatVersion {
-        self.state.borrow().cluster_format()
+        self.state.borrow().replicas.cluster_format()
     }
 
     /// Returns the peer addresses of the members according to the local replica of the ring.
     pub fn member_addresses(&self) -> Vec<String> {
         let state = self.state.borrow();
-        let instances = state.ring.iter().flat_map(|ring| ring.state.instances.values());
+        let instances = state.replicas.ring.iter().flat_map(|ring| ring.state.instances.values());
         instances.filter(|i| i.is_member()).map(|i| i.endpoints.peer.clone()).collect()
     }
 
     /// Returns the instance's UUID, or `None` before it has an identity.
     pub fn uuid(&self) -> Option<uuid::Uuid> {
-        self.state.borrow().membership.identity.as_ref().map(|identity| identity.uuid)
+        self.state.borrow().env.identity.as_ref().map(|identity| identity.uuid)
     }
 
     /// Returns the name of this instance, or `None` before it has joined.
     pub fn instance_name(&self) -> Option<String> {
         let state = self.state.borrow();
-        Some(state.ring.as_ref()?.state.instances.get(&state.instance_id())?.name.clone())
+        Some(
+            state
+                .replicas
+                .ring
+                .as_ref()?
+                .state
+                .instances
+                .get(&state.env.instance_id())?
+                .name
+                .clone(),
+        )
     }
 
     /// Returns the cluster tag in this instance's messages, or 0 before it belongs to a cluster.
     pub fn cluster_tag(&self) -> u64 {
-        self.state.borrow().cluster_tag()
+        self.state.borrow().env.cluster_tag()
     }
 
     /// Calls `visit` with the Raft state of each local replica, and then of each witness.
     pub fn members(&self, now: Now, visit: &mut dyn FnMut(MemberView)) {
         let state = self.state.borrow();
-        let ring = state.ring.as_ref().map(|ring| (&ring.group, ring.applied));
-        let shard = state.shard.as_ref().map(|shard| (&shard.group, shard.applied));
-        let witnesses = state.witnesses.values().map(|own| (&own.group, own.applied.0));
+        let ring = state.replicas.ring.as_ref().map(|ring| (&ring.group, ring.applied));
+        let shard = state.replicas.shard.as_ref().map(|shard| (&shard.group, shard.applied));
+        let witnesses = state.replication.witnesses.values().map(|own| (&own.group, own.applied.0));
         for (group, applied) in [ring, shard].into_iter().flatten().chain(witnesses) {
             visit(view(group, applied, group.node().id(), now.mono));
         }
@@ -302,8 +316,8 @@ impl Instance {
     /// visited twice, once per voter set.
     pub fn voter_sets(&self, visit: &mut dyn FnMut(GroupId, &[InstanceId])) {
         let state = self.state.borrow();
-        let ring = state.ring.as_ref().map(|ring| &ring.group);
-        let shard = state.shard.as_ref().map(|shard| &shard.group);
+        let ring = state.replicas.ring.as_ref().map(|ring| &ring.group);
+        let shard = state.replicas.shard.as_ref().map(|shard| &shard.group);
         for group in [ring, shard].into_iter().flatten() {
             let membership = group.membership();
             visit(group.id(), &membership.voters);
@@ -318,28 +332,28 @@ impl Instance {
     pub fn may_hold_data(&self, group: GroupId) -> bool {
         let state = self.state.borrow();
         let known = |ring: &&RingReplica| ring.state.replicasets.contains_key(&group);
-        let ring = state.ring.as_ref().filter(known);
+        let ring = state.replicas.ring.as_ref().filter(known);
         ring.is_none_or(|ring| ring.state.owns_buckets(group))
     }
 
     /// Returns the destinations of the local replica set's unfinished handovers.
     pub fn handover_destinations(&self) -> Vec<GroupId> {
-        let unfinished = self.state.borrow().unfinished_handovers();
+        let unfinished = unfinished_handovers(&self.state.borrow().replicas);
         unfinished.iter().map(|handover| handover.to).collect()
     }
 
     /// Returns the name of this instance's replica set, once the local ring replica knows it.
     pub fn replicaset_name(&self) -> Option<String> {
         let state = self.state.borrow();
-        let ring = &state.ring.as_ref()?.state;
-        let set = ring.instances.get(&state.instance_id())?.replicaset;
+        let ring = &state.replicas.ring.as_ref()?.state;
+        let set = ring.instances.get(&state.env.instance_id())?.replicaset;
         Some(ring.replicasets.get(&set)?.name.clone())
     }
 
     /// Returns the term and a hash of a log entry, or `None` if it is not in the in-memory log.
     pub fn entry_digest(&self, group: GroupId, index: LogIndex) -> Option<(Term, u64)> {
         let state = self.state.borrow();
-        let entry = state.group(group)?.node().entry(index)?;
+        let entry = state.replicas.group(group)?.node().entry(index)?;
         Some((entry.term, xxh3_64(&entry.data) ^ entry.kind as u64))
     }
 
@@ -347,7 +361,7 @@ impl Instance {
     /// leader.
     pub fn acknowledged(&self, group: GroupId, visit: &mut dyn FnMut(InstanceId, LogIndex)) {
         let state = self.state.borrow();
-        let members = state.group(group).map(Group::progress).unwrap_or_default();
+        let members = state.replicas.group(group).map(Group::progress).unwrap_or_default();
         members.iter().for_each(|member| visit(member.id, member.matched));
     }
 
@@ -361,12 +375,12 @@ impl Instance {
         visit: &mut dyn FnMut(GroupId, LogIndex, u64),
     ) {
         let state = self.state.borrow();
-        if let Some(ring) = &state.ring
+        if let Some(ring) = &state.replicas.ring
             && wanted(GroupId::RING, ring.applied)
         {
             visit(GroupId::RING, ring.applied, ring.state.hash());
         }
-        if let Some(shard) = &state.shard
+        if let Some(shard) = &state.replicas.shard
             && !shard.has_speculative_entries()
             && !shard.is_building_indexes()
             && !shard.is_loading()
@@ -381,17 +395,18 @@ impl Instance {
     pub fn ownership_version(&self) -> Option<u64> {
         let state = self.state.borrow();
         state
+            .replicas
             .ring
             .as_ref()
-            .filter(|ring| ring.state.replicasets.contains_key(&state.own_group()))?;
-        Some(state.shard.as_ref()?.ledger.revision())
+            .filter(|ring| ring.state.replicasets.contains_key(&state.replicas.own_group()))?;
+        Some(state.replicas.shard.as_ref()?.ledger.revision())
     }
 
     /// Returns this instance's replica set, its applied index, and the buckets of sharded tables
     /// that it owns at that index.
     pub fn owned_buckets(&self) -> Option<(GroupId, LogIndex, Vec<BucketId>)> {
         let state = self.state.borrow();
-        let (ring, shard) = (state.ring.as_ref()?, state.shard.as_ref()?);
+        let (ring, shard) = (state.replicas.ring.as_ref()?, state.replicas.shard.as_ref()?);
         let all = ring.state.buckets_in_tier_of(shard.group.id()).ids();
         let is_frozen = |bucket: &BucketId| shard.ledger.frozen().contains(bucket);
         let owned = all.filter(|bucket| shard.ledger.owns(*bucket) || is_frozen(bucket)).collect();
@@ -401,8 +416,8 @@ impl Instance {
     /// Returns a hash of all rows of global tables, or `None` if this replica serves no copy of them.
     pub fn global_digest(&self) -> Option<u64> {
         let state = self.state.borrow();
-        let shard = state.shard.as_ref().filter(|shard| !shard.is_loading());
-        let store = &shard.filter(|_| state.owns(BucketId::GLOBAL))?.store;
+        let shard = state.replicas.shard.as_ref().filter(|shard| !shard.is_loading());
+        let store = &shard.filter(|_| state.replicas.owns(BucketId::GLOBAL))?.store;
         let mut hasher = xxhash_rust::xxh3::Xxh3::new();
         for table in store.tables() {
             store.audit_rows(table.id, BucketId::GLOBAL, &mut |_, row| {
@@ -420,7 +435,7 @@ impl Instance {
     /// A description of the inconsistency.
     pub fn check_stores(&self) -> Result<(), String> {
         let state = self.state.borrow();
-        state.shard.as_ref().map_or(Ok(()), |shard| shard.store.check())
+        state.replicas.shard.as_ref().map_or(Ok(()), |shard| shard.store.check())
     }
 }
 

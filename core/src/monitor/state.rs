@@ -4,13 +4,10 @@ use basalt_base::TransactionId;
 
 use super::statements::StatementTracker;
 use super::wait_events::WaitEvents;
-use crate::metrics::MetricsCollector;
 
-/// An instance's metrics and the wait events of its sessions.
+/// The statistics of an instance's statements, and the wait events of its sessions.
 #[derive(Default)]
 pub struct MonitorState {
-    /// The metrics served at `/metrics`.
-    pub collector: MetricsCollector,
     pub wait_events: WaitEvents,
     pub statements: StatementTracker,
     /// The reported outcomes of two-phase commits that the simulator has yet to check.

@@ -7,6 +7,9 @@ use basalt_base::{SqlError, SqlState};
 use basalt_cluster::activity::Activity;
 use basalt_cluster::statistics::StatementFilter;
 
+use super::state::MonitorState;
+use crate::env::Env;
+use crate::replicas::Replicas;
 use crate::rpc::broadcast;
 use crate::rpc::message::{RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
@@ -19,8 +22,11 @@ const RESET_TIMEOUT: Duration = Duration::from_secs(2);
 /// Discards the statements that match `filter` on all online instances. Returns a warning that
 /// names any that did not respond in time.
 pub async fn reset(instance: &InstanceHandle, filter: StatementFilter) -> Option<SqlError> {
-    instance.borrow_mut().reset_statements(filter);
-    let deadline = instance.borrow().now.mono + RESET_TIMEOUT;
+    {
+        let state = &mut *instance.borrow_mut();
+        state.monitor.reset_statements(&state.env, filter);
+    }
+    let deadline = instance.borrow().env.now.mono + RESET_TIMEOUT;
     let (peers, request) =
         (broadcast::online_peers(instance), RequestKind::ResetStatements(filter));
     let mut outcomes = broadcast::broadcast(instance, &peers, &request, deadline).await;
@@ -32,18 +38,41 @@ pub async fn reset(instance: &InstanceHandle, filter: StatementFilter) -> Option
     (!names.is_empty()).then(|| SqlError::new(SqlState::Warning, message).with_detail(detail))
 }
 
-impl State {
-    pub fn reset_statements(&mut self, filter: StatementFilter) {
-        self.monitor.statements.reset(filter, self.now.wall.since_2000());
+impl MonitorState {
+    pub fn reset_statements(&mut self, env: &Env, filter: StatementFilter) {
+        self.statements.reset(filter, env.now.wall.since_2000());
     }
 
+    /// Measures the statements whose replies the last turn has sent.
+    pub fn measure_statements(&mut self, replicas: &Replicas) {
+        if self.statements.has_released()
+            && let Some(ring) = &replicas.ring
+        {
+            self.statements.measure_released(&ring.state);
+        }
+    }
+
+    /// Applies the cluster's logging parameter, and ages the load of the buckets.
+    pub fn advance_statistics(&mut self, env: &Env, replicas: &mut Replicas) {
+        if let Some(ring) = &replicas.ring {
+            self.statements.sync_log_threshold(&ring.state);
+        }
+        if let Some(shard) = &mut replicas.shard
+            && shard.load.advance(env.now.mono)
+        {
+            shard.load.forget_dropped(&shard.store);
+        }
+    }
+}
+
+impl State {
     /// Returns this instance's activity, with its hot buckets and up to `statements` statements.
     pub fn activity_with_statistics(&mut self, statements: u32) -> Activity {
-        let (mut activity, now) = (self.activity(), self.now.mono);
-        let Some(ring) = &self.ring else { return activity };
+        let (mut activity, now) = (self.activity(), self.env.now.mono);
+        let Some(ring) = &self.replicas.ring else { return activity };
         let mut statistics = self.monitor.statements.report(&ring.state, now, statements as usize);
-        statistics.reset_at = statistics.reset_at.max(self.monitor.collector.started);
-        if let Some(shard) = &self.shard {
+        statistics.reset_at = statistics.reset_at.max(self.env.collector.started);
+        if let Some(shard) = &self.replicas.shard {
             for ((table, bucket), rates) in shard.load.rates(now, HOT_BUCKETS) {
                 // The accesses to a global index are shown as accesses to its table.
                 let indexed = shard.store.table(table).and_then(|table| table.indexed_table());
@@ -53,26 +82,5 @@ impl State {
         }
         activity.statistics = statistics;
         activity
-    }
-
-    /// Measures the statements whose replies the last turn has sent.
-    pub fn measure_statements(&mut self) {
-        if self.monitor.statements.has_released()
-            && let Some(ring) = &self.ring
-        {
-            self.monitor.statements.measure_released(&ring.state);
-        }
-    }
-
-    /// Applies the cluster's logging parameter, and ages the load of the buckets.
-    pub fn advance_statistics(&mut self) {
-        if let Some(ring) = &self.ring {
-            self.monitor.statements.sync_log_threshold(&ring.state);
-        }
-        if let Some(shard) = &mut self.shard
-            && shard.load.advance(self.now.mono)
-        {
-            shard.load.forget_dropped(&shard.store);
-        }
     }
 }

@@ -22,8 +22,11 @@ use basalt_cluster::RingEntry;
 use basalt_runtime::Mono;
 use basalt_session::{Channels, Interrupt, Notification};
 
+use self::state::NotificationDelivery;
 use crate::ddl::propose::propose;
+use crate::env::Env;
 use crate::errors::no_leader;
+use crate::replicas::Replicas;
 use crate::rpc::broadcast::{broadcast, online_peers};
 use crate::rpc::client::call_leader;
 use crate::rpc::message::{RequestKind, ResponseKind};
@@ -52,18 +55,22 @@ pub async fn admit_sender(
 ) -> SqlResult<()> {
     let (id, deadline, permit) = {
         let state = &mut *instance.borrow_mut();
-        state.check_predecessor();
-        (state.instance_id(), state.leader_wait_deadline(), state.rpc.notifications.permit.clone())
+        state.notifications.check_predecessor(&state.env, &state.replicas);
+        (
+            state.env.instance_id(),
+            state.env.leader_wait_deadline(),
+            state.notifications.permit.clone(),
+        )
     };
-    while !instance.borrow().rpc.notifications.is_registered {
+    while !instance.borrow().notifications.is_registered {
         let added = propose(instance, interrupt, &RingEntry::AddNotifier { id }, deadline).await;
         interrupt.check()?;
         match added {
-            Ok(_) => instance.borrow_mut().rpc.notifications.is_registered = true,
+            Ok(_) => instance.borrow_mut().notifications.is_registered = true,
             Err(error) if error.state != SqlState::TransactionResolutionUnknown => {
                 return Err(error);
             }
-            Err(_) if instance.borrow().now.mono >= deadline => {
+            Err(_) if instance.borrow().env.now.mono >= deadline => {
                 return Err(no_leader(GroupId::RING));
             }
             Err(_) => {}
@@ -78,12 +85,14 @@ pub async fn admit_sender(
 pub async fn withdraw(instance: &InstanceHandle) {
     let (entry, deadline) = {
         let state = &mut *instance.borrow_mut();
-        let Some(since) = state.notifies_since().filter(|_| state.has_delivered_all()) else {
+        let Some(since) = notifies_since(&state.env, &state.replicas)
+            .filter(|_| state.notifications.has_delivered_all())
+        else {
             return;
         };
-        state.rpc.notifications.is_registered = false;
-        let entry = RingEntry::RemoveNotifier { id: state.instance_id(), since };
-        (entry.encode(), state.now.mono + NOTIFY_TIMEOUT / 2)
+        state.notifications.is_registered = false;
+        let entry = RingEntry::RemoveNotifier { id: state.env.instance_id(), since };
+        (entry.encode(), state.env.now.mono + NOTIFY_TIMEOUT / 2)
     };
     // The first request to a leader that has restarted has an unknown outcome.
     let request = RequestKind::Ring { entry };
@@ -100,9 +109,9 @@ pub async fn notify(instance: &InstanceHandle, notifications: Vec<Notification>)
     {
         let state = &mut *instance.borrow_mut();
         state.clients.notify(&notifications);
-        let offline = &state.other_member_ids() - &online;
-        state.rpc.notifications.missed.extend(offline);
-        state.rpc.notifications.may_have_sent = true;
+        let offline = &other_member_ids(&state.env, &state.replicas) - &online;
+        state.notifications.missed.extend(offline);
+        state.notifications.may_have_sent = true;
     }
     let mut rest = notifications.into_iter().peekable();
     while !online.is_empty() && rest.peek().is_some() {
@@ -121,43 +130,131 @@ pub async fn notify(instance: &InstanceHandle, notifications: Vec<Notification>)
 
 /// Sends `request` to `peers`, and schedules a loss report for each that does not acknowledge it.
 async fn deliver(instance: &InstanceHandle, peers: &BTreeSet<InstanceId>, request: &RequestKind) {
-    let deadline = instance.borrow().now.mono + NOTIFY_TIMEOUT;
+    let deadline = instance.borrow().env.now.mono + NOTIFY_TIMEOUT;
     let mut outcomes = broadcast(instance, peers, request, deadline).await;
     outcomes.retain(|_, outcome| !matches!(outcome, RpcOutcome::Response(ResponseKind::Done)));
-    instance.borrow_mut().rpc.notifications.missed.extend(outcomes.into_keys());
+    instance.borrow_mut().notifications.missed.extend(outcomes.into_keys());
 }
 
 /// Terminates the local listeners if another instance may have lost notifications, and sends the
 /// loss reports that are due. Runs as part of housekeeping.
 pub fn advance(instance: &InstanceHandle) {
     let state = &mut *instance.borrow_mut();
-    let now = state.now.mono;
-    state.observe_notifiers();
-    let has_lost_sender = state.take_lost_notifier();
-    if state.is_isolation_timeout_due() || has_lost_sender {
+    let now = state.env.now.mono;
+    state.notifications.observe_notifiers(&state.env, &state.replicas);
+    let has_lost_sender = state.notifications.take_lost_notifier(&state.env);
+    if state.notifications.is_isolation_timeout_due(&state.env, &state.replicas) || has_lost_sender
+    {
         state.clients.terminate_listeners();
     }
-    if state.is_withdrawal_due() {
+    if state.notifications.is_withdrawal_due(&state.env, &state.replicas) {
         let instance = instance.clone();
-        state.spawner.spawn(async move { withdraw(&instance).await });
+        state.env.spawner.spawn(async move { withdraw(&instance).await });
     }
-    if state.rpc.notifications.missed.is_empty() || now < state.rpc.notifications.next_report {
+    if state.notifications.missed.is_empty() || now < state.notifications.next_report {
         return;
     }
-    let members = state.other_member_ids();
-    let (delivery, reachability) = (&mut state.rpc.notifications, &state.rpc.reachability);
-    delivery.next_report = now + state.config.times.report;
+    let members = other_member_ids(&state.env, &state.replicas);
+    let (delivery, reachability) = (&mut state.notifications, &state.rpc.reachability);
+    delivery.next_report = now + state.env.config.times.report;
     delivery.missed.retain(|id| members.contains(id));
     let (peers, silent): (BTreeSet<InstanceId>, _) =
         delivery.missed.iter().partition(|id| !reachability.is_silent(**id));
     delivery.missed = silent;
     if !peers.is_empty() {
         let (instance, permit) = (instance.clone(), delivery.permit.clone());
-        state.spawner.spawn(async move {
+        state.env.spawner.spawn(async move {
             deliver(&instance, &peers, &RequestKind::NotificationsLost).await;
             drop(permit);
         });
     }
+}
+
+impl NotificationDelivery {
+    /// Returns whether no notification or loss report is pending or can become pending.
+    fn has_delivered_all(&self) -> bool {
+        self.has_checked_predecessor
+            && self.missed.is_empty()
+            && Rc::strong_count(&self.permit) == 1
+    }
+
+    /// Returns `true` each time that this notifier has had nothing to deliver for a while.
+    fn is_withdrawal_due(&mut self, env: &Env, replicas: &Replicas) -> bool {
+        let (now, is_idle) = (env.now.mono, self.has_delivered_all());
+        let is_due = now >= self.next_withdrawal;
+        if is_due || !is_idle {
+            self.next_withdrawal = now + NOTIFIER_LINGER;
+        }
+        is_due && is_idle && notifies_since(env, replicas).is_some()
+    }
+
+    /// Schedules loss reports, once per process, unless the ring shows that no earlier process of this
+    /// instance stopped as a notifier.
+    fn check_predecessor(&mut self, env: &Env, replicas: &Replicas) {
+        let is_first = !std::mem::replace(&mut self.has_checked_predecessor, true);
+        if is_first && (!replicas.caught_up || notifies_since(env, replicas).is_some()) {
+            let others = other_member_ids(env, replicas);
+            self.missed.extend(others);
+            self.may_have_sent = true;
+        }
+    }
+
+    /// Updates the known peers and the offline notifiers from the ring.
+    fn observe_notifiers(&mut self, env: &Env, replicas: &Replicas) {
+        let (own_id, is_current) = (env.instance_id(), replicas.caught_up);
+        if is_current {
+            self.check_predecessor(env, replicas);
+        }
+        let Some(ring) = &replicas.ring else { return };
+        if std::mem::replace(&mut self.observed_at, ring.applied) == ring.applied {
+            return;
+        }
+        // An instance that is still starting has no listeners that could have missed anything.
+        let grace_end = if is_current { env.now.mono + OFFLINE_GRACE } else { Mono::NEVER };
+        let instances = &ring.state.instances;
+        for id in instances.range(InstanceId(self.newest_peer.0 + 1)..).map(|(id, _)| *id) {
+            // The peer may have had listeners before this process learned of it.
+            if id != own_id && self.may_have_sent {
+                self.missed.insert(id);
+            }
+            self.newest_peer = id;
+        }
+        let notifiers = &ring.state.notifiers;
+        let is_lost = |id: &&InstanceId| {
+            notifiers.contains_key(id) && instances.get(id).is_some_and(|peer| !peer.is_online())
+        };
+        self.offline_notifiers.retain(|id, _| is_lost(&id));
+        for id in notifiers.keys().filter(is_lost).filter(|id| **id != own_id) {
+            self.offline_notifiers.entry(*id).or_insert(grace_end);
+        }
+    }
+
+    /// Returns whether the grace period of an offline notifier has ended since the last call.
+    fn take_lost_notifier(&mut self, env: &Env) -> bool {
+        let now = env.now.mono;
+        let ended = self.offline_notifiers.values_mut().filter(|end| **end <= now);
+        ended.map(|end| *end = Mono::NEVER).count() > 0
+    }
+
+    /// Returns `true` once per leader wait timeout for as long as the ring has no known leader.
+    fn is_isolation_timeout_due(&mut self, env: &Env, replicas: &Replicas) -> bool {
+        let (now, timeout) = (env.now.mono, env.config.times.leader_wait_timeout);
+        let has_leader = replicas.leader_of(GroupId::RING).is_some();
+        let since = &mut self.leaderless_since;
+        *since = since.or(Some(now)).filter(|_| !has_leader);
+        since.take_if(|since| now.since(*since) >= timeout).is_some()
+    }
+}
+
+fn other_member_ids(env: &Env, replicas: &Replicas) -> BTreeSet<InstanceId> {
+    let instances = replicas.ring.iter().flat_map(|ring| ring.state.instances.values());
+    let members = instances.filter(|instance| instance.is_member()).map(|instance| instance.id);
+    members.filter(|id| *id != env.instance_id()).collect()
+}
+
+/// Returns the index of the ring entry that made this instance a notifier, if it is one.
+fn notifies_since(env: &Env, replicas: &Replicas) -> Option<LogIndex> {
+    replicas.ring.as_ref()?.state.notifiers.get(&env.instance_id()).copied()
 }
 
 impl State {
@@ -165,95 +262,7 @@ impl State {
     /// could not send its notifications.
     pub fn lose_notifications(&mut self) {
         self.clients.terminate_listeners();
-        let others = self.other_member_ids();
-        self.rpc.notifications.missed.extend(others);
-    }
-
-    fn other_member_ids(&self) -> BTreeSet<InstanceId> {
-        let instances = self.ring.iter().flat_map(|ring| ring.state.instances.values());
-        let members = instances.filter(|instance| instance.is_member()).map(|instance| instance.id);
-        members.filter(|id| *id != self.instance_id()).collect()
-    }
-
-    /// Returns the index of the ring entry that made this instance a notifier, if it is one.
-    fn notifies_since(&self) -> Option<LogIndex> {
-        self.ring.as_ref()?.state.notifiers.get(&self.instance_id()).copied()
-    }
-
-    /// Returns whether no notification or loss report is pending or can become pending.
-    fn has_delivered_all(&self) -> bool {
-        let delivery = &self.rpc.notifications;
-        delivery.has_checked_predecessor
-            && delivery.missed.is_empty()
-            && Rc::strong_count(&delivery.permit) == 1
-    }
-
-    /// Returns `true` each time that this notifier has had nothing to deliver for a while.
-    fn is_withdrawal_due(&mut self) -> bool {
-        let (now, is_idle) = (self.now.mono, self.has_delivered_all());
-        let is_due = now >= self.rpc.notifications.next_withdrawal;
-        if is_due || !is_idle {
-            self.rpc.notifications.next_withdrawal = now + NOTIFIER_LINGER;
-        }
-        is_due && is_idle && self.notifies_since().is_some()
-    }
-
-    /// Schedules loss reports, once per process, unless the ring shows that no earlier process of this
-    /// instance stopped as a notifier.
-    fn check_predecessor(&mut self) {
-        let is_first =
-            !std::mem::replace(&mut self.rpc.notifications.has_checked_predecessor, true);
-        if is_first && (!self.membership.caught_up || self.notifies_since().is_some()) {
-            let others = self.other_member_ids();
-            self.rpc.notifications.missed.extend(others);
-            self.rpc.notifications.may_have_sent = true;
-        }
-    }
-
-    /// Updates the known peers and the offline notifiers from the ring.
-    fn observe_notifiers(&mut self) {
-        let (own_id, is_current) = (self.instance_id(), self.membership.caught_up);
-        if is_current {
-            self.check_predecessor();
-        }
-        let (Some(ring), delivery) = (&self.ring, &mut self.rpc.notifications) else { return };
-        if std::mem::replace(&mut delivery.observed_at, ring.applied) == ring.applied {
-            return;
-        }
-        // An instance that is still starting has no listeners that could have missed anything.
-        let grace_end = if is_current { self.now.mono + OFFLINE_GRACE } else { Mono::NEVER };
-        let instances = &ring.state.instances;
-        for id in instances.range(InstanceId(delivery.newest_peer.0 + 1)..).map(|(id, _)| *id) {
-            // The peer may have had listeners before this process learned of it.
-            if id != own_id && delivery.may_have_sent {
-                delivery.missed.insert(id);
-            }
-            delivery.newest_peer = id;
-        }
-        let notifiers = &ring.state.notifiers;
-        let is_lost = |id: &&InstanceId| {
-            notifiers.contains_key(id) && instances.get(id).is_some_and(|peer| !peer.is_online())
-        };
-        delivery.offline_notifiers.retain(|id, _| is_lost(&id));
-        for id in notifiers.keys().filter(is_lost).filter(|id| **id != own_id) {
-            delivery.offline_notifiers.entry(*id).or_insert(grace_end);
-        }
-    }
-
-    /// Returns whether the grace period of an offline notifier has ended since the last call.
-    fn take_lost_notifier(&mut self) -> bool {
-        let now = self.now.mono;
-        let ended =
-            self.rpc.notifications.offline_notifiers.values_mut().filter(|end| **end <= now);
-        ended.map(|end| *end = Mono::NEVER).count() > 0
-    }
-
-    /// Returns `true` once per leader wait timeout for as long as the ring has no known leader.
-    fn is_isolation_timeout_due(&mut self) -> bool {
-        let (now, timeout) = (self.now.mono, self.config.times.leader_wait_timeout);
-        let has_leader = self.leader_of(GroupId::RING).is_some();
-        let since = &mut self.rpc.notifications.leaderless_since;
-        *since = since.or(Some(now)).filter(|_| !has_leader);
-        since.take_if(|since| now.since(*since) >= timeout).is_some()
+        let others = other_member_ids(&self.env, &self.replicas);
+        self.notifications.missed.extend(others);
     }
 }

@@ -12,7 +12,9 @@ use basalt_catalog::plugins::{PluginDef, Plugins};
 use basalt_plugin_abi::protocol::{Callback, Input, Output};
 
 use super::invoke;
-use super::state::{Placed, Service, Slot, placed};
+use super::state::{Placed, PluginState, Service, Slot, placed};
+use crate::env::Env;
+use crate::replicas::Replicas;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 
@@ -46,7 +48,7 @@ impl Drop for Admitted {
 impl Admitted {
     /// Runs the handler in a task of its own, so that this future can be dropped at any time.
     pub async fn run(self, instance: &InstanceHandle, input: Input) -> SqlResult<Output> {
-        let (spawner, instance) = (instance.borrow().spawner.clone(), instance.clone());
+        let (spawner, instance) = (instance.borrow().env.spawner.clone(), instance.clone());
         let (result, resolver) = spawner.completion();
         spawner.spawn(async move {
             let callback = Callback::Run { service: self.service.id, handler: self.handler, input };
@@ -88,22 +90,18 @@ impl Slot {
     }
 }
 
-impl State {
-    /// Returns the committed definitions of all plugins.
-    pub fn plugin_defs(&self) -> &Plugins {
-        static NONE: Plugins = Plugins::new();
-        self.ring.as_ref().map_or(&NONE, |ring| &ring.state.catalog.plugins)
-    }
-
+impl PluginState {
     /// Looks for a handler of the enabled version of `plugin`. `find` searches one service.
     pub fn find_handler<T>(
         &self,
+        env: &Env,
+        replicas: &Replicas,
         plugin: &str,
         find: impl Fn(&Service) -> Option<(u32, T)>,
     ) -> Lookup<T> {
-        let Some(def) = self.plugin_defs().get(plugin) else { return Lookup::Missing };
-        let (slot, mut result) = (self.plugins.slots.get(plugin), Lookup::Missing);
-        for placed in placed(def, &self.config.tier) {
+        let Some(def) = plugin_defs(replicas).get(plugin) else { return Lookup::Missing };
+        let (slot, mut result) = (self.slots.get(plugin), Lookup::Missing);
+        for placed in placed(def, &env.config.tier) {
             let Some(slot) = slot else { return Lookup::Pending };
             match slot.service(placed).filter(|service| service.is_serving()) {
                 Some(service) => match find(service) {
@@ -124,15 +122,21 @@ impl State {
     }
 
     /// Returns a description of an enabled service that is not running on this instance, if any.
-    pub fn awaited_plugin(&self) -> Option<String> {
-        self.plugin_defs().iter().find_map(|(plugin, def)| {
-            let slot = self.plugins.slots.get(plugin);
+    pub fn awaited_plugin(&self, env: &Env, replicas: &Replicas) -> Option<String> {
+        plugin_defs(replicas).iter().find_map(|(plugin, def)| {
+            let slot = self.slots.get(plugin);
             let is_serving =
                 |placed| slot.and_then(|slot| slot.service(placed)).is_some_and(|s| s.is_serving());
-            let missing = placed(def, &self.config.tier).find(|placed| !is_serving(*placed))?;
+            let missing = placed(def, &env.config.tier).find(|placed| !is_serving(*placed))?;
             Some(format!("service {} of plugin {plugin}", missing.name))
         })
     }
+}
+
+/// Returns the committed definitions of all plugins.
+pub fn plugin_defs(replicas: &Replicas) -> &Plugins {
+    static NONE: Plugins = Plugins::new();
+    replicas.ring.as_ref().map_or(&NONE, |ring| &ring.state.catalog.plugins)
 }
 
 /// Repeats `lookup` while its result is pending. Returns `None` if there is no such handler.
@@ -144,14 +148,14 @@ pub async fn admit<T>(
     instance: &InstanceHandle,
     lookup: impl Fn(&State) -> Lookup<T>,
 ) -> SqlResult<Option<(Admitted, T)>> {
-    let deadline = instance.borrow().leader_wait_deadline();
+    let deadline = instance.borrow().env.leader_wait_deadline();
     loop {
         let (found, now) = {
             let state = instance.borrow();
             // A restarted instance replays old definitions until it has caught up.
             (
-                if state.membership.caught_up { lookup(&state) } else { Lookup::Pending },
-                state.now.mono,
+                if state.replicas.caught_up { lookup(&state) } else { Lookup::Pending },
+                state.env.now.mono,
             )
         };
         match found {

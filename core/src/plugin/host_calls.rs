@@ -27,24 +27,24 @@ pub fn info(state: &State, service: Option<&Service>) -> Reply {
     let mut info = Info {
         service: service.map(|service| service.id),
         server_version: env!("CARGO_PKG_VERSION").to_owned(),
-        tier: state.config.tier.clone(),
-        instance_id: state.instance_id().0,
-        address: state.config.address.clone(),
-        is_replicaset_leader: state.leads_own_group(),
-        ring_leader: state.leader_of(GroupId::RING).map_or(0, |leader| leader.0),
+        tier: state.env.config.tier.clone(),
+        instance_id: state.env.instance_id().0,
+        address: state.env.config.address.clone(),
+        is_replicaset_leader: state.replicas.leads_own_group(),
+        ring_leader: state.replicas.leader_of(GroupId::RING).map_or(0, |leader| leader.0),
         is_simulated: state.plugins.loader.as_ref().is_some_and(|loader| loader.is_simulated()),
         ..Info::default()
     };
-    if let Some(ring) = &state.ring {
+    if let Some(ring) = &state.replicas.ring {
         (info.ring_term, info.ring_applied) = (ring.group.term().0, ring.applied.0);
         if let Some(cluster) = &ring.state.cluster {
             (info.cluster_name, info.cluster_uuid) =
                 (cluster.name.clone(), cluster.uuid.to_string());
         }
-        if let Some(own) = ring.state.instances.get(&state.instance_id()) {
+        if let Some(own) = ring.state.instances.get(&state.env.instance_id()) {
             (info.instance_name, info.instance_uuid) = (own.name.clone(), own.uuid.to_string());
         }
-        if let Some(set) = ring.state.replicasets.get(&state.own_group()) {
+        if let Some(set) = ring.state.replicasets.get(&state.replicas.own_group()) {
             (info.replicaset_name, info.replicaset_uuid) = (set.name.clone(), set.uuid.to_string());
         }
     }
@@ -53,7 +53,7 @@ pub fn info(state: &State, service: Option<&Service>) -> Reply {
 
 /// Returns the clocks of the current turn and transaction.
 pub fn now(host: &SqlHost<'_>) -> Reply {
-    let now = host.instance.borrow().now;
+    let now = host.instance.borrow().env.now;
     let wall = now.wall.since_2000();
     let began = host.context.transaction.as_ref().map_or(wall, |own| own.began());
     Reply::Time {
@@ -87,10 +87,10 @@ pub fn wait(
     }
     let (woken, timer) = {
         let state = &mut *host.instance.borrow_mut();
-        let (woken, resolver) = state.spawner.completion();
+        let (woken, resolver) = state.env.spawner.completion();
         module.waiters.borrow_mut().entry(key).or_default().push(resolver);
-        let now = state.now.mono;
-        (woken, timeout_us.map(|us| state.sleep_until(now + timeout(us))))
+        let now = state.env.now.mono;
+        (woken, timeout_us.map(|us| state.env.sleep_until(now + timeout(us))))
     };
     let result = match timer {
         Some(timer) => host.wait(with_timeout(woken, timer)),

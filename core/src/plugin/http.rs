@@ -9,7 +9,7 @@ use basalt_plugin_abi::protocol::{
 use basalt_runtime::{Effect, PluginExchange};
 use itertools::Itertools;
 
-use super::admission::{self, Lookup};
+use super::admission::{self, Lookup, plugin_defs};
 use super::network;
 use crate::security;
 use crate::state::{InstanceHandle, State};
@@ -19,7 +19,7 @@ type Parameters = Vec<(String, String)>;
 
 /// Returns whether any plugin is enabled.
 pub fn has_enabled_plugin(state: &State) -> bool {
-    state.plugin_defs().values().any(|def| def.enabled.is_some())
+    plugin_defs(&state.replicas).values().any(|def| def.enabled.is_some())
 }
 
 /// Handles an inbound request, or the result of an outbound one.
@@ -33,13 +33,13 @@ pub fn on_message(
         PluginExchange::Outbound(number) => network::on_result(state, number, message),
         PluginExchange::Inbound(_) => {
             let (instance, request) = (instance.clone(), decode(message));
-            state.spawner.spawn(async move {
+            state.env.spawner.spawn(async move {
                 let response = match request {
                     Some(request) => serve(&instance, request).await,
                     None => HttpResponse::text(400, "malformed HTTP request\n"),
                 };
                 let message = encode(&response).into();
-                instance.borrow_mut().effects.push(Effect::Plugin { exchange, message });
+                instance.borrow_mut().env.effects.push(Effect::Plugin { exchange, message });
             });
         }
     }
@@ -121,8 +121,10 @@ fn find(state: &State, method: &str, path: &str) -> Lookup<Parameters> {
         _ => None,
     };
     let mut result = Lookup::Missing;
-    for plugin in state.plugin_defs().keys() {
-        match state.find_handler(plugin, |service| service.find_route(matches)) {
+    for plugin in plugin_defs(&state.replicas).keys() {
+        match state.plugins.find_handler(&state.env, &state.replicas, plugin, |service| {
+            service.find_route(matches)
+        }) {
             found @ Lookup::Found(..) => return found,
             Lookup::Missing => {}
             _ if matches!(result, Lookup::Pending) => {}

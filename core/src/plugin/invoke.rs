@@ -46,7 +46,7 @@ pub const RESERVED_PATHS: [&str; 5] =
 /// # Errors
 /// `42704` if the plugin or its role has been dropped.
 pub fn new_context(state: &State, plugin: &str, is_postgresql: bool) -> SqlResult<SessionContext> {
-    let catalog = &state.ring.as_ref().ok_or_else(starting)?.state.catalog;
+    let catalog = &state.replicas.ring.as_ref().ok_or_else(starting)?.state.catalog;
     let role = catalog.users.require(&role_name(plugin))?;
     let Some(database) = catalog.plugins.get(plugin).map(|def| def.database) else {
         let message = format!("plugin \"{plugin}\" does not exist");
@@ -60,7 +60,7 @@ pub fn new_context(state: &State, plugin: &str, is_postgresql: bool) -> SqlResul
     settings.set_ctype(catalog.databases.ctype(database));
     values.database = catalog.databases.name(database).into();
     settings.set_startup("search_path", &schemas.map(basalt_types::quote_identifier).join(", "))?;
-    let memory = state.budgets.guest(catalog, 0, role.id, &name);
+    let memory = state.memory.budgets.guest(catalog, 0, role.id, &name);
     Ok(SessionContext {
         superuser,
         database,
@@ -107,7 +107,11 @@ pub async fn run_detached(
     let (context, mut stop, mut timer) = {
         let state = &mut *instance.borrow_mut();
         let context = take_context(state, &service.module)?;
-        (context, service.stop_signal(&state.spawner), deadline.map(|at| state.deadline(at)))
+        (
+            context,
+            service.stop_signal(&state.env.spawner),
+            deadline.map(|at| state.env.deadline(at)),
+        )
     };
     let interrupt = Interrupt::default();
     let version = context.settings.borrow().version();
@@ -158,7 +162,7 @@ pub fn start_jobs(instance: &InstanceHandle, service: &Rc<Service>) {
     let routes = &mut *service.routes.borrow_mut();
     for (handler, _) in routes.extract_if(.., |(_, route)| *route == Route::Job) {
         service.jobs.update(|jobs| jobs + 1);
-        instance.borrow().spawner.spawn(run_job(instance.clone(), service.clone(), handler));
+        instance.borrow().env.spawner.spawn(run_job(instance.clone(), service.clone(), handler));
     }
 }
 
@@ -177,7 +181,7 @@ async fn run_job(instance: InstanceHandle, service: Rc<Service>, handler: u32) {
 
 /// Has `service` recreated soon, because a panic may have left its state inconsistent.
 pub fn schedule_restart(state: &State, service: &Service) {
-    service.restart_at.update(|at| at.min(state.now.mono + RESTART_DELAY));
+    service.restart_at.update(|at| at.min(state.env.now.mono + RESTART_DELAY));
 }
 
 /// Runs `callback` with the context that `host` already has.
@@ -291,7 +295,7 @@ impl Invocation<'_, '_> {
                 network::close(&mut host.instance.borrow_mut(), self.service, connection);
             }
             HostCall::Rpc { target, to, path, body, timeout_us } => {
-                let (id, body) = (host.instance.borrow_mut().random_uuid(), body.into());
+                let (id, body) = (host.instance.borrow_mut().env.random_uuid(), body.into());
                 let request = RpcRequest {
                     plugin: to.plugin,
                     version: to.version,

@@ -51,7 +51,7 @@ pub async fn respond(instance: InstanceHandle, request: u64, mut page: String) {
         render_counters(&state, &mut page);
         let active =
             state.plugins.services().filter(|service| service.phase.get() == ServicePhase::Active);
-        (active.cloned().collect::<Vec<Rc<Service>>>(), state.now.mono + TIMEOUT)
+        (active.cloned().collect::<Vec<Rc<Service>>>(), state.env.now.mono + TIMEOUT)
     };
     for service in services {
         let is_metrics = |route: &Route| (*route == Route::Metrics).then_some(());
@@ -66,7 +66,7 @@ pub async fn respond(instance: InstanceHandle, request: u64, mut page: String) {
             let _ = writeln!(page, "{}", text.trim_end());
         }
     }
-    instance.borrow_mut().effects.push(Effect::Inspected { request, body: page });
+    instance.borrow_mut().env.effects.push(Effect::Inspected { request, body: page });
 }
 
 fn render_counters(state: &State, page: &mut String) {

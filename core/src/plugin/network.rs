@@ -37,8 +37,8 @@ fn to_reply(operation: &str, result: Option<NetworkResult>) -> SqlResult<Reply> 
 pub fn fetch(host: &SqlHost<'_>, request: HttpFetch) -> SqlResult<Reply> {
     let ((number, response), timer) = {
         let state = &mut *host.instance.borrow_mut();
-        let deadline = state.now.mono + timeout(request.timeout_us);
-        (start(state, &NetworkRequest::Fetch(request)), state.deadline(deadline))
+        let deadline = state.env.now.mono + timeout(request.timeout_us);
+        (start(state, &NetworkRequest::Fetch(request)), state.env.deadline(deadline))
     };
     let response = host.wait(with_timeout(response, timer));
     host.instance.borrow_mut().plugins.network.pending.remove(&number);
@@ -78,7 +78,7 @@ pub fn accept(host: &SqlHost<'_>, service: &Service) -> SqlResult<Reply> {
                 return Err(SqlError::new(SqlState::ObjectInUse, message));
             }
         };
-        let (stop, resolver) = state.spawner.completion();
+        let (stop, resolver) = state.env.spawner.completion();
         service.acceptor.replace(Some(resolver));
         (accepted, stop)
     };
@@ -116,8 +116,8 @@ pub fn receive(
         let unfinished = find(state, service, connection)?.unfinished_read.take();
         let read =
             unfinished.unwrap_or_else(|| start(state, &NetworkRequest::Receive { connection }).1);
-        let now = state.now.mono;
-        (read, timeout_us.map(|us| state.sleep_until(now + timeout(us))))
+        let now = state.env.now.mono;
+        (read, timeout_us.map(|us| state.env.sleep_until(now + timeout(us))))
     };
     let result = match timer {
         Some(timer) => host.wait(with_timeout(&mut read, timer)),

@@ -8,7 +8,7 @@ use basalt_runtime::Mono;
 use basalt_session::Interrupt;
 use basalt_shard::transactions::transaction_lost;
 
-use super::admission::{self, Lookup};
+use super::admission::{self, Lookup, plugin_defs};
 use super::message::{PluginRequest, Proposal, RpcRequest};
 use super::state::{Service, placed};
 use super::{modules, procedure, remote_call, rpc, supervisor};
@@ -52,7 +52,7 @@ pub async fn handle(
 /// Waits until the ring has been applied up to `index`. Returns the deadline of the round, or `None`
 /// if that has passed.
 async fn catch_up(instance: &InstanceHandle, index: LogIndex) -> Option<Mono> {
-    let deadline = instance.borrow().now.mono + ROUND_TIMEOUT;
+    let deadline = instance.borrow().env.now.mono + ROUND_TIMEOUT;
     readiness::wait_ring_applied(instance, index, deadline).await.then_some(deadline)
 }
 
@@ -64,7 +64,7 @@ async fn poll(
     is_done: impl Fn(&State) -> SqlResult<bool>,
 ) -> SqlResult<bool> {
     let Some(deadline) = catch_up(instance, index).await else { return Ok(false) };
-    while instance.borrow().now.mono < deadline {
+    while instance.borrow().env.now.mono < deadline {
         supervisor::advance(instance);
         if is_done(&instance.borrow())? {
             return Ok(true);
@@ -82,7 +82,7 @@ async fn prepare(instance: &InstanceHandle, proposal: Proposal) -> SqlResult<boo
     }
     {
         let state = &mut *instance.borrow_mut();
-        let drafts = &state.ring.as_ref().ok_or_else(starting)?.state.drafts;
+        let drafts = &state.replicas.ring.as_ref().ok_or_else(starting)?.state.drafts;
         let slot = state.plugins.slots.entry(plugin.clone()).or_default();
         let is_open = |proposal: &Proposal| drafts.open.contains_key(&proposal.transaction);
         match slot.proposal.as_ref().filter(|known| is_open(known)) {
@@ -113,11 +113,11 @@ async fn prepare(instance: &InstanceHandle, proposal: Proposal) -> SqlResult<boo
 /// The error of one that could not start, or a mismatch of their procedures.
 fn have_started(state: &State, proposal: &Proposal) -> SqlResult<bool> {
     let Proposal { plugin, def, .. } = proposal;
-    let (Some(ring), Some(slot)) = (&state.ring, state.plugins.slots.get(plugin)) else {
+    let (Some(ring), Some(slot)) = (&state.replicas.ring, state.plugins.slots.get(plugin)) else {
         return Ok(false);
     };
     let mut services: Vec<&Service> = Vec::new();
-    for placed in placed(def, &state.config.tier) {
+    for placed in placed(def, &state.env.config.tier) {
         match (slot.service(placed).filter(|service| service.is_serving()), slot.failure(placed)) {
             (Some(service), _) => services.push(service),
             (None, Some(failure)) => return Err(failure.error.clone()),
@@ -136,8 +136,7 @@ async fn serve(instance: &InstanceHandle, request: RpcRequest) -> SqlResult<Resp
         |route: &Route| matches!(route, Route::Rpc { path: known } if *known == path).then_some(());
     let find = |service: &Service| service.find_route(is_route).filter(|_| service.name == name);
     let lookup = |state: &State| -> Lookup<()> {
-        let is_enabled = state
-            .plugin_defs()
+        let is_enabled = plugin_defs(&state.replicas)
             .get(&plugin)
             .is_some_and(|def| def.enabled.as_ref() == Some(&version));
         let exact = state.plugins.slots.get(&plugin).filter(|_| !is_enabled).and_then(|slot| {
@@ -145,7 +144,9 @@ async fn serve(instance: &InstanceHandle, request: RpcRequest) -> SqlResult<Resp
                 slot.services.iter().filter(|s| s.is_serving() && s.module.version == version);
             running.find_map(|service| Some(slot.admit(service, find(service)?.0, ())))
         });
-        exact.unwrap_or_else(|| state.find_handler(&plugin, find))
+        exact.unwrap_or_else(|| {
+            state.plugins.find_handler(&state.env, &state.replicas, &plugin, find)
+        })
     };
     let Some((call, ())) = admission::admit(instance, lookup).await? else {
         let message = format!(

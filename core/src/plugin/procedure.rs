@@ -11,7 +11,7 @@ use basalt_session::Engine;
 use basalt_types::function_def::{FunctionBody, FunctionDef};
 use basalt_types::{Datum, SqlType};
 
-use super::admission::{self, Admitted, Lookup};
+use super::admission::{self, Admitted, Lookup, plugin_defs};
 use super::invoke;
 use super::state::Service;
 use super::values::{is_compatible, to_datums, to_value};
@@ -20,7 +20,7 @@ use crate::state::State;
 
 /// Returns the name of the installed plugin whose role owns the procedure `def`.
 pub fn plugin_of<'a>(state: &'a State, def: &FunctionDef) -> Option<&'a str> {
-    plugin_of_role(state.plugin_defs(), def.owner)
+    plugin_of_role(plugin_defs(&state.replicas), def.owner)
 }
 
 /// Returns whether this instance can run the procedure `def`, possibly after a wait for its service.
@@ -32,14 +32,14 @@ pub fn is_hosted(state: &State, def: &FunctionDef) -> bool {
 /// Returns the tiers that run a service of the plugin whose procedure is `def`, possibly repeated.
 pub fn service_tiers<'a>(state: &'a State, def: &FunctionDef) -> impl Iterator<Item = &'a String> {
     let enabled =
-        plugin_of(state, def).and_then(|name| state.plugin_defs()[name].enabled_version());
+        plugin_of(state, def).and_then(|name| plugin_defs(&state.replicas)[name].enabled_version());
     let services = enabled.into_iter().flat_map(|(_, version)| version.services.values());
     services.flat_map(|service| &service.tiers)
 }
 
 /// Returns whether the instances of the replica set `group` may be able to run the procedure `def`.
 pub fn may_run_in(state: &State, def: &FunctionDef, group: GroupId) -> bool {
-    let tier = || state.ring.as_ref()?.state.tier_of(group);
+    let tier = || state.replicas.ring.as_ref()?.state.tier_of(group);
     def.body != FunctionBody::Plugin
         || tier().is_none_or(|tier| service_tiers(state, def).any(|name| *name == tier.name))
 }
@@ -50,7 +50,11 @@ pub fn find(state: &State, def: &FunctionDef) -> Lookup<()> {
         matches!(route, Route::Procedure { name, .. } if *name == def.query).then_some(())
     };
     match plugin_of(state, def) {
-        Some(plugin) => state.find_handler(plugin, |service| service.find_route(is_named)),
+        Some(plugin) => {
+            state.plugins.find_handler(&state.env, &state.replicas, plugin, |service| {
+                service.find_route(is_named)
+            })
+        }
         None => Lookup::Missing,
     }
 }
@@ -100,7 +104,7 @@ pub fn call(
 /// `database`, which has a copy of the procedure because of its template or a restored dump.
 pub fn check_database(state: &State, def: &FunctionDef, database: DatabaseId) -> SqlResult<()> {
     match plugin_of(state, def) {
-        Some(plugin) if state.plugin_defs()[plugin].database != database => {
+        Some(plugin) if plugin_defs(&state.replicas)[plugin].database != database => {
             let message = format!("procedure {} is not available", def.signature());
             Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
                 .with_detail(format!("Plugin \"{plugin}\" belongs to another database.")))
@@ -117,11 +121,11 @@ fn unavailable(state: &State, def: &FunctionDef) -> SqlError {
     let detail = match plugin_of(state, def) {
         None => "Its owner is not the role of an installed plugin.".to_owned(),
         Some(plugin) => {
-            match state.plugin_defs().get(plugin).and_then(|def| def.enabled.as_ref()) {
+            match plugin_defs(&state.replicas).get(plugin).and_then(|def| def.enabled.as_ref()) {
                 None => format!("Plugin \"{plugin}\" is not enabled."),
                 Some(version) => format!(
                     "No service of plugin \"{plugin}\" {version} in tier \"{}\" registers it.",
-                    state.config.tier
+                    state.env.config.tier
                 ),
             }
         }

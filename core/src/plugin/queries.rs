@@ -180,7 +180,7 @@ struct ValueSink<'a> {
 impl<'a> ValueSink<'a> {
     fn new(host: &SqlHost<'_>, columns: &'a [ResultColumn]) -> ValueSink<'a> {
         let state = host.instance.borrow();
-        let memory = Memory::new(state.config.limits.statement_memory, &host.context.memory);
+        let memory = Memory::new(state.env.config.limits.statement_memory, &host.context.memory);
         ValueSink { columns, values: Vec::with_capacity(columns.len()), memory: Some((memory, 0)) }
     }
 

@@ -43,7 +43,7 @@ wire_struct!(CallResult { outputs, notices });
 /// Returns whether only another tier could run the procedure `def`.
 pub fn is_needed(state: &State, def: &FunctionDef) -> bool {
     def.body == FunctionBody::Plugin
-        && service_tiers(state, def).any(|tier| *tier != state.config.tier)
+        && service_tiers(state, def).any(|tier| *tier != state.env.config.tier)
         && matches!(procedure::find(state, def), Lookup::Missing)
 }
 
@@ -62,9 +62,13 @@ pub async fn send(
     rpc::check_size(&arguments)?;
     let (mut tiers, index, deadline) = {
         let state = instance.borrow();
-        let others = service_tiers(&state, def).filter(|tier| **tier != state.config.tier);
+        let others = service_tiers(&state, def).filter(|tier| **tier != state.env.config.tier);
         let tiers: BTreeSet<String> = others.cloned().collect();
-        (tiers, state.ring.as_ref().ok_or_else(starting)?.applied, state.leader_wait_deadline())
+        (
+            tiers,
+            state.replicas.ring.as_ref().ok_or_else(starting)?.applied,
+            state.env.leader_wait_deadline(),
+        )
     };
     let is_read_only = call.context.settings.borrow().read_only();
     let database = call.context.database;
@@ -72,7 +76,7 @@ pub async fn send(
     let request = CallRequest { database, procedure: def.oid, arguments, is_read_only, index };
     while !tiers.is_empty() {
         call.interrupt.check()?;
-        if instance.borrow().now.mono >= deadline {
+        if instance.borrow().env.now.mono >= deadline {
             let message =
                 format!("no instance that runs procedure {} is reachable", def.signature());
             return Err(SqlError::new(SqlState::CannotConnectNow, message));
@@ -114,13 +118,13 @@ fn choose(
     def: &FunctionDef,
     tiers: &BTreeSet<String>,
 ) -> Option<(InstanceId, String)> {
-    let (plugin, ring) = (plugin_of(state, def)?.to_owned(), &state.ring.as_ref()?.state);
+    let (plugin, ring) = (plugin_of(state, def)?.to_owned(), &state.replicas.ring.as_ref()?.state);
     let (failing, healthy): (Vec<_>, Vec<_>) = ring.online_in(tiers).partition(|host| {
         let failing = ring.failing_services.get(&(host.id, plugin.clone()));
         failing.is_some_and(|services| !services.is_empty())
     });
     let hosts = if healthy.is_empty() { failing } else { healthy };
-    let chosen = state.rng.choose(&hosts)?;
+    let chosen = state.env.rng.choose(&hosts)?;
     Some((chosen.id, chosen.tier.clone()))
 }
 
@@ -133,7 +137,7 @@ pub async fn serve(
 ) -> SqlResult<ResponseKind> {
     let find = || hosted_procedure(&instance.borrow(), request.database, request.procedure);
     // The procedure or the placement of its service may be new to this instance.
-    let deadline = instance.borrow().leader_wait_deadline();
+    let deadline = instance.borrow().env.leader_wait_deadline();
     let is_behind =
         find().is_none() && !readiness::wait_ring_applied(instance, request.index, deadline).await;
     if is_behind || instance.borrow().plugins.is_closing {
@@ -165,8 +169,16 @@ pub async fn serve(
 
 /// Returns the plugin procedure `oid`, unless no service in this instance's tier registers it.
 fn hosted_procedure(state: &State, database: DatabaseId, oid: u32) -> Option<Arc<FunctionDef>> {
-    let def =
-        state.ring.as_ref()?.state.catalog.databases.objects(database).functions.by_oid(oid)?;
+    let def = state
+        .replicas
+        .ring
+        .as_ref()?
+        .state
+        .catalog
+        .databases
+        .objects(database)
+        .functions
+        .by_oid(oid)?;
     let is_hosted =
         def.body == FunctionBody::Plugin && !matches!(procedure::find(state, def), Lookup::Missing);
     is_hosted.then(|| def.clone())

@@ -24,7 +24,7 @@ pub async fn send(instance: &InstanceHandle, to: InstanceId, request: PluginRequ
     let request = RequestKind::Plugin(Box::new(request));
     let (own, handler, deadline) = {
         let state = instance.borrow();
-        (state.instance_id(), state.handler, state.leader_wait_deadline())
+        (state.env.instance_id(), state.handler, state.env.leader_wait_deadline())
     };
     match to == own {
         true => RpcOutcome::Response(handler(instance, request).await),
@@ -44,11 +44,11 @@ pub async fn call(
     timeout: Duration,
 ) -> SqlResult<Bytes> {
     check_size(&request.body)?;
-    let deadline = instance.borrow().now.mono + timeout;
-    while instance.borrow().now.mono < deadline {
+    let deadline = instance.borrow().env.now.mono + timeout;
+    while instance.borrow().env.now.mono < deadline {
         let chosen = choose(&mut instance.borrow_mut(), target, &request)?;
         if let Some(to) = chosen {
-            let timer = instance.borrow_mut().deadline(deadline);
+            let timer = instance.borrow_mut().env.deadline(deadline);
             let sent =
                 async { Some(send(instance, to, PluginRequest::Rpc(request.clone())).await) };
             match with_timeout(sent, timer).await {
@@ -91,7 +91,7 @@ fn choose(
     target: &RpcTarget,
     request: &RpcRequest,
 ) -> SqlResult<Option<InstanceId>> {
-    let ring = &state.ring.as_ref().ok_or_else(starting)?.state;
+    let ring = &state.replicas.ring.as_ref().ok_or_else(starting)?.state;
     let undefined =
         |what: String| SqlError::new(SqlState::UndefinedObject, format!("{what} does not exist"));
     let RpcRequest { plugin, version, service, .. } = request;
@@ -112,10 +112,10 @@ fn choose(
             Some((set.ok_or_else(|| undefined(format!("replica set \"{name}\"")))?.id, *to_leader))
         }
         RpcTarget::Bucket { tier, bucket, to_leader } => {
-            let tier = tier.as_ref().unwrap_or_else(|| bucket_tier(ring, &state.config.tier));
+            let tier = tier.as_ref().unwrap_or_else(|| bucket_tier(ring, &state.env.config.tier));
             let owner = match u16::try_from(*bucket) {
                 Ok(number) if number == BucketId::GLOBAL.0 => {
-                    Some(state.bucket_map.owner(BucketId::GLOBAL))
+                    Some(state.replicas.bucket_map.owner(BucketId::GLOBAL))
                 }
                 number => number.ok().and_then(|number| ring.bucket_owner(tier, number)),
             };
@@ -126,13 +126,13 @@ fn choose(
         }
     };
     if let Some((group, true)) = replicaset {
-        return Ok(state.leader_of(group));
+        return Ok(state.replicas.leader_of(group));
     }
     let hosts = ring.online_in(tiers).filter(|host| {
         replicaset.is_none_or(|(group, _)| host.replicaset == group)
             && !ring.is_service_failing(host.id, plugin, service)
     });
     let hosts: Vec<InstanceId> = hosts.map(|host| host.id).collect();
-    let own = Some(state.instance_id()).filter(|own| hosts.contains(own));
-    Ok(own.or_else(|| state.rng.choose(&hosts).copied()))
+    let own = Some(state.env.instance_id()).filter(|own| hosts.contains(own));
+    Ok(own.or_else(|| state.env.rng.choose(&hosts).copied()))
 }

@@ -49,6 +49,7 @@ pub async fn execute(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<Co
     };
     instance
         .borrow()
+        .replicas
         .ring_for(call.context)?
         .catalog
         .check(call.context.user, Access::Administer)?;
@@ -99,7 +100,8 @@ impl<'a, 'h> Change<'a, 'h> {
         host.wait(readiness::sync_with_ring(instance, deadline))?
             .ok_or_else(|| no_leader(GroupId::RING))?;
         let database = host.context.database;
-        let ring = instance.borrow().ring.as_ref().ok_or_else(starting)?.in_database(database);
+        let ring =
+            instance.borrow().replicas.ring.as_ref().ok_or_else(starting)?.in_database(database);
         let catalog = ring.catalog.clone();
         let def = match catalog.plugins.get(&stmt.name) {
             None => PluginDef { database, ..PluginDef::default() },
@@ -190,14 +192,19 @@ impl<'a, 'h> Change<'a, 'h> {
     }
 
     fn check_tier(&self, tier: &str) -> SqlResult<()> {
-        let (state, problem) =
-            match self.host.instance.borrow().ring_for(&self.host.context)?.tiers.get(tier) {
-                Some(known) if !known.is_arbiter => return Ok(()),
-                Some(_) => {
-                    (SqlState::WrongObjectType, "consists of arbiters, which run no services")
-                }
-                None => (SqlState::UndefinedObject, "does not exist"),
-            };
+        let (state, problem) = match self
+            .host
+            .instance
+            .borrow()
+            .replicas
+            .ring_for(&self.host.context)?
+            .tiers
+            .get(tier)
+        {
+            Some(known) if !known.is_arbiter => return Ok(()),
+            Some(_) => (SqlState::WrongObjectType, "consists of arbiters, which run no services"),
+            None => (SqlState::UndefinedObject, "does not exist"),
+        };
         Err(SqlError::new(state, format!("tier \"{tier}\" {problem}"))
             .with_hint("The table _pico_tier lists the tiers."))
     }
@@ -214,7 +221,7 @@ impl<'a, 'h> Change<'a, 'h> {
         }
         let manifest = modules::loader(self.host.instance)?.manifest(name, version)?;
         let is_postgresql = manifest.is_postgresql;
-        let id = u64::from_le_bytes(self.host.instance.borrow_mut().random());
+        let id = u64::from_le_bytes(self.host.instance.borrow_mut().env.random());
         definition::install(&mut self.def, self.stmt, manifest, id)?;
         let (role, schema) = (quote_identifier(&role_name(name)), quote_identifier(name));
         // Only a role that was created for the plugin is used again. Anyone might control another
@@ -244,7 +251,7 @@ impl<'a, 'h> Change<'a, 'h> {
     /// Returns the role that has the name of the plugin's role in this transaction, if any.
     fn role_id(&self) -> SqlResult<Option<UserId>> {
         let state = self.host.instance.borrow();
-        let ring = state.ring_for(&self.host.context)?;
+        let ring = state.replicas.ring_for(&self.host.context)?;
         Ok(ring.catalog.users.by_name(&role_name(&self.stmt.name)).map(|role| role.id))
     }
 
@@ -377,7 +384,7 @@ impl<'a, 'h> Change<'a, 'h> {
             statements.iter().try_for_each(|statement| {
                 let sql = statement.to_sql(&version.migration_context, version.is_postgresql);
                 let mut done = sql.and_then(|sql| run_migration_statement(host, &sql));
-                if done.is_ok() && host.instance.borrow().now.mono >= deadline {
+                if done.is_ok() && host.instance.borrow().env.now.mono >= deadline {
                     done = Err(SqlError::new(
                         SqlState::QueryCanceled,
                         "canceling migration due to timeout",
@@ -420,18 +427,18 @@ impl<'a, 'h> Change<'a, 'h> {
 
 fn run_migration_statement(host: &mut SqlHost<'_>, sql: &str) -> SqlResult<()> {
     host.charge()?;
-    let catalog = host.instance.borrow().ring_for(&host.context)?.catalog.clone();
+    let catalog = host.instance.borrow().replicas.ring_for(&host.context)?.catalog.clone();
     migrations::check_not_adopted(sql, &catalog, &host.context)?;
     host.execute_text(sql)
 }
 
 fn deadline(instance: &InstanceHandle, stmt: &PluginStmt) -> Mono {
     let state = instance.borrow();
-    stmt.timeout.map_or(state.leader_wait_deadline(), |timeout| state.now.mono + timeout)
+    stmt.timeout.map_or(state.env.leader_wait_deadline(), |timeout| state.env.now.mono + timeout)
 }
 
 fn ring_applied(instance: &InstanceHandle) -> LogIndex {
-    instance.borrow().ring.as_ref().map_or(LogIndex(0), |ring| ring.applied)
+    instance.borrow().replicas.ring.as_ref().map_or(LogIndex(0), |ring| ring.applied)
 }
 
 /// Waits until the services of every online instance match the committed change, or warns.
@@ -460,18 +467,18 @@ async fn send_to_all(
     let names = |ids: &BTreeSet<InstanceId>| broadcast::instance_names(instance, ids).join(", ");
     let is_arbiter = |id: InstanceId| {
         let state = instance.borrow();
-        let Some(ring) = &state.ring else { return false };
+        let Some(ring) = &state.replicas.ring else { return false };
         ring.state.instances.get(&id).is_some_and(|member| ring.state.is_arbiter(member))
     };
     let mut done = BTreeSet::new();
     loop {
         let mut pending = broadcast::online_peers(instance);
-        pending.insert(instance.borrow().instance_id());
+        pending.insert(instance.borrow().env.instance_id());
         pending.retain(|id| !done.contains(id) && !is_arbiter(*id));
         if pending.is_empty() {
             return Ok(());
         }
-        if instance.borrow().now.mono >= deadline {
+        if instance.borrow().env.now.mono >= deadline {
             let message = format!("timed out waiting for instances: {}", names(&pending));
             return Err(SqlError::new(SqlState::CannotConnectNow, message)
                 .with_hint("If a service starts slowly, add OPTION (TIMEOUT = seconds)."));
@@ -479,8 +486,8 @@ async fn send_to_all(
         let send = async |to: InstanceId| {
             let timer = {
                 let state = &mut *instance.borrow_mut();
-                let round_end = deadline.min(state.now.mono + ROUND_TIMEOUT);
-                state.deadline(round_end)
+                let round_end = deadline.min(state.env.now.mono + ROUND_TIMEOUT);
+                state.env.deadline(round_end)
             };
             wait::with_timeout(
                 async { Some(rpc::send(instance, to, request.clone()).await) },

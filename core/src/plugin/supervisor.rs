@@ -15,6 +15,7 @@ use basalt_cluster::ring_entry::RingEntry;
 use basalt_plugin_abi::protocol::Callback;
 use basalt_runtime::Mono;
 
+use super::admission::plugin_defs;
 use super::state::{
     Leaders, Placed, Service, ServicePhase, Slot, StartFailure, config_json, placed,
 };
@@ -52,7 +53,7 @@ enum Step {
 pub fn advance(instance: &InstanceHandle) {
     let names: BTreeSet<String> = {
         let state = instance.borrow();
-        let enabled = state.plugin_defs().iter().filter(|(_, def)| def.enabled.is_some());
+        let enabled = plugin_defs(&state.replicas).iter().filter(|(_, def)| def.enabled.is_some());
         enabled.map(|(name, _)| name).chain(state.plugins.slots.keys()).cloned().collect()
     };
     for plugin in names {
@@ -63,7 +64,7 @@ pub fn advance(instance: &InstanceHandle) {
         let is_enabled = committed(state, &plugin).is_some_and(|def| def.enabled.is_some());
         let slot = state.plugins.slots.entry(plugin.clone()).or_default();
         if has_work && !std::mem::replace(&mut slot.is_busy, true) {
-            state.spawner.spawn(run_steps(instance.clone(), plugin));
+            state.env.spawner.spawn(run_steps(instance.clone(), plugin));
         } else if !slot.is_busy
             && !is_enabled
             && slot.proposal.is_none()
@@ -84,10 +85,9 @@ pub fn is_settled(state: &State, plugin: &str) -> bool {
 
 /// Returns the definition that this instance's services must match, if they may run at all.
 fn committed<'a>(state: &'a State, plugin: &str) -> Option<&'a Arc<PluginDef>> {
-    state
-        .plugin_defs()
+    plugin_defs(&state.replicas)
         .get(plugin)
-        .filter(|_| state.membership.caught_up && !state.plugins.is_closing)
+        .filter(|_| state.replicas.caught_up && !state.plugins.is_closing)
 }
 
 /// Forgets a proposal whose transaction has ended, and the modules and failures of versions that
@@ -95,15 +95,16 @@ fn committed<'a>(state: &'a State, plugin: &str) -> Option<&'a Arc<PluginDef>> {
 fn forget_obsolete(state: &mut State, plugin: &str) {
     let (def, is_closing) = (committed(state, plugin).cloned(), state.plugins.is_closing);
     let slot = state.plugins.slots.entry(plugin.to_owned()).or_default();
-    let is_open =
-        |id| state.ring.as_ref().is_some_and(|ring| ring.state.drafts.open.contains_key(&id));
+    let is_open = |id| {
+        state.replicas.ring.as_ref().is_some_and(|ring| ring.state.drafts.open.contains_key(&id))
+    };
     slot.proposal.take_if(|proposal| is_closing || !is_open(proposal.transaction));
     let defs = || def.iter().chain(slot.proposal.iter().map(|proposal| &proposal.def));
     let is_installed =
         |id: u64| defs().any(|def| def.versions.values().any(|version| version.id == id));
     slot.modules.retain(|id, _| is_installed(*id));
     slot.failures.retain(|(id, name), _| {
-        let mut wanted = defs().flat_map(|def| placed(def, &state.config.tier));
+        let mut wanted = defs().flat_map(|def| placed(def, &state.env.config.tier));
         wanted.any(|placed| placed.version.id == *id && placed.name == name)
     });
 }
@@ -111,7 +112,7 @@ fn forget_obsolete(state: &mut State, plugin: &str) {
 /// Decides what to do next for `plugin`. New services start before old ones stop, so that an
 /// upgrade has no gap, but their jobs start afterward.
 fn next_step(state: &State, plugin: &str) -> Option<Step> {
-    let (now, tier, unused) = (state.now.mono, &state.config.tier, Slot::default());
+    let (now, tier, unused) = (state.env.now.mono, &state.env.config.tier, Slot::default());
     let slot = state.plugins.slots.get(plugin).unwrap_or(&unused);
     let committed = committed(state, plugin);
     let defs = || committed.into_iter().chain(slot.proposal.iter().map(|proposal| &proposal.def));
@@ -156,8 +157,8 @@ fn next_step(state: &State, plugin: &str) -> Option<Step> {
 fn leaders(state: &State, service: &Service) -> Leaders {
     let known = service.leaders.get();
     Leaders {
-        replicaset: state.leader_of(state.own_group()).or(known.replicaset),
-        ring: state.leader_of(GroupId::RING).or(known.ring),
+        replicaset: state.replicas.leader_of(state.replicas.own_group()).or(known.replicaset),
+        ring: state.replicas.leader_of(GroupId::RING).or(known.ring),
     }
 }
 
@@ -179,7 +180,9 @@ async fn run_steps(instance: InstanceHandle, plugin: String) {
                     notify(&instance, &service, Callback::HealthCheck { service: service.id })
                         .await;
                 service.is_healthy.set(result.is_ok());
-                service.next_health_check.set(instance.borrow().now.mono + HEALTH_CHECK_INTERVAL);
+                service
+                    .next_health_check
+                    .set(instance.borrow().env.now.mono + HEALTH_CHECK_INTERVAL);
             }
         }
     }
@@ -204,7 +207,7 @@ async fn notify(
         Callback::ClusterLeaderChange { .. } => "on_cluster_leader_change",
         _ => "on_health_check",
     };
-    let deadline = instance.borrow().now.mono + CALLBACK_TIMEOUT;
+    let deadline = instance.borrow().env.now.mono + CALLBACK_TIMEOUT;
     let Err(error) = invoke::run_detached(instance, service, callback, Some(deadline)).await else {
         return Ok(());
     };
@@ -246,7 +249,7 @@ async fn start(instance: &InstanceHandle, plugin: &str, def: &PluginDef, name: &
         result.inspect_err(|_| remove(instance, &service)).map(|()| service)
     };
     let (started, key) = (started.await, (version.id, name.to_owned()));
-    let now = instance.borrow().now.mono;
+    let now = instance.borrow().env.now.mono;
     with_slot(instance, plugin, |slot| match started {
         Ok(service) => {
             tracing::info!(plugin, version = version_name, service = name, "started a service");
@@ -290,8 +293,8 @@ fn remove(instance: &InstanceHandle, service: &Service) {
 }
 
 async fn drain(instance: &InstanceHandle, is_done: impl Fn() -> bool) {
-    let deadline: Mono = instance.borrow().now.mono + CALLBACK_TIMEOUT;
-    while !is_done() && instance.borrow().now.mono < deadline {
+    let deadline: Mono = instance.borrow().env.now.mono + CALLBACK_TIMEOUT;
+    while !is_done() && instance.borrow().env.now.mono < deadline {
         wait::pause_for(instance, DRAIN_POLL_INTERVAL).await;
     }
 }
@@ -302,7 +305,7 @@ async fn configure(instance: &InstanceHandle, service: &Rc<Service>, config: Ser
     let (old, new) = (config_json(&service.config.borrow()), config_json(&config));
     match notify(instance, service, Callback::Configure { service: service.id, old, new }).await {
         Ok(()) => drop(service.config.replace(config)),
-        Err(_) => service.restart_at.set(instance.borrow().now.mono),
+        Err(_) => service.restart_at.set(instance.borrow().env.now.mono),
     }
 }
 
@@ -325,16 +328,18 @@ async fn report_leaders(instance: &InstanceHandle, service: &Rc<Service>) {
 
 /// Proposes the set of this instance's failing services of `plugin`, if the ring has another.
 fn report_failures(instance: &InstanceHandle, state: &mut State, plugin: &str) {
-    let (Some(ring), Some(slot)) = (&state.ring, state.plugins.slots.get(plugin)) else { return };
+    let (Some(ring), Some(slot)) = (&state.replicas.ring, state.plugins.slots.get(plugin)) else {
+        return;
+    };
     let is_failing = |placed: &Placed<'_>| {
         slot.failure(*placed).is_some()
             || slot.service(*placed).is_some_and(|service| !service.is_healthy.get())
     };
     let enabled =
-        committed(state, plugin).into_iter().flat_map(|def| placed(def, &state.config.tier));
+        committed(state, plugin).into_iter().flat_map(|def| placed(def, &state.env.config.tier));
     let services: BTreeSet<String> =
         enabled.filter(is_failing).map(|placed| placed.name.clone()).collect();
-    let (own, now) = (state.instance_id(), state.now.mono);
+    let (own, now) = (state.env.instance_id(), state.env.now.mono);
     let reported = ring.state.failing_services.get(&(own, plugin.to_owned()));
     if reported.map_or(services.is_empty(), |reported| *reported == services)
         || now < slot.next_report
@@ -345,7 +350,7 @@ fn report_failures(instance: &InstanceHandle, state: &mut State, plugin: &str) {
     let entry =
         RingEntry::SetFailingServices { instance: own, plugin: plugin.to_owned(), services };
     let (instance, request) = (instance.clone(), RequestKind::Ring { entry: entry.encode() });
-    state.spawner.spawn(async move {
+    state.env.spawner.spawn(async move {
         client::call_leader(&instance, GroupId::RING, request, now + RETRY_DELAY).await;
     });
 }

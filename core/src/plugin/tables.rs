@@ -94,7 +94,7 @@ fn find_table(host: &mut SqlHost<'_>, name: &str, columns: &[String]) -> SqlResu
         name.schema.iter().chain([&name.name]).map(|part| quote_identifier(part)).join(".");
     let query = host.prepare(&format!("SELECT {} FROM {quoted}", columns.join(", ")), &[])?;
     let state = host.instance.borrow();
-    let ring = state.ring_for(&host.context)?;
+    let ring = state.replicas.ring_for(&host.context)?;
     let read = query.access.relations.direct_reads.iter().filter_map(|id| ring.catalog.by_id(*id));
     let mut named = read.filter(|table| table.name == name.name && table.has_rows());
     named.next().cloned().ok_or_else(|| {
@@ -154,8 +154,9 @@ pub fn locate(
     let bucket = key_encoding::locate(&point.table, &point.key, &params, &mut Vec::new())?;
     let bucket =
         bucket.ok_or_else(|| SqlError::new(SqlState::NullValueNotAllowed, "the key is null"))?;
-    let is_local = state.is_shard_leader() && state.bucket_map.owner(bucket) == state.own_group();
-    Ok(Reply::Location { bucket: state.bucket_map.number(bucket), is_local })
+    let is_local = state.is_shard_leader()
+        && state.replicas.bucket_map.owner(bucket) == state.replicas.own_group();
+    Ok(Reply::Location { bucket: state.replicas.bucket_map.number(bucket), is_local })
 }
 
 fn handle(module: &Module, number: u32) -> SqlResult<Rc<OpenTable>> {

@@ -14,7 +14,7 @@ use basalt_expr::EvalContext;
 use basalt_runtime::memory::MemoryRequest;
 use basalt_shard::reader::{LockContext, StoreReader, TxnOverlay};
 use basalt_shard::row_locks::LockRequest;
-use basalt_shard::transactions::BucketHold;
+use basalt_shard::transactions::{BucketHold, Transactions};
 use basalt_shard::txn::ReadSet;
 use basalt_storage::{AsOf, GcPin, Store};
 use basalt_sysviews::virtual_table::SettingRow;
@@ -23,7 +23,10 @@ use super::call_context::{CallContext, CallMode};
 use super::planning;
 use super::statement::Statement;
 use crate::errors::starting;
+use crate::rebalance::global_copies::check_local_global_writes;
+use crate::replicas::Replicas;
 use crate::state::State;
+use crate::txn::write_admission::WriteAdmission;
 
 /// The result of a local statement, and the log index that must commit before its response is sent.
 pub type StatementResult = (SqlResult<CommandTag>, Option<LogIndex>);
@@ -91,7 +94,7 @@ pub struct SnapshotPin {
     gc_pin: GcPin,
     /// The guard that makes bucket handovers wait, if the statement reads user tables.
     _buckets: Option<BucketHold>,
-    /// The [versions](State::table_versions) of the statement's tables in its first time slice.
+    /// The [versions](table_versions) of the statement's tables in its first time slice.
     pub table_versions: Vec<Option<u64>>,
     pub definitions: PinnedDefinitions,
 }
@@ -163,16 +166,22 @@ impl<'a> StatementAttempt<'a> {
             state.show_sequences(&prepared.access.relations.reads)?;
         }
         let reads_user_tables = !planning::reads_ring_only(prepared);
-        if let Some(shard) = state.shard.as_ref().filter(|_| reads_user_tables) {
+        if let Some(shard) = state.replicas.shard.as_ref().filter(|_| reads_user_tables) {
             (self.term, self.departures) = (shard.leader_term(), shard.ledger.departures());
             self.read_ts = shard.clock.last();
         }
         if let Some(transaction) = context.transaction.as_ref().filter(|_| reads_user_tables) {
-            let progress = self.transaction.insert(transaction.progress(state.own_group()));
+            let progress =
+                self.transaction.insert(transaction.progress(state.replicas.own_group()));
             self.lock_owner = Some(progress.id);
             self.read_ts = state.begin_local_statement(progress, self.statement)?;
         }
-        state.check_local_global_writes(&prepared.access, self.transaction.as_ref())
+        check_local_global_writes(
+            &state.replicas,
+            &mut state.transactions,
+            &prepared.access,
+            self.transaction.as_ref(),
+        )
     }
 
     /// Starts an attempt of a query on this follower. It reads at `pinned`, the timestamp of its
@@ -185,7 +194,7 @@ impl<'a> StatementAttempt<'a> {
         statement: Statement<'a>,
         pinned: Option<Timestamp>,
     ) -> SqlResult<StatementAttempt<'a>> {
-        let shard = state.shard.as_ref().ok_or_else(starting)?;
+        let shard = state.replicas.shard.as_ref().ok_or_else(starting)?;
         let mut attempt = StatementAttempt::new(state, statement);
         attempt.read_ts = pinned.unwrap_or_else(|| shard.newest_timestamp());
         attempt.follower = Some(FollowerRead { is_pinned: pinned.is_some() });
@@ -196,7 +205,7 @@ impl<'a> StatementAttempt<'a> {
     #[inline(always)]
     pub fn new(state: &State, statement: Statement<'a>) -> StatementAttempt<'a> {
         let access = &statement.prepared.access;
-        let store = state.shard.as_ref().map(|shard| &shard.store);
+        let store = state.replicas.shard.as_ref().map(|shard| &shard.store);
         let store =
             store.filter(|store| store.has_cold_tables() && !access.relations.writes.is_empty());
         let uses_cold_table =
@@ -205,15 +214,15 @@ impl<'a> StatementAttempt<'a> {
             validates_reads: access.effects.may_wait || uses_cold_table || access.has_packed_rows,
             statement,
             execution: None,
-            time: state.now.wall.since_2000(),
+            time: state.env.now.wall.since_2000(),
             read_ts: Timestamp::MAX,
             term: None,
             follower: None,
             departures: 0,
-            bucket_changes: state.shard.as_ref().map_or(0, |shard| shard.ledger.changes()),
+            bucket_changes: state.replicas.shard.as_ref().map_or(0, |shard| shard.ledger.changes()),
             snapshot_pin: None,
             observed: LogIndex(0),
-            slice_rows: state.config.limits.slice_rows,
+            slice_rows: state.env.config.limits.slice_rows,
             transaction: None,
             reads: RefCell::default(),
             rows_to_lock: RefCell::default(),
@@ -228,7 +237,7 @@ impl<'a> StatementAttempt<'a> {
 
     fn create_execution(&mut self, state: &State) -> SqlResult<()> {
         let Statement { prepared, params, context, .. } = self.statement;
-        let memory = state.statement_memory(&context.memory);
+        let memory = state.env.statement_memory(&context.memory);
         self.execution = Some(Box::new(Execution::new(prepared, params, memory)?));
         Ok(())
     }
@@ -250,7 +259,11 @@ impl<'a> StatementAttempt<'a> {
         read: impl FnOnce(&StoreReader<'_>) -> T,
     ) -> SqlResult<T> {
         let Statement { prepared, context, side_effects, .. } = self.statement;
-        let shard = state.shard.as_ref().filter(|_| self.term.is_some() || self.follower.is_some());
+        let shard = state
+            .replicas
+            .shard
+            .as_ref()
+            .filter(|_| self.term.is_some() || self.follower.is_some());
         let at = self.read_ts;
         let snapshot = side_effects.activity();
         let known = snapshot.as_ref().map_or(&activity::EMPTY, |known| &known.activity);
@@ -272,7 +285,7 @@ impl<'a> StatementAttempt<'a> {
         let overlay = overlay.map(|overlay| TxnOverlay { locking, ..overlay });
         // A follower begins the statement with all tables, because it has no table locks.
         let tables_read = self.tables_read.as_ref().filter(|_| self.follower.is_none());
-        let ring = state.ring_for(context)?;
+        let ring = state.replicas.ring_for(context)?;
         let reader = StoreReader::new(shard, &ring, context.user, settings, at);
         let reader = reader
             .with_time(self.time)
@@ -284,6 +297,83 @@ impl<'a> StatementAttempt<'a> {
             .view_context(known, &context.objects, &state.analyze.tables);
         Ok(read(&reader))
     }
+}
+
+impl WriteAdmission<'_> {
+    /// Returns whether `attempt`, which needs more than one turn, must let a bucket handover go
+    /// first. A statement in a transaction has already waited before it began.
+    pub fn yields_to_handover(&self, attempt: &StatementAttempt<'_>) -> bool {
+        let is_new = attempt.snapshot_pin.is_none() && attempt.lock_owner.is_none();
+        is_new
+            && attempt.term.is_some()
+            && attempt.statement.side_effects.is_reversible()
+            && self.is_draining()
+    }
+
+    /// Returns whether a table lock that was taken during the attempt forbids its writes.
+    pub fn is_locked_out(&self, attempt: &StatementAttempt<'_>) -> bool {
+        let reached = attempt.statement.side_effects.reached_tables.borrow();
+        let transaction = attempt.transaction.map(|progress| progress.id);
+        self.waits_for_table(transaction, &attempt.statement.prepared.access, &reached)
+    }
+
+    /// Returns whether the attempt must restart, because since it began its tables were written,
+    /// redefined or closed to writers, or a bucket migrated away.
+    ///
+    /// Concurrent writes are ignored on a [global snapshot](reads_fixed_snapshot), because
+    /// the commit validates the reads, and in a transaction at READ COMMITTED, which checks only the
+    /// rows that it locks. A statement that may wait is outdated only by writes to its read set,
+    /// because a busy table is certain to be written during the wait.
+    pub fn is_outdated(&self, attempt: &StatementAttempt<'_>) -> bool {
+        let Some(shard) = &self.replicas.shard else { return true };
+        let tables: Vec<_> = attempt.statement.known_tables();
+        let is_written =
+            tables.iter().any(|table| shard.store.newest_write(*table) > attempt.read_ts);
+        let is_read_committed = attempt.transaction.is_some_and(|own| own.is_read_committed);
+        let has_valid_reads = || {
+            attempt.validates_reads
+                && attempt.snapshot_pin.is_some()
+                && attempt.reads.borrow().is_valid_since(&shard.store, attempt.read_ts)
+        };
+        let changed = is_written
+            && !reads_fixed_snapshot(self.transactions, attempt)
+            && !is_read_committed
+            && !has_valid_reads()
+            || attempt
+                .snapshot_pin
+                .as_ref()
+                .is_some_and(|pin| pin.table_versions != table_versions(self.replicas, attempt))
+            || self.is_locked_out(attempt)
+            || shard.ledger.departures() != attempt.departures;
+        if changed {
+            basalt_runtime::sometimes!("statement: tables changed concurrently");
+        }
+        changed
+    }
+}
+
+/// Returns whether `attempt` runs on a follower that has since installed a Raft snapshot or
+/// applied a bucket migration, neither of which keeps old row versions.
+pub fn has_lost_follower_snapshot(replicas: &Replicas, attempt: &StatementAttempt<'_>) -> bool {
+    let (Some(_), Some(shard)) = (attempt.follower, &replicas.shard) else { return false };
+    let is_replaced = |pin: &SnapshotPin| !shard.store.owns_pin(&pin.gc_pin);
+    shard.ledger.changes() != attempt.bucket_changes
+        || attempt.snapshot_pin.as_ref().is_some_and(is_replaced)
+}
+
+/// Returns the version of each table that the statement reads or writes, or `None` for a table
+/// that is not in the local store. A version changes when the table is truncated or redefined.
+pub fn table_versions(replicas: &Replicas, attempt: &StatementAttempt<'_>) -> Vec<Option<u64>> {
+    let store = replicas.shard.as_ref().map(|shard| &shard.store);
+    let touches = &attempt.statement.prepared.access;
+    let tables = touches.relations.reads.iter().chain(&touches.relations.writes);
+    tables.map(|table| store.and_then(|store| store.definition_epoch(*table))).collect()
+}
+
+/// Returns whether the statement reads its transaction's global snapshot. That snapshot is
+/// never refreshed, so a restart would read the same rows.
+pub fn reads_fixed_snapshot(transactions: &Transactions, attempt: &StatementAttempt<'_>) -> bool {
+    attempt.transaction.is_some_and(|progress| transactions.has_pinned_snapshot(progress.id))
 }
 
 impl State {
@@ -312,7 +402,7 @@ impl State {
     ) -> Poll<SqlResult<ExecOutcome>> {
         let resources = &self.query.resources;
         let memory =
-            Memory::new(self.config.limits.statement_memory, &attempt.statement.context.memory);
+            Memory::new(self.env.config.limits.statement_memory, &attempt.statement.context.memory);
         self.without_waiting(attempt, |reader, eval, slice| {
             Poll::Ready(point.execute(reader, eval, (&memory, slice), &resources.point, sink))
         })
@@ -343,52 +433,16 @@ impl State {
     /// pin is dropped, so that later time slices see the same snapshot. Returns `None` if there is
     /// no local shard.
     pub fn pin_snapshot(&mut self, attempt: &StatementAttempt<'_>) -> Option<SnapshotPin> {
-        let table_versions = self.table_versions(attempt);
+        let table_versions = table_versions(&self.replicas, attempt);
         let _buckets = attempt.term.map(|_| {
-            let own = self.instance_id();
+            let own = self.env.instance_id();
             let id = attempt.lock_owner.unwrap_or_else(|| self.transactions.next_id(own));
-            self.transactions.hold_buckets(id, self.now.mono)
+            self.transactions.hold_buckets(id, self.env.now.mono)
         });
-        let store = &mut self.shard.as_mut()?.store;
+        let store = &mut self.replicas.shard.as_mut()?.store;
         let definitions = PinnedDefinitions::new(store, attempt.statement);
         let gc_pin = store.pin(AsOf::ts(attempt.read_ts));
         Some(SnapshotPin { gc_pin, _buckets, table_versions, definitions })
-    }
-
-    /// Returns whether `attempt`, which needs more than one turn, must let a bucket handover go
-    /// first. A statement in a transaction has already waited before it began.
-    pub fn yields_to_handover(&self, attempt: &StatementAttempt<'_>) -> bool {
-        let is_new = attempt.snapshot_pin.is_none() && attempt.lock_owner.is_none();
-        is_new
-            && attempt.term.is_some()
-            && attempt.statement.side_effects.is_reversible()
-            && self.is_draining()
-    }
-
-    /// Returns whether `attempt` runs on a follower that has since installed a Raft snapshot or
-    /// applied a bucket migration, neither of which keeps old row versions.
-    pub fn has_lost_follower_snapshot(&self, attempt: &StatementAttempt<'_>) -> bool {
-        let (Some(_), Some(shard)) = (attempt.follower, &self.shard) else { return false };
-        let is_replaced = |pin: &SnapshotPin| !shard.store.owns_pin(&pin.gc_pin);
-        shard.ledger.changes() != attempt.bucket_changes
-            || attempt.snapshot_pin.as_ref().is_some_and(is_replaced)
-    }
-
-    /// Returns the version of each table that the statement reads or writes, or `None` for a table
-    /// that is not in the local store. A version changes when the table is truncated or redefined.
-    pub fn table_versions(&self, attempt: &StatementAttempt<'_>) -> Vec<Option<u64>> {
-        let store = self.shard.as_ref().map(|shard| &shard.store);
-        let touches = &attempt.statement.prepared.access;
-        let tables = touches.relations.reads.iter().chain(&touches.relations.writes);
-        tables.map(|table| store.and_then(|store| store.definition_epoch(*table))).collect()
-    }
-
-    /// Returns whether the statement reads its transaction's global snapshot. That snapshot is
-    /// never refreshed, so a restart would read the same rows.
-    pub fn reads_fixed_snapshot(&self, attempt: &StatementAttempt<'_>) -> bool {
-        attempt
-            .transaction
-            .is_some_and(|progress| self.transactions.has_pinned_snapshot(progress.id))
     }
 
     /// Begins a statement of a transaction with the tables that it is certain to use, and returns
@@ -408,13 +462,6 @@ impl State {
         Ok(snapshot)
     }
 
-    /// Returns whether a table lock that was taken during the attempt forbids its writes.
-    pub fn is_locked_out(&self, attempt: &StatementAttempt<'_>) -> bool {
-        let reached = attempt.statement.side_effects.reached_tables.borrow();
-        let transaction = attempt.transaction.map(|progress| progress.id);
-        self.waits_for_table(transaction, &attempt.statement.prepared.access, &reached)
-    }
-
     /// Admits `attempt` to the partitions that it has reached since the last call. Returns the
     /// outcome that ends the attempt if it may not use them yet.
     pub fn admit_reached_tables(
@@ -429,9 +476,10 @@ impl State {
             statement.side_effects.reached_tables.borrow_mut().add(&reads, &writes);
         // After its first slice, a statement has too much to lose by restarting for backpressure.
         // The delays that forbid its writes are checked again when it ends.
-        let is_delayed =
-            || attempt.snapshot_pin.is_none() && self.statement_delay(statement).is_some();
-        if has_new_tables && (self.is_locked_out(attempt) || is_delayed()) {
+        let is_delayed = || {
+            attempt.snapshot_pin.is_none() && self.admission().statement_delay(statement).is_some()
+        };
+        if has_new_tables && (self.admission().is_locked_out(attempt) || is_delayed()) {
             basalt_runtime::sometimes!("statement: waits for a partition that it has reached");
             return Some(AttemptOutcome::Outdated);
         }
@@ -440,39 +488,5 @@ impl State {
             transactions.use_tables(shard, progress, reads.into_iter().chain(writes))
         });
         used.err().map(|error| AttemptOutcome::Finished((Err(error), None)))
-    }
-
-    /// Returns whether the attempt must restart, because since it began its tables were written,
-    /// redefined or closed to writers, or a bucket migrated away.
-    ///
-    /// Concurrent writes are ignored on a [global snapshot](State::reads_fixed_snapshot), because
-    /// the commit validates the reads, and in a transaction at READ COMMITTED, which checks only the
-    /// rows that it locks. A statement that may wait is outdated only by writes to its read set,
-    /// because a busy table is certain to be written during the wait.
-    pub fn is_outdated(&self, attempt: &StatementAttempt<'_>) -> bool {
-        let Some(shard) = &self.shard else { return true };
-        let tables: Vec<_> = attempt.statement.known_tables();
-        let is_written =
-            tables.iter().any(|table| shard.store.newest_write(*table) > attempt.read_ts);
-        let is_read_committed = attempt.transaction.is_some_and(|own| own.is_read_committed);
-        let has_valid_reads = || {
-            attempt.validates_reads
-                && attempt.snapshot_pin.is_some()
-                && attempt.reads.borrow().is_valid_since(&shard.store, attempt.read_ts)
-        };
-        let changed = is_written
-            && !self.reads_fixed_snapshot(attempt)
-            && !is_read_committed
-            && !has_valid_reads()
-            || attempt
-                .snapshot_pin
-                .as_ref()
-                .is_some_and(|pin| pin.table_versions != self.table_versions(attempt))
-            || self.is_locked_out(attempt)
-            || shard.ledger.departures() != attempt.departures;
-        if changed {
-            basalt_runtime::sometimes!("statement: tables changed concurrently");
-        }
-        changed
     }
 }

@@ -28,16 +28,20 @@ use basalt_types::Datum;
 
 use super::attempt::StatementResult;
 use super::forwarded_session::{ResolvedStatement, decode_parameters, resolve};
-use super::planning::reads_ring_only;
-use super::route::Route;
+use super::planning::{must_wait_for_catalog, reads_ring_only};
+use super::remote_sequences::check_sequence_unchanged;
+use super::route::{Route, home_owner_for, must_take_global_snapshot};
+use super::route_feedback::{record_local_statement, record_remote_statement};
 use super::side_effects::SideEffects;
 use super::steps::{as_notices, statement_of};
 use super::{forward, local};
+use crate::logical::read_only::check_cluster_writable;
 use crate::rpc::client::call_leader_once;
 use crate::rpc::inflight_requests::KEEPALIVE_TIMEOUT;
 use crate::rpc::message::{BatchExecution, ForwardedBatch, RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
+use crate::txn::read_age::publish_local_reads;
 use crate::txn::{commit, coordinator, definitions};
 use crate::wait::{self, respond_when_committed, unless_interrupted};
 
@@ -155,7 +159,7 @@ impl<'a> Batch<'a> {
         shares: BTreeMap<GroupId, ForwardedBatch>,
     ) -> SqlResult<Option<Vec<SqlResult<BatchResult>>>> {
         let Batch { instance, transaction, interrupt, .. } = *self;
-        instance.borrow_mut().publish_local_reads(transaction);
+        publish_local_reads(&mut instance.borrow_mut().replicas, transaction);
         let count = shares.len();
         let send = async |(group, share)| Some((group, self.send(group, share, count).await?));
         let responses = wait::join(shares.into_iter().map(send)).await;
@@ -209,7 +213,7 @@ impl<'a> Batch<'a> {
         let outcome = if instance.borrow().serves_group(group) {
             RpcOutcome::Response(Box::pin(serve(instance, &share, interrupt)).await)
         } else {
-            let deadline = instance.borrow().now.mono + KEEPALIVE_TIMEOUT;
+            let deadline = instance.borrow().env.now.mono + KEEPALIVE_TIMEOUT;
             let request = RequestKind::Batch { group, batch: share };
             unless_interrupted(interrupt, call_leader_once(instance, group, request, deadline))
                 .await?
@@ -238,11 +242,17 @@ impl<'a> Batch<'a> {
         let mut outcome = Outcome { result, barrier: None };
         definitions::finish_statement(self.instance, call, &mut outcome, &mut NullSink).await;
         let state = &mut *self.instance.borrow_mut();
-        state.monitor.collector.record_statement(state.now.mono, state.now.mono, None, false);
+        state.env.collector.record_statement(state.env.now.mono, state.env.now.mono, None, false);
         if state.serves_group(group) {
-            state.record_local_statement(call);
+            record_local_statement(&mut state.env, call);
         } else {
-            state.record_remote_statement(call, Route::One(group), &mut outcome);
+            record_remote_statement(
+                &mut state.env,
+                &state.replicas,
+                call,
+                Route::One(group),
+                &mut outcome,
+            );
         }
         outcome.result.map(|completion| BatchResult { rows, completion })
     }
@@ -254,7 +264,7 @@ fn is_volatile(call: &Call<'_>) -> bool {
 
 /// Charges one execution to the turn, and yields if that ends its time slice.
 async fn charge(instance: &InstanceHandle) {
-    instance.borrow().query.scheduler.rows_this_turn.update(|rows| rows + EXECUTION_ROWS);
+    instance.borrow().env.scheduler.rows_this_turn.update(|rows| rows + EXECUTION_ROWS);
     wait::yield_if_slice_spent(instance).await;
 }
 
@@ -264,16 +274,20 @@ impl State {
         let (Call { prepared, context, .. }, effects) = (call, SideEffects::default());
         let statement = statement_of(call, &effects);
         // A dry run would not predict the values of a volatile statement.
-        let is_at_home =
-            || self.sole_owner(context.database).or(self.home_owner_for(&statement)).is_some();
+        let is_at_home = || {
+            self.replicas
+                .sole_owner(context.database)
+                .or(home_owner_for(&self.replicas, &statement))
+                .is_some()
+        };
         let mut sequences = prepared.access.effects.advanced_sequences.iter();
         let is_allowed = !reads_ring_only(prepared)
             && !context.transaction.as_ref()?.has_global_snapshot()
             && context.settings.borrow().read_preference() == ReadPreference::Leader
             && !definitions::may_postdate_snapshot(prepared, context)
             && (prepared.access.locking.strongest_lock.is_none() || !self.has_unsent_releases())
-            && self.check_cluster_writable(prepared, context).is_ok()
-            && sequences.all(|id| self.check_sequence_unchanged(context, *id).is_ok())
+            && check_cluster_writable(&self.replicas, prepared, context).is_ok()
+            && sequences.all(|id| check_sequence_unchanged(&self.replicas, context, *id).is_ok())
             && (!is_volatile(call) || is_at_home());
         match is_allowed.then(|| self.route(&statement))? {
             Route::One(group) => Some(group),
@@ -288,10 +302,10 @@ pub async fn serve(
     share: &ForwardedBatch,
     interrupt: &Interrupt,
 ) -> ResponseKind {
-    let term = instance.borrow().leading_term().ok();
+    let term = instance.borrow().replicas.leading_term().ok();
     match run_share(instance, share, interrupt).await {
         // In another term, the log index could name another entry.
-        Ok(_) if instance.borrow().leading_term().ok() != term => {
+        Ok(_) if instance.borrow().replicas.leading_term().ok() != term => {
             ResponseKind::Failed(transaction_lost())
         }
         Ok((response, index)) => {
@@ -373,8 +387,8 @@ async fn run_statement(
 ) -> SqlResult<StatementResult> {
     let statement = statement_of(call, effects);
     if instance.borrow().may_start_now(statement)
-        && !instance.borrow().must_wait_for_catalog(call.prepared)
-        && !instance.borrow().must_take_global_snapshot(&statement)
+        && !must_wait_for_catalog(&instance.borrow().replicas, call.prepared)
+        && !must_take_global_snapshot(&instance.borrow().replicas, &statement)
         && let Poll::Ready(result) = local::try_run(&mut instance.borrow_mut(), statement, rows)
     {
         return Ok(result);

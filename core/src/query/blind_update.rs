@@ -21,12 +21,13 @@ use basalt_plan::physical::Access;
 use basalt_plan::{Physical, Plan, Prepared};
 use basalt_shard::ShardReplica;
 use basalt_shard::reader::Dependency;
+use basalt_shard::transactions::Transactions;
 use basalt_shard::txn::Revealed;
 use basalt_types::schema::ColumnIndex;
 use basalt_types::{RowWrite, SqlType};
 
 use super::attempt::StatementAttempt;
-use crate::state::State;
+use crate::replicas::Replicas;
 
 /// The maximum number of uncommitted versions of a row that one statement examines.
 const VERSIONS_MAX: usize = 256;
@@ -98,30 +99,29 @@ fn exists_throughout(shard: &ShardReplica, write: &RowWrite) -> bool {
     rows.any(|version| version.log_index <= shard.group.committed())
 }
 
-impl State {
-    /// Returns the log index that must commit before the success of `attempt` is reported, given that
-    /// it has read up to the uncommitted index `observed`. If that is a lower one, the attempt's
-    /// transaction now depends on `observed`.
-    pub fn revealed_index(
-        &mut self,
-        attempt: &StatementAttempt<'_>,
-        outcome: &ExecOutcome,
-        observed: LogIndex,
-    ) -> Option<LogIndex> {
-        let (Some(progress), Some(shard), [write]) =
-            (attempt.transaction, &self.shard, &outcome.writes[..])
-        else {
-            return Some(observed);
-        };
-        if revealed_by(attempt, &outcome.writes) != Revealed::Existence
-            || !exists_throughout(shard, write)
-        {
-            return Some(observed);
-        }
-        basalt_runtime::sometimes!("transaction: an update replies before its row is committed");
-        let revealed = shard.last_presumed_abort;
-        let dependency = Dependency { table: write.table, index: observed };
-        self.transactions.add_dependency(progress.id, dependency);
-        self.uncommitted_index(revealed)
+/// Returns the log index that must commit before the success of `attempt` is reported, given that
+/// it has read up to the uncommitted index `observed`. If that is a lower one, the attempt's
+/// transaction now depends on `observed`.
+pub fn revealed_index(
+    replicas: &Replicas,
+    transactions: &mut Transactions,
+    attempt: &StatementAttempt<'_>,
+    outcome: &ExecOutcome,
+    observed: LogIndex,
+) -> Option<LogIndex> {
+    let (Some(progress), Some(shard), [write]) =
+        (attempt.transaction, &replicas.shard, &outcome.writes[..])
+    else {
+        return Some(observed);
+    };
+    if revealed_by(attempt, &outcome.writes) != Revealed::Existence
+        || !exists_throughout(shard, write)
+    {
+        return Some(observed);
     }
+    basalt_runtime::sometimes!("transaction: an update replies before its row is committed");
+    let revealed = shard.last_presumed_abort;
+    let dependency = Dependency { table: write.table, index: observed };
+    transactions.add_dependency(progress.id, dependency);
+    replicas.uncommitted_index(revealed)
 }

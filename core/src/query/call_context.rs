@@ -13,6 +13,7 @@ use basalt_types::Datum;
 use super::fiber::StatementFiber;
 use super::planning::reads_ring_only;
 use super::statement::Statement;
+use crate::analyze::state::estimate_size;
 use crate::state::{InstanceHandle, State};
 use crate::txn::coordinator::validate_reads;
 
@@ -111,7 +112,7 @@ impl<'a> CallContext<'a> {
     pub fn require_all_buckets(&self) -> SqlResult<()> {
         let is_confined = matches!(self.mode, CallMode::Local(_))
             && !reads_ring_only(self.statement.prepared)
-            && !self.with_state(State::owns_all_buckets);
+            && !self.with_state(|state| state.replicas.owns_all_buckets());
         if is_confined { Err(SqlError::bucket_not_owned()) } else { Ok(()) }
     }
 
@@ -123,17 +124,18 @@ impl<'a> CallContext<'a> {
     ) -> SqlResult<Datum> {
         let context = self.statement.context;
         self.with_state(|state| {
-            let table_bytes = |table| state.estimate_size(table, None);
-            let index_bytes = |table, index| state.estimate_size(table, Some(index));
-            let ring = state.ring_for(context)?;
-            let own = ring.instances.get(&state.instance_id());
+            let table_bytes = |table| estimate_size(&state.replicas, &state.analyze, table, None);
+            let index_bytes =
+                |table, index| estimate_size(&state.replicas, &state.analyze, table, Some(index));
+            let ring = state.replicas.ring_for(context)?;
+            let own = ring.instances.get(&state.env.instance_id());
             let ring_functions = RingFunctions {
                 ring: &ring,
                 index_bytes: &index_bytes,
                 address: own.map_or("", |own| own.endpoints.pg.as_str()),
                 user: context.user,
                 search_path: &context.search_path,
-                started: state.monitor.collector.started,
+                started: state.env.collector.started,
                 table_bytes: &table_bytes,
             };
             SessionFunctions { context, catalog: Some(&ring_functions) }.call(function, args)

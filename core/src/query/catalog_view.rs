@@ -21,6 +21,9 @@ use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::TableRef;
 use basalt_types::user_type::TypeDef;
 
+use crate::analyze::collect::may_be_skewed;
+use crate::analyze::state::AnalyzeState;
+use crate::replicas::Replicas;
 use crate::state::{InstanceHandle, State};
 
 /// A reference to the instance's state.
@@ -56,11 +59,9 @@ pub struct CatalogView<'a> {
     pub lookups: RefCell<BTreeSet<DefinitionKey>>,
 }
 
-impl State {
-    /// Returns the [version](Catalog::statistics_version) of the statistics of `table`.
-    pub fn statistics_version(&self, table: TableId) -> u64 {
-        self.shard.as_ref().map_or(0, |shard| self.analyze.version(&shard.store, table))
-    }
+/// Returns the [version](Catalog::statistics_version) of the statistics of `table`.
+pub fn statistics_version(replicas: &Replicas, analyze: &AnalyzeState, table: TableId) -> u64 {
+    replicas.shard.as_ref().map_or(0, |shard| analyze.version(&shard.store, table))
 }
 
 impl CatalogView<'_> {
@@ -217,15 +218,17 @@ impl Catalog for CatalogView<'_> {
                 &*instance
             }
         };
-        let (store, analyze) = (&state.shard.as_ref()?.store, &state.analyze);
+        let (store, analyze) = (&state.replicas.shard.as_ref()?.store, &state.analyze);
         let statistics = analyze.tables.get(&id).cloned();
         let table = self.ring.catalog.by_id(id)?;
-        let Some(scale) = state.scale_of(table) else {
+        let Some(scale) = state.replicas.scale_of(table) else {
             return Some(TableProfile { rows: statistics.as_ref()?.rows, statistics });
         };
         let counted = || store.table_keys(id) as f64 * scale;
-        let adjusted =
-            || state.may_be_skewed(table).then(|| analyze.adjusted_rows(store, id, scale))?;
+        let adjusted = || {
+            may_be_skewed(&state.replicas, table)
+                .then(|| analyze.adjusted_rows(store, id, scale))?
+        };
         let mut rows = analyze.sampled_rows(store, id).or_else(adjusted).unwrap_or_else(counted);
         if statistics.is_none() && basalt_runtime::buggify!("analyze: a wrong number of rows") {
             rows = 1_000.0 * rows + 1.0;
@@ -234,7 +237,7 @@ impl Catalog for CatalogView<'_> {
     }
 
     fn statistics_version(&self, id: TableId) -> u64 {
-        self.state.with(|state| state.statistics_version(id))
+        self.state.with(|state| statistics_version(&state.replicas, &state.analyze, id))
     }
 
     fn planner_settings(&self) -> PlannerSettings {

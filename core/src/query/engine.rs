@@ -31,24 +31,31 @@ use basalt_types::lock_tag::TableLockMode;
 use super::attempt::StatementResult;
 use super::dispatch::Outcome::{PointDeclined, Routed};
 use super::dispatch::{Attempts, Placement, Step, next_step};
-use super::distributed::coordinator::is_read_only;
-use super::planning::{needs_host, prepare_long, reads_ring_only, refresh_catalog};
+use super::planning::{
+    must_wait_for_catalog, needs_host, planning_error, prepare_long, reads_ring_only,
+    refresh_catalog,
+};
 use super::route::Route;
+use super::route_feedback::{record_local_statement, record_remote_statement};
 use super::side_effects::SideEffects;
-use super::statement::Statement;
-use super::steps::{self, ExecutionResult, as_notices, statement_of};
+use super::statement::{Statement, is_read_only};
+use super::steps::{self, ExecutionResult, as_notices, barrier_for, statement_of};
 use super::{local, login, oversized};
 use crate::advisory::service;
 use crate::ddl;
 use crate::ddl::owners::Owners;
 use crate::ddl::ring_view::RingView;
+use crate::env::Env;
 use crate::errors::failed;
+use crate::logical::read_only::check_cluster_writable;
 use crate::logical::session_slots::check_replication_role;
 use crate::logical::walsender;
 use crate::monitor::signals;
 use crate::notify;
+use crate::replicas::Replicas;
 use crate::security::logins;
 use crate::state::{InstanceHandle, State};
+use crate::txn::definitions::finish_definition_reads;
 use crate::txn::{commit, deferred_fk, definitions, exported_snapshot};
 use crate::wait::{boxed, next_turn};
 
@@ -67,15 +74,18 @@ impl InstanceEngine {
 
 impl Authenticator for InstanceEngine {
     fn login(&self, name: &str) -> Option<Credentials> {
-        logins::credentials(&self.instance.borrow().ring.as_ref()?.state.catalog, name, self.wall())
+        let state = self.instance.borrow();
+        logins::credentials(&state.replicas.ring.as_ref()?.state.catalog, name, self.wall())
     }
 
     fn check_lockout(&self, attempt: &LoginAttempt<'_>) -> SqlResult<()> {
-        self.instance.borrow().check_lockout(attempt)
+        let state = &*self.instance.borrow();
+        state.security.check_lockout(&state.env, &state.replicas, attempt)
     }
 
     fn login_ended(&self, attempt: &LoginAttempt<'_>, error: Option<&SqlError>) {
-        self.instance.borrow_mut().login_ended(attempt, error);
+        let state = &mut *self.instance.borrow_mut();
+        state.security.login_ended(&state.env, &state.replicas, attempt, error);
     }
 
     async fn open_database(
@@ -93,27 +103,29 @@ impl Authenticator for InstanceEngine {
 
     fn role_budget(&self, user: UserId) -> Option<std::rc::Rc<basalt_exec::Budget>> {
         let state = self.instance.borrow();
-        Some(state.budgets.role(&state.ring.as_ref()?.state.catalog, user))
+        Some(state.memory.budgets.role(&state.replicas.ring.as_ref()?.state.catalog, user))
     }
 
     fn admit_replication(&self, user: UserId) -> SqlResult<()> {
         let state = self.instance.borrow();
-        let ring = RingView::new(state.ring.as_ref(), None)?;
+        let ring = RingView::new(state.replicas.ring.as_ref(), None)?;
         check_replication_role(&ring.catalog, user, "start walsender")
     }
 
     fn salt_secret(&self) -> [u8; 32] {
-        self.instance.borrow().salt_secret()
+        let state = &*self.instance.borrow();
+        logins::salt_secret(&state.env, &state.replicas)
     }
 
     fn login_notice(&self) -> Option<Notice> {
-        self.instance.borrow().greeting()
+        greeting(&self.instance.borrow().replicas)
     }
 }
 
 impl Engine for InstanceEngine {
     fn planning_failed(&self, context: &SessionContext, sql: &str, error: &SqlError) {
-        self.instance.borrow().audit_rejection(context, sql, error);
+        let state = &*self.instance.borrow();
+        state.security.audit_rejection(&state.clients, context, sql, error);
     }
 
     async fn replicate(
@@ -125,11 +137,13 @@ impl Engine for InstanceEngine {
     }
 
     fn role_name(&self, context: &SessionContext, id: UserId) -> Option<String> {
-        Some(self.instance.borrow().ring_for(context).ok()?.catalog.users.get(id)?.name.clone())
+        let state = self.instance.borrow();
+        let ring = state.replicas.ring_for(context).ok()?;
+        Some(ring.catalog.users.get(id)?.name.clone())
     }
 
     fn is_volatile(&self, context: &SessionContext, oid: u32) -> bool {
-        self.instance.borrow().ring_for(context).is_ok_and(|ring| {
+        self.instance.borrow().replicas.ring_for(context).is_ok_and(|ring| {
             ring.catalog
                 .functions
                 .callable(oid)
@@ -145,7 +159,7 @@ impl Engine for InstanceEngine {
         required: &[Required],
         error: SqlError,
     ) -> SqlError {
-        match RingView::of(self.instance.borrow().ring.as_ref(), database, transaction) {
+        match RingView::of(self.instance.borrow().replicas.ring.as_ref(), database, transaction) {
             Ok(ring) => ring.catalog.redact(user, required, error),
             Err(cause) if error.fields.quoted.is_some() => cause,
             Err(_) => error,
@@ -154,7 +168,7 @@ impl Engine for InstanceEngine {
 
     fn role(&self, context: &SessionContext, member: UserId, name: &str) -> SqlResult<Role> {
         let state = self.instance.borrow();
-        let ring = state.ring_for(context)?;
+        let ring = state.replicas.ring_for(context)?;
         let role = ring.catalog.assumable_role(member, name)?;
         Ok(Role { id: role.id, superuser: role.is_superuser() })
     }
@@ -169,17 +183,17 @@ impl Engine for InstanceEngine {
             return Ok(());
         }
         let state = self.instance.borrow();
-        let ring = state.ring_for(context)?;
+        let ring = state.replicas.ring_for(context)?;
         ddl::tables_in_use::check(prepared, used.iter().filter_map(|id| ring.catalog.by_id(*id)))
     }
 
     fn is_follower(&self) -> bool {
-        !self.instance.borrow().leads_own_group()
+        !self.instance.borrow().replicas.leads_own_group()
     }
 
     fn catalog_version(&self, context: &SessionContext) -> CatalogVersion {
         let state = self.instance.borrow();
-        let ring = RingView::new(state.ring.as_ref(), context.transaction.as_deref());
+        let ring = RingView::new(state.replicas.ring.as_ref(), context.transaction.as_deref());
         ring.map_or(CatalogVersion(0), |ring| ring.catalog.version)
     }
 
@@ -222,7 +236,7 @@ impl Engine for InstanceEngine {
     ) -> SqlResult<Arc<Prepared>> {
         let prepared = boxed(|| prepare_long(&self.instance, context, sql, types, interrupt)).await;
         interrupt.check()?;
-        prepared.map_err(|error| self.instance.borrow().planning_error(error))
+        prepared.map_err(|error| planning_error(&self.instance.borrow().replicas, error))
     }
 
     async fn parse_long<T>(
@@ -248,7 +262,7 @@ impl Engine for InstanceEngine {
         leave_snapshot_to_write(call);
         if needs_host(call.prepared)
             || definitions::may_postdate_snapshot(call.prepared, call.context)
-            || state.must_wait_for_catalog(call.prepared)
+            || must_wait_for_catalog(&state.replicas, call.prepared)
         {
             return FastPathResult::MustWait;
         }
@@ -259,15 +273,15 @@ impl Engine for InstanceEngine {
             return FastPathResult::MustWait;
         }
         let effects = SideEffects::default();
-        if let Err(error) = state.check_cluster_writable(call.prepared, call.context) {
-            state.audit_execution(call, None, Some(&error));
+        if let Err(error) = check_cluster_writable(&state.replicas, call.prepared, call.context) {
+            state.security.audit_execution(&state.clients, call, None, Some(&error));
             return FastPathResult::Done(failed(error));
         }
         match state.try_follower_read(&self.instance, statement_of(call, &effects), rows) {
             Some(Poll::Ready(result)) => {
-                let began = state.now.mono;
-                let mut outcome = state.outcome((result, None), None, call, began);
-                state.finish_definition_reads(call, &mut outcome, rows);
+                let began = state.env.now.mono;
+                let mut outcome = outcome(&mut state.env, (result, None), None, call, began);
+                finish_definition_reads(&state.replicas, call, &mut outcome, rows);
                 return FastPathResult::Done(outcome);
             }
             Some(Poll::Pending) => return FastPathResult::MustWait,
@@ -275,7 +289,7 @@ impl Engine for InstanceEngine {
         }
         let mut result = try_execute_on_leader(state, call, &effects, rows);
         if let FastPathResult::Done(outcome) = &mut result {
-            state.finish_definition_reads(call, outcome, rows);
+            finish_definition_reads(&state.replicas, call, outcome, rows);
             state.explain_followers(call, outcome, rows);
         }
         result
@@ -299,9 +313,10 @@ impl Engine for InstanceEngine {
             let completed = call.context.transaction.as_ref().map(|own| own.completed_statements());
             let mut outcome = execute_any_size(&self.instance, call, rows).await;
             definitions::finish_statement(&self.instance, call, &mut outcome, rows).await;
-            self.instance.borrow().audit_execution(call, completed, outcome.result.as_ref().err());
-            // Only a read on this follower leaves the session's next read free to share its read index.
             let state = self.instance.borrow();
+            let error = outcome.result.as_ref().err();
+            state.security.audit_execution(&state.clients, call, completed, error);
+            // Only a read on this follower leaves the session's next read free to share its read index.
             if reads.followers_used.borrow().is_empty() {
                 reads.ticket.set(None);
             }
@@ -312,7 +327,7 @@ impl Engine for InstanceEngine {
 
     fn is_home(&self, context: &SessionContext) -> bool {
         let state = self.instance.borrow();
-        state.sole_owner(context.database).is_some_and(|owner| state.serves_group(owner))
+        state.replicas.sole_owner(context.database).is_some_and(|owner| state.serves_group(owner))
     }
 
     async fn execute_batch(
@@ -330,7 +345,7 @@ impl Engine for InstanceEngine {
 
     fn log_threshold(&self) -> Option<basalt_session::settings::ClusterLogThreshold> {
         let state = &mut *self.instance.borrow_mut();
-        state.advance_statistics();
+        state.monitor.advance_statistics(&state.env, &mut state.replicas);
         Some(state.monitor.statements.log_threshold.clone())
     }
 
@@ -391,10 +406,11 @@ impl Engine for InstanceEngine {
     }
 
     fn admit_text(&self, sql: &str) -> SqlResult<()> {
-        match basalt_session::is_long_text(sql) {
-            true => Ok(()),
-            false => self.instance.borrow().admit_text(sql),
+        if basalt_session::is_long_text(sql) {
+            return Ok(());
         }
+        let state = &*self.instance.borrow();
+        state.memory.admit_text(&state.env, &state.replicas, sql)
     }
 
     fn reserve_statement(
@@ -402,27 +418,28 @@ impl Engine for InstanceEngine {
         context: &SessionContext,
         prepared: &Arc<Prepared>,
     ) -> SqlResult<basalt_session::StatementMemory> {
-        self.instance.borrow().reserve_statement(&context.memory, prepared)
+        let state = &*self.instance.borrow();
+        state.memory.reserve_statement(&state.env, &state.replicas, &context.memory, prepared)
     }
 
     fn turn_is_full(&self) -> bool {
-        self.instance.borrow().query.scheduler.is_turn_full()
+        self.instance.borrow().env.scheduler.is_turn_full()
     }
 
     fn timer(&self, at: Mono) -> Completion<()> {
-        self.instance.borrow_mut().sleep_until(at)
+        self.instance.borrow_mut().env.sleep_until(at)
     }
 
     fn deadline(&self, at: Mono) -> Completion<()> {
-        self.instance.borrow_mut().deadline(at)
+        self.instance.borrow_mut().env.deadline(at)
     }
 
     fn now(&self) -> Mono {
-        self.instance.borrow().now.mono
+        self.instance.borrow().env.now.mono
     }
 
     fn wall(&self) -> i64 {
-        self.instance.borrow().now.wall.since_2000()
+        self.instance.borrow().env.now.wall.since_2000()
     }
 
     fn locks_mark(&self) -> u64 {
@@ -447,7 +464,7 @@ impl Engine for InstanceEngine {
         let table = {
             let state = instance.borrow();
             // Other transactions cannot see a table that is not in the committed catalog.
-            RingView::new(state.ring.as_ref(), None)?.catalog.by_id(table).cloned()
+            RingView::new(state.replicas.ring.as_ref(), None)?.catalog.by_id(table).cloned()
         };
         let Some(table) = table.filter(|table| table.has_rows()) else { return Ok(true) };
         let owners = Owners { instance, transaction, interrupt };
@@ -496,31 +513,29 @@ impl Engine for InstanceEngine {
     }
 }
 
-impl State {
-    /// Returns a login warning if this instance has not caught up with the ring. Only the admin
-    /// socket accepts sessions in that state.
-    pub fn greeting(&self) -> Option<Notice> {
-        let message = "the ring has had no leader since this instance started";
-        let warning = SqlError::new(SqlState::Warning, message)
-            .with_detail("Its information about users, tables and instances may be stale.");
-        (!self.membership.caught_up).then(|| Notice::warning(warning))
-    }
+/// Returns a login warning if this instance has not caught up with the ring. Only the admin
+/// socket accepts sessions in that state.
+pub fn greeting(replicas: &Replicas) -> Option<Notice> {
+    let message = "the ring has had no leader since this instance started";
+    let warning = SqlError::new(SqlState::Warning, message)
+        .with_detail("Its information about users, tables and instances may be stale.");
+    (!replicas.caught_up).then(|| Notice::warning(warning))
+}
 
-    #[inline(always)]
-    fn outcome(
-        &mut self,
-        (result, wait): StatementResult,
-        barrier: Option<CommitBarrier>,
-        call: &Call<'_>,
-        began: Mono,
-    ) -> Outcome {
-        let writes = !call.prepared.access.relations.writes.is_empty();
-        self.monitor.collector.record_statement(self.now.mono, began, wait, writes);
-        self.record_local_statement(call);
-        Outcome {
-            result: result.map(|tag| CommandCompletion { tag: tag.into(), notices: Vec::new() }),
-            barrier,
-        }
+#[inline(always)]
+fn outcome(
+    env: &mut Env,
+    (result, wait): StatementResult,
+    barrier: Option<CommitBarrier>,
+    call: &Call<'_>,
+    began: Mono,
+) -> Outcome {
+    let writes = !call.prepared.access.relations.writes.is_empty();
+    env.collector.record_statement(env.now.mono, began, wait, writes);
+    record_local_statement(env, call);
+    Outcome {
+        result: result.map(|tag| CommandCompletion { tag: tag.into(), notices: Vec::new() }),
+        barrier,
     }
 }
 
@@ -534,9 +549,9 @@ fn is_ready(state: &State, call: &Call<'_>, statement: &Statement<'_>) -> bool {
         && !needs_admission(call)
         && !may_overtake_releases(state, prepared)
         && !transaction.is_some_and(|own| {
-            own.needs_validation_after(state.own_group()) && !reads_ring_only(prepared)
+            own.needs_validation_after(state.replicas.own_group()) && !reads_ring_only(prepared)
         })
-        && state.first_route(statement) == Route::One(state.own_group())
+        && state.first_route(statement) == Route::One(state.replicas.own_group())
 }
 
 /// Takes the transaction of `call` off a shared snapshot, unless the statement only reads.
@@ -566,7 +581,7 @@ fn try_execute_on_leader(
     rows: &mut dyn RowSink,
 ) -> FastPathResult {
     if let Plan::Explain(plan) = &call.prepared.plan
-        && state.bucket_map.sole_owner().is_none()
+        && state.replicas.bucket_map.sole_owner().is_none()
     {
         return FastPathResult::Done(state.explain(call, plan, rows));
     }
@@ -597,9 +612,9 @@ fn try_execute_on_leader(
         rows.restart();
         return FastPathResult::MustWait;
     }
-    let began = state.now.mono;
-    let barrier = state.barrier_for(&local_result, call);
-    FastPathResult::Done(state.outcome(local_result, barrier, call, began))
+    let began = state.env.now.mono;
+    let barrier = barrier_for(&mut state.replicas, &mut state.query, &local_result, call);
+    FastPathResult::Done(outcome(&mut state.env, local_result, barrier, call, began))
 }
 
 /// Executes a statement, and repeats it if it turns out to be [`oversized`].
@@ -621,7 +636,9 @@ async fn execute_any_size(
     };
     basalt_runtime::sometimes!("statement: runs as a query and batches of writes");
     let handler = instance.borrow().routine_handler;
-    if let Err(error) = instance.borrow().check_cluster_writable(call.prepared, call.context) {
+    if let Err(error) =
+        check_cluster_writable(&instance.borrow().replicas, call.prepared, call.context)
+    {
         return failed(error);
     }
     handler(instance, &Call { prepared: &plan, ..*call }, rows).await
@@ -630,14 +647,16 @@ async fn execute_any_size(
 /// Executes a statement on the asynchronous path, which may wait for locks, leaders or other
 /// instances.
 async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowSink) -> Outcome {
-    if let Err(error) = instance.borrow().check_cluster_writable(call.prepared, call.context) {
+    if let Err(error) =
+        check_cluster_writable(&instance.borrow().replicas, call.prepared, call.context)
+    {
         return failed(error);
     }
     if needs_host(call.prepared) {
         let handler = instance.borrow().routine_handler;
         return handler(instance, call, rows).await;
     }
-    let began = instance.borrow().now.mono;
+    let began = instance.borrow().env.now.mono;
     let (effects, remote_route) = (SideEffects::default(), Cell::new(None));
     let mut outcome = match &call.prepared.plan {
         Plan::Ddl(..) | Plan::Access(_) => Outcome {
@@ -650,7 +669,8 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowS
         },
         _ => match boxed(|| run_and_finish(instance, call, &effects, &remote_route, rows)).await {
             ExecutionResult::Local(local_result, barrier) => {
-                let mut outcome = instance.borrow_mut().outcome(local_result, barrier, call, began);
+                let mut outcome =
+                    outcome(&mut instance.borrow_mut().env, local_result, barrier, call, began);
                 if let Ok(done) = &mut outcome.result {
                     done.notices = as_notices(effects.take_warnings());
                 }
@@ -660,7 +680,7 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowS
         },
     };
     let state = &mut *instance.borrow_mut();
-    state.monitor.collector.record_statement(state.now.mono, began, None, false);
+    state.env.collector.record_statement(state.env.now.mono, began, None, false);
     if call.prepared.access.effects.notifies
         && call.context.transaction.is_none()
         && let Err(error) = &outcome.result
@@ -670,7 +690,7 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowS
         state.lose_notifications();
     }
     if let Some(route) = remote_route.get() {
-        state.record_remote_statement(call, route, &mut outcome);
+        record_remote_statement(&mut state.env, &state.replicas, call, route, &mut outcome);
     }
     outcome
 }

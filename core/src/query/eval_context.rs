@@ -7,6 +7,7 @@ use basalt_expr::regex::RegexCache;
 use basalt_expr::{CatalogFunctions, EvalContext};
 use basalt_types::{Datum, lsn};
 
+use super::bucket_function::bucket_id;
 use super::call_context::{CallContext, CallMode};
 
 /// The most that one statement's calls of `clock_timestamp()` can advance it for other statements,
@@ -39,7 +40,7 @@ impl CallContext<'_> {
                 case_operand: None,
             })
         });
-        self.with_state(|state| state.charge_slice(slice));
+        self.with_state(|state| state.env.charge_slice(slice));
         result
     }
 
@@ -105,7 +106,8 @@ impl CatalogFunctions for CallContext<'_> {
         match function.name {
             // Only a volatile function may wait, because others run while rows are borrowed.
             _ if function.volatility == Volatility::Volatile => self.call_volatile(function, args),
-            "bucket_id" => self.with_state(|state| state.bucket_id(&self.statement, args)),
+            "bucket_id" => self
+                .with_state(|state| bucket_id(&state.env, &state.replicas, &self.statement, args)),
             "txid_current" => Ok(Datum::Int8(self.transaction_number())),
             "pg_current_xact_id" => Ok(lsn::to_datum(self.transaction_number().cast_unsigned())),
             _ => self.call_session_function(function, args),
@@ -121,7 +123,7 @@ impl CatalogFunctions for CallContext<'_> {
     fn read_clock(&self) -> Option<i64> {
         let own = &self.statement.side_effects.clock_time;
         self.with_state(|state| {
-            let (now, shared) = (state.now.wall.since_2000(), &state.query.clock_time);
+            let (now, shared) = (state.env.now.wall.since_2000(), &state.query.clock_time);
             let is_near = |time: &i64| *time < now + CLOCK_LEAD_MAX_US;
             let previous = own.get().max(shared.get().filter(is_near));
             let time = previous.map_or(now, |previous| now.max(previous + 1));

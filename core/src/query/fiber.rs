@@ -115,7 +115,7 @@ pub fn yield_turn(
     }
     let Ok(state) = instance.try_borrow_mut() else { return Ok(None) };
     basalt_runtime::sometimes!("statement: evaluation yields within a row");
-    state.charge_steps(usage.steps);
+    state.env.charge_steps(usage.steps);
     drop(state);
     wait()?;
     Ok(Some(Box::new(move |bytes| memory.shrink_to(bytes))))

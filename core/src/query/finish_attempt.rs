@@ -6,20 +6,24 @@ use basalt_exec::{CommandTag, ConstraintLocks, ExecOutcome};
 use basalt_plan::WaitPolicy;
 use basalt_session::Interrupt;
 use basalt_shard::row_locks::{LockRequest, Locker, bucket_of, write_locks};
-use basalt_shard::transactions::read_conflict;
+use basalt_shard::transactions::{Transactions, read_conflict};
 use basalt_shard::{ShardReplica, TURN_ROWS};
 use basalt_storage::Store;
 use basalt_types::RowWrite;
 
-use super::attempt::{AttemptOutcome, StatementAttempt};
-use super::blind_update::revealed_by;
+use super::attempt::{AttemptOutcome, StatementAttempt, reads_fixed_snapshot};
+use super::blind_update::{revealed_by, revealed_index};
 use super::statement::Statement;
 use crate::cold::spill::wait_until_spilled;
+use crate::replicas::Replicas;
 use crate::rpc::message::WaitingSession;
 use crate::state::{InstanceHandle, State};
-use crate::txn::large_commit::{LargeCommit, LargeCommitError, is_large};
+use crate::txn::definitions::check_definitions;
+use crate::txn::large_commit::{LargeCommit, LargeCommitError, commit_intents, is_large};
 use crate::txn::lock_wait::wait_for_row;
-use crate::txn::write_admission::WriteDelay;
+use crate::txn::open_transactions::explain_conflict;
+use crate::txn::read_age::read_report;
+use crate::txn::write_admission::{WriteAdmission, WriteDelay};
 use crate::wait::next_turn;
 
 impl StatementAttempt<'_> {
@@ -42,37 +46,127 @@ impl StatementAttempt<'_> {
     }
 }
 
-impl State {
-    /// Returns a prepared transaction whose outcome could change the rows that the statement has
-    /// read. If `has_more_slices` is set, also considers the rows that it may still read.
-    pub fn in_doubt_conflict(
-        &self,
-        attempt: &StatementAttempt<'_>,
-        has_more_slices: bool,
-    ) -> Option<TransactionId> {
-        let shard = self.shard.as_ref().filter(|shard| shard.ledger.has_prepared())?;
-        if attempt.follower.is_some_and(|read| read.is_pinned) {
-            return None;
+impl WriteAdmission<'_> {
+    /// Returns the outcome that ends `attempt` if it may no longer write.
+    fn check_admission(&self, attempt: &StatementAttempt<'_>) -> Option<AttemptOutcome> {
+        if self.is_locked_out(attempt) {
+            basalt_runtime::sometimes!("statement: restarted by a table lock");
+            return Some(AttemptOutcome::Outdated);
         }
-        let mut tables = attempt.statement.prepared.access.tables();
-        if attempt.snapshot_pin.is_some() {
-            // No transaction was prepared on these tables in the first slice. A reader's snapshot
-            // is unaffected by later ones, but a writer must wait for them.
-            let writes = !attempt.statement.prepared.access.relations.writes.is_empty();
-            return tables
-                .filter(|_| writes && !has_more_slices)
-                .find_map(|t| shard.ledger.writer_to(t));
+        match self.statement_delay(attempt.statement) {
+            Some(WriteDelay::LargeTransaction) => {
+                basalt_runtime::sometimes!("statement: restarted by a large commit");
+                return Some(AttemptOutcome::Outdated);
+            }
+            Some(WriteDelay::GlobalSnapshot) => {
+                basalt_runtime::sometimes!("statement: restarted by a global snapshot");
+                return Some(AttemptOutcome::Outdated);
+            }
+            Some(WriteDelay::SchemaChange) => return Some(AttemptOutcome::Outdated),
+            _ => {}
         }
-        let within = attempt.transaction.map(|progress| progress.id);
-        let earlier = within.into_iter().flat_map(|id| self.transactions.reads_of(id));
-        if has_more_slices {
-            let writer = tables.find_map(|table| shard.ledger.writer_to(table));
-            return writer.or_else(|| shard.conflicting_prepared(within, earlier));
+        if !self.replicas.shard.as_ref().is_some_and(|s| s.may_serve(self.env.now)) {
+            return Some(AttemptOutcome::LeadershipLost);
         }
-        let reads = attempt.reads.borrow();
-        shard.conflicting_prepared(within, earlier.chain([(&*reads, attempt.read_ts)]))
+        None
     }
+}
 
+/// Returns a prepared transaction whose outcome could change the rows that the statement has
+/// read. If `has_more_slices` is set, also considers the rows that it may still read.
+pub fn in_doubt_conflict(
+    replicas: &Replicas,
+    transactions: &Transactions,
+    attempt: &StatementAttempt<'_>,
+    has_more_slices: bool,
+) -> Option<TransactionId> {
+    let shard = replicas.shard.as_ref().filter(|shard| shard.ledger.has_prepared())?;
+    if attempt.follower.is_some_and(|read| read.is_pinned) {
+        return None;
+    }
+    let mut tables = attempt.statement.prepared.access.tables();
+    if attempt.snapshot_pin.is_some() {
+        // No transaction was prepared on these tables in the first slice. A reader's snapshot
+        // is unaffected by later ones, but a writer must wait for them.
+        let writes = !attempt.statement.prepared.access.relations.writes.is_empty();
+        return tables
+            .filter(|_| writes && !has_more_slices)
+            .find_map(|t| shard.ledger.writer_to(t));
+    }
+    let within = attempt.transaction.map(|progress| progress.id);
+    let earlier = within.into_iter().flat_map(|id| transactions.reads_of(id));
+    if has_more_slices {
+        let writer = tables.find_map(|table| shard.ledger.writer_to(table));
+        return writer.or_else(|| shard.conflicting_prepared(within, earlier));
+    }
+    let reads = attempt.reads.borrow();
+    shard.conflicting_prepared(within, earlier.chain([(&*reads, attempt.read_ts)]))
+}
+
+/// Grants `requests` to the statement's transaction, provided that it can also lock the rows of
+/// `writes`. Otherwise returns the request to wait for. An autocommit statement ends in this
+/// turn, so it only checks for conflicts.
+#[inline(always)]
+fn lock_rows(
+    replicas: &Replicas,
+    transactions: &mut Transactions,
+    attempt: &StatementAttempt<'_>,
+    requests: &[LockRequest],
+    writes: &[RowWrite],
+) -> Option<LockRequest> {
+    let store = &replicas.shard.as_ref()?.store;
+    // Written rows are locked when the writes are recorded. Only READ COMMITTED rechecks them before.
+    if requests.is_empty()
+        && attempt.transaction.as_ref().is_none_or(|own| !own.is_read_committed)
+        && !transactions.locks.has_other_holders(attempt.lock_owner)
+    {
+        return None;
+    }
+    let written = writes.iter().flat_map(|write| write_locks(store, write));
+    // As in PostgreSQL, a statement waits for its own rows before it checks foreign keys. It
+    // may no longer need the parents afterward.
+    let (selected, constraints) =
+        requests.split_at(requests.len().min(attempt.selected_rows.get()));
+    let all = selected.iter().cloned().chain(written).chain(constraints.iter().cloned());
+    let blocked = match attempt.transaction {
+        Some(progress) => transactions.first_blocked(progress, all),
+        None => transactions.locks.first_conflict(all, attempt.lock_owner),
+    };
+    match (&blocked, attempt.transaction) {
+        (None, Some(progress)) => transactions.lock(progress, requests.iter().cloned()),
+        (None, None) => {}
+        (Some(_), _) if attempt.has_claims.get() => release_skipped_rows(transactions, attempt),
+        (Some(_), _) => lock_preceding_rows(transactions, attempt, selected),
+    }
+    blocked
+}
+
+/// Grants the selected rows in `requests` up to the one that the statement must wait for. It
+/// would otherwise get that row first, and could deadlock with others that lock in the same order.
+fn lock_preceding_rows(
+    transactions: &mut Transactions,
+    attempt: &StatementAttempt<'_>,
+    requests: &[LockRequest],
+) {
+    let locker = attempt.transaction.map(Locker::for_statement);
+    let locker = locker.or(attempt.lock_owner.map(Locker::for_autocommit));
+    if let (Some(locker), Some(_)) =
+        (locker, attempt.statement.prepared.access.locking.strongest_lock)
+    {
+        let rows = requests.iter().take(TURN_ROWS).filter(|row| bucket_of(&row.key).is_some());
+        transactions.locks.acquire_until_conflict(rows.cloned(), locker);
+    }
+}
+
+/// Releases the locks of a `SKIP LOCKED` statement that must restart. It may then select other
+/// rows, and other transactions would skip these in vain.
+fn release_skipped_rows(transactions: &mut Transactions, attempt: &StatementAttempt<'_>) {
+    if let Some(progress) = attempt.transaction.filter(|_| attempt.has_claims.get()) {
+        transactions.locks.release_above(progress.id, progress.completed_statements);
+    }
+}
+
+impl State {
     /// Locks the rows that a statement without writes has selected for locking. Returns `None` on
     /// success, and otherwise the outcome that ends the attempt.
     pub fn lock_result_rows(
@@ -87,68 +181,12 @@ impl State {
             return Some(AttemptOutcome::Finished((Err(read_conflict()), wait)));
         }
         let requests: Vec<_> = attempt.take_lock_requests(ConstraintLocks::new()).collect();
-        if let Some(blocked) = self.lock_rows(attempt, &requests, &[]) {
+        if let Some(blocked) =
+            lock_rows(&self.replicas, &mut self.transactions, attempt, &requests, &[])
+        {
             return Some(AttemptOutcome::Blocked(blocked));
         }
         self.recheck_locked_rows(attempt, wait)
-    }
-
-    /// Grants `requests` to the statement's transaction, provided that it can also lock the rows of
-    /// `writes`. Otherwise returns the request to wait for. An autocommit statement ends in this
-    /// turn, so it only checks for conflicts.
-    #[inline(always)]
-    fn lock_rows(
-        &mut self,
-        attempt: &StatementAttempt<'_>,
-        requests: &[LockRequest],
-        writes: &[RowWrite],
-    ) -> Option<LockRequest> {
-        let (store, transactions) = (&self.shard.as_ref()?.store, &mut self.transactions);
-        // Written rows are locked when the writes are recorded. Only READ COMMITTED rechecks them before.
-        if requests.is_empty()
-            && attempt.transaction.as_ref().is_none_or(|own| !own.is_read_committed)
-            && !transactions.locks.has_other_holders(attempt.lock_owner)
-        {
-            return None;
-        }
-        let written = writes.iter().flat_map(|write| write_locks(store, write));
-        // As in PostgreSQL, a statement waits for its own rows before it checks foreign keys. It
-        // may no longer need the parents afterward.
-        let (selected, constraints) =
-            requests.split_at(requests.len().min(attempt.selected_rows.get()));
-        let all = selected.iter().cloned().chain(written).chain(constraints.iter().cloned());
-        let blocked = match attempt.transaction {
-            Some(progress) => transactions.first_blocked(progress, all),
-            None => transactions.locks.first_conflict(all, attempt.lock_owner),
-        };
-        match (&blocked, attempt.transaction) {
-            (None, Some(progress)) => transactions.lock(progress, requests.iter().cloned()),
-            (None, None) => {}
-            (Some(_), _) if attempt.has_claims.get() => self.release_skipped_rows(attempt),
-            (Some(_), _) => self.lock_preceding_rows(attempt, selected),
-        }
-        blocked
-    }
-
-    /// Grants the selected rows in `requests` up to the one that the statement must wait for. It
-    /// would otherwise get that row first, and could deadlock with others that lock in the same order.
-    fn lock_preceding_rows(&mut self, attempt: &StatementAttempt<'_>, requests: &[LockRequest]) {
-        let locker = attempt.transaction.map(Locker::for_statement);
-        let locker = locker.or(attempt.lock_owner.map(Locker::for_autocommit));
-        if let (Some(locker), Some(_)) =
-            (locker, attempt.statement.prepared.access.locking.strongest_lock)
-        {
-            let rows = requests.iter().take(TURN_ROWS).filter(|row| bucket_of(&row.key).is_some());
-            self.transactions.locks.acquire_until_conflict(rows.cloned(), locker);
-        }
-    }
-
-    /// Releases the locks of a `SKIP LOCKED` statement that must restart. It may then select other
-    /// rows, and other transactions would skip these in vain.
-    fn release_skipped_rows(&mut self, attempt: &StatementAttempt<'_>) {
-        if let Some(progress) = attempt.transaction.filter(|_| attempt.has_claims.get()) {
-            self.transactions.locks.release_above(progress.id, progress.completed_statements);
-        }
     }
 
     /// Checks that the rows that a transaction's statement has locked did not change since its
@@ -161,7 +199,7 @@ impl State {
         wait: Option<LogIndex>,
     ) -> Option<AttemptOutcome> {
         let progress = attempt.transaction.as_ref().filter(|_| attempt.snapshot_pin.is_some())?;
-        let (shard, prepared) = (self.shard.as_ref()?, attempt.statement.prepared);
+        let (shard, prepared) = (self.replicas.shard.as_ref()?, attempt.statement.prepared);
         let has_changed = match progress.is_read_committed {
             true => self.transactions.locked_rows_changed(shard, progress.id),
             // Validation at commit covers written rows, but not those that are only locked.
@@ -169,16 +207,18 @@ impl State {
             false => !attempt.reads.borrow().is_valid_since(&shard.store, attempt.read_ts),
         };
         // A large commit that checked the row locks earlier may be about to change the rows.
-        let is_delayed =
-            matches!(self.statement_delay(attempt.statement), Some(WriteDelay::LargeTransaction));
+        let is_delayed = matches!(
+            self.admission().statement_delay(attempt.statement),
+            Some(WriteDelay::LargeTransaction)
+        );
         if !has_changed && !is_delayed {
             return None;
         }
         basalt_runtime::sometimes!("transaction: rows changed before they could be locked");
-        if has_changed && self.reads_fixed_snapshot(attempt) {
+        if has_changed && reads_fixed_snapshot(&self.transactions, attempt) {
             return Some(AttemptOutcome::Finished((Err(read_conflict()), wait)));
         }
-        self.release_skipped_rows(attempt);
+        release_skipped_rows(&mut self.transactions, attempt);
         Some(AttemptOutcome::Outdated)
     }
 
@@ -200,9 +240,15 @@ impl State {
         // The reads of a transaction's only participant are never validated.
         let report = writes.filter(|_| progress.has_other_participants).and_then(|writes| {
             let revealed = revealed_by(attempt, writes);
-            self.read_report(*progress, &attempt.reads.borrow(), attempt.read_ts, revealed)
+            read_report(
+                &self.replicas,
+                *progress,
+                &attempt.reads.borrow(),
+                attempt.read_ts,
+                revealed,
+            )
         });
-        let (group, reads) = (self.own_group(), std::mem::take(attempt.reads.get_mut()));
+        let (group, reads) = (self.replicas.own_group(), std::mem::take(attempt.reads.get_mut()));
         let recorded = match self.transactions_and_shard() {
             Ok((transactions, shard)) if attempt.statement.side_effects.is_speculative.get() => {
                 transactions
@@ -219,30 +265,6 @@ impl State {
         Ok(outcome)
     }
 
-    /// Returns the outcome that ends `attempt` if it may no longer write.
-    fn check_admission(&self, attempt: &StatementAttempt<'_>) -> Option<AttemptOutcome> {
-        if self.is_locked_out(attempt) {
-            basalt_runtime::sometimes!("statement: restarted by a table lock");
-            return Some(AttemptOutcome::Outdated);
-        }
-        match self.statement_delay(attempt.statement) {
-            Some(WriteDelay::LargeTransaction) => {
-                basalt_runtime::sometimes!("statement: restarted by a large commit");
-                return Some(AttemptOutcome::Outdated);
-            }
-            Some(WriteDelay::GlobalSnapshot) => {
-                basalt_runtime::sometimes!("statement: restarted by a global snapshot");
-                return Some(AttemptOutcome::Outdated);
-            }
-            Some(WriteDelay::SchemaChange) => return Some(AttemptOutcome::Outdated),
-            _ => {}
-        }
-        if !self.shard.as_ref().is_some_and(|s| s.may_serve(self.now)) {
-            return Some(AttemptOutcome::LeadershipLost);
-        }
-        None
-    }
-
     /// Validates a statement's writes, and then commits them or buffers them in its transaction. If
     /// that is not possible yet, the returned outcome tells the caller to wait, to restart the
     /// statement, or to write the rows in several log entries.
@@ -252,33 +274,41 @@ impl State {
         mut outcome: ExecOutcome,
     ) -> AttemptOutcome {
         if !attempt.is_admitted
-            && let Some(end) = self.check_admission(attempt)
+            && let Some(end) = self.admission().check_admission(attempt)
         {
             return end;
         }
-        let wait = self.uncommitted_index(attempt.observed);
+        let wait = self.replicas.uncommitted_index(attempt.observed);
         if let Some(progress) = attempt.transaction
             && !self.may_write(progress.id)
         {
-            return AttemptOutcome::Finished((Err(self.explain_conflict(progress.id)), wait));
+            return AttemptOutcome::Finished((
+                Err(explain_conflict(&self.replicas, &self.transactions, progress.id)),
+                wait,
+            ));
         }
-        if attempt.snapshot_pin.is_some() && self.is_outdated(attempt) {
+        if attempt.snapshot_pin.is_some() && self.admission().is_outdated(attempt) {
             return AttemptOutcome::Outdated;
         }
         let prepared = self
+            .replicas
             .shard
             .as_ref()
             .and_then(|s| s.ledger.conflicting_writer(&outcome.writes, attempt.lock_owner));
         if let Some(transaction) = prepared {
             return AttemptOutcome::InDoubt(transaction);
         }
-        debug_assert!(self.owns_all_of(&outcome.writes), "a statement writes to a remote bucket");
+        debug_assert!(
+            self.replicas.owns_all_of(&outcome.writes),
+            "a statement writes to a remote bucket"
+        );
         // The commit checks again, but only this error can be caught by a handler around the statement.
-        if let Err(error) = self.check_disk_space(&outcome.writes) {
+        if let Err(error) = self.disk_space.check(&self.env, &self.replicas, &outcome.writes) {
             return AttemptOutcome::Finished((Err(error), wait));
         }
-        if attempt.locks_many_rows() || is_large(&outcome.writes, self.config.limits.entry_rows) {
-            return match self.yields_to_handover(attempt) {
+        if attempt.locks_many_rows() || is_large(&outcome.writes, self.env.config.limits.entry_rows)
+        {
+            return match self.admission().yields_to_handover(attempt) {
                 true => AttemptOutcome::HeldBack,
                 false => AttemptOutcome::Large(outcome),
             };
@@ -287,19 +317,23 @@ impl State {
         if !outcome.locks.is_empty() || !attempt.rows_to_lock.borrow().is_empty() {
             requests.extend(attempt.take_lock_requests(std::mem::take(&mut outcome.locks)));
         }
-        if let Some(blocked) = self.lock_rows(attempt, &requests, &outcome.writes) {
+        if let Some(blocked) =
+            lock_rows(&self.replicas, &mut self.transactions, attempt, &requests, &outcome.writes)
+        {
             return AttemptOutcome::Blocked(blocked);
         }
         if let Some(end) = self.recheck_locked_rows(attempt, wait) {
             return end;
         }
         if attempt.transaction.is_some() {
-            let wait = wait.and_then(|observed| self.revealed_index(attempt, &outcome, observed));
+            let wait = wait.and_then(|observed| {
+                revealed_index(&self.replicas, &mut self.transactions, attempt, &outcome, observed)
+            });
             let tag = self.record_in_transaction(attempt, Ok(outcome)).map(|outcome| outcome.tag);
             return AttemptOutcome::Finished((tag, wait));
         }
         if let Err(error) =
-            self.check_definitions(attempt.statement.prepared, attempt.statement.context)
+            check_definitions(&self.replicas, attempt.statement.prepared, attempt.statement.context)
         {
             return AttemptOutcome::Finished((Err(error), None));
         }
@@ -332,7 +366,7 @@ pub async fn buffer_large_writes(
     let ExecOutcome { tag, writes, locks } = outcome;
     let has_writes = !writes.is_empty();
     let (mut requests, mut writes) = (attempt.take_lock_requests(locks), writes.into_iter());
-    let batch_rows = instance.borrow().config.limits.entry_rows;
+    let batch_rows = instance.borrow().env.config.limits.entry_rows;
     for number in 0.. {
         let batch = WriteBatch {
             number,
@@ -372,15 +406,21 @@ async fn buffer_batch(
         }
         let blocked = {
             let state = &mut *instance.borrow_mut();
-            if state.shard.as_ref().and_then(ShardReplica::leader_term) != attempt.term
+            if state.replicas.shard.as_ref().and_then(ShardReplica::leader_term) != attempt.term
                 || !state.transactions.is_latest_attempt(progress)
             {
                 return Some(AttemptOutcome::LeadershipLost);
             }
-            if batch.number == 0 && state.is_locked_out(attempt) {
+            if batch.number == 0 && state.admission().is_locked_out(attempt) {
                 return Some(AttemptOutcome::Outdated);
             }
-            match state.lock_rows(attempt, &batch.requests, &batch.writes) {
+            match lock_rows(
+                &state.replicas,
+                &mut state.transactions,
+                attempt,
+                &batch.requests,
+                &batch.writes,
+            ) {
                 Some(blocked) => blocked,
                 None => {
                     break interrupt.check().and_then(|()| {
@@ -404,7 +444,7 @@ async fn buffer_batch(
         }
     };
     let error = buffered.err()?;
-    let wait = instance.borrow().uncommitted_index(attempt.observed);
+    let wait = instance.borrow().replicas.uncommitted_index(attempt.observed);
     Some(AttemptOutcome::Finished((Err(error), wait)))
 }
 
@@ -417,7 +457,7 @@ impl State {
         tag: CommandTag,
         has_writes: bool,
     ) -> AttemptOutcome {
-        let wait = self.uncommitted_index(attempt.observed);
+        let wait = self.replicas.uncommitted_index(attempt.observed);
         if let Some(end) = self.recheck_locked_rows(attempt, wait) {
             return end;
         }
@@ -425,7 +465,7 @@ impl State {
             transactions.record(shard, &progress, attempt.reads.take(), Some(&[]))
         });
         if let (Ok(()), Some(transaction)) = (&recorded, &attempt.statement.context.transaction) {
-            transaction.advance(self.own_group(), has_writes, None);
+            transaction.advance(self.replicas.own_group(), has_writes, None);
         }
         AttemptOutcome::Finished((recorded.map(|()| tag), wait))
     }
@@ -442,9 +482,11 @@ pub async fn commit_large(
 ) -> AttemptOutcome {
     let tables = attempt.statement.known_tables();
     let ended = match LargeCommit::begin(instance, tables, interrupt).await {
-        Ok(_) if instance.borrow().is_outdated(&attempt) => return AttemptOutcome::Outdated,
+        Ok(_) if instance.borrow().admission().is_outdated(&attempt) => {
+            return AttemptOutcome::Outdated;
+        }
         // One check suffices, because no bucket migrates while the tables are locked.
-        Ok(_) if !instance.borrow().owns_all_of(&outcome.writes) => {
+        Ok(_) if !instance.borrow().replicas.owns_all_of(&outcome.writes) => {
             return AttemptOutcome::Finished((Err(SqlError::bucket_not_owned()), None));
         }
         Ok(commit) => {
@@ -455,8 +497,9 @@ pub async fn commit_large(
             // Release the statement's snapshot and memory, which are no longer needed.
             drop(attempt);
             let decide = |state: &mut State| {
-                state.check_definitions(prepared, context).map_err(LargeCommitError::Failed)?;
-                state.commit_intents(receipt.as_ref())
+                check_definitions(&state.replicas, prepared, context)
+                    .map_err(LargeCommitError::Failed)?;
+                commit_intents(&state.env, &mut state.replicas, receipt.as_ref())
             };
             let ended = match commit.check_locks(requests, &outcome.writes, locker).await {
                 Ok(()) => commit.write(outcome.writes, decide).await,
@@ -470,8 +513,9 @@ pub async fn commit_large(
         (Ok(index), _) => AttemptOutcome::Finished((Ok(outcome.tag), Some(index))),
         (Err(LargeCommitError::LeadershipLost), _) => AttemptOutcome::LeadershipLost,
         (Err(LargeCommitError::Blocked(row)), _) => AttemptOutcome::Blocked(row),
-        (Err(LargeCommitError::Failed(error)), observed) => {
-            AttemptOutcome::Finished((Err(error), instance.borrow().uncommitted_index(observed)))
-        }
+        (Err(LargeCommitError::Failed(error)), observed) => AttemptOutcome::Finished((
+            Err(error),
+            instance.borrow().replicas.uncommitted_index(observed),
+        )),
     }
 }

@@ -27,6 +27,7 @@ use crate::rpc::row_codec::ResultWriter;
 use crate::rpc::stream_message::Shipment;
 use crate::rpc::streams::{BATCH_BYTES_MAX, Lifetime};
 use crate::state::InstanceHandle;
+use crate::txn::read_age::position_report;
 
 /// Builds the request that forwards a statement to the leader of `group`.
 ///
@@ -135,8 +136,8 @@ pub async fn run_forwarded(
         };
     let wait = wait.and_then(|index| {
         let state = &mut *instance.borrow_mut();
-        let spawner = state.spawner.clone();
-        state.shard.as_mut().map(|shard| shard.wait_committed(&spawner, index))
+        let spawner = state.env.spawner.clone();
+        state.replicas.shard.as_mut().map(|shard| shard.wait_committed(&spawner, index))
     });
     if let Some(wait) = wait {
         match wait.await {
@@ -152,7 +153,8 @@ pub async fn run_forwarded(
         let is_streamed =
             !commits && basalt_runtime::buggify!("statement: a small result is streamed");
         let first_bytes_max = if is_streamed { 0 } else { BATCH_BYTES_MAX };
-        *rows = instance.borrow().ship(spool, first_bytes_max, Lifetime::WhileFetched);
+        let state = &*instance.borrow();
+        *rows = state.rpc.ship(&state.env, spool, first_bytes_max, Lifetime::WhileFetched);
     }
     response
 }
@@ -219,7 +221,7 @@ async fn run_request(
     let types = columns.iter().map(|column| column.ty).collect();
     let rows = RefCell::new(ResultWriter::new(
         types,
-        instance.borrow().spool_space(&context.memory).spool(),
+        instance.borrow().env.spool_space(&context.memory).spool(),
     ));
     let sequences = prepared.access.effects.uses_sequences.then_some(&*context.sequences);
     let statement = Statement {
@@ -247,7 +249,7 @@ async fn run_request(
     };
     let Some((result, wait)) = executed else { return Ok(None) };
     // A write that outlasted its term could not be logged, but its sender can retry it.
-    let term = instance.borrow().leading_term().ok();
+    let term = instance.borrow().replicas.leading_term().ok();
     if result.is_err() && id.is_some_and(|id| Some(id.term) != term) {
         return Ok(None);
     }
@@ -261,7 +263,7 @@ async fn run_request(
                 PendingResponse::with_rows(tag, rows, side_effects, wait, commits, sequences);
             if let ResponseKind::Rows { report, .. } = &mut pending.response {
                 let of_reads = context.transaction.as_ref().and_then(|own| own.last_report());
-                *report = of_reads.or_else(|| instance.borrow().position_report());
+                *report = of_reads.or_else(|| position_report(&instance.borrow().replicas));
             }
             pending
         }

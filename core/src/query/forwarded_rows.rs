@@ -27,7 +27,7 @@ use basalt_session::Interrupt;
 use basalt_types::{Datum, SqlType};
 
 use super::statement::Statement;
-use super::streaming;
+use super::streaming::{self, has_final_definitions};
 use crate::rpc::client;
 use crate::rpc::inflight_requests::KEEPALIVE_TIMEOUT;
 use crate::rpc::message::{RequestKind, ResponseKind};
@@ -72,7 +72,7 @@ impl<'a> Inbox<'a> {
             && !transaction.is_some_and(|own| own.needs_validation_after(*group));
         let streams = state.rpc.streams.clone();
         let id = is_streamed.then(|| streams.next_id());
-        forwarded.inbox = id.map(|id| StreamRef { instance: state.instance_id(), id });
+        forwarded.inbox = id.map(|id| StreamRef { instance: state.env.instance_id(), id });
         let leader_of = forwarded.follower.is_none().then_some(*group);
         Inbox { instance, statement, leader_of, streams, id }
     }
@@ -100,7 +100,7 @@ impl<'a> Inbox<'a> {
     /// Answers the deliveries to the inbox `id` until one of them fails the statement.
     async fn receive(&self, id: u64, interrupt: &Interrupt, sink: &mut dyn RowSink) -> SqlError {
         loop {
-            let next = self.streams.listen(id, &self.instance.borrow().spawner);
+            let next = self.streams.listen(id, &self.instance.borrow().env.spawner);
             let Some(Delivery { rows, reply }) = next.await else { continue };
             match boxed(|| self.accept(rows, interrupt, sink)).await {
                 Ok(flow) => reply.resolve(flow),
@@ -124,7 +124,8 @@ impl<'a> Inbox<'a> {
         poll_fn(|_| sink.poll_ready()).await?;
         let waits_for_reader = rows == Shipment::default();
         let demand = poll_fn(|_| {
-            if sink.flow() == Some(Flow::Open) && instance.borrow().has_final_definitions(statement)
+            if sink.flow() == Some(Flow::Open)
+                && has_final_definitions(&instance.borrow().replicas, statement)
             {
                 basalt_runtime::sometimes!("statement: forwarded rows are released before its end");
                 if let Some((transaction, group)) =
@@ -228,8 +229,13 @@ impl<'a> Outbox<'a> {
         let StreamRef { instance: to, id } = self.inbox.expect("rows were released to an inbox");
         let (rows, deadline) = {
             let state = self.instance.borrow();
-            let ship = |spool| state.ship(spool, BUFFERED_BYTES_MAX, Lifetime::WhileFetched);
-            (self.released.take().map(ship).unwrap_or_default(), state.now.mono + KEEPALIVE_TIMEOUT)
+            let ship = |spool| {
+                state.rpc.ship(&state.env, spool, BUFFERED_BYTES_MAX, Lifetime::WhileFetched)
+            };
+            (
+                self.released.take().map(ship).unwrap_or_default(),
+                state.env.now.mono + KEEPALIVE_TIMEOUT,
+            )
         };
         let request = RequestKind::Stream(StreamRequest::Deliver { id, rows });
         match client::call_instance(self.instance, to, GroupId::RING, request, deadline).await {

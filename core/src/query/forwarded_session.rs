@@ -112,7 +112,7 @@ pub async fn resolve(
     let (resolved, context) = {
         let state = &mut *instance.borrow_mut();
         if let Some((resolved, prepared)) = remembered(state, forwarded) {
-            state.monitor.collector.metrics.plan_cache_hits += 1;
+            state.env.collector.metrics.plan_cache_hits += 1;
             let context = session_context(state, forwarded, template, resolved)?;
             return Ok(ResolvedStatement { context, prepared, params });
         }
@@ -149,7 +149,8 @@ fn remembered(
     forwarded: &ForwardedStatement,
 ) -> Option<(ResolvedTemplate, Arc<Prepared>)> {
     // Planning also checks whether the statement may run during a restore.
-    let ring = &state.ring.as_ref().filter(|ring| ring.state.slots.restore.is_none())?.state;
+    let ring =
+        &state.replicas.ring.as_ref().filter(|ring| ring.state.slots.restore.is_none())?.state;
     let resolved = state.rpc.received_templates.resolved(forwarded)?.as_ref()?;
     let plan =
         resolved.plan.upgrade().filter(|_| resolved.catalog_version == ring.catalog.version)?;
@@ -157,7 +158,7 @@ fn remembered(
 }
 
 fn resolve_session(state: &State, template: &StatementTemplate) -> SqlResult<ResolvedTemplate> {
-    let catalog = &state.ring.as_ref().ok_or_else(starting)?.state.catalog;
+    let catalog = &state.replicas.ring.as_ref().ok_or_else(starting)?.state.catalog;
     let Some(user) = catalog.users.get(template.user) else {
         return Err(SqlError::new(SqlState::UndefinedObject, "the user was dropped"));
     };
@@ -202,10 +203,11 @@ fn session_context(
     template: &StatementTemplate,
     resolved: ResolvedTemplate,
 ) -> SqlResult<SessionContext> {
-    let catalog = &state.ring.as_ref().ok_or_else(starting)?.state.catalog;
+    let catalog = &state.replicas.ring.as_ref().ok_or_else(starting)?.state.catalog;
     let (pid, session_user) = (forwarded.backend_pid, &resolved.values.session_user);
-    let memory = state.budgets.guest(catalog, pid, template.user, session_user);
-    let transaction = |progress| Rc::new(Transaction::from_progress(state.own_group(), progress));
+    let memory = state.memory.budgets.guest(catalog, pid, template.user, session_user);
+    let transaction =
+        |progress| Rc::new(Transaction::from_progress(state.replicas.own_group(), progress));
     Ok(SessionContext {
         memory,
         user: template.user,

@@ -35,18 +35,25 @@ use basalt_shard::row_locks::Locker;
 use basalt_shard::sequences::LeadershipLost;
 use basalt_shard::transactions;
 
-use super::attempt::{AttemptOutcome, StatementAttempt, StatementResult};
-use super::finish_attempt::{buffer_large_writes, commit_large};
+use super::attempt::{
+    AttemptOutcome, StatementAttempt, StatementResult, has_lost_follower_snapshot, table_versions,
+};
+use super::finish_attempt::{buffer_large_writes, commit_large, in_doubt_conflict};
 use super::local_slice;
+use super::planning::must_wait_for_catalog;
+use super::route::must_take_global_snapshot;
 use super::statement::Statement;
-use super::streaming;
+use super::streaming::{self, outlives_schema_changes};
 use crate::cold::spill;
+use crate::env::Env;
 use crate::membership::readiness::wait_for_known_catalog;
 use crate::rebalance::admission;
+use crate::replicas::Replicas;
 use crate::rpc::message::WaitingSession;
 use crate::state::{InstanceHandle, State};
+use crate::txn::definitions::check_definitions;
 use crate::txn::lock_wait::wait_for_row;
-use crate::txn::write_admission::{self, WriteDelay};
+use crate::txn::write_admission::{self, WriteDelay, has_large_in_doubt};
 use crate::{memory, wait};
 
 /// The number of restarts after which a statement locks its tables against other writers.
@@ -132,8 +139,8 @@ pub async fn run(
     interrupt: &Interrupt,
     sink: &mut dyn RowSink,
 ) -> Option<StatementResult> {
-    let timeout = instance.borrow().config.times.leader_wait_timeout;
-    let mut deadline = instance.borrow().now.mono + timeout;
+    let timeout = instance.borrow().env.config.times.leader_wait_timeout;
+    let mut deadline = instance.borrow().env.now.mono + timeout;
     let mut exclusive = None;
     let (mut outdated, mut memory_retries, mut in_doubt_waits, mut deadlocks) = (0, 0, 0, 0);
     let mut locks = None;
@@ -143,7 +150,7 @@ pub async fn run(
             if let Err(error) = spill::wait_until_spilled(instance, id, interrupt).await {
                 return Some((Err(error), None));
             }
-            deadline = instance.borrow().now.mono + timeout;
+            deadline = instance.borrow().env.now.mono + timeout;
         }
         if let Err(error) = statement.begin_attempt(instance, interrupt).await {
             return Some((Err(error), None));
@@ -151,7 +158,7 @@ pub async fn run(
         if !instance.borrow().can_run_locally(statement.prepared) {
             return None;
         }
-        if instance.borrow().must_take_global_snapshot(&statement) {
+        if must_take_global_snapshot(&instance.borrow().replicas, &statement) {
             // The statement was routed while this was the only replica set.
             return Some((Err(SqlError::bucket_not_owned()), None));
         }
@@ -159,7 +166,7 @@ pub async fn run(
         let (uses, context) =
             (table_admission::uses_of(&statement.prepared.access, &reached), statement.context);
         let transaction = context.transaction.as_ref().map(|own| own.id());
-        if instance.borrow().blocked_table(transaction, uses.clone()).is_some() {
+        if instance.borrow().admission().blocked_table(transaction, uses.clone()).is_some() {
             // The holder of the table lock may need what this statement has locked so far.
             (exclusive, locks) = (None, None);
             let waiter = WaitingSession::from_context(context);
@@ -168,15 +175,15 @@ pub async fn run(
             if let Err(error) = waited.await {
                 return Some((Err(error), None));
             }
-            deadline = instance.borrow().now.mono + timeout;
-            if instance.borrow().leading_term().is_err() {
+            deadline = instance.borrow().env.now.mono + timeout;
+            if instance.borrow().replicas.leading_term().is_err() {
                 return None;
             }
             continue;
         }
         // Wait for write admission.
         loop {
-            let reason = instance.borrow().statement_delay(statement);
+            let reason = instance.borrow().admission().statement_delay(statement);
             // A statement that holds table or row locks, or whose transaction does, bypasses other
             // statements' exclusive locks, because those statements may be waiting for it.
             let bypasses_exclusive = || {
@@ -193,10 +200,10 @@ pub async fn run(
                 return Some((Err(error), None));
             }
             let is_paced = matches!(reason, WriteDelay::Migration | WriteDelay::ColdThrottle);
-            let is_late = instance.borrow().now.mono >= deadline && !is_paced;
+            let is_late = instance.borrow().env.now.mono >= deadline && !is_paced;
             if is_late
                 && (reason != WriteDelay::LargeTransaction
-                    || instance.borrow().has_large_in_doubt())
+                    || has_large_in_doubt(&instance.borrow().replicas))
             {
                 return Some((Err(reason.error()), None));
             }
@@ -205,24 +212,26 @@ pub async fn run(
                 return None;
             }
         }
-        if instance.borrow().must_wait_for_catalog(statement.prepared) {
+        if must_wait_for_catalog(&instance.borrow().replicas, statement.prepared) {
             if let Err(error) = wait_for_known_catalog(instance, interrupt).await {
                 return Some((Err(error), None));
             }
             continue;
         }
-        if let Err(error) = instance.borrow().check_definitions(statement.prepared, context) {
+        if let Err(error) =
+            check_definitions(&instance.borrow().replicas, statement.prepared, context)
+        {
             return Some((Err(error), None));
         }
         let writes = !statement.prepared.access.relations.writes.is_empty();
         if writes && outdated >= OPTIMISTIC_ATTEMPTS && exclusive.is_none() {
-            exclusive = Some(instance.borrow_mut().lock_exclusively(statement));
+            exclusive = Some(lock_exclusively(&mut instance.borrow_mut().env, statement));
         }
         let locker = locks.as_ref().map(|locks: &StatementLocks<'_>| locks.locker.id);
         let outcome = run_once(instance, statement, locker, interrupt, sink).await;
         if statement.prepared.access.effects.may_wait {
             // The time that its functions have waited does not count toward the timeout.
-            deadline = instance.borrow().now.mono + timeout;
+            deadline = instance.borrow().env.now.mono + timeout;
         }
         match outcome {
             AttemptOutcome::Finished(result) => return Some(result),
@@ -232,7 +241,7 @@ pub async fn run(
                 // The transactions that the handover waits for may need the locked tables.
                 exclusive = None;
                 admission::wait_for_gate(instance, interrupt).await;
-                deadline = instance.borrow().now.mono + timeout;
+                deadline = instance.borrow().env.now.mono + timeout;
             }
             // Stop retrying, because the statement's own memory may be the reason that its writes
             // do not fit.
@@ -249,7 +258,7 @@ pub async fn run(
             AttemptOutcome::InDoubt(transaction) => {
                 in_doubt_waits += 1;
                 if in_doubt_waits >= OPTIMISTIC_ATTEMPTS && exclusive.is_none() {
-                    exclusive = Some(instance.borrow_mut().lock_exclusively(statement));
+                    exclusive = Some(lock_exclusively(&mut instance.borrow_mut().env, statement));
                 }
                 let waited = write_admission::wait_for_resolution(
                     instance,
@@ -263,7 +272,7 @@ pub async fn run(
                 }
             }
             AttemptOutcome::Blocked(row) if row.wait == WaitPolicy::Fail => {
-                return Some((Err(instance.borrow().row_locked_error(row.key.0)), None));
+                return Some((Err(row_locked_error(&instance.borrow().replicas, row.key.0)), None));
             }
             // The row was locked between two slices. Restart to skip it and find other rows.
             AttemptOutcome::Blocked(row) if row.wait == WaitPolicy::Skip => {
@@ -290,7 +299,7 @@ pub async fn run(
                     deadlocks += 1;
                     locks = None;
                 }
-                deadline = instance.borrow().now.mono + timeout;
+                deadline = instance.borrow().env.now.mono + timeout;
             }
         }
         sink.restart();
@@ -308,10 +317,10 @@ struct StatementLocks<'a> {
 impl<'a> StatementLocks<'a> {
     fn new(shared: &'a InstanceHandle, context: &SessionContext) -> StatementLocks<'a> {
         let state = &mut *shared.borrow_mut();
-        let instance = state.instance_id();
+        let instance = state.env.instance_id();
         match &context.transaction {
             Some(transaction) => {
-                let progress = transaction.progress(state.own_group());
+                let progress = transaction.progress(state.replicas.own_group());
                 StatementLocks {
                     instance: shared,
                     locker: Locker::for_statement(progress),
@@ -385,7 +394,7 @@ pub async fn run_attempt(
         }
         let turn = {
             let state = &mut *instance.borrow_mut();
-            state.query.scheduler.enqueue(&state.spawner)
+            state.env.scheduler.enqueue(&state.env.spawner)
         };
         if turn.await.is_none() {
             break AttemptOutcome::LeadershipLost;
@@ -402,7 +411,7 @@ pub async fn run_attempt(
     }
     // Only an unfinished execution has rows to free. If the term has ended meanwhile, the log index
     // that its error depends on may name another entry.
-    let term = instance.borrow().shard.as_ref().and_then(|shard| shard.leader_term());
+    let term = instance.borrow().replicas.shard.as_ref().and_then(|shard| shard.leader_term());
     let is_deposed = attempt.get_mut().term.is_some_and(|began| Some(began) != term);
     match end {
         AttemptOutcome::Finished((Err(_), Some(_))) if is_deposed => AttemptOutcome::LeadershipLost,
@@ -425,6 +434,20 @@ async fn finish_large(
     }
 }
 
+/// Returns the `55P03` error for a `NOWAIT` statement that found a locked row in `table`.
+pub fn row_locked_error(replicas: &Replicas, table: TableId) -> SqlError {
+    let table = replicas.ring.as_ref().and_then(|ring| ring.state.catalog.by_id(table));
+    let name = table.map_or("", |table| &table.name);
+    let message = format!("could not obtain lock on row in relation \"{name}\"");
+    SqlError::new(SqlState::LockNotAvailable, message)
+}
+
+/// Locks the statement's tables against other writers until the returned guard is dropped.
+fn lock_exclusively(env: &mut Env, statement: Statement<'_>) -> Rc<BTreeSet<TableId>> {
+    basalt_runtime::sometimes!("statement: takes an exclusive table lock");
+    env.scheduler.lock_tables(statement.known_tables())
+}
+
 impl State {
     /// Returns whether `statement` can run on this instance, and no lock or limit delays it.
     #[inline(always)]
@@ -433,20 +456,20 @@ impl State {
         let transaction = context.transaction.as_ref().map(|own| own.id());
         let reached = side_effects.reached_tables.borrow();
         self.can_run_locally(prepared)
-            && self.write_delay(&prepared.access, &reached).is_none()
-            && !self.waits_for_table(transaction, &prepared.access, &reached)
+            && self.admission().write_delay(&prepared.access, &reached).is_none()
+            && !self.admission().waits_for_table(transaction, &prepared.access, &reached)
     }
 
     /// Checks that `attempt` may continue after other tasks have run. Returns its outcome if it may
     /// not, for example after a loss of leadership.
     pub fn check_attempt(&self, attempt: &StatementAttempt<'_>) -> Option<AttemptOutcome> {
         if attempt.term.is_some()
-            && self.shard.as_ref().and_then(|s| s.leader_term()) != attempt.term
+            && self.replicas.shard.as_ref().and_then(|s| s.leader_term()) != attempt.term
         {
             basalt_runtime::sometimes!("statement: leadership lost between two slices");
             return Some(AttemptOutcome::LeadershipLost);
         }
-        if self.has_lost_follower_snapshot(attempt) {
+        if has_lost_follower_snapshot(&self.replicas, attempt) {
             basalt_runtime::sometimes!("follower: snapshot lost between two slices");
             return Some(AttemptOutcome::Outdated);
         }
@@ -462,8 +485,8 @@ impl State {
         if attempt
             .snapshot_pin
             .as_ref()
-            .is_some_and(|held| held.table_versions != self.table_versions(attempt))
-            && !self.outlives_schema_changes(attempt)
+            .is_some_and(|held| held.table_versions != table_versions(&self.replicas, attempt))
+            && !outlives_schema_changes(&self.replicas, attempt)
         {
             basalt_runtime::sometimes!("statement: table redefined between two slices");
             return Some(AttemptOutcome::Outdated);
@@ -483,7 +506,9 @@ impl State {
         if let Some(outcome) = self.admit_reached_tables(attempt) {
             return Poll::Ready(outcome);
         }
-        if let Some(transaction) = self.in_doubt_conflict(attempt, advanced.is_pending()) {
+        if let Some(transaction) =
+            in_doubt_conflict(&self.replicas, &self.transactions, attempt, advanced.is_pending())
+        {
             basalt_runtime::sometimes!("statement: read conflicts with a prepared transaction");
             return Poll::Ready(AttemptOutcome::InDoubt(transaction));
         }
@@ -505,14 +530,14 @@ impl State {
             // A statement removes the entries of global indexes without reading them, so no read
             // has found out whether their buckets are local.
             Poll::Ready(Ok(outcome))
-                if !outcome.writes.is_empty() && !self.owns_all_of(&outcome.writes) =>
+                if !outcome.writes.is_empty() && !self.replicas.owns_all_of(&outcome.writes) =>
             {
                 advanced = Poll::Ready(Err(SqlError::bucket_not_owned()));
             }
             _ => {}
         }
         match advanced {
-            Poll::Pending if self.yields_to_handover(attempt) => {
+            Poll::Pending if self.admission().yields_to_handover(attempt) => {
                 Poll::Ready(AttemptOutcome::HeldBack)
             }
             Poll::Pending => {
@@ -547,7 +572,7 @@ impl State {
                 {
                     return Poll::Ready(AttemptOutcome::Blocked(row));
                 }
-                let wait = self.uncommitted_index(attempt.observed);
+                let wait = self.replicas.uncommitted_index(attempt.observed);
                 if let Some(end) = self.lock_result_rows(attempt, wait) {
                     return Poll::Ready(end);
                 }
@@ -557,27 +582,13 @@ impl State {
         }
     }
 
-    /// Returns the `55P03` error for a `NOWAIT` statement that found a locked row in `table`.
-    pub fn row_locked_error(&self, table: TableId) -> SqlError {
-        let table = self.ring.as_ref().and_then(|ring| ring.state.catalog.by_id(table));
-        let name = table.map_or("", |table| &table.name);
-        let message = format!("could not obtain lock on row in relation \"{name}\"");
-        SqlError::new(SqlState::LockNotAvailable, message)
-    }
-
     /// Returns whether the statement's transaction may hold row locks that block others.
     fn has_locks(&self, context: &SessionContext) -> bool {
         context.transaction.as_ref().is_some_and(|transaction| {
             // It may hold locks on other replica sets, which the blocking statement could be
             // waiting for indirectly.
-            transaction.progress(self.own_group()).has_other_participants
+            transaction.progress(self.replicas.own_group()).has_other_participants
                 || self.transactions.locks.held_by(transaction.id()) > 0
         })
-    }
-
-    /// Locks the statement's tables against other writers until the returned guard is dropped.
-    fn lock_exclusively(&mut self, statement: Statement<'_>) -> Rc<BTreeSet<TableId>> {
-        basalt_runtime::sometimes!("statement: takes an exclusive table lock");
-        self.query.scheduler.lock_tables(statement.known_tables())
     }
 }

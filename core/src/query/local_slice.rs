@@ -262,13 +262,14 @@ impl<S: StoreAccess> Reader for LocalReader<'_, S> {
             .host
             .instance
             .borrow()
+            .replicas
             .shard
             .as_ref()
             .is_some_and(|shard| shard.ledger.owns_all())
     }
 
     fn prefers_bucket(&self, bucket: BucketId) -> bool {
-        self.fiber.host.instance.borrow().owns(bucket)
+        self.fiber.host.instance.borrow().replicas.owns(bucket)
     }
 
     fn lock_row(

@@ -9,7 +9,8 @@ use basalt_types::privilege::RoleAttribute;
 use super::planning::refresh_catalog;
 use crate::errors::starting;
 use crate::monitor::activity::collect_from_all;
-use crate::state::{InstanceHandle, State};
+use crate::replicas::Replicas;
+use crate::state::InstanceHandle;
 use crate::wait;
 
 /// Returns the database `name`, or the default one for `None`, for a new session of `user`. Waits
@@ -26,7 +27,7 @@ pub async fn open_database(
 ) -> SqlResult<SessionDatabase> {
     let mut is_current = false;
     loop {
-        let found = instance.borrow().try_open_database(user, name);
+        let found = try_open_database(&instance.borrow().replicas, user, name);
         match found {
             Ok(Some(database)) => return Ok(database),
             Ok(None) => {
@@ -43,24 +44,18 @@ pub async fn open_database(
     }
 }
 
-impl State {
-    /// Does the work of [`open_database`], but returns `None` instead of waiting.
-    fn try_open_database(
-        &self,
-        user: UserId,
-        name: Option<&str>,
-    ) -> SqlResult<Option<SessionDatabase>> {
-        let ring = &self.ring.as_ref().ok_or_else(starting)?.state;
-        let def = find_database(&ring.catalog, user, name)?;
-        let settings = ring.catalog.users.defaults.for_session(user, def.id).into_iter().collect();
-        let database = SessionDatabase {
-            id: def.id,
-            name: def.name.as_str().into(),
-            ctype: def.ctype,
-            settings,
-        };
-        Ok((!ring.drafts.excludes(def.id)).then_some(database))
-    }
+/// Does the work of [`open_database`], but returns `None` instead of waiting.
+fn try_open_database(
+    replicas: &Replicas,
+    user: UserId,
+    name: Option<&str>,
+) -> SqlResult<Option<SessionDatabase>> {
+    let ring = &replicas.ring.as_ref().ok_or_else(starting)?.state;
+    let def = find_database(&ring.catalog, user, name)?;
+    let settings = ring.catalog.users.defaults.for_session(user, def.id).into_iter().collect();
+    let database =
+        SessionDatabase { id: def.id, name: def.name.as_str().into(), ctype: def.ctype, settings };
+    Ok((!ring.drafts.excludes(def.id)).then_some(database))
 }
 
 fn find_database<'a>(
@@ -96,7 +91,7 @@ fn find_database<'a>(
 /// `28000` without `LOGIN`. Unless the role is a superuser, also `53200` if the instance is out of
 /// memory, `53300` above a connection limit, and `42501` without `CONNECT`.
 pub async fn admit(instance: &InstanceHandle, user: UserId, database: DatabaseId) -> SqlResult<()> {
-    let ring = instance.borrow().ring.as_ref().ok_or_else(starting)?.in_database(database);
+    let ring = instance.borrow().replicas.ring.as_ref().ok_or_else(starting)?.in_database(database);
     let (catalog, def) = (&ring.catalog, ring.catalog.database()?);
     let name = catalog.users.name(user);
     let Some(role) = catalog.users.get(user).filter(|role| role.has(RoleAttribute::Login)) else {
@@ -106,10 +101,13 @@ pub async fn admit(instance: &InstanceHandle, user: UserId, database: DatabaseId
     if role.is_superuser() {
         return Ok(());
     }
-    let admitted = instance.borrow().admit_session();
+    let admitted = {
+        let state = &*instance.borrow();
+        state.memory.admit_session(&state.env, &state.replicas)
+    };
     if admitted.is_err() {
         tracing::warn!(role = name, "connection rejected: out of memory");
-        instance.borrow_mut().monitor.collector.metrics.connections_refused += 1;
+        instance.borrow_mut().env.collector.metrics.connections_refused += 1;
         return admitted;
     }
     let sessions = match role.connection_limit >= 0 || def.connection_limit >= 0 {

@@ -41,15 +41,18 @@ pub async fn run<T>(
     interrupt.check()?;
     let memory = Memory::new(usize::MAX, &context.memory);
     // The parser and the planner charge only a part of their work, so their slices are shorter.
-    let slice = Slice::new(instance.borrow().config.limits.slice_rows.min(SLICE_ROWS / 4));
+    let slice = Slice::new(instance.borrow().env.config.limits.slice_rows.min(SLICE_ROWS / 4));
     let sliced = || {
         let needed = planning_bytes(sql);
-        instance.borrow().admit_planning(needed, Some(&memory))?;
+        {
+            let state = &*instance.borrow();
+            state.memory.admit_planning(&state.env, &state.replicas, needed, Some(&memory))?;
+        }
         work()
     };
     let host = FiberHost { instance, interrupt, budget: &context.memory, hooks: None };
     let output = host.run(|_| slice.work().track(sliced)).await;
-    instance.borrow().charge_slice(&slice);
+    instance.borrow().env.charge_slice(&slice);
     drop(ticket);
     output?
 }
@@ -64,15 +67,15 @@ pub fn longest_statement(body: &str) -> &str {
 /// Joins the queue, and returns the ticket once no earlier one is left.
 async fn wait_in_queue(instance: &InstanceHandle) -> Rc<Ticket> {
     let own = Rc::new(Ticket::default());
-    instance.borrow_mut().query.scheduler.long_texts.push_back(Rc::downgrade(&own));
+    instance.borrow_mut().env.scheduler.long_texts.push_back(Rc::downgrade(&own));
     loop {
         let woken = {
             let state = &mut *instance.borrow_mut();
-            let queue = &mut state.query.scheduler.long_texts;
+            let queue = &mut state.env.scheduler.long_texts;
             queue.retain(|ticket| ticket.strong_count() > 0);
             let earlier = queue.iter().take_while(|ticket| ticket.as_ptr() != Rc::as_ptr(&own));
             let Some(previous) = earlier.last().and_then(Weak::upgrade) else { return own };
-            let (woken, resolver) = state.spawner.completion();
+            let (woken, resolver) = state.env.spawner.completion();
             previous.borrow_mut().push(resolver);
             woken
         };

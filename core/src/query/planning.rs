@@ -22,16 +22,83 @@ use basalt_planner::{prepare, with_canonical_literals};
 use basalt_session::{Interrupt, SessionContext, is_long_text};
 use basalt_types::{Datum, SqlType};
 
-use super::catalog_view::{CatalogView, StateRef};
+use super::catalog_view::{CatalogView, StateRef, statistics_version};
 use super::long_text;
 use super::routine_check::{check_routine, new_routine};
+use crate::analyze::state::AnalyzeState;
 use crate::errors::stale_catalog;
 use crate::membership::readiness;
+use crate::replicas::Replicas;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, unless_interrupted};
 
 /// A catalog refresh may take the leader wait timeout divided by this number.
 const REFRESH_TIMEOUT_DIVISOR: u32 = 4;
+
+/// Returns whether the statistics that `basis` refers to are still the current ones.
+fn has_statistics_of(replicas: &Replicas, analyze: &AnalyzeState, basis: &Basis) -> bool {
+    basis
+        .tables
+        .iter()
+        .all(|(table, version)| statistics_version(replicas, analyze, *table) == *version)
+}
+
+/// Returns the key in the plan cache of the plan for any parameter values.
+#[inline]
+fn plan_key(
+    replicas: &Replicas,
+    context: &SessionContext,
+    sql: &str,
+    types: &[SqlType],
+) -> SqlResult<CacheKey> {
+    let settings = context.settings.borrow();
+    Ok(CacheKey {
+        text: sql.into(),
+        params: types.to_vec(),
+        search_path: context.search_path.clone(),
+        catalog_version: replicas.ring_for(context)?.catalog.version,
+        database: context.database,
+        user: context.user,
+        style: context.values.style.clone(),
+        is_replica_session: settings.is_replica_session(),
+        settings: settings.planner(),
+        class: Vec::new(),
+    })
+}
+
+/// Returns the error that a session gets if planning has failed with `error`. With a stale
+/// catalog, any error other than a syntax error may be spurious.
+pub fn planning_error(replicas: &Replicas, error: SqlError) -> SqlError {
+    if error.state == SqlState::SyntaxError || replicas.caught_up {
+        return error;
+    }
+    stale_catalog_error(&error)
+}
+
+/// Requests the statistics of the tables in the new `plan`.
+fn request_statistics(analyze: &mut AnalyzeState, plan: &Prepared) {
+    let tables = plan.basis.0.iter().flat_map(|basis| &basis.tables);
+    analyze.wanted.extend(tables.map(|(table, _)| *table));
+}
+
+/// Fails if a restore is in progress, unless `plan` may run meanwhile.
+#[inline]
+fn check_restore(replicas: &Replicas, context: &SessionContext, plan: &Prepared) -> SqlResult<()> {
+    if replicas.ring.as_ref().is_some_and(|ring| ring.state.slots.restore.is_none()) {
+        return Ok(());
+    }
+    let ring = replicas.ring_for(context)?;
+    match is_allowed_during_restore(plan, &ring.catalog) {
+        true => Ok(()),
+        false => ring.slots.check_not_restoring(),
+    }
+}
+
+/// Returns whether the statement uses stored rows, which may be newer than the local catalog.
+#[inline]
+pub fn must_wait_for_catalog(replicas: &Replicas, prepared: &Prepared) -> bool {
+    replicas.is_catalog_behind() && !reads_ring_only(prepared)
+}
 
 impl State {
     /// Plans a statement and checks the user's privileges, or fetches the plan from the cache.
@@ -43,7 +110,7 @@ impl State {
         sql: &str,
         types: &[SqlType],
     ) -> SqlResult<Arc<Prepared>> {
-        let key = self.plan_key(context, sql, types)?;
+        let key = plan_key(&self.replicas, context, sql, types)?;
         self.prepare_for(context, &key, &[], u64::MAX).expect("planning has no limit")
     }
 
@@ -58,7 +125,7 @@ impl State {
         if is_long_text(sql) {
             return None;
         }
-        match self.plan_key(context, sql, types) {
+        match plan_key(&self.replicas, context, sql, types) {
             Ok(key) => self.prepare_for(context, &key, &[], ATTEMPT_STEPS),
             Err(error) => Some(Err(error)),
         }
@@ -83,14 +150,14 @@ impl State {
         basis: &Basis,
         params: &[Datum],
     ) -> Option<Arc<Prepared>> {
-        let is_current =
-            self.has_statistics_of(basis) && basis.settings == context.settings.borrow().planner();
+        let is_current = has_statistics_of(&self.replicas, &self.analyze, basis)
+            && basis.settings == context.settings.borrow().planner();
         // A long text is not cached, so it would be planned for each execution, and in one turn.
         if is_current && basis.guards.is_empty() || is_long_text(&prepared.text) {
             return None;
         }
         // Planning the text again must not change its meaning.
-        let version = self.ring_for(context).ok()?.catalog.version;
+        let version = self.replicas.ring_for(context).ok()?.catalog.version;
         if basis.user != context.user
             || is_draft_version(version)
             || !basalt_session::runner::is_current(prepared, version, context)
@@ -101,46 +168,18 @@ impl State {
         let (sql, types) = (&prepared.text, &prepared.declared_params);
         let generic =
             if is_current { prepared.clone() } else { self.prepare(context, sql, types).ok()? };
-        let values = KnownValues { params, now: self.now.wall.since_2000() };
+        let values = KnownValues { params, now: self.env.now.wall.since_2000() };
         let class = generic.basis.0.as_ref().map_or(Vec::new(), |basis| basis.class_of(values));
         if class.is_empty() {
             return Some(generic);
         }
-        let key = CacheKey { class, ..self.plan_key(context, sql, types).ok()? };
+        let key = CacheKey { class, ..plan_key(&self.replicas, context, sql, types).ok()? };
         if let Some(planned) = self.prepare_for(context, &key, params, 2 * TURN_STEPS) {
             return planned.ok();
         }
         // A better plan for these values is not worth a stall, now or at the next execution.
         self.query.resources.plans.insert(key, generic.clone());
         Some(generic)
-    }
-
-    /// Returns whether the statistics that `basis` refers to are still the current ones.
-    fn has_statistics_of(&self, basis: &Basis) -> bool {
-        basis.tables.iter().all(|(table, version)| self.statistics_version(*table) == *version)
-    }
-
-    /// Returns the key in the plan cache of the plan for any parameter values.
-    #[inline]
-    fn plan_key(
-        &self,
-        context: &SessionContext,
-        sql: &str,
-        types: &[SqlType],
-    ) -> SqlResult<CacheKey> {
-        let settings = context.settings.borrow();
-        Ok(CacheKey {
-            text: sql.into(),
-            params: types.to_vec(),
-            search_path: context.search_path.clone(),
-            catalog_version: self.ring_for(context)?.catalog.version,
-            database: context.database,
-            user: context.user,
-            style: context.values.style.clone(),
-            is_replica_session: settings.is_replica_session(),
-            settings: settings.planner(),
-            class: Vec::new(),
-        })
     }
 
     /// Returns the plan with `key` for the parameter values `params`, which are empty for the plan
@@ -155,19 +194,22 @@ impl State {
     ) -> Option<SqlResult<Arc<Prepared>>> {
         let known = self.query.resources.plans.get(key);
         let is_current = |plan: &Arc<Prepared>| {
-            plan.basis.0.as_ref().is_none_or(|basis| self.has_statistics_of(basis))
+            plan.basis
+                .0
+                .as_ref()
+                .is_none_or(|basis| has_statistics_of(&self.replicas, &self.analyze, basis))
         };
         if let Some(plan) = known.filter(is_current) {
-            self.monitor.collector.metrics.plan_cache_hits += 1;
-            return Some(self.check_restore(context, &plan).map(|()| plan));
+            self.env.collector.metrics.plan_cache_hits += 1;
+            return Some(check_restore(&self.replicas, context, &plan).map(|()| plan));
         }
         let budget = StepBudget::for_one_turn(steps_max);
         let planned = budget.track(|| {
             // The text may have been built by a routine, or forwarded by another instance.
-            self.admit_text(&key.text)?;
+            self.memory.admit_text(&self.env, &self.replicas, &key.text)?;
             plan(StateRef::Borrowed(self), context, &key.text, &key.params, params)
         });
-        self.query.scheduler.count_steps(budget.spent());
+        self.env.scheduler.count_steps(budget.spent());
         (!budget.is_exceeded()).then(|| self.add_plan(context, key.clone(), planned))
     }
 
@@ -178,14 +220,14 @@ impl State {
         key: CacheKey,
         planned: SqlResult<Prepared>,
     ) -> SqlResult<Arc<Prepared>> {
-        self.monitor.collector.metrics.plan_cache_misses += 1;
+        self.env.collector.metrics.plan_cache_misses += 1;
         let plan = Arc::new(planned?);
-        self.request_statistics(&plan);
+        request_statistics(&mut self.analyze, &plan);
         // Do not cache DDL plans, because they can embed the session user and are rarely repeated.
         if !matches!(plan.plan, Plan::Ddl(..)) && !is_draft_version(key.catalog_version) {
             self.query.resources.plans.insert(key, plan.clone());
         }
-        self.check_restore(context, &plan).map(|()| plan)
+        check_restore(&self.replicas, context, &plan).map(|()| plan)
     }
 
     /// Returns the result `planned` for a session, after checking the body of a routine that it
@@ -202,35 +244,7 @@ impl State {
             })?;
             Ok(prepared)
         });
-        checked.map_err(|error| self.planning_error(error))
-    }
-
-    /// Returns the error that a session gets if planning has failed with `error`. With a stale
-    /// catalog, any error other than a syntax error may be spurious.
-    pub fn planning_error(&self, error: SqlError) -> SqlError {
-        if error.state == SqlState::SyntaxError || self.membership.caught_up {
-            return error;
-        }
-        stale_catalog_error(&error)
-    }
-
-    /// Requests the statistics of the tables in the new `plan`.
-    fn request_statistics(&mut self, plan: &Prepared) {
-        let tables = plan.basis.0.iter().flat_map(|basis| &basis.tables);
-        self.analyze.wanted.extend(tables.map(|(table, _)| *table));
-    }
-
-    /// Fails if a restore is in progress, unless `plan` may run meanwhile.
-    #[inline]
-    fn check_restore(&self, context: &SessionContext, plan: &Prepared) -> SqlResult<()> {
-        if self.ring.as_ref().is_some_and(|ring| ring.state.slots.restore.is_none()) {
-            return Ok(());
-        }
-        let ring = self.ring_for(context)?;
-        match is_allowed_during_restore(plan, &ring.catalog) {
-            true => Ok(()),
-            false => ring.slots.check_not_restoring(),
-        }
+        checked.map_err(|error| planning_error(&self.replicas, error))
     }
 
     /// Implements [`basalt_session::Engine::with_canonical_literals`].
@@ -239,7 +253,7 @@ impl State {
         context: &SessionContext,
         prepared: &Prepared,
     ) -> Option<String> {
-        let ring = self.ring_for(context).ok()?;
+        let ring = self.replicas.ring_for(context).ok()?;
         let parsed = basalt_parser::parse_cached(&prepared.text).ok()??;
         let bind = BindContext {
             definition: None,
@@ -253,12 +267,6 @@ impl State {
         with_canonical_literals(&parsed.stmt, &source, bind, prepared.params.clone())
     }
 
-    /// Returns whether the statement uses stored rows, which may be newer than the local catalog.
-    #[inline]
-    pub fn must_wait_for_catalog(&self, prepared: &Prepared) -> bool {
-        self.is_catalog_behind() && !reads_ring_only(prepared)
-    }
-
     /// Returns whether this instance can execute the statement against its local state: it reads
     /// only system tables, or this instance is its replica set's leader.
     #[inline(always)]
@@ -266,7 +274,7 @@ impl State {
         match &prepared.plan {
             Plan::Ddl(..) | Plan::Access(_) | Plan::AlterSystem(_) => false,
             _ if needs_host(prepared) => false,
-            _ if self.ring.is_none() => false,
+            _ if self.replicas.ring.is_none() => false,
             _ if reads_ring_only(prepared) => true,
             _ => self.is_shard_leader(),
         }
@@ -286,13 +294,17 @@ pub async fn prepare_long(
     let work = || {
         let tokens = basalt_session::count_tokens(sql);
         // Nothing may yield between this key and the catalog that the planner takes.
-        let key = instance.borrow().plan_key(context, sql, types)?;
+        let key = plan_key(&instance.borrow().replicas, context, sql, types)?;
         Ok((plan(state, context, &key.text, types, &[]), key, tokens))
     };
     let (planned, key, tokens) = long_text::run(instance, context, sql, interrupt, work).await?;
     let prepared = instance.borrow_mut().add_plan(context, key, planned)?;
     if is_long_text(sql) {
-        instance.borrow().budgets.plans.reserve_uncached(&context.memory, &prepared, tokens)?;
+        instance.borrow().memory.budgets.plans.reserve_uncached(
+            &context.memory,
+            &prepared,
+            tokens,
+        )?;
     }
     if let Some(def) = new_routine(&prepared) {
         let check_type = |context: &SessionContext, sql: &str| {
@@ -320,8 +332,8 @@ fn plan(
     types: &[SqlType],
     params: &[Datum],
 ) -> SqlResult<Prepared> {
-    let ring = state.with(|state| state.shared_ring_for(context))?;
-    let committed = state.with(|state| state.committed_catalog(context.database));
+    let ring = state.with(|state| state.replicas.shared_ring_for(context))?;
+    let committed = state.with(|state| state.replicas.committed_catalog(context.database));
     let catalog = catalog_view(state, &ring, context, params);
     let Some(parsed) = basalt_parser::parse_cached(sql)? else {
         return Err(SqlError::internal("cannot plan an empty statement"));
@@ -366,8 +378,8 @@ fn catalog_view<'a>(
         ring,
         state,
         settings: settings.planner(),
-        values: KnownValues { params, now: state.with(|state| state.now.wall.since_2000()) },
-        is_distributed: state.with(|state| state.sole_owner(context.database).is_none()),
+        values: KnownValues { params, now: state.with(|state| state.env.now.wall.since_2000()) },
+        is_distributed: state.with(|state| state.replicas.sole_owner(context.database).is_none()),
         is_replica_session: settings.is_replica_session(),
         session_user: &context.values.session_user,
         lookups: RefCell::default(),
@@ -421,13 +433,14 @@ pub async fn refresh_catalog(
     let (version, deadline) = {
         let state = instance.borrow();
         (
-            state.catalog_version(),
-            state.now.mono + state.config.times.leader_wait_timeout / REFRESH_TIMEOUT_DIVISOR,
+            state.replicas.catalog_version(),
+            state.env.now.mono
+                + state.env.config.times.leader_wait_timeout / REFRESH_TIMEOUT_DIVISOR,
         )
     };
     let reached = async { readiness::sync_with_ring(instance, deadline).await.is_some() };
     match unless_interrupted(interrupt, reached).await {
-        Some(true) if instance.borrow().catalog_version() == version => {
+        Some(true) if instance.borrow().replicas.catalog_version() == version => {
             if cause.is_table_changed() {
                 // The local catalog is current, so the replica set has yet to apply the change.
                 // Wait briefly before the retry.

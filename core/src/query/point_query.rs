@@ -15,9 +15,48 @@ use basalt_shard::reader::StoreReader;
 use basalt_types::Datum;
 
 use super::attempt::StatementResult;
+use super::state::QueryState;
 use crate::errors::starting;
+use crate::replicas::Replicas;
 use crate::state::State;
 use crate::txn::reached_tables::ReachedTables;
+
+/// Returns whether a prepared transaction may change the row that `plan` finds with `params`.
+fn is_row_in_doubt(
+    replicas: &Replicas,
+    query: &mut QueryState,
+    plan: &PointPlan,
+    params: &[Datum],
+) -> bool {
+    let Some(shard) = replicas.shard.as_ref().filter(|shard| shard.ledger.has_prepared()) else {
+        return false;
+    };
+    let buffer = &mut query.resources.key;
+    match key_encoding::locate(&plan.table, &plan.key, params, buffer) {
+        Ok(Some(bucket)) => shard.ledger.writer_of(plan.table.id, bucket, buffer).is_some(),
+        Ok(None) | Err(_) => false,
+    }
+}
+
+/// Executes the primary key lookup `plan` with `params` at the timestamp `at`, without regard to
+/// transactions, and sends the row to `sink`. Returns `None` if the row must be read from disk.
+pub fn point(
+    replicas: &Replicas,
+    query: &mut QueryState,
+    plan: &PointPlan,
+    params: &[Datum],
+    at: Timestamp,
+    sink: &mut dyn RowSink,
+) -> Option<StatementResult> {
+    let (Some(ring), Some(shard)) = (&replicas.ring, &replicas.shard) else {
+        return Some((Err(starting()), None));
+    };
+    let reader = StoreReader::new(Some(shard), &ring.state, UserId(0), &[], at);
+    let sent = reader.point(plan, params, &mut query.resources.key, sink);
+    let observed = reader.observed();
+    let is_done = sent.is_ok() || reader.take_wait().is_none();
+    is_done.then(|| (sent.map(CommandTag::Select), replicas.uncommitted_index(observed)))
+}
 
 impl State {
     /// Executes a primary key lookup without the general executor, and sends the row to `sink`.
@@ -32,9 +71,9 @@ impl State {
         let Plan::Point(plan) = &call.prepared.plan else { return None };
         let touches = &call.prepared.access;
         match &call.context.transaction {
-            _ if self.is_row_in_doubt(plan, call.params) => None,
+            _ if is_row_in_doubt(&self.replicas, &mut self.query, plan, call.params) => None,
             _ if basalt_runtime::buggify!("statement: a point read takes the general path") => None,
-            None => self.point(plan, call.params, Timestamp::MAX, sink),
+            None => point(&self.replicas, &mut self.query, plan, call.params, Timestamp::MAX, sink),
             Some(_) if touches.locks_any_rows() || touches.relations.reads_sequence => None,
             Some(transaction) => self.point_in_transaction(transaction, plan, call, sink),
         }
@@ -51,41 +90,13 @@ impl State {
     ) -> bool {
         let Plan::Point(plan) = &prepared.plan else { return false };
         self.is_shard_leader()
-            && !self.is_catalog_behind()
-            && !self.is_row_in_doubt(plan, params)
-            && !self.waits_for_table(None, &prepared.access, &ReachedTables::default())
-            && matches!(self.point(plan, params, Timestamp::MAX, sink), Some((Ok(_), None)))
-    }
-
-    /// Returns whether a prepared transaction may change the row that `plan` finds with `params`.
-    fn is_row_in_doubt(&mut self, plan: &PointPlan, params: &[Datum]) -> bool {
-        let Some(shard) = self.shard.as_ref().filter(|shard| shard.ledger.has_prepared()) else {
-            return false;
-        };
-        let buffer = &mut self.query.resources.key;
-        match key_encoding::locate(&plan.table, &plan.key, params, buffer) {
-            Ok(Some(bucket)) => shard.ledger.writer_of(plan.table.id, bucket, buffer).is_some(),
-            Ok(None) | Err(_) => false,
-        }
-    }
-
-    /// Executes the primary key lookup `plan` with `params` at the timestamp `at`, without regard to
-    /// transactions, and sends the row to `sink`. Returns `None` if the row must be read from disk.
-    pub fn point(
-        &mut self,
-        plan: &PointPlan,
-        params: &[Datum],
-        at: Timestamp,
-        sink: &mut dyn RowSink,
-    ) -> Option<StatementResult> {
-        let (Some(ring), Some(shard)) = (&self.ring, &self.shard) else {
-            return Some((Err(starting()), None));
-        };
-        let reader = StoreReader::new(Some(shard), &ring.state, UserId(0), &[], at);
-        let sent = reader.point(plan, params, &mut self.query.resources.key, sink);
-        let observed = reader.observed();
-        let is_done = sent.is_ok() || reader.take_wait().is_none();
-        is_done.then(|| (sent.map(CommandTag::Select), self.uncommitted_index(observed)))
+            && !self.replicas.is_catalog_behind()
+            && !is_row_in_doubt(&self.replicas, &mut self.query, plan, params)
+            && !self.admission().waits_for_table(None, &prepared.access, &ReachedTables::default())
+            && matches!(
+                point(&self.replicas, &mut self.query, plan, params, Timestamp::MAX, sink),
+                Some((Ok(_), None))
+            )
     }
 
     /// Executes the primary key lookup `plan`, with the parameters of `call`, and sends the row to
@@ -98,14 +109,14 @@ impl State {
         call: &Call<'_>,
         sink: &mut dyn RowSink,
     ) -> Option<StatementResult> {
-        let group = self.own_group();
+        let group = self.replicas.own_group();
         let progress = transaction.progress(group);
         let tables = call.prepared.access.tables();
         let at = match self.begin_statement_in(Some(&call.context.memory), &progress, tables) {
             Ok(at) => at,
             Err(error) => return Some((Err(error), None)),
         };
-        let (Some(ring), Some(shard)) = (&self.ring, &self.shard) else {
+        let (Some(ring), Some(shard)) = (&self.replicas.ring, &self.replicas.shard) else {
             return Some((Err(starting()), None));
         };
         let earlier = || self.transactions.reads_of(progress.id);
@@ -133,6 +144,6 @@ impl State {
             (Err(_), _) => transaction.record_response(group),
         }
         let tag = sent.and_then(|rows| recorded.map(|()| CommandTag::Select(rows)));
-        Some((tag, self.uncommitted_index(observed)))
+        Some((tag, self.replicas.uncommitted_index(observed)))
     }
 }

@@ -14,20 +14,23 @@ use basalt_consensus::group::commit_waiters::EntryOutcome;
 use basalt_planner::bind::is_temporary;
 use basalt_runtime::Mono;
 use basalt_session::{Interrupt, SessionContext};
-use basalt_shard::sequences::row_location;
+use basalt_shard::sequences::{SequenceRef, row_location};
 use basalt_types::lock_tag::TableLockMode;
+use basalt_types::schema::TableDef;
 use basalt_types::sequence::SequenceValue;
 
 use super::fiber::FiberHost;
+use super::state::QueryState;
 use crate::ddl::message::{SequenceOperation, SequenceRequest};
 use crate::ddl::owners::Owners;
 use crate::errors::{self, outcome_unknown};
 use crate::logical::read_only::is_worker;
 use crate::membership::readiness::wait_for_known_catalog;
+use crate::replicas::Replicas;
 use crate::rpc::client;
 use crate::rpc::message::{RequestKind, ResponseKind, WaitingSession};
 use crate::rpc::pending_requests::RpcOutcome;
-use crate::state::{InstanceHandle, State};
+use crate::state::InstanceHandle;
 use crate::txn::message::ShardRequest;
 use crate::txn::table_admission::wait_for_tables;
 use crate::wait;
@@ -56,21 +59,21 @@ pub async fn next_values(
         return owners.change_sequence(sequence, operation).await;
     }
     let (instance, cached) = (host.instance, &context.routines.sequence_values);
-    let version = instance.borrow().catalog_version();
+    let version = instance.borrow().replicas.catalog_version();
     let current = context.sequences.borrow().current_value(sequence);
     let mut values =
         cached.borrow_mut().take(sequence, count, version, current).unwrap_or_default();
     if !values.is_empty() {
         basalt_runtime::sometimes!("statement: sequence values come from the session's cache");
-        instance.borrow().remember_sequence(context, sequence);
+        remember_sequence(&instance.borrow().replicas, context, sequence);
     }
     let missing = count - values.len();
     if missing == 0 {
         return Ok(values);
     }
-    let wanted = missing.max(instance.borrow().cache_size(context, sequence));
+    let wanted = missing.max(cache_size(&instance.borrow().replicas, context, sequence));
     let operation = SequenceOperation::Next { count: wanted as u64 };
-    let deadline = instance.borrow().leader_wait_deadline();
+    let deadline = instance.borrow().env.leader_wait_deadline();
     loop {
         match call_when_unlocked(host, context, sequence, operation, deadline).await {
             // Retrying is safe, because sequences may have gaps.
@@ -134,11 +137,13 @@ async fn apply(
     if let Some(owners) = draft_owners(host, context, sequence) {
         return owners.change_sequence(sequence, operation).await;
     }
-    let deadline = instance.borrow().leader_wait_deadline();
+    let deadline = instance.borrow().env.leader_wait_deadline();
     loop {
         match call_when_unlocked(host, context, sequence, operation, deadline).await {
             // The caller can no longer restart its statement, so wait for the handover here.
-            Err(error) if error.is_bucket_not_owned() && instance.borrow().now.mono < deadline => {
+            Err(error)
+                if error.is_bucket_not_owned() && instance.borrow().env.now.mono < deadline =>
+            {
                 wait::pause(instance).await;
             }
             values => return values,
@@ -169,25 +174,27 @@ async fn call_when_unlocked(
     operation: SequenceOperation,
     deadline: Mono,
 ) -> SqlResult<Vec<i64>> {
-    let (began, mut leader_deadline) = (instance.borrow().now.mono, deadline);
+    let (began, mut leader_deadline) = (instance.borrow().env.now.mono, deadline);
     loop {
         let locked = match call_owner(instance, context, sequence, operation, leader_deadline).await
         {
             Err(error) if error.state == SqlState::LockNotAvailable => error,
             outcome if operation == SequenceOperation::Read => return outcome,
             outcome => {
-                return outcome.inspect(|_| instance.borrow().remember_sequence(context, sequence));
+                return outcome.inspect(|_| {
+                    remember_sequence(&instance.borrow().replicas, context, sequence)
+                });
             }
         };
         interrupt.check()?;
-        let (now, waiter) = (instance.borrow().now.mono, WaitingSession::from_context(context));
+        let (now, waiter) = (instance.borrow().env.now.mono, WaitingSession::from_context(context));
         if waiter.timeout_ms.is_some_and(|ms| now >= began + Duration::from_millis(ms)) {
             return Err(locked);
         }
         if context.transaction.is_some() && now >= deadline {
             return Err(concurrent_change());
         }
-        leader_deadline = instance.borrow().leader_wait_deadline();
+        leader_deadline = instance.borrow().env.leader_wait_deadline();
     }
 }
 
@@ -204,12 +211,12 @@ async fn call_owner(
 ) -> SqlResult<Vec<i64>> {
     let (group, request) = {
         let state = instance.borrow();
-        let ring = state.ring_for(context)?;
+        let ring = state.replicas.ring_for(context)?;
         let table = ring.catalog.by_id(sequence).ok_or_else(SqlError::table_changed)?;
         let ignores_read_only = is_worker(context) || is_temporary(&table.schema);
         let request =
             SequenceRequest { sequence, version: table.version, operation, ignores_read_only };
-        (state.bucket_map.owner(row_location(table)?.0), ShardRequest::Sequence(request))
+        (state.replicas.bucket_map.owner(row_location(table)?.0), ShardRequest::Sequence(request))
     };
     match client::call_leader(instance, group, RequestKind::Shard { group, request }, deadline)
         .await
@@ -239,17 +246,18 @@ pub async fn handle_request(
     let (values, committed) = {
         let state = &mut *instance.borrow_mut();
         // A read logs nothing, so only the lease shows that no other leader has taken values.
-        let has_lease = || state.shard.as_ref().is_some_and(|shard| shard.may_serve(state.now));
+        let has_lease =
+            || state.replicas.shard.as_ref().is_some_and(|shard| shard.may_serve(state.env.now));
         if !state.is_shard_leader() || request.operation == SequenceOperation::Read && !has_lease()
         {
             return ResponseKind::NotLeader(None);
         }
-        let values = state.change_own_sequence(request);
+        let values = change_own_sequence(&state.replicas, &state.query, request);
         let Ok(_) = state.log_sequences() else { return ResponseKind::NotLeader(None) };
         // An error, too, can depend on a value that is not committed yet.
         let index = state.query.sequences.get_mut().logged(request.sequence);
-        let (index, spawner) = (state.uncommitted_index(index), state.spawner.clone());
-        let waiting = index.zip(state.shard.as_mut());
+        let (index, spawner) = (state.replicas.uncommitted_index(index), state.env.spawner.clone());
+        let waiting = index.zip(state.replicas.shard.as_mut());
         (values, waiting.map(|(index, shard)| shard.wait_committed(&spawner, index)))
     };
     let is_set = values.is_ok() && matches!(request.operation, SequenceOperation::Set { .. });
@@ -273,75 +281,103 @@ fn concurrent_change() -> SqlError {
     SqlError::new(SqlState::SerializationFailure, message)
 }
 
-impl State {
-    /// Returns the committed version of the sequence `id`, which the session's own changes leave as
-    /// is.
-    fn sequence_version(&self, context: &SessionContext, id: TableId) -> Option<CatalogVersion> {
-        Some(self.committed_catalog(context.database).ok()?.by_id(id)?.version)
-    }
+/// Returns the committed version of the sequence `id`, which the session's own changes leave as
+/// is.
+fn sequence_version(
+    replicas: &Replicas,
+    context: &SessionContext,
+    id: TableId,
+) -> Option<CatalogVersion> {
+    Some(replicas.committed_catalog(context.database).ok()?.by_id(id)?.version)
+}
 
-    /// Records that the transaction of `context`, if any, has advanced the sequence `id` without a
-    /// lock.
-    fn remember_sequence(&self, context: &SessionContext, id: TableId) {
-        if let Some(transaction) = &context.transaction
-            && let Some(version) = self.sequence_version(context, id)
-        {
-            transaction.unlocked_sequences.borrow_mut().entry(id).or_insert(version);
+/// Records that the transaction of `context`, if any, has advanced the sequence `id` without a
+/// lock.
+fn remember_sequence(replicas: &Replicas, context: &SessionContext, id: TableId) {
+    if let Some(transaction) = &context.transaction
+        && let Some(version) = sequence_version(replicas, context, id)
+    {
+        transaction.unlocked_sequences.borrow_mut().entry(id).or_insert(version);
+    }
+}
+
+/// Fails with `40001` if another transaction has altered the sequence `id` since that of
+/// `context` advanced it.
+pub fn check_sequence_unchanged(
+    replicas: &Replicas,
+    context: &SessionContext,
+    id: TableId,
+) -> SqlResult<()> {
+    let Some(transaction) = &context.transaction else { return Ok(()) };
+    let Some(used) = transaction.unlocked_sequences.borrow().get(&id).copied() else {
+        return Ok(());
+    };
+    match sequence_version(replicas, context, id) {
+        Some(version) if version != used => Err(concurrent_change()),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the number of values of the sequence `id` that the session `context` fetches at
+/// once.
+fn cache_size(replicas: &Replicas, context: &SessionContext, id: TableId) -> usize {
+    // Any other context lasts for only one statement.
+    let has_session = !context.is_remote && context.values.backend_pid != 0;
+    let ring = replicas.ring_for(context).ok().filter(|_| has_session);
+    let cache = ring.and_then(|ring| Some(ring.catalog.by_id(id)?.sequence()?.cache));
+    cache.map_or(1, |cache| usize::try_from(cache).unwrap_or(CACHED_MAX).min(CACHED_MAX))
+}
+
+/// Applies `request` to a sequence of this leader, and returns the values taken.
+/// [`State::log_sequences`] must follow in the same turn.
+fn change_own_sequence(
+    replicas: &Replicas,
+    query: &QueryState,
+    request: SequenceRequest,
+) -> SqlResult<Vec<i64>> {
+    let SequenceRequest { sequence, version, operation, ignores_read_only } = request;
+    let ring = &replicas.ring.as_ref().ok_or_else(errors::starting)?.state;
+    let table = ring.catalog.databases.table(sequence).filter(|known| known.version == version);
+    let table = table.ok_or_else(SqlError::table_changed)?;
+    let is_set = matches!(operation, SequenceOperation::Set { .. });
+    if ring.is_read_only() && !ignores_read_only && operation != SequenceOperation::Read {
+        let function = if is_set { "setval()" } else { "nextval()" };
+        return Err(basalt_cluster::parameters::read_only_error(function));
+    }
+    let (local, sequences) = (local_sequence(replicas, table)?, &mut query.sequences.borrow_mut());
+    match operation {
+        SequenceOperation::Set { last, is_called } => {
+            local.def.check_value(&table.name, last)?;
+            sequences.set(local, SequenceValue { last, is_called }).map(|()| Vec::new())
+        }
+        SequenceOperation::Read => {
+            let value = sequences.value(local)?;
+            Ok(Vec::from_iter(value.is_called.then_some(value.last)))
+        }
+        SequenceOperation::Next { count } => {
+            let first = sequences.next(local)?.value;
+            // The rest stops at the sequence's limit, which only a later call has to report.
+            let rest = (1..count.min(VALUES_MAX)).map_while(|_| sequences.next(local).ok());
+            Ok([first].into_iter().chain(rest.map(|next| next.value)).collect())
         }
     }
+}
 
-    /// Fails with `40001` if another transaction has altered the sequence `id` since that of
-    /// `context` advanced it.
-    pub fn check_sequence_unchanged(&self, context: &SessionContext, id: TableId) -> SqlResult<()> {
-        let Some(transaction) = &context.transaction else { return Ok(()) };
-        let Some(used) = transaction.unlocked_sequences.borrow().get(&id).copied() else {
-            return Ok(());
-        };
-        match self.sequence_version(context, id) {
-            Some(version) if version != used => Err(concurrent_change()),
-            _ => Ok(()),
-        }
+/// Returns the local shard's definition of a sequence. Fails with a retryable error if the
+/// shard does not own the sequence or has a different version of it.
+pub fn local_sequence<'a>(replicas: &'a Replicas, table: &TableDef) -> SqlResult<SequenceRef<'a>> {
+    replicas.check_redundancy()?;
+    let shard = replicas
+        .shard
+        .as_ref()
+        .ok_or_else(|| SqlError::internal("no local store is available to this statement"))?;
+    let (bucket, _) = row_location(table)?;
+    if !shard.ledger.owns(bucket) {
+        return Err(SqlError::bucket_not_owned());
     }
-
-    /// Returns the number of values of the sequence `id` that the session `context` fetches at
-    /// once.
-    fn cache_size(&self, context: &SessionContext, id: TableId) -> usize {
-        // Any other context lasts for only one statement.
-        let has_session = !context.is_remote && context.values.backend_pid != 0;
-        let ring = self.ring_for(context).ok().filter(|_| has_session);
-        let cache = ring.and_then(|ring| Some(ring.catalog.by_id(id)?.sequence()?.cache));
-        cache.map_or(1, |cache| usize::try_from(cache).unwrap_or(CACHED_MAX).min(CACHED_MAX))
-    }
-
-    /// Applies `request` to a sequence of this leader, and returns the values taken.
-    /// [`State::log_sequences`] must follow in the same turn.
-    fn change_own_sequence(&self, request: SequenceRequest) -> SqlResult<Vec<i64>> {
-        let SequenceRequest { sequence, version, operation, ignores_read_only } = request;
-        let ring = &self.ring.as_ref().ok_or_else(errors::starting)?.state;
-        let table = ring.catalog.databases.table(sequence).filter(|known| known.version == version);
-        let table = table.ok_or_else(SqlError::table_changed)?;
-        let is_set = matches!(operation, SequenceOperation::Set { .. });
-        if ring.is_read_only() && !ignores_read_only && operation != SequenceOperation::Read {
-            let function = if is_set { "setval()" } else { "nextval()" };
-            return Err(basalt_cluster::parameters::read_only_error(function));
-        }
-        let (local, sequences) =
-            (self.local_sequence(table)?, &mut self.query.sequences.borrow_mut());
-        match operation {
-            SequenceOperation::Set { last, is_called } => {
-                local.def.check_value(&table.name, last)?;
-                sequences.set(local, SequenceValue { last, is_called }).map(|()| Vec::new())
-            }
-            SequenceOperation::Read => {
-                let value = sequences.value(local)?;
-                Ok(Vec::from_iter(value.is_called.then_some(value.last)))
-            }
-            SequenceOperation::Next { count } => {
-                let first = sequences.next(local)?.value;
-                // The rest stops at the sequence's limit, which only a later call has to report.
-                let rest = (1..count.min(VALUES_MAX)).map_while(|_| sequences.next(local).ok());
-                Ok([first].into_iter().chain(rest.map(|next| next.value)).collect())
-            }
-        }
-    }
+    let known = shard.store.table(table.id).filter(|known| known.version == table.version);
+    let Some((known, def)) = known.and_then(|known| Some((known, known.sequence()?))) else {
+        return Err(SqlError::table_changed().with_table(&table.schema, &table.name));
+    };
+    Ok(SequenceRef { shard, table: known, def })
 }

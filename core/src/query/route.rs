@@ -13,7 +13,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-use basalt_base::{BucketId, DatabaseId, GroupId, SqlResult, TableId, TierBuckets};
+use basalt_base::{BucketId, GroupId, SqlResult, TableId, TierBuckets};
 use basalt_exec::key_encoding::locate;
 use basalt_exec::{
     Execution, Memory, NullSink, PointStatement, Reader, ScanPosition, ScanRequest, ScanSink, Slice,
@@ -27,7 +27,9 @@ use bytes::Bytes;
 
 use super::call_context::{CallContext, CallMode};
 use super::planning::{is_set_constraints, reads_ring_only};
-use super::statement::Statement;
+use super::statement::{Statement, is_read_only};
+use crate::rebalance::global_copies::{global_copy_for, needs_all_copies};
+use crate::replicas::Replicas;
 use crate::replicas::bucket_map::BucketMap;
 use crate::state::State;
 
@@ -47,10 +49,159 @@ pub struct PredictedAccess {
     pub tiers: BTreeSet<TierBuckets>,
 }
 
+/// Returns the route of a statement, or `None` if only a dry run can find its buckets.
+fn known_route(replicas: &Replicas, statement: &Statement<'_>) -> Option<Route> {
+    if statement.context.transaction.as_ref().is_some_and(|own| own.has_draft()) {
+        // Only this instance has the catalog that the statement was planned against.
+        return Some(Route::Several);
+    }
+    if let Some(transaction) = &statement.context.transaction
+        && transaction.reads_retained_snapshot()
+        && !reads_ring_only(statement.prepared)
+        && (transaction.needs_global_snapshot()
+            || transaction.has_global_snapshot() && statement.prepared.access.locks_any_rows())
+    {
+        // Only a coordinator takes a global snapshot, or validates locks against one.
+        return Some(Route::Several);
+    }
+    let prepared = statement.prepared;
+    if needs_deferred_checks(statement) {
+        return Some(Route::Several);
+    }
+    if reads_ring_only(prepared) {
+        return Some(Route::One(replicas.own_group()));
+    }
+    if must_take_global_snapshot(replicas, statement) {
+        return Some(Route::Several);
+    }
+    if let Some(only) = replicas.sole_owner(statement.context.database) {
+        return Some(Route::One(only));
+    }
+    if prepared.access.effects.uses_sequences
+        && let Some(only) = home_owner_for(replicas, statement)
+    {
+        return Some(Route::One(only));
+    }
+    if needs_all_copies(replicas, &prepared.access) || lacks_sequence_values(statement) {
+        return Some(Route::Several);
+    }
+    if prepared.access.has_packed_rows {
+        // So many rows rarely belong to one replica set, and a failed attempt would leave a gap in
+        // a sequence.
+        return Some(Route::Several);
+    }
+    let bucket = match &prepared.plan {
+        Plan::Point(plan) => {
+            locate(&plan.table, &plan.key, statement.params, &mut Vec::new()).ok()?
+        }
+        _ => PointStatement::of(prepared)?.bucket(statement.params),
+    };
+    let bucket = bucket.filter(|bucket| *bucket != BucketId::GLOBAL)?;
+    Some(Route::One(replicas.bucket_map.owner(bucket)))
+}
+
+/// Returns whether `statement` must take a global snapshot for its `READ ONLY` or `REPEATABLE
+/// READ` transaction. A later statement may read any replica set, and by then it would be too
+/// late to take a snapshot that agrees with this statement's result.
+#[inline(always)]
+pub fn must_take_global_snapshot(replicas: &Replicas, statement: &Statement<'_>) -> bool {
+    // The replica set's own log can report a second replica set before the ring does.
+    let has_unlisted_copy = || {
+        let listed_at = replicas.bucket_map.ring_index();
+        replicas.shard.as_ref().is_some_and(|shard| shard.ledger.copied_at() > listed_at)
+    };
+    let (settings, context) = (statement.context.settings.borrow(), statement.context);
+    let is_first_query = || {
+        let transaction = context.transaction.as_ref().filter(|_| !context.is_remote);
+        transaction.is_some_and(|own| !own.has_read())
+    };
+    // Followers serve a transaction only from a copy of its global snapshot, and table locks
+    // can have involved other leaders.
+    let is_on_one_leader = || {
+        let is_alone = |owner| {
+            context
+                .transaction
+                .as_ref()
+                .is_none_or(|own| own.has_read() || own.involves_only(owner))
+        };
+        settings.read_preference() == ReadPreference::Leader
+            && replicas.owner_of_home(context.database).is_some_and(is_alone)
+    };
+    (settings.requires_snapshot() || settings.is_repeatable_read() && is_first_query())
+        && may_take_snapshot(statement)
+        && !reads_ring_only(statement.prepared)
+        && (replicas.bucket_map.sole_owner().is_none() || has_unlisted_copy())
+        && !is_on_one_leader()
+}
+
+/// Returns the replica set that owns the whole home in which `statement` has all its tables
+/// and sequences. Its database may also have other tables.
+pub fn home_owner_for(replicas: &Replicas, statement: &Statement<'_>) -> Option<GroupId> {
+    replicas.bucket_map.sole_owner_of(home_for(replicas, statement)?)
+}
+
+/// Returns the buckets of the home in which `statement` has all its tables and sequences.
+fn home_for(
+    replicas: &Replicas,
+    Statement { prepared, context, .. }: &Statement<'_>,
+) -> Option<TierBuckets> {
+    let home = replicas.ring.as_ref()?.homes().get(&context.database)?.buckets;
+    let (access, ring) = (&prepared.access, replicas.ring_for(context).ok()?);
+    let used = access.tables().chain(access.effects.advanced_sequences.iter().copied());
+    let mut used = used.filter_map(|id| ring.catalog.by_id(id)).peekable();
+    (used.peek().is_some() && used.all(|table| table.buckets() == home)).then_some(home)
+}
+
+/// Returns the replica set for a statement that reads no bucket. A global snapshot omits the
+/// replica sets without buckets, and cannot be extended to them.
+fn nearest_group(replicas: &Replicas, statement: &Statement<'_>) -> GroupId {
+    let own = replicas.own_group();
+    let transaction = statement.context.transaction.as_ref();
+    let usable = transaction.filter(|of| of.has_global_snapshot()).map(|of| of.usable_groups());
+    usable.filter(|groups| !groups.contains(&own)).and_then(|of| of.first().copied()).unwrap_or(own)
+}
+
+/// Returns the replica sets that `statement` reads if it makes the predicted `access`.
+pub fn predicted_groups(
+    replicas: &Replicas,
+    access: &PredictedAccess,
+    statement: &Statement<'_>,
+) -> BTreeSet<GroupId> {
+    let scanned = access.tiers.iter().flat_map(|tier| replicas.bucket_map.groups_in(*tier));
+    readers_of(replicas, access, statement)
+        .map(|(_, group)| group)
+        .chain(scanned.copied())
+        .collect()
+}
+
+/// Returns each single bucket of `access` with the replica set from which `statement` reads it.
+/// The global tables are read where the other buckets are.
+pub fn readers_of(
+    replicas: &Replicas,
+    access: &PredictedAccess,
+    statement: &Statement<'_>,
+) -> impl Iterator<Item = (BucketId, GroupId)> {
+    let (map, buckets) = (&replicas.bucket_map, &access.buckets);
+    let global = move || {
+        let sharded = buckets.range(BucketId(1)..).next().map(|bucket| map.owner(*bucket));
+        let only_owner = |tier: &TierBuckets| {
+            let groups = map.groups_in(*tier);
+            groups.first().copied().filter(|_| groups.len() == 1)
+        };
+        let sharded = sharded.or_else(|| access.tiers.iter().find_map(only_owner));
+        let nearest = || global_copy_for(replicas, statement.context.transaction.as_deref());
+        sharded.filter(|group| map.global_copies().contains(group)).unwrap_or_else(nearest)
+    };
+    buckets.iter().map(move |bucket| match *bucket {
+        BucketId::GLOBAL => (*bucket, global()),
+        _ => (*bucket, map.owner(*bucket)),
+    })
+}
+
 impl State {
     /// Predicts whether a statement needs one replica set or several.
     pub fn route(&self, statement: &Statement<'_>) -> Route {
-        self.known_route(statement).unwrap_or_else(|| self.predict_route(statement))
+        known_route(&self.replicas, statement).unwrap_or_else(|| self.predict_route(statement))
     }
 
     /// Returns the replica set on which to make the first attempt at a statement.
@@ -60,190 +211,30 @@ impl State {
     /// is routed only once, because a second draw would favor the local values of a random key.
     #[inline(always)]
     pub fn first_route(&self, statement: &Statement<'_>) -> Route {
-        let own = self.own_group();
-        self.known_route(statement).unwrap_or_else(|| match &statement.context.transaction {
-            _ if statement.prepared.access.effects.is_volatile => Route::Several,
-            Some(transaction) if !transaction.has_participant(own) => self.predict_route(statement),
-            _ => Route::One(own),
-        })
-    }
-
-    /// Returns the route of a statement, or `None` if only a dry run can find its buckets.
-    fn known_route(&self, statement: &Statement<'_>) -> Option<Route> {
-        if statement.context.transaction.as_ref().is_some_and(|own| own.has_draft()) {
-            // Only this instance has the catalog that the statement was planned against.
-            return Some(Route::Several);
-        }
-        if let Some(transaction) = &statement.context.transaction
-            && transaction.reads_retained_snapshot()
-            && !reads_ring_only(statement.prepared)
-            && (transaction.needs_global_snapshot()
-                || transaction.has_global_snapshot() && statement.prepared.access.locks_any_rows())
-        {
-            // Only a coordinator takes a global snapshot, or validates locks against one.
-            return Some(Route::Several);
-        }
-        let prepared = statement.prepared;
-        if needs_deferred_checks(statement) {
-            return Some(Route::Several);
-        }
-        if reads_ring_only(prepared) {
-            return Some(Route::One(self.own_group()));
-        }
-        if self.must_take_global_snapshot(statement) {
-            return Some(Route::Several);
-        }
-        if let Some(only) = self.sole_owner(statement.context.database) {
-            return Some(Route::One(only));
-        }
-        if prepared.access.effects.uses_sequences
-            && let Some(only) = self.home_owner_for(statement)
-        {
-            return Some(Route::One(only));
-        }
-        if self.needs_all_copies(&prepared.access) || lacks_sequence_values(statement) {
-            return Some(Route::Several);
-        }
-        if prepared.access.has_packed_rows {
-            // So many rows rarely belong to one replica set, and a failed attempt would leave a gap in
-            // a sequence.
-            return Some(Route::Several);
-        }
-        let bucket = match &prepared.plan {
-            Plan::Point(plan) => {
-                locate(&plan.table, &plan.key, statement.params, &mut Vec::new()).ok()?
+        let own = self.replicas.own_group();
+        known_route(&self.replicas, statement).unwrap_or_else(|| {
+            match &statement.context.transaction {
+                _ if statement.prepared.access.effects.is_volatile => Route::Several,
+                Some(transaction) if !transaction.has_participant(own) => {
+                    self.predict_route(statement)
+                }
+                _ => Route::One(own),
             }
-            _ => PointStatement::of(prepared)?.bucket(statement.params),
-        };
-        let bucket = bucket.filter(|bucket| *bucket != BucketId::GLOBAL)?;
-        Some(Route::One(self.bucket_map.owner(bucket)))
-    }
-
-    /// Returns whether `statement` must take a global snapshot for its `READ ONLY` or `REPEATABLE
-    /// READ` transaction. A later statement may read any replica set, and by then it would be too
-    /// late to take a snapshot that agrees with this statement's result.
-    #[inline(always)]
-    pub fn must_take_global_snapshot(&self, statement: &Statement<'_>) -> bool {
-        // The replica set's own log can report a second replica set before the ring does.
-        let has_unlisted_copy = || {
-            let listed_at = self.bucket_map.ring_index();
-            self.shard.as_ref().is_some_and(|shard| shard.ledger.copied_at() > listed_at)
-        };
-        let (settings, context) = (statement.context.settings.borrow(), statement.context);
-        let is_first_query = || {
-            let transaction = context.transaction.as_ref().filter(|_| !context.is_remote);
-            transaction.is_some_and(|own| !own.has_read())
-        };
-        // Followers serve a transaction only from a copy of its global snapshot, and table locks
-        // can have involved other leaders.
-        let is_on_one_leader = || {
-            let is_alone = |owner| {
-                context
-                    .transaction
-                    .as_ref()
-                    .is_none_or(|own| own.has_read() || own.involves_only(owner))
-            };
-            settings.read_preference() == ReadPreference::Leader
-                && self.owner_of_home(context.database).is_some_and(is_alone)
-        };
-        (settings.requires_snapshot() || settings.is_repeatable_read() && is_first_query())
-            && super::distributed::coordinator::may_take_snapshot(statement)
-            && !reads_ring_only(statement.prepared)
-            && (self.bucket_map.sole_owner().is_none() || has_unlisted_copy())
-            && !is_on_one_leader()
-    }
-
-    /// Returns the replica set that owns all data of `database`, or `None` if there are several.
-    pub fn sole_owner(&self, database: DatabaseId) -> Option<GroupId> {
-        self.bucket_map.sole_owner().or_else(|| self.owner_of_home(database))
-    }
-
-    /// Returns the replica set that owns the whole home of `database`, which may have other tables.
-    pub fn home_owner(&self, database: DatabaseId) -> Option<GroupId> {
-        self.bucket_map.sole_owner().or_else(|| {
-            self.bucket_map.sole_owner_of(self.ring.as_ref()?.homes().get(&database)?.buckets)
         })
-    }
-
-    /// Returns the replica set that owns the whole home of `database`, if all its tables are there.
-    fn owner_of_home(&self, database: DatabaseId) -> Option<GroupId> {
-        let home = self.ring.as_ref()?.homes().get(&database)?;
-        self.bucket_map.sole_owner_of(home.buckets).filter(|_| home.has_all_tables)
-    }
-
-    /// Returns the replica set that owns the whole home in which `statement` has all its tables
-    /// and sequences. Its database may also have other tables.
-    pub fn home_owner_for(&self, statement: &Statement<'_>) -> Option<GroupId> {
-        self.bucket_map.sole_owner_of(self.home_for(statement)?)
-    }
-
-    /// Returns the buckets of the home in which `statement` has all its tables and sequences.
-    fn home_for(&self, Statement { prepared, context, .. }: &Statement<'_>) -> Option<TierBuckets> {
-        let home = self.ring.as_ref()?.homes().get(&context.database)?.buckets;
-        let (access, ring) = (&prepared.access, self.ring_for(context).ok()?);
-        let used = access.tables().chain(access.effects.advanced_sequences.iter().copied());
-        let mut used = used.filter_map(|id| ring.catalog.by_id(id)).peekable();
-        (used.peek().is_some() && used.all(|table| table.buckets() == home)).then_some(home)
     }
 
     fn predict_route(&self, statement: &Statement<'_>) -> Route {
         let Ok(access) = self.predict_buckets(statement) else {
             // The statement would fail anywhere, so let it fail on the nearest replica set.
-            return Route::One(self.nearest_group(statement));
+            return Route::One(nearest_group(&self.replicas, statement));
         };
-        let owners = self.predicted_groups(&access, statement);
+        let owners = predicted_groups(&self.replicas, &access, statement);
         match owners.len() {
-            0 | 1 => {
-                Route::One(owners.first().copied().unwrap_or_else(|| self.nearest_group(statement)))
-            }
+            0 | 1 => Route::One(
+                owners.first().copied().unwrap_or_else(|| nearest_group(&self.replicas, statement)),
+            ),
             _ => Route::Several,
         }
-    }
-
-    /// Returns the replica set for a statement that reads no bucket. A global snapshot omits the
-    /// replica sets without buckets, and cannot be extended to them.
-    fn nearest_group(&self, statement: &Statement<'_>) -> GroupId {
-        let own = self.own_group();
-        let transaction = statement.context.transaction.as_ref();
-        let usable = transaction.filter(|of| of.has_global_snapshot()).map(|of| of.usable_groups());
-        usable
-            .filter(|groups| !groups.contains(&own))
-            .and_then(|of| of.first().copied())
-            .unwrap_or(own)
-    }
-
-    /// Returns the replica sets that `statement` reads if it makes the predicted `access`.
-    pub fn predicted_groups(
-        &self,
-        access: &PredictedAccess,
-        statement: &Statement<'_>,
-    ) -> BTreeSet<GroupId> {
-        let scanned = access.tiers.iter().flat_map(|tier| self.bucket_map.groups_in(*tier));
-        self.readers_of(access, statement).map(|(_, group)| group).chain(scanned.copied()).collect()
-    }
-
-    /// Returns each single bucket of `access` with the replica set from which `statement` reads it.
-    /// The global tables are read where the other buckets are.
-    pub fn readers_of(
-        &self,
-        access: &PredictedAccess,
-        statement: &Statement<'_>,
-    ) -> impl Iterator<Item = (BucketId, GroupId)> {
-        let (map, buckets) = (&self.bucket_map, &access.buckets);
-        let global = move || {
-            let sharded = buckets.range(BucketId(1)..).next().map(|bucket| map.owner(*bucket));
-            let only_owner = |tier: &TierBuckets| {
-                let groups = map.groups_in(*tier);
-                groups.first().copied().filter(|_| groups.len() == 1)
-            };
-            let sharded = sharded.or_else(|| access.tiers.iter().find_map(only_owner));
-            let nearest = || self.global_copy_for(statement.context.transaction.as_deref());
-            sharded.filter(|group| map.global_copies().contains(group)).unwrap_or_else(nearest)
-        };
-        buckets.iter().map(move |bucket| match *bucket {
-            BucketId::GLOBAL => (*bucket, global()),
-            _ => (*bucket, map.owner(*bucket)),
-        })
     }
 
     /// Returns the buckets that a dry run of the statement accesses.
@@ -251,9 +242,9 @@ impl State {
         let recorder = self.dry_run_routing(statement)?;
         let mut access = recorder.access.into_inner();
         if recorder.missing_sequence.is_some() || lacks_sequence_values(statement) {
-            match self.home_for(statement) {
+            match home_for(&self.replicas, statement) {
                 Some(home) => access.tiers.extend([home]),
-                None => access.tiers.extend(self.bucket_map.tiers()),
+                None => access.tiers.extend(self.replicas.bucket_map.tiers()),
             }
         }
         Ok(access)
@@ -267,17 +258,19 @@ impl State {
 
     fn dry_run_routing<'a>(&'a self, statement: &Statement<'a>) -> SqlResult<BucketRecorder<'a>> {
         let participants = statement.context.transaction.iter().flat_map(|own| own.participants());
-        let nearest = participants.map(|(group, _)| group).max_by_key(|at| *at == self.own_group());
+        let nearest =
+            participants.map(|(group, _)| group).max_by_key(|at| *at == self.replicas.own_group());
         let recorder = BucketRecorder {
-            map: &self.bucket_map,
+            map: &self.replicas.bucket_map,
             nearest,
             access: RefCell::default(),
             missing_sequence: None,
         };
-        let memory = Memory::new(self.config.limits.statement_memory, &statement.context.memory);
+        let memory =
+            Memory::new(self.env.config.limits.statement_memory, &statement.context.memory);
         let mut execution = Execution::new(statement.prepared, statement.params, memory)?;
-        let slice = Slice::for_one_turn(self.config.limits.slice_rows);
-        let time = self.now.wall.since_2000();
+        let slice = Slice::for_one_turn(self.env.config.limits.slice_rows);
+        let time = self.env.now.wall.since_2000();
         if statement.prepared.access.effects.is_volatile {
             statement.side_effects.random.start_from(&self.query.resources.rng);
         }
@@ -362,4 +355,15 @@ impl Reader for BucketRecorder<'_> {
     fn virtual_rows(&self, _: &VirtualTable, _: Option<&[Datum]>) -> SqlResult<Vec<Vec<Datum>>> {
         Ok(Vec::new())
     }
+}
+
+/// Returns whether `statement` may switch its transaction to a global snapshot. The transaction
+/// must not have one yet, and neither it nor the statement may write or lock rows.
+pub fn may_take_snapshot(statement: &Statement<'_>) -> bool {
+    is_read_only(statement.prepared)
+        && statement.context.transaction.as_ref().is_some_and(|transaction| {
+            !transaction.has_global_snapshot()
+                && !transaction.has_written()
+                && !transaction.has_locked()
+        })
 }

@@ -17,6 +17,7 @@ use basalt_session::Interrupt;
 use super::call_context::{CallContext, CallMode};
 use super::fiber::FiberHost;
 use super::remote_sequences;
+use super::route::home_owner_for;
 use super::statement::Statement;
 use crate::state::{InstanceHandle, State};
 use crate::wait::unless_interrupted;
@@ -57,13 +58,14 @@ impl State {
         let has_draft = statement.context.transaction.as_ref().is_some_and(|own| own.has_draft());
         let is_packed = statement.prepared.access.has_packed_rows;
         let has_one_owner = || {
-            self.sole_owner(statement.context.database).is_some()
-                || self.home_owner_for(&statement).is_some()
+            self.replicas.sole_owner(statement.context.database).is_some()
+                || home_owner_for(&self.replicas, &statement).is_some()
         };
         if has_draft || is_packed || has_one_owner() {
             return BTreeMap::new();
         }
-        let (time, slice) = (self.now.wall.since_2000(), Slice::new(self.config.limits.slice_rows));
+        let (time, slice) =
+            (self.env.now.wall.since_2000(), Slice::new(self.env.config.limits.slice_rows));
         CallContext::new(CallMode::DryRun(self), statement).evaluate(time, &slice, |eval| {
             let eval = basalt_expr::EvalContext { params: statement.params, ..eval };
             announce_inserted_nextval(&statement.prepared.plan, &eval)

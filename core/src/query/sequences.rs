@@ -6,7 +6,6 @@ use basalt_catalog::catalog::Access;
 use basalt_expr::function;
 use basalt_planner::bind::is_temporary;
 use basalt_session::Transaction;
-use basalt_shard::sequences::{SequenceRef, row_location};
 use basalt_types::Datum;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::privilege::Privileges;
@@ -15,8 +14,9 @@ use basalt_types::sequence::SequenceValue;
 
 use super::call_context::{CallContext, CallMode};
 use super::fiber::{FiberHost, StatementFiber};
-use super::remote_sequences;
+use super::remote_sequences::{self, check_sequence_unchanged, local_sequence};
 use super::statement::Statement;
+use crate::logical::read_only::is_read_only_for;
 use crate::rpc::message::WaitingSession;
 use crate::state::State;
 use crate::txn::table_admission::wait_for_tables;
@@ -74,7 +74,7 @@ impl CallContext<'_> {
         TableId(oid): TableId,
         operation: SequenceOperation,
     ) -> SqlResult<TableRef> {
-        let catalog = &state.ring_for(self.statement.context)?.catalog;
+        let catalog = &state.replicas.ring_for(self.statement.context)?.catalog;
         let Some(table) = catalog.by_id(TableId(oid)) else {
             let message = format!("could not open relation with OID {oid}");
             return Err(SqlError::new(SqlState::UndefinedTable, message));
@@ -98,7 +98,7 @@ impl CallContext<'_> {
         let context = self.statement.context;
         let sequences = context.sequences.borrow();
         self.with_state(|state| match sequences.last_sequence() {
-            Some(id) if state.ring_for(context)?.catalog.by_id(id).is_some() => {
+            Some(id) if state.replicas.ring_for(context)?.catalog.by_id(id).is_some() => {
                 self.sequence(state, id, SequenceOperation::Read).map(drop)
             }
             _ => Ok(()),
@@ -119,11 +119,12 @@ impl CallContext<'_> {
     fn check_may_write(&self, function: &str, sequence: TableId) -> SqlResult<()> {
         let context = self.statement.context;
         let is_in_temporary_schema = |state: &State| {
-            let ring = state.ring_for(context).ok()?;
+            let ring = state.replicas.ring_for(context).ok()?;
             Some(is_temporary(&ring.catalog.by_id(sequence)?.schema))
         };
         if self.with_state(|state| {
-            state.is_read_only_for(context) && is_in_temporary_schema(state) != Some(true)
+            is_read_only_for(&state.replicas, context)
+                && is_in_temporary_schema(state) != Some(true)
         }) {
             return Err(basalt_cluster::parameters::read_only_error(&format!("{function}()")));
         }
@@ -141,10 +142,10 @@ impl CallContext<'_> {
     /// did not take it at its start. Returns whether it had to wait for a change of the sequence.
     ///
     /// # Errors
-    /// As [`wait_for_tables`] and [`State::check_sequence_unchanged`].
+    /// As [`wait_for_tables`] and [`crate::query::remote_sequences::check_sequence_unchanged`].
     fn lock_sequence(&self, id: TableId) -> SqlResult<bool> {
         let Statement { prepared, context, .. } = self.statement;
-        self.with_state(|state| state.check_sequence_unchanged(context, id))?;
+        self.with_state(|state| check_sequence_unchanged(&state.replicas, context, id))?;
         // For a distributed statement, the owner of the sequence waits for its lock.
         if matches!(self.mode, CallMode::DryRun(_) | CallMode::Pure(_) | CallMode::Distributed(..))
             || prepared.access.effects.advanced_sequences.contains(&id)
@@ -153,7 +154,8 @@ impl CallContext<'_> {
         }
         let transaction = context.transaction.as_deref();
         let (owner, uses) = (transaction.map(Transaction::id), [(id, TableLockMode::RowExclusive)]);
-        let blocked = self.with_state(|state| state.blocked_table(owner, uses.into_iter()));
+        let blocked =
+            self.with_state(|state| state.admission().blocked_table(owner, uses.into_iter()));
         let must_wait = blocked.is_some_and(|(_, blockers)| !blockers.is_empty());
         if must_wait {
             let (fiber, waiter) = (self.fiber()?, WaitingSession::from_context(context));
@@ -170,7 +172,7 @@ impl CallContext<'_> {
             self.with_state(|state| {
                 state
                     .transactions
-                    .hold_row_exclusive(transaction.progress(state.own_group()), &[id]);
+                    .hold_row_exclusive(transaction.progress(state.replicas.own_group()), &[id]);
             });
         }
         Ok(must_wait)
@@ -203,7 +205,7 @@ impl CallContext<'_> {
     }
 
     fn next_local(&self, state: &State, table: &TableDef) -> SqlResult<i64> {
-        let sequence = state.local_sequence(table)?;
+        let sequence = local_sequence(&state.replicas, table)?;
         let allocation = state.query.sequences.borrow_mut().next(sequence)?;
         self.observed.set(self.observed.get().max(allocation.logged));
         let allocated = &mut self.statement.side_effects.current().allocated;
@@ -245,7 +247,7 @@ impl CallContext<'_> {
         // Detect a stale plan or route while the statement can still be retried.
         self.with_state(|state| {
             let table = &*self.sequence(state, id, SequenceOperation::Set)?;
-            if is_remote { Ok(()) } else { state.local_sequence(table).map(drop) }
+            if is_remote { Ok(()) } else { local_sequence(&state.replicas, table).map(drop) }
         })?;
         self.lock_sequence(id)?;
         let fiber = self.begin_irreversible_call()?;
@@ -258,7 +260,7 @@ impl CallContext<'_> {
         } else {
             self.with_state(|state| {
                 let table = &*self.sequence(state, id, SequenceOperation::Set)?;
-                let local = state.local_sequence(table)?;
+                let local = local_sequence(&state.replicas, table)?;
                 local.def.check_value(&table.name, value.last)?;
                 state.query.sequences.borrow_mut().set(local, value)
             })?;
@@ -279,27 +281,6 @@ impl CallContext<'_> {
                 SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
             })
         })
-    }
-}
-
-impl State {
-    /// Returns the local shard's definition of a sequence. Fails with a retryable error if the
-    /// shard does not own the sequence or has a different version of it.
-    pub fn local_sequence(&self, table: &TableDef) -> SqlResult<SequenceRef<'_>> {
-        self.check_redundancy()?;
-        let shard = self
-            .shard
-            .as_ref()
-            .ok_or_else(|| SqlError::internal("no local store is available to this statement"))?;
-        let (bucket, _) = row_location(table)?;
-        if !shard.ledger.owns(bucket) {
-            return Err(SqlError::bucket_not_owned());
-        }
-        let known = shard.store.table(table.id).filter(|known| known.version == table.version);
-        let Some((known, def)) = known.and_then(|known| Some((known, known.sequence()?))) else {
-            return Err(SqlError::table_changed().with_table(&table.schema, &table.name));
-        };
-        Ok(SequenceRef { shard, table: known, def })
     }
 }
 

@@ -17,7 +17,6 @@ use basalt_types::function_def::FunctionDef;
 use super::delegation::Delegation;
 use super::distributed::held_writes::HeldWrites;
 use super::shared_resources::StatementResources;
-use crate::scheduler::SliceScheduler;
 use crate::txn::waiting_readers::WaitingReaders;
 
 /// The identity of a parsed routine body, which keeps the plans of its statements.
@@ -41,7 +40,6 @@ pub struct CachedProgram {
 /// The state that all statements of an instance share.
 pub struct QueryState {
     pub resources: StatementResources,
-    pub scheduler: SliceScheduler,
     pub sequences: RefCell<Sequences>,
     /// An empty write buffer, used for statements that track reads but have no buffered writes.
     pub empty_write_buffer: WriteBuffer,
@@ -61,7 +59,6 @@ impl QueryState {
     pub fn new(resources: StatementResources) -> QueryState {
         QueryState {
             resources,
-            scheduler: SliceScheduler::default(),
             sequences: RefCell::default(),
             empty_write_buffer: WriteBuffer::default(),
             stacks: StackPool::new(STACK_BYTES),

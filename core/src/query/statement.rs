@@ -1,9 +1,6 @@
 //! A statement that is ready to execute, and the catalog that it runs against.
 
-use std::rc::Rc;
-
 use basalt_base::{SqlResult, TableId};
-use basalt_cluster::RingState;
 use basalt_cluster::statistics::STATEMENTS_MAX;
 use basalt_plan::Prepared;
 use basalt_session::{Interrupt, SessionContext};
@@ -15,9 +12,8 @@ use basalt_types::Datum;
 
 use super::receipt_source::ReceiptSource;
 use super::side_effects::SideEffects;
-use crate::ddl::ring_view::RingView;
-use crate::state::{InstanceHandle, State};
-use crate::txn::write_admission::WriteDelay;
+use crate::state::InstanceHandle;
+use crate::txn::write_admission::{WriteAdmission, WriteDelay};
 use crate::wait::boxed;
 
 /// A planned statement with its parameters, its session, and the record of its side effects.
@@ -99,7 +95,7 @@ impl Statement<'_> {
     }
 }
 
-impl State {
+impl WriteAdmission<'_> {
     /// Returns the reason that the writes or row locks of `statement` must wait, if there is one.
     pub fn statement_delay(&self, statement: Statement<'_>) -> Option<WriteDelay> {
         self.write_delay(
@@ -107,18 +103,9 @@ impl State {
             &statement.side_effects.reached_tables.borrow(),
         )
     }
+}
 
-    /// Returns the ring state, including the catalog, that a running statement of the session
-    /// `context` sees.
-    ///
-    /// # Errors
-    /// `57P03` if the instance has no catalog yet, or `3D000` if the database was dropped.
-    pub fn ring_for(&self, context: &SessionContext) -> SqlResult<RingView<'_>> {
-        RingView::of(self.ring.as_ref(), context.database, context.transaction.as_deref())
-    }
-
-    /// Returns the state of [`State::ring_for`] in a form that can be kept across turns.
-    pub fn shared_ring_for(&self, context: &SessionContext) -> SqlResult<Rc<RingState>> {
-        RingView::shared(self.ring.as_ref(), context.database, context.transaction.as_deref())
-    }
+/// Returns whether `prepared` neither writes nor locks rows.
+pub fn is_read_only(prepared: &Prepared) -> bool {
+    prepared.access.relations.writes.is_empty() && !prepared.access.locks_any_rows()
 }

@@ -19,22 +19,27 @@ use super::dispatch::Outcome::{
 use super::dispatch::{self, Attempts, Delay, Failure, Placement, Step, next_step};
 use super::distributed::coordinator;
 use super::forwarded_rows::Inbox;
+use super::remote_sequences::check_sequence_unchanged;
 use super::route::Route;
+use super::route_feedback::check_forwarding;
 use super::shared_resources::WaitReason;
 use super::side_effects::SideEffects;
+use super::state::QueryState;
 use super::statement::Statement;
 use super::{forward, local, sequence_prefetch};
 use crate::ddl;
 use crate::ddl::owners::Owners;
 use crate::errors::{no_leader, outcome_unknown};
 use crate::follower::routing::{FollowerOutcome, FollowerRouter};
+use crate::replicas::Replicas;
+use crate::replication::local_shard::commit_barrier_at;
 use crate::rpc::client;
 use crate::rpc::inflight_requests::KEEPALIVE_TIMEOUT;
 use crate::rpc::message::ResponseKind;
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::rpc::stream_reader::read_result;
-use crate::state::{InstanceHandle, State};
-use crate::txn::forwarded_write;
+use crate::state::InstanceHandle;
+use crate::txn::{forwarded_write, read_age};
 use crate::wait::{self, boxed, unless_interrupted};
 
 /// The result of a statement, by where it was executed.
@@ -107,17 +112,17 @@ pub(super) async fn run(
     }
     if access.effects.uses_sequences {
         for sequence in &access.effects.advanced_sequences {
-            instance.borrow().check_sequence_unchanged(call.context, *sequence)?;
+            check_sequence_unchanged(&instance.borrow().replicas, call.context, *sequence)?;
         }
         boxed(|| sequence_prefetch::run(instance, statement, call.interrupt)).await?;
     }
     let followers = FollowerRouter::new(instance, call, statement);
-    let timeout = instance.borrow().config.times.leader_wait_timeout;
+    let timeout = instance.borrow().env.config.times.leader_wait_timeout;
     let attempts = Attempts {
         may_use_followers: followers.is_some(),
         is_unforwardable: access.effects.has_lasting_effects || access.is_internal,
         commits: !access.relations.writes.is_empty() && call.context.transaction.is_none(),
-        deadline: instance.borrow().now.mono + timeout,
+        deadline: instance.borrow().env.now.mono + timeout,
         ..Attempts::default()
     };
     let reroutes = RetryPolicy::new(RetryScope::Route);
@@ -139,7 +144,7 @@ pub(super) async fn run(
             Break(result) => return Ok(result),
             Continue(outcome) => outcome,
         };
-        dispatcher.attempts.record(outcome, instance.borrow().now.mono, timeout);
+        dispatcher.attempts.record(outcome, instance.borrow().env.now.mono, timeout);
         step = next_step(&dispatcher.attempts, outcome);
     }
 }
@@ -153,7 +158,7 @@ impl Dispatcher<'_> {
         } else {
             state.route(&self.statement)
         };
-        state.check_forwarding(self.call, route)?;
+        check_forwarding(&state.env, &state.replicas, self.call, route)?;
         self.route.set(Some(route));
         Ok(self.placement(route))
     }
@@ -162,7 +167,8 @@ impl Dispatcher<'_> {
         let state = self.instance.borrow();
         match route {
             Route::One(group)
-                if state.can_run_locally(self.call.prepared) && group == state.own_group() =>
+                if state.can_run_locally(self.call.prepared)
+                    && group == state.replicas.own_group() =>
             {
                 Placement::Own
             }
@@ -180,7 +186,7 @@ impl Dispatcher<'_> {
 
     fn publish_local_reads(&self) {
         if let Some(transaction) = &self.call.context.transaction {
-            self.instance.borrow_mut().publish_local_reads(transaction);
+            read_age::publish_local_reads(&mut self.instance.borrow_mut().replicas, transaction);
         }
     }
 
@@ -189,7 +195,7 @@ impl Dispatcher<'_> {
         let route = self.route.get().expect("the statement has been routed");
         Ok(match boxed(|| followers.execute(route, rows)).await {
             FollowerOutcome::Done { target, result }
-                if target.follower == self.instance.borrow().instance_id() =>
+                if target.follower == self.instance.borrow().env.instance_id() =>
             {
                 self.route.set(None);
                 Break(ExecutionResult::Local((result, None), None))
@@ -201,7 +207,7 @@ impl Dispatcher<'_> {
             FollowerOutcome::Distributed => Continue(NeedsCoordinator),
             FollowerOutcome::Declined { has_waited } => {
                 if has_waited {
-                    self.attempts.deadline = self.instance.borrow().now.mono + self.timeout;
+                    self.attempts.deadline = self.instance.borrow().env.now.mono + self.timeout;
                 }
                 Continue(FollowersDeclined(self.placement(route)))
             }
@@ -209,7 +215,7 @@ impl Dispatcher<'_> {
     }
 
     async fn run_locally(&self, rows: &mut dyn RowSink) -> Progress {
-        let group = self.instance.borrow().own_group();
+        let group = self.instance.borrow().replicas.own_group();
         self.next_attempt();
         let outcome =
             match local::run(self.instance, self.statement, self.call.interrupt, rows).await {
@@ -217,7 +223,10 @@ impl Dispatcher<'_> {
                 Some((Err(error), _)) if error.is_bucket_not_owned() => NeedsCoordinator,
                 Some(result) => {
                     self.route.set(None);
-                    let barrier = self.instance.borrow_mut().barrier_for(&result, self.call);
+                    let barrier = {
+                        let state = &mut *self.instance.borrow_mut();
+                        barrier_for(&mut state.replicas, &mut state.query, &result, self.call)
+                    };
                     return Ok(Break(ExecutionResult::Local(result, barrier)));
                 }
             };
@@ -234,7 +243,7 @@ impl Dispatcher<'_> {
         }
         self.publish_local_reads();
         let result = boxed(|| coordinator::run(instance, statement, call.interrupt, rows)).await;
-        let now = instance.borrow().now.mono;
+        let now = instance.borrow().env.now.mono;
         if result.as_ref().is_err_and(|error| self.reroutes.allows_within(error, now, self.timeout))
         {
             rows.restart();
@@ -259,7 +268,7 @@ impl Dispatcher<'_> {
             // A lost message must leave time for a retry. The retry itself may take until the
             // deadline, in case the leader or the network is merely slow.
             let timeout = if has_lost_response { self.timeout } else { KEEPALIVE_TIMEOUT };
-            let deadline = deadline.min(instance.borrow().now.mono + timeout);
+            let deadline = deadline.min(instance.borrow().env.now.mono + timeout);
             let inbox = Inbox::new(instance, statement, &mut request, rows);
             let pending = boxed(|| client::call_leader_once(instance, group, request, deadline));
             let pending = pin!(unless_interrupted(call.interrupt, pending));
@@ -356,20 +365,19 @@ impl Dispatcher<'_> {
     }
 }
 
-impl State {
-    /// Returns the barrier for the reply to a local statement. Call it before any further wait,
-    /// because the statement's log index can name another entry in a later term.
-    pub(super) fn barrier_for(
-        &mut self,
-        (result, wait): &StatementResult,
-        call: &Call<'_>,
-    ) -> Option<CommitBarrier> {
-        let index = (*wait)?;
-        let writes = !call.prepared.access.relations.writes.is_empty();
-        let commits = writes && result.is_ok() && call.context.transaction.is_none();
-        let reason = if commits { WaitReason::Commit } else { WaitReason::Read };
-        Some(self.commit_barrier_at(index, reason))
-    }
+/// Returns the barrier for the reply to a local statement. Call it before any further wait,
+/// because the statement's log index can name another entry in a later term.
+pub(super) fn barrier_for(
+    replicas: &mut Replicas,
+    query: &mut QueryState,
+    (result, wait): &StatementResult,
+    call: &Call<'_>,
+) -> Option<CommitBarrier> {
+    let index = (*wait)?;
+    let writes = !call.prepared.access.relations.writes.is_empty();
+    let commits = writes && result.is_ok() && call.context.transaction.is_none();
+    let reason = if commits { WaitReason::Commit } else { WaitReason::Read };
+    Some(commit_barrier_at(replicas, query, index, reason))
 }
 
 /// Processes the response of `group`'s leader to a forwarded statement: updates the transaction's

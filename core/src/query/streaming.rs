@@ -22,8 +22,11 @@ use basalt_session::Interrupt;
 
 use super::attempt::{AttemptOutcome, PinnedDefinitions, StatementAttempt};
 use super::statement::Statement;
+use crate::env::Env;
+use crate::memory::state::MemoryState;
+use crate::replicas::Replicas;
 use crate::state::{InstanceHandle, State};
-use crate::txn::definitions::may_postdate_snapshot;
+use crate::txn::definitions::{may_postdate_snapshot, read_definitions};
 use crate::wait;
 
 /// The interval at which a suspended query checks whether it may stay suspended.
@@ -43,7 +46,7 @@ pub async fn deliver(
     loop {
         {
             let state = &mut *instance.borrow_mut();
-            if sink.flow()? == Flow::Open && state.has_final_rows(attempt) {
+            if sink.flow()? == Flow::Open && has_final_rows(&state.replicas, attempt) {
                 if let Some(outcome) = state.check_attempt(attempt) {
                     return Some(outcome);
                 }
@@ -73,7 +76,7 @@ pub fn release(statement: Statement<'_>, sink: &mut dyn RowSink) {
 pub async fn wait_for_reader(instance: &InstanceHandle, interrupt: &Interrupt, sink: &dyn RowSink) {
     let timer = {
         let state = &mut *instance.borrow_mut();
-        state.deadline(state.now.mono + CHECK_INTERVAL)
+        state.env.deadline(state.env.now.mono + CHECK_INTERVAL)
     };
     let resumed = poll_fn(|_| match (sink.flow(), interrupt.reason()) {
         (Some(Flow::Paused), None) => Poll::Pending,
@@ -101,60 +104,65 @@ impl StatementAttempt<'_> {
     }
 }
 
+/// Returns whether `attempt` has released rows, and its tables still have the rows and indexes
+/// that it was planned with. A new index or constraint does not affect its snapshot.
+pub fn outlives_schema_changes(replicas: &Replicas, attempt: &StatementAttempt<'_>) -> bool {
+    let (Some(shard), Some(pin)) = (&replicas.shard, &attempt.snapshot_pin) else {
+        return false;
+    };
+    let PinnedDefinitions { table_changes, versions } = &pin.definitions;
+    attempt.statement.side_effects.has_released_rows.get()
+        && versions.iter().all(|(table, _)| {
+            shard.store.incompatible_since(*table).is_some_and(|since| since <= *table_changes)
+        })
+}
+
+/// Returns whether no check of the definitions that `statement` uses can reject its rows later.
+pub fn has_final_definitions(replicas: &Replicas, statement: Statement<'_>) -> bool {
+    let Statement { prepared, context, side_effects, .. } = statement;
+    let reads = &prepared.access.relations.definition_reads;
+    side_effects.has_released_rows.get()
+        || !may_postdate_snapshot(prepared, context)
+            && read_definitions(replicas, context, reads).is_ok()
+}
+
+/// Returns whether the instance needs the memory that suspended queries hold.
+pub fn needs_query_memory(env: &Env, memory: &MemoryState) -> bool {
+    memory.is_under_pressure(env) || memory.budgets.instance.exceeds_quarters(3)
+}
+
+/// Returns whether no check at the end of `attempt` can reject the rows that it has produced.
+fn has_final_rows(replicas: &Replicas, attempt: &StatementAttempt<'_>) -> bool {
+    let Statement { prepared, context, .. } = attempt.statement;
+    let transaction = context.transaction.as_ref();
+    replicas.uncommitted_index(attempt.observed).is_none()
+        // The query restarts if it reaches a partition that is locked.
+        && prepared.access.relations.unconditional.is_none()
+        && !transaction.is_some_and(|own| own.needs_validation_after(replicas.own_group()))
+        && has_final_definitions(replicas, attempt.statement)
+        && has_all_buckets(replicas, attempt.statement)
+}
+
+/// Returns whether `statement`, which has produced rows here, cannot go on to read a bucket of
+/// another replica set. It would then have to restart on a coordinator.
+fn has_all_buckets(
+    replicas: &Replicas,
+    Statement { prepared, side_effects, .. }: Statement<'_>,
+) -> bool {
+    let Some(shard) = &replicas.shard else { return true };
+    side_effects.has_released_rows.get()
+        || prepared.stays_in_first_bucket(|table| {
+            table.is_global() || shard.ledger.owns_tier(table.buckets())
+        })
+}
+
 impl State {
-    /// Returns whether `attempt` has released rows, and its tables still have the rows and indexes
-    /// that it was planned with. A new index or constraint does not affect its snapshot.
-    pub fn outlives_schema_changes(&self, attempt: &StatementAttempt<'_>) -> bool {
-        let (Some(shard), Some(pin)) = (&self.shard, &attempt.snapshot_pin) else { return false };
-        let PinnedDefinitions { table_changes, versions } = &pin.definitions;
-        attempt.statement.side_effects.has_released_rows.get()
-            && versions.iter().all(|(table, _)| {
-                shard.store.incompatible_since(*table).is_some_and(|since| since <= *table_changes)
-            })
-    }
-
-    /// Returns whether no check of the definitions that `statement` uses can reject its rows later.
-    pub fn has_final_definitions(&self, statement: Statement<'_>) -> bool {
-        let Statement { prepared, context, side_effects, .. } = statement;
-        let reads = &prepared.access.relations.definition_reads;
-        side_effects.has_released_rows.get()
-            || !may_postdate_snapshot(prepared, context)
-                && self.read_definitions(context, reads).is_ok()
-    }
-
-    /// Returns whether the instance needs the memory that suspended queries hold.
-    pub fn needs_query_memory(&self) -> bool {
-        self.is_under_memory_pressure() || self.budgets.instance.exceeds_quarters(3)
-    }
-
-    /// Returns whether no check at the end of `attempt` can reject the rows that it has produced.
-    fn has_final_rows(&self, attempt: &StatementAttempt<'_>) -> bool {
-        let Statement { prepared, context, .. } = attempt.statement;
-        let transaction = context.transaction.as_ref();
-        self.uncommitted_index(attempt.observed).is_none()
-            // The query restarts if it reaches a partition that is locked.
-            && prepared.access.relations.unconditional.is_none()
-            && !transaction.is_some_and(|own| own.needs_validation_after(self.own_group()))
-            && self.has_final_definitions(attempt.statement)
-            && self.has_all_buckets(attempt.statement)
-    }
-
-    /// Returns whether `statement`, which has produced rows here, cannot go on to read a bucket of
-    /// another replica set. It would then have to restart on a coordinator.
-    fn has_all_buckets(&self, Statement { prepared, side_effects, .. }: Statement<'_>) -> bool {
-        let Some(shard) = &self.shard else { return true };
-        side_effects.has_released_rows.get()
-            || prepared.stays_in_first_bucket(|table| {
-                table.is_global() || shard.ledger.owns_tier(table.buckets())
-            })
-    }
-
     /// Adds the reads of `attempt` so far to its transaction. The transaction depends on released
     /// rows even if the query fails, because it can continue from a savepoint.
     fn record_released_reads(&mut self, attempt: &StatementAttempt<'_>) -> SqlResult<()> {
         let Some(progress) = attempt.transaction else { return Ok(()) };
         let transaction = attempt.statement.context.transaction.as_ref();
-        transaction.inspect(|transaction| transaction.record_response(self.own_group()));
+        transaction.inspect(|transaction| transaction.record_response(self.replicas.own_group()));
         if progress.is_read_committed {
             return Ok(());
         }
@@ -165,15 +173,16 @@ impl State {
     /// Returns whether `attempt` can go on waiting for its reader without harm to other work.
     fn may_suspend(&self, attempt: &StatementAttempt<'_>) -> bool {
         let reads_rows = attempt.term.is_some() || attempt.follower.is_some();
-        let holds_back_others = self.shard.as_ref().filter(|_| reads_rows).is_some_and(|shard| {
-            let versions = shard.store.writes_after(attempt.read_ts);
-            self.outbound_migration().is_some()
-                || versions > RETAINED_VERSIONS_MAX
-                || versions as u64 * shard.store.garbage_bytes_per_write() > RETAINED_BYTES_MAX
-        });
+        let holds_back_others =
+            self.replicas.shard.as_ref().filter(|_| reads_rows).is_some_and(|shard| {
+                let versions = shard.store.writes_after(attempt.read_ts);
+                self.replicas.outbound_migration().is_some()
+                    || versions > RETAINED_VERSIONS_MAX
+                    || versions as u64 * shard.store.garbage_bytes_per_write() > RETAINED_BYTES_MAX
+            });
         !holds_back_others
             && !attempt.statement.context.memory.is_revoked()
-            && !self.needs_query_memory()
+            && !needs_query_memory(&self.env, &self.memory)
             && self.check_attempt(attempt).is_none()
     }
 

@@ -35,7 +35,7 @@ impl CallContext<'_> {
             ("pg_sleep", [Datum::Float8(seconds)]) => self.sleep(*seconds),
             ("pg_sleep_for", [Datum::Interval(time)]) => self.sleep(time.span() as f64 / 1e6),
             ("pg_sleep_until", [Datum::Timestamp(until)]) => {
-                let now = self.with_state(|state| state.now.wall.since_2000());
+                let now = self.with_state(|state| state.env.now.wall.since_2000());
                 self.sleep(until.saturating_sub(now) as f64 / 1e6)
             }
             ("basalt_replicate", [Datum::Bytea(request)]) => self.replicate(request),
@@ -68,7 +68,7 @@ impl CallContext<'_> {
         let FiberHost { instance, interrupt, .. } = fiber.host;
         fiber.wait(async {
             // The ring's leader grants its own requests without a wait.
-            instance.borrow().charge_rows(ROWS_PER_LOCK);
+            instance.borrow().env.charge_rows(ROWS_PER_LOCK);
             wait::yield_if_slice_spent(instance).await;
             let succeeded =
                 service::acquire(instance, pid, lock, scope, waits, timeout, interrupt).await?;
@@ -125,7 +125,9 @@ impl CallContext<'_> {
 
     fn is_superuser(&self) -> bool {
         let user = self.statement.context.user;
-        self.with_state(|state| state.ring.iter().any(|ring| ring.state.catalog.is_superuser(user)))
+        self.with_state(|state| {
+            state.replicas.ring.iter().any(|ring| ring.state.catalog.is_superuser(user))
+        })
     }
 
     /// Executes `pg_stat_statements_reset`, for which a missing argument or 0 matches any value.
@@ -196,11 +198,11 @@ impl CallContext<'_> {
         let end = {
             let state = &mut *instance.borrow_mut();
             state.begin_wait(pid, WaitEvent::Sleep, None);
-            state.now.mono + Duration::from_secs_f64(seconds.min(SLEEP_SECONDS_MAX))
+            state.env.now.mono + Duration::from_secs_f64(seconds.min(SLEEP_SECONDS_MAX))
         };
         let slept = self.fiber()?.wait(async {
-            while instance.borrow().now.mono < end {
-                let timer = instance.borrow_mut().deadline(end);
+            while instance.borrow().env.now.mono < end {
+                let timer = instance.borrow_mut().env.deadline(end);
                 timer.await;
             }
             Ok(Datum::text(""))

@@ -41,7 +41,7 @@ pub async fn recover(
 async fn plan_or_apply(instance: &InstanceHandle, plan_id: Option<String>) -> SqlResult<String> {
     instance.borrow_mut().membership.recovery_plan = None;
     let survey = survey(instance).await?;
-    let ring = instance.borrow().ring.as_ref().ok_or_else(starting)?.state.clone();
+    let ring = instance.borrow().replicas.ring.as_ref().ok_or_else(starting)?.state.clone();
     let plan = RecoveryPlan::new(&ring, &survey)?;
     let (id, description) = (plan.id(), plan.describe(&ring));
     let Some(confirmed) = plan_id else {
@@ -67,7 +67,7 @@ async fn plan_or_apply(instance: &InstanceHandle, plan_id: Option<String>) -> Sq
 async fn survey(instance: &InstanceHandle) -> SqlResult<Survey> {
     let ids: Vec<InstanceId> = {
         let state = instance.borrow();
-        let known = state.ring.as_ref().ok_or_else(starting)?.state.instances.values();
+        let known = state.replicas.ring.as_ref().ok_or_else(starting)?.state.instances.values();
         known.filter(|known| known.current.state != Expelled).map(|known| known.id).collect()
     };
     let ask = |id: &InstanceId| call(instance, *id, RequestKind::RecoveryFacts);
@@ -95,8 +95,8 @@ async fn apply(instance: &InstanceHandle, plan: &RecoveryPlan) -> SqlResult<()> 
     for id in plan.lost.iter().copied() {
         let (at, is_expelled) = {
             let state = instance.borrow();
-            let known = state.ring.as_ref().and_then(|ring| ring.state.instances.get(&id));
-            (state.now.wall, known.is_none_or(|known| known.current.state == Expelled))
+            let known = state.replicas.ring.as_ref().and_then(|ring| ring.state.instances.get(&id));
+            (state.env.now.wall, known.is_none_or(|known| known.current.state == Expelled))
         };
         if !is_expelled {
             let (current, target, reason) = (Some(Expelled), Some(Expelled), "recovery".into());
@@ -111,7 +111,7 @@ async fn apply(instance: &InstanceHandle, plan: &RecoveryPlan) -> SqlResult<()> 
         let commits = plan.commits.iter().copied().collect();
         apply_in_ring(instance, RingEntry::RecoverCommits(commits)).await?;
     }
-    let index = instance.borrow().ring.as_ref().ok_or_else(starting)?.applied;
+    let index = instance.borrow().replicas.ring.as_ref().ok_or_else(starting)?.applied;
     for set in plan.groups.iter().filter(|one| !is_ring(one)) {
         // The survivor must know the recovered commits before it could presume an abort.
         if !plan.commits.is_empty() {
@@ -149,12 +149,12 @@ async fn call(
 ) -> Option<ResponseKind> {
     let (own, handler, deadline) = {
         let state = instance.borrow();
-        (state.instance_id(), state.handler, state.now.mono + RESPONSE_TIMEOUT)
+        (state.env.instance_id(), state.handler, state.env.now.mono + RESPONSE_TIMEOUT)
     };
     if to == own {
         return Some(handler(instance, request).await);
     }
-    while instance.borrow().now.mono < deadline {
+    while instance.borrow().env.now.mono < deadline {
         match client::call_instance(instance, to, GroupId::RING, request.clone(), deadline).await {
             RpcOutcome::Response(response) => return Some(response),
             _ => wait::pause(instance).await,

@@ -9,11 +9,32 @@ use std::collections::BTreeMap;
 
 use super::message::{ForceRequest, InstanceFacts, LogEnd, ReplicaFacts};
 use crate::errors::starting;
+use crate::replicas::Replicas;
 use crate::replicas::ring_replica::RingReplica;
 use crate::state::State;
 
 /// The maximum number of unapplied entries that a survey examines, because it takes one turn.
 const UNAPPLIED_MAX: u64 = 20_000;
+
+/// Makes this instance the only voter of a group.
+///
+/// # Errors
+/// `55000` if the group has a leader, or its log has changed since the survey.
+pub fn force_group(replicas: &mut Replicas, request: &ForceRequest) -> SqlResult<()> {
+    let group = replicas.group_mut(request.group).ok_or_else(starting)?;
+    if group.leader().is_some() || log_end(group) != request.end {
+        let message = format!("group {} has changed since the plan was made", request.group);
+        return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message));
+    }
+    basalt_runtime::sometimes!("recovery: a survivor becomes the only voter");
+    tracing::warn!(
+        group = %request.group,
+        last_index = %request.end.index,
+        "recovering from the loss of a quorum: becoming the only voter"
+    );
+    group.force_sole_voter(&request.learners);
+    Ok(())
+}
 
 impl State {
     /// Describes this instance's replicas as they would be after a recovery.
@@ -21,8 +42,10 @@ impl State {
     /// # Errors
     /// `57P03` while the instance is starting or replaying its log.
     pub fn recovery_facts(&self) -> SqlResult<InstanceFacts> {
-        let shard = self.shard.as_ref().filter(|shard| !shard.is_loading());
-        let (Some(ring), Some(shard)) = (&self.ring, shard) else { return Err(starting()) };
+        let shard = self.replicas.shard.as_ref().filter(|shard| !shard.is_loading());
+        let (Some(ring), Some(shard)) = (&self.replicas.ring, shard) else {
+            return Err(starting());
+        };
         let metadata = ring_at_log_end(ring)?;
         let (mut ledger, mut shard_schema) = (shard.ledger.as_of(shard.applied), shard.schema);
         let mut commits = ledger.history.recent();
@@ -64,7 +87,12 @@ impl State {
         Ok(InstanceFacts {
             ring: replica_facts(&ring.group, ring.applied)?,
             shard: replica_facts(&shard.group, shard.applied)?,
-            witnesses: self.witnesses.iter().map(|(id, own)| (*id, log_end(&own.group))).collect(),
+            witnesses: self
+                .replication
+                .witnesses
+                .iter()
+                .map(|(id, own)| (*id, log_end(&own.group)))
+                .collect(),
             catalog_schema: catalog.schema_version,
             schema_commits: metadata.drafts.committed.clone(),
             bucket_owners: owners.collect(),
@@ -74,26 +102,6 @@ impl State {
             buckets: all.filter(|bucket| ledger.owns(*bucket)).collect(),
             outdated_table: outdated.next().map(|table| table.name.clone()),
         })
-    }
-
-    /// Makes this instance the only voter of a group.
-    ///
-    /// # Errors
-    /// `55000` if the group has a leader, or its log has changed since the survey.
-    pub fn force_group(&mut self, request: &ForceRequest) -> SqlResult<()> {
-        let group = self.group_mut(request.group).ok_or_else(starting)?;
-        if group.leader().is_some() || log_end(group) != request.end {
-            let message = format!("group {} has changed since the plan was made", request.group);
-            return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message));
-        }
-        basalt_runtime::sometimes!("recovery: a survivor becomes the only voter");
-        tracing::warn!(
-            group = %request.group,
-            last_index = %request.end.index,
-            "recovering from the loss of a quorum: becoming the only voter"
-        );
-        group.force_sole_voter(&request.learners);
-        Ok(())
     }
 }
 

@@ -9,9 +9,11 @@ use basalt_base::{InstanceId, LogIndex, SqlResult, Term, TransactionId};
 use basalt_session::Interrupt;
 use basalt_shard::row_locks::RowWait;
 
+use super::handover::is_handing_over;
 use super::state::Outbound;
 use crate::state::{InstanceHandle, State};
 use crate::txn::deadlocks;
+use crate::txn::write_admission::WriteAdmission;
 use crate::wait;
 
 /// The interval at which a waiting statement checks whether it may proceed.
@@ -24,18 +26,14 @@ const PIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// it is never part of a deadlock.
 const HANDOVERS: TransactionId = TransactionId { instance: InstanceId(0), number: 0 };
 
-impl State {
-    /// Returns the migration that this instance drives as the leader of its source.
-    #[inline]
-    pub fn outbound_migration(&self) -> Option<&Outbound> {
-        self.current_leader_state()?.migration.outbound.as_ref()
-    }
-
+impl WriteAdmission<'_> {
     /// Returns the outbound migration if its gate is closed.
     #[inline]
     fn draining_migration(&self) -> Option<&Outbound> {
         let is_active = |id| self.transactions.is_active(id);
-        self.outbound_migration().filter(|out| out.drain.is_closed(self.now.mono, is_active))
+        self.replicas
+            .outbound_migration()
+            .filter(|out| out.drain.is_closed(self.env.now.mono, is_active))
     }
 
     /// Returns whether new transactions and long statements must wait for a handover.
@@ -57,7 +55,9 @@ impl State {
 
     /// Returns whether writes must wait so that a migration can catch up.
     pub fn is_throttled(&self) -> bool {
-        self.outbound_migration().is_some_and(|out| out.throttle.delays_writes(self.now.mono))
+        self.replicas
+            .outbound_migration()
+            .is_some_and(|out| out.throttle.delays_writes(self.env.now.mono))
     }
 
     /// Returns the edges of the waits-for graph from a handover whose gate is closed.
@@ -69,7 +69,7 @@ impl State {
 
 /// Waits until the gate is open, which takes a limited time, or until `interrupt` is raised.
 pub async fn wait_for_gate(instance: &InstanceHandle, interrupt: &Interrupt) {
-    while instance.borrow().is_draining() && interrupt.reason().is_none() {
+    while instance.borrow().admission().is_draining() && interrupt.reason().is_none() {
         wait::pause_for(instance, POLL_INTERVAL).await;
     }
 }
@@ -79,7 +79,7 @@ pub async fn wait_for_gate(instance: &InstanceHandle, interrupt: &Interrupt) {
 pub async fn admit_lock_holders(instance: &InstanceHandle, term: Term) -> Infallible {
     loop {
         wait::pause_for(instance, LOCK_WAITS_INTERVAL).await;
-        if !instance.borrow().is_draining() {
+        if !instance.borrow().admission().is_draining() {
             continue;
         }
         let graph = deadlocks::collect_graph(instance).await;
@@ -88,7 +88,7 @@ pub async fn admit_lock_holders(instance: &InstanceHandle, term: Term) -> Infall
             let blockers = graph.get(&waiter).into_iter().flatten().copied();
             unvisited.extend(blockers.filter(|blocker| awaited.insert(*blocker)));
         }
-        if let Ok(outbound) = instance.borrow_mut().outbound_in(term) {
+        if let Ok(outbound) = instance.borrow_mut().replicas.outbound_in(term) {
             outbound.drain.admit(awaited);
         }
     }
@@ -105,15 +105,16 @@ pub async fn pin_buckets(
     id: TransactionId,
     interrupt: &Interrupt,
 ) -> SqlResult<LogIndex> {
-    let deadline = instance.borrow().now.mono + PIN_TIMEOUT;
+    let deadline = instance.borrow().env.now.mono + PIN_TIMEOUT;
     let must_wait = |state: &State| {
-        state.now.mono < deadline && (state.holds_back_pin(id) || state.is_handing_over())
+        state.env.now.mono < deadline
+            && (state.admission().holds_back_pin(id) || is_handing_over(&state.replicas))
     };
     while must_wait(&instance.borrow()) {
         interrupt.check()?;
         wait::pause_for(instance, POLL_INTERVAL).await;
     }
     let state = &mut *instance.borrow_mut();
-    state.transactions.pin_buckets(id, state.now.mono);
-    Ok(state.shard.as_ref().map_or(LogIndex(0), |shard| shard.ledger.copied_at()))
+    state.transactions.pin_buckets(id, state.env.now.mono);
+    Ok(state.replicas.shard.as_ref().map_or(LogIndex(0), |shard| shard.ledger.copied_at()))
 }

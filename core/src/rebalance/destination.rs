@@ -19,6 +19,7 @@ use basalt_storage::Store;
 
 use super::handover::{POLL_INTERVAL, apply_bucket_change, migration_error};
 use crate::memory::wait_for_memory;
+use crate::replicas::Replicas;
 use crate::rpc::client;
 use crate::rpc::message::{ResponseKind, ShardRequest};
 use crate::rpc::pending_requests::RpcOutcome;
@@ -47,14 +48,17 @@ pub async fn ingest(
     mut part: MigrationPart,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    let term = instance.borrow().leading_term()?;
+    let term = instance.borrow().replicas.leading_term()?;
     if !part.rows.is_empty() {
-        instance.borrow().check_disk_space(&part.rows)?;
+        {
+            let state = &*instance.borrow();
+            state.disk_space.check(&state.env, &state.replicas, &part.rows)?;
+        }
         wait_for_memory(instance, Store::memory_for(&part.rows), interrupt).await?;
     }
-    let deadline = instance.borrow().now.mono + PART_TIMEOUT;
+    let deadline = instance.borrow().env.now.mono + PART_TIMEOUT;
     while !instance.borrow().is_ready_for(&part, schema, versions) {
-        if instance.borrow().now.mono >= deadline {
+        if instance.borrow().env.now.mono >= deadline {
             return Err(migration_error("an earlier part or a schema change is pending"));
         }
         basalt_runtime::sometimes!("buckets: a part waits for its turn");
@@ -64,20 +68,23 @@ pub async fn ingest(
     {
         let state = &mut *instance.borrow_mut();
         remove_outdated_rows(
-            state.shard.as_ref().ok_or_else(transaction_lost)?,
+            state.replicas.shard.as_ref().ok_or_else(transaction_lost)?,
             versions,
             &mut part,
         )?;
-        let progress = state.migration_in(term)?.ingest_progress.entry(from).or_default();
+        let progress = state.replicas.migration_in(term)?.ingest_progress.entry(from).or_default();
         *progress = (attempt, number + 1).max(*progress);
     }
     let buckets: Vec<BucketId> = part.buckets.iter().map(|(bucket, _)| *bucket).collect();
     apply_bucket_change(instance, term, BucketChange::Arrive(part)).await?;
     let state = instance.borrow();
-    if is_last && state.is_giving_up_global_tables() {
+    if is_last && is_giving_up_global_tables(&state.replicas) {
         return Err(migration_error("the destination is leaving the cluster"));
     }
-    match buckets.iter().all(|bucket| state.applied_parts(*bucket, from, attempt) > number) {
+    match buckets
+        .iter()
+        .all(|bucket| applied_parts(&state.replicas, *bucket, from, attempt) > number)
+    {
         true => Ok(()),
         false => Err(migration_error("the attempt was superseded")),
     }
@@ -117,11 +124,12 @@ pub async fn take_ownership(
     // A bucket may have been owned and then migrated onward since.
     let is_past = |bucket: &BucketId| {
         let state = instance.borrow();
-        let ownership = state.shard.as_ref().and_then(|shard| shard.ledger.ownership(*bucket));
+        let ownership =
+            state.replicas.shard.as_ref().and_then(|shard| shard.ledger.ownership(*bucket));
         ownership.is_some_and(|held| !matches!(held.state, OwnershipState::Arriving { .. }))
     };
     if !buckets.iter().all(is_past) {
-        let term = instance.borrow().leading_term()?;
+        let term = instance.borrow().replicas.leading_term()?;
         let own = BucketChange::Own { buckets: buckets.clone(), from, attempt };
         apply_bucket_change(instance, term, own).await?;
     }
@@ -135,20 +143,23 @@ pub async fn take_ownership(
 /// destination must not decide that by itself, because it may have the only copy of the rows.
 pub fn advance(instance: &InstanceHandle) {
     let state = &mut *instance.borrow_mut();
-    let (now, Ok(term)) = (state.now.mono, state.leading_term()) else { return };
-    let Some(migration) = state.migration_in(term).ok().filter(|of| now >= of.inquire_at) else {
+    let (now, Ok(term)) = (state.env.now.mono, state.replicas.leading_term()) else { return };
+    let Some(migration) = state.replicas.migration_in(term).ok().filter(|of| now >= of.inquire_at)
+    else {
         return;
     };
     migration.inquire_at = now + INQUIRY_INTERVAL;
-    for (from, attempt) in state.shard.iter().flat_map(|shard| shard.ledger.staged_attempts()) {
-        state.spawner.spawn(discard_if_abandoned(instance.clone(), term, from, attempt));
+    for (from, attempt) in
+        state.replicas.shard.iter().flat_map(|shard| shard.ledger.staged_attempts())
+    {
+        state.env.spawner.spawn(discard_if_abandoned(instance.clone(), term, from, attempt));
     }
 }
 
 async fn discard_if_abandoned(instance: InstanceHandle, term: Term, from: GroupId, attempt: u64) {
     // A replica set is removed only after it has completed all its handovers.
-    if !instance.borrow().is_group_removed(from) {
-        let deadline = instance.borrow().now.mono + INQUIRY_INTERVAL + PART_TIMEOUT;
+    if !instance.borrow().replicas.is_group_removed(from) {
+        let deadline = instance.borrow().env.now.mono + INQUIRY_INTERVAL + PART_TIMEOUT;
         let request = ShardRequest::InquireMigration { attempt };
         let outcome = client::call_shard(&instance, from, request, deadline).await;
         if !matches!(outcome, RpcOutcome::Response(ResponseKind::MigrationAbandoned)) {
@@ -160,24 +171,24 @@ async fn discard_if_abandoned(instance: InstanceHandle, term: Term, from: GroupI
     drop(apply_bucket_change(&instance, term, BucketChange::Discard { from, attempt }).await);
 }
 
+/// Returns whether this replica set is dropping or has dropped its copy of the global tables,
+/// without which it must not get buckets.
+fn is_giving_up_global_tables(replicas: &Replicas) -> bool {
+    let global = replicas.shard.as_ref().and_then(|shard| shard.ledger.ownership(BucketId::GLOBAL));
+    global.is_some_and(|held| held.state == OwnershipState::Dropped)
+        || replicas.outbound_migration().is_some_and(|out| out.progress.destination.is_none())
+}
+
+/// Returns how many parts of an attempt of the source `from` have been applied to `bucket`.
+fn applied_parts(replicas: &Replicas, bucket: BucketId, from: GroupId, attempt: u64) -> u32 {
+    let ownership = replicas.shard.as_ref().and_then(|shard| shard.ledger.ownership(bucket));
+    match ownership.filter(|held| held.is_from_attempt(from, attempt)).map(|held| held.state) {
+        Some(OwnershipState::Arriving { next, .. }) => next,
+        _ => 0,
+    }
+}
+
 impl State {
-    /// Returns whether this replica set is dropping or has dropped its copy of the global tables,
-    /// without which it must not get buckets.
-    fn is_giving_up_global_tables(&self) -> bool {
-        let global = self.shard.as_ref().and_then(|shard| shard.ledger.ownership(BucketId::GLOBAL));
-        global.is_some_and(|held| held.state == OwnershipState::Dropped)
-            || self.outbound_migration().is_some_and(|out| out.progress.destination.is_none())
-    }
-
-    /// Returns how many parts of an attempt of the source `from` have been applied to `bucket`.
-    fn applied_parts(&self, bucket: BucketId, from: GroupId, attempt: u64) -> u32 {
-        let ownership = self.shard.as_ref().and_then(|shard| shard.ledger.ownership(bucket));
-        match ownership.filter(|held| held.is_from_attempt(from, attempt)).map(|held| held.state) {
-            Some(OwnershipState::Arriving { next, .. }) => next,
-            _ => 0,
-        }
-    }
-
     /// Returns whether `part` may be appended now: its predecessor is in the log, and the
     /// definitions of its tables are settled and at least as new as those of its source.
     fn is_ready_for(
@@ -186,19 +197,22 @@ impl State {
         schema: CatalogVersion,
         versions: &Versions,
     ) -> bool {
-        let (Some(shard), Some(leader)) = (&self.shard, self.current_leader_state()) else {
+        let (Some(shard), Some(leader)) =
+            (&self.replicas.shard, self.replicas.current_leader_state())
+        else {
             return false;
         };
         let appended = leader.migration.ingest_progress.get(&part.from);
         let appended =
             appended.filter(|(attempt, _)| *attempt == part.attempt).map(|(_, next)| *next);
-        let applied =
-            |(bucket, _): &(BucketId, u32)| self.applied_parts(*bucket, part.from, part.attempt);
+        let applied = |(bucket, _): &(BucketId, u32)| {
+            applied_parts(&self.replicas, *bucket, part.from, part.attempt)
+        };
         let next = appended.max(part.buckets.first().map(applied)).unwrap_or(0);
         next >= part.part
-            && shard.may_serve(self.now)
+            && shard.may_serve(self.env.now)
             && shard.schema >= schema
-            && (part.is_last || !self.is_cold_write_delayed(part.rows.iter().map(|row| row.table)))
+            && (part.is_last || !self.cold.is_write_delayed(&self.replicas, part.rows.iter().map(|row| row.table)))
             && !shard.has_pending_schema_change()
             // The staged files would replace those that get the rows.
             && !part.rows.iter().any(|row| shard.store.has_staged_intents_in(row.table))

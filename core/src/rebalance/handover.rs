@@ -15,7 +15,8 @@ use basalt_shard::transactions::transaction_lost;
 use basalt_shard::txn::ledger::{BucketChange, OwnershipState};
 
 use super::global_copies::announce;
-use super::state::{MigrationState, Outbound};
+use super::state::MigrationState;
+use crate::replicas::Replicas;
 use crate::rpc::client;
 use crate::rpc::message::{ResponseKind, ShardRequest};
 use crate::rpc::pending_requests::RpcOutcome;
@@ -56,17 +57,18 @@ pub async fn apply_bucket_change(
 ) -> SqlResult<()> {
     let (index, committed) = {
         let state = &mut *instance.borrow_mut();
-        let now = state.now;
-        let shard = state.shard.as_mut().filter(|shard| shard.leader_term() == Some(term));
+        let now = state.env.now;
+        let shard = state.replicas.shard.as_mut().filter(|shard| shard.leader_term() == Some(term));
         let shard = shard.filter(|shard| shard.may_serve(now)).ok_or_else(transaction_lost)?;
         let index = shard.change_buckets(now, change).map_err(|_| transaction_lost())?;
-        (index, shard.wait_committed(&state.spawner, index))
+        (index, shard.wait_committed(&state.env.spawner, index))
     };
     committed.await;
     loop {
         {
             let state = instance.borrow();
-            let shard = state.shard.as_ref().filter(|shard| shard.leader_term() == Some(term));
+            let shard =
+                state.replicas.shard.as_ref().filter(|shard| shard.leader_term() == Some(term));
             if shard.ok_or_else(transaction_lost)?.applied >= index {
                 return Ok(());
             }
@@ -86,8 +88,14 @@ pub async fn complete(
     let Handover { to, attempt, buckets } = handover;
     let (from, deadline, clock, retention) = {
         let state = instance.borrow();
-        let retention = state.shard.as_ref().and_then(|shard| shard.feed.inherited_retention());
-        (state.own_group(), state.now.mono + STEP_TIMEOUT, state.current_stamp(), retention)
+        let retention =
+            state.replicas.shard.as_ref().and_then(|shard| shard.feed.inherited_retention());
+        (
+            state.replicas.own_group(),
+            state.env.now.mono + STEP_TIMEOUT,
+            state.current_stamp(),
+            retention,
+        )
     };
     let request =
         ShardRequest::TakeOwnership { buckets: buckets.clone(), from, attempt, clock, retention };
@@ -105,8 +113,8 @@ pub async fn complete(
         announce(instance, RingEntry::SetBucketOwner { first, last, owner: to, source }).await?;
     }
     // Wait for the local bucket map, because it determines whether this step is repeated.
-    while instance.borrow().now.mono < deadline
-        && buckets.iter().any(|bucket| instance.borrow().bucket_map.owner(*bucket) == from)
+    while instance.borrow().env.now.mono < deadline
+        && buckets.iter().any(|bucket| instance.borrow().replicas.bucket_map.owner(*bucket) == from)
     {
         wait::pause_for(instance, POLL_INTERVAL).await;
     }
@@ -138,13 +146,14 @@ async fn set_destinations(
 ) -> SqlResult<()> {
     let entry = {
         let state = &mut *instance.borrow_mut();
-        state.migration_in(term)?.registered.clear();
-        let (source, order) = (state.own_group(), state.next_attempt(term)?);
+        state.replicas.migration_in(term)?.registered.clear();
+        let (source, order) =
+            (state.replicas.own_group(), next_attempt(&mut state.replicas, term)?);
         let destinations = destinations.iter().copied().collect();
         RingEntry::SetMigrationDestinations { source, order, destinations }
     };
     announce(instance, entry).await?;
-    instance.borrow_mut().migration_in(term)?.registered = destinations;
+    instance.borrow_mut().replicas.migration_in(term)?.registered = destinations;
     Ok(())
 }
 
@@ -152,23 +161,29 @@ async fn set_destinations(
 /// are none.
 pub fn advance(instance: &InstanceHandle) {
     let state = &mut *instance.borrow_mut();
-    let (now, Ok(term)) = (state.now.mono, state.leading_term()) else { return };
+    let (now, Ok(term)) = (state.env.now.mono, state.replicas.leading_term()) else { return };
     let is_due = |migration: &mut MigrationState| !migration.is_busy && now >= migration.resume_at;
-    if !state.migration_in(term).is_ok_and(is_due) || !state.knows_all_handovers() {
+    if !state.replicas.migration_in(term).is_ok_and(is_due)
+        || !state.replicas.knows_all_handovers(&state.env)
+    {
         return;
     }
-    let (unfinished, seen) = (state.unfinished_handovers(), state.seen_ring_index());
-    let source = state.own_group();
-    let is_registered =
-        state.ring.iter().any(|ring| !ring.state.migration_destinations_of(source).is_empty());
-    let Ok(migration) = state.migration_in(term) else { return };
+    let (unfinished, seen) =
+        (unfinished_handovers(&state.replicas), state.replicas.seen_ring_index());
+    let source = state.replicas.own_group();
+    let is_registered = state
+        .replicas
+        .ring
+        .iter()
+        .any(|ring| !ring.state.migration_destinations_of(source).is_empty());
+    let Ok(migration) = state.replicas.migration_in(term) else { return };
     migration.resume_at = now + RESUME_INTERVAL;
     if unfinished.is_empty() && (!is_registered || now < migration.unregister_at) {
         return;
     }
     migration.is_busy = true;
     let instance = instance.clone();
-    state.spawner.spawn(async move {
+    state.env.spawner.spawn(async move {
         let mut done = Ok(());
         if unfinished.is_empty() {
             done = set_destinations(&instance, term, BTreeSet::new()).await;
@@ -181,8 +196,8 @@ pub fn advance(instance: &InstanceHandle) {
             tracing::debug!(%error, "could not finish bucket handover: will retry");
         }
         let state = &mut *instance.borrow_mut();
-        let now = state.now.mono;
-        if let Ok(migration) = state.migration_in(term) {
+        let now = state.env.now.mono;
+        if let Ok(migration) = state.replicas.migration_in(term) {
             migration.end_task(now);
         }
     });
@@ -197,74 +212,45 @@ impl MigrationState {
     }
 }
 
-impl State {
-    /// Returns the index up to which this instance has applied the ring.
-    pub(super) fn seen_ring_index(&self) -> LogIndex {
-        self.ring.as_ref().map_or(LogIndex(0), |ring| ring.applied)
-    }
+/// Returns a new attempt number, which is higher than any earlier one of this replica set
+/// because it includes the term.
+pub fn next_attempt(replicas: &mut Replicas, term: Term) -> SqlResult<u64> {
+    let migration = replicas.migration_in(term)?;
+    migration.attempts += 1;
+    assert!(migration.attempts < 1 << 32, "migration attempt number overflows into the term");
+    Ok(term.0 << 32 | migration.attempts)
+}
 
-    /// Returns the migration state of `term`, or fails with `40001` once that term has ended.
-    pub fn migration_in(&mut self, term: Term) -> SqlResult<&mut MigrationState> {
-        Ok(&mut self.leader_state_in(term).ok_or_else(transaction_lost)?.migration)
-    }
+/// Returns whether buckets are frozen, or given away without the bucket map showing it yet.
+pub fn is_handing_over(replicas: &Replicas) -> bool {
+    replicas.has_frozen_buckets() || !unfinished_handovers(replicas).is_empty()
+}
 
-    /// Returns the outbound migration of `term`, or fails with `40001` if there is none.
-    pub fn outbound_in(&mut self, term: Term) -> SqlResult<&mut Outbound> {
-        self.migration_in(term)?.outbound.as_mut().ok_or_else(transaction_lost)
-    }
-
-    /// Returns a new attempt number, which is higher than any earlier one of this replica set
-    /// because it includes the term.
-    pub fn next_attempt(&mut self, term: Term) -> SqlResult<u64> {
-        let migration = self.migration_in(term)?;
-        migration.attempts += 1;
-        assert!(migration.attempts < 1 << 32, "migration attempt number overflows into the term");
-        Ok(term.0 << 32 | migration.attempts)
-    }
-
-    /// Returns whether this instance serves as the leader and has applied all entries of earlier
-    /// terms, so that its ledger shows every handover of an earlier leader.
-    pub fn knows_all_handovers(&self) -> bool {
-        let has_applied =
-            self.shard.iter().any(|shard| shard.leader_term() == Some(shard.applied_term));
-        has_applied && self.is_shard_leader()
-    }
-
-    /// Returns whether buckets are frozen for a handover.
-    pub fn has_frozen_buckets(&self) -> bool {
-        self.shard.as_ref().is_some_and(|shard| !shard.ledger.frozen().is_empty())
-    }
-
-    /// Returns whether buckets are frozen, or given away without the bucket map showing it yet.
-    pub fn is_handing_over(&self) -> bool {
-        self.has_frozen_buckets() || !self.unfinished_handovers().is_empty()
-    }
-
-    /// Returns the handovers that this replica set has logged but not completed.
-    pub fn unfinished_handovers(&self) -> Vec<Handover> {
-        let mut given: BTreeMap<(GroupId, u64), Vec<BucketId>> = BTreeMap::new();
-        for (bucket, ownership) in self.shard.iter().flat_map(|shard| shard.ledger.ownerships()) {
-            if let OwnershipState::Given { to, attempt } = ownership.state
-                && (bucket == BucketId::GLOBAL || self.bucket_map.owner(bucket) == self.own_group())
-            {
-                given.entry((to, attempt)).or_default().push(bucket);
-            }
+/// Returns the handovers that this replica set has logged but not completed.
+pub fn unfinished_handovers(replicas: &Replicas) -> Vec<Handover> {
+    let mut given: BTreeMap<(GroupId, u64), Vec<BucketId>> = BTreeMap::new();
+    for (bucket, ownership) in replicas.shard.iter().flat_map(|shard| shard.ledger.ownerships()) {
+        if let OwnershipState::Given { to, attempt } = ownership.state
+            && (bucket == BucketId::GLOBAL
+                || replicas.bucket_map.owner(bucket) == replicas.own_group())
+        {
+            given.entry((to, attempt)).or_default().push(bucket);
         }
-        given
-            .into_iter()
-            .map(|((to, attempt), buckets)| Handover { to, attempt, buckets })
-            .collect()
     }
+    given.into_iter().map(|((to, attempt), buckets)| Handover { to, attempt, buckets }).collect()
+}
 
+impl State {
     /// Returns whether this replica set will never hand over the rows that it has sent in the
     /// attempt numbered `attempt`. Returns `false` if that is not certain.
     pub fn has_abandoned(&self, attempt: u64) -> bool {
-        let mut ownerships = self.shard.iter().flat_map(|shard| shard.ledger.ownerships());
+        let mut ownerships = self.replicas.shard.iter().flat_map(|shard| shard.ledger.ownerships());
         let is_given = ownerships.any(|(_, ownership)| {
             matches!(ownership.state, OwnershipState::Given { attempt: of, .. } if of == attempt)
         });
-        let is_running = self.outbound_migration().is_some_and(|out| out.attempt == attempt);
-        self.knows_all_handovers() && !is_running && !is_given
+        let is_running =
+            self.replicas.outbound_migration().is_some_and(|out| out.attempt == attempt);
+        self.replicas.knows_all_handovers(&self.env) && !is_running && !is_given
     }
 }
 

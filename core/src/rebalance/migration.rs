@@ -22,17 +22,20 @@ use std::time::Duration;
 use basalt_base::{BucketId, GroupId, SqlResult, SqlState, Term};
 use basalt_cluster::activity::{MigrationPhase, MigrationProgress};
 use basalt_cluster::parameters;
-use basalt_shard::transactions::{AlsoAffected, BucketUser, transaction_lost};
+use basalt_shard::transactions::{AlsoAffected, BucketUser, Transactions, transaction_lost};
 use basalt_shard::txn::ledger::BucketChange;
 
 use super::drain::{Drain, DrainConditions};
 use super::handover::{
-    self, Handover, POLL_INTERVAL, STEP_TIMEOUT, apply_bucket_change, migration_error,
+    self, Handover, POLL_INTERVAL, STEP_TIMEOUT, apply_bucket_change, is_handing_over,
+    migration_error, next_attempt,
 };
 use super::row_stream::RowStream;
 use super::state::Outbound;
 use super::throttle::{Lag, Throttle};
 use super::{admission, global_copies};
+use crate::env::Env;
+use crate::replicas::Replicas;
 use crate::rpc::message::ResponseKind;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
@@ -67,7 +70,7 @@ pub async fn migrate(
 /// Drops this replica set's copy of the global tables, as requested by the governor, which repeats
 /// the request until the ring no longer lists the copy.
 pub async fn drop_global_tables(instance: &InstanceHandle) -> SqlResult<()> {
-    if instance.borrow().owns(BucketId::GLOBAL) {
+    if instance.borrow().replicas.owns(BucketId::GLOBAL) {
         request(instance, [BucketId::GLOBAL].into(), None).await?;
     }
     global_copies::unlist_if_dropped(instance).await
@@ -76,11 +79,11 @@ pub async fn drop_global_tables(instance: &InstanceHandle) -> SqlResult<()> {
 /// Waits, with a timeout, until the local bucket map assigns `buckets` to this replica set or
 /// already to `to`. With a staler map, a migration could appear recorded in the ring before it is.
 async fn wait_for_map(instance: &InstanceHandle, buckets: &[BucketId], to: GroupId) {
-    let deadline = instance.borrow().now.mono + STEP_TIMEOUT;
+    let deadline = instance.borrow().env.now.mono + STEP_TIMEOUT;
     let is_old = |state: &State| {
         let is_known =
-            |owner| buckets.iter().all(|at| state.bucket_map.owners(*at).contains(&owner));
-        state.now.mono < deadline && !is_known(state.own_group()) && !is_known(to)
+            |owner| buckets.iter().all(|at| state.replicas.bucket_map.owners(*at).contains(&owner));
+        state.env.now.mono < deadline && !is_known(state.replicas.own_group()) && !is_known(to)
     };
     while is_old(&instance.borrow()) {
         wait::pause_for(instance, POLL_INTERVAL).await;
@@ -105,18 +108,21 @@ async fn request(
     buckets: BTreeSet<BucketId>,
     to: Option<GroupId>,
 ) -> SqlResult<()> {
-    let term = instance.borrow().leading_term()?;
-    let deadline = instance.borrow().now.mono + RESPONSE_TIMEOUT;
+    let term = instance.borrow().replicas.leading_term()?;
+    let deadline = instance.borrow().env.now.mono + RESPONSE_TIMEOUT;
     let attempt = loop {
-        let admission = instance.borrow_mut().admit_migration(term, &buckets, to)?;
+        let admission = {
+            let state = &mut *instance.borrow_mut();
+            admit_migration(&state.env, &mut state.replicas, term, &buckets, to)?
+        };
         match admission {
             Admission::Started(attempt) => {
                 // Use a separate task, because the migration can outlast the request.
-                instance.borrow().spawner.spawn(run(instance.clone(), term, to));
+                instance.borrow().env.spawner.spawn(run(instance.clone(), term, to));
                 break attempt;
             }
             Admission::Running(attempt) => break attempt,
-            Admission::Delayed if instance.borrow().now.mono < deadline => {
+            Admission::Delayed if instance.borrow().env.now.mono < deadline => {
                 wait::pause(instance).await
             }
             Admission::Delayed | Admission::Refused => {
@@ -126,8 +132,8 @@ async fn request(
         }
     };
     let is_running = |state: &State| {
-        state.now.mono < deadline
-            && state.outbound_migration().is_some_and(|out| out.attempt == attempt)
+        state.env.now.mono < deadline
+            && state.replicas.outbound_migration().is_some_and(|out| out.attempt == attempt)
     };
     while is_running(&instance.borrow()) {
         wait::pause_for(instance, IDLE_POLL_INTERVAL).await;
@@ -142,8 +148,8 @@ async fn run(instance: InstanceHandle, term: Term, to: Option<GroupId>) {
         None => drop_copy(&instance, term).await,
     };
     let state = &mut *instance.borrow_mut();
-    let now = state.now.mono;
-    let Ok(migration) = state.migration_in(term) else { return };
+    let now = state.env.now.mono;
+    let Ok(migration) = state.replicas.migration_in(term) else { return };
     migration.outbound = None;
     migration.end_task(now);
     if let Err(error) = done {
@@ -156,14 +162,14 @@ async fn run(instance: InstanceHandle, term: Term, to: Option<GroupId>) {
 async fn send_buckets(instance: &InstanceHandle, term: Term, to: GroupId) -> SqlResult<()> {
     let handover = {
         let state = &mut *instance.borrow_mut();
-        let Outbound { attempt, buckets, .. } = state.outbound_in(term)?;
+        let Outbound { attempt, buckets, .. } = state.replicas.outbound_in(term)?;
         Handover { to, attempt: *attempt, buckets: buckets.iter().copied().collect() }
     };
     let mut stream = RowStream::begin(instance, term, to)?;
     let mut frozen_at = None;
     let released = async {
         freeze_when_ready(instance, term, Some(&mut stream)).await?;
-        frozen_at = Some(instance.borrow().now.mono);
+        frozen_at = Some(instance.borrow().env.now.mono);
         stream.send_last_rows().await?;
         let Handover { to, attempt, buckets } = handover.clone();
         apply_bucket_change(instance, term, BucketChange::Given { buckets, to, attempt }).await
@@ -172,17 +178,18 @@ async fn send_buckets(instance: &InstanceHandle, term: Term, to: GroupId) -> Sql
     if done.is_ok() {
         basalt_runtime::sometimes!("buckets: migrated to another replica set");
         let count = handover.buckets.len() as u64;
-        instance.borrow_mut().monitor.collector.metrics.migrations.buckets_sent += count;
-        let seen = instance.borrow().seen_ring_index();
+        instance.borrow_mut().env.collector.metrics.migrations.buckets_sent += count;
+        let seen = instance.borrow().replicas.seen_ring_index();
         done = handover::complete(instance, term, handover, seen).await;
     } else {
-        instance.borrow_mut().abandon_migration(term);
+        let state = &mut *instance.borrow_mut();
+        abandon_migration(&mut state.env, &mut state.replicas, term);
     }
     if let Some(frozen_at) = frozen_at {
         let state = &mut *instance.borrow_mut();
-        let metrics = &mut state.monitor.collector.metrics.migrations;
-        metrics.handover_time.observe(state.now.mono.since(frozen_at));
-        if let Ok(outbound) = state.outbound_in(term) {
+        let metrics = &mut state.env.collector.metrics.migrations;
+        metrics.handover_time.observe(state.env.now.mono.since(frozen_at));
+        if let Ok(outbound) = state.replicas.outbound_in(term) {
             outbound.drain = Drain::default();
         }
     }
@@ -195,7 +202,10 @@ async fn drop_copy(instance: &InstanceHandle, term: Term) -> SqlResult<()> {
         freeze_when_ready(instance, term, None).await?;
         apply_bucket_change(instance, term, BucketChange::DropCopy).await
     };
-    dropped.await.inspect_err(|_| instance.borrow_mut().abandon_migration(term))
+    dropped.await.inspect_err(|_| {
+        let state = &mut *instance.borrow_mut();
+        abandon_migration(&mut state.env, &mut state.replicas, term);
+    })
 }
 
 /// The next action of a migration whose buckets are still served.
@@ -233,125 +243,170 @@ async fn freeze_when_ready(
     wait::with_background(steps, admission::admit_lock_holders(instance, term)).await
 }
 
+/// Returns how long a handover waits for transactions before it aborts them.
+pub fn handover_timeout(env: &Env, replicas: &Replicas) -> Duration {
+    let ring = replicas.ring.as_ref().map(|ring| &ring.state);
+    let seconds =
+        ring.map(|ring| ring.tier_number(parameters::HANDOVER_TIMEOUT, replicas.own_tier(env)));
+    Duration::from_secs(seconds.unwrap_or(0))
+}
+
+/// Returns the longest that the gate for new transactions may stay closed.
+fn gate_timeout(env: &Env) -> Duration {
+    env.config.times.leader_wait_timeout / PAUSE_DIVISOR
+}
+
+/// Returns whether the governor may move rows to the replica set `to`, or for `None`, make this
+/// one drop them.
+fn is_rebalancing_enabled(replicas: &Replicas, to: Option<GroupId>) -> bool {
+    replicas.ring.iter().any(|ring| ring.state.may_rebalance(to.unwrap_or(replicas.own_group())))
+}
+
+/// Returns whether the replica set `to` may receive buckets, which it may not once it leaves.
+fn is_destination(replicas: &Replicas, to: GroupId) -> bool {
+    let set = replicas.ring.as_ref().and_then(|ring| ring.state.replicasets.get(&to));
+    set.is_some_and(|set| !set.is_leaving())
+        && !replicas.is_group_removed(to)
+        && to != replicas.own_group()
+}
+
+/// Returns whether, by the bucket map, this replica set may send `buckets` to `to`. The global
+/// tables must go first, so that every owner of buckets can read them locally.
+fn may_send(replicas: &Replicas, buckets: &BTreeSet<BucketId>, to: GroupId) -> bool {
+    let has_copy = replicas.bucket_map.global_copies().contains(&to);
+    let is_next = |bucket: &BucketId| (*bucket == BucketId::GLOBAL) != has_copy;
+    let tier = replicas.ring.as_ref().map(|ring| ring.state.buckets_in_tier_of(to));
+    let tier = tier.unwrap_or_default();
+    is_destination(replicas, to)
+        && !tier.is_empty()
+        && buckets.iter().all(|at| *at == BucketId::GLOBAL || tier.contains(*at))
+        && buckets
+            .iter()
+            .all(|at| is_next(at) && replicas.bucket_map.owner(*at) == replicas.own_group())
+}
+
+/// Returns whether this replica set can do without the global tables. The governor cannot tell,
+/// because the bucket map does not show unfinished handovers.
+fn may_drop_copy(replicas: &Replicas) -> bool {
+    replicas.owned_bucket_count() == 0
+        && replicas.shard.iter().all(|shard| shard.ledger.staged_attempts().is_empty())
+}
+
+/// Decides on a request to send `buckets` to `to`, and creates the state of a new migration.
+fn admit_migration(
+    env: &Env,
+    replicas: &mut Replicas,
+    term: Term,
+    buckets: &BTreeSet<BucketId>,
+    to: Option<GroupId>,
+) -> SqlResult<Admission> {
+    let now = env.now;
+    let migration = replicas.migration_in(term)?;
+    if let Some(outbound) = &mut migration.outbound {
+        if outbound.progress.destination == to {
+            outbound.requested_at = now.mono;
+        }
+        return Ok(Admission::Running(outbound.attempt));
+    }
+    let is_delayed = migration.is_busy || now.mono < migration.not_before;
+    if is_delayed || !replicas.knows_all_handovers(env) || is_handing_over(replicas) {
+        return Ok(Admission::Delayed);
+    }
+    let is_owned = !buckets.is_empty() && buckets.iter().all(|bucket| replicas.owns(*bucket));
+    let is_allowed = match to {
+        Some(to) => may_send(replicas, buckets, to),
+        None => may_drop_copy(replicas),
+    };
+    if !is_owned || !is_allowed {
+        return Ok(Admission::Refused);
+    }
+    let store = &replicas.shard.as_ref().ok_or_else(transaction_lost)?.store;
+    let progress = MigrationProgress {
+        source: replicas.own_group(),
+        destination: to,
+        phase: MigrationPhase::Copying,
+        started: now.wall.since_2000(),
+        buckets: buckets.len() as u64,
+        rows_total: buckets.iter().map(|bucket| store.bucket_keys(*bucket)).sum(),
+        rows_sent: 0,
+        rows_pending: 0,
+        blockers: Vec::new(),
+    };
+    let (attempt, is_automatic) =
+        (next_attempt(replicas, term)?, is_rebalancing_enabled(replicas, to));
+    let migration = replicas.migration_in(term)?;
+    migration.is_busy = true;
+    migration.outbound = Some(Outbound {
+        attempt,
+        buckets: buckets.clone(),
+        requested_at: now.mono,
+        is_automatic,
+        progress,
+        drain: Drain::default(),
+        throttle: Throttle::default(),
+    });
+    Ok(Admission::Started(attempt))
+}
+
+/// Fails if the governor no longer wants the outbound migration.
+fn check_wanted(env: &Env, replicas: &Replicas) -> SqlResult<()> {
+    let outbound = replicas.outbound_migration().ok_or_else(transaction_lost)?;
+    let is_expired = env.now.mono >= outbound.requested_at + REQUEST_LIFETIME;
+    if outbound.is_automatic && !is_rebalancing_enabled(replicas, outbound.progress.destination) {
+        Err(migration_error("rebalancing was paused"))
+    } else if outbound.progress.destination.is_some_and(|to| !is_destination(replicas, to)) {
+        Err(migration_error("the destination is leaving the cluster"))
+    } else if is_expired && outbound.drain.has_long_blockers() {
+        Err(migration_error("the governor has stopped requesting it"))
+    } else {
+        Ok(())
+    }
+}
+
+/// Returns the transactions and statements that the outbound migration would abort or restart.
+fn bucket_users(replicas: &Replicas, transactions: &Transactions) -> SqlResult<Vec<BucketUser>> {
+    let (Some(shard), Some(outbound)) = (&replicas.shard, replicas.outbound_migration()) else {
+        return Err(transaction_lost());
+    };
+    let also = match outbound.progress.destination {
+        None => AlsoAffected::All,
+        Some(_) if splits_database(replicas, &outbound.buckets) => AlsoAffected::Serializable,
+        Some(_) => AlsoAffected::None,
+    };
+    let mut users = transactions.users_of(shard, &outbound.buckets, also);
+    // A large commit checks only once that its buckets are owned, before it has any intents.
+    users.extend(replicas.has_large_commit().then(|| BucketUser::large_commit(shard)));
+    Ok(users)
+}
+
+/// Returns whether moving `buckets` takes rows from a database that has all of them on this
+/// replica set. Its transactions read without a global snapshot.
+fn splits_database(replicas: &Replicas, buckets: &BTreeSet<BucketId>) -> bool {
+    let mut homes = replicas.ring.iter().flat_map(|ring| ring.homes().values());
+    replicas.bucket_map.sole_owner().is_some()
+        || homes.any(|home| {
+            replicas.bucket_map.sole_owner_of(home.buckets).is_some()
+                && buckets.range(home.buckets.first()..=home.buckets.last()).next().is_some()
+        })
+}
+
+/// Resumes serving the buckets after a migration has failed without giving them up. If `term`
+/// has ended, the step-down has taken care of that.
+fn abandon_migration(env: &mut Env, replicas: &mut Replicas, term: Term) {
+    basalt_runtime::sometimes!("buckets: migration abandoned");
+    env.collector.metrics.migrations.abandoned += 1;
+    if let Some(shard) = replicas.shard.as_mut().filter(|shard| shard.leader_term() == Some(term)) {
+        shard.ledger.thaw();
+    }
+}
+
+/// Returns the progress of the outbound migration, if this instance drives one.
+pub fn migration_progress(replicas: &Replicas) -> Option<MigrationProgress> {
+    let Outbound { progress, drain, .. } = replicas.outbound_migration()?;
+    Some(MigrationProgress { blockers: drain.blockers().to_vec(), ..progress.clone() })
+}
+
 impl State {
-    /// Returns how long a handover waits for transactions before it aborts them.
-    pub fn handover_timeout(&self) -> Duration {
-        let ring = self.ring.as_ref().map(|ring| &ring.state);
-        let seconds =
-            ring.map(|ring| ring.tier_number(parameters::HANDOVER_TIMEOUT, self.own_tier()));
-        Duration::from_secs(seconds.unwrap_or(0))
-    }
-
-    /// Returns the longest that the gate for new transactions may stay closed.
-    fn gate_timeout(&self) -> Duration {
-        self.config.times.leader_wait_timeout / PAUSE_DIVISOR
-    }
-
-    /// Returns whether the governor may move rows to the replica set `to`, or for `None`, make this
-    /// one drop them.
-    fn is_rebalancing_enabled(&self, to: Option<GroupId>) -> bool {
-        self.ring.iter().any(|ring| ring.state.may_rebalance(to.unwrap_or(self.own_group())))
-    }
-
-    /// Returns whether the replica set `to` may receive buckets, which it may not once it leaves.
-    fn is_destination(&self, to: GroupId) -> bool {
-        let set = self.ring.as_ref().and_then(|ring| ring.state.replicasets.get(&to));
-        set.is_some_and(|set| !set.is_leaving())
-            && !self.is_group_removed(to)
-            && to != self.own_group()
-    }
-
-    /// Returns whether, by the bucket map, this replica set may send `buckets` to `to`. The global
-    /// tables must go first, so that every owner of buckets can read them locally.
-    fn may_send(&self, buckets: &BTreeSet<BucketId>, to: GroupId) -> bool {
-        let has_copy = self.bucket_map.global_copies().contains(&to);
-        let is_next = |bucket: &BucketId| (*bucket == BucketId::GLOBAL) != has_copy;
-        let tier = self.ring.as_ref().map(|ring| ring.state.buckets_in_tier_of(to));
-        let tier = tier.unwrap_or_default();
-        self.is_destination(to)
-            && !tier.is_empty()
-            && buckets.iter().all(|at| *at == BucketId::GLOBAL || tier.contains(*at))
-            && buckets
-                .iter()
-                .all(|at| is_next(at) && self.bucket_map.owner(*at) == self.own_group())
-    }
-
-    /// Returns whether this replica set can do without the global tables. The governor cannot tell,
-    /// because the bucket map does not show unfinished handovers.
-    fn may_drop_copy(&self) -> bool {
-        self.owned_bucket_count() == 0
-            && self.shard.iter().all(|shard| shard.ledger.staged_attempts().is_empty())
-    }
-
-    /// Decides on a request to send `buckets` to `to`, and creates the state of a new migration.
-    fn admit_migration(
-        &mut self,
-        term: Term,
-        buckets: &BTreeSet<BucketId>,
-        to: Option<GroupId>,
-    ) -> SqlResult<Admission> {
-        let now = self.now;
-        let migration = self.migration_in(term)?;
-        if let Some(outbound) = &mut migration.outbound {
-            if outbound.progress.destination == to {
-                outbound.requested_at = now.mono;
-            }
-            return Ok(Admission::Running(outbound.attempt));
-        }
-        let is_delayed = migration.is_busy || now.mono < migration.not_before;
-        if is_delayed || !self.knows_all_handovers() || self.is_handing_over() {
-            return Ok(Admission::Delayed);
-        }
-        let is_owned = !buckets.is_empty() && buckets.iter().all(|bucket| self.owns(*bucket));
-        let is_allowed = match to {
-            Some(to) => self.may_send(buckets, to),
-            None => self.may_drop_copy(),
-        };
-        if !is_owned || !is_allowed {
-            return Ok(Admission::Refused);
-        }
-        let store = &self.shard.as_ref().ok_or_else(transaction_lost)?.store;
-        let progress = MigrationProgress {
-            source: self.own_group(),
-            destination: to,
-            phase: MigrationPhase::Copying,
-            started: now.wall.since_2000(),
-            buckets: buckets.len() as u64,
-            rows_total: buckets.iter().map(|bucket| store.bucket_keys(*bucket)).sum(),
-            rows_sent: 0,
-            rows_pending: 0,
-            blockers: Vec::new(),
-        };
-        let (attempt, is_automatic) = (self.next_attempt(term)?, self.is_rebalancing_enabled(to));
-        let migration = self.migration_in(term)?;
-        migration.is_busy = true;
-        migration.outbound = Some(Outbound {
-            attempt,
-            buckets: buckets.clone(),
-            requested_at: now.mono,
-            is_automatic,
-            progress,
-            drain: Drain::default(),
-            throttle: Throttle::default(),
-        });
-        Ok(Admission::Started(attempt))
-    }
-
-    /// Fails if the governor no longer wants the outbound migration.
-    fn check_wanted(&self) -> SqlResult<()> {
-        let outbound = self.outbound_migration().ok_or_else(transaction_lost)?;
-        let is_expired = self.now.mono >= outbound.requested_at + REQUEST_LIFETIME;
-        if outbound.is_automatic && !self.is_rebalancing_enabled(outbound.progress.destination) {
-            Err(migration_error("rebalancing was paused"))
-        } else if outbound.progress.destination.is_some_and(|to| !self.is_destination(to)) {
-            Err(migration_error("the destination is leaving the cluster"))
-        } else if is_expired && outbound.drain.has_long_blockers() {
-            Err(migration_error("the governor has stopped requesting it"))
-        } else {
-            Ok(())
-        }
-    }
-
     /// Returns the next action of the outbound migration of `term`, and freezes its buckets if that
     /// is possible.
     fn advance_migration(
@@ -359,13 +414,13 @@ impl State {
         term: Term,
         stream: Option<&mut RowStream<'_>>,
     ) -> SqlResult<Next> {
-        let (now, to) = (self.now.mono, self.outbound_in(term)?.progress.destination);
-        self.check_wanted()?;
+        let (now, to) = (self.env.now.mono, self.replicas.outbound_in(term)?.progress.destination);
+        check_wanted(&self.env, &self.replicas)?;
         let skips_copy = basalt_runtime::canary!(FreezeBeforeCopy);
         let Some((stream, to)) = stream.zip(to) else { return self.freeze_if_drained(term, true) };
-        stream.copy.refresh(self.shard.as_ref().ok_or_else(transaction_lost)?);
+        stream.copy.refresh(self.replicas.shard.as_ref().ok_or_else(transaction_lost)?);
         let (backlog, is_caught_up) = (stream.copy.backlog().rows(), stream.is_caught_up());
-        let outbound = self.outbound_in(term)?;
+        let outbound = self.replicas.outbound_in(term)?;
         outbound.progress.rows_pending = backlog as u64;
         let lag = Lag { pending: backlog as u64, sent: outbound.progress.rows_sent };
         // Throttling is pointless while the handover has to wait anyway.
@@ -377,7 +432,7 @@ impl State {
             outbound.progress.phase = MigrationPhase::Copying;
             return Ok(Next::Send);
         }
-        if !self.migration_in(term)?.registered.contains(&to) {
+        if !self.replicas.migration_in(term)?.registered.contains(&to) {
             return Ok(Next::Register(to));
         }
         let is_ready = is_caught_up && stream.is_confirmed(now) || skips_copy;
@@ -390,15 +445,15 @@ impl State {
     /// Updates the drain of the outbound migration of `term`. Freezes its buckets if no transaction
     /// is awaited and the copy `is_caught_up`.
     fn freeze_if_drained(&mut self, term: Term, is_caught_up: bool) -> SqlResult<Next> {
-        let users = self.bucket_users()?;
+        let users = bucket_users(&self.replicas, &self.transactions)?;
         let conditions = DrainConditions {
-            now: self.now.mono,
-            timeout: self.handover_timeout(),
-            pause_max: self.gate_timeout(),
+            now: self.env.now.mono,
+            timeout: handover_timeout(&self.env, &self.replicas),
+            pause_max: gate_timeout(&self.env),
             is_caught_up,
         };
         let may_serve = self.is_shard_leader();
-        let leader = self.leader.get_mut(term).ok_or_else(transaction_lost)?;
+        let leader = self.replicas.leader.get_mut(term).ok_or_else(transaction_lost)?;
         let Outbound { drain, progress, .. } =
             leader.migration.outbound.as_mut().ok_or_else(transaction_lost)?;
         drain.update(users, conditions, |id| self.transactions.is_active(id));
@@ -412,74 +467,33 @@ impl State {
         Ok(Next::Wait(if drain.has_long_blockers() { IDLE_POLL_INTERVAL } else { POLL_INTERVAL }))
     }
 
-    /// Returns the transactions and statements that the outbound migration would abort or restart.
-    fn bucket_users(&self) -> SqlResult<Vec<BucketUser>> {
-        let (Some(shard), Some(outbound)) = (&self.shard, self.outbound_migration()) else {
-            return Err(transaction_lost());
-        };
-        let also = match outbound.progress.destination {
-            None => AlsoAffected::All,
-            Some(_) if self.splits_database(&outbound.buckets) => AlsoAffected::Serializable,
-            Some(_) => AlsoAffected::None,
-        };
-        let mut users = self.transactions.users_of(shard, &outbound.buckets, also);
-        // A large commit checks only once that its buckets are owned, before it has any intents.
-        users.extend(self.has_large_commit().then(|| BucketUser::large_commit(shard)));
-        Ok(users)
-    }
-
-    /// Returns whether moving `buckets` takes rows from a database that has all of them on this
-    /// replica set. Its transactions read without a global snapshot.
-    fn splits_database(&self, buckets: &BTreeSet<BucketId>) -> bool {
-        let mut homes = self.ring.iter().flat_map(|ring| ring.homes().values());
-        self.bucket_map.sole_owner().is_some()
-            || homes.any(|home| {
-                self.bucket_map.sole_owner_of(home.buckets).is_some()
-                    && buckets.range(home.buckets.first()..=home.buckets.last()).next().is_some()
-            })
-    }
-
     fn freeze_buckets(&mut self, term: Term) -> SqlResult<()> {
         // An attempt that had to restart can leave a sequence's advance for a later turn to log.
         self.log_sequences().map_err(|_| transaction_lost())?;
         // Transactions on the only replica set take no global snapshot, which would wait for the
         // handover. The gate makes them wait instead, because its end would invalidate their scans.
-        let is_splitting =
-            self.outbound_migration().is_some_and(|of| self.splits_database(&of.buckets));
+        let is_splitting = self
+            .replicas
+            .outbound_migration()
+            .is_some_and(|of| splits_database(&self.replicas, &of.buckets));
         let drain = match is_splitting {
-            true => Drain::closed(self.now.mono, self.gate_timeout()),
+            true => Drain::closed(self.env.now.mono, gate_timeout(&self.env)),
             false => Drain::default(),
         };
-        let outbound = self.outbound_in(term)?;
+        let outbound = self.replicas.outbound_in(term)?;
         let overdue = std::mem::replace(&mut outbound.drain, drain).overdue_count() as u64;
         outbound.throttle = Throttle::default();
         outbound.progress.phase = MigrationPhase::HandingOver;
         let buckets = outbound.buckets.clone();
-        self.shard.as_mut().ok_or_else(transaction_lost)?.ledger.freeze(&buckets);
+        self.replicas.shard.as_mut().ok_or_else(transaction_lost)?.ledger.freeze(&buckets);
         if overdue > 0 {
             basalt_runtime::sometimes!("buckets: handed over despite open transactions");
             tracing::warn!(
                 transactions = overdue,
                 "handover timeout expired: transactions that use the moving buckets will fail"
             );
-            self.monitor.collector.metrics.migrations.transactions_aborted += overdue;
+            self.env.collector.metrics.migrations.transactions_aborted += overdue;
         }
         Ok(())
-    }
-
-    /// Resumes serving the buckets after a migration has failed without giving them up. If `term`
-    /// has ended, the step-down has taken care of that.
-    fn abandon_migration(&mut self, term: Term) {
-        basalt_runtime::sometimes!("buckets: migration abandoned");
-        self.monitor.collector.metrics.migrations.abandoned += 1;
-        if let Some(shard) = self.shard.as_mut().filter(|shard| shard.leader_term() == Some(term)) {
-            shard.ledger.thaw();
-        }
-    }
-
-    /// Returns the progress of the outbound migration, if this instance drives one.
-    pub fn migration_progress(&self) -> Option<MigrationProgress> {
-        let Outbound { progress, drain, .. } = self.outbound_migration()?;
-        Some(MigrationProgress { blockers: drain.blockers().to_vec(), ..progress.clone() })
     }
 }

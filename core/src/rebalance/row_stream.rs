@@ -66,9 +66,9 @@ impl<'a> RowStream<'a> {
         to: GroupId,
     ) -> SqlResult<RowStream<'a>> {
         let state = &mut *instance.borrow_mut();
-        let outbound = state.outbound_in(term)?;
+        let outbound = state.replicas.outbound_in(term)?;
         let (attempt, buckets) = (outbound.attempt, outbound.buckets.clone());
-        let shard = state.shard.as_mut().ok_or_else(transaction_lost)?;
+        let shard = state.replicas.shard.as_mut().ok_or_else(transaction_lost)?;
         let epoch = |bucket: &BucketId| Some((*bucket, shard.ledger.ownership(*bucket)?.epoch + 1));
         let epochs = buckets.iter().filter_map(epoch).collect();
         Ok(RowStream {
@@ -78,7 +78,7 @@ impl<'a> RowStream<'a> {
             attempt,
             epochs,
             copy: BucketCopy::begin(shard, buckets),
-            part_rows: state.config.limits.entry_rows,
+            part_rows: state.env.config.limits.entry_rows,
             next_part: 0,
             acknowledged_at: None,
             round_time: Duration::ZERO,
@@ -119,7 +119,7 @@ impl<'a> RowStream<'a> {
             let batch = self.next_batch().await?;
             bytes += batch.rows.iter().map(size_of_write).sum::<usize>();
             let state = &mut *self.instance.borrow_mut();
-            let is_keepalive = parts.is_empty() && !self.is_confirmed(state.now.mono);
+            let is_keepalive = parts.is_empty() && !self.is_confirmed(state.env.now.mono);
             if !batch.is_empty() || is_keepalive {
                 parts.push(self.request(state, batch, false)?);
             }
@@ -130,7 +130,7 @@ impl<'a> RowStream<'a> {
         if parts.is_empty() {
             return Ok(false);
         }
-        let deadline = self.instance.borrow().now.mono + STEP_TIMEOUT;
+        let deadline = self.instance.borrow().env.now.mono + STEP_TIMEOUT;
         self.deliver(parts, deadline).await?;
         if is_scanning {
             copy_rate::pace(self.instance, bytes).await;
@@ -144,9 +144,10 @@ impl<'a> RowStream<'a> {
     /// # Errors
     /// As [`RowStream::send_round`], but after a shorter time.
     pub async fn send_last_rows(&mut self) -> SqlResult<()> {
-        let deadline = self.instance.borrow().now.mono + LAST_ROWS_TIMEOUT.max(4 * self.round_time);
+        let deadline =
+            self.instance.borrow().env.now.mono + LAST_ROWS_TIMEOUT.max(4 * self.round_time);
         let mut parts = Vec::with_capacity(PARTS_PER_ROUND);
-        while self.instance.borrow().now.mono < deadline {
+        while self.instance.borrow().env.now.mono < deadline {
             let batch = self.next_batch().await?;
             if !batch.is_empty() || self.copy.is_complete() {
                 let state = &mut *self.instance.borrow_mut();
@@ -168,7 +169,7 @@ impl<'a> RowStream<'a> {
 
     fn source<'s>(&self, state: &'s State) -> SqlResult<&'s ShardReplica> {
         let leads = |shard: &&ShardReplica| shard.leader_term() == Some(self.term);
-        state.shard.as_ref().filter(leads).ok_or_else(transaction_lost)
+        state.replicas.shard.as_ref().filter(leads).ok_or_else(transaction_lost)
     }
 
     async fn next_batch(&mut self) -> SqlResult<RowBatch> {
@@ -178,7 +179,7 @@ impl<'a> RowStream<'a> {
             {
                 let state = instance.borrow();
                 self.copy.fill_batch(self.source(&state)?, &mut batch, self.part_rows);
-                state.charge_rows(batch.rows.len().saturating_sub(sent));
+                state.env.charge_rows(batch.rows.len().saturating_sub(sent));
             }
             let Some(wait) = batch.wait.take() else { break };
             if batch.rows.len() > sent {
@@ -204,10 +205,10 @@ impl<'a> RowStream<'a> {
             rows.iter().map(|row| row.table).chain(cleared.iter().copied()).chain(all).collect();
         let version = |table| Some((table, self.copy.version_of(table)?));
         let (schema, versions) = (shard.schema, tables.into_iter().filter_map(version).collect());
-        state.outbound_in(self.term)?.progress.rows_sent += rows.len() as u64;
-        state.monitor.collector.metrics.migrations.rows_sent += rows.len() as u64;
+        state.replicas.outbound_in(self.term)?.progress.rows_sent += rows.len() as u64;
+        state.env.collector.metrics.migrations.rows_sent += rows.len() as u64;
         let arrival = MigrationPart {
-            from: state.own_group(),
+            from: state.replicas.own_group(),
             attempt: self.attempt,
             buckets: self.epochs.clone(),
             part: self.next_part,
@@ -235,17 +236,17 @@ impl<'a> RowStream<'a> {
                 _ => basalt_runtime::sometimes!("buckets: a part is sent again"),
             }
             wait::pause(instance).await;
-            instance.borrow_mut().migration_in(term)?;
+            instance.borrow_mut().replicas.migration_in(term)?;
         };
         let (began, timer) = {
             let state = &mut *instance.borrow_mut();
-            (state.now.mono, state.deadline(deadline))
+            (state.env.now.mono, state.env.deadline(deadline))
         };
         let all = async { Some(wait::join(parts.into_iter().map(send)).await) };
         let sent: Option<Vec<SqlResult<()>>> = wait::with_timeout(all, timer).await;
         let sent = sent.ok_or_else(|| migration_error("the destination is not responding"))?;
         sent.into_iter().collect::<SqlResult<()>>()?;
-        let now = instance.borrow().now.mono;
+        let now = instance.borrow().env.now.mono;
         (self.acknowledged_at, self.round_time) = (Some(now), now.since(began));
         Ok(())
     }

@@ -1,26 +1,29 @@
 //! An arbiter's work for its [witnesses](super::witness): starting them, passing their messages and
 //! persisting their logs. Also the leader's rule for writes that only a witness would confirm.
 
-use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState};
-use basalt_cluster::parameters::DEGRADED_WRITES;
+use basalt_base::GroupId;
 use basalt_cluster::topology::InstanceState;
 use basalt_consensus::group::Group;
 use basalt_consensus::raft::{HardState, Message, RecoveredLog};
 
 use super::persist::origin;
+use super::state::ReplicationState;
 use super::witness::Witness;
-use crate::state::State;
+use crate::env::Env;
+use crate::replicas::Replicas;
+use crate::rpc::state::RpcState;
 
-impl State {
-    /// Returns whether this instance is known to belong to a tier of arbiters.
-    pub fn is_arbiter(&self) -> bool {
-        let tier = self.ring.as_ref().and_then(|ring| ring.state.tier_of(self.own_group()));
-        tier.is_some_and(|tier| tier.is_arbiter)
-    }
-
+impl ReplicationState {
     /// Passes `message` to this instance's witness in `group`, which its first message starts.
-    pub fn on_witness_message(&mut self, group: GroupId, mut message: Message) {
-        let sender = self.ring.as_ref().and_then(|ring| ring.state.instances.get(&message.from()));
+    pub fn on_witness_message(
+        &mut self,
+        env: &Env,
+        replicas: &Replicas,
+        group: GroupId,
+        mut message: Message,
+    ) {
+        let sender =
+            replicas.ring.as_ref().and_then(|ring| ring.state.instances.get(&message.from()));
         if sender.is_some_and(|sender| sender.current.state == InstanceState::Expelled) {
             // A recovery has given up on the sender, which must not regain a quorum with this vote.
             return;
@@ -31,39 +34,39 @@ impl State {
             self.remove_witness(group);
         }
         if !self.witnesses.contains_key(&group) {
-            self.start_witness(group);
+            self.start_witness(env, replicas, group);
         }
         // The leader strips commands too. Repeating it guarantees that no rows reach this disk.
         message.strip_commands();
         if let Some(witness) = self.witnesses.get_mut(&group) {
-            witness.group.step(self.now.mono, message);
+            witness.group.step(env.now.mono, message);
         }
     }
 
     /// Starts a witness with an empty log, provided that the ring assigns `group` to this instance.
-    fn start_witness(&mut self, group: GroupId) {
-        let (id, Some(ring)) = (self.instance_id(), &self.ring) else { return };
+    fn start_witness(&mut self, env: &Env, replicas: &Replicas, group: GroupId) {
+        let (id, Some(ring)) = (env.instance_id(), &replicas.ring) else { return };
         let set = ring.state.replicasets.get(&group).filter(|set| set.arbiter == Some(id));
         let founder = set.and_then(|set| set.founder);
         let Some(founder) = founder.filter(|_| !ring.state.is_replicaset_expelled(group)) else {
             return;
         };
         let meta = origin(founder);
-        self.replication.persistence.mark_snapshot(group, &meta, meta.index);
+        self.persistence.mark_snapshot(group, &meta, meta.index);
         let hard_state = HardState { term: meta.term, commit: meta.index, ..HardState::default() };
-        let (log, times) = (RecoveredLog::new(meta, hard_state), self.config.times.group);
-        let member = Group::new(group, id.as_witness(), times, 0, self.now.mono, false, log);
+        let (log, times) = (RecoveredLog::new(meta, hard_state), env.config.times.group);
+        let member = Group::new(group, id.as_witness(), times, 0, env.now.mono, false, log);
         self.witnesses.insert(group, Witness::new(member));
     }
 
     fn remove_witness(&mut self, group: GroupId) {
         self.witnesses.remove(&group);
-        self.replication.persistence.remove(group);
+        self.persistence.remove(group);
     }
 
     /// Runs one round of Raft for the witnesses. Returns whether another round may make progress.
-    pub fn drive_witnesses(&mut self) -> bool {
-        let (persistence, mut has_progressed) = (&mut self.replication.persistence, false);
+    pub fn drive_witnesses(&mut self, rpc: &mut RpcState) -> bool {
+        let (persistence, mut has_progressed) = (&mut self.persistence, false);
         let mut responses = Vec::new();
         for (id, witness) in &mut self.witnesses {
             let mut messages = witness.group.durable(persistence.durable_lsn());
@@ -82,45 +85,21 @@ impl State {
             witness.group.applied(witness.applied.0);
             responses.extend((!messages.is_empty()).then_some((*id, messages)));
         }
-        responses.into_iter().for_each(|(group, messages)| self.send_raft(group, messages));
+        responses.into_iter().for_each(|(group, messages)| rpc.send_raft(group, messages));
         has_progressed
     }
 
     /// Compacts the logs of the witnesses, and removes those of expelled replica sets.
     /// `pinning_wal` has the groups whose old entries prevent truncating the WAL.
-    pub fn maintain_witnesses(&mut self, pinning_wal: &[GroupId]) {
+    pub fn maintain_witnesses(&mut self, replicas: &Replicas, pinning_wal: &[GroupId]) {
         for (group, witness) in &mut self.witnesses {
             if let Some(meta) = witness.compact(pinning_wal) {
-                self.replication.persistence.mark_snapshot(*group, &meta, meta.index);
+                self.persistence.mark_snapshot(*group, &meta, meta.index);
             }
         }
-        if let Some(group) = self.witnesses.keys().find(|group| self.is_group_removed(**group)) {
+        if let Some(group) = self.witnesses.keys().find(|group| replicas.is_group_removed(**group))
+        {
             self.remove_witness(*group);
         }
-    }
-
-    /// Passes the parameter `degraded_writes` to this instance's replica, if it has a witness.
-    pub fn sync_degraded_writes(&mut self) {
-        let (Some(ring), Some(shard)) = (&self.ring, &mut self.shard) else { return };
-        // A witness can still vote after the ring has expelled its arbiter.
-        let has_witness = shard.group.membership().members().any(InstanceId::is_witness);
-        let tier = ring.state.tier_of(shard.group.id()).filter(|_| has_witness);
-        shard.group.allows_degraded_writes =
-            tier.is_none_or(|tier| ring.state.tier_bool(DEGRADED_WRITES, &tier.name));
-    }
-
-    /// Checks that this replica set may accept a write.
-    ///
-    /// # Errors
-    /// `25006` if it is degraded and `degraded_writes` is off.
-    pub fn check_redundancy(&self) -> SqlResult<()> {
-        let group = self.shard.as_ref().map(|shard| &shard.group);
-        if !group.is_some_and(Group::refuses_writes) {
-            return Ok(());
-        }
-        let message = "cannot write to a degraded replica set while degraded_writes is off";
-        Err(SqlError::new(SqlState::ReadOnlySqlTransaction, message).with_hint(
-            "Restart its unavailable replica, or run ALTER SYSTEM SET degraded_writes = on.",
-        ))
     }
 }

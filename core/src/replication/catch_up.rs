@@ -24,6 +24,7 @@ use basalt_runtime::WorkKind;
 use basalt_storage::wal::{LogEntry, WalPosition};
 
 use super::persist::from_log;
+use crate::replicas::Replicas;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 
@@ -36,7 +37,9 @@ const HOLD_GRACE: Duration = Duration::from_secs(10);
 
 /// Decides which entries the WAL must keep for followers, and starts the tasks that read them.
 pub fn advance(instance: &InstanceHandle, state: &mut State) {
-    let (Some(start), Some(shard)) = (state.wanted_log_start(), &mut state.shard) else { return };
+    let (Some(start), Some(shard)) = (state.wanted_log_start(), &mut state.replicas.shard) else {
+        return;
+    };
     let group = &mut shard.group;
     group.retain_in_wal(start);
     if let Some(wal) = state.replication.persistence.wal_mut() {
@@ -47,24 +50,39 @@ pub fn advance(instance: &InstanceHandle, state: &mut State) {
             && group.node().next_from_wal(follower.id).is_some()
             && state.replication.catch_up.readers.insert(follower.id)
         {
-            state.spawner.spawn(serve(instance.clone(), group.id(), follower.id));
+            state.env.spawner.spawn(serve(instance.clone(), group.id(), follower.id));
         }
     }
+}
+
+/// Sends `follower` the entries that have been read for it, and returns what to do next.
+fn next_catch_up_step(replicas: &mut Replicas, group: GroupId, follower: InstanceId) -> Step {
+    let is_active = |member: &&mut Group| {
+        member.progress().iter().any(|other| other.id == follower && other.recent_active)
+    };
+    let Some(member) = replicas.group_mut(group).filter(is_active) else { return Step::Stop };
+    let Some(demand) = member.send_read_back(follower) else { return Step::Stop };
+    if demand.unsent_bytes >= READ_BYTES || demand.next >= member.node().first_index() {
+        return Step::Wait;
+    }
+    Step::Read { next: demand.next, matched: member.node().matched(follower).unwrap_or_default() }
 }
 
 impl State {
     /// Updates the followers' holds, and returns the index after which entries should be available.
     fn wanted_log_start(&mut self) -> Option<LogIndex> {
-        let (shard, now) = (self.shard.as_ref()?, self.now.mono);
+        let (shard, now) = (self.replicas.shard.as_ref()?, self.env.now.mono);
         let (node, snapshots) = (shard.group.node(), &self.replication.snapshots);
         let newest = node.snapshot().index;
-        if self.is_disk_short() || basalt_runtime::buggify!("catch-up: the WAL is given up") {
+        if self.disk_space.is_short(&self.env, &self.replicas)
+            || basalt_runtime::buggify!("catch-up: the WAL is given up")
+        {
             return Some(newest);
         }
         // The files of cold tables are assumed to be larger than the log.
         let snapshot_bytes =
             if self.cold.space.has_files() { u64::MAX } else { shard.store.bytes() };
-        let cheaper = node.covered_suffix(snapshot_bytes.min(self.config.limits.catch_up_log));
+        let cheaper = node.covered_suffix(snapshot_bytes.min(self.env.config.limits.catch_up_log));
         let fallback = snapshots.fallback.get(&shard.group.id()).copied().unwrap_or(newest);
         let mut start = fallback.max(cheaper);
         let holds = &mut self.replication.catch_up.holds;
@@ -85,22 +103,6 @@ impl State {
         });
         Some(holds.values().map(|(after, _)| *after).fold(start, LogIndex::min))
     }
-
-    /// Sends `follower` the entries that have been read for it, and returns what to do next.
-    fn next_catch_up_step(&mut self, group: GroupId, follower: InstanceId) -> Step {
-        let is_active = |member: &&mut Group| {
-            member.progress().iter().any(|other| other.id == follower && other.recent_active)
-        };
-        let Some(member) = self.group_mut(group).filter(is_active) else { return Step::Stop };
-        let Some(demand) = member.send_read_back(follower) else { return Step::Stop };
-        if demand.unsent_bytes >= READ_BYTES || demand.next >= member.node().first_index() {
-            return Step::Wait;
-        }
-        Step::Read {
-            next: demand.next,
-            matched: member.node().matched(follower).unwrap_or_default(),
-        }
-    }
 }
 
 enum Step {
@@ -118,7 +120,7 @@ async fn serve(instance: InstanceHandle, group: GroupId, follower: InstanceId) {
     basalt_runtime::sometimes!("catch-up: a follower is served from the WAL");
     let mut cursor = Cursor::default();
     loop {
-        let step = instance.borrow_mut().next_catch_up_step(group, follower);
+        let step = next_catch_up_step(&mut instance.borrow_mut().replicas, group, follower);
         let (next, matched) = match step {
             Step::Read { next, matched } => (next, matched),
             Step::Wait => {
@@ -130,7 +132,7 @@ async fn serve(instance: InstanceHandle, group: GroupId, follower: InstanceId) {
         cursor.forget_through(matched);
         let read = cursor.read(&instance, group, next).await;
         let state = &mut *instance.borrow_mut();
-        let Some(member) = state.group_mut(group) else { break };
+        let Some(member) = state.replicas.group_mut(group) else { break };
         match read {
             Ok(entries) => {
                 let bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
@@ -146,7 +148,7 @@ async fn serve(instance: InstanceHandle, group: GroupId, follower: InstanceId) {
         }
     }
     let state = &mut *instance.borrow_mut();
-    state.group_mut(group).into_iter().for_each(|member| member.drop_read_back(follower));
+    state.replicas.group_mut(group).into_iter().for_each(|member| member.drop_read_back(follower));
     state.replication.catch_up.readers.remove(&follower);
 }
 
@@ -179,14 +181,14 @@ impl Cursor {
             let marked = self.marks.range(..=next).next_back().map(|(_, position)| *position);
             // The segment of a mark may have been recycled, if the entry is in a later one.
             let extent = marked.max(wal.seek(group, next)).and_then(|at| wal.extent_at(at));
-            (state.disk.clone(), extent.ok_or_else(|| format!("entry {next} is missing"))?)
+            (state.env.disk.clone(), extent.ok_or_else(|| format!("entry {next} is missing"))?)
         };
         let bytes = if basalt_runtime::buggify!("catch-up: small reads") { 0 } else { READ_BYTES };
         let read = extent.read(&disk, group, bytes).await;
         let (found, end) = read.map_err(|error| error.to_string())?;
         let state = instance.borrow();
-        state.work.add(WorkKind::Code, found.iter().map(|entry| entry.data.len()).sum());
-        let member = state.group(group).ok_or("the replica set is gone")?;
+        state.env.work.add(WorkKind::Code, found.iter().map(|entry| entry.data.len()).sum());
+        let member = state.replicas.group(group).ok_or("the replica set is gone")?;
         let entries = current_entries(member, &found, next)?;
         self.marks.insert(next, extent.start);
         // Entries that were skipped because they are in memory may still have to be read.

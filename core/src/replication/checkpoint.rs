@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use basalt_base::{GroupId, LogIndex, SqlError, SqlResult, SqlState};
 use basalt_session::{Interrupt, Notice};
 
+use super::state::ReplicationState;
+use crate::replicas::Replicas;
 use crate::rpc::broadcast;
 use crate::rpc::message::{RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
@@ -18,8 +20,11 @@ use crate::wait;
 pub async fn execute(instance: &InstanceHandle, interrupt: &Interrupt) -> SqlResult<Vec<Notice>> {
     // An instance that is still writing extends the deadline with keepalives.
     let (peers, deadline) =
-        (broadcast::online_peers(instance), instance.borrow().leader_wait_deadline());
-    let own_index = instance.borrow_mut().request_checkpoint();
+        (broadcast::online_peers(instance), instance.borrow().env.leader_wait_deadline());
+    let own_index = {
+        let state = &mut *instance.borrow_mut();
+        state.replication.request_checkpoint(&state.replicas)
+    };
     let remote = broadcast::broadcast(instance, &peers, &RequestKind::Checkpoint, deadline);
     let outcomes = wait::unless_interrupted(interrupt, remote).await;
     interrupt.check()?;
@@ -43,7 +48,10 @@ pub async fn execute(instance: &InstanceHandle, interrupt: &Interrupt) -> SqlRes
 /// # Errors
 /// As [`execute`].
 pub async fn write_locally(instance: &InstanceHandle, interrupt: &Interrupt) -> SqlResult<()> {
-    let index = instance.borrow_mut().request_checkpoint();
+    let index = {
+        let state = &mut *instance.borrow_mut();
+        state.replication.request_checkpoint(&state.replicas)
+    };
     wait_for_snapshot(instance, index, interrupt).await
 }
 
@@ -52,15 +60,15 @@ async fn wait_for_snapshot(
     index: LogIndex,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    let group = instance.borrow().own_group();
-    let failures_before = instance.borrow().snapshot_failures(group);
+    let group = instance.borrow().replicas.own_group();
+    let failures_before = instance.borrow().replication.snapshot_failures(group);
     let is_written = |state: &State| {
-        state.group(group).is_none_or(|member| member.node().snapshot().index >= index)
+        state.replicas.group(group).is_none_or(|member| member.node().snapshot().index >= index)
     };
     while !is_written(&instance.borrow()) {
         interrupt.check()?;
-        if instance.borrow().snapshot_failures(group) > failures_before {
-            let own = [instance.borrow().instance_id()].into();
+        if instance.borrow().replication.snapshot_failures(group) > failures_before {
+            let own = [instance.borrow().env.instance_id()].into();
             let name = broadcast::instance_names(instance, &own).concat();
             let message = format!("checkpoint failed on instance {name}");
             return Err(SqlError::new(SqlState::IoError, message)
@@ -71,15 +79,15 @@ async fn wait_for_snapshot(
     Ok(())
 }
 
-impl State {
+impl ReplicationState {
     /// Makes a snapshot of the replica set due, and returns the index that it will cover.
-    fn request_checkpoint(&mut self) -> LogIndex {
-        let index = self.shard.as_ref().map_or(LogIndex(0), |shard| shard.group.committed());
-        self.replication.snapshots.checkpoint_index = index;
+    fn request_checkpoint(&mut self, replicas: &Replicas) -> LogIndex {
+        let index = replicas.shard.as_ref().map_or(LogIndex(0), |shard| shard.group.committed());
+        self.snapshots.checkpoint_index = index;
         index
     }
 
     fn snapshot_failures(&self, group: GroupId) -> u32 {
-        self.replication.snapshots.failures.get(&group).copied().unwrap_or(0)
+        self.snapshots.failures.get(&group).copied().unwrap_or(0)
     }
 }

@@ -16,9 +16,11 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 pub async fn pace(instance: &InstanceHandle, bytes: usize) {
     let pause = {
         let state = &mut *instance.borrow_mut();
-        let ring = state.ring.as_ref().map(|ring| &ring.state);
-        let limit = ring.map_or(0, |ring| ring.tier_number(COPY_RATE_LIMIT, state.own_tier()));
-        let (now, due_at) = (state.now.mono, &mut state.replication.copy_due_at);
+        let ring = state.replicas.ring.as_ref().map(|ring| &ring.state);
+        let limit = ring.map_or(0, |ring| {
+            ring.tier_number(COPY_RATE_LIMIT, state.replicas.own_tier(&state.env))
+        });
+        let (now, due_at) = (state.env.now.mono, &mut state.replication.copy_due_at);
         if limit == 0 {
             *due_at = now;
             return;

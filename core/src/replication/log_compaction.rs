@@ -62,7 +62,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use basalt_base::{GroupId, LogIndex};
+use basalt_base::GroupId;
 use basalt_storage::wal::Wal;
 use bytes::Bytes;
 
@@ -70,7 +70,12 @@ use super::snapshot::create::{create_snapshot, run_cleanup};
 use super::snapshot::progress::PULL_TIMEOUT;
 use super::snapshot::send::close;
 use super::snapshot::state::SnapshotState;
+use super::state::ReplicationState;
+use crate::disk_space::state::DiskSpace;
+use crate::env::Env;
+use crate::memory::state::MemoryState;
 use crate::phase::Phase;
+use crate::replicas::Replicas;
 use crate::state::{InstanceHandle, State};
 
 /// The time without a newly applied entry after which a snapshot stops waiting for the end of a
@@ -82,53 +87,63 @@ const STALL_TIMEOUT: Duration = Duration::from_millis(250);
 pub fn advance(instance: &InstanceHandle) {
     let (due, cleanups) = {
         let state = &mut *instance.borrow_mut();
-        let now = state.now.mono;
-        if now < state.replication.snapshots.next_poll || state.phase != Phase::Running {
+        let now = state.env.now.mono;
+        if now < state.replication.snapshots.next_poll || state.env.phase != Phase::Running {
             return;
         }
-        state.replication.snapshots.next_poll = now + state.config.times.group.tick;
-        state.poll_snapshot_transfers();
+        state.replication.snapshots.next_poll = now + state.env.config.times.group.tick;
+        state.replication.poll_snapshot_transfers(&state.env, &mut state.replicas);
         super::catch_up::advance(instance, state);
-        state.close_idle_readers();
-        let mut pinned = state.groups_pinning_wal();
-        state.maintain_witnesses(&pinned);
-        state.compact_covered_entries(&pinned);
-        state.evict_applied_entries();
-        state.evict_oldest_entries();
-        state.enforce_wal_limit(&pinned);
-        pinned.extend(state.group_wanting_cold_snapshot());
-        state.bump_idle_groups(&pinned);
+        state.replication.close_idle_readers(&state.env);
+        let mut pinned =
+            state.replication.groups_pinning_wal(&state.env, &state.replicas, &state.disk_space);
+        state.replication.maintain_witnesses(&state.replicas, &pinned);
+        state.replication.compact_covered_entries(
+            &state.env,
+            &mut state.replicas,
+            &state.memory,
+            &pinned,
+        );
+        evict_applied_entries(&mut state.replicas);
+        evict_oldest_entries(&state.env, &mut state.replicas, &state.memory);
+        state.replication.enforce_wal_limit(
+            &state.env,
+            &state.replicas,
+            &state.disk_space,
+            &pinned,
+        );
+        pinned.extend(state.cold.group_wanting_snapshot(&state.replicas));
+        state.replication.bump_idle_groups(&mut state.replicas, &pinned);
         let due = state.snapshots_due(&pinned);
         // Creating a snapshot includes a cleanup, so those groups need no separate one.
-        let cleanups = state.cleanups_due(&due);
+        let cleanups = state.replication.cleanups_due(&due);
         let begun = due.iter().chain(&cleanups).map(|group| (*group, ()));
         state.replication.snapshots.creating.extend(begun);
         (due, cleanups)
     };
     for group in due {
         let task = create_snapshot(instance.clone(), group);
-        instance.borrow().spawner.spawn(task);
+        instance.borrow().env.spawner.spawn(task);
     }
     for group in cleanups {
         let task = run_cleanup(instance.clone(), group);
-        instance.borrow().spawner.spawn(task);
+        instance.borrow().env.spawner.spawn(task);
     }
 }
 
-impl State {
-    /// Returns the bytes of log after which this instance's replica set takes a snapshot.
-    pub fn snapshot_interval(&self) -> u64 {
-        let data = self.shard.as_ref().map_or(0, |shard| shard.store.bytes());
-        self.config.limits.snapshot_interval(data)
-    }
-
+impl ReplicationState {
     /// Returns the groups whose oldest entries prevent truncating the WAL, if the WAL is too large.
-    fn groups_pinning_wal(&self) -> Vec<GroupId> {
-        let limits = &self.config.limits;
-        let Some(wal) = self.replication.persistence.wal() else { return Vec::new() };
+    fn groups_pinning_wal(
+        &self,
+        env: &Env,
+        replicas: &Replicas,
+        disk_space: &DiskSpace,
+    ) -> Vec<GroupId> {
+        let limits = &env.config.limits;
+        let Some(wal) = self.persistence.wal() else { return Vec::new() };
         // Allow one snapshot interval before the newest snapshot and one after it.
-        let usual = 2 * self.snapshot_interval() + 2 * limits.wal_segment;
-        let long = if self.is_disk_short() { limits.wal_segment } else { usual };
+        let usual = 2 * replicas.snapshot_interval(env) + 2 * limits.wal_segment;
+        let long = if disk_space.is_short(env, replicas) { limits.wal_segment } else { usual };
         let full = wal.retains_more_than(long);
         if full { wal.pinned_by().into_iter().map(|(g, _)| g).collect() } else { Vec::new() }
     }
@@ -136,44 +151,56 @@ impl State {
     /// Gives up the fallback snapshots of the `pinned` groups if the WAL exceeds its limit because
     /// new snapshots fail or lag, and those of all groups if disk space is short. A fallback is
     /// kept if the newest snapshot is unreadable.
-    fn enforce_wal_limit(&mut self, pinned: &[GroupId]) {
-        let bound = 3 * self.snapshot_interval() + 3 * self.config.limits.wal_segment;
+    fn enforce_wal_limit(
+        &mut self,
+        env: &Env,
+        replicas: &Replicas,
+        disk_space: &DiskSpace,
+        pinned: &[GroupId],
+    ) {
+        let bound = 3 * replicas.snapshot_interval(env) + 3 * env.config.limits.wal_segment;
         let too_long = |wal: &Wal| !pinned.is_empty() && wal.retains_more_than(bound);
-        let groups = if self.is_disk_short() {
-            self.applied_positions().map(|(group, _)| group).collect()
-        } else if self.replication.persistence.wal().is_some_and(too_long) {
+        let groups = if disk_space.is_short(env, replicas) {
+            replicas.applied_positions().map(|(group, _)| group).collect()
+        } else if self.persistence.wal().is_some_and(too_long) {
             pinned.to_vec()
         } else {
             return;
         };
         for group in &groups {
-            let Some(member) = self.group(*group) else { continue };
+            let Some(member) = replicas.group(*group) else { continue };
             let newest = member.node().snapshot().index;
-            if self.replication.snapshots.unreadable.get(group) == Some(&newest) {
+            if self.snapshots.unreadable.get(group) == Some(&newest) {
                 continue;
             }
-            let Some(older) = self.replication.snapshots.fallback.remove(group) else { continue };
+            let Some(older) = self.snapshots.fallback.remove(group) else { continue };
             basalt_runtime::sometimes!("snapshots: fallback dropped to bound the WAL");
             tracing::warn!(%group, %older, %newest, "dropping the fallback snapshot to free disk space");
-            self.replication.persistence.release(*group, newest);
-            self.replication.snapshots.needs_cleanup.insert(*group);
+            self.persistence.release(*group, newest);
+            self.snapshots.needs_cleanup.insert(*group);
         }
     }
 
     /// Discards in-memory log entries that a snapshot covers and that followers no longer need.
     /// Applies to groups whose log exceeds its limit, and to the `pinned` groups, which prevent
     /// truncating the WAL. Without this, an idle group would keep the entries until its next write.
-    fn compact_covered_entries(&mut self, pinned: &[GroupId]) {
-        let limit = self.log_limit();
-        let groups: Vec<GroupId> = self.applied_positions().map(|(group, _)| group).collect();
+    fn compact_covered_entries(
+        &self,
+        env: &Env,
+        replicas: &mut Replicas,
+        memory: &MemoryState,
+        pinned: &[GroupId],
+    ) {
+        let limit = memory.log_limit(env);
+        let groups: Vec<GroupId> = replicas.applied_positions().map(|(group, _)| group).collect();
         for group in groups {
-            let Some(member) = self.group(group) else { continue };
+            let Some(member) = replicas.group(group) else { continue };
             let long = member.node().log_bytes() as u64 > limit;
             if !long && !pinned.contains(&group) {
                 continue;
             }
-            let compact_to = self.compaction_index(member, member.node().snapshot().index);
-            let Some(member) = self.group_mut(group) else { continue };
+            let compact_to = self.compaction_index(env, member, member.node().snapshot().index);
+            let Some(member) = replicas.group_mut(group) else { continue };
             if compact_to >= member.node().first_index() {
                 basalt_runtime::sometimes!("snapshots: log retained for followers released");
                 member.compact(compact_to);
@@ -181,45 +208,132 @@ impl State {
         }
     }
 
-    /// Evicts applied entries from memory if the replica set has no other members. Recovery and new
-    /// members read them from the WAL.
-    fn evict_applied_entries(&mut self) {
-        if let Some(shard) = &mut self.shard {
-            shard.group.discard_applied(shard.applied);
+    /// Dequeues the groups whose obsolete snapshot files can be removed now, except those in `due`,
+    /// which are about to create a snapshot.
+    fn cleanups_due(&mut self, due: &[GroupId]) -> Vec<GroupId> {
+        let SnapshotState { needs_cleanup: cleanups, creating, fetching, .. } = &mut self.snapshots;
+        cleanups.retain(|group| !due.contains(group));
+        let can_start =
+            |group: &GroupId| !creating.contains_key(group) && !fetching.contains_key(group);
+        let ready: Vec<GroupId> = cleanups.iter().copied().filter(can_start).collect();
+        cleanups.retain(|group| !ready.contains(group));
+        ready
+    }
+
+    /// Appends an empty entry to each idle group whose snapshot is unreadable, or that is in
+    /// `pinned` because it prevents truncating the WAL. Such a group needs a new snapshot, which
+    /// must have a higher index than the last.
+    fn bump_idle_groups(&mut self, replicas: &mut Replicas, pinned: &[GroupId]) {
+        if pinned.is_empty() && self.snapshots.unreadable.is_empty() {
+            return;
+        }
+        let mut unreadable = std::mem::take(&mut self.snapshots.unreadable);
+        unreadable.retain(|group, index| {
+            replicas.group(*group).is_some_and(|member| member.node().snapshot().index == *index)
+        });
+        let idle = pinned.iter().filter(|group| !self.snapshots.creating.contains_key(group));
+        let groups: BTreeSet<GroupId> = unreadable.keys().chain(idle).copied().collect();
+        self.snapshots.unreadable = unreadable;
+        for group in groups {
+            let Some(member) = replicas.group_mut(group) else { continue };
+            if member.is_leader() && member.last_index() == member.node().snapshot().index {
+                basalt_runtime::sometimes!("snapshots: empty entry appended to an idle group");
+                // This fails only during a leadership transfer, after which the new leader can
+                // offer its own snapshot.
+                let _ = member.propose(Bytes::new());
+            }
         }
     }
 
-    /// Evicts the oldest applied entries if the snapshot interval is too long for the log to stay
-    /// in memory. Half of the limit is retained, so that a follower that lags briefly needs no
-    /// read.
-    fn evict_oldest_entries(&mut self) {
-        let is_long = self.snapshot_interval() > self.config.limits.log_before_snapshot;
-        let retained_bytes = usize::try_from(self.log_limit() / 2).unwrap_or(usize::MAX);
-        if let Some(shard) = self.shard.as_mut().filter(|_| is_long) {
-            shard.group.discard_excess(shard.applied, retained_bytes);
+    /// Returns whether `group` is in a state that can be snapshotted. If not, flags the shard so
+    /// that new large commits wait for the snapshot.
+    fn quiesce_for_snapshot(&mut self, env: &Env, replicas: &mut Replicas, group: GroupId) -> bool {
+        let shard = replicas.shard.as_mut().filter(|shard| shard.group.id() == group);
+        let Some(shard) = shard else { return true };
+        let now = env.now.mono;
+        let waiting = &mut self.snapshots.due_since;
+        waiting.take_if(|(applied, _)| *applied != shard.applied);
+        let (_, since) = *waiting.get_or_insert((shard.applied, now));
+        // A large transaction cannot end if its quorum needs a follower that needs this snapshot.
+        let is_stalled = now.since(since) >= STALL_TIMEOUT
+            || basalt_runtime::buggify!("snapshots: a large transaction is not awaited");
+        let is_ready = shard.can_snapshot() && (is_stalled || !shard.has_short_lived_intents());
+        shard.snapshot_is_due = shard.has_replayed() && !is_ready;
+        is_ready
+    }
+
+    /// Reports completed and stalled snapshot transfers to Raft.
+    fn poll_snapshot_transfers(&mut self, env: &Env, replicas: &mut Replicas) {
+        let now = env.now.mono;
+        let groups: Vec<GroupId> = replicas.applied_positions().map(|(group, _)| group).collect();
+        for group in groups {
+            let mut receivers = std::mem::take(&mut self.snapshots.transfers);
+            let polled = receivers.poll(group, replicas.group(group), now);
+            self.snapshots.transfers = receivers;
+            if polled.has_released_snapshot {
+                self.snapshots.needs_cleanup.insert(group);
+            }
+            let Some(member) = replicas.group_mut(group) else { continue };
+            for (id, is_installed) in polled.reports {
+                member.report_snapshot(id, is_installed);
+            }
         }
     }
 
+    /// Closes idle snapshot readers, because an open file keeps its disk space even after deletion.
+    fn close_idle_readers(&mut self, env: &Env) {
+        let now = env.now.mono;
+        let open = self.snapshots.readers.iter();
+        let idle = open.filter(|(_, open)| now.since(open.last_used) > PULL_TIMEOUT);
+        for key in idle.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+            if let Some(reader) = self.snapshots.evict_reader(&key) {
+                env.spawner.spawn(close(reader));
+            }
+        }
+    }
+}
+
+/// Evicts applied entries from memory if the replica set has no other members. Recovery and new
+/// members read them from the WAL.
+fn evict_applied_entries(replicas: &mut Replicas) {
+    if let Some(shard) = &mut replicas.shard {
+        shard.group.discard_applied(shard.applied);
+    }
+}
+
+/// Evicts the oldest applied entries if the snapshot interval is too long for the log to stay
+/// in memory. Half of the limit is retained, so that a follower that lags briefly needs no
+/// read.
+fn evict_oldest_entries(env: &Env, replicas: &mut Replicas, memory: &MemoryState) {
+    let is_long = replicas.snapshot_interval(env) > env.config.limits.log_before_snapshot;
+    let retained_bytes = usize::try_from(memory.log_limit(env) / 2).unwrap_or(usize::MAX);
+    if let Some(shard) = replicas.shard.as_mut().filter(|_| is_long) {
+        shard.group.discard_excess(shard.applied, retained_bytes);
+    }
+}
+
+impl State {
     /// Returns the groups that need a new snapshot and can start one now. The `pinned` groups,
     /// whose old entries prevent truncating the WAL, need one regardless of their log size.
     fn snapshots_due(&mut self, pinned: &[GroupId]) -> Vec<GroupId> {
-        let limit = self.log_limit();
+        let limit = self.memory.log_limit(&self.env);
         let mut due = Vec::new();
-        if let Some(shard) = &mut self.shard {
+        if let Some(shard) = &mut self.replicas.shard {
             shard.snapshot_is_due = false;
         }
-        for (group, applied) in self.applied_positions() {
-            let Some(member) = self.group(group) else { continue };
+        for (group, applied) in self.replicas.applied_positions() {
+            let Some(member) = self.replicas.group(group) else { continue };
             let on_disk = member.node().log_bytes_after_snapshot() as u64;
             let interval = match group {
-                GroupId::RING => self.config.limits.log_before_snapshot,
-                _ => self.snapshot_interval(),
+                GroupId::RING => self.env.config.limits.log_before_snapshot,
+                _ => self.replicas.snapshot_interval(&self.env),
             };
             let long = member.node().log_bytes_to_free() as u64 > limit || on_disk > interval;
             let has_new_entries = applied > member.node().snapshot().index;
             let damaged = self.replication.snapshots.unreadable.get(&group)
                 == Some(&member.node().snapshot().index);
-            let reclaims = group != GroupId::RING && self.must_reclaim_disk_space();
+            let reclaims =
+                group != GroupId::RING && self.disk_space.must_reclaim(&self.env, &self.replicas);
             let checkpoint = self.replication.snapshots.checkpoint_index;
             let is_requested = group != GroupId::RING
                 && member.node().snapshot().index < checkpoint
@@ -237,104 +351,15 @@ impl State {
                     .snapshots
                     .not_before
                     .get(&group)
-                    .is_none_or(|at| *at <= self.now.mono);
+                    .is_none_or(|at| *at <= self.env.now.mono);
             if needed && has_new_entries && can_start {
                 due.push(group);
             }
         }
-        due.retain(|group| self.flush_before_snapshot(*group) && self.quiesce_for_snapshot(*group));
-        due
-    }
-
-    /// Dequeues the groups whose obsolete snapshot files can be removed now, except those in `due`,
-    /// which are about to create a snapshot.
-    fn cleanups_due(&mut self, due: &[GroupId]) -> Vec<GroupId> {
-        let SnapshotState { needs_cleanup: cleanups, creating, fetching, .. } =
-            &mut self.replication.snapshots;
-        cleanups.retain(|group| !due.contains(group));
-        let can_start =
-            |group: &GroupId| !creating.contains_key(group) && !fetching.contains_key(group);
-        let ready: Vec<GroupId> = cleanups.iter().copied().filter(can_start).collect();
-        cleanups.retain(|group| !ready.contains(group));
-        ready
-    }
-
-    /// Appends an empty entry to each idle group whose snapshot is unreadable, or that is in
-    /// `pinned` because it prevents truncating the WAL. Such a group needs a new snapshot, which
-    /// must have a higher index than the last.
-    fn bump_idle_groups(&mut self, pinned: &[GroupId]) {
-        if pinned.is_empty() && self.replication.snapshots.unreadable.is_empty() {
-            return;
-        }
-        let mut unreadable = std::mem::take(&mut self.replication.snapshots.unreadable);
-        unreadable.retain(|group, index| {
-            self.group(*group).is_some_and(|member| member.node().snapshot().index == *index)
+        due.retain(|group| {
+            self.cold.flush_before_snapshot(&self.env, &self.replicas, *group)
+                && self.replication.quiesce_for_snapshot(&self.env, &mut self.replicas, *group)
         });
-        let idle =
-            pinned.iter().filter(|group| !self.replication.snapshots.creating.contains_key(group));
-        let groups: BTreeSet<GroupId> = unreadable.keys().chain(idle).copied().collect();
-        self.replication.snapshots.unreadable = unreadable;
-        for group in groups {
-            let Some(member) = self.group_mut(group) else { continue };
-            if member.is_leader() && member.last_index() == member.node().snapshot().index {
-                basalt_runtime::sometimes!("snapshots: empty entry appended to an idle group");
-                // This fails only during a leadership transfer, after which the new leader can
-                // offer its own snapshot.
-                let _ = member.propose(Bytes::new());
-            }
-        }
-    }
-
-    /// Returns whether `group` is in a state that can be snapshotted. If not, flags the shard so
-    /// that new large commits wait for the snapshot.
-    fn quiesce_for_snapshot(&mut self, group: GroupId) -> bool {
-        let shard = self.shard.as_mut().filter(|shard| shard.group.id() == group);
-        let Some(shard) = shard else { return true };
-        let now = self.now.mono;
-        let waiting = &mut self.replication.snapshots.due_since;
-        waiting.take_if(|(applied, _)| *applied != shard.applied);
-        let (_, since) = *waiting.get_or_insert((shard.applied, now));
-        // A large transaction cannot end if its quorum needs a follower that needs this snapshot.
-        let is_stalled = now.since(since) >= STALL_TIMEOUT
-            || basalt_runtime::buggify!("snapshots: a large transaction is not awaited");
-        let is_ready = shard.can_snapshot() && (is_stalled || !shard.has_short_lived_intents());
-        shard.snapshot_is_due = shard.has_replayed() && !is_ready;
-        is_ready
-    }
-
-    fn applied_positions(&self) -> impl Iterator<Item = (GroupId, LogIndex)> + use<> {
-        let ring = self.ring.as_ref().map(|r| (GroupId::RING, r.applied));
-        let shard = self.shard.as_ref().map(|s| (s.group.id(), s.applied));
-        ring.into_iter().chain(shard)
-    }
-
-    /// Reports completed and stalled snapshot transfers to Raft.
-    fn poll_snapshot_transfers(&mut self) {
-        let now = self.now.mono;
-        let groups: Vec<GroupId> = self.applied_positions().map(|(group, _)| group).collect();
-        for group in groups {
-            let mut receivers = std::mem::take(&mut self.replication.snapshots.transfers);
-            let polled = receivers.poll(group, self.group(group), now);
-            self.replication.snapshots.transfers = receivers;
-            if polled.has_released_snapshot {
-                self.replication.snapshots.needs_cleanup.insert(group);
-            }
-            let Some(member) = self.group_mut(group) else { continue };
-            for (id, is_installed) in polled.reports {
-                member.report_snapshot(id, is_installed);
-            }
-        }
-    }
-
-    /// Closes idle snapshot readers, because an open file keeps its disk space even after deletion.
-    fn close_idle_readers(&mut self) {
-        let now = self.now.mono;
-        let open = self.replication.snapshots.readers.iter();
-        let idle = open.filter(|(_, open)| now.since(open.last_used) > PULL_TIMEOUT);
-        for key in idle.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
-            if let Some(reader) = self.replication.snapshots.evict_reader(&key) {
-                self.spawner.spawn(close(reader));
-            }
-        }
+        due
     }
 }

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use basalt_base::{InstanceId, LogIndex};
+use basalt_base::{GroupId, InstanceId, LogIndex};
 use basalt_runtime::Mono;
 
 use super::persist::RaftPersistence;
 use super::snapshot::state::SnapshotState;
+use super::witness::Witness;
 
 /// The write-ahead log and the snapshots of an instance's Raft groups.
 #[derive(Default)]
@@ -17,6 +18,8 @@ pub struct ReplicationState {
         Option<(basalt_base::Term, std::sync::Arc<basalt_catalog::catalog::Catalog>)>,
     pub persistence: RaftPersistence,
     pub snapshots: SnapshotState,
+    /// The replica sets in which this instance, as an arbiter, is a witness.
+    pub witnesses: BTreeMap<GroupId, Witness>,
     pub catch_up: CatchUpState,
     /// The time at which the bytes copied so far conform to the [rate limit](super::copy_rate).
     pub copy_due_at: Mono,

@@ -221,7 +221,7 @@ fn evaluate(
     let side_effects = &SideEffects::default();
     let statement = Statement { prepared, params, context, side_effects, receipt: None };
     let calls = CallContext::new(mode, statement);
-    calls.evaluate(calls.with_state(|state| state.now.wall.since_2000()), slice, |eval| {
+    calls.evaluate(calls.with_state(|state| state.env.now.wall.since_2000()), slice, |eval| {
         exprs.iter().map(|expr| expr.eval(&NoRow, &eval)).collect()
     })
 }
@@ -259,7 +259,7 @@ async fn query_arguments(instance: &InstanceHandle, call: &Call<'_>) -> SqlResul
     let mut rows: Vec<Vec<Datum>> = Vec::new();
     let Outcome { result, barrier } =
         InstanceEngine::new(instance.clone()).execute(call, &mut rows).await;
-    let spawner = instance.borrow().spawner.clone();
+    let spawner = instance.borrow().env.spawner.clone();
     if let Some(barrier) = barrier
         && barrier.resolved(&spawner).await != BarrierState::Open
     {

@@ -76,6 +76,7 @@ impl SqlHost<'_> {
             let domain = self
                 .instance
                 .borrow()
+                .replicas
                 .ring_for(&self.context)?
                 .catalog
                 .field_domain(row.def(), *id);

@@ -98,7 +98,7 @@ impl Frontend for HostFrontend<'_, '_> {
     }
 
     fn memory(&self) -> Memory {
-        self.host.instance.borrow().statement_memory(&self.host.context.memory)
+        self.host.instance.borrow().env.statement_memory(&self.host.context.memory)
     }
 
     fn apply_settings(&mut self) {
@@ -111,7 +111,7 @@ impl Frontend for HostFrontend<'_, '_> {
 
     fn send_rows(&mut self, _: &[ResultColumn], rows: &[Vec<Datum>]) -> SqlResult<()> {
         self.sent += rows.len() as u64;
-        self.host.instance.borrow().query.scheduler.rows_this_turn.update(|used| used + rows.len());
+        self.host.instance.borrow().env.scheduler.rows_this_turn.update(|used| used + rows.len());
         self.host.count_steps(rows.len());
         rows.iter().try_for_each(|row| self.rows.row(row))
     }

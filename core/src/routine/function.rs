@@ -21,6 +21,7 @@ use super::frames::{Frame, Routine};
 use super::host::SqlHost;
 use crate::query::long_text;
 use crate::query::state::{CachedProgram, ProgramKey};
+use crate::txn::definitions;
 
 /// The maximum number of nested calls.
 const CALLS_MAX: u32 = 1_000;
@@ -99,7 +100,8 @@ impl SqlHost<'_> {
 
     /// Adds definitions that are used outside any statement to the reads of the transaction.
     pub(super) fn read_definitions(&mut self, reads: &DefinitionReads) -> SqlResult<()> {
-        let valid = self.instance.borrow().read_definitions(&self.context, reads);
+        let valid =
+            definitions::read_definitions(&self.instance.borrow().replicas, &self.context, reads);
         valid.map_err(|error| self.doom(error))
     }
 
@@ -130,7 +132,7 @@ impl SqlHost<'_> {
             self.read_definitions(&cached.reads)?;
             return Ok((cached.def.clone(), cached.program.clone()));
         }
-        let committed = self.instance.borrow().committed_catalog(key.database)?;
+        let committed = self.instance.borrow().replicas.committed_catalog(key.database)?;
         let reads = DefinitionReads::new([DefinitionKey::Function(key.routine)], &committed);
         self.read_definitions(&reads)?;
         let def = self.find_function(key.routine)?;
@@ -147,6 +149,7 @@ impl SqlHost<'_> {
         let def = self
             .instance
             .borrow()
+            .replicas
             .ring_for(&self.context)?
             .catalog
             .functions
@@ -229,7 +232,7 @@ impl SqlHost<'_> {
     pub(super) fn apply_clauses(&mut self, def: &FunctionDef) -> SqlResult<Caller> {
         let (owner, owner_name) = {
             let state = self.instance.borrow();
-            let ring = state.ring_for(&self.context)?;
+            let ring = state.replicas.ring_for(&self.context)?;
             let missing = || SqlError::internal("the owner of a routine does not exist");
             let owner = ring.catalog.users.get(def.owner).ok_or_else(missing)?;
             (Role { id: owner.id, superuser: owner.is_superuser() }, Arc::from(owner.name.as_str()))

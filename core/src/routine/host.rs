@@ -87,7 +87,7 @@ impl SqlHost<'_> {
         context: SessionContext,
         body: impl FnOnce(&mut SqlHost<'_>) -> SqlResult<T>,
     ) -> SqlResult<T> {
-        let frames = Frames::new(&context, instance.borrow().now.wall.since_2000());
+        let frames = Frames::new(&context, instance.borrow().env.now.wall.since_2000());
         let stacks = instance.borrow().query.stacks.clone();
         let exhausted = || {
             SqlError::new(
@@ -398,7 +398,7 @@ impl SqlHost<'_> {
     /// Returns `error` unless it is a conflict, and the first one is more recent than the leader
     /// wait timeout.
     pub fn retry(&mut self, error: SqlError, retries: &mut RetryPolicy) -> SqlResult<()> {
-        let timeout = self.instance.borrow().config.times.leader_wait_timeout;
+        let timeout = self.instance.borrow().env.config.times.leader_wait_timeout;
         if error == not_retried() || !retries.allows_within(&error, self.engine.now(), timeout) {
             return Err(error);
         }
@@ -408,7 +408,7 @@ impl SqlHost<'_> {
         }
         // A random delay keeps two transactions from conflicting again and again.
         let longest_us = BACKOFF_MAX_US.min(100 << retries.retries().min(16));
-        let delay = Duration::from_micros(1 + self.instance.borrow_mut().rng.below(longest_us));
+        let delay = Duration::from_micros(1 + self.instance.borrow_mut().env.rng.below(longest_us));
         self.wait(wait::pause_for(self.instance, delay))
     }
 
@@ -418,7 +418,7 @@ impl SqlHost<'_> {
     /// `40001` if it was not, or `08007` if the outcome of a write is unknown.
     pub fn settle(&mut self) -> SqlResult<()> {
         while let Some(barrier) = self.barriers.last().cloned() {
-            let spawner = self.instance.borrow().spawner.clone();
+            let spawner = self.instance.borrow().env.spawner.clone();
             // An interrupt must not hide the outcome of a write, and barriers have a timeout.
             let state = self.block_on(barrier.resolved(&spawner));
             self.barriers.pop();
@@ -641,7 +641,7 @@ impl SqlHost<'_> {
     }
 
     pub(super) fn is_on_own_replicaset(&self, transaction: &Transaction) -> bool {
-        transaction.involves_only(self.instance.borrow().own_group())
+        transaction.involves_only(self.instance.borrow().replicas.own_group())
     }
 
     /// Runs DDL that expands to several statements, such as `CREATE TABLE AS`, in a new transaction.
@@ -748,7 +748,7 @@ impl Host for SqlHost<'_> {
         self.steps += 1;
         if self.steps.is_multiple_of(STEPS_PER_CHECK) {
             let state = self.instance.borrow();
-            state.query.scheduler.rows_this_turn.update(|rows| rows + STEPS_PER_CHECK);
+            state.env.scheduler.rows_this_turn.update(|rows| rows + STEPS_PER_CHECK);
         } else if self.steps < STEPS_PER_CHECK / 4 || !self.engine.turn_is_full() {
             // A short transaction finishes its turn, because it may hold row locks.
             return self.interrupt.check();

@@ -90,8 +90,9 @@ impl SqlHost<'_> {
             .as_ref()
             .ok_or_else(|| SqlError::internal("the statement is not hosted"))?;
         let CopyEvents { events, memory, is_last, .. } = batch;
-        let memory = &*memory
-            .get_or_insert_with(|| self.instance.borrow().statement_memory(&self.context.memory));
+        let memory = &*memory.get_or_insert_with(|| {
+            self.instance.borrow().env.statement_memory(&self.context.memory)
+        });
         let steps_before = self.draft_steps();
         let outer_tables = self.frames.tables_in_use.len();
         self.frames.tables_in_use.extend(plan.tables.iter().map(|changed| changed.table.clone()));
@@ -152,7 +153,7 @@ impl SqlHost<'_> {
     fn check_own_definitions(&mut self, prepared: &Prepared) -> SqlResult<()> {
         self.block_on(wait_for_known_catalog(self.instance, self.interrupt))?;
         let reads = &prepared.access.relations.definition_reads;
-        let catalog = self.instance.borrow().committed_catalog(self.context.database)?;
+        let catalog = self.instance.borrow().replicas.committed_catalog(self.context.database)?;
         if !self.transaction()?.is_read_committed() && !reads.hold_in(&catalog) {
             // The statement is rolled back, so it can be planned again.
             return Err(SqlError::table_changed());
@@ -164,7 +165,8 @@ impl SqlHost<'_> {
     fn audit_failure(&self, prepared: &Arc<Prepared>, error: &SqlError) {
         let call =
             Call { prepared, params: &[], context: &self.context, interrupt: self.interrupt };
-        self.instance.borrow().audit_execution(&call, None, Some(error));
+        let state = &*self.instance.borrow();
+        state.security.audit_execution(&state.clients, &call, None, Some(error));
     }
 
     /// Returns the number of catalog changes that the current transaction has made.
@@ -181,7 +183,7 @@ impl SqlHost<'_> {
             return Ok(());
         }
         let (state, cursors) = (self.instance.borrow(), self.context.routines.cursors.borrow());
-        let ring = state.ring_for(&self.context)?;
+        let ring = state.replicas.ring_for(&self.context)?;
         let running = self.frames.statements.iter();
         let read = running.flat_map(|running| &running.access.relations.direct_reads).copied();
         let read = read.chain(cursors.active_queries().flat_map(|query| query.access.tables()));
@@ -193,7 +195,7 @@ impl SqlHost<'_> {
     /// altered a table that the statement changes. Repeating the statement would not help.
     fn changed_by_own_code(&self, prepared: &Prepared, error: &SqlError) -> Option<SqlError> {
         let state = self.instance.borrow();
-        let ring = state.ring_for(&self.context).ok()?;
+        let ring = state.replicas.ring_for(&self.context).ok()?;
         let version = ring.catalog.version;
         let has_altered = is_draft_version(version) && version != prepared.catalog_version;
         let plan = prepared.hosted.as_ref().filter(|_| has_altered && error.is_table_changed())?;
@@ -216,8 +218,10 @@ impl SqlHost<'_> {
         rows: &[Bytes],
     ) -> SqlResult<Vec<RowWrite>> {
         self.frames.is_in_schema_change = true;
-        let (slice, memory) =
-            (&Slice::unlimited(), &self.instance.borrow().statement_memory(&self.context.memory));
+        let (slice, memory) = (
+            &Slice::unlimited(),
+            &self.instance.borrow().env.statement_memory(&self.context.memory),
+        );
         let (cte_rows, virtual_cache) = (&CteRows::default(), &VirtualRows::default());
         let mut writes = Vec::new();
         for row in rows {
@@ -279,7 +283,7 @@ impl SqlHost<'_> {
     ) -> T {
         let (context, side_effects) = (&self.context, &SideEffects::default());
         let statement = Statement { prepared, params, context, side_effects, receipt: None };
-        let slice = Slice::new(self.instance.borrow().config.limits.slice_rows);
+        let slice = Slice::new(self.instance.borrow().env.config.limits.slice_rows);
         let calls = CallContext::new(CallMode::Pure(self.instance), statement);
         calls.evaluate(self.frames.statement_time, &slice, body)
     }
@@ -293,7 +297,7 @@ impl SqlHost<'_> {
         let (session, statement_time) = (self.context.values.share(), self.frames.statement_time);
         let (transaction_time, instance) = (self.transaction()?.began(), self.instance);
         let rng = instance.borrow().query.resources.rng.clone();
-        let slice = Slice::new(instance.borrow().config.limits.slice_rows);
+        let slice = Slice::new(instance.borrow().env.config.limits.slice_rows);
         let callbacks =
             Callbacks { host: RefCell::new(self), prepared, side_effects: SideEffects::default() };
         let eval = EvalContext {
@@ -309,7 +313,7 @@ impl SqlHost<'_> {
             case_operand: None,
         };
         let result = body(&callbacks, eval);
-        instance.borrow().charge_slice(&slice);
+        instance.borrow().env.charge_slice(&slice);
         result
     }
 
@@ -362,6 +366,7 @@ impl SqlHost<'_> {
             let table = self
                 .instance
                 .borrow()
+                .replicas
                 .ring_for(&self.context)?
                 .catalog
                 .by_id(deferred.table.id)
@@ -517,7 +522,7 @@ impl StatementHost for Callbacks<'_, '_> {
             let message = "cannot fire deferred trigger within security-restricted operation";
             return Err(SqlError::new(SqlState::InsufficientPrivilege, message));
         }
-        let memory = || host.instance.borrow().statement_memory(&host.context.memory);
+        let memory = || host.instance.borrow().env.statement_memory(&host.context.memory);
         transaction.deferred_triggers.borrow_mut().push(
             transaction.completed_statements(),
             trigger,
@@ -542,7 +547,7 @@ impl StatementHost for Callbacks<'_, '_> {
 
     fn charge(&self, rows: usize) -> SqlResult<()> {
         let mut host = self.host.borrow_mut();
-        host.instance.borrow().query.scheduler.rows_this_turn.update(|used| used + rows);
+        host.instance.borrow().env.scheduler.rows_this_turn.update(|used| used + rows);
         host.count_steps(rows);
         host.charge()
     }
@@ -559,7 +564,7 @@ fn no_rows<T>() -> SqlResult<T> {
 
 impl Reader for Callbacks<'_, '_> {
     fn prefers_bucket(&self, bucket: BucketId) -> bool {
-        self.host.borrow().instance.borrow().owns(bucket)
+        self.host.borrow().instance.borrow().replicas.owns(bucket)
     }
 
     fn get(&self, _: &TableDef, _: BucketId, _: &[u8]) -> SqlResult<Option<Bytes>> {

@@ -37,6 +37,7 @@ use crate::query::side_effects::SideEffects;
 use crate::rpc::message::{ForwardedStatement, RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
+use crate::txn::definitions::validate_definitions;
 use crate::txn::{commit, coordinator, deferred_fk, forwarded_write};
 use crate::wait::{self, unless_interrupted};
 
@@ -117,11 +118,11 @@ fn delegation_key(call: &Call<'_>) -> Option<StatementKey> {
 
 /// Returns the replica set that has the whole home of `call`, unless this instance leads it.
 fn remote_home(state: &State, call: &Call<'_>) -> Option<GroupId> {
-    state.home_owner(call.context.database).filter(|owner| is_remote(state, *owner))
+    state.replicas.home_owner(call.context.database).filter(|owner| is_remote(state, *owner))
 }
 
 fn is_remote(state: &State, group: GroupId) -> bool {
-    group != state.own_group() || !state.is_shard_leader()
+    group != state.replicas.own_group() || !state.is_shard_leader()
 }
 
 /// Notes whether `call` is worth delegating. Its work has just succeeded on `host`, in a
@@ -132,7 +133,7 @@ pub(super) fn review(host: &SqlHost<'_>, call: &Call<'_>, rows: u64) {
     // The owner has its own copy of the global tables that were read on this replica set.
     let has_used_owner = |own: &Transaction| {
         let may_move = |(group, wrote): (GroupId, bool)| {
-            group == owner || group == state.own_group() && !wrote
+            group == owner || group == state.replicas.own_group() && !wrote
         };
         own.involved().contains(&owner) && own.participants().into_iter().all(may_move)
     };
@@ -140,7 +141,7 @@ pub(super) fn review(host: &SqlHost<'_>, call: &Call<'_>, rows: u64) {
         && !needs_session(host)
         && host.context.transaction.as_deref().is_some_and(has_used_owner)
     {
-        state.query.delegation.record_candidate(key, state.now.mono);
+        state.query.delegation.record_candidate(key, state.env.now.mono);
     }
 }
 
@@ -182,7 +183,7 @@ fn remote_owner(state: &State, plan: &CallPlan, arguments: &[Datum]) -> Option<G
         &arguments[route.arguments[position.expect("the column is in the distribution key")]]
     };
     let bucket = key_encoding::bucket(&route.table, value);
-    let owner = state.bucket_map.owner(bucket.ok()?);
+    let owner = state.replicas.bucket_map.owner(bucket.ok()?);
     (is_remote(state, owner) && plugin::procedure::may_run_in(state, &plan.procedure, owner))
         .then_some(owner)
 }
@@ -197,7 +198,7 @@ pub async fn send(
     call: &Call<'_>,
     arguments: &[Datum],
 ) -> SqlResult<Option<RoutedResult>> {
-    let deadline = instance.borrow().leader_wait_deadline();
+    let deadline = instance.borrow().env.leader_wait_deadline();
     // The leader does not know why a statement was canceled.
     let explain = |error: SqlError| {
         let cause = call.interrupt.check().err();
@@ -208,7 +209,7 @@ pub async fn send(
         let Some(group) = destination(&instance.borrow(), call, arguments) else {
             return Ok(None);
         };
-        if instance.borrow().now.mono >= deadline {
+        if instance.borrow().env.now.mono >= deadline {
             return Err(no_leader(group));
         }
         let Ok(mut statement) = forward::describe(instance, group, call, &SideEffects::default())
@@ -233,7 +234,7 @@ pub async fn send(
                     basalt_runtime::sometimes!("routine: a routed call returns to its sender");
                     if let Some(key) = delegation_key(call) {
                         let state = &mut *instance.borrow_mut();
-                        state.query.delegation.record_return(key, state.now.mono);
+                        state.query.delegation.record_return(key, state.env.now.mono);
                     }
                     return Ok(None);
                 }
@@ -287,7 +288,7 @@ pub async fn serve(
                     return Err(SqlError::bucket_not_owned());
                 }
                 host.context.routines.cursors.borrow_mut().clear();
-                let is_deposed = instance.borrow().leading_term().ok() != Some(id.term);
+                let is_deposed = instance.borrow().replicas.leading_term().ok() != Some(id.term);
                 if is_deposed && error.state != SqlState::TransactionResolutionUnknown {
                     return Ok(ResponseKind::NotLeader(None));
                 }
@@ -387,9 +388,9 @@ fn attempt(
             outcome_unknown().with_detail("The statement committed, but its result was lost."),
         ),
     };
-    let (instance, group) = (host.instance, host.instance.borrow().own_group());
+    let (instance, group) = (host.instance, host.instance.borrow().replicas.own_group());
     let receipt = Some(Receipt { id, response: logged.encode() });
-    let catalog = instance.borrow().validate_definitions(&transaction)?;
+    let catalog = validate_definitions(&instance.borrow().replicas, &transaction)?;
     let request = commit::CommitRequest { progress: transaction.progress(group), catalog, receipt };
     match host.block_on(commit::handle_commit(instance, group, request, host.interrupt)) {
         ResponseKind::Done => {

@@ -64,7 +64,7 @@ impl RoutineHost for SqlHost<'_> {
 
     fn field_domain(&self, row: CompositeType, at: usize) -> Option<String> {
         let state = self.instance.borrow();
-        let ring = state.ring_for(&self.context).ok()?;
+        let ring = state.replicas.ring_for(&self.context).ok()?;
         let domain = ring.catalog.field_domain(row.def(), row.def().field_ids[at])?;
         domain.has_constraints().then(|| DomainRef::new(&domain).type_name())
     }
@@ -79,7 +79,7 @@ impl RoutineHost for SqlHost<'_> {
     }
 
     fn memory(&self) -> Memory {
-        self.instance.borrow().statement_memory(&self.context.memory)
+        self.instance.borrow().env.statement_memory(&self.context.memory)
     }
 
     fn notice(&mut self, severity: &'static str, message: SqlError) {

@@ -24,14 +24,14 @@ const PROPAGATION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Returns the online members of the cluster, excluding this instance.
 pub fn online_peers(shared: &InstanceHandle) -> BTreeSet<InstanceId> {
     let state = shared.borrow();
-    let Some(ring) = &state.ring else { return BTreeSet::new() };
+    let Some(ring) = &state.replicas.ring else { return BTreeSet::new() };
     let online = ring.state.instances.values().filter(|i| i.is_online() && i.is_member());
-    online.map(|instance| instance.id).filter(|id| *id != state.instance_id()).collect()
+    online.map(|instance| instance.id).filter(|id| *id != state.env.instance_id()).collect()
 }
 
 pub fn instance_names(shared: &InstanceHandle, ids: &BTreeSet<InstanceId>) -> Vec<String> {
     let state = shared.borrow();
-    let Some(ring) = &state.ring else { return Vec::new() };
+    let Some(ring) = &state.replicas.ring else { return Vec::new() };
     let known = ring.state.instances.values().filter(|instance| ids.contains(&instance.id));
     known.map(|instance| instance.name.clone()).collect()
 }
@@ -94,7 +94,7 @@ pub async fn confirm_propagation(instance: &InstanceHandle, deadline: Mono) -> V
     let index = ring_applied(instance);
     let mut reached = BTreeSet::new();
     loop {
-        let until = deadline.min(instance.borrow().now.mono + PROPAGATION_POLL_INTERVAL);
+        let until = deadline.min(instance.borrow().env.now.mono + PROPAGATION_POLL_INTERVAL);
         let pending = &online_peers(instance) - &reached;
         let lagging = lagging_instances(instance, index, &pending, until).await;
         if lagging.is_empty() {
@@ -102,9 +102,9 @@ pub async fn confirm_propagation(instance: &InstanceHandle, deadline: Mono) -> V
         }
         reached.extend(&pending - &lagging);
         // Requests to unreachable instances fail immediately, so sleep to avoid a busy loop.
-        let round = instance.borrow_mut().sleep_until(until);
+        let round = instance.borrow_mut().env.sleep_until(until);
         round.await;
-        if instance.borrow().now.mono >= deadline {
+        if instance.borrow().env.now.mono >= deadline {
             return instance_names(instance, &(&lagging & &online_peers(instance)));
         }
     }
@@ -131,5 +131,5 @@ pub async fn wait_applied_option(
 }
 
 fn ring_applied(instance: &InstanceHandle) -> LogIndex {
-    instance.borrow().ring.as_ref().map_or(LogIndex(0), |ring| ring.applied)
+    instance.borrow().replicas.ring.as_ref().map_or(LogIndex(0), |ring| ring.applied)
 }

@@ -17,7 +17,7 @@ use super::message::{Body, RequestKind, ResponseKind, ShardRequest};
 use super::pending_requests::RpcOutcome;
 use super::relay_state::Interest;
 use crate::phase::Phase;
-use crate::state::InstanceHandle;
+use crate::state::{InstanceHandle, State};
 use crate::wait::{self, RETRY_DELAY, pause_for, pause_for_leader, with_timeout};
 
 /// The maximum backoff between retries to a leader that reports that it is not ready yet.
@@ -58,11 +58,11 @@ pub async fn call_leader_tracking(
         let pause = std::mem::replace(&mut retry, RETRY_DELAY);
         let (leader, is_local) = {
             let state = instance.borrow();
-            if state.phase == Phase::Stopped || state.now.mono >= deadline {
+            if state.env.phase == Phase::Stopped || state.env.now.mono >= deadline {
                 return RpcOutcome::NotExecuted;
             }
-            let leader = hint.take().or_else(|| state.presumed_leader(group));
-            (leader, leader == Some(state.instance_id()))
+            let leader = hint.take().or_else(|| state.rpc.presumed_leader(&state.replicas, group));
+            (leader, leader == Some(state.env.instance_id()))
         };
         if let Some(leader) = leader {
             sent.set(true);
@@ -122,7 +122,10 @@ pub async fn call_leader_once(
 ) -> RpcOutcome {
     let leader = {
         let state = instance.borrow();
-        state.presumed_leader(group).filter(|id| *id != state.instance_id())
+        state
+            .rpc
+            .presumed_leader(&state.replicas, group)
+            .filter(|id| *id != state.env.instance_id())
     };
     match leader {
         Some(leader) => call_instance(instance, leader, group, kind, deadline).await,
@@ -140,10 +143,11 @@ pub async fn call_leader_interruptible(
     deadline: Mono,
     interrupt: &Interrupt,
 ) -> Option<RpcOutcome> {
-    let leader = instance
-        .borrow()
-        .presumed_leader(group)
-        .filter(|id| *id != instance.borrow().instance_id());
+    let leader = {
+        let state = &*instance.borrow();
+        let leader = state.rpc.presumed_leader(&state.replicas, group);
+        leader.filter(|id| *id != state.env.instance_id())
+    };
     let Some(leader) = leader else { return Some(RpcOutcome::NotExecuted) };
     call_instance_interruptible(instance, leader, group, kind, deadline, interrupt).await
 }
@@ -167,9 +171,15 @@ pub async fn call_instance_interruptible(
     let timer = {
         let state = &mut *instance.borrow_mut();
         state.rpc.requests.interrupt(guard.id);
-        state.send_to(guard.to, Lane::Fast, Body::CancelRequest { request: guard.id });
-        let at = state.now.mono + CANCEL_TIMEOUT;
-        state.deadline(at)
+        state.rpc.send_to(
+            &mut state.env,
+            &state.replicas,
+            guard.to,
+            Lane::Fast,
+            Body::CancelRequest { request: guard.id },
+        );
+        let at = state.env.now.mono + CANCEL_TIMEOUT;
+        state.env.deadline(at)
     };
     with_timeout(completion, timer).await
 }
@@ -190,7 +200,14 @@ pub async fn call_instance(
     let outcome = completion.await.unwrap_or(RpcOutcome::Unknown);
     if is_statement && matches!(outcome, RpcOutcome::Unknown) {
         // The statement could otherwise keep running, and its session can no longer cancel it.
-        instance.borrow_mut().send_to(to, Lane::Fast, Body::CancelRequest { request: guard.id });
+        let state = &mut *instance.borrow_mut();
+        state.rpc.send_to(
+            &mut state.env,
+            &state.replicas,
+            to,
+            Lane::Fast,
+            Body::CancelRequest { request: guard.id },
+        );
     }
     note_redirect(instance, to, group, outcome)
 }
@@ -205,8 +222,8 @@ pub async fn call_follower(
 ) -> Option<ResponseKind> {
     let (own_id, handler, deadline) = {
         let state = instance.borrow();
-        let timeout = FOLLOWER_TIMEOUT.min(state.config.times.leader_wait_timeout);
-        (state.instance_id(), state.handler, state.now.mono + timeout)
+        let timeout = FOLLOWER_TIMEOUT.min(state.env.config.times.leader_wait_timeout);
+        (state.env.instance_id(), state.handler, state.env.now.mono + timeout)
     };
     let outcome = if to == own_id {
         RpcOutcome::Response(handler(instance, kind).await)
@@ -234,7 +251,8 @@ fn note_redirect(
         RpcOutcome::NotExecuted => None,
         _ => return outcome,
     };
-    instance.borrow_mut().note_not_leader(group, to, leader);
+    let state = &mut *instance.borrow_mut();
+    state.rpc.note_not_leader(&state.replicas, group, to, leader);
     outcome
 }
 
@@ -249,28 +267,28 @@ fn start_request(
     deadline: Mono,
 ) -> Option<(RequestGuard<'_>, Completion<RpcOutcome>)> {
     let state = &mut *instance.borrow_mut();
-    let address = state.address_of(to)?;
+    let address = state.rpc.address_of(&state.replicas, to)?;
     // Fail fast, because a message sent over a broken link is dropped silently.
     if state.rpc.broken_links.contains(&address)
         && state.rpc.reachability.relay_for(&address).is_none()
     {
         // A relay is sought only for a watched peer.
-        state.rpc.reachability.watch(to, Interest::Active, state.now.mono);
+        state.rpc.reachability.watch(to, Interest::Active, state.env.now.mono);
         return None;
     }
     let (mut request, completion) =
-        state.rpc.requests.open(&state.spawner, to, group, kind, deadline);
+        state.rpc.requests.open(&state.env.spawner, to, group, kind, deadline);
     let id = request.id;
     if request.boot.is_none() {
-        state.rpc.requests.expect_boot_id(state.now.mono);
+        state.rpc.requests.expect_boot_id(state.env.now.mono);
     }
     if let Some(complete) = state.rpc.sent_templates.abbreviate(to, &mut request.kind) {
         state.rpc.requests.keep_complete(id, complete);
     }
     if request.kind.may_ride() {
-        state.rpc.riders.push(address, Body::Request(request), state.now.mono);
+        state.rpc.riders.push(address, Body::Request(request), state.env.now.mono);
     } else {
-        state.send_to(to, Lane::Fast, Body::Request(request));
+        state.rpc.send_to(&mut state.env, &state.replicas, to, Lane::Fast, Body::Request(request));
     }
     Some((RequestGuard { instance, to, id }, completion))
 }
@@ -287,8 +305,10 @@ impl Drop for RequestGuard<'_> {
         // The borrow fails only while the whole instance is being dropped, when no cancellation can
         // be sent.
         let Ok(mut state) = self.instance.try_borrow_mut() else { return };
-        if state.rpc.requests.cancel(self.id) {
-            state.send_to(self.to, Lane::Fast, Body::CancelRequest { request: self.id });
+        let State { rpc, env, replicas, .. } = &mut *state;
+        if rpc.requests.cancel(self.id) {
+            let cancel = Body::CancelRequest { request: self.id };
+            rpc.send_to(env, replicas, self.to, Lane::Fast, cancel);
         }
     }
 }

@@ -29,3 +29,4 @@ pub(crate) mod stream_reader;
 pub(crate) mod stream_sender;
 pub(crate) mod streams;
 pub(crate) mod templates;
+pub(crate) mod transport;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use basalt_base::{GroupId, InstanceId, LogIndex, Term};
+use basalt_consensus::raft;
 use basalt_runtime::{Mono, PeerAddr, Resolver};
 use basalt_session::horizon::Horizon;
 
@@ -15,7 +16,6 @@ use super::relay_state::Reachability;
 use super::riders::Riders;
 use super::streams::Streams;
 use super::templates::{ReceivedTemplates, SentTemplates};
-use crate::notify::state::NotificationDelivery;
 
 /// An instance's outstanding requests and its knowledge of peers.
 pub struct RpcState {
@@ -38,6 +38,8 @@ pub struct RpcState {
     /// The positions that the leaders of other replica sets have last reported.
     pub horizon: Horizon,
     pub riders: Riders,
+    /// The Raft messages produced in this turn, batched by recipient.
+    pub(super) raft_batches: Vec<RaftBatch>,
     /// The tasks waiting for a group to have a known leader.
     pub waiting_for_leader: Vec<(GroupId, Resolver<()>)>,
     /// The peers whose direct link is known to be down.
@@ -45,9 +47,15 @@ pub struct RpcState {
     /// The time at which each disconnected peer's transactions are aborted unless it reconnects.
     pub reconnect_deadlines: BTreeMap<PeerAddr, Mono>,
     pub reachability: Reachability,
-    pub notifications: NotificationDelivery,
     /// A token of which each task that is about to release locks on other instances holds a copy.
     pub unsent_releases: Rc<()>,
+}
+
+/// A batch of Raft messages for one peer.
+pub(super) struct RaftBatch {
+    pub(super) to: InstanceId,
+    pub(super) entry_bytes: usize,
+    pub(super) messages: Vec<(GroupId, raft::Message)>,
 }
 
 impl RpcState {
@@ -65,12 +73,12 @@ impl RpcState {
             leader_hints: BTreeMap::new(),
             log_positions: BTreeMap::new(),
             horizon: Horizon::default(),
+            raft_batches: Vec::new(),
             riders: Riders::default(),
             waiting_for_leader: Vec::new(),
             broken_links: BTreeSet::new(),
             reconnect_deadlines: BTreeMap::new(),
             reachability: Reachability::default(),
-            notifications: NotificationDelivery::default(),
             unsent_releases: Rc::default(),
         }
     }

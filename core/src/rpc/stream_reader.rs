@@ -44,8 +44,8 @@ impl StreamGuard {
         let state = instance.borrow();
         StreamGuard {
             instance: Rc::downgrade(instance),
-            spawner: state.spawner.clone(),
-            own_id: state.instance_id(),
+            spawner: state.env.spawner.clone(),
+            own_id: state.env.instance_id(),
             own_streams: state.rpc.streams.clone(),
             streams: Vec::new(),
         }
@@ -86,10 +86,10 @@ impl Drop for StreamGuard {
 async fn close(instance: Weak<RefCell<State>>, holder: InstanceId, ids: Vec<u64>) {
     let Some(instance) = instance.upgrade() else { return };
     basalt_runtime::sometimes!("stream: closed before its end");
-    let timeout = instance.borrow().config.times.leader_wait_timeout / CLOSE_ATTEMPTS;
+    let timeout = instance.borrow().env.config.times.leader_wait_timeout / CLOSE_ATTEMPTS;
     for _ in 0..CLOSE_ATTEMPTS {
         let request = RequestKind::Stream(StreamRequest::Close { ids: ids.clone() });
-        let deadline = instance.borrow().now.mono + timeout;
+        let deadline = instance.borrow().env.now.mono + timeout;
         let outcome =
             client::call_instance(&instance, holder, GroupId::RING, request, deadline).await;
         if !matches!(outcome, RpcOutcome::Unknown) {
@@ -101,7 +101,7 @@ async fn close(instance: Weak<RefCell<State>>, holder: InstanceId, ids: Vec<u64>
 async fn call(instance: &InstanceHandle, holder: InstanceId, request: StreamRequest) -> RpcOutcome {
     let (own_id, handler, deadline) = {
         let state = instance.borrow();
-        (state.instance_id(), state.handler, state.leader_wait_deadline())
+        (state.env.instance_id(), state.handler, state.env.leader_wait_deadline())
     };
     let request = RequestKind::Stream(request);
     match holder == own_id {

@@ -3,11 +3,13 @@
 
 use std::task::Poll;
 
-use basalt_exec::{Budget, Spool, SpoolSpace};
+use basalt_exec::Spool;
 
 use super::message::ResponseKind;
+use super::state::RpcState;
 use super::stream_message::{Shipment, StreamRef, StreamRequest};
 use super::streams::{Lifetime, stream_lost};
+use crate::env::Env;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, INTERRUPT_POLL_INTERVAL};
 
@@ -21,12 +23,12 @@ pub async fn handle_request(instance: &InstanceHandle, request: StreamRequest) -
             return ResponseKind::Done;
         }
         StreamRequest::Deliver { id, rows } => {
-            let reply = streams.deliver(id, rows, &instance.borrow().spawner);
+            let reply = streams.deliver(id, rows, &instance.borrow().env.spawner);
             let lost = || ResponseKind::Failed(stream_lost());
             return reply.await.map_or_else(lost, ResponseKind::Demand);
         }
     };
-    let fetch = || streams.poll_fetch(id, number, instance.borrow().now.mono);
+    let fetch = || streams.poll_fetch(id, number, instance.borrow().env.now.mono);
     loop {
         if let Poll::Ready(fetched) = fetch() {
             return fetched.map_or_else(ResponseKind::Failed, ResponseKind::Batch);
@@ -34,8 +36,8 @@ pub async fn handle_request(instance: &InstanceHandle, request: StreamRequest) -
         // The disk does not wake this task if the stream is closed meanwhile.
         let timer = {
             let state = &mut *instance.borrow_mut();
-            let at = state.now.mono + INTERRUPT_POLL_INTERVAL;
-            state.deadline(at)
+            let at = state.env.now.mono + INTERRUPT_POLL_INTERVAL;
+            state.env.deadline(at)
         };
         let woken = async {
             wait::suspend_once().await;
@@ -45,30 +47,32 @@ pub async fn handle_request(instance: &InstanceHandle, request: StreamRequest) -
     }
 }
 
-impl State {
-    /// Returns the space in which statements buffer their results and the rows of their motions.
-    /// Its memory is charged to `budget`.
-    pub fn spool_space(&self, budget: &std::rc::Rc<Budget>) -> SpoolSpace {
-        SpoolSpace::new(budget, &self.temporary, self.config.limits.spill_from)
-    }
-
+impl RpcState {
     /// Prepares the blocks of `spool` for a receiver. The shipment includes the first block if that
     /// has at most `first_bytes_max` bytes, and the others become a stream with this `lifetime`.
-    pub fn ship(&self, mut spool: Spool, first_bytes_max: usize, lifetime: Lifetime) -> Shipment {
+    pub fn ship(
+        &self,
+        env: &Env,
+        mut spool: Spool,
+        first_bytes_max: usize,
+        lifetime: Lifetime,
+    ) -> Shipment {
         let first = spool.pop_small(first_bytes_max).unwrap_or_default();
         let rest = (!spool.is_empty()).then(|| {
-            let id = self.rpc.streams.open(spool, lifetime, self.now.mono);
-            StreamRef { instance: self.instance_id(), id }
+            let id = self.streams.open(spool, lifetime, env.now.mono);
+            StreamRef { instance: env.instance_id(), id }
         });
         Shipment { first, rest }
     }
+}
 
+impl State {
     /// Discards the streams whose lifetimes have ended.
     pub fn expire_streams(&self) {
-        let timeout = self.config.times.leader_wait_timeout;
+        let timeout = self.env.config.times.leader_wait_timeout;
         self.rpc.streams.retain(|stream| match stream.lifetime {
             Lifetime::Attempt(progress) => self.transactions.is_latest_attempt(progress),
-            Lifetime::WhileFetched => self.now.mono < stream.last_used + timeout,
+            Lifetime::WhileFetched => self.env.now.mono < stream.last_used + timeout,
             Lifetime::Local => true,
         });
     }

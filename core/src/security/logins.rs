@@ -10,7 +10,9 @@ use basalt_session::Credentials;
 use basalt_session::audit::{AuditEvent, AuditOutcome, AuditRecord, LoginAttempt, LoginChannel};
 
 use super::lockout::{Policy, Source};
-use crate::state::State;
+use super::state::SecurityState;
+use crate::env::Env;
+use crate::replicas::Replicas;
 
 /// The errors that count toward a lockout: a wrong password, and a malformed or expired exchange.
 /// A client without a password could otherwise use the latter to fill the audit log.
@@ -33,49 +35,17 @@ pub fn credentials(catalog: &Catalog, name: &str, now: i64) -> Option<Credential
     })
 }
 
-impl State {
-    /// Returns the secret from which mock SCRAM salts for nonexistent users are derived.
-    ///
-    /// A cluster without a secret falls back to its UUID, in which case anyone who knows the UUID
-    /// can enumerate the users.
-    pub fn salt_secret(&self) -> [u8; 32] {
-        let known = self.ring.as_ref().and_then(|ring| ring.state.secret.as_ref());
-        let from_uuid = || {
-            let mut secret = [0; 32];
-            if let Some(identity) = &self.membership.identity {
-                secret[..16].copy_from_slice(identity.cluster.as_bytes());
-            }
-            secret
-        };
-        known.map_or_else(from_uuid, |secret| secret.0)
-    }
-
-    /// Returns the verifier of `user`. If the role has no valid password or does not exist, returns
-    /// one that accepts nothing, so that a client cannot tell the difference.
-    pub fn verifier_of(&self, user: &str) -> Verifier {
-        let now = self.now.wall.since_2000();
-        let found = self.ring.as_ref().and_then(|ring| credentials(&ring.state.catalog, user, now));
-        let verifier = found.and_then(|found| found.verifier);
-        verifier.unwrap_or_else(|| Verifier::mock(user, &self.salt_secret()))
-    }
-
-    /// Returns the key under which the failures of `user` are counted. It depends on the password,
-    /// so setting a new one ends the role's lockouts on all instances.
-    fn account(&self, user: &str) -> Fingerprint {
-        self.verifier_of(user).fingerprint(user)
-    }
-
-    fn lockout_policy(&self) -> Policy {
-        let number = |name| self.ring.as_ref().map_or(0, |ring| ring.state.config_number(name));
-        let period = Duration::from_secs(number(LOGIN_LOCKOUT_TIME));
-        Policy { attempts_max: number(LOGIN_ATTEMPTS_MAX), period }
-    }
-
+impl SecurityState {
     /// Fails with `28000` if the client of `attempt` is locked out.
-    pub fn check_lockout(&self, attempt: &LoginAttempt<'_>) -> SqlResult<()> {
-        let (source, account) = (Source::of(attempt.client), self.account(attempt.user));
-        let (logins, now) = (&self.security.failed_logins, self.now.mono);
-        let Some(end) = logins.locked_until(source, account, self.lockout_policy(), now) else {
+    pub fn check_lockout(
+        &self,
+        env: &Env,
+        replicas: &Replicas,
+        attempt: &LoginAttempt<'_>,
+    ) -> SqlResult<()> {
+        let (source, account) = (Source::of(attempt.client), account(env, replicas, attempt.user));
+        let (logins, now) = (&self.failed_logins, env.now.mono);
+        let Some(end) = logins.locked_until(source, account, lockout_policy(replicas), now) else {
             return Ok(());
         };
         basalt_runtime::sometimes!("login: a client is locked out");
@@ -86,15 +56,21 @@ impl State {
     }
 
     /// Counts and audits a login that has ended with `error`, or has succeeded for `None`.
-    pub fn login_ended(&mut self, attempt: &LoginAttempt<'_>, error: Option<&SqlError>) {
+    pub fn login_ended(
+        &mut self,
+        env: &Env,
+        replicas: &Replicas,
+        attempt: &LoginAttempt<'_>,
+        error: Option<&SqlError>,
+    ) {
         let outcome = AuditOutcome::of(error);
-        self.audit_login(AuditEvent::Login(attempt.channel), attempt, outcome);
+        self.audit_login(replicas, AuditEvent::Login(attempt.channel), attempt, outcome);
         if attempt.channel == LoginChannel::AdminSocket {
             return;
         }
-        let (source, account) = (Source::of(attempt.client), self.account(attempt.user));
-        let (policy, now) = (self.lockout_policy(), self.now.mono);
-        let logins = &mut self.security.failed_logins;
+        let (source, account) = (Source::of(attempt.client), account(env, replicas, attempt.user));
+        let (policy, now) = (lockout_policy(replicas), env.now.mono);
+        let logins = &mut self.failed_logins;
         if outcome == AuditOutcome::Success {
             logins.record_success(source, account);
         } else if error.is_some_and(|error| COUNTED_FAILURES.contains(&error.state))
@@ -102,14 +78,20 @@ impl State {
         {
             let (client, seconds) = (attempt.client, policy.period.as_secs());
             tracing::warn!(client, seconds, "too many failed logins; locking the client out");
-            self.audit_login(AuditEvent::Lockout(attempt.channel), attempt, outcome);
+            self.audit_login(replicas, AuditEvent::Lockout(attempt.channel), attempt, outcome);
         }
     }
 
-    fn audit_login(&self, event: AuditEvent, attempt: &LoginAttempt<'_>, outcome: AuditOutcome) {
-        let Some(log) = &self.security.audit else { return };
+    fn audit_login(
+        &self,
+        replicas: &Replicas,
+        event: AuditEvent,
+        attempt: &LoginAttempt<'_>,
+        outcome: AuditOutcome,
+    ) {
+        let Some(log) = &self.audit else { return };
         let role =
-            self.ring.as_ref().and_then(|ring| ring.state.catalog.users.by_name(attempt.user));
+            replicas.ring.as_ref().and_then(|ring| ring.state.catalog.users.by_name(attempt.user));
         log.write(&AuditRecord {
             event,
             outcome,
@@ -119,4 +101,41 @@ impl State {
             pid: attempt.session.map(|(_, pid)| pid),
         });
     }
+}
+
+/// Returns the secret from which mock SCRAM salts for nonexistent users are derived.
+///
+/// A cluster without a secret falls back to its UUID, in which case anyone who knows the UUID
+/// can enumerate the users.
+pub fn salt_secret(env: &Env, replicas: &Replicas) -> [u8; 32] {
+    let known = replicas.ring.as_ref().and_then(|ring| ring.state.secret.as_ref());
+    let from_uuid = || {
+        let mut secret = [0; 32];
+        if let Some(identity) = &env.identity {
+            secret[..16].copy_from_slice(identity.cluster.as_bytes());
+        }
+        secret
+    };
+    known.map_or_else(from_uuid, |secret| secret.0)
+}
+
+/// Returns the verifier of `user`. If the role has no valid password or does not exist, returns
+/// one that accepts nothing, so that a client cannot tell the difference.
+pub fn verifier_of(env: &Env, replicas: &Replicas, user: &str) -> Verifier {
+    let now = env.now.wall.since_2000();
+    let found = replicas.ring.as_ref().and_then(|ring| credentials(&ring.state.catalog, user, now));
+    let verifier = found.and_then(|found| found.verifier);
+    verifier.unwrap_or_else(|| Verifier::mock(user, &salt_secret(env, replicas)))
+}
+
+/// Returns the key under which the failures of `user` are counted. It depends on the password,
+/// so setting a new one ends the role's lockouts on all instances.
+fn account(env: &Env, replicas: &Replicas, user: &str) -> Fingerprint {
+    verifier_of(env, replicas, user).fingerprint(user)
+}
+
+fn lockout_policy(replicas: &Replicas) -> Policy {
+    let number = |name| replicas.ring.as_ref().map_or(0, |ring| ring.state.config_number(name));
+    let period = Duration::from_secs(number(LOGIN_LOCKOUT_TIME));
+    Policy { attempts_max: number(LOGIN_ATTEMPTS_MAX), period }
 }

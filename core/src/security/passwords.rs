@@ -15,9 +15,12 @@ use basalt_session::audit::LoginAttempt;
 use basalt_types::privilege::RoleAttribute;
 
 use super::lockout::Source;
-use super::state::VerifiedPassword;
+use super::logins::verifier_of;
+use super::state::{SecurityState, VerifiedPassword};
+use crate::env::Env;
 use crate::errors::starting;
-use crate::state::{InstanceHandle, State};
+use crate::replicas::Replicas;
+use crate::state::InstanceHandle;
 use crate::wait;
 
 /// The interval between the starts of two hashes with the default number of iterations.
@@ -46,50 +49,56 @@ pub async fn log_in(
     password: &str,
     requirement: Requirement,
 ) -> SqlResult<()> {
-    let deadline = instance.borrow().now.mono + WAIT_MAX;
+    let deadline = instance.borrow().env.now.mono + WAIT_MAX;
     loop {
         let pause = {
             let state = &mut *instance.borrow_mut();
-            if let Some(result) = state.try_log_in(attempt, password, requirement).transpose() {
+            if let Some(result) = state
+                .security
+                .try_log_in(&state.env, &state.replicas, attempt, password, requirement)
+                .transpose()
+            {
                 return result;
             }
             if state.security.next_hash_at > deadline {
                 let message = "too many passwords are being checked";
                 return Err(SqlError::new(SqlState::InsufficientResources, message));
             }
-            state.security.next_hash_at.since(state.now.mono)
+            state.security.next_hash_at.since(state.env.now.mono)
         };
         wait::pause_for(instance, pause).await;
     }
 }
 
-impl State {
+impl SecurityState {
     /// Does the work of [`log_in`], but returns `None` instead of waiting.
     fn try_log_in(
         &mut self,
+        env: &Env,
+        replicas: &Replicas,
         attempt: &LoginAttempt<'_>,
         password: &str,
         requirement: Requirement,
     ) -> SqlResult<Option<()>> {
-        self.ring.as_ref().filter(|ring| ring.state.cluster.is_some()).ok_or_else(starting)?;
-        self.check_lockout(attempt)?;
-        let (verifier, now) = (self.verifier_of(attempt.user), self.now.mono);
-        let known = self.security.verified.get(&verifier.fingerprint(attempt.user));
+        replicas.ring.as_ref().filter(|ring| ring.state.cluster.is_some()).ok_or_else(starting)?;
+        self.check_lockout(env, replicas, attempt)?;
+        let (verifier, now) = (verifier_of(env, replicas, attempt.user), env.now.mono);
+        let known = self.verified.get(&verifier.fingerprint(attempt.user));
         let known = known.filter(|known| now < known.until).map(|known| known.password);
         // A remembered password also decides the wrong guesses. If they waited, the correct one
         // among many parallel guesses would succeed before the others had started a lockout.
         let is_correct = match known {
             Some(known) => known == verifier.fingerprint(password),
-            None if now < self.security.next_hash_at => return Ok(None),
-            None => self.verify(&verifier, attempt.user, password),
+            None if now < self.next_hash_at => return Ok(None),
+            None => self.verify(env, &verifier, attempt.user, password),
         };
         let result = match is_correct {
-            true => self.check_role(attempt.user, requirement),
+            true => check_role(replicas, attempt.user, requirement),
             false => Err(scram::authentication_failed(attempt.user)),
         };
         // A record of every request of a dashboard would drown the others.
         if result.is_err() || self.remember_source(&verifier, attempt) {
-            self.login_ended(attempt, result.as_ref().err());
+            self.login_ended(env, replicas, attempt, result.as_ref().err());
         }
         result.map(Some)
     }
@@ -98,7 +107,7 @@ impl State {
     /// Returns whether its address is new.
     fn remember_source(&mut self, verifier: &Verifier, attempt: &LoginAttempt<'_>) -> bool {
         let (source, account) = (Source::of(attempt.client), verifier.fingerprint(attempt.user));
-        let Some(known) = self.security.verified.get_mut(&account) else { return true };
+        let Some(known) = self.verified.get_mut(&account) else { return true };
         if known.sources.len() >= SOURCES_MAX {
             return !known.sources.contains(&source);
         }
@@ -106,35 +115,35 @@ impl State {
     }
 
     /// Hashes `password`, and remembers it if `verifier`, that of `user`, accepts it.
-    fn verify(&mut self, verifier: &Verifier, user: &str, password: &str) -> bool {
+    fn verify(&mut self, env: &Env, verifier: &Verifier, user: &str, password: &str) -> bool {
         if verifier.iterations() > ITERATIONS_MAX {
             return false;
         }
-        let (security, now) = (&mut self.security, self.now.mono);
-        security.next_hash_at = now + HASH_INTERVAL * verifier.iterations() / DEFAULT_ITERATIONS;
+        let now = env.now.mono;
+        self.next_hash_at = now + HASH_INTERVAL * verifier.iterations() / DEFAULT_ITERATIONS;
         if !verifier.accepts(password) {
             return false;
         }
-        security.verified.retain(|_, known| now < known.until);
-        if security.verified.len() >= REMEMBERED_MAX {
-            security.verified.pop_first();
+        self.verified.retain(|_, known| now < known.until);
+        if self.verified.len() >= REMEMBERED_MAX {
+            self.verified.pop_first();
         }
         let known = VerifiedPassword {
             password: verifier.fingerprint(password),
             until: now + REMEMBERED_FOR,
             sources: BTreeSet::new(),
         };
-        security.verified.insert(verifier.fingerprint(user), known);
+        self.verified.insert(verifier.fingerprint(user), known);
         true
     }
+}
 
-    fn check_role(&self, name: &str, requirement: Requirement) -> SqlResult<()> {
-        let catalog = &self.ring.as_ref().ok_or_else(starting)?.state.catalog;
-        let role = catalog.users.require(name)?;
-        if !role.has(RoleAttribute::Login) {
-            let message = format!("role \"{name}\" is not permitted to log in");
-            return Err(SqlError::new(SqlState::InvalidAuthorizationSpecification, message));
-        }
-        requirement(catalog, role)
+fn check_role(replicas: &Replicas, name: &str, requirement: Requirement) -> SqlResult<()> {
+    let catalog = &replicas.ring.as_ref().ok_or_else(starting)?.state.catalog;
+    let role = catalog.users.require(name)?;
+    if !role.has(RoleAttribute::Login) {
+        let message = format!("role \"{name}\" is not permitted to log in");
+        return Err(SqlError::new(SqlState::InvalidAuthorizationSpecification, message));
     }
+    requirement(catalog, role)
 }

@@ -13,7 +13,8 @@ use basalt_session::audit::{
 };
 use basalt_session::{Call, SessionContext};
 
-use crate::state::State;
+use super::state::SecurityState;
+use crate::clients::state::Clients;
 
 /// Returns whether an execution of `prepared` is recorded.
 fn is_audited(prepared: &Prepared) -> bool {
@@ -39,19 +40,20 @@ fn is_refresh(prepared: &Prepared) -> bool {
     ddl.populate.as_ref().is_some_and(|filling| filling.clear.is_some())
 }
 
-impl State {
+impl SecurityState {
     /// Records that `call` has ended with `error`, or has succeeded for `None`. `completed_before`
     /// is the number of statements that its transaction had completed when it began.
     pub fn audit_execution(
         &self,
+        clients: &Clients,
         call: &Call<'_>,
         completed_before: Option<u64>,
         error: Option<&SqlError>,
     ) {
-        let Some(log) = self.security.audit.as_ref().filter(|_| is_audited(call.prepared)) else {
+        let Some(log) = self.audit.as_ref().filter(|_| is_audited(call.prepared)) else {
             return;
         };
-        let record = self.statement_record(call.context, &call.prepared.text, error);
+        let record = statement_record(clients, call.context, &call.prepared.text, error);
         // A statement that has changed nothing, such as `DROP … IF EXISTS`, has nothing to commit.
         match call.context.transaction.as_deref() {
             Some(own) if error.is_none() && Some(own.completed_statements()) > completed_before => {
@@ -65,8 +67,14 @@ impl State {
     }
 
     /// Records that planning has rejected `sql` with `error`, for example for lack of a privilege.
-    pub fn audit_rejection(&self, context: &SessionContext, sql: &str, error: &SqlError) {
-        let Some(log) = &self.security.audit else { return };
+    pub fn audit_rejection(
+        &self,
+        clients: &Clients,
+        context: &SessionContext,
+        sql: &str,
+        error: &SqlError,
+    ) {
+        let Some(log) = &self.audit else { return };
         // In syntax that Basalt does not understand, a secret need not be a string constant.
         if matches!(error.state, SqlState::SyntaxError | SqlState::FeatureNotSupported) {
             return;
@@ -78,7 +86,7 @@ impl State {
         | Stmt::AlterSystem(_)
         | Stmt::Plugin(_) = parsed.stmt
         {
-            log.write(&self.statement_record(context, sql, Some(error)));
+            log.write(&statement_record(clients, context, sql, Some(error)));
         }
     }
 
@@ -86,33 +94,34 @@ impl State {
     /// slot `name`. Slots are not transactional, so the outcome is final.
     pub fn audit_slot(
         &self,
+        clients: &Clients,
         context: &SessionContext,
         command: &str,
         name: &str,
         error: Option<&SqlError>,
     ) {
-        let Some(log) = &self.security.audit else { return };
+        let Some(log) = &self.audit else { return };
         let text = format!("{command} {}", basalt_types::quote_identifier(name));
-        log.write(&self.statement_record(context, &text, error));
+        log.write(&statement_record(clients, context, &text, error));
     }
+}
 
-    fn statement_record(
-        &self,
-        context: &SessionContext,
-        sql: &str,
-        error: Option<&SqlError>,
-    ) -> AuditRecord {
-        let values = &context.values;
-        let pid = Some(values.backend_pid).filter(|pid| *pid != 0);
-        let session = pid.and_then(|pid| self.clients.session(pid.cast_unsigned()));
-        let (role, text) = (values.current_user.to_string(), without_literals(sql));
-        AuditRecord {
-            event: AuditEvent::Statement { role, text },
-            outcome: AuditOutcome::of(error),
-            user: Some(context.settings.borrow().login_user().to_owned()),
-            client: session.and_then(|session| session.client_address()),
-            database: Some(values.database.to_string()),
-            pid,
-        }
+fn statement_record(
+    clients: &Clients,
+    context: &SessionContext,
+    sql: &str,
+    error: Option<&SqlError>,
+) -> AuditRecord {
+    let values = &context.values;
+    let pid = Some(values.backend_pid).filter(|pid| *pid != 0);
+    let session = pid.and_then(|pid| clients.session(pid.cast_unsigned()));
+    let (role, text) = (values.current_user.to_string(), without_literals(sql));
+    AuditRecord {
+        event: AuditEvent::Statement { role, text },
+        outcome: AuditOutcome::of(error),
+        user: Some(context.settings.borrow().login_user().to_owned()),
+        client: session.and_then(|session| session.client_address()),
+        database: Some(values.database.to_string()),
+        pid,
     }
 }

@@ -160,8 +160,7 @@ fn unresponsive_instance_is_named_in_the_response() {
     let (mut world, at) = three_clients(true);
     let [first, silent, _] = at;
     world.nodes[silent].unreachable = vec![first];
-    let name =
-        world.state(silent, |state| state.membership.identity.as_ref().unwrap().name.clone());
+    let name = world.state(silent, |state| state.env.identity.as_ref().unwrap().name.clone());
     let sent_at = world.now;
     assert!(world.returns(first, ConnId(1), "select count(*) from pg_stat_activity", &name));
     let (answer, received_at) = world.response(first, ConnId(1)).unwrap();

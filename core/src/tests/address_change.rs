@@ -23,7 +23,7 @@ fn restart_at_new_addresses(world: &mut World, moved: &[AddressChange], peers: &
 
 fn addresses_in_ring(world: &World, at: usize) -> Vec<String> {
     world.state(at, |state| {
-        let instances = &state.ring.as_ref().unwrap().state.instances;
+        let instances = &state.replicas.ring.as_ref().unwrap().state.instances;
         instances.values().map(|instance| instance.endpoints.peer.clone()).collect()
     })
 }
@@ -80,7 +80,7 @@ fn new_addresses_propagate_through_one_common_peer() {
     for at in 0..5 {
         for (other, address) in moved {
             let id = InstanceId(other as u64 + 1);
-            let known = world.state(at, |s| s.address_of(id));
+            let known = world.state(at, |s| s.rpc.address_of(&s.replicas, id));
             assert_eq!(known, Some(PeerAddr::new(address)), "of {id} as seen by {at}");
         }
     }

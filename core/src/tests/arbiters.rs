@@ -83,7 +83,7 @@ fn stale_replica_is_neither_elected_nor_given_a_new_peer() {
     world.start(0);
     world.start(1);
     world.run(Duration::from_secs(8));
-    assert_eq!((world.leaders(SET), world.state(0, |s| s.phase)), (vec![], Phase::Joining));
+    assert_eq!((world.leaders(SET), world.state(0, |s| s.env.phase)), (vec![], Phase::Joining));
     world.kill(0);
     world.nodes[0].disk = disk;
     world.start(0);
@@ -140,7 +140,7 @@ fn leader_that_withholds_a_schema_change_is_still_reported() {
 /// Applies the ring entry of `basalt expel` to a copy of the ring of node `at`, and returns the
 /// message of its refusal.
 fn refusal_to_expel(world: &World, at: usize, id: InstanceId) -> Option<String> {
-    let mut ring = world.state(at, |state| state.ring.as_ref().unwrap().state.clone());
+    let mut ring = world.state(at, |state| state.replicas.ring.as_ref().unwrap().state.clone());
     let entry = basalt_cluster::RingEntry::Expel { id, force: false, at: basalt_runtime::Wall(0) };
     ring.apply(basalt_base::LogIndex(ring.applied.0 + 1), &entry).err().map(|error| error.message)
 }
@@ -164,12 +164,13 @@ fn degraded_writes_stay_refused_after_the_arbiter_is_expelled() {
     world.expect(0, CONN, &[("ALTER SYSTEM SET degraded_writes = off", "ALTER")]);
     world.kill(1);
     world.run(Duration::from_secs(1));
-    let uuid = world.state(0, |s| s.ring.as_ref().unwrap().state.instances[&InstanceId(3)].uuid);
+    let uuid =
+        world.state(0, |s| s.replicas.ring.as_ref().unwrap().state.instances[&InstanceId(3)].uuid);
     let body = Body::Expel { request: 1, uuid, force: true };
     let event = Event::Peer { from: PeerAddr::new("operator"), msg: Msg::new(0, body) };
     world.push(0, 0, NodeInput::Event(Box::new(event)));
     world.run(Duration::from_secs(2));
-    assert!(world.state(0, |s| s.ring.as_ref().unwrap().state.arbiter_of(SET).is_none()));
+    assert!(world.state(0, |s| s.replicas.ring.as_ref().unwrap().state.arbiter_of(SET).is_none()));
     world.expect(0, CONN, &[("INSERT INTO t VALUES (2)", "25006")]);
 }
 
@@ -220,8 +221,12 @@ fn replica_and_arbiter_are_replaced_after_losing_their_disks() {
 #[test]
 fn witness_bounds_its_wal_and_restarts_from_a_snapshot_mark() {
     let mut world = two_replicas_and_a_witness();
-    let witness =
-        |s: &State| (s.witnesses[&SET].group.node().snapshot().index, s.witnesses[&SET].applied.0);
+    let witness = |s: &State| {
+        (
+            s.replication.witnesses[&SET].group.node().snapshot().index,
+            s.replication.witnesses[&SET].applied.0,
+        )
+    };
     for round in 0..1_100 {
         world.query(0, CONN, &format!("UPDATE t SET v = '{round}'"));
         world.run(Duration::from_millis(4));
@@ -258,7 +263,8 @@ fn witness_follows_changes_of_the_replication_factor() {
     assert_eq!(world.voters(0, SET), [1, 3, InstanceId(2).as_witness().0]);
     world.expect(0, CONN, &[(&set(3, "FOR TIER hot"), "Expel the arbiter")]);
 
-    let uuid = world.state(0, |s| s.ring.as_ref().unwrap().state.instances[&InstanceId(2)].uuid);
+    let uuid =
+        world.state(0, |s| s.replicas.ring.as_ref().unwrap().state.instances[&InstanceId(2)].uuid);
     super::rejoin::expel(&mut world, 0, uuid);
     world.run(Duration::from_secs(3));
     world.expect(0, CONN, &[(&set(3, "FOR TIER hot"), "ALTER SYSTEM")]);

@@ -30,7 +30,7 @@ fn two_clients() -> World {
 }
 
 fn buffered_bytes(world: &World) -> usize {
-    world.state(0, |s| s.budgets.statement_bytes())
+    world.state(0, |s| s.memory.budgets.statement_bytes())
 }
 
 /// Asserts that the stalled client's result is still buffered, partly on disk, and that this does

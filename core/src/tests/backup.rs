@@ -165,7 +165,7 @@ impl Cluster {
     }
 
     fn slots(&self) -> usize {
-        self.world.state(0, |state| state.ring.as_ref().unwrap().state.slots.by_name.len())
+        self.world.state(0, |state| state.replicas.ring.as_ref().unwrap().state.slots.by_name.len())
     }
 }
 

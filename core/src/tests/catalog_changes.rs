@@ -32,7 +32,7 @@ fn user_list(users: usize) -> String {
 
 fn grant_count(world: &World, at: usize) -> usize {
     world.state(at, |s| {
-        let acls = s.ring.as_ref().unwrap().state.catalog.acls.iter();
+        let acls = s.replicas.ring.as_ref().unwrap().state.catalog.acls.iter();
         acls.flat_map(|(_, acl)| &acl.items).filter(|item| item.grantee != item.grantor).count()
     })
 }
@@ -41,7 +41,7 @@ fn grant_count(world: &World, at: usize) -> usize {
 fn statement_that_would_fail_midway_changes_nothing() {
     let (mut world, at) = with_users(2);
     let users = |world: &World| {
-        world.state(at, |s| s.ring.as_ref().unwrap().state.catalog.users.iter().count())
+        world.state(at, |s| s.replicas.ring.as_ref().unwrap().state.catalog.users.iter().count())
     };
     let before = users(&world);
     assert!(world.returns(at, FIRST, "drop user u0, pg_monitor, u1", "2BP01"));

@@ -18,7 +18,7 @@ fn without_follower(catch_up_log: u64) -> World {
 }
 
 fn newest_snapshot(world: &World, at: usize) -> LogIndex {
-    world.state(at, |s| s.group(GroupId(1)).unwrap().node().snapshot().index)
+    world.state(at, |s| s.replicas.group(GroupId(1)).unwrap().node().snapshot().index)
 }
 
 fn fetched_snapshot(world: &World) -> Option<LogIndex> {
@@ -29,9 +29,10 @@ fn fetched_snapshot(world: &World) -> Option<LogIndex> {
 /// Runs until the follower has caught up, and returns the snapshots that it fetched meanwhile.
 fn catch_up(world: &mut World) -> BTreeSet<LogIndex> {
     let (mut fetched, last) =
-        (BTreeSet::new(), world.state(LEADER, |s| s.shard.as_ref().unwrap().applied));
+        (BTreeSet::new(), world.state(LEADER, |s| s.replicas.shard.as_ref().unwrap().applied));
     let deadline = world.now + 10_000 * MS;
-    while !world.state(FOLLOWER, |s| s.shard.as_ref().is_some_and(|s| s.has_applied(last))) {
+    while !world.state(FOLLOWER, |s| s.replicas.shard.as_ref().is_some_and(|s| s.has_applied(last)))
+    {
         assert!(world.now < deadline, "the follower does not catch up");
         world.step();
         fetched.extend(fetched_snapshot(world));
@@ -81,7 +82,7 @@ fn follower_gets_a_snapshot_if_the_wal_is_corrupt() {
 fn transfer_is_not_repeated_however_much_is_written_during_it() {
     let mut world = without_follower(0);
     let instance = world.nodes[LEADER].instance.as_ref().unwrap().state.clone();
-    instance.borrow_mut().config.limits.snapshot_chunk = 4 << 10;
+    instance.borrow_mut().env.config.limits.snapshot_chunk = 4 << 10;
     while update(&mut world, ROWS / 2).0 == 0 {}
     world.start(FOLLOWER);
     while fetched_snapshot(&world).is_none() {
@@ -109,7 +110,7 @@ fn follower_frees_its_rows_before_it_loads_a_snapshot() {
     // The rows are loaded by reading the file, which happens only once the old ones are gone.
     let path = format!("snap/{:016x}/{:016x}", 1, newest_snapshot(&world, LEADER).0);
     let row_bytes =
-        |world: &World| world.state(FOLLOWER, |s| s.shard.as_ref().unwrap().store.bytes());
+        |world: &World| world.state(FOLLOWER, |s| s.replicas.shard.as_ref().unwrap().store.bytes());
     while !world.nodes[FOLLOWER].disk.paths().contains(&path) {
         world.step();
     }
@@ -120,7 +121,10 @@ fn follower_frees_its_rows_before_it_loads_a_snapshot() {
         world.step();
     }
     world.state(FOLLOWER, |s| {
-        assert!(!s.is_following() && !s.group(GroupId(1)).unwrap().node().may_campaign());
+        assert!(
+            !s.replicas.is_following(&s.env)
+                && !s.replicas.group(GroupId(1)).unwrap().node().may_campaign()
+        );
     });
     // A crash at this point loses nothing.
     world.kill(FOLLOWER);

@@ -32,10 +32,10 @@ fn committed_rewrite_survives_an_index_build_that_outlasts_its_decision() {
         world.add(3);
         // A replica takes the step of its index builds from the slice size when it starts.
         let state = world.nodes[at].instance.as_ref().unwrap().state.clone();
-        let slice_rows = state.borrow().config.limits.slice_rows;
-        state.borrow_mut().config.limits.slice_rows = if at == leader { slice_rows } else { 1 };
+        let slice_rows = state.borrow().env.config.limits.slice_rows;
+        state.borrow_mut().env.config.limits.slice_rows = if at == leader { slice_rows } else { 1 };
         world.run(Duration::from_secs(2));
-        state.borrow_mut().config.limits.slice_rows = slice_rows;
+        state.borrow_mut().env.config.limits.slice_rows = slice_rows;
     }
     world.transfer_leadership(GroupId::RING, 1);
     world.connect(1, A);
@@ -43,16 +43,18 @@ fn committed_rewrite_survives_an_index_build_that_outlasts_its_decision() {
         insert into t select g, g, g from generate_series(1, 6000) g";
     let change = "begin; alter table t drop column a; create index on t (b)";
     world.expect(1, A, &[(table, "INSERT 0 6000"), (change, "CREATE INDEX")]);
-    let decisions =
-        |world: &World| world.state(1, |s| s.ring.as_ref().unwrap().state.drafts.committed.len());
+    let decisions = |world: &World| {
+        world.state(1, |s| s.replicas.ring.as_ref().unwrap().state.drafts.committed.len())
+    };
     let before = decisions(&world);
     world.query(1, A, "commit");
     while decisions(&world) == before {
         world.run(Duration::from_micros(100));
     }
     world.kill(leader);
-    let is_building =
-        |world: &World, at| world.state(at, |s| s.shard.as_ref().unwrap().is_building_indexes());
+    let is_building = |world: &World, at| {
+        world.state(at, |s| s.replicas.shard.as_ref().unwrap().is_building_indexes())
+    };
     world.run(Duration::from_secs(25));
     assert!(is_building(&world, 1) && is_building(&world, 2), "the builds ended too soon");
     while is_building(&world, 1) || is_building(&world, 2) {
@@ -81,7 +83,7 @@ fn deliver_late_installation(ring_lags: bool) {
     world.nodes[0].delay_requests_to = Some(1);
     world.expect(0, A, &[(insert, "57014")]);
     world.nodes[0].delay_requests_to = None;
-    let mut other_ring = world.state(1, |s| s.ring.as_ref().unwrap().state.clone());
+    let mut other_ring = world.state(1, |s| s.replicas.ring.as_ref().unwrap().state.clone());
     let rewrite = "alter table n set access method vinyl";
     world.expect(
         0,
@@ -92,9 +94,12 @@ fn deliver_late_installation(ring_lags: bool) {
     if ring_lags {
         let state = world.nodes[1].instance.as_ref().unwrap().state.clone();
         world.nodes[1].drops_raft = |group, _| group == GroupId::RING;
-        std::mem::swap(&mut state.borrow_mut().ring.as_mut().unwrap().state, &mut other_ring);
+        std::mem::swap(
+            &mut state.borrow_mut().replicas.ring.as_mut().unwrap().state,
+            &mut other_ring,
+        );
         world.run(Duration::from_millis(100));
-        state.borrow_mut().ring.as_mut().unwrap().state = other_ring;
+        state.borrow_mut().replicas.ring.as_mut().unwrap().state = other_ring;
         world.nodes[1].drops_raft = |_, _| false;
     }
     world.run(Duration::from_secs(2));
@@ -111,7 +116,8 @@ fn reelected_leader_does_not_repeat_an_unapplied_schema_entry() {
     let slot = "select pg_create_logical_replication_slot('s', 'test_decoding')";
     world.expect(leader, A, &[(table, "INSERT 0 1"), (slot, "SELECT 1")]);
     let is_finishing = |state: &State| {
-        let (shard, ring) = (state.shard.as_ref().unwrap(), state.ring.as_ref().unwrap());
+        let (shard, ring) =
+            (state.replicas.shard.as_ref().unwrap(), state.replicas.ring.as_ref().unwrap());
         shard.has_pending_schema_change() && shard.closed_drafts(&ring.state).count() > 0
     };
     world.query(leader, A, "truncate t");
@@ -121,11 +127,11 @@ fn reelected_leader_does_not_repeat_an_unapplied_schema_entry() {
     });
     assert!(has_proposed);
     let state = world.nodes[leader].instance.as_ref().unwrap().state.clone();
-    state.borrow_mut().shard.as_mut().unwrap().replaced_rows.is_waiting = true;
+    state.borrow_mut().replicas.shard.as_mut().unwrap().replaced_rows.is_waiting = true;
     world.run(Duration::from_millis(100));
     world.transfer_leadership_within(group, (leader + 1) % 3, Duration::from_millis(100));
     world.transfer_leadership(group, leader);
-    state.borrow_mut().shard.as_mut().unwrap().replaced_rows.is_waiting = false;
+    state.borrow_mut().replicas.shard.as_mut().unwrap().replaced_rows.is_waiting = false;
     world.run(Duration::from_secs(2));
     world.expect(leader, A, &[("select 'n' || count(*) from t", "n0")]);
     world.check_stores();

@@ -11,7 +11,7 @@ fn three_replica_sets() -> Session {
         world.add_in_tier("default", "{}", "a");
     }
     world.run(Duration::from_secs(2));
-    assert_eq!(world.state(2, State::owned_bucket_count), 20);
+    assert_eq!(world.state(2, |state| state.replicas.owned_bucket_count()), 20);
     Session::in_world(world)
 }
 

@@ -3,6 +3,8 @@
 use super::cold_tables::{LOADED, OTHER, TOTALS, change_limits, statistics};
 use super::golden::Session;
 use super::*;
+use crate::cold::admission;
+use crate::disk_space;
 
 /// Returns a session on the leader of three replicas that take snapshots often and hold the table `t`.
 pub(super) fn loaded_replica_set() -> Session {
@@ -51,7 +53,7 @@ fn damaged_leader_steps_down_and_is_repaired() {
     session.expect(TOTALS, LOADED);
     let repaired = statistics(&session.world, 0);
     assert_eq!((repaired.repairs, repaired.damaged_files), (1, 0));
-    assert_eq!(session.world.state(0, |s| s.instance_id()), InstanceId(1));
+    assert_eq!(session.world.state(0, |s| s.env.instance_id()), InstanceId(1));
     session.world.kill(0);
     session.world.start(0);
     session.world.run(Duration::from_secs(2));
@@ -121,7 +123,8 @@ fn full_disk_refuses_rows_until_some_are_deleted() {
     session.world.run(Duration::from_secs(5));
     let disk = &mut session.world.nodes[0].disk;
     let used: usize = disk.paths().iter().map(|path| disk.file(path).len()).sum();
-    let reserve = session.world.state(0, State::disk_reserve);
+    let reserve =
+        session.world.state(0, |state| disk_space::disk_reserve(&state.env, &state.replicas));
     session.world.nodes[0].disk.capacity = Some(used as u64 + reserve - (8 << 10));
     session.world.run(Duration::from_secs(1));
     session.expect("insert into t values (0, 0, '')", "ERROR 53100");
@@ -143,12 +146,15 @@ fn full_disk_reclaims_the_space_of_a_few_rows() {
     session.load();
     session.world.run(Duration::from_secs(3));
     let file_bytes = |world: &World| -> u64 {
-        world.state(0, |s| s.shard.as_ref().unwrap().store.cold_files().map(|f| f.bytes()).sum())
+        world.state(0, |s| {
+            s.replicas.shard.as_ref().unwrap().store.cold_files().map(|f| f.bytes()).sum()
+        })
     };
     let loaded = file_bytes(&session.world);
     let disk = &mut session.world.nodes[0].disk;
     let used: usize = disk.paths().iter().map(|path| disk.file(path).len()).sum();
-    let reserve = session.world.state(0, State::disk_reserve);
+    let reserve =
+        session.world.state(0, |state| disk_space::disk_reserve(&state.env, &state.replicas));
     session.world.nodes[0].disk.capacity = Some(used as u64 + reserve - (200 << 10));
     session.expect("delete from t where id % 12 = 0", "DELETE 50");
     session.world.run(Duration::from_secs(5));
@@ -186,7 +192,7 @@ fn write_waits_for_the_memory_that_a_flush_has_freed() {
     world.run(Duration::from_millis(200));
     let set_resident = |world: &World, resident| {
         let mut state = world.nodes[0].instance.as_ref().unwrap().state.borrow_mut();
-        state.memory_sample.resident = resident;
+        state.memory.sample.resident = resident;
     };
     change_limits(world, |limits| limits.memory = 1 << 30);
     set_resident(world, 2 << 30);
@@ -200,8 +206,8 @@ fn write_waits_for_the_memory_that_a_flush_has_freed() {
 
 /// Asserts that node 0, a former leader, has emptied its write buffers and applied the whole log.
 fn assert_former_leader_follows(world: &World) {
-    let applied = |at| world.state(at, |s| s.shard.as_ref().unwrap().applied);
-    assert!(!world.state(0, State::are_cold_buffers_full));
+    let applied = |at| world.state(at, |s| s.replicas.shard.as_ref().unwrap().applied);
+    assert!(!world.state(0, |state| admission::are_cold_buffers_full(&state.env, &state.replicas)));
     assert_eq!(applied(0), applied(1));
     world.check_stores();
 }
@@ -216,7 +222,7 @@ fn former_leader_applies_the_entries_that_fill_its_buffers() {
     session.expect(&format!("insert into t {rows}"), "INSERT 0 300");
     let world = &mut session.world;
     world.transfer_leadership(GroupId(1), 1);
-    assert!(world.state(0, State::are_cold_buffers_full));
+    assert!(world.state(0, |state| admission::are_cold_buffers_full(&state.env, &state.replicas)));
     world.nodes[0].write_time = write_time;
     world.run(Duration::from_secs(10));
     assert_former_leader_follows(world);
@@ -235,7 +241,7 @@ fn former_leader_evicts_the_rows_under_its_rolled_back_writes() {
     world.nodes[0].unreachable = vec![1, 2];
     world.query(0, OTHER, "delete from t where id <= 400");
     world.run(Duration::from_millis(50));
-    assert!(world.state(0, State::are_cold_buffers_full));
+    assert!(world.state(0, |state| admission::are_cold_buffers_full(&state.env, &state.replicas)));
     world.run(Duration::from_secs(3));
     world.nodes[0].unreachable.clear();
     world.run(Duration::from_secs(5));
@@ -259,8 +265,8 @@ fn damaged_follower_with_a_full_log_is_repaired() {
     // The leader retains its log, so Raft does not offer a snapshot.
     change_limits(world, |limits| limits.log_before_snapshot = 128 << 20);
     change_damaged(world, |state| {
-        state.config.limits.log_before_snapshot = 8 << 10;
-        state.config.limits.cold.write_buffer = 1;
+        state.env.config.limits.log_before_snapshot = 8 << 10;
+        state.env.config.limits.cold.write_buffer = 1;
         state.cold.flush_not_before = Mono::NEVER;
     });
     world.connect(1, OTHER);

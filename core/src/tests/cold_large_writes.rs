@@ -30,7 +30,7 @@ fn limit_memory(world: &mut World) {
 }
 
 fn has_staged_intents(world: &World, at: usize) -> bool {
-    world.state(at, |s| s.shard.as_ref().unwrap().store.staged_since().is_some())
+    world.state(at, |s| s.replicas.shard.as_ref().unwrap().store.staged_since().is_some())
 }
 
 /// Runs `sql` on the connection [`OTHER`] until its commit has been logging intents for a while.

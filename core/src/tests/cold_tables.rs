@@ -35,13 +35,15 @@ impl Session {
 }
 
 pub fn statistics(world: &World, at: usize) -> ColdStatistics {
-    world.state(at, State::cold_statistics).unwrap_or_default()
+    world
+        .state(at, |state| state.cold.statistics(&state.env, &state.replicas, &state.disk_space))
+        .unwrap_or_default()
 }
 
 pub fn change_limits(world: &mut World, change: impl Fn(&mut Limits)) {
     for node in &mut world.nodes {
         change(&mut node.config.limits);
-        change(&mut node.instance.as_ref().unwrap().state.borrow_mut().config.limits);
+        change(&mut node.instance.as_ref().unwrap().state.borrow_mut().env.config.limits);
     }
 }
 

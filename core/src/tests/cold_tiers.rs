@@ -61,7 +61,12 @@ fn replica_beside_a_witness_catches_up_from_files() {
     session.world.start(1);
     session.world.run(Duration::from_secs(3));
     assert_eq!(nodes_with_files(&session.world), [0, 1]);
-    assert!(session.world.state(2, State::cold_statistics).is_none());
+    assert!(
+        session
+            .world
+            .state(2, |state| state.cold.statistics(&state.env, &state.replicas, &state.disk_space))
+            .is_none()
+    );
     session.world.check_stores();
     session.world.kill(0);
     session.world.run(Duration::from_secs(1));

@@ -61,11 +61,13 @@ fn rows_without_a_key_spread_over_the_replica_sets() {
     let mut world = replica_sets(3);
     world.expect(0, A, &[("create table history (amount int)", "CREATE TABLE")]);
     let table = world.state(0, |s| {
-        let tables = &s.ring.as_ref().unwrap().state.catalog.tables;
+        let tables = &s.replicas.ring.as_ref().unwrap().state.catalog.tables;
         tables.iter().find(|table| table.name == "history").unwrap().id
     });
     let rows = |world: &World| {
-        [0, 1, 2].map(|at| world.state(at, |s| s.shard.as_ref().unwrap().store.table_keys(table)))
+        [0, 1, 2].map(|at| {
+            world.state(at, |s| s.replicas.shard.as_ref().unwrap().store.table_keys(table))
+        })
     };
     for _ in 0..30 {
         let sent = requests(&mut world, "insert into history values (1)", "INSERT 0 1");
@@ -88,7 +90,7 @@ fn random_keys_are_routed_exactly_and_without_bias() {
         world.run(Duration::from_millis(20));
     }
     let local = world.state(0, |s| {
-        let store = &s.shard.as_ref().unwrap().store;
+        let store = &s.replicas.shard.as_ref().unwrap().store;
         store.table_keys(store.tables().find(|table| table.name == "t").unwrap().id)
     });
     assert!((125..175).contains(&local), "{local} of 300 rows are local");

@@ -43,7 +43,7 @@ fn for_each_table(tables: &[&str], test: impl Fn(&mut World)) {
 
 fn has_invalid_index(world: &World) -> bool {
     world.state(0, |state| {
-        let tables = state.ring.as_ref().unwrap().state.catalog.tables.iter();
+        let tables = state.replicas.ring.as_ref().unwrap().state.catalog.tables.iter();
         tables.flat_map(|table| &table.indexes).any(|index| index.is_invalid)
     })
 }

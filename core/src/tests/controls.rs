@@ -56,7 +56,7 @@ fn buckets_follow_weights_at_the_limited_rate() {
     load_wide_rows(&mut world);
     assert_eq!(set_weight(&mut world, "default_2", 0), Err(SqlState::InvalidParameterValue));
     assert_eq!(set_weight(&mut world, "unknown", 2), Err(SqlState::UndefinedObject));
-    let owned = |world: &World, at| world.state(at, State::owned_bucket_count);
+    let owned = |world: &World, at| world.state(at, |state| state.replicas.owned_bucket_count());
     let all = owned(&world, 0) + owned(&world, 1);
     world.expect(0, CONN, &[("alter system set copy_rate_limit = 1", "ALTER SYSTEM")]);
     set_weight(&mut world, "default_2", 9).unwrap();
@@ -78,9 +78,10 @@ fn snapshot_is_received_at_the_limited_rate() {
         "insert into wide select g, repeat('x', 8192) from generate_series(1, 1024) g",
     );
     world.expect(0, CONN, &[(create, "CREATE"), (insert, "INSERT"), ("checkpoint", "CHECKPOINT")]);
-    let last = world.state(0, |s| s.shard.as_ref().unwrap().applied);
+    let last = world.state(0, |s| s.replicas.shard.as_ref().unwrap().applied);
     world.start(2);
-    let has_caught_up = |s: &State| s.shard.as_ref().is_some_and(|shard| shard.has_applied(last));
+    let has_caught_up =
+        |s: &State| s.replicas.shard.as_ref().is_some_and(|shard| shard.has_applied(last));
     assert_eq!(seconds_until(&mut world, |world| world.state(2, has_caught_up)), 4);
 }
 
@@ -91,7 +92,7 @@ fn promoted_instance_leads_its_replica_set() {
         let command = Control::Promote { instance: format!("default_1_{}", at + 1) };
         control(world, command).map(drop).map_err(|error| error.state)
     };
-    let term = |world: &World| world.state(0, |s| s.group(GroupId(1)).unwrap().term());
+    let term = |world: &World| world.state(0, |s| s.replicas.group(GroupId(1)).unwrap().term());
     for at in [2, 1, 0] {
         assert_eq!((promote(&mut world, at), world.leaders(GroupId(1))), (Ok(()), vec![at]));
     }
@@ -111,7 +112,7 @@ fn checkpoint_writes_a_snapshot_on_every_replica_or_reports_why_not() {
     world.expect(0, CONN, &[(create, "CREATE TABLE"), ("checkpoint", "CHECKPOINT")]);
     for at in 0..3 {
         world.state(at, |s| {
-            let node = s.group(GroupId(1)).unwrap().node();
+            let node = s.replicas.group(GroupId(1)).unwrap().node();
             assert_eq!(node.snapshot().index, node.last_index(), "node {at}");
         });
     }
@@ -132,7 +133,7 @@ fn expel_and_status_name_the_slot_that_keeps_a_drained_replica_set() {
     let expel = Body::ExpelReplicaset { request: 1, name: "default_2".into() };
     let reply = ask(&mut world, expel).unwrap();
     assert!(reply.ends_with("replication slots: nightly"), "{reply}");
-    seconds_until(&mut world, |world| !world.state(1, State::has_buckets));
+    seconds_until(&mut world, |world| !world.state(1, |state| state.replicas.has_buckets()));
     world.run(Duration::from_secs(2));
     let status = ask(&mut world, Body::Status { request: 1 }).unwrap();
     assert!(status.contains("replication slots: nightly"), "{status}");

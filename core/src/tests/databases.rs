@@ -47,7 +47,7 @@ fn with_shop() -> World {
 }
 
 fn stored_tables(world: &World, at: usize) -> usize {
-    world.state(at, |state| state.shard.as_ref().unwrap().store.tables().count())
+    world.state(at, |state| state.replicas.shard.as_ref().unwrap().store.tables().count())
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn same_text_has_a_plan_in_each_database() {
 fn oid_of_another_database_names_nothing() {
     let mut world = with_shop();
     let oid = world.state(0, |state| {
-        let databases = &state.ring.as_ref().unwrap().state.catalog.databases;
+        let databases = &state.replicas.ring.as_ref().unwrap().state.catalog.databases;
         databases.objects(DatabaseId::DEFAULT).tables.iter().next().unwrap().id.0
     });
     world.expect(1, ADMIN, &[(&format!("select {oid}::regclass"), "account")]);
@@ -222,7 +222,8 @@ fn copy_mentions_no_relation_of_its_template() {
         }
         session.run("rollback; reset session authorization");
         assert_eq!(session.run("create database copy template basalt"), "CREATE DATABASE");
-        let catalog = session.world.state(0, |s| s.ring.as_ref().unwrap().state.catalog.clone());
+        let catalog =
+            session.world.state(0, |s| s.replicas.ring.as_ref().unwrap().state.catalog.clone());
         let copy = catalog.databases.by_name("copy").unwrap().id;
         let text = format!("{:?}", catalog.databases.objects(copy));
         let numbers = text.split(|c: char| !c.is_ascii_digit()).filter_map(|n| n.parse().ok());

@@ -240,6 +240,6 @@ fn a_catalog_change_during_a_large_commit_is_validated() {
 fn a_catalog_version_that_the_ring_has_lost_is_not_waited_for() {
     let mut cluster = Cluster::one_replica_set();
     let instance = cluster.world.nodes[cluster.at[2]].instance.as_ref().unwrap().state.clone();
-    instance.borrow_mut().membership.catalog_clock.observe(basalt_base::CatalogVersion(1 << 40));
+    instance.borrow_mut().replicas.catalog_clock.observe(basalt_base::CatalogVersion(1 << 40));
     cluster.run("c: select from h => SELECT 0\n a: insert into h values (1, 1) => INSERT 0 1");
 }

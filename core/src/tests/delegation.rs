@@ -42,10 +42,14 @@ fn cluster() -> World {
     for name in (0..20).map(|n| format!("tenant_{n}")) {
         world.expect(1, A, &[(&format!("create database {name}"), "CREATE DATABASE")]);
         let is_remote = world.state(0, |state| {
-            let ring = &state.ring.as_ref().unwrap().state;
+            let ring = &state.replicas.ring.as_ref().unwrap().state;
             let database = ring.catalog.databases.by_name(&name).unwrap().id;
             let home = ring.tiers["default"].home_of(database).unwrap();
-            state.bucket_map.sole_owner_of(home).is_some_and(|owner| owner != state.own_group())
+            state
+                .replicas
+                .bucket_map
+                .sole_owner_of(home)
+                .is_some_and(|owner| owner != state.replicas.own_group())
         });
         if is_remote {
             world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: A })));
@@ -132,7 +136,7 @@ fn a_statement_that_times_out_keeps_its_notices() {
 fn a_setting_is_reset_to_the_default_of_its_session() {
     let mut world = cluster();
     let database = world.state(0, |state| {
-        let databases = &state.ring.as_ref().unwrap().state.catalog.databases;
+        let databases = &state.replicas.ring.as_ref().unwrap().state.catalog.databases;
         let names = (0..20).map(|n| format!("tenant_{n}"));
         names.take_while(|name| databases.by_name(name).is_some()).last().unwrap()
     });

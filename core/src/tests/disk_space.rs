@@ -85,7 +85,9 @@ fn deleted_rows_of_an_idle_cold_table_free_their_files() {
         (limits.cold.flush_at, limits.cold.write_buffer) = (1 << 20, 4 << 20);
     });
     let file_bytes = |world: &World| -> u64 {
-        world.state(0, |s| s.shard.as_ref().unwrap().store.cold_files().map(|f| f.bytes()).sum())
+        world.state(0, |s| {
+            s.replicas.shard.as_ref().unwrap().store.cold_files().map(|f| f.bytes()).sum()
+        })
     };
     let loaded = file_bytes(&session.world);
     session.expect("delete from t where id % 4 > 0", "DELETE 450");
@@ -104,7 +106,7 @@ fn an_instance_is_not_ready_until_it_has_replayed_its_log() {
         world.step();
     }
     let rows = |state: &State| {
-        let store = &state.shard.as_ref().unwrap().store;
+        let store = &state.replicas.shard.as_ref().unwrap().store;
         store.tables().map(|table| store.table_keys(table.id)).max()
     };
     assert_eq!(world.state(0, rows), Some(50_000));
@@ -132,7 +134,7 @@ fn dropping_a_column_needs_no_memory_and_an_update_frees_its_values() {
     world.expect(0, CONN, &[("alter table m drop v, add v text", "ALTER TABLE")]);
     world.expect(0, CONN, &[("select m::text from m where id = 1", "(1,)")]);
     change_limits(&mut world, |limits| limits.memory = 64 << 20);
-    let bytes = |state: &State| state.shard.as_ref().unwrap().store.bytes();
+    let bytes = |state: &State| state.replicas.shard.as_ref().unwrap().store.bytes();
     let before = world.state(0, bytes);
     world.expect(0, CONN, &[("update m set v = ''", "UPDATE")]);
     world.run(Duration::from_secs(5));

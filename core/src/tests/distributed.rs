@@ -23,7 +23,7 @@ const B: ConnId = ConnId(2);
 /// leader.
 pub fn served_buckets(world: &World, at: usize) -> usize {
     world.state(at, |s| {
-        let shard = s.shard.as_ref().unwrap();
+        let shard = s.replicas.shard.as_ref().unwrap();
         let is_leader = shard.group.is_leader();
         (1..=3000).filter(|b| is_leader && shard.ledger.owns(BucketId(*b))).count()
     })
@@ -105,8 +105,9 @@ pub fn bucket_of(id: u32) -> BucketId {
 
 /// Returns ids of accounts stored in replica set `set`, each in a different bucket.
 pub fn accounts_in(world: &World, set: usize) -> impl Iterator<Item = u32> {
-    let is_in_set =
-        move |id: &u32| world.state(0, |s| s.bucket_map.owner(bucket_of(*id)).0 as usize) == set;
+    let is_in_set = move |id: &u32| {
+        world.state(0, |s| s.replicas.bucket_map.owner(bucket_of(*id)).0 as usize) == set
+    };
     let mut buckets = BTreeSet::new();
     (1..1000).filter(is_in_set).filter(move |id| buckets.insert(bucket_of(*id)))
 }
@@ -173,7 +174,7 @@ fn cross_shard_transaction_is_atomic() {
     world.run(Duration::from_secs(3));
     for at in 0..2 {
         let (prepared, open) = world.state(at, |s| {
-            (s.shard.as_ref().unwrap().ledger.has_prepared(), s.transactions.count())
+            (s.replicas.shard.as_ref().unwrap().ledger.has_prepared(), s.transactions.count())
         });
         assert!(!prepared && open == 0, "{at}: {open} transactions remain");
     }
@@ -390,11 +391,11 @@ fn inconsistent_reads_cause_no_spurious_error() {
 /// Migrates one bucket regardless of open transactions, and waits until node 0 sees the new owner.
 pub fn move_bucket(world: &mut World, bucket: BucketId, to: GroupId) {
     disable_draining(world);
-    let from = world.state(0, |s| s.bucket_map.owner(bucket)).0 as usize - 1;
+    let from = world.state(0, |s| s.replicas.bucket_map.owner(bucket)).0 as usize - 1;
     start_migration(world, from, vec![bucket], to);
     for _ in 0..50 {
         world.run(Duration::from_millis(100));
-        if world.state(0, |s| s.bucket_map.owner(bucket)) == to {
+        if world.state(0, |s| s.replicas.bucket_map.owner(bucket)) == to {
             return;
         }
     }
@@ -439,7 +440,7 @@ fn a_deleted_row_is_not_found_after_a_bucket_move_that_the_coordinator_has_misse
             _ => false,
         };
     }
-    let routes = world.state(0, |s| s.bucket_map.clone());
+    let routes = world.state(0, |s| s.replicas.bucket_map.clone());
     world.nodes[0].delay_requests_to = Some(2);
     world.query(0, A, "select id from account where owner = 'x'");
     world.run(Duration::from_millis(10));
@@ -447,13 +448,15 @@ fn a_deleted_row_is_not_found_after_a_bucket_move_that_the_coordinator_has_misse
     start_migration(&world, 2, vec![bucket_of(other)], GroupId(2));
     world.run(Duration::from_millis(800));
     for (at, id) in [(2, deleted), (1, other)] {
-        assert!(world.state(at, |s| s.shard.as_ref().unwrap().ledger.owns(bucket_of(id))));
+        assert!(world.state(at, |s| s.replicas.shard.as_ref().unwrap().ledger.owns(bucket_of(id))));
     }
     world.nodes[0].delay_requests_to = None;
     world.deliver_delayed();
     world.run(Duration::from_secs(1));
     assert!(world.state(0, |s| {
-        s.bucket_map.has_same_owners(&routes, basalt_base::TierBuckets::of_default_tier(3000))
+        s.replicas
+            .bucket_map
+            .has_same_owners(&routes, basalt_base::TierBuckets::of_default_tier(3000))
     }));
     assert!(world.received(0, A, "40001"), "{:?}", world.response(0, A));
 }
@@ -493,11 +496,11 @@ fn sequence_values_stay_unique_when_its_bucket_migrates() {
     assert!(world.returns(0, A, "alter system set governor_move_buckets = false", "ALTER SYSTEM"));
     assert!(world.returns(0, A, "create sequence s", "CREATE SEQUENCE"));
     let bucket = world.state(0, |s| {
-        let tables = &s.ring.as_ref().unwrap().state.catalog.tables;
+        let tables = &s.replicas.ring.as_ref().unwrap().state.catalog.tables;
         let sequence = tables.iter().find(|table| table.name == "s").unwrap();
         basalt_shard::sequences::row_location(sequence).unwrap().0
     });
-    let first = world.state(0, |s| s.bucket_map.owner(bucket));
+    let first = world.state(0, |s| s.replicas.bucket_map.owner(bucket));
     let mut last = 0;
     for to in [GroupId(3 - first.0), first, GroupId(3 - first.0), first] {
         for _ in 0..3 {
@@ -575,7 +578,7 @@ fn large_transactions_span_replica_sets() {
     assert!(world.returns(0, A, update, "UPDATE 1999"), "{:?}", world.response(0, A));
     let slow = world.nodes[1].instance.as_ref().unwrap().state.clone();
     let other = Rc::new(std::collections::BTreeSet::new());
-    slow.borrow_mut().current_leader_state_mut().unwrap().large_commit_lock =
+    slow.borrow_mut().replicas.current_leader_state_mut().unwrap().large_commit_lock =
         LockedTables(Rc::downgrade(&other));
     world.query(0, A, "commit");
     world.run(Duration::from_secs(4));
@@ -619,7 +622,7 @@ fn decision_is_not_redelivered_before_it_is_durable() {
     let write_time = std::mem::replace(&mut world.nodes[0].write_time, 4_000 * MS);
     world.query(0, A, "commit");
     world.run(Duration::from_secs(3));
-    assert!(world.state(0, State::last_uncommitted_index).is_some());
+    assert!(world.state(0, |state| state.replicas.last_uncommitted_index()).is_some());
     assert!(!has_prepared(&world, 0), "the primary has proposed its decision");
     assert!(has_prepared(&world, 1));
     world.nodes[0].write_time = write_time;
@@ -635,7 +638,7 @@ fn log_is_compacted_past_a_prepared_transaction() {
     let insert = "insert into account select g, 'late', 1 from generate_series(2001, 8000) g";
     world.query(0, A, insert);
     let has_decided = |s: &State| {
-        let mut known = s.shard.as_ref().unwrap().ledger.transactions_after(None);
+        let mut known = s.replicas.shard.as_ref().unwrap().ledger.transactions_after(None);
         known.any(|(_, record)| matches!(record, TwoPhaseRecord::Committed { .. }))
     };
     let primary = loop {
@@ -648,12 +651,12 @@ fn log_is_compacted_past_a_prepared_transaction() {
     world.nodes[primary].unreachable = vec![other];
     world.run(Duration::from_secs(1));
     let instance = world.nodes[other].instance.as_ref().unwrap().state.clone();
-    let group = instance.borrow().shard.as_ref().unwrap().group.id();
-    let spawner = instance.borrow().spawner.clone();
+    let group = instance.borrow().replicas.shard.as_ref().unwrap().group.id();
+    let spawner = instance.borrow().env.spawner.clone();
     spawner.spawn(create::create_snapshot(instance, group));
     world.run(Duration::from_secs(1));
     let is_compacted = |s: &State| {
-        let shard = s.shard.as_ref().unwrap();
+        let shard = s.replicas.shard.as_ref().unwrap();
         let covered = shard.group.node().snapshot().index;
         shard.store.has_undecided_intents() && covered == shard.applied
     };
@@ -661,7 +664,9 @@ fn log_is_compacted_past_a_prepared_transaction() {
     world.kill(other);
     world.start(other);
     world.run(Duration::from_secs(1));
-    assert!(world.state(other, |s| s.shard.as_ref().unwrap().store.has_undecided_intents()));
+    assert!(
+        world.state(other, |s| s.replicas.shard.as_ref().unwrap().store.has_undecided_intents())
+    );
     world.nodes[primary].unreachable.clear();
     world.run(Duration::from_secs(5));
     world.connect(0, B);
@@ -791,7 +796,7 @@ fn replica_set_is_drained_before_removal() {
     assert!(world.returns(0, A, create, "CREATE TABLE"), "{:?}", world.response(0, A));
     assert!(world.returns(0, A, "insert into rate values ('a', 7)", "INSERT 0 1"));
     for (leaving, expected_buckets) in [(2, [1500, 1500]), (0, [0, 3000])] {
-        let id = world.state(leaving, |s| s.membership.identity.as_ref().unwrap().uuid);
+        let id = world.state(leaving, |s| s.env.identity.as_ref().unwrap().uuid);
         let leader = world.leaders(GroupId::RING)[0];
         let instance = world.nodes[leader].instance.as_ref().unwrap().state.clone();
         let expel = crate::membership::shutdown::expel(
@@ -801,7 +806,7 @@ fn replica_set_is_drained_before_removal() {
             id,
             false,
         );
-        instance.borrow().spawner.spawn(expel);
+        instance.borrow().env.spawner.spawn(expel);
         let all = "select 'n', count(*), sum(balance), max(rate) from account, rate";
         for _ in 0..200 {
             assert!(world.returns(1, A, all, "n10001000007"), "{:?}", world.response(1, A));
@@ -837,10 +842,10 @@ fn scan_waits_for_the_deletes_in_empty_pages() {
     let shared = world.nodes[0].instance.as_ref().unwrap().state.clone();
     let request = {
         let state = &mut *shared.borrow_mut();
-        state.config.limits.page_rows = 16;
-        let instance = state.instance_id();
+        state.env.config.limits.page_rows = 16;
+        let instance = state.env.instance_id();
         let transaction = Transaction::begin(state.transactions.begin(instance), 0);
-        let catalog = &state.ring.as_ref().unwrap().state.catalog;
+        let catalog = &state.replicas.ring.as_ref().unwrap().state.catalog;
         let table = catalog.tables.by_name("public", "g").unwrap();
         let (source, range) = (ScanSource::AllBuckets, KeyRange { start: Vec::new(), end: None });
         let kind = LookupKind::Range { source, range, filter: None, after: None, first_rows: None };
@@ -852,14 +857,14 @@ fn scan_waits_for_the_deletes_in_empty_pages() {
         }
     };
     let answer = Rc::new(RefCell::new(None::<RpcOutcome>));
-    let (spawner, received) = (shared.borrow().spawner.clone(), answer.clone());
+    let (spawner, received) = (shared.borrow().env.spawner.clone(), answer.clone());
     spawner.spawn(async move {
-        let deadline = shared.borrow().leader_wait_deadline();
+        let deadline = shared.borrow().env.leader_wait_deadline();
         let outcome = crate::rpc::client::call_shard(&shared, GroupId(1), request, deadline).await;
         *received.borrow_mut() = Some(outcome);
     });
     world.run(Duration::from_millis(100));
-    assert!(world.state(0, State::last_uncommitted_index).is_some());
+    assert!(world.state(0, |state| state.replicas.last_uncommitted_index()).is_some());
     assert!(answer.borrow().is_none(), "{answer:?}");
     world.run(Duration::from_secs(1));
     assert!(matches!(answer.take(), Some(RpcOutcome::Response(ResponseKind::LookupResults(..)))));
@@ -887,7 +892,7 @@ fn read_waits_for_a_presumed_abort_to_commit() {
     world.run(Duration::from_millis(50));
     world.query(1, B, &write(ids[1]));
     world.run(Duration::from_millis(50));
-    let is_prepared = |s: &State| s.shard.as_ref().unwrap().ledger.has_prepared();
+    let is_prepared = |s: &State| s.replicas.shard.as_ref().unwrap().ledger.has_prepared();
     assert!(world.received(1, B, "UPDATE 1") && world.state(0, is_prepared));
     world.nodes[0].write_time = 200 * MS;
     let deadline = world.now + 3_000 * MS;
@@ -897,7 +902,7 @@ fn read_waits_for_a_presumed_abort_to_commit() {
     }
     world.query(0, A, &read(ids[0]));
     world.run(Duration::from_millis(50));
-    assert!(world.state(0, State::last_uncommitted_index).is_some());
+    assert!(world.state(0, |state| state.replicas.last_uncommitted_index()).is_some());
     assert_eq!(world.response(0, A), None);
     world.run(Duration::from_secs(1));
     assert!(world.received(0, A, "n100"), "{:?}", world.response(0, A));
@@ -930,7 +935,7 @@ fn late_duplicate_of_a_handover_does_not_change_the_bucket_map() {
     for (from, to) in [(2, GroupId(1)), (0, GroupId(2))] {
         start_migration(&world, from, vec![bucket], to);
         world.run(Duration::from_secs(2));
-        let mut ring = world.state(0, |s| s.ring.as_ref().unwrap().state.clone());
+        let mut ring = world.state(0, |s| s.replicas.ring.as_ref().unwrap().state.clone());
         assert_eq!(ring.buckets.range_of(bucket).unwrap().owner, to);
         ring = basalt_cluster::RingState::decode_snapshot(ring.encode_snapshot()).unwrap();
         let next = LogIndex(ring.applied.0 + 1);
@@ -949,8 +954,8 @@ fn a_lost_boot_id_is_requested_again() {
     world.nodes[1].drops_outgoing =
         |body| matches!(body, Body::Response(Response { kind: ResponseKind::WrongBootId(_), .. }));
     world.run(Duration::from_secs(3));
-    let peer = world.state(1, State::instance_id);
-    let peer = world.state(0, |state| state.address_of(peer)).unwrap();
+    let peer = world.state(1, |state| state.env.instance_id());
+    let peer = world.state(0, |state| state.rpc.address_of(&state.replicas, peer)).unwrap();
     for event in [Event::LinkDown { peer: peer.clone() }, Event::LinkUp { peer }] {
         world.push(0, 0, NodeInput::Event(Box::new(event)));
     }

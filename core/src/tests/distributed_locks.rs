@@ -23,11 +23,12 @@ fn holder_of_remote_locks_does_not_wait_for_an_exclusive_statement() {
     let update = |id: u32| format!("update account set balance = 0 where id = {id}");
     assert!(world.returns(0, A, "begin", "BEGIN"));
     assert!(world.returns(0, A, &update(remote_id), "UPDATE 1"), "{:?}", world.response(0, A));
-    let tables = Rc::new(
-        world.state(0, |s| s.shard.as_ref().unwrap().store.tables().map(|t| t.id).collect()),
-    );
+    let tables =
+        Rc::new(world.state(0, |s| {
+            s.replicas.shard.as_ref().unwrap().store.tables().map(|t| t.id).collect()
+        }));
     let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    instance.borrow_mut().query.scheduler.exclusive.push(Rc::downgrade(&tables));
+    instance.borrow_mut().env.scheduler.exclusive.push(Rc::downgrade(&tables));
     world.query(0, B, &update(local_id));
     world.query(0, A, &update(local_id));
     world.run(Duration::from_millis(300));
@@ -352,7 +353,8 @@ fn table_lock_conflict_fails_on_a_follower() {
     let world = three_instances();
     let follower = (0..3).find(|at| !world.state(*at, State::is_shard_leader)).unwrap();
     let instance = &world.nodes[follower].instance.as_ref().unwrap().state;
-    let id = basalt_base::TransactionId { instance: instance.borrow().instance_id(), number: 1 };
+    let id =
+        basalt_base::TransactionId { instance: instance.borrow().env.instance_id(), number: 1 };
     let acquirer = LockAcquirer {
         instance,
         locker: basalt_shard::row_locks::Locker { id, statement: 1, is_distributed: false },

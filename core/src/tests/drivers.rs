@@ -374,7 +374,7 @@ impl Driver {
 
 fn remote_statements(world: &World) -> u64 {
     let running = (0..world.nodes.len()).filter(|at| world.nodes[*at].instance.is_some());
-    let counters = running.map(|at| world.state(at, |s| s.monitor.collector.metrics.routing));
+    let counters = running.map(|at| world.state(at, |s| s.env.collector.metrics.routing));
     counters.map(|one| one.forwarded_statements + one.distributed_statements).sum()
 }
 
@@ -399,7 +399,8 @@ fn router_follows_bucket_moves_and_leader_changes_within_a_second() {
     (0..3).for_each(|_| _ = world.add(3));
     let is_balanced = |world: &World| {
         world.state(0, |s| {
-            s.bucket_map
+            s.replicas
+                .bucket_map
                 .bucket_counts(basalt_base::TierBuckets::of_default_tier(3000))
                 .values()
                 .all(|count| *count == 1_500)

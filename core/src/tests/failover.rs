@@ -310,7 +310,7 @@ const CREATE: &str = "create table made (id int primary key)";
 /// Returns whether node `at` has the table in its catalog or knows of an open draft.
 fn knows_of_table(world: &World, at: usize) -> bool {
     world.state(at, |s| {
-        let ring = &s.ring.as_ref().unwrap().state;
+        let ring = &s.replicas.ring.as_ref().unwrap().state;
         ring.catalog.table(None, "made").is_ok() || !ring.drafts.open.is_empty()
     })
 }
@@ -398,7 +398,7 @@ fn write_freeze_is_invalidated_by_an_interim_leader() {
         let instance = world.nodes[first].instance.as_ref().unwrap().state.clone();
         let frozen = instance.clone();
         let freeze = async move { freeze::begin(&frozen, reader, Default::default()).await };
-        instance.borrow().spawner.spawn(freeze);
+        instance.borrow().env.spawner.spawn(freeze);
         world.run(Duration::from_millis(50));
         if is_interrupted {
             world.transfer_leadership_within(
@@ -408,7 +408,8 @@ fn write_freeze_is_invalidated_by_an_interim_leader() {
             );
             world.transfer_leadership_within(GroupId(1), first, Duration::from_millis(100));
         }
-        assert_eq!(instance.borrow_mut().thaw(reader).is_err(), is_interrupted);
+        let state = &mut *instance.borrow_mut();
+        assert_eq!(freeze::thaw(&state.env, &mut state.replicas, reader).is_err(), is_interrupted);
     }
 }
 
@@ -417,15 +418,15 @@ fn leader_state_is_dropped_when_its_term_ends() {
     let mut world = three_instances();
     let first = world.leaders(GroupId(1))[0];
     let instance = world.nodes[first].instance.as_ref().unwrap().state.clone();
-    let term = instance.borrow().leading_term().unwrap();
-    let spawner = instance.borrow().spawner.clone();
+    let term = instance.borrow().replicas.leading_term().unwrap();
+    let spawner = instance.borrow().env.spawner.clone();
     let (resolved, resolver) = spawner.completion();
     let is_woken = std::rc::Rc::new(std::cell::Cell::new(false));
     let woken = is_woken.clone();
     spawner.spawn(async move { woken.set(resolved.await.is_none()) });
     {
         let state = &mut *instance.borrow_mut();
-        let leader = state.leader_state_in(term).unwrap();
+        let leader = state.replicas.leader_state_in(term).unwrap();
         let transaction = TransactionId { instance: InstanceId(1), number: 1 };
         leader.two_phase.waiting.push((transaction, resolver));
     }
@@ -433,13 +434,16 @@ fn leader_state_is_dropped_when_its_term_ends() {
     assert!(!is_woken.get());
 
     world.transfer_leadership(GroupId(1), (first + 1) % 3);
-    assert_eq!(instance.borrow().leader.term(), None);
+    assert_eq!(instance.borrow().replicas.leader.term(), None);
     assert!(is_woken.get(), "the end of the term should wake its waiters");
 
     world.transfer_leadership(GroupId(1), first);
     let state = &mut *instance.borrow_mut();
-    assert!(state.leader_state_in(term).is_none(), "an old task reached the new term's state");
-    assert!(state.current_leader_state().unwrap().two_phase.waiting.is_empty());
+    assert!(
+        state.replicas.leader_state_in(term).is_none(),
+        "an old task reached the new term's state"
+    );
+    assert!(state.replicas.current_leader_state().unwrap().two_phase.waiting.is_empty());
 }
 
 #[test]
@@ -448,14 +452,14 @@ fn ring_leader_state_is_dropped_when_its_term_ends() {
     let first = world.leaders(GroupId::RING)[0];
     let terms =
         |world: &World| world.state(first, |s| [s.governor.term(), s.advisory.table.term()]);
-    let old = world.state(first, |s| s.ring_leader_term());
+    let old = world.state(first, |s| s.replicas.ring_leader_term());
     assert_eq!(terms(&world), [old; 2]);
 
     world.transfer_leadership(GroupId::RING, (first + 1) % 3);
     assert_eq!(terms(&world), [None; 2]);
 
     world.transfer_leadership(GroupId::RING, first);
-    let new = world.state(first, |s| s.ring_leader_term());
+    let new = world.state(first, |s| s.replicas.ring_leader_term());
     assert!(new > old);
     assert_eq!(terms(&world), [new; 2]);
 }
@@ -484,7 +488,7 @@ fn broken_connection_to_the_leader_starts_the_election_without_random_delay() {
 #[test]
 fn overwritten_write_fails_although_its_leader_is_reelected() {
     let (mut world, old) = three_with_a_row();
-    assert_eq!(world.state(old, State::instance_id), InstanceId(1));
+    assert_eq!(world.state(old, |state| state.env.instance_id()), InstanceId(1));
     world.transfer_leadership(GroupId::RING, (old + 1) % 3);
     world.run(Duration::from_secs(4));
     let update = format!("{UPDATE} and pg_try_advisory_xact_lock(1)");
@@ -498,7 +502,7 @@ fn overwritten_write_fails_although_its_leader_is_reelected() {
     }
     world.query(old, CONN, &update);
     world.run(Duration::from_millis(20));
-    assert!(world.state(old, State::last_uncommitted_index).is_some());
+    assert!(world.state(old, |state| state.replicas.last_uncommitted_index()).is_some());
     let deadline = world.now + 1_000 * MS;
     while world.leaders(GroupId(1)).iter().all(|at| *at == old) {
         assert!(world.now < deadline, "the majority should elect a leader");
@@ -530,7 +534,7 @@ fn routed_call_without_net_writes_waits_for_its_reads() {
     world.query(leader, CONN, UPDATE);
     world.query(client, CONN, call);
     world.run(Duration::from_millis(50));
-    assert!(world.state(leader, State::last_uncommitted_index).is_some());
+    assert!(world.state(leader, |state| state.replicas.last_uncommitted_index()).is_some());
     assert_eq!(world.response(client, CONN), None);
     world.run(Duration::from_secs(1));
     assert!(world.received(client, CONN, "v=2"), "{:?}", world.response(client, CONN));

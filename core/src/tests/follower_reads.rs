@@ -64,11 +64,13 @@ impl Client {
 }
 
 fn metrics(world: &World, at: usize) -> Metrics {
-    world.state(at, |s| s.monitor.collector.metrics.clone())
+    world.state(at, |s| s.env.collector.metrics.clone())
 }
 
 fn name(world: &World, at: usize) -> String {
-    world.state(at, |s| s.ring.as_ref().unwrap().state.instances[&s.instance_id()].name.clone())
+    world.state(at, |s| {
+        s.replicas.ring.as_ref().unwrap().state.instances[&s.env.instance_id()].name.clone()
+    })
 }
 
 /// Returns three instances with the table `t`, and a client on each of the two followers and on the
@@ -309,7 +311,7 @@ fn raft_snapshot_ends_the_transactions_of_a_follower() {
     let (mut world, [reader, _, writer]) = one_set();
     reader.expect(&mut world, &format!("begin read only; {SUM}"), "n60");
     for node in &world.nodes {
-        let limits = &mut node.instance.as_ref().unwrap().state.borrow_mut().config.limits;
+        let limits = &mut node.instance.as_ref().unwrap().state.borrow_mut().env.config.limits;
         limits.log_before_snapshot = 1 << 10;
     }
     world.nodes[reader.at].drops_raft = |group, _| group != GroupId::RING;
@@ -322,8 +324,11 @@ fn raft_snapshot_ends_the_transactions_of_a_follower() {
         writer.expect(&mut world, "update t set v = v + 1 where id < 4", "UPDATE 3");
         world.run(Duration::from_millis(500));
     }
-    let first_kept = world.state(writer.at, |s| s.group(GroupId(1)).unwrap().node().first_index());
-    assert!(first_kept.0 > world.state(reader.at, |s| s.shard.as_ref().unwrap().applied.0) + 1);
+    let first_kept =
+        world.state(writer.at, |s| s.replicas.group(GroupId(1)).unwrap().node().first_index());
+    assert!(
+        first_kept.0 > world.state(reader.at, |s| s.replicas.shard.as_ref().unwrap().applied.0) + 1
+    );
     world.nodes[reader.at].drops_raft = |_, _| false;
     world.run(Duration::from_secs(2));
     reader.expect(&mut world, SUM, "40001");
@@ -501,7 +506,7 @@ fn global_snapshot_survives_a_follower_that_fails_while_it_streams() {
     let holder = (3..6).find(|at| !is_leader(at) && world.usage(*at).transactions > 0).unwrap();
     // This makes the blocks of its stream small.
     let instance = world.nodes[holder].instance.as_ref().unwrap();
-    instance.state.borrow_mut().config.limits.spill_from = 20_000;
+    instance.state.borrow_mut().env.config.limits.spill_from = 20_000;
     world.nodes[holder].drops_outgoing =
         |body| matches!(body, Body::Response(Response { kind: ResponseKind::Batch(_), .. }));
     reader.send(world, "select * from account");
@@ -548,7 +553,7 @@ fn follower_reads_respect_distributed_commits_and_migrations() {
     world.nodes[reader.at].drops_raft = |_, message| message.entry_bytes() > 0;
     start_migration(world, first.at, vec![bucket_of(a)], GroupId(2));
     world.run(Duration::from_millis(500));
-    assert!(world.state(second.at, |s| s.owns(bucket_of(a))));
+    assert!(world.state(second.at, |s| s.replicas.owns(bucket_of(a))));
     second.expect(world, &set(a, 401), "UPDATE 1");
     reader.send(world, &read(a));
     world.run(Duration::from_millis(500));

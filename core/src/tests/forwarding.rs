@@ -27,7 +27,7 @@ fn three_of_factor_one() -> World {
 
 fn row_count(world: &World, at: usize) -> u64 {
     world.state(at, |s| {
-        let store = &s.shard.as_ref().unwrap().store;
+        let store = &s.replicas.shard.as_ref().unwrap().store;
         store.tables().map(|table| store.table_keys(table.id)).sum()
     })
 }
@@ -54,7 +54,8 @@ fn assert_forwards(world: &mut World, id: u64) {
 #[test]
 fn instance_without_buckets_serves_clients_and_survives_disk_loss() {
     let mut world = three_of_factor_one();
-    let set = |world: &World, at| world.state(at, |s| s.shard.as_ref().unwrap().group.id().0);
+    let set =
+        |world: &World, at| world.state(at, |s| s.replicas.shard.as_ref().unwrap().group.id().0);
     assert_eq!([0, 1, FORWARDER].map(|at| set(&world, at)), [1, 2, 3]);
     world.connect(FORWARDER, CONN);
     assert!(world.returns(FORWARDER, CONN, "create table t (id int primary key)", "CREATE TABLE"));

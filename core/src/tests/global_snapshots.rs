@@ -22,14 +22,15 @@ fn no_replica_set_freezes_while_another_defers_the_global_snapshot() {
     let mut world = replica_sets(2);
     let is_frozen = |world: &World| {
         (0..2).any(|at| {
-            world
-                .state(at, |s| !s.current_leader_state().unwrap().freezes.by_transaction.is_empty())
+            world.state(at, |s| {
+                !s.replicas.current_leader_state().unwrap().freezes.by_transaction.is_empty()
+            })
         })
     };
     assert!(world.returns(0, A, "begin read only", "BEGIN"));
     let other = world.nodes[1].instance.as_ref().unwrap().state.clone();
-    let now = other.borrow().now.mono;
-    other.borrow_mut().current_leader_state_mut().unwrap().freezes.not_before =
+    let now = other.borrow().env.now.mono;
+    other.borrow_mut().replicas.current_leader_state_mut().unwrap().freezes.not_before =
         now + Duration::from_millis(400);
     world.query(0, A, "select 'n', count(*) from account");
     for _ in 0..30 {
@@ -162,8 +163,8 @@ fn global_snapshot_cannot_read_an_excluded_replica_set() {
         async move {
             let (id, deadline) = {
                 let state = &mut *shared.borrow_mut();
-                let instance = state.instance_id();
-                (state.transactions.begin(instance), state.now.mono + Duration::from_secs(5))
+                let instance = state.env.instance_id();
+                (state.transactions.begin(instance), state.env.now.mono + Duration::from_secs(5))
             };
             let transaction = Transaction::begin(id, 0);
             let groups = [GroupId(1), GroupId(2)];
@@ -205,7 +206,7 @@ fn global_snapshot_cannot_read_an_excluded_replica_set() {
             }
         }
     };
-    shared.borrow().spawner.spawn(reader);
+    shared.borrow().env.spawner.spawn(reader);
     world.run(Duration::from_secs(2));
     let answers = answers.take();
     assert!(
@@ -228,8 +229,8 @@ fn global_snapshot_is_current_despite_earlier_reads() {
     let shared = world.nodes[0].instance.as_ref().unwrap().state.clone();
     let (transaction, lookup) = {
         let state = &mut *shared.borrow_mut();
-        let instance = state.instance_id();
-        let catalog = &state.ring.as_ref().unwrap().state.catalog;
+        let instance = state.env.instance_id();
+        let catalog = &state.replicas.ring.as_ref().unwrap().state.catalog;
         let table = catalog.tables.by_name("public", "account").unwrap();
         let range = KeyRange { start: Vec::new(), end: None };
         let source = ScanSource::AllBuckets;
@@ -242,9 +243,9 @@ fn global_snapshot_is_current_despite_earlier_reads() {
         let (shared, answers) = (shared.clone(), answers.clone());
         let (transaction, lookup) = (transaction.clone(), lookup.clone());
         let state = shared.clone();
-        state.borrow().spawner.spawn(async move {
+        state.borrow().env.spawner.spawn(async move {
             let groups = [GroupId(1), GroupId(2)];
-            let deadline = shared.borrow().now.mono + Duration::from_secs(1);
+            let deadline = shared.borrow().env.now.mono + Duration::from_secs(1);
             if takes_snapshot {
                 take(&shared, &transaction, Default::default(), &Default::default()).await.unwrap();
             }
@@ -292,7 +293,7 @@ fn global_snapshot_is_a_prefix_of_the_serial_order() {
     world.nodes[1].delay_requests_to = Some(0);
     world.run(Duration::from_millis(20));
     world.nodes[1].delay_requests_to = None;
-    assert!(world.state(0, |s| s.shard.as_ref().unwrap().ledger.has_prepared()));
+    assert!(world.state(0, |s| s.replicas.shard.as_ref().unwrap().ledger.has_prepared()));
     world.query(1, B, &write(ids[1]));
     world.run(Duration::from_millis(20));
     assert!(world.received(1, B, "UPDATE 1"));
@@ -311,7 +312,7 @@ fn late_pin_request_leaves_a_global_snapshot_intact() {
     let world = replica_sets(1);
     let shared = world.nodes[0].instance.as_ref().unwrap().state.clone();
     let state = &mut *shared.borrow_mut();
-    let (instance, group) = (state.instance_id(), state.own_group());
+    let (instance, group) = (state.env.instance_id(), state.replicas.own_group());
     for is_participant in [true, false] {
         let transaction = Transaction::begin(state.transactions.begin(instance), 0);
         if is_participant {
@@ -335,9 +336,9 @@ fn thaw_resumes_writers_without_a_timer() {
     world.connect(0, B);
     let account = one_account_per_set(&world, 2)[0];
     let shared = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    let (frozen, instance) = (shared.clone(), world.state(0, State::instance_id));
+    let (frozen, instance) = (shared.clone(), world.state(0, |state| state.env.instance_id()));
     let reader = shared.borrow_mut().transactions.next_id(instance);
-    shared.borrow().spawner.spawn(async move {
+    shared.borrow().env.spawner.spawn(async move {
         freeze::begin(&frozen, reader, Default::default()).await;
     });
     world.query(0, B, "select 1");
@@ -345,8 +346,11 @@ fn thaw_resumes_writers_without_a_timer() {
     world.query(0, A, &format!("update account set balance = 1 where id = {account}"));
     world.run(Duration::from_micros(2_500));
     assert!(!world.received(0, A, "UPDATE 1"));
-    shared.borrow_mut().thaw(reader).unwrap();
-    let last_commit = |state: &State| state.shard.as_ref().unwrap().clock.last();
+    {
+        let state = &mut *shared.borrow_mut();
+        freeze::thaw(&state.env, &mut state.replicas, reader).unwrap();
+    }
+    let last_commit = |state: &State| state.replicas.shard.as_ref().unwrap().clock.last();
     let before = world.state(0, last_commit);
     // Any event starts the next turn.
     world.query(0, B, "select 1");
@@ -362,14 +366,14 @@ fn freeze_does_not_delay_a_large_prepare_outside_the_primary() {
     let insert = "insert into account select g, 'new', 0 from generate_series(1001, 4000) g";
     world.expect(0, A, &[("begin", "BEGIN"), (insert, "INSERT 0 3000")]);
     let shared = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    let (frozen, instance) = (shared.clone(), world.state(0, State::instance_id));
+    let (frozen, instance) = (shared.clone(), world.state(0, |state| state.env.instance_id()));
     let reader = shared.borrow_mut().transactions.next_id(instance);
-    shared.borrow().spawner.spawn(async move {
+    shared.borrow().env.spawner.spawn(async move {
         freeze::begin(&frozen, reader, Default::default()).await;
     });
     world.query(0, A, "commit");
     world.run(Duration::from_millis(300));
-    assert!(world.state(0, State::has_freeze));
+    assert!(world.state(0, |state| state.admission().has_freeze()));
     assert!(world.received(0, A, "COMMIT"), "{:?}", world.response(0, A));
 }
 
@@ -377,16 +381,24 @@ fn freeze_does_not_delay_a_large_prepare_outside_the_primary() {
 fn late_freeze_of_an_earlier_attempt_does_not_hide_a_lapse() {
     let mut world = replica_sets(1);
     let shared = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    let own = world.state(0, State::instance_id);
+    let own = world.state(0, |state| state.env.instance_id());
     let transaction = Transaction::begin(shared.borrow_mut().transactions.begin(own), 0);
     let outcome = Rc::new(RefCell::new(None));
-    let (spawner, taken) = (shared.borrow().spawner.clone(), outcome.clone());
+    let (spawner, taken) = (shared.borrow().env.spawner.clone(), outcome.clone());
     spawner.spawn(async move {
         let interrupt = Default::default();
         let open = async || open(&shared, &transaction, Default::default(), &interrupt).await;
         let read_id = async {
             let state = shared.borrow();
-            Ok(*state.current_leader_state().unwrap().freezes.by_transaction.keys().next().unwrap())
+            Ok(*state
+                .replicas
+                .current_leader_state()
+                .unwrap()
+                .freezes
+                .by_transaction
+                .keys()
+                .next()
+                .unwrap())
         };
         let first = open().await.unwrap().pin(read_id).await;
         let lapse = async {
@@ -419,7 +431,7 @@ fn transfer_beside_readers(world: &mut World, reader: &str, expected: &str) -> (
                 let from = 1 + (step * 7 + at as u32 * 331) % 500;
                 world.query(at, A, &transfer(from, 500 + (from * 13) % 500 + 1));
             }
-            was_frozen |= world.state(at, State::has_freeze);
+            was_frozen |= world.state(at, |state| state.admission().has_freeze());
         }
         for (at, conn) in busy.extract_if(.., |(at, conn)| world.is_ready(*at, *conn)) {
             assert!(world.received(at, conn, expected), "{:?}", world.response(at, conn));
@@ -473,12 +485,12 @@ fn a_snapshot_by_stamp_has_a_commit_that_a_participant_applies_late() {
     world.expect(0, A, &[(other, "CREATE TABLE")]);
     world.expect(0, A, &[("begin", "BEGIN"), (&set(a, 7), "UPDATE 1"), (&set(b, 7), "UPDATE 1")]);
     world.query(0, A, "commit");
-    while !world.state(1, |state| state.shard.as_ref().unwrap().ledger.has_prepared()) {
+    while !world.state(1, |state| state.replicas.shard.as_ref().unwrap().ledger.has_prepared()) {
         world.run(Duration::from_micros(100));
     }
     world.nodes[0].delay_requests_to = Some(1);
     world.run(Duration::from_millis(20));
-    assert!(world.state(1, |state| state.shard.as_ref().unwrap().ledger.has_prepared()));
+    assert!(world.state(1, |state| state.replicas.shard.as_ref().unwrap().ledger.has_prepared()));
     world.query(1, B, &format!("{REPEATABLE_READ}; {}", read(a)));
     world.run(Duration::from_millis(20));
     world.nodes[0].delay_requests_to = None;

@@ -58,7 +58,7 @@ pub fn report_link(world: &mut World, to: usize, event: fn(PeerAddr) -> Event<Ms
 fn join(world: &mut World) -> usize {
     let at = world.add(1);
     world.run(Duration::from_secs(3));
-    assert!(world.state(at, |s| s.owns(BucketId::GLOBAL)));
+    assert!(world.state(at, |s| s.replicas.owns(BucketId::GLOBAL)));
     world.connect(at, A);
     at
 }
@@ -200,7 +200,7 @@ fn writer_with_a_stale_ring_does_not_miss_a_new_copy() {
     let stale = (1..3).find(|at| world.leaders(GroupId::RING) != [*at]).unwrap();
     world.nodes[stale].drops_raft = |group, _| group == GroupId::RING;
     let new = join(&mut world);
-    assert_eq!(world.state(stale, |s| s.bucket_map.global_copies().len()), 3);
+    assert_eq!(world.state(stale, |s| s.replicas.bucket_map.global_copies().len()), 3);
     assert!(!world.returns(stale, A, "update rate set v = 7 where id = 1", "UPDATE"));
     world.nodes[stale].drops_raft = |_, _| false;
     world.run(Duration::from_secs(4));
@@ -213,14 +213,14 @@ fn copy_completes_after_a_crash_at_any_step() {
     for (step, victim) in (0..12).zip([0, 1].into_iter().cycle()) {
         let mut world = with_rates(1);
         world.add(1);
-        let has_begun = |s: &State| s.outbound_migration().is_some();
+        let has_begun = |s: &State| s.replicas.outbound_migration().is_some();
         while !world.state(0, has_begun) {
             world.run(Duration::from_millis(1));
         }
         world.run(Duration::from_millis(step));
         world.kill(victim);
         world.start(victim);
-        while !(0..2).all(|at| world.state(at, |s| s.owns(BucketId::GLOBAL))) {
+        while !(0..2).all(|at| world.state(at, |s| s.replicas.owns(BucketId::GLOBAL))) {
             world.run(Duration::from_millis(500));
             assert!(world.now < 30_000 * MS, "the copy did not complete after step {step}");
         }

@@ -148,7 +148,7 @@ fn check(name: &str, script: &str) {
 fn check_in_slices(name: &str, script: &str) {
     let mut session = Session::new();
     let state = session.world.nodes[0].instance.as_ref().unwrap().state.clone();
-    state.borrow_mut().config.limits.slice_rows = 1;
+    state.borrow_mut().env.config.limits.slice_rows = 1;
     golden::check_rows(name, script, |statement| session.run(statement));
 }
 

@@ -41,7 +41,7 @@ fn cluster() -> World {
 
 fn home_of(world: &World, database: &str) -> TierBuckets {
     world.state(0, |state| {
-        let ring = state.ring.as_ref().unwrap();
+        let ring = state.replicas.ring.as_ref().unwrap();
         ring.homes()[&ring.state.catalog.databases.by_name(database).unwrap().id].buckets
     })
 }
@@ -49,7 +49,7 @@ fn home_of(world: &World, database: &str) -> TierBuckets {
 /// Runs the cluster until the nodes own these numbers of the buckets of `home`.
 fn await_owners(world: &mut World, home: TierBuckets, expected: &[usize]) {
     let owned = |world: &World| {
-        let count = |state: &State| state.shard.as_ref().unwrap().ledger.owned_count(home);
+        let count = |state: &State| state.replicas.shard.as_ref().unwrap().ledger.owned_count(home);
         Vec::from_iter((0..expected.len()).map(|at| world.state(at, count)))
     };
     for _ in 0..100 {
@@ -104,7 +104,7 @@ fn statements_elsewhere_are_forwarded_whole() {
         world.expect(0, A, &[(&create, "CREATE DATABASE")]);
         let home = home_of(&world, name);
         world.run(Duration::from_secs(2));
-        world.state(0, |state| !state.owns(home.first()))
+        world.state(0, |state| !state.replicas.owns(home.first()))
     });
     world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: A })));
     world.connect_to(0, A, &copy.unwrap());
@@ -162,8 +162,8 @@ fn rebalancing_keeps_a_home_whole() {
     world.run(Duration::from_secs(20));
     assert_eq!([0, 1, 2].map(|at| served_buckets(&world, at)), [1_000; 3]);
     let owners = world.state(0, |state| {
-        let homes = state.ring.as_ref().unwrap().homes().values();
-        Vec::from_iter(homes.map(|home| state.bucket_map.sole_owner_of(home.buckets)))
+        let homes = state.replicas.ring.as_ref().unwrap().homes().values();
+        Vec::from_iter(homes.map(|home| state.replicas.bucket_map.sole_owner_of(home.buckets)))
     });
     assert!(owners.iter().all(Option::is_some), "{owners:?}");
     let distinct: std::collections::BTreeSet<_> = owners.iter().collect();
@@ -206,7 +206,8 @@ fn only_tables_that_declare_no_placement_go_home() {
             ("alter role admin set basalt.replicasets = 2", "can only be set for a database"),
         ],
     );
-    let home = world.state(0, |state| state.ring.as_ref().unwrap().homes()[&DatabaseId::DEFAULT]);
+    let home =
+        world.state(0, |state| state.replicas.ring.as_ref().unwrap().homes()[&DatabaseId::DEFAULT]);
     assert!(!home.has_all_tables);
     world.check_stores();
 }
@@ -224,8 +225,8 @@ fn transactions_at_a_home_outlive_the_arrival_of_other_buckets() {
         world.run(Duration::from_secs(5));
         let (own, foreign) = world.state(0, |state| {
             let mut buckets = (1..=3000).map(BucketId);
-            let own = state.own_group();
-            (own, buckets.find(|bucket| state.bucket_map.owner(*bucket) != own).unwrap())
+            let own = state.replicas.own_group();
+            (own, buckets.find(|bucket| state.replicas.bucket_map.owner(*bucket) != own).unwrap())
         });
         world.expect(0, A, &[(begin, "BEGIN"), ("select size from team", "SELECT 20")]);
         world.expect(0, B, &[(concurrent, "Z")]);
@@ -251,13 +252,17 @@ fn a_growing_home_spreads_without_waiting_for_the_balancing_of_leaders() {
         assert!(world.received(0, A, "INSERT 0 90"), "{:?}", world.response(0, A));
         world.run(Duration::from_millis(100));
     }
-    assert!(world.state(0, |state| state.bucket_map.sole_owner_of(home)).is_none());
+    assert!(world.state(0, |state| state.replicas.bucket_map.sole_owner_of(home)).is_none());
 }
 
 #[test]
 fn the_shared_port_leads_to_the_home_unless_a_table_is_sharded() {
     let mut world = cluster();
-    let address = |at| world.state(at, |state| state.address_of(state.instance_id()).unwrap());
+    let address = |at| {
+        world.state(at, |state| {
+            state.rpc.address_of(&state.replicas, state.env.instance_id()).unwrap()
+        })
+    };
     let neighbors = [0, 2].map(address);
     let (user, database) = ("admin".into(), "basalt".into());
     let startup = basalt_pgwire::Startup {

@@ -556,7 +556,7 @@ fn copy_at_read_committed_reads_one_snapshot() {
     world.run(Duration::from_secs(3));
     world.connect(at, conn);
     let instance = world.nodes[at].instance.as_ref().unwrap().state.clone();
-    instance.borrow_mut().config.limits.statement_memory = memory;
+    instance.borrow_mut().env.config.limits.statement_memory = memory;
     world.expect(at, conn, &[("begin isolation level read committed", "BEGIN")]);
     world.query(at, conn, "copy wide to stdout");
     for _ in 0..1_000 {

@@ -32,8 +32,9 @@ fn three_with_rows() -> World {
 /// Runs until node `at` has undecided intents and has applied at least `entries` more log entries.
 /// Panics after half a second.
 fn run_to_intents(world: &mut World, at: usize, entries: u64) {
-    let applied = |world: &World| world.state(at, |s| s.shard.as_ref().unwrap().store.applied().0);
-    let is_open = |s: &State| s.shard.as_ref().unwrap().store.has_undecided_intents();
+    let applied =
+        |world: &World| world.state(at, |s| s.replicas.shard.as_ref().unwrap().store.applied().0);
+    let is_open = |s: &State| s.replicas.shard.as_ref().unwrap().store.has_undecided_intents();
     let start_index = applied(world);
     for _ in 0..10_000 {
         if world.state(at, is_open) && applied(world) >= start_index + entries {
@@ -45,7 +46,7 @@ fn run_to_intents(world: &mut World, at: usize, entries: u64) {
 }
 
 fn has_intents(world: &World, at: usize) -> bool {
-    world.state(at, |s| s.shard.as_ref().unwrap().store.has_intents())
+    world.state(at, |s| s.replicas.shard.as_ref().unwrap().store.has_intents())
 }
 
 #[test]
@@ -149,14 +150,15 @@ fn snapshot_waits_for_large_commit_and_restart_recovers_it() {
     let mut world = three_with_rows();
     for at in 0..3 {
         let instance = world.nodes[at].instance.as_ref().unwrap().state.clone();
-        instance.borrow_mut().config.limits.log_before_snapshot = 50_000;
+        instance.borrow_mut().env.config.limits.log_before_snapshot = 50_000;
     }
     let leader = world.leaders(GroupId(1))[0];
     for round in 2..6 {
         let update = format!("update t set v = {round}");
         assert!(world.returns(leader, LONG, &update, "UPDATE 5000"), "{round}");
     }
-    let has_snapshot = |s: &State| s.shard.as_ref().unwrap().group.node().snapshot().index.0 > 1;
+    let has_snapshot =
+        |s: &State| s.replicas.shard.as_ref().unwrap().group.node().snapshot().index.0 > 1;
     assert!((0..3).all(|at| world.state(at, has_snapshot)), "snapshots were taken");
     world.check_stores();
     for at in 0..3 {
@@ -187,7 +189,8 @@ fn a_restart_replays_large_transactions_before_it_takes_the_snapshot_that_is_due
     world.run(Duration::from_secs(2));
     world.connect(0, SHORT);
     assert!(world.returns(0, SHORT, SUM, "sum25000"), "{:?}", world.response(0, SHORT));
-    let has_snapshot = |s: &State| s.shard.as_ref().unwrap().group.node().snapshot().index.0 > 1;
+    let has_snapshot =
+        |s: &State| s.replicas.shard.as_ref().unwrap().group.node().snapshot().index.0 > 1;
     assert!((0..3).all(|at| world.state(at, has_snapshot)), "snapshots were taken");
     world.check_stores();
 }
@@ -386,7 +389,7 @@ fn large_update_keeps_the_row_lock_it_waited_for() {
         world.run(Duration::from_micros(50));
     }
     let free = world.state(leader, |s| {
-        let tables = &s.ring.as_ref().unwrap().state.catalog.tables;
+        let tables = &s.replicas.ring.as_ref().unwrap().state.catalog.tables;
         let table = tables.iter().find(|table| table.name == "t").unwrap();
         let row = |id: i32| {
             let row = [Datum::Int4(id), Datum::Null];
@@ -421,7 +424,8 @@ fn large_update_keeps_the_row_lock_it_waited_for() {
 fn leader_with_slow_disk_does_not_snapshot_in_the_middle_of_a_large_commit() {
     let mut world = three_with_rows();
     let leader = world.leaders(GroupId(1))[0];
-    let applied = |world: &World| world.state(leader, |s| s.shard.as_ref().unwrap().applied);
+    let applied =
+        |world: &World| world.state(leader, |s| s.replicas.shard.as_ref().unwrap().applied);
     let before = applied(&world);
     world.nodes[leader].write_time = 50 * MS;
     world.query(leader, LONG, "update t set v = 2");
@@ -430,9 +434,9 @@ fn leader_with_slow_disk_does_not_snapshot_in_the_middle_of_a_large_commit() {
     }
     assert!(world.received(leader, LONG, "UPDATE 5000"), "{:?}", world.response(leader, LONG));
     assert!(!has_intents(&world, leader));
-    assert!(world.state(leader, |s| s.shard.as_ref().unwrap().has_speculative_entries()));
+    assert!(world.state(leader, |s| s.replicas.shard.as_ref().unwrap().has_speculative_entries()));
     let instance = world.nodes[leader].instance.as_ref().unwrap().state.clone();
-    let spawner = instance.borrow().spawner.clone();
+    let spawner = instance.borrow().env.spawner.clone();
     spawner.spawn(create::create_snapshot(instance, GroupId(1)));
     world.push(leader, 0, NodeInput::Event(Box::new(Event::Tick)));
     world.nodes[leader].write_time = MS / 5;
@@ -440,6 +444,7 @@ fn leader_with_slow_disk_does_not_snapshot_in_the_middle_of_a_large_commit() {
     world.kill(leader);
     world.start(leader);
     world.run(Duration::from_secs(3));
-    let hashes = [0, 1, 2].map(|at| world.state(at, |s| s.shard.as_ref().unwrap().state_hash()));
+    let hashes =
+        [0, 1, 2].map(|at| world.state(at, |s| s.replicas.shard.as_ref().unwrap().state_hash()));
     assert_eq!(hashes, [hashes[0]; 3]);
 }

@@ -106,7 +106,8 @@ fn transaction_that_exceeds_the_memory_limit_is_applied_even_if_the_source_is_th
     pair.copy.nodes[0].write_time = 20 * MS;
     pair.source.expect(0, CONN, &[(change, "UPDATE 1Z")]);
     pair.wait_for(total, "total=0.", "57P03");
-    let stored_version = |pair: &Pair| pair.copy.state(0, |s| s.shard.as_ref().unwrap().applied.0);
+    let stored_version =
+        |pair: &Pair| pair.copy.state(0, |s| s.replicas.shard.as_ref().unwrap().applied.0);
     let closed_at = stored_version(&pair);
     while stored_version(&pair) < closed_at + 8 {
         pair.step();

@@ -86,7 +86,7 @@ fn long_query_pins_its_versions_against_gc() {
     }
     assert!(world.response(0, LONG).is_none(), "the query should still be running");
     let superseded =
-        |world: &World| world.state(0, |s| s.shard.as_ref().unwrap().store.superseded());
+        |world: &World| world.state(0, |s| s.replicas.shard.as_ref().unwrap().store.superseded());
     assert!(superseded(&world) >= 1000);
     world.run(Duration::from_secs(2));
     let (answer, _) = world.response(0, LONG).unwrap();
@@ -146,7 +146,7 @@ fn long_update_is_not_starved() {
         assert!(writes < 500, "the long update is starved");
     }
     assert!(writes > 3, "too few concurrent writes: {writes}");
-    assert!(world.state(0, |s| !s.query.scheduler.has_waiters()));
+    assert!(world.state(0, |s| !s.env.scheduler.has_waiters()));
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn forwarded_statement_outlasts_rpc_timeout_and_is_canceled_on_disconnect() {
     world.query(other, SHORT, "select count(*) from t a, t b");
     // Run longer than the timeout for an unresponsive instance.
     world.run(Duration::from_secs(15));
-    let running = |world: &World| world.state(leader, |s| s.query.scheduler.has_waiters());
+    let running = |world: &World| world.state(leader, |s| s.env.scheduler.has_waiters());
     assert!(world.response(other, SHORT).is_none());
     assert!(running(&world));
     let closed = Event::Closed { conn: SHORT };
@@ -283,7 +283,7 @@ fn race(change: &str, statement: &str, check: impl Fn(&mut World, &str, &str)) {
     let mut world = one_with_rows();
     // Use short time slices, so that the DDL can take effect between two of them.
     let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    instance.borrow_mut().config.limits.slice_rows = 100;
+    instance.borrow_mut().env.config.limits.slice_rows = 100;
     for delay in 0..40 {
         assert!(world.returns(0, LONG, "drop table t", "DROP TABLE"));
         assert!(world.returns(
@@ -319,14 +319,14 @@ fn first_statement_of_a_transaction_completes_under_memory_pressure() {
     assert!(world.returns(0, LONG, fill, "INSERT 0 20000"));
     assert!(world.returns(0, LONG, "begin", "BEGIN"));
     let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    instance.borrow_mut().config.limits.slice_rows = 100;
+    instance.borrow_mut().env.config.limits.slice_rows = 100;
     world.query(0, LONG, "select count(*), 'rows' from t where v > 0");
     world.run(Duration::from_millis(100));
-    instance.borrow_mut().config.limits.slice_rows = 10_000;
+    instance.borrow_mut().env.config.limits.slice_rows = 10_000;
     assert!(world.returns(0, SHORT, "update t set v = 1", "UPDATE 20000"));
     assert!(world.response(0, LONG).is_none(), "the query finished too early for this test");
-    let bytes = instance.borrow().shard.as_ref().unwrap().store.bytes();
-    instance.borrow_mut().config.limits.memory = bytes * 10 / 8;
+    let bytes = instance.borrow().replicas.shard.as_ref().unwrap().store.bytes();
+    instance.borrow_mut().env.config.limits.memory = bytes * 10 / 8;
     world.run(Duration::from_secs(10));
     let (answer, _) = world.response(0, LONG).expect("a response");
     assert!(answer.contains("D20000rows"), "{answer}");
@@ -375,7 +375,7 @@ fn index_build_runs_concurrently_with_writes() {
     assert!(updates > 0, "the index was built in one turn");
     world.run(Duration::from_secs(1));
     world.check_stores();
-    let schemas = (0..3).map(|at| world.state(at, |s| s.shard.as_ref().unwrap().schema));
+    let schemas = (0..3).map(|at| world.state(at, |s| s.replicas.shard.as_ref().unwrap().schema));
     assert_eq!(schemas.collect::<std::collections::BTreeSet<_>>().len(), 1);
     // The last update may have arrived after the old table definition was replaced.
     let rows = |world: &mut World, rows: usize| {
@@ -468,12 +468,12 @@ fn uncommitted_bytes_limit_applies_backpressure() {
 #[test]
 fn an_index_that_would_not_fit_is_refused() {
     let mut world = one_with_rows();
-    let used = world.state(0, State::counted_bytes);
+    let used = world.state(0, |state| state.memory.counted_bytes(&state.replicas));
     let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    instance.borrow_mut().config.limits.memory = (used + 100_000) * 100 / 85;
+    instance.borrow_mut().env.config.limits.memory = (used + 100_000) * 100 / 85;
     assert!(world.returns(0, LONG, "create index by_v on t (v)", "53200"));
     assert!(world.returns(0, LONG, "insert into t values (40000, 1)", "INSERT 0 1"));
-    instance.borrow_mut().config.limits.memory = 1 << 30;
+    instance.borrow_mut().env.config.limits.memory = 1 << 30;
     assert!(world.returns(0, LONG, "create index by_v on t (v)", "CREATE INDEX"));
     world.check_stores();
 }

@@ -49,8 +49,10 @@ impl Forwarding {
         assert!(is_balanced(&world));
         let insert = ("insert into t values (1, 0)", "INSERT 0 1");
         world.expect(0, CONN, &[(CREATE, "CREATE TABLE"), insert]);
-        let group = world.state(0, |s| s.bucket_map.owner(bucket_of(1)));
-        let client = (1..9).find(|at| world.state(*at, State::own_group) != group).unwrap();
+        let group = world.state(0, |s| s.replicas.bucket_map.owner(bucket_of(1)));
+        let client = (1..9)
+            .find(|at| world.state(*at, |state| state.replicas.own_group()) != group)
+            .unwrap();
         world.connect(client, CONN);
         world.expect(client, CONN, &[("update t set v = 0 where id = 1", "UPDATE 1")]);
         Forwarding { leader: world.leaders(group)[0], world, client, group }

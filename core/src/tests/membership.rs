@@ -8,8 +8,8 @@ const CONN: ConnId = ConnId(7);
 
 /// Returns the ring's record of node `node`, as seen by node 0.
 fn ring_record(world: &World, node: usize) -> basalt_cluster::topology::Instance {
-    let id = world.state(node, |s| s.instance_id());
-    world.state(0, |s| s.ring.as_ref().unwrap().state.instances[&id].clone())
+    let id = world.state(node, |s| s.env.instance_id());
+    world.state(0, |s| s.replicas.ring.as_ref().unwrap().state.instances[&id].clone())
 }
 
 fn not_ready_reason(world: &World, at: usize) -> Option<String> {
@@ -83,11 +83,12 @@ fn new_ring_leader_does_not_mark_offline_instance_online() {
     let mut world = three_instances();
     let leader = world.leaders(GroupId::RING)[0];
     let [offline, next] = [(leader + 1) % 3, (leader + 2) % 3];
-    let id = world.state(offline, |s| s.instance_id());
+    let id = world.state(offline, |s| s.env.instance_id());
     world.kill(offline);
     world.run(Duration::from_secs(8));
     world.transfer_leadership(GroupId::RING, next);
-    let target = world.state(next, |s| s.ring.as_ref().unwrap().state.instances[&id].target);
+    let target =
+        world.state(next, |s| s.replicas.ring.as_ref().unwrap().state.instances[&id].target);
     assert_eq!(target, IncarnationState { state: InstanceState::Offline, incarnation: 1 });
 }
 
@@ -129,7 +130,7 @@ fn add_with_common_peers(world: &mut World) {
 #[test]
 fn new_instances_with_the_same_peers_found_one_cluster_once_all_have_answered() {
     let mut world = World::new();
-    let has_identity = |world: &World, at| world.state(at, |s| s.membership.identity.is_some());
+    let has_identity = |world: &World, at| world.state(at, |s| s.env.identity.is_some());
     (0..3).for_each(|_| add_with_common_peers(&mut world));
     world.kill(2);
     world.run(Duration::from_secs(5));
@@ -156,5 +157,5 @@ fn new_instances_with_different_peers_found_no_cluster() {
     (0..2).for_each(|_| add_with_common_peers(&mut world));
     world.add_with(|config| config.peers = vec!["i1:3301".into(), "elsewhere:3301".into()]);
     world.run(Duration::from_secs(5));
-    assert!(world.state(0, |state| state.membership.identity.is_none()));
+    assert!(world.state(0, |state| state.env.identity.is_none()));
 }

@@ -77,19 +77,19 @@ fn the_limit_of_a_role_applies_to_its_forwarded_transactions() {
 #[test]
 fn an_idle_session_that_holds_the_memory_is_terminated_for_a_statement_of_another() {
     let mut world = with_ann(&[CREATE]);
-    world.state(0, |state| state.budgets.instance.set_limit(8 << 20));
+    world.state(0, |state| state.memory.budgets.instance.set_limit(8 << 20));
     let prepared = (0..100).take_while(|at| world.returns(0, ANN, &prepare_large(*at), "PREPARE"));
     assert!((60..80).contains(&prepared.count()));
     world.expect(0, ANN, &[("select 1", "SELECT 1")]);
     world.expect(0, ADMIN, &[(&insert(0, 14), "INSERT 0 14")]);
     assert!(world.received(0, ANN, "FATALC53200") && world.received(0, ANN, REVOKED));
-    assert_eq!(world.state(0, |state| state.budgets.instance.used()), 0);
+    assert_eq!(world.state(0, |state| state.memory.budgets.instance.used()), 0);
 }
 
 #[test]
 fn a_running_statement_that_holds_the_memory_fails_and_keeps_its_session() {
     let mut world = with_ann(&[CREATE]);
-    world.state(0, |state| state.budgets.instance.set_limit(8 << 20));
+    world.state(0, |state| state.memory.budgets.instance.set_limit(8 << 20));
     let hold = "do $$ declare s text := repeat('x', 7000000); begin perform pg_sleep(60); end $$";
     assert!(!world.returns(0, ANN, hold, "C53200"));
     world.expect(0, ADMIN, &[(&insert(0, 14), "INSERT 0 14")]);
@@ -101,7 +101,7 @@ fn a_running_statement_that_holds_the_memory_fails_and_keeps_its_session() {
 fn an_idle_transaction_that_holds_the_memory_is_terminated_for_a_write() {
     let mut world = with_ann(&[CREATE]);
     world.expect(0, ANN, &[("begin", "BEGIN"), (&insert(0, 100), "INSERT 0 100")]);
-    set_memory(&world, 0, world.state(0, State::counted_bytes));
+    set_memory(&world, 0, world.state(0, |state| state.memory.counted_bytes(&state.replicas)));
     world.expect(0, ADMIN, &[("insert into t values (-1, '')", "INSERT 0 1")]);
     assert!(world.received(0, ANN, REVOKED));
 }
@@ -112,7 +112,7 @@ fn clients_that_do_not_read_leave_memory_for_others() {
     let rows = "insert into t select g, repeat('x', 1000) from generate_series(1, 6000) g";
     world.expect(0, ADMIN, &[(rows, "INSERT 0 6000")]);
     let limit = 48 << 20;
-    world.state(0, |state| state.budgets.instance.set_limit(limit));
+    world.state(0, |state| state.memory.budgets.instance.set_limit(limit));
     let stalled = || (10..26).map(ConnId);
     for conn in stalled() {
         world.connect(0, conn);
@@ -120,7 +120,7 @@ fn clients_that_do_not_read_leave_memory_for_others() {
         world.query(0, conn, "select * from t");
         world.run(Duration::from_secs(1));
     }
-    let used = world.state(0, |state| state.budgets.instance.used());
+    let used = world.state(0, |state| state.memory.budgets.instance.used());
     assert!(used < limit / 8 * 7, "{used}");
     world.expect(0, ANN, &[(&insert(0, 1), "INSERT 0 1"), ("select * from t", "SELECT 6001")]);
     for conn in stalled() {
@@ -159,12 +159,12 @@ fn only_a_superuser_can_log_in_to_a_full_instance() {
 fn with_limited_ann() -> World {
     let limit = ("alter role ann set basalt.memory_limit = '4MB'", "ALTER ROLE");
     let world = with_ann(&[CREATE, (&insert(1, 1), "INSERT 0 1"), limit]);
-    world.nodes[0].instance.as_ref().unwrap().state.borrow_mut().config.limits.slice_rows = 64;
+    world.nodes[0].instance.as_ref().unwrap().state.borrow_mut().env.config.limits.slice_rows = 64;
     world
 }
 
 fn used(world: &World) -> usize {
-    world.state(0, |state| state.budgets.instance.used())
+    world.state(0, |state| state.memory.budgets.instance.used())
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn a_value_cannot_be_multiplied_by_sharing_it() {
     let source = "(select v || id as v from t offset 0) s";
     world.expect(0, ANN, &[(&format!("select array[{copies}] is null from {source}"), "C54000")]);
     let expanded = format!("select v, unnest(array_fill(1, array[1000])) from {source}");
-    world.state(0, |state| state.budgets.instance.set_limit(6 << 20));
+    world.state(0, |state| state.memory.budgets.instance.set_limit(6 << 20));
     world.expect(0, ADMIN, &[(&format!("{expanded} limit 64"), "SELECT 64")]);
 }
 

@@ -8,7 +8,7 @@ const HEADROOM_BYTES: u64 = 1 << 20;
 
 pub(super) fn set_memory(world: &World, at: usize, bytes: u64) {
     let instance = world.nodes[at].instance.as_ref().unwrap().state.clone();
-    instance.borrow_mut().config.limits.memory = bytes;
+    instance.borrow_mut().env.config.limits.memory = bytes;
 }
 
 /// Returns three instances with table `t`, and the leader's index. The leader has
@@ -18,7 +18,7 @@ fn three_near_memory_limit() -> (World, usize) {
     let leader = world.leaders(GroupId(1))[0];
     world.connect(leader, CONN);
     assert!(world.returns(leader, CONN, "create table t (id int primary key, v text)", "CREATE"));
-    let used = world.state(leader, State::counted_bytes);
+    let used = world.state(leader, |state| state.memory.counted_bytes(&state.replicas));
     for at in 0..3 {
         set_memory(&world, at, if at == leader { used + HEADROOM_BYTES } else { 1 });
     }
@@ -72,7 +72,7 @@ fn followers_apply_entries_beyond_their_memory_limit() {
         assert_eq!(world.nodes[at].stopped, None);
     }
     world.check_stores();
-    let applied = |at| world.state(at, |s| s.shard.as_ref().unwrap().applied);
+    let applied = |at| world.state(at, |s| s.replicas.shard.as_ref().unwrap().applied);
     assert!((0..3).all(|at| applied(at) == applied(leader)));
 }
 
@@ -107,7 +107,11 @@ fn update_beside_an_idle_transaction(rows: usize) {
     let insert =
         format!("insert into t select g, 0, repeat('x', 100000) from generate_series(1, {rows}) g");
     world.expect(0, CONN, &[(create, "CREATE"), (&insert, "INSERT")]);
-    set_memory(&world, 0, world.state(0, State::counted_bytes) + (64 << 20));
+    set_memory(
+        &world,
+        0,
+        world.state(0, |state| state.memory.counted_bytes(&state.replicas)) + (64 << 20),
+    );
     let (begin, read) = ("begin isolation level serializable", "select sum(k) from t");
     world.expect(0, IDLE, &[(begin, "BEGIN"), (read, "SELECT 1")]);
     for _ in 0..800 / rows {
@@ -145,7 +149,7 @@ fn instance_with(bytes: usize) -> World {
     world.connect(0, CONN);
     set_memory(&world, 0, bytes as u64);
     let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    instance.borrow_mut().config.limits.statement_memory = bytes / 4;
+    instance.borrow_mut().env.config.limits.statement_memory = bytes / 4;
     world
 }
 
@@ -180,7 +184,7 @@ fn the_variables_of_a_call_stack_count_toward_the_memory_of_a_statement() {
         for i in 1..40 loop s := s || 'x'; end loop; end $$";
     world.expect(0, CONN, &[(&nest("s || 'x'"), "C53200"), (&nest("s"), "length 500000")]);
     world.expect(0, CONN, &[(replace, "DO")]);
-    assert_eq!(world.state(0, |state| state.budgets.statement_bytes()), 0);
+    assert_eq!(world.state(0, |state| state.memory.budgets.statement_bytes()), 0);
 }
 
 #[test]
@@ -194,7 +198,12 @@ fn an_index_that_does_not_fit_fails_and_leaves_room_for_writes() {
             from generate_series(1, 4000) g"
         );
         world.expect(0, CONN, &[(&rows, "INSERT 0 4000")]);
-        set_memory(&world, 0, (world.state(0, State::counted_bytes) + (2 << 20)) / 85 * 100);
+        set_memory(
+            &world,
+            0,
+            (world.state(0, |state| state.memory.counted_bytes(&state.replicas)) + (2 << 20)) / 85
+                * 100,
+        );
         let insert = "insert into t values (0, '')";
         world.expect(0, CONN, &[("create index on t (v)", "C53200"), (insert, "INSERT 0 1")]);
         world.expect(0, CONN, &[("create index on t (id desc)", "CREATE INDEX")]);

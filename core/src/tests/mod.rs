@@ -483,10 +483,10 @@ impl World {
     }
 
     fn transfer_leadership_within(&mut self, group: GroupId, to: usize, time: Duration) {
-        let id = self.state(to, |s| s.instance_id());
+        let id = self.state(to, |s| s.env.instance_id());
         let leader = self.leaders(group)[0];
         let instance = self.nodes[leader].instance.as_ref().unwrap().state.clone();
-        instance.borrow_mut().group_mut(group).unwrap().transfer_leader(id);
+        instance.borrow_mut().replicas.group_mut(group).unwrap().transfer_leader(id);
         self.run(time);
         assert_eq!(self.leaders(group), [to]);
     }
@@ -583,21 +583,23 @@ impl World {
     /// Returns the number of instances that node `at` considers online.
     fn online_count(&self, at: usize) -> usize {
         self.state(at, |s| {
-            let ring = &s.ring.as_ref().unwrap().state;
+            let ring = &s.replicas.ring.as_ref().unwrap().state;
             ring.instances.values().filter(|i| i.current.state == InstanceState::Online).count()
         })
     }
 
     fn voters(&self, at: usize, group: GroupId) -> Vec<u64> {
         self.state(at, |s| {
-            s.group(group).unwrap().membership().voters.iter().map(|v| v.0).collect()
+            s.replicas.group(group).unwrap().membership().voters.iter().map(|v| v.0).collect()
         })
     }
 
     fn leaders(&self, group: GroupId) -> Vec<usize> {
         (0..self.nodes.len())
             .filter(|at| self.nodes[*at].instance.is_some())
-            .filter(|at| self.state(*at, |s| s.group(group).is_some_and(|g| g.is_leader())))
+            .filter(|at| {
+                self.state(*at, |s| s.replicas.group(group).is_some_and(|g| g.is_leader()))
+            })
             .collect()
     }
 }
@@ -622,8 +624,8 @@ fn first_instance_bootstraps_a_cluster() {
     let mut world = World::new();
     world.add(1);
     world.run(Duration::from_millis(300));
-    assert_eq!(world.state(0, |s| s.phase), Phase::Running);
-    assert_eq!(world.state(0, |s| s.instance_id()), InstanceId(1));
+    assert_eq!(world.state(0, |s| s.env.phase), Phase::Running);
+    assert_eq!(world.state(0, |s| s.env.instance_id()), InstanceId(1));
     assert_eq!(world.online_count(0), 1);
 }
 
@@ -694,7 +696,7 @@ fn corrupt_wal_is_quarantined_and_instance_rejoins_with_new_id() {
     world.start(2);
     world.run(Duration::from_secs(8));
     assert_eq!(world.nodes[2].stopped, None);
-    assert_eq!(world.state(2, |s| s.instance_id()), InstanceId(4));
+    assert_eq!(world.state(2, |s| s.env.instance_id()), InstanceId(4));
     assert_eq!(world.online_count(0), 3);
     assert_eq!(world.voters(2, GroupId::RING), [1, 2, 4]);
     assert_eq!(world.voters(2, GroupId(1)), [1, 2, 4]);
@@ -801,14 +803,14 @@ fn instance_restored_from_old_disk_rejoins_with_new_id() {
     world.start(offline);
     world.run(Duration::from_secs(8));
     assert_eq!(world.nodes[offline].stopped, None);
-    assert_eq!(world.state(offline, |s| s.instance_id()), InstanceId(4));
+    assert_eq!(world.state(offline, |s| s.env.instance_id()), InstanceId(4));
     assert_eq!(world.online_count(leader), 3);
     assert!(!world.nodes[offline].disk.paths().contains(&identity::LOST_FILE.to_owned()));
     world.kill(offline);
     world.start(offline);
     world.run(Duration::from_secs(2));
     assert_eq!(
-        world.state(offline, |s| (s.instance_id(), s.membership.caught_up)),
+        world.state(offline, |s| (s.env.instance_id(), s.replicas.caught_up)),
         (InstanceId(4), true)
     );
 }
@@ -834,7 +836,7 @@ fn fourth_instance_is_a_ring_learner_and_serves_clients() {
     }
     let leader = world.leaders(GroupId(1))[0];
     let instance = world.nodes[leader].instance.as_ref().unwrap().state.clone();
-    instance.borrow_mut().shard.as_mut().unwrap().group.transfer_leader(InstanceId(4));
+    instance.borrow_mut().replicas.shard.as_mut().unwrap().group.transfer_leader(InstanceId(4));
     world.run(Duration::from_secs(1));
     assert_eq!(world.leaders(GroupId(1)), [3]);
     let conn = ConnId(7);
@@ -876,8 +878,8 @@ fn join_replies_are_queued_only_while_joining_and_are_bounded() {
     assert_eq!(world.state(0, |s| s.membership.join_replies.len()), 0);
     let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
     let state = &mut *instance.borrow_mut();
-    state.phase = Phase::Joining;
-    (0..100).for_each(|_| state.on_join_reply(reply()));
+    state.env.phase = Phase::Joining;
+    (0..100).for_each(|_| state.membership.on_join_reply(&state.env, reply()));
     assert_eq!(state.membership.join_replies.len(), 16);
 }
 
@@ -890,9 +892,11 @@ fn messages_are_relayed_around_a_broken_link() {
     world.run(Duration::from_secs(3));
     // The leader keeps the third instance up to date by relaying through the one that can reach
     // both.
-    let known_leader = |world: &World, at: usize| world.state(at, |s| s.leader_of(GroupId::RING));
+    let known_leader =
+        |world: &World, at: usize| world.state(at, |s| s.replicas.leader_of(GroupId::RING));
     assert_eq!(known_leader(&world, isolated), known_leader(&world, other));
-    let applied = |world: &World, at: usize| world.state(at, |s| s.ring.as_ref().unwrap().applied);
+    let applied =
+        |world: &World, at: usize| world.state(at, |s| s.replicas.ring.as_ref().unwrap().applied);
     assert_eq!(applied(&world, isolated), applied(&world, other));
     let at = |k: usize| PeerAddr::new(format!("i{}:3301", k + 1));
     assert!(
@@ -913,8 +917,8 @@ fn expelled_instance_stops_even_if_it_was_offline() {
         let expelled = (0..3).find(|at| !world.leaders(GroupId::RING).contains(at)).unwrap();
         let contacted = (0..3).find(|at| *at != expelled).unwrap();
         let uuid = world.state(expelled, |s| {
-            let id = s.instance_id();
-            s.ring.as_ref().unwrap().state.instances[&id].uuid
+            let id = s.env.instance_id();
+            s.replicas.ring.as_ref().unwrap().state.instances[&id].uuid
         });
         if offline {
             world.kill(expelled);
@@ -956,11 +960,11 @@ fn new_member_missing_from_latest_snapshot_gets_a_newer_snapshot() {
     let mut world = three_instances();
     for at in 0..3 {
         let instance = world.nodes[at].instance.as_ref().unwrap().state.clone();
-        let spawner = instance.borrow().spawner.clone();
+        let spawner = instance.borrow().env.spawner.clone();
         spawner.spawn(create::create_snapshot(instance, GroupId::RING));
     }
     world.run(Duration::from_secs(1));
-    let first = |s: &State| s.group(GroupId::RING).unwrap().node().first_index();
+    let first = |s: &State| s.replicas.group(GroupId::RING).unwrap().node().first_index();
     assert!((0..3).all(|at| world.state(at, first).0 > 2), "the log should be compacted");
     // After losing its disk, the instance rejoins under a new id that the snapshot does not
     // contain.
@@ -969,7 +973,7 @@ fn new_member_missing_from_latest_snapshot_gets_a_newer_snapshot() {
     world.nodes[2].config.peers.retain(|peer| peer != "i3:3301");
     world.start(2);
     world.run(Duration::from_secs(8));
-    assert_eq!(world.state(2, |s| s.instance_id()), InstanceId(4));
+    assert_eq!(world.state(2, |s| s.env.instance_id()), InstanceId(4));
     assert_eq!(world.online_count(2), 3);
 }
 
@@ -997,11 +1001,17 @@ fn address_maps_to_new_id_after_rejoin() {
     world.run(Duration::from_secs(8));
     let at = PeerAddr::new("i3:3301");
     for other in 0..2 {
-        assert_eq!(world.state(other, |s| s.instance_at(&at)), Some(InstanceId(4)));
+        assert_eq!(
+            world.state(other, |s| s.rpc.instance_at(&s.replicas, &at)),
+            Some(InstanceId(4))
+        );
         // Simulate a long-delayed message from the old id.
         let instance = world.nodes[other].instance.as_ref().unwrap().state.clone();
-        instance.borrow_mut().learn_address(InstanceId(3), &at);
-        assert_eq!(world.state(other, |s| s.instance_at(&at)), Some(InstanceId(4)));
+        instance.borrow_mut().rpc.learn_address(InstanceId(3), &at);
+        assert_eq!(
+            world.state(other, |s| s.rpc.instance_at(&s.replicas, &at)),
+            Some(InstanceId(4))
+        );
     }
 }
 
@@ -1023,7 +1033,7 @@ fn instance_with_missing_wal_rejoins_with_new_id() {
     world.start(2);
     world.run(Duration::from_secs(8));
     assert_eq!(world.nodes[2].stopped, None);
-    assert_eq!(world.state(2, |s| s.instance_id()), InstanceId(4));
+    assert_eq!(world.state(2, |s| s.env.instance_id()), InstanceId(4));
     assert_eq!(world.voters(0, GroupId(1)), [1, 2, 4]);
     let paths = world.nodes[2].disk.paths();
     assert!(!paths.iter().any(|remaining| remaining == path), "{paths:?}");
@@ -1117,7 +1127,7 @@ fn admin_connection_bypasses_connection_limit() {
     assert_eq!(open_now(1, ConnKind::Postgres), 1);
     assert_eq!(open_now(2, ConnKind::Postgres), 1, "over the connection limit");
     assert_eq!(open_now(3, ConnKind::Admin), 2);
-    assert_eq!(world.state(0, |s| s.monitor.collector.metrics.connections_refused), 1);
+    assert_eq!(world.state(0, |s| s.env.collector.metrics.connections_refused), 1);
 }
 
 /// Checks that the instance waits for the startup message before it rejects a client, because many

@@ -55,7 +55,7 @@ fn without_sampling() -> World {
 /// Makes spools use blocks of a few hundred bytes, and temporary files after a few of them.
 fn shrink_spools(world: &World) {
     for node in &world.nodes {
-        node.instance.as_ref().unwrap().state.borrow_mut().config.limits.spill_from = 20_000;
+        node.instance.as_ref().unwrap().state.borrow_mut().env.config.limits.spill_from = 20_000;
     }
 }
 
@@ -265,7 +265,7 @@ fn repartitioned_join_is_right_while_buckets_move() {
     let pause = "alter system set governor_move_buckets = false";
     world.expect(0, A, &[(ORDERS, "INSERT 0 3000"), (pause, "ALTER SYSTEM")]);
     for delay in [0, 2, 4, 7] {
-        let owned = |bucket: &BucketId| world.state(1, |s| s.owns(*bucket));
+        let owned = |bucket: &BucketId| world.state(1, |s| s.replicas.owns(*bucket));
         let buckets = (1..=3000).map(BucketId).filter(owned).take(50).collect();
         start_migration(&world, 1, buckets, GroupId(3));
         world.run(Duration::from_millis(delay));
@@ -288,7 +288,7 @@ fn forwarded_result_is_streamed_through_temporary_files() {
         &[(ORDERS.replace(" distributed by (account)", "").as_str(), "INSERT 0 3000")],
     );
     shrink_spools(&world);
-    (0..3).for_each(|at| world.state(at, |s| s.budgets.instance.set_limit(4 << 20)));
+    (0..3).for_each(|at| world.state(at, |s| s.memory.budgets.instance.set_limit(4 << 20)));
     let large = "select repeat(note, 30) from orders";
     world.nodes[leader].drops_outgoing = drop_one_batch;
     BATCHES_TO_PASS.set(3);

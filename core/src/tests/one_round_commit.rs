@@ -33,7 +33,8 @@ fn is_final_vote(body: &Body) -> bool {
 }
 
 fn has_records(world: &World) -> bool {
-    (0..3).any(|at| world.state(at, |s| s.shard.as_ref().unwrap().ledger.has_transactions()))
+    (0..3)
+        .any(|at| world.state(at, |s| s.replicas.shard.as_ref().unwrap().ledger.has_transactions()))
 }
 
 #[test]

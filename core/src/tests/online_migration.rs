@@ -5,6 +5,7 @@ use basalt_base::BucketId;
 use super::distributed::{accounts_in, bucket_of, replica_sets, served_buckets};
 use super::rebalance::{shard_request, start_migration};
 use super::*;
+use crate::rebalance::migration;
 use crate::rpc::message::ShardRequest;
 
 const A: ConnId = ConnId(1);
@@ -31,14 +32,14 @@ impl Cluster {
             world.connect(at, B);
             world.nodes[at].config.limits.entry_rows = 3;
             let instance = world.nodes[at].instance.as_ref().unwrap();
-            instance.state.borrow_mut().config.limits.entry_rows = 3;
+            instance.state.borrow_mut().env.config.limits.entry_rows = 3;
         }
         Cluster { world, bucket: bucket_of(1) }
     }
 
     /// Returns the node that owns the bucket, according to the ring.
     fn owner(&self) -> usize {
-        self.world.state(0, |s| s.bucket_map.owner(self.bucket)).0 as usize - 1
+        self.world.state(0, |s| s.replicas.bucket_map.owner(self.bucket)).0 as usize - 1
     }
 
     /// Starts migrating the bucket to the other replica set, and returns its source.
@@ -114,7 +115,7 @@ fn bucket_is_served_during_its_copy_and_no_write_is_lost() {
     assert!(slowest <= 30, "a read took {slowest} ms");
     cluster.timed(1 - from, A, TOTALS, "n399/27.");
     cluster.timed(from, A, "select 'n', count(*) from t where v = 0", "n386");
-    let metrics = cluster.world.state(from, |s| s.monitor.collector.metrics.migrations.clone());
+    let metrics = cluster.world.state(from, |s| s.env.collector.metrics.migrations.clone());
     assert!(metrics.rows_sent > 400 && metrics.handover_time.count > 0, "{metrics:?}");
     cluster.check_settled();
 }
@@ -192,7 +193,7 @@ fn handover_aborts_a_transaction_only_after_its_timeout() {
     cluster.run_until(|cluster| cluster.owner() != from);
     assert!((2_000..2_500).contains(&((cluster.world.now - began) / MS)));
     cluster.world.expect(0, A, &[("commit", "40001"), (TOTALS, "n400/0.")]);
-    let metrics = cluster.world.state(from, |s| s.monitor.collector.metrics.migrations.clone());
+    let metrics = cluster.world.state(from, |s| s.env.collector.metrics.migrations.clone());
     assert_eq!(metrics.transactions_aborted, 1);
 }
 
@@ -264,8 +265,7 @@ fn copy_follows_schema_changes_without_starting_over() {
         assert!(tables < 100, "frequent schema changes starve the migration");
         cluster.timed(0, A, &format!("create table u{tables} as select 1 as x"), "SELECT 1");
     }
-    let abandoned =
-        |at| cluster.world.state(at, |s| s.monitor.collector.metrics.migrations.abandoned);
+    let abandoned = |at| cluster.world.state(at, |s| s.env.collector.metrics.migrations.abandoned);
     assert_eq!([0, 1].map(abandoned), [0, 0]);
     cluster.check_settled();
 }
@@ -307,7 +307,9 @@ fn destination_keeps_the_only_copy_and_source_thaws_without_a_response() {
         _ => false,
     };
     cluster.start();
-    cluster.run_until(|cluster| cluster.world.state(from, State::has_frozen_buckets));
+    cluster.run_until(|cluster| {
+        cluster.world.state(from, |state| state.replicas.has_frozen_buckets())
+    });
     assert!((400..600).contains(&cluster.timed(from, A, TOTALS, "n400/0.")));
     cluster.check_settled();
 
@@ -327,10 +329,10 @@ fn copy_is_abandoned_if_it_does_not_fit_or_rebalancing_is_paused() {
     let from = cluster.start();
     cluster.run_until(|cluster| cluster.staged_rows(1 - from) >= 50);
     let destination = cluster.world.nodes[1 - from].instance.as_ref().unwrap().state.clone();
-    let limit = std::mem::replace(&mut destination.borrow_mut().config.limits.memory, 1);
+    let limit = std::mem::replace(&mut destination.borrow_mut().env.config.limits.memory, 1);
     cluster.check_settled();
     assert_eq!(cluster.owner(), from);
-    destination.borrow_mut().config.limits.memory = limit;
+    destination.borrow_mut().env.config.limits.memory = limit;
 
     cluster.world.run(Duration::from_secs(1));
     cluster.world.expect(0, A, &[("begin read only", "BEGIN"), (TOTALS, "n400/0.")]);
@@ -351,7 +353,8 @@ fn writers_that_outpace_the_copy_are_throttled_until_it_catches_up() {
     cluster.start();
     let (deadline, mut id, mut was_throttled) = (cluster.world.now + 5_000 * MS, 1_000, false);
     while cluster.owner() == from {
-        let progress = cluster.world.state(from, State::migration_progress);
+        let progress =
+            cluster.world.state(from, |state| migration::migration_progress(&state.replicas));
         assert!(cluster.world.now < deadline, "the copy never caught up: {progress:?}");
         for conn in &writers {
             if is_answered(&cluster.world, from, *conn) {
@@ -359,7 +362,7 @@ fn writers_that_outpace_the_copy_are_throttled_until_it_catches_up() {
                 id += 1;
             }
         }
-        was_throttled |= cluster.world.state(from, State::is_throttled);
+        was_throttled |= cluster.world.state(from, |state| state.admission().is_throttled());
         cluster.world.run(Duration::from_millis(1));
     }
     assert!(was_throttled);

@@ -25,7 +25,12 @@ fn partial_and_expression_indexes_need_no_room_for_a_copy_of_the_table() {
     let rows = "create table t (id int primary key, k int, v text);
                 insert into t select g, g, repeat('x', 20000) from generate_series(1, 300) g";
     world.expect(0, DDL, &[(rows, "INSERT 0 300")]);
-    set_memory(&world, 0, (world.state(0, State::counted_bytes) + (1 << 20)) / 85 * 100);
+    set_memory(
+        &world,
+        0,
+        (world.state(0, |state| state.memory.counted_bytes(&state.replicas)) + (1 << 20)) / 85
+            * 100,
+    );
     for index in [
         "index on t (k) where k = 5",
         "index on t ((k + 1))",
@@ -206,7 +211,7 @@ fn a_change_among_many_tables_synchronizes_only_its_own() {
                 execute format('create table t%s (id int primary key)', n); end loop; end $$";
     world.expect(0, DDL, &[(many, "DO")]);
     let catalog =
-        |world: &World| world.state(0, |s| s.ring.as_ref().unwrap().state.catalog.clone());
+        |world: &World| world.state(0, |s| s.replicas.ring.as_ref().unwrap().state.catalog.clone());
     for (change, name) in [
         ("create table extra (id int primary key)", "extra"),
         ("alter table t70 add k int", "t70"),
@@ -217,7 +222,8 @@ fn a_change_among_many_tables_synchronizes_only_its_own() {
         let new = catalog(&world);
         let id = new.lookup(None, name).or(old.lookup(None, name)).unwrap().id;
         assert_eq!(Vec::from_iter(new.databases.tables_changed_since(&old.databases)), [id]);
-        let stored = world.state(0, |s| s.shard.as_ref().unwrap().store.table(id).cloned());
+        let stored =
+            world.state(0, |s| s.replicas.shard.as_ref().unwrap().store.table(id).cloned());
         assert_eq!(stored.as_ref(), new.by_id(id));
     }
 }

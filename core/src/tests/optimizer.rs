@@ -54,7 +54,7 @@ impl Session {
     pub(super) fn examine(&mut self, sql: &str) -> (String, u64) {
         let examined = |world: &World| -> u64 {
             let count = |s: &State| {
-                let load = s.shard.as_ref().map(|shard| &shard.load);
+                let load = s.replicas.shard.as_ref().map(|shard| &shard.load);
                 load.map_or(0, |load| load.examined() + load.scanned_buckets())
             };
             (0..world.nodes.len()).map(|at| world.state(at, count)).sum()

@@ -10,7 +10,8 @@ use basalt_types::{Datum, RowWrite};
 use super::distributed::{bucket_of, one_account_per_set, replica_sets, served_buckets};
 use super::global_tables::report_link;
 use super::*;
-use crate::rebalance::migration;
+use crate::rebalance::handover::is_handing_over;
+use crate::rebalance::migration::{self, handover_timeout};
 use crate::rpc::message::ShardRequest;
 use crate::txn::in_doubt::DECISIONS_PER_TURN;
 use crate::wait;
@@ -29,7 +30,7 @@ pub fn shard_request(body: &Body) -> Option<&ShardRequest> {
 /// Starts migrating `buckets` from node `from` to replica set `to`, as the governor would.
 pub fn start_migration(world: &World, from: usize, buckets: Vec<BucketId>, to: GroupId) {
     let instance = world.nodes[from].instance.as_ref().unwrap().state.clone();
-    let spawner = instance.borrow().spawner.clone();
+    let spawner = instance.borrow().env.spawner.clone();
     spawner.spawn(async move {
         migration::migrate(&instance, buckets, to).await;
     });
@@ -37,7 +38,7 @@ pub fn start_migration(world: &World, from: usize, buckets: Vec<BucketId>, to: G
 
 /// Makes handovers abort the transactions that use their buckets, as they do after their timeout.
 pub fn disable_draining(world: &mut World) {
-    if !world.state(0, |s| s.handover_timeout().is_zero()) {
+    if !world.state(0, |s| handover_timeout(&s.env, &s.replicas).is_zero()) {
         world.connect(0, ConnId(99));
         world.expect(0, ConnId(99), &[("alter system set governor_handover_timeout = 0", "ALTER")]);
     }
@@ -45,7 +46,7 @@ pub fn disable_draining(world: &mut World) {
 
 fn owned_by(world: &World, at: usize, set: GroupId) -> Vec<BucketId> {
     let all = (1..=3000).map(BucketId);
-    world.state(at, |s| all.filter(|bucket| s.bucket_map.owner(*bucket) == set).collect())
+    world.state(at, |s| all.filter(|bucket| s.replicas.bucket_map.owner(*bucket) == set).collect())
 }
 
 /// Returns a cluster of two balanced replica sets of three instances each, with client `A`
@@ -59,7 +60,7 @@ fn two_sets_of_three() -> World {
 }
 
 pub fn has_prepared(world: &World, at: usize) -> bool {
-    world.state(at, |s| s.shard.as_ref().unwrap().ledger.has_prepared())
+    world.state(at, |s| s.replicas.shard.as_ref().unwrap().ledger.has_prepared())
 }
 
 /// Checks that a transaction's primary participant is not removed from the cluster while other
@@ -86,7 +87,7 @@ fn replica_set_is_not_removed_while_participants_are_in_doubt() {
         ],
     );
     assert!(has_prepared(&world, 0));
-    let id = world.state(1, |s| s.membership.identity.as_ref().unwrap().uuid);
+    let id = world.state(1, |s| s.env.identity.as_ref().unwrap().uuid);
     let instance =
         world.nodes[world.leaders(GroupId::RING)[0]].instance.as_ref().unwrap().state.clone();
     let expel = crate::membership::shutdown::expel(
@@ -96,7 +97,7 @@ fn replica_set_is_not_removed_while_participants_are_in_doubt() {
         id,
         false,
     );
-    instance.borrow().spawner.spawn(expel);
+    instance.borrow().env.spawner.spawn(expel);
     for _ in 0..100 {
         world.run(Duration::from_secs(1));
         if served_buckets(&world, 1) == 0 {
@@ -116,10 +117,10 @@ fn replica_set_is_not_removed_while_participants_are_in_doubt() {
 
     // A prepared participant aborts if its primary participant no longer exists.
     let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    let spawner = instance.borrow().spawner.clone();
+    let spawner = instance.borrow().env.spawner.clone();
     spawner.spawn(async move {
         let state = &mut *instance.borrow_mut();
-        let (now, shard) = (state.now, state.shard.as_mut().unwrap());
+        let (now, shard) = (state.env.now, state.replicas.shard.as_mut().unwrap());
         let table = shard.store.tables().next().unwrap().id;
         let write = RowWrite { table, bucket: BucketId(1), key: Bytes::new(), row: None };
         let id = TransactionId { instance: InstanceId(2), number: 1 };
@@ -148,12 +149,12 @@ fn forced_expulsion_of_a_primary_completes_a_partly_delivered_commit() {
     world.expect(2, A, &[("update account set balance = 7", "UPDATE 1000")]);
     world.run(Duration::from_millis(200));
     assert!(has_prepared(&world, 0) && !has_prepared(&world, 1));
-    let id = world.state(2, |s| s.membership.identity.as_ref().unwrap().uuid);
+    let id = world.state(2, |s| s.env.identity.as_ref().unwrap().uuid);
     let expel = |world: &mut World, force| {
         let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
         let operator = PeerAddr::new("operator");
         let expel = crate::membership::shutdown::expel(instance.clone(), operator, 1, id, force);
-        instance.borrow().spawner.spawn(expel);
+        instance.borrow().env.spawner.spawn(expel);
         world.run(Duration::from_secs(30));
     };
     // Only a replica set without buckets can lose its last instance.
@@ -195,7 +196,7 @@ fn migration_destination_counts_as_owner_before_bucket_map_is_updated() {
     start_migration(&world, 0, (1..=100).map(BucketId).collect(), GroupId(3));
     let is_handed_off = |world: &World| {
         world.state(0, |s| {
-            let held = s.shard.as_ref().unwrap().ledger.ownership(BucketId(1)).unwrap();
+            let held = s.replicas.shard.as_ref().unwrap().ledger.ownership(BucketId(1)).unwrap();
             matches!(held.state, OwnershipState::Given { .. })
         })
     };
@@ -207,7 +208,7 @@ fn migration_destination_counts_as_owner_before_bucket_map_is_updated() {
     report_link(&mut world, 2, |peer| Event::LinkDown { peer });
     world.run(Duration::from_secs(8));
     let refused = world.state(0, |s| {
-        let mut ring = s.ring.as_ref().unwrap().state.clone();
+        let mut ring = s.replicas.ring.as_ref().unwrap().state.clone();
         let expel = RingEntry::Expel { id: InstanceId(3), force: true, at: Wall(0) };
         ring.apply(LogIndex(ring.applied.0 + 1), &expel)
     });
@@ -223,7 +224,7 @@ fn migration_destination_counts_as_owner_before_bucket_map_is_updated() {
     assert!(world.returns(0, A, "select 'n', count(*) from t", "n0"), "{:?}", world.response(0, A));
     assert_eq!(owned_by(&world, 0, GroupId(3)).len(), 100);
     assert!(world.state(0, |s| {
-        s.ring.as_ref().unwrap().state.migration_destinations_of(GroupId(1)).is_empty()
+        s.replicas.ring.as_ref().unwrap().state.migration_destinations_of(GroupId(1)).is_empty()
     }));
 }
 
@@ -283,14 +284,14 @@ fn aborted_migration_leaves_no_rows_at_destination() {
     );
     let key = Datum::Int4(key);
     let (table, bucket) = world.state(0, |s| {
-        let tables = &s.ring.as_ref().unwrap().state.catalog.tables;
+        let tables = &s.replicas.ring.as_ref().unwrap().state.catalog.tables;
         let table = tables.iter().find(|table| table.name == "t").unwrap();
         let bucket = basalt_exec::key_encoding::bucket(table, |_| &key).unwrap();
         (table.id, bucket)
     });
-    let from = world.state(0, |s| s.bucket_map.owner(bucket)).0 as usize - 1;
+    let from = world.state(0, |s| s.replicas.bucket_map.owner(bucket)).0 as usize - 1;
     let rows = |world: &World| {
-        world.state(1 - from, |s| s.shard.as_ref().unwrap().store.table_keys(table))
+        world.state(1 - from, |s| s.replicas.shard.as_ref().unwrap().store.table_keys(table))
     };
     // First drop one chunk of rows. Then let all rows arrive and drop the responses instead.
     for at in [from, 1 - from] {
@@ -310,7 +311,7 @@ fn aborted_migration_leaves_no_rows_at_destination() {
         world.run(Duration::from_secs(2));
         world.nodes[at].drops_outgoing = |_| false;
         world.run(Duration::from_secs(3));
-        assert_eq!(world.state(0, |s| s.bucket_map.owner(bucket)).0 as usize - 1, from);
+        assert_eq!(world.state(0, |s| s.replicas.bucket_map.owner(bucket)).0 as usize - 1, from);
         assert_eq!(rows(&world), 0);
     }
     world.expect(
@@ -344,11 +345,11 @@ fn long_update_completes_during_migrations() {
             ("insert into t select 1, g, 0 from generate_series(1, 2000) g", "INSERT 0 2000"),
         ],
     );
-    let set = world.state(0, |s| s.bucket_map.owner(bucket_of(1)));
+    let set = world.state(0, |s| s.replicas.bucket_map.owner(bucket_of(1)));
     let at = set.0 as usize - 1;
     // Shrink the time slice so that a small update behaves like a long one.
     let instance = world.nodes[at].instance.as_ref().unwrap().state.clone();
-    instance.borrow_mut().config.limits.slice_rows = 100;
+    instance.borrow_mut().env.config.limits.slice_rows = 100;
     world.query(at, A, "update t set v = 1 where w = 1");
     let others: Vec<BucketId> = owned_by(&world, 0, set);
     for other in others.into_iter().filter(|bucket| *bucket != bucket_of(1)).take(100) {
@@ -372,7 +373,7 @@ fn commit_decisions_are_processed_in_bounded_batches() {
     let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
     {
         let shard = &mut *instance.borrow_mut();
-        let shard = shard.shard.as_mut().unwrap();
+        let shard = shard.replicas.shard.as_mut().unwrap();
         let index = shard.applied;
         for number in 0..100_000 {
             let id = TransactionId { instance: InstanceId(1), number };
@@ -386,10 +387,11 @@ fn commit_decisions_are_processed_in_bounded_batches() {
         }
     }
     // Reset the in-memory state, so that the decisions are discovered as by a new leader.
-    instance.borrow_mut().current_leader_state_mut().unwrap().two_phase = Default::default();
+    instance.borrow_mut().replicas.current_leader_state_mut().unwrap().two_phase =
+        Default::default();
     let known = |world: &World| {
         world.state(0, |s| {
-            let two_phase = &s.current_leader_state().unwrap().two_phase;
+            let two_phase = &s.replicas.current_leader_state().unwrap().two_phase;
             let decisions = &two_phase.decisions;
             (decisions.undelivered.len() + decisions.delivered.len(), two_phase.resolving.len())
         })
@@ -403,7 +405,7 @@ fn commit_decisions_are_processed_in_bounded_batches() {
         before = now;
     }
     world.run(Duration::from_secs(90));
-    assert!(!world.state(0, |s| s.shard.as_ref().unwrap().ledger.has_transactions()));
+    assert!(!world.state(0, |s| s.replicas.shard.as_ref().unwrap().ledger.has_transactions()));
     assert_eq!(known(&world), (0, 0));
 }
 
@@ -462,12 +464,12 @@ fn migration_works_after_earlier_ones_were_canceled() {
     let buckets = owned_by(&world, 0, GroupId(1));
     for (n, bucket) in buckets[..20].iter().enumerate() {
         let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
-        let (spawner, bucket) = (instance.borrow().spawner.clone(), *bucket);
+        let (spawner, bucket) = (instance.borrow().env.spawner.clone(), *bucket);
         spawner.spawn(async move {
             let deadline = {
                 let state = &mut *instance.borrow_mut();
-                let at = state.now.mono + Duration::from_millis(n as u64);
-                state.deadline(at)
+                let at = state.env.now.mono + Duration::from_millis(n as u64);
+                state.env.deadline(at)
             };
             let migration =
                 async { Some(migration::migrate(&instance, vec![bucket], GroupId(2)).await) };
@@ -476,7 +478,10 @@ fn migration_works_after_earlier_ones_were_canceled() {
         world.run(Duration::from_secs(1));
     }
     world.run(Duration::from_secs(5));
-    assert!(!world.state(0, |s| s.outbound_migration().is_some() || s.is_handing_over()));
+    assert!(
+        !world.state(0, |s| s.replicas.outbound_migration().is_some()
+            || is_handing_over(&s.replicas))
+    );
     start_migration(&world, 0, vec![buckets[20]], GroupId(2));
     world.run(Duration::from_secs(5));
     assert!(owned_by(&world, 0, GroupId(2)).contains(&buckets[20]));
@@ -509,7 +514,7 @@ fn buckets_keep_an_owner_when_source_loses_and_regains_leadership() {
     world.deliver_delayed();
     start_migration(&world, first, vec![bucket], GroupId(2));
     world.run(Duration::from_millis(150));
-    assert!(!world.state(first, |s| s.owns(bucket)));
+    assert!(!world.state(first, |s| s.replicas.owns(bucket)));
     world.delayed = sent_second;
     world.deliver_delayed();
     world.run(Duration::from_millis(50));
@@ -528,7 +533,7 @@ fn expelled_replica_set_keeps_all_replicas_until_drained() {
         let event = Event::Peer { from: PeerAddr::new("operator"), msg: Msg::new(0, body) };
         world.push(0, 0, NodeInput::Event(Box::new(event)));
     };
-    let ring = |world: &World| world.state(0, |s| s.ring.as_ref().unwrap().state.clone());
+    let ring = |world: &World| world.state(0, |s| s.replicas.ring.as_ref().unwrap().state.clone());
     assert!(ring(&world).owns_buckets(GroupId(2)));
     expel(&mut world, "default_2");
     for _ in 0..3_000 {
@@ -572,7 +577,7 @@ fn deleted_row_does_not_reappear_after_its_bucket_has_moved() {
         world.expect(0, A, &[(&update, "UPDATE 1"), (&begin, "SAVEPOINT"), (&delete, "DELETE 1")]);
         start_migration(&world, 1, vec![bucket_of(id)], GroupId(1));
         world.run(Duration::from_secs(2));
-        assert!(world.state(0, |s| s.owns(bucket_of(id))));
+        assert!(world.state(0, |s| s.replicas.owns(bucket_of(id))));
         world.expect(0, A, &[("select id from account where owner = 'gone'", "40001")]);
     }
 }
@@ -588,7 +593,7 @@ fn migration_survives_the_loss_of_a_part() {
     world.run(Duration::from_millis(100));
     world.nodes[1].drops_outgoing = |_| false;
     world.run(Duration::from_secs(1));
-    assert!(world.state(0, |s| s.owns(bucket)));
+    assert!(world.state(0, |s| s.replicas.owns(bucket)));
 }
 
 /// Checks that a leaving replica set keeps its copy of the global tables while it may still get
@@ -611,9 +616,9 @@ fn leaving_destination_keeps_the_global_tables_until_its_handover_ends() {
     let event = Event::Peer { from: PeerAddr::new("operator"), msg: Msg::new(0, body) };
     world.push(0, 0, NodeInput::Event(Box::new(event)));
     world.run(Duration::from_secs(15));
-    assert!(
-        world.state(0, |s| s.ring.as_ref().unwrap().state.feed_sources().contains(&GroupId(2)))
-    );
+    assert!(world.state(0, |s| {
+        s.replicas.ring.as_ref().unwrap().state.feed_sources().contains(&GroupId(2))
+    }));
     world.nodes[0].drops_outgoing = |_| false;
     world.run(Duration::from_secs(60));
     assert_eq!(served_buckets(&world, 0), 3000);

@@ -33,7 +33,7 @@ fn instance_killed_while_joining_keeps_its_id() {
     world.start(founder);
     world.run(Duration::from_secs(8));
     assert_eq!(
-        (world.state(founder, State::instance_id), world.online_count(0)),
+        (world.state(founder, |state| state.env.instance_id()), world.online_count(0)),
         (InstanceId(4), 5)
     );
     assert!(!world.nodes[founder].disk.paths().contains(&identity::JOINING_FILE.to_owned()));
@@ -75,10 +75,10 @@ fn corrupt_wal(world: &mut World, at: usize) {
 #[test]
 fn bootstrap_instance_rejoins_through_peer_file() {
     let mut world = three_instances();
-    let cluster = world.state(1, State::cluster_tag);
+    let cluster = world.state(1, |state| state.env.cluster_tag());
     restart_first_with_corrupt_wal(&mut world);
     assert_eq!(world.nodes[0].stopped, None);
-    assert_eq!(world.state(0, |s| s.instance_id()), InstanceId(4));
+    assert_eq!(world.state(0, |s| s.env.instance_id()), InstanceId(4));
     assert_eq!(world.online_count(1), 3);
     assert_eq!(world.voters(0, GroupId(1)), [2, 3, 4]);
     // A crash after discarding the old identity and before getting a new one must not bootstrap a
@@ -87,8 +87,8 @@ fn bootstrap_instance_rejoins_through_peer_file() {
     world.nodes[0].disk.remove(identity::FILE);
     world.start(0);
     world.run(Duration::from_secs(12));
-    assert_eq!(world.state(0, State::cluster_tag), cluster);
-    assert_eq!(world.state(0, |s| s.instance_id()), InstanceId(5));
+    assert_eq!(world.state(0, |state| state.env.cluster_tag()), cluster);
+    assert_eq!(world.state(0, |s| s.env.instance_id()), InstanceId(5));
     assert_eq!(world.online_count(1), 3);
 }
 
@@ -133,7 +133,7 @@ fn bootstrap_instance_needed_for_replica_set_quorum_keeps_its_data() {
         assert!(paths.contains(&identity::FILE.to_owned()), "{paths:?}");
         assert!(!paths.iter().any(|path| path.starts_with("damaged/")), "{paths:?}");
         let members = world.state(1, |s| {
-            let ring = &s.ring.as_ref().unwrap().state;
+            let ring = &s.replicas.ring.as_ref().unwrap().state;
             ring.instances.values().filter(|i| i.is_member()).map(|i| i.id.0).collect::<Vec<_>>()
         });
         assert_eq!(members, [1, 2, 3], "the instance should remain a member");
@@ -145,7 +145,7 @@ fn instance_needed_for_replica_set_quorum_is_not_replaced() {
     let mut world = three_in_sets_of(2);
     assert_eq!(world.voters(0, GroupId(1)), [1, 2]);
     let members = |world: &World| {
-        let ring = |s: &State| s.ring.as_ref().unwrap().state.clone();
+        let ring = |s: &State| s.replicas.ring.as_ref().unwrap().state.clone();
         let all = world.state(0, ring).instances.into_values();
         all.filter(|i| i.is_member()).map(|i| i.id.0).collect::<Vec<_>>()
     };
@@ -160,7 +160,7 @@ fn instance_needed_for_replica_set_quorum_is_not_replaced() {
         world.start(1);
         world.run(Duration::from_secs(8));
         assert_eq!(world.nodes[1].stopped, None);
-        assert_eq!(world.state(1, |s| s.phase), Phase::Joining);
+        assert_eq!(world.state(1, |s| s.env.phase), Phase::Joining);
         let mut after = world.nodes[1].disk.paths();
         after.retain(|path| path != identity::JOINING_FILE);
         assert_eq!(after, before, "no file should be moved");
@@ -291,7 +291,7 @@ pub(super) fn expel(world: &mut World, contacted: usize, uuid: uuid::Uuid) {
 fn three_with_one_expelled() -> World {
     let mut world = three_instances();
     let expelled = (1..3).find(|at| !world.leaders(GroupId::RING).contains(at)).unwrap();
-    let uuid = world.state(expelled, |s| s.membership.identity.as_ref().unwrap().uuid);
+    let uuid = world.state(expelled, |s| s.env.identity.as_ref().unwrap().uuid);
     expel(&mut world, 0, uuid);
     assert_eq!(world.voters(0, GroupId::RING).len(), 2);
     world
@@ -304,8 +304,7 @@ fn instance_expelled_before_it_receives_ring_state_stops() {
     corrupt_wal(&mut world, 0);
     world.start(0);
     let has_rejoined = |world: &World| {
-        world
-            .state(0, |s| s.membership.identity.as_ref().is_some_and(|own| own.id == InstanceId(4)))
+        world.state(0, |s| s.env.identity.as_ref().is_some_and(|own| own.id == InstanceId(4)))
     };
     while !has_rejoined(&world) {
         world.run(Duration::from_micros(100));
@@ -313,9 +312,9 @@ fn instance_expelled_before_it_receives_ring_state_stops() {
     // The new identity is now durable, but no ring state is.
     world.run(Duration::from_millis(2));
     let knows_the_cluster =
-        |s: &State| s.ring.as_ref().is_some_and(|ring| ring.state.cluster.is_some());
+        |s: &State| s.replicas.ring.as_ref().is_some_and(|ring| ring.state.cluster.is_some());
     assert!(!world.state(0, knows_the_cluster));
-    let uuid = world.state(0, |s| s.membership.identity.as_ref().unwrap().uuid);
+    let uuid = world.state(0, |s| s.env.identity.as_ref().unwrap().uuid);
     world.kill(0);
     expel(&mut world, 1, uuid);
     world.start(0);
@@ -349,9 +348,15 @@ fn instance_without_identity_contacts_only_configured_peers() {
     world.nodes[0].config.peers = vec!["i1:3301".into(), "i4:3301".into()];
     world.start(0);
     world.run(Duration::from_secs(5));
-    assert_eq!(world.state(0, |s| s.phase), Phase::Joining);
+    assert_eq!(world.state(0, |s| s.env.phase), Phase::Joining);
     world.start(3);
     world.run(Duration::from_secs(8));
-    assert_eq!(world.state(0, State::cluster_tag), world.state(3, State::cluster_tag));
-    assert_ne!(world.state(0, State::cluster_tag), world.state(1, State::cluster_tag));
+    assert_eq!(
+        world.state(0, |state| state.env.cluster_tag()),
+        world.state(3, |state| state.env.cluster_tag())
+    );
+    assert_ne!(
+        world.state(0, |state| state.env.cluster_tag()),
+        world.state(1, |state| state.env.cluster_tag())
+    );
 }

@@ -79,8 +79,16 @@ fn remote_sequence(options: &str) -> (World, usize) {
         &[("alter system set default_placement = sharded", "ALTER"), (&create, "CREATE")],
     );
     let owns_sequence = |state: &State| {
-        let table = state.ring.as_ref().unwrap().state.catalog.lookup(Some("public"), "s").unwrap();
-        state.owns(basalt_shard::sequences::row_location(table).unwrap().0)
+        let table = state
+            .replicas
+            .ring
+            .as_ref()
+            .unwrap()
+            .state
+            .catalog
+            .lookup(Some("public"), "s")
+            .unwrap();
+        state.replicas.owns(basalt_shard::sequences::row_location(table).unwrap().0)
     };
     let at = (0..3).find(|at| !world.state(*at, owns_sequence)).unwrap();
     (world, at)

@@ -1,6 +1,7 @@
 //! Tests of graceful shutdown and of the errors that clients of a stopping instance receive.
 
 use super::*;
+use crate::security::logins::salt_secret;
 
 const CLIENT: ConnId = ConnId(3);
 
@@ -78,8 +79,9 @@ fn shutdown_waits_for_running_statement() {
 #[test]
 fn client_of_expelled_instance_gets_shutdown_error() {
     let (mut world, leader, other) = cluster();
-    let uuid =
-        world.state(other, |s| s.ring.as_ref().unwrap().state.instances[&s.instance_id()].uuid);
+    let uuid = world.state(other, |s| {
+        s.replicas.ring.as_ref().unwrap().state.instances[&s.env.instance_id()].uuid
+    });
     assert!(world.returns(other, CLIENT, "select 1", "SELECT 1"));
     super::rejoin::expel(&mut world, leader, uuid);
     assert_eq!(world.nodes[other].stopped, Some(StopReason::Expelled));
@@ -238,8 +240,9 @@ fn superuser_can_connect_without_a_quorum() {
 #[test]
 fn mock_salt_secret_is_cluster_wide_and_not_the_cluster_uuid() {
     let world = three_instances();
-    let secrets: Vec<_> = (0..3).map(|at| world.state(at, |s| s.salt_secret())).collect();
+    let secrets: Vec<_> =
+        (0..3).map(|at| world.state(at, |s| salt_secret(&s.env, &s.replicas))).collect();
     assert!(secrets.iter().all(|secret| *secret == secrets[0]));
-    let uuid = world.state(0, |s| s.membership.identity.as_ref().unwrap().cluster);
+    let uuid = world.state(0, |s| s.env.identity.as_ref().unwrap().cluster);
     assert!(!secrets[0].starts_with(uuid.as_bytes()));
 }

@@ -24,10 +24,11 @@ fn statement_may_write_more_than_one_log_entry_holds() {
     assert!(world.returns(leader, CONN, "create table t (id int primary key, v text)", "CREATE"));
     assert!(world.returns(leader, CONN, &insert(1, 3), "INSERT 0 3"));
     world.run(Duration::from_secs(1));
-    let rows = |s: &State| s.shard.as_ref().unwrap().store.tables().map(|t| t.id).next().unwrap();
+    let rows =
+        |s: &State| s.replicas.shard.as_ref().unwrap().store.tables().map(|t| t.id).next().unwrap();
     for at in 0..3 {
         let table = world.state(at, rows);
-        let keys = world.state(at, |s| s.shard.as_ref().unwrap().store.table_keys(table));
+        let keys = world.state(at, |s| s.replicas.shard.as_ref().unwrap().store.table_keys(table));
         assert_eq!(keys, 3, "instance {at} should have all rows");
     }
     assert!(
@@ -86,17 +87,19 @@ fn catalog_that_exceeds_a_message_reaches_a_new_instance() {
     let comment = format!("comment on schema public is '{}'", "x".repeat(100_000));
     world.expect(0, CONN, &[(comment.as_str(), "COMMENT")]);
     let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    let spawner = instance.borrow().spawner.clone();
+    let spawner = instance.borrow().env.spawner.clone();
     spawner.spawn(create::create_snapshot(instance, GroupId::RING));
     world.run(Duration::from_secs(1));
-    assert!(world.state(0, |s| s.group(GroupId::RING).unwrap().node().first_index().0) > 2);
+    assert!(
+        world.state(0, |s| s.replicas.group(GroupId::RING).unwrap().node().first_index().0) > 2
+    );
     world.add(2);
     world.run(Duration::from_secs(8));
     assert_eq!(world.online_count(1), 2);
     world.kill(1);
     world.start(1);
     world.run(Duration::from_secs(3));
-    assert_eq!(world.state(1, |s| s.instance_id()), InstanceId(2));
+    assert_eq!(world.state(1, |s| s.env.instance_id()), InstanceId(2));
     world.connect(1, CONN);
     let length = "select 'n' || max(length(description)) from pg_description";
     world.expect(1, CONN, &[(length, "n100000")]);

@@ -23,13 +23,13 @@ fn one_with_a_row() -> World {
 fn snapshot_after_every_write(world: &mut World, disk_full: bool) {
     world.nodes[0].fail_snapshot_create = disk_full;
     let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    instance.borrow_mut().config.limits.log_before_snapshot = 1;
+    instance.borrow_mut().env.config.limits.log_before_snapshot = 1;
 }
 
 #[test]
 fn failed_snapshot_is_retried_after_a_delay_and_does_not_block_gc() {
     let mut world = one_with_a_row();
-    let written = |w: &World| w.state(0, |s| s.monitor.collector.metrics.snapshots_written);
+    let written = |w: &World| w.state(0, |s| s.env.collector.metrics.snapshots_written);
     snapshot_after_every_write(&mut world, true);
     let before = written(&world);
     for _ in 0..5 {
@@ -50,8 +50,8 @@ fn failed_snapshot_is_retried_after_a_delay_and_does_not_block_gc() {
 
 /// Sends node 0 a request for one chunk of its latest snapshot, as a follower would.
 fn request_chunk(world: &mut World, group: GroupId, chunk: u32) {
-    let cluster = world.state(0, State::cluster_tag);
-    let index = world.state(0, |s| s.group(group).unwrap().node().snapshot().index);
+    let cluster = world.state(0, |state| state.env.cluster_tag());
+    let index = world.state(0, |s| s.replicas.group(group).unwrap().node().snapshot().index);
     let body = Body::SnapshotPull(SnapshotPull { group, index, chunk, count: 1 });
     let event = Event::Peer { from: PeerAddr::new("x:1"), msg: Msg::new(cluster, body) };
     world.push(0, MS, NodeInput::Event(Box::new(event)));
@@ -73,6 +73,7 @@ fn snapshot_file_is_closed_after_transfer_or_idle_timeout() {
         .unwrap()
         .state
         .borrow_mut()
+        .env
         .config
         .limits
         .log_before_snapshot = 1 << 30;
@@ -114,7 +115,8 @@ fn late_or_duplicate_chunk_request_does_not_reread_the_file() {
     (0..30).for_each(|chunk| pull(&mut world, group, chunk));
     world.run(Duration::from_secs(6));
     assert_eq!((world.usage(0).snapshot_readers, world.nodes[0].disk.open_files()), (0, files));
-    let path = snapshot_path(world.state(0, |s| s.group(group).unwrap().node().snapshot().index));
+    let path =
+        snapshot_path(world.state(0, |s| s.replicas.group(group).unwrap().node().snapshot().index));
     world.nodes[0].disk.mark_bad_sector(&path, 0);
     // Two simultaneous requests open the file once and read from that chunk, not from the
     // unreadable start.
@@ -126,16 +128,16 @@ fn late_or_duplicate_chunk_request_does_not_reread_the_file() {
         assert!(world.nodes[0].disk.open_files() <= files + 1);
     }
     assert_eq!(world.usage(0).snapshot_readers, 1);
-    assert_eq!(world.state(0, |s| s.monitor.collector.metrics.snapshots_unreadable), 0);
+    assert_eq!(world.state(0, |s| s.env.collector.metrics.snapshots_unreadable), 0);
     pull(&mut world, group, 0);
-    assert_eq!(world.state(0, |s| s.monitor.collector.metrics.snapshots_unreadable), 1);
+    assert_eq!(world.state(0, |s| s.env.collector.metrics.snapshots_unreadable), 1);
 }
 
 /// Starts a snapshot of replica set 1 on node `at`, with chunks of `chunk` bytes.
 fn take_snapshot(world: &World, at: usize, chunk: usize) {
     let instance = world.nodes[at].instance.as_ref().unwrap().state.clone();
-    instance.borrow_mut().config.limits.snapshot_chunk = chunk;
-    let spawner = instance.borrow().spawner.clone();
+    instance.borrow_mut().env.config.limits.snapshot_chunk = chunk;
+    let spawner = instance.borrow().env.spawner.clone();
     spawner.spawn(create::create_snapshot(instance, GroupId(1)));
 }
 
@@ -165,11 +167,11 @@ fn three_with_lagging_follower() -> (World, usize, usize) {
 }
 
 fn applied(world: &World, at: usize) -> LogIndex {
-    world.state(at, |s| s.shard.as_ref().unwrap().applied)
+    world.state(at, |s| s.replicas.shard.as_ref().unwrap().applied)
 }
 
 fn latest_snapshot(world: &World, at: usize) -> LogIndex {
-    world.state(at, |s| s.group(GroupId(1)).unwrap().node().snapshot().index)
+    world.state(at, |s| s.replicas.group(GroupId(1)).unwrap().node().snapshot().index)
 }
 
 fn is_fetching(world: &World, at: usize) -> bool {
@@ -217,9 +219,9 @@ fn new_leader_does_not_wait_for_old_leaders_snapshot_transfer() {
         world.run(Duration::from_millis(1));
     }
     world.run(Duration::from_millis(50));
-    let id = world.state(successor, |s| s.instance_id());
+    let id = world.state(successor, |s| s.env.instance_id());
     let instance = world.nodes[leader].instance.as_ref().unwrap().state.clone();
-    instance.borrow_mut().group_mut(GroupId(1)).unwrap().transfer_leader(id);
+    instance.borrow_mut().replicas.group_mut(GroupId(1)).unwrap().transfer_leader(id);
     let before = world.now;
     while applied(&world, follower) < applied(&world, successor) {
         world.run(Duration::from_millis(1));
@@ -241,12 +243,13 @@ fn follower_is_eligible_only_once_its_snapshot_is_durable() {
     });
     assert!(is_fetched);
     let is_eligible = |world: &World| {
-        world.state(follower, |s| s.group(GroupId(1)).unwrap().node().may_campaign())
+        world.state(follower, |s| s.replicas.group(GroupId(1)).unwrap().node().may_campaign())
     };
     world.nodes[follower].write_time = 2_000 * MS;
     world.run(Duration::from_secs(1));
     assert!(!is_eligible(&world));
-    let durable = world.state(follower, |s| s.group(GroupId(1)).unwrap().node().durable_index());
+    let durable =
+        world.state(follower, |s| s.replicas.group(GroupId(1)).unwrap().node().durable_index());
     assert!(durable < index && applied(&world, follower) == index, "{durable} {index}");
     world.nodes[follower].write_time = MS / 5;
     world.run(Duration::from_secs(4));
@@ -286,9 +289,9 @@ fn obsolete_snapshots_are_deleted_after_install_and_at_startup() {
 #[test]
 fn incoming_snapshot_survives_cleanup_after_local_snapshot() {
     let (mut world, leader, follower) = three_with_lagging_follower();
-    let newest = world.state(leader, |s| s.group(GroupId(1)).unwrap().last_index());
+    let newest = world.state(leader, |s| s.replicas.group(GroupId(1)).unwrap().last_index());
     world.start(follower);
-    while world.state(follower, |s| s.phase) != Phase::Running {
+    while world.state(follower, |s| s.env.phase) != Phase::Running {
         world.run(Duration::from_millis(1));
     }
     take_snapshot(&world, follower, 2_000);
@@ -305,7 +308,8 @@ fn incoming_snapshot_survives_cleanup_after_local_snapshot() {
 
 /// Corrupts the snapshot of `leader`, which must cover its whole log, and returns its index.
 fn corrupt_current_snapshot(world: &mut World, leader: usize) -> LogIndex {
-    let index = world.state(leader, |s| s.group(GroupId(1)).unwrap().node().snapshot().index);
+    let index =
+        world.state(leader, |s| s.replicas.group(GroupId(1)).unwrap().node().snapshot().index);
     assert_eq!(applied(world, leader), index, "the snapshot should cover the whole log");
     let name = format!("{:016x}", index.0);
     let disk = &mut world.nodes[leader].disk;
@@ -351,7 +355,8 @@ fn corrupt_snapshot_is_replaced_when_a_follower_needs_it() {
 #[test]
 fn snapshot_in_transfer_is_retained_while_newer_ones_are_taken() {
     let (mut world, leader, follower) = three_with_lagging_follower();
-    let index = world.state(leader, |s| s.group(GroupId(1)).unwrap().node().snapshot().index);
+    let index =
+        world.state(leader, |s| s.replicas.group(GroupId(1)).unwrap().node().snapshot().index);
     let pulled = format!("{:016x}/{:016x}", 1, index.0);
     let has_file = |world: &World, at: usize, name: &str| {
         world.nodes[at].disk.paths().iter().any(|path| path.ends_with(name))
@@ -384,14 +389,16 @@ fn snapshot_in_transfer_is_retained_while_newer_ones_are_taken() {
 #[test]
 fn log_retained_for_a_receiver_triggers_no_extra_snapshots() {
     let (mut world, leader, follower) = three_with_lagging_follower();
-    let index = world.state(leader, |s| s.group(GroupId(1)).unwrap().node().snapshot().index);
+    let index =
+        world.state(leader, |s| s.replicas.group(GroupId(1)).unwrap().node().snapshot().index);
     world.start(follower);
     while receivers(&world, leader) == 0 {
         world.run(Duration::from_millis(1));
     }
     world.nodes.iter_mut().for_each(|node| node.unreachable = vec![follower]);
-    let bytes =
-        |world: &World| world.state(leader, |s| s.group(GroupId(1)).unwrap().node().log_bytes());
+    let bytes = |world: &World| {
+        world.state(leader, |s| s.replicas.group(GroupId(1)).unwrap().node().log_bytes())
+    };
     let insert = |world: &mut World, from: usize| {
         let rows: Vec<String> = (from..from + 100).map(|id| format!("({id})")).collect();
         let sql = format!("insert into t values {}", rows.join(", "));
@@ -401,13 +408,13 @@ fn log_retained_for_a_receiver_triggers_no_extra_snapshots() {
     insert(&mut world, 2_000);
     let one = (bytes(&world) - before) as u64;
     let instance = world.nodes[leader].instance.as_ref().unwrap().state.clone();
-    instance.borrow_mut().config.limits.log_before_snapshot = 5 * one / 2;
+    instance.borrow_mut().env.config.limits.log_before_snapshot = 5 * one / 2;
     let written =
-        |world: &World| world.state(leader, |s| s.monitor.collector.metrics.snapshots_written);
+        |world: &World| world.state(leader, |s| s.env.collector.metrics.snapshots_written);
     let before = written(&world);
     (1..4).for_each(|k| insert(&mut world, 2_000 + k * 100));
     assert!(bytes(&world) as u64 <= 5 * one / 2, "the log should be retained only on disk");
-    let start = world.state(leader, |s| s.group(GroupId(1)).unwrap().node().log_start());
+    let start = world.state(leader, |s| s.replicas.group(GroupId(1)).unwrap().node().log_start());
     assert_eq!((receivers(&world, leader), start), (1, index));
     assert_eq!(written(&world) - before, 1, "only the third insert should trigger one");
 }
@@ -419,7 +426,7 @@ fn sole_member_evicts_log_from_memory_and_new_members_catch_up() {
     world.run(Duration::from_secs(2));
     let limit = |world: &World, at: usize| {
         let instance = world.nodes[at].instance.as_ref().unwrap().state.clone();
-        instance.borrow_mut().config.limits.log_before_snapshot = 20_000;
+        instance.borrow_mut().env.config.limits.log_before_snapshot = 20_000;
     };
     limit(&world, 0);
     world.connect(0, CONN);
@@ -432,7 +439,7 @@ fn sole_member_evicts_log_from_memory_and_new_members_catch_up() {
     world.run(Duration::from_secs(1));
     let log = |world: &World| {
         world.state(0, |state| {
-            let node = state.group(GroupId(1)).unwrap().node();
+            let node = state.replicas.group(GroupId(1)).unwrap().node();
             (node.first_index(), node.snapshot().index, node.log_bytes())
         })
     };
@@ -453,7 +460,7 @@ fn sole_member_evicts_log_from_memory_and_new_members_catch_up() {
     world.run(Duration::from_secs(5));
     assert!(insert(&mut world, 1_100));
     world.run(Duration::from_secs(1));
-    let rows = |at| world.state(at, |s| s.shard.as_ref().unwrap().store.state_hash());
+    let rows = |at| world.state(at, |s| s.replicas.shard.as_ref().unwrap().store.state_hash());
     assert_eq!((world.voters(0, GroupId(1)).len(), rows(1), rows(2)), (3, rows(0), rows(0)));
 }
 
@@ -482,7 +489,7 @@ fn one_with_two_snapshots() -> World {
     assert!(world.returns(0, CONN, "create table u (id int primary key)", "CREATE TABLE"));
     world.run(Duration::from_secs(2));
     let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    instance.borrow_mut().config.limits.log_before_snapshot = 1 << 20;
+    instance.borrow_mut().env.config.limits.log_before_snapshot = 1 << 20;
     for id in 12..16 {
         assert!(world.returns(0, CONN, &format!("insert into t values ({id}, 1)"), "INSERT 0 1"));
     }
@@ -514,7 +521,7 @@ fn recovery_from_fallback_snapshot_loses_nothing() {
         assert_eq!(world.nodes[0].stopped, None, "{group}");
         assert!(has_all_rows(&mut world), "{group}: {:?}", world.response(0, CONN));
         world.check_stores();
-        assert_eq!(world.state(0, |s| s.monitor.collector.metrics.snapshots_unreadable), 1);
+        assert_eq!(world.state(0, |s| s.env.collector.metrics.snapshots_unreadable), 1);
         // A new snapshot has replaced the corrupt one, with the same older snapshot as its
         // fallback.
         let after = snapshot_paths(&world, group);
@@ -523,7 +530,7 @@ fn recovery_from_fallback_snapshot_loses_nothing() {
         restart(&mut world);
         assert!(has_all_rows(&mut world), "{group}: {:?}", world.response(0, CONN));
         restart(&mut world);
-        assert_eq!(world.state(0, |s| s.monitor.collector.metrics.snapshots_unreadable), 0);
+        assert_eq!(world.state(0, |s| s.env.collector.metrics.snapshots_unreadable), 0);
         assert!(has_all_rows(&mut world), "{group}: {:?}", world.response(0, CONN));
     }
 }
@@ -533,7 +540,7 @@ fn initial_state_is_the_fallback_for_the_first_snapshot() {
     let mut world = one_with_a_row();
     let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
     for group in [GroupId::RING, GroupId(1)] {
-        instance.borrow().spawner.spawn(create::create_snapshot(instance.clone(), group));
+        instance.borrow().env.spawner.spawn(create::create_snapshot(instance.clone(), group));
     }
     drop(instance);
     world.run(Duration::from_secs(1));
@@ -588,7 +595,7 @@ fn wal_retained_for_fallback_snapshot_is_bounded() {
     let mut world = one_with_a_row();
     let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
     let limit = 100 << 10;
-    instance.borrow_mut().config.limits.log_before_snapshot = limit;
+    instance.borrow_mut().env.config.limits.log_before_snapshot = limit;
     let segment = world.nodes[0].config.limits.wal_segment;
     let peak = generate_wal(&mut world, 300);
     assert!(peak > limit + 2 * segment, "the WAL never grew: {peak}");
@@ -617,7 +624,7 @@ const LOG_LIMIT: u64 = 100 << 10;
 fn one_with_long_wal_and_two_snapshots() -> World {
     let mut world = one_with_a_row();
     let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    instance.borrow_mut().config.limits.log_before_snapshot = LOG_LIMIT;
+    instance.borrow_mut().env.config.limits.log_before_snapshot = LOG_LIMIT;
     generate_wal(&mut world, 250);
     for group in [GroupId::RING, GroupId(1)] {
         assert_eq!(snapshot_paths(&world, group).len(), 2, "of {group}");
@@ -639,7 +646,7 @@ fn fallback_wal_is_retained_while_latest_snapshot_is_corrupt() {
     let before = snapshot_paths(&world, rows);
     flip_a_bit(&mut world, &before[1]);
     pull(&mut world, rows, 1);
-    assert_eq!(world.state(0, |s| s.monitor.collector.metrics.snapshots_unreadable), 1);
+    assert_eq!(world.state(0, |s| s.env.collector.metrics.snapshots_unreadable), 1);
     while world.usage(0).log_bytes <= 2 * fallback_wal_limit(&world) {
         generate_wal(&mut world, 1);
     }
@@ -667,7 +674,7 @@ fn fallback_wal_is_retained_while_latest_snapshot_is_corrupt() {
 fn fallback_wal_is_dropped_when_no_new_snapshot_can_be_written() {
     let mut world = one_with_long_wal_and_two_snapshots();
     world.nodes[0].fail_snapshot_create = true;
-    let written = |w: &World| w.state(0, |s| s.monitor.collector.metrics.snapshots_written);
+    let written = |w: &World| w.state(0, |s| s.env.collector.metrics.snapshots_written);
     let before = written(&world);
     let bound = fallback_wal_limit(&world);
     let mut log = world.usage(0).log_bytes;
@@ -695,7 +702,7 @@ fn restart_retains_wal_after_fallback_snapshot() {
         flip_a_bit(&mut world, &newest);
         restart(&mut world);
         assert_eq!(world.nodes[0].stopped, None, "{group}");
-        assert_eq!(world.state(0, |s| s.monitor.collector.metrics.snapshots_unreadable), 1);
+        assert_eq!(world.state(0, |s| s.env.collector.metrics.snapshots_unreadable), 1);
         world.connect(0, CONN);
         assert!(world.returns(0, CONN, "select count(*), sum(v) from t", "11"), "{group}");
     }
@@ -712,7 +719,11 @@ fn restart_skips_corrupt_snapshot_when_choosing_the_fallback() {
     for table in ["u", "w"] {
         let create = format!("create table {table} (id int primary key)");
         assert!(world.returns(0, CONN, &create, "CREATE TABLE"));
-        instance.borrow().spawner.spawn(create::create_snapshot(instance.clone(), GroupId::RING));
+        instance
+            .borrow()
+            .env
+            .spawner
+            .spawn(create::create_snapshot(instance.clone(), GroupId::RING));
         world.run(Duration::from_secs(1));
     }
     drop(instance);
@@ -724,7 +735,7 @@ fn restart_skips_corrupt_snapshot_when_choosing_the_fallback() {
     world.start(0);
     let is_marked = |s: &State| {
         let is_durable = |wal: &Wal| wal.durable() == wal.last_lsn();
-        s.monitor.collector.metrics.snapshots_written > 0
+        s.env.collector.metrics.snapshots_written > 0
             && s.replication.persistence.wal().is_some_and(is_durable)
     };
     while !world.state(0, is_marked) {
@@ -733,7 +744,7 @@ fn restart_skips_corrupt_snapshot_when_choosing_the_fallback() {
     let after = snapshot_paths(&world, rows);
     assert_eq!((after.len(), &after[..2]), (3, &before[..]), "{after:?}");
     restart(&mut world);
-    assert_eq!(world.state(0, |s| s.monitor.collector.metrics.snapshots_unreadable), 0);
+    assert_eq!(world.state(0, |s| s.env.collector.metrics.snapshots_unreadable), 0);
     assert!(world.usage(0).log_bytes >= log, "{} of {log}", world.usage(0).log_bytes);
     flip_a_bit(&mut world, &after[2]);
     restart(&mut world);
@@ -753,34 +764,39 @@ fn restart_follower_that_needs_snapshot() -> (World, usize, usize) {
     assert!(world.returns(leader, CONN, "insert into t values (1, 1)", "INSERT 0 1"));
     world.kill(follower);
     let instance = world.nodes[leader].instance.as_ref().unwrap().state.clone();
-    instance.borrow_mut().config.limits.log_before_snapshot = 1;
+    instance.borrow_mut().env.config.limits.log_before_snapshot = 1;
     for _ in 0..4 {
         assert!(world.returns(leader, CONN, "update t set v = v + 1", "UPDATE 1"));
         world.run(Duration::from_millis(200));
     }
-    instance.borrow_mut().config.limits.log_before_snapshot = 1 << 30;
+    instance.borrow_mut().env.config.limits.log_before_snapshot = 1 << 30;
     world.run(Duration::from_millis(200));
     world.start(follower);
     (world, leader, follower)
 }
 
 fn receivers(world: &World, leader: usize) -> usize {
-    world.state(leader, |s| s.shard.as_ref().unwrap().group.node().snapshot_receivers().count())
+    world.state(leader, |s| {
+        s.replicas.shard.as_ref().unwrap().group.node().snapshot_receivers().count()
+    })
 }
 
 /// Runs for `time` and returns whether the follower has reached the leader's applied index.
 fn catches_up_within(world: &mut World, leader: usize, follower: usize, time: Duration) -> bool {
     world.run(time);
-    let applied = |at: usize| world.state(at, |s| s.shard.as_ref().unwrap().applied);
+    let applied = |at: usize| world.state(at, |s| s.replicas.shard.as_ref().unwrap().applied);
     applied(follower) == applied(leader)
 }
 
 #[test]
 fn follower_catches_up_after_lost_snapshot_acknowledgment() {
     let (mut world, leader, follower) = restart_follower_that_needs_snapshot();
-    let snapshot = world.state(leader, |s| s.group(GroupId(1)).unwrap().node().snapshot().index);
+    let snapshot =
+        world.state(leader, |s| s.replicas.group(GroupId(1)).unwrap().node().snapshot().index);
     let has_installed = |world: &World| {
-        world.state(follower, |s| s.shard.as_ref().is_some_and(|shard| shard.applied >= snapshot))
+        world.state(follower, |s| {
+            s.replicas.shard.as_ref().is_some_and(|shard| shard.applied >= snapshot)
+        })
     };
     while !has_installed(&world) {
         world.run(Duration::from_micros(50));
@@ -875,7 +891,7 @@ fn final_chunk_from_another_member_does_not_end_a_transfer() {
     let (mut world, leader, follower) = three_with_lagging_follower();
     let (group, index) = (GroupId(1), latest_snapshot(&world, leader));
     let from = PeerAddr::new(world.nodes[3 - leader - follower].config.address.as_str());
-    let cluster = world.state(leader, State::cluster_tag);
+    let cluster = world.state(leader, |state| state.env.cluster_tag());
     world.start(follower);
     while !is_fetching(&world, follower) {
         world.run(Duration::from_micros(500));
@@ -891,6 +907,6 @@ fn final_chunk_from_another_member_does_not_end_a_transfer() {
         world.run(Duration::from_micros(500));
     }
     world.run(Duration::from_secs(1));
-    let hash = |at| world.state(at, |s| s.shard.as_ref().unwrap().state_hash());
+    let hash = |at| world.state(at, |s| s.replicas.shard.as_ref().unwrap().state_hash());
     assert_eq!(hash(follower), hash(leader));
 }

@@ -13,7 +13,7 @@ pub(super) fn load(world: &mut World, sets: usize) {
     for node in &mut world.nodes {
         node.config.limits.log_before_snapshot = LOG_LIMIT;
         node.config.limits.data_before_log_growth = LOG_LIMIT;
-        node.instance.as_ref().unwrap().state.borrow_mut().config = node.config.clone();
+        node.instance.as_ref().unwrap().state.borrow_mut().env.config = node.config.clone();
     }
     world.connect(0, CONN);
     let rows = ROWS * sets;
@@ -34,7 +34,7 @@ pub(super) fn update(world: &mut World, rows: usize) -> (usize, u64) {
         world.run(Duration::from_millis(40));
         assert!(world.received(0, CONN, "UPDATE 5"), "{:?}", world.response(0, CONN));
         world.state(0, |s| {
-            let node = s.shard.as_ref().unwrap().group.node();
+            let node = s.replicas.shard.as_ref().unwrap().group.node();
             snapshots.insert(node.snapshot().index);
             peak = peak.max(node.log_bytes() as u64);
         });
@@ -62,7 +62,7 @@ fn evict_entries_of(world: &mut World, follower: usize) {
     update(world, ROWS / 5);
     let instance = world.nodes[leader].instance.as_ref().unwrap().state.clone();
     let state = &mut *instance.borrow_mut();
-    let group = state.group_mut(GroupId(1)).unwrap();
+    let group = state.replicas.group_mut(GroupId(1)).unwrap();
     // A leader does the same if its WAL is unreadable.
     group.retain_in_wal(group.last_index());
     assert!(group.node().log_start() > group.node().snapshot().index, "nothing was evicted");
@@ -77,7 +77,8 @@ fn follower_catches_up_after_its_entries_were_evicted() {
     evict_entries_of(&mut world, follower);
     world.start(follower);
     world.run(Duration::from_secs(5));
-    let applied = |world: &World, at| world.state(at, |s| s.shard.as_ref().unwrap().applied);
+    let applied =
+        |world: &World, at| world.state(at, |s| s.replicas.shard.as_ref().unwrap().applied);
     assert_eq!(applied(&world, follower), applied(&world, leader));
     world.check_stores();
     (0..3).for_each(|at| world.kill(at));
@@ -104,7 +105,8 @@ fn lagging_follower_restores_the_quorum_during_a_large_commit() {
         let insert = "insert into large select generate_series(1, 400)";
         world.expect(leader, CONN, &[("begin", "BEGIN"), (insert, "INSERT 0 400")]);
 
-        let applied = |world: &World| world.state(leader, |s| s.shard.as_ref().unwrap().applied.0);
+        let applied =
+            |world: &World| world.state(leader, |s| s.replicas.shard.as_ref().unwrap().applied.0);
         let last = applied(&world) + committed_entries;
         world.turn_time = MS;
         world.query(leader, CONN, "commit");
@@ -113,7 +115,10 @@ fn lagging_follower_restores_the_quorum_during_a_large_commit() {
         }
         world.kill(lost);
         world.run(Duration::from_millis(100));
-        assert!(world.state(leader, |s| s.shard.as_ref().unwrap().store.has_intents()), "{case}");
+        assert!(
+            world.state(leader, |s| s.replicas.shard.as_ref().unwrap().store.has_intents()),
+            "{case}"
+        );
 
         world.start(lagging);
         world.run(Duration::from_secs(10));

@@ -12,7 +12,7 @@ fn one_with_low_spill_threshold() -> World {
     world.add(1);
     world.run(Duration::from_secs(2));
     let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    instance.borrow_mut().config.limits.spill_from = 100_000;
+    instance.borrow_mut().env.config.limits.spill_from = 100_000;
     for conn in [LONG, SHORT] {
         world.connect(0, conn);
     }
@@ -97,11 +97,11 @@ fn reduced_slice_size_adds_no_pause_to_spill_io() {
 
     let mut world = one_with_low_spill_threshold();
     let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    instance.borrow_mut().config.limits.spill_from = 2_000;
+    instance.borrow_mut().env.config.limits.spill_from = 2_000;
     // The rows fit in one slice, so the statement yields only for I/O.
     let sort = "explain analyze select g from generate_series(1, 200) g order by -g";
     let [full, reduced] = [SLICE_ROWS, SLICE_ROWS - 1].map(|slice_rows| {
-        instance.borrow_mut().config.limits.slice_rows = slice_rows;
+        instance.borrow_mut().env.config.limits.slice_rows = slice_rows;
         let started = world.now;
         world.expect(0, LONG, &[(sort, "external merge")]);
         Duration::from_nanos(world.response(0, LONG).unwrap().1 - started)

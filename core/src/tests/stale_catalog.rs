@@ -13,7 +13,7 @@ fn leader_without_catalog_transfers_leadership() {
         let instance = instance.clone();
         async move { crate::membership::readiness::transfer_to_current_replica(&instance, None).await }
     };
-    instance.borrow().spawner.spawn(task);
+    instance.borrow().env.spawner.spawn(task);
     world.run(Duration::from_millis(200));
     let leaders = world.leaders(GroupId(1));
     assert!(leaders.len() == 1 && leaders != [leader], "{leaders:?}");
@@ -29,13 +29,13 @@ fn cluster_with_stale_catalogs(count: u8, stale: usize) -> (World, usize, usize)
         if let [leader] = world.leaders(group)[..]
             && leader != to
         {
-            let id = world.state(to, |s| s.instance_id());
+            let id = world.state(to, |s| s.env.instance_id());
             let instance = world.nodes[leader].instance.as_ref().unwrap().state.clone();
             let state = &mut *instance.borrow_mut();
             let group = if group == GroupId::RING {
-                &mut state.ring.as_mut().unwrap().group
+                &mut state.replicas.ring.as_mut().unwrap().group
             } else {
-                &mut state.shard.as_mut().unwrap().group
+                &mut state.replicas.shard.as_mut().unwrap().group
             };
             group.transfer_leader(id);
         }
@@ -81,7 +81,8 @@ fn leadership_is_not_transferred_to_another_stale_replica() {
     let (mut world, set_leader, ring_leader) = cluster_with_stale_catalogs(5, 2);
     for node in 0..5 {
         let [voters, votes] = [GroupId::RING, GroupId(1)].map(|group| {
-            world.state(node, |s| s.group(group).map_or(0, |g| g.membership().voters.len()))
+            world
+                .state(node, |s| s.replicas.group(group).map_or(0, |g| g.membership().voters.len()))
         });
         assert_eq!((voters, votes), (5, 5));
     }

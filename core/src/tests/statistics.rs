@@ -131,7 +131,7 @@ fn explain_and_the_cluster_page_show_the_placement() {
         ],
     );
     let page = world.state(0, |state| {
-        let ring = &state.ring.as_ref().unwrap().state;
+        let ring = &state.replicas.ring.as_ref().unwrap().state;
         basalt_cluster::admin::activity_json(&Default::default(), ring, 0)
     });
     for (table, placement) in [

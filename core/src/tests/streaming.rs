@@ -76,7 +76,8 @@ fn total(world: &World, count: impl Fn(&State) -> u64) -> u64 {
 /// Calls `run` and asserts that the cluster examines less than half of the table meanwhile.
 #[track_caller]
 fn assert_reads_part(world: &mut World, run: impl FnOnce(&mut World)) {
-    let count = |world: &World| total(world, |s| s.shard.as_ref().unwrap().load.examined());
+    let count =
+        |world: &World| total(world, |s| s.replicas.shard.as_ref().unwrap().load.examined());
     let before = count(world);
     run(world);
     let examined = count(world) - before;
@@ -101,7 +102,7 @@ fn resume(world: &mut World, text: &str) {
 
 fn assert_nothing_held(world: &mut World) {
     world.run(Duration::from_secs(1));
-    let memory = |s: &State| s.budgets.statement_bytes();
+    let memory = |s: &State| s.memory.budgets.statement_bytes();
     assert_eq!((total(world, |s| memory(s) as u64), temporary_files(world)), (0, 0));
     assert_eq!(total(world, |s| (s.rpc.streams.count() + s.rpc.inflight.len()) as u64), 0);
 }
@@ -135,7 +136,7 @@ fn waiting_query_runs_to_its_end_if_it_retains_too_many_versions() {
     let mut world = one_instance();
     stall(&mut world);
     world.expect(0, OTHER, &[("update t set v = 1", "UPDATE"); 6]);
-    assert!(world.state(0, |s| s.budgets.statement_bytes()) > 0);
+    assert!(world.state(0, |s| s.memory.budgets.statement_bytes()) > 0);
     world.expect(0, OTHER, &[("truncate t", "TRUNCATE")]);
     resume(&mut world, COMPLETE);
     assert!(!world.received(0, READER, "v1"));

@@ -70,7 +70,7 @@ fn fibers(world: &World, at: usize) -> usize {
 /// Returns the number of messages that three instances receive while `sql` runs on the first.
 fn count_messages(world: &mut World, sql: &str, expected: &str) -> u64 {
     let total = |world: &World| -> u64 {
-        let received = |state: &State| state.monitor.collector.metrics.messages_received;
+        let received = |state: &State| state.env.collector.metrics.messages_received;
         (0..3).map(|at| world.state(at, received)).sum()
     };
     let before = total(world);

@@ -40,9 +40,9 @@ fn three_tiers() -> World {
 /// Returns the number of rows of `table` that each node stores.
 fn stored_rows(world: &World, table: &str) -> Vec<usize> {
     let count = |state: &State| {
-        let catalog = &state.ring.as_ref().unwrap().state.catalog;
+        let catalog = &state.replicas.ring.as_ref().unwrap().state.catalog;
         let table = catalog.tables.iter().find(|known| known.name == table).unwrap();
-        let store = &state.shard.as_ref().unwrap().store;
+        let store = &state.replicas.shard.as_ref().unwrap().store;
         let rows = |bucket| store.scan(table.id, bucket, ALL_KEYS, Timestamp::MAX).count();
         table.buckets().ids().chain([BucketId::GLOBAL]).map(rows).sum()
     };
@@ -52,7 +52,8 @@ fn stored_rows(world: &World, table: &str) -> Vec<usize> {
 #[test]
 fn rows_are_stored_only_in_their_tier_and_can_move_to_another() {
     let mut world = three_tiers();
-    let owned: Vec<_> = (0..5).map(|at| world.state(at, State::owned_bucket_count)).collect();
+    let owned: Vec<_> =
+        (0..5).map(|at| world.state(at, |state| state.replicas.owned_bucket_count())).collect();
     assert_eq!(owned, [30, 30, 25, 25, 0]);
     let in_tiers = |world: &World, table| {
         let rows = stored_rows(world, table);
@@ -221,7 +222,7 @@ fn unusable_tiers_and_contradictory_definitions_are_refused() {
     restart(&mut world, "hot", r#"{"hot": {"bucket_count": 61}}"#);
     assert!(refusal(&world, 0).contains("but has bucket_count 60"));
     restart(&mut world, "hot", r#"{"warm": {}}"#);
-    assert_eq!(world.state(0, |s| s.ring.as_ref().unwrap().state.tiers.len()), 4);
+    assert_eq!(world.state(0, |s| s.replicas.ring.as_ref().unwrap().state.tiers.len()), 4);
 }
 
 #[test]
@@ -239,7 +240,7 @@ fn rebalancing_is_paused_for_one_tier() {
     world.add_in_tier("hot", "{}", "a");
     let owned = |world: &mut World| {
         world.run(Duration::from_secs(3));
-        [0, 1, 2, 3].map(|at| world.state(at, State::owned_bucket_count))
+        [0, 1, 2, 3].map(|at| world.state(at, |state| state.replicas.owned_bucket_count()))
     };
     assert_eq!(owned(&mut world), [30, 50, 0, 30]);
     world.expect(
@@ -311,7 +312,7 @@ fn sole_fragment_sees_a_commit_that_arrives_while_it_runs() {
     );
     // After a schema change, all statements of a transaction are distributed.
     world.expect(1, CONN, &[("BEGIN; CREATE VIEW one AS SELECT 1 AS n", "CREATE VIEW")]);
-    world.nodes[1].instance.as_ref().unwrap().state.borrow_mut().config.limits.slice_rows = 500;
+    world.nodes[1].instance.as_ref().unwrap().state.borrow_mut().env.config.limits.slice_rows = 500;
     world.query(0, CONN, "COMMIT");
     // The prepare request is on its way, so only the outcome is delayed.
     world.run(Duration::from_micros(500));
@@ -320,7 +321,7 @@ fn sole_fragment_sees_a_commit_that_arrives_while_it_runs() {
     assert!(world.received(0, CONN, "COMMIT"), "{:?}", world.response(0, CONN));
     world.query(1, CONN, "SELECT 'total ' || sum(amount) FROM events");
     world.run(Duration::from_millis(10));
-    assert!(world.state(1, |s| s.shard.as_ref().unwrap().ledger.has_prepared()));
+    assert!(world.state(1, |s| s.replicas.shard.as_ref().unwrap().ledger.has_prepared()));
     world.deliver_delayed();
     world.run(Duration::from_secs(5));
     assert!(world.received(1, CONN, "total 7"), "{:?}", world.response(1, CONN));
@@ -350,7 +351,7 @@ fn replica_set_that_joins_during_a_rewrite_indexes_the_new_column_type() {
         assert!(world.usage(joined).unowned_rows > 0);
         world.expect(0, CONN, &[(commit, "COMMIT")]);
         world.run(Duration::from_secs(4));
-        assert_eq!(world.state(joined, State::owned_bucket_count), 25);
+        assert_eq!(world.state(joined, |state| state.replicas.owned_bucket_count()), 25);
         let count = "SELECT 'n ' || count(*) FROM events WHERE amount BETWEEN 1 AND 100";
         world.expect(0, CONN, &[(count, "n 100")]);
         world.check_stores();

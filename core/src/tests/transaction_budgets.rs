@@ -117,7 +117,7 @@ impl World {
     /// one has been answered. None may fail.
     pub(super) fn cost_of(&mut self, at: usize, requests: Vec<Vec<u8>>) -> Cost {
         let entries = |world: &World| -> u64 {
-            let last = |state: &State| state.shard.as_ref().unwrap().group.last_index().0;
+            let last = |state: &State| state.replicas.shard.as_ref().unwrap().group.last_index().0;
             (0..world.nodes.len()).map(|at| world.state(at, last)).sum()
         };
         for node in &mut self.nodes {

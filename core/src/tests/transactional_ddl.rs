@@ -22,7 +22,10 @@ fn assert_no_leftovers(world: &mut World) {
     for at in 0..3 {
         let usage = world.usage(at);
         assert_eq!((usage.transactions, usage.locked_rows, usage.schema_lag), (0, 0, 0), "at {at}");
-        assert!(world.state(at, |s| s.shard.as_ref().unwrap().drafts().is_empty()), "at {at}");
+        assert!(
+            world.state(at, |s| s.replicas.shard.as_ref().unwrap().drafts().is_empty()),
+            "at {at}"
+        );
     }
     world.check_stores();
 }

@@ -267,11 +267,11 @@ fn old_transaction_is_aborted_under_memory_pressure() {
          b: insert into t select n, n from generate_series(10, 10100) as g (n) => INSERT",
     );
     let instance = world.nodes[at[0]].instance.as_ref().unwrap().state.clone();
-    let superseded = || instance.borrow().shard.as_ref().unwrap().store.superseded();
+    let superseded = || instance.borrow().replicas.shard.as_ref().unwrap().store.superseded();
     run_script(&mut world, at, "a: select count(*) from t where id < 10 => 3");
     assert!(superseded() > 10_000, "versions should be retained while memory suffices");
-    let bytes = instance.borrow().shard.as_ref().unwrap().store.bytes();
-    instance.borrow_mut().config.limits.memory = bytes * 10 / 8;
+    let bytes = instance.borrow().replicas.shard.as_ref().unwrap().store.bytes();
+    instance.borrow_mut().env.config.limits.memory = bytes * 10 / 8;
     world.run(Duration::from_secs(1));
     assert_eq!(superseded(), 0);
     run_script(&mut world, at, "a: select 1 from t => 40001\n a: rollback => ROLLBACK");
@@ -363,10 +363,10 @@ fn blocked_commit_can_be_canceled() {
     );
     let leader = world.nodes[at[2]].instance.as_ref().unwrap().state.clone();
     let tables = world.state(at[2], |s| {
-        let tables = s.shard.as_ref().unwrap().store.tables();
+        let tables = s.replicas.shard.as_ref().unwrap().store.tables();
         Rc::new(tables.map(|table| table.id).collect::<BTreeSet<_>>())
     });
-    leader.borrow_mut().current_leader_state_mut().unwrap().large_commit_lock =
+    leader.borrow_mut().replicas.current_leader_state_mut().unwrap().large_commit_lock =
         LockedTables(Rc::downgrade(&tables));
     run_script(&mut world, at, "a: commit => ...\n a => statement timeout");
     drop(tables);

@@ -19,7 +19,7 @@ fn restart_with(world: &mut World, at: usize, formats: FormatRange) {
 
 /// Delivers `body` from an operator's command to node `at`, and returns the reply.
 pub(super) fn command(world: &mut World, at: usize, body: Body) -> Body {
-    let msg = Msg::new(world.state(at, State::cluster_tag), body);
+    let msg = Msg::new(world.state(at, |state| state.env.cluster_tag()), body);
     let event = Event::Peer { from: PeerAddr::new("operator"), msg };
     world.push(at, 0, NodeInput::Event(Box::new(event)));
     for _ in 0..30 {
@@ -40,7 +40,9 @@ fn finalize(world: &mut World) -> Result<String, String> {
 
 /// Returns the formats of the ring and of the replica set on node `at`.
 fn formats(world: &World, at: usize) -> (u8, u8) {
-    world.state(at, |s| (s.cluster_format().0, s.shard.as_ref().unwrap().applied_format().0))
+    world.state(at, |s| {
+        (s.replicas.cluster_format().0, s.replicas.shard.as_ref().unwrap().applied_format().0)
+    })
 }
 
 fn refusal(world: &World, at: usize) -> &str {
@@ -111,7 +113,10 @@ fn old_release_that_missed_the_finalization_stops_and_loses_nothing() {
         restart_with(&mut world, 2, OLD);
         assert!(refusal(&world, 2).contains("too old"));
         restart_with(&mut world, 2, NEW);
-        assert_eq!((formats(&world, 2), world.state(2, State::instance_id).0), ((3, 3), 3));
+        assert_eq!(
+            (formats(&world, 2), world.state(2, |state| state.env.instance_id()).0),
+            ((3, 3), 3)
+        );
         world.connect(2, CONN);
         assert!(world.returns(2, CONN, "select v from t", "kept"));
     }

@@ -42,7 +42,7 @@ fn altered_row(store: &Store) -> RowWrite {
 /// Alters a row on node `at`, bypassing the log. Returns its bucket.
 fn alter_row(world: &World, at: usize) -> BucketId {
     let state = &mut *world.nodes[at].instance.as_ref().unwrap().state.borrow_mut();
-    let shard = state.shard.as_mut().unwrap();
+    let shard = state.replicas.shard.as_mut().unwrap();
     let altered = altered_row(&shard.store);
     shard.store.apply(shard.applied, shard.applied_at, std::slice::from_ref(&altered));
     altered.bucket
@@ -55,8 +55,9 @@ fn verify_names_the_replica_with_an_altered_row_and_the_repair() {
     world.expect(0, A, &[("create table later as select 1", "SELECT 1")]);
     world.run(Duration::from_secs(1));
     let bucket = alter_row(&world, 2);
-    let name =
-        world.state(2, |s| s.ring.as_ref().unwrap().state.instances[&s.instance_id()].name.clone());
+    let name = world.state(2, |s| {
+        s.replicas.ring.as_ref().unwrap().state.instances[&s.env.instance_id()].name.clone()
+    });
     let expected = format!(
         "verification found damaged data:\n  The rows in bucket {} of table public.t differ from \
          the majority's on {name}. To repair that, stop {name}, and start it with an empty data \
@@ -67,7 +68,7 @@ fn verify_names_the_replica_with_an_altered_row_and_the_repair() {
 
     world.expect(0, A, &[("alter system set scrub_interval = 2", "ALTER SYSTEM")]);
     world.run(Duration::from_secs(10));
-    let problems = |at| world.state(at, |s| s.monitor.collector.metrics.scrub_problems);
+    let problems = |at| world.state(at, |s| s.env.collector.metrics.scrub_problems);
     assert!((0..3).any(|at| problems(at) > 0));
 }
 
@@ -113,7 +114,7 @@ fn an_index_without_the_entry_of_a_row_is_found() {
     let world = with_table("");
     let mut incomplete = Vec::new();
     world.state(0, |state| {
-        let store = &state.shard.as_ref().unwrap().store;
+        let store = &state.replicas.shard.as_ref().unwrap().store;
         let row = altered_row(store);
         crate::verify::replica::check_indexes(store, &row, Timestamp::MAX, &mut incomplete)
     });
@@ -123,7 +124,7 @@ fn an_index_without_the_entry_of_a_row_is_found() {
 /// Deletes a row of the table `t`, or an entry of its global index, on node `at` without the log.
 fn delete_row(world: &World, at: usize, is_entry: bool) {
     let state = &mut *world.nodes[at].instance.as_ref().unwrap().state.borrow_mut();
-    let shard = state.shard.as_mut().unwrap();
+    let shard = state.replicas.shard.as_mut().unwrap();
     let is_wanted =
         |table: &&TableRef| table.name == "t" && table.indexed_table().is_some() == is_entry;
     let table = shard.store.tables().find(is_wanted).unwrap().id;

@@ -10,7 +10,7 @@ use basalt_exec::constraint_locks::REMOVED_KEYS;
 use basalt_plan::{ColumnSet, RowLock};
 use basalt_session::Interrupt;
 use basalt_shard::row_locks::{LockRequest, Locker, bucket_of, write_locks};
-use basalt_shard::transactions::{read_conflict, transaction_lost};
+use basalt_shard::transactions::{Transactions, read_conflict, transaction_lost};
 use basalt_shard::txn::ReadSet;
 use basalt_storage::inline_key::Key;
 use basalt_types::lock_tag::TableLockMode;
@@ -19,11 +19,13 @@ use bytes::Bytes;
 
 use super::apply_batches::batches;
 use super::commit::roll_back_in_slices;
+use super::freeze::note_delayed_writer;
 use super::lock_wait::{LockAcquirer, LockConflict};
 use super::message::{ApplyBatch, OnLockConflict, RowLocator, WaitingSession};
 use super::write_admission::WriteDelay;
 use crate::cold::spill::wait_until_spilled;
 use crate::query::distributed::held_writes::HeldWrites;
+use crate::replicas::Replicas;
 use crate::rpc::message::ResponseKind;
 use crate::state::{InstanceHandle, State};
 
@@ -51,7 +53,7 @@ pub async fn apply(
     }
     if !batch.writes.is_empty() {
         wait_until_spilled(instance, progress.id, interrupt).await?;
-        instance.borrow().redirect_to_draft_storage(progress.id, &mut batch.writes);
+        redirect_to_draft_storage(&instance.borrow().transactions, progress.id, &mut batch.writes);
     }
     let waiter = match on_conflict {
         OnLockConflict::Wait(waiter) => waiter,
@@ -109,7 +111,7 @@ pub async fn apply_held(
         .into_iter()
         .filter(|(_, bucket, _)| *bucket != REMOVED_KEYS || checks_removed_keys)
         .map(|(table, bucket, key)| (table, (bucket, Bytes::from(key))));
-    let entry_rows = instance.borrow().config.limits.entry_rows;
+    let entry_rows = instance.borrow().env.config.limits.entry_rows;
     for batch in batches(locks, RowLock::KeyShare, writes, entry_rows) {
         apply(instance, progress, batch, OnLockConflict::Wait(waiter), interrupt).await?;
     }
@@ -120,6 +122,51 @@ pub async fn apply_held(
 pub fn lock_requests(rows: &[RowLocator], mode: RowLock) -> Vec<LockRequest> {
     let keys = rows.iter().map(|(table, (bucket, key))| (*table, *bucket, Key::new(key)));
     keys.map(|key| LockRequest::new(key, mode)).collect()
+}
+
+/// Redirects the writes of the transaction `id` to the private storage of the tables that it
+/// has truncated or rewritten.
+fn redirect_to_draft_storage(
+    transactions: &Transactions,
+    id: TransactionId,
+    writes: &mut [RowWrite],
+) {
+    for write in writes {
+        if let Some(stored) = transactions.draft_definition(id, write.table) {
+            write.table = stored.id;
+        }
+    }
+}
+
+/// Returns whether the row of `write` was encoded with the definition under which the
+/// transaction `id` uses its table on this leader. The coordinator's catalog may be stale.
+fn has_current_version(
+    replicas: &Replicas,
+    transactions: &Transactions,
+    id: TransactionId,
+    write: &RowWrite,
+) -> bool {
+    let Some(row) = &write.row else { return true };
+    let own = transactions.writes_of(id).and_then(|own| own.table(write.table));
+    let table = own.or_else(|| replicas.shard.as_ref()?.store.table(write.table));
+    table.is_some_and(|table| row::schema_version(row) == Some(table.version.0 as u16))
+}
+
+/// Returns whether the transaction `id` could lock `row` now: no other transaction holds a
+/// conflicting lock or has prepared a write to it.
+pub fn is_row_available(
+    replicas: &Replicas,
+    transactions: &Transactions,
+    row: &LockRequest,
+    id: TransactionId,
+) -> bool {
+    let (table, bucket, key) = &row.key;
+    let is_prepared = replicas.shard.as_ref().is_some_and(|shard| {
+        let key = Bytes::copy_from_slice(key.as_slice());
+        let write = RowWrite { table: *table, bucket: *bucket, key, row: None };
+        shard.ledger.conflicting_writer(&[write], Some(id)).is_some()
+    });
+    !is_prepared && transactions.locks.first_conflict([row.clone()], Some(id)).is_none()
 }
 
 impl State {
@@ -144,7 +191,11 @@ impl State {
         locks: &[LockRequest],
         batch: &ApplyBatch,
     ) -> SqlResult<Option<LockConflict>> {
-        if self.shard.as_ref().is_some_and(|shard| shard.ledger.transaction(progress.id).is_some())
+        if self
+            .replicas
+            .shard
+            .as_ref()
+            .is_some_and(|shard| shard.ledger.transaction(progress.id).is_some())
         {
             // The batch came with a `Prepare`, which an earlier leader has already executed.
             return Ok(None);
@@ -160,25 +211,6 @@ impl State {
         self.try_buffer_writes(progress, batch.part, batch.is_last, &batch.writes)
     }
 
-    /// Redirects the writes of the transaction `id` to the private storage of the tables that it
-    /// has truncated or rewritten.
-    fn redirect_to_draft_storage(&self, id: TransactionId, writes: &mut [RowWrite]) {
-        for write in writes {
-            if let Some(stored) = self.transactions.draft_definition(id, write.table) {
-                write.table = stored.id;
-            }
-        }
-    }
-
-    /// Returns whether the row of `write` was encoded with the definition under which the
-    /// transaction `id` uses its table on this leader. The coordinator's catalog may be stale.
-    fn has_current_version(&self, id: TransactionId, write: &RowWrite) -> bool {
-        let Some(row) = &write.row else { return true };
-        let own = self.transactions.writes_of(id).and_then(|own| own.table(write.table));
-        let table = own.or_else(|| self.shard.as_ref()?.store.table(write.table));
-        table.is_some_and(|table| row::schema_version(row) == Some(table.version.0 as u16))
-    }
-
     /// Buffers one batch of a statement's writes in its transaction. Returns the conflict instead
     /// if the batch must wait.
     fn try_buffer_writes(
@@ -190,10 +222,10 @@ impl State {
     ) -> SqlResult<Option<LockConflict>> {
         let tables: BTreeSet<TableId> = writes.iter().map(|write| write.table).collect();
         let uses = tables.iter().map(|table| (*table, TableLockMode::RowExclusive));
-        if let Some((used, _)) = self.blocked_table(Some(progress.id), uses) {
+        if let Some((used, _)) = self.admission().blocked_table(Some(progress.id), uses) {
             return Ok(Some(LockConflict::TableLock(used)));
         }
-        let store = &self.shard.as_ref().ok_or_else(transaction_lost)?.store;
+        let store = &self.replicas.shard.as_ref().ok_or_else(transaction_lost)?.store;
         let rows: Vec<_> = writes.iter().flat_map(|write| write_locks(store, write)).collect();
         if batch_number == 0 {
             self.begin_statement(progress, tables.iter().copied())?;
@@ -203,12 +235,14 @@ impl State {
         if let Some(conflict) = self.find_conflict(progress, &tables, &rows)? {
             return Ok(Some(conflict));
         }
-        let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
+        let shard = self.replicas.shard.as_ref().ok_or_else(transaction_lost)?;
         let is_redefined = |table: &TableId| {
             self.transactions.is_redefined_during_attempt(&shard.store, progress.id, *table)
         };
         if tables.iter().any(is_redefined)
-            || !writes.iter().all(|w| self.has_current_version(progress.id, w))
+            || !writes
+                .iter()
+                .all(|w| has_current_version(&self.replicas, &self.transactions, progress.id, w))
         {
             basalt_runtime::sometimes!("transaction: write uses a stale table definition");
             return Err(SqlError::table_changed());
@@ -217,8 +251,8 @@ impl State {
             return Ok(Some(LockConflict::Prepared(id)));
         }
         self.check_valid(progress)?;
-        self.check_disk_space(writes)?;
-        self.charge_rows(WRITE_COST_ROWS * writes.len());
+        self.disk_space.check(&self.env, &self.replicas, writes)?;
+        self.env.charge_rows(WRITE_COST_ROWS * writes.len());
         tables.iter().for_each(|table| self.query.sequences.get_mut().forget(*table));
         let (transactions, shard) = self.transactions_and_shard()?;
         transactions.record_batch(shard, &progress, batch_number, writes)?;
@@ -241,7 +275,7 @@ impl State {
             return Ok(Some(conflict));
         }
         self.check_valid(progress)?;
-        self.charge_rows(rows.len());
+        self.env.charge_rows(rows.len());
         let (transactions, shard) = self.transactions_and_shard()?;
         transactions.lock(progress, rows.iter().cloned());
         // An empty batch accounts for the memory of the locks.
@@ -257,7 +291,7 @@ impl State {
     ) -> SqlResult<Result<Vec<bool>, LockConflict>> {
         let tables: BTreeSet<TableId> = rows.iter().map(|row| row.key.0).collect();
         self.begin_statement(progress, tables.iter().copied())?;
-        let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
+        let shard = self.replicas.shard.as_ref().ok_or_else(transaction_lost)?;
         if !rows.iter().all(|row| shard.ledger.owns(row.key.1)) {
             return Err(SqlError::bucket_not_owned());
         }
@@ -265,10 +299,10 @@ impl State {
             return Ok(Err(conflict));
         }
         self.check_valid(progress)?;
-        self.charge_rows(rows.len());
+        self.env.charge_rows(rows.len());
         let (mut locked, mut reads) = (Vec::with_capacity(rows.len()), ReadSet::default());
         for row in rows {
-            let is_free = self.is_row_available(row, progress.id);
+            let is_free = is_row_available(&self.replicas, &self.transactions, row, progress.id);
             if is_free {
                 let (table, bucket, key) = &row.key;
                 // Others may still update a row that is locked `FOR KEY SHARE`.
@@ -284,18 +318,6 @@ impl State {
         Ok(Ok(locked))
     }
 
-    /// Returns whether the transaction `id` could lock `row` now: no other transaction holds a
-    /// conflicting lock or has prepared a write to it.
-    pub fn is_row_available(&self, row: &LockRequest, id: TransactionId) -> bool {
-        let (table, bucket, key) = &row.key;
-        let is_prepared = self.shard.as_ref().is_some_and(|shard| {
-            let key = Bytes::copy_from_slice(key.as_slice());
-            let write = RowWrite { table: *table, bucket: *bucket, key, row: None };
-            shard.ledger.conflicting_writer(&[write], Some(id)).is_some()
-        });
-        !is_prepared && self.transactions.locks.first_conflict([row.clone()], Some(id)).is_none()
-    }
-
     /// Returns the conflict that prevents a transaction from locking `rows` in `tables`, if any.
     /// Fails if a row's bucket is not owned by this replica set.
     fn find_conflict(
@@ -304,21 +326,21 @@ impl State {
         tables: &BTreeSet<TableId>,
         rows: &[LockRequest],
     ) -> SqlResult<Option<LockConflict>> {
-        let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
+        let shard = self.replicas.shard.as_ref().ok_or_else(transaction_lost)?;
         if !rows.iter().filter_map(|row| bucket_of(&row.key)).all(|at| shard.ledger.owns(at)) {
             return Err(SqlError::bucket_not_owned());
         }
         let uses = tables.iter().map(|table| (*table, TableLockMode::RowShare));
-        if let Some((used, _)) = self.blocked_table(Some(progress.id), uses) {
+        if let Some((used, _)) = self.admission().blocked_table(Some(progress.id), uses) {
             return Ok(Some(LockConflict::TableLock(used)));
         }
         if let Some(row) = self.transactions.first_blocked(progress, rows.iter().cloned()) {
             return Ok(Some(LockConflict::Row(row)));
         }
         let tables: Vec<TableId> = tables.iter().copied().collect();
-        let delay = self.write_delay_for_tables(&tables);
+        let delay = self.admission().write_delay_for_tables(&tables);
         if delay == Some(WriteDelay::GlobalSnapshot) {
-            self.note_delayed_writer();
+            note_delayed_writer(&self.env, &mut self.replicas);
         }
         // A transaction that holds row locks bypasses exclusive statements, because they may be
         // waiting for it.

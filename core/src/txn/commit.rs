@@ -26,13 +26,18 @@ use basalt_session::{
 use basalt_shard::transactions::{IDLE_PROBE_INTERVAL, transaction_lost};
 use basalt_shard::txn::receipts::Receipt;
 
-use super::large_commit::{LargeCommitError, lock_and_collect_writes};
+use super::definitions::validate_definitions;
+use super::large_commit::{
+    LargeCommitError, commit_intents, lock_and_collect_writes, prepare_intents,
+};
 use super::unsent_writes::UnsentWrites;
 use super::write_admission::{self, WriteDelay};
 use super::{coordinator, deferred_fk, forwarded_write};
 use crate::errors::{failed, no_leader, outcome_unknown};
 use crate::follower;
 use crate::query::shared_resources::WaitReason;
+use crate::replicas::Replicas;
+use crate::replication::local_shard::commit_barrier_at;
 use crate::rpc::client;
 use crate::rpc::message::{RequestKind, ResponseKind, ShardRequest};
 use crate::rpc::pending_requests::RpcOutcome;
@@ -73,7 +78,7 @@ pub fn try_commit(instance: &InstanceHandle, transaction: &Transaction) -> FastP
     let is_distributed = transaction.participant_count() > 1 && !has_only_read(transaction);
     if is_distributed
         || transaction.has_deferred_checks()
-        || !instance.borrow().has_current_definitions(transaction)
+        || !has_current_definitions(&instance.borrow().replicas, transaction)
     {
         return FastPathResult::MustWait;
     }
@@ -82,13 +87,15 @@ pub fn try_commit(instance: &InstanceHandle, transaction: &Transaction) -> FastP
         return FastPathResult::Done(Outcome { result: committed(), barrier: None });
     };
     let state = &mut *instance.borrow_mut();
-    if group != state.own_group() || state.transactions.has_unfinished_rollback(transaction.id()) {
+    if group != state.replicas.own_group()
+        || state.transactions.has_unfinished_rollback(transaction.id())
+    {
         return FastPathResult::MustWait;
     }
     let progress = transaction.progress(group);
-    let may_commit = state.is_shard_leader() && !state.is_log_full();
+    let may_commit = state.is_shard_leader() && !state.admission().is_log_full();
     let is_large = state.transactions.is_large(progress.id);
-    if !may_commit || is_large || state.is_commit_delayed(progress.id) {
+    if !may_commit || is_large || state.admission().is_commit_delayed(progress.id) {
         return FastPathResult::MustWait;
     }
     notify_rollback(instance, state, transaction, transaction.bystanders());
@@ -106,7 +113,7 @@ pub async fn commit_durably(
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
     let outcome = Box::pin(commit(instance, transaction, interrupt)).await;
-    let spawner = instance.borrow().spawner.clone();
+    let spawner = instance.borrow().env.spawner.clone();
     let barrier = match &outcome.barrier {
         Some(barrier) => barrier.resolved(&spawner).await,
         None => BarrierState::Open,
@@ -162,7 +169,7 @@ async fn route_commit(
     if let Some(outcome) = done {
         return outcome;
     }
-    let check = |state: &State| state.validate_definitions(transaction);
+    let check = |state: &State| validate_definitions(&state.replicas, transaction);
     let done =
         coordinator::commit(instance, transaction, &UnsentWrites::default(), &check, interrupt)
             .await;
@@ -183,29 +190,29 @@ async fn commit_in_one_phase(
         Some(failed(error))
     };
     notify_rollback(instance, &instance.borrow(), transaction, transaction.bystanders());
-    let deadline = instance.borrow().leader_wait_deadline();
+    let deadline = instance.borrow().env.leader_wait_deadline();
     loop {
         if let Err(error) = interrupt.check() {
             return abort(error);
         }
-        if instance.borrow().is_commit_delayed(progress.id) {
-            let checked = instance.borrow().check_blocker_in_doubt(deadline);
+        if instance.borrow().admission().is_commit_delayed(progress.id) {
+            let checked = instance.borrow().admission().check_blocker_in_doubt(deadline);
             if let Err(error) = checked {
                 return abort(error);
             }
             write_admission::pause(instance).await;
             continue;
         }
-        let validated = instance.borrow().validate_definitions(transaction);
+        let validated = validate_definitions(&instance.borrow().replicas, transaction);
         let catalog = match validated {
-            Ok(catalog) if !instance.borrow().has_newer_catalog(catalog) => catalog,
+            Ok(catalog) if !instance.borrow().replicas.has_newer_catalog(catalog) => catalog,
             Ok(_) => return None,
             Err(error) => return abort(error),
         };
         let (leads, is_full, is_late) = {
             let state = instance.borrow();
-            let leads = state.is_shard_leader() && state.own_group() == group;
-            (leads, state.is_log_full(), state.now.mono >= deadline)
+            let leads = state.is_shard_leader() && state.replicas.own_group() == group;
+            (leads, state.admission().is_log_full(), state.env.now.mono >= deadline)
         };
         match (leads, is_full) {
             (true, false) if instance.borrow().transactions.is_large(progress.id) => {
@@ -263,14 +270,15 @@ async fn finish_large(
 ) -> Option<(SqlResult<()>, Option<LogIndex>)> {
     let id = request.progress.id;
     let end = |state: &mut State| {
-        if !state.has_newer_catalog(request.catalog) {
-            return state.commit_intents(request.receipt.as_ref());
+        if !state.replicas.has_newer_catalog(request.catalog) {
+            return commit_intents(&state.env, &mut state.replicas, request.receipt.as_ref());
         }
         // The intents have been logged, so the two-phase commit continues from them.
         basalt_runtime::sometimes!(
             "transaction: a large commit is prepared after a catalog change"
         );
-        state.prepare_intents(id, state.own_group())
+        let primary = state.replicas.own_group();
+        prepare_intents(&state.env, &mut state.replicas, id, primary)
     };
     let ended = match lock_and_collect_writes(instance, request.progress, interrupt).await {
         Ok((commit, writes)) => {
@@ -279,7 +287,7 @@ async fn finish_large(
         }
         Err(ended) => Err(ended),
     };
-    if instance.borrow().has_prepared(id) {
+    if instance.borrow().replicas.has_prepared(id) {
         return None;
     }
     instance.borrow_mut().transactions.close(id);
@@ -311,11 +319,12 @@ fn notify_rollback(
     transaction: &Transaction,
     groups: impl IntoIterator<Item = GroupId>,
 ) {
-    let is_local = |group: &GroupId| state.is_shard_leader() && state.own_group() == *group;
+    let is_local =
+        |group: &GroupId| state.is_shard_leader() && state.replicas.own_group() == *group;
     for group in groups.into_iter().filter(|group| !is_local(group)) {
         let (instance, transaction) = (instance.clone(), transaction.id());
         state.spawn_release(async move {
-            let deadline = instance.borrow().now.mono + IDLE_PROBE_INTERVAL;
+            let deadline = instance.borrow().env.now.mono + IDLE_PROBE_INTERVAL;
             let request = RequestKind::RollBack { group, transaction };
             client::call_leader_once(&instance, group, request, deadline).await;
         });
@@ -325,7 +334,7 @@ fn notify_rollback(
 /// Notifies the leaders that a transaction has contacted of a rollback to a savepoint, without
 /// waiting. A leader that misses the notification learns of it with the next statement.
 pub fn rollback_to_savepoint(instance: &InstanceHandle, transaction: &Transaction) {
-    let own = instance.borrow().is_shard_leader().then(|| instance.borrow().own_group());
+    let own = instance.borrow().is_shard_leader().then(|| instance.borrow().replicas.own_group());
     if let Some(own) = own {
         start_rollback(instance, transaction.progress(own));
     }
@@ -333,7 +342,7 @@ pub fn rollback_to_savepoint(instance: &InstanceHandle, transaction: &Transactio
         let state = instance.borrow();
         let (instance, transaction) = (instance.clone(), transaction.progress(group));
         state.spawn_release(async move {
-            let deadline = instance.borrow().now.mono + IDLE_PROBE_INTERVAL;
+            let deadline = instance.borrow().env.now.mono + IDLE_PROBE_INTERVAL;
             let request = ShardRequest::RollBackTo { transaction };
             client::call_leader_once(
                 &instance,
@@ -352,7 +361,7 @@ pub fn start_rollback(instance: &InstanceHandle, progress: TransactionProgress) 
     if !instance.borrow_mut().transactions.begin_rollback(progress) {
         return;
     }
-    let (spawner, instance) = (instance.borrow().spawner.clone(), instance.clone());
+    let (spawner, instance) = (instance.borrow().env.spawner.clone(), instance.clone());
     spawner.spawn(async move {
         while instance.borrow_mut().transactions.continue_rollback(progress.id) {
             wait::next_turn(&instance).await;
@@ -382,8 +391,8 @@ pub async fn roll_back_in_slices(instance: &InstanceHandle, progress: Transactio
 pub fn advance(instance: &InstanceHandle) {
     let (idle, spawner) = {
         let state = &mut *instance.borrow_mut();
-        let id = state.instance_id();
-        (state.transactions.due_for_probe(id, state.now.mono), state.spawner.clone())
+        let id = state.env.instance_id();
+        (state.transactions.due_for_probe(id, state.env.now.mono), state.env.spawner.clone())
     };
     for transaction in idle {
         spawner.spawn(check_liveness(instance.clone(), transaction));
@@ -393,7 +402,7 @@ pub fn advance(instance: &InstanceHandle) {
 async fn check_liveness(instance: InstanceHandle, transaction: TransactionId) {
     let (group, deadline) = {
         let state = instance.borrow();
-        (state.own_group(), state.now.mono + LIVENESS_TIMEOUT)
+        (state.replicas.own_group(), state.env.now.mono + LIVENESS_TIMEOUT)
     };
     let request = RequestKind::IsOpen { transaction };
     let outcome =
@@ -456,9 +465,9 @@ pub async fn handle_commit(
         }
         ResponseKind::Failed(error)
     };
-    let deadline = instance.borrow().leader_wait_deadline();
-    while instance.borrow().is_commit_delayed(progress.id) {
-        let checked = instance.borrow().check_blocker_in_doubt(deadline);
+    let deadline = instance.borrow().env.leader_wait_deadline();
+    while instance.borrow().admission().is_commit_delayed(progress.id) {
+        let checked = instance.borrow().admission().check_blocker_in_doubt(deadline);
         if let Err(error) = interrupt.check().and(checked) {
             return abort(error);
         }
@@ -466,10 +475,13 @@ pub async fn handle_commit(
     }
     let is_large = {
         let state = instance.borrow();
-        if !state.is_shard_leader() || state.own_group() != group || state.is_log_full() {
+        if !state.is_shard_leader()
+            || state.replicas.own_group() != group
+            || state.admission().is_log_full()
+        {
             return ResponseKind::NotLeader(None);
         }
-        if state.has_newer_catalog(request.catalog) {
+        if state.replicas.has_newer_catalog(request.catalog) {
             basalt_runtime::sometimes!("transaction: a catalog change forces a two-phase commit");
             return ResponseKind::NeedsPrepare;
         }
@@ -487,9 +499,10 @@ pub async fn handle_commit(
         let state = &mut *instance.borrow_mut();
         // Writes that cancel out need no entry, but a routed call relies on its commit to wait for
         // the entries that it has read.
-        let index = index.or(state.last_uncommitted_index().filter(|_| progress.has_written));
-        let spawner = state.spawner.clone();
-        let shard = state.shard.as_mut();
+        let index =
+            index.or(state.replicas.last_uncommitted_index().filter(|_| progress.has_written));
+        let spawner = state.env.spawner.clone();
+        let shard = state.replicas.shard.as_mut();
         index.and_then(|index| shard.map(|shard| shard.wait_committed(&spawner, index)))
     };
     let Some(waiting) = waiting else { return ResponseKind::Done };
@@ -500,12 +513,13 @@ pub async fn handle_commit(
     }
 }
 
-impl State {
-    /// Returns whether the definitions that `transaction` has used are known to allow its commit.
-    fn has_current_definitions(&self, transaction: &Transaction) -> bool {
-        self.validate_definitions(transaction).is_ok_and(|catalog| !self.has_newer_catalog(catalog))
-    }
+/// Returns whether the definitions that `transaction` has used are known to allow its commit.
+fn has_current_definitions(replicas: &Replicas, transaction: &Transaction) -> bool {
+    validate_definitions(replicas, transaction)
+        .is_ok_and(|catalog| !replicas.has_newer_catalog(catalog))
+}
 
+impl State {
     /// Commits a transaction held by this leader in a single log entry.
     fn commit_locally(&mut self, progress: TransactionProgress) -> Outcome {
         let (result, wait) = self.commit_transaction(progress, None);
@@ -513,8 +527,10 @@ impl State {
     }
 
     fn commit_outcome(&mut self, result: SqlResult<()>, wait: Option<LogIndex>) -> Outcome {
-        self.monitor.collector.record_statement(self.now.mono, self.now.mono, wait, true);
-        let barrier = wait.map(|index| self.commit_barrier_at(index, WaitReason::Commit));
+        self.env.collector.record_statement(self.env.now.mono, self.env.now.mono, wait, true);
+        let barrier = wait.map(|index| {
+            commit_barrier_at(&mut self.replicas, &mut self.query, index, WaitReason::Commit)
+        });
         Outcome { result: result.and_then(|()| committed()), barrier }
     }
 }

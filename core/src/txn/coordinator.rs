@@ -59,7 +59,8 @@ use basalt_shard::TURN_BYTES;
 use basalt_shard::transactions::{read_conflict, with_conflict_of};
 
 use super::message::OneRoundOffer;
-use super::one_round::{self, Votes};
+use super::one_round::{self, Votes, expects_final_vote};
+use super::read_age::publish_local_reads;
 use super::unsent_writes::UnsentWrites;
 use crate::errors::outcome_unknown;
 use crate::follower::client::call_participant;
@@ -98,7 +99,7 @@ pub async fn commit(
     if basalt_runtime::canary!(InventUnknownOutcome) && transaction.id().number.is_multiple_of(20) {
         return Err(outcome_unknown());
     }
-    instance.borrow_mut().record_commit_reply(transaction.id(), result.as_ref().err());
+    instance.borrow_mut().monitor.record_commit_reply(transaction.id(), result.as_ref().err());
     result
 }
 
@@ -109,16 +110,16 @@ async fn prepare_and_decide(
     check: DefinitionCheck<'_>,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    let deadline = instance.borrow().leader_wait_deadline();
+    let deadline = instance.borrow().env.leader_wait_deadline();
     let is_large = instance.borrow().may_be_large(transaction);
     // A large transaction gets the full timeout for each phase.
     let phase_deadline =
-        || if is_large { instance.borrow().leader_wait_deadline() } else { deadline };
+        || if is_large { instance.borrow().env.leader_wait_deadline() } else { deadline };
     let writers = transaction.participants().into_iter().filter(|(_, has_written)| *has_written);
     let writers: Vec<GroupId> = writers.map(|(group, _)| group).collect();
     let is_consistent = transaction.has_consistent_reads() || basalt_runtime::canary!(TornSnapshot);
     let has_to_prepare = !writers.is_empty() || !is_consistent || transaction.has_locked();
-    let own = instance.borrow().own_group();
+    let own = instance.borrow().replicas.own_group();
     // Global snapshots wait from the primary's prepare until its decision, so the primary of a large
     // transaction is the writer that prepares last.
     let primary = match is_large {
@@ -143,7 +144,8 @@ async fn prepare_and_decide(
             }
             Votes::Incomplete => {
                 // The primary keeps its decision for twice this timeout.
-                let deadline = deadline + instance.borrow().config.times.leader_wait_timeout / 2;
+                let deadline =
+                    deadline + instance.borrow().env.config.times.leader_wait_timeout / 2;
                 let request = ShardRequest::ResolveOutcome { transaction: transaction.id() };
                 return ask_primary(instance, transaction, primary, request, deadline).await;
             }
@@ -198,7 +200,7 @@ async fn ask_primary(
                 return Err(error);
             }
             // Retrying is safe, because the primary remembers its decision.
-            _ if instance.borrow().now.mono < deadline => wait::pause(instance).await,
+            _ if instance.borrow().env.now.mono < deadline => wait::pause(instance).await,
             _ => return Err(outcome_unknown()),
         }
     }
@@ -214,7 +216,7 @@ pub async fn prepare(
     unsent: &UnsentWrites,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    let deadline = instance.borrow().leader_wait_deadline();
+    let deadline = instance.borrow().env.leader_wait_deadline();
     let mut readers = transaction.participants();
     readers.retain(|(group, _)| !writers.contains(group));
     let ready = async {
@@ -225,7 +227,8 @@ pub async fn prepare(
         }
         // A large transaction gets the full timeout for each phase.
         let is_large = instance.borrow().may_be_large(transaction);
-        let deadline = if is_large { instance.borrow().leader_wait_deadline() } else { deadline };
+        let deadline =
+            if is_large { instance.borrow().env.leader_wait_deadline() } else { deadline };
         validate_prepared(instance, transaction, &readers, unsent, deadline).await
     };
     unless_interrupted(interrupt, ready).await.unwrap_or_else(|| interrupt.check())
@@ -273,13 +276,13 @@ async fn prepare_writers(
         // Prepare sequentially in a fixed order, because large transactions lock tables and could
         // otherwise deadlock.
         for (at, group) in writers.iter().enumerate() {
-            let deadline = instance.borrow().leader_wait_deadline();
+            let deadline = instance.borrow().env.leader_wait_deadline();
             let keepalives = send_keepalives(instance, transaction, primary, &writers[..at]);
             readers.extend(wait::with_background(prepare(*group, deadline), keepalives).await?);
         }
         return Ok(readers);
     }
-    let deadline = instance.borrow().leader_wait_deadline();
+    let deadline = instance.borrow().env.leader_wait_deadline();
     let last = Some(primary).filter(|primary| instance.borrow().serves_group(*primary));
     let first = writers.iter().copied().filter(|group| Some(*group) != last);
     for prepared in wait::join(first.map(|group| prepare(group, deadline))).await {
@@ -301,10 +304,10 @@ async fn send_keepalives(
     primary: GroupId,
     prepared: &[GroupId],
 ) -> Infallible {
-    let timeout = instance.borrow().config.times.in_doubt_timeout;
+    let timeout = instance.borrow().env.config.times.in_doubt_timeout;
     loop {
         wait::pause_for(instance, timeout / 4).await;
-        let deadline = instance.borrow().now.mono + timeout / 2;
+        let deadline = instance.borrow().env.now.mono + timeout / 2;
         let keepalive = |group: &GroupId| {
             let transaction = transaction.progress(*group);
             call_shard(
@@ -375,7 +378,7 @@ async fn validate_on(
     parts: &[(GroupId, bool)],
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    let deadline = instance.borrow().leader_wait_deadline();
+    let deadline = instance.borrow().env.leader_wait_deadline();
     // If a participant is left out, the reads are consistent as of its last statement, which
     // precedes this horizon.
     let is_complete = parts.len() == transaction.participants().len();
@@ -403,7 +406,7 @@ async fn validate(
     unsent: &UnsentWrites,
     deadline: Mono,
 ) -> SqlResult<()> {
-    instance.borrow_mut().publish_local_reads(transaction);
+    publish_local_reads(&mut instance.borrow_mut().replicas, transaction);
     let validate = |(group, _): &(GroupId, bool)| {
         let request = ShardRequest::Validate { transaction: transaction.progress(*group) };
         call_participant(instance, transaction, *group, unsent.attach_to(*group, request), deadline)
@@ -434,7 +437,7 @@ pub fn broadcast_outcome(
     transaction: &Transaction,
     decision: Option<CommitDecision>,
 ) {
-    let deadline = instance.borrow().now.mono + IN_DOUBT_TIMEOUT;
+    let deadline = instance.borrow().env.now.mono + IN_DOUBT_TIMEOUT;
     let state = instance.borrow();
     let is_early = decision.is_some_and(|decision| !decision.is_logged);
     let (mut receivers, mut keepers) = (transaction.involved(), Vec::new());
@@ -462,7 +465,7 @@ pub fn broadcast_outcome(
 /// locked anything. It blocks no writer, so the requests need not be sent at once.
 pub fn release(instance: &InstanceHandle, transaction: &Transaction) {
     let state = instance.borrow();
-    let (deadline, id) = (state.now.mono + IN_DOUBT_TIMEOUT, transaction.id());
+    let (deadline, id) = (state.env.now.mono + IN_DOUBT_TIMEOUT, transaction.id());
     for group in transaction.involved().into_iter().filter(|group| !state.serves_group(*group)) {
         let instance = instance.clone();
         state.spawn_release(async move {
@@ -484,7 +487,7 @@ impl State {
     /// Starts a background `task` whose first requests release locks of a local session.
     pub fn spawn_release(&self, task: impl Future<Output = ()> + 'static) {
         let unsent = self.rpc.unsent_releases.clone();
-        self.spawner.spawn(async move {
+        self.env.spawner.spawn(async move {
             drop(unsent);
             task.await;
         });
@@ -514,10 +517,13 @@ impl State {
         }
         // A local primary that needs a decision is better prepared last.
         let is_local = writers.iter().any(|group| self.serves_group(*group));
-        if is_local && !self.expects_final_vote(transaction.id(), unsent) {
+        if is_local
+            && !expects_final_vote(&self.replicas, &self.transactions, transaction.id(), unsent)
+        {
             return None;
         }
-        let catalog = check(self).ok().filter(|catalog| !self.has_newer_catalog(*catalog))?;
+        let catalog =
+            check(self).ok().filter(|catalog| !self.replicas.has_newer_catalog(*catalog))?;
         Some(OneRoundOffer { writers: writers.to_vec(), catalog })
     }
 
@@ -525,7 +531,7 @@ impl State {
     /// several log entries.
     fn may_be_large(&self, transaction: &Transaction) -> bool {
         let (rows, bytes) = transaction.written();
-        rows > self.config.limits.entry_rows
+        rows > self.env.config.limits.entry_rows
             || bytes > TURN_BYTES
             || self.transactions.is_large(transaction.id())
     }

@@ -43,12 +43,13 @@ pub type WaitsFor = BTreeMap<TransactionId, Vec<TransactionId>>;
 pub fn advance(instance: &InstanceHandle) {
     let is_due = {
         let state = &mut *instance.borrow_mut();
-        let now = state.now.mono;
+        let now = state.env.now.mono;
         state.transactions.table_locks.expire_waits(now);
         // A leader finds cycles of its own row locks at once, but not those with a table lock.
         let is_idle = !state.transactions.table_locks.has_waiters()
-            && (state.bucket_map.sole_owner().is_some() || !state.transactions.locks.has_waiters());
-        let Some(leader) = state.current_leader_state_mut() else { return };
+            && (state.replicas.bucket_map.sole_owner().is_some()
+                || !state.transactions.locks.has_waiters());
+        let Some(leader) = state.replicas.current_leader_state_mut() else { return };
         if is_idle {
             leader.deadlocks.next_search = now + SEARCH_INTERVAL;
         }
@@ -65,8 +66,8 @@ pub fn search_if_new(instance: &InstanceHandle) {
     let is_new = {
         let state = instance.borrow();
         let latest = state.transactions.locks.latest_distributed_wait();
-        let Some(leader) = state.current_leader_state() else { return };
-        state.bucket_map.sole_owner().is_none() && latest > leader.deadlocks.last_wait_seen
+        let Some(leader) = state.replicas.current_leader_state() else { return };
+        state.replicas.bucket_map.sole_owner().is_none() && latest > leader.deadlocks.last_wait_seen
     };
     if is_new {
         begin_search(instance);
@@ -75,10 +76,10 @@ pub fn search_if_new(instance: &InstanceHandle) {
 
 fn begin_search(instance: &InstanceHandle) {
     let state = &mut *instance.borrow_mut();
-    let Ok(term) = state.leading_term() else { return };
-    let Some(leader) = state.leader_state_in(term) else { return };
+    let Ok(term) = state.replicas.leading_term() else { return };
+    let Some(leader) = state.replicas.leader_state_in(term) else { return };
     if !std::mem::replace(&mut leader.deadlocks.is_searching, true) {
-        state.spawner.spawn(search(instance.clone(), term));
+        state.env.spawner.spawn(search(instance.clone(), term));
     }
 }
 
@@ -88,8 +89,8 @@ async fn search(instance: InstanceHandle, term: Term) {
         {
             let state = &mut *instance.borrow_mut();
             let (now, latest) =
-                (state.now.mono, state.transactions.locks.latest_distributed_wait());
-            let Some(leader) = state.leader_state_in(term) else { return };
+                (state.env.now.mono, state.transactions.locks.latest_distributed_wait());
+            let Some(leader) = state.replicas.leader_state_in(term) else { return };
             leader.deadlocks.last_wait_seen = latest;
             leader.deadlocks.next_search = now + SEARCH_INTERVAL;
         }
@@ -97,7 +98,7 @@ async fn search(instance: InstanceHandle, term: Term) {
         wait::pause_for(&instance, SEARCH_DELAY).await;
         let state = &mut *instance.borrow_mut();
         let latest = state.transactions.locks.latest_distributed_wait();
-        let Some(leader) = state.leader_state_in(term) else { return };
+        let Some(leader) = state.replicas.leader_state_in(term) else { return };
         if latest <= leader.deadlocks.last_wait_seen {
             leader.deadlocks.is_searching = false;
             return;
@@ -112,7 +113,7 @@ async fn search_once(instance: &InstanceHandle) {
     }
     let mut waits = collect_waits(instance).await;
     waits.retain(|waiter, wait| first.get(waiter) == Some(wait));
-    let deadline = instance.borrow().now.mono + COLLECT_TIMEOUT;
+    let deadline = instance.borrow().env.now.mono + COLLECT_TIMEOUT;
     let abort = |victim: TransactionId| {
         basalt_runtime::sometimes!("transaction: distributed deadlock");
         let (group, wait) = &waits[&victim];
@@ -126,7 +127,7 @@ async fn search_once(instance: &InstanceHandle) {
 async fn collect_waits(instance: &InstanceHandle) -> ClusterWaits {
     let (routes, deadline) = {
         let state = instance.borrow();
-        (state.bucket_map.clone(), state.now.mono + COLLECT_TIMEOUT)
+        (state.replicas.bucket_map.clone(), state.env.now.mono + COLLECT_TIMEOUT)
     };
     let collect = async |group: &GroupId| match call_shard(
         instance,

@@ -17,6 +17,7 @@ use basalt_session::{Interrupt, Transaction};
 use basalt_types::schema::TableDef;
 
 use super::coordinator;
+use super::open_transactions::resolve_deferrable;
 use crate::query::distributed::fetch::RemoteExecutor;
 use crate::query::distributed::row_cache::RemoteRowCache;
 use crate::rpc::message::WaitingSession;
@@ -39,7 +40,8 @@ pub async fn set_constraints(
     is_deferred: bool,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    let names = instance.borrow().resolve_deferrable(database, Some(transaction), names)?;
+    let names =
+        resolve_deferrable(&instance.borrow().replicas, database, Some(transaction), names)?;
     if !is_deferred {
         check_if(
             instance,
@@ -96,7 +98,7 @@ pub async fn check_if(
     let Some((first, _)) = due.next_chunk(0).await? else { return Ok(()) };
     basalt_runtime::sometimes!("transaction: distributed deferred foreign key check");
     let (deadline, waiter) =
-        (instance.borrow().leader_wait_deadline(), WaitingSession::new(pid, timeout));
+        (instance.borrow().env.leader_wait_deadline(), WaitingSession::new(pid, timeout));
     transaction.begin_statement();
     loop {
         transaction.next_attempt();
@@ -107,8 +109,8 @@ pub async fn check_if(
         }
         // Waiting for a lock can take longer than the deadline.
         let may_retry = |error: &SqlError| match error.is_statement_outdated() {
-            true => transaction.is_read_committed() || instance.borrow().now.mono < deadline,
-            false => error.is_bucket_not_owned() && instance.borrow().now.mono < deadline,
+            true => transaction.is_read_committed() || instance.borrow().env.now.mono < deadline,
+            false => error.is_bucket_not_owned() && instance.borrow().env.now.mono < deadline,
         };
         match checked {
             // A bucket is migrating, or a parent row was concurrently inserted or deleted.
@@ -146,7 +148,7 @@ impl DueChecks<'_> {
                 return Ok(Some((start, checks)));
             }
             start += ROWS_PER_TURN;
-            self.instance.borrow().charge_rows(ROWS_PER_TURN);
+            self.instance.borrow().env.charge_rows(ROWS_PER_TURN);
             wait::yield_if_slice_spent(self.instance).await;
         }
     }
@@ -157,7 +159,7 @@ impl DueChecks<'_> {
             return Ok(());
         }
         let state = self.instance.borrow();
-        let ring = RingView::new(state.ring.as_ref(), Some(self.transaction))?;
+        let ring = RingView::new(state.replicas.ring.as_ref(), Some(self.transaction))?;
         let draft = self.transaction.draft.borrow();
         let is_superseded = |table: &TableDef| {
             draft.as_ref().is_some_and(|draft| draft.relations().contains_key(&table.id))

@@ -22,10 +22,7 @@
 //! set has no such step. It names the version with which it was validated instead, and
 //! [falls back](super::commit) to two phases if the leader knows of a newer one.
 
-use std::sync::Arc;
-
-use basalt_base::{CatalogVersion, DatabaseId, SqlError, SqlResult};
-use basalt_catalog::catalog::Catalog;
+use basalt_base::{CatalogVersion, SqlError, SqlResult};
 use basalt_cluster::draft::concurrent_change;
 use basalt_exec::RowSink;
 use basalt_plan::Prepared;
@@ -33,10 +30,10 @@ use basalt_plan::definition_reads::{DefinitionReads, TransactionDefinitions};
 use basalt_session::{Call, Outcome, SessionContext, Transaction};
 
 use super::coordinator::validate_participants;
-use crate::ddl::ring_view::RingView;
 use crate::membership::readiness::wait_for_known_catalog;
 use crate::query::planning::reads_ring_only;
-use crate::state::{InstanceHandle, State};
+use crate::replicas::Replicas;
+use crate::state::InstanceHandle;
 
 /// Returns the session's transaction if it must keep track of `reads`.
 fn tracking<'c>(context: &'c SessionContext, reads: &DefinitionReads) -> Option<&'c Transaction> {
@@ -63,7 +60,7 @@ pub fn may_postdate_snapshot(prepared: &Prepared, context: &SessionContext) -> b
     })
 }
 
-/// Like [`State::finish_definition_reads`], but also checks that the rows that the transaction has
+/// Like [`finish_definition_reads`], but also checks that the rows that the transaction has
 /// read are as new as the statement's definitions.
 pub async fn finish_statement(
     instance: &InstanceHandle,
@@ -88,127 +85,114 @@ pub async fn finish_statement(
     {
         return fail(outcome, rows, error);
     }
-    instance.borrow().finish_definition_reads(call, outcome, rows);
+    finish_definition_reads(&instance.borrow().replicas, call, outcome, rows);
 }
 
 fn has_fixed_snapshot(transaction: &Transaction) -> bool {
     transaction.has_global_snapshot() || transaction.followers.borrow().has_read
 }
 
-impl State {
-    /// Returns the catalog of `database` without any uncommitted changes.
-    pub fn committed_catalog(&self, database: DatabaseId) -> SqlResult<Arc<Catalog>> {
-        Ok(RingView::of(self.ring.as_ref(), database, None)?.catalog.clone())
+/// Records the definitions of a statement that has ended with `outcome`. Replaces that and its
+/// `rows` with an error if they contradict the transaction's earlier results.
+#[inline(always)]
+pub fn finish_definition_reads(
+    replicas: &Replicas,
+    call: &Call<'_>,
+    outcome: &mut Outcome,
+    rows: &mut dyn RowSink,
+) {
+    let reads = &call.prepared.access.relations.definition_reads;
+    if call.context.transaction.is_some()
+        && depends_on_plan(outcome)
+        && let Err(error) = read_definitions(replicas, call.context, reads)
+    {
+        fail(outcome, rows, error);
     }
+}
 
-    /// Records the definitions of a statement that has ended with `outcome`. Replaces that and its
-    /// `rows` with an error if they contradict the transaction's earlier results.
-    #[inline(always)]
-    pub fn finish_definition_reads(
-        &self,
-        call: &Call<'_>,
-        outcome: &mut Outcome,
-        rows: &mut dyn RowSink,
-    ) {
-        let reads = &call.prepared.access.relations.definition_reads;
-        if call.context.transaction.is_some()
-            && depends_on_plan(outcome)
-            && let Err(error) = self.read_definitions(call.context, reads)
-        {
-            fail(outcome, rows, error);
-        }
-    }
-
-    /// Adds `reads` to the session's transaction, if that is serializable.
-    ///
-    /// # Errors
-    /// `40001` if they or the earlier ones conflict with a committed schema change.
-    #[inline(always)]
-    pub fn read_definitions(
-        &self,
-        context: &SessionContext,
-        reads: &DefinitionReads,
-    ) -> SqlResult<()> {
-        let Some(transaction) = tracking(context, reads) else { return Ok(()) };
-        let mut known = transaction.definitions.borrow_mut();
-        if let Some(known) = known.as_mut().filter(|known| !known.is_fixed)
-            && [&known.reads, reads].iter().all(|reads| reads.is_valid_at(self.catalog_version()))
-            && !has_fixed_snapshot(transaction)
-        {
-            known.reads.absorb(reads);
-            return Ok(());
-        }
-        let current = self.committed_catalog(context.database)?;
-        let known = known.get_or_insert_with(|| TransactionDefinitions {
-            reads: DefinitionReads::default(),
-            snapshot: current.clone(),
-            is_fixed: false,
-        });
-        let is_current = known.reads.validate(&current);
-        let is_consistent = match known.is_fixed {
-            true => reads.held_in(&known.snapshot),
-            // The statement may have waited since it was planned, and then have read newer rows.
-            false => is_current && reads.hold_in(&current),
-        };
-        if !is_consistent {
-            return Err(concurrent_change());
-        }
+/// Adds `reads` to the session's transaction, if that is serializable.
+///
+/// # Errors
+/// `40001` if they or the earlier ones conflict with a committed schema change.
+#[inline(always)]
+pub fn read_definitions(
+    replicas: &Replicas,
+    context: &SessionContext,
+    reads: &DefinitionReads,
+) -> SqlResult<()> {
+    let Some(transaction) = tracking(context, reads) else { return Ok(()) };
+    let mut known = transaction.definitions.borrow_mut();
+    if let Some(known) = known.as_mut().filter(|known| !known.is_fixed)
+        && [&known.reads, reads].iter().all(|reads| reads.is_valid_at(replicas.catalog_version()))
+        && !has_fixed_snapshot(transaction)
+    {
         known.reads.absorb(reads);
-        if !known.is_fixed && has_fixed_snapshot(transaction) {
-            (known.snapshot, known.is_fixed) = (current, true);
-        }
-        Ok(())
+        return Ok(());
     }
+    let current = replicas.committed_catalog(context.database)?;
+    let known = known.get_or_insert_with(|| TransactionDefinitions {
+        reads: DefinitionReads::default(),
+        snapshot: current.clone(),
+        is_fixed: false,
+    });
+    let is_current = known.reads.validate(&current);
+    let is_consistent = match known.is_fixed {
+        true => reads.held_in(&known.snapshot),
+        // The statement may have waited since it was planned, and then have read newer rows.
+        false => is_current && reads.hold_in(&current),
+    };
+    if !is_consistent {
+        return Err(concurrent_change());
+    }
+    known.reads.absorb(reads);
+    if !known.is_fixed && has_fixed_snapshot(transaction) {
+        (known.snapshot, known.is_fixed) = (current, true);
+    }
+    Ok(())
+}
 
-    /// Checks before a commit that the definitions that `transaction` has used are unchanged. Returns
-    /// the catalog version in which they hold, or `None` if the commit does not depend on any,
-    /// because the transaction has only read or runs at READ COMMITTED.
-    ///
-    /// # Errors
-    /// `40001` if one has changed.
-    pub fn validate_definitions(
-        &self,
-        transaction: &Transaction,
-    ) -> SqlResult<Option<CatalogVersion>> {
-        let mut definitions = transaction.definitions.borrow_mut();
-        let Some(TransactionDefinitions { reads, snapshot, .. }) =
-            definitions.as_mut().filter(|_| transaction.has_changed_database())
-        else {
-            return Ok(None);
-        };
-        let current = self.committed_catalog(snapshot.database_id())?;
-        if reads.validate(&current) { Ok(Some(current.version)) } else { Err(concurrent_change()) }
-    }
+/// Checks before a commit that the definitions that `transaction` has used are unchanged. Returns
+/// the catalog version in which they hold, or `None` if the commit does not depend on any,
+/// because the transaction has only read or runs at READ COMMITTED.
+///
+/// # Errors
+/// `40001` if one has changed.
+pub fn validate_definitions(
+    replicas: &Replicas,
+    transaction: &Transaction,
+) -> SqlResult<Option<CatalogVersion>> {
+    let mut definitions = transaction.definitions.borrow_mut();
+    let Some(TransactionDefinitions { reads, snapshot, .. }) =
+        definitions.as_mut().filter(|_| transaction.has_changed_database())
+    else {
+        return Ok(None);
+    };
+    let current = replicas.committed_catalog(snapshot.database_id())?;
+    if reads.validate(&current) { Ok(Some(current.version)) } else { Err(concurrent_change()) }
+}
 
-    /// Returns whether this instance knows of a newer catalog than the one in which a transaction's
-    /// definitions were `validated`.
-    pub fn has_newer_catalog(&self, validated: Option<CatalogVersion>) -> bool {
-        validated.is_some_and(|version| version < self.known_catalog_version())
+/// Checks that `prepared` still means the same, if it is a serializable autocommit statement.
+/// The definitions of other statements are checked through their transaction.
+///
+/// # Errors
+/// [`SqlError::table_changed`] if the statement must be planned again.
+#[inline]
+pub fn check_definitions(
+    replicas: &Replicas,
+    prepared: &Prepared,
+    context: &SessionContext,
+) -> SqlResult<()> {
+    let reads = &prepared.access.relations.definition_reads;
+    if prepared.catalog_version == replicas.known_catalog_version()
+        || context.transaction.is_some()
+        || reads.is_empty()
+        || reads_ring_only(prepared)
+        || context.settings.borrow().is_read_committed()
+        || !replicas.is_catalog_behind()
+            && reads.hold_in(&*replicas.committed_catalog(context.database)?)
+    {
+        return Ok(());
     }
-
-    /// Checks that `prepared` still means the same, if it is a serializable autocommit statement.
-    /// The definitions of other statements are checked through their transaction.
-    ///
-    /// # Errors
-    /// [`SqlError::table_changed`] if the statement must be planned again.
-    #[inline]
-    pub fn check_definitions(
-        &self,
-        prepared: &Prepared,
-        context: &SessionContext,
-    ) -> SqlResult<()> {
-        let reads = &prepared.access.relations.definition_reads;
-        if prepared.catalog_version == self.known_catalog_version()
-            || context.transaction.is_some()
-            || reads.is_empty()
-            || reads_ring_only(prepared)
-            || context.settings.borrow().is_read_committed()
-            || !self.is_catalog_behind()
-                && reads.hold_in(&*self.committed_catalog(context.database)?)
-        {
-            return Ok(());
-        }
-        basalt_runtime::sometimes!("statement: a definition changed while it ran");
-        Err(SqlError::table_changed())
-    }
+    basalt_runtime::sometimes!("statement: a definition changed while it ran");
+    Err(SqlError::table_changed())
 }

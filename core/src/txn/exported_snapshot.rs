@@ -48,7 +48,7 @@ pub async fn prepare_export(instance: &InstanceHandle, call: &Call<'_>) -> SqlRe
     let has_read = transaction.has_read();
     let kind = shared_snapshot::kind_for(call.context);
     let is_by_stamp = !has_read && kind == Some(SnapshotKind::ByStamp);
-    let deadline = instance.borrow().leader_wait_deadline();
+    let deadline = instance.borrow().env.leader_wait_deadline();
     transaction.begin_statement();
     let mut attempts = 0;
     loop {
@@ -64,7 +64,7 @@ pub async fn prepare_export(instance: &InstanceHandle, call: &Call<'_>) -> SqlRe
         let is_rerouted = taken.as_ref().is_err_and(SqlError::is_bucket_not_owned);
         let may_retry = (!has_read || is_rerouted)
             && attempts < ATTEMPTS_MAX
-            && instance.borrow().now.mono < deadline;
+            && instance.borrow().env.now.mono < deadline;
         if taken.is_ok() || !may_retry {
             return taken;
         }
@@ -85,7 +85,7 @@ pub async fn import(
 ) -> SqlResult<bool> {
     let (routes, deadline) = {
         let state = instance.borrow();
-        (state.bucket_map.clone(), state.leader_wait_deadline())
+        (state.replicas.bucket_map.clone(), state.env.leader_wait_deadline())
     };
     transaction.next_attempt();
     let groups = routes.groups().iter().copied().collect();
@@ -109,7 +109,7 @@ impl State {
     /// # Errors
     /// `42704` if there is no such snapshot, or `40001`.
     pub fn import_snapshot(&mut self, progress: TransactionProgress) -> SqlResult<()> {
-        let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
+        let shard = self.replicas.shard.as_ref().ok_or_else(transaction_lost)?;
         if !progress.snapshot_holder.is_some_and(|id| self.transactions.holds_snapshot(shard, id)) {
             return Err(SqlError::new(SqlState::UndefinedObject, "the snapshot does not exist"));
         }

@@ -21,6 +21,7 @@ use basalt_shard::txn::receipts::{WriteId, WriteOutcome};
 use bytes::Bytes;
 
 use crate::errors::outcome_unknown;
+use crate::replicas::Replicas;
 use crate::rpc::client;
 use crate::rpc::message::{RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
@@ -69,7 +70,7 @@ fn is_in_doubt(outcome: &RpcOutcome) -> bool {
 /// Asks the leader of `group` for the outcome of the write `id`. Returns `None` if no leader
 /// responds within the leader wait timeout.
 async fn look_up(instance: &InstanceHandle, group: GroupId, id: WriteId) -> Option<ResponseKind> {
-    let deadline = instance.borrow().leader_wait_deadline();
+    let deadline = instance.borrow().env.leader_wait_deadline();
     loop {
         let request = RequestKind::WriteOutcome { group, id };
         match client::call_leader(instance, group, request, deadline).await {
@@ -89,8 +90,8 @@ pub async fn report_outcome(
 ) -> ResponseKind {
     let (term, last, deadline) = {
         let state = &mut *instance.borrow_mut();
-        let deadline = state.leader_wait_deadline();
-        let Some(shard) = &mut state.shard else { return ResponseKind::NotLeader(None) };
+        let deadline = state.env.leader_wait_deadline();
+        let Some(shard) = &mut state.replicas.shard else { return ResponseKind::NotLeader(None) };
         let Some(term) = shard.leader_term().filter(|term| *term >= id.term) else {
             return ResponseKind::NotLeader(None);
         };
@@ -102,8 +103,9 @@ pub async fn report_outcome(
     loop {
         {
             let state = instance.borrow();
-            let is_waiting = state.now.mono < deadline && interrupt.reason().is_none();
-            let shard = state.shard.as_ref().filter(|shard| shard.leader_term() == Some(term));
+            let is_waiting = state.env.now.mono < deadline && interrupt.reason().is_none();
+            let shard =
+                state.replicas.shard.as_ref().filter(|shard| shard.leader_term() == Some(term));
             let Some(shard) = shard.filter(|_| is_waiting) else {
                 return ResponseKind::NotLeader(None);
             };
@@ -133,22 +135,21 @@ fn response_for(outcome: WriteOutcome<'_>, term: Term, committed: LogIndex) -> R
     }
 }
 
+/// Returns the response that rejects the write `id` if it names another term than this leader's
+/// or a log position that is too old.
+pub fn reject_outdated_write(replicas: &Replicas, id: WriteId) -> Option<ResponseKind> {
+    let group = &replicas.shard.as_ref()?.group;
+    let (term, committed) = (group.term(), group.committed());
+    let is_outdated = id.term != term || committed.0.saturating_sub(id.after.0) > POSITION_LAG_MAX;
+    is_outdated.then_some(ResponseKind::LogPosition { term, committed })
+}
+
 impl State {
     /// Allocates the id for an attempt to forward a write to the leader of `group`.
     fn next_write_id(&mut self, group: GroupId) -> WriteId {
-        let local = self.group(group).map(|member| (member.term(), member.committed()));
+        let local = self.replicas.group(group).map(|member| (member.term(), member.committed()));
         let reported = self.rpc.log_positions.get(&group).copied();
         let (term, after) = local.max(reported).unwrap_or_default();
-        WriteId { attempt: self.transactions.next_id(self.instance_id()), term, after }
-    }
-
-    /// Returns the response that rejects the write `id` if it names another term than this leader's
-    /// or a log position that is too old.
-    pub fn reject_outdated_write(&self, id: WriteId) -> Option<ResponseKind> {
-        let group = &self.shard.as_ref()?.group;
-        let (term, committed) = (group.term(), group.committed());
-        let is_outdated =
-            id.term != term || committed.0.saturating_sub(id.after.0) > POSITION_LAG_MAX;
-        is_outdated.then_some(ResponseKind::LogPosition { term, committed })
+        WriteId { attempt: self.transactions.next_id(self.env.instance_id()), term, after }
     }
 }

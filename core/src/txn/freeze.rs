@@ -12,6 +12,8 @@ use basalt_shard::transactions::transaction_lost;
 
 use super::leader_state::Freeze;
 use super::message::SnapshotCoverage;
+use crate::env::Env;
+use crate::replicas::Replicas;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 
@@ -25,19 +27,19 @@ const PAUSES_PER_FREEZE: u32 = 15;
 /// Waits until the freezes in progress and the pause after them are over. That time differs between
 /// replica sets, so a reader waits for all of them before it freezes any.
 pub async fn wait_for_turn(instance: &InstanceHandle) {
-    let deadline = instance.borrow().now.mono + FREEZE_MAX;
-    while instance.borrow().has_freeze() && instance.borrow().now.mono < deadline {
+    let deadline = instance.borrow().env.now.mono + FREEZE_MAX;
+    while instance.borrow().admission().has_freeze() && instance.borrow().env.now.mono < deadline {
         wait::pause_for(instance, POLL_INTERVAL).await;
     }
     let not_before =
-        instance.borrow().current_leader_state().map(|leader| leader.freezes.not_before);
+        instance.borrow().replicas.current_leader_state().map(|leader| leader.freezes.not_before);
     sleep_until(instance, not_before.unwrap_or_default()).await;
 }
 
 /// Waits until `time`, unless that has passed.
 pub async fn sleep_until(instance: &InstanceHandle, time: Mono) {
-    if instance.borrow().now.mono < time {
-        let sleep = instance.borrow_mut().sleep_until(time);
+    if instance.borrow().env.now.mono < time {
+        let sleep = instance.borrow_mut().env.sleep_until(time);
         sleep.await;
     }
 }
@@ -50,19 +52,20 @@ pub async fn begin(
     transaction: TransactionId,
     coverage: SnapshotCoverage,
 ) {
-    let now = instance.borrow().now.mono;
+    let now = instance.borrow().env.now.mono;
     let until = now + FREEZE_MAX;
     let undecided = {
         let state = &mut *instance.borrow_mut();
         let (mut undecided, mut in_doubt) = (Vec::new(), Vec::new());
-        for (id, prepared) in state.shard.iter().flat_map(|shard| shard.ledger.prepared()) {
+        for (id, prepared) in state.replicas.shard.iter().flat_map(|shard| shard.ledger.prepared())
+        {
             match prepared.decider_in(&coverage.omitted) {
-                _ if prepared.primary != state.own_group() => {}
+                _ if prepared.primary != state.replicas.own_group() => {}
                 None => undecided.push(id),
                 Some(_) => in_doubt.push(id),
             }
         }
-        let Some(leader) = state.current_leader_state_mut() else { return };
+        let Some(leader) = state.replicas.current_leader_state_mut() else { return };
         // Writers wait from the first of overlapping freezes to the last.
         let overlapping = leader.freezes.by_transaction.values().filter(|other| other.until > now);
         let since = overlapping.map(|other| other.since).fold(now, Mono::min);
@@ -73,7 +76,7 @@ pub async fn begin(
         undecided
     };
     let is_draining = |state: &State| {
-        state.now.mono < until && undecided.iter().any(|id| state.has_prepared(*id))
+        state.env.now.mono < until && undecided.iter().any(|id| state.replicas.has_prepared(*id))
     };
     while is_draining(&instance.borrow()) {
         basalt_runtime::sometimes!("statement: global snapshot waits for a commit decision");
@@ -86,42 +89,40 @@ pub async fn begin(
 pub async fn wait_for_thaw(instance: &InstanceHandle) {
     let (thawed, timer) = {
         let state = &mut *instance.borrow_mut();
-        let (thawed, resolver) = state.spawner.completion();
-        let Some(leader) = state.current_leader_state_mut() else { return };
+        let (thawed, resolver) = state.env.spawner.completion();
+        let Some(leader) = state.replicas.current_leader_state_mut() else { return };
         leader.freezes.writers.push(resolver);
-        (thawed, state.sleep_until(state.now.mono + wait::INTERRUPT_POLL_INTERVAL))
+        (thawed, state.env.sleep_until(state.env.now.mono + wait::INTERRUPT_POLL_INTERVAL))
     };
     wait::with_timeout(thawed, timer).await;
 }
 
-impl State {
-    /// Records that a writer is waiting. Returns whether there is a freeze that may be the reason.
-    pub fn note_delayed_writer(&mut self) -> bool {
-        let now = self.now.mono;
-        let Some(leader) = self.current_leader_state_mut() else { return false };
-        let freezes = &mut leader.freezes.by_transaction;
-        freezes.values_mut().for_each(|freeze| freeze.has_delayed_writer = true);
-        leader.freezes.active(now).next().is_some()
-    }
+/// Records that a writer is waiting. Returns whether there is a freeze that may be the reason.
+pub fn note_delayed_writer(env: &Env, replicas: &mut Replicas) -> bool {
+    let now = env.now.mono;
+    let Some(leader) = replicas.current_leader_state_mut() else { return false };
+    let freezes = &mut leader.freezes.by_transaction;
+    freezes.values_mut().for_each(|freeze| freeze.has_delayed_writer = true);
+    leader.freezes.active(now).next().is_some()
+}
 
-    /// Ends the freeze of `transaction`.
-    ///
-    /// # Errors
-    /// `40001` if the freeze has already expired or leadership has changed, so that writes may have
-    /// committed during it.
-    pub fn thaw(&mut self, transaction: TransactionId) -> SqlResult<()> {
-        let now = self.now.mono;
-        let freezes = &mut self.current_leader_state_mut().ok_or_else(transaction_lost)?.freezes;
-        let freeze = freezes.by_transaction.remove(&transaction).ok_or_else(transaction_lost)?;
-        freezes.by_transaction.retain(|_, freeze| freeze.until > now);
-        for writer in freezes.writers.drain(..) {
-            writer.resolve(());
-        }
-        let pauses = if freeze.has_delayed_writer { PAUSES_PER_FREEZE } else { 1 };
-        let pause = FREEZE_MAX.min(pauses * freeze.until.min(now).since(freeze.since));
-        freezes.not_before = freezes.not_before.max(now + pause);
-        let has_held =
-            freeze.until > now && !freeze.in_doubt.iter().any(|id| self.has_committed(*id));
-        if has_held { Ok(()) } else { Err(transaction_lost()) }
+/// Ends the freeze of `transaction`.
+///
+/// # Errors
+/// `40001` if the freeze has already expired or leadership has changed, so that writes may have
+/// committed during it.
+pub fn thaw(env: &Env, replicas: &mut Replicas, transaction: TransactionId) -> SqlResult<()> {
+    let now = env.now.mono;
+    let freezes = &mut replicas.current_leader_state_mut().ok_or_else(transaction_lost)?.freezes;
+    let freeze = freezes.by_transaction.remove(&transaction).ok_or_else(transaction_lost)?;
+    freezes.by_transaction.retain(|_, freeze| freeze.until > now);
+    for writer in freezes.writers.drain(..) {
+        writer.resolve(());
     }
+    let pauses = if freeze.has_delayed_writer { PAUSES_PER_FREEZE } else { 1 };
+    let pause = FREEZE_MAX.min(pauses * freeze.until.min(now).since(freeze.since));
+    freezes.not_before = freezes.not_before.max(now + pause);
+    let has_held =
+        freeze.until > now && !freeze.in_doubt.iter().any(|id| replicas.has_committed(*id));
+    if has_held { Ok(()) } else { Err(transaction_lost()) }
 }

@@ -63,10 +63,12 @@ use basalt_session::{Interrupt, Transaction};
 use basalt_shard::transactions::transaction_lost;
 
 use super::freeze::{self, FREEZE_MAX};
+use super::one_round::final_vote;
 use super::write_admission::wait_for_resolution;
 use crate::errors::no_leader;
 use crate::follower;
 use crate::rebalance::admission;
+use crate::replicas::Replicas;
 use crate::rpc::client::{call_shard, outcome_to_error};
 use crate::rpc::message::{ResponseKind, ShardRequest, SnapshotCoverage};
 use crate::rpc::pending_requests::RpcOutcome;
@@ -132,7 +134,7 @@ pub async fn open<'a>(
     transaction.drop_global_snapshot();
     transaction.next_attempt();
     let SnapshotRequest { kind, tables, mut optional } = request;
-    let mut groups = instance.borrow().bucket_map.groups().clone();
+    let mut groups = instance.borrow().replicas.bucket_map.groups().clone();
     // A participant must validate the earlier reads, even if it has been drained since.
     for (group, _) in transaction.participants() {
         groups.insert(group);
@@ -165,7 +167,7 @@ impl OpenSnapshot<'_> {
         // Each attempt freezes under an ID of its own. A late request of an earlier attempt could
         // otherwise renew a freeze that has lapsed, and the thaw would succeed.
         let id = instance.borrow_mut().transactions.next_id(transaction.id().instance);
-        let deadline = instance.borrow().leader_wait_deadline();
+        let deadline = instance.borrow().env.leader_wait_deadline();
         let call_all = async |request: &dyn Fn(GroupId) -> ShardRequest| {
             let call =
                 |group: &GroupId| call_expecting_done(instance, *group, request(*group), deadline);
@@ -209,17 +211,17 @@ async fn pin_all_buckets(
     groups: &BTreeSet<GroupId>,
     optional: &BTreeSet<GroupId>,
 ) -> SqlResult<(Vec<GroupId>, Timestamp)> {
-    let deadline = instance.borrow().leader_wait_deadline();
+    let deadline = instance.borrow().env.leader_wait_deadline();
     // Returns the ring index and the clock that the replica set reports, or `None` to leave it out.
     let pin = async |group: GroupId| {
         let request = request(group);
         let mut call = pin!(async { Some(call_shard(instance, group, request, deadline).await) });
         let outcome = loop {
-            if optional.contains(&group) && instance.borrow().is_down(group) {
+            if optional.contains(&group) && instance.borrow().replicas.is_down(group) {
                 return Ok(None);
             }
-            let poll_at = instance.borrow().now.mono + LIVENESS_POLL_INTERVAL;
-            let timer = instance.borrow_mut().deadline(poll_at);
+            let poll_at = instance.borrow().env.now.mono + LIVENESS_POLL_INTERVAL;
+            let timer = instance.borrow_mut().env.deadline(poll_at);
             if let Some(outcome) = wait::with_timeout(&mut call, timer).await {
                 break outcome;
             }
@@ -230,12 +232,14 @@ async fn pin_all_buckets(
             }
             RpcOutcome::NotExecuted if optional.contains(&group) => Ok(None),
             RpcOutcome::NotExecuted => Err(no_leader(group)),
-            RpcOutcome::Unknown if instance.borrow().is_down(group) => Err(no_leader(group)),
+            RpcOutcome::Unknown if instance.borrow().replicas.is_down(group) => {
+                Err(no_leader(group))
+            }
             other => Err(outcome_to_error(other)),
         }
     };
     let responses = wait::join(groups.iter().copied().map(pin)).await;
-    let map = instance.borrow().bucket_map.clone();
+    let map = instance.borrow().replicas.bucket_map.clone();
     let (mut omitted, mut is_complete) = (Vec::new(), map.groups().is_subset(groups));
     let mut highest = Timestamp(0);
     for (group, response) in groups.iter().zip(responses) {
@@ -288,10 +292,12 @@ pub async fn pin_buckets(
     if !state.is_shard_leader() {
         return Ok(ResponseKind::NotLeader(None));
     }
-    let shard = state.shard.as_mut().ok_or_else(transaction_lost)?;
+    let shard = state.replicas.shard.as_mut().ok_or_else(transaction_lost)?;
     if let Some(progress) = by_stamp {
-        let memory = || Memory::new(state.config.limits.statement_memory, &state.budgets.instance);
-        state.transactions.open_for_stamp(shard, progress, state.now.mono, memory)?;
+        let memory = || {
+            Memory::new(state.env.config.limits.statement_memory, &state.memory.budgets.instance)
+        };
+        state.transactions.open_for_stamp(shard, progress, state.env.now.mono, memory)?;
     }
     // A commit in one round is acknowledged while it is still prepared, possibly by an earlier
     // leader.
@@ -312,10 +318,10 @@ pub async fn pin_snapshot(
 ) -> SqlResult<Option<LogIndex>> {
     let (InDoubt { by_primary, awaited }, deadline) = {
         let state = &mut *instance.borrow_mut();
-        if let Some((stamp, shard)) = stamp.zip(state.shard.as_mut()) {
+        if let Some((stamp, shard)) = stamp.zip(state.replicas.shard.as_mut()) {
             shard.clock.observe(stamp);
         }
-        (state.in_doubt_for_snapshot(coverage, stamp)?, state.now.mono + FREEZE_MAX)
+        (in_doubt_for_snapshot(&state.replicas, coverage, stamp)?, state.env.now.mono + FREEZE_MAX)
     };
     if by_primary.contains_key(&GroupId::RING) {
         // The ring is not frozen, so it could commit the schema change between two snapshots.
@@ -330,9 +336,9 @@ pub async fn pin_snapshot(
         }
     });
     let committed = wait::join(committed).await.into_iter().collect::<SqlResult<Vec<_>>>()?;
-    let deadline = instance.borrow().leader_wait_deadline();
+    let deadline = instance.borrow().env.leader_wait_deadline();
     for id in committed.into_iter().flatten().chain(awaited) {
-        while instance.borrow().has_prepared(id) {
+        while instance.borrow().replicas.has_prepared(id) {
             interrupt.check()?;
             wait_for_resolution(instance, id, deadline, interrupt).await?;
         }
@@ -344,7 +350,7 @@ pub async fn pin_snapshot(
     } else {
         state.pin_global_snapshot(progress)?;
     }
-    Ok(state.last_uncommitted_index())
+    Ok(state.replicas.last_uncommitted_index())
 }
 
 /// Responds with those of `transactions` that this replica set has committed as their primary
@@ -356,21 +362,21 @@ pub async fn list_committed(
 ) -> ResponseKind {
     let index = {
         let state = &mut *instance.borrow_mut();
-        let (asked, now, is_leader) = (transactions.len(), state.now, state.is_shard_leader());
-        let has_final_vote = |id: &TransactionId| state.final_vote(*id).is_some();
+        let (asked, now, is_leader) = (transactions.len(), state.env.now, state.is_shard_leader());
+        let has_final_vote = |id: &TransactionId| final_vote(&state.replicas, *id).is_some();
         if stamp.is_none() && transactions.iter().any(has_final_vote) {
             // The freeze has not waited for it, so later writes to its reads may be in the
             // snapshot.
             return ResponseKind::Failed(transaction_lost());
         }
-        transactions.retain(|id| state.has_committed(*id));
+        transactions.retain(|id| state.replicas.has_committed(*id));
         match stamp.filter(|_| transactions.len() < asked) {
             Some(stamp) => {
-                let shard = state.shard.as_mut().filter(|_| is_leader);
+                let shard = state.replicas.shard.as_mut().filter(|_| is_leader);
                 if shard.is_none_or(|shard| shard.advance_stamp(now, stamp).is_err()) {
                     return ResponseKind::NotLeader(None);
                 }
-                state.last_uncommitted_index()
+                state.replicas.last_uncommitted_index()
             }
             None => None,
         }
@@ -380,10 +386,10 @@ pub async fn list_committed(
 
 /// Waits, with a timeout, until no schema change is prepared on this replica set.
 async fn wait_for_schema_changes(instance: &InstanceHandle) {
-    let deadline = instance.borrow().now.mono + 4 * FREEZE_MAX;
+    let deadline = instance.borrow().env.now.mono + 4 * FREEZE_MAX;
     let is_waiting = |state: &State| {
-        let mut drafts = state.shard.iter().flat_map(|shard| shard.drafts().values());
-        state.now.mono < deadline && drafts.any(|draft| !draft.fenced.is_empty())
+        let mut drafts = state.replicas.shard.iter().flat_map(|shard| shard.drafts().values());
+        state.env.now.mono < deadline && drafts.any(|draft| !draft.fenced.is_empty())
     };
     while is_waiting(&instance.borrow()) {
         wait::pause(instance).await;
@@ -399,33 +405,31 @@ struct InDoubt {
     awaited: Vec<TransactionId>,
 }
 
-impl State {
-    /// Lists the prepared transactions for a snapshot of `coverage`, which is strict unless it has
-    /// a `stamp`.
-    ///
-    /// # Errors
-    /// `57P03` if the outcome of one that writes to the tables of a strict snapshot depends on an
-    /// omitted replica set, because it may already be visible elsewhere.
-    fn in_doubt_for_snapshot(
-        &self,
-        coverage: &SnapshotCoverage,
-        stamp: Option<Timestamp>,
-    ) -> SqlResult<InDoubt> {
-        let mut found = InDoubt::default();
-        for (id, prepared) in self.shard.iter().flat_map(|shard| shard.ledger.prepared()) {
-            let is_covered = prepared.tables().any(|table| coverage.has_table(table));
-            match (stamp, prepared.decider_in(&coverage.omitted), &prepared.final_vote) {
-                (None, Some(omitted), _) if is_covered => return Err(no_leader(omitted)),
-                // A snapshot by stamp fails only the reads of these tables.
-                (_, Some(_), _) => {}
-                (None, ..) if !is_covered && prepared.primary != GroupId::RING => {}
-                (Some(stamp), _, Some(vote)) => {
-                    found.awaited.extend((vote.timestamp <= stamp).then_some(id));
-                }
-                (Some(_), ..) if prepared.primary == self.own_group() => {}
-                _ => found.by_primary.entry(prepared.primary).or_default().push(id),
+/// Lists the prepared transactions for a snapshot of `coverage`, which is strict unless it has
+/// a `stamp`.
+///
+/// # Errors
+/// `57P03` if the outcome of one that writes to the tables of a strict snapshot depends on an
+/// omitted replica set, because it may already be visible elsewhere.
+fn in_doubt_for_snapshot(
+    replicas: &Replicas,
+    coverage: &SnapshotCoverage,
+    stamp: Option<Timestamp>,
+) -> SqlResult<InDoubt> {
+    let mut found = InDoubt::default();
+    for (id, prepared) in replicas.shard.iter().flat_map(|shard| shard.ledger.prepared()) {
+        let is_covered = prepared.tables().any(|table| coverage.has_table(table));
+        match (stamp, prepared.decider_in(&coverage.omitted), &prepared.final_vote) {
+            (None, Some(omitted), _) if is_covered => return Err(no_leader(omitted)),
+            // A snapshot by stamp fails only the reads of these tables.
+            (_, Some(_), _) => {}
+            (None, ..) if !is_covered && prepared.primary != GroupId::RING => {}
+            (Some(stamp), _, Some(vote)) => {
+                found.awaited.extend((vote.timestamp <= stamp).then_some(id));
             }
+            (Some(_), ..) if prepared.primary == replicas.own_group() => {}
+            _ => found.by_primary.entry(prepared.primary).or_default().push(id),
         }
-        Ok(found)
     }
+    Ok(found)
 }

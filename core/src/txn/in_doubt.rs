@@ -30,16 +30,16 @@ const REDELIVERIES_MAX: usize = 1_000;
 pub fn advance(instance: &InstanceHandle) {
     let (spawner, term, in_doubt, redeliveries) = {
         let state = &mut *instance.borrow_mut();
-        let now = state.now;
-        let Some(shard) = &mut state.shard else { return };
+        let now = state.env.now;
+        let Some(shard) = &mut state.replicas.shard else { return };
         let Some(term) = shard.leader_term() else { return };
-        let Some(leader) = state.leader.get_mut(term) else { return };
+        let Some(leader) = state.replicas.leader.get_mut(term) else { return };
         let TwoPhaseState { last_contact, decisions, resolving, waiting, next_poll, .. } =
             &mut leader.two_phase;
         if now.mono < *next_poll || !shard.may_serve(now) {
             return;
         }
-        let timeout = state.config.times.in_doubt_timeout;
+        let timeout = state.env.config.times.in_doubt_timeout;
         *next_poll = now.mono + timeout / POLLS_PER_TIMEOUT;
         waiting.retain(|(_, waiter)| !waiter.is_abandoned());
         last_contact.retain(|id, _| {
@@ -64,12 +64,12 @@ pub fn advance(instance: &InstanceHandle) {
         // Retain delivered decisions for a while, because the coordinator may still retry its
         // request.
         let forgotten =
-            decisions.take_expired(now.mono, 2 * state.config.times.leader_wait_timeout);
+            decisions.take_expired(now.mono, 2 * state.env.config.times.leader_wait_timeout);
         if !forgotten.is_empty() {
             basalt_runtime::sometimes!("transaction: a decision is forgotten");
             let _ = shard.forget_decisions(now, forgotten);
         }
-        (state.spawner.clone(), term, in_doubt, redeliveries)
+        (state.env.spawner.clone(), term, in_doubt, redeliveries)
     };
     for (id, primary) in in_doubt {
         spawner.spawn(query_primary(instance.clone(), term, id, primary));
@@ -157,11 +157,11 @@ async fn query_primary(
     let (is_removed, deadline) = {
         let state = instance.borrow();
 
-        (state.is_group_removed(primary), state.now.mono + IN_DOUBT_TIMEOUT)
+        (state.replicas.is_group_removed(primary), state.env.now.mono + IN_DOUBT_TIMEOUT)
     };
     // The stamp is lost with the primary's decision, which also invalidates all replication slots.
     let new_stamp = instance.borrow().current_stamp();
-    let outcome = if instance.borrow().is_recovered_commit(transaction) {
+    let outcome = if instance.borrow().replicas.is_recovered_commit(transaction) {
         Some(Some(new_stamp))
     } else if is_removed {
         // A primary is removed only after it has delivered its commit decisions, unless it was
@@ -180,7 +180,7 @@ async fn query_primary(
     };
     let state = &mut *instance.borrow_mut();
     // If leadership is lost, the next leader queries the primary again.
-    let Some(leader) = state.leader_state_in(term) else { return };
+    let Some(leader) = state.replicas.leader_state_in(term) else { return };
     leader.two_phase.resolving.remove(&transaction);
     if let Some(commit) = outcome.filter(|_| state.is_shard_leader()) {
         let _ = state.apply_outcome(transaction, commit, false);
@@ -195,7 +195,7 @@ async fn recall_outcome(
     primary: GroupId,
     deadline: Mono,
 ) -> Option<bool> {
-    let map = instance.borrow().bucket_map.clone();
+    let map = instance.borrow().replicas.bucket_map.clone();
     let recall = async |group: &GroupId| {
         let request = ShardRequest::RecallCommit { transaction, primary };
         match call_shard(instance, *group, request, deadline).await {
@@ -214,10 +214,10 @@ async fn recall_outcome(
 /// Waits until the entries that this leader has proposed so far are committed. Returns `false` if it
 /// stops leading in `term` without knowing that they are.
 async fn is_log_committed(instance: &InstanceHandle, term: Term) -> bool {
-    if instance.borrow_mut().leader_state_in(term).is_none() {
+    if instance.borrow_mut().replicas.leader_state_in(term).is_none() {
         return false;
     }
-    let index = instance.borrow().last_uncommitted_index();
+    let index = instance.borrow().replicas.last_uncommitted_index();
     let outcome = wait::respond_when_committed(instance, index, ResponseKind::Done).await;
     matches!(outcome, ResponseKind::Done)
 }
@@ -234,8 +234,8 @@ async fn redeliver_decision(instance: InstanceHandle, term: Term, decision: Unde
     let (others, deadline) = {
         let state = instance.borrow();
         // Skip removed replica sets, because one with prepared transactions is not removed.
-        let others = others.into_iter().filter(|group| !state.is_group_removed(*group));
-        (others.collect::<Vec<_>>(), state.now.mono + IN_DOUBT_TIMEOUT)
+        let others = others.into_iter().filter(|group| !state.replicas.is_group_removed(*group));
+        (others.collect::<Vec<_>>(), state.env.now.mono + IN_DOUBT_TIMEOUT)
     };
     let end = |group: &GroupId| {
         call_shard(
@@ -247,8 +247,8 @@ async fn redeliver_decision(instance: InstanceHandle, term: Term, decision: Unde
     };
     let ended = wait::join(others.iter().map(end)).await;
     let state = &mut *instance.borrow_mut();
-    let now = state.now.mono;
-    let Some(leader) = state.leader_state_in(term) else { return };
+    let now = state.env.now.mono;
+    let Some(leader) = state.replicas.leader_state_in(term) else { return };
     leader.two_phase.resolving.remove(&transaction);
     if ended.iter().all(is_done) {
         leader.two_phase.decisions.delivered(now, transaction);

@@ -16,7 +16,7 @@
 //! as they are logged, as *staged* intents that replicas can flush before the decision.
 //!
 //! If the statement is canceled or the leader changes before the decision is logged, the intents
-//! are aborted, either by this leader ([`State::abort_orphaned_intents`]) or by the next leader's
+//! are aborted, either by this leader ([`abort_orphaned_intents`]) or by the next leader's
 //! first entry.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -38,7 +38,9 @@ use basalt_types::RowWrite;
 use super::leader_state::LockedTables;
 use super::write_admission::{self, WriteDelay};
 use crate::cold::{self, spill::wait_until_spilled};
+use crate::env::Env;
 use crate::memory::wait_for_memory;
+use crate::replicas::Replicas;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, next_turn, unless_interrupted};
 
@@ -109,9 +111,12 @@ impl<'a> LargeCommit<'a> {
     ) -> Result<LargeCommit<'a>, LargeCommitError> {
         let tables = Rc::new(tables);
         // Stay in this term, because another leader may discard rows that the caller has read.
-        let term =
-            instance.borrow().leading_term().map_err(|_| LargeCommitError::LeadershipLost)?;
-        let mut since = instance.borrow().now.mono;
+        let term = instance
+            .borrow()
+            .replicas
+            .leading_term()
+            .map_err(|_| LargeCommitError::LeadershipLost)?;
+        let mut since = instance.borrow().env.now.mono;
         loop {
             interrupt.check().map_err(LargeCommitError::Failed)?;
             if instance.borrow_mut().try_lock_for_large_commit(term, &tables)? {
@@ -125,16 +130,17 @@ impl<'a> LargeCommit<'a> {
                 });
             }
             wait::pause(instance).await;
-            if instance.borrow().now.mono >= since + LOCK_WAIT_MAX {
+            if instance.borrow().env.now.mono >= since + LOCK_WAIT_MAX {
                 if instance
                     .borrow_mut()
+                    .replicas
                     .leader_state_in(term)
                     .is_some_and(|leader| leader.large_commit_lock.release(&tables))
                 {
                     basalt_runtime::sometimes!("transaction: large commit yields its table locks");
                     wait::pause_for(instance, LOCK_WAIT_MAX).await;
                 }
-                since = instance.borrow().now.mono;
+                since = instance.borrow().env.now.mono;
             }
         }
     }
@@ -159,7 +165,8 @@ impl<'a> LargeCommit<'a> {
             }
             self.next_turn().await?;
             let state = self.instance.borrow();
-            let store = &state.shard.as_ref().ok_or(LargeCommitError::LeadershipLost)?.store;
+            let store =
+                &state.replicas.shard.as_ref().ok_or(LargeCommitError::LeadershipLost)?.store;
             let rows = batch.iter().flat_map(|write| write_locks(store, write)).chain(others);
             if let Some(row) = state.transactions.locks.first_conflict(rows, lock_owner) {
                 return Err(LargeCommitError::Blocked(row));
@@ -178,7 +185,8 @@ impl<'a> LargeCommit<'a> {
     ) -> Result<LogIndex, LargeCommitError> {
         basalt_runtime::sometimes!("transaction: large prepare");
         self.primary = Some(primary);
-        self.write(writes, |state| state.prepare_intents(id, primary)).await
+        self.write(writes, |state| prepare_intents(&state.env, &mut state.replicas, id, primary))
+            .await
     }
 
     /// Appends `writes`, at most one per row, as intents in batches, and then calls `end` to append
@@ -196,7 +204,11 @@ impl<'a> LargeCommit<'a> {
         for batch in writes.chunks(ROWS_CHECKED_PER_TURN) {
             self.next_turn().await?;
             wanted = wanted.plus(Store::memory_for(batch));
-            self.instance.borrow().check_disk_space(batch).map_err(LargeCommitError::Failed)?;
+            let state = &*self.instance.borrow();
+            state
+                .disk_space
+                .check(&state.env, &state.replicas, batch)
+                .map_err(LargeCommitError::Failed)?;
         }
         wait_for_memory(self.instance, wanted, self.interrupt)
             .await
@@ -212,7 +224,7 @@ impl<'a> LargeCommit<'a> {
             }
             self.next_turn().await?;
             let entry: Vec<RowWrite> = {
-                let entry_rows = self.instance.borrow().config.limits.entry_rows;
+                let entry_rows = self.instance.borrow().env.config.limits.entry_rows;
                 let count = entry_batch_len(writes.as_slice(), entry_rows);
                 writes.by_ref().take(count).collect()
             };
@@ -224,9 +236,11 @@ impl<'a> LargeCommit<'a> {
         self.next_turn().await?;
         let is_frozen = |state: &State| match self.primary {
             // Other participants must not wait, because the snapshot may wait for the primary.
-            Some(primary) if primary == state.own_group() => state.has_freeze(),
-            Some(primary) => state.has_freeze_without(primary),
-            None => self.tables.iter().any(|table| state.is_frozen(*table)),
+            Some(primary) if primary == state.replicas.own_group() => {
+                state.admission().has_freeze()
+            }
+            Some(primary) => state.admission().has_freeze_without(primary),
+            None => self.tables.iter().any(|table| state.admission().is_frozen(*table)),
         };
         while is_frozen(&self.instance.borrow()) {
             write_admission::pause(self.instance).await;
@@ -237,11 +251,11 @@ impl<'a> LargeCommit<'a> {
 
     fn append(&self, writes: &[RowWrite]) -> Result<Completion<EntryOutcome>, LargeCommitError> {
         let state = &mut *self.instance.borrow_mut();
-        let now = state.now;
-        let shard = state.shard.as_mut().ok_or(LargeCommitError::LeadershipLost)?;
+        let now = state.env.now;
+        let shard = state.replicas.shard.as_mut().ok_or(LargeCommitError::LeadershipLost)?;
         let index =
             shard.write_intents(now, writes).map_err(|_| LargeCommitError::LeadershipLost)?;
-        Ok(shard.wait_committed(&state.spawner, index))
+        Ok(shard.wait_committed(&state.env.spawner, index))
     }
 
     /// Appends the spilled writes of the transaction that `progress` identifies as staged intents.
@@ -250,7 +264,7 @@ impl<'a> LargeCommit<'a> {
         progress: TransactionProgress,
         tables: Vec<SpilledRows>,
     ) -> Result<(), LargeCommitError> {
-        let entry_rows = self.instance.borrow().config.limits.entry_rows;
+        let entry_rows = self.instance.borrow().env.config.limits.entry_rows;
         let mut in_flight: VecDeque<Completion<EntryOutcome>> = VecDeque::new();
         for mut rows in tables {
             let mut is_done = false;
@@ -279,16 +293,22 @@ impl<'a> LargeCommit<'a> {
     async fn admit_staged(&self, writes: &[RowWrite]) -> Result<(), LargeCommitError> {
         let admitted = wait_for_memory(self.instance, Store::memory_for(writes), self.interrupt);
         admitted.await.map_err(LargeCommitError::Failed)?;
-        let deadline = self.instance.borrow().leader_wait_deadline();
+        let deadline = self.instance.borrow().env.leader_wait_deadline();
         loop {
             self.next_turn().await?;
             {
                 let state = self.instance.borrow();
-                state.check_disk_space(writes).map_err(LargeCommitError::Failed)?;
-                if !state.is_cold_write_delayed(writes.iter().map(|write| write.table)) {
+                state
+                    .disk_space
+                    .check(&state.env, &state.replicas, writes)
+                    .map_err(LargeCommitError::Failed)?;
+                if !state
+                    .cold
+                    .is_write_delayed(&state.replicas, writes.iter().map(|write| write.table))
+                {
                     return Ok(());
                 }
-                if state.cold.has_flush_failed && state.now.mono >= deadline {
+                if state.cold.has_flush_failed && state.env.now.mono >= deadline {
                     return Err(LargeCommitError::Failed(WriteDelay::ColdBuffersFull.error()));
                 }
             }
@@ -303,7 +323,7 @@ impl<'a> LargeCommit<'a> {
         writes: Vec<RowWrite>,
     ) -> Result<Option<Completion<EntryOutcome>>, LargeCommitError> {
         let state = &mut *self.instance.borrow_mut();
-        let (now, spawner, id) = (state.now, state.spawner.clone(), progress.id);
+        let (now, spawner, id) = (state.env.now, state.env.spawner.clone(), progress.id);
         let (transactions, shard) =
             state.transactions_and_shard().map_err(LargeCommitError::Failed)?;
         if !transactions.contains(id) {
@@ -333,8 +353,8 @@ impl<'a> LargeCommit<'a> {
                 let state = self.instance.borrow();
                 let leads = |shard: &ShardReplica| shard.leader_term() == Some(self.term);
                 (
-                    state.shard.as_ref().is_some_and(leads),
-                    state.is_shard_leader() && !state.is_log_full(),
+                    state.replicas.shard.as_ref().is_some_and(leads),
+                    state.is_shard_leader() && !state.admission().is_log_full(),
                 )
             };
             match (leads, may_write) {
@@ -386,7 +406,7 @@ pub async fn lock_and_collect_writes<'a>(
         if last.is_none() {
             break;
         }
-        let shard = state.shard.as_ref().ok_or(LargeCommitError::LeadershipLost)?;
+        let shard = state.replicas.shard.as_ref().ok_or(LargeCommitError::LeadershipLost)?;
         let batch = shard.without_noop_deletes(batch);
         let checked = state.transactions.check_writes(shard, &batch, progress.id);
         checked.map_err(LargeCommitError::Failed)?;
@@ -395,32 +415,52 @@ pub async fn lock_and_collect_writes<'a>(
     Ok((commit, writes))
 }
 
+/// Appends the entry that commits the intents in the store, and returns its index. `receipt` is
+/// set if another instance forwarded the writes.
+pub fn commit_intents(
+    env: &Env,
+    replicas: &mut Replicas,
+    receipt: Option<&Receipt>,
+) -> Result<LogIndex, LargeCommitError> {
+    let shard = replicas.shard.as_mut().ok_or(LargeCommitError::LeadershipLost)?;
+    let appended = match receipt {
+        Some(receipt) => shard.commit_forwarded(env.now, receipt, None, &Default::default()),
+        None => shard.decide_intents(env.now, true),
+    };
+    appended.map_err(|_| LargeCommitError::LeadershipLost)
+}
+
+/// Appends the entry that prepares the intents in the store as the writes of the transaction
+/// `id`, whose outcome `primary` decides. Returns its index.
+pub fn prepare_intents(
+    env: &Env,
+    replicas: &mut Replicas,
+    id: TransactionId,
+    primary: GroupId,
+) -> Result<LogIndex, LargeCommitError> {
+    let shard = replicas.shard.as_mut().ok_or(LargeCommitError::LeadershipLost)?;
+    shard.prepare_intents(env.now, id, primary).map_err(|_| LargeCommitError::LeadershipLost)
+}
+
+/// Aborts, as part of housekeeping, the write intents of a large commit that was abandoned
+/// before its decision.
+pub fn abort_orphaned_intents(env: &Env, replicas: &mut Replicas) {
+    let now = env.now;
+    let is_unlocked = !replicas.has_large_commit();
+    let is_orphaned = |shard: &&mut ShardReplica| {
+        let is_undecided =
+            shard.store.has_undecided_intents() && !shard.ledger.has_prepared_intents();
+        is_unlocked && is_undecided && shard.may_serve(now)
+    };
+    if let Some(shard) = replicas.shard.as_mut().filter(is_orphaned) {
+        basalt_runtime::sometimes!("transaction: large commit abandoned partway");
+        // This fails during a leadership transfer, in which case the next leader aborts the
+        // intents.
+        let _ = shard.decide_intents(now, false);
+    }
+}
+
 impl State {
-    /// Appends the entry that commits the intents in the store, and returns its index. `receipt` is
-    /// set if another instance forwarded the writes.
-    pub fn commit_intents(
-        &mut self,
-        receipt: Option<&Receipt>,
-    ) -> Result<LogIndex, LargeCommitError> {
-        let shard = self.shard.as_mut().ok_or(LargeCommitError::LeadershipLost)?;
-        let appended = match receipt {
-            Some(receipt) => shard.commit_forwarded(self.now, receipt, None, &Default::default()),
-            None => shard.decide_intents(self.now, true),
-        };
-        appended.map_err(|_| LargeCommitError::LeadershipLost)
-    }
-
-    /// Appends the entry that prepares the intents in the store as the writes of the transaction
-    /// `id`, whose outcome `primary` decides. Returns its index.
-    pub fn prepare_intents(
-        &mut self,
-        id: TransactionId,
-        primary: GroupId,
-    ) -> Result<LogIndex, LargeCommitError> {
-        let shard = self.shard.as_mut().ok_or(LargeCommitError::LeadershipLost)?;
-        shard.prepare_intents(self.now, id, primary).map_err(|_| LargeCommitError::LeadershipLost)
-    }
-
     /// Tries to lock `tables` against other writers, as the leader in `term`. Returns `false` if
     /// the caller must retry, because another large commit or a due snapshot comes first, or a
     /// prepared transaction has written to the tables. Fails if leadership was lost.
@@ -430,9 +470,9 @@ impl State {
         tables: &Rc<BTreeSet<TableId>>,
     ) -> Result<bool, LargeCommitError> {
         let leads = self.is_shard_leader();
-        let is_held = tables.iter().any(|table| self.is_table_held(*table));
-        let shard = self.shard.as_ref().filter(|_| leads);
-        let (Some(shard), Some(leader)) = (shard, self.leader.get_mut(term)) else {
+        let is_held = tables.iter().any(|table| self.replicas.is_table_held(*table));
+        let shard = self.replicas.shard.as_ref().filter(|_| leads);
+        let (Some(shard), Some(leader)) = (shard, self.replicas.leader.get_mut(term)) else {
             return Err(LargeCommitError::LeadershipLost);
         };
         let is_free = leader.large_commit_lock.is_free_for(tables)
@@ -450,23 +490,5 @@ impl State {
         leader.large_commit_lock = LockedTables(Rc::downgrade(tables));
         // Keep the lock while waiting for prepared transactions, so that no more of them prepare.
         Ok(tables.iter().all(|table| shard.ledger.writer_to(*table).is_none()))
-    }
-
-    /// Aborts, as part of housekeeping, the write intents of a large commit that was abandoned
-    /// before its decision.
-    pub fn abort_orphaned_intents(&mut self) {
-        let now = self.now;
-        let is_unlocked = !self.has_large_commit();
-        let is_orphaned = |shard: &&mut ShardReplica| {
-            let is_undecided =
-                shard.store.has_undecided_intents() && !shard.ledger.has_prepared_intents();
-            is_unlocked && is_undecided && shard.may_serve(now)
-        };
-        if let Some(shard) = self.shard.as_mut().filter(is_orphaned) {
-            basalt_runtime::sometimes!("transaction: large commit abandoned partway");
-            // This fails during a leadership transfer, in which case the next leader aborts the
-            // intents.
-            let _ = shard.decide_intents(now, false);
-        }
     }
 }

@@ -55,7 +55,7 @@ impl LockAcquirer<'_> {
         mut acquire: impl FnMut(&mut State) -> SqlResult<Option<LockConflict>>,
     ) -> SqlResult<()> {
         let LockAcquirer { instance, locker, waiter, interrupt } = *self;
-        let mut deadline = instance.borrow().leader_wait_deadline();
+        let mut deadline = instance.borrow().env.leader_wait_deadline();
         loop {
             yield_if_slice_spent(instance).await;
             interrupt.check()?;
@@ -64,7 +64,7 @@ impl LockAcquirer<'_> {
                 None => return Ok(()),
                 Some(LockConflict::Row(row)) => {
                     wait_for_row(instance, row, locker, waiter, interrupt).await?;
-                    deadline = instance.borrow().leader_wait_deadline();
+                    deadline = instance.borrow().env.leader_wait_deadline();
                 }
                 Some(LockConflict::Prepared(id)) => {
                     wait_for_resolution(instance, id, deadline, interrupt).await?;
@@ -73,11 +73,11 @@ impl LockAcquirer<'_> {
                     let uses = std::iter::once(used);
                     wait_for_tables(instance, Some(locker.id), uses, waiter, interrupt).await?;
                     // The wait also ends with the term, but a schema change's fence outlasts it.
-                    instance.borrow().leading_term()?;
-                    deadline = instance.borrow().leader_wait_deadline();
+                    instance.borrow().replicas.leading_term()?;
+                    deadline = instance.borrow().env.leader_wait_deadline();
                 }
                 Some(LockConflict::Table) => {
-                    instance.borrow().check_blocker_in_doubt(deadline)?;
+                    instance.borrow().admission().check_blocker_in_doubt(deadline)?;
                     wait::pause_for(instance, LOCK_POLL_INTERVAL).await;
                 }
             }
@@ -100,12 +100,12 @@ pub async fn wait_for_row(
     let (granted, deadline) = {
         let state = &mut *instance.borrow_mut();
         let timeout = waiter.timeout_ms.map(Duration::from_millis);
-        let deadline = timeout.map_or(Mono::NEVER, |timeout| state.now.mono + timeout);
+        let deadline = timeout.map_or(Mono::NEVER, |timeout| state.env.now.mono + timeout);
         let (table, bucket, _) = row.key;
-        if let Some(shard) = state.shard.as_ref().filter(|_| !is_pseudo_bucket(bucket)) {
+        if let Some(shard) = state.replicas.shard.as_ref().filter(|_| !is_pseudo_bucket(bucket)) {
             shard.load.record_lock_wait(table, bucket);
         }
-        let granted = state.transactions.locks.wait(&state.spawner, row, locker)?;
+        let granted = state.transactions.locks.wait(&state.env.spawner, row, locker)?;
         state.begin_wait(waiter.pid, WaitEvent::TransactionEnd, Some(locker.id));
         (granted, deadline)
     };
@@ -113,13 +113,15 @@ pub async fn wait_for_row(
     // `Some(None)` means that the wait was dropped without a result.
     let mut result = None;
     let mut pause = deadlocks::SEARCH_DELAY;
-    while result.is_none() && interrupt.reason().is_none() && instance.borrow().now.mono < deadline
+    while result.is_none()
+        && interrupt.reason().is_none()
+        && instance.borrow().env.now.mono < deadline
     {
         let poll_timer = {
             let state = &mut *instance.borrow_mut();
             let at = deadline
-                .min(state.now.mono + std::mem::replace(&mut pause, INTERRUPT_POLL_INTERVAL));
-            state.deadline(at)
+                .min(state.env.now.mono + std::mem::replace(&mut pause, INTERRUPT_POLL_INTERVAL));
+            state.env.deadline(at)
         };
         let mut poll_timer = pin!(poll_timer);
         result = poll_fn(|context| {

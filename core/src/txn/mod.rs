@@ -33,7 +33,7 @@ pub mod one_round;
 pub mod open_transactions;
 pub mod participant;
 pub mod reached_tables;
-mod read_age;
+pub mod read_age;
 pub mod remote_read;
 pub mod shared_snapshot;
 pub mod table_admission;

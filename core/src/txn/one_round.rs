@@ -29,16 +29,17 @@ use std::time::Duration;
 use basalt_base::{GroupId, SqlError, SqlState, Timestamp, TransactionId};
 use basalt_runtime::Mono;
 use basalt_session::Transaction;
-use basalt_shard::transactions::transaction_lost;
+use basalt_shard::transactions::{Transactions, transaction_lost};
 use basalt_shard::txn::ledger::{FinalVote, TwoPhaseRecord};
 use basalt_types::RowWrite;
 
 use super::message::OneRoundOffer;
 use super::unsent_writes::UnsentWrites;
+use crate::replicas::Replicas;
 use crate::rpc::client::{call_shard, outcome_to_error};
 use crate::rpc::message::{ResponseKind, ShardRequest};
 use crate::rpc::pending_requests::RpcOutcome;
-use crate::state::{InstanceHandle, State};
+use crate::state::InstanceHandle;
 use crate::wait::{self, respond_when_committed};
 
 /// How long a primary waits for the other votes before it lets its caller ask again.
@@ -133,11 +134,11 @@ pub async fn recover(
     basalt_runtime::sometimes!("transaction: the primary asks for final votes");
     let (primary, deadline) = {
         let state = instance.borrow();
-        (state.own_group(), state.now.mono + QUERY_TIMEOUT)
+        (state.replicas.own_group(), state.env.now.mono + QUERY_TIMEOUT)
     };
     let query = async |group: &GroupId| {
         // A replica set is not removed while it has a vote, unless it has lost its data.
-        if instance.borrow().is_group_removed(*group) {
+        if instance.borrow().replicas.is_group_removed(*group) {
             return RpcOutcome::Response(ResponseKind::Failed(transaction_lost()));
         }
         call_shard(instance, *group, ShardRequest::QueryVote { transaction: id }, deadline).await
@@ -168,7 +169,7 @@ pub async fn recover(
 pub async fn report_vote(instance: &InstanceHandle, id: TransactionId) -> ResponseKind {
     let (response, index) = {
         let state = &mut *instance.borrow_mut();
-        let Some(shard) = state.shard.as_ref().filter(|_| state.is_shard_leader()) else {
+        let Some(shard) = state.replicas.shard.as_ref().filter(|_| state.is_shard_leader()) else {
             return ResponseKind::NotLeader(None);
         };
         let refusal = || ResponseKind::Failed(transaction_lost());
@@ -182,38 +183,43 @@ pub async fn report_vote(instance: &InstanceHandle, id: TransactionId) -> Respon
                 refusal()
             }
         };
-        (response, state.last_uncommitted_index())
+        (response, state.replicas.last_uncommitted_index())
     };
     respond_when_committed(instance, index, response).await
 }
 
-impl State {
-    /// Returns the final vote of this replica set for the transaction `id`, while that is prepared.
-    pub fn final_vote(&self, id: TransactionId) -> Option<&FinalVote> {
-        match self.shard.as_ref()?.ledger.transaction(id)? {
-            TwoPhaseRecord::Prepared(prepared) => prepared.final_vote.as_ref(),
-            TwoPhaseRecord::Committed { .. } => None,
-        }
+/// Returns the final vote of this replica set for the transaction `id`, while that is prepared.
+pub fn final_vote(replicas: &Replicas, id: TransactionId) -> Option<&FinalVote> {
+    match replicas.shard.as_ref()?.ledger.transaction(id)? {
+        TwoPhaseRecord::Prepared(prepared) => prepared.final_vote.as_ref(),
+        TwoPhaseRecord::Committed { .. } => None,
     }
+}
 
-    /// Returns whether the transaction `id` has read or locked rows on this leader other than those
-    /// of `writes`. Its prepare entry protects only the written rows from a leader change.
-    pub fn depends_on_other_rows(&self, id: TransactionId, writes: &[RowWrite]) -> bool {
-        let written: BTreeSet<_> = writes.iter().map(|w| (w.table, &w.key[..])).collect();
-        let is_written = |table, key: &[u8]| written.contains(&(table, key));
-        self.transactions.has_other_locks(id, is_written)
-            || !self.transactions.reads_of(id).all(|(reads, _)| reads.reads_only_keys(is_written))
-    }
+/// Returns whether the transaction `id` has read or locked rows on this leader other than those
+/// of `writes`. Its prepare entry protects only the written rows from a leader change.
+pub fn depends_on_other_rows(
+    transactions: &Transactions,
+    id: TransactionId,
+    writes: &[RowWrite],
+) -> bool {
+    let written: BTreeSet<_> = writes.iter().map(|w| (w.table, &w.key[..])).collect();
+    let is_written = |table, key: &[u8]| written.contains(&(table, key));
+    transactions.has_other_locks(id, is_written)
+        || !transactions.reads_of(id).all(|(reads, _)| reads.reads_only_keys(is_written))
+}
 
-    /// Returns whether the vote of this leader for the transaction `id` is likely to be final.
-    pub fn expects_final_vote(&self, id: TransactionId, unsent: &UnsentWrites) -> bool {
-        unsent.only_writes(self.own_group()).is_some_and(|mut writes| {
-            writes.extend(
-                self.transactions.writes_of(id).into_iter().flat_map(|of| of.newest_writes()),
-            );
-            !self.depends_on_other_rows(id, &writes)
-        })
-    }
+/// Returns whether the vote of this leader for the transaction `id` is likely to be final.
+pub fn expects_final_vote(
+    replicas: &Replicas,
+    transactions: &Transactions,
+    id: TransactionId,
+    unsent: &UnsentWrites,
+) -> bool {
+    unsent.only_writes(replicas.own_group()).is_some_and(|mut writes| {
+        writes.extend(transactions.writes_of(id).into_iter().flat_map(|of| of.newest_writes()));
+        !depends_on_other_rows(transactions, id, &writes)
+    })
 }
 
 #[cfg(test)]

@@ -18,11 +18,92 @@ use basalt_shard::transactions::{Transactions, transaction_lost};
 use basalt_shard::txn::receipts::Receipt;
 use basalt_types::schema::{Deferral, TableRef};
 
+use crate::replicas::Replicas;
 use crate::state::State;
 
 /// When memory is short, a snapshot may retain old row versions up to the memory limit divided by
 /// this number.
 const GARBAGE_DIVISOR: u64 = 16;
+
+/// Returns the definition through which the transaction `id` reads `table` at `version`, or `None`
+/// if this leader has another version. Its ID is that of the stored table.
+pub fn stored_table(
+    replicas: &Replicas,
+    transactions: &Transactions,
+    id: TransactionId,
+    table: TableId,
+    version: CatalogVersion,
+) -> Option<TableRef> {
+    let is_wanted = |found: &&TableRef| found.version == version;
+    if let Some(own) = transactions.draft_definition(id, table) {
+        return Some(own).filter(is_wanted).cloned();
+    }
+    let shard = replicas.shard.as_ref()?;
+    let stored = shard.store.table(table).filter(is_wanted)?;
+    // The stored definition may have the columns of another transaction's schema change.
+    let committed = || replicas.ring.as_ref()?.state.catalog.by_id(table).filter(is_wanted);
+    if shard.is_claimed(table) { committed().cloned() } else { Some(stored.clone()) }
+}
+
+/// Returns the `40001` error for the transaction `id`, whose reads are invalid.
+pub fn explain_conflict(
+    replicas: &Replicas,
+    transactions: &Transactions,
+    id: TransactionId,
+) -> SqlError {
+    match &replicas.shard {
+        Some(shard) => transactions.explain_conflict(shard, id),
+        None => basalt_shard::transactions::read_conflict(),
+    }
+}
+
+/// Resolves the constraint `names` of a `SET CONSTRAINTS` statement.
+///
+/// # Errors
+/// `42704` or `42809` for a name that is not a deferrable constraint.
+pub fn resolve_deferrable(
+    replicas: &Replicas,
+    database: DatabaseId,
+    transaction: Option<&Transaction>,
+    names: &[QualifiedName],
+) -> SqlResult<Vec<ConstraintName>> {
+    let named = |name: &QualifiedName| {
+        check_deferrable(replicas, database, transaction, name)?;
+        Ok(ConstraintName { schema: name.schema.clone(), name: name.name.clone() })
+    };
+    names.iter().map(named).collect()
+}
+
+fn check_deferrable(
+    replicas: &Replicas,
+    database: DatabaseId,
+    transaction: Option<&Transaction>,
+    name: &QualifiedName,
+) -> SqlResult<()> {
+    let ring = RingView::of(replicas.ring.as_ref(), database, transaction)?;
+    let constraint = ConstraintName { schema: name.schema.clone(), name: name.name.clone() };
+    let tables = || ring.catalog.tables.iter();
+    let has_constraint =
+        |table: &&TableRef| table.constraint_names().any(|known| constraint.matches(table, known));
+    let triggers = tables().flat_map(|t| t.constraints.triggers.iter().map(move |of| (t, of)));
+    let triggers = triggers.filter(|(table, of)| constraint.matches(table, &of.name));
+    let mut deferrals: Vec<Deferral> = triggers.filter_map(|(_, of)| of.constraint).collect();
+    if deferrals.is_empty() && tables().find(has_constraint).is_none() {
+        let message = format!("constraint \"{}\" does not exist", name.display());
+        return Err(SqlError::new(SqlState::UndefinedObject, message));
+    }
+    let indexes = tables().flat_map(|table| table.indexes.iter().map(move |of| (table, of)));
+    let indexes = indexes.filter(|(table, of)| constraint.matches(table, &of.name));
+    deferrals.extend(indexes.map(|(_, index)| index.deferral()));
+    let keys = tables().flat_map(|t| t.constraints.foreign_keys.iter().map(move |k| (t, k)));
+    let keys = keys.filter(|(table, key)| constraint.matches(table, &key.name));
+    deferrals.extend(keys.map(|(_, key)| key.deferral));
+    if deferrals.iter().all(|deferral| *deferral == Deferral::NotDeferrable) {
+        let message = format!("constraint \"{}\" is not deferrable", name.name);
+        return Err(SqlError::new(SqlState::WrongObjectType, message));
+    }
+    Ok(())
+}
 
 impl State {
     /// Returns the open transactions together with the local shard.
@@ -30,7 +111,7 @@ impl State {
     /// # Errors
     /// `40001` if there is no local shard.
     pub fn transactions_and_shard(&mut self) -> SqlResult<(&mut Transactions, &mut ShardReplica)> {
-        let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
+        let shard = self.replicas.shard.as_mut().ok_or_else(transaction_lost)?;
         Ok((&mut self.transactions, shard))
     }
 
@@ -55,36 +136,18 @@ impl State {
         progress: &TransactionProgress,
         tables: impl Iterator<Item = TableId>,
     ) -> SqlResult<Timestamp> {
-        let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
-        let budget = session.unwrap_or(&self.budgets.instance);
-        let memory = || Memory::new(self.config.limits.statement_memory, budget);
+        let shard = self.replicas.shard.as_mut().ok_or_else(transaction_lost)?;
+        let budget = session.unwrap_or(&self.memory.budgets.instance);
+        let memory = || Memory::new(self.env.config.limits.statement_memory, budget);
         let before = shard.store.work().units(WorkKind::Validate);
-        let at = self.transactions.begin_statement(shard, progress, tables, self.now.mono, memory);
+        let at =
+            self.transactions.begin_statement(shard, progress, tables, self.env.now.mono, memory);
         // Charge the snapshot refresh to the turn, because it examines every write since the
         // snapshot. Transactions that waited for the same large commit then refresh in separate
         // turns.
         let compared = shard.store.work().units(WorkKind::Validate) - before;
-        self.query.scheduler.rows_this_turn.update(|rows| rows.saturating_add(compared as usize));
+        self.env.scheduler.rows_this_turn.update(|rows| rows.saturating_add(compared as usize));
         at
-    }
-
-    /// Returns the definition through which the transaction `id` reads `table` at `version`, or `None`
-    /// if this leader has another version. Its ID is that of the stored table.
-    pub fn stored_table(
-        &self,
-        id: TransactionId,
-        table: TableId,
-        version: CatalogVersion,
-    ) -> Option<TableRef> {
-        let is_wanted = |found: &&TableRef| found.version == version;
-        if let Some(own) = self.transactions.draft_definition(id, table) {
-            return Some(own).filter(is_wanted).cloned();
-        }
-        let shard = self.shard.as_ref()?;
-        let stored = shard.store.table(table).filter(is_wanted)?;
-        // The stored definition may have the columns of another transaction's schema change.
-        let committed = || self.ring.as_ref()?.state.catalog.by_id(table).filter(is_wanted);
-        if shard.is_claimed(table) { committed().cloned() } else { Some(stored.clone()) }
     }
 
     /// Pins a transaction's snapshot on this replica set at the current timestamp, as part of a
@@ -93,9 +156,10 @@ impl State {
     /// # Errors
     /// The errors of [`State::begin_statement`].
     pub fn pin_global_snapshot(&mut self, progress: TransactionProgress) -> SqlResult<()> {
-        let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
-        let memory = || Memory::new(self.config.limits.statement_memory, &self.budgets.instance);
-        self.transactions.pin_snapshot(shard, progress, self.now.mono, memory)
+        let shard = self.replicas.shard.as_mut().ok_or_else(transaction_lost)?;
+        let memory =
+            || Memory::new(self.env.config.limits.statement_memory, &self.memory.budgets.instance);
+        self.transactions.pin_snapshot(shard, progress, self.env.now.mono, memory)
     }
 
     /// Returns whether a transaction may still write, which requires that none of its reads has
@@ -106,24 +170,16 @@ impl State {
         parts.is_ok_and(|(transactions, shard)| transactions.may_write(shard, id))
     }
 
-    /// Returns the `40001` error for the transaction `id`, whose reads are invalid.
-    pub fn explain_conflict(&self, id: TransactionId) -> SqlError {
-        match &self.shard {
-            Some(shard) => self.transactions.explain_conflict(shard, id),
-            None => basalt_shard::transactions::read_conflict(),
-        }
-    }
-
     /// Aborts the open transactions of the sessions on the instance at `peer`.
     pub fn abort_transactions_of(&mut self, peer: &PeerAddr) {
-        let Some(id) = self.instance_at(peer) else { return };
+        let Some(id) = self.rpc.instance_at(&self.replicas, peer) else { return };
         self.transactions.close_if(|transaction| transaction.instance == id);
     }
 
     /// Aborts the transactions that cannot finish, because they belong to an earlier term or to an
     /// offline or disconnected instance, and those whose snapshots retain too many old row versions.
     pub fn expire_transactions(&mut self) {
-        let now = self.now.mono;
+        let now = self.env.now.mono;
         self.transactions.drop_old_pins(now);
         let overdue = self.rpc.reconnect_deadlines.iter().filter(|(_, deadline)| **deadline <= now);
         for peer in overdue.map(|(peer, _)| peer.clone()).collect::<Vec<_>>() {
@@ -133,14 +189,17 @@ impl State {
         if self.transactions.count() == 0 {
             return;
         }
-        self.transactions.retain_term(self.shard.as_ref().and_then(ShardReplica::leader_term));
-        let garbage_bytes_max =
-            self.is_short_of_memory().then_some(self.config.limits.memory / GARBAGE_DIVISOR);
-        if let Some(shard) = &self.shard {
+        self.transactions
+            .retain_term(self.replicas.shard.as_ref().and_then(ShardReplica::leader_term));
+        let garbage_bytes_max = self
+            .memory
+            .is_short(&self.env, &self.replicas)
+            .then_some(self.env.config.limits.memory / GARBAGE_DIVISOR);
+        if let Some(shard) = &self.replicas.shard {
             self.transactions.abort_oldest_if_lagging(shard, garbage_bytes_max);
         }
-        let own_id = self.instance_id();
-        let Some(ring) = &self.ring else { return };
+        let own_id = self.env.instance_id();
+        let Some(ring) = &self.replicas.ring else { return };
         let instances = &ring.state.instances;
         self.transactions.close_if(|id| {
             id.instance != own_id && !instances.get(&id.instance).is_some_and(|i| i.is_online())
@@ -181,54 +240,5 @@ impl State {
         transactions.check_writes(shard, &writes, progress.id)?;
         basalt_runtime::sometimes!("transaction: multi-statement commit");
         self.commit(&writes, &history, receipt).map(Some)
-    }
-
-    /// Resolves the constraint `names` of a `SET CONSTRAINTS` statement.
-    ///
-    /// # Errors
-    /// `42704` or `42809` for a name that is not a deferrable constraint.
-    pub fn resolve_deferrable(
-        &self,
-        database: DatabaseId,
-        transaction: Option<&Transaction>,
-        names: &[QualifiedName],
-    ) -> SqlResult<Vec<ConstraintName>> {
-        let named = |name: &QualifiedName| {
-            self.check_deferrable(database, transaction, name)?;
-            Ok(ConstraintName { schema: name.schema.clone(), name: name.name.clone() })
-        };
-        names.iter().map(named).collect()
-    }
-
-    fn check_deferrable(
-        &self,
-        database: DatabaseId,
-        transaction: Option<&Transaction>,
-        name: &QualifiedName,
-    ) -> SqlResult<()> {
-        let ring = RingView::of(self.ring.as_ref(), database, transaction)?;
-        let constraint = ConstraintName { schema: name.schema.clone(), name: name.name.clone() };
-        let tables = || ring.catalog.tables.iter();
-        let has_constraint = |table: &&TableRef| {
-            table.constraint_names().any(|known| constraint.matches(table, known))
-        };
-        let triggers = tables().flat_map(|t| t.constraints.triggers.iter().map(move |of| (t, of)));
-        let triggers = triggers.filter(|(table, of)| constraint.matches(table, &of.name));
-        let mut deferrals: Vec<Deferral> = triggers.filter_map(|(_, of)| of.constraint).collect();
-        if deferrals.is_empty() && tables().find(has_constraint).is_none() {
-            let message = format!("constraint \"{}\" does not exist", name.display());
-            return Err(SqlError::new(SqlState::UndefinedObject, message));
-        }
-        let indexes = tables().flat_map(|table| table.indexes.iter().map(move |of| (table, of)));
-        let indexes = indexes.filter(|(table, of)| constraint.matches(table, &of.name));
-        deferrals.extend(indexes.map(|(_, index)| index.deferral()));
-        let keys = tables().flat_map(|t| t.constraints.foreign_keys.iter().map(move |k| (t, k)));
-        let keys = keys.filter(|(table, key)| constraint.matches(table, &key.name));
-        deferrals.extend(keys.map(|(_, key)| key.deferral));
-        if deferrals.iter().all(|deferral| *deferral == Deferral::NotDeferrable) {
-            let message = format!("constraint \"{}\" is not deferrable", name.name);
-            return Err(SqlError::new(SqlState::WrongObjectType, message));
-        }
-        Ok(())
     }
 }

@@ -15,14 +15,17 @@ use basalt_storage::Store;
 use super::large_commit::{LargeCommitError, lock_and_collect_writes};
 use super::lock_wait::LOCK_POLL_INTERVAL;
 use super::message::OneRoundOffer;
-use super::one_round::RecoveredOutcome;
+use super::one_round::{RecoveredOutcome, depends_on_other_rows, final_vote};
 use super::remote_read::{ReadMode, read};
 use super::write_admission;
 use super::{apply, freeze, global_snapshot, one_round};
+use crate::env::Env;
 use crate::errors::outcome_unknown;
+use crate::feed::source::inherit_feed;
 use crate::memory::wait_for_memory;
 use crate::query::distributed::fragment;
 use crate::rebalance::{destination, migration};
+use crate::replicas::Replicas;
 use crate::rpc::message::{ResponseKind, ShardRequest};
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, respond_when_committed};
@@ -92,8 +95,8 @@ pub async fn handle_request(
         ShardRequest::ListWaits => {
             let state = instance.borrow();
             let mut waits = state.transactions.locks.waits();
-            waits.extend(state.transactions.table_locks.long_waits(state.now.mono));
-            waits.extend(state.handover_wait());
+            waits.extend(state.transactions.table_locks.long_waits(state.env.now.mono));
+            waits.extend(state.admission().handover_wait());
             return ResponseKind::Waits(waits);
         }
         ShardRequest::AbortWaiter { transaction, wait } => {
@@ -113,7 +116,7 @@ pub async fn handle_request(
                 return ResponseKind::Failed(error);
             }
             // The validation may depend on uncommitted entries, so respond only after they commit.
-            let index = instance.borrow().last_uncommitted_index();
+            let index = instance.borrow().replicas.last_uncommitted_index();
             let clock = ResponseKind::Stamp(instance.borrow().current_stamp());
             return respond_when_committed(instance, index, clock).await;
         }
@@ -127,7 +130,7 @@ pub async fn handle_request(
             }
             let decided = instance.borrow_mut().decide_prepared(transaction, others, clock);
             let response = match decided {
-                Ok(_) => instance.borrow().report_decision(transaction),
+                Ok(_) => report_decision(&instance.borrow().replicas, transaction),
                 Err(error) => return ResponseKind::Failed(error),
             };
             let index = decided.unwrap_or_default();
@@ -148,7 +151,7 @@ pub async fn handle_request(
         }
         ShardRequest::RecallCommit { transaction, primary } => {
             let state = instance.borrow();
-            let mut histories = state.shard.iter().map(|shard| &shard.ledger.history);
+            let mut histories = state.replicas.shard.iter().map(|shard| &shard.ledger.history);
             let has_committed = histories.any(|history| history.has_followed(primary, transaction));
             return ResponseKind::Transactions(
                 has_committed.then_some(transaction).into_iter().collect(),
@@ -164,7 +167,8 @@ pub async fn handle_request(
             instance.borrow_mut().import_snapshot(transaction).map(|()| None)
         }
         ShardRequest::Thaw { transaction } => {
-            instance.borrow_mut().thaw(transaction).map(|()| None)
+            let state = &mut *instance.borrow_mut();
+            freeze::thaw(&state.env, &mut state.replicas, transaction).map(|()| None)
         }
         ShardRequest::End { transaction, commit, is_early } => {
             instance.borrow_mut().apply_outcome(transaction, commit, is_early)
@@ -174,7 +178,8 @@ pub async fn handle_request(
             Ok(None)
         }
         ShardRequest::Delivered { transaction } => {
-            instance.borrow_mut().record_delivery(transaction);
+            let state = &mut *instance.borrow_mut();
+            record_delivery(&state.env, &mut state.replicas, transaction);
             Ok(None)
         }
         ShardRequest::ResolveOutcome { transaction } => {
@@ -189,7 +194,10 @@ pub async fn handle_request(
                 .map(|()| None)
         }
         ShardRequest::TakeOwnership { buckets, from, attempt, clock, retention } => {
-            let inherited = instance.borrow_mut().inherit_feed(clock, retention);
+            let inherited = {
+                let state = &mut *instance.borrow_mut();
+                inherit_feed(&state.env, &mut state.replicas, clock, retention)
+            };
             if inherited.is_err() {
                 return ResponseKind::NotLeader(None);
             }
@@ -216,7 +224,7 @@ async fn prepare(
     interrupt: &Interrupt,
 ) -> ResponseKind {
     if instance.borrow_mut().touch_prepared(progress.id) {
-        let index = instance.borrow().last_uncommitted_index();
+        let index = instance.borrow().replicas.last_uncommitted_index();
         return vote(instance, progress.id, index, true).await;
     }
     if instance.borrow().transactions.is_large(progress.id) {
@@ -232,8 +240,8 @@ async fn prepare(
         let error = match prepared {
             Ok((index, has_read)) => {
                 // The primary's decision cannot commit before its prepare entry does.
-                let will_decide = primary == instance.borrow().own_group()
-                    && instance.borrow().final_vote(progress.id).is_none();
+                let will_decide = primary == instance.borrow().replicas.own_group()
+                    && final_vote(&instance.borrow().replicas, progress.id).is_none();
                 return vote(instance, progress.id, index.filter(|_| !will_decide), has_read).await;
             }
             Err(error) => error,
@@ -265,7 +273,7 @@ async fn vote(
     index: Option<LogIndex>,
     has_read: bool,
 ) -> ResponseKind {
-    let timestamp = instance.borrow().final_vote(id).map(|vote| vote.timestamp);
+    let timestamp = final_vote(&instance.borrow().replicas, id).map(|vote| vote.timestamp);
     let Some(timestamp) = timestamp else {
         let vote = ResponseKind::Prepared { has_read, clock: instance.borrow().current_stamp() };
         return respond_when_committed(instance, index, vote).await;
@@ -290,14 +298,14 @@ async fn wait_until_may_prepare(
     offer: Option<&OneRoundOffer>,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    let deadline = instance.borrow().now.mono + PREPARE_WAIT_TIMEOUT;
+    let deadline = instance.borrow().env.now.mono + PREPARE_WAIT_TIMEOUT;
     let deciders = offer.map_or(std::slice::from_ref(&primary), |offer| &offer.writers);
     let has_to_wait = |state: &State| {
-        state.is_commit_locked_out(id)
-            || state.is_log_full()
-            || deciders.iter().any(|group| state.has_freeze_without(*group))
+        state.admission().is_commit_locked_out(id)
+            || state.admission().is_log_full()
+            || deciders.iter().any(|group| state.admission().has_freeze_without(*group))
     };
-    let is_primary = primary == instance.borrow().own_group();
+    let is_primary = primary == instance.borrow().replicas.own_group();
     loop {
         if is_primary {
             write_admission::wait_until_thawed(instance).await;
@@ -306,7 +314,7 @@ async fn wait_until_may_prepare(
             return Ok(());
         }
         interrupt.check()?;
-        if instance.borrow().now.mono >= deadline {
+        if instance.borrow().env.now.mono >= deadline {
             return Err(suspected_deadlock());
         }
         wait::pause_for(instance, LOCK_POLL_INTERVAL).await;
@@ -334,8 +342,9 @@ async fn prepare_large(
 /// did, and an error otherwise. An undecided transaction is aborted first (presumed abort), unless
 /// all of its votes are final.
 async fn resolve_outcome(instance: &InstanceHandle, id: TransactionId) -> ResponseKind {
-    let own_vote = instance.borrow().final_vote(id).cloned();
-    if let Some(own_vote) = own_vote.filter(|_| !instance.borrow().is_recovered_commit(id)) {
+    let own_vote = final_vote(&instance.borrow().replicas, id).cloned();
+    if let Some(own_vote) = own_vote.filter(|_| !instance.borrow().replicas.is_recovered_commit(id))
+    {
         let outcome = one_round::recover(instance, id, own_vote).await;
         let state = &mut *instance.borrow_mut();
         let is_known = match outcome {
@@ -346,24 +355,27 @@ async fn resolve_outcome(instance: &InstanceHandle, id: TransactionId) -> Respon
             RecoveredOutcome::InDoubt => false,
         };
         if !is_known || !state.is_shard_leader() {
-            return ResponseKind::NotLeader(state.presumed_leader(state.own_group()));
+            return ResponseKind::NotLeader(
+                state.rpc.presumed_leader(&state.replicas, state.replicas.own_group()),
+            );
         }
     }
     let resolved = {
         let state = &mut *instance.borrow_mut();
-        let record = state.shard.as_ref().and_then(|shard| shard.ledger.transaction(id)).cloned();
+        let record =
+            state.replicas.shard.as_ref().and_then(|shard| shard.ledger.transaction(id)).cloned();
         match record {
-            _ if state.is_recovered_commit(id) => {
+            _ if state.replicas.is_recovered_commit(id) => {
                 return ResponseKind::Stamp(state.current_stamp());
             }
-            Some(TwoPhaseRecord::Committed { .. }) => Ok(state.last_uncommitted_index()),
+            Some(TwoPhaseRecord::Committed { .. }) => Ok(state.replicas.last_uncommitted_index()),
             Some(TwoPhaseRecord::Prepared(_)) if basalt_runtime::canary!(PresumeCommit) => {
                 return ResponseKind::Stamp(state.current_stamp());
             }
             Some(TwoPhaseRecord::Prepared(_)) => {
                 basalt_runtime::sometimes!("transaction: presumed abort by the primary");
                 let aborted = state.end_transaction(id, PreparedOutcome::Abort);
-                if let (Ok(Some(index)), Some(shard)) = (&aborted, &mut state.shard) {
+                if let (Ok(Some(index)), Some(shard)) = (&aborted, &mut state.replicas.shard) {
                     shard.last_presumed_abort = *index;
                 }
                 aborted
@@ -373,39 +385,39 @@ async fn resolve_outcome(instance: &InstanceHandle, id: TransactionId) -> Respon
                 // log is committed, because an uncommitted abort could be overwritten and the next
                 // leader could still commit the transaction.
                 state.transactions.close(id);
-                Ok(state.last_uncommitted_index())
+                Ok(state.replicas.last_uncommitted_index())
             }
         }
     };
     match resolved {
         Ok(index) => {
-            let decision = instance.borrow().report_decision(id);
+            let decision = report_decision(&instance.borrow().replicas, id);
             respond_when_committed(instance, index, decision).await
         }
         Err(_) => ResponseKind::NotLeader(None),
     }
 }
 
+/// Returns the stamp with which this primary participant has committed the transaction `id`, or
+/// an error if it has not.
+fn report_decision(replicas: &Replicas, id: TransactionId) -> ResponseKind {
+    match replicas.shard.as_ref().and_then(|shard| shard.ledger.transaction(id)) {
+        Some(TwoPhaseRecord::Committed { stamp, .. }) => ResponseKind::Stamp(*stamp),
+        _ => ResponseKind::Failed(transaction_lost()),
+    }
+}
+
+/// Records that all other participants have committed the transaction `id`.
+fn record_delivery(env: &Env, replicas: &mut Replicas, id: TransactionId) {
+    let now = env.now.mono;
+    if replicas.has_committed(id)
+        && let Some(leader) = replicas.current_leader_state_mut()
+    {
+        leader.two_phase.decisions.delivered(now, id);
+    }
+}
+
 impl State {
-    /// Returns the stamp with which this primary participant has committed the transaction `id`, or
-    /// an error if it has not.
-    fn report_decision(&self, id: TransactionId) -> ResponseKind {
-        match self.shard.as_ref().and_then(|shard| shard.ledger.transaction(id)) {
-            Some(TwoPhaseRecord::Committed { stamp, .. }) => ResponseKind::Stamp(*stamp),
-            _ => ResponseKind::Failed(transaction_lost()),
-        }
-    }
-
-    /// Records that all other participants have committed the transaction `id`.
-    fn record_delivery(&mut self, id: TransactionId) {
-        let now = self.now.mono;
-        if self.has_committed(id)
-            && let Some(leader) = self.current_leader_state_mut()
-        {
-            leader.two_phase.decisions.delivered(now, id);
-        }
-    }
-
     /// Validates a transaction's reads, and checks that its buffered writes are still in owned
     /// buckets.
     ///
@@ -459,10 +471,13 @@ impl State {
     /// `id`, and if so resets its in-doubt timer. A coordinator repeats a prepare after a lost
     /// response, or as a keepalive.
     fn touch_prepared(&mut self, id: TransactionId) -> bool {
-        let is_known =
-            self.shard.as_ref().is_some_and(|shard| shard.ledger.transaction(id).is_some());
-        let now = self.now.mono;
-        if is_known && let Some(leader) = self.current_leader_state_mut() {
+        let is_known = self
+            .replicas
+            .shard
+            .as_ref()
+            .is_some_and(|shard| shard.ledger.transaction(id).is_some());
+        let now = self.env.now.mono;
+        if is_known && let Some(leader) = self.replicas.current_leader_state_mut() {
             leader.two_phase.last_contact.insert(id, now);
         }
         is_known
@@ -477,11 +492,12 @@ impl State {
         offer: Option<&OneRoundOffer>,
     ) -> SqlResult<(Option<LogIndex>, bool)> {
         let id = progress.id;
-        if self.shard.as_ref().is_some_and(|shard| shard.ledger.transaction(id).is_some()) {
+        if self.replicas.shard.as_ref().is_some_and(|shard| shard.ledger.transaction(id).is_some())
+        {
             // This is a retry after a lost response.
-            return Ok((self.last_uncommitted_index(), true));
+            return Ok((self.replicas.last_uncommitted_index(), true));
         }
-        if !self.has_buckets() {
+        if !self.replicas.has_buckets() {
             // A replica set without buckets may be about to be removed.
             return Err(transaction_lost());
         }
@@ -490,12 +506,14 @@ impl State {
         let (writes, history) = shard.writes_to_log(buffer);
         transactions.check_writes(shard, &writes, id)?;
         self.admit(Store::memory_for(&writes))?;
-        self.check_disk_space(&writes)?;
-        let has_read = self.depends_on_other_rows(id, &writes);
-        let offer = offer.filter(|offer| !has_read && !self.has_newer_catalog(offer.catalog));
+        self.disk_space.check(&self.env, &self.replicas, &writes)?;
+        let has_read = depends_on_other_rows(&self.transactions, id, &writes);
+        let offer =
+            offer.filter(|offer| !has_read && !self.replicas.has_newer_catalog(offer.catalog));
         let writers = offer.map(|offer| offer.writers.clone());
-        let now = self.now;
+        let now = self.env.now;
         let shard = self
+            .replicas
             .shard
             .as_mut()
             .filter(|shard| shard.may_serve(now))
@@ -512,8 +530,9 @@ impl State {
         id: TransactionId,
         outcome: PreparedOutcome,
     ) -> SqlResult<Option<LogIndex>> {
-        let now = self.now;
+        let now = self.env.now;
         let shard = self
+            .replicas
             .shard
             .as_mut()
             .filter(|shard| shard.may_serve(now))
@@ -528,9 +547,9 @@ impl State {
         if let Some((prepared, stamp)) = late {
             self.transactions.note_commit(&prepared, stamp, shard.clock.last());
         }
-        let is_decision = self.has_committed(id);
+        let is_decision = self.replicas.has_committed(id);
         self.transactions.close(id);
-        if let Some(leader) = self.current_leader_state_mut() {
+        if let Some(leader) = self.replicas.current_leader_state_mut() {
             if is_decision {
                 leader.two_phase.decisions.enqueue(now.mono, id);
             }
@@ -547,14 +566,16 @@ impl State {
         others: Vec<GroupId>,
         clock: Timestamp,
     ) -> SqlResult<Option<LogIndex>> {
-        let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
+        let shard = self.replicas.shard.as_ref().ok_or_else(transaction_lost)?;
         match shard.ledger.transaction(id) {
             Some(TwoPhaseRecord::Prepared(_)) => {
                 self.end_transaction(id, PreparedOutcome::Decide { clock, others })
             }
             // The transaction was already committed or aborted, possibly by an entry that is not
             // committed yet.
-            Some(TwoPhaseRecord::Committed { .. }) | None => Ok(self.last_uncommitted_index()),
+            Some(TwoPhaseRecord::Committed { .. }) | None => {
+                Ok(self.replicas.last_uncommitted_index())
+            }
         }
     }
 
@@ -567,11 +588,11 @@ impl State {
         commit: Option<Timestamp>,
         is_early: bool,
     ) -> SqlResult<Option<LogIndex>> {
-        let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
+        let shard = self.replicas.shard.as_ref().ok_or_else(transaction_lost)?;
         match shard.ledger.transaction(id) {
             Some(TwoPhaseRecord::Prepared(prepared)) => {
                 let mut others = Vec::new();
-                if prepared.primary == self.own_group() {
+                if prepared.primary == self.replicas.own_group() {
                     others.extend(prepared.deciders().iter().filter(|of| **of != prepared.primary));
                 } else if is_early {
                     others.push(prepared.primary);
@@ -583,7 +604,7 @@ impl State {
             }
             _ => {
                 self.transactions.close(id);
-                Ok(self.last_uncommitted_index())
+                Ok(self.replicas.last_uncommitted_index())
             }
         }
     }

@@ -6,20 +6,70 @@ use basalt_session::Transaction;
 use basalt_session::horizon::{Horizon, LeaderPosition, ReadReport};
 use basalt_shard::txn::{ReadSet, Revealed};
 
+use crate::replicas::Replicas;
 use crate::state::State;
+
+/// Returns a report that has only this leader's position, or `None` on a follower.
+pub fn position_report(replicas: &Replicas) -> Option<ReadReport> {
+    Some(ReadReport { position: leader_position(replicas)?, unchanged_since: None })
+}
+
+/// Returns the report on `reads`, which a request with `progress` has made at the snapshot
+/// `at`, or `None` on a follower.
+pub fn read_report(
+    replicas: &Replicas,
+    progress: TransactionProgress,
+    reads: &ReadSet,
+    at: Timestamp,
+    revealed: Revealed,
+) -> Option<ReadReport> {
+    let store = &replicas.shard.as_ref()?.store;
+    let unchanged_since = if revealed == Revealed::Nothing {
+        Some(Timestamp(0))
+    } else if progress.is_read_committed {
+        // Only the reads of a statement that runs user code must agree with earlier ones.
+        (progress.snapshot.slots_in_use == 0).then_some(Timestamp(0))
+    } else {
+        // A version after the snapshot is not the one that was read.
+        Some(reads.newest_change(store, revealed)).filter(|since| *since <= at)
+    };
+    Some(ReadReport { unchanged_since, ..position_report(replicas)? })
+}
+
+/// Makes followers wait for the uncommitted writes that `transaction` may have read on this
+/// leader. Call it before any instant at which its reads on another replica set are current.
+///
+/// A local statement does not wait for the writes that it has read to commit. The transaction
+/// orders them before the later writes to the rows that it reads elsewhere, so a reader that
+/// sees those must not miss them.
+pub fn publish_local_reads(replicas: &mut Replicas, transaction: &Transaction) {
+    if transaction.has_participant(replicas.own_group())
+        && let Some(shard) = &mut replicas.shard
+    {
+        shard.extend_read_index();
+    }
+}
+
+fn leader_position(replicas: &Replicas) -> Option<LeaderPosition> {
+    let shard = replicas.shard.as_ref()?;
+    let layout = shard.ledger.changes() + shard.store.table_changes();
+    Some(LeaderPosition { term: shard.leader_term()?, layout, committed: shard.applied_at })
+}
 
 impl State {
     /// Begins a transaction that this instance coordinates.
     pub fn begin_transaction(&mut self) -> Transaction {
-        let id = self.transactions.begin(self.instance_id());
-        let transaction = Transaction::begin(id, self.now.wall.since_2000());
+        let id = self.transactions.begin(self.env.instance_id());
+        let transaction = Transaction::begin(id, self.env.now.wall.since_2000());
         transaction.set_horizon(self.horizon());
         transaction
     }
 
     /// Returns the positions that the leaders are known to have reached by now.
     pub fn horizon(&self) -> Horizon {
-        self.rpc.horizon.with_own(self.leader_position().map(|own| (self.own_group(), own)))
+        self.rpc
+            .horizon
+            .with_own(leader_position(&self.replicas).map(|own| (self.replicas.own_group(), own)))
     }
 
     /// Remembers the position in a `report` of the leader of `group`, for later transactions.
@@ -27,52 +77,5 @@ impl State {
         if let Some(report) = report.filter(|_| !self.serves_group(group)) {
             self.rpc.horizon.record(group, report.position);
         }
-    }
-
-    /// Returns a report that has only this leader's position, or `None` on a follower.
-    pub fn position_report(&self) -> Option<ReadReport> {
-        Some(ReadReport { position: self.leader_position()?, unchanged_since: None })
-    }
-
-    /// Returns the report on `reads`, which a request with `progress` has made at the snapshot
-    /// `at`, or `None` on a follower.
-    pub fn read_report(
-        &self,
-        progress: TransactionProgress,
-        reads: &ReadSet,
-        at: Timestamp,
-        revealed: Revealed,
-    ) -> Option<ReadReport> {
-        let store = &self.shard.as_ref()?.store;
-        let unchanged_since = if revealed == Revealed::Nothing {
-            Some(Timestamp(0))
-        } else if progress.is_read_committed {
-            // Only the reads of a statement that runs user code must agree with earlier ones.
-            (progress.snapshot.slots_in_use == 0).then_some(Timestamp(0))
-        } else {
-            // A version after the snapshot is not the one that was read.
-            Some(reads.newest_change(store, revealed)).filter(|since| *since <= at)
-        };
-        Some(ReadReport { unchanged_since, ..self.position_report()? })
-    }
-
-    /// Makes followers wait for the uncommitted writes that `transaction` may have read on this
-    /// leader. Call it before any instant at which its reads on another replica set are current.
-    ///
-    /// A local statement does not wait for the writes that it has read to commit. The transaction
-    /// orders them before the later writes to the rows that it reads elsewhere, so a reader that
-    /// sees those must not miss them.
-    pub fn publish_local_reads(&mut self, transaction: &Transaction) {
-        if transaction.has_participant(self.own_group())
-            && let Some(shard) = &mut self.shard
-        {
-            shard.extend_read_index();
-        }
-    }
-
-    fn leader_position(&self) -> Option<LeaderPosition> {
-        let shard = self.shard.as_ref()?;
-        let layout = shard.ledger.changes() + shard.store.table_changes();
-        Some(LeaderPosition { term: shard.leader_term()?, layout, committed: shard.applied_at })
     }
 }

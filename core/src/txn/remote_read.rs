@@ -15,7 +15,7 @@ use basalt_session::horizon::ReadReport;
 use basalt_shard::ShardReplica;
 use basalt_shard::reader::{BucketCoverage, StoreReader};
 use basalt_shard::row_locks::LockRequest;
-use basalt_shard::transactions::transaction_lost;
+use basalt_shard::transactions::{Transactions, transaction_lost};
 use basalt_shard::txn::{ReadSet, Revealed};
 use basalt_storage::cold::ColdWait;
 use basalt_storage::inline_key::Key;
@@ -25,8 +25,12 @@ use basalt_types::schema::TableDef;
 use basalt_types::{RowLayout, RowRef};
 use bytes::Bytes;
 
+use super::apply::is_row_available;
+use super::open_transactions::stored_table;
+use super::read_age::read_report;
 use crate::cold::read::{CONCURRENT_READS, load};
 use crate::follower::read_index::wait_for_writer;
+use crate::replicas::Replicas;
 use crate::rpc::message::{Lookup, LookupKind, LookupResult, ResponseKind, WaitingSession};
 use crate::state::{InstanceHandle, State};
 use crate::wait::{respond_when_committed, yield_if_slice_spent};
@@ -73,7 +77,7 @@ pub async fn read(
     interrupt: &Interrupt,
 ) -> ResponseKind {
     let (mut pages, mut pins) = (0, Pins::default());
-    let deadline = instance.borrow().leader_wait_deadline();
+    let deadline = instance.borrow().env.leader_wait_deadline();
     loop {
         yield_if_slice_spent(instance).await;
         let uses = lookups.iter().map(|lookup| (lookup.table, TableLockMode::Read));
@@ -140,7 +144,7 @@ impl State {
         mode: ReadMode<'_>,
         is_patient: bool,
     ) -> SqlResult<LookupOutcome> {
-        let store = self.shard.as_ref().map(|shard| &shard.store);
+        let store = self.replicas.shard.as_ref().map(|shard| &shard.store);
         let is_sequence = |table: &TableId| {
             store.and_then(|store| store.table(*table)).is_some_and(|t| t.sequence().is_some())
         };
@@ -149,7 +153,7 @@ impl State {
             self.show_sequences(&sequences)?;
         }
         let at = self.begin_statement(progress, lookups.iter().map(|lookup| lookup.table))?;
-        let (Some(shard), Some(ring)) = (&self.shard, &self.ring) else {
+        let (Some(shard), Some(ring)) = (&self.replicas.shard, &self.replicas.ring) else {
             return Err(transaction_lost());
         };
         let reads = std::cell::RefCell::default();
@@ -170,7 +174,13 @@ impl State {
             if scanned >= RESPONSE_ROWS || bytes >= RESPONSE_BYTES || reads >= CONCURRENT_READS {
                 break;
             }
-            let table = self.stored_table(progress.id, lookup.table, lookup.version);
+            let table = stored_table(
+                &self.replicas,
+                &self.transactions,
+                progress.id,
+                lookup.table,
+                lookup.version,
+            );
             let table = &*table.ok_or_else(SqlError::table_changed)?;
             // After a miss, the remaining lookups only add to the reads that are started together.
             match reader.or_wait(executor.execute(table, &lookup.kind))? {
@@ -184,7 +194,7 @@ impl State {
                 }
             }
         }
-        self.charge_rows(scanned);
+        self.env.charge_rows(scanned);
         if let Some(wait) = wait.filter(|_| is_patient || found.is_empty()) {
             return Ok(LookupOutcome::OnDisk(wait));
         }
@@ -198,38 +208,44 @@ impl State {
             }
         }
         let report = match mode {
-            ReadMode::Checked(_) => self.read_report(progress, &reads, at, Revealed::Values),
+            ReadMode::Checked(_) => {
+                read_report(&self.replicas, progress, &reads, at, Revealed::Values)
+            }
             ReadMode::Unchecked(_) => None,
         };
         let (transactions, shard) = self.transactions_and_shard()?;
         transactions.record_reads(shard, progress, reads)?;
-        Ok(LookupOutcome::Found { found, report, index: self.uncommitted_index(observed) })
+        Ok(LookupOutcome::Found { found, report, index: self.replicas.uncommitted_index(observed) })
     }
 }
 
-impl State {
-    /// Removes from `rows`, which are encoded rows of `table`, the ones that the transaction `id`
-    /// could not lock in `mode`. This spares the coordinator a failed lock request.
-    fn remove_locked_rows(
-        &self,
-        rows: &mut Vec<Bytes>,
-        table: &TableDef,
-        id: TransactionId,
-        mode: RowLock,
-    ) -> SqlResult<()> {
-        let layout = layout_of(table);
-        let mut available = Vec::with_capacity(rows.len());
-        for row in rows.drain(..) {
-            let values = RowRef::new(&layout, &row)?.datums()?;
-            let bucket = key_encoding::bucket(table, |column| &values[usize::from(column)])?;
-            let key = Key::new(&key_encoding::primary_key(table, &values)?);
-            if self.is_row_available(&LockRequest::new((table.id, bucket, key), mode), id) {
-                available.push(row);
-            }
+/// Removes from `rows`, which are encoded rows of `table`, the ones that the transaction `id`
+/// could not lock in `mode`. This spares the coordinator a failed lock request.
+fn remove_locked_rows(
+    replicas: &Replicas,
+    transactions: &Transactions,
+    rows: &mut Vec<Bytes>,
+    table: &TableDef,
+    id: TransactionId,
+    mode: RowLock,
+) -> SqlResult<()> {
+    let layout = layout_of(table);
+    let mut available = Vec::with_capacity(rows.len());
+    for row in rows.drain(..) {
+        let values = RowRef::new(&layout, &row)?.datums()?;
+        let bucket = key_encoding::bucket(table, |column| &values[usize::from(column)])?;
+        let key = Key::new(&key_encoding::primary_key(table, &values)?);
+        if is_row_available(
+            replicas,
+            transactions,
+            &LockRequest::new((table.id, bucket, key), mode),
+            id,
+        ) {
+            available.push(row);
         }
-        *rows = available;
-        Ok(())
     }
+    *rows = available;
+    Ok(())
 }
 
 /// The context in which the lookups of one request run.
@@ -284,12 +300,17 @@ impl LookupExecutor<'_, '_> {
                 };
                 let skips_locked = skips_validation && state.transactions.locks.count() > 0;
                 let retain = |rows: &mut Vec<Bytes>| match mode {
-                    ReadMode::Unchecked(mode) if skips_locked => {
-                        state.remove_locked_rows(rows, table, id, mode)
-                    }
+                    ReadMode::Unchecked(mode) if skips_locked => remove_locked_rows(
+                        &state.replicas,
+                        &state.transactions,
+                        rows,
+                        table,
+                        id,
+                        mode,
+                    ),
                     _ => Ok(()),
                 };
-                let rows = state.config.limits.page_rows;
+                let rows = state.env.config.limits.page_rows;
                 let size = PageSize { rows, min_rows: if is_patient { rows / 4 } else { 0 } };
                 let (found, count) = scan_page(reader, &request, position, size, retain)?;
                 let cost = if skips_locked { 2 * count } else { count };

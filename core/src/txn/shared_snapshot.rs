@@ -58,10 +58,10 @@ pub async fn join(
     transaction.drop_global_snapshot();
     let taken = {
         let state = &mut *instance.borrow_mut();
-        let (taken, resolver) = state.spawner.completion();
+        let (taken, resolver) = state.env.spawner.completion();
         let readers = readers_of(&mut state.query.snapshot_readers, kind);
         if readers.is_empty() {
-            state.spawner.spawn(hold(instance.clone(), kind));
+            state.env.spawner.spawn(hold(instance.clone(), kind));
         } else {
             basalt_runtime::sometimes!("transaction: two readers share a global snapshot");
         }
@@ -84,10 +84,10 @@ async fn hold(instance: InstanceHandle, kind: SnapshotKind) {
         freeze::sleep_until(&instance, not_before).await;
         readers = Some(take_readers());
         let state = &mut *instance.borrow_mut();
-        state.query.snapshot_readers.next_by_stamp = state.now.mono + BY_STAMP_INTERVAL;
+        state.query.snapshot_readers.next_by_stamp = state.env.now.mono + BY_STAMP_INTERVAL;
     }
     let holder = instance.borrow_mut().begin_transaction();
-    let optional = instance.borrow().bucket_map.groups().clone();
+    let optional = instance.borrow().replicas.bucket_map.groups().clone();
     let request = SnapshotRequest { kind, tables: Vec::new(), optional };
     let open = global_snapshot::open(&instance, &holder, request, &Interrupt::default()).await;
     let readers = readers.unwrap_or_else(take_readers);
@@ -95,7 +95,7 @@ async fn hold(instance: InstanceHandle, kind: SnapshotKind) {
         Ok(open) => open.pin(async { Ok(()) }).await,
         Err(error) => Err(error),
     };
-    let (released, guard) = instance.borrow().spawner.completion();
+    let (released, guard) = instance.borrow().env.spawner.completion();
     let shared = taken.map(|()| SharedSnapshot {
         holder: holder.id(),
         groups: holder.usable_groups().into(),

@@ -11,6 +11,7 @@ use basalt_shard::table_locks::TableRequest;
 use basalt_types::lock_tag::TableLockMode;
 
 use super::reached_tables::ReachedTables;
+use super::write_admission::WriteAdmission;
 use crate::errors::no_leader;
 use crate::rpc::message::WaitingSession;
 use crate::state::{InstanceHandle, State};
@@ -36,7 +37,7 @@ pub fn uses_of<'a>(
     writes.chain(reached.all_reads(access).map(move |table| (table, read)))
 }
 
-impl State {
+impl WriteAdmission<'_> {
     /// Returns whether a statement with `access` must wait for one of its tables before it starts.
     #[inline(always)]
     pub fn waits_for_table(
@@ -52,7 +53,7 @@ impl State {
     #[inline]
     fn has_table_locks(&self) -> bool {
         !self.transactions.table_locks.is_empty()
-            || self.shard.as_ref().is_some_and(|shard| !shard.drafts().is_empty())
+            || self.replicas.shard.as_ref().is_some_and(|shard| !shard.drafts().is_empty())
     }
 
     /// Returns the first of `uses` for which `transaction` must wait, and the transactions that it
@@ -67,7 +68,7 @@ impl State {
         if transaction.is_some_and(|id| self.holds_back(id)) {
             return uses.next().map(|used| (used, Vec::new()));
         }
-        let (shard, locks) = (self.shard.as_ref()?, &self.transactions.table_locks);
+        let (shard, locks) = (self.replicas.shard.as_ref()?, &self.transactions.table_locks);
         if !self.has_table_locks() {
             return None;
         }
@@ -95,20 +96,21 @@ pub async fn wait_for_tables(
     waiter: WaitingSession,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    if instance.borrow().blocked_table(transaction, uses.clone()).is_none() {
+    if instance.borrow().admission().blocked_table(transaction, uses.clone()).is_none() {
         return Ok(());
     }
     basalt_runtime::sometimes!("statement: waits for a table lock");
     let (id, began, ring_deadline) = {
         let state = &mut *instance.borrow_mut();
         state.begin_wait(waiter.pid, WaitEvent::TableLock, None);
-        let id = transaction.unwrap_or_else(|| state.transactions.next_id(state.instance_id()));
-        (id, state.now.mono, state.leader_wait_deadline())
+        let id = transaction.unwrap_or_else(|| state.transactions.next_id(state.env.instance_id()));
+        (id, state.env.now.mono, state.env.leader_wait_deadline())
     };
     let deadline = waiter.timeout_ms.map_or(Mono::NEVER, |ms| began + Duration::from_millis(ms));
     let check = |state: &mut State| {
-        let blocked = state.blocked_table(transaction, uses.clone());
-        let Some(((table, mode), blockers)) = blocked.filter(|_| state.leading_term().is_ok())
+        let blocked = state.admission().blocked_table(transaction, uses.clone());
+        let Some(((table, mode), blockers)) =
+            blocked.filter(|_| state.replicas.leading_term().is_ok())
         else {
             return Ok(true);
         };
@@ -117,20 +119,21 @@ pub async fn wait_for_tables(
             // The wait for a handover is short, and is not subject to `lock_timeout`.
             return Ok(false);
         }
-        if state.now.mono >= deadline {
+        if state.env.now.mono >= deadline {
             return Err(lock_timeout());
         }
-        if state.now.mono >= ring_deadline && state.leader_of(GroupId::RING).is_none() {
+        if state.env.now.mono >= ring_deadline && state.replicas.leader_of(GroupId::RING).is_none()
+        {
             return Err(no_leader(GroupId::RING));
         }
         let request = TableRequest { transaction: id, pid: waiter.pid, table, mode };
-        state.transactions.table_locks.wait(request, blockers, state.now).map(|()| false)
+        state.transactions.table_locks.wait(request, blockers, state.env.now).map(|()| false)
     };
     let mut pause = POLL_INTERVAL_MIN;
     let waited = loop {
         let checked = check(&mut instance.borrow_mut());
         match checked {
-            Ok(false) if instance.borrow().is_draining() => {
+            Ok(false) if instance.borrow().admission().is_draining() => {
                 wait::pause_for(instance, POLL_INTERVAL_MIN).await;
             }
             Ok(false) => wait::pause_for(instance, pause).await,

@@ -8,11 +8,17 @@ use basalt_base::{GroupId, SqlError, SqlResult, SqlState, TableId, TransactionId
 use basalt_plan::TableAccess;
 use basalt_runtime::Mono;
 use basalt_session::Interrupt;
-use basalt_shard::schema_change::ShardDraft;
+use basalt_shard::transactions::Transactions;
 use basalt_shard::write_buffer::WriteBuffer;
 
+use super::freeze::note_delayed_writer;
+use super::one_round::final_vote;
 use super::reached_tables::ReachedTables;
+use crate::cold::admission::are_cold_buffers_full;
+use crate::cold::state::ColdState;
+use crate::env::Env;
 use crate::errors::no_leader;
+use crate::replicas::Replicas;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, INTERRUPT_POLL_INTERVAL, unless_interrupted};
 
@@ -72,14 +78,31 @@ impl WriteDelay {
     }
 }
 
+/// A read-only view of the parts of an instance that decide whether a write must wait.
+pub struct WriteAdmission<'a> {
+    pub env: &'a Env,
+    pub replicas: &'a Replicas,
+    pub transactions: &'a Transactions,
+    pub cold: &'a ColdState,
+}
+
 impl State {
+    /// Returns the view that decides whether a write must wait.
+    #[inline(always)]
+    pub fn admission(&self) -> WriteAdmission<'_> {
+        let State { env, replicas, transactions, cold, .. } = self;
+        WriteAdmission { env, replicas, transactions, cold }
+    }
+}
+
+impl WriteAdmission<'_> {
     /// Returns the reason that a statement's writes or row locks must wait, or `None` if they may
     /// proceed.
     #[inline(always)]
     pub fn write_delay(&self, access: &TableAccess, reached: &ReachedTables) -> Option<WriteDelay> {
         // A large commit checks for row locks only once, so it would overwrite rows locked later.
         if access.locks_any_rows()
-            && reached.all_reads(access).any(|table| self.is_table_locked(table))
+            && reached.all_reads(access).any(|table| self.replicas.is_table_locked(table))
         {
             return Some(WriteDelay::LargeTransaction);
         }
@@ -96,10 +119,10 @@ impl State {
         if writes.is_empty() {
             return None;
         }
-        if writes.iter().any(|table| self.is_table_locked(*table)) {
+        if writes.iter().any(|table| self.replicas.is_table_locked(*table)) {
             return Some(WriteDelay::LargeTransaction);
         }
-        if writes.iter().any(|table| self.is_table_held(*table)) {
+        if writes.iter().any(|table| self.replicas.is_table_held(*table)) {
             return Some(WriteDelay::SchemaChange);
         }
         if writes.iter().any(|table| self.is_frozen(*table)) {
@@ -108,13 +131,13 @@ impl State {
         if self.is_log_full() {
             return Some(WriteDelay::Replication);
         }
-        if self.is_cold_write_delayed(writes.iter().copied()) {
-            return Some(match self.are_cold_buffers_full() {
+        if self.cold.is_write_delayed(self.replicas, writes.iter().copied()) {
+            return Some(match are_cold_buffers_full(self.env, self.replicas) {
                 true => WriteDelay::ColdBuffersFull,
                 false => WriteDelay::ColdThrottle,
             });
         }
-        let mut exclusive = self.query.scheduler.exclusive.iter().filter_map(Weak::upgrade);
+        let mut exclusive = self.env.scheduler.exclusive.iter().filter_map(Weak::upgrade);
         let is_locked_by_other =
             exclusive.any(|tables| writes.iter().any(|table| tables.contains(table)));
         let exclusive = is_locked_by_other.then_some(WriteDelay::ExclusiveStatement);
@@ -123,79 +146,48 @@ impl State {
 
     /// Returns whether the uncommitted part of the log exceeds the backpressure limit.
     pub fn is_log_full(&self) -> bool {
-        let limit = self.config.limits.uncommitted;
-        let is_full = self.shard.as_ref().is_some_and(|shard| shard.uncommitted_bytes() > limit);
+        let limit = self.env.config.limits.uncommitted;
+        let is_full =
+            self.replicas.shard.as_ref().is_some_and(|shard| shard.uncommitted_bytes() > limit);
         if is_full {
             basalt_runtime::sometimes!("statement: write delayed by replication backpressure");
         }
         is_full
     }
 
-    /// Returns whether `table` is locked by a committing large transaction, or still has unresolved
-    /// write intents of one.
-    #[inline(always)]
-    pub fn is_table_locked(&self, table: TableId) -> bool {
-        self.current_leader_state().is_some_and(|leader| leader.large_commit_lock.contains(table))
-            || self.shard.as_ref().is_some_and(|shard| shard.store.has_intents_in(table))
-    }
-
-    /// Returns whether a transaction that has read `table` is committing a schema change.
-    #[inline(always)]
-    pub fn is_table_held(&self, table: TableId) -> bool {
-        let is_held = |draft: &ShardDraft| draft.held.contains(&table);
-        self.shard.as_ref().is_some_and(|shard| shard.drafts().values().any(is_held))
-    }
-
     /// Returns whether a global snapshot currently blocks commits to `table`.
     #[inline(always)]
     pub fn is_frozen(&self, table: TableId) -> bool {
-        let Some(leader) = self.current_leader_state() else { return false };
-        leader.freezes.active(self.now.mono).any(|coverage| coverage.has_table(table))
+        let Some(leader) = self.replicas.current_leader_state() else { return false };
+        leader.freezes.active(self.env.now.mono).any(|coverage| coverage.has_table(table))
     }
 
     /// Returns whether a global snapshot currently blocks commits to any table.
     pub fn has_freeze(&self) -> bool {
-        self.current_leader_state()
-            .is_some_and(|leader| leader.freezes.active(self.now.mono).next().is_some())
+        self.replicas
+            .current_leader_state()
+            .is_some_and(|leader| leader.freezes.active(self.env.now.mono).next().is_some())
     }
 
     /// Returns whether a global snapshot is being taken that cannot wait for `decider` to settle
     /// the outcome of a transaction. The other participants then hold back their votes instead.
     pub fn has_freeze_without(&self, decider: GroupId) -> bool {
-        let Some(leader) = self.current_leader_state() else { return false };
-        let mut freezes = leader.freezes.active(self.now.mono);
+        let Some(leader) = self.replicas.current_leader_state() else { return false };
+        let mut freezes = leader.freezes.active(self.env.now.mono);
         freezes.any(|coverage| decider == GroupId::RING || coverage.omitted.contains(&decider))
     }
 
-    /// Returns whether a large prepared transaction is in doubt and its primary is being queried.
-    /// Its tables may then stay locked for a long time.
-    pub fn has_large_in_doubt(&self) -> bool {
-        let prepared = self.shard.iter().flat_map(|shard| shard.ledger.prepared());
-        let mut large = prepared.filter(|(_, prepared)| !prepared.intents.is_empty());
-        large.any(|(id, _)| self.is_resolving(id))
-    }
-
-    /// Returns whether an outcome query or a decision redelivery is in flight for transaction `id`.
-    fn is_resolving(&self, id: TransactionId) -> bool {
-        self.current_leader_state().is_some_and(|leader| leader.two_phase.resolving.contains(&id))
-    }
-
-    /// Returns whether a large commit holds the locks on its tables.
-    pub fn has_large_commit(&self) -> bool {
-        self.current_leader_state().is_some_and(|leader| !leader.large_commit_lock.is_free())
-    }
-
     /// Fails if `deadline` has passed and a transaction that blocks whole tables is in doubt: with
-    /// `55P03` if it is [a large one](State::has_large_in_doubt), and with `57P03` if it is a schema
+    /// `55P03` if it is [a large one](has_large_in_doubt), and with `57P03` if it is a schema
     /// change.
     pub fn check_blocker_in_doubt(&self, deadline: Mono) -> SqlResult<()> {
-        let mut drafts = self.shard.iter().flat_map(|shard| shard.drafts().values());
-        if self.now.mono < deadline {
+        let mut drafts = self.replicas.shard.iter().flat_map(|shard| shard.drafts().values());
+        if self.env.now.mono < deadline {
             Ok(())
-        } else if self.has_large_in_doubt() {
+        } else if has_large_in_doubt(self.replicas) {
             Err(WriteDelay::LargeTransaction.error())
         } else if drafts.any(|draft| !draft.held.is_empty())
-            && self.leader_of(GroupId::RING).is_none()
+            && self.replicas.leader_of(GroupId::RING).is_none()
         {
             Err(WriteDelay::SchemaChange.error())
         } else {
@@ -207,7 +199,9 @@ impl State {
     /// has locked, or that a schema change holds.
     pub fn is_commit_locked_out(&self, id: TransactionId) -> bool {
         let writes = self.transactions.writes_of(id);
-        let is_blocked = |table: TableId| self.is_table_locked(table) || self.is_table_held(table);
+        let is_blocked = |table: TableId| {
+            self.replicas.is_table_locked(table) || self.replicas.is_table_held(table)
+        };
         writes.is_some_and(|writes| writes.tables().any(|table| is_blocked(table.id)))
     }
 
@@ -221,13 +215,31 @@ impl State {
     }
 }
 
+/// Returns whether a large prepared transaction is in doubt and its primary is being queried.
+/// Its tables may then stay locked for a long time.
+pub fn has_large_in_doubt(replicas: &Replicas) -> bool {
+    let prepared = replicas.shard.iter().flat_map(|shard| shard.ledger.prepared());
+    let mut large = prepared.filter(|(_, prepared)| !prepared.intents.is_empty());
+    large.any(|(id, _)| is_resolving(replicas, id))
+}
+
+/// Returns whether an outcome query or a decision redelivery is in flight for transaction `id`.
+fn is_resolving(replicas: &Replicas, id: TransactionId) -> bool {
+    replicas.current_leader_state().is_some_and(|leader| leader.two_phase.resolving.contains(&id))
+}
+
 /// Sleeps briefly before a delayed writer checks again. The sleep ends with a freeze, and is shorter
 /// while writers are throttled.
 pub async fn pause(instance: &InstanceHandle) {
-    let is_frozen = instance.borrow_mut().note_delayed_writer();
+    let is_frozen = {
+        let state = &mut *instance.borrow_mut();
+        note_delayed_writer(&state.env, &mut state.replicas)
+    };
     if is_frozen {
         super::freeze::wait_for_thaw(instance).await;
-    } else if instance.borrow().is_throttled() || instance.borrow().cold.throttle.is_delaying {
+    } else if instance.borrow().admission().is_throttled()
+        || instance.borrow().cold.throttle.is_delaying
+    {
         wait::pause_for(instance, POLL_INTERVAL).await;
     } else {
         wait::pause(instance).await;
@@ -236,7 +248,7 @@ pub async fn pause(instance: &InstanceHandle) {
 
 /// Waits until no freeze is active, so that this replica set may prepare as a primary participant.
 pub async fn wait_until_thawed(instance: &InstanceHandle) {
-    while instance.borrow().has_freeze() {
+    while instance.borrow().admission().has_freeze() {
         pause(instance).await;
     }
 }
@@ -254,20 +266,23 @@ pub async fn wait_for_resolution(
 ) -> SqlResult<()> {
     let (ended, timer) = {
         let state = &mut *instance.borrow_mut();
-        let Some(primary) = state.primary_of(id) else { return Ok(()) };
-        if state.now.mono >= deadline && state.is_resolving(id) {
+        let Some(primary) = state.replicas.primary_of(id) else { return Ok(()) };
+        if state.env.now.mono >= deadline && is_resolving(&state.replicas, id) {
             basalt_runtime::sometimes!("transaction: timed out waiting for an in-doubt outcome");
-            let mut voters = state.final_vote(id).into_iter().flat_map(|vote| &vote.writers);
-            return Err(no_leader(*voters.find(|of| state.is_down(**of)).unwrap_or(&primary)));
+            let mut voters =
+                final_vote(&state.replicas, id).into_iter().flat_map(|vote| &vote.writers);
+            return Err(no_leader(
+                *voters.find(|of| state.replicas.is_down(**of)).unwrap_or(&primary),
+            ));
         }
-        let spawner = state.spawner.clone();
-        let ended = state.current_leader_state_mut().map(|leader| {
+        let spawner = state.env.spawner.clone();
+        let ended = state.replicas.current_leader_state_mut().map(|leader| {
             let (ended, resolver) = spawner.completion();
             leader.two_phase.waiting.push((id, resolver));
             ended
         });
-        let poll_at = state.now.mono + INTERRUPT_POLL_INTERVAL;
-        (ended, state.deadline(poll_at))
+        let poll_at = state.env.now.mono + INTERRUPT_POLL_INTERVAL;
+        (ended, state.env.deadline(poll_at))
     };
     match ended {
         Some(ended) => unless_interrupted(interrupt, wait::with_timeout(ended, timer)).await,

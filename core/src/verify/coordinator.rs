@@ -48,7 +48,7 @@ pub async fn handle_command(instance: InstanceHandle, from: PeerAddr, request: u
 }
 
 async fn verify_cluster(instance: &InstanceHandle) -> SqlResult<String> {
-    let groups = instance.borrow().bucket_map.groups().clone();
+    let groups = instance.borrow().replicas.bucket_map.groups().clone();
     let verify = |group: &GroupId| verify_replica_set(instance, *group, Duration::ZERO);
     let mut all = Report::default();
     for report in wait::join(groups.iter().map(verify)).await {
@@ -78,7 +78,7 @@ pub async fn verify_replica_set(
     let (mut replicas, mut report, mut tables) = (Vec::new(), Report::default(), Vec::new());
     let catalog = {
         let state = instance.borrow();
-        let ring = &state.ring.as_ref().ok_or_else(starting)?.state;
+        let ring = &state.replicas.ring.as_ref().ok_or_else(starting)?.state;
         for member in ring.members(group) {
             if member.is_online() {
                 replicas.push((member.id, member.name.clone()));
@@ -198,8 +198,8 @@ impl Verifier<'_> {
     ) -> SqlResult<Vec<RangeDigest>> {
         let (id, timeout) = {
             let state = &mut *self.instance.borrow_mut();
-            let own_id = state.instance_id();
-            (state.transactions.next_id(own_id), state.config.times.leader_wait_timeout / 2)
+            let own_id = state.env.instance_id();
+            (state.transactions.next_id(own_id), state.env.config.times.leader_wait_timeout / 2)
         };
         let mut at = Position::default();
         for response in self.call_all(&VerifyRequest::Pin { id }, timeout).await {
@@ -231,7 +231,8 @@ impl Verifier<'_> {
         let (instance, group) = (self.instance, self.group);
         for def in &table.indexes {
             let Some(index) = IndexTable::of(table, def) else { continue };
-            let is_owned = |bucket| instance.borrow().bucket_map.owners(bucket).contains(&group);
+            let is_owned =
+                |bucket| instance.borrow().replicas.bucket_map.owners(bucket).contains(&group);
             if self.replicas.is_empty() || !table.buckets().ids().any(is_owned) {
                 return;
             }
@@ -281,8 +282,8 @@ impl Verifier<'_> {
         timeout: Duration,
     ) -> Vec<SqlResult<VerifyResponse>> {
         let (instance, group) = (self.instance, self.group);
-        let (own_id, handler) = (instance.borrow().instance_id(), instance.borrow().handler);
-        let deadline = instance.borrow().now.mono + timeout;
+        let (own_id, handler) = (instance.borrow().env.instance_id(), instance.borrow().handler);
+        let deadline = instance.borrow().env.now.mono + timeout;
         let call = async |(id, _): &(InstanceId, String)| {
             let kind = RequestKind::Verify(request.clone());
             match *id == own_id {

@@ -114,7 +114,11 @@ impl IndexComparison<'_> {
             validate_participants(instance, transaction, &Interrupt::default()).await?;
             // A restore fills the two tables independently.
             let state = instance.borrow();
-            state.ring.iter().try_for_each(|ring| ring.state.slots.check_not_restoring())?;
+            state
+                .replicas
+                .ring
+                .iter()
+                .try_for_each(|ring| ring.state.slots.check_not_restoring())?;
             Ok(true)
         });
         is_damaged.await

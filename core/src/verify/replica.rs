@@ -43,8 +43,8 @@ fn retry(reason: &str) -> SqlError {
 }
 
 fn pin(state: &mut State, id: TransactionId) -> SqlResult<Position> {
-    let expires = state.leader_wait_deadline();
-    let shard = state.shard.as_mut().ok_or_else(starting)?;
+    let expires = state.env.leader_wait_deadline();
+    let shard = state.replicas.shard.as_mut().ok_or_else(starting)?;
     if shard.is_loading() {
         return Err(retry("it is loading a snapshot"));
     }
@@ -63,16 +63,17 @@ async fn digest(
 ) -> SqlResult<RangeDigest> {
     let pin = instance.borrow_mut().verify.pins.remove(&id);
     let mut pin = pin.ok_or_else(|| retry("its snapshot has expired"))?;
-    while instance.borrow().shard.as_ref().is_none_or(|shard| !shard.has_applied(at.index)) {
-        if instance.borrow().now.mono >= pin.expires {
+    while instance.borrow().replicas.shard.as_ref().is_none_or(|shard| !shard.has_applied(at.index))
+    {
+        if instance.borrow().env.now.mono >= pin.expires {
             return Err(retry("it lags behind the other replicas"));
         }
         wait::pause(instance).await;
     }
     let (mut digest, scan) = {
         let state = &mut *instance.borrow_mut();
-        let garbage_max = state.config.limits.statement_memory as u64;
-        let shard = state.shard.as_mut().ok_or_else(starting)?;
+        let garbage_max = state.env.config.limits.statement_memory as u64;
+        let shard = state.replicas.shard.as_mut().ok_or_else(starting)?;
         pin.versions = shard.store.pin(AsOf::ts(at.timestamp));
         let owned = buckets.iter().filter(|bucket| shard.ledger.owns(**bucket));
         let digest = RangeDigest {
@@ -87,15 +88,15 @@ async fn digest(
         let mut after = Some(bytes::Bytes::new());
         while let Some(key) = after {
             interrupt.check()?;
-            let read = || scan.page(instance.borrow().shard.as_ref(), *bucket, &key);
+            let read = || scan.page(instance.borrow().replicas.shard.as_ref(), *bucket, &key);
             let (page, is_last) = read_page(instance, read).await?;
             let state = instance.borrow();
             for write in &page.rows {
                 let row = write.row.as_deref().unwrap_or_default();
                 sum.rows += 1;
                 sum.hash = sum.hash.wrapping_add(xxh3_64_with_seed(row, xxh3_64(&write.key)));
-                let store = &state.shard.as_ref().ok_or_else(starting)?.store;
-                state.charge_rows(check_indexes(
+                let store = &state.replicas.shard.as_ref().ok_or_else(starting)?.store;
+                state.env.charge_rows(check_indexes(
                     store,
                     write,
                     scan.at,
@@ -174,9 +175,9 @@ pub fn check_indexes(
 async fn read_files(instance: &InstanceHandle, interrupt: &Interrupt) -> SqlResult<Vec<String>> {
     let (space, names, chunk_bytes) = {
         let state = instance.borrow();
-        let store = &state.shard.as_ref().ok_or_else(starting)?.store;
+        let store = &state.replicas.shard.as_ref().ok_or_else(starting)?.store;
         let names: Vec<_> = store.cold_files().map(|file| file.name()).collect();
-        (state.cold.space.clone(), names, state.config.limits.snapshot_chunk as u64)
+        (state.cold.space.clone(), names, state.env.config.limits.snapshot_chunk as u64)
     };
     let mut damaged = Vec::new();
     // A compaction may have replaced a file since it was listed.

@@ -19,9 +19,12 @@ const OFFSET_SECONDS: u64 = 3_607;
 /// Releases the snapshots of abandoned comparisons, and starts a scrub if one is due.
 pub fn advance(instance: &InstanceHandle) {
     let state = &mut *instance.borrow_mut();
-    let now = state.now;
+    let now = state.env.now;
     state.verify.pins.retain(|_, pin| now.mono < pin.expires);
-    let Some((ring, shard)) = state.ring.as_ref().zip(state.shard.as_ref()) else { return };
+    let Some((ring, shard)) = state.replicas.ring.as_ref().zip(state.replicas.shard.as_ref())
+    else {
+        return;
+    };
     let (interval, group) =
         (ring.state.config_number(parameters::SCRUB_INTERVAL), shard.group.id());
     let seconds = now.wall.0 / 1_000_000 + group.0 * OFFSET_SECONDS;
@@ -30,7 +33,7 @@ pub fn advance(instance: &InstanceHandle) {
     let is_due = before.zip(period).is_some_and(|(old, new)| old.0 == new.0 && old.1 < new.1);
     if is_due && state.is_shard_leader() && !state.verify.is_scrubbing {
         state.verify.is_scrubbing = true;
-        state.spawner.spawn(run(instance.clone(), group));
+        state.env.spawner.spawn(run(instance.clone(), group));
     }
 }
 
@@ -46,5 +49,5 @@ async fn run(instance: InstanceHandle, group: GroupId) {
         tracing::warn!(omission, "scrub is incomplete");
     }
     tracing::info!(rows = report.rows, "scrub finished");
-    state.monitor.collector.metrics.scrub_problems += report.problems.len() as u64;
+    state.env.collector.metrics.scrub_problems += report.problems.len() as u64;
 }

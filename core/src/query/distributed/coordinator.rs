@@ -21,7 +21,7 @@ use std::time::Duration;
 use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_exec::{CommandTag, ConstraintModes, ExecOutcome, Execution, RowSink, Slice};
 use basalt_parser::SessionStmt;
-use basalt_plan::{Plan, Prepared};
+use basalt_plan::Plan;
 use basalt_session::retry::{RetryPolicy, RetryScope, is_conflict};
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::transactions::{read_conflict, with_conflict_of};
@@ -29,13 +29,16 @@ use basalt_shard::transactions::{read_conflict, with_conflict_of};
 use super::fetch::{ROWS_PER_TURN, RemoteExecutor};
 use super::reader::DistributedReader;
 use super::row_cache::RemoteRowCache;
+use super::stages;
 use super::streaming::{ResultStream, is_paged};
 use crate::query::call_context::{CallContext, CallMode};
 use crate::query::fiber::FiberHost;
-use crate::query::statement::Statement;
+use crate::query::route::{may_take_snapshot, predicted_groups};
+use crate::query::statement::{Statement, is_read_only};
 use crate::query::streaming::closed_outcome;
 use crate::rpc::message::WaitingSession;
 use crate::state::{InstanceHandle, State};
+use crate::txn::definitions::check_definitions;
 use crate::txn::global_snapshot::{SnapshotKind, SnapshotRequest};
 use crate::txn::unsent_writes::UnsentWrites;
 use crate::txn::{commit, coordinator, deferred_fk, global_snapshot, shared_snapshot};
@@ -139,8 +142,8 @@ pub async fn run(
                     transaction.record_row_locks();
                 }
                 let check = |state: &State| {
-                    state.check_definitions(statement.prepared, statement.context)?;
-                    Ok(Some(state.catalog_version()))
+                    check_definitions(&state.replicas, statement.prepared, statement.context)?;
+                    Ok(Some(state.replicas.catalog_version()))
                 };
                 let done =
                     coordinator::commit(instance, &transaction, &unsent, &check, interrupt).await;
@@ -173,25 +176,9 @@ async fn back_off(instance: &InstanceHandle, attempts: u32) {
     let pause = {
         let state = &mut *instance.borrow_mut();
         let max_backoff_us = 1 + 1_000 * u64::from(attempts.min(20));
-        Duration::from_micros(state.rng.next_u64() % max_backoff_us)
+        Duration::from_micros(state.env.rng.next_u64() % max_backoff_us)
     };
     wait::pause_for(instance, pause).await;
-}
-
-/// Returns whether `prepared` neither writes nor locks rows.
-pub fn is_read_only(prepared: &Prepared) -> bool {
-    prepared.access.relations.writes.is_empty() && !prepared.access.locks_any_rows()
-}
-
-/// Returns whether `statement` may switch its transaction to a global snapshot. The transaction
-/// must not have one yet, and neither it nor the statement may write or lock rows.
-pub fn may_take_snapshot(statement: &Statement<'_>) -> bool {
-    is_read_only(statement.prepared)
-        && statement.context.transaction.as_ref().is_some_and(|transaction| {
-            !transaction.has_global_snapshot()
-                && !transaction.has_written()
-                && !transaction.has_locked()
-        })
 }
 
 /// Runs a statement of a transaction block, and validates that its result is consistent with all
@@ -361,7 +348,7 @@ async fn run_on_global_snapshot(
     let optional = {
         let state = instance.borrow();
         let needed = state.predict_buckets(&statement).unwrap_or_default();
-        state.bucket_map.groups() - &state.predicted_groups(&needed, &statement)
+        state.replicas.bucket_map.groups() - &predicted_groups(&state.replicas, &needed, &statement)
     };
     let request = SnapshotRequest { kind: SnapshotKind::Strict, tables, optional };
     global_snapshot::take(instance, transaction, request, interrupt).await?;
@@ -461,8 +448,12 @@ async fn attempt(
     };
     let mut cache = RemoteRowCache::new(&instance.borrow(), transaction);
     cache.is_paged = transaction.has_global_snapshot() && is_paged(statement, rows);
-    let distributed =
-        instance.borrow().distribute(statement.prepared, statement.context, cache.is_paged);
+    let distributed = stages::distribute(
+        &instance.borrow().replicas,
+        statement.prepared,
+        statement.context,
+        cache.is_paged,
+    );
     // A fragment would check the foreign keys of its rows at once.
     let distributed = distributed.filter(|_| !statement.defers_keys_to_copy());
     if let Some(tier) = distributed.as_ref().and_then(|_| statement.prepared.fragment_tier()) {
@@ -476,7 +467,7 @@ async fn attempt(
         .map_or_else(ConstraintModes::default, |of| of.constraint_modes());
     let (prepared, memory) = (
         distributed.as_ref().unwrap_or(statement.prepared),
-        instance.borrow().statement_memory(&statement.context.memory),
+        instance.borrow().env.statement_memory(&statement.context.memory),
     );
     let mut execution = Execution::new(prepared, statement.params, memory)?;
     execution.set_constraint_modes(constraint_modes);
@@ -485,7 +476,7 @@ async fn attempt(
         Box::pin(execute(&executor, statement, &mut execution, &cache, stream, rows)).await;
     let deferred_checks = execution.take_deferred_checks();
     drop(execution);
-    if cache.is_invalidated_by_migration(&instance.borrow().bucket_map) {
+    if cache.is_invalidated_by_migration(&instance.borrow().replicas.bucket_map) {
         basalt_runtime::sometimes!("statement: buckets moved during a full scan");
         return Err(SqlError::bucket_not_owned());
     }
@@ -525,7 +516,7 @@ async fn attempt(
     }
     executor.apply_held_writes(&cache).await?;
     free_in_background(instance, cache);
-    let memory = || instance.borrow().statement_memory(&statement.context.memory);
+    let memory = || instance.borrow().env.statement_memory(&statement.context.memory);
     transaction.defer(deferred_checks, statement.context, memory)?;
     Ok(Some(outcome))
 }
@@ -541,10 +532,10 @@ async fn execute(
     rows: &mut dyn RowSink,
 ) -> SqlResult<ExecOutcome> {
     let RemoteExecutor { instance, transaction, interrupt, .. } = *executor;
-    let time = instance.borrow().now.wall.since_2000();
+    let time = instance.borrow().env.now.wall.since_2000();
     loop {
         interrupt.check()?;
-        let slice = Slice::new(instance.borrow().config.limits.slice_rows);
+        let slice = Slice::new(instance.borrow().env.config.limits.slice_rows);
         let budget = &statement.context.memory;
         let advanced = FiberHost { instance, interrupt, budget, hooks: None }.run(|fiber| {
             let reader =
@@ -573,7 +564,7 @@ fn free_in_background(instance: &InstanceHandle, mut cache: RemoteRowCache) {
     if !cache.free(ROWS_PER_TURN) {
         return;
     }
-    let (instance, spawner) = (instance.clone(), instance.borrow().spawner.clone());
+    let (instance, spawner) = (instance.clone(), instance.borrow().env.spawner.clone());
     spawner.spawn(async move {
         next_turn(&instance).await;
         while cache.free(ROWS_PER_TURN) {

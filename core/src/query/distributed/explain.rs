@@ -10,12 +10,54 @@ use basalt_plan::physical::{MotionKind, Physical, Sender};
 use basalt_plan::{Explain, Prepared};
 use basalt_session::{Call, CommandCompletion, Outcome, SessionContext};
 
+use super::stages;
+use crate::env::Env;
+use crate::query::route::readers_of;
 use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
+use crate::rebalance::global_copies::needs_all_copies;
+use crate::replicas::Replicas;
 use crate::state::State;
 
 /// The maximum number of buckets that are listed by number rather than counted.
 const LISTED_BUCKETS_MAX: usize = 4;
+
+fn placement(
+    env: &Env,
+    replicas: &Replicas,
+    context: &SessionContext,
+    of: &Prepared,
+    accessed: &BTreeMap<GroupId, BucketAccess>,
+) -> Placement {
+    let name = |group: &GroupId| {
+        let sets = replicas.ring.as_ref().map(|ring| &ring.state.replicasets);
+        let name = sets.and_then(|sets| sets.get(group)).map(|set| set.name.clone());
+        name.unwrap_or_else(|| group.to_string())
+    };
+    let commit = match &context.transaction {
+        None => CommitMode::Autocommit,
+        Some(of) if of.completed_statements() == 0 && of.participants().is_empty() => {
+            CommitMode::FirstInTransaction
+        }
+        Some(_) => CommitMode::InTransaction,
+    };
+    let round_trips = match accessed.keys().next() {
+        None => Vec::new(),
+        Some(only) if accessed.len() == 1 => {
+            let is_local = replicas.is_shard_leader(env) && *only == replicas.own_group();
+            if is_local { Vec::new() } else { vec!["execute"] }
+        }
+        Some(_) => round_trips(of, accessed.len(), commit, needs_all_copies(replicas, &of.access)),
+    };
+    Placement {
+        replica_sets: accessed
+            .iter()
+            .map(|(group, accessed)| (name(group), accessed.describe()))
+            .collect(),
+        is_lower_bound: round_trips.contains(&"read"),
+        round_trips,
+    }
+}
 
 impl State {
     /// Executes `EXPLAIN` locally, without reading table data, and sends each line of the rendered
@@ -37,48 +79,15 @@ impl State {
             side_effects,
             receipt: None,
         })?;
-        let distributed =
-            self.distribute(&plan.statement, context, false).filter(|_| accessed.len() > 1);
+        let distributed = stages::distribute(&self.replicas, &plan.statement, context, false)
+            .filter(|_| accessed.len() > 1);
         let distributed =
             distributed.map(|statement| Explain { statement: statement.into(), ..plan.clone() });
         let plan = distributed.as_ref().unwrap_or(plan);
-        Ok(explain::lines(plan, Some(&self.placement(context, &plan.statement, &accessed))))
-    }
-
-    fn placement(
-        &self,
-        context: &SessionContext,
-        of: &Prepared,
-        accessed: &BTreeMap<GroupId, BucketAccess>,
-    ) -> Placement {
-        let name = |group: &GroupId| {
-            let sets = self.ring.as_ref().map(|ring| &ring.state.replicasets);
-            let name = sets.and_then(|sets| sets.get(group)).map(|set| set.name.clone());
-            name.unwrap_or_else(|| group.to_string())
-        };
-        let commit = match &context.transaction {
-            None => CommitMode::Autocommit,
-            Some(of) if of.completed_statements() == 0 && of.participants().is_empty() => {
-                CommitMode::FirstInTransaction
-            }
-            Some(_) => CommitMode::InTransaction,
-        };
-        let round_trips = match accessed.keys().next() {
-            None => Vec::new(),
-            Some(only) if accessed.len() == 1 => {
-                let is_local = self.is_shard_leader() && *only == self.own_group();
-                if is_local { Vec::new() } else { vec!["execute"] }
-            }
-            Some(_) => round_trips(of, accessed.len(), commit, self.needs_all_copies(&of.access)),
-        };
-        Placement {
-            replica_sets: accessed
-                .iter()
-                .map(|(group, accessed)| (name(group), accessed.describe()))
-                .collect(),
-            is_lower_bound: round_trips.contains(&"read"),
-            round_trips,
-        }
+        Ok(explain::lines(
+            plan,
+            Some(&placement(&self.env, &self.replicas, context, &plan.statement, &accessed)),
+        ))
     }
 
     /// Returns the buckets that a statement is predicted to access, by replica set.
@@ -88,16 +97,20 @@ impl State {
     ) -> SqlResult<BTreeMap<GroupId, BucketAccess>> {
         let access = self.predict_buckets(statement)?;
         let mut accessed: BTreeMap<GroupId, BucketAccess> = BTreeMap::new();
-        for (bucket, group) in self.readers_of(&access, statement) {
-            accessed.entry(group).or_default().buckets.insert(self.bucket_map.number(bucket));
+        for (bucket, group) in readers_of(&self.replicas, &access, statement) {
+            accessed
+                .entry(group)
+                .or_default()
+                .buckets
+                .insert(self.replicas.bucket_map.number(bucket));
         }
-        if self.needs_all_copies(&statement.prepared.access) {
-            for group in self.bucket_map.global_copies() {
+        if needs_all_copies(&self.replicas, &statement.prepared.access) {
+            for group in self.replicas.bucket_map.global_copies() {
                 accessed.entry(*group).or_default().buckets.insert(BucketId::GLOBAL.0);
             }
         }
         for tier in access.tiers {
-            for (group, count) in self.bucket_map.bucket_counts(tier) {
+            for (group, count) in self.replicas.bucket_map.bucket_counts(tier) {
                 accessed.entry(group).or_default().all = Some(count);
             }
         }

@@ -59,7 +59,7 @@ impl RemoteExecutor<'_> {
     /// Sends `request` to the leader of `group`, and returns its response unless that is an error.
     pub async fn call(&self, group: GroupId, request: ShardRequest) -> SqlResult<ResponseKind> {
         self.transaction.record_request(group);
-        let deadline = self.instance.borrow().leader_wait_deadline();
+        let deadline = self.instance.borrow().env.leader_wait_deadline();
         let pending = call_participant(self.instance, self.transaction, group, request, deadline);
         let outcome = unless_interrupted(self.interrupt, pending).await;
         self.interrupt.check()?;
@@ -67,7 +67,7 @@ impl RemoteExecutor<'_> {
             Some(RpcOutcome::Response(ResponseKind::Failed(error))) => Err(error),
             Some(RpcOutcome::Response(response)) => Ok(response),
             Some(RpcOutcome::NotExecuted) => Err(errors::no_leader(group)),
-            _ if self.instance.borrow().is_down(group) => Err(errors::no_leader(group)),
+            _ if self.instance.borrow().replicas.is_down(group) => Err(errors::no_leader(group)),
             // An unknown outcome is a retryable error, because nothing takes effect before the
             // commit.
             _ => Err(transaction_lost()),
@@ -117,14 +117,14 @@ impl RemoteExecutor<'_> {
         group: GroupId,
         mut lookups: Vec<Lookup>,
     ) -> SqlResult<Vec<LookupResult>> {
-        let deadline = self.instance.borrow().leader_wait_deadline();
+        let deadline = self.instance.borrow().env.leader_wait_deadline();
         loop {
             let may_continue = self.update_versions(cache, &mut lookups);
             let error = match self.read(group, lookups.clone(), None).await {
                 Err(error) if error.is_table_changed() && may_continue => error,
                 result => return result,
             };
-            if self.instance.borrow().now.mono >= deadline {
+            if self.instance.borrow().env.now.mono >= deadline {
                 return Err(error);
             }
             basalt_runtime::sometimes!("statement: a paged query outlives a schema change");
@@ -136,7 +136,8 @@ impl RemoteExecutor<'_> {
     /// have all columns and indexes that the statement was planned with.
     fn update_versions(&self, cache: &RemoteRowCache, lookups: &mut [Lookup]) -> bool {
         let (state, planned) = (self.instance.borrow(), cache.released_tables.borrow());
-        let Some(ring) = state.ring.as_ref().filter(|_| !self.transaction.has_draft()) else {
+        let Some(ring) = state.replicas.ring.as_ref().filter(|_| !self.transaction.has_draft())
+        else {
             return false;
         };
         planned.iter().all(|old| {
@@ -337,7 +338,7 @@ impl RemoteExecutor<'_> {
         on_conflict: OnLockConflict,
     ) -> SqlResult<()> {
         self.transaction.count_written(writes.len(), writes.iter().map(size_of_write).sum());
-        let entry_rows = self.instance.borrow().config.limits.entry_rows;
+        let entry_rows = self.instance.borrow().env.config.limits.entry_rows;
         for batch in batches(locks, mode, writes, entry_rows) {
             let (has_locks, is_last) = (!batch.locks.is_empty(), batch.is_last);
             let transaction = self.transaction.progress(group);

@@ -27,7 +27,7 @@ use basalt_session::{Interrupt, session_values};
 use basalt_shard::ShardReplica;
 use basalt_shard::reader::{BucketCoverage, StoreReader};
 use basalt_shard::row_locks::LockRequest;
-use basalt_shard::transactions::{BucketHold, transaction_lost};
+use basalt_shard::transactions::{BucketHold, Transactions, transaction_lost};
 use basalt_shard::txn::{ReadSet, Revealed};
 use basalt_storage::{AsOf, GcPin};
 use basalt_types::lock_tag::TableLockMode;
@@ -37,11 +37,14 @@ use super::held_writes::HeldWrites;
 use crate::follower::read_index::wait_for_writer;
 use crate::query::fiber::FiberHost;
 use crate::query::local_slice::{LocalReader, StoreAccess};
+use crate::replicas::Replicas;
 use crate::rpc::message::{ResponseKind, WaitingSession};
 use crate::rpc::stream_reader::StreamReader;
 use crate::rpc::streams::{BATCH_BYTES_MAX, Lifetime};
 use crate::state::{InstanceHandle, State};
 use crate::txn::fragment_message::{FragmentInput, FragmentRequest, FragmentResponse};
+use crate::txn::open_transactions::stored_table;
+use crate::txn::read_age::read_report;
 use crate::txn::table_admission::wait_for_tables;
 use crate::wait::{self, next_turn, respond_when_committed, yield_if_slice_spent};
 
@@ -60,14 +63,17 @@ pub async fn run(
     request: &FragmentRequest,
     interrupt: &Interrupt,
 ) -> ResponseKind {
-    let budget = &instance.borrow().budget_of(&request.session);
+    let budget = {
+        let state = &*instance.borrow();
+        &state.memory.budget_of(&state.replicas, &state.clients, &request.session)
+    };
     let runner = FragmentRunner { instance, progress, request, interrupt, budget };
     let finished = match runner.run_until_settled(waiter).await {
         Ok(Some(finished)) => finished,
         Ok(None) => return ResponseKind::NotLeader(None),
         Err(error) => return ResponseKind::Failed(error),
     };
-    let index = instance.borrow().uncommitted_index(finished.observed);
+    let index = instance.borrow().replicas.uncommitted_index(finished.observed);
     match respond_when_committed(instance, index, ResponseKind::Done).await {
         ResponseKind::Done => {
             match instance.borrow_mut().respond_with(progress, finished, budget) {
@@ -134,11 +140,12 @@ impl FragmentRunner<'_> {
         waiter: WaitingSession,
     ) -> SqlResult<Option<FinishedFragment>> {
         let FragmentRunner { instance, progress, request, interrupt, .. } = self;
-        let deadline = instance.borrow().leader_wait_deadline();
+        let deadline = instance.borrow().env.leader_wait_deadline();
         let mut shipments = request.inputs.iter().flat_map(|input| &input.shipments);
         let is_repeatable = shipments.all(|shipment| shipment.rest.is_none());
         // A fragment that can run again is admitted to a partition only once it has read it.
-        let mut admitted = instance.borrow().unconditional_tables(request, is_repeatable);
+        let mut admitted =
+            unconditional_tables(&instance.borrow().replicas, request, is_repeatable);
         let to_read = |table: &TableId| (*table, TableLockMode::Read);
         loop {
             yield_if_slice_spent(instance).await;
@@ -151,13 +158,25 @@ impl FragmentRunner<'_> {
             if !reached.is_empty() {
                 admitted.extend(&reached);
                 let state = &mut *instance.borrow_mut();
-                if state.blocked_table(Some(progress.id), reached.iter().map(to_read)).is_some() {
+                if state
+                    .admission()
+                    .blocked_table(Some(progress.id), reached.iter().map(to_read))
+                    .is_some()
+                {
                     continue;
                 }
                 let (transactions, shard) = state.transactions_and_shard()?;
                 transactions.use_tables(shard, progress, reached.into_iter())?;
             }
-            let in_doubt = instance.borrow().prepared_writer_of(&snapshot, &finished.reads)?;
+            let in_doubt = {
+                let state = &*instance.borrow();
+                prepared_writer_of(
+                    &state.replicas,
+                    &state.transactions,
+                    &snapshot,
+                    &finished.reads,
+                )?
+            };
             if let Some(other) = in_doubt.filter(|_| is_repeatable) {
                 drop((finished, snapshot));
                 wait_for_writer(instance, progress.id, other, deadline, interrupt).await?;
@@ -168,8 +187,13 @@ impl FragmentRunner<'_> {
             }
             let reads = std::mem::take(&mut finished.reads);
             if in_doubt.is_none() {
-                finished.response.report =
-                    instance.borrow().read_report(progress, &reads, snapshot.at, Revealed::Values);
+                finished.response.report = read_report(
+                    &instance.borrow().replicas,
+                    progress,
+                    &reads,
+                    snapshot.at,
+                    Revealed::Values,
+                );
             }
             instance.borrow_mut().record_fragment_reads(progress, reads)?;
             if let Some(other) = in_doubt {
@@ -185,7 +209,7 @@ impl FragmentRunner<'_> {
         basalt_runtime::sometimes!("fragment: in doubt after consuming its inputs");
         let id = self.progress.id;
         let is_pending =
-            |state: &State| state.serves_reads_of(id) && state.primary_of(other).is_some();
+            |state: &State| state.serves_reads_of(id) && state.replicas.primary_of(other).is_some();
         while is_pending(&self.instance.borrow()) {
             self.interrupt.check()?;
             wait_for_writer(self.instance, id, other, deadline, self.interrupt).await?;
@@ -203,8 +227,10 @@ impl FragmentRunner<'_> {
         snapshot: &FragmentSnapshot,
     ) -> SqlResult<FinishedFragment> {
         let FragmentRunner { instance, request, budget, .. } = self;
-        let (memory, space) =
-            (instance.borrow().statement_memory(budget), instance.borrow().spool_space(budget));
+        let (memory, space) = (
+            instance.borrow().env.statement_memory(budget),
+            instance.borrow().env.spool_space(budget),
+        );
         let mut execution = Execution::of_fragment(fragment, memory, request.is_instrumented)?;
         let inputs = request.inputs.iter().map(|input| Some(self.open(input))).collect();
         let (inputs, (reads, observed, error_locks)) = (RefCell::new(inputs), Default::default());
@@ -243,8 +269,15 @@ impl FragmentRunner<'_> {
             ((table, (bucket, Bytes::copy_from_slice(key.as_slice()))), mode)
         };
         response.error_locks = error_locks.into_iter().map(locator).collect();
-        response.buckets =
-            instance.borrow().covered_buckets(snapshot, request.receivers.buckets)?;
+        {
+            let state = &*instance.borrow();
+            response.buckets = covered_buckets(
+                &state.replicas,
+                &state.transactions,
+                snapshot,
+                request.receivers.buckets,
+            )?;
+        }
         let (is_gathered, reads) = (matches!(fragment.output, MotionKind::Gather), reads.take());
         let tables_read = rows.tables_read.take();
         Ok(FinishedFragment {
@@ -271,7 +304,7 @@ impl FragmentRunner<'_> {
         execution: &mut Execution<'_>,
     ) -> SqlResult<ExecOutcome> {
         let instance = self.instance;
-        let slice_rows = instance.borrow().config.limits.slice_rows;
+        let slice_rows = instance.borrow().env.config.limits.slice_rows;
         loop {
             self.interrupt.check()?;
             let host =
@@ -326,8 +359,8 @@ impl StoreAccess for FragmentRows<'_> {
         read: impl FnOnce(&StoreReader<'_>) -> T,
     ) -> SqlResult<T> {
         let FragmentRows { fragment, snapshot, inputs, reads, .. } = self;
-        let shard = state.checked_shard(snapshot)?;
-        let ring = &state.ring.as_ref().ok_or_else(transaction_lost)?.state;
+        let shard = checked_shard(&state.replicas, &state.transactions, snapshot)?;
+        let ring = &state.replicas.ring.as_ref().ok_or_else(transaction_lost)?.state;
         let overlay =
             state.transactions.overlay(&snapshot.progress, reads).ok_or_else(transaction_lost)?;
         let take_input = |input: usize| {
@@ -378,21 +411,78 @@ impl RunningFragment<'_> {
         rows.error_locks.take();
         host.run(|fiber| advance(&LocalReader { fiber, store: &*rows })).await?;
         // The operators may have discarded the error of a read.
-        host.instance.borrow().checked_shard(rows.snapshot)?;
-        host.instance.borrow().charge_slice(slice);
+        {
+            let state = &*host.instance.borrow();
+            checked_shard(&state.replicas, &state.transactions, rows.snapshot)?;
+        }
+        host.instance.borrow().env.charge_slice(slice);
         Ok(advanced)
     }
 }
 
-impl State {
-    /// Returns the tables of the fragment, apart from partitions if it `may_skip` those.
-    fn unconditional_tables(&self, request: &FragmentRequest, may_skip: bool) -> BTreeSet<TableId> {
-        let table = |id| self.shard.as_ref()?.store.table(id);
-        let is_partition = |id| table(id).is_some_and(|table| table.is_partition());
-        let tables = request.fragment.tables.iter().map(|(id, _)| *id);
-        tables.filter(|id| !(may_skip && is_partition(*id))).collect()
-    }
+/// Returns the tables of the fragment, apart from partitions if it `may_skip` those.
+fn unconditional_tables(
+    replicas: &Replicas,
+    request: &FragmentRequest,
+    may_skip: bool,
+) -> BTreeSet<TableId> {
+    let table = |id| replicas.shard.as_ref()?.store.table(id);
+    let is_partition = |id| table(id).is_some_and(|table| table.is_partition());
+    let tables = request.fragment.tables.iter().map(|(id, _)| *id);
+    tables.filter(|id| !(may_skip && is_partition(*id))).collect()
+}
 
+/// Returns the local shard, after checking that the term, the transaction, the table definitions
+/// and bucket ownership are unchanged since the fragment started.
+fn checked_shard<'a>(
+    replicas: &'a Replicas,
+    transactions: &Transactions,
+    snapshot: &FragmentSnapshot,
+) -> SqlResult<&'a ShardReplica> {
+    let shard = replicas.shard.as_ref().filter(|shard| shard.leader_term() == snapshot.term);
+    let shard = shard
+        .filter(|_| transactions.is_latest_attempt(snapshot.progress))
+        .ok_or_else(transaction_lost)?;
+    let mut versions = snapshot.table_versions.iter();
+    if versions.any(|(table, version)| shard.store.definition_epoch(*table) != *version) {
+        return Err(SqlError::table_changed());
+    }
+    if shard.ledger.changes() != snapshot.ownership_changes {
+        return Err(SqlError::bucket_not_owned());
+    }
+    Ok(shard)
+}
+
+/// Returns how many of `buckets`, over which a fragment's tables are hashed, it has scanned.
+fn covered_buckets(
+    replicas: &Replicas,
+    transactions: &Transactions,
+    snapshot: &FragmentSnapshot,
+    buckets: TierBuckets,
+) -> SqlResult<u16> {
+    let owned = checked_shard(replicas, transactions, snapshot)?.ledger.owned_count(buckets);
+    Ok(u16::try_from(owned).unwrap_or(u16::MAX))
+}
+
+/// Returns a prepared transaction that may change the rows of `reads` or of the transaction's
+/// earlier reads, or that may have changed the former while the fragment ran.
+fn prepared_writer_of(
+    replicas: &Replicas,
+    transactions: &Transactions,
+    snapshot: &FragmentSnapshot,
+    reads: &ReadSet,
+) -> SqlResult<Option<TransactionId>> {
+    let (shard, id) = (checked_shard(replicas, transactions, snapshot)?, snapshot.progress.id);
+    if transactions.has_pinned_snapshot(id) {
+        return Ok(None);
+    }
+    let all = transactions.reads_of(id).chain([(reads, snapshot.at)]);
+    let is_outdated = |_: &TransactionId| !reads.is_valid_since(&shard.store, snapshot.at);
+    let pending = shard.conflicting_prepared(Some(id), all);
+    Ok(pending.or_else(|| snapshot.prepared_at_start.filter(is_outdated)))
+}
+
+impl State {
     /// Decodes the fragment, and begins its statement with the tables that it is `admitted` to.
     fn begin_fragment(
         &mut self,
@@ -401,7 +491,9 @@ impl State {
         admitted: &BTreeSet<TableId>,
     ) -> SqlResult<(Fragment, FragmentSnapshot)> {
         let tables = request.fragment.tables.iter();
-        let tables = tables.map(|(id, version)| self.stored_table(progress.id, *id, *version));
+        let tables = tables.map(|(id, version)| {
+            stored_table(&self.replicas, &self.transactions, progress.id, *id, *version)
+        });
         let tables = tables.collect::<Option<Vec<_>>>().ok_or_else(SqlError::table_changed)?;
         let fragment = request.fragment.decode(&tables);
         let fragment = fragment
@@ -409,7 +501,7 @@ impl State {
         let listed = request.fragment.tables.iter().zip(&tables);
         let used = listed.filter(|((id, _), _)| admitted.contains(id)).map(|(_, table)| table.id);
         let at = self.begin_statement(progress, used)?;
-        let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
+        let shard = self.replicas.shard.as_mut().ok_or_else(transaction_lost)?;
         if let Some(position) = request.position {
             let mut owners = request.receivers.owners();
             if owners.any(|(bucket, owner)| shard.ledger.owns(bucket) != (owner == position)) {
@@ -425,52 +517,12 @@ impl State {
             at,
             table_versions: tables.iter().map(|table| version(table.id)).collect(),
             _hold: shard.store.pin(AsOf::ts(at)),
-            _buckets: self.transactions.hold_buckets(progress.id, self.now.mono),
+            _buckets: self.transactions.hold_buckets(progress.id, self.env.now.mono),
             term: shard.leader_term(),
             ownership_changes: shard.ledger.changes(),
             prepared_at_start: writer.filter(|_| is_sole),
         };
         Ok((fragment, snapshot))
-    }
-
-    /// Returns the local shard, after checking that the term, the transaction, the table definitions
-    /// and bucket ownership are unchanged since the fragment started.
-    fn checked_shard(&self, snapshot: &FragmentSnapshot) -> SqlResult<&ShardReplica> {
-        let shard = self.shard.as_ref().filter(|shard| shard.leader_term() == snapshot.term);
-        let shard = shard
-            .filter(|_| self.transactions.is_latest_attempt(snapshot.progress))
-            .ok_or_else(transaction_lost)?;
-        let mut versions = snapshot.table_versions.iter();
-        if versions.any(|(table, version)| shard.store.definition_epoch(*table) != *version) {
-            return Err(SqlError::table_changed());
-        }
-        if shard.ledger.changes() != snapshot.ownership_changes {
-            return Err(SqlError::bucket_not_owned());
-        }
-        Ok(shard)
-    }
-
-    /// Returns how many of `buckets`, over which a fragment's tables are hashed, it has scanned.
-    fn covered_buckets(&self, snapshot: &FragmentSnapshot, buckets: TierBuckets) -> SqlResult<u16> {
-        let owned = self.checked_shard(snapshot)?.ledger.owned_count(buckets);
-        Ok(u16::try_from(owned).unwrap_or(u16::MAX))
-    }
-
-    /// Returns a prepared transaction that may change the rows of `reads` or of the transaction's
-    /// earlier reads, or that may have changed the former while the fragment ran.
-    fn prepared_writer_of(
-        &self,
-        snapshot: &FragmentSnapshot,
-        reads: &ReadSet,
-    ) -> SqlResult<Option<TransactionId>> {
-        let (shard, id) = (self.checked_shard(snapshot)?, snapshot.progress.id);
-        if self.transactions.has_pinned_snapshot(id) {
-            return Ok(None);
-        }
-        let all = self.transactions.reads_of(id).chain([(reads, snapshot.at)]);
-        let is_outdated = |_: &TransactionId| !reads.is_valid_since(&shard.store, snapshot.at);
-        let pending = shard.conflicting_prepared(Some(id), all);
-        Ok(pending.or_else(|| snapshot.prepared_at_start.filter(is_outdated)))
     }
 
     fn record_fragment_reads(
@@ -497,12 +549,13 @@ impl State {
         }
         (response.count, response.sent) = (outcome.tag.to_wire().1, sender.traffic());
         if !outcome.writes.is_empty() {
-            let held = HeldWrites::new(progress, outcome, self.statement_memory(budget))?;
+            let held = HeldWrites::new(progress, outcome, self.env.statement_memory(budget))?;
             response.writes = held.size;
             self.query.held_writes.insert(progress.id, held);
         }
         let first_bytes_max = if is_gathered { BATCH_BYTES_MAX } else { RELAYED_BYTES_MAX };
-        let ship = |spool| self.ship(spool, first_bytes_max, Lifetime::Attempt(progress));
+        let ship =
+            |spool| self.rpc.ship(&self.env, spool, first_bytes_max, Lifetime::Attempt(progress));
         response.shipments = sender.take_spools().into_iter().map(ship).collect();
         Ok(response)
     }

@@ -18,6 +18,7 @@ use super::row_cache::{PageKey, RemoteRowCache, RowKey, Urgency};
 use super::stages::{StageRunner, receivers};
 use crate::query::fiber::{FiberHost, StatementFiber};
 use crate::query::statement::Statement;
+use crate::replication::local_shard::internal_context;
 use crate::txn::message::RowLocator;
 
 /// A [`Reader`] that serves rows from a [`RemoteRowCache`]. On a miss, it waits for the missing
@@ -42,7 +43,10 @@ impl RemoteExecutor<'_> {
     ) -> SqlResult<T> {
         let (internal, memory) = {
             let state = self.instance.borrow();
-            (state.internal_context(), state.statement_memory(&state.budgets.instance))
+            (
+                internal_context(&state.env, &state.query),
+                state.env.statement_memory(&state.memory.budgets.instance),
+            )
         };
         let RemoteExecutor { instance, interrupt, .. } = *self;
         let host = FiberHost { instance, interrupt, budget: memory.budget(), hooks: None };
@@ -222,7 +226,7 @@ impl Coordinator for DistributedReader<'_> {
         let receivers = receivers(self.cache, matches!(kind, MotionKind::Repartition(_)));
         let state = self.executor.instance.borrow();
         let budget = self.statement.map(|(statement, _)| &statement.context.memory);
-        let space = state.spool_space(budget.unwrap_or(&state.budgets.instance));
+        let space = state.env.spool_space(budget.unwrap_or(&state.memory.budgets.instance));
         MotionSender::new(kind, receivers.into(), &space)
     }
 

@@ -24,6 +24,7 @@ use basalt_types::schema::TableRef;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::rebalance::global_copies::global_copy_for;
 use crate::replicas::bucket_map::BucketMap;
 use crate::rpc::message::{Lookup, LookupKind, LookupResult};
 use crate::state::State;
@@ -195,8 +196,8 @@ impl RemoteRowCache {
         RemoteRowCache {
             tier: TierBuckets::default(),
             groups: Vec::new(),
-            owners: state.bucket_map.clone(),
-            global_copy: state.global_copy_for(Some(transaction)),
+            owners: state.replicas.bucket_map.clone(),
+            global_copy: global_copy_for(&state.replicas, Some(transaction)),
             may_write_globally: Cell::new(false),
             is_paged: false,
             released_tables: RefCell::default(),

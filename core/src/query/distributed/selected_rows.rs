@@ -18,6 +18,7 @@ use basalt_plan::{RowLock, RowLocking, WaitPolicy};
 
 use super::fetch::{ROWS_PER_TURN, RemoteExecutor};
 use super::row_cache::RemoteRowCache;
+use crate::query::local::row_locked_error;
 use crate::rpc::message::ShardRequest;
 use crate::txn::apply_batches::LOCKS_MAX;
 use crate::txn::message::RowLocator;
@@ -70,7 +71,9 @@ impl RemoteExecutor<'_> {
         }
         let tried = self.try_lock(cache, rows, locking.mode).await?;
         match tried.iter().find(|(_, is_locked)| !is_locked) {
-            Some(((table, _), _)) => Err(self.instance.borrow().row_locked_error(*table)),
+            Some(((table, _), _)) => {
+                Err(row_locked_error(&self.instance.borrow().replicas, *table))
+            }
             None => Ok(()),
         }
     }

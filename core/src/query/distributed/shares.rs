@@ -59,7 +59,7 @@ impl RemoteExecutor<'_> {
         locks: ConstraintLocks,
         writes: Vec<RowWrite>,
     ) -> SqlResult<Shares> {
-        let entry_rows = self.instance.borrow().config.limits.entry_rows;
+        let entry_rows = self.instance.borrow().env.config.limits.entry_rows;
         let mut shares = Shares {
             is_small: locks.len() <= LOCKS_MAX
                 && !is_large(&writes, entry_rows)

@@ -25,45 +25,40 @@ use basalt_types::schema::TableDef;
 use super::fetch::RemoteExecutor;
 use super::row_cache::{RemoteRowCache, covers_all_buckets};
 use crate::memory::budgets::ChargedSession;
+use crate::replicas::Replicas;
 use crate::rpc::message::{ResponseKind, ShardRequest};
 use crate::rpc::stream_message::Shipment;
 use crate::rpc::stream_reader::{StreamGuard, StreamReader};
 use crate::rpc::streams::{BATCH_BYTES_MAX, Lifetime};
-use crate::state::State;
 use crate::txn::fragment_message::{FragmentInput, FragmentRequest, FragmentResponse};
 use crate::wait;
 
-impl State {
-    /// Returns `prepared` with the motions that it needs in this cluster, or `None` if it needs
-    /// none. `pages_result` is as in [`ClusterLayout`].
-    pub fn distribute(
-        &self,
-        prepared: &Prepared,
-        context: &SessionContext,
-        pages_result: bool,
-    ) -> Option<Prepared> {
-        let groups = self.bucket_map.groups_in(prepared.fragment_tier()?);
-        let copies = self.bucket_map.global_copies();
-        // Buckets are spread evenly, so the local replica is a sample of each sharded table.
-        let table_bytes = |table: &TableDef| {
-            let local = self.shard.as_ref().map_or(0, |shard| shard.store.table_size(table.id));
-            if table.is_global() { local } else { local.saturating_mul(groups.len() as u64) }
-        };
-        prepared.distributed(ClusterLayout {
-            replica_sets: groups.len(),
-            copies_global_tables: groups.iter().all(|group| copies.contains(group)),
-            // The constraints of an uncommitted definition are known only to the coordinator.
-            // A fragment locks only the rows that it writes, and relies on validation for conflicts.
-            allows_remote_writes: !(context
-                .transaction
-                .as_ref()
-                .is_some_and(|own| own.has_draft())
-                || prepared.access.locking.locks_conflicts
-                    && context.settings.borrow().is_read_committed()),
-            pages_result,
-            table_bytes: &table_bytes,
-        })
-    }
+/// Returns `prepared` with the motions that it needs in this cluster, or `None` if it needs
+/// none. `pages_result` is as in [`ClusterLayout`].
+pub fn distribute(
+    replicas: &Replicas,
+    prepared: &Prepared,
+    context: &SessionContext,
+    pages_result: bool,
+) -> Option<Prepared> {
+    let groups = replicas.bucket_map.groups_in(prepared.fragment_tier()?);
+    let copies = replicas.bucket_map.global_copies();
+    // Buckets are spread evenly, so the local replica is a sample of each sharded table.
+    let table_bytes = |table: &TableDef| {
+        let local = replicas.shard.as_ref().map_or(0, |shard| shard.store.table_size(table.id));
+        if table.is_global() { local } else { local.saturating_mul(groups.len() as u64) }
+    };
+    prepared.distributed(ClusterLayout {
+        replica_sets: groups.len(),
+        copies_global_tables: groups.iter().all(|group| copies.contains(group)),
+        // The constraints of an uncommitted definition are known only to the coordinator.
+        // A fragment locks only the rows that it writes, and relies on validation for conflicts.
+        allows_remote_writes: !(context.transaction.as_ref().is_some_and(|own| own.has_draft())
+            || prepared.access.locking.locks_conflicts
+                && context.settings.borrow().is_read_committed()),
+        pages_result,
+        table_bytes: &table_bytes,
+    })
 }
 
 /// Returns the receivers of a motion, which are the replica sets of `cache` in their order.
@@ -169,7 +164,9 @@ impl StageRunner<'_> {
             StageInput::Stage(stage) => Ok(Box::pin(self.run(stage)).await?.by_receiver),
             StageInput::Rows(spools) => {
                 let state = self.executor.instance.borrow();
-                let ship = |spool| vec![state.ship(spool, BATCH_BYTES_MAX / 16, Lifetime::Local)];
+                let ship = |spool| {
+                    vec![state.rpc.ship(&state.env, spool, BATCH_BYTES_MAX / 16, Lifetime::Local)]
+                };
                 Ok(spools?.into_iter().map(ship).collect())
             }
         }

@@ -24,7 +24,9 @@ use basalt_types::schema::TableRef;
 use super::fetch::RemoteExecutor;
 use super::row_cache::RemoteRowCache;
 use crate::query::statement::Statement;
-use crate::query::streaming::{release, wait_for_reader};
+use crate::query::streaming::{
+    has_final_definitions, needs_query_memory, release, wait_for_reader,
+};
 use crate::txn::coordinator::{validate_participants, validate_reads};
 
 /// The estimated number of rows from which a query is worth a global snapshot.
@@ -85,7 +87,7 @@ impl<'a> ResultStream<'a> {
     ) -> ResultStream<'a> {
         let may_validate =
             matches!(&distributed.plan, Plan::Query(plan) if reads_before_output(plan));
-        let (is_validated, released_at) = (false, executor.instance.borrow().now.mono);
+        let (is_validated, released_at) = (false, executor.instance.borrow().env.now.mono);
         ResultStream { executor, statement, cache, may_validate, is_validated, released_at }
     }
 
@@ -108,11 +110,12 @@ impl<'a> ResultStream<'a> {
                     self.cache.released_tables.replace(scanned_tables(self.statement.prepared));
                 }
                 release(self.statement, sink);
-                self.released_at = instance.borrow().now.mono;
+                self.released_at = instance.borrow().env.now.mono;
             }
             let may_suspend = {
                 let state = instance.borrow();
-                state.now.mono < self.released_at + SUSPENSION_MAX && !state.needs_query_memory()
+                state.env.now.mono < self.released_at + SUSPENSION_MAX
+                    && !needs_query_memory(&state.env, &state.memory)
             };
             match sink.flow() {
                 Some(Flow::Closed) => return Ok(ControlFlow::Break(())),
@@ -140,8 +143,8 @@ impl<'a> ResultStream<'a> {
         let state = instance.borrow();
         let is_consistent = self.is_validated && transaction.has_consistent_reads();
         Ok((transaction.has_global_snapshot() || is_consistent)
-            && !self.cache.is_invalidated_by_migration(&state.bucket_map)
-            && state.has_final_definitions(self.statement))
+            && !self.cache.is_invalidated_by_migration(&state.replicas.bucket_map)
+            && has_final_definitions(&state.replicas, self.statement))
     }
 
     /// Performs the validation that would otherwise follow the last row.

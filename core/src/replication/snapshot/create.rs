@@ -14,7 +14,11 @@ use basalt_storage::snapshot::{
 
 use super::file::encode_position;
 use super::progress;
+use crate::env::Env;
+use crate::memory::state::MemoryState;
 use crate::phase::Phase;
+use crate::replicas::Replicas;
+use crate::replication::state::ReplicationState;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 
@@ -31,13 +35,14 @@ pub async fn create_snapshot(instance: InstanceHandle, group: GroupId) {
     if let Err(damage) = write_snapshot(&instance, group).await {
         // The log is unchanged, and a later attempt can succeed once there is disk space.
         tracing::warn!(%group, %damage, "could not create snapshot");
-        instance.borrow_mut().snapshot_failed(group);
+        let state = &mut *instance.borrow_mut();
+        state.replication.snapshot_failed(&state.env, &mut state.replicas, &state.memory, group);
     }
     instance.borrow_mut().replication.snapshots.creating.remove(&group);
 }
 
 async fn write_snapshot(instance: &InstanceHandle, group: GroupId) -> Result<(), SnapshotError> {
-    let disk = instance.borrow().disk.clone();
+    let disk = instance.borrow().env.disk.clone();
     let (mut meta, position, mut scan) = {
         let state = &mut *instance.borrow_mut();
         let Some(begun) = state.begin_snapshot(group) else { return Ok(()) };
@@ -45,7 +50,7 @@ async fn write_snapshot(instance: &InstanceHandle, group: GroupId) -> Result<(),
     };
     let (space, cold_files) = {
         let state = instance.borrow();
-        let shard = state.shard.as_ref().filter(|_| group != GroupId::RING);
+        let shard = state.replicas.shard.as_ref().filter(|_| group != GroupId::RING);
         let files = shard.map(|shard| shard.store.cold_files().cloned().collect::<Vec<_>>());
         (state.cold.space.clone(), files)
     };
@@ -74,9 +79,12 @@ async fn write_snapshot(instance: &InstanceHandle, group: GroupId) -> Result<(),
     let Some(writer) = written? else { return Ok(()) };
     writer.finish().await?;
     if let Some(files) = cold_files {
-        instance.borrow_mut().retain_snapshot_files(position.index, files);
+        instance.borrow_mut().cold.retain_snapshot_files(position.index, files);
     }
-    instance.borrow_mut().register_snapshot(group, position);
+    {
+        let state = &mut *instance.borrow_mut();
+        state.replication.register_snapshot(&mut state.env, &mut state.replicas, group, position);
+    }
     if let Err(damage) = remove_obsolete_files(instance, group).await {
         tracing::warn!(%group, %damage, "could not remove obsolete snapshot files");
         instance.borrow_mut().replication.snapshots.needs_cleanup.insert(group);
@@ -106,8 +114,8 @@ async fn write_chunks(
             ScanStep::Empty => {
                 let pause = {
                     let state = &mut *instance.borrow_mut();
-                    let at = state.now.mono;
-                    state.sleep_until(at)
+                    let at = state.env.now.mono;
+                    state.env.sleep_until(at)
                 };
                 pause.await;
             }
@@ -127,7 +135,7 @@ fn next_slice(
     limits: SliceLimits,
 ) -> Option<ScanStep> {
     let state = instance.borrow();
-    let shard = state.shard.as_ref().filter(|shard| scan.belongs_to(&shard.store))?;
+    let shard = state.replicas.shard.as_ref().filter(|shard| scan.belongs_to(&shard.store))?;
     if state.replication.snapshots.fetching.contains_key(&shard.group.id()) {
         return None;
     }
@@ -142,7 +150,10 @@ fn state_chunk_bytes(instance: &InstanceHandle) -> usize {
 }
 
 fn slice_limits(instance: &InstanceHandle) -> SliceLimits {
-    SliceLimits { bytes: instance.borrow().config.limits.snapshot_chunk, ..SliceLimits::default() }
+    SliceLimits {
+        bytes: instance.borrow().env.config.limits.snapshot_chunk,
+        ..SliceLimits::default()
+    }
 }
 
 /// Removes a group's obsolete snapshot files, after waiting for the WAL marks that make them
@@ -154,7 +165,10 @@ async fn remove_obsolete_files(
     wait::wait_wal_durable(instance).await;
     let (disk, needed) = {
         let state = instance.borrow();
-        (state.disk.clone(), state.snapshots_needed(group))
+        (
+            state.env.disk.clone(),
+            state.replication.snapshots_needed(&state.env, &state.replicas, group),
+        )
     };
     let Some(needed) = needed else { return Ok(()) };
     snapshot::file::clean(&disk, group, &needed).await?;
@@ -173,6 +187,96 @@ pub async fn run_cleanup(instance: InstanceHandle, group: GroupId) {
     instance.borrow_mut().replication.snapshots.creating.remove(&group);
 }
 
+impl ReplicationState {
+    /// Returns whether a snapshot of the local replica set is being written.
+    pub fn is_creating_snapshot(&self, replicas: &Replicas) -> bool {
+        let group = replicas.shard.as_ref().map(|shard| shard.group.id());
+        group.is_some_and(|id| self.snapshots.creating.contains_key(&id))
+    }
+
+    /// Schedules a retry after a failed snapshot. After repeated failures under memory pressure,
+    /// transfers leadership, because the uncompacted log stays in memory and another replica may
+    /// have capacity.
+    fn snapshot_failed(
+        &mut self,
+        env: &Env,
+        replicas: &mut Replicas,
+        memory: &MemoryState,
+        group: GroupId,
+    ) {
+        self.snapshots.not_before.insert(group, env.now.mono + RETRY_DELAY);
+        // Removing obsolete files may free enough disk space for the next attempt.
+        self.snapshots.needs_cleanup.insert(group);
+        let failures = self.snapshots.failures.entry(group).or_default();
+        *failures += 1;
+        if failures.is_multiple_of(FAILURES_BEFORE_TRANSFER)
+            && group != GroupId::RING
+            && memory.is_under_pressure(env)
+            && let Some(member) = replicas.group_mut(group).filter(|member| member.is_leader())
+            && let Some(successor) = member.successor()
+        {
+            tracing::warn!(%group, "memory is full and log compaction is failing: transferring leadership");
+            member.transfer_leader(successor);
+        }
+    }
+
+    /// Registers a durable snapshot: marks it in the WAL, compacts the in-memory log, and makes the
+    /// previous snapshot the fallback.
+    pub fn register_snapshot(
+        &mut self,
+        env: &mut Env,
+        replicas: &mut Replicas,
+        group: GroupId,
+        position: raft::SnapshotMeta,
+    ) {
+        self.snapshots.failures.remove(&group);
+        let Some(member) = replicas.group(group) else { return };
+        if position.index <= member.node().snapshot().index {
+            return;
+        }
+        let before = member.node().snapshot().index;
+        let compact_to = self.compaction_index(env, member, position.index);
+        let Some(member) = replicas.group_mut(group) else { return };
+        member.set_snapshot(position.clone());
+        member.compact(compact_to);
+        if self.snapshots.unreadable.get(&group) != Some(&before) {
+            self.snapshots.fallback.insert(group, before);
+        }
+        let fallback = self.snapshots.fallback.get(&group).copied().unwrap_or(position.index);
+        self.persistence.mark_snapshot(group, &position, fallback);
+        env.collector.metrics.snapshots_written += 1;
+    }
+
+    /// Returns the index up to which a group's in-memory log may be compacted, given a snapshot at
+    /// `covered` and the needs of its followers.
+    pub fn compaction_index(&self, env: &Env, member: &Group, covered: LogIndex) -> LogIndex {
+        // The followers of a replica set can be served from the WAL.
+        let ignores_followers = member.id() != GroupId::RING
+            || basalt_runtime::buggify!("snapshots: compaction ignores followers");
+        let needs = match ignores_followers {
+            true => Vec::new(),
+            false => self.snapshots.transfers.retention_needs(member),
+        };
+        let limit = env.config.limits.log_before_snapshot;
+        let bytes = member.node().log_bytes() as u64;
+        progress::compaction_index(&needs, member.node().first_index(), covered, bytes, limit)
+    }
+
+    /// Returns the indexes of the snapshots that recovery or a transfer still needs, or `None` if
+    /// no files may be removed because the instance has stopped.
+    fn snapshots_needed(
+        &self,
+        env: &Env,
+        replicas: &Replicas,
+        group: GroupId,
+    ) -> Option<Vec<LogIndex>> {
+        let member = replicas.group(group).filter(|_| env.phase != Phase::Stopped)?;
+        let fallback = self.snapshots.fallback.get(&group).copied();
+        let offered = member.node().snapshot_receivers().map(|(_, offered, _)| offered);
+        Some(fallback.into_iter().chain(offered).chain([member.node().snapshot().index]).collect())
+    }
+}
+
 impl State {
     /// Captures the state of `group` at its applied index. Returns the file metadata, the Raft
     /// metadata and, for a replica set, the row scan. Returns `None` if the group cannot be
@@ -181,16 +285,16 @@ impl State {
         &mut self,
         group: GroupId,
     ) -> Option<(SnapshotMeta, raft::SnapshotMeta, Option<SnapshotScan>)> {
-        let member = self.group(group)?;
+        let member = self.replicas.group(group)?;
         let membership = member.membership().clone();
         if group == GroupId::RING {
-            let ring = self.ring.as_ref()?;
+            let ring = self.replicas.ring.as_ref()?;
             let (index, term) = (ring.applied, member.node().entry_term(ring.applied)?);
             let state = ring.state.encode_snapshot();
             let meta = SnapshotMeta { group, index, term, ts: Timestamp(0), state };
             return Some((meta, raft::SnapshotMeta { index, term, membership }, None));
         }
-        let shard = self.shard.as_mut().filter(|shard| shard.can_snapshot())?;
+        let shard = self.replicas.shard.as_mut().filter(|shard| shard.can_snapshot())?;
         let (index, term) = (shard.applied, shard.applied_term);
         let ledger = shard.ledger.as_of(shard.applied);
         let position = ShardSnapshotState {
@@ -206,71 +310,5 @@ impl State {
         let meta = SnapshotMeta { group, index, term, ts: shard.applied_at, state };
         let scan = shard.begin_snapshot(&meta);
         Some((meta, raft::SnapshotMeta { index, term, membership }, Some(scan)))
-    }
-
-    /// Schedules a retry after a failed snapshot. After repeated failures under memory pressure,
-    /// transfers leadership, because the uncompacted log stays in memory and another replica may
-    /// have capacity.
-    fn snapshot_failed(&mut self, group: GroupId) {
-        self.replication.snapshots.not_before.insert(group, self.now.mono + RETRY_DELAY);
-        // Removing obsolete files may free enough disk space for the next attempt.
-        self.replication.snapshots.needs_cleanup.insert(group);
-        let failures = self.replication.snapshots.failures.entry(group).or_default();
-        *failures += 1;
-        if failures.is_multiple_of(FAILURES_BEFORE_TRANSFER)
-            && group != GroupId::RING
-            && self.is_under_memory_pressure()
-            && let Some(member) = self.group_mut(group).filter(|member| member.is_leader())
-            && let Some(successor) = member.successor()
-        {
-            tracing::warn!(%group, "memory is full and log compaction is failing: transferring leadership");
-            member.transfer_leader(successor);
-        }
-    }
-
-    /// Registers a durable snapshot: marks it in the WAL, compacts the in-memory log, and makes the
-    /// previous snapshot the fallback.
-    pub fn register_snapshot(&mut self, group: GroupId, position: raft::SnapshotMeta) {
-        self.replication.snapshots.failures.remove(&group);
-        let Some(member) = self.group(group) else { return };
-        if position.index <= member.node().snapshot().index {
-            return;
-        }
-        let before = member.node().snapshot().index;
-        let compact_to = self.compaction_index(member, position.index);
-        let Some(member) = self.group_mut(group) else { return };
-        member.set_snapshot(position.clone());
-        member.compact(compact_to);
-        if self.replication.snapshots.unreadable.get(&group) != Some(&before) {
-            self.replication.snapshots.fallback.insert(group, before);
-        }
-        let fallback =
-            self.replication.snapshots.fallback.get(&group).copied().unwrap_or(position.index);
-        self.replication.persistence.mark_snapshot(group, &position, fallback);
-        self.monitor.collector.metrics.snapshots_written += 1;
-    }
-
-    /// Returns the index up to which a group's in-memory log may be compacted, given a snapshot at
-    /// `covered` and the needs of its followers.
-    pub fn compaction_index(&self, member: &Group, covered: LogIndex) -> LogIndex {
-        // The followers of a replica set can be served from the WAL.
-        let ignores_followers = member.id() != GroupId::RING
-            || basalt_runtime::buggify!("snapshots: compaction ignores followers");
-        let needs = match ignores_followers {
-            true => Vec::new(),
-            false => self.replication.snapshots.transfers.retention_needs(member),
-        };
-        let limit = self.config.limits.log_before_snapshot;
-        let bytes = member.node().log_bytes() as u64;
-        progress::compaction_index(&needs, member.node().first_index(), covered, bytes, limit)
-    }
-
-    /// Returns the indexes of the snapshots that recovery or a transfer still needs, or `None` if
-    /// no files may be removed because the instance has stopped.
-    fn snapshots_needed(&self, group: GroupId) -> Option<Vec<LogIndex>> {
-        let member = self.group(group).filter(|_| self.phase != Phase::Stopped)?;
-        let fallback = self.replication.snapshots.fallback.get(&group).copied();
-        let offered = member.node().snapshot_receivers().map(|(_, offered, _)| offered);
-        Some(fallback.into_iter().chain(offered).chain([member.node().snapshot().index]).collect())
     }
 }

@@ -48,7 +48,7 @@ pub async fn load_shard(
     group: GroupId,
     index: LogIndex,
 ) -> Result<(Store, ShardSnapshotState), SnapshotError> {
-    let disk = instance.borrow().disk.clone();
+    let disk = instance.borrow().env.disk.clone();
     let mut reader = SnapshotReader::open(disk, group, index, READ_BYTES).await?;
     let loaded = read_shard(instance, &mut reader).await;
     let closed = reader.close().await;
@@ -72,7 +72,7 @@ async fn read_shard(
             return Err(SnapshotError::Corrupt(format!("the file {path} is missing")));
         }
     }
-    instance.borrow_mut().retain_snapshot_files(load.meta().index, files);
+    instance.borrow_mut().cold.retain_snapshot_files(load.meta().index, files);
     Ok((read_rows(instance, reader, UnloadedStore { store, load }, &|| {}).await?, position))
 }
 
@@ -82,7 +82,7 @@ pub async fn load_fetched(
     unloaded: UnloadedStore,
     keep_alive: &dyn Fn(),
 ) -> Result<Store, SnapshotError> {
-    let (disk, meta) = (instance.borrow().disk.clone(), unloaded.load.meta());
+    let (disk, meta) = (instance.borrow().env.disk.clone(), unloaded.load.meta());
     let mut reader = SnapshotReader::open(disk, meta.group, meta.index, READ_BYTES).await?;
     let loaded = match first_chunk(&mut reader).await {
         Ok(_) => read_rows(instance, &mut reader, unloaded, keep_alive).await,
@@ -104,7 +104,7 @@ async fn read_rows(
         keep_alive();
         next_turn(instance).await;
     }
-    let rows = instance.borrow().config.limits.slice_rows.max(1);
+    let rows = instance.borrow().env.config.limits.slice_rows.max(1);
     while !load.fill_indexes(&mut store, rows) {
         keep_alive();
         next_turn(instance).await;
@@ -119,7 +119,7 @@ pub async fn read_cold_files(
     group: GroupId,
     index: LogIndex,
 ) -> Result<Files, SnapshotError> {
-    let disk = instance.borrow().disk.clone();
+    let disk = instance.borrow().env.disk.clone();
     let mut reader = SnapshotReader::open(disk, group, index, META_READ_BYTES).await?;
     let first = first_chunk(&mut reader).await;
     reader.close().await?;
@@ -157,13 +157,13 @@ pub fn encode_position(position: &ShardSnapshotState, store: &Store, index: LogI
 
 fn decode_position(bytes: Bytes, state: &State) -> CodecResult<(ShardSnapshotState, Store)> {
     let subject = "shard snapshot";
-    if state.config.formats.check_frame(&bytes).is_err() {
+    if state.env.config.formats.check_frame(&bytes).is_err() {
         let version = FormatVersion::of(&bytes).0.into();
         return Err(CodecError::NewerVersion { subject, version });
     }
     let mut r = format::open(bytes, subject)?;
     let position = Wire::read(&mut r)?;
-    let mut store = Store::with_cold_tables(&state.work);
+    let mut store = Store::with_cold_tables(&state.env.work);
     for table in r.list(|r| Ok(TableRef::new(TableDef::read(r)?)))? {
         store.create_table(table);
     }

@@ -16,6 +16,7 @@ use basalt_base::{GroupId, LogIndex};
 use basalt_cluster::RingState;
 use basalt_consensus::raft::{self, Message, Ready};
 use basalt_runtime::{Completion, DiskError, DiskErrorKind, Lane, PeerAddr, StopReason};
+use basalt_shard::ShardReplica;
 use basalt_storage::snapshot::chunk::decode_state_part;
 use basalt_storage::snapshot::{SnapshotError, SnapshotMeta, SnapshotWriter};
 use bytes::Bytes;
@@ -23,8 +24,12 @@ use bytes::Bytes;
 use super::file::{begin_load, load_fetched};
 use super::state::{SnapshotFetch, StagedSnapshot, UnloadedStore};
 use crate::cold::transfer::FileSource;
+use crate::env::Env;
+use crate::replicas::Replicas;
 use crate::replication::copy_rate;
+use crate::replication::state::ReplicationState;
 use crate::rpc::message::{Body, SnapshotChunk, SnapshotPull};
+use crate::rpc::state::RpcState;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 
@@ -45,7 +50,7 @@ pub fn on_snapshot_offer(
     offer: raft::SnapshotMeta,
     message: Message,
 ) {
-    let now = state.now.mono;
+    let now = state.env.now.mono;
     let term = message.term();
     if let Some(fetch) = state.replication.snapshots.fetching.get_mut(&group) {
         if term > fetch.term {
@@ -55,27 +60,37 @@ pub fn on_snapshot_offer(
         }
         return;
     }
-    let Some(member) = state.group_mut(group) else { return };
+    let Some(member) = state.replicas.group_mut(group) else { return };
     if offer.index <= member.committed() || term < member.term() {
         // Let Raft respond, because the snapshot is unnecessary or the leader is stale.
         member.step(now, message);
         return;
     }
     let leader = message.from();
-    let Some(address) = state.address_of(leader) else { return };
+    let Some(address) = state.rpc.address_of(&state.replicas, leader) else { return };
     let begun = SnapshotFetch::new(term, offer.index, address.clone(), now);
     state.replication.snapshots.fetching.insert(group, begun);
     let instance = shared.clone();
-    state.spawner.spawn(async move {
+    state.env.spawner.spawn(async move {
         match fetch(&instance, group, offer.index, &address).await {
             Ok(staged) => {
-                instance.borrow_mut().pass_offer_to_raft(group, offer.index, staged, message);
+                {
+                    let State { replication, env, replicas, .. } = &mut *instance.borrow_mut();
+                    replication.pass_offer_to_raft(
+                        env,
+                        replicas,
+                        group,
+                        offer.index,
+                        staged,
+                        message,
+                    );
+                }
                 if group != GroupId::RING {
                     load_installed(&instance, group).await;
                 }
             }
             Err(newer @ SnapshotError::NewerVersion(_)) => {
-                instance.borrow_mut().stop(StopReason::IncompatibleRelease(newer.to_string()));
+                instance.borrow_mut().env.stop(StopReason::IncompatibleRelease(newer.to_string()));
             }
             Err(damage) => tracing::warn!(%group, %damage, "could not fetch snapshot"),
         }
@@ -95,7 +110,7 @@ pub async fn fetch(
     index: LogIndex,
     from: &PeerAddr,
 ) -> Result<StagedSnapshot, SnapshotError> {
-    let disk = instance.borrow().disk.clone();
+    let disk = instance.borrow().env.disk.clone();
     while instance.borrow().replication.snapshots.creating.contains_key(&group) {
         basalt_runtime::sometimes!("snapshots: fetch waits for a local snapshot");
         wait::pause(instance).await;
@@ -116,7 +131,7 @@ pub async fn fetch(
     writer.finish().await?;
     if let StagedSnapshot::Shard(fetched) = &staged {
         let files = fetched.0.store.cold_files().cloned().collect();
-        instance.borrow_mut().retain_snapshot_files(index, files);
+        instance.borrow_mut().cold.retain_snapshot_files(index, files);
     }
     Ok(staged)
 }
@@ -147,12 +162,15 @@ async fn fetch_rest(
     }
     let files: Vec<_> = store.cold_files().cloned().collect();
     if !files.is_empty() {
-        let leader = instance.borrow().instance_at(from);
+        let leader = {
+            let state = &*instance.borrow();
+            state.rpc.instance_at(&state.replicas, from)
+        };
         let leader =
             leader.ok_or_else(|| SnapshotError::Corrupt("its sender is unknown".into()))?;
         let keep_alive = &|| {
-            instance.borrow_mut().keep_fetch_alive(group);
-            instance.borrow().check_fetch_current(group)
+            keep_fetch_alive(instance, group);
+            check_fetch_current(instance, group)
         };
         FileSource { instance, leader, group, keep_alive }.fetch(index, files).await?;
     }
@@ -168,19 +186,20 @@ pub async fn load_installed(instance: &InstanceHandle, group: GroupId) {
     let Some(unloaded) = instance.borrow_mut().replication.snapshots.installed.take() else {
         return;
     };
-    let keep_alive = || instance.borrow_mut().keep_fetch_alive(group);
-    while instance.borrow().shard.as_ref().is_some_and(|shard| shard.store.pending_free() > 0) {
+    let keep_alive = || keep_fetch_alive(instance, group);
+    let is_freeing = |shard: &ShardReplica| shard.store.pending_free() > 0;
+    while instance.borrow().replicas.shard.as_ref().is_some_and(is_freeing) {
         keep_alive();
         wait::pause_for(instance, INSTALL_POLL_INTERVAL).await;
     }
     let loaded = load_fetched(instance, unloaded, &keep_alive).await;
     let state = &mut *instance.borrow_mut();
-    match (loaded, &mut state.shard) {
+    match (loaded, &mut state.replicas.shard) {
         (Ok(store), Some(shard)) => shard.finish_loading(store),
         (Ok(_), None) => {}
         (Err(error), _) => {
             let message = format!("could not load the snapshot from the leader: {error}");
-            state.stop(StopReason::DiskFailed(DiskError { kind: DiskErrorKind::Io, message }));
+            state.env.stop(StopReason::DiskFailed(DiskError { kind: DiskErrorKind::Io, message }));
         }
     }
 }
@@ -197,8 +216,11 @@ async fn pull(
     let pull = SnapshotPull { group, index, chunk, count: SnapshotPull::COUNT_MAX };
     let (mut tries, mut is_lost) = (0, false);
     while tries < CHUNK_ATTEMPTS_MAX {
-        instance.borrow().check_fetch_current(group)?;
-        let buffered = instance.borrow_mut().take_or_request_chunk(pull, from, is_lost);
+        check_fetch_current(instance, group)?;
+        let buffered = {
+            let State { replication, env, replicas, rpc, .. } = &mut *instance.borrow_mut();
+            replication.take_or_request_chunk(env, replicas, rpc, pull, from, is_lost)
+        };
         let arrived =
             if buffered.is_some() { buffered } else { wait_for_chunk(instance, pull).await };
         match arrived {
@@ -220,12 +242,12 @@ async fn pull(
 /// [`CHUNK_TIMEOUT`].
 fn wait_for_chunk(instance: &InstanceHandle, pull: SnapshotPull) -> Completion<SnapshotChunk> {
     let state = &mut *instance.borrow_mut();
-    let (completion, resolver) = state.spawner.completion();
+    let (completion, resolver) = state.env.spawner.completion();
     state.replication.snapshots.waiting.insert(pull.group, (pull.index, pull.chunk, resolver));
-    let at = state.now.mono + CHUNK_TIMEOUT;
-    let timer = state.sleep_until(at);
+    let at = state.env.now.mono + CHUNK_TIMEOUT;
+    let timer = state.env.sleep_until(at);
     let instance = instance.clone();
-    state.spawner.spawn(async move {
+    state.env.spawner.spawn(async move {
         timer.await;
         let waiting = &mut instance.borrow_mut().replication.snapshots.waiting;
         let same = waiting
@@ -238,18 +260,31 @@ fn wait_for_chunk(instance: &InstanceHandle, pull: SnapshotPull) -> Completion<S
     completion
 }
 
-impl State {
+fn keep_fetch_alive(instance: &InstanceHandle, group: GroupId) {
+    let State { replication, env, replicas, rpc, .. } = &mut *instance.borrow_mut();
+    replication.keep_fetch_alive(env, replicas, rpc, group);
+}
+
+fn check_fetch_current(instance: &InstanceHandle, group: GroupId) -> Result<(), SnapshotError> {
+    let state = instance.borrow();
+    state.replication.check_fetch_current(&state.replicas, group)
+}
+
+impl ReplicationState {
     /// Returns the first chunk that `pull` requests if it has already arrived. Otherwise returns
     /// `None` and sends `pull` to the leader at `from`. A chunk that was requested earlier is
     /// requested again only if `is_lost` reports that the wait for it timed out.
     fn take_or_request_chunk(
         &mut self,
+        env: &mut Env,
+        replicas: &Replicas,
+        rpc: &mut RpcState,
         pull: SnapshotPull,
         from: &PeerAddr,
         is_lost: bool,
     ) -> Option<SnapshotChunk> {
-        let now = self.now.mono;
-        let fetch = self.replication.snapshots.fetching.get_mut(&pull.group)?;
+        let now = env.now.mono;
+        let fetch = self.snapshots.fetching.get_mut(&pull.group)?;
         let is_due = is_lost || !fetch.requested.contains(&pull.chunk);
         // Drop duplicates of chunks that were already consumed.
         fetch.buffered.retain(|chunk, _| *chunk >= pull.chunk);
@@ -268,43 +303,55 @@ impl State {
         fetch.last_pull_at = now;
         let body = Body::SnapshotPull(SnapshotPull { count, ..pull });
         if basalt_runtime::buggify!("snapshots: duplicate pull") {
-            self.send(from.clone(), Lane::Bulk, body.clone());
+            rpc.send(env, replicas, from.clone(), Lane::Bulk, body.clone());
         }
-        self.send(from.clone(), Lane::Bulk, body);
+        rpc.send(env, replicas, from.clone(), Lane::Bulk, body);
         buffered
     }
 
     /// Periodically tells the leader that a fetch which needs no more chunks is still progressing.
     /// Each request has a higher chunk number, because a repeated one would not count.
-    fn keep_fetch_alive(&mut self, group: GroupId) {
-        let now = self.now.mono;
-        let fetch = self.replication.snapshots.fetching.get_mut(&group);
+    fn keep_fetch_alive(
+        &mut self,
+        env: &mut Env,
+        replicas: &Replicas,
+        rpc: &mut RpcState,
+        group: GroupId,
+    ) {
+        let now = env.now.mono;
+        let fetch = self.snapshots.fetching.get_mut(&group);
         if let Some(fetch) = fetch.filter(|fetch| now.since(fetch.last_pull_at) >= CHUNK_TIMEOUT) {
             let (chunk, to) = (fetch.requested.start.saturating_add(1), fetch.from.clone());
             (fetch.last_pull_at, fetch.requested) = (now, chunk..chunk);
             let pull = SnapshotPull { group, index: fetch.index, chunk, count: 0 };
-            self.send(to, Lane::Bulk, Body::SnapshotPull(pull));
+            rpc.send(env, replicas, to, Lane::Bulk, Body::SnapshotPull(pull));
         }
     }
 
     /// Steps Raft with the `offer` of the snapshot at `index`, which has been fetched.
     fn pass_offer_to_raft(
         &mut self,
+        env: &Env,
+        replicas: &mut Replicas,
         group: GroupId,
         index: LogIndex,
         staged: StagedSnapshot,
         offer: Message,
     ) {
-        self.replication.snapshots.staged.insert(group, (index, staged));
-        let now = self.now.mono;
-        if let Some(member) = self.group_mut(group) {
+        self.snapshots.staged.insert(group, (index, staged));
+        let now = env.now.mono;
+        if let Some(member) = replicas.group_mut(group) {
             member.step(now, offer);
         }
     }
 
     /// Fails if the leader that offered the snapshot being fetched is known to have been replaced.
-    fn check_fetch_current(&self, group: GroupId) -> Result<(), SnapshotError> {
-        let (fetch, member) = (self.replication.snapshots.fetching.get(&group), self.group(group));
+    fn check_fetch_current(
+        &self,
+        replicas: &Replicas,
+        group: GroupId,
+    ) -> Result<(), SnapshotError> {
+        let (fetch, member) = (self.snapshots.fetching.get(&group), replicas.group(group));
         let is_current = fetch.zip(member).is_some_and(|(fetch, member)| {
             fetch.next_offer.is_none() && member.term() <= fetch.term
         });
@@ -317,11 +364,13 @@ impl State {
     /// Discards fetched snapshots that Raft did not install. Raft installs a snapshot in the round
     /// in which it receives the offer, or never, if a later leader has made it unnecessary.
     pub fn drop_staged(&mut self) {
-        for (group, _) in std::mem::take(&mut self.replication.snapshots.staged) {
-            self.replication.snapshots.needs_cleanup.insert(group);
+        for (group, _) in std::mem::take(&mut self.snapshots.staged) {
+            self.snapshots.needs_cleanup.insert(group);
         }
     }
+}
 
+impl State {
     /// Installs the fetched state if `ready` contains a snapshot. Stops the instance if no matching
     /// state is staged.
     pub fn install_snapshot(&mut self, group: GroupId, ready: &Ready) {
@@ -332,19 +381,19 @@ impl State {
         self.replication.snapshots.needs_cleanup.insert(group);
         match self.replication.snapshots.staged.remove(&group) {
             Some((index, StagedSnapshot::Ring(state))) if index == meta.index => {
-                if let Some(ring) = &mut self.ring {
+                if let Some(ring) = &mut self.replicas.ring {
                     ring.restore(*state, index);
                 }
             }
             Some((index, StagedSnapshot::Shard(fetched))) if index == meta.index => {
-                if let Some(shard) = &mut self.shard {
+                if let Some(shard) = &mut self.replicas.shard {
                     let (unloaded, position) = *fetched;
                     shard.restore(index, meta.term, position);
                     self.replication.snapshots.installed = Some(unloaded);
                     self.transactions.close_all();
                 }
             }
-            _ => self.stop(StopReason::Unusable(format!(
+            _ => self.env.stop(StopReason::Unusable(format!(
                 "group {group} installed a snapshot at {} that was never loaded",
                 meta.index
             ))),

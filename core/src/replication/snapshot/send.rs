@@ -7,6 +7,9 @@ use basalt_storage::snapshot::{ChunkPosition, SnapshotError, SnapshotReader};
 use bytes::Bytes;
 
 use super::state::{OpenReader, ReaderKey};
+use crate::env::Env;
+use crate::replicas::Replicas;
+use crate::replication::state::ReplicationState;
 use crate::rpc::message::{Body, SnapshotChunk, SnapshotPull};
 use crate::state::{InstanceHandle, State};
 use crate::wait;
@@ -20,9 +23,9 @@ pub async fn send_chunks(instance: InstanceHandle, to: PeerAddr, pull: SnapshotP
     let key = (pull.group, pull.index, to.clone());
     let (disk, open, position, receiver) = {
         let state = &mut *instance.borrow_mut();
-        let receiver = state.instance_at(&to);
+        let receiver = state.rpc.instance_at(&state.replicas, &to);
         if let Some(id) = receiver {
-            let now = state.now.mono;
+            let now = state.env.now.mono;
             state
                 .replication
                 .snapshots
@@ -39,7 +42,7 @@ pub async fn send_chunks(instance: InstanceHandle, to: PeerAddr, pull: SnapshotP
         }
         let (open, position) =
             (snapshots.readers.remove(&key), snapshots.saved_positions.remove(&key));
-        (state.disk.clone(), open, position, receiver)
+        (state.env.disk.clone(), open, position, receiver)
     };
     // Collect the readers to close, because an open file keeps its disk space even after deletion.
     let mut to_close = Vec::new();
@@ -49,7 +52,7 @@ pub async fn send_chunks(instance: InstanceHandle, to: PeerAddr, pull: SnapshotP
     };
     {
         let state = &mut *instance.borrow_mut();
-        let now = state.now.mono;
+        let now = state.env.now.mono;
         let data = match read {
             Ok(Some((reader, position, data))) => {
                 let open = OpenReader { reader, position, last_used: now };
@@ -59,7 +62,12 @@ pub async fn send_chunks(instance: InstanceHandle, to: PeerAddr, pull: SnapshotP
             Ok(None) => None,
             Err(damage) => {
                 tracing::warn!(group = %pull.group, index = %pull.index, %damage, "could not read snapshot chunk");
-                state.mark_snapshot_unreadable(pull.group, pull.index);
+                state.replication.mark_snapshot_unreadable(
+                    &mut state.env,
+                    &state.replicas,
+                    pull.group,
+                    pull.index,
+                );
                 if let Some(id) = receiver {
                     state
                         .replication
@@ -156,6 +164,24 @@ pub async fn close(reader: SnapshotReader) {
     let _ = reader.close().await;
 }
 
+impl ReplicationState {
+    /// Records that a snapshot file could not be read. If it is the group's newest snapshot, a
+    /// replacement will be created.
+    fn mark_snapshot_unreadable(
+        &mut self,
+        env: &mut Env,
+        replicas: &Replicas,
+        group: GroupId,
+        index: LogIndex,
+    ) {
+        if replicas.group(group).is_some_and(|member| member.node().snapshot().index == index) {
+            basalt_runtime::sometimes!("snapshots: newest snapshot is unreadable");
+            env.collector.metrics.snapshots_unreadable += 1;
+            self.snapshots.unreadable.insert(group, index);
+        }
+    }
+}
+
 impl State {
     /// Sends the chunk numbered `chunk`, or the end-of-file marker if `data` is `None`.
     fn send_chunk(&mut self, to: &PeerAddr, pull: &SnapshotPull, chunk: u32, data: Option<Bytes>) {
@@ -163,15 +189,5 @@ impl State {
         let (last, data) = (data.is_none(), data.unwrap_or_default());
         let body = Body::SnapshotChunk(SnapshotChunk { group, index, chunk, last, data });
         self.send(to.clone(), Lane::Bulk, body);
-    }
-
-    /// Records that a snapshot file could not be read. If it is the group's newest snapshot, a
-    /// replacement will be created.
-    fn mark_snapshot_unreadable(&mut self, group: GroupId, index: LogIndex) {
-        if self.group(group).is_some_and(|member| member.node().snapshot().index == index) {
-            basalt_runtime::sometimes!("snapshots: newest snapshot is unreadable");
-            self.monitor.collector.metrics.snapshots_unreadable += 1;
-            self.replication.snapshots.unreadable.insert(group, index);
-        }
     }
 }

@@ -1,0 +1,223 @@
+//! Sending messages to peers, and tracking their addresses and links.
+
+use basalt_base::{CatalogVersion, GroupId, InstanceId};
+use basalt_cluster::topology::InstanceState;
+use basalt_consensus::raft;
+use basalt_runtime::{Completion, Effect, Lane, PeerAddr};
+
+use super::message::{Body, Envelope, Msg, Response, ResponseKind};
+use super::relay_state::Interest;
+use super::state::{RaftBatch, RpcState};
+use crate::env::Env;
+use crate::replicas::Replicas;
+
+/// The size of log entries, in bytes, at which a Raft batch is full.
+const RAFT_BATCH_BYTES: usize = 256 << 10;
+/// The number of recent batches that a message can join. A ring leader has thousands per turn.
+const RAFT_BATCHES_SEARCHED: usize = 16;
+
+impl RpcState {
+    /// Returns a completion that ends once a leader of `group` is known.
+    pub fn wait_for_leader(&mut self, env: &Env, group: GroupId) -> Completion<()> {
+        let (completion, resolver) = env.spawner.completion();
+        self.waiting_for_leader.push((group, resolver));
+        completion
+    }
+
+    /// Sends `body` to the peer at `to`, with the riders that are waiting for that peer.
+    pub fn send(
+        &mut self,
+        env: &mut Env,
+        replicas: &Replicas,
+        to: PeerAddr,
+        lane: Lane,
+        body: Body,
+    ) {
+        let catalog =
+            if body.is_rpc() { replicas.known_catalog_version() } else { CatalogVersion(0) };
+        let takes_riders = lane == Lane::Fast && body.is_rpc();
+        let riders = if takes_riders { self.riders.take(&to) } else { Vec::new() };
+        let msg = Msg { cluster: env.cluster_tag(), catalog, body, riders };
+        env.collector.record_message(&msg);
+        let effect = self.route_message(env, to, lane, msg);
+        env.effects.push(effect);
+    }
+
+    /// Returns the effect that sends `msg` to `to`, either directly or in an envelope through a
+    /// relay.
+    fn route_message(&self, env: &Env, to: PeerAddr, lane: Lane, msg: Msg) -> Effect<Msg> {
+        let Some(via) = self.reachability.relay_for(&to) else {
+            return Effect::Send { to, lane, msg };
+        };
+        let mut message = Vec::new();
+        msg.encode(&mut message);
+        let envelope = Envelope {
+            from: env.config.address.clone(),
+            to: to.0.to_string(),
+            lane,
+            message: message.into(),
+        };
+        let msg = Msg::new(msg.cluster, Body::Envelope(envelope));
+        Effect::Send { to: via.clone(), lane, msg }
+    }
+
+    /// Sends a message to the instance `to`. Returns `false` if its address is unknown.
+    pub fn send_to(
+        &mut self,
+        env: &mut Env,
+        replicas: &Replicas,
+        to: InstanceId,
+        lane: Lane,
+        body: Body,
+    ) -> bool {
+        let Some(address) = self.address_of(replicas, to) else { return false };
+        self.reachability.watch(to, Interest::Active, env.now.mono);
+        self.send(env, replicas, address, lane, body);
+        true
+    }
+
+    /// Returns the address of the instance `id`, or `None` if it is unknown.
+    pub fn address_of(&self, replicas: &Replicas, id: InstanceId) -> Option<PeerAddr> {
+        if let Some(address) = self.addresses.get(id) {
+            return Some(address.clone());
+        }
+        let known = replicas.ring.as_ref()?.state.instances.get(&id)?;
+        Some(PeerAddr::new(known.endpoints.peer.as_str()))
+    }
+
+    /// Returns whether the instance `id` is a known member of the cluster. If it was expelled, also
+    /// notifies it at the address `at`.
+    pub fn is_member(
+        &mut self,
+        env: &mut Env,
+        replicas: &Replicas,
+        id: InstanceId,
+        at: &PeerAddr,
+    ) -> bool {
+        let ring = replicas.ring.as_ref().map(|ring| &ring.state);
+        let Some(instance) = ring.and_then(|ring| ring.instances.get(&id)) else { return false };
+        let expelled = instance.current.state == InstanceState::Expelled;
+        if expelled {
+            self.send(env, replicas, at.clone(), Lane::Fast, Body::Expelled(id));
+        }
+        !expelled
+    }
+
+    /// Records that the instance `id` is at `address`, unless a newer instance is live there. In
+    /// that case `id` lost its data and rejoined as the newer instance, so the information is
+    /// stale.
+    pub fn learn_address(&mut self, id: InstanceId, address: &PeerAddr) {
+        match self.addresses.instance_at(address) {
+            Some(other) if other == id || other > id && self.reachability.hears(other) => {}
+            _ => self.addresses.insert(id, address.clone()),
+        }
+    }
+
+    /// Returns the ID of the instance at `address`, if it is known.
+    pub fn instance_at(&self, replicas: &Replicas, address: &PeerAddr) -> Option<InstanceId> {
+        if let Some(id) = self.addresses.instance_at(address) {
+            return Some(id);
+        }
+        let ring = &replicas.ring.as_ref()?.state;
+        let mut members = ring.instances.values().filter(|i| i.is_member());
+        members.find(|i| *i.endpoints.peer == *address.0).map(|i| i.id)
+    }
+
+    /// Queues a group's Raft messages until the end of the turn, so that the messages of all groups
+    /// for one peer are sent together.
+    pub fn send_raft(&mut self, group: GroupId, messages: Vec<raft::Message>) {
+        if messages.is_empty() {
+            return;
+        }
+        for message in messages {
+            let (to, bytes) = (message.to().host(), message.entry_bytes());
+            let mut recent = self.raft_batches.iter_mut().rev().take(RAFT_BATCHES_SEARCHED);
+            match recent.find(|batch| batch.to == to) {
+                Some(batch) if batch.entry_bytes < RAFT_BATCH_BYTES => {
+                    batch.entry_bytes += bytes;
+                    batch.messages.push((group, message));
+                }
+                _ => {
+                    let messages = vec![(group, message)];
+                    self.raft_batches.push(RaftBatch { to, entry_bytes: bytes, messages });
+                }
+            }
+        }
+    }
+
+    /// Sends the queued Raft messages.
+    pub fn flush_raft(&mut self, env: &mut Env, replicas: &Replicas) {
+        let mut batches = std::mem::take(&mut self.raft_batches);
+        for batch in batches.drain(..) {
+            self.send_to(env, replicas, batch.to, Lane::Fast, Body::Raft(batch.messages));
+        }
+        self.raft_batches = batches;
+    }
+
+    /// Completes, extends or repeats the request that a response from `from` belongs to.
+    pub fn on_response(
+        &mut self,
+        env: &mut Env,
+        replicas: &Replicas,
+        from: PeerAddr,
+        Response { id, kind }: Response,
+    ) {
+        let Some(sender) = self.instance_at(replicas, &from) else { return };
+        match kind {
+            ResponseKind::StillRunning => {
+                let deadline = env.now.mono + env.config.times.leader_wait_timeout;
+                self.requests.extend_deadline(id, sender, deadline);
+            }
+            ResponseKind::WrongBootId(boot) => {
+                if let Some(request) = self.requests.readdress(id, sender, boot) {
+                    self.send(env, replicas, from, Lane::Fast, Body::Request(request));
+                }
+            }
+            ResponseKind::UnknownHandle => {
+                if let Some(request) = self.requests.with_template(id, sender) {
+                    basalt_runtime::sometimes!("requests: resent with a template");
+                    self.send(env, replicas, from.clone(), Lane::Fast, Body::Request(request));
+                    // The first cancellation has found nothing to stop.
+                    if self.requests.is_interrupted(id) {
+                        let cancel = Body::CancelRequest { request: id };
+                        self.send(env, replicas, from, Lane::Fast, cancel);
+                    }
+                }
+            }
+            kind => self.requests.complete(id, sender, kind),
+        }
+    }
+
+    /// Shortens the deadlines of the requests to `peer`, and reports it to Raft as unreachable.
+    pub fn on_link_down(&mut self, env: &Env, replicas: &mut Replicas, peer: &PeerAddr) {
+        if !peer.is_reply_only() {
+            self.broken_links.insert(peer.clone());
+        }
+        if self.reachability.relay_for(peer).is_none() {
+            self.inflight.link_down(peer);
+        }
+        let Some(id) = self.instance_at(replicas, peer) else { return };
+        self.requests.forget_boot(id);
+        if self.reachability.link_down(id) {
+            self.update_relays(env, replicas);
+        }
+        if self.reachability.relay_for(peer).is_none() {
+            let deadline = env.now.mono + env.config.times.group.heartbeat();
+            self.requests.link_down(id, deadline);
+            // The peer may have crashed, and its sessions would then never end their transactions.
+            // If it restarts before the deadline, liveness probes find them instead.
+            let deadline = env.now.mono + 2 * env.config.times.group.election_timeout();
+            self.reconnect_deadlines.entry(peer.clone()).or_insert(deadline);
+        }
+        for group in [
+            replicas.ring.as_mut().map(|r| &mut r.group),
+            replicas.shard.as_mut().map(|s| &mut s.group),
+        ]
+        .into_iter()
+        .flatten()
+        {
+            group.report_unreachable(id);
+            group.report_unreachable(id.as_witness());
+        }
+    }
+}
