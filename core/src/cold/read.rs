@@ -11,7 +11,7 @@ use basalt_storage::lsm::{Access, LsmError, Pins};
 use basalt_types::RowWrite;
 
 use crate::errors::starting;
-use crate::query::fiber::StatementFiber;
+use crate::fiber::StatementFiber;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 

@@ -32,11 +32,11 @@ use bytes::Bytes;
 use super::backfill::{RowAccess, fill_from};
 use super::message::SequenceOperation;
 use super::owners::Owners;
-use super::propose::propose_repeatedly;
 use crate::monitor::activity::collect_from_all;
 use crate::monitor::signals::{self, check_may_signal};
 use crate::rpc::broadcast;
 use crate::rpc::message::Signal;
+use crate::rpc::propose::propose_repeatedly;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 

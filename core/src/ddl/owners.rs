@@ -19,10 +19,10 @@ use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::{Distribution, TableDef};
 
 use super::message::{DraftRequest, DraftStatus, Installation};
-use super::ring_view::RingView;
 use crate::errors::{check_ring_change_size, no_leader, starting};
 use crate::membership::readiness;
 use crate::replicas::bucket_map::BucketMap;
+use crate::replicas::ring_view::RingView;
 use crate::rpc::client::call_shard;
 use crate::rpc::message::{ResponseKind, ShardRequest};
 use crate::rpc::pending_requests::RpcOutcome;

@@ -35,22 +35,22 @@ use basalt_types::sequence::SequenceValue;
 use super::backfill::RowAccess;
 use super::message::SequenceOperation;
 use super::owners::Owners;
-use super::propose::{propose, propose_repeatedly};
 use super::published_writes::{self, DraftBefore};
-use super::ring_view::RingView;
 use super::roles_and_parameters::{AccessInputs, access_request};
 use super::{
     backfill, commit, concurrent_index, databases, deferred_keys, index_fill, roles_and_parameters,
     validation,
 };
 use crate::errors::{no_leader, starting};
-use crate::logical::read_only::{self, is_read_only_for};
 use crate::membership::readiness;
 use crate::query::call_context::{CallContext, CallMode};
 use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
+use crate::read_only::{self, is_read_only_for};
 use crate::replicas::Replicas;
+use crate::replicas::ring_view::RingView;
 use crate::rpc::broadcast;
+use crate::rpc::propose::{propose, propose_repeatedly};
 use crate::state::{InstanceHandle, State};
 use crate::txn;
 use crate::wait::{self, unless_interrupted};

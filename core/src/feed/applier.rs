@@ -18,10 +18,10 @@ use bytes::Bytes;
 
 use super::stream::{Message, Row, Rows};
 use crate::ddl::owners::Owners;
-use crate::ddl::ring_view::RingView;
 use crate::ddl::{self, backfill};
 use crate::query::distributed::fetch::RemoteExecutor;
 use crate::query::distributed::row_cache::RemoteRowCache;
+use crate::replicas::ring_view::RingView;
 use crate::rpc::message::{Lookup, LookupKind, ResponseKind, ShardRequest, WaitingSession};
 use crate::state::InstanceHandle;
 use crate::txn::{self, large_commit::entry_batch_len};

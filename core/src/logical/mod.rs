@@ -38,7 +38,6 @@ mod cluster_copy;
 mod decoder;
 mod output_plugin;
 mod pgoutput;
-pub mod read_only;
 pub mod session_slots;
 mod slot_functions;
 pub mod state;

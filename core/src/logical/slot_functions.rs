@@ -15,8 +15,8 @@ use super::session_slots::{
 use crate::feed::position::Position;
 use crate::feed::reader::{FeedEvent, FeedReader};
 use crate::feed::slots::{IfActive, current_position};
+use crate::fiber::StatementFiber;
 use crate::query::call_context::CallContext;
-use crate::query::fiber::StatementFiber;
 use crate::wait::{self, unless_interrupted};
 
 /// The share of a statement's memory that the changes which one call returns may take.

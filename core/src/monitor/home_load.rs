@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use basalt_base::{DatabaseId, TableId};
 
-use crate::Instance;
+use crate::instance::Instance;
 
 /// The number of busiest buckets that are examined.
 const BUCKETS_MAX: usize = 4_096;

@@ -16,7 +16,7 @@ use basalt_types::RowRef;
 use basalt_types::schema::{IndexDef, TableDef};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::Instance;
+use crate::instance::Instance;
 
 /// One replica set's part of the audit.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use basalt_consensus::raft::EntryKind;
 use basalt_shard::txn::ShardEntry;
 
 use super::state::MonitorState;
-use crate::Instance;
+use crate::instance::Instance;
 
 /// The number of replies that are kept until the simulator takes them.
 const REPLIES_MAX: usize = 1_000;

@@ -14,7 +14,7 @@ use basalt_storage::lsm::Archive;
 use basalt_storage::wal::Wal;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::Instance;
+use crate::instance::Instance;
 use crate::phase::Phase;
 use crate::rebalance::handover::unfinished_handovers;
 use crate::replicas::ring_replica::RingReplica;

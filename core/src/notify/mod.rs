@@ -23,7 +23,6 @@ use basalt_runtime::Mono;
 use basalt_session::{Channels, Interrupt, Notification};
 
 use self::state::NotificationDelivery;
-use crate::ddl::propose::propose;
 use crate::env::Env;
 use crate::errors::no_leader;
 use crate::replicas::Replicas;
@@ -31,6 +30,7 @@ use crate::rpc::broadcast::{broadcast, online_peers};
 use crate::rpc::client::call_leader;
 use crate::rpc::message::{RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
+use crate::rpc::propose::propose;
 use crate::state::{InstanceHandle, State};
 
 /// The timeout for delivering a batch of notifications, or a loss report, to the other instances.

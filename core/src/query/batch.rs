@@ -35,7 +35,7 @@ use super::route_feedback::{record_local_statement, record_remote_statement};
 use super::side_effects::SideEffects;
 use super::steps::{as_notices, statement_of};
 use super::{forward, local};
-use crate::logical::read_only::check_cluster_writable;
+use crate::read_only::check_cluster_writable;
 use crate::rpc::client::call_leader_once;
 use crate::rpc::inflight_requests::KEEPALIVE_TIMEOUT;
 use crate::rpc::message::{BatchExecution, ForwardedBatch, RequestKind, ResponseKind};

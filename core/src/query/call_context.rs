@@ -10,10 +10,10 @@ use basalt_session::functions::SessionFunctions;
 use basalt_sysviews::pg_catalog::functions::RingFunctions;
 use basalt_types::Datum;
 
-use super::fiber::StatementFiber;
 use super::planning::reads_ring_only;
 use super::statement::Statement;
 use crate::analyze::state::estimate_size;
+use crate::fiber::StatementFiber;
 use crate::state::{InstanceHandle, State};
 use crate::txn::coordinator::validate_reads;
 

@@ -22,8 +22,8 @@ use bytes::Bytes;
 
 use super::attempt::{AttemptOutcome, StatementAttempt};
 use super::call_context::{CallContext, CallMode};
-use super::fiber::{FiberHost, StatementFiber, SuspendHooks};
 use super::statement::Statement;
+use crate::fiber::{FiberHost, StatementFiber, SuspendHooks};
 use crate::state::{InstanceHandle, State};
 
 /// The number of keys of a cold table whose existence one read checks.

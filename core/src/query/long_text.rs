@@ -16,7 +16,7 @@ use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_exec::{Memory, Slice};
 use basalt_session::{Interrupt, SessionContext};
 
-use super::fiber::FiberHost;
+use crate::fiber::FiberHost;
 use crate::memory::planning_bytes;
 use crate::scheduler::Ticket;
 use crate::state::InstanceHandle;

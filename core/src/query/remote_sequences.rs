@@ -19,13 +19,13 @@ use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::TableDef;
 use basalt_types::sequence::SequenceValue;
 
-use super::fiber::FiberHost;
 use super::state::QueryState;
 use crate::ddl::message::{SequenceOperation, SequenceRequest};
 use crate::ddl::owners::Owners;
 use crate::errors::{self, outcome_unknown};
-use crate::logical::read_only::is_worker;
+use crate::fiber::FiberHost;
 use crate::membership::readiness::wait_for_known_catalog;
+use crate::read_only::is_worker;
 use crate::replicas::Replicas;
 use crate::rpc::client;
 use crate::rpc::message::{RequestKind, ResponseKind, WaitingSession};

@@ -15,10 +15,10 @@ use basalt_exec::{Slice, announce_inserted_nextval};
 use basalt_session::Interrupt;
 
 use super::call_context::{CallContext, CallMode};
-use super::fiber::FiberHost;
 use super::remote_sequences;
 use super::route::home_owner_for;
 use super::statement::Statement;
+use crate::fiber::FiberHost;
 use crate::state::{InstanceHandle, State};
 use crate::wait::unless_interrupted;
 

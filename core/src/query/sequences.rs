@@ -13,10 +13,10 @@ use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::sequence::SequenceValue;
 
 use super::call_context::{CallContext, CallMode};
-use super::fiber::{FiberHost, StatementFiber};
 use super::remote_sequences::{self, check_sequence_unchanged, local_sequence};
 use super::statement::Statement;
-use crate::logical::read_only::is_read_only_for;
+use crate::fiber::{FiberHost, StatementFiber};
+use crate::read_only::is_read_only_for;
 use crate::rpc::message::WaitingSession;
 use crate::state::State;
 use crate::txn::table_admission::wait_for_tables;

@@ -32,13 +32,13 @@ use crate::ddl::owners::Owners;
 use crate::errors::{no_leader, outcome_unknown};
 use crate::follower::routing::{FollowerOutcome, FollowerRouter};
 use crate::replicas::Replicas;
-use crate::replication::local_shard::commit_barrier_at;
 use crate::rpc::client;
 use crate::rpc::inflight_requests::KEEPALIVE_TIMEOUT;
 use crate::rpc::message::ResponseKind;
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::rpc::stream_reader::read_result;
 use crate::state::InstanceHandle;
+use crate::txn::local_commit::commit_barrier_at;
 use crate::txn::{forwarded_write, read_age};
 use crate::wait::{self, boxed, unless_interrupted};
 

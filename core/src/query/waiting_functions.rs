@@ -9,11 +9,11 @@ use basalt_cluster::statistics::StatementFilter;
 use basalt_types::Datum;
 
 use super::call_context::CallContext;
-use super::fiber::FiberHost;
 use crate::advisory::functions::{LockCall, lock_call_result, parse_lock_call};
 use crate::advisory::held_locks::LockScope;
 use crate::advisory::service;
 use crate::feed::{self, service::Caller};
+use crate::fiber::FiberHost;
 use crate::monitor::{signals, statistics};
 use crate::rpc::message::Signal;
 use crate::wait;

@@ -9,6 +9,7 @@ pub mod bucket_map;
 pub mod catalog_clock;
 pub mod ring;
 pub mod ring_replica;
+pub mod ring_view;
 pub mod shard;
 
 use std::rc::Rc;

@@ -12,7 +12,7 @@ use basalt_cluster::RingState;
 use basalt_session::SessionContext;
 
 use super::Replicas;
-use crate::ddl::ring_view::RingView;
+use super::ring_view::RingView;
 use crate::env::Env;
 
 impl Replicas {

@@ -8,7 +8,6 @@ pub mod arbiter;
 pub mod catch_up;
 pub mod checkpoint;
 pub mod copy_rate;
-pub mod local_shard;
 pub mod log_compaction;
 pub mod persist;
 pub mod snapshot;

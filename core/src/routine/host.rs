@@ -35,8 +35,8 @@ use basalt_types::{Datum, SqlType};
 
 use super::frames::Frames;
 use crate::errors::{not_retried, outcome_unknown};
+use crate::fiber::{FIBERS_MAX, yield_turn};
 use crate::query::engine::InstanceEngine;
-use crate::query::fiber::{FIBERS_MAX, yield_turn};
 use crate::state::InstanceHandle;
 use crate::wait::{self, unless_interrupted};
 

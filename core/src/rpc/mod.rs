@@ -18,6 +18,7 @@ pub(crate) mod inflight_requests;
 pub(crate) mod leader_hints;
 pub mod message;
 pub(crate) mod pending_requests;
+pub(crate) mod propose;
 pub(crate) mod relay;
 pub(crate) mod relay_state;
 pub mod request;

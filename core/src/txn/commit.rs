@@ -30,6 +30,7 @@ use super::definitions::validate_definitions;
 use super::large_commit::{
     LargeCommitError, commit_intents, lock_and_collect_writes, prepare_intents,
 };
+use super::local_commit::commit_barrier_at;
 use super::unsent_writes::UnsentWrites;
 use super::write_admission::{self, WriteDelay};
 use super::{coordinator, deferred_fk, forwarded_write};
@@ -37,7 +38,6 @@ use crate::errors::{failed, no_leader, outcome_unknown};
 use crate::follower;
 use crate::query::shared_resources::WaitReason;
 use crate::replicas::Replicas;
-use crate::replication::local_shard::commit_barrier_at;
 use crate::rpc::client;
 use crate::rpc::message::{RequestKind, ResponseKind, ShardRequest};
 use crate::rpc::pending_requests::RpcOutcome;

@@ -8,7 +8,6 @@
 //! A row's parent may be on any replica set. Before the commit, the coordinator therefore looks up
 //! and locks the parents like a final distributed statement of the transaction.
 
-use crate::ddl::ring_view::RingView;
 use basalt_base::{DatabaseId, SqlError, SqlResult};
 use basalt_exec::{DeferredFkCheck, ExecContext};
 use basalt_parser::identifiers::QualifiedName;
@@ -20,6 +19,7 @@ use super::coordinator;
 use super::open_transactions::resolve_deferrable;
 use crate::query::distributed::fetch::RemoteExecutor;
 use crate::query::distributed::row_cache::RemoteRowCache;
+use crate::replicas::ring_view::RingView;
 use crate::rpc::message::WaitingSession;
 use crate::state::InstanceHandle;
 use crate::wait::{self, next_turn};

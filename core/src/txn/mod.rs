@@ -27,6 +27,7 @@ pub mod global_snapshot;
 pub mod in_doubt;
 pub mod large_commit;
 pub mod leader_state;
+pub mod local_commit;
 pub mod lock_wait;
 pub mod message;
 pub mod one_round;

@@ -3,7 +3,6 @@
 //! The shard's [`Transactions`] stores their state. This module adds the parts that need the
 //! catalog, the clock or memory accounting.
 
-use crate::ddl::ring_view::RingView;
 use basalt_session::Transaction;
 
 use basalt_base::{
@@ -19,6 +18,7 @@ use basalt_shard::txn::receipts::Receipt;
 use basalt_types::schema::{Deferral, TableRef};
 
 use crate::replicas::Replicas;
+use crate::replicas::ring_view::RingView;
 use crate::state::State;
 
 /// When memory is short, a snapshot may retain old row versions up to the memory limit divided by

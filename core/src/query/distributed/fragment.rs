@@ -34,8 +34,8 @@ use basalt_types::lock_tag::TableLockMode;
 use bytes::Bytes;
 
 use super::held_writes::HeldWrites;
+use crate::fiber::FiberHost;
 use crate::follower::read_index::wait_for_writer;
-use crate::query::fiber::FiberHost;
 use crate::query::local_slice::{LocalReader, StoreAccess};
 use crate::replicas::Replicas;
 use crate::rpc::message::{ResponseKind, WaitingSession};

@@ -16,9 +16,9 @@ use bytes::Bytes;
 use super::fetch::RemoteExecutor;
 use super::row_cache::{PageKey, RemoteRowCache, RowKey, Urgency};
 use super::stages::{StageRunner, receivers};
-use crate::query::fiber::{FiberHost, StatementFiber};
+use crate::fiber::{FiberHost, StatementFiber};
+use crate::query::internal_context::internal_context;
 use crate::query::statement::Statement;
-use crate::replication::local_shard::internal_context;
 use crate::txn::message::RowLocator;
 
 /// A [`Reader`] that serves rows from a [`RemoteRowCache`]. On a miss, it waits for the missing

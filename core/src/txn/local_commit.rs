@@ -1,23 +1,15 @@
-//! Synchronous access to the local shard: leadership and bucket ownership checks, commits, and
-//! reads for internal statements.
-
-use std::cell::RefCell;
-use std::rc::Rc;
+//! Appending writes and sequence values to the local replica set's log, and holding back responses
+//! until they are committed.
 
 use basalt_base::{LogIndex, SqlError, SqlResult, SqlState, TableId};
 use basalt_consensus::group::commit_waiters::{CommitWaiter, EntryOutcome};
-use basalt_exec::{CteRows, ExecContext, Memory, Reader, Slice, VirtualRows};
-use basalt_expr::regex::RegexCache;
-use basalt_expr::{EvalContext, SessionValues};
-use basalt_runtime::Rng;
 use basalt_session::CommitBarrier;
 use basalt_shard::feed::WriteHistory;
 use basalt_shard::sequences::LeadershipLost;
 use basalt_shard::txn::receipts::Receipt;
 use basalt_storage::Store;
-use basalt_types::{FormatSettings, RowWrite};
+use basalt_types::RowWrite;
 
-use crate::env::Env;
 use crate::errors::starting;
 use crate::query::shared_resources::WaitReason;
 use crate::query::state::QueryState;
@@ -44,11 +36,6 @@ pub fn commit_barrier_at(
     }
     query.resources.last_barrier = Some((index, reason, gate.clone()));
     gate
-}
-
-/// Returns the context for an internal statement that starts now.
-pub fn internal_context(env: &Env, query: &QueryState) -> InternalContext {
-    InternalContext { time: env.now.wall.since_2000(), rng: query.resources.rng.clone() }
 }
 
 impl State {
@@ -94,61 +81,6 @@ impl State {
     pub fn show_sequences(&mut self, tables: &[TableId]) -> SqlResult<()> {
         let Some(shard) = &mut self.replicas.shard else { return Ok(()) };
         self.query.sequences.get_mut().log_exact_values(shard, self.env.now, tables)
-    }
-}
-
-/// The context of an internal statement, which has no session. It does not borrow the instance's
-/// state, so the statement may wait.
-pub struct InternalContext {
-    /// The statement timestamp, in microseconds since 2000-01-01 UTC.
-    time: i64,
-    rng: Rc<RefCell<Rng>>,
-}
-
-impl InternalContext {
-    /// Runs `body` with an execution context that reads from `reader`.
-    pub fn with_reader<T>(
-        &self,
-        reader: &dyn Reader,
-        memory: &Memory,
-        slice: &Slice,
-        body: impl FnOnce(&ExecContext<'_>) -> T,
-    ) -> T {
-        let session = SessionValues {
-            current_user: "".into(),
-            session_user: "".into(),
-            database: "".into(),
-            version: "".into(),
-            backend_pid: 0,
-            style: FormatSettings::default(),
-            style_changes: Default::default(),
-        };
-        let eval = EvalContext {
-            params: &[],
-            param_failures: &[],
-            transaction_time: self.time,
-            statement_time: self.time,
-            session: &session,
-            rng: &self.rng,
-            catalog: None,
-            budget: slice.work(),
-            regex_cache: &RegexCache::default(),
-            case_operand: None,
-        };
-        let cte_rows = &CteRows::default();
-        let virtual_cache = &VirtualRows::default();
-        body(&ExecContext {
-            reader,
-            eval,
-            memory,
-            slice,
-            cte_rows,
-            virtual_cache,
-            instrumentation: None,
-            kept_tables: None,
-            interleaving: None,
-            hosted: None,
-        })
     }
 }
 
