@@ -133,10 +133,7 @@ impl Instance {
                 state.env.collector.metrics.connections_closed += u64::from(closed);
             }
             Event::Peer { from, msg } => Self::on_peer_message(&self.state, state, from, msg),
-            Event::LinkUp { peer } => {
-                state.rpc.broken_links.remove(&peer);
-                state.rpc.reconnect_deadlines.remove(&peer);
-            }
+            Event::LinkUp { peer } => state.rpc.on_link_up(&peer),
             Event::LinkDown { peer } => {
                 state.rpc.on_link_down(&state.env, &mut state.replicas, &peer)
             }
@@ -321,20 +318,10 @@ impl Instance {
                 state.forward_join_reply(&from, &reply);
                 state.membership.on_join_reply(&state.env, reply);
             }
-            Body::Request(request) if request.boot != Some(state.rpc.request_dedup.boot) => {
-                let kind = ResponseKind::WrongBootId(state.rpc.request_dedup.boot);
-                state.send(from, Lane::Fast, Body::Response(Response { id: request.id, kind }));
-            }
             Body::Request(mut request) => {
-                // The sender repeats the request under the same ID, so it must not count as seen.
-                if !state.rpc.received_templates.complete(&from, &mut request.kind) {
-                    let response = Response { id: request.id, kind: ResponseKind::UnknownHandle };
-                    return state.send(from, Lane::Fast, Body::Response(response));
+                if state.rpc.admit_request(&mut state.env, &state.replicas, &from, &mut request) {
+                    crate::dispatch::spawn_request(shared, state, from, request);
                 }
-                if !state.rpc.request_dedup.is_new(&from, request.id) {
-                    return;
-                }
-                crate::dispatch::spawn_request(shared, state, from, request);
             }
             Body::Response(response) => {
                 state.rpc.on_response(&mut state.env, &state.replicas, from, response)

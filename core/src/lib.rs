@@ -21,21 +21,26 @@
 //! | [`plugin`] | the lifecycle of plugins, and their services |
 //! | `logical` | PostgreSQL's logical replication protocol, as a publisher and as a subscriber |
 //! | `advisory` | cluster-wide advisory locks |
+//! | `notify` | delivery of `NOTIFY` to the listeners of all instances |
 //! | `analyze` | sampled statistics of tables, for the planner |
 //! | `feed` | replication slots, the merged feed of committed changes, and the server side of backups |
-//! | `replication` | the local Raft replicas, their persistence and their snapshots |
+//! | `replicas` | the local Raft replicas, and the queries about metadata, leadership and buckets |
+//! | `replication` | the persistence of the replicas, their snapshots and log compaction |
 //! | `cold` | tables on disk: waiting for blocks, flushes, compaction, throttling and repair |
-//! | `rebalance` | the bucket map, bucket migration and the copies of global tables |
+//! | `rebalance` | bucket migration and the copies of global tables |
 //! | `membership` | startup, recovery, joining, status reports and shutdown |
 //! | `quorum_loss` | recovery of a group that has permanently lost its quorum |
 //! | `verify` | the comparison of replicas, and checks of their indexes and files |
 //! | `governor` | execution of the governor's steps on the ring leader |
 //! | [`rpc`] | messages, requests and relaying between instances |
 //! | [`monitor`] | status, metrics, session activity and the simulator's view |
-//! | `instance`, `turn`, `state` | the entry points, the end of a turn and the shared state |
-//! | `timers`, `housekeeping`, `wait`, `outbound` | timers, async waits and outbound network operations |
+//! | `memory`, `disk_space` | admission control for memory and for the disk |
+//! | `instance`, `dispatch`, `turn` | the entry points, the handlers of requests and the end of a turn |
+//! | `state`, `env` | the parts of the instance's state, and the facilities that they share |
+//! | `timers`, `housekeeping`, `scheduler`, `wait`, `fiber` | timers, time slices and waits |
+//! | `identity`, `phase`, `read_only` | the instance's identity, its lifecycle and the read-only mode |
+//! | `metrics`, `outbound` | counters, and outbound network operations |
 //! | [`config`], `errors` | configuration and common errors |
-//! | `memory`, `budgets`, `disk_space` | admission control for memory and for the disk |
 //! | [`replay`] | deterministic replay of a recording |
 //!
 //! # Invariants

@@ -1,13 +1,21 @@
 //! The mutable state of an instance, shared by its tasks.
 //!
 //! A task holds an [`InstanceHandle`] and borrows the state between await points, never across one.
+//!
+//! [`State`] is only a container. Each subsystem keeps its data in a struct of its own, whose
+//! methods take the other parts that they use as arguments:
+//!
+//! ```text
+//!   state.cold.update_throttle(&state.env, &mut state.replicas);
+//! ```
+//! The signature thus shows what a function can read and change. A method of `State` is for work
+//! across several subsystems, such as a commit, which checks memory and disk space before it logs.
 
 use std::cell::RefCell;
 use std::pin::Pin;
 use std::rc::Rc;
 
-use basalt_base::{GroupId, Timestamp, TransactionId};
-use basalt_cluster::activity::WaitEvent;
+use basalt_base::{GroupId, Timestamp};
 use basalt_exec::RowSink;
 use basalt_runtime::{Lane, PeerAddr};
 use basalt_session::{Call, Outcome};
@@ -28,7 +36,6 @@ use crate::logical::state::LogicalState;
 use crate::membership::state::MembershipState;
 use crate::memory::state::MemoryState;
 use crate::monitor::state::MonitorState;
-use crate::monitor::wait_events::SessionWait;
 use crate::notify::state::NotificationDelivery;
 use crate::plugin::state::PluginState;
 use crate::query::shared_resources::StatementResources;
@@ -156,20 +163,5 @@ impl State {
     #[inline]
     pub fn current_stamp(&self) -> Timestamp {
         self.replicas.current_stamp(&self.env)
-    }
-
-    /// Records, for `pg_stat_activity`, that the session `pid` has started to wait for `event`. For
-    /// a row lock wait, `transaction` is the waiting transaction.
-    pub fn begin_wait(&mut self, pid: i32, event: WaitEvent, transaction: Option<TransactionId>) {
-        let (since, began) = (self.env.now.wall.since_2000(), self.env.now.mono);
-        self.monitor.wait_events.0.insert(pid, SessionWait { event, since, began, transaction });
-    }
-
-    /// Records that the session `pid` has stopped waiting.
-    pub fn end_wait(&mut self, pid: i32) {
-        let ended = self.monitor.wait_events.0.remove(&pid);
-        if let Some(wait) = ended.filter(|wait| wait.event != WaitEvent::Sleep) {
-            self.env.collector.metrics.lock_wait_time.observe(self.env.now.mono.since(wait.began));
-        }
     }
 }

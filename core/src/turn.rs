@@ -13,7 +13,7 @@
 use basalt_base::{GroupId, LogIndex};
 use basalt_consensus::group::Group;
 use basalt_consensus::raft::Ready;
-use basalt_runtime::{Effect, Lane, Mono, StopReason};
+use basalt_runtime::{Effect, Mono, StopReason};
 use basalt_shard::ShardReplica;
 
 use super::state::State;
@@ -22,7 +22,6 @@ use crate::housekeeping::{GroupView, HousekeepingView};
 use crate::phase::Phase;
 use crate::replicas::bucket_map::BucketMap;
 use crate::replicas::ring_replica::RingReplica;
-use crate::rpc::message::{Body, Response, ResponseKind};
 use crate::txn::large_commit::abort_orphaned_intents;
 use crate::txn::leader_state::LeaderState;
 
@@ -42,23 +41,7 @@ impl State {
         let is_due = now >= self.deadlines.next_timer;
         if is_due {
             self.env.timers.fire(now);
-            self.rpc.requests.expire(now);
-            for (to, request) in self.rpc.requests.due_boot_id_requests(now) {
-                self.rpc.send_to(
-                    &mut self.env,
-                    &self.replicas,
-                    to,
-                    Lane::Fast,
-                    Body::Request(request),
-                );
-            }
-            while let Some((to, body)) = self.rpc.riders.take_due(now) {
-                self.send(to, Lane::Fast, body);
-            }
-            for (caller, id) in self.rpc.inflight.due_keepalives(now) {
-                let keepalive = Response { id, kind: ResponseKind::StillRunning };
-                self.send(caller, Lane::Fast, Body::Response(keepalive));
-            }
+            self.rpc.advance(&mut self.env, &self.replicas);
         }
         self.env.scheduler.begin_turn();
         self.clients.begin_turn(self.env.scheduler.was_overloaded());
@@ -189,20 +172,11 @@ impl State {
             others = std::mem::take(&mut ring.changed_leaders);
         }
         for group in [GroupId::RING, self.replicas.own_group()].into_iter().chain(others) {
-            let leader = self.replicas.leader_of(group);
-            if let Some(leader) = leader
-                && self.rpc.leaders.insert(group, leader) != Some(leader)
-            {
-                self.rpc.requests.leader_changed(group, leader, soon, later);
+            if let Some(leader) = self.replicas.leader_of(group) {
+                self.rpc.observe_leader(group, leader, soon, later);
             }
         }
-        if !self.rpc.waiting_for_leader.is_empty() {
-            let mut waiting = std::mem::take(&mut self.rpc.waiting_for_leader);
-            waiting.retain(|(group, waiter)| {
-                self.replicas.leader_of(*group).is_none() && !waiter.is_abandoned()
-            });
-            self.rpc.waiting_for_leader = waiting;
-        }
+        self.rpc.wake_leader_waiters(&self.replicas);
     }
 
     fn drive_ring(&mut self) -> bool {
@@ -282,8 +256,7 @@ impl State {
         {
             return self.env.now.mono;
         }
-        let mut at = self.env.timers.next_wake().min(self.rpc.requests.next_wake());
-        at = at.min(self.rpc.inflight.next_wake()).min(self.rpc.riders.next_wake());
+        let mut at = self.env.timers.next_wake().min(self.rpc.next_wake());
         let ring = self.replicas.ring.as_ref().map(RingReplica::next_wake);
         let shard = self.replicas.shard.as_ref().map(ShardReplica::next_wake);
         at = ring.into_iter().chain(shard).fold(at, Mono::min);

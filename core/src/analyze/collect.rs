@@ -21,8 +21,8 @@ use crate::wait;
 /// The time for which a replica set may scan its rows, which can be on disk.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns whether the replica sets of `table` can have very different rows, because many rows
-/// can share a value of its distribution key. One large tenant is on one replica set.
+/// Returns whether the replica sets of `table` can have very different rows, because many rows can
+/// share a value of its distribution key. One large tenant is on one replica set.
 pub fn may_be_skewed(replicas: &Replicas, table: &TableDef) -> bool {
     table.has_rows()
         && !table.is_global()

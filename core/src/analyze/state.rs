@@ -55,14 +55,14 @@ pub struct AnalyzeState {
     origins: BTreeMap<TableId, (SampleOrigin, u64)>,
     sample_count: u64,
     /// The sizes that came with the statistics of the tables that other instances store.
-    pub sizes: BTreeMap<StoredRelation, u64>,
+    pub(super) sizes: BTreeMap<StoredRelation, u64>,
     /// The tables whose estimates have decided between plans.
     pub wanted: BTreeSet<TableId>,
     /// The tables whose statistics this instance has asked another for, and when.
-    pub asked: BTreeMap<TableId, Mono>,
+    pub(super) asked: BTreeMap<TableId, Mono>,
     /// The tables whose statistics other instances have asked for, and whether they need new ones.
-    pub requested: BTreeMap<TableId, bool>,
-    pub next_check: Mono,
+    pub(super) requested: BTreeMap<TableId, bool>,
+    pub(super) next_check: Mono,
     /// Whether the task that refreshes statistics is running.
     pub is_refreshing: bool,
 }
@@ -140,8 +140,7 @@ impl AnalyzeState {
 }
 
 /// Estimates the bytes in the whole cluster of `table`, or only of its `index`. The replica's
-/// buckets serve as a sample of a sharded table. If it has none, the last published size is
-/// used.
+/// buckets serve as a sample of a sharded table. If it has none, the last published size is used.
 pub fn estimate_size(
     replicas: &Replicas,
     analyze: &AnalyzeState,

@@ -16,9 +16,9 @@ pub struct Clients {
     pub open: BTreeMap<ConnId, SessionHandle>,
     pub rejected: BTreeMap<ConnId, RejectedClient>,
     /// Whether the task that times out rejected connections is running.
-    pub is_expiring_rejected: bool,
+    pub(super) is_expiring_rejected: bool,
     /// A scratch list of connections with pending output, reused across turns.
-    pub to_flush: Vec<ConnId>,
+    pub(super) to_flush: Vec<ConnId>,
 }
 
 impl Clients {

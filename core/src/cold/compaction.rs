@@ -94,7 +94,7 @@ async fn compact(instance: &InstanceHandle, compaction: TreeCompaction) -> Resul
     let state = &mut *instance.borrow_mut();
     // A snapshot may keep the inputs on the disk, so the next compaction has that much less room.
     let written: u64 = outputs.iter().map(|file| file.bytes()).sum();
-    state.disk_space.free = state.disk_space.free.map(|free| free.saturating_sub(written));
+    state.disk_space.record_write(written);
     if let Some(shard) = &mut state.replicas.shard {
         basalt_runtime::sometimes!("cold: a compaction completes");
         compaction.install(&mut shard.store, outputs);
@@ -139,7 +139,7 @@ impl ColdState {
         disk_space: &DiskSpace,
     ) -> Option<TreeCompaction> {
         let shard = replicas.shard.as_ref().filter(|_| env.phase == Phase::Running)?;
-        let room = disk_space.free.unwrap_or(u64::MAX).saturating_sub(log_reserve(env, replicas));
+        let room = disk_space.free().unwrap_or(u64::MAX).saturating_sub(log_reserve(env, replicas));
         let (options, is_disk_low) = (self.space.options(), disk_space.is_low(env, replicas));
         // No further writes will push the tombstones down, so even a few are worth a compaction.
         let reclaim = |tree: &Tree| is_disk_low.then(|| tree.plan_for_tombstones()).flatten();

@@ -64,8 +64,8 @@ impl ColdState {
         (group.node().snapshot().index <= self.snapshot_wanted_after?).then(|| group.id())
     }
 
-    /// Returns the bytes of obsolete files that justify a snapshot of `cost` bytes, beside `live` bytes
-    /// of current files.
+    /// Returns the bytes of obsolete files that justify a snapshot of `cost` bytes, beside `live`
+    /// bytes of current files.
     fn garbage_limit(
         &self,
         env: &Env,

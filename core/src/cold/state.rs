@@ -23,7 +23,7 @@ pub struct ColdState {
     /// Whether the task that flushes tables and builds their indexes is running.
     pub is_flushing: bool,
     /// Whether the write buffers are to be flushed, whatever their size.
-    pub is_flush_requested: bool,
+    pub(super) is_flush_requested: bool,
     pub has_flush_failed: bool,
     pub flush_not_before: Mono,
     /// The number of completed rounds, each of which flushes all tables.
@@ -31,43 +31,43 @@ pub struct ColdState {
     /// The round that the next snapshot is waiting for, if any.
     pub round_before_snapshot: Option<u64>,
     /// The bytes that the last round had to leave in the write buffers.
-    pub unflushable_bytes: u64,
+    pub(super) unflushable_bytes: u64,
     pub is_compacting: bool,
-    pub compaction_not_before: Mono,
+    pub(super) compaction_not_before: Mono,
     /// The highest number of uncompacted runs in a tree.
-    pub young_runs: u64,
+    pub(super) young_runs: u64,
     /// When a flush or compaction last completed.
-    pub changed_at: Mono,
+    pub(super) changed_at: Mono,
     /// The block loads that statements have in flight, numbered in the order of their starts.
-    pub pending_loads: BTreeSet<u64>,
+    pub(super) pending_loads: BTreeSet<u64>,
     /// When the oldest of these loads became the oldest.
-    pub read_progress_at: Mono,
+    pub(super) read_progress_at: Mono,
     pub throttle: Throttle,
     /// The value of `Store::cold_growth` at the start of this turn.
-    pub growth_at_turn: u64,
+    pub(super) growth_at_turn: u64,
     /// The approximate number of rows that statements and the log processed in the last turn.
-    pub foreground_rows: u64,
+    pub(super) foreground_rows: u64,
     /// The time since which the write buffers have not been flushed, if they have rows.
-    pub buffered_since: Option<Mono>,
+    pub(super) buffered_since: Option<Mono>,
     /// Whether the task that rechecks damaged files is running.
-    pub is_checking_disk: bool,
+    pub(super) is_checking_disk: bool,
     /// The times of the next checks that examine all tables, and all files.
-    pub next_table_check: Mono,
-    pub next_file_check: Mono,
+    pub(super) next_table_check: Mono,
+    pub(super) next_file_check: Mono,
     /// The files that each of the replica set's snapshots on this disk refers to.
     pub snapshot_files: BTreeMap<LogIndex, Files>,
     /// The index and the files of a snapshot whose transfer is incomplete. The next transfer skips
     /// those that it has in common.
-    pub fetched: Option<(LogIndex, Files)>,
+    pub(super) fetched: Option<(LogIndex, Files)>,
     /// The index that the newest snapshot should exceed, if any.
-    pub snapshot_wanted_after: Option<LogIndex>,
+    pub(super) snapshot_wanted_after: Option<LogIndex>,
     /// Whether a block was still unreadable when it was last read again.
-    pub is_damage_confirmed: bool,
+    pub(super) is_damage_confirmed: bool,
     pub is_repairing: bool,
     pub repair_not_before: Mono,
-    pub handover_not_before: Mono,
+    pub(super) handover_not_before: Mono,
     /// The number of times that damaged files were replaced.
-    pub repairs: u64,
+    pub(super) repairs: u64,
 }
 
 /// A leaky bucket that paces the writes to cold tables.

@@ -33,7 +33,7 @@ impl ColdState {
         Some(ColdStatistics {
             files: files.len() as u64,
             disk_bytes: files.iter().map(|file| file.bytes()).sum(),
-            disk_free_bytes: disk_space.free.unwrap_or(0),
+            disk_free_bytes: disk_space.free().unwrap_or(0),
             is_disk_low: disk_space.is_low(env, replicas),
             buffer_bytes: replicas.cold_buffer_bytes(),
             cache_bytes: self.space.cache_bytes(),

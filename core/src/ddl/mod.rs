@@ -24,7 +24,7 @@
 //! | | [`concurrent_index`], `index_fill`, `yielding_lock` |
 //! | a replica set's leader | [`participant`], [`schema_sync`] |
 //! | the ring leader | [`decision`] |
-//! | shared | [`message`], [`propose`], [`ring_view`], [`roles_and_parameters`] |
+//! | shared | [`message`], [`roles_and_parameters`] |
 
 pub mod backfill;
 pub mod commit;

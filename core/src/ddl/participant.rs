@@ -86,8 +86,8 @@ fn led_shard(replicas: &Replicas) -> SqlResult<&ShardReplica> {
     replicas.shard.as_ref().ok_or_else(transaction_lost)
 }
 
-/// Returns the transactions, all or those `among`, whose use of the table conflicts with
-/// `request`. Records the wait for them, so that a deadlock is detected.
+/// Returns the transactions, all or those `among`, whose use of the table conflicts with `request`.
+/// Records the wait for them, so that a deadlock is detected.
 fn await_users(
     env: &Env,
     transactions: &mut Transactions,

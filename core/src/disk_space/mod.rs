@@ -89,6 +89,16 @@ async fn measure(instance: InstanceHandle) {
 }
 
 impl DiskSpace {
+    /// Returns the free bytes, or `None` if they could not be measured.
+    pub fn free(&self) -> Option<u64> {
+        self.free
+    }
+
+    /// Deducts `bytes` that were just written from the free space, until the next measurement.
+    pub fn record_write(&mut self, bytes: u64) {
+        self.free = self.free.map(|free| free.saturating_sub(bytes));
+    }
+
     /// Returns the `measured` free bytes, plus those that a snapshot has used until it replaces the
     /// previous one. A snapshot takes at most the `rows` bytes of the replica's rows.
     fn with_snapshot_space(&mut self, measured: u64, rows: u64, is_creating: bool) -> u64 {
@@ -180,8 +190,8 @@ pub fn log_reserve(env: &Env, replicas: &Replicas) -> u64 {
     wal_reserve(env, replicas) + replicas.snapshot_interval(env)
 }
 
-/// Returns the free bytes below which some table cannot grow. With cold tables, they include
-/// the space that a flush and a compaction need.
+/// Returns the free bytes below which some table cannot grow. With cold tables, they include the
+/// space that a flush and a compaction need.
 pub fn disk_reserve(env: &Env, replicas: &Replicas) -> u64 {
     let limits = env.config.limits.cold;
     match replicas.has_cold_tables() {

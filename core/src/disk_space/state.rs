@@ -7,7 +7,7 @@ use basalt_runtime::Mono;
 pub struct DiskSpace {
     /// The free bytes, or `None` if they could not be measured. They include those that a snapshot
     /// in progress has taken from the reserve.
-    pub free: Option<u64>,
+    pub(super) free: Option<u64>,
     /// The sum of the free bytes and the size of all WAL writes before the current snapshot.
     pub(super) before_snapshot: u64,
     /// The time and the size of all WAL writes at its start.

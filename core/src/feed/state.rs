@@ -28,18 +28,18 @@ pub struct ParkedStream {
 #[derive(Default)]
 pub struct FeedState {
     /// The leases that this instance has issued, including those that have just ended.
-    pub leases: BTreeMap<TransactionId, Lease>,
+    pub(super) leases: BTreeMap<TransactionId, Lease>,
     /// The streams of backups and of other clusters, by slot name.
-    pub parked: BTreeMap<String, ParkedStream>,
+    pub(super) parked: BTreeMap<String, ParkedStream>,
     /// The requests that wait for the replica set to apply more of its log.
-    pub waiting: Vec<Resolver<()>>,
+    pub(super) waiting: Vec<Resolver<()>>,
     /// The applied index when `waiting` was last woken.
-    pub woken_at: LogIndex,
+    pub(super) woken_at: LogIndex,
     /// The entry before which the leader proposes no further change of its segments.
-    pub last_proposal: LogIndex,
+    pub(super) last_proposal: LogIndex,
     /// Whether entries are being proposed to the ring.
-    pub is_updating_slots: bool,
-    pub next_slot_update: Mono,
+    pub(super) is_updating_slots: bool,
+    pub(super) next_slot_update: Mono,
 }
 
 impl FeedState {

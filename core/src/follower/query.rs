@@ -143,8 +143,8 @@ impl FollowerState {
     }
 }
 
-/// Returns a prepared transaction that must end before `snapshot` can be taken. The snapshot of
-/// a whole transaction waits for all of them, because its later reads are unknown.
+/// Returns a prepared transaction that must end before `snapshot` can be taken. The snapshot of a
+/// whole transaction waits for all of them, because its later reads are unknown.
 fn blocker_of(replicas: &Replicas, snapshot: QuerySnapshot) -> Option<TransactionId> {
     let shard = replicas.shard.as_ref().filter(|_| snapshot == QuerySnapshot::NewTransaction)?;
     shard.ledger.prepared().map(|(id, _)| id).next()

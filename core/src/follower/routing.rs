@@ -107,8 +107,8 @@ impl FollowerState {
     }
 }
 
-/// Returns the rules by which the statement `prepared` of the session `context` may use
-/// followers, or `None` if it must run on leaders.
+/// Returns the rules by which the statement `prepared` of the session `context` may use followers,
+/// or `None` if it must run on leaders.
 #[inline(always)]
 pub fn follower_policy(
     replicas: &Replicas,

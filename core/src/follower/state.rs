@@ -14,9 +14,9 @@ const PENDING_MAX: usize = 64;
 /// An instance's state as a follower that serves reads, and as a client of other followers.
 #[derive(Default)]
 pub struct FollowerState {
-    pub read_indexes: ReadIndexes,
+    pub(super) read_indexes: ReadIndexes,
     /// The followers that have failed to serve a read, each with the time until which it is avoided.
-    pub suspects: BTreeMap<InstanceId, Mono>,
+    pub(super) suspects: BTreeMap<InstanceId, Mono>,
 }
 
 /// A request for a read index.

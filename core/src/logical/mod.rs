@@ -31,7 +31,6 @@
 //! | `table_copy`, `apply` | the initial copy, and the stream of transactions |
 //! | `cluster_copy` | the worker of a subscription to a whole Basalt cluster |
 //! | `target_table` | the statements that apply changes to one table |
-//! | [`read_only`] | the cluster parameter that leaves subscriptions as the only writers |
 
 mod apply;
 mod cluster_copy;

@@ -48,8 +48,8 @@ impl MembershipState {
     }
 }
 
-/// Returns whether a group led by this instance has a joining or returning learner that is
-/// still catching up.
+/// Returns whether a group led by this instance has a joining or returning learner that is still
+/// catching up.
 fn has_lagging_learner(replicas: &Replicas, group: &GroupReport) -> bool {
     let Some(membership) = &group.membership else { return false };
     let Some(ring) = &replicas.ring else { return false };

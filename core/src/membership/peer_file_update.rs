@@ -96,9 +96,9 @@ impl MembershipState {
     }
 }
 
-/// Returns whether the cluster can survive the loss of this instance and its data. Without it,
-/// the ring needs a quorum to readmit it and its replica set needs a quorum to elect a leader.
-/// A single-member replica set qualifies only if it owns no buckets.
+/// Returns whether the cluster can survive the loss of this instance and its data. Without it, the
+/// ring needs a quorum to readmit it and its replica set needs a quorum to elect a leader. A
+/// single-member replica set qualifies only if it owns no buckets.
 fn is_expendable(env: &Env, replicas: &Replicas) -> bool {
     let Some((ring, shard)) = replicas.ring.as_ref().zip(replicas.shard.as_ref()) else {
         return false;

@@ -276,8 +276,8 @@ fn transfer_candidates(replicas: &Replicas) -> Option<(Term, BTreeSet<InstanceId
     Some((group.term(), group.transfer_candidates().map(|member| member.id).collect()))
 }
 
-/// Transfers leadership of the replica set to one of `to`, provided that this instance is still
-/// the leader in `term`.
+/// Transfers leadership of the replica set to one of `to`, provided that this instance is still the
+/// leader in `term`.
 fn transfer_shard_leadership(replicas: &mut Replicas, term: Term, to: &BTreeSet<InstanceId>) {
     let Some(shard) = &mut replicas.shard else { return };
     if !shard.group.is_leader() || shard.group.term() != term {

@@ -210,9 +210,9 @@ fn describe_expulsion(replicas: &Replicas, uuid: uuid::Uuid, name: &str) -> Stri
 }
 
 /// Starts transferring leadership of each group led by this instance to its most up-to-date
-/// follower. Returns whether any such group still has a possible successor, so that the
-/// shutdown should keep waiting. With `may_respond`, a voter that has not been active recently
-/// also counts as a possible successor.
+/// follower. Returns whether any such group still has a possible successor, so that the shutdown
+/// should keep waiting. With `may_respond`, a voter that has not been active recently also counts
+/// as a possible successor.
 fn transfer_all_leadership(env: &Env, replicas: &mut Replicas, may_respond: bool) -> bool {
     let own_id = env.instance_id();
     let mut leads = false;

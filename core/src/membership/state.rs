@@ -18,27 +18,27 @@ pub struct MembershipState {
     pub is_expelled: bool,
     /// Whether the local catalog lags behind the schema of the replica set that this instance
     /// leads.
-    pub catalog_lag: CatalogLag,
+    pub(super) catalog_lag: CatalogLag,
     /// The highest schema version that a coordinator has asked this instance to reach.
     pub requested_schema: basalt_base::CatalogVersion,
     /// Whether this instance is coordinating a recovery from the loss of a quorum.
     pub is_recovering: bool,
     /// The ID of the recovery plan that this instance last showed to an operator, until it is used.
     pub recovery_plan: Option<String>,
-    pub discovery: Discovery,
-    pub peer_file: PeerFile,
-    pub format_file: FormatFile,
+    pub(super) discovery: Discovery,
+    pub(super) peer_file: PeerFile,
+    pub(super) format_file: FormatFile,
     pub reports: ReportState,
     /// Whether the instance started with no trace of a cluster in its data directory.
-    pub is_new: bool,
+    pub(super) is_new: bool,
     /// The unprocessed replies to this instance's join requests, in arrival order.
     pub join_replies: Vec<JoinReply>,
     /// The latest request of each instance that waits to be admitted by this one.
-    pub waiting_joins: BTreeMap<PeerAddr, Join>,
+    pub(super) waiting_joins: BTreeMap<PeerAddr, Join>,
     /// When each joining instance was first redirected to the ring leader.
-    pub redirected_joins: BTreeMap<uuid::Uuid, basalt_runtime::Mono>,
+    pub(super) redirected_joins: BTreeMap<uuid::Uuid, basalt_runtime::Mono>,
     /// Whether a task is working through `waiting_joins`.
-    pub is_admitting: bool,
+    pub(super) is_admitting: bool,
 }
 
 /// The state of the `format` file.

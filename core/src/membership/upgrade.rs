@@ -141,8 +141,8 @@ async fn finalize(instance: &InstanceHandle) -> SqlResult<String> {
     Ok(format!("the upgrade is finalized: the cluster uses format {version}"))
 }
 
-/// Returns whether the ring knows which release this instance runs. Until then, it could
-/// finalize an upgrade that this instance has just left.
+/// Returns whether the ring knows which release this instance runs. Until then, it could finalize
+/// an upgrade that this instance has just left.
 pub fn has_registered_release(env: &Env, replicas: &Replicas) -> bool {
     let own = replicas.ring.as_ref().and_then(|ring| ring.state.instances.get(&env.instance_id()));
     own.is_none_or(|own| !own.is_member() || own.format_version == env.config.formats.newest)

@@ -14,7 +14,7 @@
 //! rows reuse such blocks if they fit. If they do not, and the resident size reaches the limit,
 //! growth is refused as well.
 //!
-//! Sessions reserve their memory in a [hierarchy of budgets](crate::memory::budgets). Each measurement
+//! Sessions reserve their memory in a [hierarchy of budgets](budgets). Each measurement
 //! resizes its root to the capacity that the rows and logs leave. The instance interrupts the
 //! sessions whose memory has been revoked, either by a budget or for a write that does not fit.
 //!
@@ -318,18 +318,13 @@ impl State {
         let has_garbage = |shard: &ShardReplica| {
             shard.store.superseded() > GARBAGE_ROWS && shard.store.pins() == 0
         };
-        // Memory pressure starts a flush, and the allocator returns its memory only after a delay.
-        let has_flushed_recently = self.cold.space.has_files()
-            && self.env.now.mono < self.cold.changed_at + PRESSURE_DURATION;
         self.replication.snapshots.in_progress() > 0
             || self.memory.budgets.instance.has_revoked_sessions()
             || self
                 .replicas
                 .current_leader_state()
                 .is_some_and(|leader| leader.migration.outbound.is_some())
-            || self.cold.is_flushing
-            || has_flushed_recently
-            || self.replicas.cold_buffer_bytes() > self.cold.unflushable_bytes
+            || self.cold.is_freeing_memory(&self.env, &self.replicas, PRESSURE_DURATION)
             || self.replicas.groups().any(will_be_compacted)
             || self.replicas.shard.as_ref().is_some_and(has_garbage)
     }

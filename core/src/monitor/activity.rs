@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState};
-use basalt_cluster::activity::{Activity, StatementWait};
+use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState, TransactionId};
+use basalt_cluster::activity::{Activity, StatementWait, WaitEvent};
 use basalt_session::Interrupt;
 
 use super::wait_events::SessionWait;
@@ -93,6 +93,21 @@ pub fn is_large_report(activity: &Activity) -> bool {
 }
 
 impl State {
+    /// Records, for `pg_stat_activity`, that the session `pid` has started to wait for `event`. For
+    /// a row lock wait, `transaction` is the waiting transaction.
+    pub fn begin_wait(&mut self, pid: i32, event: WaitEvent, transaction: Option<TransactionId>) {
+        let (since, began) = (self.env.now.wall.since_2000(), self.env.now.mono);
+        self.monitor.wait_events.0.insert(pid, SessionWait { event, since, began, transaction });
+    }
+
+    /// Records that the session `pid` has stopped waiting.
+    pub fn end_wait(&mut self, pid: i32) {
+        let ended = self.monitor.wait_events.0.remove(&pid);
+        if let Some(wait) = ended.filter(|wait| wait.event != WaitEvent::Sleep) {
+            self.env.collector.metrics.lock_wait_time.observe(self.env.now.mono.since(wait.began));
+        }
+    }
+
     /// Returns this instance's sessions, waits, locks and counters.
     pub fn activity(&self) -> Activity {
         let mut wanted = self.transactions.locks.wanted_locks();

@@ -125,9 +125,9 @@ async fn wait_for_session_end(
     }
 }
 
-/// Checks that the user `by` may cancel or terminate a session of the user `target`. If
-/// `target` is `None`, only a superuser may. `words` are the verb, object and past participle
-/// for the `42501` error message.
+/// Checks that the user `by` may cancel or terminate a session of the user `target`. If `target` is
+/// `None`, only a superuser may. `words` are the verb, object and past participle for the `42501`
+/// error message.
 pub fn check_may_signal(
     replicas: &Replicas,
     by: UserId,

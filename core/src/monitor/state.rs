@@ -8,8 +8,8 @@ use super::wait_events::WaitEvents;
 /// The statistics of an instance's statements, and the wait events of its sessions.
 #[derive(Default)]
 pub struct MonitorState {
-    pub wait_events: WaitEvents,
+    pub(super) wait_events: WaitEvents,
     pub statements: StatementTracker,
     /// The reported outcomes of two-phase commits that the simulator has yet to check.
-    pub commit_replies: Vec<(TransactionId, bool)>,
+    pub(super) commit_replies: Vec<(TransactionId, bool)>,
 }

@@ -320,8 +320,8 @@ impl WriteAdmission<'_> {
     /// Returns whether the attempt must restart, because since it began its tables were written,
     /// redefined or closed to writers, or a bucket migrated away.
     ///
-    /// Concurrent writes are ignored on a [global snapshot](reads_fixed_snapshot), because
-    /// the commit validates the reads, and in a transaction at READ COMMITTED, which checks only the
+    /// Concurrent writes are ignored on a [global snapshot](reads_fixed_snapshot), because the
+    /// commit validates the reads, and in a transaction at READ COMMITTED, which checks only the
     /// rows that it locks. A statement that may wait is outdated only by writes to its read set,
     /// because a busy table is certain to be written during the wait.
     pub fn is_outdated(&self, attempt: &StatementAttempt<'_>) -> bool {
@@ -352,8 +352,8 @@ impl WriteAdmission<'_> {
     }
 }
 
-/// Returns whether `attempt` runs on a follower that has since installed a Raft snapshot or
-/// applied a bucket migration, neither of which keeps old row versions.
+/// Returns whether `attempt` runs on a follower that has since installed a Raft snapshot or applied
+/// a bucket migration, neither of which keeps old row versions.
 pub fn has_lost_follower_snapshot(replicas: &Replicas, attempt: &StatementAttempt<'_>) -> bool {
     let (Some(_), Some(shard)) = (attempt.follower, &replicas.shard) else { return false };
     let is_replaced = |pin: &SnapshotPin| !shard.store.owns_pin(&pin.gc_pin);
@@ -361,8 +361,8 @@ pub fn has_lost_follower_snapshot(replicas: &Replicas, attempt: &StatementAttemp
         || attempt.snapshot_pin.as_ref().is_some_and(is_replaced)
 }
 
-/// Returns the version of each table that the statement reads or writes, or `None` for a table
-/// that is not in the local store. A version changes when the table is truncated or redefined.
+/// Returns the version of each table that the statement reads or writes, or `None` for a table that
+/// is not in the local store. A version changes when the table is truncated or redefined.
 pub fn table_versions(replicas: &Replicas, attempt: &StatementAttempt<'_>) -> Vec<Option<u64>> {
     let store = replicas.shard.as_ref().map(|shard| &shard.store);
     let touches = &attempt.statement.prepared.access;
@@ -370,8 +370,8 @@ pub fn table_versions(replicas: &Replicas, attempt: &StatementAttempt<'_>) -> Ve
     tables.map(|table| store.and_then(|store| store.definition_epoch(*table))).collect()
 }
 
-/// Returns whether the statement reads its transaction's global snapshot. That snapshot is
-/// never refreshed, so a restart would read the same rows.
+/// Returns whether the statement reads its transaction's global snapshot. That snapshot is never
+/// refreshed, so a restart would read the same rows.
 pub fn reads_fixed_snapshot(transactions: &Transactions, attempt: &StatementAttempt<'_>) -> bool {
     attempt.transaction.is_some_and(|progress| transactions.has_pinned_snapshot(progress.id))
 }

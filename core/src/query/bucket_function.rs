@@ -8,13 +8,13 @@ use super::statement::Statement;
 use crate::env::Env;
 use crate::replicas::Replicas;
 
-/// Evaluates `bucket_id` in `statement`. `args` holds a `regclass` and then the text of each
-/// value of the key, which is converted as if it were assigned to its column. Returns NULL if
-/// the table is NULL.
+/// Evaluates `bucket_id` in `statement`. `args` holds a `regclass` and then the text of each value
+/// of the key, which is converted as if it were assigned to its column. Returns NULL if the table
+/// is NULL.
 ///
 /// # Errors
-/// `42809` if the relation is not a sharded table or has a hidden distribution key, `22023` for
-/// a wrong number of values, or a data exception if a value does not fit its column.
+/// `42809` if the relation is not a sharded table or has a hidden distribution key, `22023` for a
+/// wrong number of values, or a data exception if a value does not fit its column.
 pub fn bucket_id(
     env: &Env,
     replicas: &Replicas,

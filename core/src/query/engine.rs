@@ -513,8 +513,8 @@ impl Engine for InstanceEngine {
     }
 }
 
-/// Returns a login warning if this instance has not caught up with the ring. Only the admin
-/// socket accepts sessions in that state.
+/// Returns a login warning if this instance has not caught up with the ring. Only the admin socket
+/// accepts sessions in that state.
 pub fn greeting(replicas: &Replicas) -> Option<Notice> {
     let message = "the ring has had no leader since this instance started";
     let warning = SqlError::new(SqlState::Warning, message)

@@ -72,8 +72,8 @@ impl WriteAdmission<'_> {
     }
 }
 
-/// Returns a prepared transaction whose outcome could change the rows that the statement has
-/// read. If `has_more_slices` is set, also considers the rows that it may still read.
+/// Returns a prepared transaction whose outcome could change the rows that the statement has read.
+/// If `has_more_slices` is set, also considers the rows that it may still read.
 pub fn in_doubt_conflict(
     replicas: &Replicas,
     transactions: &Transactions,
@@ -104,8 +104,8 @@ pub fn in_doubt_conflict(
 }
 
 /// Grants `requests` to the statement's transaction, provided that it can also lock the rows of
-/// `writes`. Otherwise returns the request to wait for. An autocommit statement ends in this
-/// turn, so it only checks for conflicts.
+/// `writes`. Otherwise returns the request to wait for. An autocommit statement ends in this turn,
+/// so it only checks for conflicts.
 #[inline(always)]
 fn lock_rows(
     replicas: &Replicas,
@@ -115,7 +115,8 @@ fn lock_rows(
     writes: &[RowWrite],
 ) -> Option<LockRequest> {
     let store = &replicas.shard.as_ref()?.store;
-    // Written rows are locked when the writes are recorded. Only READ COMMITTED rechecks them before.
+    // Written rows are locked when the writes are recorded. Only READ COMMITTED rechecks them
+    // before.
     if requests.is_empty()
         && attempt.transaction.as_ref().is_none_or(|own| !own.is_read_committed)
         && !transactions.locks.has_other_holders(attempt.lock_owner)
@@ -141,8 +142,8 @@ fn lock_rows(
     blocked
 }
 
-/// Grants the selected rows in `requests` up to the one that the statement must wait for. It
-/// would otherwise get that row first, and could deadlock with others that lock in the same order.
+/// Grants the selected rows in `requests` up to the one that the statement must wait for. It would
+/// otherwise get that row first, and could deadlock with others that lock in the same order.
 fn lock_preceding_rows(
     transactions: &mut Transactions,
     attempt: &StatementAttempt<'_>,

@@ -18,9 +18,9 @@
 //! If the session's `read_preference` allows it, a query is first offered to
 //! [followers](crate::follower).
 //!
-//! A statement that must wait does so on a [`fiber`], and continues where it stopped. It runs again
-//! only after a conflict, once its [`side_effects`] have been rolled back. A large query
-//! starts [`streaming`] its rows before it ends. A [`long_text`] is planned in time slices.
+//! A statement that must wait does so on a [fiber](crate::fiber), and continues where it stopped.
+//! It runs again only after a conflict, once its [`side_effects`] have been rolled back. A large
+//! query starts [`streaming`] its rows before it ends. A [`long_text`] is planned in time slices.
 
 pub mod attempt;
 pub mod batch;

@@ -66,8 +66,8 @@ fn plan_key(
     })
 }
 
-/// Returns the error that a session gets if planning has failed with `error`. With a stale
-/// catalog, any error other than a syntax error may be spurious.
+/// Returns the error that a session gets if planning has failed with `error`. With a stale catalog,
+/// any error other than a syntax error may be spurious.
 pub fn planning_error(replicas: &Replicas, error: SqlError) -> SqlError {
     if error.state == SqlState::SyntaxError || replicas.caught_up {
         return error;

@@ -281,8 +281,7 @@ fn concurrent_change() -> SqlError {
     SqlError::new(SqlState::SerializationFailure, message)
 }
 
-/// Returns the committed version of the sequence `id`, which the session's own changes leave as
-/// is.
+/// Returns the committed version of the sequence `id`, which the session's own changes leave as is.
 fn sequence_version(
     replicas: &Replicas,
     context: &SessionContext,
@@ -301,8 +300,8 @@ fn remember_sequence(replicas: &Replicas, context: &SessionContext, id: TableId)
     }
 }
 
-/// Fails with `40001` if another transaction has altered the sequence `id` since that of
-/// `context` advanced it.
+/// Fails with `40001` if another transaction has altered the sequence `id` since that of `context`
+/// advanced it.
 pub fn check_sequence_unchanged(
     replicas: &Replicas,
     context: &SessionContext,
@@ -318,8 +317,7 @@ pub fn check_sequence_unchanged(
     }
 }
 
-/// Returns the number of values of the sequence `id` that the session `context` fetches at
-/// once.
+/// Returns the number of values of the sequence `id` that the session `context` fetches at once.
 fn cache_size(replicas: &Replicas, context: &SessionContext, id: TableId) -> usize {
     // Any other context lasts for only one statement.
     let has_session = !context.is_remote && context.values.backend_pid != 0;
@@ -363,8 +361,8 @@ fn change_own_sequence(
     }
 }
 
-/// Returns the local shard's definition of a sequence. Fails with a retryable error if the
-/// shard does not own the sequence or has a different version of it.
+/// Returns the local shard's definition of a sequence. Fails with a retryable error if the shard
+/// does not own the sequence or has a different version of it.
 pub fn local_sequence<'a>(replicas: &'a Replicas, table: &TableDef) -> SqlResult<SequenceRef<'a>> {
     replicas.check_redundancy()?;
     let shard = replicas

@@ -100,9 +100,9 @@ fn known_route(replicas: &Replicas, statement: &Statement<'_>) -> Option<Route> 
     Some(Route::One(replicas.bucket_map.owner(bucket)))
 }
 
-/// Returns whether `statement` must take a global snapshot for its `READ ONLY` or `REPEATABLE
-/// READ` transaction. A later statement may read any replica set, and by then it would be too
-/// late to take a snapshot that agrees with this statement's result.
+/// Returns whether `statement` must take a global snapshot for its `READ ONLY` or `REPEATABLE READ`
+/// transaction. A later statement may read any replica set, and by then it would be too late to
+/// take a snapshot that agrees with this statement's result.
 #[inline(always)]
 pub fn must_take_global_snapshot(replicas: &Replicas, statement: &Statement<'_>) -> bool {
     // The replica set's own log can report a second replica set before the ring does.
@@ -134,8 +134,8 @@ pub fn must_take_global_snapshot(replicas: &Replicas, statement: &Statement<'_>)
         && !is_on_one_leader()
 }
 
-/// Returns the replica set that owns the whole home in which `statement` has all its tables
-/// and sequences. Its database may also have other tables.
+/// Returns the replica set that owns the whole home in which `statement` has all its tables and
+/// sequences. Its database may also have other tables.
 pub fn home_owner_for(replicas: &Replicas, statement: &Statement<'_>) -> Option<GroupId> {
     replicas.bucket_map.sole_owner_of(home_for(replicas, statement)?)
 }
@@ -174,8 +174,8 @@ pub fn predicted_groups(
         .collect()
 }
 
-/// Returns each single bucket of `access` with the replica set from which `statement` reads it.
-/// The global tables are read where the other buckets are.
+/// Returns each single bucket of `access` with the replica set from which `statement` reads it. The
+/// global tables are read where the other buckets are.
 pub fn readers_of(
     replicas: &Replicas,
     access: &PredictedAccess,

@@ -51,8 +51,8 @@ pub fn record_local_statement(env: &mut Env, call: &Call<'_>) {
     counters.local_statements += u64::from(!reads_ring_only(call.prepared));
 }
 
-/// Counts a statement that was forwarded or distributed along `route`, and adds the routing
-/// notice to a successful `outcome` if the session has asked for it.
+/// Counts a statement that was forwarded or distributed along `route`, and adds the routing notice
+/// to a successful `outcome` if the session has asked for it.
 pub fn record_remote_statement(
     env: &mut Env,
     replicas: &Replicas,

@@ -365,8 +365,8 @@ impl Dispatcher<'_> {
     }
 }
 
-/// Returns the barrier for the reply to a local statement. Call it before any further wait,
-/// because the statement's log index can name another entry in a later term.
+/// Returns the barrier for the reply to a local statement. Call it before any further wait, because
+/// the statement's log index can name another entry in a later term.
 pub(super) fn barrier_for(
     replicas: &mut Replicas,
     query: &mut QueryState,

@@ -104,8 +104,8 @@ impl StatementAttempt<'_> {
     }
 }
 
-/// Returns whether `attempt` has released rows, and its tables still have the rows and indexes
-/// that it was planned with. A new index or constraint does not affect its snapshot.
+/// Returns whether `attempt` has released rows, and its tables still have the rows and indexes that
+/// it was planned with. A new index or constraint does not affect its snapshot.
 pub fn outlives_schema_changes(replicas: &Replicas, attempt: &StatementAttempt<'_>) -> bool {
     let (Some(shard), Some(pin)) = (&replicas.shard, &attempt.snapshot_pin) else {
         return false;

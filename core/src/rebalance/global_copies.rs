@@ -74,8 +74,8 @@ pub async fn unlist_if_dropped(instance: &InstanceHandle) -> SqlResult<()> {
     announce(instance, RingEntry::RemoveGlobalCopy { set }).await.map(drop)
 }
 
-/// Returns the copy that a statement of `transaction` should read: one that the transaction
-/// already uses, so that it gains no participant, or else the nearest one that has a quorum.
+/// Returns the copy that a statement of `transaction` should read: one that the transaction already
+/// uses, so that it gains no participant, or else the nearest one that has a quorum.
 pub fn global_copy_for(replicas: &Replicas, transaction: Option<&Transaction>) -> GroupId {
     let (copies, own) = (replicas.bucket_map.global_copies(), replicas.own_group());
     let usable = transaction.map(Transaction::usable_groups).unwrap_or_default();
@@ -101,8 +101,8 @@ pub fn needs_all_copies(replicas: &Replicas, access: &TableAccess) -> bool {
             && access.relations.reads.iter().any(is_global)
 }
 
-/// Checks that a statement with `access` can run on this replica set alone, as far as global
-/// tables are concerned. Its `transaction`, if any, must be open on this leader.
+/// Checks that a statement with `access` can run on this replica set alone, as far as global tables
+/// are concerned. Its `transaction`, if any, must be open on this leader.
 ///
 /// # Errors
 /// [`SqlError::bucket_not_owned`] if it needs all copies and there are others.

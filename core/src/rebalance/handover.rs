@@ -212,8 +212,8 @@ impl MigrationState {
     }
 }
 
-/// Returns a new attempt number, which is higher than any earlier one of this replica set
-/// because it includes the term.
+/// Returns a new attempt number, which is higher than any earlier one of this replica set because
+/// it includes the term.
 pub fn next_attempt(replicas: &mut Replicas, term: Term) -> SqlResult<u64> {
     let migration = replicas.migration_in(term)?;
     migration.attempts += 1;

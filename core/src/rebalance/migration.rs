@@ -256,8 +256,8 @@ fn gate_timeout(env: &Env) -> Duration {
     env.config.times.leader_wait_timeout / PAUSE_DIVISOR
 }
 
-/// Returns whether the governor may move rows to the replica set `to`, or for `None`, make this
-/// one drop them.
+/// Returns whether the governor may move rows to the replica set `to`, or for `None`, make this one
+/// drop them.
 fn is_rebalancing_enabled(replicas: &Replicas, to: Option<GroupId>) -> bool {
     replicas.ring.iter().any(|ring| ring.state.may_rebalance(to.unwrap_or(replicas.own_group())))
 }
@@ -379,8 +379,8 @@ fn bucket_users(replicas: &Replicas, transactions: &Transactions) -> SqlResult<V
     Ok(users)
 }
 
-/// Returns whether moving `buckets` takes rows from a database that has all of them on this
-/// replica set. Its transactions read without a global snapshot.
+/// Returns whether moving `buckets` takes rows from a database that has all of them on this replica
+/// set. Its transactions read without a global snapshot.
 fn splits_database(replicas: &Replicas, buckets: &BTreeSet<BucketId>) -> bool {
     let mut homes = replicas.ring.iter().flat_map(|ring| ring.homes().values());
     replicas.bucket_map.sole_owner().is_some()
@@ -390,8 +390,8 @@ fn splits_database(replicas: &Replicas, buckets: &BTreeSet<BucketId>) -> bool {
         })
 }
 
-/// Resumes serving the buckets after a migration has failed without giving them up. If `term`
-/// has ended, the step-down has taken care of that.
+/// Resumes serving the buckets after a migration has failed without giving them up. If `term` has
+/// ended, the step-down has taken care of that.
 fn abandon_migration(env: &mut Env, replicas: &mut Replicas, term: Term) {
     basalt_runtime::sometimes!("buckets: migration abandoned");
     env.collector.metrics.migrations.abandoned += 1;

@@ -1,8 +1,8 @@
-//! Rebalancing: the location of buckets, and their online migration between replica sets.
+//! Rebalancing: the online migration of buckets between replica sets.
 //!
 //! The governor decides which buckets move, and the source's leader performs the [`migration`]. The
-//! [`bucket_map`] is only a routing hint, because each replica set's log is authoritative for the
-//! buckets that it owns.
+//! [bucket map](crate::replicas::bucket_map) is only a routing hint, because each replica set's log
+//! is authoritative for the buckets that it owns.
 //!
 //! | module | contents |
 //! |---|---|

@@ -91,9 +91,9 @@ impl Replicas {
         Ok(RingView::of(self.ring.as_ref(), database, None)?.catalog.clone())
     }
 
-    /// Returns the cluster's format according to the local replica of the ring. New fields, messages
-    /// and SQL features may be used once this has reached their format. Code that applies a replica
-    /// set's log must use the replica set's format instead.
+    /// Returns the cluster's format according to the local replica of the ring. New fields,
+    /// messages and SQL features may be used once this has reached their format. Code that applies
+    /// a replica set's log must use the replica set's format instead.
     pub fn cluster_format(&self) -> FormatVersion {
         self.ring.as_ref().map_or(FormatVersion::BASE, |ring| ring.state.format())
     }

@@ -232,8 +232,8 @@ impl Replicas {
         self.migration_in(term)?.outbound.as_mut().ok_or_else(transaction_lost)
     }
 
-    /// Returns a stamp that is at least the current time and that of every transaction in the log of
-    /// this instance's replica set.
+    /// Returns a stamp that is at least the current time and that of every transaction in the log
+    /// of this instance's replica set.
     pub fn current_stamp(&self, env: &Env) -> Timestamp {
         self.shard.as_ref().map(|shard| shard.current_stamp(env.now)).unwrap_or_default()
     }

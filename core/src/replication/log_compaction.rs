@@ -301,9 +301,8 @@ fn evict_applied_entries(replicas: &mut Replicas) {
     }
 }
 
-/// Evicts the oldest applied entries if the snapshot interval is too long for the log to stay
-/// in memory. Half of the limit is retained, so that a follower that lags briefly needs no
-/// read.
+/// Evicts the oldest applied entries if the snapshot interval is too long for the log to stay in
+/// memory. Half of the limit is retained, so that a follower that lags briefly needs no read.
 fn evict_oldest_entries(env: &Env, replicas: &mut Replicas, memory: &MemoryState) {
     let is_long = replicas.snapshot_interval(env) > env.config.limits.log_before_snapshot;
     let retained_bytes = usize::try_from(memory.log_limit(env) / 2).unwrap_or(usize::MAX);

@@ -1,6 +1,5 @@
-//! The instance's two Raft replicas: one of the ring and one of its replica set.
+//! The persistence of the instance's two Raft [replicas](crate::replicas).
 //!
-//! [`ring_replica`] holds the cluster's metadata, and [`local_shard`] gives access to the rows.
 //! Both groups write to one WAL ([`persist`]). [`log_compaction`] decides when a [`snapshot`]
 //! replaces a prefix of a log, and [`catch_up`] serves lagging followers from the WAL.
 

@@ -22,7 +22,7 @@ pub struct ReplicationState {
     pub witnesses: BTreeMap<GroupId, Witness>,
     pub catch_up: CatchUpState,
     /// The time at which the bytes copied so far conform to the [rate limit](super::copy_rate).
-    pub copy_due_at: Mono,
+    pub(super) copy_due_at: Mono,
 }
 
 /// A leader's work for the followers that need its WAL.

@@ -41,8 +41,8 @@ impl RpcState {
     }
 }
 
-/// Returns whether hints apply to `group`. They do not if there is a local replica of the group
-/// or the ring has a leader, because either is more reliable.
+/// Returns whether hints apply to `group`. They do not if there is a local replica of the group or
+/// the ring has a leader, because either is more reliable.
 fn uses_leader_hint(replicas: &Replicas, group: GroupId) -> bool {
     replicas.group(group).is_none() && replicas.leader_of(GroupId::RING).is_none()
 }

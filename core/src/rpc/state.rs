@@ -29,9 +29,9 @@ pub struct RpcState {
     /// those in the ring.
     pub addresses: AddressBook,
     /// The last observed leader of each group, for detecting leader changes.
-    pub leaders: BTreeMap<GroupId, InstanceId>,
+    pub(super) leaders: BTreeMap<GroupId, InstanceId>,
     /// The presumed leaders of other replica sets, used while the ring has no leader to track them.
-    pub leader_hints: BTreeMap<GroupId, InstanceId>,
+    pub(super) leader_hints: BTreeMap<GroupId, InstanceId>,
     /// The term and commit index that each replica set's leader last reported, for the ids of
     /// forwarded writes.
     pub log_positions: BTreeMap<GroupId, (Term, LogIndex)>,
@@ -41,7 +41,7 @@ pub struct RpcState {
     /// The Raft messages produced in this turn, batched by recipient.
     pub(super) raft_batches: Vec<RaftBatch>,
     /// The tasks waiting for a group to have a known leader.
-    pub waiting_for_leader: Vec<(GroupId, Resolver<()>)>,
+    pub(super) waiting_for_leader: Vec<(GroupId, Resolver<()>)>,
     /// The peers whose direct link is known to be down.
     pub broken_links: BTreeSet<PeerAddr>,
     /// The time at which each disconnected peer's transactions are aborted unless it reconnects.

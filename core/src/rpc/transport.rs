@@ -3,9 +3,9 @@
 use basalt_base::{CatalogVersion, GroupId, InstanceId};
 use basalt_cluster::topology::InstanceState;
 use basalt_consensus::raft;
-use basalt_runtime::{Completion, Effect, Lane, PeerAddr};
+use basalt_runtime::{Completion, Effect, Lane, Mono, PeerAddr};
 
-use super::message::{Body, Envelope, Msg, Response, ResponseKind};
+use super::message::{Body, Envelope, Msg, Request, Response, ResponseKind};
 use super::relay_state::Interest;
 use super::state::{RaftBatch, RpcState};
 use crate::env::Env;
@@ -22,6 +22,48 @@ impl RpcState {
         let (completion, resolver) = env.spawner.completion();
         self.waiting_for_leader.push((group, resolver));
         completion
+    }
+
+    /// Wakes the tasks that wait for a group whose leader is now known.
+    #[inline]
+    pub fn wake_leader_waiters(&mut self, replicas: &Replicas) {
+        if !self.waiting_for_leader.is_empty() {
+            self.waiting_for_leader.retain(|(group, waiter)| {
+                replicas.leader_of(*group).is_none() && !waiter.is_abandoned()
+            });
+        }
+    }
+
+    /// Records that `leader` leads `group`. On a change, the requests to the deposed leader expire
+    /// at `soon`, or at `later` if they are proposals.
+    #[inline]
+    pub fn observe_leader(&mut self, group: GroupId, leader: InstanceId, soon: Mono, later: Mono) {
+        if self.leaders.insert(group, leader) != Some(leader) {
+            self.requests.leader_changed(group, leader, soon, later);
+        }
+    }
+
+    /// Expires overdue requests, and sends the boot ID requests, riders and keepalives that are
+    /// due.
+    pub fn advance(&mut self, env: &mut Env, replicas: &Replicas) {
+        let now = env.now.mono;
+        self.requests.expire(now);
+        for (to, request) in self.requests.due_boot_id_requests(now) {
+            self.send_to(env, replicas, to, Lane::Fast, Body::Request(request));
+        }
+        while let Some((to, body)) = self.riders.take_due(now) {
+            self.send(env, replicas, to, Lane::Fast, body);
+        }
+        for (caller, id) in self.inflight.due_keepalives(now) {
+            let keepalive = Response { id, kind: ResponseKind::StillRunning };
+            self.send(env, replicas, caller, Lane::Fast, Body::Response(keepalive));
+        }
+    }
+
+    /// Returns the time at which [`RpcState::advance`] must be called next.
+    #[inline]
+    pub fn next_wake(&self) -> Mono {
+        self.requests.next_wake().min(self.inflight.next_wake()).min(self.riders.next_wake())
     }
 
     /// Sends `body` to the peer at `to`, with the riders that are waiting for that peer.
@@ -154,6 +196,30 @@ impl RpcState {
         self.raft_batches = batches;
     }
 
+    /// Returns whether `request` is to be executed, and if so completes it from its template. A
+    /// duplicate is ignored. A request for an earlier process, or with an unknown template, gets a
+    /// response that makes the sender repeat it.
+    #[inline]
+    pub fn admit_request(
+        &mut self,
+        env: &mut Env,
+        replicas: &Replicas,
+        from: &PeerAddr,
+        request: &mut Request,
+    ) -> bool {
+        let kind = if request.boot != Some(self.request_dedup.boot) {
+            ResponseKind::WrongBootId(self.request_dedup.boot)
+        } else if !self.received_templates.complete(from, &mut request.kind) {
+            // The sender repeats the request under the same ID, so it must not count as seen.
+            ResponseKind::UnknownHandle
+        } else {
+            return self.request_dedup.is_new(from, request.id);
+        };
+        let response = Body::Response(Response { id: request.id, kind });
+        self.send(env, replicas, from.clone(), Lane::Fast, response);
+        false
+    }
+
     /// Completes, extends or repeats the request that a response from `from` belongs to.
     pub fn on_response(
         &mut self,
@@ -186,6 +252,12 @@ impl RpcState {
             }
             kind => self.requests.complete(id, sender, kind),
         }
+    }
+
+    /// Records that the direct link to `peer` works, so its transactions are not aborted.
+    pub fn on_link_up(&mut self, peer: &PeerAddr) {
+        self.broken_links.remove(peer);
+        self.reconnect_deadlines.remove(peer);
     }
 
     /// Shortens the deadlines of the requests to `peer`, and reports it to Raft as unreachable.

@@ -105,8 +105,8 @@ impl SecurityState {
 
 /// Returns the secret from which mock SCRAM salts for nonexistent users are derived.
 ///
-/// A cluster without a secret falls back to its UUID, in which case anyone who knows the UUID
-/// can enumerate the users.
+/// A cluster without a secret falls back to its UUID, in which case anyone who knows the UUID can
+/// enumerate the users.
 pub fn salt_secret(env: &Env, replicas: &Replicas) -> [u8; 32] {
     let known = replicas.ring.as_ref().and_then(|ring| ring.state.secret.as_ref());
     let from_uuid = || {
@@ -119,8 +119,8 @@ pub fn salt_secret(env: &Env, replicas: &Replicas) -> [u8; 32] {
     known.map_or_else(from_uuid, |secret| secret.0)
 }
 
-/// Returns the verifier of `user`. If the role has no valid password or does not exist, returns
-/// one that accepts nothing, so that a client cannot tell the difference.
+/// Returns the verifier of `user`. If the role has no valid password or does not exist, returns one
+/// that accepts nothing, so that a client cannot tell the difference.
 pub fn verifier_of(env: &Env, replicas: &Replicas, user: &str) -> Verifier {
     let now = env.now.wall.since_2000();
     let found = replicas.ring.as_ref().and_then(|ring| credentials(&ring.state.catalog, user, now));
@@ -128,8 +128,8 @@ pub fn verifier_of(env: &Env, replicas: &Replicas, user: &str) -> Verifier {
     verifier.unwrap_or_else(|| Verifier::mock(user, &salt_secret(env, replicas)))
 }
 
-/// Returns the key under which the failures of `user` are counted. It depends on the password,
-/// so setting a new one ends the role's lockouts on all instances.
+/// Returns the key under which the failures of `user` are counted. It depends on the password, so
+/// setting a new one ends the role's lockouts on all instances.
 fn account(env: &Env, replicas: &Replicas, user: &str) -> Fingerprint {
     verifier_of(env, replicas, user).fingerprint(user)
 }

@@ -124,8 +124,8 @@ pub fn lock_requests(rows: &[RowLocator], mode: RowLock) -> Vec<LockRequest> {
     keys.map(|key| LockRequest::new(key, mode)).collect()
 }
 
-/// Redirects the writes of the transaction `id` to the private storage of the tables that it
-/// has truncated or rewritten.
+/// Redirects the writes of the transaction `id` to the private storage of the tables that it has
+/// truncated or rewritten.
 fn redirect_to_draft_storage(
     transactions: &Transactions,
     id: TransactionId,
@@ -138,8 +138,8 @@ fn redirect_to_draft_storage(
     }
 }
 
-/// Returns whether the row of `write` was encoded with the definition under which the
-/// transaction `id` uses its table on this leader. The coordinator's catalog may be stale.
+/// Returns whether the row of `write` was encoded with the definition under which the transaction
+/// `id` uses its table on this leader. The coordinator's catalog may be stale.
 fn has_current_version(
     replicas: &Replicas,
     transactions: &Transactions,

@@ -152,8 +152,8 @@ pub fn read_definitions(
 }
 
 /// Checks before a commit that the definitions that `transaction` has used are unchanged. Returns
-/// the catalog version in which they hold, or `None` if the commit does not depend on any,
-/// because the transaction has only read or runs at READ COMMITTED.
+/// the catalog version in which they hold, or `None` if the commit does not depend on any, because
+/// the transaction has only read or runs at READ COMMITTED.
 ///
 /// # Errors
 /// `40001` if one has changed.
@@ -171,8 +171,8 @@ pub fn validate_definitions(
     if reads.validate(&current) { Ok(Some(current.version)) } else { Err(concurrent_change()) }
 }
 
-/// Checks that `prepared` still means the same, if it is a serializable autocommit statement.
-/// The definitions of other statements are checked through their transaction.
+/// Checks that `prepared` still means the same, if it is a serializable autocommit statement. The
+/// definitions of other statements are checked through their transaction.
 ///
 /// # Errors
 /// [`SqlError::table_changed`] if the statement must be planned again.

@@ -135,8 +135,8 @@ fn response_for(outcome: WriteOutcome<'_>, term: Term, committed: LogIndex) -> R
     }
 }
 
-/// Returns the response that rejects the write `id` if it names another term than this leader's
-/// or a log position that is too old.
+/// Returns the response that rejects the write `id` if it names another term than this leader's or
+/// a log position that is too old.
 pub fn reject_outdated_write(replicas: &Replicas, id: WriteId) -> Option<ResponseKind> {
     let group = &replicas.shard.as_ref()?.group;
     let (term, committed) = (group.term(), group.committed());

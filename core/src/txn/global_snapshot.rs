@@ -405,8 +405,8 @@ struct InDoubt {
     awaited: Vec<TransactionId>,
 }
 
-/// Lists the prepared transactions for a snapshot of `coverage`, which is strict unless it has
-/// a `stamp`.
+/// Lists the prepared transactions for a snapshot of `coverage`, which is strict unless it has a
+/// `stamp`.
 ///
 /// # Errors
 /// `57P03` if the outcome of one that writes to the tables of a strict snapshot depends on an

@@ -4,7 +4,7 @@
 //! | role | modules |
 //! |---|---|
 //! | the session's instance | [`commit`], [`coordinator`], [`one_round`], [`global_snapshot`], [`shared_snapshot`], [`exported_snapshot`], [`deferred_fk`], [`definitions`] |
-//! | a replica set's leader | [`participant`], [`open_transactions`], [`remote_read`], [`apply`], [`large_commit`] |
+//! | a replica set's leader | [`participant`], [`open_transactions`], [`remote_read`], [`apply`], [`local_commit`], [`large_commit`] |
 //! | waiting | [`write_admission`], [`table_admission`], `freeze`, [`lock_wait`], [`deadlocks`] |
 //! | recovery | [`in_doubt`], [`forwarded_write`] |
 //!

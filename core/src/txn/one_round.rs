@@ -196,8 +196,8 @@ pub fn final_vote(replicas: &Replicas, id: TransactionId) -> Option<&FinalVote> 
     }
 }
 
-/// Returns whether the transaction `id` has read or locked rows on this leader other than those
-/// of `writes`. Its prepare entry protects only the written rows from a leader change.
+/// Returns whether the transaction `id` has read or locked rows on this leader other than those of
+/// `writes`. Its prepare entry protects only the written rows from a leader change.
 pub fn depends_on_other_rows(
     transactions: &Transactions,
     id: TransactionId,

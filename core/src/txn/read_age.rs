@@ -14,8 +14,8 @@ pub fn position_report(replicas: &Replicas) -> Option<ReadReport> {
     Some(ReadReport { position: leader_position(replicas)?, unchanged_since: None })
 }
 
-/// Returns the report on `reads`, which a request with `progress` has made at the snapshot
-/// `at`, or `None` on a follower.
+/// Returns the report on `reads`, which a request with `progress` has made at the snapshot `at`, or
+/// `None` on a follower.
 pub fn read_report(
     replicas: &Replicas,
     progress: TransactionProgress,
@@ -36,12 +36,12 @@ pub fn read_report(
     Some(ReadReport { unchanged_since, ..position_report(replicas)? })
 }
 
-/// Makes followers wait for the uncommitted writes that `transaction` may have read on this
-/// leader. Call it before any instant at which its reads on another replica set are current.
+/// Makes followers wait for the uncommitted writes that `transaction` may have read on this leader.
+/// Call it before any instant at which its reads on another replica set are current.
 ///
 /// A local statement does not wait for the writes that it has read to commit. The transaction
-/// orders them before the later writes to the rows that it reads elsewhere, so a reader that
-/// sees those must not miss them.
+/// orders them before the later writes to the rows that it reads elsewhere, so a reader that sees
+/// those must not miss them.
 pub fn publish_local_reads(replicas: &mut Replicas, transaction: &Transaction) {
     if transaction.has_participant(replicas.own_group())
         && let Some(shard) = &mut replicas.shard

@@ -219,8 +219,8 @@ impl State {
     }
 }
 
-/// Removes from `rows`, which are encoded rows of `table`, the ones that the transaction `id`
-/// could not lock in `mode`. This spares the coordinator a failed lock request.
+/// Removes from `rows`, which are encoded rows of `table`, the ones that the transaction `id` could
+/// not lock in `mode`. This spares the coordinator a failed lock request.
 fn remove_locked_rows(
     replicas: &Replicas,
     transactions: &Transactions,

@@ -215,8 +215,8 @@ impl WriteAdmission<'_> {
     }
 }
 
-/// Returns whether a large prepared transaction is in doubt and its primary is being queried.
-/// Its tables may then stay locked for a long time.
+/// Returns whether a large prepared transaction is in doubt and its primary is being queried. Its
+/// tables may then stay locked for a long time.
 pub fn has_large_in_doubt(replicas: &Replicas) -> bool {
     let prepared = replicas.shard.iter().flat_map(|shard| shard.ledger.prepared());
     let mut large = prepared.filter(|(_, prepared)| !prepared.intents.is_empty());

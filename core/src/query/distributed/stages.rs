@@ -33,8 +33,8 @@ use crate::rpc::streams::{BATCH_BYTES_MAX, Lifetime};
 use crate::txn::fragment_message::{FragmentInput, FragmentRequest, FragmentResponse};
 use crate::wait;
 
-/// Returns `prepared` with the motions that it needs in this cluster, or `None` if it needs
-/// none. `pages_result` is as in [`ClusterLayout`].
+/// Returns `prepared` with the motions that it needs in this cluster, or `None` if it needs none.
+/// `pages_result` is as in [`ClusterLayout`].
 pub fn distribute(
     replicas: &Replicas,
     prepared: &Prepared,
