@@ -908,6 +908,31 @@ fn read_waits_for_a_presumed_abort_to_commit() {
     assert!(world.received(0, A, "n100"), "{:?}", world.response(0, A));
 }
 
+#[test]
+fn participant_other_than_the_primary_refuses_to_decide() {
+    let mut world = replica_sets(2);
+    let shared = world.nodes[0].instance.as_ref().unwrap().state.clone();
+    let (transaction, spawner) = {
+        let state = &mut *shared.borrow_mut();
+        let id = state.transactions.next_id(state.env.instance_id());
+        let shard = state.replicas.shard.as_mut().unwrap();
+        shard.prepare(state.env.now, id, GroupId(2), None, Vec::new(), Default::default()).unwrap();
+        (id, state.env.spawner.clone())
+    };
+    let request =
+        ShardRequest::Decide { transaction, others: Vec::new(), clock: Default::default() };
+    let answer = Rc::new(RefCell::new(None::<RpcOutcome>));
+    let received = answer.clone();
+    spawner.spawn(async move {
+        let deadline = shared.borrow().env.leader_wait_deadline();
+        let outcome = crate::rpc::client::call_shard(&shared, GroupId(1), request, deadline).await;
+        *received.borrow_mut() = Some(outcome);
+    });
+    world.run(Duration::from_millis(100));
+    assert!(matches!(answer.take(), Some(RpcOutcome::Response(ResponseKind::Failed(_)))));
+    assert!(world.state(0, |state| state.replicas.has_prepared(transaction)));
+}
+
 /// A bucket moves from the second replica set to the third, to the first, and back to the second.
 #[test]
 fn late_duplicate_of_a_handover_does_not_change_the_bucket_map() {

@@ -246,11 +246,29 @@ impl<'a> LargeCommit<'a> {
             write_admission::pause(self.instance).await;
             self.next_turn().await?;
         }
-        end(&mut self.instance.borrow_mut())
+        let state = &mut *self.instance.borrow_mut();
+        self.assert_holds_locks(&state.replicas);
+        end(state)
+    }
+
+    /// Asserts that this commit may append to the log. Its reads were validated only once, so that
+    /// requires the term and the table locks under which they were.
+    fn assert_holds_locks(&self, replicas: &Replicas) {
+        assert_eq!(
+            replicas.leading_term().ok(),
+            Some(self.term),
+            "a large commit outlived its term"
+        );
+        let lock = replicas.current_leader_state().map(|leader| &leader.large_commit_lock);
+        assert!(
+            lock.is_some_and(|lock| lock.is_held_by(&self.tables)),
+            "a large commit has lost its table locks"
+        );
     }
 
     fn append(&self, writes: &[RowWrite]) -> Result<Completion<EntryOutcome>, LargeCommitError> {
         let state = &mut *self.instance.borrow_mut();
+        self.assert_holds_locks(&state.replicas);
         let now = state.env.now;
         let shard = state.replicas.shard.as_mut().ok_or(LargeCommitError::LeadershipLost)?;
         let index =
@@ -323,6 +341,7 @@ impl<'a> LargeCommit<'a> {
         writes: Vec<RowWrite>,
     ) -> Result<Option<Completion<EntryOutcome>>, LargeCommitError> {
         let state = &mut *self.instance.borrow_mut();
+        self.assert_holds_locks(&state.replicas);
         let (now, spawner, id) = (state.env.now, state.env.spawner.clone(), progress.id);
         let (transactions, shard) =
             state.transactions_and_shard().map_err(LargeCommitError::Failed)?;
@@ -415,8 +434,8 @@ pub async fn lock_and_collect_writes<'a>(
     Ok((commit, writes))
 }
 
-/// Appends the entry that commits the intents in the store, and returns its index. `receipt` is
-/// set if another instance forwarded the writes.
+/// Appends the entry that commits the intents in the store, and returns its index. `receipt` is set
+/// if another instance forwarded the writes.
 pub fn commit_intents(
     env: &Env,
     replicas: &mut Replicas,
@@ -430,8 +449,8 @@ pub fn commit_intents(
     appended.map_err(|_| LargeCommitError::LeadershipLost)
 }
 
-/// Appends the entry that prepares the intents in the store as the writes of the transaction
-/// `id`, whose outcome `primary` decides. Returns its index.
+/// Appends the entry that prepares the intents in the store as the writes of the transaction `id`,
+/// whose outcome `primary` decides. Returns its index.
 pub fn prepare_intents(
     env: &Env,
     replicas: &mut Replicas,
@@ -442,8 +461,8 @@ pub fn prepare_intents(
     shard.prepare_intents(env.now, id, primary).map_err(|_| LargeCommitError::LeadershipLost)
 }
 
-/// Aborts, as part of housekeeping, the write intents of a large commit that was abandoned
-/// before its decision.
+/// Aborts, as part of housekeeping, the write intents of a large commit that was abandoned before
+/// its decision.
 pub fn abort_orphaned_intents(env: &Env, replicas: &mut Replicas) {
     let now = env.now;
     let is_unlocked = !replicas.has_large_commit();

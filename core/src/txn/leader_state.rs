@@ -136,9 +136,14 @@ impl LockedTables {
         self.0.upgrade().is_none_or(|locked| Rc::ptr_eq(&locked, tables))
     }
 
+    /// Returns whether the owner of `tables` holds the lock.
+    pub fn is_held_by(&self, tables: &Rc<BTreeSet<TableId>>) -> bool {
+        self.0.upgrade().is_some_and(|locked| Rc::ptr_eq(&locked, tables))
+    }
+
     /// Releases the lock if it is held by the owner of `tables`, and returns whether it was.
     pub fn release(&mut self, tables: &Rc<BTreeSet<TableId>>) -> bool {
-        let is_owner = self.0.upgrade().is_some_and(|locked| Rc::ptr_eq(&locked, tables));
+        let is_owner = self.is_held_by(tables);
         if is_owner {
             self.0 = Weak::new();
         }

@@ -398,8 +398,8 @@ async fn resolve_outcome(instance: &InstanceHandle, id: TransactionId) -> Respon
     }
 }
 
-/// Returns the stamp with which this primary participant has committed the transaction `id`, or
-/// an error if it has not.
+/// Returns the stamp with which this primary participant has committed the transaction `id`, or an
+/// error if it has not.
 fn report_decision(replicas: &Replicas, id: TransactionId) -> ResponseKind {
     match replicas.shard.as_ref().and_then(|shard| shard.ledger.transaction(id)) {
         Some(TwoPhaseRecord::Committed { stamp, .. }) => ResponseKind::Stamp(*stamp),
@@ -537,29 +537,47 @@ impl State {
             .as_mut()
             .filter(|shard| shard.may_serve(now))
             .ok_or_else(transaction_lost)?;
-        let late = match (&outcome, shard.ledger.transaction(id)) {
-            (PreparedOutcome::Commit { stamp, .. }, Some(TwoPhaseRecord::Prepared(prepared))) => {
-                Some((prepared.clone(), *stamp))
+        let Some(TwoPhaseRecord::Prepared(prepared)) = shard.ledger.transaction(id) else {
+            panic!("transaction {id:?} ends without being prepared");
+        };
+        let is_primary = prepared.primary == shard.group.id();
+        let (late, keeps_decision) = match &outcome {
+            PreparedOutcome::Abort => (None, false),
+            PreparedOutcome::Decide { .. } => {
+                assert!(is_primary, "transaction {id:?} is decided by another replica set");
+                (None, true)
             }
-            _ => None,
+            PreparedOutcome::Commit { stamp, others } => {
+                (Some((prepared.clone(), *stamp)), is_primary || !others.is_empty())
+            }
         };
         let index = shard.end_prepared(now, id, outcome).map_err(|_| transaction_lost())?;
         if let Some((prepared, stamp)) = late {
             self.transactions.note_commit(&prepared, stamp, shard.clock.last());
         }
-        let is_decision = self.replicas.has_committed(id);
+        // Without a record the transaction is presumed to have aborted, so a commit must keep one
+        // for as long as another participant may ask.
+        let record = shard.ledger.transaction(id);
+        let is_committed = record.map(|record| matches!(record, TwoPhaseRecord::Committed { .. }));
+        assert_eq!(
+            is_committed,
+            keeps_decision.then_some(true),
+            "the record of {id:?} after its end"
+        );
         self.transactions.close(id);
-        if let Some(leader) = self.replicas.current_leader_state_mut() {
-            if is_decision {
-                leader.two_phase.decisions.enqueue(now.mono, id);
-            }
-            for (_, pending) in leader.two_phase.waiting.extract_if(.., |(of, _)| *of == id) {
-                pending.resolve(());
-            }
+        let leader = self.replicas.current_leader_state_mut();
+        let two_phase = &mut leader.expect("a serving leader has the state of its term").two_phase;
+        if keeps_decision {
+            two_phase.decisions.enqueue(now.mono, id);
+        }
+        for (_, pending) in two_phase.waiting.extract_if(.., |(of, _)| *of == id) {
+            pending.resolve(());
         }
         Ok(Some(index))
     }
 
+    /// Commits the prepared transaction `id` as its primary participant, with a stamp after
+    /// `clock`. Returns the log index to wait for.
     fn decide_prepared(
         &mut self,
         id: TransactionId,
@@ -568,6 +586,9 @@ impl State {
     ) -> SqlResult<Option<LogIndex>> {
         let shard = self.replicas.shard.as_ref().ok_or_else(transaction_lost)?;
         match shard.ledger.transaction(id) {
+            Some(TwoPhaseRecord::Prepared(prepared)) if prepared.primary != shard.group.id() => {
+                Err(SqlError::internal("only the primary participant can decide a transaction"))
+            }
             Some(TwoPhaseRecord::Prepared(_)) => {
                 self.end_transaction(id, PreparedOutcome::Decide { clock, others })
             }
