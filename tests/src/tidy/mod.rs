@@ -1,15 +1,18 @@
 //! Source checks for rules that the compiler cannot enforce.
 //!
 //! - `core` is deterministic: it uses no clock, thread, file, socket or hash table.
-//! - The modules of the crates around `core` form layers. Cargo enforces the layers of `core`.
+//! - The modules of the instance and of the crates around it form layers, with listed exceptions.
+//!   Cargo enforces the layers between the crates of `core`.
+//! - The instance's `State` has a bounded number of [`methods`].
 //! - No new dependency [`cycles`] appear between the modules of `core`.
 //! - [`docstrings`] do not start in the middle of a sentence.
 
 mod cycles;
 mod docstrings;
+mod methods;
 mod paths;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -21,11 +24,119 @@ struct LayeredCrate {
     sources: &'static str,
     /// The top-level modules, lowest first.
     layers: &'static [&'static str],
-    /// The permitted upward dependencies, as (lower, higher) pairs.
+    /// The permitted upward dependencies, as (lower, higher) pairs. Every cycle between the
+    /// modules contains one of them. Entries may be removed but not added.
     exceptions: &'static [(&'static str, &'static str)],
 }
 
-const LAYERED_CRATES: [LayeredCrate; 4] = [
+const LAYERED_CRATES: [LayeredCrate; 5] = [
+    LayeredCrate {
+        sources: "core/src",
+        layers: &[
+            "errors",
+            "config",
+            "phase",
+            "timers",
+            "scheduler",
+            "term_scoped",
+            "atomic_file",
+            "identity",
+            "housekeeping",
+            "metrics",
+            "env",
+            "replicas",
+            "read_only",
+            "state",
+            "wait",
+            "fiber",
+            "outbound",
+            "disk_space",
+            "clients",
+            "security",
+            "rpc",
+            "memory",
+            "notify",
+            "replication",
+            "cold",
+            "rebalance",
+            "analyze",
+            "membership",
+            "quorum_loss",
+            "governor",
+            "monitor",
+            "advisory",
+            "txn",
+            "query",
+            "follower",
+            "routine",
+            "ddl",
+            "verify",
+            "feed",
+            "plugin",
+            "logical",
+            "dispatch",
+            "turn",
+            "instance",
+            "replay",
+        ],
+        exceptions: &[
+            // `State` contains the state of each subsystem, whose tasks borrow `State`.
+            ("state", "advisory"),
+            ("state", "analyze"),
+            ("state", "clients"),
+            ("state", "cold"),
+            ("state", "ddl"),
+            ("state", "disk_space"),
+            ("state", "feed"),
+            ("state", "follower"),
+            ("state", "governor"),
+            ("state", "logical"),
+            ("state", "membership"),
+            ("state", "memory"),
+            ("state", "monitor"),
+            ("state", "notify"),
+            ("state", "plugin"),
+            ("state", "query"),
+            ("state", "replication"),
+            ("state", "rpc"),
+            ("state", "security"),
+            ("state", "verify"),
+            // `Msg` contains the messages of each subsystem, and every effect can carry a `Msg`.
+            ("metrics", "rpc"),
+            ("env", "rpc"),
+            ("wait", "rpc"),
+            ("rpc", "advisory"),
+            ("rpc", "cold"),
+            ("rpc", "ddl"),
+            ("rpc", "feed"),
+            ("rpc", "follower"),
+            ("rpc", "membership"),
+            ("rpc", "plugin"),
+            ("rpc", "quorum_loss"),
+            ("rpc", "txn"),
+            ("rpc", "verify"),
+            ("txn", "ddl"),
+            // These modules use each other's code.
+            ("replicas", "rebalance"),
+            ("replicas", "txn"),
+            ("clients", "monitor"),
+            ("clients", "query"),
+            ("replication", "cold"),
+            ("rebalance", "txn"),
+            ("membership", "feed"),
+            ("monitor", "instance"),
+            ("txn", "feed"),
+            ("txn", "follower"),
+            ("txn", "query"),
+            ("query", "ddl"),
+            ("query", "feed"),
+            ("query", "follower"),
+            ("query", "logical"),
+            ("routine", "ddl"),
+            ("routine", "logical"),
+            ("routine", "plugin"),
+        ],
+    },
     LayeredCrate {
         sources: "net/src",
         layers: &[
@@ -154,6 +265,10 @@ const LAYERED_CRATES: [LayeredCrate; 4] = [
         exceptions: &[],
     },
 ];
+
+/// The maximum number of methods of the instance's `State`. A method that uses a single subsystem
+/// belongs to that subsystem's own state.
+const STATE_METHODS_MAX: usize = 200;
 
 /// The folders of the library crates of `core` whose modules form dependency cycles. Entries may
 /// be removed but not added.
@@ -395,6 +510,30 @@ mod tests {
         }
     }
 
+    /// Checks that an exception is removed together with the last dependency that needs it.
+    #[test]
+    fn exceptions_to_the_layers_are_in_use() {
+        for layered in &LAYERED_CRATES {
+            let strict = LayeredCrate { exceptions: &[], ..*layered };
+            let mut found = BTreeSet::new();
+            for (name, text) in read_sources(layered.sources) {
+                let violations = layer_violations(&strict, &name, &text);
+                found.extend(violations.into_iter().map(|violation| violation.message));
+            }
+            for (lower, higher) in layered.exceptions {
+                let is_used = found.contains(&format!("{lower} uses {higher}, a higher layer"));
+                assert!(is_used, "{}: {lower} no longer uses {higher}", layered.sources);
+            }
+        }
+    }
+
+    #[test]
+    fn state_has_a_bounded_number_of_methods() {
+        let files = read_sources("core/src");
+        let count: usize = files.values().map(|text| methods::count(text, "State").unwrap()).sum();
+        assert!((1..=STATE_METHODS_MAX).contains(&count), "State has {count} methods");
+    }
+
     #[test]
     fn layers_match_the_top_level_modules() {
         for layered in &LAYERED_CRATES {
@@ -413,7 +552,7 @@ mod tests {
     fn docstrings_of_functions_and_types_have_a_subject() {
         let layered = LAYERED_CRATES.iter().map(|layered| layered.sources.to_owned());
         let mut found = Vec::new();
-        for sources in core_sources().chain(layered) {
+        for sources in core_sources().chain(layered).collect::<BTreeSet<_>>() {
             for (name, text) in read_sources(&sources) {
                 let lines = docstrings::fragments(&text).unwrap();
                 found.extend(lines.iter().map(|line| format!("{sources}/{name}:{line}")));
@@ -434,8 +573,8 @@ mod tests {
         assert_eq!(found.keys().collect::<Vec<_>>(), FOLDERS_WITH_CYCLES, "{found:#?}");
     }
 
-    /// Checks that the files of the instance crate have no dependency cycles. The rule applies per
-    /// file, because the subsystem folders depend on each other through `State`.
+    /// Checks that the files of the instance crate have no dependency cycles. That also holds
+    /// between the folders that the exceptions to its layers allow to depend on each other.
     #[test]
     fn files_of_the_instance_have_no_cycles() {
         assert_eq!(cycles::file_cycles(&read_sources("core/src")), [""; 0]);
