@@ -1,5 +1,6 @@
 //! `ALTER TYPE` on the attributes of a composite type.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, wire_enum, wire_struct};
@@ -70,7 +71,7 @@ impl Resolver<'_> {
                     def.fields[at] = self.checked_attribute(new)?;
                     field_domains.remove(&def.field_ids[at]);
                     if let Some(domain) = &new.domain {
-                        self.check_not_stored(&def.name, |row| row.oid == def.oid)?;
+                        self.check_not_stored(&def.name, &BTreeSet::from([def.oid]))?;
                         field_domains.insert(def.field_ids[at], domain.type_oid());
                     }
                 }
@@ -107,17 +108,12 @@ impl Resolver<'_> {
     }
 
     /// Refuses (0A000) to alter the type `name` if a table stores, at any depth, values of a
-    /// composite type that `is_affected` accepts. As in PostgreSQL, those are not checked again.
-    pub(super) fn check_not_stored(
-        &self,
-        name: &str,
-        is_affected: impl Fn(&CompositeDef) -> bool,
-    ) -> SqlResult<()> {
-        let is_wanted = |ty| match ty {
-            SqlType::Composite(row) | SqlType::CompositeArray(row) => is_affected(row.def()),
-            _ => false,
-        };
-        for table in self.catalog.tables.iter().filter(|table| table.has_rows()) {
+    /// composite type whose OID is in `row_types`. As in PostgreSQL, they are not checked again.
+    pub(super) fn check_not_stored(&self, name: &str, row_types: &BTreeSet<u32>) -> SqlResult<()> {
+        let is_wanted =
+            |ty: SqlType| ty.definition_oid().is_some_and(|oid| row_types.contains(&oid));
+        let users = self.catalog.tables.referrers(row_types.iter().copied());
+        for table in users.filter(|table| table.has_rows()) {
             let mut columns = table.columns.iter().filter(|column| !column.hidden);
             if let Some(column) = columns.find(|column| column.ty.contains(&is_wanted)) {
                 let user = format!("column \"{}.{}\"", table.name, column.name);

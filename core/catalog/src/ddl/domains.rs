@@ -2,6 +2,7 @@
 //!
 //! When a domain becomes stricter, the rows of every table that uses it are checked.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use basalt_base::{ConstraintId, SqlError, SqlResult, SqlState, TableId};
@@ -23,6 +24,20 @@ impl Catalog {
             None => self.types.domain(*self.types.by_oid(row.oid)?.field_domains.get(&id)?),
         }
     }
+
+    /// Returns the OIDs of the composite types and relations that have a field of the domain `oid`,
+    /// or of an array of it.
+    fn row_types_with_domain(&self, oid: u32) -> BTreeSet<u32> {
+        let relations = self.tables.referrers([oid]).filter(|table| {
+            let visible = table.columns.iter().filter(|column| !column.hidden);
+            visible.filter_map(|column| column.domain.as_ref()).any(|domain| domain.oid == oid)
+        });
+        let composites = self.types.iter().filter(|def| {
+            let mut domains = def.field_domains.values().filter_map(|id| self.types.domain(*id));
+            domains.any(|domain| domain.oid == oid)
+        });
+        relations.map(|table| table.id.0).chain(composites.map(|def| def.oid())).collect()
+    }
 }
 
 impl Resolver<'_> {
@@ -37,11 +52,7 @@ impl Resolver<'_> {
         };
         let is_stricter = self.change_domain(Arc::make_mut(domain), alteration)?;
         if is_stricter {
-            self.check_not_stored(def.name(), |row| {
-                let mut domains =
-                    row.field_ids.iter().filter_map(|id| self.catalog.field_domain(row, *id));
-                domains.any(|domain| domain.oid == def.oid())
-            })?;
+            self.check_not_stored(def.name(), &self.catalog.row_types_with_domain(def.oid()))?;
         }
         let tables = self
             .catalog
