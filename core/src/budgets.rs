@@ -11,18 +11,16 @@ use basalt_exec::Budget;
 use basalt_session::settings::parse_memory_limit;
 use basalt_session::{PlanMemory, SessionContext};
 
-use crate::state::State;
-
 /// The number of calls of [`Budgets::refresh`] between two searches for unused budgets.
 const REFRESHES_PER_SWEEP: u32 = 1_000;
 
 /// The session to which another instance charges the memory of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChargedSession {
-    pid: u32,
-    user: UserId,
+    pub pid: u32,
+    pub user: UserId,
     /// The name of the role whose limit applies.
-    session_user: String,
+    pub session_user: String,
 }
 
 wire_struct!(ChargedSession { pid, user, session_user });
@@ -31,20 +29,6 @@ impl ChargedSession {
     pub fn of(SessionContext { user, values, .. }: &SessionContext) -> ChargedSession {
         let session_user = values.session_user.to_string();
         ChargedSession { pid: values.backend_pid.cast_unsigned(), user: *user, session_user }
-    }
-}
-
-impl State {
-    /// Returns the budget of `session`, wherever its client is connected.
-    pub fn budget_of(&self, session: &ChargedSession) -> Rc<Budget> {
-        let ChargedSession { pid, user, session_user } = session;
-        match (self.clients.session(*pid).and_then(|local| local.budget()), &self.ring) {
-            (Some(budget), _) => budget,
-            (None, Some(ring)) => {
-                self.budgets.guest(&ring.state.catalog, pid.cast_signed(), *user, session_user)
-            }
-            (None, None) => self.budgets.instance.clone(),
-        }
     }
 }
 

@@ -35,7 +35,7 @@ use basalt_shard::ShardReplica;
 
 use super::state::{InstanceHandle, State};
 use super::wait;
-use crate::budgets::Budgets;
+use crate::budgets::{Budgets, ChargedSession};
 use crate::query::shared_resources::MemorySample;
 
 /// The memory, in bytes, that running statements may always use together, even when the instance is
@@ -77,6 +77,18 @@ pub fn planning_bytes(sql: &str) -> usize {
 }
 
 impl State {
+    /// Returns the budget of `session`, wherever its client is connected.
+    pub fn budget_of(&self, session: &ChargedSession) -> Rc<Budget> {
+        let ChargedSession { pid, user, session_user } = session;
+        match (self.clients.session(*pid).and_then(|local| local.budget()), &self.ring) {
+            (Some(budget), _) => budget,
+            (None, Some(ring)) => {
+                self.budgets.guest(&ring.state.catalog, pid.cast_signed(), *user, session_user)
+            }
+            (None, None) => self.budgets.instance.clone(),
+        }
+    }
+
     /// Returns the accounted memory of rows, logs and sessions, in bytes. Uncommitted writes
     /// count twice, because they are also buffered for the disk and the followers.
     pub fn counted_bytes(&self) -> u64 {

@@ -9,7 +9,6 @@ use basalt_base::{GroupId, TableId};
 use basalt_catalog::statistics::TableSample;
 use basalt_types::schema::TableDef;
 
-use super::refresh::PEER_TIMEOUT;
 use super::sample::{SampleScope, sample_table};
 use crate::rpc::client::call_leader;
 use crate::rpc::message::{RequestKind, ResponseKind};
@@ -17,6 +16,8 @@ use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 
+/// The time for which `ANALYZE` waits for other instances. A slower one finishes by itself.
+pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time for which a replica set may scan its rows, which can be on disk.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(30);
 

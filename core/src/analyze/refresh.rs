@@ -11,7 +11,7 @@ use basalt_plan::selectivity::SMALL_TABLE_ROWS;
 use basalt_session::{Interrupt, Notice, SessionContext};
 use basalt_types::schema::{TableDef, TableRef};
 
-use super::collect::count_keys;
+use super::collect::{PEER_TIMEOUT, count_keys};
 use super::sample::analyze_table;
 use super::state::{SampleOrigin, StoredRelation};
 use crate::rpc::broadcast;
@@ -24,8 +24,6 @@ use crate::wait;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The time after which an instance asks again for new statistics that have not arrived.
 const ASK_INTERVAL: Duration = Duration::from_secs(10);
-/// The time for which `ANALYZE` waits for other instances. A slower one finishes by itself.
-pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of columns whose statistics are sent to other instances. Each has at most about 13
 /// kB.
 const PUBLISHED_COLUMNS_MAX: usize = 128;

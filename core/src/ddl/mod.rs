@@ -21,12 +21,13 @@
 //! |---|---|
 //! | the session's instance | [`statement`], [`owners`], [`backfill`], [`sequences`], [`commit`] |
 //! | | [`databases`], [`deferred_keys`], [`published_writes`], [`validation`] |
-//! | | [`concurrent_index`], `index_fill`, `yielding_lock` |
+//! | | [`command`], [`concurrent_index`], `index_fill`, `yielding_lock` |
 //! | a replica set's leader | [`participant`], [`schema_sync`] |
 //! | the ring leader | [`decision`] |
 //! | shared | [`message`], [`propose`], [`ring_view`], [`roles_and_parameters`] |
 
 pub mod backfill;
+pub mod command;
 pub mod commit;
 pub mod concurrent_index;
 pub mod databases;

@@ -228,9 +228,8 @@ impl Statement<'_> {
     async fn change_catalog(&mut self) -> SqlResult<()> {
         let plan = Plan::Ddl(Ddl::new(self.tag, self.ddl_request()), Default::default());
         let prepared = &Arc::new(Prepared { plan, ..Prepared::clone(self.call.prepared) });
-        let done =
-            Box::pin(ddl::statement::execute(self.instance, &Call { prepared, ..*self.call }))
-                .await?;
+        let done = Box::pin(ddl::command::execute(self.instance, &Call { prepared, ..*self.call }))
+            .await?;
         self.notices.extend(done.notices);
         Ok(())
     }

@@ -640,12 +640,11 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowS
     let began = instance.borrow().now.mono;
     let (effects, remote_route) = (SideEffects::default(), Cell::new(None));
     let mut outcome = match &call.prepared.plan {
-        Plan::Ddl(..) | Plan::Access(_) => Outcome {
-            result: boxed(|| ddl::statement::execute(instance, call)).await,
-            barrier: None,
-        },
+        Plan::Ddl(..) | Plan::Access(_) => {
+            Outcome { result: boxed(|| ddl::command::execute(instance, call)).await, barrier: None }
+        }
         Plan::AlterSystem(_) => Outcome {
-            result: boxed(|| ddl::statement::alter_system(instance, call)).await,
+            result: boxed(|| ddl::command::alter_system(instance, call)).await,
             barrier: None,
         },
         _ => match boxed(|| run_and_finish(instance, call, &effects, &remote_route, rows)).await {

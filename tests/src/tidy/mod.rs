@@ -96,6 +96,7 @@ const LAYERED_CRATES: [LayeredCrate; 4] = [
         sources: "sim/src",
         layers: &[
             "clock",
+            "heap",
             "queue",
             "feature",
             "plan",

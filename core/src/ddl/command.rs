@@ -1,0 +1,123 @@
+//! The entry points of statements that change the catalog or the cluster's parameters. They choose
+//! the transactions in which a [statement](super::statement) runs, and build its response.
+
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::ddl::DdlRequest;
+use basalt_catalog::ddl::replication_request::ReplicationRequest;
+use basalt_cluster::RingEntry;
+use basalt_cluster::parameters::READ_ONLY;
+use basalt_plan::{Ddl, Plan, Prepared};
+use basalt_session::{Call, CommandCompletion, Notice, SessionContext, Tag, write_command};
+
+use super::propose::propose;
+use super::statement::{apply, apply_and_commit};
+use super::{commit, concurrent_index, roles_and_parameters};
+use crate::errors::starting;
+use crate::rpc::broadcast;
+use crate::state::InstanceHandle;
+use crate::txn;
+
+/// Executes `ALTER SYSTEM`, which is not transactional.
+pub async fn alter_system(
+    instance: &InstanceHandle,
+    call: &Call<'_>,
+) -> SqlResult<CommandCompletion> {
+    let (entries, deadline) = {
+        let state = instance.borrow();
+        let (Plan::AlterSystem(stmt), Some(ring)) = (&call.prepared.plan, &state.ring) else {
+            return Err(starting());
+        };
+        let entries =
+            roles_and_parameters::alter_system_entries(&ring.state, call.context.user, stmt)?;
+        (entries, state.leader_wait_deadline())
+    };
+    let sets_read_only = entries
+        .iter()
+        .any(|entry| matches!(entry, RingEntry::SetConfig { key, .. } if key == READ_ONLY));
+    for entry in entries {
+        propose(instance, call.interrupt, &entry, deadline).await?;
+    }
+    broadcast::wait_for_propagation(instance, commit::propagation_deadline(instance)).await;
+    if sets_read_only {
+        Box::pin(fence_writes(instance, call)).await?;
+    }
+    Ok(CommandCompletion { tag: Tag { command: "ALTER SYSTEM", rows: None }, notices: Vec::new() })
+}
+
+/// If the cluster is [read-only](crate::logical::read_only), waits until no client's write can commit any more.
+async fn fence_writes(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<()> {
+    if !instance.borrow().is_read_only_for(call.context) {
+        return Ok(());
+    }
+    let request = DdlRequest::Replication(Box::new(ReplicationRequest::FenceWrites));
+    let plan = Plan::Ddl(Ddl::new("ALTER SYSTEM", request), Default::default());
+    let prepared = &Arc::new(Prepared { plan, ..Prepared::clone(call.prepared) });
+    let databases =
+        instance.borrow().ring.as_ref().ok_or_else(starting)?.state.catalog.databases.clone();
+    for def in databases.iter().filter(|def| !databases.objects(def.id).tables.is_empty()) {
+        let context = &SessionContext { database: def.id, ..call.context.clone() };
+        execute(instance, &Call { prepared, context, ..*call }).await.map_err(|error| {
+            error.with_hint(
+                "The parameter is set, but earlier writes may still commit. Repeat the statement.",
+            )
+        })?;
+    }
+    Ok(())
+}
+
+/// Executes a statement that changes the schema, roles or privileges. Outside a transaction block,
+/// it runs in a transaction of its own, which is retried after a conflict.
+pub async fn execute(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<CommandCompletion> {
+    let timeout = match &call.prepared.plan {
+        Plan::Ddl(_, options) => options.timeout,
+        _ => None,
+    };
+    let deadline = {
+        let state = instance.borrow();
+        timeout.map_or(state.leader_wait_deadline(), |timeout| state.now.mono + timeout)
+    };
+    let mut messages = match &call.context.transaction {
+        Some(transaction) => {
+            let done = transaction.completed_statements();
+            let applied = apply(instance, call, transaction, deadline).await;
+            applied.inspect_err(|_| {
+                transaction.roll_back_to(done);
+                txn::commit::rollback_to_savepoint(instance, transaction);
+            })?
+        }
+        None => match concurrent_index::request_of(&call.prepared.plan) {
+            Some(index) => {
+                Box::pin(concurrent_index::create(instance, call, index, deadline)).await?
+            }
+            None => apply_and_commit(instance, call, deadline, async |_| Ok(())).await?,
+        },
+    };
+    let Plan::Ddl(ddl, options) = &call.prepared.plan else {
+        let command = write_command(&call.prepared.plan).unwrap_or_default();
+        let notices = messages.into_iter().map(|message| match message.state {
+            SqlState::SuccessfulCompletion => Notice { severity: "NOTICE", message },
+            _ => Notice::warning(message),
+        });
+        let tag = Tag { command, rows: None };
+        return Ok(CommandCompletion { tag, notices: notices.collect() });
+    };
+    let skipped =
+        ddl.notices.iter().map(|text| SqlError::new(SqlState::SuccessfulCompletion, text));
+    messages.splice(0..0, skipped);
+    let mut warnings = ddl.warnings();
+    if call.context.transaction.is_none() {
+        warnings.extend(
+            broadcast::wait_applied_option(instance, call.interrupt, options.wait, deadline).await,
+        );
+    }
+    let notices = messages.into_iter().map(|message| match message.state {
+        SqlState::Warning => Notice::warning(message),
+        _ => Notice { severity: "NOTICE", message },
+    });
+    let warnings =
+        warnings.into_iter().map(|text| Notice::warning(SqlError::new(SqlState::Warning, text)));
+    let tag = Tag { command: ddl.tag, rows: None };
+    Ok(CommandCompletion { tag, notices: notices.chain(warnings).collect() })
+}
