@@ -207,6 +207,7 @@ const LAYERED_CRATES: [LayeredCrate; 5] = [
         sources: "sim/src",
         layers: &[
             "clock",
+            "heap",
             "queue",
             "feature",
             "plan",
