@@ -1,15 +1,20 @@
-//! The sampling of a table on all of its replica sets.
+//! The sampling of a table on all of its replica sets, and the statistics that summarize a sample.
 //!
 //! One round trip counts the keys. A second has each replica set sample the same fraction of its
 //! rows, so that their union is a sample of the table.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_base::{GroupId, TableId};
-use basalt_catalog::statistics::TableSample;
+use basalt_catalog::statistics::{Population, PrefixStatistics, TableSample, TableStatistics};
+use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_types::schema::TableDef;
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::sample::{SampleScope, sample_table};
+use super::sample::{SampleScope, key_prefixes, sample_table};
+use super::state::SampleOrigin;
 use crate::replicas::Replicas;
 use crate::rpc::client::call_leader;
 use crate::rpc::message::{RequestKind, ResponseKind};
@@ -82,4 +87,66 @@ pub async fn serve(
         return Some(TableSample { rows, ..TableSample::default() });
     };
     sample_table(instance, table, SampleScope::Share { total_keys }).await
+}
+
+/// Samples the table `id` and stores its statistics. Returns `None` if there is no sample.
+pub async fn analyze_table(instance: &InstanceHandle, id: TableId) -> Option<()> {
+    let (table, origin, may_be_skewed) = {
+        let state = instance.borrow();
+        let store = &state.replicas.shard.as_ref()?.store;
+        let table = store.table(id).filter(|table| state.replicas.scale_of(table).is_some())?;
+        (
+            table.clone(),
+            SampleOrigin::new(store, table, state.env.now.mono),
+            may_be_skewed(&state.replicas, table),
+        )
+    };
+    let sample = if may_be_skewed {
+        Box::pin(collect(instance, &table)).await?
+    } else {
+        sample_table(instance, id, SampleScope::Whole).await?
+    };
+    let all_buckets = f64::from(table.buckets().count().max(1));
+    let rows = sample.rows as f64 * all_buckets / sample.buckets.max(1) as f64;
+    let scale = (rows / sample.scanned_rows.max(1) as f64).max(1.0);
+    let (rows, sampled_rows, mut columns) = (rows.round(), sample.size(), Vec::new());
+    for (at, sample) in sample.columns.into_iter().enumerate().filter(|_| sampled_rows > 0) {
+        if sampled_rows > SLICE_ROWS / table.columns.len() {
+            wait::next_turn(instance).await;
+        }
+        // All rows with one value of the distribution key are in one bucket.
+        let is_key = matches!(table.distribution_columns(), [only] if usize::from(*only) == at);
+        let population = Population { rows, coverage: if is_key { 1.0 / scale } else { 1.0 } };
+        columns.push(Arc::new(sample.summarize(&table.columns[at], population)));
+    }
+    let mut statistics = TableStatistics { rows, columns, prefixes: Vec::new() };
+    let keys: BTreeSet<_> = key_prefixes(&table).collect();
+    for (key, hashes) in keys.into_iter().zip(sample.prefixes).filter(|_| sampled_rows > 0) {
+        if hashes.len() > SLICE_ROWS {
+            wait::next_turn(instance).await;
+        }
+        let has_key = table.distribution_columns().iter().all(|column| key.contains(column));
+        let population = Population { rows, coverage: if has_key { 1.0 / scale } else { 1.0 } };
+        let names = key.iter().map(|at| table.columns[usize::from(*at)].name.clone()).collect();
+        statistics.prefixes.push(PrefixStatistics::new(names, hashes, population));
+    }
+    basalt_runtime::sometimes!("analyze: a table is sampled");
+    if basalt_runtime::buggify!("analyze: random statistics") {
+        randomize(&mut statistics, origin.writes ^ origin.bytes);
+    }
+    instance.borrow_mut().analyze.insert(id, origin, Arc::new(statistics));
+    Some(())
+}
+
+/// Replaces the estimates with arbitrary ones that `seed` determines. No result may depend on them.
+fn randomize(statistics: &mut TableStatistics, mut seed: u64) {
+    let mut next = || {
+        seed = xxh3_64(&seed.to_le_bytes());
+        1.0 / (1_u64 << (seed % 12)) as f64
+    };
+    statistics.rows = (1e7 * next()).round();
+    for column in statistics.columns.iter_mut().map(Arc::make_mut) {
+        (column.null_fraction, column.distinct) = (next(), -next() * next());
+        column.common.iter_mut().for_each(|(_, fraction)| *fraction = next());
+    }
 }

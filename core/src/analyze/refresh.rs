@@ -11,8 +11,7 @@ use basalt_plan::selectivity::SMALL_TABLE_ROWS;
 use basalt_session::{Interrupt, Notice, SessionContext};
 use basalt_types::schema::{TableDef, TableRef};
 
-use super::collect::{PEER_TIMEOUT, count_keys, may_be_skewed};
-use super::sample::analyze_table;
+use super::collect::{PEER_TIMEOUT, analyze_table, count_keys, may_be_skewed};
 use super::state::{SampleOrigin, StoredRelation, estimate_size};
 use crate::rpc::broadcast;
 use crate::rpc::client::call_leader;

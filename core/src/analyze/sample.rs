@@ -1,17 +1,15 @@
-//! The sampling of one table on the local replica and its summary, in time slices.
+//! The sampling of one table on the local replica, in time slices.
 //!
 //! A row is in the sample if the hash of its key is below a threshold, so the same rows give the
 //! same statistics. The scan reads the newest versions and holds no snapshot.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use basalt_base::codec::Writer;
 use basalt_base::{BucketId, TableId, Timestamp, Wire};
-use basalt_catalog::statistics::{
-    ColumnSample, Population, PrefixStatistics, TableSample, TableStatistics,
-};
+use basalt_catalog::statistics::{ColumnSample, TableSample};
 use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_plan::layout_of;
 use basalt_shard::ShardReplica;
@@ -21,8 +19,6 @@ use basalt_types::schema::{ColumnIndex, TableRef};
 use basalt_types::{RowLayout, RowRef};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::collect;
-use super::state::SampleOrigin;
 use crate::state::InstanceHandle;
 use crate::wait;
 
@@ -110,70 +106,8 @@ pub async fn sample_table(
     Some(TableSample { version: table.version, buckets, rows, scanned_rows, columns, prefixes })
 }
 
-/// Samples the table `id` and stores its statistics. Returns `None` if there is no sample.
-pub async fn analyze_table(instance: &InstanceHandle, id: TableId) -> Option<()> {
-    let (table, origin, may_be_skewed) = {
-        let state = instance.borrow();
-        let store = &state.replicas.shard.as_ref()?.store;
-        let table = store.table(id).filter(|table| state.replicas.scale_of(table).is_some())?;
-        (
-            table.clone(),
-            SampleOrigin::new(store, table, state.env.now.mono),
-            collect::may_be_skewed(&state.replicas, table),
-        )
-    };
-    let sample = if may_be_skewed {
-        Box::pin(super::collect::collect(instance, &table)).await?
-    } else {
-        sample_table(instance, id, SampleScope::Whole).await?
-    };
-    let all_buckets = f64::from(table.buckets().count().max(1));
-    let rows = sample.rows as f64 * all_buckets / sample.buckets.max(1) as f64;
-    let scale = (rows / sample.scanned_rows.max(1) as f64).max(1.0);
-    let (rows, sampled_rows, mut columns) = (rows.round(), sample.size(), Vec::new());
-    for (at, sample) in sample.columns.into_iter().enumerate().filter(|_| sampled_rows > 0) {
-        if sampled_rows > SLICE_ROWS / table.columns.len() {
-            wait::next_turn(instance).await;
-        }
-        // All rows with one value of the distribution key are in one bucket.
-        let is_key = matches!(table.distribution_columns(), [only] if usize::from(*only) == at);
-        let population = Population { rows, coverage: if is_key { 1.0 / scale } else { 1.0 } };
-        columns.push(Arc::new(sample.summarize(&table.columns[at], population)));
-    }
-    let mut statistics = TableStatistics { rows, columns, prefixes: Vec::new() };
-    let keys: BTreeSet<_> = key_prefixes(&table).collect();
-    for (key, hashes) in keys.into_iter().zip(sample.prefixes).filter(|_| sampled_rows > 0) {
-        if hashes.len() > SLICE_ROWS {
-            wait::next_turn(instance).await;
-        }
-        let has_key = table.distribution_columns().iter().all(|column| key.contains(column));
-        let population = Population { rows, coverage: if has_key { 1.0 / scale } else { 1.0 } };
-        let names = key.iter().map(|at| table.columns[usize::from(*at)].name.clone()).collect();
-        statistics.prefixes.push(PrefixStatistics::new(names, hashes, population));
-    }
-    basalt_runtime::sometimes!("analyze: a table is sampled");
-    if basalt_runtime::buggify!("analyze: random statistics") {
-        randomize(&mut statistics, origin.writes ^ origin.bytes);
-    }
-    instance.borrow_mut().analyze.insert(id, origin, Arc::new(statistics));
-    Some(())
-}
-
-/// Replaces the estimates with arbitrary ones that `seed` determines. No result may depend on them.
-fn randomize(statistics: &mut TableStatistics, mut seed: u64) {
-    let mut next = || {
-        seed = xxh3_64(&seed.to_le_bytes());
-        1.0 / (1_u64 << (seed % 12)) as f64
-    };
-    statistics.rows = (1e7 * next()).round();
-    for column in statistics.columns.iter_mut().map(Arc::make_mut) {
-        (column.null_fraction, column.distinct) = (next(), -next() * next());
-        column.common.iter_mut().for_each(|(_, fraction)| *fraction = next());
-    }
-}
-
 /// Returns the leading parts with several columns of the keys of `table`.
-fn key_prefixes(table: &TableRef) -> impl Iterator<Item = Vec<ColumnIndex>> {
+pub(super) fn key_prefixes(table: &TableRef) -> impl Iterator<Item = Vec<ColumnIndex>> {
     let indexes = table.indexes.iter().filter(|index| index.is_tree());
     let indexes =
         indexes.map(|index| index.declared_columns().iter().map(|key| key.column).collect());

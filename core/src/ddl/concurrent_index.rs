@@ -16,23 +16,18 @@
 
 use std::cell::Cell;
 use std::sync::Arc;
-use std::time::Duration;
 
-use basalt_base::{IndexId, SqlError, SqlResult};
-use basalt_catalog::catalog::Catalog;
+use basalt_base::{SqlError, SqlResult};
 use basalt_catalog::ddl::{CreateIndexRequest, DdlRequest, IndexStage};
 use basalt_plan::{Ddl, Plan, Prepared};
 use basalt_runtime::Mono;
 use basalt_session::{Call, Interrupt};
 use basalt_types::lock_tag::TableLockMode;
-use basalt_types::schema::TableDef;
 
 use super::owners::Owners;
-use super::statement::apply_and_commit;
+use super::statement::{added_index, apply_and_commit};
+use super::yielding_lock::lock;
 use crate::state::InstanceHandle;
-
-/// How long a failed statement waits for writers before it leaves its invalid index in place.
-const ABANDON_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the request of `plan` if it is `CREATE INDEX CONCURRENTLY`.
 pub fn request_of(plan: &Plan) -> Option<&CreateIndexRequest> {
@@ -41,32 +36,6 @@ pub fn request_of(plan: &Plan) -> Option<&CreateIndexRequest> {
         return None;
     };
     options.is_concurrent.then_some(request)
-}
-
-/// Returns the invalid index of `table` that `catalog` does not have yet, if any.
-pub fn added_index(catalog: &Catalog, table: &TableDef) -> Option<IndexId> {
-    let invalid = table.indexes.iter().filter(|index| index.is_invalid);
-    invalid.map(|index| index.id).find(|id| catalog.tables.by_index(*id).is_none())
-}
-
-/// Locks `table` in `mode` for the schema change of `call`. A `CONCURRENTLY` statement lets writers
-/// pass while it waits.
-pub async fn lock(
-    owners: Owners<'_>,
-    call: &Call<'_>,
-    table: &TableDef,
-    mode: TableLockMode,
-) -> SqlResult<()> {
-    match &call.prepared.plan {
-        Plan::Ddl(ddl, options) if options.is_concurrent && mode.blocks_writes() => {
-            let timeout = match ddl.request {
-                Some(DdlRequest::ConcurrentIndex(IndexStage::Abandon(_))) => Some(ABANDON_TIMEOUT),
-                _ => call.context.settings.borrow().timeouts().lock,
-            };
-            owners.lock_yielding(call.context.values.backend_pid, table, mode, timeout).await
-        }
-        _ => owners.lock_for_change(call.context, table, mode).await,
-    }
 }
 
 /// Creates the index of `request`, outside a transaction block, and returns the notices. `deadline`

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use basalt_base::{CatalogVersion, DatabaseId, GroupId, SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{
+    CatalogVersion, DatabaseId, GroupId, IndexId, SqlError, SqlResult, SqlState, TableId,
+};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::import::ImportRequest;
 use basalt_catalog::ddl::replication_request::ReplicationRequest;
@@ -34,7 +36,7 @@ use super::message::SequenceOperation;
 use super::owners::Owners;
 use super::published_writes::{self, DraftBefore};
 use super::roles_and_parameters::{AccessInputs, access_request};
-use super::{backfill, commit, concurrent_index, databases, deferred_keys, index_fill, validation};
+use super::{backfill, commit, databases, deferred_keys, index_fill, validation, yielding_lock};
 use crate::errors::{no_leader, starting};
 use crate::membership::readiness;
 use crate::query::call_context::{CallContext, CallMode};
@@ -180,7 +182,7 @@ pub(super) async fn apply(
         }
         let mut defined = resolution.ops().iter().filter_map(SchemaOp::new_definition);
         if matches!(&call.prepared.plan, Plan::Ddl(_, options) if options.is_concurrent)
-            && defined.any(|table| concurrent_index::added_index(&catalog, table).is_some())
+            && defined.any(|table| added_index(&catalog, table).is_some())
         {
             // Writers are excluded only after the index has been built.
             locks.iter_mut().for_each(|(_, mode)| *mode = TableLockMode::ShareUpdateExclusive);
@@ -193,7 +195,7 @@ pub(super) async fn apply(
             return Ok([resolution.notices, blocked, warnings].concat());
         }
         for (table, mode) in missing {
-            concurrent_index::lock(owners, call, &table, mode).await?;
+            yielding_lock::lock(owners, call, &table, mode).await?;
             held.insert(table.id, mode);
         }
     }
@@ -649,4 +651,10 @@ fn check_no_pending_triggers(
         }
         _ => Ok(()),
     }
+}
+
+/// Returns the invalid index of `table` that `catalog` does not have yet, if any.
+pub fn added_index(catalog: &Catalog, table: &TableDef) -> Option<IndexId> {
+    let invalid = table.indexes.iter().filter(|index| index.is_invalid);
+    invalid.map(|index| index.id).find(|id| catalog.tables.by_index(*id).is_none())
 }

@@ -8,9 +8,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use basalt_base::{SqlResult, SqlState};
+use basalt_catalog::ddl::{DdlRequest, IndexStage};
 use basalt_cluster::activity::WaitEvent;
+use basalt_plan::Plan;
 use basalt_runtime::Mono;
-use basalt_session::LockWait;
+use basalt_session::{Call, LockWait};
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::TableDef;
 
@@ -19,6 +21,8 @@ use super::owners::{Owners, Placement};
 use crate::txn::commit::rollback_to_savepoint;
 use crate::txn::table_admission::lock_timeout;
 
+/// How long a failed index build waits for writers before it leaves its invalid index in place.
+const ABANDON_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the first attempt keeps new writers waiting. The time doubles with each attempt, so
 /// that transactions which always overlap cannot starve the lock.
 const FIRST_QUEUE_TIME: Duration = Duration::from_millis(50);
@@ -81,5 +85,25 @@ impl Owners<'_> {
             }
             among = Some(Vec::from_iter(users));
         }
+    }
+}
+
+/// Locks `table` in `mode` for the schema change of `call`. A `CONCURRENTLY` statement lets writers
+/// pass while it waits.
+pub async fn lock(
+    owners: Owners<'_>,
+    call: &Call<'_>,
+    table: &TableDef,
+    mode: TableLockMode,
+) -> SqlResult<()> {
+    match &call.prepared.plan {
+        Plan::Ddl(ddl, options) if options.is_concurrent && mode.blocks_writes() => {
+            let timeout = match ddl.request {
+                Some(DdlRequest::ConcurrentIndex(IndexStage::Abandon(_))) => Some(ABANDON_TIMEOUT),
+                _ => call.context.settings.borrow().timeouts().lock,
+            };
+            owners.lock_yielding(call.context.values.backend_pid, table, mode, timeout).await
+        }
+        _ => owners.lock_for_change(call.context, table, mode).await,
     }
 }
