@@ -204,4 +204,15 @@ pub struct TransactionDefinitions {
     pub snapshot: Arc<Catalog>,
     /// Whether the transaction's snapshot can no longer advance.
     pub is_fixed: bool,
+    /// The committed catalog at the start of the last statement that could still advance the
+    /// snapshot. It replaces `snapshot` if that statement fixes the snapshot.
+    pub before_statement: Arc<Catalog>,
+}
+
+impl TransactionDefinitions {
+    /// Creates the state of a transaction that has read nothing before `catalog` was committed.
+    pub fn new(catalog: Arc<Catalog>) -> TransactionDefinitions {
+        let (reads, snapshot) = (DefinitionReads::default(), catalog.clone());
+        TransactionDefinitions { reads, snapshot, is_fixed: false, before_statement: catalog }
+    }
 }

@@ -144,7 +144,7 @@ async fn prepare(owners: Owners<'_>) -> SqlResult<CommitRequest> {
         interrupt,
     )
     .await?;
-    if transaction.definitions.borrow().is_some() {
+    if transaction.definitions.borrow().as_ref().is_some_and(|known| !known.reads.is_empty()) {
         hold_reads(owners, opened_at).await?;
     }
     readiness::wait_for_known_catalog(instance, interrupt).await?;

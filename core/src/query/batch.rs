@@ -206,6 +206,7 @@ impl<'a> Batch<'a> {
         share.shares = count as u32;
         let executions = share.executions.len();
         transaction.record_request(group);
+        instance.borrow().begin_definition_reads(self.context);
         let outcome = if instance.borrow().serves_group(group) {
             RpcOutcome::Response(Box::pin(serve(instance, &share, interrupt)).await)
         } else {

@@ -297,6 +297,7 @@ impl Engine for InstanceEngine {
             let reads = &call.context.reads;
             reads.followers_used.borrow_mut().clear();
             let completed = call.context.transaction.as_ref().map(|own| own.completed_statements());
+            self.instance.borrow().begin_definition_reads(call.context);
             let mut outcome = execute_any_size(&self.instance, call, rows).await;
             definitions::finish_statement(&self.instance, call, &mut outcome, rows).await;
             self.instance.borrow().audit_execution(call, completed, outcome.result.as_ref().err());

@@ -81,6 +81,27 @@ fn an_old_snapshot_is_not_read_with_new_definitions() {
 }
 
 #[test]
+fn a_definition_that_changes_during_the_first_statement_is_newer_than_its_rows() {
+    on_both(|cluster| {
+        for begin in ["begin", "begin read only"] {
+            reset(cluster);
+            cluster.run(&format!(
+                "a: {begin} => BEGIN
+                 a: select v, pg_sleep(5) from cfg => ...
+                 c: update cfg set v = 3 => UPDATE 1
+                 c: create or replace view shown as select 4 as v => CREATE VIEW"
+            ));
+            cluster.world.run(Duration::from_secs(6));
+            cluster.run(&format!(
+                "a => SELECT 1
+                 a: select v from shown -- {begin} => 40001
+                 a: rollback; reset role => RESET"
+            ));
+        }
+    });
+}
+
+#[test]
 fn other_schema_changes_do_not_conflict() {
     on_both(|cluster| {
         reset(cluster);

@@ -101,6 +101,27 @@ impl State {
         Ok(RingView::of(self.ring.as_ref(), database, None)?.catalog.clone())
     }
 
+    /// Records the catalog before a statement that can last several turns. A schema change that
+    /// commits while the statement runs can be newer than the rows that the statement reads.
+    pub fn begin_definition_reads(&self, context: &SessionContext) {
+        let Some(transaction) = context.transaction.as_deref() else { return };
+        if transaction.is_read_committed() {
+            return;
+        }
+        let mut known = transaction.definitions.borrow_mut();
+        let is_recorded = known.as_ref().is_some_and(|known| {
+            known.before_statement.version == self.catalog_version()
+                || has_fixed_snapshot(transaction)
+        });
+        // The statement itself reports a missing database.
+        if !is_recorded && let Ok(current) = self.committed_catalog(context.database) {
+            match known.as_mut() {
+                Some(known) => known.before_statement = current,
+                None => *known = Some(TransactionDefinitions::new(current)),
+            }
+        }
+    }
+
     /// Records the definitions of a statement that has ended with `outcome`. Replaces that and its
     /// `rows` with an error if they contradict the transaction's earlier results.
     #[inline(always)]
@@ -139,24 +160,21 @@ impl State {
             return Ok(());
         }
         let current = self.committed_catalog(context.database)?;
-        let known = known.get_or_insert_with(|| TransactionDefinitions {
-            reads: DefinitionReads::default(),
-            snapshot: current.clone(),
-            is_fixed: false,
-        });
+        let known = known.get_or_insert_with(|| TransactionDefinitions::new(current.clone()));
         let is_current = known.reads.validate(&current);
-        let is_consistent = match known.is_fixed {
-            true => reads.held_in(&known.snapshot),
+        if !known.is_fixed {
             // The statement may have waited since it was planned, and then have read newer rows.
-            false => is_current && reads.hold_in(&current),
-        };
-        if !is_consistent {
+            if !is_current || !reads.hold_in(&current) {
+                return Err(concurrent_change());
+            }
+            if has_fixed_snapshot(transaction) {
+                (known.snapshot, known.is_fixed) = (known.before_statement.clone(), true);
+            }
+        }
+        if known.is_fixed && !reads.held_in(&known.snapshot) {
             return Err(concurrent_change());
         }
         known.reads.absorb(reads);
-        if !known.is_fixed && has_fixed_snapshot(transaction) {
-            (known.snapshot, known.is_fixed) = (current, true);
-        }
         Ok(())
     }
 
@@ -171,8 +189,9 @@ impl State {
         transaction: &Transaction,
     ) -> SqlResult<Option<CatalogVersion>> {
         let mut definitions = transaction.definitions.borrow_mut();
-        let Some(TransactionDefinitions { reads, snapshot, .. }) =
-            definitions.as_mut().filter(|_| transaction.has_changed_database())
+        let Some(TransactionDefinitions { reads, snapshot, .. }) = definitions
+            .as_mut()
+            .filter(|known| !known.reads.is_empty() && transaction.has_changed_database())
         else {
             return Ok(None);
         };
