@@ -12,6 +12,7 @@ import threading
 import time
 import urllib.error
 import urllib.request
+from http.client import HTTPConnection
 
 import psycopg
 import pytest
@@ -303,6 +304,17 @@ def test_handlers(enabled):
     # The handle of a table follows the table's privileges.
     first.admin("REVOKE SELECT ON item FROM plugin_testbed;")
     assert {http(node, "/testbed/items/1")[0] for node in enabled} == {403}
+
+
+def test_one_connection_serves_several_requests_to_a_route(enabled):
+    item = b'{"id":1,"value":2,"note":"%s"}' % (b"x" * 1_000_000)
+    with contextlib.closing(HTTPConnection("127.0.0.1", enabled[0].http, timeout=10)) as client:
+        client.connect()
+        client.auto_open = False
+        # An iterator is sent in chunks.
+        for body in [item, iter([item[:10], item[10:]]), item]:
+            client.request("POST", "/testbed/echo", body)
+            assert client.getresponse().read() == item
 
 
 def test_the_arguments_of_a_call_do_not_commit_separately(enabled):

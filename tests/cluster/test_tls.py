@@ -1,5 +1,6 @@
 """TLS on the PostgreSQL, HTTP and peer ports, and certificate reloading."""
 
+import contextlib
 import hashlib
 import os
 import signal
@@ -8,6 +9,7 @@ import subprocess
 import time
 import urllib.error
 import urllib.request
+from http.client import HTTPSConnection
 
 import psycopg
 import pytest
@@ -113,6 +115,18 @@ def test_psycopg(cluster, trusted):
     ) as client:
         assert client.pgconn.ssl_in_use
         assert client.execute("SELECT 7").fetchone() == (7,)
+
+
+def test_one_https_connection_serves_several_requests(cluster, trusted):
+    node = cluster.nodes[0]
+    context = ssl.create_default_context(cafile=trusted.certificate)
+    client = HTTPSConnection("localhost", node.http, timeout=10, context=context)
+    with contextlib.closing(client):
+        client.connect()
+        client.auto_open = False
+        for _ in range(10):
+            client.request("GET", "/")
+            assert client.getresponse().read().decode() == node.get("/")
 
 
 def test_http_port_serves_https_and_http(cluster, trusted, unrelated):
