@@ -14,6 +14,11 @@ impl CpuAffinity {
         Ok(CpuAffinity(sched_getaffinity(None)?))
     }
 
+    /// Returns the CPU affinity of the process's main thread, which is never pinned.
+    pub fn of_process() -> io::Result<CpuAffinity> {
+        Ok(CpuAffinity(sched_getaffinity(Some(rustix::process::getpid()))?))
+    }
+
     /// Returns the set containing only `core`. Fails if the number exceeds the size of an affinity
     /// mask.
     pub fn single(core: usize) -> io::Result<CpuAffinity> {

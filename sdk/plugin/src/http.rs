@@ -272,7 +272,8 @@ impl Fetch {
         }
     }
 
-    /// Sends the request on a new connection, and waits for the response. Redirects are not followed.
+    /// Sends the request and waits for the response. Redirects are not followed, and no proxy is
+    /// used. The request may reuse the connection of an earlier one.
     ///
     /// # Errors
     /// `08006` if there is no complete response, in which case the server may still have received

@@ -8,8 +8,8 @@
 //! # Ok(()) }
 //! ```
 //!
-//! The server sends the requests, each on a new connection, so only the calling fiber waits. In a
-//! simulation, stubs respond instead.
+//! The server sends the requests, so only the calling fiber waits. In a simulation, stubs respond
+//! instead.
 
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
