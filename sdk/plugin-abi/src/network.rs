@@ -26,6 +26,7 @@ pub enum NetworkRequest {
     },
     Send {
         connection: u64,
+        #[serde(with = "serde_bytes")]
         bytes: Vec<u8>,
     },
     /// Closes a connection, and fails the operations that are in progress on it.

@@ -32,7 +32,7 @@ pub enum Value {
     Numeric(String),
     /// A string, or the text form of a type that has no variant of its own.
     Text(String),
-    Bytes(Vec<u8>),
+    Bytes(#[serde(with = "serde_bytes")] Vec<u8>),
     /// A `timestamp` or `timestamptz`, in microseconds since 1970-01-01 UTC.
     Timestamp(i64),
     Uuid([u8; 16]),
@@ -130,7 +130,11 @@ pub enum Input {
     /// The input parameters of a procedure. Its result is [`Output::Values`].
     Arguments(Vec<Value>),
     /// An RPC request. Its result is [`Output::Bytes`].
-    Rpc { request_id: [u8; 16], body: Vec<u8> },
+    Rpc {
+        request_id: [u8; 16],
+        #[serde(with = "serde_bytes")]
+        body: Vec<u8>,
+    },
     /// An HTTP request and the values of its path parameters. Its result is [`Output::Http`].
     Http { request: HttpRequest, parameters: Vec<(String, String)> },
 }
@@ -142,7 +146,7 @@ pub enum Output {
     /// The name and plugin version of each registered service.
     Services(Vec<(String, String)>),
     Values(Vec<Value>),
-    Bytes(Vec<u8>),
+    Bytes(#[serde(with = "serde_bytes")] Vec<u8>),
     Text(String),
     Http(HttpResponse),
 }
@@ -235,6 +239,7 @@ pub enum HostCall {
         target: RpcTarget,
         to: ServiceIdentity,
         path: String,
+        #[serde(with = "serde_bytes")]
         body: Vec<u8>,
         timeout_us: u64,
     },
@@ -259,6 +264,7 @@ pub enum HostCall {
     /// Waits until all `bytes` have been written to a connection.
     Send {
         connection: u64,
+        #[serde(with = "serde_bytes")]
         bytes: Vec<u8>,
     },
     /// Closes a connection.
@@ -326,7 +332,7 @@ pub enum Reply {
         bucket: u16,
         is_local: bool,
     },
-    Bytes(Vec<u8>),
+    Bytes(#[serde(with = "serde_bytes")] Vec<u8>),
     Http(HttpResponse),
     /// The `host:port` of a listening socket.
     Address(String),
@@ -368,6 +374,7 @@ pub struct HttpRequest {
     /// The path and query of an inbound request, or the URL of an outbound one.
     pub target: String,
     pub headers: Vec<(String, String)>,
+    #[serde(with = "serde_bytes")]
     pub body: Vec<u8>,
     /// The client's address, or empty for an outbound request.
     pub peer: String,
@@ -378,6 +385,7 @@ pub struct HttpRequest {
 pub struct HttpResponse {
     pub status: u16,
     pub headers: Vec<(String, String)>,
+    #[serde(with = "serde_bytes")]
     pub body: Vec<u8>,
 }
 
@@ -492,5 +500,34 @@ mod tests {
         assert_eq!(encode(&HostCall::Close { connection: 7 }), [21, 7]);
         assert_eq!(encode(&Reply::Accepted { connection: 7, peer: String::new() }), [12, 7, 0]);
         assert_eq!((encode(&ValueKind::Array), encode(&Operation::Delete)), (vec![9], vec![3]));
+    }
+
+    /// An output of the encoder that counts the writes to it.
+    struct WriteCount(usize);
+
+    impl postcard::ser_flavors::Flavor for WriteCount {
+        type Output = usize;
+
+        fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+            self.try_extend(&[byte])
+        }
+
+        fn try_extend(&mut self, _: &[u8]) -> postcard::Result<()> {
+            self.0 += 1;
+            Ok(())
+        }
+
+        fn finalize(self) -> postcard::Result<usize> {
+            Ok(self.0)
+        }
+    }
+
+    #[test]
+    fn bodies_are_copied_as_a_whole() {
+        let request = HttpRequest { body: vec![7; 1_000], ..HttpRequest::default() };
+        let messages = (request, HttpResponse::text(200, "a".repeat(1_000)));
+        let writes = postcard::serialize_with_flavor(&messages, WriteCount(0)).unwrap();
+        assert!(writes < 100, "{writes}");
+        assert_eq!(decode(&encode(&messages)), Some(messages));
     }
 }
