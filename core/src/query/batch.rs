@@ -210,6 +210,7 @@ impl<'a> Batch<'a> {
         share.shares = count as u32;
         let executions = share.executions.len();
         transaction.record_request(group);
+        definitions::begin_definition_reads(&instance.borrow().replicas, self.context);
         let outcome = if instance.borrow().serves_group(group) {
             RpcOutcome::Response(Box::pin(serve(instance, &share, interrupt)).await)
         } else {

@@ -311,6 +311,7 @@ impl Engine for InstanceEngine {
             let reads = &call.context.reads;
             reads.followers_used.borrow_mut().clear();
             let completed = call.context.transaction.as_ref().map(|own| own.completed_statements());
+            definitions::begin_definition_reads(&self.instance.borrow().replicas, call.context);
             let mut outcome = execute_any_size(&self.instance, call, rows).await;
             definitions::finish_statement(&self.instance, call, &mut outcome, rows).await;
             let state = self.instance.borrow();
