@@ -83,21 +83,28 @@ fn an_old_snapshot_is_not_read_with_new_definitions() {
 #[test]
 fn a_definition_that_changes_during_the_first_statement_is_newer_than_its_rows() {
     on_both(|cluster| {
+        let mut old_reads = 0;
         for begin in ["begin", "begin read only"] {
             reset(cluster);
             cluster.run(&format!(
-                "a: {begin} => BEGIN
-                 a: select v, pg_sleep(5) from cfg => ...
-                 c: update cfg set v = 3 => UPDATE 1
-                 c: create or replace view shown as select 4 as v => CREATE VIEW"
+                "c: {begin} => BEGIN
+                 c: select '<' || v || '>', pg_sleep(2) from cfg => ...
+                 b: update s.cfg set v = 3 => UPDATE 1
+                 b: create or replace view s.shown as select 4 as v => CREATE VIEW"
             ));
-            cluster.world.run(Duration::from_secs(6));
+            cluster.world.run(Duration::from_secs(5));
+            // A statement that has restarted has read the new row, and may see the new view.
+            let is_old = cluster.world.received(cluster.at[2], ConnId(3), "<1>");
+            old_reads += usize::from(is_old);
             cluster.run(&format!(
-                "a => SELECT 1
-                 a: select v from shown -- {begin} => 40001
-                 a: rollback; reset role => RESET"
+                "c => SELECT 1
+                 c: select v from shown -- {begin} => {}
+                 c: rollback => ROLLBACK
+                 a: reset role => RESET",
+                if is_old { "40001" } else { "SELECT 1" }
             ));
         }
+        assert!(old_reads > 0);
     });
 }
 
