@@ -1,19 +1,20 @@
-//! The AST of a parsed statement. It wraps sqlparser's AST where possible, and defines Basalt's own
-//! types for the remaining statements.
+//! The AST of a parsed statement. Queries, DML statements, expressions and type names are in
+//! [`basalt_ast`].
 
 use std::ops::Range;
 use std::time::Duration;
 
+use basalt_ast::{Expr, Ident, Query, Span, Statement, TypeName};
 use basalt_types::function_def::{FunctionBody, FunctionVolatility, ParallelSafety, ParameterMode};
 use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::{Engine, Identity};
 use basalt_types::sequence::SequenceOptions;
-use sqlparser::ast;
 
 use super::{LikeClause, Source};
 use crate::access_ast::AccessStmt;
 use crate::forward_option::ForwardMode;
 use crate::identifiers::QualifiedName;
+use crate::table_ast::{ColumnOption, OnCommit, StorageParameter, TableStmt};
 
 /// A parsed statement and its location in the query text.
 #[derive(Clone, Debug)]
@@ -39,7 +40,7 @@ pub enum Stmt {
     /// `DO`, with its PL/pgSQL block.
     Do(String),
     /// A query, a DML statement, or an `EXPLAIN` of either.
-    Sql(Box<ast::Statement>),
+    Sql(Box<Statement>),
     /// A DDL statement parsed by sqlparser.
     Ddl(Box<DdlStmt>),
     /// A DDL statement parsed by Basalt's own grammar.
@@ -51,19 +52,17 @@ pub enum Stmt {
     AlterSystem(AlterSystem),
     Copy(Box<CopyStmt>),
     /// A query, DML statement or `CALL` whose parameters have names.
-    InRoutine(Box<ast::Statement>, crate::variables::Variables),
+    InRoutine(Box<Statement>, crate::variables::Variables),
     Plugin(crate::plugin_ast::PluginStmt),
 }
 
 /// A DDL statement parsed by sqlparser, with the additional clauses that Basalt parses itself.
 #[derive(Clone, Debug)]
 pub struct DdlStmt {
-    pub base: ast::Statement,
+    pub base: TableStmt,
     /// The `LIKE` elements of a `CREATE TABLE`.
     pub likes: Vec<LikeClause>,
     pub partitioning: crate::partition_clauses::PartitionClauses,
-    /// The actions of an `ALTER TABLE` that sqlparser lacks.
-    pub actions: Vec<crate::TableAction>,
     pub engine: Option<Engine>,
     pub distribution: Option<DistributedClause>,
     pub options: DdlOptions,
@@ -162,7 +161,7 @@ pub enum Definition {
 }
 
 /// The name of a user-defined function, and its parameter types if they were specified.
-pub type FunctionName = (QualifiedName, Option<Vec<ast::DataType>>);
+pub type FunctionName = (QualifiedName, Option<Vec<TypeName>>);
 
 /// A DDL statement for user-defined functions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -203,7 +202,7 @@ pub struct CreateAggregateStmt {
     pub or_replace: bool,
     pub parameters: Vec<ParameterStmt>,
     pub transition: Option<QualifiedName>,
-    pub state: Option<ast::DataType>,
+    pub state: Option<TypeName>,
     pub initial: Option<String>,
     pub finalizer: Option<QualifiedName>,
     pub has_extra_arguments: bool,
@@ -215,7 +214,7 @@ pub struct CreateAggregateStmt {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StatisticsStmt {
     Create {
-        keys: Vec<ast::Expr>,
+        keys: Vec<Expr>,
         table: QualifiedName,
     },
     /// A statement on an existing object, with its command tag.
@@ -268,7 +267,7 @@ pub struct CreateFunctionStmt {
 pub struct ParameterStmt {
     /// The parameter's name, or an empty string if it is unnamed.
     pub name: String,
-    pub ty: ast::DataType,
+    pub ty: TypeName,
     /// The byte range of the default expression in the statement text.
     pub default: Option<Range<usize>>,
     pub mode: ParameterMode,
@@ -277,8 +276,8 @@ pub struct ParameterStmt {
 /// The return type of a function, from its `RETURNS` clause or its output parameters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReturnsStmt {
-    Type { is_set: bool, ty: ast::DataType },
-    Columns(Vec<(String, ast::DataType)>),
+    Type { is_set: bool, ty: TypeName },
+    Columns(Vec<(String, TypeName)>),
 }
 
 /// The body of a SQL function, as written in `CREATE FUNCTION`.
@@ -333,8 +332,8 @@ pub enum TypeStmt {
     Collation(CollationStmt),
     CreateDomain {
         name: QualifiedName,
-        data_type: ast::DataType,
-        options: Vec<ast::ColumnOptionDef>,
+        data_type: TypeName,
+        options: Vec<ColumnOption>,
     },
     Alter {
         name: QualifiedName,
@@ -374,7 +373,7 @@ pub enum TypeChange {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AttributeDef {
     pub name: String,
-    pub data_type: ast::DataType,
+    pub data_type: TypeName,
     pub collation: Option<QualifiedName>,
 }
 
@@ -428,11 +427,11 @@ pub enum CollationStmt {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DomainChange {
     /// `SET DEFAULT`, or `DROP DEFAULT` if `None`.
-    SetDefault(Option<ast::Expr>),
+    SetDefault(Option<Expr>),
     SetNullable(bool),
     AddCheck {
         name: Option<String>,
-        condition: ast::Expr,
+        condition: Expr,
     },
     DropConstraint {
         name: String,
@@ -455,7 +454,7 @@ pub struct CreateViewStmt {
     pub is_recursive: bool,
     /// Names for the leading output columns. Any remaining columns keep their names from the query.
     pub columns: Vec<String>,
-    pub query: Box<ast::Query>,
+    pub query: Box<Query>,
     /// The byte range of the query in the statement text.
     pub text: Range<usize>,
 }
@@ -469,12 +468,12 @@ pub struct CreateTableAsStmt {
     pub if_not_exists: bool,
     pub unlogged: bool,
     /// The `ON COMMIT` action if the table is temporary, and `None` otherwise.
-    pub temporary: Option<ast::OnCommit>,
+    pub temporary: Option<OnCommit>,
     /// Names for the leading output columns. Any remaining columns keep their names from the query.
     pub columns: Vec<String>,
     pub engine: Option<Engine>,
     pub distribution: Option<DistributedClause>,
-    pub query: Box<ast::Query>,
+    pub query: Box<Query>,
     /// The byte range of the query in the statement text.
     pub text: Range<usize>,
     /// For `SELECT … INTO`, the byte range of the `INTO` clause, which must be cut from the query
@@ -489,7 +488,7 @@ pub struct CreateTableAsStmt {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SequenceStmt {
     /// The type specified with `AS`.
-    pub data_type: Option<ast::DataType>,
+    pub data_type: Option<TypeName>,
     /// The numeric options and `CYCLE`. The type is in `data_type` instead.
     pub options: SequenceOptions,
     /// The `OWNED BY` column. `None` if the clause is absent, and `Some(None)` for `OWNED BY NONE`.
@@ -564,7 +563,7 @@ pub enum RoleName {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DistributedClause {
     Globally,
-    By { columns: Vec<ast::Ident>, tier: Option<String> },
+    By { columns: Vec<Ident>, tier: Option<String> },
 }
 
 /// The way in which `ALTER TABLE` specifies a new distribution.
@@ -572,7 +571,7 @@ pub enum DistributedClause {
 pub enum DistributionChange {
     Clause(DistributedClause),
     /// `SET (…)`, with storage parameters.
-    Set(Vec<ast::SqlOption>),
+    Set(Vec<StorageParameter>),
     /// `RESET (…)`, with the names of storage parameters.
     Reset(Vec<String>),
 }
@@ -654,7 +653,7 @@ pub enum SessionStmt {
     /// the statement text.
     Prepare {
         name: String,
-        types: Vec<ast::DataType>,
+        types: Vec<TypeName>,
         statement: Range<usize>,
     },
     Execute {
@@ -788,7 +787,7 @@ pub struct CopyStmt {
     pub endpoint: CopyEndpoint,
     pub options: Vec<CopyOption>,
     /// The `WHERE` condition of `COPY FROM`, and its byte range in the statement text.
-    pub condition: Option<(ast::Expr, Range<usize>)>,
+    pub condition: Option<(Expr, Range<usize>)>,
 }
 
 /// The table or query whose rows `COPY` transfers.
@@ -817,7 +816,7 @@ pub enum CopyEndpoint {
 pub struct CopyOption {
     pub name: String,
     pub value: CopyValue,
-    pub span: sqlparser::tokenizer::Span,
+    pub span: Span,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -843,17 +842,6 @@ pub enum SystemScope {
     Cluster,
     AllTiers,
     Tier(String),
-}
-
-/// The EXCLUDE clause of a window frame.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Exclusion {
-    Nothing,
-    CurrentRow,
-    /// Excludes the current row and its peers.
-    Group,
-    /// Excludes the peers of the current row, but not the row itself.
-    Ties,
 }
 
 /// The action of an `ALTER INDEX`.

@@ -1,38 +1,33 @@
 //! Parsing of `ON CONFLICT` targets with expressions or a predicate, such as
 //! `ON CONFLICT (lower(email)) WHERE closed IS NULL`.
 //!
-//! sqlparser accepts only a column list. Any other target is removed from the token stream, parsed
-//! separately, and stored in an AST field that only the ClickHouse dialect uses, as
-//! [`overriding`](super::insert_overriding) does.
+//! sqlparser accepts only a column list. Any other target is removed from the token stream, and
+//! parsed separately. [Lowering](crate::lower) adds it to its `INSERT`.
 
 use std::ops::Range;
 
 use basalt_base::{SqlError, SqlResult};
-use sqlparser::ast::{Expr, Ident, Insert, Setting, Statement};
+use sqlparser::ast::Expr;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Location, Token, TokenWithSpan};
 
 use super::bounded_parser;
+use crate::insert_overriding::insert_before;
 use crate::lexer::is_word;
-use crate::nested_inserts::insert_before;
 use crate::span::Source;
 use crate::token_cursor::Cursor;
 
 /// The key expressions and optional predicate from which `ON CONFLICT` infers its unique index.
-#[derive(Clone, Debug, PartialEq)]
 pub struct ConflictInference {
     pub keys: Vec<Expr>,
     pub predicate: Option<Expr>,
 }
 
-const KEYS: &str = "conflict keys";
-const PREDICATE: &str = "conflict predicate";
-
-/// A parsed target with its position in the text.
+/// A parsed target with the location of its `INSERT`.
 type LocatedTarget = (Location, ConflictInference);
 
 /// Removes the `ON CONFLICT` targets that are not plain column lists from `tokens`. Returns the
-/// remaining tokens, and each parsed target with its position in the text.
+/// remaining tokens, and each parsed target with the location of its `INSERT`.
 pub fn extract(
     mut tokens: Vec<TokenWithSpan>,
     source: &Source<'_>,
@@ -41,7 +36,7 @@ pub fn extract(
     while let Some((keys, target)) = find_target(&tokens, from) {
         from = target.start;
         if let Some(inference) = parse_target(&tokens, keys, target.clone(), source)? {
-            found.push((tokens[from].span.start, inference));
+            found.push((insert_before(&tokens[..from]), inference));
             tokens.drain(target);
         }
     }
@@ -124,29 +119,4 @@ fn find_target(tokens: &[TokenWithSpan], from: usize) -> Option<(Range<usize>, R
         }
     }
     None
-}
-
-/// Stores the `ON CONFLICT` target `inference`, which was written at `position`, in the settings
-/// list of its `INSERT`, because sqlparser's AST has no field for it.
-pub fn attach(
-    statement: &mut Statement,
-    position: Location,
-    inference: ConflictInference,
-) -> SqlResult<()> {
-    let insert = insert_before(statement, position, "ON CONFLICT")?;
-    let setting = |key: &str, value: Expr| Setting { key: Ident::new(key), value };
-    let settings = insert.settings.get_or_insert_default();
-    settings.push(setting(KEYS, Expr::Tuple(inference.keys)));
-    settings.extend(inference.predicate.map(|predicate| setting(PREDICATE, predicate)));
-    Ok(())
-}
-
-/// Returns the key expressions and optional predicate of the `ON CONFLICT` target of `insert`.
-/// Returns `None` if there is no target or sqlparser parsed it itself, as it does a plain column
-/// list.
-pub fn get(insert: &Insert) -> Option<ConflictInference> {
-    let settings = insert.settings.as_ref()?;
-    let value = |key: &str| settings.iter().find(|s| s.key.value == key).map(|s| &s.value);
-    let Expr::Tuple(keys) = value(KEYS)? else { return None };
-    Some(ConflictInference { keys: keys.clone(), predicate: value(PREDICATE).cloned() })
 }

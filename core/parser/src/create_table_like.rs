@@ -10,7 +10,7 @@ use basalt_base::SqlResult;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::error;
-use crate::identifiers::{QualifiedName, next_name, object_name};
+use crate::identifiers::{QualifiedName, next_name};
 use crate::lexer::is_word;
 use crate::span::Source;
 
@@ -113,8 +113,7 @@ fn clause<'t>(
     position: usize,
     source: &Source<'_>,
 ) -> SqlResult<LikeClause> {
-    let name = next_name(tokens).map_err(|at| error::unexpected(source, at))?;
-    let name = object_name(&name)?;
+    let name = next_name(tokens, source)?;
     let mut including = LikeOptions::default();
     while let (Some(token), Some(option)) = (tokens.next(), tokens.next()) {
         let value = is_word(token, "INCLUDING");

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::schema::Engine;
-use sqlparser::ast::{OnCommit, Statement};
 use sqlparser::tokenizer::Token;
 
 use crate::ast::{DdlOptions, DdlStmt, DistributedClause, WaitApplied};
+use crate::table_ast::{OnCommit, TableStmt};
 use crate::token_cursor::Cursor;
 
 /// The forms of the `ON COMMIT` clause.
@@ -18,31 +18,25 @@ pub const ON_COMMIT: [(&[&str], OnCommit); 3] = [
     (&["ON", "COMMIT", "DROP"], OnCommit::Drop),
 ];
 
-/// Returns whether `statement` is DDL, which may be followed by Basalt-specific clauses.
-pub fn is_ddl(statement: &Statement) -> bool {
-    matches!(
-        statement,
-        Statement::CreateTable(_)
-            | Statement::CreateIndex(_)
-            | Statement::AlterTable(_)
-            | Statement::Drop { .. }
-            | Statement::Truncate(_)
-    )
+/// Returns whether one of the clauses that [`parse`] accepts comes next.
+pub fn is_next(cursor: &Cursor<'_>) -> bool {
+    let starts: [&[&str]; 4] = [&["DISTRIBUTED"], &["IN", "TIER"], &["WAIT"], &["OPTION"]];
+    starts.iter().any(|words| cursor.peek_keywords(words))
+        || cursor.peek_keywords(&["USING"]) && !cursor.peek_keywords(&["USING", "INDEX"])
 }
 
 /// Parses the Basalt-specific clauses, such as `DISTRIBUTED BY` and `WAIT APPLIED`, that follow the
 /// already parsed DDL statement `base`. Returns the statement combined with these clauses.
-pub fn parse(cursor: &mut Cursor<'_>, base: Statement) -> SqlResult<DdlStmt> {
+pub fn parse(cursor: &mut Cursor<'_>, base: TableStmt) -> SqlResult<DdlStmt> {
     let mut ddl = DdlStmt {
         base,
         likes: Vec::new(),
         partitioning: Default::default(),
-        actions: Vec::new(),
         engine: None,
         distribution: None,
         options: DdlOptions::default(),
     };
-    if let Statement::CreateTable(create) = &mut ddl.base {
+    if let TableStmt::CreateTable(create) = &mut ddl.base {
         if cursor.consume_keyword("USING") {
             ddl.engine = Some(engine(cursor)?);
             // sqlparser stops at `USING`, which PostgreSQL puts before `ON COMMIT`.
@@ -56,7 +50,7 @@ pub fn parse(cursor: &mut Cursor<'_>, base: Statement) -> SqlResult<DdlStmt> {
     }
     ddl.options = options(cursor)?;
     ddl.options.is_concurrent =
-        matches!(&ddl.base, Statement::CreateIndex(create) if create.concurrently);
+        matches!(&ddl.base, TableStmt::CreateIndex(create) if create.concurrently);
     Ok(ddl)
 }
 

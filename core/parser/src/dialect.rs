@@ -17,10 +17,6 @@
 //!
 //! Thus `-2 ^ 2` is 4, and `~1 + 1` is `~(1 + 1)`. On a nonassociative level, `a = b = c` is a
 //! syntax error, unless the left operand ends unambiguously, as in `a IS NULL IS NULL`.
-//!
-//! A printed AST must parse back to the same AST, because column defaults are stored as text. The
-//! operand of a prefix operator is therefore parenthesized if it also begins with one. Otherwise
-//! sqlparser would print `- -2` as `--2`, which starts a comment.
 
 use std::any::TypeId;
 
@@ -250,7 +246,7 @@ impl Dialect for BasaltDialect {
         };
         parser.advance_token();
         let operand = parser.parse_subexpr(precedence);
-        Some(operand.map(|operand| Expr::UnaryOp { op, expr: Box::new(printable(operand)) }))
+        Some(operand.map(|operand| Expr::UnaryOp { op, expr: Box::new(operand) }))
     }
 
     fn parse_infix(
@@ -551,26 +547,6 @@ fn trailing_level(expr: &Expr) -> Option<NonAssocLevel> {
     }
 }
 
-/// Parenthesizes the operand of a prefix operator if it begins with a prefix operator itself, so
-/// that the printed text parses back correctly.
-fn printable(operand: Expr) -> Expr {
-    if begins_with_sign(&operand) { Expr::Nested(Box::new(operand)) } else { operand }
-}
-
-fn begins_with_sign(mut expr: &Expr) -> bool {
-    loop {
-        expr = match expr {
-            Expr::UnaryOp { op, .. } => return *op != UnaryOperator::Not,
-            Expr::BinaryOp { left, .. } => left,
-            Expr::Cast { expr, .. }
-            | Expr::Collate { expr, .. }
-            | Expr::AtTimeZone { timestamp: expr, .. }
-            | Expr::CompoundFieldAccess { root: expr, .. } => expr,
-            _ => return false,
-        }
-    }
-}
-
 /// Returns whether `word` is the unquoted `keyword`, ignoring case.
 fn is_word(word: &Word, keyword: &str) -> bool {
     word.quote_style.is_none() && word.value.eq_ignore_ascii_case(keyword)
@@ -676,7 +652,7 @@ fn follows_period(parser: &Parser) -> bool {
 }
 
 /// Builds the call `name(argument)`.
-pub fn unary_call(name: Ident, argument: Expr) -> Expr {
+fn unary_call(name: Ident, argument: Expr) -> Expr {
     let args = vec![FunctionArg::Unnamed(argument.into())];
     let list = FunctionArgumentList { duplicate_treatment: None, args, clauses: Vec::new() };
     call(name, FunctionArguments::List(list))

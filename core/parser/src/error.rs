@@ -12,7 +12,7 @@ use crate::span::Source;
 
 /// Returns `syntax error at or near "x"` for `token`, or `syntax error at end of input` for EOF.
 pub fn unexpected(source: &Source<'_>, token: &TokenWithSpan) -> SqlError {
-    let text = source.slice(token.span);
+    let text = source.token_text(token.span);
     if token.token == Token::EOF || text.is_empty() {
         return SqlError::new(SqlState::SyntaxError, "syntax error at end of input")
             .at(source.end_position());
@@ -26,10 +26,18 @@ pub fn unexpected(source: &Source<'_>, token: &TokenWithSpan) -> SqlError {
 
 /// Converts the position of an error from the substring of `text` that starts at byte `start` to
 /// the whole of `text`.
-pub fn offset_error_position(mut error: SqlError, text: &str, start: usize) -> SqlError {
+pub fn offset_error_position(error: SqlError, text: &str, start: usize) -> SqlError {
+    if error.fields.position.is_none() {
+        return error;
+    }
+    let before = text.get(..start).map_or(0, |text| text.chars().count());
+    offset_position(error, u32::try_from(before).unwrap_or(u32::MAX))
+}
+
+/// Moves the position of an error, if it has one, `characters` further.
+pub fn offset_position(mut error: SqlError, characters: u32) -> SqlError {
     if let Some(position) = &mut error.fields.position {
-        let before = text.get(..start).map_or(0, |text| text.chars().count());
-        *position = position.saturating_add(u32::try_from(before).unwrap_or(u32::MAX));
+        *position = position.saturating_add(characters);
     }
     error
 }

@@ -66,7 +66,7 @@ pub fn extract(
     if !accepts_clause || !is_clause {
         return Ok(None);
     }
-    let Some(mode) = ForwardMode::from_name(source.slice(tokens[value].span)) else {
+    let Some(mode) = ForwardMode::from_name(source.token_text(tokens[value].span)) else {
         return Err(error::unexpected(source, &tokens[value])
             .with_hint("The values of FORWARD are ON, RO_TO_RW and OFF."));
     };

@@ -91,7 +91,7 @@ fn reject_misread_tokens(tokens: &[TokenWithSpan], source: &Source<'_>) -> SqlRe
                 let is_name = |next: &&TokenWithSpan| matches!(&next.token, Token::Word(word) if word.quote_style.is_none());
                 if let Some(last) = tokens.get(at + 1).filter(is_name).or(is_long.then_some(token))
                 {
-                    let text = source.slice(token.span.union(&last.span));
+                    let text = source.token_text(token.span.union(&last.span));
                     let message =
                         format!("trailing junk after numeric literal at or near \"{text}\"");
                     return Err(SqlError { message, ..error::unexpected(source, token) });
@@ -100,11 +100,11 @@ fn reject_misread_tokens(tokens: &[TokenWithSpan], source: &Source<'_>) -> SqlRe
             // sqlparser accepts ODBC escapes such as `{d '2020-01-01'}`.
             Token::LBrace => return Err(error::unexpected(source, token)),
             // sqlparser reads `0x1F` as the bit string `X'1F'`. PostgreSQL 15 rejects it.
-            Token::HexStringLiteral(_) if source.slice(token.span).starts_with('0') => {
+            Token::HexStringLiteral(_) if source.token_text(token.span).starts_with('0') => {
                 return Err(error::unexpected(source, token));
             }
             // In PostgreSQL, a backslash does not escape the closing quote of `X'…'`.
-            Token::HexStringLiteral(_) if source.slice(token.span).contains('\\') => {
+            Token::HexStringLiteral(_) if source.token_text(token.span).contains('\\') => {
                 return Err(error::unexpected(source, token));
             }
             // PostgreSQL continues an escape string on the next line, where sqlparser sees an alias.
@@ -266,7 +266,7 @@ fn replace(token: &mut Token) {
 fn resplit_operators(tokens: &mut Vec<TokenWithSpan>, from: usize, source: &Source<'_>) {
     let [first, .., last] = &tokens[from..] else { return };
     let mut start = first.span.start;
-    let operators = operators(source.slice(Span { start, end: last.span.end }));
+    let operators = operators(source.token_text(Span { start, end: last.span.end }));
     let lengths = tokens[from..].iter().map(|t| t.span.end.column - t.span.start.column);
     if lengths.eq(operators.iter().map(|operator| operator.len() as u64)) {
         return;

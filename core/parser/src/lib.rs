@@ -12,7 +12,7 @@
 //! ```
 //!
 //! Operators follow PostgreSQL's rules: `lexer` tokenizes them and `dialect` defines their
-//! precedence.
+//! precedence. `lower` converts whatever sqlparser returns to the tree of [`basalt_ast`].
 //!
 //! # Modules
 //!
@@ -25,10 +25,10 @@
 //! | `ddl_options` | Basalt's clauses at the end of a DDL statement |
 //! | `forward_option` | `OPTION (FORWARD = …)` at the end of a query or DML statement |
 //! | `token_rewrite`, `table_query`, `select_into` | rewrites into syntax that sqlparser accepts |
-//! | [`conflict_target`], `like`, [`insert_overriding`], [`subscripts`] | clauses that sqlparser lacks |
-//! | [`sentinels`], `table_actions`, `nested_inserts` | further clauses, and actions of `ALTER TABLE` |
-//! | [`recursion_clauses`] | `SEARCH` and `CYCLE` |
-//! | [`other_dialects`] | rejection of clauses that sqlparser accepts but PostgreSQL lacks |
+//! | `conflict_target`, `insert_overriding`, `subscripts` | clauses that sqlparser lacks |
+//! | `sentinels`, `create_table_like`, `table_actions` | further clauses and table actions |
+//! | `recursion_clauses` | `SEARCH` and `CYCLE` |
+//! | `lower` | conversion of sqlparser's tree, and rejection of other dialects' clauses |
 //! | `locate` | the extent of a clause, such as a natural join, in the text |
 //! | [`identifiers`] | case folding, truncation and qualified names |
 //! | `parameterize`, `cache` | automatic parameterization and the parse cache |
@@ -43,12 +43,13 @@
 //!
 //! # Boundaries
 //!
-//! This crate must not know about the catalog or the session, so it resolves no names.
+//! This crate must not know about the catalog or the session, so it resolves no names. No type of
+//! sqlparser appears in its interface.
 
 mod access_ast;
 pub mod ast;
 mod cache;
-pub mod conflict_target;
+mod conflict_target;
 mod create_table_like;
 mod database_ast;
 mod ddl_options;
@@ -57,25 +58,25 @@ mod error;
 mod forward_option;
 mod grammar;
 pub mod identifiers;
-pub mod insert_overriding;
+mod insert_overriding;
 mod lexer;
 mod locate;
-mod nested_inserts;
+mod lower;
 mod normalize;
-pub mod other_dialects;
 mod parameterize;
 mod partition_clauses;
 mod plugin_ast;
 mod policy_ast;
 mod portable;
-pub mod recursion_clauses;
+mod recursion_clauses;
 pub mod replication_ast;
 mod select_into;
-pub mod sentinels;
+mod sentinels;
 pub mod span;
 pub mod split;
-pub mod subscripts;
+mod subscripts;
 mod table_actions;
+mod table_ast;
 mod table_query;
 mod token_cursor;
 mod token_rewrite;
@@ -85,13 +86,12 @@ mod variables;
 pub use access_ast::*;
 pub use ast::IndexAction;
 pub use ast::*;
+pub use basalt_ast::Exclusion;
 pub use cache::parse_cached;
 pub use create_table_like::{LikeClause, LikeOptions};
 pub use database_ast::{DatabaseChange, DatabaseOptions, DatabaseStmt};
-pub use dialect::unary_call;
 pub use error::offset_error_position;
 pub use forward_option::ForwardMode;
-pub use identifiers::{fold, object_name};
 pub use locate::{
     ItemEnd, NaturalJoinText, locate_from_item, locate_natural_join, locate_select_item,
 };
@@ -103,15 +103,11 @@ pub use policy_ast::{PolicyAction, PolicyClauses, PolicyStmt};
 pub use portable::{append_tokens, period_offsets, portable_text};
 pub use span::Source;
 pub use split::{StatementSpan, StatementSplitter};
-pub use table_actions::TableAction;
-pub use table_actions::parameter_text;
-pub use token_rewrite::{
-    DropColumnProperty, as_drop_action, in_list_elements, is_only, lock_clauses,
-    split_frame_exclusion, with_ties,
-};
+pub use table_ast::*;
 pub use trigger_ast::{CreateTriggerStmt, TriggerStmt, split_trigger_condition};
 pub use variables::{VariableConflict, Variables};
 
+use basalt_ast::{Expr, QualifiedName, Span};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_fiber::preemption::{Charging, charge};
 use sqlparser::keywords::Keyword;
@@ -119,6 +115,7 @@ use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use dialect::BasaltDialect;
+use lower::{InsertClauses, Lowering};
 use token_cursor::Cursor;
 
 /// The maximum length of a query text, in bytes.
@@ -208,22 +205,15 @@ fn parse_statement_text(text: &str, has_semicolon: bool) -> SqlResult<(Stmt, Opt
     let (tokens, actions) = table_actions::extract(tokens, &source)?;
     let tokens = subscripts::encode_targets(encode_clauses(tokens), &source);
     let (tokens, overriding) = insert_overriding::extract(tokens);
-    let (tokens, inference) = conflict_target::extract(tokens, &source)?;
+    let (tokens, conflict_targets) = conflict_target::extract(tokens, &source)?;
     let (tokens, into) = select_into::extract(tokens, &source)?;
     let (tokens, likes) = create_table_like::extract(tokens, &source)?;
     let mut cursor = Cursor::new(bounded_parser(&tokens)?, &tokens, &source);
     let explain_error = |error| grammar::unsupported::clause(error, &tokens, &source);
-    let mut stmt = parse_one(&mut cursor).map_err(explain_error)?;
+    let inserts = InsertClauses { overriding, conflict_targets };
+    let mut stmt = parse_one(&mut cursor, inserts, actions).map_err(explain_error)?;
     if let Stmt::Ddl(ddl) = &mut stmt {
-        (ddl.likes, ddl.actions, ddl.partitioning) = (likes, actions, partitioning);
-    }
-    if let Stmt::Sql(statement) = &mut stmt {
-        for (position, overriding) in overriding {
-            insert_overriding::attach(statement, position, overriding)?;
-        }
-        for (position, inference) in inference {
-            conflict_target::attach(statement, position, inference)?;
-        }
+        (ddl.likes, ddl.partitioning) = (likes, partitioning);
     }
     if let Some(into) = into {
         if forward.is_some() {
@@ -278,18 +268,22 @@ fn parse_attach(tokens: &[TokenWithSpan], source: &Source<'_>) -> SqlResult<Opti
 }
 
 /// Parses `text` as a single expression, such as a stored column default.
-pub fn parse_expression(text: &str) -> SqlResult<sqlparser::ast::Expr> {
+pub fn parse_expression(text: &str) -> SqlResult<Expr> {
     let source = Source::new(text);
-    let tokens = table_query::expand(lexer::tokens(&source)?, &source)?;
-    let tokens = encode_clauses(tokens);
-    let mut cursor = Cursor::new(bounded_parser(&tokens)?, &tokens, &source);
+    Lowering::new(&source).expr(&mut parse_raw_expression(&source)?)
+}
+
+/// Parses `source` as a single expression, and returns sqlparser's tree.
+fn parse_raw_expression(source: &Source<'_>) -> SqlResult<sqlparser::ast::Expr> {
+    let tokens = encode_clauses(table_query::expand(lexer::tokens(source)?, source)?);
+    let mut cursor = Cursor::new(bounded_parser(&tokens)?, &tokens, source);
     let expression = cursor.with_sqlparser(Parser::parse_expr)?;
     if cursor.at_end() { Ok(expression) } else { Err(cursor.unexpected()) }
 }
 
 /// Parses `text` as a possibly qualified name, as in `nextval('s.t')`. Returns `42602` if it is not
 /// a valid name.
-pub fn parse_name(text: &str) -> SqlResult<identifiers::QualifiedName> {
+pub fn parse_name(text: &str) -> SqlResult<QualifiedName> {
     let invalid =
         || SqlError::new(SqlState::InvalidName, format!("invalid name syntax: \"{text}\""));
     let source = Source::new(text);
@@ -300,7 +294,7 @@ pub fn parse_name(text: &str) -> SqlResult<identifiers::QualifiedName> {
         return Err(invalid());
     }
     // Clear the span, because it does not refer to the statement's text.
-    Ok(identifiers::QualifiedName { span: sqlparser::tokenizer::Span::empty(), ..name })
+    Ok(QualifiedName { span: Span::EMPTY, ..name })
 }
 
 /// Parses `text` as a comma-separated list of unqualified names, and returns them case-folded.
@@ -339,24 +333,33 @@ fn keyword_of(token: &Token) -> Keyword {
     }
 }
 
-fn parse_one(cursor: &mut Cursor<'_>) -> SqlResult<Stmt> {
-    let is_concurrent = cursor.consume_token(&sentinels::sentinel(token_rewrite::CONCURRENTLY));
+/// Parses the statement at `cursor`. `inserts` and `actions` were removed from its tokens.
+fn parse_one(
+    cursor: &mut Cursor<'_>,
+    inserts: InsertClauses,
+    actions: Vec<TableAction>,
+) -> SqlResult<Stmt> {
+    let is_concurrent = cursor.consume_token(&sentinels::sentinel(sentinels::CONCURRENTLY));
     if let Some(stmt) = grammar::parse(cursor)? {
         return Ok(stmt);
     }
     // Box the statement immediately, because it is large and is moved several times.
-    let statement = cursor.with_sqlparser(|parser| parser.parse_statement().map(Box::new))?;
-    if ddl_options::is_ddl(&statement) {
-        let checked = other_dialects::check_ddl(&statement);
-        let mut ddl = Box::new(ddl_options::parse(cursor, *statement)?);
-        // Remaining tokens cause a more precise error, as in `USING INDEX TABLESPACE`.
-        if matches!(cursor.peek().token, Token::EOF | Token::SemiColon) {
-            checked?;
-        }
-        ddl.options.is_concurrent |= is_concurrent;
-        return Ok(Stmt::Ddl(ddl));
+    let mut statement = cursor.with_sqlparser(|parser| parser.parse_statement().map(Box::new))?;
+    // If tokens remain, as in `USING INDEX TABLESPACE`, they cause a more precise error than a
+    // clause that sqlparser has misread.
+    let precise = |error, cursor: &Cursor<'_>| match cursor.peek().token {
+        Token::EOF | Token::SemiColon => error,
+        _ if ddl_options::is_next(cursor) => error,
+        _ => cursor.unexpected(),
+    };
+    if !lower::is_ddl(&statement) {
+        let lowered = cursor.lowering().statement_with(&mut statement, inserts);
+        return Ok(Stmt::Sql(Box::new(lowered.map_err(|error| precise(error, cursor))?)));
     }
-    Ok(Stmt::Sql(statement))
+    let lowered = cursor.lowering().table_statement(&mut statement, actions);
+    let mut ddl = ddl_options::parse(cursor, lowered.map_err(|error| precise(error, cursor))?)?;
+    ddl.options.is_concurrent |= is_concurrent;
+    Ok(Stmt::Ddl(Box::new(ddl)))
 }
 
 /// Rejects input (`54001`) whose AST would be too deep for recursive code to traverse.

@@ -1,10 +1,10 @@
 //! Locates parts of a statement's text, so that a `NATURAL JOIN` can be rewritten with `USING` and
-//! an alias can be added. sqlparser records neither the positions of keywords nor the end of an
+//! an alias can be added. The syntax tree has neither the positions of keywords nor the end of an
 //! item of `FROM` or of a select list.
 
 use std::ops::Range;
 
-use sqlparser::tokenizer::{Location, Token, TokenWithSpan};
+use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::lexer::{self, is_word};
 use crate::span::Source;
@@ -38,12 +38,13 @@ pub struct NaturalJoinText {
     pub end: usize,
 }
 
-/// Locates the natural join whose right operand has its first name or value at `right`. Returns
-/// `None` if `source` has no such join.
-pub fn locate_natural_join(source: &Source<'_>, right: Location) -> Option<NaturalJoinText> {
+/// Locates the natural join whose right operand has its first name or value at the position
+/// `right`. Returns `None` if `source` has no such join.
+pub fn locate_natural_join(source: &Source<'_>, right: u32) -> Option<NaturalJoinText> {
     let tokens = visible_tokens(source)?;
-    let natural =
-        tokens.iter().rposition(|token| token.span.start < right && is_word(token, "natural"))?;
+    let natural = tokens.iter().rposition(|token| {
+        source.position(token.span.start) < Some(right) && is_word(token, "natural")
+    })?;
     let join = natural + tokens[natural..].iter().position(|token| is_word(token, "join"))?;
     let last = last_of_item(&tokens[join..], 0, &[])?;
     let start_of = |at: usize| source.byte(tokens[at].span.start);
@@ -55,17 +56,17 @@ pub fn locate_natural_join(source: &Source<'_>, right: Location) -> Option<Natur
 
 /// Locates the end of the unaliased `FROM` item that starts at `name`. Returns `None` if no token
 /// starts there.
-pub fn locate_from_item(source: &Source<'_>, name: Location) -> Option<ItemEnd> {
+pub fn locate_from_item(source: &Source<'_>, name: u32) -> Option<ItemEnd> {
     let tokens = visible_tokens(source)?;
-    let first = tokens.iter().position(|token| token.span.start == name)?;
+    let first = tokens.iter().position(|token| source.position(token.span.start) == Some(name))?;
     item_end(source, &tokens[first..], 0)
 }
 
 /// Locates the end of the unaliased `SELECT` or `RETURNING` item that is named after the identifier
 /// at `name`. Returns `None` if there is no such item.
-pub fn locate_select_item(source: &Source<'_>, name: Location) -> Option<ItemEnd> {
+pub fn locate_select_item(source: &Source<'_>, name: u32) -> Option<ItemEnd> {
     let tokens = visible_tokens(source)?;
-    let first = tokens.iter().position(|token| token.span.start == name)?;
+    let first = tokens.iter().position(|token| source.position(token.span.start) == Some(name))?;
     let (mut enclosing, mut closed) = (0usize, 0usize);
     for token in tokens[..first].iter().rev() {
         match token.token {

@@ -7,88 +7,13 @@
 //!   AS (…) CYCLE a SET m TO 1 DEFAULT 0 USING p  AS (… ORDER BY [cycle](m, p, 1, 0, a))
 //! ```
 
-use sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, OrderByKind, Query,
-};
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use crate::keyword_of;
-use crate::sentinels::{sentinel, sentinel_name};
+use crate::sentinels::sentinel;
 /// The most tokens in one clause.
 const CLAUSE_TOKENS_MAX: usize = 256;
-
-/// A `SEARCH` clause.
-pub struct SearchClause<'q> {
-    pub is_depth_first: bool,
-    pub columns: Vec<&'q Ident>,
-    /// The name of the added column by which the rows can be sorted.
-    pub sequence: &'q Ident,
-}
-
-/// A `CYCLE` clause.
-pub struct CycleClause<'q> {
-    pub columns: Vec<&'q Ident>,
-    /// The name of the added column that has the first of `values` in a row that closes a cycle,
-    /// and otherwise the second.
-    pub mark: &'q Ident,
-    pub values: [&'q Expr; 2],
-    /// The name of the added column that lists the visited rows.
-    pub path: &'q Ident,
-}
-
-/// The clauses that follow a `WITH` query.
-#[derive(Default)]
-pub struct RecursionClauses<'q> {
-    pub search: Option<SearchClause<'q>>,
-    pub cycle: Option<CycleClause<'q>>,
-}
-
-impl<'q> RecursionClauses<'q> {
-    /// Returns the clauses of the `WITH` query `query`.
-    pub fn of(query: &'q Query) -> RecursionClauses<'q> {
-        let mut clauses = RecursionClauses::default();
-        if let Some(OrderByKind::Expressions(keys)) = query.order_by.as_ref().map(|by| &by.kind) {
-            for key in keys {
-                clauses.add(&key.expr);
-            }
-        }
-        clauses
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.search.is_none() && self.cycle.is_none()
-    }
-
-    /// Adds the clause that `key` stands for. Returns `None` if it is no sentinel.
-    fn add(&mut self, key: &'q Expr) -> Option<()> {
-        let Expr::Function(call) = key else { return None };
-        let name = call.name.0.first()?.as_ident()?;
-        let (Some(_), FunctionArguments::List(list)) = (sentinel_name(name), &call.args) else {
-            return None;
-        };
-        let args = list.args.iter().map(|arg| match arg {
-            FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => Some(value),
-            _ => None,
-        });
-        let ident =
-            |arg: &&'q Expr| if let Expr::Identifier(name) = arg { Some(name) } else { None };
-        match (name.value.as_str(), &args.collect::<Option<Vec<_>>>()?[..]) {
-            ("cycle", [mark, path, on, off, columns @ ..]) => {
-                let columns = columns.iter().map(ident).collect::<Option<_>>()?;
-                let (mark, path) = (ident(mark)?, ident(path)?);
-                self.cycle = Some(CycleClause { columns, mark, values: [on, off], path });
-            }
-            (order, [sequence, columns @ ..]) => {
-                let columns = columns.iter().map(ident).collect::<Option<_>>()?;
-                let (is_depth_first, sequence) = (order == "depth", ident(sequence)?);
-                self.search = Some(SearchClause { is_depth_first, columns, sequence });
-            }
-            _ => return None,
-        }
-        Some(())
-    }
-}
 
 /// Moves each `SEARCH` and `CYCLE` clause into its query. A malformed clause stays, and causes a
 /// syntax error.

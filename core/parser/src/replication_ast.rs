@@ -1,6 +1,6 @@
 //! The syntax trees of the statements that define publications and subscriptions.
 
-use sqlparser::ast::Expr;
+use basalt_ast::Expr;
 
 use crate::ast::RoleName;
 use crate::identifiers::QualifiedName;

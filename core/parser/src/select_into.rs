@@ -5,15 +5,15 @@
 
 use std::ops::Range;
 
+use basalt_ast::Statement;
 use basalt_base::{SqlError, SqlResult};
-use sqlparser::ast::{OnCommit, Statement};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
-use super::error;
 use crate::ast::{CreateTableAsStmt, Definition, Stmt};
-use crate::identifiers::{QualifiedName, next_name, object_name};
+use crate::identifiers::{QualifiedName, next_name};
 use crate::lexer::is_word;
 use crate::span::Source;
+use crate::table_ast::OnCommit;
 
 /// A parsed `INTO` clause.
 pub struct IntoClause {
@@ -37,10 +37,9 @@ pub fn extract(
         next.next_if(|token| is_word(token, "TEMP") || is_word(token, "TEMPORARY")).is_some();
     let unlogged = next.next_if(|token| is_word(token, "UNLOGGED")).is_some();
     next.next_if(|token| is_word(token, "TABLE"));
-    let name = next_name(&mut next).map_err(|at| error::unexpected(source, at))?;
+    let name = next_name(&mut next, source)?;
     let end = next.peek().map_or(source.text().len(), |token| source.byte(token.span.start));
     let range = source.byte(tokens[begin].span.start)..end;
-    let name = object_name(&name)?;
     tokens.retain(|token| !range.contains(&source.byte(token.span.start)));
     Ok((tokens, Some(IntoClause { name, unlogged, is_temporary, range })))
 }

@@ -1,6 +1,7 @@
 //! Clauses that sqlparser lacks, encoded as syntax that it accepts. Each encoding contains a
-//! *sentinel*, a name or string that starts with `$`, by which the binder recognizes it. Such a
-//! name has a quote style that the lexer never produces, so no user's name can be taken for it.
+//! *sentinel*, a name or string that starts with `$`, by which [lowering](crate::lower)
+//! recognizes it. Such a name has a quote style that the lexer never produces, so no user's name
+//! can be taken for it. This module lists the sentinels of all passes, and encodes these clauses:
 //!
 //! | input | encoded as |
 //! |---|---|
@@ -14,26 +15,45 @@
 
 use std::ops::Range;
 
-use sqlparser::ast::{
-    ColumnOption, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident,
-    ObjectName,
-};
-use sqlparser::tokenizer::{Span, Token, TokenWithSpan};
+use basalt_ast::Exclusion;
+use sqlparser::ast::{Expr, Function, Ident, ObjectName};
+use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use crate::identifiers::fold;
 use crate::lexer::is_word;
 
 /// The quote style of the names that the parser generates or marks.
 const SENTINEL_QUOTE: char = '`';
+/// The quote style that marks a table name after `ONLY`. The lexer never produces it.
+pub const ONLY_QUOTE: char = '[';
 
-/// The name of the function in `FROM` that stands for `ROWS FROM`. It is compared without its quote
-/// style, and so has a character that no query text can have.
-pub const ROWS_FROM: &str = "$rows from\0";
-const FIELDS: &str = "$fields";
-const DISTINCT: &str = "$distinct";
-const NULLS_NOT_DISTINCT: &str = "$nulls not distinct";
-const SEQUENCE: &str = "$sequence ";
-const SET_COLUMN: &str = "$set ";
+pub const ROWS_FROM: &str = "$rows from";
+pub const FIELDS: &str = "$fields";
+pub const DISTINCT: &str = "$distinct";
+pub const NULLS_NOT_DISTINCT: &str = "$nulls not distinct";
+pub const SEQUENCE: &str = "$sequence ";
+pub const SET_COLUMN: &str = "$set ";
+/// The first element of an `IN` list that sqlparser would otherwise parse as a subquery.
+pub const LIST: &str = "$list";
+/// The table name in the locking clause that precedes `FOR KEY SHARE` and `FOR NO KEY UPDATE`.
+pub const KEY_LOCK: &str = "$key";
+/// The function that wraps the row count of `WITH TIES`.
+pub const WITH_TIES: &str = "$with ties";
+/// The name that precedes a `DROP INDEX` in place of its keyword `CONCURRENTLY`.
+pub const CONCURRENTLY: &str = "$concurrently";
+/// The constraint that an `ALTER TABLE` validates in place of a separately parsed action.
+pub const ACTION: &str = "$action";
+/// The defaults that an `ALTER COLUMN` sets in place of the actions with these words.
+pub const DROP_IDENTITY: &str = "$drop identity";
+pub const DROP_IDENTITY_IF_EXISTS: &str = "$drop identity if exists";
+/// The words of each frame exclusion. After `$`, they name the parameter that stands for the clause
+/// as the last sort key of its window.
+pub const EXCLUSIONS: &[(&str, Exclusion)] = &[
+    ("exclude no others", Exclusion::Nothing),
+    ("exclude current row", Exclusion::CurrentRow),
+    ("exclude group", Exclusion::Group),
+    ("exclude ties", Exclusion::Ties),
+];
 
 /// Returns the token of the sentinel `name`.
 pub(crate) fn sentinel(name: &str) -> Token {
@@ -45,56 +65,25 @@ pub fn sentinel_name(ident: &Ident) -> Option<&str> {
     (ident.quote_style == Some(SENTINEL_QUOTE)).then_some(&ident.value)
 }
 
-/// Returns the `name` in `name.*` if it was written as `(name).*`. It then means a column in
-/// preference to a table.
-pub fn parenthesized_name(name: &ObjectName) -> Option<&Ident> {
-    let [part] = &name.0[..] else { return None };
-    part.as_ident().filter(|ident| sentinel_name(ident).is_some())
+/// Returns the sentinel that `name` starts with, if any.
+pub fn name_sentinel(name: &ObjectName) -> Option<&str> {
+    sentinel_name(name.0.first()?.as_ident()?)
 }
 
-/// Returns the row of `(row).*`, and the span from its opening parenthesis to the asterisk. Returns
-/// `None` for any other expression.
-pub fn expanded_row(expr: &Expr) -> Option<(&Expr, Span)> {
-    let Expr::Function(Function { name, args: FunctionArguments::List(list), .. }) = expr else {
-        return None;
-    };
-    let first = name.0.first()?.as_ident().filter(|name| sentinel_name(name) == Some(FIELDS))?;
-    match &list.args[..] {
-        [
-            FunctionArg::Unnamed(FunctionArgExpr::Expr(row)),
-            FunctionArg::Unnamed(FunctionArgExpr::Expr(Expr::Identifier(star))),
-        ] => Some((row, Span { start: first.span.start, end: star.span.end })),
-        _ => None,
-    }
+/// Returns the name of the function in `call` if it is a sentinel.
+pub fn call_sentinel(call: &Function) -> Option<&str> {
+    name_sentinel(&call.name)
 }
 
-/// Returns the items of `GROUP BY` as written, and whether `DISTINCT` precedes them.
-pub fn group_by_items(items: &[Expr]) -> (&[Expr], bool) {
-    match items {
-        [Expr::Identifier(first), rest @ ..] if sentinel_name(first) == Some(DISTINCT) => {
-            (rest, true)
-        }
-        all => (all, false),
-    }
+/// Returns whether `expr` is the sentinel `name`.
+pub fn is_sentinel(expr: &Expr, name: &str) -> bool {
+    matches!(expr, Expr::Identifier(ident) if sentinel_name(ident) == Some(name))
 }
 
-/// Returns whether `option` says that the next option is `UNIQUE NULLS NOT DISTINCT`.
-pub fn marks_nulls_not_distinct(option: &ColumnOption) -> bool {
-    matches!(option, ColumnOption::Comment(text) if text == NULLS_NOT_DISTINCT)
-}
-
-/// Returns the `SEQUENCE NAME` that `option` gives to the preceding identity option, if any.
-pub fn sequence_name(option: &ColumnOption) -> Option<&str> {
-    let ColumnOption::Comment(text) = option else { return None };
-    text.strip_prefix(SEQUENCE)
-}
-
-/// Divides the parsed list of a foreign key's referenced columns into those columns, and the
-/// columns that `ON DELETE SET NULL` or `SET DEFAULT` names.
-pub fn foreign_key_columns(list: &[Ident]) -> (Vec<String>, Vec<String>) {
-    let set = |column: &Ident| sentinel_name(column)?.strip_prefix(SET_COLUMN).map(str::to_owned);
-    let referenced = list.iter().filter(|column| set(column).is_none());
-    (referenced.map(fold).collect(), list.iter().filter_map(set).collect())
+/// Returns whether `ONLY` precedes the table `name`.
+pub fn is_only(name: &ObjectName) -> bool {
+    let last = name.0.last().and_then(|part| part.as_ident());
+    last.is_some_and(|ident| ident.quote_style == Some(ONLY_QUOTE))
 }
 
 /// The visible tokens of a statement, and the edits to apply to them.

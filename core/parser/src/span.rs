@@ -1,13 +1,14 @@
 //! Conversion between the three ways of addressing query text.
 //!
-//! sqlparser uses lines and columns, PostgreSQL errors use a 1-based character position, and string
-//! slices use byte offsets. In `"é\nx"`, the `x` is at line 2, column 1, at position 3, and at byte
-//! 3.
+//! sqlparser uses lines and columns, syntax trees and errors use a 1-based character position, and
+//! string slices use byte offsets. In `"é\nx"`, the `x` is at line 2, column 1, at position 3, and
+//! at byte 3.
 
 use std::ops::Range;
 
+use basalt_ast::Span;
 use basalt_fiber::preemption::Charging;
-use sqlparser::tokenizer::{Location, Span};
+use sqlparser::tokenizer::{self, Location};
 
 /// A query text with indexes for converting sqlparser locations to positions and byte offsets.
 #[derive(Clone, Debug)]
@@ -44,25 +45,33 @@ impl<'a> Source<'a> {
 
     /// Returns the 1-based character position of a location, as PostgreSQL reports it. Returns
     /// `None` for the empty location of a synthesized node.
-    pub fn position(&self, location: Location) -> Option<u32> {
+    pub(crate) fn position(&self, location: Location) -> Option<u32> {
         let (_, first) = self.line(location)?;
         u32::try_from(location.column).ok()?.checked_add(first)
     }
 
     /// Returns the byte offset of a location, clamped to the length of the text.
-    pub fn byte(&self, location: Location) -> usize {
-        let Some((_, first)) = self.line(location) else { return 0 };
-        let column = usize::try_from(location.column.saturating_sub(1)).unwrap_or(usize::MAX);
-        let index = column.saturating_add(first as usize);
+    pub(crate) fn byte(&self, location: Location) -> usize {
+        self.byte_at(self.position(location).unwrap_or(0))
+    }
+
+    /// Returns the byte offset of a 1-based character position, clamped to the length of the text.
+    pub fn byte_at(&self, position: u32) -> usize {
+        let index = position.saturating_sub(1) as usize;
         let Some(checkpoint) = self.checkpoints.get(index / STEP) else { return self.text.len() };
         let rest = self.text.get(*checkpoint..).unwrap_or("");
         checkpoint + rest.char_indices().nth(index % STEP).map_or(rest.len(), |(at, _)| at)
     }
 
+    /// Returns the text of one or more of sqlparser's tokens.
+    pub(crate) fn token_text(&self, span: tokenizer::Span) -> &'a str {
+        self.text.get(self.byte(span.start)..self.byte(span.end)).unwrap_or("")
+    }
+
     /// Returns the byte range of a span.
     pub fn bytes(&self, span: Span) -> Range<usize> {
-        let start = self.byte(span.start);
-        start..self.byte(span.end).max(start)
+        let start = self.byte_at(span.start);
+        start..self.byte_at(span.end).max(start)
     }
 
     /// Returns the text of a span.
@@ -98,7 +107,8 @@ mod tests {
         let end = Location { line: 2, column: 3 };
         assert_eq!(source.position(x), Some(3));
         assert_eq!(source.byte(x), 3);
-        assert_eq!(source.slice(Span { start: x, end }), "xy");
+        assert_eq!(source.token_text(tokenizer::Span { start: x, end }), "xy");
+        assert_eq!(source.slice(Span { start: 3, end: 5 }), "xy");
         assert_eq!(source.position(Location { line: 0, column: 0 }), None);
         assert_eq!(source.end_position(), 5);
     }

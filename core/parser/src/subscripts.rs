@@ -8,22 +8,20 @@
 //!   SET a[2] = 7, b [1:2][3] = c        SET a."$[2]" = 7, b."$[1:2][3]" = c
 //! ```
 //!
-//! The binder recovers the subscripts with [`decode_target`].
+//! [Lowering](crate::lower) parses that text again.
 
-use basalt_base::{SqlError, SqlResult};
-use sqlparser::ast::{AccessExpr, Expr, Ident};
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan};
 
-use super::{keyword_of, parse_expression};
+use super::keyword_of;
 use crate::lexer::is_word;
-use crate::sentinels::{sentinel, sentinel_name};
+use crate::sentinels::sentinel;
 use crate::span::Source;
 
 const SENTINEL_PREFIX: char = '$';
 
 /// Rewrites each subscripted target in a `SET` clause, which sqlparser cannot parse, to a qualified
-/// name: `a[2] = 7` becomes `a."$[2]" = 7`. [`decode_target`] recovers the subscripts.
+/// name: `a[2] = 7` becomes `a."$[2]" = 7`.
 pub fn encode_targets(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> Vec<TokenWithSpan> {
     let has = |wanted: &dyn Fn(&TokenWithSpan) -> bool| tokens.iter().any(wanted);
     if !has(&|token| token.token == Token::LBracket) || !has(&|token| is_word(token, "SET")) {
@@ -53,7 +51,7 @@ pub fn encode_targets(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> Vec<To
                     let first = tokens[index..end].iter().find(|t| t.token == Token::LBracket);
                     let (Some(first), last) = (first, &tokens[end - 1]) else { continue };
                     let span = Span { start: first.span.start, end: last.span.end };
-                    let value = format!("{SENTINEL_PREFIX}{}", source.slice(span));
+                    let value = format!("{SENTINEL_PREFIX}{}", source.token_text(span));
                     for token in [Token::Period, sentinel(&value)] {
                         result.push(TokenWithSpan { token, span });
                     }
@@ -96,33 +94,20 @@ fn end_of_subscripts(tokens: &[TokenWithSpan], from: usize) -> Option<usize> {
     None
 }
 
-/// Parses the subscripts encoded in the last part of an assignment target. Returns `None` if the
-/// part is an ordinary field name.
-pub fn decode_target(part: &Ident) -> SqlResult<Option<Vec<AccessExpr>>> {
-    let Some(subscripts) = sentinel_name(part).and_then(|name| name.strip_prefix(SENTINEL_PREFIX))
-    else {
-        return Ok(None);
-    };
-    match parse_expression(&format!("x{subscripts}"))? {
-        Expr::CompoundFieldAccess { access_chain, .. } => Ok(Some(access_chain)),
-        _ => Err(SqlError::internal("invalid encoded subscripts")),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::{Stmt, parse};
 
     #[test]
-    fn only_assignment_targets_are_encoded() {
+    fn subscripts_of_assignment_targets_are_parsed() {
         for (text, expected) in [
             (
                 "update t set a [b[1]] [2:] = c[3], d = e[1] = f, g[1]=2 where h[1] = 2 returning i, j[1] = 3",
-                r#"UPDATE t SET a.`$[b[1]] [2:]` = c[3], d = e[1] = f, g.`$[1]` = 2 WHERE h[1] = 2 RETURNING i, j[1] = 3"#,
+                "UPDATE t SET a[b[1]][2:] = c[3], d = e[1] = f, g[1] = 2 WHERE h[1] = 2 RETURNING i, j[1] = 3",
             ),
             (
                 "insert into t values (1) on conflict do update set a['x'] = (select b, c[1] = 2)",
-                r#"INSERT INTO t VALUES (1) ON CONFLICT DO UPDATE SET a.`$['x']` = (SELECT b, c[1] = 2)"#,
+                "INSERT INTO t VALUES (1) ON CONFLICT DO UPDATE SET a['x'] = (SELECT b, c[1] = 2)",
             ),
         ] {
             let parsed = parse(text).unwrap();

@@ -5,8 +5,6 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::schema::Deferral;
-use sqlparser::ast::AlterTableOperation;
-use sqlparser::ast::Expr;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
@@ -14,45 +12,11 @@ use crate::ast::ParameterChange;
 use crate::bounded_parser;
 use crate::grammar::{DISTRIBUTION_PARAMETERS, alter_table_prefix_length};
 use crate::lexer::is_word;
-use crate::sentinels::{sentinel, sentinel_name};
+use crate::lower::parameter_text;
+use crate::sentinels::{ACTION, sentinel};
 use crate::span::Source;
+use crate::table_ast::TableAction;
 use crate::token_cursor::Cursor;
-
-const PLACEHOLDER: &str = "$action";
-
-/// An action of `ALTER TABLE`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TableAction {
-    /// `ALTER CONSTRAINT`.
-    SetDeferral {
-        constraint: String,
-        deferral: Deferral,
-    },
-    /// `ALTER CONSTRAINT … NOT VALID`, with the name of the constraint.
-    Invalidate(String),
-    /// `ALTER COLUMN … DROP EXPRESSION`.
-    DropExpression {
-        column: String,
-        if_exists: bool,
-    },
-    /// An action that tunes PostgreSQL's statistics or storage of the column with this name.
-    TuneColumn(String),
-    /// `SET (…)` or `RESET (…)`, with the names of the storage parameters.
-    Parameters(Vec<String>),
-    /// `CLUSTER ON`, with the name of the index.
-    ClusterOn(String),
-    SetUnlogged,
-    /// An action that asks for what is always the case, such as `SET LOGGED`.
-    Redundant,
-}
-
-impl TableAction {
-    /// Returns whether `operation` is the placeholder of a separately parsed action.
-    pub fn is_placeholder(operation: &AlterTableOperation) -> bool {
-        matches!(operation, AlterTableOperation::ValidateConstraint { name }
-            if sentinel_name(name) == Some(PLACEHOLDER))
-    }
-}
 
 /// Replaces the actions in `tokens` with placeholders, and returns them in order.
 pub(crate) fn extract(
@@ -87,11 +51,8 @@ pub(crate) fn extract(
         let index = |at| tokens.partition_point(|token| token.span.start < at);
         let range = index(start)..end.map_or(tokens.len(), index);
         let span = tokens[range.start].span;
-        let words = [
-            Token::make_keyword("VALIDATE"),
-            Token::make_keyword("CONSTRAINT"),
-            sentinel(PLACEHOLDER),
-        ];
+        let words =
+            [Token::make_keyword("VALIDATE"), Token::make_keyword("CONSTRAINT"), sentinel(ACTION)];
         tokens.splice(range, words.map(|token| TokenWithSpan { token, span }));
     }
     Ok((tokens, actions))
@@ -214,18 +175,6 @@ pub(crate) fn parameters(cursor: &mut Cursor<'_>) -> SqlResult<Option<Vec<Parame
     cursor.expect_token(&Token::RParen).map(|()| Some(parameters))
 }
 
-/// Returns the name or value of a storage parameter as text. As in PostgreSQL, a bare word is the
-/// same as a string.
-pub fn parameter_text(value: &Expr) -> String {
-    match value {
-        Expr::Identifier(ident) => crate::fold(ident),
-        Expr::Value(literal) => {
-            literal.value.clone().into_string().unwrap_or_else(|| literal.to_string())
-        }
-        other => other.to_string(),
-    }
-}
-
 fn deferral(cursor: &mut Cursor<'_>) -> SqlResult<Deferral> {
     let (mut is_deferrable, mut is_deferred) = (None, false);
     loop {
@@ -239,6 +188,12 @@ fn deferral(cursor: &mut Cursor<'_>) -> SqlResult<Deferral> {
             break;
         }
     }
+    deferral_of(is_deferrable, is_deferred)
+}
+
+/// Combines a constraint's `[NOT] DEFERRABLE` clause, if any, with whether it is `INITIALLY
+/// DEFERRED`.
+pub(crate) fn deferral_of(is_deferrable: Option<bool>, is_deferred: bool) -> SqlResult<Deferral> {
     match (is_deferrable, is_deferred) {
         (Some(false), true) => {
             let message = "constraint declared INITIALLY DEFERRED must be DEFERRABLE";

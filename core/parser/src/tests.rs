@@ -1,6 +1,6 @@
+use basalt_ast::{DEPTH_MAX, Node};
 use basalt_base::{SqlState, golden};
 use proptest::prelude::*;
-use sqlparser::ast::Expr;
 
 use super::*;
 
@@ -25,13 +25,15 @@ fn shape(stmt: &Stmt) -> String {
         Stmt::Sql(statement) => format!("Sql {statement}"),
         Stmt::Ddl(ddl) => format!(
             "Ddl {} | {:?} {} {:?} {:?}",
-            ddl.base,
+            table_shape(&ddl.base),
             ddl.engine,
             match &ddl.distribution {
                 None => "None".to_owned(),
                 Some(DistributedClause::Globally) => "Globally".to_owned(),
-                Some(DistributedClause::By { columns, tier }) =>
-                    format!("By {:?} tier {tier:?}", columns.iter().map(fold).collect::<Vec<_>>()),
+                Some(DistributedClause::By { columns, tier }) => format!(
+                    "By {:?} tier {tier:?}",
+                    columns.iter().map(|column| &column.value).collect::<Vec<_>>()
+                ),
             },
             ddl.options.wait,
             ddl.options.timeout
@@ -51,6 +53,33 @@ fn shape(stmt: &Stmt) -> String {
     }
 }
 
+/// Returns the kind of a statement on tables, and the names in it.
+fn table_shape(stmt: &TableStmt) -> String {
+    let (command, names): (_, Vec<String>) = match stmt {
+        TableStmt::CreateTable(create) => {
+            let column = |column: &ColumnDef| format!("{} {}", column.name, column.data_type);
+            let unlogged = if create.unlogged { "UNLOGGED " } else { "" };
+            (
+                format!("CREATE {unlogged}TABLE {}", create.name),
+                create.columns.iter().map(column).collect(),
+            )
+        }
+        TableStmt::CreateIndex(create) => {
+            let keys = create.columns.iter().map(|column| column.key.to_string());
+            (format!("CREATE INDEX ON {} USING {:?}", create.table, create.method), keys.collect())
+        }
+        TableStmt::AlterTable(alter) => (format!("ALTER TABLE {}", alter.name), Vec::new()),
+        TableStmt::Drop { kind, names, .. } => {
+            (format!("DROP {kind:?}"), names.iter().map(ToString::to_string).collect())
+        }
+        TableStmt::Truncate(truncate) => (
+            "TRUNCATE".to_owned(),
+            truncate.tables.iter().map(|(name, _)| name.to_string()).collect(),
+        ),
+    };
+    format!("{command} ({})", names.join(", "))
+}
+
 #[test]
 fn parse_script() {
     golden::check("parse.txt", include_str!("golden/parse.txt"), show);
@@ -63,10 +92,19 @@ fn tree(expr: &Expr) -> String {
         Expr::Nested(inner) => tree(inner),
         Expr::BinaryOp { left, op, right } => format!("({} {op} {})", tree(left), tree(right)),
         Expr::UnaryOp { op, expr } => format!("({op} {})", tree(expr)),
-        Expr::IsNull(operand) => format!("({} IS NULL)", tree(operand)),
-        Expr::IsNotNull(operand) => format!("({} IS NOT NULL)", tree(operand)),
-        Expr::IsTrue(operand) => format!("({} IS TRUE)", tree(operand)),
-        Expr::IsDistinctFrom(a, b) => format!("({} IS DISTINCT FROM {})", tree(a), tree(b)),
+        Expr::Not(operand) => format!("(NOT {})", tree(operand)),
+        Expr::And(operands) | Expr::Or(operands) => {
+            let keyword = if matches!(expr, Expr::And(_)) { "AND" } else { "OR" };
+            operands
+                .iter()
+                .map(tree)
+                .reduce(|left, right| format!("({left} {keyword} {right})"))
+                .unwrap()
+        }
+        Expr::Is { expr, test, negated } => format!("({} IS {}{test})", tree(expr), not(negated)),
+        Expr::IsDistinct { left, right, negated } => {
+            format!("({} IS {}DISTINCT FROM {})", tree(left), not(negated), tree(right))
+        }
         Expr::Between { expr, negated, low, high } => {
             let range = format!("{} AND {}", tree(low), tree(high));
             format!("({} {}BETWEEN {range})", tree(expr), not(negated))
@@ -75,10 +113,10 @@ fn tree(expr: &Expr) -> String {
             let list: Vec<String> = list.iter().map(tree).collect();
             format!("({} {}IN ({}))", tree(expr), not(negated), list.join(", "))
         }
-        Expr::Like { expr, negated, pattern, .. } => {
-            format!("({} {}LIKE {})", tree(expr), not(negated), tree(pattern))
+        Expr::Like { kind, expr, negated, pattern, .. } => {
+            format!("({} {}{kind} {})", tree(expr), not(negated), tree(pattern))
         }
-        Expr::Cast { expr, data_type, .. } => format!("({}::{data_type})", tree(expr)),
+        Expr::Cast { expr, data_type } => format!("({}::{data_type})", tree(expr)),
         Expr::Collate { expr, collation } => format!("({} COLLATE {collation})", tree(expr)),
         Expr::AtTimeZone { timestamp, time_zone } => {
             format!("({} AT TIME ZONE {})", tree(timestamp), tree(time_zone))
@@ -159,7 +197,7 @@ fn long_chains_are_rejected_before_parsing() {
     assert_eq!(parse(&nested).unwrap_err().state, SqlState::StatementTooComplex);
     let types = format!("select null::int{}", "[]".repeat(100_000));
     assert_eq!(parse(&types).unwrap_err().state, SqlState::StatementTooComplex);
-    let chain = "+1".repeat(1_500);
+    let chain = " or 1".repeat(1_500);
     let one = format!("select (1{chain})");
     assert_eq!(parse(&one).unwrap().len(), 1);
     let chains = format!("select {}1{}", "(".repeat(20), format!("{chain})").repeat(20));
@@ -174,11 +212,140 @@ fn long_chains_are_rejected_before_parsing() {
 fn nested_joins_do_not_overflow_the_stack() {
     let few = "select 1 from a join b join c on b.x = c.x on a.x = b.x";
     assert_eq!(parse(few).unwrap().len(), 1);
-    let many = format!("select 1 from t{}", " join t".repeat(OPERATORS_MAX));
+    let many = format!("select 1 from t{}", " cross join t".repeat(OPERATORS_MAX));
     assert_eq!(parse(&many).unwrap().len(), 1);
 }
 
+/// Returns the tree of the query or DML statement `text`, after checking that its printed form
+/// parses to an equal tree.
+fn round_trip(text: &str) -> SqlResult<Box<basalt_ast::Statement>> {
+    let tree = |text: &str| match parse_only(text)?.map(|parsed| parsed.stmt) {
+        Some(Stmt::Sql(statement)) => Ok(statement),
+        _ => Err(SqlError::internal("not a query or DML statement")),
+    };
+    let statement = tree(text)?;
+    let printed = statement.to_string();
+    let reparsed = tree(&printed).map_err(|error: SqlError| error.message);
+    assert_eq!(reparsed.as_ref(), Ok(&statement), "{text} is printed as {printed}");
+    Ok(statement)
+}
+
+#[test]
+fn print_script() {
+    golden::check("print.txt", include_str!("golden/print.txt"), |text| match round_trip(text) {
+        Ok(statement) => statement.to_string(),
+        Err(_) => show(text),
+    });
+}
+
+/// Checks every recursive operation on the deepest trees, on a thread's default stack.
+#[test]
+fn deepest_trees_do_not_overflow_the_stack() {
+    let links = [
+        "+1",
+        "::int",
+        " is null",
+        " in (1)",
+        " at time zone 'utc'",
+        " = any (a)",
+        " union select 1",
+    ];
+    for link in links {
+        let chain = |length| format!("select 1{}", link.repeat(length));
+        let statement = round_trip(&chain(DEPTH_MAX - 3)).unwrap();
+        assert_eq!(Node::Statement(&statement.clone()).span().start, 1);
+        let error = parse(&chain(DEPTH_MAX + 1)).unwrap_err();
+        assert_eq!(error.state, SqlState::StatementTooComplex, "{link}");
+    }
+    round_trip(&format!("select a{}", " and a".repeat(OPERATORS_MAX))).unwrap();
+}
+
+/// Returns a strategy for expressions, in which parentheses occur at random.
+fn expression() -> impl Strategy<Value = String> {
+    const OPERANDS: &[&str] = &[
+        "a",
+        "t.\"B c\"",
+        "1",
+        "1.5e3",
+        "'it''s'",
+        "E'\\\\'",
+        "$1",
+        "null",
+        "true",
+        "B'01'",
+        "current_user",
+        "date '2020-01-01'",
+        "interval '1' day",
+        "count(*)",
+        "row()",
+        "array[]::int[]",
+        "\"select\"",
+    ];
+    const FORMS: &[&str] = &[
+        "(@)",
+        "- @",
+        "~ @",
+        "not @",
+        "@ + @",
+        "@ * @",
+        "@ ^ @",
+        "@ || @",
+        "@ < @",
+        "@ and @",
+        "@ or @",
+        "@ operator(s.+) @",
+        "@ is not null",
+        "@ is distinct from @",
+        "@ not between @ and @",
+        "@ in (@, @)",
+        "@ like @ escape @",
+        "@ similar to @",
+        "@ = any (@)",
+        "@ like all (select @)",
+        "@::numeric(5, -2)",
+        "cast(@ as s.t[])",
+        "cast(@ as timestamp(3) with time zone)",
+        "@ collate \"C\"",
+        "@ at time zone @",
+        "(@)[@:@]",
+        "(@).f[@]",
+        "(@, @)",
+        "row(@)",
+        "array[@, @]",
+        "f(@, b => @)",
+        "f(variadic @)",
+        "coalesce(@, @)",
+        "case @ when @ then @ end",
+        "extract(dow from @)",
+        "substring(@ for @)",
+        "trim(leading @ from @)",
+        "sum(distinct @ order by @ desc) filter (where @)",
+        "rank() over (order by @ rows 1 preceding exclude ties)",
+        "exists (select from t where @)",
+        "array(select @)",
+        "@ in (values (@))",
+        "(select @ from t join u on @ group by rollup (@, (a, b)))",
+        "((select @) union select @ limit @)",
+    ];
+    prop::sample::select(OPERANDS).prop_map(str::to_owned).prop_recursive(4, 32, 3, |inner| {
+        (prop::sample::select(FORMS), [inner.clone(), inner.clone(), inner]).prop_map(
+            |(form, operands)| {
+                operands
+                    .iter()
+                    .fold(form.to_owned(), |text, operand| text.replacen('@', operand, 1))
+            },
+        )
+    })
+}
+
 proptest! {
+
+    #[test]
+    fn generated_queries_round_trip(item in expression(), condition in expression()) {
+        // Some texts are invalid, such as `a < b < c`.
+        let _ = round_trip(&format!("select {item} from t where {condition}"));
+    }
+
     #[test]
     fn arbitrary_text_does_not_panic(text in "(?s).{0,80}") {
         let _ = parse(&text);

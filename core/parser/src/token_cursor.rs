@@ -4,13 +4,13 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use basalt_ast::{Expr, Ident, QualifiedName, Query, Span, TypeName};
 use basalt_base::{SqlError, SqlResult};
-use sqlparser::ast::Ident;
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::error;
-use crate::identifiers::{QualifiedName, fold, object_name};
+use crate::lower::Lowering;
 use crate::span::Source;
 use crate::split::{Lexeme, lexeme};
 
@@ -157,9 +157,9 @@ impl<'a> Cursor<'a> {
     pub fn ident(&mut self) -> SqlResult<Ident> {
         match &self.peek().token {
             Token::Word(word) => {
-                let ident = word.to_ident(self.peek().span);
+                let mut ident = word.to_ident(self.peek().span);
                 self.parser.advance_token();
-                Ok(ident)
+                self.lowering().ident(&mut ident)
             }
             _ => Err(self.unexpected()),
         }
@@ -167,12 +167,38 @@ impl<'a> Cursor<'a> {
 
     /// Parses an identifier and returns it case-folded and truncated, as the catalog stores it.
     pub fn name(&mut self) -> SqlResult<String> {
-        self.ident().map(|ident| fold(&ident))
+        self.ident().map(|ident| ident.value)
     }
 
     /// Parses `name`, `schema.name` or `database.schema.name`.
     pub fn qualified_name(&mut self) -> SqlResult<QualifiedName> {
-        object_name(&self.with_sqlparser(|parser| parser.parse_object_name(false))?)
+        let mut name = self.with_sqlparser(|parser| parser.parse_object_name(false))?;
+        self.lowering().name(&mut name)
+    }
+
+    pub fn expr(&mut self) -> SqlResult<Expr> {
+        let mut expr = self.with_sqlparser(Parser::parse_expr)?;
+        self.lowering().expr(&mut expr)
+    }
+
+    pub fn query(&mut self) -> SqlResult<Box<Query>> {
+        let mut query = self.with_sqlparser(Parser::parse_query)?;
+        self.lowering().query(&mut query)
+    }
+
+    pub fn type_name(&mut self) -> SqlResult<TypeName> {
+        let mut ty = self.with_sqlparser(Parser::parse_data_type)?;
+        self.lowering().type_name(&mut ty)
+    }
+
+    /// Returns a converter for a tree that [`Cursor::with_sqlparser`] has returned.
+    pub fn lowering(&self) -> Lowering<'a> {
+        Lowering::new(self.source)
+    }
+
+    /// Returns the span of the next token.
+    pub fn span(&self) -> Span {
+        self.lowering().span(self.peek().span)
     }
 
     /// Parses a comma-separated list of one or more identifiers.

@@ -1,54 +1,53 @@
 //! Token-level rewrites that turn PostgreSQL syntax unknown to sqlparser into equivalent syntax
-//! that it can parse.
+//! that it can parse. The names that start with `$` are [sentinels](crate::sentinels).
 //!
 //! | input | rewritten to |
 //! |---|---|
 //! | `trim(both from x)` | `trim(both ' ' from x)` |
 //! | `substring(x for n from m)`, `substring(x similar p escape e)` | `substring(x from m for n)`, `substring(x from p for e)` |
 //! | `substring(x, m)`, `from unnest(a)` | `"substring"(x, m)`, `from "unnest"(a)`, which are ordinary calls |
-//! | `fetch first (n) rows only`, `… with ties` | `limit (n)`, `limit "$with ties"(n)`, see [`with_ties`] |
+//! | `fetch first (n) rows only`, `… with ties` | `limit (n)`, `limit "$with ties"(n)` |
 //! | `identity (start 5 minvalue 1)` | `identity (minvalue 1 start 5)` |
 //! | `insert into t (values …)` | `insert into t values …` |
 //! | `insert into t (with …)` | `insert into t with …` |
 //! | a query `(values …)` in an expression | `(select * from (values …) as "*VALUES*")` |
 //! | `((select …) union (select …))` in an expression | `(select * from ((select …) union (select …)) as "?")` |
-//! | `for no key update`, `for key share` | `for share of "$key" for update`, `… for share`, see [`lock_clauses`] |
+//! | `for no key update`, `for key share` | `for share of "$key" for update`, `… for share` |
 //! | `for update of a, b` | `for update of a for update of b` |
-//! | `delete from t *`, `update only t` | `delete from t`, `update [t]`, see [`is_only`] |
+//! | `delete from t *`, `update only t` | `delete from t`, `update [t]` |
 //! | `from only (t)`, `group by all a`, `for read only` | `from [t]`, `group by a`, removed |
 //! | `from f(x) as (a int)` | `from f(x) as f (a int)` |
 //! | `explain analyse`, `explain (select …)` | `explain analyze`, `explain (format text) (select …)` |
 //! | `f(a := 1)` | `f(a => 1)` |
-//! | `drop index concurrently i` | `"$concurrently" drop index i`, see [`CONCURRENTLY`] |
+//! | `drop index concurrently i` | `"$concurrently" drop index i` |
 //! | `x between a = b and c` | `x between (a = b) and c` |
 //! | `select` with an empty select list | `select from (select 1) as "?"` |
 //! | `operator(pg_catalog.=) any` | `= any` |
 //! | `rollup ((a) + 1)`, and likewise `cube` and `grouping sets` | `rollup (((a) + 1))` |
 //! | `row (a, b)` | `(a, b)` |
-//! | `(t).*` | `t.*`, see [`parenthesized_name`](crate::sentinels::parenthesized_name) |
+//! | `(t).*` | `"t".*`, with the quote style of a sentinel |
 //! | `alter column a type text collate "C"` | `alter column a type table ("$" text collate "C")` |
 //! | `collation for (a)` | `pg_collation_for(a)` |
-//! | `alter column a drop identity if exists` | `alter column a set default "$drop identity if exists"`, see [`DropColumnProperty`] |
+//! | `alter column a drop identity` | `alter column a set default "$drop identity"` |
 //! | `tablespace pg_default`, `using index tablespace pg_default` | removed (it is the only tablespace) |
 //! | `create table … with (oids = false)`, `… without oids` | removed (tables never have OIDs) |
 //! | `f(a, variadic b)` | `f(a, variadic => b)` |
 //! | `t.*::text`, `($1).*` | `t::text`, `"$1".*` |
-//! | `x in ((select …), 2)` | `x in ("$list", (select …), 2)`, see [`in_list_elements`] |
-//! | `(order by a rows 1 preceding exclude ties)` | `(order by a, $exclude ties rows 1 preceding)`, see [`split_frame_exclusion`] |
+//! | `x in ((select …), 2)` | `x in ("$list", (select …), 2)` |
+//! | `(order by a rows 1 preceding exclude ties)` | `(order by a, $exclude ties rows 1 preceding)` |
 //! | `range '1 day'::interval preceding` | `range ('1 day'::interval) preceding` |
 //!
 //! `TABLE t` is rewritten separately, in [`super::table_query`].
 
 use basalt_fiber::preemption::Charging;
-use sqlparser::ast::{
-    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, LockClause, OrderByExpr, Value,
-};
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Token, TokenWithSpan, Word};
 
 use super::keyword_of;
-use crate::Exclusion;
-use crate::sentinels::{sentinel, sentinel_name};
+use crate::sentinels::{
+    CONCURRENTLY, DROP_IDENTITY, DROP_IDENTITY_IF_EXISTS, EXCLUSIONS, KEY_LOCK, LIST, ONLY_QUOTE,
+    WITH_TIES, sentinel,
+};
 
 use crate::TOKEN_STEPS;
 
@@ -60,37 +59,6 @@ const OFFSET_TOKENS_MAX: usize = 64;
 /// The maximum number of rewrite passes. Reordered arguments may contain further constructs to
 /// rewrite, and each level of such nesting needs another pass.
 const PASSES_MAX: usize = 8;
-
-/// The sentinel inserted at the start of an `IN` list that sqlparser would otherwise parse as a
-/// subquery.
-const LIST_SENTINEL: &str = "$list";
-
-/// Returns the elements of an `IN` list as the user wrote them, without the sentinel that the
-/// rewriter may have inserted.
-pub fn in_list_elements(list: &[Expr]) -> &[Expr] {
-    match list {
-        [Expr::Identifier(sentinel), rest @ ..]
-            if sentinel_name(sentinel) == Some(LIST_SENTINEL) && !rest.is_empty() =>
-        {
-            rest
-        }
-        all => all,
-    }
-}
-
-/// The table name in the sentinel clause that precedes `FOR KEY SHARE` and `FOR NO KEY UPDATE`.
-const KEY_LOCK_SENTINEL: &str = "$key";
-
-/// Returns a query's locking clauses as the user wrote them, each with whether it contained the
-/// word `KEY`, which selects the weaker variant of its lock mode.
-pub fn lock_clauses(locks: &[LockClause]) -> impl Iterator<Item = (&LockClause, bool)> {
-    let is_sentinel = |lock: &LockClause| {
-        let name = lock.of.as_ref().and_then(|name| name.0.first()?.as_ident());
-        name.and_then(sentinel_name) == Some(KEY_LOCK_SENTINEL)
-    };
-    let follows_sentinel = std::iter::once(false).chain(locks.iter().map(is_sentinel));
-    locks.iter().zip(follows_sentinel).filter(move |(lock, _)| !is_sentinel(lock))
-}
 
 /// Applies all rewrites to the tokens of a statement, so that sqlparser can parse them.
 pub fn rewrite_tokens(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
@@ -105,15 +73,6 @@ pub fn rewrite_tokens(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
         }
     }
     tokens
-}
-
-/// The quote style that marks a table name after `ONLY`. The lexer never produces it.
-const ONLY_QUOTE: char = '[';
-
-/// Returns whether `ONLY` precedes the table `name`.
-pub fn is_only(name: &sqlparser::ast::ObjectName) -> bool {
-    let last = name.0.last().and_then(|part| part.as_ident());
-    last.is_some_and(|ident| ident.quote_style == Some(ONLY_QUOTE))
 }
 
 /// Rewrites the constructs in `tokens` that sqlparser cannot parse, in one pass. Returns the new
@@ -214,9 +173,6 @@ struct TokenRewriter<'a> {
     /// `VALUES` list.
     insert_source: Option<usize>,
 }
-
-/// The quoted name that precedes a `DROP INDEX` in place of its keyword `CONCURRENTLY`.
-pub const CONCURRENTLY: &str = "$concurrently";
 
 fn word(keyword: &str) -> Token {
     Token::make_keyword(keyword)
@@ -389,7 +345,8 @@ impl<'a> TokenRewriter<'a> {
             }
             _ if self.is_parenthesized_qualifier(at) => {
                 let Token::Word(word) = self.tokens[at + 1] else { return };
-                let name = crate::fold(&word.to_ident(sqlparser::tokenizer::Span::empty()));
+                let name =
+                    crate::identifiers::fold(&word.to_ident(sqlparser::tokenizer::Span::empty()));
                 self.remove(at);
                 self.replace(at + 1, vec![sentinel(&name)]);
                 self.remove(at + 2);
@@ -414,7 +371,8 @@ impl<'a> TokenRewriter<'a> {
         }
         let last = if is_enclosed { after } else { self.skip_name(at) } - 1;
         if let Some(Token::Word(word)) = self.tokens.get(last) {
-            let name = crate::fold(&word.to_ident(sqlparser::tokenizer::Span::empty()));
+            let name =
+                crate::identifiers::fold(&word.to_ident(sqlparser::tokenizer::Span::empty()));
             self.replace(last, vec![Token::make_word(&name, Some(ONLY_QUOTE))]);
         }
     }
@@ -485,10 +443,10 @@ impl<'a> TokenRewriter<'a> {
             let mut words = words.split(' ').enumerate();
             words.all(|(nth, word)| self.tokens.get(at + nth).is_some_and(|t| is_word(t, word)))
         };
-        let found = DROP_ACTIONS.iter().find(|(words, _)| is_column_action && matches_at(words));
-        if let Some((words, _)) = found {
-            self.replace(at, vec![word("SET"), word("DEFAULT"), sentinel(&format!("${words}"))]);
-            (at + 1..at + words.split(' ').count()).for_each(|at| self.remove(at));
+        let mut actions = [DROP_IDENTITY_IF_EXISTS, DROP_IDENTITY].into_iter();
+        if let Some(action) = actions.find(|action| is_column_action && matches_at(&action[1..])) {
+            self.replace(at, vec![word("SET"), word("DEFAULT"), sentinel(action)]);
+            (at + 1..at + action.split(' ').count()).for_each(|at| self.remove(at));
         }
     }
 
@@ -596,7 +554,7 @@ impl<'a> TokenRewriter<'a> {
         if end + 1 == close || continues_query {
             return;
         }
-        self.insert(open + 1, vec![sentinel(LIST_SENTINEL), Token::Comma]);
+        self.insert(open + 1, vec![sentinel(LIST), Token::Comma]);
     }
 
     /// Parenthesizes the lower bound of the `BETWEEN` at token index `at` if the bound contains a
@@ -873,8 +831,7 @@ impl<'a> TokenRewriter<'a> {
         };
         let mut sentinel = Vec::new();
         if end > at + 1 {
-            sentinel =
-                vec![word("FOR"), word("SHARE"), word("OF"), self::sentinel(KEY_LOCK_SENTINEL)];
+            sentinel = vec![word("FOR"), word("SHARE"), word("OF"), self::sentinel(KEY_LOCK)];
             self.insert(at, sentinel.clone());
             (at + 1..end).for_each(|at| self.remove(at));
         }
@@ -1021,70 +978,11 @@ impl<'a> TokenRewriter<'a> {
     }
 }
 
-/// The frame exclusion clauses and their SQL text.
-const EXCLUSIONS: &[(&str, Exclusion)] = &[
-    ("exclude no others", Exclusion::Nothing),
-    ("exclude current row", Exclusion::CurrentRow),
-    ("exclude group", Exclusion::Group),
-    ("exclude ties", Exclusion::Ties),
-];
-
-/// Splits a window's parsed `ORDER BY` list into the real sort keys and the frame exclusion. The
-/// rewriter encodes the exclusion as a trailing sentinel key, because sqlparser's AST cannot
-/// represent it.
-pub fn split_frame_exclusion(order: &[OrderByExpr]) -> (&[OrderByExpr], Exclusion) {
-    if let Some((last, keys)) = order.split_last()
-        && let Expr::Value(value) = &last.expr
-        && let Value::Placeholder(name) = &value.value
-        && let Some((_, exclusion)) =
-            EXCLUSIONS.iter().find(|(words, _)| name.strip_prefix('$') == Some(words))
-    {
-        return (keys, *exclusion);
-    }
-    (order, Exclusion::Nothing)
-}
-
-/// An `ALTER COLUMN … DROP` action that sqlparser does not support. The rewriter encodes it as
-/// `SET DEFAULT` of a sentinel identifier that starts with `$`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum DropColumnProperty {
-    Identity { if_exists: bool },
-}
-
-const DROP_ACTIONS: &[(&str, DropColumnProperty)] = &[
-    ("drop identity if exists", DropColumnProperty::Identity { if_exists: true }),
-    ("drop identity", DropColumnProperty::Identity { if_exists: false }),
-];
-
-/// Returns the `DROP` action that the `SET DEFAULT` expression `value` encodes, or `None` for a
-/// real default.
-pub fn as_drop_action(value: &Expr) -> Option<DropColumnProperty> {
-    let Expr::Identifier(name) = value else { return None };
-    let words = sentinel_name(name)?.strip_prefix('$')?;
-    DROP_ACTIONS.iter().find(|(known, _)| *known == words).map(|(_, dropped)| *dropped)
-}
-
-/// The sentinel function that wraps the row count of `WITH TIES`.
-const WITH_TIES: &str = "$with ties";
-
-/// Returns the row count of a `LIMIT` expression that was rewritten from
-/// `FETCH FIRST (n) ROWS WITH TIES`, or `None` for any other limit.
-pub fn with_ties(limit: &Expr) -> Option<&Expr> {
-    let Expr::Function(Function { name, args: FunctionArguments::List(list), .. }) = limit else {
-        return None;
-    };
-    let is_sentinel = name.0.first()?.as_ident().and_then(sentinel_name) == Some(WITH_TIES);
-    match list.args.as_slice() {
-        [FunctionArg::Unnamed(FunctionArgExpr::Expr(count))] if is_sentinel => Some(count),
-        _ => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::{Stmt, parse};
 
-    /// Parses `text` and returns the statement as sqlparser prints it, or the error message.
+    /// Parses `text` and returns the statement as it is printed, or the error message.
     fn read(text: &str) -> String {
         match parse(text) {
             Ok(statements) => match &statements[0].stmt {
@@ -1110,7 +1008,7 @@ mod tests {
             ("insert into s.t (values (1), (2))", "INSERT INTO s.t VALUES (1), (2)"),
             ("insert into t (a) (values (1))", "INSERT INTO t (a) VALUES (1)"),
             ("select (values (1)), 2", "SELECT (SELECT * FROM (VALUES (1)) AS \"*VALUES*\"), 2"),
-            ("select * from (values (1)) v", "SELECT * FROM (VALUES (1)) v"),
+            ("select * from (values (1)) v", "SELECT * FROM (VALUES (1)) AS v"),
             (
                 "select ((select 1) union (select 1)) is null",
                 "SELECT (SELECT * FROM ((SELECT 1) UNION (SELECT 1)) AS \"?\") IS NULL",
@@ -1119,15 +1017,18 @@ mod tests {
                 "select 1 where 1 in ((select 1) union (select 2))",
                 "SELECT 1 WHERE 1 IN ((SELECT 1) UNION (SELECT 2))",
             ),
-            ("select 1 from t for no key update", "SELECT 1 FROM t FOR SHARE OF `$key` FOR UPDATE"),
+            ("select 1 from t for no key update", "SELECT 1 FROM t FOR NO KEY UPDATE"),
             (
                 "select 1 from a, b for share of a, b",
                 "SELECT 1 FROM a, b FOR SHARE OF a FOR SHARE OF b",
             ),
             ("delete from t * where a = 1", "DELETE FROM t WHERE a = 1"),
-            ("update only t * set a = 1", "UPDATE [t] SET a = 1"),
-            ("select 1 from only t join only u on true", "SELECT 1 FROM [t] JOIN [u] ON true"),
-            ("select a operator(pg_catalog.=) any (b)", "SELECT a = ANY(b)"),
+            ("update only t * set a = 1", "UPDATE ONLY t SET a = 1"),
+            (
+                "select 1 from only t join only u on true",
+                "SELECT 1 FROM ONLY t JOIN ONLY u ON true",
+            ),
+            ("select a operator(pg_catalog.=) any (b)", "SELECT a = ANY (b)"),
         ] {
             assert_eq!(read(text), expected, "{text}");
         }

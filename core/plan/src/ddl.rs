@@ -4,6 +4,7 @@
 use basalt_base::{CatalogVersion, TableId, UserId};
 use basalt_catalog::ddl::replication_request::{ReplicationRequest, SubscriptionRequest};
 use basalt_catalog::ddl::{CreateTableRequest, DdlRequest};
+pub use basalt_parser::OnCommit;
 
 /// The plan of one DDL statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,14 +22,6 @@ pub struct Ddl {
     pub temporary: Option<OnCommit>,
     /// The statement that revokes privileges afterward, for `DROP OWNED`.
     pub revoke: Option<String>,
-}
-
-/// The `ON COMMIT` action of a temporary table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OnCommit {
-    PreserveRows,
-    DeleteRows,
-    Drop,
 }
 
 /// The SQL statements that populate a table from a query.

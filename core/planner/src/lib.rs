@@ -1,6 +1,6 @@
 //! The SQL front end, which turns statement text into a plan.
 //!
-//! 1. The parser produces a syntax tree, using sqlparser and our own grammar extensions.
+//! 1. The parser produces a [syntax tree](basalt_ast).
 //! 2. The binder resolves names and types against the catalog and produces a logical plan.
 //! 3. The optimizer rewrites it into a cheaper, equivalent logical plan.
 //! 4. Lowering produces a physical plan, or a `PointPlan` for a single-row lookup by primary key.

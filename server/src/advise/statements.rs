@@ -7,16 +7,11 @@
 
 use std::collections::BTreeSet;
 
-use basalt_core::parser::fold;
-use sqlparser::ast::{
-    self, AssignmentTarget, BinaryOperator, Expr, FromTable, Ident, JoinConstraint, JoinOperator,
-    LockType, ObjectName, OnConflictAction, OnInsert, SelectItem, SetExpr, TableFactor,
-    TableObject, TableWithJoins, UpdateTableFromKind,
+use basalt_ast::{
+    self as ast, AssignmentTarget, Expr, JoinConstraint, LockStrength, Node, QualifiedName,
+    SelectItem, SetExpr, TableAlias, TableFactor, TableSource, TableWithJoins,
 };
-use sqlparser::dialect::PostgreSqlDialect;
-use sqlparser::keywords::Keyword;
-use sqlparser::parser::Parser;
-use sqlparser::tokenizer::{Token, Tokenizer};
+use basalt_core::parser::{Stmt, parse_only};
 
 use super::schema::{Access, AccessKind, ColumnRef, Statement, Table, Workload};
 
@@ -51,14 +46,16 @@ impl Workload {
 }
 
 fn analyze(tables: &[Table], text: &str) -> Analysis<Statement> {
-    let dialect = PostgreSqlDialect {};
-    let tokens = Tokenizer::new(&dialect, text).tokenize().map_err(|_| Skipped::Unknown)?;
-    let is_select =
-        |token: &&Token| matches!(token, Token::Word(word) if word.keyword == Keyword::SELECT);
-    let selects = tokens.iter().filter(is_select).count();
-    let parsed = Parser::new(&dialect).with_tokens(tokens).parse_statement();
+    let Some(Stmt::Sql(statement)) = parse_only(text).ok().flatten().map(|parsed| parsed.stmt)
+    else {
+        return Err(Skipped::Unknown);
+    };
+    let mut selects = 0;
+    Node::Statement(&statement).walk(&mut |node| {
+        selects += usize::from(matches!(node, Node::Body(SetExpr::Select(_))));
+    });
     let mut walker = Walker { tables, ..Walker::default() };
-    walker.statement(&parsed.map_err(|_| Skipped::Unknown)?)?;
+    walker.statement(&statement)?;
     // The walker does not enter every kind of expression, so it may have missed a subquery.
     if walker.selects != selects || walker.accesses.is_empty() {
         return Err(Skipped::Unknown);
@@ -89,21 +86,17 @@ impl Walker<'_> {
             ast::Statement::Query(query) => self.query(query)?,
             ast::Statement::Insert(insert) => self.insert(insert)?,
             ast::Statement::Update(update) => {
-                self.from(std::slice::from_ref(&update.table))?;
+                self.table(&update.table.name, update.table.alias.as_ref())?;
                 let access = self.accesses.get(target).ok_or(Skipped::Unknown)?;
                 self.accesses[target].kind = self.update_of(access.table, &update.assignments);
-                if let Some(UpdateTableFromKind::AfterSet(from)) = &update.from {
-                    self.from(from)?;
-                }
+                self.from(&update.from)?;
                 update.assignments.iter().try_for_each(|of| self.subqueries(&of.value))?;
                 update.selection.iter().try_for_each(|filter| self.condition(filter))?;
             }
             ast::Statement::Delete(delete) => {
-                let (FromTable::WithFromKeyword(from) | FromTable::WithoutKeyword(from)) =
-                    &delete.from;
-                self.from(from)?;
+                self.table(&delete.table.name, delete.table.alias.as_ref())?;
                 self.accesses.get_mut(target).ok_or(Skipped::Unknown)?.kind = AccessKind::Delete;
-                self.from(delete.using.as_deref().unwrap_or_default())?;
+                self.from(&delete.using)?;
                 delete.selection.iter().try_for_each(|filter| self.condition(filter))?;
             }
             _ => return Err(Skipped::Unknown),
@@ -113,12 +106,10 @@ impl Walker<'_> {
     }
 
     fn insert(&mut self, insert: &ast::Insert) -> Analysis {
-        let TableObject::TableName(name) = &insert.table else { return Err(Skipped::Unknown) };
-        let table = self.find_table(name)?;
+        let table = self.find_table(&insert.table.name)?;
         let fixed: BTreeSet<usize> = (0..self.tables[table].columns.len()).collect();
         self.accesses.push(Access { table, kind: AccessKind::Insert, fixed: fixed.clone() });
-        if let Some(OnInsert::OnConflict(conflict)) = &insert.on
-            && let OnConflictAction::DoUpdate(update) = &conflict.action
+        if let Some(update) = insert.on_conflict.as_ref().and_then(|clause| clause.update.as_ref())
         {
             let kind = self.update_of(table, &update.assignments);
             self.accesses.push(Access { table, kind, fixed });
@@ -128,21 +119,25 @@ impl Walker<'_> {
 
     fn update_of(&self, table: usize, assignments: &[ast::Assignment]) -> AccessKind {
         let names = assignments.iter().flat_map(|assignment| match &assignment.target {
-            AssignmentTarget::ColumnName(name) => std::slice::from_ref(name),
-            AssignmentTarget::Tuple(names) => names,
+            AssignmentTarget::Column(name) => std::slice::from_ref(name),
+            AssignmentTarget::Row(names) => names,
         });
-        let columns = names.filter_map(|name| self.tables[table].column(parts(name).first()?));
+        let columns = names.filter_map(|name| self.tables[table].column(&name.column.value));
         AccessKind::Update(columns.collect())
     }
 
     fn query(&mut self, query: &ast::Query) -> Analysis {
-        for cte in query.with.iter().flat_map(|with| &with.cte_tables) {
-            self.ctes.push(fold(&cte.alias.name));
+        for cte in query.with.iter().flat_map(|with| &with.ctes) {
+            self.ctes.push(cte.alias.name.value.clone());
             self.query(&cte.query)?;
         }
         let first = self.accesses.len();
         self.body(&query.body)?;
-        if query.locks.iter().any(|lock| lock.lock_type == LockType::Update) {
+        if query
+            .locks
+            .iter()
+            .any(|lock| matches!(lock.strength, LockStrength::Update | LockStrength::NoKeyUpdate))
+        {
             for access in &mut self.accesses[first..] {
                 access.kind = AccessKind::Update(BTreeSet::new());
             }
@@ -156,12 +151,9 @@ impl Walker<'_> {
             SetExpr::Query(query) => self.query(query),
             SetExpr::SetOperation { left, right, .. } => self.body(left).and(self.body(right)),
             SetExpr::Values(values) => {
-                values.rows.iter().flat_map(|row| row.iter()).try_for_each(|of| self.subqueries(of))
+                values.rows.iter().flatten().try_for_each(|of| self.subqueries(of))
             }
-            SetExpr::Insert(inner) | SetExpr::Update(inner) | SetExpr::Delete(inner) => {
-                self.statement(inner)
-            }
-            SetExpr::Merge(_) | SetExpr::Table(_) => Err(Skipped::Unknown),
+            SetExpr::Dml(inner) => self.statement(inner),
         }
     }
 
@@ -171,7 +163,7 @@ impl Walker<'_> {
         self.from(&select.from)?;
         select.selection.iter().try_for_each(|filter| self.condition(filter))?;
         for item in &select.projection {
-            if let SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } = item {
+            if let SelectItem::Expr { expr, .. } = item {
                 self.subqueries(expr)?;
             }
         }
@@ -180,27 +172,22 @@ impl Walker<'_> {
     }
 
     fn from(&mut self, items: &[TableWithJoins]) -> Analysis {
-        use JoinOperator::{Inner, Join, Left, LeftOuter, Right, RightOuter};
         for item in items {
             self.factor(&item.relation)?;
             for join in &item.joins {
                 let left = self.scope.len();
                 self.factor(&join.relation)?;
-                let (Join(on) | Inner(on) | Left(on) | LeftOuter(on) | Right(on) | RightOuter(on)) =
-                    &join.join_operator
-                else {
-                    continue;
-                };
-                match on {
+                match &join.constraint {
                     JoinConstraint::On(condition) => self.condition(condition)?,
                     JoinConstraint::Using(names) => {
-                        for name in names.iter().flat_map(parts) {
+                        for name in names {
                             let sides = [&self.scope[..left], &self.scope[left..]];
-                            let [a, b] = sides.map(|side| self.find_column(side, None, &name));
+                            let [a, b] =
+                                sides.map(|side| self.find_column(side, None, &name.value));
                             self.equalities.extend(a.zip(b).map(<[_; 2]>::from));
                         }
                     }
-                    JoinConstraint::Natural | JoinConstraint::None => {}
+                    JoinConstraint::Natural | JoinConstraint::Cross => {}
                 }
             }
         }
@@ -208,37 +195,31 @@ impl Walker<'_> {
     }
 
     fn factor(&mut self, factor: &TableFactor) -> Analysis {
-        match factor {
-            TableFactor::Table { name, alias, args: None, .. } => {
-                let mut parts = parts(name);
-                if matches!(&parts[..], [name] if self.ctes.contains(name)) {
-                    return Ok(());
-                }
-                let table = self.find_table(name)?;
-                let alias = alias.as_ref().map(|alias| fold(&alias.name)).or(parts.pop());
-                self.scope.push((alias.unwrap_or_default(), self.accesses.len()));
-                let (kind, fixed) = (AccessKind::Read, BTreeSet::new());
-                self.accesses.push(Access { table, kind, fixed });
-                Ok(())
-            }
-            TableFactor::Derived { subquery, .. } => self.query(subquery),
-            TableFactor::NestedJoin { table_with_joins, .. } => {
-                self.from(std::slice::from_ref(table_with_joins))
-            }
-            // A function, such as `unnest`.
-            _ => Ok(()),
+        match &factor.source {
+            TableSource::Table { name, .. } => self.table(name, factor.alias.as_ref()),
+            TableSource::Subquery { query, .. } => self.query(query),
+            TableSource::Join(join) => self.from(std::slice::from_ref(join)),
+            TableSource::Function { .. } | TableSource::RowsFrom { .. } => Ok(()),
         }
+    }
+
+    fn table(&mut self, name: &QualifiedName, alias: Option<&TableAlias>) -> Analysis {
+        if self.ctes.iter().any(|cte| name.is_plain(cte)) {
+            return Ok(());
+        }
+        let table = self.find_table(name)?;
+        let alias = alias.map_or(&name.name, |alias| &alias.name.value);
+        self.scope.push((alias.clone(), self.accesses.len()));
+        self.accesses.push(Access { table, kind: AccessKind::Read, fixed: BTreeSet::new() });
+        Ok(())
     }
 
     /// Records the equalities among the conjuncts of `condition`, and visits its subqueries.
     fn condition(&mut self, condition: &Expr) -> Analysis {
         match condition {
             Expr::Nested(inner) => return self.condition(inner),
-            Expr::BinaryOp { left, op: BinaryOperator::And, right } => {
-                self.condition(left)?;
-                return self.condition(right);
-            }
-            Expr::BinaryOp { left, op: BinaryOperator::Eq, right } => {
+            Expr::And(parts) => return parts.iter().try_for_each(|part| self.condition(part)),
+            Expr::BinaryOp { left, op, right } if op.name == "=" => {
                 match (self.column(left), self.column(right)) {
                     (Some(a), Some(b)) => self.equalities.push([a, b]),
                     (Some((at, column)), None) if is_constant(right) => {
@@ -258,24 +239,28 @@ impl Walker<'_> {
     fn subqueries(&mut self, expr: &Expr) -> Analysis {
         match expr {
             Expr::Subquery(subquery)
-            | Expr::Exists { subquery, .. }
+            | Expr::Exists(subquery)
             | Expr::InSubquery { subquery, .. } => self.query(subquery),
             Expr::BinaryOp { left, right, .. } => self.subqueries(left).and(self.subqueries(right)),
-            Expr::Nested(expr) | Expr::UnaryOp { expr, .. } | Expr::Cast { expr, .. } => {
-                self.subqueries(expr)
+            Expr::And(parts) | Expr::Or(parts) => {
+                parts.iter().try_for_each(|part| self.subqueries(part))
             }
+            Expr::Nested(expr)
+            | Expr::Not(expr)
+            | Expr::UnaryOp { expr, .. }
+            | Expr::Cast { expr, .. } => self.subqueries(expr),
             _ => Ok(()),
         }
     }
 
     fn column(&self, expr: &Expr) -> Option<AccessColumn> {
-        let (alias, name): (Option<&Ident>, _) = match expr {
+        let (alias, name) = match expr {
             Expr::Identifier(name) => (None, name),
             Expr::CompoundIdentifier(parts) => (parts.iter().nth_back(1), parts.last()?),
             Expr::Nested(inner) => return self.column(inner),
             _ => return None,
         };
-        self.find_column(&self.scope, alias.map(fold), &fold(name))
+        self.find_column(&self.scope, alias.map(|alias| alias.value.clone()), &name.value)
     }
 
     fn find_column(
@@ -291,12 +276,11 @@ impl Walker<'_> {
 
     /// Resolves a table's name. The statistics lack the search path, so an unqualified name that
     /// the advisor's path does not find must be unique in the database.
-    fn find_table(&self, name: &ObjectName) -> Analysis<usize> {
-        let mut parts = parts(name);
-        let (name, schema) = (parts.pop().ok_or(Skipped::Unknown)?, parts.pop());
+    fn find_table(&self, name: &QualifiedName) -> Analysis<usize> {
+        let QualifiedName { schema, name, .. } = name;
         let mut found = Vec::new();
         for (at, table) in self.tables.iter().enumerate() {
-            for relation in table.relations.iter().filter(|relation| relation.name == name) {
+            for relation in table.relations.iter().filter(|relation| relation.name == *name) {
                 if schema.as_ref().map_or(relation.is_visible, |of| *of == relation.schema) {
                     return Ok(at);
                 }
@@ -355,17 +339,11 @@ fn key_checks(tables: &[Table], write: &Access) -> Vec<Access> {
     checks
 }
 
-fn parts(name: &ObjectName) -> Vec<String> {
-    name.0.iter().filter_map(|part| part.as_ident().map(fold)).collect()
-}
-
 fn is_constant(expr: &Expr) -> bool {
     match expr {
-        Expr::Value(_) | Expr::TypedString(_) => true,
+        Expr::Value(..) => true,
         Expr::Nested(expr) | Expr::Cast { expr, .. } => is_constant(expr),
-        Expr::Function(function) => {
-            parts(&function.name).last().is_some_and(|name| name == "current_setting")
-        }
+        Expr::Function(function) => function.name.name == "current_setting",
         _ => false,
     }
 }

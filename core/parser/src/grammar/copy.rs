@@ -1,9 +1,9 @@
 //! Parsing of `COPY`, with either a parenthesized option list or the syntax from before PostgreSQL
 //! 9.0 (`CSV HEADER DELIMITER ','`).
 
+use basalt_ast::{Expr, Span};
 use basalt_base::{SqlError, SqlResult, SqlState};
-use sqlparser::parser::Parser;
-use sqlparser::tokenizer::{Span, Token};
+use sqlparser::tokenizer::Token;
 
 use super::query_text;
 use crate::ast::{CopyEndpoint, CopyOption, CopyStmt, CopySubject, CopyValue};
@@ -14,7 +14,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<CopyStmt>> {
         return Ok(None);
     }
     let mut options = Vec::new();
-    let span = cursor.peek().span;
+    let span = cursor.span();
     if cursor.consume_keyword("BINARY") {
         options.push(format_option("binary", span));
     }
@@ -24,7 +24,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<CopyStmt>> {
         cursor.expect_keyword("TO")?;
     }
     let place = endpoint(cursor)?;
-    let span = cursor.peek().span;
+    let span = cursor.span();
     if cursor.consume_keywords(&["USING", "DELIMITERS"]) || cursor.consume_keyword("DELIMITERS") {
         options.push(text_option("delimiter", cursor, span)?);
     }
@@ -74,7 +74,7 @@ fn endpoint(cursor: &mut Cursor<'_>) -> SqlResult<CopyEndpoint> {
 /// Parses one entry of a parenthesized option list: a name, optionally followed by a word, string,
 /// number, `*` or column list.
 fn option(cursor: &mut Cursor<'_>) -> SqlResult<CopyOption> {
-    let span = cursor.peek().span;
+    let span = cursor.span();
     let name = cursor.name()?;
     let value = if cursor.consume_token(&Token::Mul) {
         CopyValue::All
@@ -93,7 +93,7 @@ fn option(cursor: &mut Cursor<'_>) -> SqlResult<CopyOption> {
 }
 
 fn legacy_option(cursor: &mut Cursor<'_>) -> SqlResult<Option<CopyOption>> {
-    let span = cursor.peek().span;
+    let span = cursor.span();
     for format in ["binary", "csv"] {
         if cursor.consume_keyword(format) {
             return Ok(Some(format_option(format, span)));
@@ -138,7 +138,7 @@ fn text_option(name: &str, cursor: &mut Cursor<'_>, span: Span) -> SqlResult<Cop
 fn condition(
     cursor: &mut Cursor<'_>,
     is_from: bool,
-) -> SqlResult<Option<(sqlparser::ast::Expr, std::ops::Range<usize>)>> {
+) -> SqlResult<Option<(Expr, std::ops::Range<usize>)>> {
     if !cursor.peek_keywords(&["WHERE"]) {
         return Ok(None);
     }
@@ -151,6 +151,6 @@ fn condition(
     }
     cursor.consume_keyword("WHERE");
     let start = cursor.offset();
-    let condition = cursor.with_sqlparser(Parser::parse_expr)?;
+    let condition = cursor.expr()?;
     Ok(Some((condition, cursor.range_from(start))))
 }

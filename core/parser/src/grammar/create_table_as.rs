@@ -2,12 +2,11 @@
 //! `WITH NO DATA`. As for a view, the byte range of the query is recorded.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use sqlparser::ast::OnCommit;
-use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
 use crate::ast::{CreateTableAsStmt, Definition};
 use crate::ddl_options::{ON_COMMIT, distributed, engine, on_commit};
+use crate::table_ast::OnCommit;
 use crate::token_cursor::Cursor;
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
@@ -32,7 +31,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
         cursor.consume_keyword("DISTRIBUTED").then(|| distributed(cursor)).transpose()?;
     cursor.expect_keyword("AS")?;
     let start = cursor.offset();
-    let query = cursor.with_sqlparser(Parser::parse_query)?;
+    let query = cursor.query()?;
     let text = cursor.range_from(start);
     let with_data = with_data(cursor);
     if on_commit.is_some() && !is_temporary {

@@ -37,7 +37,8 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     }
     let (name, if_exists) = alter_table_prefix(cursor)?;
     let change = if is_set {
-        DistributionChange::Set(cursor.with_sqlparser(|parser| parser.parse_options(Keyword::SET))?)
+        let mut options = cursor.with_sqlparser(|parser| parser.parse_options(Keyword::SET))?;
+        DistributionChange::Set(cursor.lowering().storage_parameters(&mut options)?)
     } else if is_reset {
         cursor.expect_keyword("RESET")?;
         cursor.expect_token(&Token::LParen)?;

@@ -1,8 +1,8 @@
 //! Parsing of `CREATE`, `ALTER` and `DROP` for functions, procedures and aggregates.
 
+use basalt_ast::{QualifiedName, TypeName};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::function_def::{FunctionBody, FunctionVolatility, ParallelSafety, ParameterMode};
-use sqlparser::ast::{DataType, Ident, ObjectName};
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
@@ -161,16 +161,17 @@ fn parameter_mode(cursor: &mut Cursor<'_>) -> Option<ParameterMode> {
     modes.into_iter().find(|mode| cursor.consume_keyword(mode.keyword()))
 }
 
-/// Parses a type. `table.column%TYPE` becomes a custom type with the modifier `%TYPE`.
-pub(super) fn signature_type(cursor: &mut Cursor<'_>) -> SqlResult<DataType> {
+/// Parses a type, which may have the form `table.column%TYPE`.
+pub(super) fn signature_type(cursor: &mut Cursor<'_>) -> SqlResult<TypeName> {
     if cursor.consume_keyword("TRIGGER") {
-        return Ok(DataType::Custom(ObjectName::from(vec![Ident::new("trigger")]), Vec::new()));
+        return Ok(TypeName::new(QualifiedName::plain("trigger")));
     }
-    match cursor.with_sqlparser(Parser::parse_data_type)? {
-        DataType::Custom(name, _) if cursor.consume_token(&Token::Mod) => {
-            cursor.expect_keyword("TYPE").map(|()| DataType::Custom(name, vec!["%TYPE".into()]))
+    match &mut cursor.with_sqlparser(Parser::parse_data_type)? {
+        sqlparser::ast::DataType::Custom(name, _) if cursor.consume_token(&Token::Mod) => {
+            cursor.expect_keyword("TYPE")?;
+            cursor.lowering().column_type(name)
         }
-        ty => Ok(ty),
+        ty => cursor.lowering().type_name(ty),
     }
 }
 

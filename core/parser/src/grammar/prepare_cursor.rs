@@ -3,7 +3,6 @@
 use std::ops::Range;
 
 use basalt_base::{SqlError, SqlResult};
-use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
 use super::query_text;
@@ -35,9 +34,9 @@ fn prepare(cursor: &mut Cursor<'_>) -> SqlResult<SessionStmt> {
     let name = cursor.name()?;
     let mut types = Vec::new();
     if cursor.consume_token(&Token::LParen) {
-        types.push(cursor.with_sqlparser(Parser::parse_data_type)?);
+        types.push(cursor.type_name()?);
         while cursor.consume_token(&Token::Comma) {
-            types.push(cursor.with_sqlparser(Parser::parse_data_type)?);
+            types.push(cursor.type_name()?);
         }
         cursor.expect_token(&Token::RParen)?;
     }

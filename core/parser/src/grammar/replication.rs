@@ -1,7 +1,6 @@
 //! Parsing of `CREATE`, `ALTER`, `DROP` and `COMMENT ON` for publications and subscriptions.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
 use super::schema::role;
@@ -87,7 +86,7 @@ fn table(cursor: &mut Cursor<'_>) -> SqlResult<PublicationObject> {
     }
     if cursor.consume_keyword("WHERE") {
         cursor.expect_token(&Token::LParen)?;
-        filter = Some(Box::new(cursor.with_sqlparser(Parser::parse_expr)?));
+        filter = Some(Box::new(cursor.expr()?));
         cursor.expect_token(&Token::RParen)?;
     }
     Ok(PublicationObject::Table { name, columns, filter })

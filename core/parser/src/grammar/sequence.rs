@@ -144,7 +144,7 @@ fn option(cursor: &mut Cursor<'_>, stmt: &mut SequenceStmt) -> SqlResult<bool> {
     let SequenceStmt { data_type, options, owned_by } = stmt;
     let SequenceOptions { increment, min, max, start, restart, cache, cycle, .. } = options;
     if cursor.consume_keyword("AS") {
-        set_once(data_type, cursor.with_sqlparser(|parser| parser.parse_data_type())?)?;
+        set_once(data_type, cursor.type_name()?)?;
     } else if cursor.consume_keyword("INCREMENT") {
         cursor.consume_keyword("BY");
         set_once(increment, number(cursor)?)?;

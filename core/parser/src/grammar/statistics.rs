@@ -1,7 +1,6 @@
 //! Parsing of `CREATE`, `ALTER` and `DROP STATISTICS`.
 
 use basalt_base::SqlResult;
-use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
 use super::schema::role;
@@ -42,7 +41,7 @@ fn create(cursor: &mut Cursor<'_>) -> SqlResult<StatisticsStmt> {
         cursor.expect_token(&Token::RParen)?;
     }
     cursor.expect_keyword("ON")?;
-    let keys = cursor.list(|cursor| cursor.with_sqlparser(Parser::parse_expr))?;
+    let keys = cursor.list(Cursor::expr)?;
     cursor.expect_keyword("FROM")?;
     Ok(StatisticsStmt::Create { keys, table: cursor.qualified_name()? })
 }

@@ -179,7 +179,7 @@ pub fn clause(error: SqlError, tokens: &[TokenWithSpan], source: &Source<'_>) ->
         words.split(' ').enumerate().all(|(nth, word)| {
             let token = tokens.get(start + nth);
             token.is_some_and(|token| {
-                word == "_" || source.slice(token.span).eq_ignore_ascii_case(word)
+                word == "_" || source.token_text(token.span).eq_ignore_ascii_case(word)
             })
         })
     };

@@ -1,7 +1,7 @@
 //! Parsing of `CREATE`, `ALTER` and `DROP` for enum types, composite types and domains.
 
 use basalt_base::{SqlError, SqlResult};
-use sqlparser::ast::ColumnOptionDef;
+use sqlparser::ast::{ColumnOptionDef, Ident};
 use sqlparser::tokenizer::Token;
 
 use super::schema::role;
@@ -68,7 +68,7 @@ fn fields(cursor: &mut Cursor<'_>) -> SqlResult<Vec<AttributeDef>> {
 
 /// Parses `type [COLLATE collation]` after the name of an attribute.
 fn attribute(cursor: &mut Cursor<'_>, name: String) -> SqlResult<AttributeDef> {
-    let data_type = cursor.with_sqlparser(|parser| parser.parse_data_type())?;
+    let data_type = cursor.type_name()?;
     let collation = cursor.consume_keyword("COLLATE").then(|| cursor.qualified_name());
     Ok(AttributeDef { name, data_type, collation: collation.transpose()? })
 }
@@ -102,16 +102,19 @@ fn attribute_action(cursor: &mut Cursor<'_>) -> SqlResult<AttributeAction> {
 fn create_domain(cursor: &mut Cursor<'_>) -> SqlResult<TypeStmt> {
     let domain = cursor.qualified_name()?;
     cursor.consume_keyword("AS");
-    let data_type = cursor.with_sqlparser(|parser| parser.parse_data_type())?;
+    let data_type = cursor.type_name()?;
     let mut options = Vec::new();
     loop {
-        let name = if cursor.consume_keyword("CONSTRAINT") { Some(cursor.ident()?) } else { None };
+        let name = cursor.consume_keyword("CONSTRAINT").then(|| cursor.name()).transpose()?;
+        let name = name.map(|name| Ident::with_quote('"', name));
         match cursor.with_sqlparser(|parser| parser.parse_optional_column_option())? {
             Some(option) => options.push(ColumnOptionDef { name, option }),
             None if name.is_some() => return Err(cursor.unexpected()),
-            None => return Ok(TypeStmt::CreateDomain { name: domain, data_type, options }),
+            None => break,
         }
     }
+    let options = cursor.lowering().domain_options(options)?;
+    Ok(TypeStmt::CreateDomain { name: domain, data_type, options })
 }
 
 fn change(cursor: &mut Cursor<'_>, is_domain: bool) -> SqlResult<TypeChange> {
@@ -161,7 +164,7 @@ pub(super) fn name_or_owner_change(cursor: &mut Cursor<'_>) -> SqlResult<TypeCha
 
 fn domain_change(cursor: &mut Cursor<'_>) -> SqlResult<Option<DomainChange>> {
     Ok(Some(if cursor.consume_keywords(&["SET", "DEFAULT"]) {
-        DomainChange::SetDefault(Some(cursor.with_sqlparser(|parser| parser.parse_expr())?))
+        DomainChange::SetDefault(Some(cursor.expr()?))
     } else if cursor.consume_keywords(&["DROP", "DEFAULT"]) {
         DomainChange::SetDefault(None)
     } else if cursor.consume_keywords(&["SET", "NOT", "NULL"]) {
@@ -191,7 +194,7 @@ fn add_check(cursor: &mut Cursor<'_>) -> SqlResult<DomainChange> {
     let name = if cursor.consume_keyword("CONSTRAINT") { Some(cursor.name()?) } else { None };
     cursor.expect_keyword("CHECK")?;
     cursor.expect_token(&Token::LParen)?;
-    let condition = cursor.with_sqlparser(|parser| parser.parse_expr())?;
+    let condition = cursor.expr()?;
     cursor.expect_token(&Token::RParen)?;
     if cursor.peek_keywords(&["NOT", "VALID"]) {
         return Err(SqlError::unsupported("a constraint of a domain that is NOT VALID"));

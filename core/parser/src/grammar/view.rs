@@ -3,7 +3,6 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::schema::{CheckOption, ViewOptions};
-use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
 use super::create_table_as::with_data;
@@ -47,7 +46,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     let mut options = options.unwrap_or_default();
     cursor.expect_keyword("AS")?;
     let start = cursor.offset();
-    let query = cursor.with_sqlparser(Parser::parse_query)?;
+    let query = cursor.query()?;
     let text = cursor.range_from(start);
     if cursor.consume_keyword("WITH") {
         let is_local = !cursor.consume_keyword("CASCADED") && cursor.consume_keyword("LOCAL");
@@ -163,7 +162,7 @@ fn create_materialized_view(cursor: &mut Cursor<'_>) -> SqlResult<Definition> {
     }
     cursor.expect_keyword("AS")?;
     let start = cursor.offset();
-    let query = cursor.with_sqlparser(Parser::parse_query)?;
+    let query = cursor.query()?;
     let text = cursor.range_from(start);
     Ok(Definition::CreateTableAs(CreateTableAsStmt {
         variables: None,

@@ -5,7 +5,8 @@
 //! action. As in PostgreSQL, the actions of one statement are processed in passes, so a constraint
 //! may be written before the column that it refers to.
 
-use basalt_base::{ConstraintId, SqlError, SqlResult, SqlState, UserId};
+use basalt_ast::QualifiedName;
+use basalt_base::{ConstraintId, SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::{
     AddedColumn, ColumnTypeChange, ConstraintRequest, CreateTableRequest, DdlRequest,
     DistributionRequest, DropOptions, IndexExpression, ObjectName, TableAlteration,
@@ -13,24 +14,18 @@ use basalt_catalog::ddl::{
 };
 use basalt_expr::deparse::{DeparseStyle, Deparser};
 use basalt_expr::{CastContext, Expr};
-use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{
-    DropColumnProperty, IndexAction, RoleName, TableAction, as_drop_action, fold, object_name,
+    AlterTable, ColumnAction, Constraint, ConstraintKind, IndexAction, NewColumnType, TableAction,
     parse_expression,
 };
 use basalt_plan::catalog::Relation;
 use basalt_plan::{Ddl, RowCheckStep};
 use basalt_types::index_options::IndexParameter;
-use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, TableRef};
-use basalt_types::trigger::TriggerFiring;
+use basalt_types::schema::{ColumnDef, ColumnIndex, TableRef};
 use basalt_types::{SqlType, quote_identifier, stored_name};
-use sqlparser::ast::{
-    self, AlterColumnOperation, AlterTableOperation, DropBehavior, GeneratedAs, Owner,
-    RenameTableNameKind, TableConstraint,
-};
 
 use super::constraint::draft_scope;
-use super::foreign_key::deferral;
+use super::publication::set_replica_identity;
 use super::trigger::set_firing;
 use super::user_type::ResolvedType;
 use super::{Binder, ExprBinder, storage_parameters};
@@ -46,79 +41,55 @@ struct AlterTableState {
 }
 
 impl Binder<'_> {
-    pub(super) fn alter_table(
-        &mut self,
-        alter: &ast::AlterTable,
-        actions: &[TableAction],
-    ) -> SqlResult<Ddl> {
+    pub(super) fn alter_table(&mut self, alter: &AlterTable) -> SqlResult<Ddl> {
         let tag = "ALTER TABLE";
-        let name = object_name(&alter.name)?;
-        if let [AlterTableOperation::RenameTable { table_name: RenameTableNameKind::To(to) }] =
-            &alter.operations[..]
-            && let QualifiedName { schema: None, name: to, .. } = object_name(to)?
-            && self.is_index(&name)
+        let name = &alter.name;
+        // As in PostgreSQL, `ALTER TABLE` can also rename an index.
+        if let [TableAction::Rename(to)] = &alter.actions[..]
+            && self.is_index(name)
         {
             return Ok(Ddl {
                 tag,
-                ..self.alter_index(&name, alter.if_exists, &IndexAction::Rename(to))?
+                ..self.alter_index(name, alter.if_exists, &IndexAction::Rename(to.clone()))?
             });
         }
-        let table = match self.find_relation(&name) {
+        let table = match self.find_relation(name) {
             None if alter.if_exists => {
                 let notice = format!("relation \"{}\" does not exist, skipping", name.name);
                 return Ok(Ddl::skipped(tag, notice));
             }
-            _ => self.relation_to_alter(&name)?,
+            _ => self.relation_to_alter(name)?,
         };
-        let state = self.bind_actions(table, alter, actions)?;
+        let state = self.bind_actions(table, alter)?;
         let AlterTableState { table, alterations, notices, .. } = state;
         let uses_indexes = alterations.iter().any(uses_column_indexes);
         let mut request = self.alter_request(&table, alter.if_exists, alterations);
         if uses_indexes {
             request.expected_version = Some(table.version);
         }
-        request.is_only = alter.only;
-        let bind = |binder: &mut Self, partition| {
-            Ok(binder.bind_actions(partition, alter, actions)?.alterations)
-        };
+        request.is_only = alter.is_only;
+        let bind =
+            |binder: &mut Self, partition| Ok(binder.bind_actions(partition, alter)?.alterations);
         self.recurse_alterations(&table, &mut request, bind)?;
         // Even a request without alterations is resolved, which checks the user's rights.
         Ok(Ddl { request: Some(DdlRequest::AlterTable(request)), ..Ddl::no_op(tag, notices) })
     }
 
-    /// Binds the operations of `alter`, and the separately parsed `actions`, for `table`.
-    fn bind_actions(
-        &mut self,
-        table: TableRef,
-        alter: &ast::AlterTable,
-        actions: &[TableAction],
-    ) -> SqlResult<AlterTableState> {
+    /// Binds the actions of `alter` for `table`, which is the named table or one of its partitions.
+    fn bind_actions(&mut self, table: TableRef, alter: &AlterTable) -> SqlResult<AlterTableState> {
         // Constraints reach a partition as copies, which the catalog makes.
-        let is_named =
-            self.find_relation(&object_name(&alter.name)?).is_some_and(|of| of.id() == table.id);
+        let is_named = self.find_relation(&alter.name).is_some_and(|of| of.id() == table.id);
         let mut state = AlterTableState {
             draft: table_draft(&table),
             table,
             alterations: Vec::new(),
             notices: Vec::new(),
         };
-        let (mut actions, mut steps) = (actions.iter(), Vec::new());
-        for operation in &alter.operations {
-            let action = TableAction::is_placeholder(operation).then(|| actions.next()).flatten();
-            let (pass, reaches_partitions) = match action {
-                Some(TableAction::DropExpression { .. }) => (0, true),
-                _ => (action_pass(operation), is_column_operation(operation)),
-            };
-            if is_named || reaches_partitions {
-                steps.push((pass, operation, action));
-            }
-        }
-        steps.sort_by_key(|(pass, ..)| *pass);
-        for (_, operation, action) in steps {
-            match action {
-                Some(action) => state.apply(action)?,
-                None => self.alteration(&mut state, operation)?,
-            }
+        let applies = |action: &&TableAction| is_named || reaches_partitions(action);
+        let mut actions: Vec<&TableAction> = alter.actions.iter().filter(applies).collect();
+        actions.sort_by_key(|action| action_pass(action));
+        for action in actions {
+            self.alteration(&mut state, action)?;
         }
         for alteration in &state.alterations {
             if let TableAlteration::AddColumn(added) = alteration {
@@ -147,116 +118,96 @@ impl Binder<'_> {
         }
     }
 
-    fn alteration(
-        &mut self,
-        state: &mut AlterTableState,
-        operation: &AlterTableOperation,
-    ) -> SqlResult<()> {
+    fn alteration(&mut self, state: &mut AlterTableState, action: &TableAction) -> SqlResult<()> {
         let table = state.table.clone();
-        let alteration = match operation {
-            AlterTableOperation::RenameTable {
-                table_name: RenameTableNameKind::To(to) | RenameTableNameKind::As(to),
-            } => self.rename_table(&table, &object_name(to)?)?,
-            AlterTableOperation::RenameColumn { old_column_name, new_column_name } => {
-                self.target_column(&table, old_column_name)?;
-                let to = fold(new_column_name);
+        let alteration = match action.clone() {
+            TableAction::Rename(to) => self.rename_table(&table, to)?,
+            TableAction::RenameColumn { from, to } => {
+                self.target_column(&table, &from)?;
                 if table.column(&to).is_some() {
                     return Err(duplicate_column(&table, &to));
                 }
-                TableAlteration::RenameColumn { from: fold(old_column_name), to }
+                TableAlteration::RenameColumn { from: from.value, to }
             }
-            AlterTableOperation::RenameConstraint { old_name, new_name } => {
-                let (from, to) = (fold(old_name), fold(new_name));
+            TableAction::RenameConstraint { from, to } => {
                 TableAlteration::RenameConstraint { from, to }
             }
-            AlterTableOperation::AddColumn {
-                if_not_exists, column_def, column_position, ..
-            } => {
-                if column_position.is_some() {
-                    return Err(SqlError::unsupported("ADD COLUMN at a position"));
+            TableAction::AddColumn { column, if_not_exists } => {
+                return self.add_column(state, &column, if_not_exists);
+            }
+            TableAction::DropColumn { column, if_exists, cascade } => {
+                return self.drop_column(state, column, DropOptions { if_exists, cascade });
+            }
+            TableAction::AlterColumn { column, action } => {
+                self.alter_column(state, column, action)?
+            }
+            TableAction::DropExpression { column, if_exists } => {
+                if let Some(at) = state.column(&column) {
+                    state.draft.columns[at].generated = None;
                 }
-                return self.add_column(state, column_def, *if_not_exists);
+                TableAlteration::DropExpression { column, if_exists }
             }
-            AlterTableOperation::DropColumn { column_names, if_exists, drop_behavior, .. } => {
-                let cascade = *drop_behavior == Some(DropBehavior::Cascade);
-                for name in column_names {
-                    self.drop_column(state, name, DropOptions { if_exists: *if_exists, cascade })?;
-                }
-                return Ok(());
+            TableAction::AddConstraint { constraint, not_valid } => {
+                return self.add_constraint(state, &constraint, not_valid);
             }
-            AlterTableOperation::AlterColumn { column_name, op } => {
-                self.alter_column(state, column_name, op)?
-            }
-            AlterTableOperation::AddConstraint { constraint, not_valid } => {
-                return self.add_constraint(state, constraint, *not_valid);
-            }
-            AlterTableOperation::DropConstraint { if_exists, name, drop_behavior } => {
-                if !state.draft.primary_key.is_empty() && fold(name) == table.primary_key_name {
-                    // A hidden key column takes the key's place, and shifts the columns added later.
+            TableAction::DropConstraint { name, if_exists, cascade } => {
+                if !state.draft.primary_key.is_empty() && name == table.primary_key_name {
                     state.draft.primary_key.clear();
+                    // A hidden key column takes the key's place, and shifts the columns added
+                    // later.
                     let key = ColumnDef::plain("", SqlType::Uuid, -1);
                     state.draft.columns.push(ColumnDef { hidden: true, ..key });
                 }
-                TableAlteration::DropConstraint {
-                    name: fold(name),
-                    if_exists: *if_exists,
-                    cascade: *drop_behavior == Some(DropBehavior::Cascade),
-                }
+                TableAlteration::DropConstraint { name, if_exists, cascade }
             }
-            AlterTableOperation::ValidateConstraint { name } => {
-                TableAlteration::ValidateConstraint(fold(name))
+            TableAction::ValidateConstraint(name) => TableAlteration::ValidateConstraint(name),
+            TableAction::Invalidate(name) => TableAlteration::InvalidateConstraint(name),
+            TableAction::SetDeferral { constraint, deferral } => {
+                TableAlteration::SetDeferral { constraint, deferral }
             }
-            AlterTableOperation::ReplicaIdentity { identity } => {
-                super::publication::set_replica_identity(identity)
+            TableAction::SetReplicaIdentity(identity) => set_replica_identity(identity),
+            TableAction::SetTriggerFiring { triggers, firing } => set_firing(triggers, firing),
+            TableAction::EnableRowSecurity(is_on) => TableAlteration::EnableRowSecurity(is_on),
+            TableAction::ForceRowSecurity(is_on) => TableAlteration::ForceRowSecurity(is_on),
+            TableAction::OwnerTo(owner) => TableAlteration::OwnerTo(self.role(&owner)?),
+            TableAction::TuneColumn(column) => {
+                return state
+                    .column(&column)
+                    .map(drop)
+                    .ok_or_else(|| undefined_column(&table, &column));
             }
-            AlterTableOperation::EnableTrigger { name } => set_firing(name, TriggerFiring::Origin),
-            AlterTableOperation::DisableTrigger { name } => {
-                set_firing(name, TriggerFiring::Disabled)
+            TableAction::Parameters(names) => {
+                return names
+                    .iter()
+                    .try_for_each(|name| storage_parameters::check_heap_parameter(name));
             }
-            AlterTableOperation::EnableReplicaTrigger { name } => {
-                set_firing(name, TriggerFiring::Replica)
+            TableAction::ClusterOn(index) => return check_has_index(&table, &index),
+            TableAction::SetUnlogged => {
+                state.notices.push(format!("table \"{}\" remains logged", table.name));
+                return Ok(());
             }
-            AlterTableOperation::EnableAlwaysTrigger { name } => {
-                set_firing(name, TriggerFiring::Always)
-            }
-            AlterTableOperation::EnableRowLevelSecurity => TableAlteration::EnableRowSecurity(true),
-            AlterTableOperation::DisableRowLevelSecurity => {
-                TableAlteration::EnableRowSecurity(false)
-            }
-            AlterTableOperation::ForceRowLevelSecurity => TableAlteration::ForceRowSecurity(true),
-            AlterTableOperation::NoForceRowLevelSecurity => {
-                TableAlteration::ForceRowSecurity(false)
-            }
-            AlterTableOperation::OwnerTo { new_owner } => {
-                TableAlteration::OwnerTo(self.owner(new_owner)?)
-            }
-            other => {
-                return Err(SqlError::unsupported(format_args!(
-                    "ALTER TABLE … {}",
-                    leading_keywords(other)
-                )));
-            }
+            TableAction::Redundant => return Ok(()),
         };
         state.alterations.push(alteration);
         Ok(())
     }
 
-    fn rename_table(&self, table: &TableRef, to: &QualifiedName) -> SqlResult<TableAlteration> {
-        if self.context.catalog.relation(&table.schema, &to.name).is_some() {
-            let message = format!("relation \"{}\" already exists", to.name);
+    fn rename_table(&self, table: &TableRef, to: String) -> SqlResult<TableAlteration> {
+        if self.context.catalog.relation(&table.schema, &to).is_some() {
+            let message = format!("relation \"{to}\" already exists");
             return Err(SqlError::new(SqlState::DuplicateTable, message));
         }
         self.check_not_named_in_checks(table)?;
-        Ok(TableAlteration::RenameTo(to.name.clone()))
+        Ok(TableAlteration::RenameTo(to))
     }
 
     fn add_column(
         &mut self,
         state: &mut AlterTableState,
-        column: &ast::ColumnDef,
+        column: &basalt_parser::ColumnDef,
         if_not_exists: bool,
     ) -> SqlResult<()> {
-        let name = fold(&column.name);
+        let name = column.name.value.clone();
         if state.draft.columns.iter().any(|existing| existing.name == name) {
             let error = duplicate_column(&state.table, &name);
             if !if_not_exists {
@@ -311,11 +262,10 @@ impl Binder<'_> {
     fn drop_column(
         &self,
         state: &mut AlterTableState,
-        name: &ast::Ident,
+        column: String,
         options: DropOptions,
     ) -> SqlResult<()> {
         let DropOptions { if_exists, cascade } = options;
-        let column = fold(name);
         let Some(at) = state.column(&column) else {
             let error = undefined_column(&state.table, &column);
             if !if_exists {
@@ -338,30 +288,30 @@ impl Binder<'_> {
     fn add_constraint(
         &mut self,
         state: &mut AlterTableState,
-        constraint: &TableConstraint,
+        constraint: &Constraint,
         not_valid: bool,
     ) -> SqlResult<()> {
         let had_key = !state.draft.primary_key.is_empty();
         if not_valid
-            && !matches!(constraint, TableConstraint::Check(_) | TableConstraint::ForeignKey(_))
+            && !matches!(
+                constraint.kind,
+                ConstraintKind::Check { .. } | ConstraintKind::ForeignKey(_)
+            )
         {
             let message = "only CHECK and FOREIGN KEY constraints can be marked NOT VALID";
             return Err(SqlError::new(SqlState::FeatureNotSupported, message));
         }
-        match constraint {
-            TableConstraint::PrimaryKeyUsingIndex(key) | TableConstraint::UniqueUsingIndex(key) => {
-                let index = fold(&key.index_name);
-                let request = ConstraintRequest::UsingIndex {
-                    name: key.name.as_ref().map_or_else(|| index.clone(), fold),
-                    index,
-                    is_primary: matches!(constraint, TableConstraint::PrimaryKeyUsingIndex(_)),
-                    deferral: deferral(key.characteristics.as_ref())?,
-                };
-                state.alterations.push(TableAlteration::AddConstraint(request));
-                return Ok(());
-            }
-            constraint => self.constraint(constraint, &mut state.draft)?,
+        if let ConstraintKind::UsingIndex { index, is_primary } = &constraint.kind {
+            let request = ConstraintRequest::UsingIndex {
+                name: constraint.name.clone().unwrap_or_else(|| index.clone()),
+                index: index.clone(),
+                is_primary: *is_primary,
+                deferral: constraint.deferral,
+            };
+            state.alterations.push(TableAlteration::AddConstraint(request));
+            return Ok(());
         }
+        self.constraint(constraint, &mut state.draft)?;
         self.check_constraints(&[], std::slice::from_ref(constraint), &mut state.draft)?;
         let validation = if not_valid { Validation::NotValid } else { Validation::Immediate };
         state.take_constraints(had_key, validation);
@@ -371,41 +321,30 @@ impl Binder<'_> {
     fn alter_column(
         &mut self,
         state: &mut AlterTableState,
-        name: &ast::Ident,
-        operation: &AlterColumnOperation,
+        column: String,
+        action: ColumnAction,
     ) -> SqlResult<TableAlteration> {
-        let column = fold(name);
         let at = state.column(&column);
         let at = at.ok_or_else(|| undefined_column(&state.table, &column))?;
         let def = state.draft.columns[at].clone();
-        Ok(match operation {
-            AlterColumnOperation::SetDefault { value } if as_drop_action(value).is_some() => {
-                let if_exists =
-                    as_drop_action(value) == Some(DropColumnProperty::Identity { if_exists: true });
+        Ok(match action {
+            ColumnAction::DropIdentity { if_exists } => {
                 state.draft.columns[at].identity = None;
                 TableAlteration::DropIdentity { column, if_exists }
             }
-            AlterColumnOperation::SetDefault { value } => {
+            ColumnAction::SetDefault(value) => {
                 reject_generated_or_identity(&state.table.name, &def)?;
-                let default = Some(self.default_text(value, &def)?);
+                let default = Some(self.default_text(&value, &def)?);
                 TableAlteration::SetDefault { column, default }
             }
-            AlterColumnOperation::DropDefault => {
+            ColumnAction::DropDefault => {
                 reject_generated_or_identity(&state.table.name, &def)?;
                 TableAlteration::SetDefault { column, default: None }
             }
-            AlterColumnOperation::SetNotNull => TableAlteration::SetNotNull { column },
-            AlterColumnOperation::DropNotNull => TableAlteration::DropNotNull { column },
-            AlterColumnOperation::SetDataType { data_type, using, .. } => {
-                self.alter_column_type(state, at, data_type, using.as_ref())?
-            }
-            AlterColumnOperation::AddGenerated { generated_as, sequence_options } => {
-                let identity = match generated_as {
-                    Some(GeneratedAs::Always) => Identity::Always,
-                    _ => Identity::ByDefault,
-                };
-                let options = sequence_options.as_deref().unwrap_or_default();
-                let options = super::sequence::identity_options(options)?;
+            ColumnAction::SetNotNull => TableAlteration::SetNotNull { column },
+            ColumnAction::DropNotNull => TableAlteration::DropNotNull { column },
+            ColumnAction::SetType(new) => self.alter_column_type(state, at, &new)?,
+            ColumnAction::AddIdentity { identity, options } => {
                 TableAlteration::AddIdentity { column, identity, sequence: None, options }
             }
         })
@@ -418,10 +357,11 @@ impl Binder<'_> {
         &mut self,
         state: &mut AlterTableState,
         at: usize,
-        data_type: &ast::DataType,
-        using: Option<&ast::Expr>,
+        new: &NewColumnType,
     ) -> SqlResult<TableAlteration> {
-        let ResolvedType { ty, typmod, domain } = self.new_column_type(data_type)?;
+        let NewColumnType { data_type, collation, using } = new;
+        let ResolvedType { ty, typmod, domain } = self.resolve_type(data_type)?;
+        let ty = collation.as_ref().map_or(Ok(ty), |name| self.collated_type(ty, name))?;
         check_no_generated_dependency(state, at)?;
         if domain.is_some() {
             return Err(SqlError::unsupported("changing the type of a column to a domain"));
@@ -460,21 +400,6 @@ impl Binder<'_> {
             expressions: self
                 .with_resolved_names(|binder| binder.rebind_index_expressions(state, at))?,
         }))
-    }
-
-    /// Resolves the type of `ALTER COLUMN … TYPE`. The parser represents one with a `COLLATE` clause
-    /// as a `TABLE` type with one column.
-    fn new_column_type(&mut self, data_type: &ast::DataType) -> SqlResult<ResolvedType> {
-        if let ast::DataType::Table(Some(columns)) = data_type
-            && let [ast::ColumnDef { data_type, options, .. }] = &columns[..]
-            && let [ast::ColumnOptionDef { option: ast::ColumnOption::Collation(name), .. }] =
-                &options[..]
-        {
-            let resolved = self.resolve_type(data_type)?;
-            let ty = self.collated_type(resolved.ty, &object_name(name)?)?;
-            return Ok(ResolvedType { ty, ..resolved });
-        }
-        self.resolve_type(data_type)
     }
 
     /// Returns the SQL text to store as a column's default after its type changes to `ty` and
@@ -557,14 +482,6 @@ impl Binder<'_> {
         Ok(expressions)
     }
 
-    fn owner(&self, owner: &Owner) -> SqlResult<UserId> {
-        self.role(&match owner {
-            Owner::Ident(ident) => RoleName::Named(fold(ident)),
-            Owner::CurrentRole | Owner::CurrentUser => RoleName::Current,
-            Owner::SessionUser => RoleName::Session,
-        })
-    }
-
     /// Returns whether `name` is an index and no other kind of relation.
     pub(super) fn is_index(&mut self, name: &QualifiedName) -> bool {
         self.find_relation(name).is_none()
@@ -589,13 +506,7 @@ impl Binder<'_> {
                 && self.find_relation(name).is_some()
             {
                 let table = self.relation_to_alter(name)?;
-                let to = QualifiedName {
-                    database: None,
-                    schema: None,
-                    name: to.to_owned(),
-                    ..name.clone()
-                };
-                let alteration = self.rename_table(&table, &to)?;
+                let alteration = self.rename_table(&table, to.clone())?;
                 let request = self.alter_request(&table, if_exists, vec![alteration]);
                 return Ok(Ddl::new(tag, DdlRequest::AlterTable(request)));
             }
@@ -644,45 +555,6 @@ enum Validation {
 }
 
 impl AlterTableState {
-    /// Adds the alteration for `action`. An action that has no effect is only validated.
-    fn apply(&mut self, action: &TableAction) -> SqlResult<()> {
-        match action.clone() {
-            TableAction::Invalidate(constraint) => {
-                self.alterations.push(TableAlteration::InvalidateConstraint(constraint));
-            }
-            TableAction::SetDeferral { constraint, deferral } => {
-                self.alterations.push(TableAlteration::SetDeferral { constraint, deferral });
-            }
-            TableAction::DropExpression { column, if_exists } => {
-                if let Some(at) = self.column(&column) {
-                    self.draft.columns[at].generated = None;
-                }
-                self.alterations.push(TableAlteration::DropExpression { column, if_exists });
-            }
-            TableAction::TuneColumn(column) => {
-                self.column(&column).ok_or_else(|| undefined_column(&self.table, &column))?;
-            }
-            TableAction::Parameters(names) => {
-                names.iter().try_for_each(|name| storage_parameters::check_heap_parameter(name))?;
-            }
-            TableAction::ClusterOn(name) => {
-                let table = &self.table;
-                if table.primary_key_name != name
-                    && table.indexes.iter().all(|index| index.name != name)
-                {
-                    let message =
-                        format!("index \"{name}\" for table \"{}\" does not exist", table.name);
-                    return Err(SqlError::new(SqlState::UndefinedObject, message));
-                }
-            }
-            TableAction::SetUnlogged => {
-                self.notices.push(format!("table \"{}\" remains logged", self.table.name));
-            }
-            TableAction::Redundant => {}
-        }
-        Ok(())
-    }
-
     /// Returns the index of the visible column called `name` in the draft.
     fn column(&self, name: &str) -> Option<usize> {
         self.draft.columns.iter().position(|column| column.name == name && !column.hidden)
@@ -723,33 +595,45 @@ pub(super) fn table_draft(table: &TableRef) -> CreateTableRequest {
     }
 }
 
-fn is_column_operation(operation: &AlterTableOperation) -> bool {
-    use AlterTableOperation::{AddColumn, AlterColumn, DropColumn, RenameColumn};
-    match operation {
-        AlterColumn { op: AlterColumnOperation::AddGenerated { .. }, .. } => false,
-        AlterColumn { op: AlterColumnOperation::SetDefault { value }, .. } => {
-            as_drop_action(value).is_none()
+/// Returns whether `action` changes a column in a way that also applies to the table's partitions.
+fn reaches_partitions(action: &TableAction) -> bool {
+    use TableAction::{AddColumn, AlterColumn, DropColumn, DropExpression, RenameColumn};
+    match action {
+        AlterColumn { action, .. } => {
+            !matches!(action, ColumnAction::AddIdentity { .. } | ColumnAction::DropIdentity { .. })
         }
         other => matches!(
             other,
-            AddColumn { .. } | AlterColumn { .. } | DropColumn { .. } | RenameColumn { .. }
+            AddColumn { .. } | DropColumn { .. } | DropExpression { .. } | RenameColumn { .. }
         ),
     }
 }
 
+/// Fails with `42704` unless `table` has an index called `name`.
+fn check_has_index(table: &TableRef, name: &str) -> SqlResult<()> {
+    if table.primary_key_name == name || table.indexes.iter().any(|index| index.name == name) {
+        return Ok(());
+    }
+    let message = format!("index \"{name}\" for table \"{}\" does not exist", table.name);
+    Err(SqlError::new(SqlState::UndefinedObject, message))
+}
+
 /// Returns the pass in which an `ALTER TABLE` action is processed. As in PostgreSQL, drops come
 /// first, and columns are added before constraints.
-fn action_pass(operation: &AlterTableOperation) -> u8 {
-    match operation {
-        AlterTableOperation::DropColumn { .. } | AlterTableOperation::DropConstraint { .. } => 0,
-        AlterTableOperation::AlterColumn { op, .. } => match op {
-            AlterColumnOperation::DropNotNull | AlterColumnOperation::DropDefault => 0,
-            AlterColumnOperation::SetDefault { value } if as_drop_action(value).is_some() => 0,
-            AlterColumnOperation::SetDataType { .. } => 1,
+fn action_pass(action: &TableAction) -> u8 {
+    match action {
+        TableAction::DropColumn { .. }
+        | TableAction::DropConstraint { .. }
+        | TableAction::DropExpression { .. } => 0,
+        TableAction::AlterColumn { action, .. } => match action {
+            ColumnAction::DropNotNull
+            | ColumnAction::DropDefault
+            | ColumnAction::DropIdentity { .. } => 0,
+            ColumnAction::SetType(_) => 1,
             _ => 3,
         },
-        AlterTableOperation::AddColumn { .. } => 2,
-        AlterTableOperation::AddConstraint { .. } => 4,
+        TableAction::AddColumn { .. } => 2,
+        TableAction::AddConstraint { .. } => 4,
         _ => 5,
     }
 }
@@ -846,17 +730,4 @@ pub(super) fn undefined_column(table: &TableRef, column: &str) -> SqlError {
 fn duplicate_column(table: &TableRef, column: &str) -> SqlError {
     let message = format!("column \"{column}\" of relation \"{}\" already exists", table.name);
     SqlError::new(SqlState::DuplicateColumn, message)
-}
-
-/// Returns the leading keywords of a clause, to name it in an error message.
-fn leading_keywords(clause: &impl std::fmt::Display) -> String {
-    let text = clause.to_string();
-    let words =
-        text.split_whitespace().take_while(|word| word.bytes().all(|b| b.is_ascii_uppercase()));
-    let words = words.collect::<Vec<_>>().join(" ");
-    if text.get(words.len()..).is_some_and(|rest| rest.starts_with(" (")) {
-        words + " (…)"
-    } else {
-        words
-    }
 }

@@ -3,13 +3,12 @@
 //! The parts of the distribution that a statement does not mention stay as they are, as other
 //! storage parameters do in PostgreSQL.
 
+use basalt_ast::QualifiedName;
 use basalt_base::SqlResult;
 use basalt_catalog::ddl::{DdlRequest, DistributionRequest, TableAlteration};
-use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{DistributedClause, DistributionChange};
 use basalt_plan::Ddl;
 use basalt_types::schema::{Distribution, TableDef};
-use sqlparser::ast::CreateTableOptions;
 
 use super::{Binder, storage_parameters};
 
@@ -29,8 +28,7 @@ impl Binder<'_> {
         let distribution = match change {
             DistributionChange::Clause(clause) => self.clause_request(&table, clause)?,
             DistributionChange::Set(options) => {
-                match storage_parameters::distribution(&CreateTableOptions::With(options.clone()))?
-                {
+                match storage_parameters::distribution(options)? {
                     Some(clause) => self.clause_request(&table, &clause)?,
                     // Only `distributed_globally = false` selects no distribution.
                     None => reset(current(&table), "distributed_globally")?,

@@ -107,5 +107,6 @@ fn names(text: &str) -> BTreeSet<String> {
     let is_type = |word: &str| SqlType::ALL.iter().any(|ty| ty.info().name == word);
     let words = bare.split(|c: char| !c.is_alphanumeric() && c != '_');
     let names = words.filter(|word| quote_identifier(word) == *word && !is_type(word));
-    names.filter(|word| !["at", "zone"].contains(word)).map(str::to_owned).collect()
+    let keywords = ["at", "double", "varying", "without", "zone"];
+    names.filter(|word| !keywords.contains(word)).map(str::to_owned).collect()
 }

@@ -1,10 +1,10 @@
 //! Collations: name resolution, `COLLATE` clauses of definitions, and DDL.
 
+use basalt_ast::QualifiedName;
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::{CollationRequest, DdlRequest};
 use basalt_expr::ExprBuilder;
 use basalt_parser::CollationStmt;
-use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::Ddl;
 use basalt_types::collation::{Collation, CollationDef, DEFAULT_OID, ICU_VERSION};
 use basalt_types::{Datum, SqlType, text_format};

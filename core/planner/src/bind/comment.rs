@@ -1,11 +1,11 @@
 //! Binding of `COMMENT ON`: resolves the name of the commented object.
 
+use basalt_ast::QualifiedName;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::{
     CommentRequest, CommentTarget, DatabaseAction, DatabaseRequest, DdlRequest, ObjectName,
     PG_AUTHID, PG_COLLATION, PG_EXTENSION, PG_PROC,
 };
-use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{CommentOn, CommentStmt, RoleName};
 use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;

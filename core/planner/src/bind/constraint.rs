@@ -1,20 +1,17 @@
 //! Binding of table constraints: primary keys, `UNIQUE`, foreign keys and `CHECK`.
 
+use basalt_ast::{self as ast, Ident, QualifiedName};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::{CheckRequest, CreateTableRequest, UniqueRequest};
 use basalt_catalog::ddl::{CreateIndexRequest, named_constraints};
 use basalt_expr::Expr;
-use basalt_parser::fold;
-use basalt_parser::identifiers::QualifiedName;
+use basalt_parser::{ColumnOption, Constraint, ConstraintKind};
 use basalt_types::exclusion::{Exclusion, ExclusionKind};
 use basalt_types::schema::{ColumnIndex, Deferral};
-use sqlparser::ast::{self, ColumnOption, NullsDistinctOption, Spanned, TableConstraint};
 
 use super::Binder;
 use super::exclusion::deferrable_key;
-use super::foreign_key::deferral;
 use super::scope::{Scope, ScopeColumn, ScopeTable};
-use super::select::is_descending;
 use super::stored_expression::ExpressionLabel;
 
 impl Binder<'_> {
@@ -55,25 +52,31 @@ impl Binder<'_> {
     /// constraints are skipped and bound later by [`Binder::check_constraints`].
     pub(super) fn constraint(
         &mut self,
-        constraint: &TableConstraint,
+        constraint: &Constraint,
         table: &mut CreateTableRequest,
     ) -> SqlResult<()> {
-        match constraint {
-            TableConstraint::PrimaryKey(key) => {
+        match &constraint.kind {
+            ConstraintKind::PrimaryKey(key) => {
                 let columns = self.key_columns(&key.columns, "primary key", table)?;
-                set_primary_key(table, key, columns, key.name.as_ref().map(fold))
+                set_primary_key(table, constraint, columns, &key.include)
             }
-            TableConstraint::Unique(unique) => {
-                let columns = self.key_columns(&unique.columns, "unique", table)?;
-                add_unique(table, unique, columns, unique.name.as_ref().map(fold))
+            ConstraintKind::Unique { key, .. } => {
+                let columns = self.key_columns(&key.columns, "unique", table)?;
+                add_unique(table, constraint, columns, &key.include)
             }
-            TableConstraint::ForeignKey(key) => {
+            ConstraintKind::ForeignKey(key) => {
                 let columns = self.referencing_columns(&key.columns, table)?;
-                self.foreign_key(key, columns, key.name.as_ref().map(fold), table)
+                self.foreign_key(constraint, key, columns, table)
             }
-            TableConstraint::Check(_) => Ok(()),
-            TableConstraint::Exclude(exclude) => self.exclusion_constraint(exclude, table),
-            other => Err(SqlError::unsupported(format_args!("the table constraint {other}"))),
+            // Checks are bound last, because they can read any column.
+            ConstraintKind::Check { .. } => Ok(()),
+            ConstraintKind::Exclude(exclude) => {
+                self.exclusion_constraint(constraint, exclude, table)
+            }
+            ConstraintKind::UsingIndex { .. } => {
+                let message = "cannot use an existing index in CREATE TABLE";
+                Err(SqlError::new(SqlState::FeatureNotSupported, message))
+            }
         }
     }
 
@@ -83,7 +86,7 @@ impl Binder<'_> {
         table: &CreateTableRequest,
     ) -> SqlResult<Vec<ColumnIndex>> {
         let position = |ident: &ast::Ident| {
-            let name = fold(ident);
+            let name = ident.value.clone();
             let at = table.columns.iter().position(|column| column.name == name);
             at.map(|at| at as ColumnIndex).ok_or_else(|| {
                 let message = format!(
@@ -97,22 +100,16 @@ impl Binder<'_> {
 
     fn key_columns(
         &self,
-        columns: &[ast::IndexColumn],
+        columns: &[Ident],
         kind: &str,
         table: &CreateTableRequest,
     ) -> SqlResult<Vec<ColumnIndex>> {
         let mut keys = Vec::with_capacity(columns.len());
-        for column in columns {
-            let ast::Expr::Identifier(ident) = &column.column.expr else {
-                return Err(SqlError::unsupported("an expression in a key"));
-            };
-            if is_descending(&column.column.options)? {
-                return Err(SqlError::unsupported("a descending key"));
-            }
+        for ident in columns {
             let index = self.table_column(ident, table)?;
             if keys.contains(&index) {
                 let message =
-                    format!("column \"{}\" appears twice in {kind} constraint", fold(ident));
+                    format!("column \"{}\" appears twice in {kind} constraint", ident.value);
                 return Err(self.error_at(SqlState::DuplicateColumn, message, ident.span));
             }
             keys.push(index);
@@ -124,30 +121,24 @@ impl Binder<'_> {
     /// columns must have been added first.
     pub(super) fn check_constraints(
         &mut self,
-        columns: &[ast::ColumnDef],
-        constraints: &[TableConstraint],
+        columns: &[basalt_parser::ColumnDef],
+        constraints: &[Constraint],
         table: &mut CreateTableRequest,
     ) -> SqlResult<()> {
         let options = columns.iter().flat_map(|column| &column.options);
-        let column_checks = options.filter_map(|option| match &option.option {
-            ColumnOption::Check(check) => Some((check, option.name.as_ref())),
+        let of_columns = options.filter_map(|option| match option {
+            ColumnOption::Constraint(constraint) => Some(&**constraint),
             _ => None,
         });
-        let table_checks = constraints.iter().filter_map(|constraint| match constraint {
-            TableConstraint::Check(check) => Some((check, None)),
-            _ => None,
-        });
-        for (check, name) in column_checks.chain(table_checks) {
-            if check.enforced == Some(false) {
-                return Err(SqlError::unsupported("NOT ENFORCED"));
-            }
-            if check.no_inherit {
+        for Constraint { name, kind, .. } in of_columns.chain(constraints) {
+            let ConstraintKind::Check { condition, no_inherit } = kind else { continue };
+            if *no_inherit {
                 return Err(SqlError::unsupported("CHECK with NO INHERIT")
                     .with_hint("Omit NO INHERIT, which only affects table inheritance."));
             }
-            let condition = |binder: &mut Self| binder.check_condition(&check.expr, table);
+            let condition = |binder: &mut Self| binder.check_condition(condition, table);
             let (condition, calls) = self.collect_function_calls(condition)?;
-            let name = name.or(check.name.as_ref()).map(fold);
+            let name = name.clone();
             if name.is_some() && table.checks.iter().any(|other| other.name == name) {
                 let name = name.unwrap_or_default();
                 let message = format!("check constraint \"{name}\" already exists");
@@ -187,23 +178,22 @@ pub(super) fn draft_scope(table: &CreateTableRequest) -> SqlResult<Scope> {
     Ok(scope)
 }
 
-pub(super) fn set_primary_key(
+fn set_primary_key(
     table: &mut CreateTableRequest,
-    key: &ast::PrimaryKeyConstraint,
+    constraint: &Constraint,
     columns: Vec<ColumnIndex>,
-    name: Option<String>,
+    included: &[String],
 ) -> SqlResult<()> {
     if !table.primary_key.is_empty() {
         return Err(multiple_keys(&table.name));
     }
-    let names: Vec<String> = key.include.iter().map(fold).collect();
     let include =
-        names.iter().map(|name| included_column(table, name)).collect::<SqlResult<_>>()?;
-    let deferral = deferral(key.characteristics.as_ref())?;
+        included.iter().map(|name| included_column(table, name)).collect::<SqlResult<_>>()?;
+    let (name, deferral) = (constraint.name.clone(), constraint.deferral);
     if deferral != Deferral::NotDeferrable {
         let key = Exclusion::key(ExclusionKind::PrimaryKey, deferral, columns.len());
         let index = deferrable_key(table, name, &columns, key);
-        table.indexes.push(CreateIndexRequest { include: names, ..index });
+        table.indexes.push(CreateIndexRequest { include: included.to_vec(), ..index });
         return Ok(());
     }
     (table.primary_key, table.key_include) = (columns, include);
@@ -216,25 +206,29 @@ pub(super) fn multiple_keys(table: &str) -> SqlError {
     SqlError::new(SqlState::InvalidTableDefinition, message)
 }
 
-/// Adds the parsed constraint `unique` to the table being defined, on the already resolved
-/// `columns`. `name` is the constraint's explicit name, if any.
-pub(super) fn add_unique(
+/// Adds the unique `constraint` to the table being defined, on the already resolved `columns`.
+/// `included` names the columns of its `INCLUDE` clause.
+fn add_unique(
     table: &mut CreateTableRequest,
-    unique: &ast::UniqueConstraint,
+    constraint: &Constraint,
     columns: Vec<ColumnIndex>,
-    name: Option<String>,
+    included: &[String],
 ) -> SqlResult<()> {
-    let deferral = deferral(unique.characteristics.as_ref())?;
-    let names: Vec<String> = unique.include.iter().map(fold).collect();
+    let (name, deferral) = (constraint.name.clone(), constraint.deferral);
     let include =
-        names.iter().map(|name| included_column(table, name)).collect::<SqlResult<_>>()?;
-    let nulls_not_distinct = unique.nulls_distinct == NullsDistinctOption::NotDistinct;
+        included.iter().map(|name| included_column(table, name)).collect::<SqlResult<_>>()?;
+    let nulls_not_distinct =
+        matches!(constraint.kind, ConstraintKind::Unique { nulls_not_distinct: true, .. });
     if deferral == Deferral::NotDeferrable {
         table.uniques.push(UniqueRequest { name, columns, include, nulls_not_distinct });
     } else {
         let key = Exclusion::key(ExclusionKind::Unique, deferral, columns.len());
         let index = deferrable_key(table, name, &columns, key);
-        table.indexes.push(CreateIndexRequest { nulls_not_distinct, include: names, ..index });
+        table.indexes.push(CreateIndexRequest {
+            nulls_not_distinct,
+            include: included.to_vec(),
+            ..index
+        });
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Binding of `COPY`: validates the options and column list, and builds the query for `COPY TO`.
 
+use basalt_ast::QualifiedName;
 use basalt_base::{SqlError, SqlResult, SqlState, TierBuckets};
-use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{CopyEndpoint, CopyOption, CopyStmt, CopySubject, CopyValue};
 use basalt_pgwire::Encoding;
 use basalt_plan::catalog::Relation;

@@ -1,30 +1,29 @@
-//! Binding of `CREATE TABLE` and `CREATE INDEX`, and dispatch of the other DDL statements that
-//! sqlparser parses.
+//! Binding of `CREATE TABLE` and `CREATE INDEX`, and dispatch of the other statements on tables and
+//! indexes.
 //!
 //! Distribution columns are part of the [key that rows are stored under](basalt_types::stored_key),
 //! so they are always `NOT NULL`.
 
+use basalt_ast::{self as ast, QualifiedName};
 use basalt_base::limits::TABLE_COLUMNS_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::{
-    CreateIndexRequest, CreateTableRequest, DdlRequest, DistributionRequest, IndexKeyRequest,
-    ObjectName, needed_by_constraint,
+    ColumnSequence, CreateIndexRequest, CreateTableRequest, DdlRequest, DistributionRequest,
+    IndexKeyRequest, ObjectName, needed_by_constraint,
 };
 use basalt_expr::CastContext;
-use basalt_parser::identifiers::QualifiedName;
-use basalt_parser::{DdlStmt, DistributedClause, fold, object_name, sentinels};
+use basalt_parser::{
+    ColumnOption, CreateIndex, CreateTable, DdlStmt, DistributedClause, OnCommit, TableStmt,
+};
 use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;
 use basalt_types::SqlType;
 use basalt_types::index_options::IndexOptions;
 use basalt_types::inverted::InvertedIndex;
-use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, IndexMethod, TableRef};
-use sqlparser::ast::{
-    self, ColumnOption, CreateIndex, CreateTableOptions, GeneratedAs, OnCommit, Statement,
-};
+use basalt_types::schema::{ColumnDef, ColumnIndex, IndexMethod, TableRef};
 
 use super::alter::table_draft;
-use super::constraint::{add_unique, dedup_unique_constraints, set_primary_key};
+use super::constraint::dedup_unique_constraints;
 use super::index_options;
 use super::scope::Scope;
 use super::select::{column_name, is_descending};
@@ -34,27 +33,28 @@ use super::user_type::ResolvedType;
 use super::{Binder, ExprBinder, default_deparse, storage_parameters, type_names};
 
 impl Binder<'_> {
-    /// Binds a DDL statement parsed by sqlparser and returns the catalog request to execute.
+    /// Binds a statement on tables or indexes, and returns the catalog request to execute.
     pub fn schema_change(&mut self, stmt: &DdlStmt) -> SqlResult<Ddl> {
         match &stmt.base {
-            Statement::CreateTable(create) => self.create_table(create, stmt),
-            Statement::CreateIndex(create) => self.create_index(create),
-            Statement::Drop { object_type, if_exists, names, cascade, .. } => {
-                self.drop_objects(*object_type, *if_exists, names, *cascade)
+            TableStmt::CreateTable(create) => self.create_table(create, stmt),
+            TableStmt::CreateIndex(create) => self.create_index(create),
+            TableStmt::Drop { kind, names, if_exists, cascade } => {
+                self.drop_objects(*kind, *if_exists, names, *cascade)
             }
-            Statement::Truncate(truncate) => self.truncate(truncate),
-            Statement::AlterTable(alter) => self.alter_table(alter, &stmt.actions),
-
-            other => Err(SqlError::unsupported(super::statement::statement_name(other))),
+            TableStmt::Truncate(truncate) => self.truncate(truncate),
+            TableStmt::AlterTable(alter) => self.alter_table(alter),
         }
     }
 
-    fn create_table(&mut self, create: &ast::CreateTable, stmt: &DdlStmt) -> SqlResult<Ddl> {
-        reject_unsupported_clauses(create)?;
-        let name = object_name(&create.name)?;
+    fn create_table(&mut self, create: &CreateTable, stmt: &DdlStmt) -> SqlResult<Ddl> {
+        if create.on_commit.is_some() && !create.is_temporary {
+            let message = "ON COMMIT can only be used on temporary tables";
+            return Err(SqlError::new(SqlState::InvalidTableDefinition, message));
+        }
+        let name = create.name.clone();
         let on_commit = create.on_commit.unwrap_or(OnCommit::PreserveRows);
         let (schema, temporary) =
-            self.new_table_schema(&name, create.temporary.then_some(on_commit))?;
+            self.new_table_schema(&name, create.is_temporary.then_some(on_commit))?;
         if self.context.catalog.relation(&schema, &name.name).is_some() {
             return already_exists(&name.name, create.if_not_exists, "CREATE TABLE");
         }
@@ -95,7 +95,7 @@ impl Binder<'_> {
         for key in &table.primary_key {
             table.columns[usize::from(*key)].nullable = false;
         }
-        let from_parameters = storage_parameters::distribution(&create.table_options)?;
+        let from_parameters = storage_parameters::distribution(&create.parameters)?;
         if from_parameters.is_some() && stmt.distribution.is_some() {
             return Err(storage_parameters::conflicting_distributions());
         }
@@ -113,10 +113,10 @@ impl Binder<'_> {
 
     pub(super) fn table_column_def(
         &mut self,
-        column: &ast::ColumnDef,
+        column: &basalt_parser::ColumnDef,
         table: &mut CreateTableRequest,
     ) -> SqlResult<()> {
-        let name = fold(&column.name);
+        let name = column.name.value.clone();
         if table.columns.iter().any(|existing| existing.name == name) {
             let message = format!("column \"{name}\" specified more than once");
             return Err(self.error_at(SqlState::DuplicateColumn, message, column.name.span));
@@ -133,35 +133,17 @@ impl Binder<'_> {
         if let Some(ty) = serial {
             self.add_serial(table, index, ty);
         }
-        let mut nulls_not_distinct = false;
-        for option in &column.options {
-            if sentinels::marks_nulls_not_distinct(&option.option) {
-                nulls_not_distinct = true;
-            } else if let (Some(name), Some(sequence)) =
-                (sentinels::sequence_name(&option.option), table.sequences.last_mut())
-            {
-                sequence.name = Some(name.to_owned());
-            } else {
-                self.column_option(option, index, table)?;
-                if let (true, Some(unique)) =
-                    (std::mem::take(&mut nulls_not_distinct), table.uniques.last_mut())
-                {
-                    unique.nulls_not_distinct = true;
-                }
-            }
-        }
-        Ok(())
+        column.options.iter().try_for_each(|option| self.column_option(option, index, table))
     }
 
     pub(super) fn column_option(
         &mut self,
-        option: &ast::ColumnOptionDef,
+        option: &ColumnOption,
         index: ColumnIndex,
         table: &mut CreateTableRequest,
     ) -> SqlResult<()> {
-        let name = option.name.as_ref().map(fold);
         let column = &mut table.columns[usize::from(index)];
-        match &option.option {
+        match option {
             ColumnOption::Null => {}
             ColumnOption::NotNull => column.nullable = false,
             ColumnOption::Default(_)
@@ -177,40 +159,21 @@ impl Binder<'_> {
             ColumnOption::Default(expr) => {
                 column.default = Some(self.default_text(expr, column)?);
             }
-            ColumnOption::PrimaryKey(key) => set_primary_key(table, key, vec![index], name)?,
-            ColumnOption::Unique(unique) => add_unique(table, unique, vec![index], name)?,
+            ColumnOption::Constraint(constraint) => self.constraint(constraint, table)?,
             ColumnOption::Collation(collation) => {
-                column.ty = self.collated_type(column.ty, &object_name(collation)?)?;
+                column.ty = self.collated_type(column.ty, collation)?;
             }
-            ColumnOption::ForeignKey(key) => self.foreign_key(key, vec![index], name, table)?,
-            // Bound later, because the condition may reference columns that are declared after this
-            // one.
-            ColumnOption::Check(_) => {}
-            ColumnOption::Generated {
-                generated_as: generated_as @ (GeneratedAs::Always | GeneratedAs::ByDefault),
-                sequence_options,
-                generation_expr: None,
-                ..
-            } => {
-                let identity = match generated_as {
-                    GeneratedAs::Always => Identity::Always,
-                    _ => Identity::ByDefault,
+            ColumnOption::Identity { identity, sequence, options } => {
+                let sequence = ColumnSequence {
+                    column: index,
+                    name: sequence.clone(),
+                    options: options.clone(),
                 };
-                let options = sequence_options.as_deref().unwrap_or_default();
-                self.add_identity(table, index, identity, options)?;
+                self.add_identity(table, *identity, sequence)?;
             }
             // The expression is bound later, because it may reference columns that are declared
             // after this one.
-            ColumnOption::Generated {
-                generated_as,
-                generation_expr: Some(_),
-                generation_expr_mode,
-                ..
-            } => check_generated(table, index, generated_as, generation_expr_mode.as_ref())?,
-            ColumnOption::Generated { .. } | ColumnOption::Identity(_) => {
-                return Err(SqlError::unsupported("a generated column of this kind"));
-            }
-            other => return Err(SqlError::unsupported(format_args!("column option {other}"))),
+            ColumnOption::Generated(_) => check_generated(table, index)?,
         }
         Ok(())
     }
@@ -266,7 +229,7 @@ impl Binder<'_> {
         ident: &ast::Ident,
         mut names: impl Iterator<Item = Option<&'n str>>,
     ) -> SqlResult<ColumnIndex> {
-        let name = fold(ident);
+        let name = ident.value.clone();
         match names.position(|known| known == Some(name.as_str())) {
             Some(index) => Ok(index as ColumnIndex),
             None => {
@@ -290,7 +253,7 @@ impl Binder<'_> {
             let names = defined.iter().map(|column| (!column.hidden).then_some(&*column.name));
             let index = self.key_column(ident, names)?;
             if columns.contains(&index) {
-                let message = format!("column \"{}\" specified more than once", fold(ident));
+                let message = format!("column \"{}\" specified more than once", ident.value);
                 return Err(self.error_at(SqlState::DuplicateColumn, message, ident.span));
             }
             columns.push(index);
@@ -324,20 +287,16 @@ impl Binder<'_> {
         let inverted = self.index_method(create)?;
         let tree_method = index_options::tree_method(create)?;
         let method_name = inverted.map_or(tree_method.name(), |method| method.name());
-        let parameters = index_options::parameters(&create.with, method_name)?;
+        let parameters = index_options::parameters(&create.parameters, method_name)?;
         let (schema, table) = self.index_table(create)?;
-        let name = match &create.name {
-            Some(name) => Some(object_name(name)?.name),
-            None => None,
-        };
+        let name = create.name.clone();
         let draft = table_draft(&table);
         let mut columns = Vec::with_capacity(create.columns.len());
         let (mut classes, mut tree_classes) = (Vec::new(), Vec::new());
         for column in &create.columns {
-            let key = &column.column.expr;
-            let key = self.without_own_collation(key, &table)?;
-            let (name, expression) = match without_parens(key) {
-                ast::Expr::Identifier(ident) => (fold(ident), None),
+            let key = self.without_own_collation(&column.key.expr, &table)?;
+            let (name, expression) = match key.without_parens() {
+                ast::Expr::Identifier(ident) => (ident.value.clone(), None),
                 expr => {
                     let expression = self
                         .encode_index_expression(|binder| binder.index_expression(expr, &draft))?;
@@ -348,7 +307,7 @@ impl Binder<'_> {
                     (name, Some(expression))
                 }
             };
-            let ty = match (&expression, without_parens(key)) {
+            let ty = match (&expression, key.without_parens()) {
                 (Some(expression), _) => expression.ty,
                 (None, ast::Expr::Identifier(ident)) => self.index_column_type(&table, ident)?,
                 (None, _) => {
@@ -357,17 +316,16 @@ impl Binder<'_> {
                     ));
                 }
             };
-            let class = column.operator_class.as_ref().map(object_name).transpose()?;
-            let options = &column.column.options;
+            let (class, order) = (&column.operator_class, &column.key);
             if let Some(method) = inverted {
-                classes.push(self.inverted_class(method, ty, class.as_ref(), options)?);
+                classes.push(self.inverted_class(method, ty, class.as_ref(), order)?);
             } else {
                 require_orderable(ty)?;
                 let name = class.as_ref().map(|class| class.name.as_str());
                 tree_classes.push(index_options::tree_class(tree_method, ty, name)?);
             }
-            let descending = is_descending(options)?;
-            let nulls_first = options.nulls_first.unwrap_or(descending);
+            let descending = is_descending(order)?;
+            let nulls_first = order.nulls_first.unwrap_or(descending);
             columns.push(IndexKeyRequest { column: name, expression, descending, nulls_first });
         }
         let predicate = match &create.predicate {
@@ -390,12 +348,12 @@ impl Binder<'_> {
             name,
             if_not_exists: create.if_not_exists,
             exclusion: None,
-            is_only: basalt_parser::is_only(&create.table_name),
+            is_only: create.is_only,
             columns,
             unique: create.unique,
-            nulls_not_distinct: create.nulls_distinct == Some(false),
+            nulls_not_distinct: create.nulls_not_distinct,
             predicate,
-            include: create.include.iter().map(fold).collect(),
+            include: create.include.iter().map(|column| column.value.clone()).collect(),
             method: inverted.map_or(IndexMethod::Tree, |method| {
                 IndexMethod::Inverted(InvertedIndex::new(&classes, method))
             }),
@@ -411,15 +369,14 @@ impl Binder<'_> {
         key: &'k ast::Expr,
         table: &TableRef,
     ) -> SqlResult<&'k ast::Expr> {
-        let ast::Expr::Collate { expr, collation } = without_parens(key) else { return Ok(key) };
-        let ast::Expr::Identifier(column) = without_parens(expr) else { return Ok(key) };
+        let ast::Expr::Collate { expr, collation } = key.without_parens() else { return Ok(key) };
+        let ast::Expr::Identifier(column) = expr.without_parens() else { return Ok(key) };
         let ty = self.index_column_type(table, column)?;
-        Ok(if self.collated_type(ty, &object_name(collation)?)? == ty { expr } else { key })
+        Ok(if self.collated_type(ty, collation)? == ty { expr } else { key })
     }
 
     fn index_table(&mut self, create: &CreateIndex) -> SqlResult<(String, TableRef)> {
-        let name = object_name(&create.table_name)?;
-        match self.relation(&name)? {
+        match self.relation(&create.table)? {
             Relation::Table(table) if create.concurrently && table.is_partitioned() => {
                 let name = &table.name;
                 let message =
@@ -436,7 +393,7 @@ impl Binder<'_> {
 
     /// Returns the type of a column named in `CREATE INDEX`, or `42703` if it does not exist.
     fn index_column_type(&self, table: &TableRef, ident: &ast::Ident) -> SqlResult<SqlType> {
-        let name = fold(ident);
+        let name = ident.value.clone();
         let Some(index) = table.column(&name) else {
             let message = format!("column \"{name}\" does not exist");
             return Err(self.error_at(SqlState::UndefinedColumn, message, ident.span));
@@ -485,14 +442,6 @@ fn require_orderable(ty: SqlType) -> SqlResult<SqlType> {
     if basalt_types::memcomparable::is_orderable(ty) { Ok(ty) } else { Err(not_orderable(ty)) }
 }
 
-/// Strips the enclosing parentheses from an expression.
-pub(super) fn without_parens(expr: &ast::Expr) -> &ast::Expr {
-    match expr {
-        ast::Expr::Nested(inner) => without_parens(inner),
-        expr => expr,
-    }
-}
-
 fn not_orderable(ty: SqlType) -> SqlError {
     if ty.has_rows() {
         return basalt_types::memcomparable::not_orderable(ty);
@@ -528,27 +477,4 @@ fn check_distribution(table: &CreateTableRequest) -> SqlResult<()> {
         return Err(SqlError::unsupported("an unlogged global table"));
     }
     Ok(())
-}
-
-fn reject_unsupported_clauses(create: &ast::CreateTable) -> SqlResult<()> {
-    let unsupported = [
-        (create.query.is_some(), "CREATE TABLE AS with column types or table options"),
-        (create.or_replace, "CREATE OR REPLACE TABLE"),
-        (create.like.is_some(), "CREATE TABLE LIKE"),
-        (create.partition_by.is_some(), "PARTITION BY"),
-        (create.partition_of.is_some(), "PARTITION OF"),
-        (create.inherits.is_some(), "INHERITS"),
-        (create.external, "an external table"),
-    ];
-    if let Some((_, feature)) = unsupported.iter().find(|(present, _)| *present) {
-        return Err(SqlError::unsupported(feature));
-    }
-    if create.on_commit.is_some() && !create.temporary {
-        let message = "ON COMMIT can only be used on temporary tables";
-        return Err(SqlError::new(SqlState::InvalidTableDefinition, message));
-    }
-    match &create.table_options {
-        CreateTableOptions::None | CreateTableOptions::With(_) => Ok(()),
-        other => Err(SqlError::unsupported(format_args!("CREATE TABLE … {other}"))),
-    }
 }

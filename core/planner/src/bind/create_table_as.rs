@@ -5,11 +5,11 @@
 //! after the new table exists. A materialized view also stores the text in the catalog, and
 //! `REFRESH` deletes all rows and runs the `INSERT` again, as the view's owner.
 
+use basalt_ast::QualifiedName;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::access::Requirement;
 use basalt_catalog::ddl::{CreateTableRequest, DdlRequest, TableAlteration};
 use basalt_parser::CreateTableAsStmt;
-use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::catalog::Relation;
 use basalt_plan::{Ddl, Populate};
 use basalt_types::quote_identifier;

@@ -1,9 +1,9 @@
 //! Binding of the statements about databases, and of the database in a three-part name.
 
+use basalt_ast::QualifiedName;
 use basalt_base::{SqlResult, SqlState};
 use basalt_catalog::databases::DEFAULT_TEMPLATE;
 use basalt_catalog::ddl::{DatabaseAction, DatabaseProperties, DatabaseRequest, DdlRequest};
-use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{DatabaseChange, DatabaseOptions, DatabaseStmt, RoleName};
 use basalt_plan::Ddl;
 

@@ -1,12 +1,11 @@
 //! Dispatch of the DDL statements that Basalt's own grammar parses to their binders. Statements
 //! that only need names resolved, such as `CREATE SCHEMA` and `SET SCHEMA`, are bound directly.
 
+use basalt_ast::QualifiedName;
 use basalt_base::{SqlError, SqlResult, SqlState, UserId};
 use basalt_catalog::ddl::{DdlRequest, NamespaceAlteration, TableAlteration};
-use basalt_parser::identifiers::QualifiedName;
-use basalt_parser::{Definition, RoleName, SchemaDefinition, StatisticsStmt};
+use basalt_parser::{Definition, OnCommit, RoleName, SchemaDefinition, StatisticsStmt};
 use basalt_plan::Ddl;
-use sqlparser::ast::OnCommit;
 
 use super::view::AlterViewTarget;
 use super::{BindContext, Binder, ExprBinder};

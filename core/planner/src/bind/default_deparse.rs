@@ -1,10 +1,10 @@
 //! Deparsing of column defaults in the form that PostgreSQL's `pg_get_expr` prints, such as
 //! `'red'::text`.
 
+use basalt_ast::{self as ast, Value};
 use basalt_base::SqlResult;
 use basalt_expr::Expr;
 use basalt_types::{Datum, SqlType, stored_name, text_format};
-use sqlparser::ast::{self, UnaryOperator, Value};
 
 use super::{Binder, Scope, type_names};
 
@@ -21,18 +21,18 @@ impl Binder<'_> {
 pub(super) fn literal(expr: &ast::Expr, value: &Expr) -> Option<String> {
     match expr {
         ast::Expr::Nested(inner) => literal(inner, value),
-        ast::Expr::Value(written) => match &written.value {
+        ast::Expr::Value(written, _) => match written {
             // A number keeps its own type, and is coerced to the column's type when the default is
             // used.
-            Value::Number(digits, _) => Some(digits.clone()),
+            Value::Number(digits) => Some(digits.clone()),
             Value::Boolean(value) => Some(value.to_string()),
-            Value::SingleQuotedString(_) | Value::EscapedStringLiteral(_) => constant(value),
+            Value::String(_) => constant(value),
             _ => None,
         },
         // A cast string literal, as `pg_dump` writes it. `regclass` is excluded because relation
         // names are stored as OIDs.
-        ast::Expr::Cast { expr, data_type, .. }
-            if matches!(&**expr, ast::Expr::Value(written) if is_string(&written.value))
+        ast::Expr::Cast { expr, data_type }
+            if matches!(&**expr, ast::Expr::Value(Value::String(_), _))
                 && value.ty() != SqlType::Regclass
                 && type_names::resolve(data_type)
                     .is_ok_and(|cast| cast == (value.ty(), type_names::NO_TYPMOD)) =>
@@ -40,22 +40,13 @@ pub(super) fn literal(expr: &ast::Expr, value: &Expr) -> Option<String> {
             constant(value)
         }
         // SQL value functions such as `CURRENT_DATE`.
-        ast::Expr::Function(call) if call.args == ast::FunctionArguments::None => {
-            Some(call.name.to_string().to_ascii_uppercase())
-        }
-        ast::Expr::UnaryOp { op: UnaryOperator::Minus, expr } => match &**expr {
-            ast::Expr::Value(written) => match &written.value {
-                Value::Number(digits, _) => Some(negative(digits)),
-                _ => None,
-            },
+        ast::Expr::Function(call) if call.is_keyword => Some(call.to_string()),
+        ast::Expr::UnaryOp { op: "-", expr } => match &**expr {
+            ast::Expr::Value(Value::Number(digits), _) => Some(negative(digits)),
             _ => None,
         },
         _ => None,
     }
-}
-
-fn is_string(value: &Value) -> bool {
-    matches!(value, Value::SingleQuotedString(_) | Value::EscapedStringLiteral(_))
 }
 
 fn negative(digits: &str) -> String {

@@ -1,11 +1,11 @@
 //! Binding of `DELETE`.
 
-use basalt_base::{SqlError, SqlResult};
+use basalt_ast::Delete;
+use basalt_base::SqlResult;
 use basalt_plan::Logical;
 use basalt_plan::logical::{Join, JoinKind};
 use basalt_types::policy::PolicyCommand;
 use basalt_types::privilege::Privileges;
-use sqlparser::ast::{Delete, FromTable};
 
 use super::Binder;
 use super::foreign_key::DmlKind;
@@ -13,24 +13,12 @@ use super::statement::BoundDelete;
 
 impl Binder<'_> {
     pub(super) fn delete(&mut self, delete: &Delete) -> SqlResult<BoundDelete> {
-        let (FromTable::WithFromKeyword(from) | FromTable::WithoutKeyword(from)) = &delete.from;
-        let [target] = from.as_slice() else {
-            return Err(SqlError::unsupported("DELETE from several tables"));
-        };
-        if !delete.tables.is_empty()
-            || delete.output.is_some()
-            || !delete.order_by.is_empty()
-            || delete.limit.is_some()
-            || !target.joins.is_empty()
-        {
-            return Err(SqlError::unsupported("this clause of DELETE"));
-        }
-        let (target, alias) = self.target_factor(&target.relation, "delete from")?;
-        let (mut source, mut scope) = self.target_rows(&target, alias)?;
+        let target = self.dml_target(&delete.table, "delete from")?;
+        let (mut source, mut scope) = self.target_rows(&target, delete.table.alias.as_ref())?;
         let table = target.table.clone();
         self.require_change(&target, Privileges::DELETE);
-        if let Some(using) = &delete.using {
-            let (right, right_scope) = self.table_list(using)?;
+        if !delete.using.is_empty() {
+            let (right, right_scope) = self.table_list(&delete.using)?;
             source = Logical::Join(Join::new(JoinKind::Inner, source, right, Vec::new()));
             scope.append(right_scope)?;
         }

@@ -1,18 +1,16 @@
 //! Binding shared by `INSERT`, `UPDATE` and `DELETE`: target tables, assignments and defaults.
 
+use basalt_ast::{self as ast, Assignment, AssignmentTarget, ColumnTarget, Ident, QualifiedName};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
-use basalt_parser::{fold, object_name, other_dialects, parse_expression};
+use basalt_parser::parse_expression;
 use basalt_plan::catalog::Relation;
 use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, TableRef};
-use sqlparser::ast::{
-    self, Assignment, AssignmentTarget, Ident, ObjectName, ObjectNamePart, Spanned, TableFactor,
-};
 
 use super::field_assign::old_column_value;
 use super::scope::Scope;
 use super::sequence::check_writable;
-use super::updatable_view::DmlTarget;
+use super::variables::is_star;
 use super::{Binder, ExprBinder};
 
 /// The default expression of the hidden key column of a table that has no primary key.
@@ -20,8 +18,8 @@ const HIDDEN_KEY_DEFAULT: &str = "gen_random_uuid()";
 
 impl Binder<'_> {
     /// Resolves the name of a table that the statement modifies, and records the write.
-    pub(super) fn target(&mut self, name: &ObjectName) -> SqlResult<TableRef> {
-        let relation = self.relation(&object_name(name)?)?;
+    pub(super) fn target(&mut self, name: &QualifiedName) -> SqlResult<TableRef> {
+        let relation = self.relation(name)?;
         self.writable_table(relation)
     }
 
@@ -43,25 +41,10 @@ impl Binder<'_> {
         }
     }
 
-    /// Resolves the target of `UPDATE`, `DELETE` or `MERGE` as [`Binder::dml_target`] does, and
-    /// returns it with its alias.
-    pub(super) fn target_factor<'q>(
-        &mut self,
-        factor: &'q TableFactor,
-        action: &str,
-    ) -> SqlResult<(DmlTarget, Option<&'q ast::TableAlias>)> {
-        let TableFactor::Table { name, alias, args: None, .. } = factor else {
-            return Err(SqlError::unsupported("a DML target other than a table"));
-        };
-        other_dialects::check_target(factor)?;
-        self.rename_in_from(name, alias.is_some())?;
-        Ok((self.dml_target(name, action)?, alias.as_ref()))
-    }
-
     /// Returns the index of the column that a statement assigns to, or `42703` if the table has no
     /// such visible column.
     pub(super) fn target_column(&self, table: &TableRef, ident: &Ident) -> SqlResult<ColumnIndex> {
-        let name = fold(ident);
+        let name = ident.value.clone();
         match table.column(&name) {
             Some(index) if !table.columns[usize::from(index)].hidden => Ok(index),
             _ => Err(self.error_at(
@@ -87,36 +70,30 @@ impl Binder<'_> {
         let mut partially_assigned = Vec::new();
         for assignment in list {
             for (target, value) in self.assignment_pairs(assignment, at)? {
-                let (ident, part) = match target.0.as_slice() {
-                    [ObjectNamePart::Identifier(ident)] => (ident, None),
-                    [ObjectNamePart::Identifier(ident), ObjectNamePart::Identifier(part)] => {
-                        (ident, Some(part))
-                    }
-                    _ => return Err(SqlError::unsupported("assignment to a nested field")),
-                };
+                let (ident, is_partial) = (&target.column, !target.path.is_empty());
                 let index = self.target_column(table, ident)?;
                 self.rename_target_column(table, ident);
                 let earlier = bound.iter().position(|(other, _)| *other == index);
-                if earlier.is_some() && !(part.is_some() && partially_assigned.contains(&index)) {
+                if earlier.is_some() && !(is_partial && partially_assigned.contains(&index)) {
                     let message =
-                        format!("multiple assignments to same column \"{}\"", fold(ident));
+                        format!("multiple assignments to same column \"{}\"", ident.value);
                     return Err(SqlError::new(SqlState::SyntaxError, message));
                 }
                 let column = &table.columns[usize::from(index)];
-                if !matches!(value, AssignedValue::Unbound(value) if is_default(value)) {
+                if !matches!(value, AssignedValue::Unbound(ast::Expr::Default(_))) {
                     // A replica takes over the identity values of its source.
                     if column.identity.is_none() || !self.context.catalog.is_replica_session() {
                         check_updatable(column)?;
                     }
                 }
-                let Some(part) = part else {
+                if !is_partial {
                     let value = match value {
                         AssignedValue::Unbound(value) => self.assigned_value(value, column, at)?,
                         AssignedValue::Bound(value) => self.assign(value, column)?,
                     };
                     bound.push((index, value));
                     continue;
-                };
+                }
                 let AssignedValue::Unbound(value) = value else {
                     return Err(SqlError::unsupported(
                         "multiple-column assignment to an element or field",
@@ -126,10 +103,10 @@ impl Binder<'_> {
                 // each to the result of the previous one.
                 let current = match earlier {
                     Some(earlier) => bound.remove(earlier).1,
-                    None => old_column_value(table, index, at, part.span)?,
+                    None => old_column_value(table, index, at, ident.span)?,
                 };
                 partially_assigned.push(index);
-                bound.push((index, self.assign_part(current, ident, part, value, column, at)?));
+                bound.push((index, self.assign_part(current, target, value, column, at)?));
             }
         }
         Ok(bound)
@@ -141,15 +118,17 @@ impl Binder<'_> {
         &mut self,
         assignment: &'q Assignment,
         at: &mut ExprBinder<'_>,
-    ) -> SqlResult<Vec<(&'q ObjectName, AssignedValue<'q>)>> {
+    ) -> SqlResult<Vec<(&'q ColumnTarget, AssignedValue<'q>)>> {
         let names = match &assignment.target {
-            AssignmentTarget::ColumnName(name) => {
+            AssignmentTarget::Column(name) => {
                 return Ok(vec![(name, AssignedValue::Unbound(&assignment.value))]);
             }
-            AssignmentTarget::Tuple(names) => names,
+            AssignmentTarget::Row(names) => names,
         };
         let values: Vec<AssignedValue<'q>> = match &assignment.value {
-            ast::Expr::Tuple(values) => values.iter().map(AssignedValue::Unbound).collect(),
+            ast::Expr::Row(values, _) if !values.iter().any(is_star) => {
+                values.iter().map(AssignedValue::Unbound).collect()
+            }
             ast::Expr::Nested(value) if names.len() == 1 => vec![AssignedValue::Unbound(value)],
             ast::Expr::Subquery(query) => {
                 self.row_subquery(query, at)?.into_iter().map(AssignedValue::Bound).collect()
@@ -175,7 +154,7 @@ impl Binder<'_> {
         column: &ColumnDef,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        if is_default(value) {
+        if matches!(value, ast::Expr::Default(_)) {
             return self.default_in(column, at);
         }
         let bound = self.expr(value, at)?;
@@ -234,9 +213,9 @@ impl Binder<'_> {
 /// Pairs the columns of a multi-column assignment with their values, or returns `42601` if the
 /// counts differ.
 fn zip_columns<'q>(
-    names: &'q [ObjectName],
+    names: &'q [ColumnTarget],
     values: Vec<AssignedValue<'q>>,
-) -> SqlResult<Vec<(&'q ObjectName, AssignedValue<'q>)>> {
+) -> SqlResult<Vec<(&'q ColumnTarget, AssignedValue<'q>)>> {
     if values.len() != names.len() {
         let message = "number of columns does not match number of values";
         return Err(SqlError::new(SqlState::SyntaxError, message));
@@ -264,10 +243,4 @@ fn check_updatable(column: &ColumnDef) -> SqlResult<()> {
     let message = format!("column \"{name}\" can only be updated to DEFAULT");
     Err(SqlError::new(SqlState::GeneratedAlways, message)
         .with_detail(format!("Column \"{name}\" is {reason}.")))
-}
-
-/// Returns whether `expr` is the keyword `DEFAULT`.
-pub(super) fn is_default(expr: &ast::Expr) -> bool {
-    matches!(expr, ast::Expr::Identifier(ident)
-        if ident.quote_style.is_none() && ident.value.eq_ignore_ascii_case("default"))
 }

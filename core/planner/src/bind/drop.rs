@@ -1,54 +1,49 @@
 //! Binding of `DROP`. Only names are resolved in the binder. Dependencies between objects are
 //! enforced when the ring applies the request.
 
+use basalt_ast::QualifiedName;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::{DdlRequest, DropRequest, ObjectName};
-use basalt_parser::identifiers::QualifiedName;
-use basalt_parser::object_name;
 use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;
 use basalt_types::object_kind::ObjectKind;
-use sqlparser::ast::{self, ObjectType};
 
 use super::Binder;
 
 impl Binder<'_> {
     pub(super) fn drop_objects(
         &mut self,
-        object_type: ObjectType,
+        kind: ObjectKind,
         if_exists: bool,
-        names: &[ast::ObjectName],
+        names: &[QualifiedName],
         cascade: bool,
     ) -> SqlResult<Ddl> {
-        let (tag, kind) = match object_type {
-            ObjectType::Table => ("DROP TABLE", ObjectKind::Table),
-            ObjectType::Index => ("DROP INDEX", ObjectKind::Index),
-            ObjectType::Schema => ("DROP SCHEMA", ObjectKind::Schema),
-            ObjectType::Sequence => ("DROP SEQUENCE", ObjectKind::Sequence),
-            ObjectType::View => ("DROP VIEW", ObjectKind::View),
-            ObjectType::MaterializedView => {
-                ("DROP MATERIALIZED VIEW", ObjectKind::MaterializedView)
-            }
-            other => return Err(SqlError::unsupported(format_args!("DROP {other}"))),
+        let tag = match kind {
+            ObjectKind::Table => "DROP TABLE",
+            ObjectKind::Index => "DROP INDEX",
+            ObjectKind::Schema => "DROP SCHEMA",
+            ObjectKind::Sequence => "DROP SEQUENCE",
+            ObjectKind::View => "DROP VIEW",
+            ObjectKind::MaterializedView => "DROP MATERIALIZED VIEW",
+            ObjectKind::Type => "DROP TYPE",
         };
         let mut request = DropRequest { kind, names: Vec::new(), if_exists, cascade };
         let mut notices = Vec::new();
         for name in names {
-            let name = object_name(name)?;
             let found = match kind {
                 ObjectKind::Table
                 | ObjectKind::Sequence
                 | ObjectKind::View
-                | ObjectKind::MaterializedView => self.relation_to_drop(&name)?,
-                ObjectKind::Index => self.existing_index(&name, true)?,
-                ObjectKind::Schema => self.schema_to_drop(&name)?,
+                | ObjectKind::MaterializedView => self.relation_to_drop(name)?,
+                ObjectKind::Index => self.existing_index(name, true)?,
+                ObjectKind::Schema => self.schema_to_drop(name)?,
                 ObjectKind::Type => None,
             };
             match found {
                 Some(found) if !request.names.contains(&found) => request.names.push(found),
                 Some(_) => {}
                 None => {
-                    let error = self.undefined_object(kind, &name);
+                    let error = self.undefined_object(kind, name);
                     if !if_exists {
                         return Err(error);
                     }

@@ -1,38 +1,37 @@
 //! Binding of `EXCLUDE` constraints and deferrable keys, which both become a nonunique index with
 //! an [`Exclusion`].
 
+use basalt_ast::{self as ast};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::{CreateIndexRequest, CreateTableRequest, IndexKeyRequest};
 use basalt_expr::Expr;
-use basalt_parser::fold;
+use basalt_parser::{Constraint, ExcludeConstraint};
 use basalt_types::SqlType;
 use basalt_types::exclusion::{Exclusion, ExclusionElement, ExclusionKind};
 use basalt_types::schema::{ColumnIndex, IndexMethod};
-use sqlparser::ast::{
-    self, ExcludeConstraint, ExcludeConstraintElement, ExcludeConstraintOperator,
-};
 
 use super::Binder;
-use super::create_table::without_parens;
-use super::foreign_key::deferral;
 use super::select::column_name;
 
 impl Binder<'_> {
     /// Adds the `EXCLUDE` constraint `stmt` to `table`, which is being defined.
     pub(super) fn exclusion_constraint(
         &mut self,
+        constraint: &Constraint,
         stmt: &ExcludeConstraint,
         table: &mut CreateTableRequest,
     ) -> SqlResult<()> {
-        let kind = match stmt.index_method.as_ref().map(fold).as_deref() {
+        let kind = match stmt.method.as_deref() {
             None | Some("btree") => ExclusionKind::Btree,
             Some("gist") => ExclusionKind::Gist,
             Some(other) => {
                 return Err(SqlError::unsupported(format_args!("EXCLUDE USING {other}")));
             }
         };
-        let bound =
-            stmt.elements.iter().map(|element| self.exclusion_element(element, kind, table));
+        let bound = stmt
+            .elements
+            .iter()
+            .map(|(key, operator)| self.exclusion_element(key, operator, kind, table));
         let bound: Vec<(IndexKeyRequest, String)> = bound.collect::<SqlResult<_>>()?;
         // The index can look up only the equal columns, so they come first.
         let mut order: Vec<usize> = (0..bound.len()).collect();
@@ -42,16 +41,15 @@ impl Binder<'_> {
             operator: operator.clone(),
         };
         let elements = bound.iter().enumerate().map(element).collect();
-        let exclusion =
-            Exclusion { kind, deferral: deferral(stmt.characteristics.as_ref())?, elements };
-        let predicate = stmt.where_clause.as_ref().map(|predicate| {
+        let exclusion = Exclusion { kind, deferral: constraint.deferral, elements };
+        let predicate = stmt.predicate.as_ref().map(|predicate| {
             self.encode_index_expression(|binder| binder.index_predicate(predicate, table))
         });
         let index = CreateIndexRequest {
             columns: order.iter().map(|at| bound[*at].0.clone()).collect(),
             predicate: predicate.transpose()?,
-            include: stmt.include.iter().map(fold).collect(),
-            ..constraint_index(table, stmt.name.as_ref().map(fold), exclusion)
+            include: stmt.include.clone(),
+            ..constraint_index(table, constraint.name.clone(), exclusion)
         };
         table.indexes.push(index);
         Ok(())
@@ -60,11 +58,12 @@ impl Binder<'_> {
     /// Binds one element of a constraint of `kind`, and returns its key and its operator.
     fn exclusion_element(
         &mut self,
-        element: &ExcludeConstraintElement,
+        key: &ast::Expr,
+        operator: &str,
         kind: ExclusionKind,
         table: &CreateTableRequest,
     ) -> SqlResult<(IndexKeyRequest, String)> {
-        let (column, expression, ty) = match without_parens(&element.column.column.expr) {
+        let (column, expression, ty) = match key.without_parens() {
             ast::Expr::Identifier(ident) => {
                 let column = &table.columns[usize::from(self.table_column(ident, table)?)];
                 (column.name.clone(), None, column.ty)
@@ -76,17 +75,11 @@ impl Binder<'_> {
                 (column_name(expr).replace("?column?", "expr"), Some(value), ty)
             }
         };
-        let operator = match &element.operator {
-            ExcludeConstraintOperator::Token(name) => name.replace("!=", "<>"),
-            ExcludeConstraintOperator::PGOperator(parts) => {
-                parts.last().cloned().unwrap_or_default()
-            }
-        };
-        self.exprs.binary(&operator, Expr::column(0, ty), Expr::column(1, ty))?;
-        check_operator(&operator, ty, kind)?;
+        self.exprs.binary(operator, Expr::column(0, ty), Expr::column(1, ty))?;
+        check_operator(operator, ty, kind)?;
         Ok((
             IndexKeyRequest { column, expression, descending: false, nulls_first: false },
-            operator,
+            operator.to_owned(),
         ))
     }
 }

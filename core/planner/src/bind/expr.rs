@@ -1,5 +1,8 @@
 //! Binding of scalar expressions: column references, literals, parameters, operators and casts.
 
+use basalt_ast::{
+    self as ast, Access, CaseWhen, Ident, IsTest, LikeKind, Operator, Span, Star, TypeName, Value,
+};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
 use basalt_expr::cast::CastContext;
@@ -8,18 +11,9 @@ use basalt_expr::operator::LikeForm;
 use basalt_expr::tree::Truth;
 use basalt_expr::typecheck::SLICE;
 use basalt_fiber::preemption::charge;
-use basalt_parser::sentinels::parenthesized_name;
-use basalt_parser::{fold, in_list_elements, object_name};
 use basalt_types::function_def::DomainRef;
 use basalt_types::{Datum, SqlType};
-use sqlparser::ast::{
-    self, AccessExpr, BinaryOperator, CaseWhen, Ident, Spanned, Subscript, UnaryOperator, Value,
-};
-use sqlparser::tokenizer::Span;
 
-use super::arguments::Arguments;
-use super::extension::has_user_schema;
-use super::query::strip_parens;
 use super::row_comparison::check_same_width;
 use super::scope::{ColumnLookup, Scope, ambiguous, no_column};
 use super::stored_expression::column_type_mismatch;
@@ -61,35 +55,39 @@ impl Binder<'_> {
         match expr {
             E::Identifier(ident) => self.column_or_variable(std::slice::from_ref(ident), at),
             E::CompoundIdentifier(parts) => self.column_or_variable(parts, at),
-            E::Value(value) => self.value(&value.value, value.span),
+            E::Value(value, span) => self.value(value, *span),
+            E::Default(span) => {
+                let message = "DEFAULT is not allowed in this context";
+                Err(self.error_at(SqlState::SyntaxError, message, *span))
+            }
             E::Nested(inner) => self.expr(inner, at),
             E::BinaryOp { .. } => self.binary_chain(expr, at),
-            E::UnaryOp { op, expr } => self.unary(*op, expr, at),
-            E::Cast { kind, expr, data_type, format } => {
-                if !matches!(kind, ast::CastKind::Cast | ast::CastKind::DoubleColon)
-                    || format.is_some()
-                {
-                    return Err(SqlError::unsupported("this form of CAST"));
-                }
+            E::And(operands) => self.logical("AND", operands, at),
+            E::Or(operands) => self.logical("OR", operands, at),
+            E::Not(operand) => {
+                let operand = self.expr(operand, at)?;
+                let operand = self.exprs.condition("NOT", operand)?;
+                self.exprs.not(operand)
+            }
+            E::UnaryOp { op, expr } => self.unary(op, expr, at),
+            E::Cast { expr, data_type } => {
                 // An empty `ARRAY[]` has no element type of its own, so bind it as the literal
                 // `'{}'` and let the cast supply the type.
-                let input =
-                    match is_empty_array(expr) && matches!(data_type, ast::DataType::Array(_)) {
-                        true => Expr::literal("{}"),
-                        false => self.expr(expr, at)?,
-                    };
+                let input = match is_empty_array(expr) && data_type.is_array {
+                    true => Expr::literal("{}"),
+                    false => self.expr(expr, at)?,
+                };
                 self.cast(input, data_type).map_err(|error| self.with_position(error, expr.span()))
-            }
-            E::TypedString(typed) => {
-                let text = self.value(&typed.value.value, typed.value.span)?;
-                self.cast(text, &typed.data_type)
             }
             E::Function(call) => self.function(call, at),
             E::Case { operand, conditions, else_result, .. } => {
                 self.case(operand.as_deref(), conditions, else_result.as_deref(), at)
             }
             E::Subquery(query) => self.scalar_subquery(query, at),
-            E::Exists { subquery, negated } => self.exists(subquery, *negated, at),
+            E::ArraySubquery(query, span) => {
+                self.array_subquery(query, at).map_err(|error| self.with_position(error, *span))
+            }
+            E::Exists(query) => self.exists(query, at),
             E::InSubquery { expr, subquery, negated } => {
                 self.in_subquery(expr, subquery, *negated, at)
             }
@@ -100,51 +98,42 @@ impl Binder<'_> {
     fn predicate(&mut self, expr: &ast::Expr, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
         use ast::Expr as E;
         match expr {
-            E::IsNull(e) => self.is_null(e, false, at),
-            E::IsNotNull(e) => self.is_null(e, true, at),
-            E::IsTrue(e) => self.is_truth(e, Truth::True, false, at),
-            E::IsNotTrue(e) => self.is_truth(e, Truth::True, true, at),
-            E::IsFalse(e) => self.is_truth(e, Truth::False, false, at),
-            E::IsNotFalse(e) => self.is_truth(e, Truth::False, true, at),
-            E::IsUnknown(e) => self.is_truth(e, Truth::Unknown, false, at),
-            E::IsNotUnknown(e) => self.is_truth(e, Truth::Unknown, true, at),
-            E::IsDistinctFrom(a, b) => self.is_distinct(a, b, false, at),
-            E::IsNotDistinctFrom(a, b) => self.is_distinct(a, b, true, at),
-            E::InList { expr, list, negated } => {
-                self.in_list(expr, in_list_elements(list), *negated, at)
-            }
+            E::Is { expr, test, negated } => match test {
+                IsTest::Null => self.is_null(expr, *negated, at),
+                IsTest::True => self.is_truth(expr, Truth::True, *negated, at),
+                IsTest::False => self.is_truth(expr, Truth::False, *negated, at),
+                IsTest::Unknown => self.is_truth(expr, Truth::Unknown, *negated, at),
+                IsTest::Normalized(form) => {
+                    let args = vec![self.expr(expr, at)?, Expr::literal(form)];
+                    let test = self.exprs.call("is_normalized", args)?;
+                    Ok(if *negated { Expr::Not(Box::new(test)) } else { test })
+                }
+            },
+            E::IsDistinct { left, right, negated } => self.is_distinct(left, right, *negated, at),
+            E::InList { expr, list, negated } => self.in_list(expr, list, *negated, at),
             E::Between { expr, negated, low, high } => self.between(expr, low, high, *negated, at),
             // `LIKE ANY (…)` does not reach this arm, because the parser turns it into an operator.
-            E::Like { negated, expr, pattern, escape_char, .. } => {
-                let form = LikeForm { negated: *negated, case_insensitive: false };
-                self.like(expr, pattern, escape_char.as_deref(), form, at)
+            E::Like {
+                kind: kind @ (LikeKind::Like | LikeKind::ILike),
+                expr,
+                pattern,
+                escape,
+                negated,
+            } => {
+                let form =
+                    LikeForm { negated: *negated, case_insensitive: *kind == LikeKind::ILike };
+                self.like(expr, pattern, escape.as_deref(), form, at)
             }
-            E::ILike { negated, expr, pattern, escape_char, .. } => {
-                let form = LikeForm { negated: *negated, case_insensitive: true };
-                self.like(expr, pattern, escape_char.as_deref(), form, at)
-            }
-            E::IsNormalized { expr, form, negated } => {
-                let form = form.as_ref().map_or("NFC".to_owned(), ToString::to_string);
-                let args = vec![self.expr(expr, at)?, Expr::literal(form.as_str())];
-                let test = self.exprs.call("is_normalized", args)?;
-                Ok(if *negated { Expr::Not(Box::new(test)) } else { test })
-            }
-            E::AnyOp { left, compare_op, right, .. } => {
-                self.quantified(left, compare_op, right, false, at)
-            }
-            E::AllOp { left, compare_op, right } => {
-                self.quantified(left, compare_op, right, true, at)
-            }
-            E::Array(array) => {
-                let elements = self.exprs(&array.elem, at)?;
+            E::Overlaps { left, right } => self.overlaps(left, right, at),
+            E::Quantified { left, op, all, right } => self.quantified(left, op, right, *all, at),
+            E::Array(elements) => {
+                let elements = self.exprs(elements, at)?;
                 self.exprs.array(elements)
             }
-            E::CompoundFieldAccess { root, access_chain } => {
-                self.subscripts(root, access_chain, at)
-            }
+            E::Indirection { root, path } => self.subscripts(root, path, at),
             E::Collate { expr, collation } => {
-                let (input, name) = (self.expr(expr, at)?, object_name(collation)?);
-                let collation = self.collation(&name)?;
+                let input = self.expr(expr, at)?;
+                let collation = self.collation(collation)?;
                 self.exprs.collate(input, collation)
             }
             _ => self.special_function(expr, at),
@@ -163,14 +152,14 @@ impl Binder<'_> {
     /// is not a column in scope may be an outer reference or a whole-row reference.
     pub(super) fn column(&mut self, parts: &[Ident], at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
         let found = match parts {
-            [name] => match at.scope.column(&fold(name)) {
+            [name] => match at.scope.column(&name.value) {
                 ColumnLookup::Column(index) => Ok(index),
                 ColumnLookup::Ambiguous => Err(ambiguous(name)),
                 ColumnLookup::NotFound => Err(no_column(None, name)),
             },
             [_, _] => return self.qualified_column(None, parts, at),
             [schema, _, _] | [_, schema, _, _] => {
-                return self.qualified_column(Some(fold(schema)), parts, at);
+                return self.qualified_column(Some(schema.value.clone()), parts, at);
             }
             _ => return Err(SqlError::new(SqlState::SyntaxError, "improper qualified name")),
         };
@@ -182,7 +171,7 @@ impl Binder<'_> {
             }
             Err((error, span)) => {
                 if error.state == SqlState::UndefinedColumn {
-                    let name = fold(&parts[0]);
+                    let name = parts[0].value.clone();
                     if let Some(outer) =
                         self.outer_column(parts, at, |scope| scope.column(&name))?
                     {
@@ -222,13 +211,13 @@ impl Binder<'_> {
 
     /// Returns whether `name` is a column of `scope` or of an enclosing scope.
     fn is_column(&self, name: &Ident, scope: &Scope) -> bool {
-        let (name, outer) = (fold(name), self.outer.iter().map(|outer| &*outer.scope));
+        let (name, outer) = (name.value.clone(), self.outer.iter().map(|outer| &*outer.scope));
         outer.chain([scope]).any(|scope| scope.column(&name) != ColumnLookup::NotFound)
     }
 
     /// Returns whether `name.*` was written as `(column).*`, and so cannot mean a table.
-    pub(super) fn is_starred_column(&self, name: &ast::ObjectName, scope: &Scope) -> bool {
-        parenthesized_name(name).is_some_and(|name| self.is_column(name, scope))
+    pub(super) fn is_starred_column(&self, star: &Star, scope: &Scope) -> bool {
+        star.is_parenthesized && self.is_column(&star.qualifier[0], scope)
     }
 
     fn qualified_column(
@@ -240,17 +229,17 @@ impl Binder<'_> {
         let [.., table, name] = parts else {
             return Err(SqlError::internal("qualified name has too few parts"));
         };
-        let table_name = fold(table);
+        let table_name = table.value.clone();
         self.check_table_reference(schema.as_deref(), &table_name, at.scope)?;
         let Some(entry) = at.scope.table(schema.as_deref(), &table_name) else {
             let lookup = |scope: &Scope| match scope.table(schema.as_deref(), &table_name) {
-                Some(entry) => scope.column_of(entry, &fold(name)),
+                Some(entry) => scope.column_of(entry, &name.value),
                 None => ColumnLookup::NotFound,
             };
             if let Some(outer) = self.outer_column(parts, at, lookup)? {
                 return Ok(outer);
             }
-            if fold(name) == "ctid"
+            if name.value == "ctid"
                 && let Some(value) = self.outer_row_identifier(schema.as_deref(), &table_name)
             {
                 return value;
@@ -261,12 +250,12 @@ impl Binder<'_> {
             if let Ok(row) = self.column_or_variable(row, at)
                 && row.ty().is_row()
             {
-                let field = self.exprs.field(&row, &fold(name));
+                let field = self.exprs.field(&row, &name.value);
                 return field.map_err(|error| self.with_position(error, table.span));
             }
             return Err(self.missing_from_entry(schema.as_deref(), &table_name, table.span));
         };
-        match at.scope.column_of(entry, &fold(name)) {
+        match at.scope.column_of(entry, &name.value) {
             ColumnLookup::Column(index) => {
                 self.qualify_column_name(parts, at.scope, index);
                 self.require_reads(at.scope, [index]);
@@ -280,15 +269,15 @@ impl Binder<'_> {
                 if entry.count > 0
                     && let first = entry.first
                     && let Some(value) =
-                        self.system_column_value(at, &fold(name), first, table.span)
+                        self.system_column_value(at, &name.value, first, table.span)
                 {
                     return value;
                 }
                 if let Some(value) = self.computed_field(table, name, at)? {
                     return Ok(value);
                 }
-                let error = match is_system_column(&fold(name)) && is_stored(entry, at.scope) {
-                    true => system_column(&fold(name)),
+                let error = match is_system_column(&name.value) && is_stored(entry, at.scope) {
+                    true => system_column(&name.value),
                     false => no_column(Some(&table_name), name).0,
                 };
                 Err(self.with_position(error, table.span))
@@ -317,18 +306,13 @@ impl Binder<'_> {
 
     fn value(&mut self, value: &Value, span: Span) -> SqlResult<Expr> {
         match value {
-            Value::Number(digits, _) => self.number(digits, span),
-            Value::SingleQuotedString(text)
-            | Value::EscapedStringLiteral(text)
-            | Value::UnicodeStringLiteral(text)
-            | Value::NationalStringLiteral(text) => self.text(text, span),
-            Value::DollarQuotedString(text) => self.text(&text.value, span),
+            Value::Number(digits) => self.number(digits, span),
+            Value::String(text) => self.text(text, span),
             Value::Boolean(value) => Ok(Expr::bool(*value)),
             Value::Null => Ok(Expr::null(SqlType::Unknown)),
-            Value::Placeholder(name) => self.param(name, span),
-            Value::SingleQuotedByteStringLiteral(digits) => self.bits(&format!("b{digits}"), span),
-            Value::HexStringLiteral(digits) => self.bits(&format!("x{digits}"), span),
-            _ => Err(self.with_position(SqlError::unsupported("this kind of literal"), span)),
+            Value::Parameter(name) => self.param(name, span),
+            Value::BitString(digits) => self.bits(&format!("b{digits}"), span),
+            Value::HexString(digits) => self.bits(&format!("x{digits}"), span),
         }
     }
 
@@ -390,10 +374,7 @@ impl Binder<'_> {
             steps.push((left.as_ref(), op, right.as_ref()));
             first = left;
         }
-        let is_logical =
-            |op: &BinaryOperator| matches!(op, BinaryOperator::And | BinaryOperator::Or);
-        let nesting = steps.iter().filter(|(_, op, _)| !is_logical(op)).count();
-        if nesting + self.depth > basalt_base::limits::EXPR_DEPTH_MAX {
+        if steps.len() + self.depth > basalt_base::limits::EXPR_DEPTH_MAX {
             return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded"));
         }
         let (left, op, right) = steps.pop().expect("a chain has an operator");
@@ -407,7 +388,7 @@ impl Binder<'_> {
     fn first_binary(
         &mut self,
         left: &ast::Expr,
-        op: &BinaryOperator,
+        op: &Operator,
         right: &ast::Expr,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
@@ -424,59 +405,64 @@ impl Binder<'_> {
         self.binary(left, span, op, right, at)
     }
 
-    /// Binds `right` and applies `op` to it and the already bound `left`. `span` is the source span
-    /// of `left`, for error positions.
+    /// Binds `left op right`, given the bound left operand and its span.
     fn binary(
         &mut self,
         left: Expr,
         span: Span,
-        op: &BinaryOperator,
+        op: &Operator,
         right: &ast::Expr,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let right_span = right.span();
-        let marks = at.marks.len();
-        let right = self.expr(right, at)?;
-        let construct = match op {
-            BinaryOperator::And => "AND",
-            BinaryOperator::Or => "OR",
-            op => {
-                let name = operator_name(op)?;
-                let right_is_text = matches!(right, Expr::Constant { ty: SqlType::Unknown, .. });
-                let mut value = if has_user_schema(op) {
-                    self.exprs.binary(&name, left, right)
-                } else {
-                    self.visible_binary(&name, left, right)
-                };
-                if name == "#=" {
-                    value = value.and_then(|row| self.with_field_checks(row));
-                }
-                value = value.and_then(|condition| self.with_key_conditions(condition));
-                return value.map_err(|error| match error.state {
-                    SqlState::UndefinedFunction | SqlState::AmbiguousFunction => {
-                        self.with_operator_position(error, span, right_span)
-                    }
-                    _ if right_is_text => self.with_position(error, right_span),
-                    _ => self.with_position(error, span),
-                });
-            }
+        let bound = self.expr(right, at)?;
+        let right_is_text = matches!(bound, Expr::Constant { ty: SqlType::Unknown, .. });
+        let mut value = match op.built_in_name() {
+            Some(name) => self.visible_binary(name, left, bound),
+            None => self.exprs.binary(&op.name, left, bound),
         };
-        let left = self
-            .exprs
-            .condition(construct, left)
-            .map_err(|error| self.with_position(error, span))?;
-        let right = self
-            .exprs
-            .condition(construct, right)
-            .map_err(|error| self.with_position(error, right_span))?;
-        at.guard_marks(marks, || match op {
-            BinaryOperator::And => left.clone(),
-            _ => Expr::Not(Box::new(left.clone())),
-        });
-        match op {
-            BinaryOperator::And => self.exprs.and(left, right),
-            _ => self.exprs.or(left, right),
+        if op.name == "#=" {
+            value = value.and_then(|row| self.with_field_checks(row));
         }
+        value = value.and_then(|condition| self.with_key_conditions(condition));
+        value.map_err(|error| match error.state {
+            SqlState::UndefinedFunction | SqlState::AmbiguousFunction => {
+                self.with_operator_position(error, span, right.span())
+            }
+            _ if right_is_text => self.with_position(error, right.span()),
+            _ => self.with_position(error, span),
+        })
+    }
+
+    /// Binds the `operands` of `keyword`, which is `AND` or `OR`.
+    fn logical(
+        &mut self,
+        keyword: &'static str,
+        operands: &[ast::Expr],
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
+        let (is_and, mut result) = (keyword == "AND", None::<Expr>);
+        for operand in operands {
+            let marks = at.marks.len();
+            let right = self.expr(operand, at)?;
+            let right = self
+                .exprs
+                .condition(keyword, right)
+                .map_err(|error| self.with_position(error, operand.span()))?;
+            let Some(left) = result else {
+                result = Some(right);
+                continue;
+            };
+            // A subquery runs only for the rows that the earlier operands leave undecided.
+            at.guard_marks(marks, || {
+                if is_and { left.clone() } else { Expr::Not(Box::new(left.clone())) }
+            });
+            result = Some(if is_and {
+                self.exprs.and(left, right)?
+            } else {
+                self.exprs.or(left, right)?
+            });
+        }
+        Ok(result.expect("AND and OR have operands"))
     }
 
     /// Returns `error` positioned at the operator between the operands whose source spans are
@@ -486,50 +472,28 @@ impl Binder<'_> {
         let between = self.source.slice(Span { start: left.end, end: right.start });
         let skipped =
             between.chars().take_while(|c| c.is_whitespace() || *c == ')' || *c == '(').count();
-        let position = self.source.position(left.end).and_then(|p| p.checked_add(skipped as u32));
-        match position {
-            Some(position) if error.fields.position.is_none() => error.at(position),
+        match error.fields.position {
+            None if !left.is_empty() => error.at(left.end.saturating_add(skipped as u32)),
             _ => error,
         }
     }
 
-    fn unary(
-        &mut self,
-        op: UnaryOperator,
-        operand: &ast::Expr,
-        at: &mut ExprBinder<'_>,
-    ) -> SqlResult<Expr> {
-        if op == UnaryOperator::Minus {
+    fn unary(&mut self, op: &str, operand: &ast::Expr, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
+        if op == "-" {
             // As in PostgreSQL, all signs are applied before a number gets its type.
-            let (mut inner, mut sign) = (strip_parens(operand), "-");
-            while let ast::Expr::UnaryOp { op: UnaryOperator::Minus, expr } = inner {
-                (inner, sign) = (strip_parens(expr), if sign.is_empty() { "-" } else { "" });
+            let (mut inner, mut sign) = (operand.without_parens(), "-");
+            while let ast::Expr::UnaryOp { op: "-", expr } = inner {
+                (inner, sign) = (expr.without_parens(), if sign.is_empty() { "-" } else { "" });
             }
-            if let ast::Expr::Value(literal) = inner
-                && let Value::Number(digits, _) = &literal.value
-            {
-                return self.number(&format!("{sign}{digits}"), literal.span);
+            if let ast::Expr::Value(Value::Number(digits), span) = inner {
+                return self.number(&format!("{sign}{digits}"), *span);
             }
         }
         let operand = self.expr(operand, at)?;
-        let name = match op {
-            UnaryOperator::Not => {
-                let operand = self.exprs.condition("NOT", operand)?;
-                return self.exprs.not(operand);
-            }
-            UnaryOperator::Minus => "-",
-            UnaryOperator::Plus => "+",
-            UnaryOperator::BitwiseNot => "~",
-            UnaryOperator::PGPrefixFactorial => "!!",
-            UnaryOperator::PGAbs => "@",
-            UnaryOperator::PGSquareRoot => "|/",
-            UnaryOperator::PGCubeRoot => "||/",
-            other => return Err(SqlError::unsupported(format_args!("operator {other}"))),
-        };
-        self.exprs.unary(name, operand)
+        self.exprs.unary(op, operand)
     }
 
-    pub(super) fn cast(&mut self, input: Expr, ty: &ast::DataType) -> SqlResult<Expr> {
+    pub(super) fn cast(&mut self, input: Expr, ty: &TypeName) -> SqlResult<Expr> {
         let ResolvedType { ty, typmod, domain } = self.resolve_type(ty)?;
         // A cast keeps the collation, unless it is to a domain that has its own.
         let ty = ty.with_collation(ty.collation().or(input.ty().collation()));
@@ -662,7 +626,7 @@ impl Binder<'_> {
         if row_fields(input).is_some() {
             let mut any = Vec::with_capacity(list.len());
             for element in list {
-                any.push(self.first_binary(input, &BinaryOperator::Eq, element, at)?);
+                any.push(self.first_binary(input, &Operator::new("="), element, at)?);
             }
             let any = Expr::or(any);
             return if negated { self.exprs.not(any) } else { Ok(any) };
@@ -733,22 +697,21 @@ impl Binder<'_> {
     fn subscripts(
         &mut self,
         root: &ast::Expr,
-        chain: &[AccessExpr],
+        chain: &[Access],
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        if let (ast::Expr::Nested(inner), [AccessExpr::Dot(ast::Expr::Identifier(field))]) =
-            (root, chain)
+        if let (ast::Expr::Nested(inner), [Access::Field(field)]) = (root, chain)
             && let ast::Expr::Function(call) = &**inner
-            && let Ok(name) = object_name(&call.name)
+            && let name = &call.name
             && set_returning::returns_records(&name.name)
-            && self.may_be_built_in(&name)
-            && !self.is_user_call(&name, &Arguments::from_call(&call.args)?, at)?
+            && self.may_be_built_in(name)
+            && !self.is_user_call(name, &call.args, at)?
         {
-            return self.srf_field(&name.name, call, &fold(field), at);
+            return self.srf_field(&name.name, call, &field.value, at);
         }
         // In `t.a[1]`, the leading dotted names form the column reference.
         let names = chain.iter().map_while(|access| match access {
-            AccessExpr::Dot(ast::Expr::Identifier(name)) => Some(name.clone()),
+            Access::Field(name) => Some(name.clone()),
             _ => None,
         });
         let names: Vec<Ident> = match root {
@@ -766,11 +729,11 @@ impl Binder<'_> {
             0 | 1 => (self.expr(root, at)?, chain),
             count => (self.column_or_variable(&names, at)?, &chain[count - 1..]),
         };
-        let is_field = |access: &AccessExpr| matches!(access, AccessExpr::Dot(_));
+        let is_field = |access: &Access| matches!(access, Access::Field(_));
         for step in chain.chunk_by(|a, b| !is_field(a) && !is_field(b)) {
             value = match step {
-                [AccessExpr::Dot(ast::Expr::Identifier(field))] => {
-                    let selected = self.exprs.field(&value, &fold(field));
+                [Access::Field(field)] => {
+                    let selected = self.exprs.field(&value, &field.value);
                     selected.map_err(|error| self.with_position(error, root.span()))?
                 }
                 subscripts => self.subscripted(value, subscripts, at)?,
@@ -783,15 +746,13 @@ impl Binder<'_> {
     fn subscripted(
         &mut self,
         value: Expr,
-        chain: &[AccessExpr],
+        chain: &[Access],
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let is_index =
-            |access: &&AccessExpr| matches!(access, AccessExpr::Subscript(Subscript::Index { .. }));
-        if chain.iter().all(|access| is_index(&access)) {
+        if chain.iter().all(|access| matches!(access, Access::Index(_))) {
             let mut subscripts = Vec::with_capacity(chain.len());
             for access in chain {
-                if let AccessExpr::Subscript(Subscript::Index { index }) = access {
+                if let Access::Index(index) = access {
                     subscripts.push(self.expr(index, at)?);
                 }
             }
@@ -802,23 +763,14 @@ impl Binder<'_> {
 
     /// Binds an array slice such as `array[1:2][3]`. As in PostgreSQL, if any subscript is a slice,
     /// a plain subscript `n` means `1:n`.
-    fn slice(
-        &mut self,
-        array: Expr,
-        chain: &[AccessExpr],
-        at: &mut ExprBinder<'_>,
-    ) -> SqlResult<Expr> {
+    fn slice(&mut self, array: Expr, chain: &[Access], at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
         let (mut first, mut last) = (Vec::new(), Vec::new());
         let open = |bound: i32| Expr::constant(Datum::Int4(bound), SqlType::Int4);
         for access in chain {
             let (lower, upper) = match access {
-                AccessExpr::Subscript(Subscript::Index { index }) => (None, Some(index)),
-                AccessExpr::Subscript(Subscript::Slice {
-                    lower_bound,
-                    upper_bound,
-                    stride: None,
-                }) if array.ty().element().is_some() => {
-                    (lower_bound.as_ref(), upper_bound.as_ref())
+                Access::Index(index) => (None, Some(index)),
+                Access::Slice { lower, upper } if array.ty().element().is_some() => {
+                    (lower.as_ref(), upper.as_ref())
                 }
                 _ => return Err(SqlError::unsupported("a field of a value")),
             };
@@ -829,7 +781,7 @@ impl Binder<'_> {
                 }
                 None => Ok(open(unbounded)),
             };
-            let is_index = matches!(access, AccessExpr::Subscript(Subscript::Index { .. }));
+            let is_index = matches!(access, Access::Index(_));
             first.push(bound(lower, if is_index { 1 } else { i32::MIN })?);
             last.push(bound(upper, i32::MAX)?);
         }
@@ -843,15 +795,15 @@ impl Binder<'_> {
     fn quantified(
         &mut self,
         left: &ast::Expr,
-        op: &BinaryOperator,
+        op: &Operator,
         right: &ast::Expr,
         all: bool,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let bound = match right {
-            ast::Expr::Subquery(query) => match (op, all) {
-                (BinaryOperator::Eq, false) => return self.in_subquery(left, query, false, at),
-                (BinaryOperator::NotEq, true) => return self.in_subquery(left, query, true, at),
+            ast::Expr::Subquery(query) => match (op.built_in_name(), all) {
+                (Some("="), false) => return self.in_subquery(left, query, false, at),
+                (Some("<>"), true) => return self.in_subquery(left, query, true, at),
                 _ => match self.row_constructor(left, at)? {
                     Some(fields) => return self.quantified_row(fields, op, query, all, at),
                     None => (self.expr(left, at)?, self.quantified_subquery(query, at)?),
@@ -859,12 +811,12 @@ impl Binder<'_> {
             },
             _ => (self.expr(left, at)?, self.expr(right, at)?),
         };
-        let (value, array) = if has_user_schema(op) {
+        let (value, array) = if op.built_in_name().is_none() {
             bound
         } else {
             (self.visible_operand(bound.0)?, self.visible_elements(bound.1)?)
         };
-        let condition = self.exprs.any_array(value, &operator_name(op)?, array, all);
+        let condition = self.exprs.any_array(value, &op.name, array, all);
         condition.map_err(|error| match error.state {
             SqlState::UndefinedFunction
             | SqlState::AmbiguousFunction
@@ -905,84 +857,15 @@ pub(super) fn column_ref(at: &mut ExprBinder<'_>, index: usize, span: Span) -> E
     Expr::Column { index, ty: column.ty, typmod: column.typmod }
 }
 
-fn is_empty_array(mut expr: &ast::Expr) -> bool {
-    while let ast::Expr::Nested(inner) = expr {
-        expr = inner;
-    }
-    matches!(expr, ast::Expr::Array(array) if array.elem.is_empty())
+fn is_empty_array(expr: &ast::Expr) -> bool {
+    matches!(expr.without_parens(), ast::Expr::Array(elements) if elements.is_empty())
 }
 
 /// Returns the fields of a row constructor with at least two fields, or `None` for any other
 /// expression.
 pub(super) fn row_fields(expr: &ast::Expr) -> Option<&[ast::Expr]> {
     match expr {
-        ast::Expr::Tuple(parts) if parts.len() > 1 => Some(parts),
+        ast::Expr::Row(parts, _) if parts.len() > 1 => Some(parts),
         _ => None,
     }
-}
-
-/// Returns the name of a binary operator as it appears in `pg_operator`.
-pub(super) fn operator_name(op: &BinaryOperator) -> SqlResult<String> {
-    use BinaryOperator as B;
-    let name = match op {
-        B::Plus => "+",
-        B::Minus => "-",
-        B::Multiply => "*",
-        B::Divide => "/",
-        B::Modulo => "%",
-        B::StringConcat => "||",
-        B::Gt => ">",
-        B::Lt => "<",
-        B::GtEq => ">=",
-        B::LtEq => "<=",
-        B::Eq => "=",
-        B::NotEq => "<>",
-        B::BitwiseOr => "|",
-        B::BitwiseAnd => "&",
-        B::PGBitwiseXor => "#",
-        B::PGBitwiseShiftLeft => "<<",
-        B::PGBitwiseShiftRight => ">>",
-        B::PGExp => "^",
-        B::BitwiseXor => "^",
-        B::PGRegexMatch => "~",
-        B::PGRegexIMatch => "~*",
-        B::PGRegexNotMatch => "!~",
-        B::PGRegexNotIMatch => "!~*",
-        B::PGLikeMatch => "~~",
-        B::PGILikeMatch => "~~*",
-        B::PGNotLikeMatch => "!~~",
-        B::PGNotILikeMatch => "!~~*",
-        B::PGStartsWith => "^@",
-        B::Arrow => "->",
-        B::LongArrow => "->>",
-        B::HashArrow => "#>",
-        B::HashLongArrow => "#>>",
-        B::AtArrow => "@>",
-        B::ArrowAt => "<@",
-        B::PGOverlap => "&&",
-        B::HashMinus => "#-",
-        B::Question => "?",
-        B::QuestionAnd => "?&",
-        B::QuestionPipe => "?|",
-        B::AtQuestion => "@?",
-        B::AtAt => "@@",
-        B::AndLt => "&<",
-        B::AndGt => "&>",
-        B::LtDashGt => "<->",
-        B::TildeEq => "~=",
-        B::LtLtPipe => "<<|",
-        B::PipeGtGt => "|>>",
-        B::LtCaret => "<^",
-        B::GtCaret => ">^",
-        B::QuestionDash => "?-",
-        B::Custom(name) => name,
-        B::PGCustomBinaryOperator(parts) => {
-            return match parts.as_slice() {
-                [.., name] => Ok(name.clone()),
-                [] => Err(SqlError::unsupported("an operator without a name")),
-            };
-        }
-        other => return Err(SqlError::unsupported(format_args!("operator {other}"))),
-    };
-    Ok(name.to_owned())
 }

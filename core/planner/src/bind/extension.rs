@@ -4,20 +4,18 @@
 //! The exception is the operators and functions of `citext` that also exist for `text`. PostgreSQL
 //! silently uses the latter if it does not find the former.
 
+use basalt_ast::QualifiedName;
 use basalt_base::{SqlError, SqlResult};
 use basalt_catalog::ddl::{DdlRequest, ExtensionRequest, PLPGSQL, undefined_extension};
 use basalt_expr::{CastContext, Expr, function};
 use basalt_parser::ExtensionStmt;
-use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;
 use basalt_sysviews::virtual_table;
 use basalt_types::SqlType;
 use basalt_types::extension::{Extension, ExtensionDef};
-use sqlparser::ast::BinaryOperator;
-use sqlparser::tokenizer::Span;
 
-use super::{Binder, CATALOG_SCHEMA};
+use super::Binder;
 use crate::system_relation;
 
 impl Binder<'_> {
@@ -48,8 +46,7 @@ impl Binder<'_> {
     }
 
     fn default_creation_schema(&self, name: &str) -> SqlResult<String> {
-        let (name, span) = (name.to_owned(), Span::empty());
-        self.creation_schema(&QualifiedName { database: None, schema: None, name, span })
+        self.creation_schema(&QualifiedName::plain(name))
     }
 
     fn installed_extension(&self, extension: Extension) -> Option<&ExtensionDef> {
@@ -185,11 +182,4 @@ impl Binder<'_> {
             all.find(|known| known.name == name && self.exprs.installed.provides(known.oid));
         found.filter(|_| function::named(name).next().is_none()).map(|found| found.oid)
     }
-}
-
-/// Returns whether `op` has the form `OPERATOR(schema.name)`, with a schema that can be an
-/// extension's.
-pub(super) fn has_user_schema(op: &BinaryOperator) -> bool {
-    matches!(op, BinaryOperator::PGCustomBinaryOperator(parts)
-        if matches!(&parts[..], [.., schema, _] if !schema.eq_ignore_ascii_case(CATALOG_SCHEMA)))
 }

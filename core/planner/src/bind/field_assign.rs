@@ -4,16 +4,13 @@
 //! Each is bound as an assignment to the whole column, of an expression that computes the old value
 //! with the element or field replaced.
 
+use basalt_ast::{self as ast, Access, ColumnTarget, Span};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::typecheck::{BOUND_OMITTED, SET_ELEMENT, SET_SLICE};
 use basalt_expr::{CastContext, Expr};
-use basalt_parser::{fold, subscripts};
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableRef};
 use basalt_types::{Datum, SqlType};
-use sqlparser::ast::{self, AccessExpr, Ident, Spanned, Subscript};
-use sqlparser::tokenizer::Span;
 
-use super::dml::is_default;
 use super::expr::column_ref;
 use super::{Binder, ExprBinder};
 
@@ -61,30 +58,32 @@ impl DimensionBounds {
 }
 
 impl Binder<'_> {
-    /// Binds an assignment to part of `column`, such as `a[1] = value` or `a.f = value`. Returns an
-    /// expression for the whole column: its `current` value with that element, slice or field
-    /// replaced. `name` is the column name as written, and `part` is the field name or the encoded
-    /// subscripts.
+    /// Binds an assignment to the part `target` of `column`, such as `a[1] = value` or `a.f =
+    /// value`. Returns an expression for the whole column: its `current` value with that element,
+    /// slice or field replaced.
     pub(super) fn assign_part(
         &mut self,
         current: Expr,
-        name: &Ident,
-        part: &Ident,
+        target: &ColumnTarget,
         value: &ast::Expr,
         column: &ColumnDef,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let subscripts = subscripts::decode_target(part)?;
-        if is_default(value) {
-            let subject = if subscripts.is_some() { "an array element" } else { "a subfield" };
+        let ColumnTarget { column: name, path } = target;
+        if matches!(value, ast::Expr::Default(_)) {
+            let subject = if matches!(path[..], [Access::Field(_)]) {
+                "a subfield"
+            } else {
+                "an array element"
+            };
             let message = format!("cannot set {subject} to DEFAULT");
             return Err(self.error_at(SqlState::FeatureNotSupported, message, name.span));
         }
         let new_value = self.expr(value, at)?;
-        let changed = match &subscripts {
-            None => self.assign_field(current, &fold(part), new_value, column),
-            Some(chain) => {
-                let chain = self.assigned_subscripts(chain, part.span, at)?;
+        let changed = match &path[..] {
+            [Access::Field(field)] => self.assign_field(current, &field.value, new_value, column),
+            chain => {
+                let chain = self.assigned_subscripts(chain, at)?;
                 match current.ty() {
                     SqlType::Jsonb => self.assign_jsonb_path(current, chain, new_value, column),
                     _ => self.assign_elements(current, chain, new_value, column),
@@ -102,35 +101,21 @@ impl Binder<'_> {
 
     fn assigned_subscripts(
         &mut self,
-        chain: &[AccessExpr],
-        span: Span,
+        chain: &[Access],
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Vec<DimensionBounds>> {
         let omitted = |bound: i32| Expr::constant(Datum::Int4(bound), SqlType::Int4);
-        let begin = self.source.position(span.start);
-        // The subscripts were parsed separately with a one-letter prefix, so convert their column
-        // numbers back to positions in the statement.
-        let position = |subscript: &ast::Expr| {
-            let column = u32::try_from(subscript.span().start.column).ok()?;
-            begin?.checked_add(column.checked_sub(2)?)
-        };
+        let position = |subscript: &ast::Expr| subscript.span().position();
         let mut bound = |subscript: &ast::Expr| {
-            self.expr(subscript, at).map_err(|mut error| {
-                error.fields.position = position(subscript);
-                error
-            })
+            self.expr(subscript, at).map_err(|error| self.with_position(error, subscript.span()))
         };
         let mut subscripts = Vec::with_capacity(chain.len());
         for access in chain {
             subscripts.push(match access {
-                AccessExpr::Subscript(Subscript::Index { index }) => {
+                Access::Index(index) => {
                     DimensionBounds { lower: None, upper: bound(index)?, position: position(index) }
                 }
-                AccessExpr::Subscript(Subscript::Slice {
-                    lower_bound,
-                    upper_bound,
-                    stride: None,
-                }) => {
+                Access::Slice { lower: lower_bound, upper: upper_bound } => {
                     let lower = lower_bound.as_ref().map(&mut bound).transpose()?;
                     let upper = upper_bound.as_ref().map(&mut bound).transpose()?;
                     DimensionBounds {
@@ -139,7 +124,9 @@ impl Binder<'_> {
                         position: upper_bound.as_ref().or(lower_bound.as_ref()).and_then(position),
                     }
                 }
-                _ => return Err(SqlError::unsupported("an assignment to a field of an element")),
+                Access::Field(_) => {
+                    return Err(SqlError::unsupported("an assignment to a field of an element"));
+                }
             });
         }
         Ok(subscripts)

@@ -9,7 +9,7 @@ use basalt_catalog::ddl::partition_bounds::same_column;
 use basalt_catalog::ddl::{CreateTableRequest, ForeignKeyRequest, ObjectName};
 use basalt_expr::foreign_key_types::has_unique_match;
 use basalt_expr::{CompareOp, Expr};
-use basalt_parser::{object_name, sentinels};
+use basalt_parser::{Constraint, ForeignKey};
 use basalt_plan::catalog::Relation;
 use basalt_plan::foreign_key::{
     FkAction, FkConstraint, FkTable, ForeignKeyPlan, ReferencedPartitions,
@@ -20,9 +20,6 @@ use basalt_plan::physical::Access;
 use basalt_plan::{Arbiter, Logical, Physical, RowCheckStep, layout_of, lower};
 use basalt_types::schema::{
     ColumnIndex, Deferral, ForeignKeyDef, ReferentialAction, TableDef, TableRef,
-};
-use sqlparser::ast::{
-    self, ConstraintCharacteristics, ConstraintReferenceMatchKind, ForeignKeyConstraint,
 };
 
 use super::Binder;
@@ -58,17 +55,16 @@ impl DmlKind {
 }
 
 impl Binder<'_> {
-    /// Adds the parsed `REFERENCES` or `FOREIGN KEY` constraint `key` to `table`, which is being
-    /// defined. `columns` are the referencing columns, and `name` is the constraint's explicit
-    /// name, if any.
+    /// Adds `constraint`, which is the foreign key `key`, to `table`, which is being defined.
+    /// `columns` are the referencing columns.
     pub(super) fn foreign_key(
         &mut self,
-        key: &ForeignKeyConstraint,
+        constraint: &Constraint,
+        key: &ForeignKey,
         columns: Vec<ColumnIndex>,
-        name: Option<String>,
         table: &mut CreateTableRequest,
     ) -> SqlResult<()> {
-        let named = object_name(&key.foreign_table)?;
+        let named = &key.table;
         let is_self_reference = named.name == table.name
             && named.schema.as_ref().is_none_or(|schema| *schema == table.schema);
         // The new table shadows tables of the same name that come later in the search path.
@@ -79,7 +75,7 @@ impl Binder<'_> {
         };
         let is_shadowed =
             |found: &Relation| matches!(found, Relation::Table(parent) if shadows(parent));
-        let references = match self.find_relation(&named).filter(|found| !is_shadowed(found)) {
+        let references = match self.find_relation(named).filter(|found| !is_shadowed(found)) {
             Some(Relation::Table(parent)) => {
                 ObjectName { schema: parent.schema.clone(), name: parent.name.clone() }
             }
@@ -93,30 +89,22 @@ impl Binder<'_> {
             None => {
                 let message = format!("relation \"{}\" does not exist", named.display());
                 let missing = SqlError::new(SqlState::UndefinedTable, message);
-                return Err(self.missing_schema(&named).unwrap_or(missing));
+                return Err(self.missing_schema(named).unwrap_or(missing));
             }
         };
         self.check_same_persistence(&table.schema, &references.schema)?;
-        let match_full = match key.match_kind {
-            None | Some(ConstraintReferenceMatchKind::Simple) => false,
-            Some(ConstraintReferenceMatchKind::Full) => true,
-            Some(ConstraintReferenceMatchKind::Partial) => {
-                return Err(SqlError::unsupported("MATCH PARTIAL"));
-            }
-        };
-        let (referenced, set_columns) = sentinels::foreign_key_columns(&key.referred_columns);
-        let delete_sets = set_columns.iter().map(|name| position_in_key(name, &columns, table));
+        let delete_sets = key.delete_sets.iter().map(|name| position_in_key(name, &columns, table));
         let delete_sets = delete_sets.collect::<SqlResult<_>>()?;
         table.foreign_keys.push(ForeignKeyRequest {
-            name,
+            name: constraint.name.clone(),
             columns,
             references,
-            referenced,
+            referenced: key.referenced.clone(),
             delete_sets,
-            on_delete: action(key.on_delete),
-            on_update: action(key.on_update),
-            match_full,
-            deferral: deferral(key.characteristics.as_ref())?,
+            on_delete: key.on_delete,
+            on_update: key.on_update,
+            match_full: key.match_full,
+            deferral: constraint.deferral,
         });
         Ok(())
     }
@@ -398,33 +386,6 @@ fn child_scan(table: &TableRef, key: &ForeignKeyDef, parent: &TableRef) -> (Phys
     match scan(equal.collect()) {
         Physical::Scan(found) if found.access != Access::Full => (Physical::Scan(found), true),
         _ => (scan(Vec::new()), false),
-    }
-}
-
-pub(super) fn deferral(characteristics: Option<&ConstraintCharacteristics>) -> SqlResult<Deferral> {
-    let Some(characteristics) = characteristics else { return Ok(Deferral::NotDeferrable) };
-    if characteristics.enforced == Some(false) {
-        return Err(SqlError::unsupported("NOT ENFORCED"));
-    }
-    let is_deferred = characteristics.initially == Some(ast::DeferrableInitial::Deferred);
-    match characteristics.deferrable {
-        Some(false) if is_deferred => {
-            let message = "constraint declared INITIALLY DEFERRED must be DEFERRABLE";
-            Err(SqlError::new(SqlState::SyntaxError, message))
-        }
-        _ if is_deferred => Ok(Deferral::InitiallyDeferred),
-        Some(true) => Ok(Deferral::InitiallyImmediate),
-        _ => Ok(Deferral::NotDeferrable),
-    }
-}
-
-fn action(action: Option<ast::ReferentialAction>) -> ReferentialAction {
-    match action {
-        None | Some(ast::ReferentialAction::NoAction) => ReferentialAction::NoAction,
-        Some(ast::ReferentialAction::Restrict) => ReferentialAction::Restrict,
-        Some(ast::ReferentialAction::Cascade) => ReferentialAction::Cascade,
-        Some(ast::ReferentialAction::SetNull) => ReferentialAction::SetNull,
-        Some(ast::ReferentialAction::SetDefault) => ReferentialAction::SetDefault,
     }
 }
 

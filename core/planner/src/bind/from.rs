@@ -15,11 +15,14 @@
 
 use std::borrow::Cow;
 
+use basalt_ast::{
+    self as ast, Ident, JoinConstraint, JoinType, QualifiedName, Query, TableAlias, TableFactor,
+    TableSource, TableWithJoins, Value,
+};
 use basalt_base::limits::RELATIONS_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::{CastContext, Expr, overload};
-use basalt_parser::identifiers::QualifiedName;
-use basalt_parser::{Stmt, fold, object_name, other_dialects, parse_cached};
+use basalt_parser::{Stmt, parse_cached};
 use basalt_plan::catalog::Relation;
 use basalt_plan::logical::{CorrelatedParam, Join, JoinKind, Scan, Series};
 use basalt_plan::{Logical, ResultColumn};
@@ -27,12 +30,8 @@ use basalt_sysviews::virtual_table;
 use basalt_types::extension::ExtensionDef;
 use basalt_types::stored_name;
 use basalt_types::{Datum, SqlType};
-use sqlparser::ast::{
-    self, Ident, Join as AstJoin, JoinConstraint, JoinOperator, Query, TableAlias, TableFactor,
-    TableSampleKind, TableSampleMethod, TableWithJoins,
-};
 
-use super::arguments::Arguments;
+use super::arguments::strip_void_params;
 use super::partition_recursion::own_rows;
 use super::query::{apply_column_aliases, table_scope};
 use super::scope::{ColumnLookup, Scope, ScopeColumn, ScopeTable, ambiguous};
@@ -140,11 +139,11 @@ impl Binder<'_> {
             // like a table.
             let mut at = ExprBinder::new(scope, "FROM");
             let mut bounds = Vec::with_capacity(3);
-            for arg in &call.args {
+            for arg in call.args {
                 bounds.push(self.expr(arg, &mut at)?);
             }
             at.reject_marks()?;
-            let bounds = Arguments::strip_void_params(bounds);
+            let bounds = strip_void_params(bounds);
             let is_numeric = |bound: &Expr| bound.ty() == SqlType::Numeric;
             if !bounds.iter().any(|bound| bound.reads_columns() || is_numeric(bound)) {
                 let (right, scope) = self.series_table(bounds, call)?;
@@ -161,16 +160,13 @@ impl Binder<'_> {
         &mut self,
         left: Logical,
         mut scope: Scope,
-        join: &AstJoin,
+        join: &ast::Join,
     ) -> SqlResult<Result<(Logical, Scope), (Logical, Scope)>> {
-        use JoinOperator as J;
         let Some(call) = self.built_in_call(&join.relation)? else { return Ok(Err((left, scope))) };
-        let (is_left_join, condition) = match &join.join_operator {
-            J::CrossJoin(JoinConstraint::None) => (false, None),
-            J::Join(JoinConstraint::On(on)) | J::Inner(JoinConstraint::On(on)) => (false, Some(on)),
-            J::Left(JoinConstraint::On(on)) | J::LeftOuter(JoinConstraint::On(on))
-                if is_true(on) =>
-            {
+        let (is_left_join, condition) = match (join.kind, &join.constraint) {
+            (_, JoinConstraint::Cross) => (false, None),
+            (JoinType::Inner, JoinConstraint::On(on)) => (false, Some(on)),
+            (JoinType::Left, JoinConstraint::On(ast::Expr::Value(Value::Boolean(true), _))) => {
                 (true, None)
             }
             _ => return Ok(Err((left, scope))),
@@ -199,8 +195,7 @@ impl Binder<'_> {
     /// Returns the built-in function call that a `FROM` item consists of, or `None` if the item is
     /// not a call or calls a user-defined function.
     fn built_in_call<'q>(&self, factor: &'q TableFactor) -> SqlResult<Option<TableFunction<'q>>> {
-        other_dialects::check_from_item(factor)?;
-        if self.sql_function_in_from(factor)?.is_some() { Ok(None) } else { function(factor) }
+        if self.sql_function_in_from(factor).is_some() { Ok(None) } else { function(factor) }
     }
 
     fn count_relation(&mut self) -> SqlResult<()> {
@@ -214,19 +209,18 @@ impl Binder<'_> {
     }
 
     fn factor(&mut self, factor: &TableFactor) -> SqlResult<(Logical, Scope)> {
-        other_dialects::check_from_item(factor)?;
-        alias_of(factor).map_or(Ok(()), |alias| self.check_stored_alias(&alias.name.value))?;
-        if let Some(NamedCall { name, overloads, args, with_ordinality }) =
-            self.sql_function_in_from(factor)?
+        let alias = factor.alias.as_ref();
+        alias.map_or(Ok(()), |alias| self.check_stored_alias(&alias.name.value))?;
+        if let Some(NamedCall { name, overloads, arguments, with_ordinality }) =
+            self.sql_function_in_from(factor)
         {
             self.count_relation()?;
             return self.lateral(|binder| {
-                let arguments = Arguments::from_list(args)?;
                 let scope = Scope::default();
                 let mut at = ExprBinder::new(&scope, "FROM");
                 if name.schema.is_none()
                     && super::function::is_built_in(&name.name)
-                    && !binder.is_user_call(&name, &arguments, &at)?
+                    && !binder.is_user_call(name, arguments, &at)?
                     && let Some(call) = function(factor)?
                 {
                     return binder.lateral_function(&call, Logical::one_row(), &scope, false);
@@ -234,12 +228,11 @@ impl Binder<'_> {
                 let bound = arguments.exprs.iter().map(|arg| binder.expr(arg, &mut at));
                 let bound = bound.collect::<SqlResult<Vec<Expr>>>()?;
                 at.reject_marks()?;
-                let bound = Arguments::strip_void_params(bound);
+                let bound = strip_void_params(bound);
                 let (call, domain) =
-                    binder.call_with_domain(&name, &overloads, &arguments, bound, &at)?;
-                let alias = alias_of(factor);
+                    binder.call_with_domain(name, &overloads, arguments, bound, &at)?;
                 if alias.is_none() {
-                    binder.record_function_alias(&name);
+                    binder.record_function_alias(name);
                 }
                 let (plan, mut scope) = binder.sql_call_rows(call, alias, with_ordinality)?;
                 if let (Some(_), Some(result)) = (domain, scope.columns.first_mut()) {
@@ -261,30 +254,29 @@ impl Binder<'_> {
             {
                 return Err(basalt_expr::overload::no_function(name, &[SqlType::Bool]));
             }
-            return self.query_function(name, &query, alias_of(factor));
+            return self.query_function(name, &query, alias);
         }
-        match factor {
-            TableFactor::Table { name, alias, args: None, .. } => {
-                reject_unsupported_clauses(factor)?;
-                self.rename_in_from(name, alias.is_some())?;
-                let is_only = basalt_parser::is_only(name);
-                let (name, alias) = (object_name(name)?, alias.as_ref());
+        match &factor.source {
+            TableSource::Table { name, is_only, sample } => {
+                self.rename_in_from(name, alias.is_some());
                 let (plan, scope) =
-                    self.as_from_item(|binder| binder.table_factor(&name, alias, is_only))?;
-                self.table_sample(plan, scope, factor)
+                    self.as_from_item(|binder| binder.table_factor(name, alias, *is_only))?;
+                match sample {
+                    Some(sample) => Ok((self.table_sample(plan, &sample.percent)?, scope)),
+                    None => Ok((plan, scope)),
+                }
             }
-            TableFactor::Derived { lateral: false, subquery, alias, sample: None } => {
-                self.as_from_item(|binder| binder.derived(subquery, alias.as_ref()))
+            TableSource::Subquery { query, is_lateral: false } => {
+                self.as_from_item(|binder| binder.derived(query, alias))
             }
-            TableFactor::Derived { lateral: true, subquery, alias, sample: None } => {
-                self.as_from_item(|binder| binder.lateral(|b| b.derived(subquery, alias.as_ref())))
+            TableSource::Subquery { query, is_lateral: true } => {
+                self.as_from_item(|binder| binder.lateral(|b| b.derived(query, alias)))
             }
-            TableFactor::NestedJoin { table_with_joins, alias: None } => {
-                self.with_depth_check(|binder| binder.table_item(table_with_joins))
+            TableSource::Join(join) if alias.is_none() => {
+                self.with_depth_check(|binder| binder.table_item(join))
             }
-            TableFactor::NestedJoin { table_with_joins, alias: Some(alias) } => {
-                let (plan, scope) =
-                    self.with_depth_check(|binder| binder.table_item(table_with_joins))?;
+            TableSource::Join(join) => {
+                let (plan, scope) = self.with_depth_check(|binder| binder.table_item(join))?;
                 let columns = scope.star.iter().map(|at| {
                     let ScopeColumn { name, ty, typmod, origin, domain, .. } =
                         scope.columns[*at].clone();
@@ -293,14 +285,15 @@ impl Binder<'_> {
                 let columns = columns.collect();
                 let exprs = scope.star.iter().map(|at| scope_expr(&scope, *at)).collect();
                 let plan = Logical::Project { input: Box::new(plan), exprs };
-                let (plan, mut renamed) =
-                    self.aliased(BoundQuery { plan, columns }, "", Some(alias))?;
+                let (plan, mut renamed) = self.aliased(BoundQuery { plan, columns }, "", alias)?;
                 for (column, at) in renamed.columns.iter_mut().zip(&scope.star) {
                     column.required = scope.columns[*at].required;
                 }
                 Ok((plan, renamed))
             }
-            _ => Err(SqlError::unsupported("this item of FROM")),
+            TableSource::Function { .. } | TableSource::RowsFrom { .. } => {
+                unreachable!("calls are bound above")
+            }
         }
     }
 
@@ -328,33 +321,12 @@ impl Binder<'_> {
         self.aliased(bound?, name, alias)
     }
 
-    /// Applies the `TABLESAMPLE` clause of the `FROM` item `factor` as a random filter on its
-    /// `plan`. Returns `plan` and `scope` unchanged if there is no such clause. Rows are sampled
+    /// Applies `TABLESAMPLE … (percent)` as a random filter on `plan`. Rows are sampled
     /// independently for both `BERNOULLI` and `SYSTEM`.
-    fn table_sample(
-        &mut self,
-        plan: Logical,
-        scope: Scope,
-        factor: &TableFactor,
-    ) -> SqlResult<(Logical, Scope)> {
-        let TableFactor::Table { sample: Some(sample), .. } = factor else {
-            return Ok((plan, scope));
-        };
-        let (TableSampleKind::BeforeTableAlias(sample) | TableSampleKind::AfterTableAlias(sample)) =
-            sample;
-        let is_known =
-            matches!(sample.name, Some(TableSampleMethod::Bernoulli | TableSampleMethod::System));
-        let Some(quantity) = sample.quantity.as_ref().filter(|_| is_known) else {
-            return Err(SqlError::unsupported(
-                "a TABLESAMPLE method other than BERNOULLI or SYSTEM",
-            ));
-        };
-        if sample.seed.is_some() {
-            return Err(SqlError::unsupported("TABLESAMPLE … REPEATABLE"));
-        }
+    fn table_sample(&mut self, plan: Logical, percent: &ast::Expr) -> SqlResult<Logical> {
         let empty_scope = Scope::default();
         let mut at = ExprBinder::new(&empty_scope, "TABLESAMPLE");
-        let percent = self.expr(&quantity.value, &mut at)?;
+        let percent = self.expr(percent, &mut at)?;
         at.reject_marks()?;
         let percent = self.exprs.coerce(percent, SqlType::Float8, -1, CastContext::Assignment)?;
         let percent = percent.fold();
@@ -370,7 +342,7 @@ impl Binder<'_> {
         let hundred = Expr::constant(Datum::Float8(100.0), SqlType::Float8);
         let random = self.exprs.binary("*", random, hundred)?;
         let condition = self.exprs.binary("<", random, percent)?;
-        Ok((Logical::Filter { input: Box::new(plan), conditions: vec![condition] }, scope))
+        Ok(Logical::Filter { input: Box::new(plan), conditions: vec![condition] })
     }
 
     fn table_factor(
@@ -382,7 +354,7 @@ impl Binder<'_> {
         let cte = self.ctes.iter().rposition(|cte| cte.name == name.name);
         if let Some(at) = cte.filter(|_| name.schema.is_none()) {
             self.reject_locking_of_cte(
-                &alias.map_or_else(|| name.name.clone(), |alias| fold(&alias.name)),
+                &alias.map_or_else(|| name.name.clone(), |alias| alias.name.value.clone()),
             )?;
             let bound =
                 self.reference_cte(at).map_err(|error| self.with_position(error, name.span))?;
@@ -477,7 +449,7 @@ impl Binder<'_> {
                 return Err(SqlError::new(SqlState::InvalidColumnReference, message));
             }
             for (at, new) in visible.into_iter().zip(&alias.columns) {
-                columns[at].name = fold(&new.name);
+                columns[at].name = new.name.value.clone();
             }
         }
         let mut scope = Scope::default();
@@ -499,7 +471,7 @@ impl Binder<'_> {
         query: &Query,
         alias: Option<&TableAlias>,
     ) -> SqlResult<(Logical, Scope)> {
-        let item = alias.map_or(String::new(), |alias| fold(&alias.name));
+        let item = alias.map_or(String::new(), |alias| alias.name.value.clone());
         let bound = self.inside_from_item(&item, |b| b.with_depth_check(|b| b.query(query)))?;
         let Some(alias) = alias else {
             return Err(SqlError::new(
@@ -508,7 +480,7 @@ impl Binder<'_> {
             )
             .with_hint("For example, FROM (SELECT ...) [AS] foo."));
         };
-        let name = fold(&alias.name);
+        let name = alias.name.value.clone();
         self.aliased(bound, &name, Some(alias))
     }
 
@@ -518,9 +490,12 @@ impl Binder<'_> {
         name: &str,
         alias: Option<&TableAlias>,
     ) -> SqlResult<(Logical, Scope)> {
-        let name = alias.map_or_else(|| name.to_owned(), |alias| fold(&alias.name));
-        let names: Vec<String> =
-            alias.iter().flat_map(|alias| &alias.columns).map(|c| fold(&c.name)).collect();
+        let name = alias.map_or_else(|| name.to_owned(), |alias| alias.name.value.clone());
+        let names: Vec<String> = alias
+            .iter()
+            .flat_map(|alias| &alias.columns)
+            .map(|column| column.name.value.clone())
+            .collect();
         apply_column_aliases(&mut bound, format_args!("table \"{name}\""), &names)?;
         let scope = table_scope(&bound, &name);
         Ok((bound.plan, scope))
@@ -535,7 +510,7 @@ impl Binder<'_> {
         let Logical::Series(series) = &plan else {
             return Err(SqlError::internal("generate_series did not produce a series plan"));
         };
-        let column = call.alias.map_or_else(|| call.name.clone(), |alias| fold(&alias.name));
+        let column = call.alias.map_or_else(|| call.name.clone(), |alias| alias.name.value.clone());
         let column =
             ResultColumn { name: column, ty: series.ty, typmod: -1, origin: None, domain: None };
         let bound = BoundQuery { plan, columns: vec![column] };
@@ -606,25 +581,16 @@ impl Binder<'_> {
         &mut self,
         mut left: Logical,
         left_scope: Scope,
-        join: &AstJoin,
+        join: &ast::Join,
     ) -> SqlResult<(Logical, Scope)> {
         let ((mut right, mut right_scope), mut arguments) =
             self.with_preceding_scope(&left_scope, |binder| binder.factor(&join.relation))?;
-        use JoinOperator as J;
-        let (kind, flipped, constraint) = match &join.join_operator {
-            J::Join(c) | J::Inner(c) => (JoinKind::Inner, false, c),
-            J::CrossJoin(c @ JoinConstraint::None) => (JoinKind::Inner, false, c),
-            J::Left(c) | J::LeftOuter(c) => (JoinKind::Left, false, c),
-            J::Right(c) | J::RightOuter(c) => (JoinKind::Left, true, c),
-            J::FullOuter(c) => (JoinKind::Full, false, c),
-            _ => return Err(SqlError::unsupported("this kind of join")),
+        let (kind, flipped) = match join.kind {
+            JoinType::Inner => (JoinKind::Inner, false),
+            JoinType::Left => (JoinKind::Left, false),
+            JoinType::Right => (JoinKind::Left, true),
+            JoinType::Full => (JoinKind::Full, false),
         };
-        let is_cross = matches!(join.join_operator, J::CrossJoin(_));
-        if *constraint == JoinConstraint::None && !is_cross {
-            let message = "syntax error: a JOIN needs ON or USING";
-            return Err(SqlError::new(SqlState::SyntaxError, message)
-                .with_hint("Use CROSS JOIN for a Cartesian product."));
-        }
         if flipped || kind == JoinKind::Full {
             reject_lateral_references(&arguments, &left_scope)?;
         }
@@ -640,15 +606,8 @@ impl Binder<'_> {
         if kind == JoinKind::Full || (kind == JoinKind::Left && !flipped) {
             outer(&mut right_scope);
         }
-        let names = match constraint {
-            JoinConstraint::Using(names) => {
-                let mut idents = Vec::new();
-                for name in names {
-                    other_dialects::reject(&[(name.0.len() > 1, "a qualified name in USING")])?;
-                    idents.push(object_name(name)?.name);
-                }
-                idents
-            }
+        let names = match &join.constraint {
+            JoinConstraint::Using(names) => names.iter().map(|name| name.value.clone()).collect(),
             JoinConstraint::Natural => {
                 let names = shared_names(&scope, &right_scope);
                 self.record_natural_join(join, &names);
@@ -674,7 +633,7 @@ impl Binder<'_> {
             &pairs,
             UsingJoin { prefers_right: flipped, is_inner: kind == JoinKind::Inner },
         );
-        if let JoinConstraint::On(condition) = constraint {
+        if let JoinConstraint::On(condition) = &join.constraint {
             let mut at = ExprBinder::new(&scope, "JOIN/ON");
             let mut condition = self.condition(condition, &mut at)?;
             if kind == JoinKind::Inner && at.reject_marks().is_err() {
@@ -850,24 +809,24 @@ const QUERY_FUNCTIONS: &[(&str, &str)] = &[
 
 /// Returns the name and the query of the function that a `FROM` item calls, if a query defines it.
 fn find_query_function(factor: &TableFactor) -> Option<(&'static str, Cow<'static, str>)> {
-    let TableFactor::Table { name, args: Some(args), with_ordinality: false, .. } = factor else {
+    let TableSource::Function { name, args, with_ordinality: false } = &factor.source else {
         return None;
     };
-    let name = object_name(name).ok()?.name;
-    let found = match args.args.as_slice() {
-        [] => QUERY_FUNCTIONS.iter().find(|(known, _)| *known == name),
-        [shows_text] if name == "pg_stat_statements" => return statements_query(shows_text),
+    let found = match args.exprs.as_slice() {
+        [] if !args.star => QUERY_FUNCTIONS.iter().find(|(known, _)| *known == name.name),
+        [ast::Expr::Value(Value::Boolean(shows_text), _)]
+            if name.name == "pg_stat_statements"
+                && args.names.iter().all(|name| name == "showtext") =>
+        {
+            return statements_query(*shows_text);
+        }
         _ => None,
     };
     found.map(|(name, query)| (*name, Cow::Borrowed(*query)))
 }
 
-/// Returns the name and the query of `pg_stat_statements(showtext)`, or `None` unless the argument
-/// is a Boolean literal.
-fn statements_query(argument: &ast::FunctionArg) -> Option<(&'static str, Cow<'static, str>)> {
-    let argument = argument.to_string().to_ascii_lowercase();
-    let value = argument.strip_prefix("showtext").unwrap_or(&argument);
-    let shows_text: bool = value.trim_start_matches([' ', ':', '=', '>']).parse().ok()?;
+/// Returns the name and the query of `pg_stat_statements(showtext)`.
+fn statements_query(shows_text: bool) -> Option<(&'static str, Cow<'static, str>)> {
     let view = virtual_table::by_oid(virtual_table::PG_STAT_STATEMENTS)?;
     let columns = view.columns.iter().map(|(name, _)| match *name {
         "query" if !shows_text => "NULL::text AS query".to_owned(),
@@ -881,37 +840,17 @@ fn statements_query(argument: &ast::FunctionArg) -> Option<(&'static str, Cow<'s
 /// Returns the function call that a `FROM` item consists of, or `None` if the item is not a call or
 /// calls one of [`QUERY_FUNCTIONS`].
 fn function(factor: &TableFactor) -> SqlResult<Option<TableFunction<'_>>> {
-    let (name, args, alias, with_ordinality) = match factor {
+    let (name, args, with_ordinality) = match &factor.source {
         _ if find_query_function(factor).is_some() => return Ok(None),
-        TableFactor::Table { name, alias, args: Some(args), with_ordinality, .. } => {
-            (name, args.args.as_slice(), alias, *with_ordinality)
+        TableSource::Function { name, args, with_ordinality } => {
+            (name.name.clone(), plain_arguments(args)?, *with_ordinality)
         }
-        TableFactor::Function { name, args, alias, with_ordinality, .. } => {
-            (name, args.as_slice(), alias, *with_ordinality)
-        }
-        TableFactor::UNNEST { alias, array_exprs, with_ordinality, with_offset: false, .. } => {
-            return Ok(Some(TableFunction {
-                name: "unnest".to_owned(),
-                args: array_exprs.iter().collect(),
-                with_ordinality: *with_ordinality,
-                alias: alias.as_ref(),
-            }));
+        TableSource::RowsFrom { calls, with_ordinality } => {
+            (String::new(), &calls[..], *with_ordinality)
         }
         _ => return Ok(None),
     };
-    let (name, args) = (object_name(name)?.name, plain_arguments(args)?);
-    Ok(Some(TableFunction { name, args, with_ordinality, alias: alias.as_ref() }))
-}
-
-fn alias_of(factor: &TableFactor) -> Option<&TableAlias> {
-    match factor {
-        TableFactor::Table { alias, .. } | TableFactor::Function { alias, .. } => alias.as_ref(),
-        _ => None,
-    }
-}
-
-fn is_true(expr: &ast::Expr) -> bool {
-    matches!(expr, ast::Expr::Value(value) if value.value == ast::Value::Boolean(true))
+    Ok(Some(TableFunction { name, args, with_ordinality, alias: factor.alias.as_ref() }))
 }
 
 /// Builds a right join from `join`, the left join with swapped inputs, followed by a projection of
@@ -1005,7 +944,7 @@ fn scope_table(relation: &Relation, alias: Option<&TableAlias>) -> ScopeTable {
         Relation::Table(table) => table.declared_key().iter().map(|c| usize::from(*c)).collect(),
         Relation::Virtual(_) => Vec::new(),
     };
-    let name = alias.map_or_else(|| relation.name().to_owned(), |alias| fold(&alias.name));
+    let name = alias.map_or_else(|| relation.name().to_owned(), |alias| alias.name.value.clone());
     let schema = alias.is_none().then(|| schema.clone());
     let row_type = Some(relation.id());
     // Column aliases hide the relation's own column names.
@@ -1034,26 +973,4 @@ pub(super) fn scope_columns(relation: &Relation) -> Vec<ScopeColumn> {
             Some(ScopeColumn { name, ty, typmod, origin, domain, qualified_only, required: None })
         })
         .collect()
-}
-
-fn reject_unsupported_clauses(factor: &TableFactor) -> SqlResult<()> {
-    let TableFactor::Table {
-        with_hints,
-        version,
-        with_ordinality,
-        partitions,
-        index_hints,
-        json_path,
-        ..
-    } = factor
-    else {
-        return Ok(());
-    };
-    let extra = !with_hints.is_empty()
-        || version.is_some()
-        || *with_ordinality
-        || !partitions.is_empty()
-        || !index_hints.is_empty()
-        || json_path.is_some();
-    if extra { Err(SqlError::unsupported("this clause of a table in FROM")) } else { Ok(()) }
 }

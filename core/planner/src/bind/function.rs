@@ -1,5 +1,6 @@
 //! Binding of function calls, aggregate calls, and special function syntax such as `EXTRACT`.
 
+use basalt_ast::{self as ast, Arguments, LikeKind, QualifiedName, Span};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::namespaces::INFORMATION_SCHEMA;
 use basalt_expr::aggregate::{is_aggregate, resolve_aggregate};
@@ -7,15 +8,11 @@ use basalt_expr::deparse::NORMAL_FORMS;
 use basalt_expr::typecheck::{check_sort_collation, check_stored_order, sort_expression};
 use basalt_expr::window::is_window_function;
 use basalt_expr::{CastContext, Expr, SessionUse, function, overload};
-use basalt_parser::identifiers::QualifiedName;
-use basalt_parser::{object_name, other_dialects};
 use basalt_plan::logical::{AggregateCall, SortKey};
 use basalt_types::extension::Extension;
 use basalt_types::{Datum, SqlType};
-use sqlparser::ast::{self, DateTimeField, FunctionArguments, Spanned, TrimWhereField};
-use sqlparser::tokenizer::Span;
 
-use super::arguments::Arguments;
+use super::arguments::{Notation, expand_variadic, strip_void_params, to_positional};
 use super::expr::row_fields;
 use super::hypothetical_set::is_hypothetical_set;
 use super::row_functions::is_json_record_function;
@@ -80,14 +77,14 @@ impl Binder<'_> {
         call: &ast::Function,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let name = object_name(&call.name)?;
-        let aggregate = self.user_aggregate_value(call, &name, at);
+        let name = &call.name;
+        let aggregate = self.user_aggregate_value(call, name, at);
         if let Some(value) = aggregate.map_err(|error| self.with_position(error, name.span))? {
             return Ok(value);
         }
         // The call is resolved first, so that an unknown aggregate is reported as such.
-        self.call(call, &name, at)
-            .and_then(|value| self.check_call_order(call, &name).map(|()| value))
+        self.call(call, name, at)
+            .and_then(|value| self.check_call_order(call, name).map(|()| value))
             .map_err(|error| self.with_position(error, name.span))
     }
 
@@ -95,8 +92,7 @@ impl Binder<'_> {
     /// is not an aggregate call (`42809`).
     fn check_call_order(&self, call: &ast::Function, name: &QualifiedName) -> SqlResult<()> {
         // `Arguments::from_call` has rejected every clause other than `ORDER BY`.
-        let has_order =
-            matches!(&call.args, FunctionArguments::List(list) if !list.clauses.is_empty());
+        let has_order = !call.args.order.is_empty();
         let clause = match (has_order, !call.within_group.is_empty()) {
             (false, false) => return Ok(()),
             (true, false) => "ORDER BY",
@@ -131,15 +127,9 @@ impl Binder<'_> {
         name: &QualifiedName,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        if call.null_treatment.is_some() {
-            return Err(SqlError::unsupported("IGNORE NULLS or RESPECT NULLS"));
-        }
-        if let (FunctionArguments::Subquery(query), "array") = (&call.args, name.name.as_str()) {
-            return self.array_subquery(query, at);
-        }
         if !self.may_be_built_in(name) && self.sql_functions(name).is_empty() {
             let mut types = Vec::new();
-            for arg in &Arguments::from_call(&call.args)?.exprs {
+            for arg in &call.args.exprs {
                 types.push(self.expr(arg, at)?.ty());
             }
             // An unsupported function is recognized by its unqualified name.
@@ -154,28 +144,27 @@ impl Binder<'_> {
             return self.window_call(call, name, over, at);
         }
         let is_user_schema = name.schema.as_deref().is_some_and(|schema| schema != CATALOG_SCHEMA);
-        let arguments = Arguments::from_call(&call.args)?;
+        let arguments = &call.args;
         // A function in another schema may have the name of any special form.
         let is_user_defined = if is_user_schema {
             !self.sql_functions(name).is_empty()
         } else {
             (is_aggregate(&name.name) || is_window_function(&name.name))
                 && call.within_group.is_empty()
-                && self.is_user_call(name, &arguments, at)?
+                && self.is_user_call(name, arguments, at)?
         };
         if !is_user_defined && is_window_function(&name.name) {
             if !call.within_group.is_empty() && is_hypothetical_set(&name.name) {
-                return self.hypothetical_set(call, &name.name, &arguments, at);
+                return self.hypothetical_set(call, &name.name, arguments, at);
             }
             let message = format!("window function {} requires an OVER clause", name.name);
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
         if !is_user_defined && is_aggregate(&name.name) {
-            return self.aggregate(call, name, &arguments, at);
+            return self.aggregate(call, name, arguments, at);
         }
         if name.name == "grouping" && at.aggregates.is_some() {
-            other_dialects::reject(&[(call.filter.is_some(), "FILTER on GROUPING")])?;
-            return self.grouping(&arguments, at);
+            return self.grouping(arguments, at);
         }
         if arguments.star || arguments.distinct || call.filter.is_some() {
             let message = if arguments.star {
@@ -193,26 +182,20 @@ impl Binder<'_> {
         }
         if is_user_defined && self.extension_function(&name.name).is_none() {
             let args = arguments.exprs.iter().map(|arg| self.expr(arg, at));
-            let args = Arguments::strip_void_params(args.collect::<SqlResult<_>>()?);
-            return self.user_function_value(name, &self.sql_functions(name), &arguments, args, at);
-        }
-        if name.name == "row" && name.schema.is_none() {
-            let fields = self.row_call_fields(call, at)?;
-            let fields = self.exprs(&fields, at)?;
-            return self.exprs.record(fields);
+            let args = strip_void_params(args.collect::<SqlResult<_>>()?);
+            return self.user_function_value(name, &self.sql_functions(name), arguments, args, at);
         }
         if name.name == "pg_trigger_depth" && arguments.exprs.is_empty() {
             return Ok(self.trigger_depth());
         }
-        if let Some(value) = self.sql_defined_call(name, &arguments, at)? {
+        if let Some(value) = self.sql_defined_call(name, arguments, at)? {
             return Ok(value);
         }
         let mut args = Vec::with_capacity(arguments.exprs.len());
         let first_mark = at.marks.len();
         let first = arguments.exprs.first().map(|arg| arg.span());
         for arg in &arguments.exprs {
-            if let ("normalize", [_], ast::Expr::Identifier(word)) =
-                (&*name.name, &args[..], &**arg)
+            if let ("normalize", [_], ast::Expr::Identifier(word)) = (&*name.name, &args[..], arg)
                 && let Some(form) =
                     NORMAL_FORMS.iter().find(|form| form.eq_ignore_ascii_case(&word.value))
             {
@@ -230,7 +213,7 @@ impl Binder<'_> {
                 at.guard_marks(marks, || Expr::and(before.iter().map(is_null)));
             }
         }
-        let args = Arguments::strip_void_params(args);
+        let args = strip_void_params(args);
         let known = self.sql_functions(name);
         let provided = self.extension_function(&name.name);
         let has_built_in = match provided.and_then(Extension::of_oid) {
@@ -240,12 +223,12 @@ impl Binder<'_> {
         if let Some(oid) = provided.filter(|_| known.is_empty()) {
             self.record_reference(name, oid);
         }
-        let is_keyword = call.args == FunctionArguments::None;
         if !known.is_empty()
             && (!has_built_in
-                || !is_keyword && self.prefers_user_function(name, &args, arguments.notation())?)
+                || !call.is_keyword
+                    && self.prefers_user_function(name, &args, Notation::of(arguments))?)
         {
-            return self.user_function_value(name, &known, &arguments, args, at);
+            return self.user_function_value(name, &known, arguments, args, at);
         }
         if is_json_record_function(&name.name) {
             if name.name.ends_with("set") {
@@ -253,7 +236,7 @@ impl Binder<'_> {
             }
             return self.json_rows_in_expr(&name.name, args, at);
         }
-        let mut args = self.visible_arguments(name, arguments.to_positional(&name.name, args)?)?;
+        let mut args = self.visible_arguments(name, to_positional(arguments, &name.name, args)?)?;
         let variadic_operator =
             VARIADIC_OPERATORS.iter().find(|(function, ..)| *function == name.name);
         if let (true, Some((_, ty, operator)), [_, _]) =
@@ -273,7 +256,7 @@ impl Binder<'_> {
         }
         if arguments.variadic {
             let mut one = args.clone();
-            match Arguments::expand_variadic(args)? {
+            match expand_variadic(args)? {
                 Some(expanded) => args = expanded,
                 None => {
                     // A NULL array makes the result NULL. Resolve the call with one element to find
@@ -356,7 +339,7 @@ impl Binder<'_> {
 
     /// Binds `GROUPING(a, b)` as a placeholder column, which is resolved once the grouping sets are
     /// known.
-    fn grouping(&mut self, arguments: &Arguments<'_>, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
+    fn grouping(&mut self, arguments: &Arguments, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
         if arguments.exprs.len() > 31 {
             let message = "GROUPING must have fewer than 32 arguments";
             return Err(SqlError::new(SqlState::TooManyArguments, message));
@@ -402,7 +385,7 @@ impl Binder<'_> {
         &mut self,
         call: &ast::Function,
         name: &QualifiedName,
-        arguments: &Arguments<'_>,
+        arguments: &Arguments,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         at.check_not_in_aggregate()?;
@@ -435,7 +418,7 @@ impl Binder<'_> {
         &mut self,
         call: &ast::Function,
         name: &QualifiedName,
-        arguments: &Arguments<'_>,
+        arguments: &Arguments,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<AggregateCall> {
         if let Some(types) = at.user_aggregate_inputs.take() {
@@ -543,13 +526,13 @@ impl Binder<'_> {
 
     pub(super) fn aggregate_order(
         &mut self,
-        arguments: &Arguments<'_>,
+        arguments: &Arguments,
         uncoerced: &[Expr],
         args: &[Expr],
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Vec<SortKey>> {
         let mut keys = Vec::with_capacity(arguments.order.len());
-        for key in arguments.order {
+        for key in &arguments.order {
             let parts = row_fields(&key.expr).unwrap_or(std::slice::from_ref(&key.expr));
             for part in parts {
                 let mut expr = self.expr(part, at)?;
@@ -577,53 +560,51 @@ impl Binder<'_> {
     ) -> SqlResult<Expr> {
         use ast::Expr as E;
         match expr {
-            E::Extract { field, expr, .. } => {
-                let args = vec![Expr::literal(&field_name(field)?), self.expr(expr, at)?];
+            E::Extract { field, expr } => {
+                let args = vec![Expr::literal(field), self.expr(expr, at)?];
                 self.exprs.call("extract", args)
             }
-            E::Position { expr, r#in } => {
-                let (needle, haystack) = (self.expr(expr, at)?, self.expr(r#in, at)?);
+            E::Position { needle, haystack } => {
+                let (needle, haystack) = (self.expr(needle, at)?, self.expr(haystack, at)?);
                 self.exprs.call("position", vec![haystack, needle])
             }
-            E::Substring { expr, substring_from, substring_for, .. } => {
-                self.substring(expr, substring_from.as_deref(), substring_for.as_deref(), at)
+            E::Substring { expr, start, count } => {
+                self.substring(expr, start.as_deref(), count.as_deref(), at)
             }
-            E::Trim { trim_where, trim_what, expr, trim_characters } => {
-                let characters = trim_what.as_deref();
-                let characters =
-                    characters.or(trim_characters.as_ref().and_then(|list| list.first()));
-                self.trim(*trim_where, characters, expr, at)
+            E::Trim { side, characters, expr } => {
+                let args = [expr].into_iter().chain(characters).map(|arg| self.expr(arg, at));
+                let args = args.collect::<SqlResult<Vec<Expr>>>()?;
+                self.exprs.call(side.function(), args)
             }
             E::AtTimeZone { timestamp, time_zone } => {
                 let (timestamp, zone) = (self.expr(timestamp, at)?, self.expr(time_zone, at)?);
                 self.exprs.call("timezone", vec![zone, timestamp])
             }
-            E::Interval(interval) => self.interval(interval, at),
-            E::SimilarTo { negated, expr, pattern, escape_char } => {
+            E::Interval { value, fields, precision } => {
+                self.interval(value, fields.as_deref(), *precision, at)
+            }
+            E::Like { kind: LikeKind::SimilarTo, expr, pattern, escape, negated } => {
                 let input = self.expr(expr, at)?;
                 let mut args = vec![self.expr(pattern, at)?];
-                if let Some(escape) = escape_char {
+                if let Some(escape) = escape {
                     args.push(self.expr(escape, at)?);
                 }
                 let pattern = self.exprs.call("similar_to_escape", args)?;
                 self.visible_binary(if *negated { "!~" } else { "~" }, input, pattern)
             }
-            E::Overlay { expr, overlay_what, overlay_from, overlay_for } => {
-                let parts = [expr, overlay_what, overlay_from].into_iter().chain(overlay_for);
+            E::Overlay { expr, placing, start, count } => {
+                let parts = [expr, placing, start].into_iter().chain(count);
                 let args =
                     parts.map(|part| self.expr(part, at)).collect::<SqlResult<Vec<Expr>>>()?;
                 self.exprs.call("overlay", args)
             }
-            E::Tuple(parts) => {
-                let parts = self.row_items(parts, at)?;
-                let fields = self.exprs(&parts, at)?;
-                self.exprs.record(fields)
+            E::Row(parts, span) => {
+                let fields = self.row_items(parts, at).and_then(|parts| self.exprs(&parts, at));
+                let row = fields.and_then(|fields| self.exprs.record(fields));
+                row.map_err(|error| self.with_position(error, *span))
             }
-            E::QualifiedWildcard(name, _) => self.starred_row(name, at),
-            E::Wildcard(_) => {
-                Err(SqlError::new(SqlState::SyntaxError, "syntax error at or near \"*\""))
-            }
-            other => Err(SqlError::unsupported(format_args!("the expression {other}"))),
+            E::Star(star) => self.starred_row(star, at),
+            _ => unreachable!("the callers bind all other expressions"),
         }
     }
 
@@ -644,16 +625,15 @@ impl Binder<'_> {
     }
 
     /// Binds an interval literal such as `INTERVAL '1-2' YEAR TO MONTH`.
-    fn interval(&mut self, interval: &ast::Interval, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
-        let name = |field: &Option<DateTimeField>| field.as_ref().map(field_name).transpose();
-        let (first, last) = (name(&interval.leading_field)?, name(&interval.last_field)?);
-        let fields = match (first, last) {
-            (Some(first), Some(last)) => Some(format!("{first} to {last}")),
-            (first, _) => first,
-        };
-        let precision = interval.fractional_seconds_precision.or(interval.leading_precision);
-        let (ty, typmod) = type_names::interval(fields.as_deref(), precision)?;
-        let text = self.expr(&interval.value, at)?;
+    fn interval(
+        &mut self,
+        value: &ast::Expr,
+        fields: Option<&str>,
+        precision: Option<u64>,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
+        let (ty, typmod) = type_names::interval(fields, precision)?;
+        let text = self.expr(value, at)?;
         if !matches!(text, Expr::Constant { ty: SqlType::Unknown, .. }) {
             return Err(SqlError::new(SqlState::SyntaxError, "INTERVAL requires a string literal"));
         }
@@ -670,41 +650,11 @@ impl Binder<'_> {
         let mut args = vec![self.expr(expr, at)?];
         args.push(match from {
             Some(from) => self.expr(from, at)?,
-            None => self.number("1", Span::empty())?,
+            None => self.number("1", Span::EMPTY)?,
         });
         if let Some(count) = count {
             args.push(self.expr(count, at)?);
         }
         self.exprs.call("substring", args)
-    }
-
-    fn trim(
-        &mut self,
-        side: Option<TrimWhereField>,
-        message: Option<&ast::Expr>,
-        expr: &ast::Expr,
-        at: &mut ExprBinder<'_>,
-    ) -> SqlResult<Expr> {
-        let name = match side {
-            None | Some(TrimWhereField::Both) => "btrim",
-            Some(TrimWhereField::Leading) => "ltrim",
-            Some(TrimWhereField::Trailing) => "rtrim",
-        };
-        let mut args = vec![self.expr(expr, at)?];
-        if let Some(message) = message {
-            args.push(self.expr(message, at)?);
-        }
-        self.exprs.call(name, args)
-    }
-}
-
-/// Returns the lowercase name of a date/time field, as used by `EXTRACT` and interval literals.
-fn field_name(field: &DateTimeField) -> SqlResult<String> {
-    match field {
-        DateTimeField::Week(Some(_)) => {
-            Err(SqlError::unsupported("EXTRACT of WEEK with a start day"))
-        }
-        DateTimeField::Custom(ident) => Ok(ident.value.to_lowercase()),
-        field => Ok(field.to_string().to_lowercase()),
     }
 }

@@ -1,12 +1,12 @@
 //! Binding of `CREATE INDEX` with `USING gin`, `gist` or `bloom`, all of which create an
 //! [inverted index](basalt_types::inverted).
 
+use basalt_ast::{OrderByExpr, QualifiedName};
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_parser::identifiers::QualifiedName;
+use basalt_parser::CreateIndex;
 use basalt_types::SqlType;
 use basalt_types::extension::Extension;
 use basalt_types::inverted::{InvertedMethod, OperatorClass};
-use sqlparser::ast::{CreateIndex, IndexType, OrderByOptions};
 
 use super::Binder;
 
@@ -43,22 +43,24 @@ impl Binder<'_> {
     /// `0A000` if the method is not supported or does not allow `UNIQUE` or `INCLUDE`, `42704` if
     /// its extension is not installed.
     pub(super) fn index_method(&self, create: &CreateIndex) -> SqlResult<Option<InvertedMethod>> {
-        let method = match &create.using {
+        let method = match create.method.as_deref() {
             // Hash and BRIN indexes are built as B-trees, which support the same lookups.
-            None | Some(IndexType::BTree | IndexType::Hash | IndexType::BRIN) => return Ok(None),
-            Some(IndexType::Custom(name)) if name.value.eq_ignore_ascii_case("tree") => {
-                return Ok(None);
-            }
-            Some(IndexType::GIN) => InvertedMethod::Gin,
-            Some(IndexType::GiST) => InvertedMethod::Gist,
-            Some(IndexType::Bloom) if self.exprs.installed.contains(Extension::Bloom) => {
+            None | Some("btree" | "hash" | "brin" | "tree") => return Ok(None),
+            Some("gin") => InvertedMethod::Gin,
+            Some("gist") => InvertedMethod::Gist,
+            Some("bloom") if self.exprs.installed.contains(Extension::Bloom) => {
                 InvertedMethod::Bloom
             }
-            Some(IndexType::Bloom) => {
+            Some("bloom") => {
                 let message = "access method \"bloom\" does not exist";
                 return Err(SqlError::new(SqlState::UndefinedObject, message));
             }
-            Some(other) => return Err(SqlError::unsupported(format_args!("index method {other}"))),
+            Some(other) => {
+                return Err(SqlError::unsupported(format_args!(
+                    "index method {}",
+                    other.to_uppercase()
+                )));
+            }
         };
         if create.unique {
             return lacks(method.name(), "unique indexes");
@@ -80,12 +82,12 @@ impl Binder<'_> {
         method: InvertedMethod,
         ty: SqlType,
         name: Option<&QualifiedName>,
-        options: &OrderByOptions,
+        key: &OrderByExpr,
     ) -> SqlResult<OperatorClass> {
-        if options.sort.is_some() {
+        if key.sort.is_some() {
             return lacks(method.name(), "ASC/DESC options");
         }
-        if options.nulls_first.is_some() {
+        if key.nulls_first.is_some() {
             return lacks(method.name(), "NULLS FIRST/LAST options");
         }
         let mut classes = OperatorClass::ALL.into_iter().filter(|class| {

@@ -1,8 +1,8 @@
 //! Binding of the statements that manage privileges and ownership.
 
+use basalt_ast::QualifiedName;
 use basalt_base::{SqlError, SqlResult, SqlState, UserId};
 use basalt_catalog::ddl::DdlRequest;
-use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{AccessStmt, GrantClause, GrantObjects, RoleName};
 use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;

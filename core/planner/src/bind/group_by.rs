@@ -8,12 +8,10 @@
 
 use std::collections::BTreeSet;
 
+use basalt_ast::{self as ast, GroupItem};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
-use basalt_parser::{fold, object_name, sentinels};
-use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr};
 
-use super::query::strip_parens;
 use super::scope::ColumnLookup;
 use super::select::{SelectList, check_target_count};
 use super::{Binder, ExprBinder};
@@ -41,18 +39,11 @@ impl Binder<'_> {
     /// `None` if the query has no such clause.
     pub(super) fn group_by(
         &mut self,
-        group_by: &GroupByExpr,
+        select: &ast::Select,
         outputs: &SelectList,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Option<GroupBy>> {
-        let GroupByExpr::Expressions(items, modifiers) = group_by else {
-            return Err(SqlError::unsupported("GROUP BY ALL"));
-        };
-        if !modifiers.is_empty() {
-            return Err(SqlError::unsupported("GROUP BY … WITH"));
-        }
-        let (items, is_distinct) = sentinels::group_by_items(items);
-        if items.is_empty() {
+        if select.group_by.is_empty() {
             return Ok(None);
         }
         let (aggregates, column_ref_count) = (at.aggregates.take(), at.column_refs.len());
@@ -60,7 +51,7 @@ impl Binder<'_> {
         let mut keys = Vec::new();
         let mut sets = vec![Vec::new()];
         let mut has_sets = false;
-        for item in items {
+        for item in &select.group_by {
             let alternatives = match expand_item(item)? {
                 GroupByItem::Key(key) => vec![vec![key]],
                 GroupByItem::Sets(sets) => {
@@ -80,7 +71,7 @@ impl Binder<'_> {
             }
             sets = cross_product(&sets, &bound)?;
         }
-        if is_distinct {
+        if select.has_distinct_groups {
             let mut seen = BTreeSet::new();
             sets.retain(|set| seen.insert(set.iter().copied().collect::<BTreeSet<usize>>()));
         }
@@ -120,12 +111,12 @@ impl Binder<'_> {
         outputs: &SelectList,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Vec<Expr>> {
-        let item = strip_parens(item);
+        let item = item.without_parens();
         if let Some(index) = self.output_position(item, &outputs.columns, at.clause)? {
             return Ok(outputs.comparison_exprs(index));
         }
         if let ast::Expr::Identifier(ident) = item
-            && at.scope.column(&fold(ident)) == ColumnLookup::NotFound
+            && at.scope.column(&ident.value) == ColumnLookup::NotFound
             && let Some(index) = self.output_named(ident, outputs)?
         {
             return Ok(outputs.comparison_exprs(index));
@@ -134,43 +125,23 @@ impl Binder<'_> {
     }
 }
 
-fn expand_item(item: &ast::Expr) -> SqlResult<GroupByItem<'_>> {
-    use ast::Expr as E;
-    Ok(match item {
-        E::Tuple(keys) => GroupByItem::Sets(vec![keys.iter().collect()]),
-        E::Rollup(groups) => GroupByItem::Sets(rollup(&by_reference(groups))),
-        E::Cube(groups) => GroupByItem::Sets(cube(&by_reference(groups))?),
-        E::GroupingSets(groups) => {
+fn expand_item(item: &GroupItem) -> SqlResult<GroupByItem<'_>> {
+    Ok(GroupByItem::Sets(match item {
+        GroupItem::Expr(key) => return Ok(GroupByItem::Key(key)),
+        GroupItem::List(keys) => vec![keys.iter().collect()],
+        GroupItem::Rollup(groups) => rollup(&by_reference(groups)),
+        GroupItem::Cube(groups) => cube(&by_reference(groups))?,
+        GroupItem::Sets(items) => {
             let mut sets = Vec::new();
-            for group in groups {
-                // A single-element group may itself be a `ROLLUP`, `CUBE` or `GROUPING SETS`.
-                match group.as_slice() {
-                    [only] => match expand_item(only)? {
-                        GroupByItem::Key(key) => sets.push(vec![key]),
-                        GroupByItem::Sets(inner) => sets.extend(inner),
-                    },
-                    keys => sets.push(keys.iter().collect()),
+            for item in items {
+                match expand_item(item)? {
+                    GroupByItem::Key(key) => sets.push(vec![key]),
+                    GroupByItem::Sets(inner) => sets.extend(inner),
                 }
             }
-            GroupByItem::Sets(sets)
+            sets
         }
-        // Inside `GROUPING SETS`, sqlparser parses `ROLLUP` and `CUBE` as function calls.
-        E::Function(call) => match (object_name(&call.name)?.name.as_str(), &call.args) {
-            (name @ ("rollup" | "cube"), FunctionArguments::List(list)) => {
-                let groups = list.args.iter().map(|arg| match arg {
-                    FunctionArg::Unnamed(FunctionArgExpr::Expr(E::Tuple(keys))) => {
-                        Ok(keys.iter().collect())
-                    }
-                    FunctionArg::Unnamed(FunctionArgExpr::Expr(key)) => Ok(vec![key]),
-                    _ => Err(SqlError::unsupported("this GROUP BY item")),
-                });
-                let groups = groups.collect::<SqlResult<Vec<Vec<&E>>>>()?;
-                GroupByItem::Sets(if name == "cube" { cube(&groups)? } else { rollup(&groups) })
-            }
-            _ => GroupByItem::Key(item),
-        },
-        _ => GroupByItem::Key(item),
-    })
+    }))
 }
 
 fn by_reference(groups: &[Vec<ast::Expr>]) -> Vec<Vec<&ast::Expr>> {

@@ -5,14 +5,13 @@
 //!   rank(2) WITHIN GROUP (ORDER BY x)         count(*) FILTER (WHERE x < 2) + 1
 //! ```
 
+use basalt_ast::{self as ast, Arguments};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::aggregate::resolve_aggregate;
 use basalt_expr::{CastContext, Expr};
 use basalt_plan::logical::{AggregateCall, SortKey};
 use basalt_types::{Datum, SqlType};
-use sqlparser::ast;
 
-use super::arguments::Arguments;
 use super::select::sort_key;
 use super::{Binder, ExprBinder};
 
@@ -27,7 +26,7 @@ impl Binder<'_> {
         &mut self,
         call: &ast::Function,
         name: &str,
-        arguments: &Arguments<'_>,
+        arguments: &Arguments,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         at.check_not_in_aggregate()?;
@@ -69,7 +68,7 @@ impl Binder<'_> {
         &mut self,
         call: &ast::Function,
         name: &str,
-        arguments: &Arguments<'_>,
+        arguments: &Arguments,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Vec<(SortKey, Expr)>> {
         let values = arguments.exprs.iter().map(|arg| self.expr(arg, at));

@@ -1,10 +1,9 @@
 //! Binding of the [options](basalt_types::index_options) of `CREATE INDEX`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_parser::parameter_text;
+use basalt_parser::{CreateIndex, StorageParameter};
 use basalt_types::SqlType;
 use basalt_types::index_options::{IndexParameter, TreeClass, TreeMethod, check_parameters};
-use sqlparser::ast::{BinaryOperator, CreateIndex, Expr, IndexType};
 
 use super::gin_index::{lacks, missing_default_class};
 
@@ -16,12 +15,12 @@ use super::gin_index::{lacks, missing_default_class};
 /// # Errors
 /// `0A000` if the method does not support a clause of the statement.
 pub(super) fn tree_method(create: &CreateIndex) -> SqlResult<TreeMethod> {
-    let method = match create.using {
-        Some(IndexType::Hash) if !create.unique && create.columns.len() == 1 => TreeMethod::Hash,
-        Some(IndexType::BRIN) => TreeMethod::Brin,
+    let method = match create.method.as_deref() {
+        Some("hash") if !create.unique && create.columns.len() == 1 => TreeMethod::Hash,
+        Some("brin") => TreeMethod::Brin,
         _ => return Ok(TreeMethod::Btree),
     };
-    let orders = || create.columns.iter().map(|key| &key.column.options);
+    let orders = || create.columns.iter().map(|column| &column.key);
     let feature = if create.unique {
         "unique indexes"
     } else if !create.include.is_empty() {
@@ -71,13 +70,11 @@ pub(super) fn tree_class(method: TreeMethod, ty: SqlType, name: Option<&str>) ->
 
 /// Returns the storage parameters in `WITH (…)`. Fails with 22023 unless they are valid for the
 /// access method called `method`.
-pub(super) fn parameters(with: &[Expr], method: &str) -> SqlResult<Vec<IndexParameter>> {
-    let parameter = |option: &Expr| match option {
-        Expr::BinaryOp { left, op: BinaryOperator::Eq, right } => {
-            IndexParameter { name: parameter_text(left), value: parameter_text(right) }
-        }
-        name => IndexParameter { name: parameter_text(name), value: "true".to_owned() },
-    };
-    let parameters: Vec<IndexParameter> = with.iter().map(parameter).collect();
+pub(super) fn parameters(
+    with: &[StorageParameter],
+    method: &str,
+) -> SqlResult<Vec<IndexParameter>> {
+    let parameter = |(name, value)| IndexParameter { name, value };
+    let parameters: Vec<IndexParameter> = with.iter().cloned().map(parameter).collect();
     check_parameters(&parameters, method).map(|()| parameters)
 }

@@ -1,12 +1,12 @@
 //! Binding of `INSERT`, including `ON CONFLICT`.
 
+use basalt_ast::{
+    self as ast, ConflictTarget, Ident, Insert, Overriding, Query, SetExpr, TargetTable,
+};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::generation_expr;
 use basalt_catalog::index_deparse::plain_column;
 use basalt_expr::Expr;
-use basalt_parser::conflict_target::{self, ConflictInference};
-use basalt_parser::insert_overriding::{self, Overriding};
-use basalt_parser::{fold, object_name};
 use basalt_plan::catalog::Relation;
 use basalt_plan::normalize::normalize;
 use basalt_plan::row_security::CheckedRow;
@@ -14,13 +14,8 @@ use basalt_plan::{Arbiter, Logical, RowCheckStep, access_path};
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnDef, ColumnIndex, Deferral, IndexDef, TableRef};
 use basalt_types::{Datum, SqlType};
-use sqlparser::ast::{
-    self, ConflictTarget, Insert, OnConflictAction, OnInsert, Query, SetExpr, Spanned, TableObject,
-};
 
 use super::alter::table_draft;
-use super::create_table::without_parens;
-use super::dml::is_default;
 use super::foreign_key::DmlKind;
 use super::from::scope_columns;
 use super::privileges::arbiter_columns;
@@ -35,19 +30,14 @@ use super::{Binder, ExprBinder};
 
 impl Binder<'_> {
     pub(super) fn insert(&mut self, insert: &Insert) -> SqlResult<BoundInsert> {
-        reject_unsupported_clauses(insert)?;
-        let TableObject::TableName(name) = &insert.table else {
-            return Err(SqlError::unsupported("INSERT into anything but a table"));
-        };
-        self.rename_in_from(name, insert.table_alias.is_some())?;
-        let target = self.dml_target(name, "insert into")?;
+        let target = self.dml_target(&insert.table, "insert into")?;
         let (table, visible) = (target.table.clone(), target.visible.clone());
-        let alias = match &insert.table_alias {
-            Some(alias) => fold(&alias.alias),
+        let alias = match &insert.table.alias {
+            Some(alias) => alias.name.value.clone(),
             None => visible.name.clone(),
         };
         let targets = self.insert_targets(&target, &insert.columns)?;
-        let targets = InsertTargets { overriding: insert_overriding::get(insert), ..targets };
+        let targets = InsertTargets { overriding: insert.overriding, ..targets };
         self.require_change(&target, Privileges::INSERT);
         let (source, copied) = self.insert_source(&target, &targets, insert)?;
         let on_conflict = self.on_conflict(&target, &alias, insert)?;
@@ -85,11 +75,7 @@ impl Binder<'_> {
 
     /// Resolves the column list of an `INSERT`. Without a list, the targets are all visible
     /// columns.
-    fn insert_targets(
-        &mut self,
-        target: &DmlTarget,
-        listed: &[ast::ObjectName],
-    ) -> SqlResult<InsertTargets> {
+    fn insert_targets(&mut self, target: &DmlTarget, listed: &[Ident]) -> SqlResult<InsertTargets> {
         if listed.is_empty() {
             return Ok(InsertTargets {
                 columns: target.columns(),
@@ -98,14 +84,11 @@ impl Binder<'_> {
             });
         }
         let mut columns = Vec::with_capacity(listed.len());
-        for name in listed {
-            let [ast::ObjectNamePart::Identifier(ident)] = name.0.as_slice() else {
-                return Err(SqlError::unsupported("INSERT into a part of a column"));
-            };
+        for ident in listed {
             let index = self.target_column(&target.visible, ident)?;
             self.rename_target_column(&target.visible, ident);
             if columns.contains(&index) {
-                let message = format!("column \"{}\" specified more than once", fold(ident));
+                let message = format!("column \"{}\" specified more than once", ident.value);
                 return Err(self.error_at(SqlState::DuplicateColumn, message, ident.span));
             }
             columns.push(index);
@@ -132,7 +115,7 @@ impl Binder<'_> {
         match plain_values(query) {
             Some(values) => {
                 let values = &*self.without_stars(values)?;
-                let width = values.rows.first().map_or(0, |row| row.content.len());
+                let width = values.rows.first().map_or(0, Vec::len);
                 target
                     .check_assignable(targets.columns.iter().copied().take(width), "insert into")?;
                 self.require_inserts(target, targets.columns.iter().copied().take(width));
@@ -145,10 +128,11 @@ impl Binder<'_> {
 
     /// Adds the first `width` columns of `target` to the stored text of `insert`, if it lists none.
     fn list_columns(&mut self, target: &DmlTarget, insert: &Insert, width: usize) {
-        let (TableObject::TableName(name), []) = (&insert.table, insert.columns.as_slice()) else {
+        if !insert.columns.is_empty() {
             return;
-        };
-        let after = insert.table_alias.as_ref().map_or_else(|| name.span(), |of| of.alias.span);
+        }
+        let TargetTable { name, alias, .. } = &insert.table;
+        let after = alias.as_ref().map_or(name.span, |alias| alias.name.span);
         let name = |at: ColumnIndex| target.visible.columns[usize::from(at)].name.as_str();
         self.record_insert_columns(after, target.columns().into_iter().take(width).map(name));
     }
@@ -161,9 +145,9 @@ impl Binder<'_> {
         let (mut result, scope) = (std::borrow::Cow::Borrowed(values), Scope::default());
         for (at, row) in values.rows.iter().enumerate() {
             if let Some(expanded) =
-                self.expand_stars(&row.content, &mut ExprBinder::new(&scope, "VALUES"))?
+                self.expand_stars(row, &mut ExprBinder::new(&scope, "VALUES"))?
             {
-                result.to_mut().rows[at].content = expanded;
+                result.to_mut().rows[at] = expanded;
             }
         }
         Ok(result)
@@ -176,10 +160,10 @@ impl Binder<'_> {
         values: &ast::Values,
     ) -> SqlResult<Logical> {
         let scope = Scope::default();
-        let width = values.rows.first().map_or(0, |row| row.content.len());
+        let width = values.rows.first().map_or(0, Vec::len);
         let mut rows = Vec::with_capacity(values.rows.len());
         for row in &values.rows {
-            if row.content.len() != width {
+            if row.len() != width {
                 return Err(SqlError::new(
                     SqlState::SyntaxError,
                     "VALUES lists must all be the same length",
@@ -188,7 +172,7 @@ impl Binder<'_> {
             let mut at = ExprBinder::new(&scope, "VALUES");
             // As in PostgreSQL, a single row is bound like a select list.
             (at.allows_marks, at.allows_sets) = (true, values.rows.len() == 1);
-            let exprs = self.values_row(table, targets, &row.content, &mut at)?;
+            let exprs = self.values_row(table, targets, row, &mut at)?;
             rows.push(ValuesRow::new(exprs, &mut at));
         }
         Ok(values_plan(table.columns.len(), rows))
@@ -207,12 +191,14 @@ impl Binder<'_> {
         let mut supplied = Vec::with_capacity(values.len());
         for (value, target) in values.iter().zip(&targets.columns) {
             let column = &table.columns[usize::from(*target)];
-            supplied.push(if is_default(value) || targets.takes_default(column) {
-                self.default_in(column, at)?
-            } else {
-                targets.check_explicit_value(column)?;
-                self.assigned_value(value, column, at)?
-            });
+            supplied.push(
+                if matches!(value, ast::Expr::Default(_)) || targets.takes_default(column) {
+                    self.default_in(column, at)?
+                } else {
+                    targets.check_explicit_value(column)?;
+                    self.assigned_value(value, column, at)?
+                },
+            );
         }
         self.full_row(table, &targets.columns, supplied, at)
     }
@@ -223,7 +209,7 @@ impl Binder<'_> {
     pub(super) fn merge_insert_row(
         &mut self,
         table: &TableRef,
-        columns: &[ast::ObjectName],
+        columns: &[Ident],
         values: &[ast::Expr],
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Vec<Expr>> {
@@ -310,15 +296,8 @@ impl Binder<'_> {
         insert: &Insert,
     ) -> SqlResult<BoundConflict> {
         let table = &target.visible;
-        let conflict = match &insert.on {
-            None => return Ok(BoundConflict::Error),
-            Some(OnInsert::OnConflict(conflict)) => conflict,
-            Some(_) => return Err(SqlError::unsupported("ON DUPLICATE KEY UPDATE")),
-        };
-        let arbiter = match &conflict.conflict_target {
-            Some(target) => Some(self.arbiter(table, target)),
-            None => conflict_target::get(insert).map(|of| self.inferred_arbiter(table, alias, &of)),
-        };
+        let Some(conflict) = &insert.on_conflict else { return Ok(BoundConflict::Error) };
+        let arbiter = conflict.target.as_ref().map(|target| self.arbiter(table, alias, target));
         let arbiter = match arbiter.transpose() {
             // A dump creates functions before unique indexes, which PostgreSQL infers only at run
             // time. A definition is not executed, so any arbiter can stand in for the missing one.
@@ -339,10 +318,7 @@ impl Binder<'_> {
             let message = "ON CONFLICT does not support deferrable unique constraints/exclusion constraints as arbiters";
             return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message));
         }
-        let update = match &conflict.action {
-            OnConflictAction::DoNothing => return Ok(BoundConflict::Nothing(arbiter)),
-            OnConflictAction::DoUpdate(update) => update,
-        };
+        let Some(update) = &conflict.update else { return Ok(BoundConflict::Nothing(arbiter)) };
         let Some(arbiter) = arbiter else {
             return Err(SqlError::new(
                 SqlState::SyntaxError,
@@ -373,16 +349,20 @@ impl Binder<'_> {
         Ok(BoundConflict::Update { arbiter, change })
     }
 
-    /// Resolves an `ON CONFLICT` target to the unique index with exactly the listed columns, or to
-    /// the named constraint.
-    fn arbiter(&self, table: &TableRef, target: &ConflictTarget) -> SqlResult<Arbiter> {
+    /// Resolves an `ON CONFLICT` target to a unique index or a constraint of `table`, which the
+    /// statement calls `alias`.
+    fn arbiter(
+        &mut self,
+        table: &TableRef,
+        alias: &str,
+        target: &ConflictTarget,
+    ) -> SqlResult<Arbiter> {
         match target {
-            ConflictTarget::OnConstraint(name) => {
-                let name = object_name(name)?.name;
-                if name == table.primary_key_name && table.has_primary_key() {
+            ConflictTarget::Constraint(name) => {
+                if *name == table.primary_key_name && table.has_primary_key() {
                     return Ok(primary_key_arbiter(table));
                 }
-                let found = table.indexes.iter().position(|i| i.is_constraint && i.name == name);
+                let found = table.indexes.iter().position(|i| i.is_constraint && i.name == *name);
                 found.map(Arbiter::Index).ok_or_else(|| {
                     let table = &table.name;
                     let message =
@@ -390,32 +370,26 @@ impl Binder<'_> {
                     SqlError::new(SqlState::UndefinedObject, message)
                 })
             }
-            ConflictTarget::Columns(idents) => {
-                let mut key_columns = Vec::with_capacity(idents.len());
-                for ident in idents {
-                    key_columns.push(self.conflict_column(table, ident)?);
-                }
-                key_columns.sort_unstable();
-                key_columns.dedup();
-                find_arbiter(table, &key_columns, &[]).ok_or_else(no_arbiter)
+            ConflictTarget::Index { keys, predicate } => {
+                self.inferred_arbiter(table, alias, keys, predicate.as_ref())
             }
         }
     }
 
-    /// Finds the unique index that an `ON CONFLICT` target with expressions or a `WHERE` clause
-    /// refers to. The index must have exactly the target's keys, and its predicate, if any, must
-    /// follow from the `WHERE` clause. Both call the table `alias`.
+    /// Finds the unique index that has exactly the `keys` of an `ON CONFLICT` target, and whose
+    /// predicate, if any, follows from the target's `predicate`. Both call the table `alias`.
     fn inferred_arbiter(
         &mut self,
         table: &TableRef,
         alias: &str,
-        inference: &ConflictInference,
+        keys: &[ast::Expr],
+        predicate: Option<&ast::Expr>,
     ) -> SqlResult<Arbiter> {
         let mut draft = table_draft(table);
         alias.clone_into(&mut draft.name);
-        let mut key_columns = Vec::with_capacity(inference.keys.len());
-        for key in &inference.keys {
-            key_columns.push(match without_parens(self.without_own_collation(key, table)?) {
+        let mut key_columns = Vec::with_capacity(keys.len());
+        for key in keys {
+            key_columns.push(match self.without_own_collation(key, table)?.without_parens() {
                 ast::Expr::Identifier(ident) => self.conflict_column(table, ident)?,
                 expr => unique_expression(table, self.index_expression(expr, &draft)?)
                     .ok_or_else(no_arbiter)?,
@@ -423,7 +397,7 @@ impl Binder<'_> {
         }
         key_columns.sort_unstable();
         key_columns.dedup();
-        let conditions = match &inference.predicate {
+        let conditions = match predicate {
             Some(predicate) => match self.index_predicate(predicate, &draft)?.fold() {
                 Expr::And(parts) => parts,
                 part => vec![part],
@@ -435,7 +409,7 @@ impl Binder<'_> {
     }
 
     fn conflict_column(&self, table: &TableRef, ident: &ast::Ident) -> SqlResult<ColumnIndex> {
-        let name = fold(ident);
+        let name = ident.value.clone();
         table.column(&name).ok_or_else(|| {
             let message = format!("column \"{name}\" does not exist");
             self.error_at(SqlState::UndefinedColumn, message, ident.span)
@@ -572,26 +546,11 @@ pub(super) fn target_scope(table: &TableRef, name: &str) -> SqlResult<Scope> {
 /// any other query.
 fn plain_values(query: &Query) -> Option<&ast::Values> {
     let plain = query.with.is_none()
-        && query.order_by.is_none()
-        && query.limit_clause.is_none()
-        && query.fetch.is_none()
-        && query.for_clause.is_none();
-    match query.body.as_ref() {
+        && query.order_by.is_empty()
+        && query.limit.is_none()
+        && query.offset.is_none();
+    match &query.body {
         SetExpr::Values(values) if plain => Some(values),
         _ => None,
     }
-}
-
-fn reject_unsupported_clauses(insert: &Insert) -> SqlResult<()> {
-    let extra = insert.or.is_some()
-        || insert.ignore
-        || insert.overwrite
-        || !insert.assignments.is_empty()
-        || insert.partitioned.is_some()
-        || !insert.after_columns.is_empty()
-        || insert.output.is_some()
-        || insert.replace_into
-        || insert.insert_alias.is_some()
-        || insert.multi_table_insert_type.is_some();
-    if extra { Err(SqlError::unsupported("this clause of INSERT")) } else { Ok(()) }
 }

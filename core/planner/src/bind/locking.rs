@@ -14,15 +14,14 @@
 //!               └── Scan job
 //! ```
 
+use basalt_ast::{LockClause, LockStrength, LockWait};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::catalog::relation_kind_name;
 use basalt_expr::Expr;
-use basalt_parser::{lock_clauses, object_name};
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_plan::logical::{Join, JoinKind, LockedTable, OwnChanges, Scan};
 use basalt_plan::partition::Routing;
 use basalt_plan::{Logical, RowLock, RowLocking, WaitPolicy};
-use sqlparser::ast::{LockClause, LockType, NonBlock};
 
 use super::Binder;
 use super::SubqueryBody;
@@ -37,24 +36,19 @@ pub(super) struct LockingClause {
 }
 
 impl LockingClause {
-    /// Converts the locking clauses of a query.
-    pub fn all(locks: &[LockClause]) -> SqlResult<Vec<LockingClause>> {
-        let convert = |(lock, has_key): (&LockClause, bool)| {
-            let mode = match (lock.lock_type, has_key) {
-                (LockType::Share, true) => RowLock::KeyShare,
-                (LockType::Share, false) => RowLock::Share,
-                (LockType::Update, true) => RowLock::NoKeyUpdate,
-                (LockType::Update, false) => RowLock::Update,
-            };
-            let wait = match lock.nonblock {
-                None => WaitPolicy::Wait,
-                Some(NonBlock::SkipLocked) => WaitPolicy::Skip,
-                Some(NonBlock::Nowait) => WaitPolicy::Fail,
-            };
-            let of = lock.of.as_ref().map(object_name).transpose()?.map(|name| name.name);
-            Ok(LockingClause { of, locking: RowLocking { wait, ..mode.into() } })
+    pub fn new(lock: &LockClause) -> LockingClause {
+        let mode = match lock.strength {
+            LockStrength::KeyShare => RowLock::KeyShare,
+            LockStrength::Share => RowLock::Share,
+            LockStrength::NoKeyUpdate => RowLock::NoKeyUpdate,
+            LockStrength::Update => RowLock::Update,
         };
-        lock_clauses(locks).map(convert).collect()
+        let wait = match lock.wait {
+            LockWait::Wait => WaitPolicy::Wait,
+            LockWait::SkipLocked => WaitPolicy::Skip,
+            LockWait::NoWait => WaitPolicy::Fail,
+        };
+        LockingClause { of: lock.of.clone(), locking: RowLocking { wait, ..mode.into() } }
     }
 }
 

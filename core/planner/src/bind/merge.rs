@@ -13,6 +13,7 @@
 //! The subqueries of a `WHEN` clause add columns to the joined row. Each is guarded, so that it runs
 //! only for the rows that reach it.
 
+use basalt_ast::{self as ast};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::tree::Truth;
 use basalt_expr::{CaseArm, CompareOp, Expr};
@@ -22,7 +23,6 @@ use basalt_plan::{Logical, MergeAction, MergeClause, RowCheckStep};
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::TableRef;
 use basalt_types::{Datum, SqlType};
-use sqlparser::ast::{self, MergeClauseKind, MergeInsertKind, MergeUpdateKind, TableWithJoins};
 
 use super::foreign_key::DmlKind;
 use super::updatable_view::DmlTarget;
@@ -75,18 +75,14 @@ impl BoundMerge {
 
 impl Binder<'_> {
     pub(super) fn merge(&mut self, merge: &ast::Merge) -> SqlResult<BoundMerge> {
-        if merge.output.is_some() {
-            return Err(SqlError::unsupported("OUTPUT"));
-        }
-        let (target, alias) = self.target_factor(&merge.table, "merge into")?;
+        let target = self.dml_target(&merge.table, "merge into")?;
         if target.is_view() {
             return Err(SqlError::unsupported("MERGE into a view"));
         }
         let table = target.table.clone();
         self.access.read(table.id);
-        let from = TableWithJoins { relation: merge.source.clone(), joins: Vec::new() };
-        let (source, source_scope) = self.table_list(&[from])?;
-        let (rows, target_scope) = self.target_rows(&target, alias)?;
+        let (source, source_scope) = self.table_list(std::slice::from_ref(&merge.source))?;
+        let (rows, target_scope) = self.target_rows(&target, merge.table.alias.as_ref())?;
         let target_offset = source.width();
         let mut scope = source_scope.clone();
         scope.append(target_scope)?;
@@ -98,7 +94,7 @@ impl Binder<'_> {
         let key = Box::new(Expr::column(key, scope.columns[key].ty));
         let mut clauses: Vec<MergeClause> = Vec::with_capacity(merge.clauses.len());
         for clause in &merge.clauses {
-            let is_matched = is_matched(clause)?;
+            let is_matched = clause.is_matched;
             let scope = if is_matched { &scope } else { &source_scope };
             let mut at = ExprBinder::new(scope, "MERGE WHEN conditions");
             at.allows_marks = true;
@@ -157,68 +153,40 @@ impl Binder<'_> {
         table: &TableRef,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<MergeClause> {
-        let condition = match &clause.predicate {
+        let condition = match &clause.condition {
             Some(condition) => Some(self.condition(condition, at)?),
             None => None,
         };
         let first_of_action = at.marks.len();
         let target = DmlTarget::from_table(table.clone());
         let action = match &clause.action {
-            ast::MergeAction::DoNothing { .. } => {
+            ast::MergeAction::Nothing => {
                 self.require_change(&target, Privileges::SELECT);
                 MergeAction::Nothing
             }
-            ast::MergeAction::Delete { .. } => {
+            ast::MergeAction::Delete => {
                 self.require_change(&target, Privileges::DELETE);
                 self.changes.push((table.clone(), DmlKind::Delete));
                 MergeAction::Delete
             }
-            ast::MergeAction::Update(update) => {
-                let MergeUpdateKind::Set(assignments) = &update.kind else {
-                    return Err(SqlError::unsupported("UPDATE SET *"));
-                };
-                if update.update_predicate.is_some() || update.delete_predicate.is_some() {
-                    return Err(SqlError::unsupported("WHERE in an action of MERGE"));
-                }
+            ast::MergeAction::Update(assignments) => {
                 let assignments = self.assignments(table, assignments, at)?;
                 self.require_updates(&target, &assignments);
                 let assigned = assignments.iter().map(|(column, _)| *column).collect();
                 self.changes.push((table.clone(), DmlKind::Update(assigned)));
                 MergeAction::Update(assignments)
             }
-            ast::MergeAction::Insert(insert) => {
-                let MergeInsertKind::Values(values) = &insert.kind else {
-                    return Err(SqlError::unsupported("INSERT ROW"));
-                };
-                if insert.insert_predicate.is_some() {
-                    return Err(SqlError::unsupported("WHERE in an action of MERGE"));
-                }
-                let [row] = values.rows.as_slice() else {
-                    return Err(SqlError::new(
-                        SqlState::SyntaxError,
-                        "INSERT in MERGE must specify exactly one row",
-                    ));
-                };
+            ast::MergeAction::Insert { columns, values } => {
                 self.require_change(&target, Privileges::INSERT);
                 self.changes.push((table.clone(), DmlKind::Insert));
-                let row = self.merge_insert_row(table, &insert.columns, &row.content, at)?;
+                let row = self.merge_insert_row(table, columns, values, at)?;
                 MergeAction::Insert(row)
             }
         };
         if let Some(condition) = &condition {
             at.guard_marks(first_of_action, || is_true(condition, false));
         }
-        Ok(MergeClause { is_matched: is_matched(clause)?, condition, action })
-    }
-}
-
-fn is_matched(clause: &ast::MergeClause) -> SqlResult<bool> {
-    match clause.clause_kind {
-        MergeClauseKind::Matched => Ok(true),
-        MergeClauseKind::NotMatched => Ok(false),
-        MergeClauseKind::NotMatchedByTarget | MergeClauseKind::NotMatchedBySource => {
-            Err(SqlError::unsupported(clause.clause_kind))
-        }
+        Ok(MergeClause { is_matched: clause.is_matched, condition, action })
     }
 }
 

@@ -104,6 +104,7 @@ mod view;
 mod view_rename;
 mod window;
 
+pub use basalt_ast::CATALOG_SCHEMA;
 pub use merge::BoundMerge;
 pub use privileges::finish_requirements;
 pub use procedure::BoundCall;
@@ -118,19 +119,17 @@ pub use temporary_tables::{TEMPORARY_PREFIX, TEMPORARY_SCHEMA, is_temporary};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use basalt_ast::{NamedWindow, QualifiedName, Span};
 use basalt_base::limits::EXPR_DEPTH_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_catalog::access::Required;
 use basalt_expr::{Expr, ExprBuilder, ParamTypes};
 use basalt_parser::Source;
-use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_plan::logical::{AggregateCall, SetExpansion};
 use basalt_plan::{Logical, SubqueryKind, TableAccess};
 use basalt_types::schema::TableRef;
 use basalt_types::{FormatSettings, SqlType};
-use sqlparser::ast::NamedWindowDefinition;
-use sqlparser::tokenizer::Span;
 
 use subquery::{OuterScope, PendingMark};
 use window::PendingWindow;
@@ -156,8 +155,6 @@ const WINDOW_COLUMN: usize = MARK_COLUMN + (1 << 21);
 const SET_COLUMN: usize = MARK_COLUMN + (1 << 22);
 /// The schema on the default search path.
 pub const DEFAULT_SCHEMA: &str = "public";
-/// The system schema, which is searched first unless the search path lists it explicitly.
-pub const CATALOG_SCHEMA: &str = "pg_catalog";
 
 /// The catalog and session state that a statement is bound against.
 #[derive(Clone, Copy)]
@@ -353,7 +350,7 @@ pub struct ExprBinder<'s> {
     /// [`WINDOW_COLUMN`] + `i`.
     windows: Vec<PendingWindow>,
     /// The definitions in the query's `WINDOW` clause.
-    named_windows: &'s [NamedWindowDefinition],
+    named_windows: &'s [NamedWindow],
     /// The set-returning function calls collected so far. Entry `i` is the placeholder column
     /// [`SET_COLUMN`] + `i`.
     set_calls: Vec<SetExpansion>,
@@ -492,7 +489,7 @@ impl<'a> Binder<'a> {
         if error.fields.position.is_some() || in_stored_text {
             return error;
         }
-        match self.source.position(span.start) {
+        match span.position() {
             Some(position) => error.at(position),
             None => error,
         }

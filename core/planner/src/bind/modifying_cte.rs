@@ -7,9 +7,9 @@
 //! Each is executed exactly once, whether or not its result is referenced. All parts of the
 //! statement read the rows as they were before the statement began.
 
+use basalt_ast::{Cte, Statement};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_plan::{Logical, SubqueryKind};
-use sqlparser::ast::{Cte, Statement};
 
 use super::{Binder, BoundCte, BoundQuery, BoundStatement, BoundSubquery, SubqueryBody};
 

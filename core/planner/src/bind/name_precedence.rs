@@ -7,16 +7,14 @@
 //! [Stored text](super::stored_text) refers to every user-defined object by OID. An unqualified name
 //! in it is therefore built in, and no function or type that is created later can capture it.
 
+use basalt_ast::{Arguments, QualifiedName, TypeName};
 use basalt_base::{SqlError, SqlResult};
 use basalt_expr::overload::{self, OverloadChoice};
 use basalt_expr::{Expr, aggregate, function};
-use basalt_parser::identifiers::QualifiedName;
-use basalt_parser::{object_name, parse_name};
 use basalt_types::SqlType;
 use basalt_types::extension::Extension;
-use sqlparser::ast::DataType;
 
-use super::arguments::{Arguments, Notation};
+use super::arguments::{Notation, strip_void_params};
 use super::row_functions::json_record_signature;
 use super::sql_function::call_signature;
 use super::{Binder, CATALOG_SCHEMA, ExprBinder, type_names};
@@ -126,20 +124,20 @@ impl Binder<'_> {
     pub(super) fn is_user_call(
         &mut self,
         name: &QualifiedName,
-        arguments: &Arguments<'_>,
+        arguments: &Arguments,
         at: &ExprBinder<'_>,
     ) -> SqlResult<bool> {
         if arguments.star || !self.has_user_overload(name) {
             return Ok(false);
         }
         let args = self.trial_arguments(arguments, at)?;
-        self.prefers_user_function(name, &args, arguments.notation())
+        self.prefers_user_function(name, &args, Notation::of(arguments))
     }
 
     /// Binds `arguments` in a copy of the clause `at`, in order to learn their types.
     pub(super) fn trial_arguments(
         &mut self,
-        arguments: &Arguments<'_>,
+        arguments: &Arguments,
         at: &ExprBinder<'_>,
     ) -> SqlResult<Vec<Expr>> {
         let mut trial = ExprBinder::new(at.scope, at.clause);
@@ -147,7 +145,7 @@ impl Binder<'_> {
         trial.named_windows = at.named_windows;
         let subqueries = self.subqueries.len();
         let args = arguments.exprs.iter().map(|arg| self.expr(arg, &mut trial));
-        let args = Arguments::strip_void_params(args.collect::<SqlResult<_>>()?);
+        let args = strip_void_params(args.collect::<SqlResult<_>>()?);
         self.subqueries.truncate(subqueries);
         // The work doubles with each level of nested calls.
         self.charge_inlined_nodes(TRIAL_NODES + args.iter().map(Expr::node_count).sum::<usize>())?;
@@ -159,45 +157,21 @@ impl Binder<'_> {
     ///
     /// # Errors
     /// `0A000` if a definition cannot store the reference, because the parser has not located it.
-    pub(super) fn preferred_user_type(&self, ty: &DataType) -> SqlResult<Option<QualifiedName>> {
-        use DataType as T;
-        let catalog_position = self.path_position(CATALOG_SCHEMA);
-        let name = match ty {
-            _ if self.has_resolved_names() => return Ok(None),
-            T::Custom(name, arguments) if arguments.is_empty() => object_name(name)?,
-            // These are keywords to sqlparser, but not to PostgreSQL.
-            T::Bool
-            | T::Bytea
-            | T::Date
-            | T::Float4
-            | T::Float8
-            | T::Int2(None)
-            | T::Int4(None)
-            | T::Int8(None)
-            | T::JSON
-            | T::JSONB
-            | T::Regclass
-            | T::Text
-            | T::TsQuery
-            | T::TsVector
-            | T::Uuid
-                if catalog_position > 0 =>
-            {
-                parse_name(&ty.to_string())?
-            }
-            _ => return Ok(None),
-        };
+    pub(super) fn preferred_user_type(&self, ty: &TypeName) -> SqlResult<Option<QualifiedName>> {
+        if self.has_resolved_names() || ty.name.schema.is_some() || !ty.modifiers.is_empty() {
+            return Ok(None);
+        }
+        let (name, catalog_position) = (&ty.name, self.path_position(CATALOG_SCHEMA));
         let limit = if type_names::is_own_name(&name.name) { usize::MAX } else { catalog_position };
         let is_preferred = limit > 0
-            && name.schema.is_none()
             && self
                 .type_schema(&name.name)
                 .is_some_and(|schema| self.path_position(schema) < limit);
-        if is_preferred && self.edits.is_some() && !matches!(ty, T::Custom(..)) {
+        if is_preferred && self.edits.is_some() && name.span.is_empty() {
             let feature =
                 format!("the unqualified user-defined type {} in a definition", name.name);
             return Err(SqlError::unsupported(feature).with_hint("Add the schema of the type."));
         }
-        Ok(is_preferred.then_some(name))
+        Ok(is_preferred.then(|| name.clone()))
     }
 }

@@ -1,5 +1,6 @@
 //! The DDL of declarative partitioning: keys, bounds, `ATTACH` and `DETACH`.
 
+use basalt_ast::{self as ast, QualifiedName};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::partition_bounds::{fits_strategy, partition_keys};
 use basalt_catalog::ddl::{
@@ -9,16 +10,15 @@ use basalt_catalog::ddl::{
 use basalt_catalog::index_deparse::deparse_key;
 use basalt_expr::deparse::DeparseStyle;
 use basalt_expr::{CastContext, Expr, is_partition_hashable};
-use basalt_parser::identifiers::QualifiedName;
-use basalt_parser::{AttachAction, AttachStmt, BoundClause, fold, parse_expression, parse_name};
+use basalt_parser::{
+    AttachAction, AttachStmt, BoundClause, ColumnOption, parse_expression, parse_name,
+};
 use basalt_plan::Ddl;
 use basalt_types::partition::{BoundValue, PartitionBound, PartitionStrategy, RangeLimit};
 use basalt_types::schema::{ColumnDef, ColumnIndex, Distribution, TableDef, TableRef};
 use basalt_types::{Datum, memcomparable};
-use sqlparser::ast;
 
 use super::copy::without_position;
-use super::create_table::without_parens;
 use super::scope::Scope;
 use super::stored_expression::{ExpressionLabel, is_immutable, reject_user_code};
 use super::{Binder, ExprBinder};
@@ -51,8 +51,8 @@ impl Binder<'_> {
         key: &ast::Expr,
         table: &CreateTableRequest,
     ) -> SqlResult<IndexKeyRequest> {
-        if let ast::Expr::Identifier(ident) = without_parens(key)
-            && let name = fold(ident)
+        if let ast::Expr::Identifier(ident) = key.without_parens()
+            && let name = ident.value.clone()
             && table.columns.iter().all(|column| column.name != name)
         {
             let message = format!("column \"{name}\" named in partition key does not exist");
@@ -89,7 +89,7 @@ impl Binder<'_> {
     pub(super) fn inherit_columns(
         &mut self,
         parent: &TableDef,
-        listed: &[ast::ColumnDef],
+        listed: &[basalt_parser::ColumnDef],
         table: &mut CreateTableRequest,
     ) -> SqlResult<()> {
         let position =
@@ -104,8 +104,8 @@ impl Binder<'_> {
             table.columns.push(ColumnDef { identity: None, removed_before: 0, ..inherited });
         }
         for (nth, column) in listed.iter().enumerate() {
-            let name = fold(&column.name);
-            if listed[..nth].iter().any(|earlier| fold(&earlier.name) == name) {
+            let name = column.name.value.clone();
+            if listed[..nth].iter().any(|earlier| earlier.name.value == name) {
                 let message = format!("column \"{name}\" specified more than once");
                 return Err(SqlError::new(SqlState::DuplicateColumn, message));
             }
@@ -116,9 +116,9 @@ impl Binder<'_> {
                 ));
             };
             for option in &column.options {
-                match option.option {
-                    ast::ColumnOption::Default(_) => table.columns[at].default = None,
-                    ast::ColumnOption::Generated { .. } => {
+                match option {
+                    ColumnOption::Default(_) => table.columns[at].default = None,
+                    ColumnOption::Generated(_) | ColumnOption::Identity { .. } => {
                         return Err(SqlError::unsupported(
                             "a generated or identity column of a partition",
                         ));

@@ -10,6 +10,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
+use basalt_ast::{LockClause, QualifiedName, Span};
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_catalog::access::{Required, Requirement};
 use basalt_catalog::catalog::relation_kind_name;
@@ -17,15 +18,12 @@ use basalt_catalog::ddl::sequences::referenced_sequences;
 use basalt_catalog::ddl::{DdlRequest, generation_expr};
 use basalt_expr::Expr;
 use basalt_expr::function::Body;
-use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{Maintenance, MaintenanceTarget, SessionStmt, Stmt};
 use basalt_plan::catalog::Relation;
 use basalt_plan::foreign_key::FkTable;
 use basalt_plan::{Arbiter, Ddl, Logical, Plan, Prepared};
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnDef, ColumnIndex, RelationKind, TableDef, TableRef};
-use sqlparser::ast::LockClause;
-use sqlparser::tokenizer::Span;
 
 use super::copy::without_position;
 use super::locking::LockingClause;
@@ -241,7 +239,7 @@ impl Binder<'_> {
     ) -> SqlResult<T> {
         let first = self.privileges.lockable.len();
         let outer = self.locking_clauses.len();
-        for clause in LockingClause::all(locks)? {
+        for clause in locks.iter().map(LockingClause::new) {
             self.access.add_lock(clause.locking.mode);
             self.locking_clauses.push(clause);
         }

@@ -5,12 +5,11 @@
 
 use std::sync::Arc;
 
+use basalt_ast::{self as ast, QualifiedName};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::{CastContext, Expr, cast};
-use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{
-    SessionStmt, Source, Stmt, Variables, fold, object_name, parse_cached, parse_expression,
-    split_statements,
+    SessionStmt, Source, Stmt, Variables, parse_cached, parse_expression, split_statements,
 };
 use basalt_plan::catalog::Relation;
 use basalt_plan::{CallRoute, ResultColumn};
@@ -19,9 +18,8 @@ use basalt_types::function_def::{
     FunctionBody, FunctionDef, FunctionReturn, Parameter, ParameterMode, ROUTE_BY,
 };
 use basalt_types::typmod::format_type;
-use sqlparser::ast;
 
-use super::arguments::Arguments;
+use super::arguments::Notation;
 use super::object_literals::StoredAs;
 use super::sql_function::{SqlCall, return_type_mismatch};
 use super::{Binder, BoundStatement, ExprBinder, Scope};
@@ -50,10 +48,9 @@ impl Binder<'_> {
 
     /// Binds `CALL`.
     pub(super) fn call_statement(&mut self, call: &ast::Function) -> SqlResult<BoundStatement> {
-        let name = object_name(&call.name)?;
-        let given = Arguments::from_call(&call.args)?;
+        let (name, given) = (&call.name, &call.args);
         let has_clause = call.over.is_some() || call.filter.is_some() || !given.order.is_empty();
-        if has_clause || given.star || given.distinct || call.args == ast::FunctionArguments::None {
+        if has_clause || given.star || given.distinct || call.is_keyword {
             let message = "CALL takes a procedure and a plain list of arguments";
             return Err(
                 self.with_position(SqlError::new(SqlState::SyntaxError, message), name.span)
@@ -69,9 +66,9 @@ impl Binder<'_> {
             let message = "cannot use subquery in CALL argument";
             return Err(SqlError::new(SqlState::FeatureNotSupported, message));
         }
-        let overloads = self.sql_functions(&name);
+        let overloads = self.sql_functions(name);
         let SqlCall { def, args, .. } = self
-            .routine_call(&name, &overloads, values, given.notation())
+            .routine_call(name, &overloads, values, Notation::of(given))
             .map_err(|error| self.with_position(about_procedure(error), name.span))?;
         if !def.is_procedure {
             let message = format!("{} is not a procedure", def.signature());
@@ -331,12 +328,11 @@ fn check_result(def: &FunctionDef, given: Option<&[SqlType]>) -> SqlResult<()> {
 fn parse_route(text: &str) -> Option<(QualifiedName, Vec<String>)> {
     let ast::Expr::Function(call) = parse_expression(text).ok()? else { return None };
     let name = |expr: &ast::Expr| match expr {
-        ast::Expr::Identifier(name) => Some(fold(name)),
+        ast::Expr::Identifier(name) => Some(name.value.clone()),
         _ => None,
     };
-    let arguments = Arguments::from_call(&call.args).ok()?;
-    let names = arguments.exprs.iter().map(|expr| name(expr)).collect::<Option<_>>()?;
-    Some((object_name(&call.name).ok()?, names))
+    let names = call.args.exprs.iter().map(name).collect::<Option<_>>()?;
+    Some((call.name, names))
 }
 
 /// Rewords an error of overload resolution for `CALL`.

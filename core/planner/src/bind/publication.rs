@@ -1,5 +1,6 @@
 //! Binding of the statements that define publications, and of `REPLICA IDENTITY`.
 
+use basalt_ast::{self as ast, QualifiedName};
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::replication_request::{
     Description, IdentityRequest, ListedTable, PublicationChange, PublicationOptions,
@@ -9,15 +10,13 @@ use basalt_catalog::ddl::{DdlRequest, ObjectName, TableAlteration, remap_columns
 use basalt_catalog::published_tables::RowChange;
 use basalt_catalog::replication::{PublishedActions, PublishedTable};
 use basalt_expr::Expr;
-use basalt_parser::fold;
-use basalt_parser::identifiers::QualifiedName;
+use basalt_parser::ReplicaIdentity;
 use basalt_parser::replication_ast::{
     DescribeAction, PublicationAction, PublicationObject, ReplicationOption, ReplicationStmt,
 };
 use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;
 use basalt_types::schema::{ColumnIndex, TableRef};
-use sqlparser::ast::{self, ReplicaIdentity};
 
 use super::copy::without_position;
 use super::foreign_key::DmlKind;
@@ -174,12 +173,12 @@ impl Binder<'_> {
 }
 
 /// Binds `ALTER TABLE … REPLICA IDENTITY`.
-pub(super) fn set_replica_identity(identity: &ReplicaIdentity) -> TableAlteration {
+pub(super) fn set_replica_identity(identity: ReplicaIdentity) -> TableAlteration {
     TableAlteration::SetReplicaIdentity(match identity {
         ReplicaIdentity::Default => IdentityRequest::Default,
         ReplicaIdentity::Nothing => IdentityRequest::Nothing,
         ReplicaIdentity::Full => IdentityRequest::Full,
-        ReplicaIdentity::Index(name) => IdentityRequest::Index(fold(name)),
+        ReplicaIdentity::Index(name) => IdentityRequest::Index(name),
     })
 }
 

@@ -5,21 +5,17 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::rc::Rc;
 
+use basalt_ast::{self as ast, Cte, Node, Query, SetExpr, SetOperator, TableFactor, TableSource};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::access::Required;
 use basalt_expr::typecheck::check_sort_collation;
 use basalt_expr::window::WindowFunction;
 use basalt_expr::{CastContext, CompareOp, Expr};
-use basalt_parser::recursion_clauses::RecursionClauses;
-use basalt_parser::{Exclusion, fold, other_dialects, with_ties};
+use basalt_parser::Exclusion;
 use basalt_plan::logical::{CteScan, SetKind, SortKey};
 use basalt_plan::window::{Frame, FrameBound, FrameUnit, WindowCall, WindowKind, Windows};
 use basalt_plan::{Logical, ResultColumn, SubqueryKind};
 use basalt_types::{Datum, SqlType};
-use sqlparser::ast::{
-    self, Cte, CteAsMaterialized, Fetch, LimitClause, OrderByKind, Query, SetExpr, SetOperator,
-    SetQuantifier,
-};
 
 use super::modifying_cte::WithClauseInfo;
 use super::scope::{Scope, ScopeColumn, ScopeTable};
@@ -77,7 +73,7 @@ impl Binder<'_> {
 
     fn query_with(&mut self, query: &Query) -> SqlResult<BoundQuery> {
         self.with_clause(query)?;
-        let modifiers = query_modifiers(query)?;
+        let modifiers = query_modifiers(query);
         self.with_row_locks(&query.locks, |binder| binder.body(&query.body, modifiers))
     }
 
@@ -95,12 +91,12 @@ impl Binder<'_> {
     fn bind_ctes(&mut self, with: &ast::With, allows_dml: bool) -> SqlResult<()> {
         // With `RECURSIVE`, each name hides a table of that name in all of the clause's queries.
         let first = self.ctes.len();
-        for cte in with.cte_tables.iter().filter(|_| with.recursive) {
-            self.ctes.push(reserved_name(fold(&cte.alias.name)));
+        for cte in with.ctes.iter().filter(|_| with.recursive) {
+            self.ctes.push(reserved_name(cte.alias.name.value.clone()));
         }
-        for (at, cte) in with.cte_tables.iter().enumerate() {
-            let name = fold(&cte.alias.name);
-            if with.cte_tables[..at].iter().any(|other| fold(&other.alias.name) == name) {
+        for (at, cte) in with.ctes.iter().enumerate() {
+            let name = cte.alias.name.value.clone();
+            if with.ctes[..at].iter().any(|other| other.alias.name.value == name) {
                 let message = format!("WITH query name \"{name}\" specified more than once");
                 return Err(self.error_at(SqlState::DuplicateAlias, message, cte.alias.name.span));
             }
@@ -136,7 +132,7 @@ impl Binder<'_> {
             (self.expanded_relations, self.access.relations.required.len());
         let recursive = if is_recursive { self.recursive_cte(cte, &name) } else { Ok(None) };
         let bound = match recursive {
-            Ok(None) if RecursionClauses::of(&cte.query).is_empty() => self.cte(cte),
+            Ok(None) if cte.search.is_none() && cte.cycle.is_none() => self.cte(cte),
             Ok(None) => Err(self.not_recursive(cte)),
             Ok(Some(bound)) => Ok(bound),
             Err(error) => Err(error),
@@ -157,12 +153,10 @@ impl Binder<'_> {
         });
         let max_inlined_uses = match cte.materialized {
             _ if is_volatile => 1,
-            Some(CteAsMaterialized::Materialized) => 0,
+            Some(true) => 0,
             // A chain of CTEs that each read the previous one twice would double at each level.
-            Some(CteAsMaterialized::NotMaterialized) if relations <= COPIED_RELATIONS_MAX => {
-                usize::MAX
-            }
-            Some(CteAsMaterialized::NotMaterialized) | None => 1,
+            Some(false) if relations <= COPIED_RELATIONS_MAX => usize::MAX,
+            Some(false) | None => 1,
         };
         let bound = Rc::new(bound);
         Ok(BoundCte {
@@ -244,9 +238,9 @@ impl Binder<'_> {
     /// Renames the output columns of `bound`, the query of `cte`, to the names listed in
     /// `WITH name (a, b)`.
     pub(super) fn alias_cte_columns(&self, cte: &Cte, bound: &mut BoundQuery) -> SqlResult<()> {
-        other_dialects::check_alias(&cte.alias, false)?;
-        let names: Vec<String> = cte.alias.columns.iter().map(|c| fold(&c.name)).collect();
-        let name = fold(&cte.alias.name);
+        let names: Vec<String> =
+            cte.alias.columns.iter().map(|column| column.name.value.clone()).collect();
+        let name = cte.alias.name.value.clone();
         apply_column_aliases(bound, format_args!("WITH query \"{name}\""), &names)
             .map_err(|error| self.with_position(error, cte.alias.name.span))
     }
@@ -272,8 +266,7 @@ impl Binder<'_> {
                 let bound = self.set_operations(body)?;
                 self.apply_modifiers(bound, modifiers, true)
             }
-            SetExpr::Table(_) => Err(SqlError::unsupported("TABLE in this position")),
-            SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_) | SetExpr::Merge(_) => {
+            SetExpr::Dml(_) => {
                 Err(SqlError::unsupported("a data-modifying statement inside a query"))
             }
         }
@@ -284,18 +277,18 @@ impl Binder<'_> {
     fn set_operations(&mut self, body: &SetExpr) -> SqlResult<BoundQuery> {
         let mut steps = Vec::new();
         let mut first = body;
-        while let SetExpr::SetOperation { left, op, set_quantifier, right } = first {
-            steps.push((op, set_quantifier, right.as_ref()));
+        while let SetExpr::SetOperation { left, op, all, right } = first {
+            steps.push((op, all, right.as_ref()));
             first = left;
         }
         if steps.len() + self.depth > basalt_base::limits::EXPR_DEPTH_MAX {
             return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded"));
         }
         let mut left = self.body(first, QueryModifiers::default())?;
-        while let Some((op, quantifier, right)) = steps.pop() {
+        while let Some((op, all, right)) = steps.pop() {
             let right =
                 self.with_depth_check(|binder| binder.body(right, QueryModifiers::default()))?;
-            left = self.set_operation(*op, *quantifier, left, right)?;
+            left = self.set_operation(*op, *all, left, right)?;
         }
         Ok(left)
     }
@@ -303,7 +296,7 @@ impl Binder<'_> {
     pub(super) fn set_operation(
         &mut self,
         op: SetOperator,
-        quantifier: SetQuantifier,
+        all: bool,
         mut left: BoundQuery,
         mut right: BoundQuery,
     ) -> SqlResult<BoundQuery> {
@@ -311,12 +304,6 @@ impl Binder<'_> {
             SetOperator::Union => (SetKind::Union, "UNION"),
             SetOperator::Intersect => (SetKind::Intersect, "INTERSECT"),
             SetOperator::Except => (SetKind::Except, "EXCEPT"),
-            SetOperator::Minus => return Err(SqlError::unsupported("MINUS")),
-        };
-        let all = match quantifier {
-            SetQuantifier::All => true,
-            SetQuantifier::Distinct | SetQuantifier::None => false,
-            _ => return Err(SqlError::unsupported("a set operation BY NAME")),
         };
         if left.columns.len() != right.columns.len() {
             let message = format!("each {name} query must have the same number of columns");
@@ -378,10 +365,10 @@ impl Binder<'_> {
         // The domain that each column has in all rows so far.
         let mut domains: Vec<Option<u32>> = Vec::new();
         for row in &values.rows {
-            super::select::check_target_count(row.content.len())?;
+            super::select::check_target_count(row.len())?;
             let mut at = ExprBinder::new(&scope, "VALUES");
-            let exprs = self.exprs(&row.content, &mut at)?;
-            for (index, (written, value)) in row.content.iter().zip(&exprs).enumerate() {
+            let exprs = self.exprs(row, &mut at)?;
+            for (index, (written, value)) in row.iter().zip(&exprs).enumerate() {
                 match domains.get_mut(index) {
                     None => domains.push(self.domain_of(written, value, &at)),
                     Some(known) => {
@@ -430,7 +417,7 @@ impl Binder<'_> {
             let scope = output_scope(&bound);
             let mut keys = Vec::with_capacity(modifiers.order.len());
             for key in modifiers.order {
-                let item = strip_parens(&key.expr);
+                let item = key.expr.without_parens();
                 let expr = match self.output_position(item, &bound.columns, "ORDER BY")? {
                     Some(index) => column_expr(&bound.columns, index),
                     None if is_set_operation && !matches!(item, ast::Expr::Identifier(_)) => {
@@ -537,10 +524,10 @@ impl Binder<'_> {
         clause: &str,
     ) -> SqlResult<Option<usize>> {
         let (is_negative, constant) = strip_signs(item);
-        let ast::Expr::Value(value) = constant else { return Ok(None) };
-        let position = match &value.value {
-            ast::Value::Placeholder(_) => return Ok(None),
-            ast::Value::Number(digits, _) => {
+        let ast::Expr::Value(value, span) = constant else { return Ok(None) };
+        let position = match value {
+            ast::Value::Parameter(_) => return Ok(None),
+            ast::Value::Number(digits) => {
                 let sign = if is_negative { "-" } else { "" };
                 format!("{sign}{digits}").parse::<i32>().ok()
             }
@@ -551,14 +538,14 @@ impl Binder<'_> {
         };
         let Some(position) = position else {
             let message = format!("non-integer constant in {clause}");
-            return Err(self.error_at(SqlState::SyntaxError, message, value.span));
+            return Err(self.error_at(SqlState::SyntaxError, message, *span));
         };
         match usize::try_from(position) {
             Ok(at) if (1..=columns.len()).contains(&at) => Ok(Some(at - 1)),
             _ => Err(self.error_at(
                 SqlState::InvalidColumnReference,
                 format!("{clause} position {position} is not in select list"),
-                value.span,
+                *span,
             )),
         }
     }
@@ -658,22 +645,14 @@ impl Binder<'_> {
     }
 }
 
-/// Strips the enclosing parentheses from an expression, so that `ORDER BY (1)` means `ORDER BY 1`.
-pub(super) fn strip_parens(mut expr: &ast::Expr) -> &ast::Expr {
-    while let ast::Expr::Nested(inner) = expr {
-        expr = inner;
-    }
-    expr
-}
-
 /// Strips leading minus signs and parentheses from an expression. Returns whether the number of
 /// signs is odd, and the remaining operand.
 fn strip_signs(expr: &ast::Expr) -> (bool, &ast::Expr) {
     let mut is_negative = false;
-    let mut expr = strip_parens(expr);
-    while let ast::Expr::UnaryOp { op: ast::UnaryOperator::Minus, expr: operand } = expr {
+    let mut expr = expr.without_parens();
+    while let ast::Expr::UnaryOp { op: "-", expr: operand } = expr {
         is_negative = !is_negative;
-        expr = strip_parens(operand);
+        expr = operand.without_parens();
     }
     (is_negative, expr)
 }
@@ -848,7 +827,7 @@ pub(super) fn table_scope(bound: &BoundQuery, name: &str) -> Scope {
 /// names than columns, with `subject` naming the table or CTE in the message.
 pub(super) fn apply_column_aliases(
     bound: &mut BoundQuery,
-    subject: fmt::Arguments<'_>,
+    subject: fmt::Arguments,
     names: &[String],
 ) -> SqlResult<()> {
     let available = bound.columns.len();
@@ -865,62 +844,21 @@ pub(super) fn apply_column_aliases(
     Ok(())
 }
 
-fn query_modifiers(query: &Query) -> SqlResult<QueryModifiers<'_>> {
-    reject_unsupported_clauses(query)?;
-    let mut modifiers = QueryModifiers { locks: &query.locks, ..QueryModifiers::default() };
-    if let Some(order) = &query.order_by {
-        match &order.kind {
-            OrderByKind::Expressions(keys) => modifiers.order = keys,
-            OrderByKind::All(_) => return Err(SqlError::unsupported("ORDER BY ALL")),
-        }
+fn query_modifiers(query: &Query) -> QueryModifiers<'_> {
+    QueryModifiers {
+        order: &query.order_by,
+        limit: query.limit.as_ref(),
+        offset: query.offset.as_ref(),
+        with_ties: query.with_ties,
+        locks: &query.locks,
     }
-    match &query.limit_clause {
-        None => {}
-        Some(LimitClause::LimitOffset { limit, offset, limit_by }) if limit_by.is_empty() => {
-            let ties_limit = limit.as_ref().and_then(with_ties);
-            modifiers.with_ties = ties_limit.is_some();
-            modifiers.limit = ties_limit.or(limit.as_ref());
-            modifiers.offset = offset.as_ref().map(|offset| &offset.value);
-        }
-        Some(LimitClause::LimitOffset { .. }) => return Err(SqlError::unsupported("LIMIT BY")),
-        Some(LimitClause::OffsetCommaLimit { .. }) => {
-            return Err(SqlError::new(SqlState::SyntaxError, "LIMIT #,# syntax is not supported")
-                .with_hint("Use separate LIMIT and OFFSET clauses."));
-        }
-    }
-    if let Some(Fetch { with_ties, percent, quantity }) = &query.fetch {
-        other_dialects::reject(&[(modifiers.limit.is_some(), "LIMIT together with FETCH")])?;
-        if *percent {
-            return Err(SqlError::new(
-                SqlState::SyntaxError,
-                "syntax error at or near \"PERCENT\"",
-            ));
-        }
-        modifiers.with_ties = *with_ties;
-        static ONE: std::sync::LazyLock<ast::Expr> = std::sync::LazyLock::new(|| {
-            ast::Expr::value(ast::Value::Number("1".to_owned(), false))
-        });
-        modifiers.limit = Some(quantity.as_ref().unwrap_or(&ONE));
-    }
-    Ok(modifiers)
-}
-
-fn reject_unsupported_clauses(query: &Query) -> SqlResult<()> {
-    if query.for_clause.is_some()
-        || query.settings.is_some()
-        || query.format_clause.is_some()
-        || !query.pipe_operators.is_empty()
-    {
-        return Err(SqlError::unsupported("this clause of a query"));
-    }
-    Ok(())
 }
 
 /// Returns the `INSERT`, `UPDATE` or `DELETE` that is the body of a CTE, or `None` for any other
 /// body.
 pub(super) fn as_dml(query: &Query) -> Option<&ast::Statement> {
-    match &*query.body {
-        SetExpr::Insert(change) | SetExpr::Update(change) | SetExpr::Delete(change) => Some(change),
+    match &query.body {
+        SetExpr::Dml(change) if !matches!(change, ast::Statement::Merge(_)) => Some(change),
         _ => None,
     }
 }
@@ -947,7 +885,7 @@ fn reserved_name(name: String) -> BoundCte {
 
 /// Returns the `42P19` error for a reference of `cte` to itself outside of a recursive term.
 fn misplaced_recursion(cte: &Cte, name: &str) -> SqlError {
-    let message = match &*cte.query.body {
+    let message = match &cte.query.body {
         SetExpr::SetOperation { op: ast::SetOperator::Union, .. } => format!(
             "recursive reference to query \"{name}\" must not appear within its non-recursive term"
         ),
@@ -959,14 +897,17 @@ fn misplaced_recursion(cte: &Cte, name: &str) -> SqlError {
     SqlError::new(SqlState::InvalidRecursion, message)
 }
 
-/// Returns whether `name` occurs as an identifier in the query's text. This overapproximates whether the
-/// query references a table of that name.
+/// Returns whether any `FROM` clause in `query` has the unqualified table name `name`.
 fn mentions(query: &Query, name: &str) -> bool {
-    let text = query.to_string();
-    let is_name = |word: &str| fold(&sqlparser::ast::Ident::new(word)) == name;
-    let is_delimiter = |c: char| c.is_ascii() && !c.is_alphanumeric() && !matches!(c, '_' | '$');
-    text.contains(&format!("\"{}\"", name.replace('"', "\"\"")))
-        || text.split(is_delimiter).any(|word| word == name || is_name(word))
+    let mut is_found = false;
+    Node::Query(query).walk(&mut |node| {
+        if let Node::Table(TableFactor { source: TableSource::Table { name: table, .. }, .. }) =
+            node
+        {
+            is_found |= table.is_plain(name);
+        }
+    });
+    is_found
 }
 
 /// Removes the repeated requirements, which would double along a chain of CTEs.

@@ -6,14 +6,13 @@
 //!                           term               rows of the previous iteration
 //! ```
 
+use basalt_ast::{Cte, Node, SetExpr, SetOperator, Statement};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::{CastContext, overload};
-use basalt_parser::recursion_clauses::RecursionClauses;
 use basalt_parser::{CreateViewStmt, Source, Stmt, parse_only};
 use basalt_plan::logical::{CteScan, RecursiveCte, WORKING_TABLE};
 use basalt_plan::{Ddl, Logical};
 use basalt_types::quote_identifier;
-use sqlparser::ast::{Cte, SetExpr, SetOperator, SetQuantifier, Spanned, Statement};
 
 use super::query::QueryModifiers;
 use super::{Binder, BoundCte, BoundQuery, BoundSubquery, SubqueryBody};
@@ -46,13 +45,12 @@ impl Binder<'_> {
     /// # Errors
     /// `42P19` if the self-reference appears more than once or inside an uncorrelated subquery.
     pub(super) fn recursive_cte(&mut self, cte: &Cte, name: &str) -> SqlResult<Option<BoundQuery>> {
-        let SetExpr::SetOperation { left, op: SetOperator::Union, set_quantifier, right } =
-            &*cte.query.body
+        let SetExpr::SetOperation { left, op: SetOperator::Union, all, right } = &cte.query.body
         else {
             return Ok(None);
         };
-        let clauses = RecursionClauses::of(&cte.query);
-        if cte.query.order_by.is_some() && clauses.is_empty() || cte.query.limit_clause.is_some() {
+        if !cte.query.order_by.is_empty() || cte.query.limit.is_some() || cte.query.offset.is_some()
+        {
             return Err(SqlError::unsupported("ORDER BY or LIMIT in a recursive query"));
         }
         if !cte.query.locks.is_empty() {
@@ -64,7 +62,7 @@ impl Binder<'_> {
                 self.with_depth_check(|binder| binder.body(left, QueryModifiers::default()))?;
             self.resolve_unknown(&mut first)?;
             self.alias_cte_columns(cte, &mut first)?;
-            let traversal = self.traversal(&clauses, &first)?;
+            let traversal = self.traversal(cte, &first)?;
             let own_columns = first.columns.len();
             let right = &*traversal.with_previous_state(right, name)?;
             self.begin_traversal(&traversal, &mut first)?;
@@ -72,10 +70,10 @@ impl Binder<'_> {
             let (mut next, param, uses) =
                 self.recursive_term(right, name, &first, hidden_columns)?;
             if uses == 0 {
-                return self.set_operation(SetOperator::Union, *set_quantifier, first, next);
+                return self.set_operation(SetOperator::Union, *all, first, next);
             }
             self.coerce_recursive_term(&first, &mut next, name)
-                .map_err(|error| self.with_position(error, right.span()))?;
+                .map_err(|error| self.with_position(error, Node::Body(right).span()))?;
             self.continue_traversal(&traversal, &mut next)?;
             let (width, expected) = (next.columns.len(), first.columns.len());
             assert_eq!(width, expected, "columns of a recursive query");
@@ -84,9 +82,9 @@ impl Binder<'_> {
             if columns.any(|(first, next)| first.domain.is_some() && first.domain != next.domain) {
                 first.columns.iter_mut().for_each(|column| column.domain = None);
             }
-            let all = matches!(set_quantifier, SetQuantifier::All);
             let (first_plan, next) = (Box::new(first.plan), Box::new(next.plan));
-            let plan = Logical::RecursiveCte(RecursiveCte { first: first_plan, next, param, all });
+            let plan =
+                Logical::RecursiveCte(RecursiveCte { first: first_plan, next, param, all: *all });
             first.columns.iter_mut().for_each(|column| column.origin = None);
             Ok(BoundQuery { plan, columns: first.columns })
         });

@@ -9,17 +9,15 @@
 
 use std::sync::Arc;
 
+use basalt_ast::{self as ast, Arguments, QualifiedName};
 use basalt_base::{SqlError, SqlResult};
 use basalt_expr::Expr;
 use basalt_expr::expansion::{Expansion, ExpansionKind};
 use basalt_expr::window::WindowFunction;
-use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::window::WindowKind;
 use basalt_types::function_def::{FunctionDef, FunctionVolatility, ParameterMode};
-use sqlparser::ast;
 
-use super::arguments::Arguments;
-use super::query::strip_parens;
+use super::arguments::Notation;
 use super::sql_function::SqlCall;
 use super::{Binder, ExprBinder, WINDOW_COLUMN};
 
@@ -33,9 +31,8 @@ impl Binder<'_> {
         at: &ExprBinder<'_>,
     ) -> Option<u32> {
         use ast::Expr as E;
-        match (strip_parens(written), value) {
+        match (written.without_parens(), value) {
             (E::Cast { data_type, .. }, _) => self.domain_oid(data_type),
-            (E::TypedString(typed), _) => self.domain_oid(&typed.data_type),
             (_, Expr::Collate { input, explicit: false, .. }) => self.domain_of(written, input, at),
             (E::Collate { expr, .. }, Expr::Collate { input, .. }) => {
                 self.domain_of(expr, input, at)
@@ -51,14 +48,14 @@ impl Binder<'_> {
             }
             (E::Function(call), _) => self.call_domain(call, value, at),
             (_, Expr::Field { input, id, .. }) => self.selected_domain(input.ty(), *id),
-            (E::CompoundFieldAccess { root, .. }, Expr::Subscript { array, .. }) => {
+            (E::Indirection { root, .. }, Expr::Subscript { array, .. }) => {
                 let array = self.domain_of(root, array, at)?;
                 // The NULL for a subscript that is out of range has not been checked.
                 self.has_unchecked_domain = true;
                 self.domain(array).filter(|array| array.is_array).map(|array| array.oid)
             }
             (E::Array(written), Expr::Array { elements, .. }) => {
-                let element = self.common_domain(written.elem.iter().zip(elements), at)?;
+                let element = self.common_domain(written.iter().zip(elements), at)?;
                 Some(self.domain(self.domain(element)?.array_oid)?.array_oid)
             }
             (_, Expr::Column { index, .. }) => at.scope.columns.get(*index)?.domain,
@@ -78,7 +75,7 @@ impl Binder<'_> {
         &mut self,
         name: &QualifiedName,
         overloads: &[Arc<FunctionDef>],
-        arguments: &Arguments<'_>,
+        arguments: &Arguments,
         args: Vec<Expr>,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
@@ -111,7 +108,7 @@ impl Binder<'_> {
         &mut self,
         name: &QualifiedName,
         overloads: &[Arc<FunctionDef>],
-        arguments: &Arguments<'_>,
+        arguments: &Arguments,
         args: Vec<Expr>,
         at: &ExprBinder<'_>,
     ) -> SqlResult<(SqlCall, Option<u32>)> {
@@ -122,7 +119,7 @@ impl Binder<'_> {
             let inputs = arguments.exprs.iter().zip(&args);
             domains.extend(inputs.map(|(written, value)| self.domain_of(written, value, at)));
         }
-        let mut call = self.sql_call(name, overloads, args, arguments.notation())?;
+        let mut call = self.sql_call(name, overloads, args, Notation::of(arguments))?;
         // The body sees only base types.
         if call.polymorphic_arguments.iter().any(|at| domains.get(*at).is_some_and(Option::is_some))
             && call.def.query.to_ascii_lowercase().contains("pg_typeof")
@@ -154,8 +151,10 @@ impl Binder<'_> {
     ) -> Option<u32> {
         use WindowFunction::{FirstValue, Lag, LastValue, Lead, NthValue};
         // A user-defined function may have been inlined as one of these constructs.
-        let name = basalt_parser::object_name(&call.name).ok()?;
-        if let Some((_, domain)) = at.call_domains.iter().find(|(span, _)| *span == name.span) {
+        let name = &call.name;
+        if let Some((_, domain)) =
+            at.call_domains.iter().find(|(span, _)| span.start == name.span.start)
+        {
             return Some(*domain);
         }
         let is_special_form =
@@ -180,8 +179,7 @@ impl Binder<'_> {
             }
             _ => return None,
         };
-        let written = Arguments::from_call(&call.args).ok()?.exprs;
-        self.common_domain(written.iter().map(|arg| &**arg).zip(args).step_by(step), at)
+        self.common_domain(call.args.exprs.iter().zip(args).step_by(step), at)
     }
 
     /// Returns the domain that all `inputs` have, each given in its written and its bound form.

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use basalt_ast::{Ident, QualifiedName, TypeName};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::{DdlRequest, ObjectName};
 use basalt_expr::CastContext;
 use basalt_parser::{
     CreateFunctionStmt, FunctionName, FunctionStmt, FunctionText, ParameterStmt, ReturnsStmt,
-    RoutineKind, RoutineOption, SetValue, object_name,
+    RoutineKind, RoutineOption, SetValue,
 };
 use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;
@@ -17,7 +18,6 @@ use basalt_types::function_def::{
 };
 use basalt_types::user_type::DomainDef;
 use basalt_types::{SqlType, stored_name};
-use sqlparser::ast;
 
 use super::Binder;
 use super::procedure::{output_columns, resolve_statements};
@@ -352,13 +352,13 @@ impl Binder<'_> {
     }
 
     /// Resolves the type of a parameter or result. For a domain, also returns its base type.
-    pub(super) fn signature_type(&mut self, type_name: &ast::DataType) -> SqlResult<DeclaredType> {
-        if let ast::DataType::Custom(name, modifiers) = type_name {
-            if modifiers == &["%TYPE"] {
-                return self.column_type(name);
-            }
-            let name = object_name(name)?;
-            if name.name == "event_trigger" && self.find_type(&name).is_none() {
+    pub(super) fn signature_type(&mut self, type_name: &TypeName) -> SqlResult<DeclaredType> {
+        let name = &type_name.name;
+        if let Some(column) = &type_name.column {
+            return self.column_type(name, column);
+        }
+        if !type_name.is_array {
+            if name.name == "event_trigger" && self.find_type(name).is_none() {
                 return Err(SqlError::unsupported("an event trigger function"));
             }
             let is_pseudo = |ty: &SqlType| ty.is_signature_only() && ty.info().name == name.name;
@@ -371,15 +371,8 @@ impl Binder<'_> {
     }
 
     /// Resolves `table.column%TYPE`.
-    fn column_type(&mut self, name: &ast::ObjectName) -> SqlResult<DeclaredType> {
-        let [table @ .., column] = name.0.as_slice() else {
-            return Err(SqlError::internal("empty name"));
-        };
-        let (Some(column), false) = (column.as_ident(), table.is_empty()) else {
-            let message = format!("improper %TYPE reference (too few dotted names): {name}");
-            return Err(SqlError::new(SqlState::SyntaxError, message));
-        };
-        match self.relation(&object_name(&ast::ObjectName(table.to_vec()))?)? {
+    fn column_type(&mut self, table: &QualifiedName, column: &Ident) -> SqlResult<DeclaredType> {
+        match self.relation(table)? {
             Relation::Table(table) => {
                 let column = &table.columns[usize::from(self.target_column(&table, column)?)];
                 declared_type(column.ty, column.domain.as_deref())

@@ -1,11 +1,10 @@
 //! Comparisons of a row constructor with another one, or with the rows of a subquery (PostgreSQL
 //! manual, "Row and Array Comparisons"). Each becomes a condition on the individual fields.
 
+use basalt_ast::{self as ast, Operator};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
-use sqlparser::ast::{self, BinaryOperator};
 
-use super::expr::operator_name;
 use super::{Binder, ExprBinder};
 
 impl Binder<'_> {
@@ -14,23 +13,38 @@ impl Binder<'_> {
     pub(super) fn compare_rows(
         &mut self,
         left: &[ast::Expr],
-        op: &BinaryOperator,
+        op: &Operator,
         right: &[ast::Expr],
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         check_same_width(left.len(), right.len())?;
         let (left, right) = (self.exprs(left, at)?, self.exprs(right, at)?);
-        if *op == BinaryOperator::Overlaps && left.len() == 2 {
-            return self.exprs.call("overlaps", [left, right].concat());
-        }
         self.compare_fields(left, op, right)
+    }
+
+    /// Binds `(start, end) OVERLAPS (start, end)`.
+    pub(super) fn overlaps(
+        &mut self,
+        left: &ast::Expr,
+        right: &ast::Expr,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
+        let Some([left, right]) = self.row_operands(left, right, at)? else {
+            return Err(SqlError::unsupported("operator OVERLAPS"));
+        };
+        check_same_width(left.len(), right.len())?;
+        let args = [self.exprs(&left, at)?, self.exprs(&right, at)?].concat();
+        if left.len() != 2 {
+            return Err(SqlError::unsupported("operator OVERLAPS of rows"));
+        }
+        self.exprs.call("overlaps", args)
     }
 
     /// Binds the comparison of a row with `fields` and the only row of `query`.
     pub(super) fn compare_row_with_subquery(
         &mut self,
         fields: Vec<Expr>,
-        op: &BinaryOperator,
+        op: &Operator,
         query: &ast::Query,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
@@ -43,7 +57,7 @@ impl Binder<'_> {
     pub(super) fn quantified_row(
         &mut self,
         fields: Vec<Expr>,
-        op: &BinaryOperator,
+        op: &Operator,
         query: &ast::Query,
         all: bool,
         at: &mut ExprBinder<'_>,
@@ -63,24 +77,24 @@ impl Binder<'_> {
     fn compare_fields(
         &mut self,
         left: Vec<Expr>,
-        op: &BinaryOperator,
+        op: &Operator,
         right: Vec<Expr>,
     ) -> SqlResult<Expr> {
         let mut pairs = left.into_iter().zip(right);
-        let (strict, or_equal) = match op {
-            BinaryOperator::Eq | BinaryOperator::NotEq => {
+        let (strict, or_equal) = match op.built_in_name() {
+            Some("=" | "<>") => {
                 let equal = pairs.map(|(l, r)| self.visible_binary("=", l, r));
                 let all = Expr::and(equal.collect::<SqlResult<Vec<Expr>>>()?);
-                return if *op == BinaryOperator::Eq { Ok(all) } else { self.exprs.not(all) };
+                return if op.name == "=" { Ok(all) } else { self.exprs.not(all) };
             }
-            BinaryOperator::Lt | BinaryOperator::LtEq => ("<", "<="),
-            BinaryOperator::Gt | BinaryOperator::GtEq => (">", ">="),
-            other => return Err(SqlError::unsupported(format_args!("operator {other} of rows"))),
+            Some("<" | "<=") => ("<", "<="),
+            Some(">" | ">=") => (">", ">="),
+            _ => return Err(SqlError::unsupported(format_args!("operator {op} of rows"))),
         };
         let (l, r) = pairs
             .next_back()
             .ok_or_else(|| SqlError::unsupported("comparing rows without fields"))?;
-        let mut result = self.visible_binary(&operator_name(op)?, l, r)?;
+        let mut result = self.visible_binary(&op.name, l, r)?;
         for (l, r) in pairs.rev() {
             let bound = self.visible_binary(or_equal, l.clone(), r.clone())?;
             let differs = self.visible_binary(strict, l, r)?;

@@ -5,12 +5,11 @@
 
 use std::sync::Arc;
 
+use basalt_ast::TableAlias;
 use basalt_base::{SqlResult, TableId};
 use basalt_expr::{CaseArm, CastContext, Expr};
-use basalt_parser::fold;
 use basalt_types::SqlType;
 use basalt_types::user_type::DomainDef;
-use sqlparser::ast::TableAlias;
 
 use super::Binder;
 use super::sql_function::check_depth;
@@ -145,7 +144,9 @@ impl Binder<'_> {
         if row.is_anonymous() {
             for column in alias.iter().flat_map(|alias| &alias.columns) {
                 let Some(ty) = &column.data_type else { continue };
-                domains.extend(self.resolve_type(ty)?.domain.map(|of| (fold(&column.name), of)));
+                domains.extend(
+                    self.resolve_type(ty)?.domain.map(|of| (column.name.value.clone(), of)),
+                );
             }
         } else if let Some(table) = self.context.catalog.table(TableId(row.def().oid)) {
             self.access.relations.definitions.push(table.version);

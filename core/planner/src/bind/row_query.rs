@@ -12,12 +12,12 @@
 //!       └── Aggregate max(x)
 //! ```
 
+use basalt_ast::SelectItem;
 use basalt_base::SqlResult;
 use basalt_expr::Expr;
 use basalt_plan::logical::CorrelatedParam;
 use basalt_plan::{Logical, RowQuery};
 use basalt_types::schema::ColumnIndex;
-use sqlparser::ast::SelectItem;
 
 use super::scope::Scope;
 use super::statement::{BoundConflictUpdate, BoundReturning};

@@ -1,17 +1,11 @@
 //! Row values: constructors and whole-row references.
 
-use std::borrow::Cow;
-
+use basalt_ast::{self as ast, QualifiedName, Span, Star};
 use basalt_base::{SqlResult, SqlState};
 use basalt_expr::Expr;
 use basalt_expr::tree::CaseArm;
-use basalt_parser::{fold, object_name, unary_call};
-use sqlparser::ast;
-use sqlparser::ast::helpers::attached_token::AttachedToken;
-use sqlparser::tokenizer::Span;
 
 use super::expr::column_ref;
-use super::query::strip_parens;
 use super::scope::{Scope, ScopeTable};
 use super::{Binder, ExprBinder};
 
@@ -53,13 +47,8 @@ impl Binder<'_> {
         expr: &ast::Expr,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Option<Vec<Expr>>> {
-        let parts = match strip_parens(expr) {
-            ast::Expr::Tuple(parts) => self.row_items(parts, at)?,
-            ast::Expr::Function(call) if object_name(&call.name).is_ok_and(|n| n.name == "row") => {
-                Cow::Owned(self.row_call_fields(call, at)?)
-            }
-            _ => return Ok(None),
-        };
+        let ast::Expr::Row(parts, _) = expr.without_parens() else { return Ok(None) };
+        let parts = self.row_items(parts, at)?;
         parts.iter().map(|part| self.expr(part, at)).collect::<SqlResult<_>>().map(Some)
     }
 
@@ -92,21 +81,16 @@ impl Binder<'_> {
     }
 
     /// Binds `table.*` as a single value. Unlike the bare name, it cannot refer to a column.
-    pub(super) fn starred_row(
-        &mut self,
-        name: &ast::ObjectName,
-        at: &mut ExprBinder<'_>,
-    ) -> SqlResult<Expr> {
-        let parts: Vec<ast::Ident> =
-            name.0.iter().filter_map(|part| part.as_ident().cloned()).collect();
-        let schema = parts.iter().nth_back(1).map(fold);
+    pub(super) fn starred_row(&mut self, star: &Star, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
+        let parts = &star.qualifier;
+        let schema = parts.iter().nth_back(1).map(|schema| schema.value.as_str());
         if let [.., table] = parts.as_slice()
-            && !self.is_starred_column(name, at.scope)
-            && let Some(row) = self.whole_row(schema.as_deref(), &fold(table), table.span, at)?
+            && !self.is_starred_column(star, at.scope)
+            && let Some(row) = self.whole_row(schema, &table.value, table.span, at)?
         {
             return Ok(row);
         }
-        self.column_or_variable(&parts, at)
+        self.column_or_variable(parts, at)
     }
 
     /// Binds `table.name` as the call `name(table.*)` if there is such a user-defined function
@@ -118,12 +102,13 @@ impl Binder<'_> {
         name: &ast::Ident,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Option<Expr>> {
-        let function = object_name(&vec![name.clone()].into())?;
+        let function = QualifiedName { span: name.span, ..QualifiedName::plain(&name.value) };
         if self.edits.is_some() || self.sql_functions(&function).is_empty() {
             return Ok(None);
         }
-        let row = ast::Expr::QualifiedWildcard(vec![table.clone()].into(), AttachedToken::empty());
-        match self.expr(&unary_call(name.clone(), row), at) {
+        let row =
+            Star { qualifier: vec![table.clone()], is_parenthesized: false, span: table.span };
+        match self.function(&ast::Function::new(function, vec![ast::Expr::Star(row)]), at) {
             Err(error) if error.state == SqlState::UndefinedFunction => Ok(None),
             bound => bound.map(Some),
         }

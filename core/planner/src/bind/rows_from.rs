@@ -24,7 +24,7 @@ impl Binder<'_> {
         let mut at = ExprBinder::new(scope, "SELECT");
         (at.aggregates, at.allows_marks) = (Some(Vec::new()), true);
         let mut named = Vec::new();
-        for function in &call.args {
+        for function in call.args {
             let (name, sets) = (column_name(function), at.set_calls.len());
             let mut value = self.expr(function, &mut at)?;
             if at.set_calls.len() == sets {

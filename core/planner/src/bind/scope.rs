@@ -1,12 +1,10 @@
 //! Name resolution scopes: the tables and columns that an expression can reference, and their
 //! positions in its input row.
 
+use basalt_ast::{Ident, Span};
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::access::Required;
-use basalt_parser::fold;
 use basalt_types::{SqlType, quote_identifier};
-use sqlparser::ast::Ident;
-use sqlparser::tokenizer::Span;
 
 /// A column in scope. Its index in [`Scope::columns`] is its index in the input row.
 #[derive(Clone, Debug, PartialEq)]
@@ -211,7 +209,7 @@ impl Scope {
 /// Returns the `42703` error for the undefined column `ident`, and the source span to report it at.
 /// `qualifier` is the table name written before the column, if any.
 pub fn no_column(qualifier: Option<&str>, ident: &Ident) -> (SqlError, Span) {
-    let name = fold(ident);
+    let name = ident.value.clone();
     let message = match qualifier {
         Some(table) => format!("column {table}.{name} does not exist"),
         None => format!("column \"{name}\" does not exist"),
@@ -221,6 +219,6 @@ pub fn no_column(qualifier: Option<&str>, ident: &Ident) -> (SqlError, Span) {
 
 /// Returns the `42702` error for an ambiguous column reference, and the span to report it at.
 pub fn ambiguous(ident: &Ident) -> (SqlError, Span) {
-    let message = format!("column reference \"{}\" is ambiguous", fold(ident));
+    let message = format!("column reference \"{}\" is ambiguous", ident.value);
     (SqlError::new(SqlState::AmbiguousColumn, message), ident.span)
 }

@@ -12,13 +12,11 @@
 
 use std::borrow::Cow;
 
+use basalt_ast::{self as ast, Cte, Ident, SelectItem, SetExpr, TableSource, TableWithJoins};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
-use basalt_parser::recursion_clauses::RecursionClauses;
-use basalt_parser::{fold, object_name};
 use basalt_plan::{Logical, ResultColumn};
 use basalt_types::{Datum, SqlType};
-use sqlparser::ast::{self, Cte, Ident, SelectItem, SetExpr, TableFactor, TableWithJoins};
 
 use super::query::{BoundQuery, column_expr};
 use super::{Binder, ExprBinder, Scope};
@@ -74,10 +72,8 @@ impl Traversal {
             return Err(SqlError::new(SqlState::FeatureNotSupported, message));
         };
         for column in &self.added {
-            let parts = [&alias, column].map(|part| Ident::with_quote('"', part));
-            select
-                .projection
-                .push(SelectItem::UnnamedExpr(ast::Expr::CompoundIdentifier(parts.into())));
+            let expr = ast::Expr::CompoundIdentifier(vec![Ident::new(&alias), Ident::new(column)]);
+            select.projection.push(SelectItem::Expr { expr, alias: None });
         }
         Ok(Cow::Owned(term))
     }
@@ -86,15 +82,11 @@ impl Traversal {
 /// Returns the name under which the `FROM` item `item` reads the query `name`, if it does.
 fn alias_of(name: &str, item: &TableWithJoins) -> Option<String> {
     let mut factors = [&item.relation].into_iter().chain(item.joins.iter().map(|of| &of.relation));
-    factors.find_map(|factor| match factor {
-        TableFactor::Table { name: read, alias, args: None, .. } => {
-            let read =
-                object_name(read).ok().filter(|of| of.schema.is_none() && of.name == name)?;
-            Some(alias.as_ref().map_or(read.name, |alias| fold(&alias.name)))
+    factors.find_map(|factor| match (&factor.source, &factor.alias) {
+        (TableSource::Table { name: read, .. }, alias) if read.is_plain(name) => {
+            Some(alias.as_ref().map_or(name, |alias| &alias.name.value).to_owned())
         }
-        TableFactor::NestedJoin { table_with_joins, alias: None } => {
-            alias_of(name, table_with_joins)
-        }
+        (TableSource::Join(join), None) => alias_of(name, join),
         _ => None,
     })
 }
@@ -105,31 +97,27 @@ impl Binder<'_> {
         self.error_at(SqlState::SyntaxError, "WITH query is not recursive", cte.alias.name.span)
     }
 
-    /// Binds the `clauses` of a query whose non-recursive term is `first`.
-    pub(super) fn traversal(
-        &mut self,
-        clauses: &RecursionClauses<'_>,
-        first: &BoundQuery,
-    ) -> SqlResult<Traversal> {
+    /// Binds the `SEARCH` and `CYCLE` clauses of `cte`, whose non-recursive term is `first`.
+    pub(super) fn traversal(&mut self, cte: &Cte, first: &BoundQuery) -> SqlResult<Traversal> {
         let (mut traversal, mut added) = (Traversal::default(), Vec::new());
-        if let Some(search) = &clauses.search {
+        if let Some(search) = &cte.search {
             let columns = self.traversal_columns("search", &search.columns, first)?;
             traversal.search = Some(Search { is_depth_first: search.is_depth_first, columns });
-            added.push(("search sequence", search.sequence));
+            added.push(("search sequence", &search.sequence));
         }
-        if let Some(cycle) = &clauses.cycle {
+        if let Some(cycle) = &cte.cycle {
             let columns = self.traversal_columns("cycle", &cycle.columns, first)?;
             let scope = Scope::default();
             let at = &mut ExprBinder::new(&scope, "CYCLE");
             let [mut on, mut off] =
-                [self.expr(cycle.values[0], at)?, self.expr(cycle.values[1], at)?];
+                [self.expr(&cycle.values[0], at)?, self.expr(&cycle.values[1], at)?];
             at.reject_marks()?;
             self.exprs.unify("CYCLE", &mut [&mut on, &mut off])?;
             traversal.cycle = Some(Cycle { columns, values: [on, off] });
-            added.extend([("cycle mark", cycle.mark), ("cycle path", cycle.path)]);
+            added.extend([("cycle mark", &cycle.mark), ("cycle path", &cycle.path)]);
         }
         for (kind, ident) in added {
-            let name = fold(ident);
+            let name = ident.value.clone();
             if first.columns.iter().any(|of| of.name == name) || traversal.added.contains(&name) {
                 let message =
                     format!("{kind} column name \"{name}\" already used in WITH query column list");
@@ -143,12 +131,12 @@ impl Binder<'_> {
     fn traversal_columns(
         &self,
         kind: &str,
-        names: &[&Ident],
+        names: &[Ident],
         first: &BoundQuery,
     ) -> SqlResult<Vec<usize>> {
         let mut positions = Vec::with_capacity(names.len());
         for ident in names {
-            let name = fold(ident);
+            let name = ident.value.clone();
             let (state, problem) = match first.columns.iter().position(|of| of.name == name) {
                 None => (SqlState::SyntaxError, "not in WITH query column list"),
                 Some(at) if positions.contains(&at) => {

@@ -7,22 +7,21 @@
 
 use std::collections::BTreeMap;
 
+use basalt_ast::{
+    self as ast, Access, Distinct, Ident, QualifiedName, Select, SelectItem, SortOrder, Span, Star,
+};
 use basalt_base::limits::TARGETS_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::typecheck::{check_sort_collation, sort_expression};
 use basalt_expr::{CastContext, Expr};
-use basalt_parser::identifiers::{QualifiedName, reject_string_ident};
-use basalt_parser::{fold, object_name, other_dialects, sentinels};
 use basalt_plan::logical::{AggregateCall, LogicalAggregate, SortKey};
 use basalt_plan::{Logical, ResultColumn};
 use basalt_types::SqlType;
 use basalt_types::memcomparable;
-use sqlparser::ast::{self, Distinct, Select, SelectItem, SelectItemQualifiedWildcardKind};
-use sqlparser::tokenizer::Span;
 
 use super::aggregate::Grouping;
 use super::group_by::GroupBy;
-use super::query::{BoundLimit, BoundQuery, QueryModifiers, column_expr, strip_parens};
+use super::query::{BoundLimit, BoundQuery, QueryModifiers, column_expr};
 use super::scope::Scope;
 use super::set_returning::series_in_from;
 use super::window::PendingWindow;
@@ -80,9 +79,8 @@ impl Binder<'_> {
         select: &Select,
         modifiers: QueryModifiers<'_>,
     ) -> SqlResult<BoundQuery> {
-        reject_unsupported_clauses(select)?;
-        if let Some(select) = series_in_from(select)?
-            && !self.has_user_overload(&basalt_parser::parse_name("generate_series")?)
+        if let Some(select) = series_in_from(select)
+            && !self.has_user_overload(&QualifiedName::plain("generate_series"))
         {
             return self.select(&select, modifiers);
         }
@@ -93,10 +91,10 @@ impl Binder<'_> {
         }
         let mut at = ExprBinder::new(&scope, "SELECT");
         (at.aggregates, at.allows_marks) = (Some(Vec::new()), true);
-        at.named_windows = &select.named_window;
+        at.named_windows = &select.windows;
         self.check_windows(&at)?;
         let mut outputs = self.select_list(&select.projection, &mut at)?;
-        let mut group_by = self.group_by(&select.group_by, &outputs, &mut at)?;
+        let mut group_by = self.group_by(select, &outputs, &mut at)?;
         let mut having = match &select.having {
             Some(having) => {
                 at.clause = "HAVING";
@@ -369,11 +367,11 @@ impl Binder<'_> {
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<DistinctClause> {
         let items = match &select.distinct {
-            None | Some(Distinct::All) => return Ok(DistinctClause::None),
-            Some(Distinct::Distinct) if outputs.fields.is_empty() => {
+            None => return Ok(DistinctClause::None),
+            Some(Distinct::Rows) if outputs.fields.is_empty() => {
                 return Ok(DistinctClause::Rows);
             }
-            Some(Distinct::Distinct) => {
+            Some(Distinct::Rows) => {
                 let mut items = Vec::new();
                 for index in 0..outputs.exprs.len() {
                     items.extend(self.output_sort_items(index, outputs)?);
@@ -405,12 +403,10 @@ impl Binder<'_> {
         let mut outputs = SelectList::default();
         for item in items {
             match item {
-                SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. }
-                    if sentinels::expanded_row(expr).is_some() =>
-                {
-                    self.expand_row(expr, at, &mut outputs)?;
+                SelectItem::Fields { row, span } => {
+                    self.expand_row(row, *span, at, &mut outputs)?
                 }
-                SelectItem::UnnamedExpr(expr) => {
+                SelectItem::Expr { expr, alias: None } => {
                     let name = column_name(expr);
                     self.output(expr, name, at, &mut outputs)?;
                     self.record_output_alias(expr);
@@ -418,12 +414,10 @@ impl Binder<'_> {
                         self.keep_output_name(expr, at.scope, *index);
                     }
                 }
-                SelectItem::ExprWithAlias { expr, alias } => {
-                    reject_string_ident(alias)?;
-                    self.output(expr, fold(alias), at, &mut outputs)?;
+                SelectItem::Expr { expr, alias: Some(alias) } => {
+                    self.output(expr, alias.value.clone(), at, &mut outputs)?;
                 }
-                SelectItem::Wildcard(options) => {
-                    other_dialects::reject(&[(options.opt_alias.is_some(), "an alias for *")])?;
+                SelectItem::Star(Star { qualifier, span, .. }) if qualifier.is_empty() => {
                     if at.scope.tables.is_empty() && at.scope.star.is_empty() {
                         return Err(SqlError::new(
                             SqlState::SyntaxError,
@@ -431,20 +425,13 @@ impl Binder<'_> {
                         ));
                     }
                     let star = at.scope.star.clone();
-                    self.record_star_expansion(options.wildcard_token.0.span, at.scope, &star);
+                    self.record_star_expansion(*span, at.scope, &star);
                     self.require_reads(at.scope, star.iter().copied());
                     for index in star {
                         outputs.column(at.scope, index);
                     }
                 }
-                SelectItem::QualifiedWildcard(
-                    SelectItemQualifiedWildcardKind::ObjectName(name),
-                    options,
-                ) => {
-                    let star = options.wildcard_token.0.span;
-                    self.expand_qualified_star(name, star, at, &mut outputs)?;
-                }
-                _ => return Err(SqlError::unsupported("this item of a select list")),
+                SelectItem::Star(star) => self.expand_qualified_star(star, at, &mut outputs)?,
             }
             // Check after every item, because each `*` can add many columns.
             check_target_count(outputs.exprs.len())?;
@@ -496,12 +483,14 @@ impl Binder<'_> {
 
     fn expand_qualified_star(
         &mut self,
-        name: &ast::ObjectName,
-        star: Span,
+        star: &Star,
         at: &mut ExprBinder<'_>,
         outputs: &mut SelectList,
     ) -> SqlResult<()> {
-        let (is_column, name) = (self.is_starred_column(name, at.scope), object_name(name)?);
+        let is_column = self.is_starred_column(star, at.scope);
+        let mut parts = star.qualifier.iter().rev().map(|part| part.value.clone());
+        let (name, schema) = (parts.next().unwrap_or_default(), parts.next());
+        let name = QualifiedName { database: parts.next(), schema, name, span: star.span };
         self.check_table_reference(name.schema.as_deref(), &name.name, at.scope)?;
         let Some(table) = at.scope.table(name.schema.as_deref(), &name.name).filter(|_| !is_column)
         else {
@@ -511,11 +500,7 @@ impl Binder<'_> {
             return Err(self.missing_from_entry(name.schema.as_deref(), &name.name, name.span));
         };
         let columns = at.scope.expand_star(table);
-        self.record_star_expansion(
-            Span { start: name.span.start, end: star.end },
-            at.scope,
-            &columns,
-        );
+        self.record_star_expansion(star.span, at.scope, &columns);
         self.require_reads(at.scope, columns.iter().copied());
         for index in columns {
             outputs.column(at.scope, index);
@@ -531,8 +516,7 @@ impl Binder<'_> {
         at: &mut ExprBinder<'_>,
         outputs: &mut SelectList,
     ) -> SqlResult<bool> {
-        let parts =
-            name.schema.iter().chain([&name.name]).map(|part| ast::Ident::with_quote('"', part));
+        let parts = name.schema.iter().chain([&name.name]).map(Ident::new);
         let mut row = self.column_or_variable(&parts.collect::<Vec<_>>(), at);
         if row.is_err() && name.name.starts_with('$') {
             row = self.param(&name.name, name.span);
@@ -552,14 +536,14 @@ impl Binder<'_> {
         Ok(true)
     }
 
-    /// Expands `item`, which has the form `(row).*`, by appending the row's fields to `outputs`.
+    /// Expands `(row).*`, which is written at `span`, by appending the row's fields to `outputs`.
     fn expand_row(
         &mut self,
-        item: &ast::Expr,
+        row: &ast::Expr,
+        span: Span,
         at: &mut ExprBinder<'_>,
         outputs: &mut SelectList,
     ) -> SqlResult<()> {
-        let Some((row, span)) = sentinels::expanded_row(item) else { return Ok(()) };
         let row = self.expr(row, at)?;
         if !matches!(row.ty(), SqlType::Composite(_)) {
             let message = match row.ty() {
@@ -587,7 +571,7 @@ impl Binder<'_> {
         let mut bound = Vec::with_capacity(items.len());
         for item in items {
             // A row constructor sorts by each of its fields in turn.
-            let parts = super::expr::row_fields(strip_parens(&item.expr));
+            let parts = super::expr::row_fields(item.expr.without_parens());
             for part in parts.unwrap_or(std::slice::from_ref(&item.expr)) {
                 let key = match parts {
                     Some(_) => OrderItem::Expr(self.sort_expr(part, at)?),
@@ -631,7 +615,7 @@ impl Binder<'_> {
         outputs: &SelectList,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<OrderItem> {
-        let item = strip_parens(item);
+        let item = item.without_parens();
         if let Some(index) = self.output_position(item, &outputs.columns, at.clause)? {
             return Ok(OrderItem::Output(index));
         }
@@ -656,7 +640,7 @@ impl Binder<'_> {
         ident: &ast::Ident,
         outputs: &SelectList,
     ) -> SqlResult<Option<usize>> {
-        let name = fold(ident);
+        let name = ident.value.clone();
         let mut matches = (0..outputs.columns.len()).filter(|at| outputs.columns[*at].name == name);
         let Some(first) = matches.next() else { return Ok(None) };
         if matches.any(|other| outputs.exprs[other] != outputs.exprs[first]) {
@@ -739,33 +723,33 @@ pub(super) fn sort_key(expr: Expr, item: &ast::OrderByExpr) -> SqlResult<SortKey
     if expr.ty().has_rows() && !memcomparable::is_orderable(expr.ty()) {
         return Err(memcomparable::not_orderable(expr.ty()));
     }
-    let (expr, descending) = match &item.options.sort {
+    let (expr, descending) = match &item.sort {
         // These operators compare bytes, as the default collation does.
-        Some(ast::OrderBySort::Using(operator))
+        Some(SortOrder::Using(operator))
             if matches!(expr.ty().uncollated(), SqlType::Text | SqlType::Varchar)
-                && ["~<~", "~>~"].contains(&operator.to_string().as_str()) =>
+                && ["~<~", "~>~"].contains(&&*operator.name) =>
         {
-            (expr.with_collation(None), operator.to_string() == "~>~")
+            (expr.with_collation(None), operator.name == "~>~")
         }
-        _ => (expr, is_descending(&item.options)?),
+        _ => (expr, is_descending(item)?),
     };
     check_sort_collation(expr.ty())?;
     let expr = sort_expression(expr.without_equivalent_collation().clone())?;
-    let nulls_first = item.options.nulls_first.unwrap_or(descending);
+    let nulls_first = item.nulls_first.unwrap_or(descending);
     Ok(SortKey { expr, descending, nulls_first })
 }
 
 /// Returns whether a sort order is descending: `DESC` or `USING >`.
-pub(super) fn is_descending(options: &ast::OrderByOptions) -> SqlResult<bool> {
-    let operator = match &options.sort {
-        None | Some(ast::OrderBySort::Asc) => return Ok(false),
-        Some(ast::OrderBySort::Desc) => return Ok(true),
-        Some(ast::OrderBySort::Using(operator)) => operator.to_string(),
+pub(super) fn is_descending(key: &ast::OrderByExpr) -> SqlResult<bool> {
+    let operator = match &key.sort {
+        None | Some(SortOrder::Asc) => return Ok(false),
+        Some(SortOrder::Desc) => return Ok(true),
+        Some(SortOrder::Using(operator)) => operator,
     };
-    match operator.as_str() {
-        "<" => Ok(false),
-        ">" => Ok(true),
-        other => Err(SqlError::unsupported(format_args!("ORDER BY … USING {other}"))),
+    match operator.built_in_name() {
+        Some("<") => Ok(false),
+        Some(">") => Ok(true),
+        _ => Err(SqlError::unsupported(format_args!("ORDER BY … USING {operator}"))),
     }
 }
 
@@ -790,26 +774,6 @@ fn output_column(exprs: &[Expr], index: usize) -> Expr {
     Expr::Column { index, ty: exprs[index].ty(), typmod: exprs[index].typmod() }
 }
 
-fn reject_unsupported_clauses(select: &Select) -> SqlResult<()> {
-    let unsupported = [
-        (select.into.is_some(), "SELECT INTO"),
-        (select.top.is_some(), "TOP"),
-        (!select.lateral_views.is_empty(), "LATERAL VIEW"),
-        (select.qualify.is_some(), "QUALIFY"),
-        (select.prewhere.is_some(), "PREWHERE"),
-        (!select.connect_by.is_empty(), "CONNECT BY"),
-        (!select.cluster_by.is_empty(), "CLUSTER BY"),
-        (!select.distribute_by.is_empty(), "DISTRIBUTE BY"),
-        (!select.sort_by.is_empty(), "SORT BY"),
-        (select.value_table_mode.is_some(), "SELECT AS"),
-        (select.exclude.is_some(), "EXCLUDE"),
-    ];
-    match unsupported.iter().find(|(present, _)| *present) {
-        Some((_, feature)) => Err(SqlError::unsupported(feature)),
-        None => Ok(()),
-    }
-}
-
 /// Returns the name that PostgreSQL gives to an output column without an alias.
 pub(super) fn column_name(expr: &ast::Expr) -> String {
     figure_column_name(expr).map_or_else(|| "?column?".to_owned(), |(name, _)| name)
@@ -826,28 +790,24 @@ fn figure_column_name(expr: &ast::Expr) -> Option<(String, bool)> {
     use ast::Expr as E;
     let strong = |name: &str| Some((name.to_owned(), true));
     match expr {
-        E::Identifier(ident) => Some((fold(ident), true)),
-        E::CompoundIdentifier(parts) => parts.last().map(|ident| (fold(ident), true)),
-        E::Function(call) => match object_name(&call.name) {
-            Ok(name) => Some((name.name, true)),
-            Err(_) => None,
-        },
+        E::Identifier(ident) => Some((ident.value.clone(), true)),
+        E::CompoundIdentifier(parts) => parts.last().map(|ident| (ident.value.clone(), true)),
+        E::Function(call) => strong(&call.name.name),
         E::Nested(inner) | E::Collate { expr: inner, .. } => figure_column_name(inner),
         E::Cast { expr, data_type, .. } => match figure_column_name(expr) {
             Some((name, true)) => Some((name, true)),
-            _ => type_name(data_type),
+            _ => Some((data_type.name.name.clone(), false)),
         },
-        E::TypedString(typed) => type_name(&typed.data_type),
         E::Case { else_result, .. } => match else_result.as_deref().and_then(figure_column_name) {
             Some((name, true)) => Some((name, true)),
             _ => Some(("case".to_owned(), false)),
         },
-        E::Exists { negated: false, .. } => strong("exists"),
+        E::Exists(_) => strong("exists"),
         E::Subquery(query) => subquery_name(query),
-        E::Array(_) => strong("array"),
-        E::CompoundFieldAccess { root, access_chain } => {
-            let last = access_chain.iter().rev().find_map(|access| match access {
-                ast::AccessExpr::Dot(E::Identifier(field)) => Some((fold(field), true)),
+        E::Array(_) | E::ArraySubquery(..) => strong("array"),
+        E::Indirection { root, path } => {
+            let last = path.iter().rev().find_map(|access| match access {
+                Access::Field(field) => Some((field.value.clone(), true)),
                 _ => None,
             });
             last.or_else(|| figure_column_name(root))
@@ -856,42 +816,22 @@ fn figure_column_name(expr: &ast::Expr) -> Option<(String, bool)> {
         E::Position { .. } => strong("position"),
         E::Overlay { .. } => strong("overlay"),
         E::Substring { .. } => strong("substring"),
-        E::Trim { trim_where, .. } => strong(match trim_where {
-            None | Some(ast::TrimWhereField::Both) => "btrim",
-            Some(ast::TrimWhereField::Leading) => "ltrim",
-            Some(ast::TrimWhereField::Trailing) => "rtrim",
-        }),
+        E::Trim { side, .. } => strong(side.function()),
         E::AtTimeZone { .. } => strong("timezone"),
-        E::Interval(_) => Some(("interval".to_owned(), false)),
-        E::Tuple(_) => strong("row"),
-        E::BinaryOp { op: ast::BinaryOperator::Overlaps, .. } => strong("overlaps"),
+        E::Interval { .. } => Some(("interval".to_owned(), false)),
+        E::Row(..) => strong("row"),
+        E::Overlaps { .. } => strong("overlaps"),
         _ => None,
     }
 }
 
-fn type_name(ty: &ast::DataType) -> Option<(String, bool)> {
-    let ty = match (super::type_names::resolve(ty), ty) {
-        (_, ast::DataType::Custom(name, _)) => {
-            return object_name(name).ok().map(|name| (name.name, false));
-        }
-        (_, ast::DataType::Array(ast::ArrayElemTypeDef::SquareBracket(element, _))) => {
-            return type_name(element);
-        }
-        (Ok((ty, _)), _) => ty,
-        _ => return None,
-    };
-    // A cast to an array type is named after the element type.
-    let ty = ty.element().filter(|_| !ty.is_vector()).unwrap_or(ty);
-    Some((ty.info().name.to_owned(), false))
-}
-
 fn subquery_name(query: &ast::Query) -> Option<(String, bool)> {
-    let ast::SetExpr::Select(select) = query.body.as_ref() else { return None };
+    let ast::SetExpr::Select(select) = &query.body else { return None };
     match select.projection.first()? {
-        SelectItem::ExprWithAlias { alias, .. } => Some((fold(alias), true)),
-        SelectItem::UnnamedExpr(expr) => Some((column_name(expr), true)),
+        SelectItem::Expr { alias: Some(alias), .. } => Some((alias.value.clone(), true)),
+        SelectItem::Expr { expr, alias: None } => Some((column_name(expr), true)),
         // `(VALUES (1))`, which the parser has rewritten to `SELECT * FROM (VALUES …)`.
-        SelectItem::Wildcard(_) => Some(("column1".to_owned(), true)),
+        SelectItem::Star(star) if star.qualifier.is_empty() => Some(("column1".to_owned(), true)),
         _ => None,
     }
 }

@@ -1,20 +1,19 @@
 //! Binding of sequence DDL, serial and identity columns, and calls to sequence functions such as
 //! `nextval`.
 
+use basalt_ast::{QualifiedName, TypeName};
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::{
     AlterSequenceRequest, ColumnSequence, CreateSequenceRequest, CreateTableRequest, DdlRequest,
     ObjectName, OwnedBy, TableAlteration,
 };
 use basalt_expr::{CastContext, Expr};
-use basalt_parser::identifiers::QualifiedName;
-use basalt_parser::{ColumnName, SequenceChange, SequenceStmt, parse_name};
+use basalt_parser::{ColumnName, OnCommit, SequenceChange, SequenceStmt, parse_name};
 use basalt_plan::catalog::Relation;
 use basalt_plan::{Ddl, Logical};
 use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, RelationKind, TableRef};
 use basalt_types::sequence::SequenceOptions;
 use basalt_types::{Datum, SqlType};
-use sqlparser::ast::{self, DataType, Expr as E};
 
 use super::{Binder, type_names};
 
@@ -39,7 +38,7 @@ impl Binder<'_> {
         &mut self,
         name: &QualifiedName,
         if_not_exists: bool,
-        temporary: Option<sqlparser::ast::OnCommit>,
+        temporary: Option<OnCommit>,
         stmt: &SequenceStmt,
     ) -> SqlResult<Ddl> {
         let (schema, temporary) = self.new_table_schema(name, temporary)?;
@@ -91,12 +90,7 @@ impl Binder<'_> {
         let Some(ColumnName { schema, table, column }) = owner else {
             return Ok(Some(OwnedBy::None));
         };
-        let name = QualifiedName {
-            database: None,
-            schema: schema.clone(),
-            name: table.clone(),
-            span: sqlparser::tokenizer::Span::empty(),
-        };
+        let name = QualifiedName { schema: schema.clone(), ..QualifiedName::plain(table) };
         let Relation::Table(table) = self.relation(&name)? else {
             let message = "sequence cannot be owned by a system table";
             return Err(SqlError::new(SqlState::WrongObjectType, message));
@@ -118,17 +112,16 @@ impl Binder<'_> {
         table.sequences.push(ColumnSequence { column, name: None, options });
     }
 
-    /// Makes `column` of the table being defined an identity column, backed by a new sequence with
-    /// the given `options`. `identity` selects `GENERATED ALWAYS` or `BY DEFAULT`. Fails if the
-    /// column is not an integer, or already has a default or identity.
+    /// Makes a column of the table being defined an identity column, backed by the new `sequence`.
+    /// `identity` selects `GENERATED ALWAYS` or `BY DEFAULT`. Fails if the column is not an
+    /// integer, or already has a default or identity.
     pub(super) fn add_identity(
         &self,
         table: &mut CreateTableRequest,
-        column: ColumnIndex,
         identity: Identity,
-        options: &[ast::SequenceOptions],
+        mut sequence: ColumnSequence,
     ) -> SqlResult<()> {
-        let table_name = table.name.clone();
+        let (table_name, column) = (table.name.clone(), sequence.column);
         let def = &mut table.columns[usize::from(column)];
         let conflict = |subject: &str| {
             let message = format!(
@@ -149,8 +142,8 @@ impl Binder<'_> {
         }
         def.identity = Some(identity);
         def.nullable = false;
-        let options = SequenceOptions { ty: Some(def.ty), ..identity_options(options)? };
-        table.sequences.push(ColumnSequence { column, name: None, options });
+        sequence.options.ty = Some(def.ty);
+        table.sequences.push(sequence);
         Ok(())
     }
 
@@ -234,12 +227,11 @@ pub(super) fn check_writable(table: &TableRef) -> SqlResult<()> {
 
 /// Returns the underlying integer type of `serial`, `bigserial` or `smallserial`, or `None` for any
 /// other type.
-pub(super) fn serial_type(ty: &DataType) -> Option<SqlType> {
-    let DataType::Custom(name, arguments) = ty else { return None };
-    if !arguments.is_empty() {
+pub(super) fn serial_type(ty: &TypeName) -> Option<SqlType> {
+    if ty.name.schema.is_some() || ty.is_array || !ty.modifiers.is_empty() {
         return None;
     }
-    match name.to_string().to_lowercase().as_str() {
+    match ty.name.name.as_str() {
         "serial" | "serial4" => Some(SqlType::Int4),
         "bigserial" | "serial8" => Some(SqlType::Int8),
         "smallserial" | "serial2" => Some(SqlType::Int2),
@@ -253,32 +245,6 @@ fn sequence_options(stmt: &SequenceStmt) -> SqlResult<SequenceOptions> {
         None => None,
     };
     Ok(SequenceOptions { ty, ..stmt.options.clone() })
-}
-
-/// Converts the sequence options after `AS IDENTITY` from sqlparser's representation.
-pub(super) fn identity_options(list: &[ast::SequenceOptions]) -> SqlResult<SequenceOptions> {
-    use ast::SequenceOptions as S;
-    let mut options = SequenceOptions::default();
-    for option in list {
-        match option {
-            S::IncrementBy(value, _) => options.increment = Some(number(value)?),
-            S::MinValue(value) => options.min = Some(value.as_ref().map(number).transpose()?),
-            S::MaxValue(value) => options.max = Some(value.as_ref().map(number).transpose()?),
-            S::StartWith(value, _) => options.start = Some(number(value)?),
-            S::Cache(value) => options.cache = Some(number(value)?),
-            // sqlparser's flag is true for `NO CYCLE`.
-            S::Cycle(no) => options.cycle = Some(!no),
-        }
-    }
-    Ok(options)
-}
-
-fn number(expr: &E) -> SqlResult<i64> {
-    let text = expr.to_string().replace(' ', "");
-    text.parse().map_err(|_| {
-        let message = format!("invalid value for a sequence option: {text}");
-        SqlError::new(SqlState::SyntaxError, message)
-    })
 }
 
 /// Returns the text of a bound literal argument, `'s'` or `'s'::regclass`, or `None` for any other

@@ -12,15 +12,17 @@
 //!
 //! A scalar function in `FROM` produces one row.
 
+use basalt_ast::{
+    self as ast, Arguments, Ident, QualifiedName, SelectItem, TableAlias, TableFactor, TableSource,
+    TableWithJoins,
+};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
-use basalt_parser::{Stmt, fold, parse_cached, sentinels};
 use basalt_plan::logical::{Join, JoinKind, ProjectSet, SetExpansion};
 use basalt_plan::{Logical, ResultColumn};
 use basalt_types::SqlType;
-use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, TableAlias};
 
-use super::arguments::Arguments;
+use super::arguments::strip_void_params;
 use super::query::apply_column_aliases;
 use super::record_functions::record_fields;
 use super::row_functions::{JsonRows, is_json_record_function};
@@ -89,57 +91,48 @@ fn srf_not_allowed(clause: &str) -> SqlError {
 /// Rewrites `SELECT generate_series(1, 5000000)` to call the function in `FROM`, where its rows are
 /// streamed instead of collected in an array that could be too large. Returns `None` unless the
 /// query is a lone `generate_series` call with literal arguments.
-pub(super) fn series_in_from(select: &ast::Select) -> SqlResult<Option<ast::Select>> {
-    use ast::{Expr, SelectItem};
-    let [SelectItem::UnnamedExpr(item) | SelectItem::ExprWithAlias { expr: item, .. }] =
-        &select.projection[..]
+pub(super) fn series_in_from(select: &ast::Select) -> Option<ast::Select> {
+    const NAME: &str = "generate_series";
+    let [SelectItem::Expr { expr: ast::Expr::Function(call), alias }] = &select.projection[..]
     else {
-        return Ok(None);
+        return None;
     };
-    let Expr::Function(call) = item else { return Ok(None) };
-    let is_literal = |arg: &&FunctionArg| {
-        let FunctionArg::Unnamed(FunctionArgExpr::Expr(arg)) = arg else { return false };
-        matches!(arg, Expr::Value(_))
-            || matches!(arg, Expr::UnaryOp { expr, .. } if matches!(**expr, Expr::Value(_)))
+    let is_literal = |arg: &ast::Expr| match arg {
+        ast::Expr::UnaryOp { expr, .. } => matches!(**expr, ast::Expr::Value(..)),
+        arg => matches!(arg, ast::Expr::Value(..)),
     };
     let is_series = select.from.is_empty()
-        && call.name.to_string().eq_ignore_ascii_case("generate_series")
-        && matches!(&call.args, ast::FunctionArguments::List(list) if list.args.iter().all(|arg| is_literal(&arg)));
+        && call.name.is_plain(NAME)
+        && call.args.exprs.iter().all(is_literal)
+        && **call == ast::Function::new(call.name.clone(), call.args.exprs.clone());
     if !is_series {
-        return Ok(None);
+        return None;
     }
-    let parsed = parse_cached(&format!("SELECT * FROM {call} AS generate_series"))?;
-    let Some(Stmt::Sql(statement)) = parsed.as_deref().map(|parsed| &parsed.stmt) else {
-        return Ok(None);
-    };
-    let ast::Statement::Query(query) = &**statement else { return Ok(None) };
-    let ast::SetExpr::Select(from) = &*query.body else { return Ok(None) };
-    let mut select = select.clone();
-    select.from.clone_from(&from.from);
-    if let SelectItem::UnnamedExpr(item) | SelectItem::ExprWithAlias { expr: item, .. } =
-        &mut select.projection[0]
-    {
-        *item = Expr::Identifier(ast::Ident::new("generate_series"));
-    }
-    Ok(Some(select))
+    let (name, args) = (QualifiedName::plain(NAME), Box::new(call.args.clone()));
+    let source = TableSource::Function { name, args, with_ordinality: false };
+    let relation = TableFactor { source, alias: None };
+    let item =
+        SelectItem::Expr { expr: ast::Expr::Identifier(Ident::new(NAME)), alias: alias.clone() };
+    let from = vec![TableWithJoins { relation, joins: Vec::new() }];
+    Some(ast::Select { projection: vec![item], from, ..select.clone() })
 }
 
 /// An unbound function call in `FROM`.
 pub(super) struct TableFunction<'q> {
+    /// The function's name, or an empty string for `ROWS FROM`, whose calls are `args`.
     pub name: String,
-    pub args: Vec<&'q ast::Expr>,
+    pub args: &'q [ast::Expr],
     pub with_ordinality: bool,
     pub alias: Option<&'q TableAlias>,
 }
 
 /// Returns the expressions of an argument list, or `0A000` if any is not a plain positional
 /// argument.
-pub(super) fn plain_arguments(args: &[FunctionArg]) -> SqlResult<Vec<&ast::Expr>> {
-    let plain = args.iter().map(|arg| match arg {
-        FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Ok(expr),
-        _ => Err(SqlError::unsupported("a named argument")),
-    });
-    plain.collect()
+pub(super) fn plain_arguments(args: &Arguments) -> SqlResult<&[ast::Expr]> {
+    if args.star || args.variadic || !args.names.is_empty() {
+        return Err(SqlError::unsupported("a named argument"));
+    }
+    Ok(&args.exprs)
 }
 
 impl Binder<'_> {
@@ -214,15 +207,11 @@ impl Binder<'_> {
         field: &str,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let ast::FunctionArguments::List(list) = &call.args else {
-            return Err(SqlError::unsupported(format_args!("this form of call to {name}")));
-        };
-
         if !output_names(name).contains(&field) {
             let message = format!("column \"{field}\" not found in data type record");
             return Err(SqlError::new(SqlState::UndefinedColumn, message));
         }
-        let args = plain_arguments(&list.args)?.into_iter().map(|arg| self.expr(arg, at));
+        let args = plain_arguments(&call.args)?.iter().map(|arg| self.expr(arg, at));
         let args = args.collect::<SqlResult<Vec<Expr>>>()?;
         self.expansion_in_expr(at, |binder| binder.srf_column(name, &args, field))
     }
@@ -278,18 +267,18 @@ impl Binder<'_> {
         left_scope: &Scope,
         is_left_join: bool,
     ) -> SqlResult<(Logical, Scope)> {
-        if call.name == sentinels::ROWS_FROM {
+        if call.name.is_empty() {
             let (plan, columns) = self.rows_from(call, left, left_scope, is_left_join)?;
             let is_scalar = columns.len() == 1 + usize::from(call.with_ordinality);
             return Ok((plan, function_scope(columns, call, is_scalar)?));
         }
         let mut at = ExprBinder::new(left_scope, "FROM");
         let mut args = Vec::with_capacity(call.args.len());
-        for arg in &call.args {
+        for arg in call.args {
             args.push(self.expr(arg, &mut at)?);
         }
         at.reject_marks()?;
-        let args = Arguments::strip_void_params(args);
+        let args = strip_void_params(args);
         self.record_call_effects(&call.name);
         let mut columns = Vec::new();
         let mut column = |name: &str, ty| {
@@ -438,14 +427,18 @@ fn function_scope(
     is_scalar: bool,
 ) -> SqlResult<Scope> {
     let own = || {
-        if call.name == sentinels::ROWS_FROM { columns[0].name.clone() } else { call.name.clone() }
+        if call.name.is_empty() { columns[0].name.clone() } else { call.name.clone() }
     };
-    let name = call.alias.map_or_else(own, |alias| fold(&alias.name));
+    let name = call.alias.map_or_else(own, |alias| alias.name.value.clone());
     if is_scalar && output_names(&call.name).is_empty() {
         columns[0].name.clone_from(&name);
     }
-    let names: Vec<String> =
-        call.alias.iter().flat_map(|alias| &alias.columns).map(|c| fold(&c.name)).collect();
+    let names: Vec<String> = call
+        .alias
+        .iter()
+        .flat_map(|alias| &alias.columns)
+        .map(|column| column.name.value.clone())
+        .collect();
     let mut bound = BoundQuery { plan: Logical::one_row(), columns };
     apply_column_aliases(&mut bound, format_args!("table \"{name}\""), &names)?;
     let columns = bound.columns.into_iter().map(|column| ScopeColumn {

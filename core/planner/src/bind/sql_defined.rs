@@ -1,12 +1,10 @@
 //! Built-in functions that are defined by SQL text, because they read whole rows or system views.
 
+use basalt_ast::{self as ast, Arguments, Ident, QualifiedName};
 use basalt_base::SqlResult;
 use basalt_expr::Expr;
-use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::parse_expression;
-use sqlparser::ast;
 
-use super::arguments::Arguments;
 use super::{Binder, ExprBinder};
 
 /// The functions without arguments that return a column of the session's row in `pg_stat_activity`.
@@ -21,7 +19,7 @@ impl Binder<'_> {
     pub(super) fn sql_defined_call(
         &mut self,
         name: &QualifiedName,
-        arguments: &Arguments<'_>,
+        arguments: &Arguments,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Option<Expr>> {
         let Some(text) = definition(&name.name, arguments) else { return Ok(None) };
@@ -37,7 +35,7 @@ impl Binder<'_> {
     }
 }
 
-fn definition(function: &str, arguments: &Arguments<'_>) -> Option<String> {
+fn definition(function: &str, arguments: &Arguments) -> Option<String> {
     let (of_domain, of_column) = match function {
         "_pg_truetypid" => ("typbasetype", "atttypid"),
         "_pg_truetypmod" => ("typtypmod", "atttypmod"),
@@ -53,7 +51,9 @@ fn definition(function: &str, arguments: &Arguments<'_>) -> Option<String> {
     let [column, ty] = &arguments.exprs[..] else { return None };
     let table_name = |row: &ast::Expr| match row {
         ast::Expr::Identifier(name) => Some(name.to_string()),
-        ast::Expr::QualifiedWildcard(name, _) => Some(name.to_string()),
+        ast::Expr::Star(star) => {
+            Some(Vec::from_iter(star.qualifier.iter().map(Ident::to_string)).join("."))
+        }
         _ => None,
     };
     let (column, ty) = (table_name(column)?, table_name(ty)?);

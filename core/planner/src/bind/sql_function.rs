@@ -16,21 +16,20 @@
 
 use std::sync::Arc;
 
+use basalt_ast::{self as ast, Arguments, QualifiedName, Statement, TableAlias, TableSource};
 use basalt_base::limits::EXPR_DEPTH_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::access::Requirement;
 use basalt_catalog::ddl::built_in_routines;
 use basalt_expr::overload::{self, OverloadChoice};
 use basalt_expr::{CaseArm, CastContext, Expr};
-use basalt_parser::identifiers::QualifiedName;
-use basalt_parser::{Stmt, object_name, parse_cached, parse_expression};
+use basalt_parser::{Stmt, parse_cached, parse_expression};
 use basalt_plan::logical::{CorrelatedParam, Join, JoinKind};
 use basalt_plan::{Logical, ResultColumn};
 use basalt_types::function_def::{
     FunctionBody, FunctionDef, FunctionVolatility, Parameter, ParameterMode,
 };
 use basalt_types::{Datum, SqlType};
-use sqlparser::ast::{self, Statement, TableAlias};
 
 use super::arguments::Notation;
 use super::function::is_built_in;
@@ -69,9 +68,9 @@ pub(super) struct SqlCall {
 
 /// An unbound call in `FROM`, with the user-defined functions that match its name.
 pub(super) struct NamedCall<'q> {
-    pub name: QualifiedName,
+    pub name: &'q QualifiedName,
     pub overloads: Vec<Arc<FunctionDef>>,
-    pub args: &'q [ast::FunctionArg],
+    pub arguments: &'q Arguments,
     pub with_ordinality: bool,
 }
 
@@ -382,7 +381,7 @@ impl Binder<'_> {
         bound.plan = plan;
         let is_scalar = def.returns.ty.is_some();
         if let (true, Some(alias), [column]) = (is_scalar, alias, bound.columns.as_mut_slice()) {
-            column.name = basalt_parser::fold(&alias.name);
+            column.name = alias.name.value.clone();
         }
         set_result_domains(&mut bound, &def);
         let (plan, mut scope) = self.aliased(bound, &def.name, alias)?;
@@ -548,24 +547,21 @@ impl Binder<'_> {
     pub(super) fn sql_function_in_from<'q>(
         &self,
         factor: &'q ast::TableFactor,
-    ) -> SqlResult<Option<NamedCall<'q>>> {
-        let (name, args, with_ordinality) = match factor {
-            ast::TableFactor::Table { name, args: Some(args), with_ordinality, .. } => {
-                (name, args.args.as_slice(), *with_ordinality)
-            }
-            ast::TableFactor::Function { name, args, with_ordinality, .. } => {
-                (name, args.as_slice(), *with_ordinality)
-            }
-            _ => return Ok(None),
+    ) -> Option<NamedCall<'q>> {
+        let TableSource::Function { name, args, with_ordinality } = &factor.source else {
+            return None;
         };
-        let name = object_name(name)?;
-        let overloads = self.sql_functions(&name);
-        if overloads.is_empty() && self.may_be_built_in(&name)
+        // As in PostgreSQL, `unnest` of several arrays always means the built-in function.
+        if name.is_plain("unnest") && args.exprs.len() > 1 {
+            return None;
+        }
+        let overloads = self.sql_functions(name);
+        if overloads.is_empty() && self.may_be_built_in(name)
             || name.schema.is_none() && is_built_in(&name.name) && self.has_resolved_names()
         {
-            return Ok(None);
+            return None;
         }
-        Ok(Some(NamedCall { name, overloads, args, with_ordinality }))
+        Some(NamedCall { name, overloads, arguments: args, with_ordinality: *with_ordinality })
     }
 }
 

@@ -1,12 +1,12 @@
 //! The entry point for binding queries, DML and `EXPLAIN`, and the bound statement types that the
 //! optimizer consumes.
 
+use basalt_ast::{self as ast, ExplainOption, SetExpr, Statement};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
 use basalt_plan::row_security::PolicyCheck;
 use basalt_plan::{AnalyzeOptions, Arbiter, Logical, ResultColumn, RowCheckStep, RowQuery};
 use basalt_types::schema::{ColumnIndex, TableRef};
-use sqlparser::ast::{self, SetExpr, Statement, UtilityOption};
 
 use super::{Binder, BoundMerge};
 
@@ -97,24 +97,14 @@ impl Binder<'_> {
             Statement::Delete(delete) => self.delete(delete).map(BoundStatement::Delete),
             Statement::Merge(merge) => self.merge(merge).map(BoundStatement::Merge),
             Statement::Call(call) => self.call_statement(call),
-            Statement::Explain { analyze, verbose, statement, format, options, .. } => {
-                let _ = verbose;
-                if format.is_some() {
-                    return Err(SqlError::unsupported("this form of EXPLAIN"));
-                }
-                self.explain(*analyze, options.as_deref().unwrap_or(&[]), statement)
-            }
-            other => Err(SqlError::unsupported(statement_name(other))),
+            Statement::Explain { options, statement } => self.explain(options, statement),
         }
     }
 
     fn query_statement(&mut self, query: &ast::Query) -> SqlResult<BoundStatement> {
         self.allows_modifying_cte = true;
-        let inner = match query.body.as_ref() {
-            SetExpr::Insert(inner)
-            | SetExpr::Update(inner)
-            | SetExpr::Delete(inner)
-            | SetExpr::Merge(inner) => inner,
+        let inner = match &query.body {
+            SetExpr::Dml(inner) => inner,
             _ => {
                 let bound = self.query(query)?;
                 return Ok(BoundStatement::Query { plan: bound.plan, columns: bound.columns });
@@ -129,18 +119,16 @@ impl Binder<'_> {
 
     fn explain(
         &mut self,
-        analyze: bool,
-        options: &[UtilityOption],
+        options: &[ExplainOption],
         statement: &Statement,
     ) -> SqlResult<BoundStatement> {
-        let (mut analyze, mut buckets, mut json, mut summary) = (analyze, false, false, true);
+        let (mut analyze, mut buckets, mut json, mut summary) = (false, false, false, true);
         let mut costs = true;
         for option in options {
-            let name = option.name.value.to_lowercase();
-            match name.as_str() {
+            match option.name.value.as_str() {
                 "analyze" => analyze = option_is_on(option)?,
                 "buckets" => buckets = option_is_on(option)?,
-                "format" => match option_text(option).as_str() {
+                "format" => match option.value.as_str() {
                     "text" => json = false,
                     "json" => json = true,
                     other => {
@@ -173,27 +161,13 @@ impl Binder<'_> {
     }
 }
 
-fn option_text(option: &UtilityOption) -> String {
-    let text = option.arg.as_ref().map(ToString::to_string).unwrap_or_default();
-    text.trim_matches('\'').to_lowercase()
-}
-
-fn option_is_on(option: &UtilityOption) -> SqlResult<bool> {
-    match option_text(option).as_str() {
+fn option_is_on(option: &ExplainOption) -> SqlResult<bool> {
+    match option.value.as_str() {
         "" | "true" | "on" | "1" => Ok(true),
         "false" | "off" | "0" => Ok(false),
         _ => Err(SqlError::new(
             SqlState::SyntaxError,
-            format!("{} requires a Boolean value", option.name.value.to_lowercase()),
+            format!("{} requires a Boolean value", option.name.value),
         )),
     }
-}
-
-/// Returns up to two leading keywords of a statement, to name it in an error message.
-pub(super) fn statement_name(statement: &Statement) -> String {
-    let text = statement.to_string();
-    let words: Vec<&str> = text.split_whitespace().take(2).collect();
-    let is_word = |word: &&&str| word.chars().all(|c| c.is_ascii_uppercase());
-    let words: Vec<&str> = words.iter().take_while(is_word).copied().collect();
-    if words.is_empty() { "this statement".to_owned() } else { words.join(" ") }
 }

@@ -11,10 +11,10 @@
 //! PostgreSQL's own parameters tune its heap and autovacuum, so they have no effect. Any other name
 //! is rejected, so that a misspelled parameter cannot silently select the default distribution.
 
+use basalt_ast::Ident;
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_parser::{DistributedClause, fold, parameter_text, parse_names};
+use basalt_parser::{DistributedClause, StorageParameter, parse_names};
 use basalt_types::{Datum, SqlType, text_format};
-use sqlparser::ast::{CreateTableOptions, Ident, SqlOption};
 
 const HEAP_PARAMETERS: [&str; 6] = [
     "fillfactor",
@@ -25,24 +25,21 @@ const HEAP_PARAMETERS: [&str; 6] = [
     "user_catalog_table",
 ];
 
-/// Returns the distribution that the storage parameters in `options` select, or `None` if they do
-/// not mention one. Fails with 22023 for an unknown, repeated or conflicting parameter.
-pub(super) fn distribution(options: &CreateTableOptions) -> SqlResult<Option<DistributedClause>> {
-    let CreateTableOptions::With(options) = options else { return Ok(None) };
+/// Returns the distribution that the storage `parameters` select, or `None` if they do not mention
+/// one. Fails with 22023 for an unknown, repeated or conflicting parameter.
+pub(super) fn distribution(
+    parameters: &[StorageParameter],
+) -> SqlResult<Option<DistributedClause>> {
     let (mut columns, mut globally, mut tier) = (None, None, None);
-    for option in options {
-        let SqlOption::KeyValue { key, value } = option else {
-            return Err(SqlError::unsupported(format_args!("storage parameter {option}")));
-        };
-        let name = fold(key);
-        check_name(&name)?;
+    for (name, value) in parameters {
+        check_name(name)?;
         let slot = match name.as_str() {
             "distributed_by" => &mut columns,
             "distributed_globally" => &mut globally,
             "tier" => &mut tier,
             _ => continue,
         };
-        if slot.replace(parameter_text(value)).is_some() {
+        if slot.replace(value.clone()).is_some() {
             return Err(invalid(format!("parameter \"{name}\" specified more than once")));
         }
     }
@@ -102,7 +99,7 @@ fn parse_columns(text: &str) -> SqlResult<Vec<Ident>> {
         invalid(format!("invalid value for option \"distributed_by\": {text}"))
             .with_hint("Specify a comma-separated list of column names.")
     })?;
-    Ok(names.into_iter().map(|name| Ident::with_quote('"', name)).collect())
+    Ok(names.into_iter().map(Ident::new).collect())
 }
 
 fn invalid(message: String) -> SqlError {

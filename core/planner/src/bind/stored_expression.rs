@@ -3,14 +3,14 @@
 
 use std::sync::Arc;
 
+use basalt_ast::{self as ast};
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::{CreateTableRequest, IndexExpression, check_condition};
 use basalt_expr::expansion::{Expansion, ExpansionKind};
 use basalt_expr::{CastContext, Expr};
-use basalt_parser::{Source, fold, parse_expression, parse_name};
+use basalt_parser::{ColumnOption, Source, parse_expression, parse_name};
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef};
 use basalt_types::{Datum, SqlType, quote_identifier};
-use sqlparser::ast::{self, ColumnOption, GeneratedAs, GeneratedExpressionMode, Spanned};
 
 use super::constraint::draft_scope;
 use super::object_literals::StoredAs;
@@ -141,13 +141,12 @@ impl Binder<'_> {
     /// have been added first.
     pub(super) fn generated_columns(
         &mut self,
-        columns: &[ast::ColumnDef],
+        columns: &[basalt_parser::ColumnDef],
         table: &mut CreateTableRequest,
     ) -> SqlResult<()> {
         for column in columns {
-            let name = fold(&column.name);
-            let Some(expr) = column.options.iter().find_map(|option| generation(&option.option))
-            else {
+            let name = column.name.value.clone();
+            let Some(expr) = column.options.iter().find_map(generation) else {
                 continue;
             };
             let Some(at) = table.columns.iter().position(|existing| existing.name == name) else {
@@ -290,26 +289,13 @@ fn object_input(node: &mut Expr) -> Option<(SqlType, &mut Arc<str>)> {
 /// option.
 fn generation(option: &ColumnOption) -> Option<&ast::Expr> {
     match option {
-        ColumnOption::Generated { generation_expr, .. } => generation_expr.as_ref(),
+        ColumnOption::Generated(value) => Some(value),
         _ => None,
     }
 }
 
-/// Checks the declaration of the generated column at index `at` of `table`: `generated_as` must be
-/// `ALWAYS`, `mode` must be `STORED`, and the column must have no default.
-pub(super) fn check_generated(
-    table: &CreateTableRequest,
-    at: ColumnIndex,
-    generated_as: &GeneratedAs,
-    mode: Option<&GeneratedExpressionMode>,
-) -> SqlResult<()> {
-    if *generated_as == GeneratedAs::ByDefault {
-        let message = "for a generated column, GENERATED ALWAYS must be specified";
-        return Err(SqlError::new(SqlState::SyntaxError, message));
-    }
-    if mode != Some(&GeneratedExpressionMode::Stored) {
-        return Err(SqlError::unsupported("a generated column that is not STORED"));
-    }
+/// Checks that the generated column at index `at` of `table` has no default.
+pub(super) fn check_generated(table: &CreateTableRequest, at: ColumnIndex) -> SqlResult<()> {
     let column = &table.columns[usize::from(at)];
     if column.default.is_some() || table.sequences.iter().any(|sequence| sequence.column == at) {
         let message = format!(

@@ -23,9 +23,9 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use basalt_ast::{self as ast, Node, QualifiedName, Span};
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_expr::{CastContext, Expr};
-use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{
     Source, append_tokens, locate_from_item, locate_natural_join, locate_select_item,
     parse_expression, parse_name, period_offsets, portable_text,
@@ -34,8 +34,6 @@ use basalt_plan::catalog::Relation;
 use basalt_types::extension::Extension;
 use basalt_types::stored_name::ObjectLiteral;
 use basalt_types::{SqlType, quote_identifier, stored_name};
-use sqlparser::ast::{self, Spanned};
-use sqlparser::tokenizer::Span;
 
 use super::object_literals::StoredAs;
 use super::scope::{ColumnLookup, Scope};
@@ -113,7 +111,7 @@ impl Binder<'_> {
             return self.record_reference(name, table.id.0);
         }
         self.remove_database(name);
-        if self.edits.is_none() || name.schema.is_some() || name.span == Span::empty() {
+        if self.edits.is_none() || name.schema.is_some() || name.span.is_empty() {
             return;
         }
         let schema = match relation {
@@ -126,37 +124,33 @@ impl Binder<'_> {
 
     /// Records an edit that removes the database from `name`, if it has one.
     fn remove_database(&mut self, name: &QualifiedName) {
-        if self.edits.is_none() || name.database.is_none() || name.span == Span::empty() {
+        if self.edits.is_none() || name.database.is_none() || name.span.is_empty() {
             return;
         }
-        let database = self.source.bytes(name.span);
-        if let Some(period) = period_offsets(&self.source.text()[database.end..]).next() {
-            self.push_edit(database.start..database.end + period + 1, String::new());
+        let whole = self.source.bytes(name.span);
+        if let Some(period) = period_offsets(self.source.part(whole.clone())).next() {
+            self.push_edit(whole.start..whole.start + period + 1, String::new());
         }
     }
 
     /// Records an edit that turns `name` into a reference to the object `oid`.
     pub(super) fn record_reference(&mut self, name: &QualifiedName, oid: u32) {
-        if self.edits.is_none() || name.span == Span::empty() {
+        if self.edits.is_none() || name.span.is_empty() {
             return;
         }
         // The span covers only the first part of a qualified name, which may be the database.
         self.remove_database(name);
-        let first_part = self.source.slice(name.span).trim_matches('"');
-        match &name.schema {
-            None => self.record_edit(name.span, stored_name::reference(oid, &name.name)),
-            Some(schema) if name.database.is_none() && schema.eq_ignore_ascii_case(first_part) => {
-                self.record_edit(name.span, stored_name::qualifier(oid));
-            }
-            Some(_) if name.database.is_some() => {
-                let first = self.source.bytes(name.span).end;
-                let mut periods = period_offsets(&self.source.text()[first..]);
-                if let (Some(before), Some(after)) = (periods.next(), periods.next()) {
-                    self.push_edit(first + before + 1..first + after, stored_name::qualifier(oid));
-                }
-            }
-            Some(_) => {}
+        if name.schema.is_none() {
+            return self.record_edit(name.span, stored_name::reference(oid, &name.name));
         }
+        let whole = self.source.bytes(name.span);
+        let periods = period_offsets(self.source.part(whole.clone())).map(|at| whole.start + at);
+        let schema = match periods.collect::<Vec<usize>>()[..] {
+            [after] => whole.start..after,
+            [before, after] => before + 1..after,
+            _ => return,
+        };
+        self.push_edit(schema, stored_name::qualifier(oid));
     }
 
     /// Records an edit that spells out the implied alias of the call of `name` in `FROM`.
@@ -193,7 +187,7 @@ impl Binder<'_> {
     /// `position`, if it is qualified with the name of the function whose body is being stored.
     pub(super) fn record_parameter(&mut self, parts: &[ast::Ident], position: usize) {
         let (true, [function, parameter]) = (self.stores_body, parts) else { return };
-        if function.span == Span::empty() || parameter.span == Span::empty() {
+        if function.span.is_empty() || parameter.span.is_empty() {
             return;
         }
         let range = self.source.bytes(Span { start: function.span.start, end: parameter.span.end });
@@ -320,7 +314,8 @@ impl Binder<'_> {
         if self.edits.is_none() {
             return;
         }
-        let Some(text) = locate_natural_join(self.source, join.relation.span().start) else {
+        let Some(text) = locate_natural_join(self.source, Node::Table(&join.relation).span().start)
+        else {
             return;
         };
         let names: Vec<String> = names.iter().map(|name| quote_identifier(name)).collect();
@@ -339,7 +334,7 @@ impl Binder<'_> {
         after: Span,
         columns: impl Iterator<Item = &'n str>,
     ) {
-        if self.edits.is_none() || after == Span::empty() {
+        if self.edits.is_none() || after.is_empty() {
             return;
         }
         let names: Vec<String> = columns.map(quote_identifier).collect();
@@ -409,14 +404,14 @@ impl Binder<'_> {
 fn naming_part(expr: &ast::Expr) -> Option<(Span, &'static str)> {
     use ast::Expr as E;
     match expr {
-        E::Function(call) => Some((call.name.span(), stored_name::PREFIX)),
+        E::Function(call) => Some((call.name.span, stored_name::PREFIX)),
         E::Identifier(name) => Some((name.span, "$")),
         E::CompoundIdentifier(parts) => Some((parts.first()?.span, "$")),
         E::Nested(inner)
         | E::Collate { expr: inner, .. }
         | E::Cast { expr: inner, .. }
         | E::Case { else_result: Some(inner), .. }
-        | E::CompoundFieldAccess { root: inner, .. } => naming_part(inner),
+        | E::Indirection { root: inner, .. } => naming_part(inner),
         _ => None,
     }
 }
@@ -425,16 +420,13 @@ fn naming_part(expr: &ast::Expr) -> Option<(Span, &'static str)> {
 /// one.
 fn naming_type(expr: &ast::Expr) -> Option<Span> {
     use ast::Expr as E;
-    let mut ty = match expr {
-        E::Nested(inner) | E::Collate { expr: inner, .. } => return naming_type(inner),
-        E::Cast { expr, data_type, .. } if !has_own_name(expr) => data_type,
-        E::TypedString(typed) => &typed.data_type,
-        _ => return None,
-    };
-    while let ast::DataType::Array(ast::ArrayElemTypeDef::SquareBracket(element, _)) = ty {
-        ty = element;
+    match expr {
+        E::Nested(inner) | E::Collate { expr: inner, .. } => naming_type(inner),
+        E::Cast { expr, data_type } if !has_own_name(expr) => {
+            Some(data_type.name.span).filter(|span| !span.is_empty())
+        }
+        _ => None,
     }
-    if let ast::DataType::Custom(name, _) = ty { Some(name.span()) } else { None }
 }
 
 /// Returns the select list items for `columns`, which are indexes into `scope`. A subquery with

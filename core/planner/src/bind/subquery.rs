@@ -25,13 +25,13 @@
 
 use std::rc::Rc;
 
+use basalt_ast::{self as ast};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::aggregate::resolve_aggregate;
 use basalt_expr::{CompareOp, Expr};
 use basalt_plan::logical::{AggregateCall, CorrelatedParam, LogicalAggregate, MarkKind};
 use basalt_plan::{Logical, SubqueryKind};
 use basalt_types::SqlType;
-use sqlparser::ast;
 
 use super::query::{BoundQuery, column_expr};
 use super::row_comparison::check_subquery_width;
@@ -296,13 +296,11 @@ impl Binder<'_> {
     pub(super) fn exists(
         &mut self,
         query: &ast::Query,
-        negated: bool,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let mut inner = self.bind_subquery(query, at)?;
         inner.bound.plan = simplify_exists(inner.bound.plan);
-        let exists = self.subquery_expr(inner, SubqueryKind::Exists, SqlType::Bool, at);
-        Ok(if negated { Expr::Not(Box::new(exists)) } else { exists })
+        Ok(self.subquery_expr(inner, SubqueryKind::Exists, SqlType::Bool, at))
     }
 
     /// Binds an expression that `CASE` or `COALESCE` evaluates only for some rows.

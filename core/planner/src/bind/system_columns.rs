@@ -7,13 +7,11 @@
 //! | `xmax` | only in `INSERT … RETURNING`: 0 for an inserted row, and 1 for an updated one |
 //! | `xmin` | only in the system catalogs: 1 |
 
+use basalt_ast::{Ident, Span};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::{CaseArm, CompareOp, Expr, ROW_IDENTIFIER};
-use basalt_parser::fold;
 use basalt_sysviews::pg_catalog;
 use basalt_types::{Datum, SqlType};
-use sqlparser::ast::Ident;
-use sqlparser::tokenizer::Span;
 
 use super::expr::column_ref;
 use super::scope::{Scope, ScopeColumn, ScopeTable, ambiguous};
@@ -52,7 +50,7 @@ impl Binder<'_> {
         at: &mut ExprBinder<'_>,
         ident: &Ident,
     ) -> Option<SqlResult<Expr>> {
-        let (scope, name) = (at.scope, fold(ident));
+        let (scope, name) = (at.scope, ident.value.clone());
         let catalog = self.context.catalog;
         let is_view = |id| catalog.table(id).is_some_and(|of| of.view().is_some());
         let has_system_columns = |entry: &&ScopeTable| {

@@ -3,10 +3,9 @@
 //! `pg_temp` is an alias for the session's temporary schema. Once that schema exists, it is on the
 //! search path, which never has that of another session.
 
+use basalt_ast::QualifiedName;
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::OnCommit;
-use sqlparser::ast;
 
 use super::Binder;
 pub use basalt_catalog::ddl::namespaces::TEMPORARY_PREFIX;
@@ -43,7 +42,7 @@ impl<'a> Binder<'a> {
     pub(super) fn new_table_schema(
         &self,
         name: &QualifiedName,
-        temporary: Option<ast::OnCommit>,
+        temporary: Option<OnCommit>,
     ) -> SqlResult<(String, Option<OnCommit>)> {
         let is_eligible = |schema: &&String| {
             *schema == TEMPORARY_SCHEMA || self.is_usable_permanent_schema(schema)
@@ -51,17 +50,12 @@ impl<'a> Binder<'a> {
         let schema = name.schema.as_ref().or(self.context.search_path.iter().find(is_eligible));
         let is_named = schema
             .is_some_and(|schema| self.resolve_schema_alias(schema) == self.temporary_schema());
-        let temporary = temporary.or(is_named.then_some(ast::OnCommit::PreserveRows));
+        let temporary = temporary.or(is_named.then_some(OnCommit::PreserveRows));
         let Some(on_commit) = temporary else { return Ok((self.creation_schema(name)?, None)) };
         if name.schema.is_some() && !is_named {
             let message = "cannot create temporary relation in non-temporary schema";
             return Err(self.error_at(SqlState::InvalidTableDefinition, message, name.span));
         }
-        let on_commit = match on_commit {
-            ast::OnCommit::PreserveRows => OnCommit::PreserveRows,
-            ast::OnCommit::DeleteRows => OnCommit::DeleteRows,
-            ast::OnCommit::Drop => OnCommit::Drop,
-        };
         Ok((self.temporary_schema().to_owned(), Some(on_commit)))
     }
 

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use basalt_ast::{Ident, QualifiedName};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::access::Requirement;
 use basalt_catalog::ddl::{DdlRequest, ObjectName, TableAlteration, TriggerChange};
 use basalt_expr::Expr;
-use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{
-    CreateTriggerStmt, Source, TriggerStmt, fold, parse_expression, split_trigger_condition,
+    CreateTriggerStmt, Source, TriggerSelection, TriggerStmt, parse_expression,
+    split_trigger_condition,
 };
 use basalt_plan::catalog::Relation;
 use basalt_plan::exclusion::ExclusionPlan;
@@ -18,7 +19,6 @@ use basalt_plan::hosted::{BoundTrigger, ChangedTable};
 use basalt_plan::{Ddl, ForeignKeyPlan, RowCheckStep};
 use basalt_types::schema::{ColumnIndex, IndexDef, RelationKind, TableDef, TableRef};
 use basalt_types::trigger::{TriggerDef, TriggerEvent, TriggerFiring, TriggerTiming};
-use sqlparser::ast::Ident;
 
 use super::foreign_key::DmlKind;
 use super::insert::target_scope;
@@ -100,7 +100,7 @@ impl Binder<'_> {
             def.condition = Some(split_trigger_condition(&text)?);
         }
         for (at, name) in def.columns.iter().enumerate() {
-            self.target_column(table, &Ident::with_quote('"', name))?;
+            self.target_column(table, &Ident::new(name))?;
             if def.columns[..at].contains(name) {
                 let message = format!("column \"{name}\" specified more than once");
                 return Err(SqlError::new(SqlState::DuplicateColumn, message));
@@ -266,11 +266,15 @@ pub(super) fn has_instead_trigger(view: &TableDef, action: &str) -> bool {
 }
 
 /// Binds `ENABLE` or `DISABLE TRIGGER`.
-pub(super) fn set_firing(name: &Ident, firing: TriggerFiring) -> TableAlteration {
-    match (name.quote_style, fold(name).as_str()) {
-        (None, "all") => TableAlteration::EnableAllTriggers(firing != TriggerFiring::Disabled),
-        (None, "user") => TableAlteration::SetTriggerFiring { name: None, firing },
-        (_, name) => TableAlteration::SetTriggerFiring { name: Some(name.to_owned()), firing },
+pub(super) fn set_firing(triggers: TriggerSelection, firing: TriggerFiring) -> TableAlteration {
+    match triggers {
+        TriggerSelection::All => {
+            TableAlteration::EnableAllTriggers(firing != TriggerFiring::Disabled)
+        }
+        TriggerSelection::User => TableAlteration::SetTriggerFiring { name: None, firing },
+        TriggerSelection::Named(name) => {
+            TableAlteration::SetTriggerFiring { name: Some(name), firing }
+        }
     }
 }
 

@@ -4,22 +4,19 @@
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::access::Requirement;
 use basalt_catalog::ddl::{DdlRequest, ObjectName, check_truncated};
+use basalt_parser::Truncate;
 use basalt_plan::Ddl;
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::TableRef;
-use sqlparser::ast::{CascadeOption, Truncate, TruncateIdentityOption};
 
 use super::Binder;
 
 impl Binder<'_> {
     pub(super) fn truncate(&mut self, truncate: &Truncate) -> SqlResult<Ddl> {
-        if truncate.partitions.is_some() || truncate.on_cluster.is_some() {
-            return Err(SqlError::unsupported("this clause of TRUNCATE"));
-        }
-        let mut tables: Vec<TableRef> = Vec::with_capacity(truncate.table_names.len());
-        for target in &truncate.table_names {
-            let table = self.target(&target.name)?;
-            if table.is_partitioned() && (target.only || basalt_parser::is_only(&target.name)) {
+        let mut tables: Vec<TableRef> = Vec::with_capacity(truncate.tables.len());
+        for (name, is_only) in &truncate.tables {
+            let table = self.target(name)?;
+            if table.is_partitioned() && *is_only {
                 let message = "cannot truncate only a partitioned table";
                 return Err(SqlError::new(SqlState::WrongObjectType, message).with_hint(
                     "Do not specify the ONLY keyword, or use TRUNCATE ONLY on the partitions directly.",
@@ -34,7 +31,7 @@ impl Binder<'_> {
             }
         }
         let mut notices = Vec::new();
-        if truncate.cascade == Some(CascadeOption::Cascade) {
+        if truncate.cascade {
             self.add_children(&mut tables, &mut notices);
         }
         let is_listed = |id| tables.iter().any(|table| table.id == id);
@@ -55,7 +52,7 @@ impl Binder<'_> {
         for table in &tables {
             check_truncated(table, &names, |id| self.context.catalog.table(id))?;
         }
-        let restart_identity = truncate.identity == Some(TruncateIdentityOption::Restart);
+        let restart_identity = truncate.restart_identity;
         for table in tables.iter().filter(|_| restart_identity) {
             self.require_sequence_ownership(table);
         }

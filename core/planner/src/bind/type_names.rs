@@ -1,15 +1,10 @@
 //! Resolution of built-in type names and type modifiers.
 
+use basalt_ast::{QualifiedName, TypeName};
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_parser::identifiers::QualifiedName;
-use basalt_parser::object_name;
 use basalt_types::SqlType;
 use basalt_types::bit_string::BITS_MAX;
 use basalt_types::datetime::interval_fields::IntervalFields;
-use sqlparser::ast::{
-    ArrayElemTypeDef, CharacterLength, DataType, ExactNumberInfo, GeometricTypeKind, ObjectName,
-    TimezoneInfo,
-};
 
 /// The type modifier that means "unspecified", as in PostgreSQL.
 pub const NO_TYPMOD: i32 = -1;
@@ -23,79 +18,21 @@ const PRECISION_MAX: u64 = 1_000;
 /// # Errors
 /// `42704` for an unknown name, `0A000` for a PostgreSQL type that is not supported, `22023` for a
 /// length or precision out of range.
-pub fn resolve(ty: &DataType) -> SqlResult<(SqlType, i32)> {
-    let plain = |ty: SqlType| Ok((ty, NO_TYPMOD));
-    match ty {
-        DataType::Bool | DataType::Boolean => plain(SqlType::Bool),
-        DataType::SmallInt(None) | DataType::Int2(None) => plain(SqlType::Int2),
-        DataType::Int(None) | DataType::Integer(None) | DataType::Int4(None) => {
-            plain(SqlType::Int4)
-        }
-        DataType::BigInt(None) | DataType::Int8(None) => plain(SqlType::Int8),
-        DataType::Real | DataType::Float4 => plain(SqlType::Float4),
-        DataType::Float(precision) => float(precision),
-        DataType::Float8 | DataType::DoublePrecision => plain(SqlType::Float8),
-        DataType::Numeric(info) | DataType::Decimal(info) | DataType::Dec(info) => numeric(info),
-        DataType::Text => plain(SqlType::Text),
-        DataType::Varchar(length)
-        | DataType::CharacterVarying(length)
-        | DataType::CharVarying(length) => characters(SqlType::Varchar, "varchar", length, None),
-        DataType::Char(length) | DataType::Character(length) => {
-            characters(SqlType::Bpchar, "char", length, Some(1))
-        }
-        DataType::Bytea => plain(SqlType::Bytea),
-        DataType::Bit(length) => bits(SqlType::Bit, length.or(Some(1))),
-        DataType::BitVarying(length) | DataType::VarBit(length) => bits(SqlType::Varbit, *length),
-        DataType::GeometricType(GeometricTypeKind::Point) => plain(SqlType::Point),
-        DataType::Date => plain(SqlType::Date),
-        DataType::Timestamp(precision, zone) => timestamp(*precision, zone),
-        DataType::Time(precision, zone) => {
-            let (ty, typmod) = timestamp(*precision, zone)?;
-            let is_zoned = ty == SqlType::TimestampTz;
-            Ok((if is_zoned { SqlType::TimeTz } else { SqlType::Time }, typmod))
-        }
-        DataType::Interval { fields, precision } => {
-            let fields = fields.as_ref().map(|fields| fields.to_string().to_lowercase());
-            interval(fields.as_deref(), *precision)
-        }
-        DataType::Uuid => plain(SqlType::Uuid),
-        DataType::JSON => plain(SqlType::Json),
-        DataType::JSONB => plain(SqlType::Jsonb),
-        DataType::TsVector => plain(SqlType::TsVector),
-        DataType::TsQuery => plain(SqlType::TsQuery),
-        DataType::Regclass => plain(SqlType::Regclass),
-        DataType::Array(element) => array(element),
-        DataType::Custom(name, arguments) => custom(name, arguments),
-        other => Err(SqlError::unsupported(format_args!("type {}", lower(other)))),
+pub fn resolve(ty: &TypeName) -> SqlResult<(SqlType, i32)> {
+    let (element, typmod) = element_type(ty)?;
+    if !ty.is_array {
+        return Ok((element, typmod));
+    }
+    // An array has the type modifier of its elements, and its type does not depend on the number of
+    // dimensions.
+    let element = if element.is_vector() { element } else { element.element().unwrap_or(element) };
+    match element.array() {
+        Some(array) => Ok((array, typmod)),
+        None => Err(SqlError::unsupported(format_args!("type {}[]", element.info().sql_name))),
     }
 }
 
-fn lower(ty: &DataType) -> String {
-    ty.to_string().to_lowercase()
-}
-
-fn float(precision: &ExactNumberInfo) -> SqlResult<(SqlType, i32)> {
-    match precision {
-        ExactNumberInfo::None => Ok((SqlType::Float8, NO_TYPMOD)),
-        ExactNumberInfo::Precision(1..=24) => Ok((SqlType::Float4, NO_TYPMOD)),
-        ExactNumberInfo::Precision(25..=53) => Ok((SqlType::Float8, NO_TYPMOD)),
-        ExactNumberInfo::Precision(0) => Err(SqlError::new(
-            SqlState::InvalidParameterValue,
-            "precision for type float must be at least 1 bit",
-        )),
-        _ => Err(SqlError::new(
-            SqlState::InvalidParameterValue,
-            "precision for type float must be less than 54 bits",
-        )),
-    }
-}
-
-fn numeric(info: &ExactNumberInfo) -> SqlResult<(SqlType, i32)> {
-    let (precision, scale) = match info {
-        ExactNumberInfo::None => return Ok((SqlType::Numeric, NO_TYPMOD)),
-        ExactNumberInfo::Precision(precision) => (*precision, 0),
-        ExactNumberInfo::PrecisionAndScale(precision, scale) => (*precision, *scale),
-    };
+fn numeric(precision: u64, scale: i64) -> SqlResult<i32> {
     if !(1..=PRECISION_MAX).contains(&precision) {
         let message =
             format!("NUMERIC precision {precision} must be between 1 and {PRECISION_MAX}");
@@ -105,51 +42,23 @@ fn numeric(info: &ExactNumberInfo) -> SqlResult<(SqlType, i32)> {
         let message = format!("NUMERIC scale {scale} must be between -1000 and 1000");
         return Err(SqlError::new(SqlState::InvalidParameterValue, message));
     }
-    Ok((SqlType::Numeric, ((precision as i32) << 16 | scale as i32 & 0x7ff) + TYPMOD_HEADER))
+    Ok(((precision as i32) << 16 | scale as i32 & 0x7ff) + TYPMOD_HEADER)
 }
 
-fn characters(
-    ty: SqlType,
-    name: &str,
-    length: &Option<CharacterLength>,
-    default: Option<i32>,
-) -> SqlResult<(SqlType, i32)> {
-    let invalid = |message: String| Err(SqlError::new(SqlState::InvalidParameterValue, message));
-    match length {
-        None => Ok((ty, default.map_or(NO_TYPMOD, |n| n + TYPMOD_HEADER))),
-        Some(CharacterLength::Max) => Err(SqlError::unsupported("a length of MAX")),
-        Some(CharacterLength::IntegerLength { length: 0, .. }) => {
-            invalid(format!("length for type {name} must be at least 1"))
-        }
-        Some(CharacterLength::IntegerLength { length, .. }) if *length > CHARACTERS_MAX => {
-            invalid(format!("length for type {name} cannot exceed {CHARACTERS_MAX}"))
-        }
-        Some(CharacterLength::IntegerLength { length, .. }) => {
-            Ok((ty, *length as i32 + TYPMOD_HEADER))
-        }
-    }
+/// Returns the typmod for a `length` in characters. `name` is the type's name in error messages.
+fn characters(name: &str, length: u64) -> SqlResult<i32> {
+    checked_length(name, length, CHARACTERS_MAX).map(|length| length + TYPMOD_HEADER)
 }
 
-fn bits(ty: SqlType, length: Option<u64>) -> SqlResult<(SqlType, i32)> {
+/// Fails with `22023` unless the `length` of the type `name` is between 1 and `max`.
+fn checked_length(name: &str, length: u64, max: u64) -> SqlResult<i32> {
     let limit = match length {
-        None => return Ok((ty, NO_TYPMOD)),
-        Some(0) => "must be at least 1".to_owned(),
-        Some(length) if length > BITS_MAX as u64 => format!("cannot exceed {BITS_MAX}"),
-        Some(length) => return Ok((ty, length as i32)),
+        0 => "must be at least 1".to_owned(),
+        _ if length > max => format!("cannot exceed {max}"),
+        _ => return Ok(length as i32),
     };
-    let message = format!("length for type {} {limit}", ty.info().name);
+    let message = format!("length for type {name} {limit}");
     Err(SqlError::new(SqlState::InvalidParameterValue, message))
-}
-
-fn timestamp(precision: Option<u64>, zone: &TimezoneInfo) -> SqlResult<(SqlType, i32)> {
-    let ty = match zone {
-        TimezoneInfo::None | TimezoneInfo::WithoutTimeZone => SqlType::Timestamp,
-        TimezoneInfo::WithTimeZone | TimezoneInfo::Tz => SqlType::TimestampTz,
-    };
-    match precision {
-        None => Ok((ty, NO_TYPMOD)),
-        Some(digits) => Ok((ty, digits.min(6) as i32)),
-    }
 }
 
 /// Returns the `interval` type and its modifier for an optional field restriction, such as
@@ -163,37 +72,18 @@ pub fn interval(fields: Option<&str>, precision: Option<u64>) -> SqlResult<(SqlT
     Ok((SqlType::Interval, fields.typmod(precision.map(|digits| digits.min(6) as i32))))
 }
 
-fn array(element: &ArrayElemTypeDef) -> SqlResult<(SqlType, i32)> {
-    let (ArrayElemTypeDef::SquareBracket(inner, _) | ArrayElemTypeDef::Qualified(inner, _)) =
-        element
-    else {
-        return Err(SqlError::unsupported("this array type"));
-    };
-    // An array has the type modifier of its elements, and its type does not depend on the number of
-    // dimensions.
-    let (inner, typmod) = resolve(inner)?;
-    let inner = if inner.is_vector() { inner } else { inner.element().unwrap_or(inner) };
-    match inner.array() {
-        Some(ty) => Ok((ty, typmod)),
-        None => Err(SqlError::unsupported(format_args!("type {}[]", inner.info().sql_name))),
-    }
-}
-
-fn custom(name: &ObjectName, arguments: &[String]) -> SqlResult<(SqlType, i32)> {
-    let qualified = object_name(name)?;
+/// Resolves the name and the modifiers of `ty`, without its array bounds.
+fn element_type(ty: &TypeName) -> SqlResult<(SqlType, i32)> {
+    let (qualified, fields) = (&ty.name, ty.interval_fields.as_deref());
+    let modifiers = &ty.modifiers;
     if qualified.schema.as_deref() == Some("information_schema")
         && let Some(base) = standard_domain(&qualified.name)
     {
         return Ok(base);
     }
-    let undefined = || Err(undefined_type(&qualified));
+    let undefined = || Err(undefined_type(qualified));
     if qualified.schema.as_deref().is_some_and(|schema| schema != super::CATALOG_SCHEMA) {
         return undefined();
-    }
-    if let ("datetime", [digits]) = (qualified.name.as_str(), arguments)
-        && let Ok(digits) = digits.parse()
-    {
-        return timestamp(Some(digits), &TimezoneInfo::Tz);
     }
     let (name, is_array) = match qualified.name.strip_prefix('_') {
         Some(element) if !is_own_name(element) => (element, true),
@@ -270,7 +160,7 @@ fn custom(name: &ObjectName, arguments: &[String]) -> SqlResult<(SqlType, i32)> 
     match known {
         Some(ty) if is_array && ty.array().is_none() => undefined(),
         Some(ty) => {
-            let typmod = modifier(ty, arguments)?;
+            let typmod = modifier(ty, modifiers, fields)?;
             Ok((ty.array().filter(|_| is_array).unwrap_or(ty), typmod))
         }
         None if is_unsupported_type(&qualified.name) => {
@@ -280,27 +170,29 @@ fn custom(name: &ObjectName, arguments: &[String]) -> SqlResult<(SqlType, i32)> 
     }
 }
 
-/// Returns the type modifier for the `arguments` after the catalog name of `ty`, as in `bpchar(3)`.
-fn modifier(ty: SqlType, arguments: &[String]) -> SqlResult<i32> {
-    use SqlType::{Bit, Bpchar, Numeric, Time, TimeTz, Timestamp, TimestampTz, Varbit, Varchar};
-    let numbers: Option<Vec<u64>> = arguments.iter().map(|text| text.parse().ok()).collect();
-    let length = |length| Some(CharacterLength::IntegerLength { length, unit: None });
-    let (_, typmod) = match (ty, numbers.as_deref()) {
-        (_, Some([])) => return Ok(NO_TYPMOD),
-        (Bpchar, Some(&[count])) => characters(ty, "char", &length(count), None)?,
-        (Varchar, Some(&[count])) => characters(ty, "varchar", &length(count), None)?,
-        (Bit | Varbit, Some(&[count])) => bits(ty, Some(count))?,
-        (Time | TimeTz | Timestamp | TimestampTz, Some(&[digits])) => {
-            timestamp(Some(digits), &TimezoneInfo::None)?
-        }
-        (Numeric, Some(&[precision])) => numeric(&ExactNumberInfo::Precision(precision))?,
-        (Numeric, Some(&[precision, scale])) => {
-            let scale = i64::try_from(scale).unwrap_or(i64::MAX);
-            numeric(&ExactNumberInfo::PrecisionAndScale(precision, scale))?
-        }
-        _ => return Err(SqlError::unsupported(format_args!("type {}", ty.info().name))),
+/// Returns the typmod of `ty` for its `modifiers` and, if it is an interval, its `fields`.
+fn modifier(ty: SqlType, modifiers: &[String], fields: Option<&str>) -> SqlResult<i32> {
+    use SqlType::{
+        Bit, Bpchar, Interval, Numeric, Time, TimeTz, Timestamp, TimestampTz, Varbit, Varchar,
     };
-    Ok(typmod)
+    let unsupported = || SqlError::unsupported(format_args!("type {}", ty.info().name));
+    let number = |text: &String| text.parse::<u64>().map_err(|_| unsupported());
+    match (ty, modifiers) {
+        (Interval, [] | [_]) => Ok(interval(fields, modifiers.first().map(number).transpose()?)?.1),
+        (_, []) => Ok(NO_TYPMOD),
+        (Bpchar, [length]) => characters("char", number(length)?),
+        (Varchar, [length]) => characters("varchar", number(length)?),
+        (Bit | Varbit, [length]) => {
+            checked_length(ty.info().name, number(length)?, BITS_MAX as u64)
+        }
+        // As in PostgreSQL, a precision beyond microseconds is reduced.
+        (Time | TimeTz | Timestamp | TimestampTz, [digits]) => Ok(number(digits)?.min(6) as i32),
+        (Numeric, [precision]) => numeric(number(precision)?, 0),
+        (Numeric, [precision, scale]) => {
+            numeric(number(precision)?, scale.parse().map_err(|_| unsupported())?)
+        }
+        _ => Err(unsupported()),
+    }
 }
 
 /// Returns the `42704` error for a type `name` that does not exist.

@@ -14,18 +14,17 @@
 
 use std::sync::Arc;
 
+use basalt_ast::{
+    self as ast, Query, Select, SelectItem, SetExpr, TableFactor, TableSource, TargetTable,
+};
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_expr::Expr;
-use basalt_parser::{Source, Stmt, fold, is_only, object_name, parse_cached};
+use basalt_parser::{Source, Stmt, parse_cached};
 use basalt_plan::Logical;
 use basalt_plan::catalog::Relation;
 use basalt_plan::row_security::{CheckedRow, PolicyCheck};
 use basalt_types::schema::{
     CheckOption, ColumnDef, ColumnIndex, RelationKind, TableDef, TableRef, ViewDef,
-};
-use sqlparser::ast::{
-    self, Distinct, Expr as AstExpr, GroupByExpr, ObjectName, Query, Select, SelectItem, SetExpr,
-    TableFactor,
 };
 
 use super::from::scope_expr;
@@ -56,7 +55,7 @@ struct ViewLayer {
     /// The relation that the view's query reads, with the names that the query uses for it.
     source: TableRef,
     alias: Option<ast::TableAlias>,
-    condition: Option<AstExpr>,
+    condition: Option<ast::Expr>,
     /// The base table's column indexes in the view's column order.
     order: Vec<ColumnIndex>,
     /// The values of the columns that the view computes, over the columns of `source`.
@@ -159,15 +158,16 @@ impl DmlTarget {
 impl Binder<'_> {
     /// Resolves the target of a DML statement, looking through updatable views. `action` is "insert
     /// into", "update", "delete from" or "merge into", for error messages.
-    pub(super) fn dml_target(&mut self, name: &ObjectName, action: &str) -> SqlResult<DmlTarget> {
-        let relation = self.queried_relation(&object_name(name)?)?;
+    pub(super) fn dml_target(&mut self, table: &TargetTable, action: &str) -> SqlResult<DmlTarget> {
+        self.rename_in_from(&table.name, table.alias.is_some());
+        let relation = self.queried_relation(&table.name)?;
         let target = match &relation {
             Relation::Table(view) if view.view().is_some() => {
                 self.access.write_through(view.id);
                 self.view_target(view, action)?
             }
             _ => DmlTarget {
-                is_only: is_only(name),
+                is_only: table.is_only,
                 ..DmlTarget::from_table(self.writable_table(relation)?)
             },
         };
@@ -187,7 +187,9 @@ impl Binder<'_> {
         let select = plain_select(query).map_err(not_updatable)?;
         let single = "that do not select from a single table or view";
         let [from] = select.from.as_slice() else { return Err(not_updatable(single)) };
-        let TableFactor::Table { name, alias, args: None, sample, .. } = &from.relation else {
+        let TableFactor { source: TableSource::Table { name, is_only, sample }, alias } =
+            &from.relation
+        else {
             return Err(not_updatable(single));
         };
         if sample.is_some() {
@@ -197,8 +199,7 @@ impl Binder<'_> {
             let action = "modifying a view that has column aliases in FROM";
             return Err(SqlError::unsupported(action));
         }
-        let (is_only, name) = (is_only(name), object_name(name)?);
-        let inner = match self.within_view(view, def, |binder| binder.relation(&name))? {
+        let inner = match self.within_view(view, def, |binder| binder.relation(name))? {
             Relation::Table(inner) if from.joins.is_empty() => inner,
             _ => return Err(not_updatable(single)),
         };
@@ -207,7 +208,7 @@ impl Binder<'_> {
             self.within_view(view, def, |binder| binder.view_target(&inner, action))?
         } else if inner.kind == RelationKind::Table {
             self.access.write_indirectly(inner.id);
-            DmlTarget { is_only, ..DmlTarget::from_table(inner) }
+            DmlTarget { is_only: *is_only, ..DmlTarget::from_table(inner) }
         } else {
             return Err(not_updatable(single));
         };
@@ -242,7 +243,7 @@ impl Binder<'_> {
     /// `0A000` if an item has a correlated subquery.
     fn computed_values(
         &mut self,
-        items: &[&AstExpr],
+        items: &[&ast::Expr],
         source: &TableRef,
         alias: Option<&ast::TableAlias>,
     ) -> SqlResult<Result<Vec<Expr>, &'static str>> {
@@ -281,11 +282,12 @@ impl Binder<'_> {
         let ast::Statement::Query(query) = &**statement else { return None };
         let select = plain_select(innermost(query)).ok()?;
         let [from] = select.from.as_slice() else { return None };
-        let TableFactor::Table { name, alias, args: None, sample: None, .. } = &from.relation
+        let TableFactor { source: TableSource::Table { name, sample: None, .. }, alias } =
+            &from.relation
         else {
             return None;
         };
-        let Relation::Table(base) = self.find_relation(&object_name(name).ok()?)? else {
+        let Relation::Table(base) = self.find_relation(name)? else {
             return None;
         };
         let keeps_names = alias.as_ref().is_none_or(|alias| alias.columns.is_empty());
@@ -427,11 +429,14 @@ fn innermost(mut query: &Query) -> &Query {
 fn unwrap_renaming(query: &Query) -> Option<&Query> {
     let select = plain_select(query).ok()?;
     let [from] = select.from.as_slice() else { return None };
-    let TableFactor::Derived { lateral: false, subquery, alias: Some(alias), .. } = &from.relation
+    let TableFactor {
+        source: TableSource::Subquery { query: subquery, is_lateral: false },
+        alias: Some(alias),
+    } = &from.relation
     else {
         return None;
     };
-    let names = alias.columns.iter().map(|column| Some(fold(&column.name)));
+    let names = alias.columns.iter().map(|column| Some(column.name.value.clone()));
     let shows_all = select.projection.iter().map(plain_column).eq(names);
     (shows_all && from.joins.is_empty() && select.selection.is_none()).then_some(&**subquery)
 }
@@ -443,26 +448,22 @@ fn plain_select(query: &Query) -> Result<&Select, &'static str> {
     if query.with.is_some() {
         return Err("containing WITH");
     }
-    if query.limit_clause.is_some() || query.fetch.is_some() {
+    if query.limit.is_some() || query.offset.is_some() {
         return Err("containing LIMIT or OFFSET");
     }
-    let select = match &*query.body {
+    let select = match &query.body {
         SetExpr::Select(select) => select,
         SetExpr::Query(inner) => return plain_select(inner),
         SetExpr::SetOperation { .. } => return Err("containing UNION, INTERSECT, or EXCEPT"),
         _ => return Err("that do not select from a single table or view"),
     };
-    let groups = match &select.group_by {
-        GroupByExpr::Expressions(keys, modifiers) => !keys.is_empty() || !modifiers.is_empty(),
-        GroupByExpr::All(_) => true,
-    };
-    if matches!(select.distinct, Some(Distinct::Distinct | Distinct::On(_))) {
+    if select.distinct.is_some() {
         Err("containing DISTINCT")
-    } else if groups {
+    } else if !select.group_by.is_empty() {
         Err("containing GROUP BY")
     } else if select.having.is_some() {
         Err("containing HAVING")
-    } else if !select.named_window.is_empty() {
+    } else if !select.windows.is_empty() {
         Err("that return window functions")
     } else {
         Ok(select)
@@ -498,7 +499,7 @@ struct ViewColumns<'q> {
     /// The index in `visible` of each view column.
     order: Vec<ColumnIndex>,
     /// The expressions of the computed columns. A column that repeats another counts as computed.
-    computed: Vec<&'q AstExpr>,
+    computed: Vec<&'q ast::Expr>,
 }
 
 /// Maps `view` onto `inner`, the relation that its query `select` reads.
@@ -530,9 +531,9 @@ fn apply_view_names<'q>(view: &TableRef, inner: &TableRef, select: &'q Select) -
 }
 
 /// Returns the expression of a select list item. Stored text has no other items, such as `*`.
-fn item_expr(item: &SelectItem) -> Option<&AstExpr> {
+fn item_expr(item: &SelectItem) -> Option<&ast::Expr> {
     match item {
-        SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => Some(expr),
+        SelectItem::Expr { expr, .. } => Some(expr),
         _ => None,
     }
 }
@@ -540,8 +541,8 @@ fn item_expr(item: &SelectItem) -> Option<&AstExpr> {
 /// Returns the column name if a select list item is a plain column reference.
 fn plain_column(item: &SelectItem) -> Option<String> {
     match item_expr(item)? {
-        AstExpr::Identifier(ident) => Some(fold(ident)),
-        AstExpr::CompoundIdentifier(idents) => idents.last().map(fold),
+        ast::Expr::Identifier(ident) => Some(ident.value.clone()),
+        ast::Expr::CompoundIdentifier(idents) => idents.last().map(|ident| ident.value.clone()),
         _ => None,
     }
 }

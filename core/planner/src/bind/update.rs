@@ -1,13 +1,13 @@
 //! Binding of `UPDATE`.
 
-use basalt_base::{SqlError, SqlResult};
+use basalt_ast::Update;
+use basalt_base::SqlResult;
 use basalt_plan::logical::{Join, JoinKind};
 use basalt_plan::row_security::CheckedRow;
 use basalt_plan::{Logical, RowCheckStep};
 use basalt_types::policy::PolicyCommand;
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnIndex, TableDef};
-use sqlparser::ast::{Update, UpdateTableFromKind};
 
 use super::foreign_key::DmlKind;
 use super::statement::BoundUpdate;
@@ -21,26 +21,12 @@ pub(super) fn generated_columns(table: &TableDef) -> impl Iterator<Item = Column
 
 impl Binder<'_> {
     pub(super) fn update(&mut self, update: &Update) -> SqlResult<BoundUpdate> {
-        if update.or.is_some()
-            || update.output.is_some()
-            || !update.order_by.is_empty()
-            || update.limit.is_some()
-            || !update.table.joins.is_empty()
-        {
-            return Err(SqlError::unsupported("this clause of UPDATE"));
-        }
-        let (target, alias) = self.target_factor(&update.table.relation, "update")?;
-        let (mut source, mut scope) = self.target_rows(&target, alias)?;
+        let target = self.dml_target(&update.table, "update")?;
+        let (mut source, mut scope) = self.target_rows(&target, update.table.alias.as_ref())?;
         let (table, visible) = (target.table.clone(), &target.visible);
         self.require_change(&target, Privileges::UPDATE);
-        let from = match &update.from {
-            None => &[][..],
-            Some(UpdateTableFromKind::AfterSet(from) | UpdateTableFromKind::BeforeSet(from)) => {
-                from
-            }
-        };
-        if !from.is_empty() {
-            let (right, right_scope) = self.table_list(from)?;
+        if !update.from.is_empty() {
+            let (right, right_scope) = self.table_list(&update.from)?;
             source = Logical::Join(Join::new(JoinKind::Inner, source, right, Vec::new()));
             scope.append(right_scope)?;
         }

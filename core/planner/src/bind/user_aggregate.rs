@@ -9,13 +9,13 @@
 //!
 //! The NULLs tell the host the actual types of a polymorphic aggregate.
 
+use basalt_ast::{self as ast, Arguments, QualifiedName};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::DdlRequest;
 use basalt_expr::aggregate::{is_aggregate, resolve_aggregate};
 use basalt_expr::window::is_window_function;
 use basalt_expr::{CastContext, Expr, overload};
-use basalt_parser::identifiers::QualifiedName;
-use basalt_parser::{CreateAggregateStmt, parse_name};
+use basalt_parser::CreateAggregateStmt;
 use basalt_plan::Ddl;
 use basalt_plan::logical::{AggregateCall, SortKey};
 use basalt_types::SqlType;
@@ -23,9 +23,8 @@ use basalt_types::function_def::{
     AggregateDef, FunctionBody, FunctionDef, FunctionReturn, FunctionVolatility, ParameterMode,
     PlannerHints,
 };
-use sqlparser::ast;
 
-use super::arguments::{Arguments, Notation};
+use super::arguments::Notation;
 use super::function::is_built_in;
 use super::routine_definition::invalid_definition;
 use super::sql_function::SqlCall;
@@ -188,16 +187,16 @@ impl Binder<'_> {
         if overloads.iter().all(|def| def.aggregate.is_none()) {
             return Ok(None);
         }
-        let arguments = Arguments::from_call(&call.args)?;
-        let args = self.trial_arguments(&arguments, at)?;
+        let arguments = &call.args;
+        let args = self.trial_arguments(arguments, at)?;
         let has_built_in = name.schema.as_deref().is_none_or(|schema| schema == CATALOG_SCHEMA)
             && (is_aggregate(&name.name)
                 || is_window_function(&name.name)
                 || is_built_in(&name.name));
-        if has_built_in && !self.prefers_user_function(name, &args, arguments.notation())? {
+        if has_built_in && !self.prefers_user_function(name, &args, Notation::of(arguments))? {
             return Ok(None);
         }
-        let resolved = self.routine_call(name, &overloads, args, arguments.notation())?;
+        let resolved = self.routine_call(name, &overloads, args, Notation::of(arguments))?;
         let def = resolved.def.clone();
         let (Some(aggregate), Some(result)) = (&def.aggregate, def.returns.ty) else {
             return Ok(None);
@@ -209,14 +208,14 @@ impl Binder<'_> {
             );
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
-        if !arguments.notation().names.is_empty() {
+        if !arguments.names.is_empty() {
             return Err(SqlError::unsupported("a named argument of an aggregate"));
         }
         at.user_aggregate_inputs = Some(def.types());
-        let collector = parse_name("pg_catalog.array_agg")?;
+        let collector = QualifiedName::built_in("array_agg");
         let rows = match &call.over {
             Some(over) => self.window_call(call, &collector, over, at)?,
-            None => self.aggregate(call, &collector, &arguments, at)?,
+            None => self.aggregate(call, &collector, arguments, at)?,
         };
         let types = [aggregate.state].into_iter().chain(def.types());
         let args = [rows].into_iter().chain(types.map(Expr::null)).collect();
@@ -227,7 +226,7 @@ impl Binder<'_> {
     pub(super) fn collect_inputs(
         &mut self,
         call: &ast::Function,
-        arguments: &Arguments<'_>,
+        arguments: &Arguments,
         types: &[SqlType],
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<AggregateCall> {

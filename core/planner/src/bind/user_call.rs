@@ -1,16 +1,16 @@
 //! Calls of user-defined functions that are not inlined. A statement with such a call is
 //! [hosted](basalt_plan::hosted).
 
+use basalt_ast::{Query, Statement, TableAlias};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::function::{Body, UserBody};
 use basalt_expr::{Expr, user_function};
-use basalt_parser::{Stmt, fold, parse_cached, split_statements};
+use basalt_parser::{Stmt, parse_cached, split_statements};
 use basalt_plan::logical::{ProjectSet, SetExpansion};
 use basalt_plan::{Logical, ResultColumn};
 use basalt_types::composite::{CompositeField, CompositeType};
 use basalt_types::function_def::{DomainRef, FunctionBody, FunctionDef, FunctionVolatility};
 use basalt_types::{SqlType, quote_identifier};
-use sqlparser::ast::{Query, Statement, TableAlias};
 
 use super::query::{BoundQuery, as_dml};
 use super::sql_function::{SqlCall, reads_outer_row};
@@ -166,7 +166,7 @@ impl Binder<'_> {
             .find(|name| !name.is_empty());
         let name = own
             .cloned()
-            .or(alias.map(|alias| fold(&alias.name)))
+            .or(alias.map(|alias| alias.name.value.clone()))
             .unwrap_or_else(|| def.name.clone());
         let mut bound = self.expand_rows(plan, &name)?;
         set_result_domains(&mut bound, &def);
@@ -190,7 +190,7 @@ impl Binder<'_> {
             let Some(ty) = &column.data_type else { continue };
             let resolved = self.resolve_type(ty)?;
             fields.push(CompositeField {
-                name: fold(&column.name),
+                name: column.name.value.clone(),
                 ty: resolved.ty,
                 typmod: resolved.typmod,
             });
@@ -290,7 +290,7 @@ fn is_one_query(text: &str) -> bool {
         return false;
     }
     let writes = |query: &Query| {
-        let mut ctes = query.with.iter().flat_map(|with| &with.cte_tables);
+        let mut ctes = query.with.iter().flat_map(|with| &with.ctes);
         as_dml(query).is_some() || ctes.any(|cte| as_dml(&cte.query).is_some())
     };
     match parse_cached(text).ok().flatten().as_deref().map(|parsed| &parsed.stmt) {

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
+use basalt_ast::{QualifiedName, TypeName};
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::{
     Attribute, AttributeChange, CheckRequest, CreateDomainRequest, CreateTableRequest, DdlRequest,
     DomainAlteration, DropOptions, DropRequest, ObjectName, TypeAlteration, check_condition,
 };
 use basalt_expr::{CaseArm, DOMAIN_CHECK, Expr};
-use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{
-    AttributeAction, AttributeDef, DomainChange, TypeChange, TypeStmt, fold, object_name,
+    AttributeAction, AttributeDef, ColumnOption, ConstraintKind, DomainChange, TypeChange, TypeStmt,
 };
 use basalt_plan::catalog::Relation;
 use basalt_plan::{Ddl, RowCheckStep};
@@ -19,7 +19,6 @@ use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::ColumnDef;
 use basalt_types::user_type::{DomainDef, TypeDef};
 use basalt_types::{Datum, SqlType};
-use sqlparser::ast::{ArrayElemTypeDef, ColumnOption, ColumnOptionDef, DataType};
 
 use super::sql_function::check_depth;
 use super::{Binder, type_names};
@@ -40,27 +39,14 @@ impl Binder<'_> {
     ///
     /// # Errors
     /// The same as [`type_names::resolve`], and `0A000` for an array of a domain over an array.
-    pub(super) fn resolve_type(&mut self, type_name: &DataType) -> SqlResult<ResolvedType> {
-        let (element, is_array) = match type_name {
-            DataType::Array(
-                ArrayElemTypeDef::SquareBracket(element, _)
-                | ArrayElemTypeDef::Qualified(element, _),
-            ) => (&**element, true),
-            other => (other, false),
-        };
-        let name = match (self.preferred_user_type(element)?, type_names::resolve(type_name)) {
+    pub(super) fn resolve_type(&mut self, type_name: &TypeName) -> SqlResult<ResolvedType> {
+        let is_array = type_name.is_array;
+        let name = match (self.preferred_user_type(type_name)?, type_names::resolve(type_name)) {
             (Some(name), _) => name,
             (None, Ok((ty, typmod))) => return Ok(ResolvedType { ty, typmod, domain: None }),
-            (None, Err(error)) => match element {
-                DataType::Custom(name, arguments) if error.state == SqlState::UndefinedObject => {
-                    let name = object_name(name)?;
-                    if !arguments.is_empty() {
-                        return Err(self.with_position(error, name.span));
-                    }
-                    name
-                }
-                _ => return Err(error),
-            },
+            (None, Err(error)) if error.state != SqlState::UndefinedObject => return Err(error),
+            (None, Err(_)) if type_name.modifiers.is_empty() => type_name.name.clone(),
+            (None, Err(error)) => return Err(self.with_position(error, type_name.name.span)),
         };
         let Some(def) = self.find_type(&name) else {
             let provided = self.extension_type(&name);
@@ -92,7 +78,7 @@ impl Binder<'_> {
 
     /// Resolves a parameter type of `PREPARE`, ignoring its type modifier. Returns `0A000` for a
     /// domain, because a parameter cannot carry its constraints.
-    pub(crate) fn declared_param_type(&mut self, type_name: &DataType) -> SqlResult<SqlType> {
+    pub(crate) fn declared_param_type(&mut self, type_name: &TypeName) -> SqlResult<SqlType> {
         let resolved = self.resolve_type(type_name)?;
         if resolved.domain.is_some() {
             return Err(SqlError::unsupported("a domain as a parameter type of PREPARE")
@@ -102,7 +88,7 @@ impl Binder<'_> {
     }
 
     /// Returns the OID of the domain that `type_name` names, or `None` for any other type.
-    pub(super) fn domain_oid(&mut self, type_name: &DataType) -> Option<u32> {
+    pub(super) fn domain_oid(&mut self, type_name: &TypeName) -> Option<u32> {
         Some(self.resolve_type(type_name).ok()?.domain?.type_oid())
     }
 
@@ -311,8 +297,8 @@ impl Binder<'_> {
     fn create_domain(
         &mut self,
         name: &QualifiedName,
-        data_type: &DataType,
-        options: &[ColumnOptionDef],
+        data_type: &TypeName,
+        options: &[ColumnOption],
     ) -> SqlResult<Ddl> {
         let schema = self.creation_schema(name)?;
         let ResolvedType { mut ty, typmod, domain } = self.resolve_type(data_type)?;
@@ -324,39 +310,38 @@ impl Binder<'_> {
                 format!("\"{}\" is not a valid base type for a domain", ty.info().sql_name);
             return Err(SqlError::new(SqlState::DatatypeMismatch, message));
         }
-        for ColumnOptionDef { option, .. } in options {
+        for option in options {
             if let ColumnOption::Collation(name) = option {
-                ty = self.collated_type(ty, &object_name(name)?)?;
+                ty = self.collated_type(ty, name)?;
             }
         }
         // Bind the default and constraints against a draft table whose only column is `value`.
         let value = ColumnDef::plain("value", ty, typmod);
         let mut draft = CreateTableRequest::new(schema, name.name.clone(), self.context.user);
         draft.columns.push(value);
-        for ColumnOptionDef { name, option } in options {
+        for option in options {
             match option {
-                ColumnOption::Null | ColumnOption::Collation(_) => {}
                 ColumnOption::NotNull => draft.columns[0].nullable = false,
                 ColumnOption::Default(expr) => {
                     let default = self.default_text(expr, &draft.columns[0])?;
                     draft.columns[0].default = Some(default);
                 }
-                ColumnOption::Check(check) if check.no_inherit => {
-                    let message = "check constraints for domains cannot be marked NO INHERIT";
-                    return Err(SqlError::new(SqlState::InvalidObjectDefinition, message));
-                }
-                ColumnOption::Check(check) => {
-                    let condition = |binder: &mut Self| binder.check_condition(&check.expr, &draft);
-                    let (condition, calls) = self.collect_function_calls(condition)?;
-                    let name = name.as_ref().or(check.name.as_ref()).map(fold);
-                    draft.checks.push(CheckRequest {
-                        name,
-                        condition: condition.to_bytes(),
-                        calls,
-                    });
-                }
-                other => return Err(SqlError::unsupported(format_args!("{other} of a domain"))),
+                _ => {}
             }
+        }
+        for option in options {
+            let ColumnOption::Constraint(constraint) = option else { continue };
+            let ConstraintKind::Check { condition, no_inherit } = &constraint.kind else {
+                continue;
+            };
+            if *no_inherit {
+                let message = "check constraints for domains cannot be marked NO INHERIT";
+                return Err(SqlError::new(SqlState::InvalidObjectDefinition, message));
+            }
+            let bind = |binder: &mut Self| binder.check_condition(condition, &draft);
+            let (condition, calls) = self.collect_function_calls(bind)?;
+            let (name, condition) = (constraint.name.clone(), condition.to_bytes());
+            draft.checks.push(CheckRequest { name, condition, calls });
         }
         let CreateTableRequest { schema, name, owner, mut columns, checks, .. } = draft;
         let value = columns.remove(0);

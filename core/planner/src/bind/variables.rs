@@ -3,12 +3,11 @@
 
 use std::borrow::Cow;
 
+use basalt_ast::{self as ast, Access, Ident, Span, Star};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
-use basalt_parser::{VariableConflict, Variables, fold, object_name};
+use basalt_parser::{VariableConflict, Variables};
 use basalt_types::SqlType;
-use sqlparser::ast::{self, Ident};
-use sqlparser::tokenizer::Span;
 
 use super::query::BoundQuery;
 use super::{Binder, ExprBinder};
@@ -62,13 +61,13 @@ impl Binder<'_> {
         if !self.sees_variables() {
             return None;
         }
-        let name = parts.iter().map(fold).collect::<Vec<String>>().join(".");
+        let name = parts.iter().map(|part| part.value.as_str()).collect::<Vec<&str>>().join(".");
         let own = name.strip_prefix(&self.variables.scope).and_then(|rest| rest.strip_prefix('.'));
         self.variables.names.iter().position(|known| *known == name || Some(known.as_str()) == own)
     }
 
     fn variable(&mut self, position: usize) -> SqlResult<Expr> {
-        self.param(&format!("${}", position + 1), Span::empty())
+        self.param(&format!("${}", position + 1), Span::EMPTY)
     }
 
     /// Returns the rows of the transition table `name`, or `None` if there is no such table.
@@ -86,13 +85,13 @@ impl Binder<'_> {
     /// Returns a reference to each field of `name.*`, where `name` is a table or a composite value.
     pub(super) fn star_fields(
         &mut self,
-        name: &ast::ObjectName,
+        star: &Star,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Vec<ast::Expr>> {
-        let parts: Vec<Ident> = name.0.iter().filter_map(|part| part.as_ident().cloned()).collect();
-        let schema = parts.iter().nth_back(1).map(fold);
-        let table = parts.last().and_then(|last| at.scope.table(schema.as_deref(), &fold(last)));
-        let is_column = self.is_starred_column(name, at.scope);
+        let parts = &star.qualifier;
+        let schema = parts.iter().nth_back(1).map(|schema| schema.value.as_str());
+        let table = parts.last().and_then(|last| at.scope.table(schema, &last.value));
+        let is_column = self.is_starred_column(star, at.scope);
         let names: Vec<String> = match table.filter(|_| !is_column) {
             Some(table) => at
                 .scope
@@ -101,7 +100,7 @@ impl Binder<'_> {
                 .map(|index| at.scope.columns[index].name.clone())
                 .collect(),
             None => {
-                let row = self.column_or_variable(&parts, at)?;
+                let row = self.column_or_variable(parts, at)?;
                 if !matches!(row.ty(), SqlType::Composite(_)) {
                     let message = format!("type {} is not composite", row.ty().info().sql_name);
                     return Err(SqlError::new(SqlState::WrongObjectType, message));
@@ -109,14 +108,13 @@ impl Binder<'_> {
                 self.exprs.fields(&row)?.into_iter().map(|(name, _)| name).collect()
             }
         };
-        let field = |name| {
-            let field = Ident::with_quote('"', name);
+        let field = |name: String| {
+            let field = Ident::new(name);
             if !is_column {
                 return ast::Expr::CompoundIdentifier([&parts[..], &[field]].concat());
             }
             let root = ast::Expr::Nested(Box::new(ast::Expr::Identifier(parts[0].clone())));
-            let access_chain = vec![ast::AccessExpr::Dot(ast::Expr::Identifier(field))];
-            ast::Expr::CompoundFieldAccess { root: Box::new(root), access_chain }
+            ast::Expr::Indirection { root: Box::new(root), path: vec![Access::Field(field)] }
         };
         Ok(names.into_iter().map(field).collect())
     }
@@ -128,15 +126,13 @@ impl Binder<'_> {
         values: &[ast::Expr],
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Option<Vec<ast::Expr>>> {
-        if !values.iter().any(|value| matches!(value, ast::Expr::QualifiedWildcard(..))) {
+        if !values.iter().any(is_star) {
             return Ok(None);
         }
         let mut expanded = Vec::new();
         for value in values {
             match value {
-                ast::Expr::QualifiedWildcard(name, _) => {
-                    expanded.extend(self.star_fields(name, at)?)
-                }
+                ast::Expr::Star(star) => expanded.extend(self.star_fields(star, at)?),
                 value => expanded.push(value.clone()),
             }
         }
@@ -172,36 +168,17 @@ impl Binder<'_> {
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Option<[Cow<'e, [ast::Expr]>; 2]>> {
         let mut fields = |side: &'e ast::Expr| match side {
-            ast::Expr::Function(call)
-                if object_name(&call.name).is_ok_and(|of| of.name == "row") =>
-            {
-                self.row_call_fields(call, at)
-                    .map(|all| (!all.is_empty()).then_some(Cow::Owned(all)))
+            ast::Expr::Row(items, _) => {
+                self.row_items(items, at).map(|all| (!all.is_empty()).then_some(all))
             }
-            _ => super::expr::row_fields(side).map(|items| self.row_items(items, at)).transpose(),
+            _ => Ok(None),
         };
         let Some(left) = fields(left)? else { return Ok(None) };
         Ok(fields(right)?.map(|right| [left, right]))
     }
+}
 
-    /// Returns the fields of `ROW(…)`, with each `name.*` expanded.
-    pub(super) fn row_call_fields(
-        &mut self,
-        call: &ast::Function,
-        at: &mut ExprBinder<'_>,
-    ) -> SqlResult<Vec<ast::Expr>> {
-        let given = super::arguments::Arguments::from_call(&call.args)?.exprs;
-        let ast::FunctionArguments::List(list) = &call.args else { return Ok(Vec::new()) };
-        let mut fields = Vec::with_capacity(given.len());
-        for (argument, value) in list.args.iter().zip(given) {
-            match argument {
-                ast::FunctionArg::Unnamed(ast::FunctionArgExpr::QualifiedWildcard(name)) => {
-                    self.check_star_in_row()?;
-                    fields.extend(self.star_fields(name, at)?);
-                }
-                _ => fields.push(value.into_owned()),
-            }
-        }
-        Ok(fields)
-    }
+/// Returns whether `expr` is `name.*`.
+pub(super) fn is_star(expr: &ast::Expr) -> bool {
+    matches!(expr, ast::Expr::Star(_))
 }

@@ -12,17 +12,16 @@
 
 use std::collections::BTreeSet;
 
+use basalt_ast::{QualifiedName, Query, Statement};
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::sequences::referenced_sequences;
 use basalt_catalog::ddl::{CreateViewRequest, DdlRequest, TableAlteration};
-use basalt_parser::identifiers::QualifiedName;
-use basalt_parser::{CreateViewStmt, ParsedStatement, Stmt, ViewChange, parse_cached};
+use basalt_parser::{CreateViewStmt, OnCommit, ParsedStatement, Stmt, ViewChange, parse_cached};
 use basalt_plan::catalog::Relation;
 use basalt_plan::{Ddl, ResultColumn};
 use basalt_types::datetime::zone::TimeZone;
 use basalt_types::schema::{ColumnDef, TableRef, ViewDef};
 use basalt_types::{FormatSettings, stored_name};
-use sqlparser::ast::{self, Query, Statement};
 
 use super::object_literals::StoredAs;
 use super::query::{BoundQuery, as_dml};
@@ -95,9 +94,9 @@ impl Binder<'_> {
     }
 
     pub(super) fn create_view(&mut self, stmt: &CreateViewStmt) -> SqlResult<Ddl> {
-        let on_commit = stmt.is_temporary.then_some(ast::OnCommit::PreserveRows);
+        let on_commit = stmt.is_temporary.then_some(OnCommit::PreserveRows);
         let (schema, temporary) = self.new_table_schema(&stmt.name, on_commit)?;
-        let ctes = stmt.query.with.iter().flat_map(|with| &with.cte_tables);
+        let ctes = stmt.query.with.iter().flat_map(|with| &with.ctes);
         if ctes.into_iter().any(|cte| as_dml(&cte.query).is_some()) {
             let message = "views must not contain data-modifying statements in WITH";
             return Err(SqlError::new(SqlState::FeatureNotSupported, message));

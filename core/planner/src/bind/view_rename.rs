@@ -15,12 +15,13 @@
 
 use std::sync::Arc;
 
+use basalt_ast::{self as ast, Ident, QualifiedName, Span, Statement};
 use basalt_base::{CatalogVersion, IndexId, SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_catalog::ddl::{
     AlterTableRequest, DependentPolicy, DependentView, TableAlteration, TablePart,
     dependent_generated_columns,
 };
-use basalt_parser::{Source, Stmt, fold, object_name, parse_cached};
+use basalt_parser::{Source, Stmt, parse_cached};
 use basalt_plan::Logical;
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_types::function_def::FunctionDef;
@@ -28,8 +29,6 @@ use basalt_types::policy::{PolicyCondition, PolicyDef};
 use basalt_types::schema::{ColumnDef, RelationKind, TableDef, TableRef, ViewDef};
 use basalt_types::user_type::TypeDef;
 use basalt_types::{quote_identifier, stored_name};
-use sqlparser::ast::{self, Ident, Spanned, Statement};
-use sqlparser::tokenizer::Span;
 
 use super::procedure::stored_statements;
 use super::scope::{ColumnLookup, Scope, ScopeColumn, ScopeTable};
@@ -463,7 +462,7 @@ impl Binder<'_> {
             return;
         }
         let resolves_back = scope.column_of(table, &column.name) == ColumnLookup::Column(index);
-        if resolves_back && first.span != Span::empty() {
+        if resolves_back && !first.span.is_empty() {
             let name = quote_identifier(renamed.unwrap_or(&column.name));
             let is_renamed =
                 |of: &&RelationRename| table.is_policy_row && table.relation == Some(of.table);
@@ -503,15 +502,11 @@ impl Binder<'_> {
     /// Records an edit to a view's text that replaces the `FROM` item `name` with the relation's
     /// new name, if `name` is schema-qualified and refers to the relation being renamed. The old
     /// name becomes the alias unless the item already has one.
-    pub(super) fn rename_in_from(
-        &mut self,
-        name: &ast::ObjectName,
-        has_alias: bool,
-    ) -> SqlResult<()> {
-        let Some(renaming) = &self.renaming else { return Ok(()) };
-        let found = self.find_relation(&object_name(name)?);
-        let found = found.filter(|found| found.id() == renaming.table && name.0.len() > 1);
-        let (Some(relation), Some(new)) = (found, &renaming.relation) else { return Ok(()) };
+    pub(super) fn rename_in_from(&mut self, name: &QualifiedName, has_alias: bool) {
+        let Some(renaming) = &self.renaming else { return };
+        let found = self.find_relation(name);
+        let found = found.filter(|found| found.id() == renaming.table && name.schema.is_some());
+        let (Some(relation), Some(new)) = (found, &renaming.relation) else { return };
         let (new, keeps_name) = match self.stores_body {
             true => (
                 stored_name::reference(renaming.table.0, &renaming.name),
@@ -523,8 +518,7 @@ impl Binder<'_> {
             true => new,
             false => format!("{new} AS {}", quote_identifier(relation.name())),
         };
-        self.record_edit(name.span(), text);
-        Ok(())
+        self.record_edit(name.span, text);
     }
 
     /// Records an edit that replaces `ident`, a column of `table` that a statement assigns to, if that
@@ -534,7 +528,7 @@ impl Binder<'_> {
             return;
         };
         let Some(table) = self.context.catalog.table(table.id) else { return };
-        let number = table.column(&fold(ident)).map(|at| table.attnum(at));
+        let number = table.column(&ident.value).map(|at| table.attnum(at));
         if let Some((_, to)) = renaming.columns.iter().find(|(of, _)| Some(*of) == number) {
             self.record_edit(ident.span, quote_identifier(to));
         }

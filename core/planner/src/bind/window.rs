@@ -9,22 +9,20 @@
 //!          rank() OVER (PARTITION BY a ORDER BY b)
 //! ```
 
+use basalt_ast::{
+    self as ast, Ident, NamedWindow, OrderByExpr, QualifiedName, Window, WindowFrameBound,
+    WindowFrameUnits, WindowSpec,
+};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::aggregate::is_aggregate;
 use basalt_expr::cast::can_coerce;
 use basalt_expr::window::{WindowFunction, is_window_function, resolve_window};
 use basalt_expr::{CastContext, Expr};
-use basalt_parser::identifiers::QualifiedName;
-use basalt_parser::{Exclusion, fold, split_frame_exclusion};
+use basalt_parser::Exclusion;
 use basalt_plan::logical::SortKey;
 use basalt_plan::window::{Frame, FrameBound, FrameOffset, FrameUnit, WindowCall, WindowKind};
 use basalt_types::SqlType;
-use sqlparser::ast::{
-    self, Ident, NamedWindowDefinition, NamedWindowExpr, OrderByExpr, WindowFrameBound,
-    WindowFrameUnits, WindowSpec, WindowType,
-};
 
-use super::arguments::Arguments;
 use super::select::sort_key;
 use super::{Binder, ExprBinder, WINDOW_COLUMN};
 use crate::optimizer::is_volatile;
@@ -59,7 +57,6 @@ struct WindowClauses<'q> {
     partition: &'q [ast::Expr],
     order: &'q [OrderByExpr],
     frame: Option<&'q ast::WindowFrame>,
-    exclusion: Exclusion,
 }
 
 fn windowing_error(message: impl Into<String>) -> SqlError {
@@ -69,9 +66,9 @@ fn windowing_error(message: impl Into<String>) -> SqlError {
 impl Binder<'_> {
     /// Validates every definition in the `WINDOW` clause, including unused ones.
     pub(super) fn check_windows(&mut self, at: &ExprBinder<'_>) -> SqlResult<()> {
-        for (place, NamedWindowDefinition(name, _)) in at.named_windows.iter().enumerate() {
-            let folded = fold(name);
-            if at.named_windows[..place].iter().any(|other| fold(&other.0) == folded) {
+        for (place, NamedWindow { name, .. }) in at.named_windows.iter().enumerate() {
+            let folded = name.value.clone();
+            if at.named_windows[..place].iter().any(|other| other.name.value == folded) {
                 let error = windowing_error(format!("window \"{folded}\" is already defined"));
                 return Err(self.with_position(error, name.span));
             }
@@ -88,7 +85,7 @@ impl Binder<'_> {
         &mut self,
         call: &ast::Function,
         name: &QualifiedName,
-        over: &WindowType,
+        over: &Window,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         if at.in_aggregate {
@@ -112,8 +109,8 @@ impl Binder<'_> {
         at.in_window = false;
         let mut call = bound?;
         let clauses = match over {
-            WindowType::NamedWindow(name) => self.named_window(name, at.named_windows)?,
-            WindowType::WindowSpec(spec) => self.window_spec(spec, at.named_windows)?,
+            Window::Named(name) => self.named_window(name, at.named_windows)?,
+            Window::Spec(spec) => self.window_spec(spec, at.named_windows)?,
         };
         let (partition, order) = self.window_keys(clauses, at)?;
         call.frame = self.frame(clauses, &order, at)?;
@@ -142,7 +139,7 @@ impl Binder<'_> {
     ) -> SqlResult<WindowCall> {
         let wrong = |message: String| Err(SqlError::new(SqlState::WrongObjectType, message));
         let reject = |message: &str| Err(SqlError::new(SqlState::FeatureNotSupported, message));
-        let arguments = Arguments::from_call(&call.args)?;
+        let arguments = &call.args;
         // A provisional frame, which the caller replaces after binding the window.
         let frame = Frame {
             unit: FrameUnit::Rows,
@@ -157,7 +154,7 @@ impl Binder<'_> {
             return reject("aggregate ORDER BY is not implemented for window functions");
         }
         if is_aggregate(&name.name) {
-            let call = self.aggregate_call(call, name, &arguments, at)?;
+            let call = self.aggregate_call(call, name, arguments, at)?;
             let (args, filter, ty) = (call.args, call.filter, call.aggregate.result);
             let kind = WindowKind::Aggregate(call.aggregate);
             return Ok(WindowCall { kind, args, filter, frame, ty });
@@ -223,31 +220,27 @@ impl Binder<'_> {
     fn named_window<'q>(
         &mut self,
         name: &Ident,
-        named: &'q [NamedWindowDefinition],
+        named: &'q [NamedWindow],
     ) -> SqlResult<WindowClauses<'q>> {
-        let folded = fold(name);
-        let Some(place) = named.iter().position(|existing| fold(&existing.0) == folded) else {
+        let folded = name.value.clone();
+        let Some(place) = named.iter().position(|existing| existing.name.value == folded) else {
             let message = format!("window \"{folded}\" does not exist");
             return Err(self.error_at(SqlState::UndefinedObject, message, name.span));
         };
         // A window can extend only windows that are defined before it.
-        self.with_depth_check(|binder| match &named[place].1 {
-            NamedWindowExpr::NamedWindow(other) => binder.named_window(other, &named[..place]),
-            NamedWindowExpr::WindowSpec(spec) => binder.window_spec(spec, &named[..place]),
-        })
+        self.with_depth_check(|binder| binder.window_spec(&named[place].window, &named[..place]))
     }
 
     fn window_spec<'q>(
         &mut self,
         spec: &'q WindowSpec,
-        named: &'q [NamedWindowDefinition],
+        named: &'q [NamedWindow],
     ) -> SqlResult<WindowClauses<'q>> {
-        let (order, exclusion) = split_frame_exclusion(&spec.order_by);
-        let partition = spec.partition_by.as_slice();
-        let own = WindowClauses { partition, order, frame: spec.window_frame.as_ref(), exclusion };
-        let Some(name) = &spec.window_name else { return Ok(own) };
+        let (partition, order) = (&spec.partition_by[..], &spec.order_by[..]);
+        let own = WindowClauses { partition, order, frame: spec.frame.as_ref() };
+        let Some(name) = &spec.base else { return Ok(own) };
         let base = self.named_window(name, named)?;
-        let folded = fold(name);
+        let folded = name.value.clone();
         let reject = |message: String| Err(self.with_position(windowing_error(message), name.span));
         if !own.partition.is_empty() {
             return reject(format!("cannot override PARTITION BY clause of window \"{folded}\""));
@@ -303,7 +296,7 @@ impl Binder<'_> {
         order: &[SortKey],
         at: &ExprBinder<'_>,
     ) -> SqlResult<Frame> {
-        let exclusion = clauses.exclusion;
+        let exclusion = clauses.frame.map_or(Exclusion::Nothing, |frame| frame.exclusion);
         let Some(frame_clause) = clauses.frame else {
             let (start, end) = (FrameBound::Unbounded, FrameBound::Current);
             return Ok(Frame { unit: FrameUnit::Range, start, end, exclusion });
@@ -317,8 +310,8 @@ impl Binder<'_> {
         if unit == FrameUnit::Groups && order.is_empty() {
             return Err(windowing_error("GROUPS mode requires an ORDER BY clause"));
         }
-        let start = self.frame_bound(&frame_clause.start_bound, unit, order, at)?;
-        let end = match &frame_clause.end_bound {
+        let start = self.frame_bound(&frame_clause.start, unit, order, at)?;
+        let end = match &frame_clause.end {
             Some(bound) => self.frame_bound(bound, unit, order, at)?,
             None => FrameBound::Current,
         };
@@ -340,7 +333,6 @@ impl Binder<'_> {
             WindowFrameBound::Preceding(Some(distance)) => (distance, false),
             WindowFrameBound::Following(Some(distance)) => (distance, true),
         };
-        let distance = untyped_string(distance);
         let clause = match unit {
             FrameUnit::Rows => "ROWS",
             FrameUnit::Groups => "GROUPS",
@@ -381,24 +373,11 @@ impl Binder<'_> {
     }
 }
 
-/// Returns the string literal inside a frame offset, which sqlparser always parses as an interval.
-/// Other expressions are returned unchanged.
-fn untyped_string(distance: &ast::Expr) -> &ast::Expr {
-    match distance {
-        ast::Expr::Interval(interval)
-            if interval.leading_field.is_none() && interval.last_field.is_none() =>
-        {
-            &interval.value
-        }
-        other => other,
-    }
-}
-
 /// Rejects a frame (`42P20`) whose kinds of bounds put its start after its end. Offset values are
 /// not compared.
 fn check_bounds(frame: &ast::WindowFrame) -> SqlResult<()> {
     use WindowFrameBound::{CurrentRow, Following, Preceding};
-    let message = match (&frame.start_bound, &frame.end_bound) {
+    let message = match (&frame.start, &frame.end) {
         (Following(None), _) => "frame start cannot be UNBOUNDED FOLLOWING",
         (_, Some(Preceding(None))) => "frame end cannot be UNBOUNDED PRECEDING",
         (Following(_), None) => "frame starting from following row cannot end with current row",

@@ -5,4 +5,5 @@ mod distribute;
 mod executor;
 mod limits;
 mod parameterize;
+mod print;
 mod vectorized;

@@ -1,0 +1,46 @@
+//! The syntax tree of queries, DML statements, expressions and type names.
+//!
+//! ```text
+//!   text ── parser ──► tree ── binder ──► plan
+//!     ▲                 │
+//!     └──── Display ────┘
+//! ```
+//!
+//! The tree has only PostgreSQL's syntax, and one form for spellings with the same meaning. For
+//! example, `CAST('1' AS int)`, `'1'::integer` and `int '1'` give the same tree, as do `LIMIT 1`
+//! and `FETCH FIRST ROW ONLY`. Parentheses are kept, because they can change the meaning of a name,
+//! as in `(a).b`. The model is the raw parse tree of PostgreSQL (`gram.y` and `parsenodes.h`).
+//!
+//! # Modules
+//!
+//! | module | contents |
+//! |---|---|
+//! | `name` | identifiers, qualified names and their positions in the text |
+//! | `tree` | the nodes |
+//! | `print` | conversion of a node to SQL text |
+//! | `walk` | traversal of a tree |
+//!
+//! # Invariants
+//!
+//! - Printing a parsed tree and parsing the text gives an equal tree. The parser's tests check
+//!   this.
+//! - A parsed tree nests at most [`DEPTH_MAX`] levels, so recursive code can traverse, clone and
+//!   drop it.
+//! - Names are case-folded and truncated, as the catalog stores them.
+//!
+//! # Boundaries
+//!
+//! This crate must not know about the parser or the catalog.
+
+mod name;
+mod print;
+mod tree;
+mod walk;
+
+pub use name::{CATALOG_SCHEMA, Ident, QualifiedName, Span};
+pub use tree::*;
+pub use walk::Node;
+
+/// The maximum number of expressions and set operations on one path through a parsed tree. A chain
+/// of `AND` or of `OR` is one level, whatever its length.
+pub const DEPTH_MAX: usize = 400;
