@@ -253,7 +253,7 @@ impl Dialect for BasaltDialect {
         &self,
         parser: &mut Parser,
         left: &Expr,
-        precedence: u8,
+        _precedence: u8,
     ) -> Option<Result<Expr, ParserError>> {
         // sqlparser handles `COLLATE` only after a simple operand, and not after a cast.
         if parser.parse_keyword(Keyword::COLLATE) {
@@ -267,7 +267,7 @@ impl Dialect for BasaltDialect {
         }
         if let Some((tokens, quantified)) = quantified_operator(parser) {
             (0..tokens).for_each(|_| parser.advance_token());
-            return Some(quantified.parse_right(parser, left, precedence));
+            return Some(quantified.parse_right(parser, left));
         }
         level.and_then(|_| parse_between_symmetry(parser, left))
     }
@@ -431,8 +431,9 @@ struct QuantifiedOperator {
 }
 
 /// Recognizes a quantified operator such as `LIKE ANY (…)` or `@> ALL (…)` without consuming it.
-/// Returns the number of tokens before the parenthesis, and the operator. Returns `None` for plain
-/// comparisons, which sqlparser handles itself.
+/// Returns the number of tokens before the parenthesis, and the operator. Returns `None` for a
+/// comparison with an array, which sqlparser handles itself. After a subquery, sqlparser would take
+/// any following operators for a part of the right operand.
 fn quantified_operator(parser: &Parser) -> Option<(usize, QuantifiedOperator)> {
     let token = |nth: usize| &parser.peek_nth_token_ref(nth).token;
     let word = |nth: usize| match token(nth) {
@@ -450,6 +451,7 @@ fn quantified_operator(parser: &Parser) -> Option<(usize, QuantifiedOperator)> {
     {
         return None;
     }
+    let is_subquery = matches!(word(offset + 3), Keyword::SELECT | Keyword::WITH);
     let name = match (token(offset), word(offset), negated) {
         _ if is_qualified => token(4).to_string(),
         (_, Keyword::LIKE, false) => "~~".to_owned(),
@@ -457,7 +459,9 @@ fn quantified_operator(parser: &Parser) -> Option<(usize, QuantifiedOperator)> {
         (_, Keyword::ILIKE, false) => "~~*".to_owned(),
         (_, Keyword::ILIKE, true) => "!~~*".to_owned(),
         (Token::Word(_) | Token::LBracket | Token::DoubleColon | Token::Period, ..) => return None,
-        (Token::Eq | Token::Neq | Token::Lt | Token::LtEq | Token::Gt | Token::GtEq, ..) => {
+        (Token::Eq | Token::Neq | Token::Lt | Token::LtEq | Token::Gt | Token::GtEq, ..)
+            if !is_subquery =>
+        {
             return None;
         }
         (_, _, true) => return None,
@@ -468,28 +472,20 @@ fn quantified_operator(parser: &Parser) -> Option<(usize, QuantifiedOperator)> {
     } else {
         BinaryOperator::Custom(name)
     };
-    let is_subquery = matches!(word(offset + 3), Keyword::SELECT | Keyword::WITH);
     Some((offset + 2, QuantifiedOperator { operator, quantifier, is_subquery }))
 }
 
 impl QuantifiedOperator {
     /// Parses the right operand of this quantified operator, and returns the complete
-    /// `left op ANY (…)` or `left op ALL (…)` expression. `precedence` is the operator's
-    /// precedence, which determines where a subquery operand ends.
-    fn parse_right(
-        self,
-        parser: &mut Parser,
-        left: &Expr,
-        precedence: u8,
-    ) -> Result<Expr, ParserError> {
+    /// `left op ANY (…)` or `left op ALL (…)` expression.
+    fn parse_right(self, parser: &mut Parser, left: &Expr) -> Result<Expr, ParserError> {
+        parser.expect_token(&Token::LParen)?;
         let right = if self.is_subquery {
-            parser.parse_subexpr(precedence)?
+            Expr::Subquery(parser.parse_query()?)
         } else {
-            parser.expect_token(&Token::LParen)?;
-            let right = parser.parse_expr()?;
-            parser.expect_token(&Token::RParen)?;
-            right
+            parser.parse_expr()?
         };
+        parser.expect_token(&Token::RParen)?;
         let (left, right) = (Box::new(left.clone()), Box::new(right));
         let compare_op = self.operator;
         Ok(match self.quantifier {
