@@ -45,7 +45,7 @@ pub trait SuspendHooks {
 
 /// The configuration of a fiber.
 #[derive(Clone, Copy)]
-pub struct FiberHost<'a> {
+pub struct FiberConfig<'a> {
     pub instance: &'a InstanceHandle,
     pub interrupt: &'a Interrupt,
     /// The budget for the memory of an evaluation that yields.
@@ -54,11 +54,11 @@ pub struct FiberHost<'a> {
     pub hooks: Option<&'a dyn SuspendHooks>,
 }
 
-impl FiberHost<'_> {
+impl FiberConfig<'_> {
     /// Runs `body` on a fiber and returns its result. Dropping the future unwinds `body`.
     ///
     /// # Errors
-    /// `53000` if [`FIBERS_MAX`] fibers exist, or as [`FiberHost::run_unlimited`].
+    /// `53000` if [`FIBERS_MAX`] fibers exist, or as [`FiberConfig::run_unlimited`].
     pub async fn run<T>(self, body: impl FnOnce(&StatementFiber<'_>) -> T) -> SqlResult<T> {
         if self.instance.borrow().query.stacks.in_use() >= FIBERS_MAX {
             let limit = format!("The limit is {FIBERS_MAX} per instance.");
@@ -77,7 +77,7 @@ impl FiberHost<'_> {
         body: impl FnOnce(&StatementFiber<'_>) -> T,
     ) -> SqlResult<T> {
         let fiber = Fiber::new(&self.instance.borrow().query.stacks, |suspender| {
-            let fiber = StatementFiber { host: self, suspender, was_forced: Cell::new(false) };
+            let fiber = StatementFiber { config: self, suspender, was_forced: Cell::new(false) };
             // An operator may discard the error of an expression, but the statement must still end.
             let failure = OnceCell::new();
             let scheduler = |usage| {
@@ -123,7 +123,7 @@ pub fn yield_turn(
 
 /// The handle through which a running statement waits.
 pub struct StatementFiber<'a> {
-    pub host: FiberHost<'a>,
+    pub config: FiberConfig<'a>,
     suspender: Suspender<'a>,
     /// Whether the simulator has already forced this fiber to suspend.
     was_forced: Cell<bool>,
@@ -140,7 +140,7 @@ impl StatementFiber<'_> {
     /// Panics if the instance's state is borrowed.
     pub fn wait<T>(&self, future: impl Future<Output = SqlResult<T>>) -> SqlResult<T> {
         self.assert_unborrowed();
-        let FiberHost { interrupt, hooks, .. } = self.host;
+        let FiberConfig { interrupt, hooks, .. } = self.config;
         hooks.map_or(Ok(()), SuspendHooks::before_wait)?;
         let output = self.suspender.wait(unless_interrupted(interrupt, future));
         interrupt.check()?;
@@ -152,9 +152,9 @@ impl StatementFiber<'_> {
     /// it for a future that must clean up, and that checks for interrupts itself.
     pub fn wait_to_end<T>(&self, future: impl Future<Output = SqlResult<T>>) -> SqlResult<T> {
         self.assert_unborrowed();
-        self.host.hooks.map_or(Ok(()), SuspendHooks::before_wait)?;
+        self.config.hooks.map_or(Ok(()), SuspendHooks::before_wait)?;
         let output = self.suspender.wait(future);
-        self.host.hooks.map_or(Ok(()), SuspendHooks::after_wait)?;
+        self.config.hooks.map_or(Ok(()), SuspendHooks::after_wait)?;
         output
     }
 
@@ -174,13 +174,13 @@ impl StatementFiber<'_> {
         }
         self.was_forced.set(true);
         self.wait(async {
-            next_turn(self.host.instance).await;
+            next_turn(self.config.instance).await;
             Ok(())
         })
     }
 
     fn assert_unborrowed(&self) {
-        let is_unborrowed = self.host.instance.try_borrow_mut().is_ok();
+        let is_unborrowed = self.config.instance.try_borrow_mut().is_ok();
         assert!(is_unborrowed, "the instance's state is borrowed where a statement may wait");
     }
 }

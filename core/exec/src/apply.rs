@@ -121,7 +121,7 @@ impl<'p> ApplyExec<'p> {
     fn join(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         // If the right side may see the statement's writes, return the rows of one left row at a
         // time, and only when they are complete.
-        let row_at_a_time = context.hosted.is_some();
+        let row_at_a_time = context.procedural.is_some();
         while self.ready.len() < BATCH_ROWS || row_at_a_time && self.current.is_some() {
             // A LIMIT above may have enough: return these rows before fetching more left ones.
             let left_batch_is_done =

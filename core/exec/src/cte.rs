@@ -110,7 +110,8 @@ impl CteSource for CteRows<'_> {
         let cte = &mut *self.get(scan.param)?.borrow_mut();
         if let Some(plan) = cte.plan.take() {
             // Small batches would slow down the other scans, so only volatile functions get them.
-            let limit = scan.probable_rows.filter(|_| self.is_volatile && context.hosted.is_none());
+            let limit =
+                scan.probable_rows.filter(|_| self.is_volatile && context.procedural.is_none());
             let operator = cte.operator.insert(open_with_limit(plan, limit.is_some()));
             limit.into_iter().for_each(|count| operator.start_small(count));
         }
@@ -153,7 +154,7 @@ impl Cte<'_> {
     }
 }
 
-/// The operator that scans a materialized CTE, a working table or a part of a hosted statement.
+/// The operator that scans a materialized CTE, a working table or a part of a procedural statement.
 pub struct CteScanExec {
     pub(crate) param: usize,
     /// The number of rows that have been read.
@@ -187,7 +188,9 @@ impl CteScanExec {
 
 impl Operator for CteScanExec {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        let part = context.hosted.and_then(|hosted| hosted.batch_at(self.param, self.at, context));
+        let part = context
+            .procedural
+            .and_then(|procedural| procedural.batch_at(self.param, self.at, context));
         if let Some(batch) = part {
             let batch = ready!(batch)?;
             self.at += batch.as_ref().map_or(0, Vec::len);

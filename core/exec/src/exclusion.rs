@@ -18,8 +18,8 @@ use crate::{
     ExecContext, RowSink, constraint_errors, exclusion_locks, key_encoding, next_batch, prefetch,
 };
 
-/// An executing [`Step::Exclude`](basalt_plan::hosted::Step::Exclude). It passes over the rows twice,
-/// first only to announce their reads.
+/// An executing [`Step::Exclude`](basalt_plan::procedural::Step::Exclude). It passes over the rows
+/// twice, first only to announce their reads.
 pub struct ExclusionExec<'p> {
     plan: &'p ExclusionPlan,
     action: ExclusionAction,

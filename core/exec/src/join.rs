@@ -246,8 +246,8 @@ impl<'p> HashJoinExec<'p> {
 
     /// Takes the table of an earlier execution of the subplan, or else builds it.
     fn take_or_build(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
-        // The subplans of a hosted statement can see its writes.
-        let is_kept = self.plan.keeps_table && self.right.is_some() && context.hosted.is_none();
+        // The subplans of a procedural statement can see its writes.
+        let is_kept = self.plan.keeps_table && self.right.is_some() && context.procedural.is_none();
         let Some(tables) = context.kept_tables.filter(|_| is_kept) else {
             return self.build(context);
         };
@@ -428,7 +428,7 @@ impl HashJoinExec<'_> {
 
     /// Implements [`Operator::next`] while the operator holds its hash table.
     fn next_joined(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        if !std::mem::replace(&mut self.is_started, true) && context.hosted.is_none() {
+        if !std::mem::replace(&mut self.is_started, true) && context.procedural.is_none() {
             self.vectorized = self.vectorize().map(Box::new);
         }
         while let Some(join) = self.vectorized.as_deref_mut() {

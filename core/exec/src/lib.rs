@@ -33,7 +33,7 @@
 //! | `exchange`, [`motion`], `prefetch` | running fragments, moving their rows, and batching remote reads |
 //! | [`spool`], `row_store` | buffers for results of any size |
 //! | `write`, [`packed_rows`] | the write pipeline, and the rows that `COPY` passes to it |
-//! | [`hosted`], `step` | statements that call user code or fire triggers |
+//! | [`procedural`], `step` | statements that call user code or fire triggers |
 //! | [`global_index`] | lookups in global unique indexes, and their entries |
 //! | [`constraint_errors`], `lock_rows` | constraint violations and row locking |
 //! | [`constraint_locks`] | the locks that protect constraint checks until commit |
@@ -69,8 +69,6 @@ mod external_sort;
 mod gate;
 pub mod global_index;
 mod hash_table;
-mod host;
-pub mod hosted;
 mod join;
 pub mod key_encoding;
 mod key_filter;
@@ -83,6 +81,7 @@ pub mod operator;
 mod ordered;
 pub mod packed_rows;
 mod prefetch;
+pub mod procedural;
 mod project_set;
 mod recursive_cte;
 mod row_store;
@@ -92,6 +91,7 @@ pub mod sink;
 mod sort;
 mod spill_file;
 pub mod spool;
+mod sql_runner;
 mod step;
 pub mod storage_reader;
 mod subplan;
@@ -107,12 +107,12 @@ pub mod write_sorter;
 pub use budget::Budget;
 pub use constraint_locks::ConstraintLocks;
 pub use cte::{CteRows, CteSource};
-pub use host::Host;
 pub use join::KeptTables;
 pub use memory::Memory;
 pub use prefetch::announce_inserted_nextval;
 pub use sink::{BoundedRows, Flow, NullSink, RowSink};
 pub use spool::{Spool, SpoolSpace};
+pub use sql_runner::SqlRunner;
 pub use storage_reader::{
     FirstRows, IndexUse, KeyProbe, KeyRange, PageRows, Prefetch, Reader, ScanPosition, ScanRequest,
     ScanSink, ScanSource,
@@ -167,7 +167,7 @@ pub struct ExecContext<'a> {
     /// wait for their rows.
     pub interleaving: Option<&'a subplan::Interleaving>,
     /// The rest of a statement that runs user code, or `None` for any other statement.
-    pub hosted: Option<&'a dyn hosted::HostedContext>,
+    pub procedural: Option<&'a dyn procedural::ProceduralContext>,
 }
 
 /// A cache of virtual table rows by table id, so that a statement generates each table only once.
@@ -485,7 +485,7 @@ impl<'p> Execution<'p> {
             instrumentation: self.instrumentation.as_ref(),
             kept_tables: None,
             interleaving: None,
-            hosted: None,
+            procedural: None,
         }
     }
 
@@ -532,7 +532,7 @@ impl<'p> Execution<'p> {
             instrumentation,
             kept_tables: None,
             interleaving: None,
-            hosted: None,
+            procedural: None,
         };
         ready!(self.final_stages.advance(writes, &context))?;
         writes.take_outcome(tag, &context)
@@ -618,7 +618,7 @@ impl<'p> Execution<'p> {
             instrumentation,
             kept_tables: None,
             interleaving: None,
-            hosted: None,
+            procedural: None,
         };
         let tag = match work {
             MainExec::Query { operator, rows } => {
@@ -725,7 +725,7 @@ impl<'p> Execution<'p> {
             instrumentation,
             kept_tables: None,
             interleaving: None,
-            hosted: None,
+            procedural: None,
         };
         match running {
             RunningSubquery::Query(query) => query.value(&context),

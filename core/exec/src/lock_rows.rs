@@ -5,7 +5,7 @@
 //! locked. The input therefore runs as a top-N sort, which reads only the start of an index, and runs
 //! again with a larger N if too many of its rows were skipped.
 //!
-//! In a hosted statement or a cursor, the rows come from an internal statement that has ended.
+//! In a procedural statement or a cursor, the rows come from an internal statement that has ended.
 //! Another one locks them, and checks that they have not changed in between.
 
 use std::collections::BTreeSet;
@@ -137,14 +137,14 @@ impl<'p> LockRowsExec<'p> {
 
     /// Returns the tables as the internal statement of [`LockRowsExec::delegate`] must lock them.
     fn delegated_tables(&self, context: &ExecContext<'_>) -> SqlResult<Vec<LockedTable>> {
-        let (host, mut tables) = (context.host()?, self.tables.to_vec());
-        let plan = host.statement().hosted.as_ref();
+        let (sql_runner, mut tables) = (context.sql_runner()?, self.tables.to_vec());
+        let plan = sql_runner.statement().procedural.as_ref();
         for locked in &mut tables {
             // The statement's own writes reach the transaction at times that must not matter.
             let is_target = plan.is_some_and(|plan| plan.table(locked.table.id).is_some());
             locked.own_changes = match locked.own_changes {
                 own if own == OwnChanges::Ignored || is_target => OwnChanges::Ignored,
-                _ => host.command_id()?.map_or(OwnChanges::Ignored, OwnChanges::After),
+                _ => sql_runner.command_id()?.map_or(OwnChanges::Ignored, OwnChanges::After),
             };
         }
         Ok(tables)

@@ -222,7 +222,7 @@ impl Operator for MarkJoinExec<'_> {
                 row
             }));
             // A subquery that may see the statement's writes must see those of this row next.
-            if context.slice.check_steps() || self.row_at_a_time || context.hosted.is_some() {
+            if context.slice.check_steps() || self.row_at_a_time || context.procedural.is_some() {
                 break;
             }
         }

@@ -39,7 +39,7 @@ const WINDOW_ROWS_MAX: usize = 16 * BATCH_ROWS;
 
 /// Returns the number of independent keys to look up in one step.
 pub fn window_rows(context: &ExecContext<'_>) -> usize {
-    let may_be_remote = context.reader.is_remote() || context.hosted.is_some();
+    let may_be_remote = context.reader.is_remote() || context.procedural.is_some();
     if may_be_remote { WINDOW_ROWS_MIN } else { context.slice.batch_rows() }
 }
 

@@ -124,7 +124,7 @@ impl<'p> SortExec<'p> {
             || basalt_runtime::buggify!("exec: a small top-N sort is vectorized");
         let has_plain_keys = !self.keys.is_empty()
             && self.keys.iter().all(|key| key.expr.column_position().is_some());
-        let is_possible = has_plain_keys && context.hosted.is_none();
+        let is_possible = has_plain_keys && context.procedural.is_none();
         (is_large && is_possible).then(|| BatchInput::open(plan).map(Box::new))?
     }
 

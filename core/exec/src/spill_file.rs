@@ -87,7 +87,7 @@ impl RowSpillFile {
     }
 }
 
-/// Returns `polled` with any disk error converted to a SQL error. If the operation is still
+/// Returns `polled` with any disk error converted to an SQL error. If the operation is still
 /// pending, marks the statement as blocked on I/O.
 fn track_disk_wait<T>(
     polled: Poll<Result<T, DiskError>>,

@@ -1,11 +1,11 @@
-//! Execution of the [steps](Step) in which the [write pipeline](crate::write) of a hosted statement
-//! accesses tables.
+//! Execution of the [steps](Step) in which the [write pipeline](crate::write) of a procedural
+//! statement accesses tables.
 
 use std::task::{Poll, ready};
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_plan::Prepared;
-use basalt_plan::hosted::{ChangedTable, ConflictTarget, RowChange, Step};
+use basalt_plan::procedural::{ChangedTable, ConflictTarget, RowChange, Step};
 use basalt_types::Datum;
 
 use crate::exclusion::ExclusionExec;

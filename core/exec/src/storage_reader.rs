@@ -186,10 +186,10 @@ pub trait Reader {
         Ok(true)
     }
 
-    /// Runs `plan` as an internal statement of the hosted statement that this reader belongs to, and
-    /// returns its rows.
+    /// Runs `plan` as an internal statement of the procedural statement that this reader belongs
+    /// to, and returns its rows.
     fn run_query(&self, _plan: Physical, _access: TableAccess) -> SqlResult<Vec<Vec<Datum>>> {
-        Err(SqlError::internal("this reader does not belong to a hosted statement"))
+        Err(SqlError::internal("this reader does not belong to a procedural statement"))
     }
 
     /// Returns whether the rows may be on several replica sets, in which case a lookup by a unique

@@ -185,7 +185,7 @@ impl<'p> Subplan<'p> {
         announce_subplan(self.plan, wanted, &bound, context);
         if bound.len() > 1
             && !self.is_volatile
-            && context.hosted.is_none()
+            && context.procedural.is_none()
             && has_unannounced_reads(self.plan)
             && may_interleave(self.plan)
         {

@@ -240,11 +240,11 @@ impl<'p> Pipeline<'p> {
         Poll::Ready(Ok(Some(BatchOutput::Rows(rows))))
     }
 
-    /// Leaves a CTE to its operator if that must count its rows, or if the statement is hosted.
+    /// Leaves a CTE to its operator if that must count its rows, or if the statement is procedural.
     /// An expression can then read the same CTE.
     fn check_cte(&mut self, context: &ExecContext<'_>) {
         let BatchSource::Cte(plan, _) = self.source else { return };
-        if context.hosted.is_some() || context.instrumentation.is_some() {
+        if context.procedural.is_some() || context.instrumentation.is_some() {
             self.source = BatchSource::Rows(open(plan));
             self.steps.remove(0);
         }

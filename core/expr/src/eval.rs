@@ -327,7 +327,7 @@ pub fn apply(
         (Body::Native(body), _) if steps < TRACKED_BYTES_MIN => body(args, context)?,
         (Body::Native(body), _) => context.budget.track_call(steps, || body(args, context))?,
         (Body::Catalog | Body::User(_), Some(catalog)) => catalog.call(function, args)?,
-        (Body::User(_), None) => return Err(crate::user_function::not_hosted(function)),
+        (Body::User(_), None) => return Err(crate::user_function::not_procedural(function)),
         (Body::Catalog, None) => {
             let feature = format!("function {}() without catalog access", function.name);
             return Err(SqlError::unsupported(feature));

@@ -50,7 +50,7 @@ pub fn call(oid: u32, name: String, args: Vec<Expr>, body: UserBody) -> Expr {
 }
 
 /// Returns the error for a call of `function` outside a statement that can run user code.
-pub fn not_hosted(function: &Function) -> SqlError {
+pub fn not_procedural(function: &Function) -> SqlError {
     let name = function.name;
     SqlError::unsupported(format_args!("calling {name}() in this context"))
 }

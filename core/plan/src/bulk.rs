@@ -6,8 +6,8 @@ use basalt_expr::Expr;
 use basalt_types::SqlType;
 use basalt_types::schema::{ColumnIndex, TableDef};
 
-use crate::hosted::PART_PARAM;
 use crate::physical::{Access, Buckets};
+use crate::procedural::PART_PARAM;
 use crate::spans::Span;
 use crate::{Insert, OnConflict, Physical, Plan, Prepared, Update};
 
@@ -53,8 +53,9 @@ impl Prepared {
                 self.yields_rows_once(left) && self.yields_rows_once(right)
             }
             Physical::CteScan(scan) => {
-                let part = self.hosted.as_ref().zip(scan.param.checked_sub(PART_PARAM));
-                let source = part.and_then(|(hosted, at)| hosted.parts[at].statement.plan.source());
+                let part = self.procedural.as_ref().zip(scan.param.checked_sub(PART_PARAM));
+                let source =
+                    part.and_then(|(procedural, at)| procedural.parts[at].statement.plan.source());
                 source.is_some_and(|source| self.yields_rows_once(source))
             }
             _ => false,
@@ -64,14 +65,17 @@ impl Prepared {
     /// Converts an `INSERT` of one row of parameters to one that inserts many such rows. Its
     /// parameters are then `batches` values of type `bytea`, which contain encoded rows whose columns
     /// have the types in [`Prepared::declared_params`]. Returns `None` if the statement has another
-    /// form or is hosted, or if it may turn out to be [oversized](Prepared::as_oversized).
+    /// form or is procedural, or if it may turn out to be [oversized](Prepared::as_oversized).
     pub fn with_packed_rows(&self, batches: usize) -> Option<Prepared> {
         let Plan::Insert(insert) = &self.plan else { return None };
         let has_declared_types = self.params == self.declared_params;
         let is_plain = matches!(insert.on_conflict, OnConflict::Error)
             && insert.returning.is_none()
             && !self.writes_cold_rows_to(&insert.table);
-        if !is_plain || self.hosted.is_some() || !self.subqueries.is_empty() || !has_declared_types
+        if !is_plain
+            || self.procedural.is_some()
+            || !self.subqueries.is_empty()
+            || !has_declared_types
         {
             return None;
         }
@@ -87,7 +91,7 @@ impl Prepared {
         use Plan::{Delete, Insert, Merge, Point, Query, Update};
         let effects = &self.access.effects;
         matches!(self.plan, Point(_) | Query(_) | Insert(_) | Update(_) | Delete(_) | Merge(_))
-            && self.hosted.is_none()
+            && self.procedural.is_none()
             && self.analyze.is_none()
             && effects.session_use != Some(basalt_expr::SessionUse::Changes)
             && !(effects.may_wait || effects.has_lasting_effects || effects.exports_snapshot)
@@ -168,7 +172,7 @@ impl Prepared {
             _ => return None,
         };
         let Physical::Scan(scan) = scan else { return None };
-        if scan.access != Access::Full || self.hosted.is_some() || !self.subqueries.is_empty() {
+        if scan.access != Access::Full || self.procedural.is_some() || !self.subqueries.is_empty() {
             return None;
         }
         let (spans, buckets) = (vec![Span::default()], Buckets::Listed(buckets.to_vec()));

@@ -9,10 +9,10 @@ use basalt_expr::{Expr, SessionUse};
 use basalt_types::schema::TableDef;
 use basalt_types::{Datum, SqlType};
 
-use crate::hosted::PART_PARAM;
 use crate::logical::{LockedTable, OwnChanges};
 use crate::lower::add_limit;
 use crate::physical::{Access, Buckets, LockPhase, TableScan};
+use crate::procedural::PART_PARAM;
 use crate::{Logical, Physical, Plan, Prepared, SubqueryKind};
 
 impl Logical {
@@ -117,7 +117,7 @@ impl Prepared {
             Some(_) => true,
         };
         (uses_session
-            || self.hosted.is_some() && self.access.effects.is_volatile
+            || self.procedural.is_some() && self.access.effects.is_volatile
             || self.access.locks_any_rows())
             && self.access.relations.direct_writes.is_empty()
     }
@@ -145,9 +145,10 @@ impl Prepared {
             return matches!(plan, Physical::LockRows { .. })
                 || plan.streamed_input().is_some_and(|input| self.locks_on_demand(input));
         };
-        let parts = self.hosted.as_ref().map_or(&[][..], |hosted| &hosted.parts);
+        let parts = self.procedural.as_ref().map_or(&[][..], |procedural| &procedural.parts);
         if let Some(part) = scan.param.checked_sub(PART_PARAM).and_then(|at| parts.get(at)) {
-            // The CTEs of a part have the numbers of the hosted statement, and are read completely.
+            // The CTEs of a part have the numbers of the procedural statement, and are read
+            // completely.
             let source = part.statement.plan.source().filter(|_| part.inputs.is_empty());
             return source.is_some_and(|source| part.statement.locks_on_demand(source));
         }
@@ -163,7 +164,7 @@ impl Prepared {
         }
         let is_exhausted = |param: usize| {
             let others = self.subqueries.iter().map(|subquery| (&subquery.plan, subquery.kind));
-            let mut parts = self.hosted.iter().flat_map(|hosted| &hosted.parts);
+            let mut parts = self.procedural.iter().flat_map(|procedural| &procedural.parts);
             others.chain([(&self.plan, SubqueryKind::Rows)]).any(|(plan, kind)| {
                 plan.source().is_some_and(|plan| plan.exhausts(param, kind == SubqueryKind::Exists))
             }) || parts.any(|part| part.inputs.contains(&param))

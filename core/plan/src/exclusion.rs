@@ -1,7 +1,7 @@
 //! Plans for enforcing [exclusion constraints and deferrable keys](basalt_types::exclusion).
 //!
-//! A [hosted](crate::hosted) statement first writes its rows. It then locks their values in the
-//! constraint's columns, and searches for conflicts on a new snapshot:
+//! A [procedural](crate::procedural) statement first writes its rows. It then locks their values in
+//! the constraint's columns, and searches for conflicts on a new snapshot:
 //!
 //! ```text
 //!   A: writes (room 1, 9-11)   locks 9-11 in room 1   finds nothing    COMMIT
@@ -21,8 +21,8 @@ use basalt_expr::{Expr, ExprBuilder, ParamTypes};
 use basalt_types::schema::{ColumnIndex, IndexDef, TableRef};
 use basalt_types::{Datum, FormatSettings, RowLayout, SqlType};
 
-use crate::hosted::Step;
 use crate::logical::Scan;
+use crate::procedural::Step;
 use crate::{Logical, Physical, Plan, Prepared, RowLock, TableAccess, layout_of, lower};
 
 /// The plan of one constraint.
@@ -106,10 +106,10 @@ impl ExclusionPlan {
             .then_some(values)
     }
 
-    /// Returns the internal statement of `hosted` that takes `action` for `rows`.
+    /// Returns the internal statement of `procedural` that takes `action` for `rows`.
     pub fn statement(
         self: &Arc<Self>,
-        hosted: &Prepared,
+        procedural: &Prepared,
         action: ExclusionAction,
         rows: Vec<Arc<[Datum]>>,
     ) -> Arc<Prepared> {
@@ -118,6 +118,6 @@ impl ExclusionPlan {
             (action == ExclusionAction::Lock).then_some(RowLock::Update);
         access.add_with_indexes(&self.table, false);
         let step = Step::Exclude { constraint: self.clone(), action, rows };
-        Arc::new(hosted.internal(Plan::Step(Box::new(step)), access))
+        Arc::new(procedural.internal(Plan::Step(Box::new(step)), access))
     }
 }

@@ -16,7 +16,7 @@
 //! | [`window`], [`foreign_key`] | plans for window functions and foreign key enforcement |
 //! | [`partition`], [`exclusion`] | the routing of rows to partitions, and exclusion constraints |
 //! | [`row_security`] | the checks of row-level security policies |
-//! | [`hosted`] | statements that run user code, and the steps into which they are divided |
+//! | [`procedural`] | statements that run user code, and the steps into which they are divided |
 //! | [`ddl`], [`copy`] | plans for schema changes and `COPY` |
 //! | [`definition_reads`] | the catalog lookups that a statement depends on |
 //! | `columns_read`, `row_lock` | the columns that a statement depends on, and row lock modes |
@@ -54,7 +54,6 @@ pub mod exclusion;
 pub mod explain;
 pub mod foreign_key;
 pub mod fragment;
-pub mod hosted;
 pub mod inverted_search;
 pub mod logical;
 pub mod loose_bounds;
@@ -63,6 +62,7 @@ pub mod normalize;
 mod order;
 pub mod partition;
 pub mod physical;
+pub mod procedural;
 mod routing_key;
 mod row_lock;
 pub mod row_security;
@@ -142,7 +142,7 @@ pub struct Prepared {
     /// counts instead of its rows.
     pub analyze: Option<AnalyzeOptions>,
     /// The rest of the plan of a statement that calls user-defined functions or fires triggers.
-    pub hosted: Option<Arc<hosted::HostedPlan>>,
+    pub procedural: Option<Arc<procedural::ProceduralPlan>>,
     /// The plan with which a write to a cold table runs again if its changes do not fit in memory.
     /// See [`Prepared::as_oversized`].
     pub oversized: Option<Arc<Prepared>>,
@@ -272,7 +272,7 @@ pub enum Plan {
     Session(SessionStmt),
     Copy(Arc<Copy>),
     Call(Box<CallPlan>),
-    Step(Box<hosted::Step>),
+    Step(Box<procedural::Step>),
     /// `CREATE`, `ALTER` or `DROP PLUGIN`.
     Plugin(PluginStmt),
 }

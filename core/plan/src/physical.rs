@@ -131,7 +131,7 @@ pub struct TableScan {
 pub enum LockPhase {
     /// The node locks rows that its own statement has read.
     Direct,
-    /// The node is in the remainder of a hosted statement, so it passes its rows to an internal
+    /// The node is in the remainder of a procedural statement, so it passes its rows to an internal
     /// statement.
     Delegate,
     /// The node is that internal statement. For each input row, it outputs only whether the table

@@ -24,8 +24,8 @@ pub struct TableAccess {
     pub forward: Option<ForwardMode>,
     /// Whether the statement was planned with `session_replication_role` set to `replica`.
     pub is_replica_session: bool,
-    /// Whether the statement is a piece of a [hosted](crate::hosted) one. It has no text, so it is
-    /// never forwarded.
+    /// Whether the statement is a piece of a [procedural](crate::procedural) one. It has no text,
+    /// so it is never forwarded.
     pub is_internal: bool,
     /// Whether the statement's parameters are the [packed rows](crate::Prepared::with_packed_rows)
     /// that it inserts.

@@ -1,4 +1,4 @@
-//! The division of a [hosted](basalt_plan::hosted) statement into parts.
+//! The division of a [procedural](basalt_plan::procedural) statement into parts.
 //!
 //! Every largest subtree that reads tables or has side effects, and calls no user code, becomes a
 //! statement of its own. A scan of its rows takes its place:
@@ -18,9 +18,9 @@ use std::sync::Arc;
 use basalt_base::TableId;
 use basalt_expr::Expr;
 use basalt_plan::catalog::{Catalog, Relation};
-use basalt_plan::hosted::{PART_PARAM, Part};
 use basalt_plan::logical::{CteScan, Scan, SetKind, WORKING_TABLE};
 use basalt_plan::physical::LockPhase;
+use basalt_plan::procedural::{PART_PARAM, Part};
 use basalt_plan::{Logical, Physical, Plan, PointPlan, Prepared, TableAccess, lower};
 use basalt_types::SqlType;
 use basalt_types::schema::TableDef;
@@ -123,10 +123,10 @@ impl Parts {
         all.push(Subtree { plan: std::mem::replace(plan, Logical::CteScan(scan)), may_stop });
     }
 
-    /// Plans the parts of `hosted`, whose correlated parameters start at `first_outer_param`.
+    /// Plans the parts of `procedural`, whose correlated parameters start at `first_outer_param`.
     pub fn finish(
         &self,
-        hosted: &Prepared,
+        procedural: &Prepared,
         first_outer_param: usize,
         catalog: &dyn Catalog,
     ) -> Vec<Part> {
@@ -134,7 +134,7 @@ impl Parts {
             let (mut inputs, mut bound) = (Vec::new(), Vec::new());
             collect_ctes(&mut subtree.plan, &mut inputs, &mut bound);
             let (arguments, params) = renumber_params(&mut subtree.plan, &bound);
-            let access = subtree.access(&hosted.access, catalog);
+            let access = subtree.access(&procedural.access, catalog);
             let is_repeated = access.effects.is_volatile
                 || arguments.iter().any(|param| *param >= first_outer_param)
                 || inputs.iter().any(|param| *param >= WORKING_TABLE);
@@ -143,8 +143,8 @@ impl Parts {
                 && has_fixed_rows(&mut subtree.plan);
             let plan = subtree.lower(&access, params.len());
             let mut statement =
-                Prepared { params, outer_params: bound.len(), ..hosted.internal(plan, access) };
-            add_partitions(&mut statement, &[], &hosted.access.relations.direct_reads, catalog);
+                Prepared { params, outer_params: bound.len(), ..procedural.internal(plan, access) };
+            add_partitions(&mut statement, &[], &procedural.access.relations.direct_reads, catalog);
             Part { statement: Arc::new(statement), arguments, inputs, is_repeated, is_paged }
         };
         self.subtrees.take().into_iter().map(plan).collect()

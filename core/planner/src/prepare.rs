@@ -9,10 +9,10 @@ use basalt_catalog::ddl::generation_expr;
 use basalt_expr::Expr;
 use basalt_parser::{Source, Stmt};
 use basalt_plan::catalog::{Catalog, Relation};
-use basalt_plan::hosted::{ChangedTable, HostedPlan};
 use basalt_plan::logical::{LockedTable, Scan, WORKING_TABLE};
 use basalt_plan::partition::Routing;
 use basalt_plan::physical::Access;
+use basalt_plan::procedural::{ChangedTable, ProceduralPlan};
 use basalt_plan::row_security::{PolicyCheck, PolicyTest};
 use basalt_plan::{
     CallArguments, CallPlan, ConflictUpdate, Delete, Explain, Insert, Logical, Merge, MergeAction,
@@ -38,14 +38,15 @@ pub fn prepare(
     context: BindContext<'_>,
     params: Vec<SqlType>,
 ) -> SqlResult<Prepared> {
-    let plan = |hosting: Hosting| prepare_with(stmt, source, context, &params, &hosting);
-    let mut prepared = plan(Hosting::default())?;
+    let plan = |reasons: ProceduralReasons| prepare_with(stmt, source, context, &params, &reasons);
+    let mut prepared = plan(ProceduralReasons::default())?;
     let lazy_ctes = prepared.partly_read_locking_ctes();
     if !lazy_ctes.is_empty() {
-        return plan(Hosting { lazy_ctes, is_oversized: false });
+        return plan(ProceduralReasons { lazy_ctes, is_oversized: false });
     }
     if may_be_oversized(&prepared) {
-        prepared.oversized = Some(Arc::new(plan(Hosting { lazy_ctes, is_oversized: true })?));
+        prepared.oversized =
+            Some(Arc::new(plan(ProceduralReasons { lazy_ctes, is_oversized: true })?));
     }
     Ok(prepared)
 }
@@ -63,10 +64,10 @@ pub fn with_canonical_literals(
     Binder::new(context, source, params).with_canonical_literals(statement).ok()
 }
 
-/// The reasons, other than user code, for which a statement is hosted. They follow from its first
-/// plan.
+/// The reasons, other than user code, for which a statement is procedural. They follow from its
+/// first plan.
 #[derive(Default)]
-struct Hosting {
+struct ProceduralReasons {
     /// The parameter numbers of the CTEs that must lock only the rows that are read from them.
     lazy_ctes: Vec<usize>,
     /// See [`Prepared::as_oversized`].
@@ -87,7 +88,7 @@ fn may_be_oversized(prepared: &Prepared) -> bool {
         source => matches!(source, Physical::Values { .. }),
     };
     prepared.writes_cold_rows_to(table)
-        && prepared.hosted.is_none()
+        && prepared.procedural.is_none()
         && prepared.analyze.is_none()
         && !(is_listed || may_wait || has_lasting_effects || notifies)
 }
@@ -97,14 +98,14 @@ fn prepare_with(
     source: &Source<'_>,
     context: BindContext<'_>,
     params: &[SqlType],
-    hosting: &Hosting,
+    reasons: &ProceduralReasons,
 ) -> SqlResult<Prepared> {
     let mut binder = Binder::new(context, source, params.to_vec());
-    let mut prepared = plan_statement(&mut binder, stmt, source, context, params.to_vec(), hosting);
+    let mut prepared = plan_statement(&mut binder, stmt, source, context, params.to_vec(), reasons);
     if prepared.as_ref().is_ok_and(|prepared| binder.has_missed_writes(prepared)) {
         binder = Binder::new(context, source, params.to_vec());
         binder.calls_volatile_functions = true;
-        prepared = plan_statement(&mut binder, stmt, source, context, params.to_vec(), hosting);
+        prepared = plan_statement(&mut binder, stmt, source, context, params.to_vec(), reasons);
     }
     binder.check_schema_usage(stmt)?;
     let mut prepared = finish_requirements(prepared?);
@@ -130,9 +131,9 @@ fn plan_statement(
     source: &Source<'_>,
     context: BindContext<'_>,
     declared_params: Vec<SqlType>,
-    hosting: &Hosting,
+    reasons: &ProceduralReasons,
 ) -> SqlResult<Prepared> {
-    binder.needs_host = hosting.is_oversized || !hosting.lazy_ctes.is_empty();
+    binder.needs_routine_context = reasons.is_oversized || !reasons.lazy_ctes.is_empty();
     let catalog_version = context.catalog.version();
     let style = context.style.clone();
     let search_path: Arc<[String]> = context.search_path.into();
@@ -154,7 +155,7 @@ fn plan_statement(
         search_path: search_path.clone(),
         basis: Default::default(),
         analyze: None,
-        hosted: None,
+        procedural: None,
         oversized: None,
     };
     let bound = match stmt {
@@ -171,10 +172,10 @@ fn plan_statement(
             let change = binder.schema_change(ddl)?;
             // A `TRUNCATE` can fire triggers.
             let tables = binder.changed_tables(None)?.filter(|tables| !tables.is_empty());
-            let hosted =
-                tables.map(|tables| Arc::new(HostedPlan { tables, ..HostedPlan::default() }));
+            let procedural = tables
+                .map(|tables| Arc::new(ProceduralPlan { tables, ..ProceduralPlan::default() }));
             return Ok(Prepared {
-                hosted,
+                procedural,
                 ..without_rows(Plan::Ddl(change, ddl.options), &mut binder.access)
             });
         }
@@ -220,7 +221,7 @@ fn plan_statement(
     let params = binder.param_types()?;
     let subqueries = std::mem::take(&mut binder.subqueries);
     let mut planner = Planner::new(params.len(), subqueries, binder.outer_params, context.catalog);
-    planner.is_oversized = hosting.is_oversized;
+    planner.is_oversized = reasons.is_oversized;
     planner.routings = binder.routings()?;
     if !matches!(bound, BoundStatement::Explain { analyze: None, .. }) {
         binder.check_replica_identities()?;
@@ -228,7 +229,7 @@ fn plan_statement(
     }
     let run_before = planner.subqueries.iter().filter(|subquery| subquery.is_shared);
     let plan_subquery = |(param, subquery): (usize, &BoundSubquery)| {
-        let may_stop = subquery.kind == SubqueryKind::Exists || hosting.lazy_ctes.contains(&param);
+        let may_stop = subquery.kind == SubqueryKind::Exists || reasons.lazy_ctes.contains(&param);
         planner.parts.in_subquery(param, may_stop, || planner.subquery(param, subquery))
     };
     let subqueries = (params.len()..).zip(run_before).map(plan_subquery).collect();
@@ -250,7 +251,7 @@ fn plan_statement(
         search_path: search_path.clone(),
         basis: Default::default(),
         analyze: None,
-        hosted: None,
+        procedural: None,
         oversized: None,
     };
     let mut prepared = planner.statement(bound, prepared);
@@ -324,7 +325,7 @@ struct Planner<'a> {
     converts_params: Cell<bool>,
     /// Whether any expression planned so far is volatile.
     is_volatile: Cell<bool>,
-    /// The tables that the statement changes if it is hosted, and otherwise `None`.
+    /// The tables that the statement changes if it is procedural, and otherwise `None`.
     changed_tables: Option<Vec<Arc<ChangedTable>>>,
     /// Becomes [`Prepared::routings`].
     routings: Vec<Arc<Routing>>,
@@ -422,8 +423,9 @@ impl<'a> Planner<'a> {
         {
             let parts = self.parts.finish(&prepared, self.first_outer_param, self.catalog);
             let (is_row_by_row, is_oversized) = (self.parts.has_calls(), self.is_oversized);
-            let plan = HostedPlan { parts, tables, is_row_by_row, command_id: None, is_oversized };
-            prepared.hosted = Some(Arc::new(plan));
+            let plan =
+                ProceduralPlan { parts, tables, is_row_by_row, command_id: None, is_oversized };
+            prepared.procedural = Some(Arc::new(plan));
         }
         prepared
     }
@@ -622,7 +624,8 @@ impl<'a> Planner<'a> {
     }
 
     /// Plans the source of a statement that changes the rows of `table` at column `offset`. If the
-    /// statement is hosted, it locks them in `mode`, so that they stay current until they are written.
+    /// statement is procedural, it locks them in `mode`, so that they stay current until they are
+    /// written.
     fn source(&self, plan: Logical, table: &TableRef, offset: usize, mode: RowLock) -> Physical {
         let routing = self.routings.iter().find(|routing| routing.table().id == table.id);
         let is_locked =

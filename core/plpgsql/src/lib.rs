@@ -19,14 +19,14 @@
 //! |---|---|
 //! | `lexer`, `parser`, `ast` | from the text of a body to a [`Program`] |
 //! | `interpreter`, `value`, `large_values` | running a program, and the memory of its variables |
-//! | `host`, `trace` | the database as a program sees it, and the call stack for error reports |
+//! | `sql_runner`, `trace` | the database as a program sees it, and the call stack of errors |
 //! | `conditions` | the names of SQLSTATEs |
 //!
 //! # Invariants
 //!
 //! - A program holds no execution state, so sessions and recursive calls share it.
-//! - Every statement and every iteration of a loop is charged to the host, which can suspend or
-//!   cancel the routine.
+//! - Every statement and every iteration of a loop is charged to the SQL runner, which can suspend
+//!   or cancel the routine.
 //! - The parser limits nesting, which bounds the interpreter's recursion within one call.
 //!
 //! # Boundaries
@@ -35,15 +35,15 @@
 
 mod ast;
 mod conditions;
-mod host;
 mod interpreter;
 mod large_values;
 mod lexer;
 mod parser;
+mod sql_runner;
 mod trace;
 mod value;
 
 pub use ast::Program;
-pub use host::{Fetched, OpenCursor, RoutineHost, TransactionEnd};
 pub use interpreter::{FunctionCall, Returned};
+pub use sql_runner::{Fetched, OpenCursor, RoutineRunner, TransactionEnd};
 pub use trace::Trace;

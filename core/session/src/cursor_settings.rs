@@ -70,7 +70,7 @@ impl OpeningSettings {
 /// Returns whether any expression node in the query `statement` satisfies `is_wanted`.
 fn statement_has(statement: &Prepared, is_wanted: &dyn Fn(&Expr) -> bool) -> bool {
     let plans = statement.subqueries.iter().map(|subquery| &subquery.plan).chain([&statement.plan]);
-    let mut parts = statement.hosted.iter().flat_map(|hosted| &hosted.parts);
+    let mut parts = statement.procedural.iter().flat_map(|procedural| &procedural.parts);
     plans.filter_map(|plan| plan.source()).any(|plan| plan_has(&mut plan.clone(), is_wanted))
         || parts.any(|part| statement_has(&part.statement, is_wanted))
 }

@@ -461,7 +461,7 @@ mod tests {
             search_path: Arc::new([]),
             basis: Default::default(),
             analyze: None,
-            hosted: None,
+            procedural: None,
             oversized: None,
             routings: Vec::new(),
         };

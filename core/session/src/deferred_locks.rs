@@ -314,7 +314,7 @@ impl DeferredLocks {
         let plan = Plan::Query(Physical::recheck(rows, tables, LockPhase::RecheckKeys));
         let mut request = Prepared { plan, ..self.request.clone() };
         if command_id.is_some() {
-            request = request.into_hosted(command_id);
+            request = request.into_procedural(command_id);
         }
         let mut statuses: Vec<Row> = Vec::new();
         frontend.collect(&Arc::new(request), &[], &mut statuses).await?;
@@ -330,7 +330,7 @@ impl DeferredLocks {
         command_id: Option<u64>,
     ) -> SqlResult<ValueRows> {
         let source = self.source.as_ref().ok_or_else(concurrent_update)?;
-        let statement = Arc::new(source.first_rows(limit).into_hosted(command_id));
+        let statement = Arc::new(source.first_rows(limit).into_procedural(command_id));
         let mut rows = ValueRows::new(frontend.memory());
         frontend.collect(&statement, &self.params, &mut rows).await.map(|()| rows)
     }

@@ -21,9 +21,9 @@ use std::sync::Arc;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::function::Body;
 use basalt_expr::{Expr, Function, SessionUse};
-use basalt_plan::hosted::HostedPlan;
 use basalt_plan::logical::LockedTable;
 use basalt_plan::physical::LockPhase;
+use basalt_plan::procedural::ProceduralPlan;
 use basalt_plan::{Physical, Plan, Prepared, SideEffects, TableAccess};
 use basalt_types::{Datum, SqlType};
 
@@ -188,15 +188,16 @@ impl DeferredRows {
         };
         let (query, plan) = (&self.query, Plan::Query(plan));
         let statement = match &self.inputs {
-            // Built-in functions need neither a host nor the tables.
+            // Built-in functions need neither a routine context nor the tables.
             Inputs::Ready(..) if !self.exprs.iter().any(Expr::calls_user_code) => {
                 query.internal(plan, access_of_calls(&query.access))
             }
             _ => {
                 let command_id = Some(self.command_id);
-                let hosted = HostedPlan { is_row_by_row, command_id, ..HostedPlan::default() };
-                let hosted = Some(Arc::new(hosted));
-                Prepared { hosted, ..query.internal(plan, query.access.clone()) }
+                let procedural =
+                    ProceduralPlan { is_row_by_row, command_id, ..ProceduralPlan::default() };
+                let procedural = Some(Arc::new(procedural));
+                Prepared { procedural, ..query.internal(plan, query.access.clone()) }
             }
         };
         Ok(Some(Arc::new(Prepared { columns: query.columns.clone(), ..statement })))
@@ -261,7 +262,10 @@ impl SelectList {
         let (input, exprs) = (Box::new(input), select_list.early.clone());
         source.plan = Plan::Query(Physical::Project { input, exprs });
         // The plan no longer corresponds to the text, so the statement must not be forwarded.
-        Some((select_list, if source.hosted.is_some() { source } else { source.into_hosted(None) }))
+        Some((
+            select_list,
+            if source.procedural.is_some() { source } else { source.into_procedural(None) },
+        ))
     }
 
     fn divide(mut late: Vec<Expr>, is_deferred: FunctionFilter<'_>) -> SelectList {
@@ -461,7 +465,7 @@ pub(crate) fn with_limit(query: &Arc<Prepared>, count: usize) -> Arc<Prepared> {
         }
         other => other.first_rows(count as u64),
     };
-    Arc::new(Prepared { plan: Plan::Query(plan), ..Prepared::clone(query) }.into_hosted(None))
+    Arc::new(Prepared { plan: Plan::Query(plan), ..Prepared::clone(query) }.into_procedural(None))
 }
 
 /// Returns whether the number of rows fetched from `query` can determine which rows it locks, given

@@ -270,7 +270,7 @@ pub(super) fn enter_statement(context: &SessionContext, prepared: &Prepared) {
 
 /// Returns whether `prepared` runs routines. A `COMMIT` is executed only to fire deferred triggers.
 fn runs_routines(prepared: &Prepared) -> bool {
-    prepared.hosted.is_some()
+    prepared.procedural.is_some()
         || matches!(
             prepared.plan,
             Plan::Call(_) | Plan::Session(basalt_parser::SessionStmt::Commit { .. })
@@ -285,7 +285,7 @@ fn send_routine_notices(client: &mut ClientStream, context: &SessionContext) {
 /// Returns whether `prepared` is a query that neither writes nor locks rows.
 fn is_plain_query(prepared: &Prepared) -> bool {
     matches!(prepared.plan, Plan::Query(_) | Plan::Point(_))
-        && prepared.hosted.is_none()
+        && prepared.procedural.is_none()
         && prepared.access.relations.writes.is_empty()
         && !prepared.access.locks_any_rows()
 }

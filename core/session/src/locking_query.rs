@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use basalt_base::SqlResult;
 use basalt_expr::Expr;
-use basalt_plan::hosted::{PART_PARAM, Part};
 use basalt_plan::logical::{CteScan, LockedTable};
+use basalt_plan::procedural::{PART_PARAM, Part};
 use basalt_plan::{Physical, Plan, Prepared};
 use basalt_types::{Datum, SqlType};
 
@@ -26,7 +26,7 @@ pub(crate) struct LockingQuery<'p> {
     pub input: &'p Physical,
     /// The locked tables, by their positions in `input`.
     pub tables: Vec<LockedTable>,
-    /// The part of the hosted query that `input` belongs to, if any.
+    /// The part of the procedural query that `input` belongs to, if any.
     part: Option<&'p CteScan>,
 }
 
@@ -60,9 +60,9 @@ impl CandidateQuery {
 
 /// Returns the plan of the given `part` of `statement`, or its own plan for `None`.
 pub(crate) fn plan_of(statement: &mut Prepared, part: Option<usize>) -> &mut Plan {
-    match part.zip(statement.hosted.as_mut()) {
-        Some((at, hosted)) => {
-            &mut Arc::make_mut(&mut Arc::make_mut(hosted).parts[at].statement).plan
+    match part.zip(statement.procedural.as_mut()) {
+        Some((at, procedural)) => {
+            &mut Arc::make_mut(&mut Arc::make_mut(procedural).parts[at].statement).plan
         }
         None => &mut statement.plan,
     }
@@ -75,11 +75,11 @@ pub(crate) fn part_source<'p>(
     scan: &CteScan,
 ) -> Option<(usize, &'p Part, &'p Physical)> {
     let at = scan.param.checked_sub(PART_PARAM)?;
-    let part = query.hosted.as_ref()?.parts.get(at).filter(|part| part.inputs.is_empty())?;
+    let part = query.procedural.as_ref()?.parts.get(at).filter(|part| part.inputs.is_empty())?;
     Some((at, part, part.statement.plan.source()?))
 }
 
-/// Makes `expr`, which is taken from `part`, refer to the parameters of the hosted statement.
+/// Makes `expr`, which is taken from `part`, refer to the parameters of the procedural statement.
 pub(crate) fn use_arguments(expr: &mut Expr, part: &Part) {
     expr.rewrite(&mut |node| {
         if let Expr::Param { index, .. } = node {
@@ -192,7 +192,7 @@ impl<'p> LockingQuery<'p> {
             Some(values) => values,
             None => {
                 let plan = Plan::Query(Physical::Values { rows: vec![exprs.to_vec()] });
-                let statement = Arc::new(Prepared { plan, ..query.clone() }.into_hosted(None));
+                let statement = Arc::new(Prepared { plan, ..query.clone() }.into_procedural(None));
                 let mut rows: Vec<Vec<Datum>> = Vec::new();
                 frontend.collect(&statement, params, &mut rows).await?;
                 rows.concat()
@@ -233,8 +233,8 @@ pub(crate) fn compose(outer: &[Expr], inner: &[Expr]) -> Option<Vec<Expr>> {
 
 /// Returns whether `plan`, which belongs to `query`, calls a built-in function such as `nextval`.
 fn has_side_effects(query: &Prepared, plan: &mut Physical) -> bool {
-    if let (Physical::CteScan(scan), Some(hosted)) = (&*plan, &query.hosted) {
-        let part = scan.param.checked_sub(PART_PARAM).and_then(|at| hosted.parts.get(at));
+    if let (Physical::CteScan(scan), Some(procedural)) = (&*plan, &query.procedural) {
+        let part = scan.param.checked_sub(PART_PARAM).and_then(|at| procedural.parts.get(at));
         let source = part.and_then(|part| Some((&part.statement, part.statement.plan.source()?)));
         return source.is_some_and(|(part, plan)| has_side_effects(part, &mut plan.clone()));
     }

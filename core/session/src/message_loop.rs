@@ -423,7 +423,7 @@ impl<E: Engine> Session<E> {
     /// Checks that the transaction block and the [runner](runner::check) allow a statement.
     pub(super) fn check_statement(&mut self, prepared: &Prepared) -> SqlResult<()> {
         self.check_block(prepared)?;
-        let runs_routines = prepared.hosted.is_some() || matches!(prepared.plan, Plan::Call(_));
+        let runs_routines = prepared.procedural.is_some() || matches!(prepared.plan, Plan::Call(_));
         if runs_routines || runner::reads_session_views(prepared) {
             self.context.routines.portals.replace(self.portals.rows());
             self.cursors().begin_statement();

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
 use basalt_base::SqlResult;
-use basalt_exec::hosted::{DeferredTrigger, StatementEvents};
+use basalt_exec::procedural::{DeferredTrigger, StatementEvents};
 use basalt_exec::{ConstraintModes, Memory};
 use basalt_plan::Prepared;
 use basalt_sysviews::virtual_table::{CursorRow, SessionObjects};

@@ -1,6 +1,6 @@
 //! The snapshot of a client statement that runs as several statements of its transaction.
 //!
-//! The parts of a hosted statement, the queries of its `STABLE` functions and the pages of a
+//! The parts of a procedural statement, the queries of its `STABLE` functions and the pages of a
 //! `COPY TO` must all see the same rows (PostgreSQL manual, "Visibility of Data Changes"):
 //!
 //! | changes by | are hidden because |

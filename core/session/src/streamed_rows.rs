@@ -24,7 +24,7 @@ const BUFFERED_BYTES_MAX: usize = 64 << 10;
 pub(crate) fn is_streamable(prepared: &Prepared) -> bool {
     let (access, effects) = (&prepared.access, &prepared.access.effects);
     matches!(prepared.plan, Plan::Query(_))
-        && prepared.hosted.is_none()
+        && prepared.procedural.is_none()
         && prepared.analyze.is_none()
         && access.relations.writes.is_empty()
         && !access.locks_any_rows()

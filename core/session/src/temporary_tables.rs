@@ -108,12 +108,12 @@ pub fn plan_without_triggers(
     prepare: &mut dyn FnMut(&str) -> SqlResult<Arc<Prepared>>,
 ) -> SqlResult<Arc<Prepared>> {
     let prepared = prepare(sql)?;
-    if prepared.hosted.is_none() {
+    if prepared.procedural.is_none() {
         return Ok(prepared);
     }
     let truncate = prepare(&sql.replacen("DELETE FROM", "TRUNCATE", 1))?;
     match truncate.plan {
-        Plan::Ddl(..) => Ok(Arc::new(Prepared { hosted: None, ..Prepared::clone(&truncate) })),
+        Plan::Ddl(..) => Ok(Arc::new(Prepared { procedural: None, ..Prepared::clone(&truncate) })),
         _ => Err(basalt_base::SqlError::internal("an internal statement calls user code")),
     }
 }

@@ -131,7 +131,7 @@ impl StatementFiber<'_> {
         loop {
             match read()? {
                 Ok(found) => return Ok(found),
-                Err(wait) => pins.absorb(self.wait(load(self.host.instance, wait))?),
+                Err(wait) => pins.absorb(self.wait(load(self.config.instance, wait))?),
             }
         }
     }

@@ -32,12 +32,12 @@ use bytes::Bytes;
 use super::message::{DraftRequest, Installation};
 use super::owners::{Owners, Placement};
 use super::validation::read_separately;
-use crate::fiber::FiberHost;
+use crate::fiber::FiberConfig;
 use crate::query::call_context::{CallContext, CallMode};
 use crate::query::distributed::coordinator;
 use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
-use crate::routine::host::SqlHost;
+use crate::routine::routine_context::RoutineContext;
 use crate::rpc::message::{
     Lookup, LookupKind, LookupResult, ResponseKind, ShardRequest, WaitingSession,
 };
@@ -90,9 +90,11 @@ pub async fn run(
     let mut bucket_rows: BTreeMap<BucketId, u64> = BTreeMap::new();
     let convert = async |rows: &[Bytes]| {
         let writes = if rewrite.calls_user_code() {
-            let convert =
-                |host: &mut SqlHost<'_>| host.convert_rows(call.prepared, &mut rewrite, rows);
-            SqlHost::run(owners.instance, call.interrupt, call.context.clone(), convert).await
+            let convert = |routine_context: &mut RoutineContext<'_>| {
+                routine_context.convert_rows(call.prepared, &mut rewrite, rows)
+            };
+            RoutineContext::run(owners.instance, call.interrupt, call.context.clone(), convert)
+                .await
         } else {
             convert_rows(owners.instance, call, time, &mut rewrite, rows).await
         };
@@ -342,7 +344,7 @@ async fn convert_rows(
     let (cte_rows, virtual_cache) = (&CteRows::default(), &VirtualRows::default());
     let calls = CallContext::new(CallMode::Pure(instance), statement);
     let writes =
-        FiberHost { instance, interrupt, budget: &context.memory, hooks: None }.run(|_| {
+        FiberConfig { instance, interrupt, budget: &context.memory, hooks: None }.run(|_| {
             calls.evaluate(time, slice, |eval| {
                 let context = ExecContext {
                     reader,
@@ -354,7 +356,7 @@ async fn convert_rows(
                     instrumentation: None,
                     kept_tables: None,
                     interleaving: None,
-                    hosted: None,
+                    procedural: None,
                 };
                 rows.iter().filter_map(|row| rewrite.convert(row, &context).transpose()).collect()
             })

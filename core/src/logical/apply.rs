@@ -11,7 +11,7 @@ use std::time::Duration;
 use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::replication_request::WorkerReport;
 use basalt_catalog::replication::SubscriptionDef;
-use basalt_exec::Host;
+use basalt_exec::SqlRunner;
 use basalt_pgwire::client::CopyEvent;
 use basalt_pgwire::pgoutput::{Message, Relation};
 use basalt_pgwire::protocol_violation;
@@ -28,7 +28,7 @@ use super::upstream::Upstream;
 use super::worker_session::{
     self, Progress, ensure_transaction, is_transient, literal, quoted, quoted_name,
 };
-use crate::routine::host::SqlHost;
+use crate::routine::routine_context::RoutineContext;
 
 /// The size of the messages at which the collected changes are written, and the batch is committed
 /// at the end of the current transaction.
@@ -66,11 +66,15 @@ struct Applier<'a> {
 
 /// Applies transactions from the position in `progress` on. Returns `Ok` if a batch has failed and
 /// must be repeated one change at a time.
-pub fn stream(host: &mut SqlHost<'_>, worker: &Worker, progress: Progress) -> SqlResult<()> {
-    let def = worker_session::current_definition(host, worker)?;
-    let mut upstream = worker_session::connect(host, worker)?;
-    host.wait(upstream.start_copy(&start_command(&def, progress.lsn)))??;
-    let now = host.instance.borrow().env.now.mono;
+pub fn stream(
+    routine_context: &mut RoutineContext<'_>,
+    worker: &Worker,
+    progress: Progress,
+) -> SqlResult<()> {
+    let def = worker_session::current_definition(routine_context, worker)?;
+    let mut upstream = worker_session::connect(routine_context, worker)?;
+    routine_context.wait(upstream.start_copy(&start_command(&def, progress.lsn)))??;
+    let now = routine_context.instance.borrow().env.now.mono;
     let mut applier = Applier {
         worker,
         upstream,
@@ -89,7 +93,7 @@ pub fn stream(host: &mut SqlHost<'_>, worker: &Worker, progress: Progress) -> Sq
         last_input: now,
     };
     let error = loop {
-        if let Err(error) = applier.step(host) {
+        if let Err(error) = applier.step(routine_context) {
             break error;
         }
     };
@@ -99,7 +103,7 @@ pub fn stream(host: &mut SqlHost<'_>, worker: &Worker, progress: Progress) -> Sq
     if applier.is_batching() {
         basalt_runtime::sometimes!("subscription: a batch is repeated one change at a time");
         worker.unbatched_until.set(applier.commit_lsn);
-        drop(host.abort(error));
+        drop(routine_context.abort(error));
         return Ok(());
     }
     let lsn = lsn::format(applier.commit_lsn);
@@ -119,27 +123,27 @@ fn start_command(def: &SubscriptionDef, start: u64) -> String {
 
 impl Applier<'_> {
     /// Handles the next message. Before waiting for one, commits the batch if it is complete.
-    fn step(&mut self, host: &mut SqlHost<'_>) -> SqlResult<()> {
-        host.charge()?;
+    fn step(&mut self, routine_context: &mut RoutineContext<'_>) -> SqlResult<()> {
+        routine_context.charge()?;
         let mut event = self.upstream.buffered_copy_event();
         let is_full = self.batch_bytes >= BATCH_BYTES || !self.is_batching();
         if !self.is_in_transaction && (event.is_none() || is_full) {
-            self.commit(host)?;
+            self.commit(routine_context)?;
         }
-        let now = host.instance.borrow().env.now.mono;
+        let now = routine_context.instance.borrow().env.now.mono;
         if now >= self.last_feedback + FEEDBACK_INTERVAL {
-            self.send_feedback(host, now >= self.last_input + FEEDBACK_INTERVAL)?;
+            self.send_feedback(routine_context, now >= self.last_input + FEEDBACK_INTERVAL)?;
         }
         if event.is_none() {
-            event = host
+            event = routine_context
                 .wait(self.upstream.copy_event_before(self.last_feedback + FEEDBACK_INTERVAL))??;
         }
-        let now = host.instance.borrow().env.now.mono;
+        let now = routine_context.instance.borrow().env.now.mono;
         let lost = |message: &str| Err(SqlError::new(SqlState::ConnectionFailure, message));
         match event {
             Some(CopyEvent::Data(bytes)) => {
                 self.last_input = now;
-                self.receive(host, StreamMessage::decode(&bytes)?)
+                self.receive(routine_context, StreamMessage::decode(&bytes)?)
             }
             // PostgreSQL 18 only warns of a missing publication, and leaves out its changes.
             Some(CopyEvent::Notice(notice))
@@ -159,41 +163,50 @@ impl Applier<'_> {
         self.commit_lsn > self.worker.unbatched_until.get()
     }
 
-    fn receive(&mut self, host: &mut SqlHost<'_>, message: StreamMessage) -> SqlResult<()> {
+    fn receive(
+        &mut self,
+        routine_context: &mut RoutineContext<'_>,
+        message: StreamMessage,
+    ) -> SqlResult<()> {
         let (StreamMessage::Data { lsn, time, .. } | StreamMessage::Keepalive { lsn, time, .. }) =
             message;
         {
             let activity = &mut *self.worker.activity.borrow_mut();
             activity.received_lsn = activity.received_lsn.max(lsn);
             (activity.sent_at, activity.received_at) =
-                (time, host.instance.borrow().env.now.wall.since_2000());
+                (time, routine_context.instance.borrow().env.now.wall.since_2000());
         }
         match message {
             StreamMessage::Data { payload, .. } => {
-                self.apply(host, Message::decode(&payload)?, payload.len())
+                self.apply(routine_context, Message::decode(&payload)?, payload.len())
             }
             StreamMessage::Keepalive { wants_reply, .. } => {
                 if !self.is_in_transaction {
                     self.received_lsn = self.received_lsn.max(lsn);
                 }
-                if wants_reply { self.send_feedback(host, false) } else { Ok(()) }
+                if wants_reply { self.send_feedback(routine_context, false) } else { Ok(()) }
             }
         }
     }
 
     /// Handles a `message` of `pgoutput` that was `bytes` long.
-    fn apply(&mut self, host: &mut SqlHost<'_>, message: Message, bytes: usize) -> SqlResult<()> {
+    fn apply(
+        &mut self,
+        routine_context: &mut RoutineContext<'_>,
+        message: Message,
+        bytes: usize,
+    ) -> SqlResult<()> {
         match message {
             Message::Type { .. } | Message::Origin { .. } => {}
             Message::Relation(relation) => {
                 if let Some(Some((_, mut target))) = self.targets.remove(&relation.oid) {
-                    target.flush(host)?;
+                    target.flush(routine_context)?;
                 }
                 self.relations.insert(relation.oid, relation);
             }
             Message::Begin { commit_lsn, .. } if !self.is_in_transaction => {
                 (self.commit_lsn, self.is_in_transaction) = (commit_lsn, true);
-                self.follow_catalog(host)?;
+                self.follow_catalog(routine_context)?;
             }
             Message::Commit { commit_lsn, end_lsn, .. }
                 if self.is_in_transaction && commit_lsn == self.commit_lsn =>
@@ -208,23 +221,28 @@ impl Applier<'_> {
             change => {
                 (self.batch_bytes, self.unwritten_bytes) =
                     (self.batch_bytes + bytes, self.unwritten_bytes + bytes);
-                self.apply_change(host, &change)?;
+                self.apply_change(routine_context, &change)?;
             }
         }
         Ok(())
     }
 
-    fn apply_change(&mut self, host: &mut SqlHost<'_>, change: &Message) -> SqlResult<()> {
+    fn apply_change(
+        &mut self,
+        routine_context: &mut RoutineContext<'_>,
+        change: &Message,
+    ) -> SqlResult<()> {
         let relation = match change {
             Message::Truncate { relations, restart_identity, .. } => {
-                return self.truncate(host, relations, *restart_identity);
+                return self.truncate(routine_context, relations, *restart_identity);
             }
             Message::Insert { relation, .. }
             | Message::Update { relation, .. }
             | Message::Delete { relation, .. } => *relation,
             _ => return Ok(()),
         };
-        let Some(has_triggers) = self.target(host, relation)?.map(|target| target.has_triggers())
+        let Some(has_triggers) =
+            self.target(routine_context, relation)?.map(|target| target.has_triggers())
         else {
             return Ok(());
         };
@@ -235,25 +253,27 @@ impl Applier<'_> {
             check_identity(&target.table, described)?;
         }
         if has_triggers {
-            self.flush(host)?;
+            self.flush(routine_context)?;
         }
         // The publisher has not checked such a key after each row.
         if !self.is_batching()
-            && self.target(host, relation)?.is_some_and(|target| target.has_deferrable_key())
+            && self
+                .target(routine_context, relation)?
+                .is_some_and(|target| target.has_deferrable_key())
         {
-            ensure_transaction(host);
-            host.execute_text("SET CONSTRAINTS ALL DEFERRED")?;
+            ensure_transaction(routine_context);
+            routine_context.execute_text("SET CONSTRAINTS ALL DEFERRED")?;
         }
-        match (change, self.target(host, relation)?) {
-            (Message::Insert { new, .. }, Some(target)) => target.insert(host, new)?,
+        match (change, self.target(routine_context, relation)?) {
+            (Message::Insert { new, .. }, Some(target)) => target.insert(routine_context, new)?,
             (Message::Update { old, new, .. }, Some(target)) => {
-                target.update(host, old.as_ref(), new)?
+                target.update(routine_context, old.as_ref(), new)?
             }
-            (Message::Delete { old, .. }, Some(target)) => target.delete(host, old)?,
+            (Message::Delete { old, .. }, Some(target)) => target.delete(routine_context, old)?,
             _ => {}
         }
         if has_triggers || !self.is_batching() || self.unwritten_bytes >= BATCH_BYTES {
-            self.flush(host)?;
+            self.flush(routine_context)?;
         }
         Ok(())
     }
@@ -262,86 +282,97 @@ impl Applier<'_> {
     /// to tables that the publisher has not named.
     fn truncate(
         &mut self,
-        host: &mut SqlHost<'_>,
+        routine_context: &mut RoutineContext<'_>,
         relations: &[u32],
         restart: bool,
     ) -> SqlResult<()> {
         let (mut names, mut may_have_checks) = (Vec::new(), false);
         for relation in relations {
-            let Some(target) = self.target(host, *relation)? else { continue };
+            let Some(target) = self.target(routine_context, *relation)? else { continue };
             names.push(quoted_name(&target.table));
             may_have_checks |= target.has_deferrable_key();
         }
         if names.is_empty() {
             return Ok(());
         }
-        self.flush(host)?;
-        ensure_transaction(host);
+        self.flush(routine_context)?;
+        ensure_transaction(routine_context);
         // A table with pending checks cannot be truncated.
         if may_have_checks {
-            host.execute_text("SET CONSTRAINTS ALL IMMEDIATE")?;
+            routine_context.execute_text("SET CONSTRAINTS ALL IMMEDIATE")?;
         }
         let option = if restart { " RESTART IDENTITY" } else { "" };
-        host.execute_text(&format!("TRUNCATE {}{option}", names.join(", ")))
+        routine_context.execute_text(&format!("TRUNCATE {}{option}", names.join(", ")))
     }
 
     /// Discards the mappings to local tables if the catalog has changed.
-    fn follow_catalog(&mut self, host: &mut SqlHost<'_>) -> SqlResult<()> {
-        let version = host.instance.borrow().replicas.catalog_version();
+    fn follow_catalog(&mut self, routine_context: &mut RoutineContext<'_>) -> SqlResult<()> {
+        let version = routine_context.instance.borrow().replicas.catalog_version();
         if std::mem::replace(&mut self.catalog_version, version) != version {
-            self.flush(host)?;
+            self.flush(routine_context)?;
             self.targets.clear();
-            self.def = worker_session::current_definition(host, self.worker)?;
+            self.def = worker_session::current_definition(routine_context, self.worker)?;
         }
         Ok(())
     }
 
     /// Returns the local table to which the current transaction's changes of `relation` apply, or
     /// `None` if it is not subscribed or its copy has included them.
-    fn target(&mut self, host: &SqlHost<'_>, relation: u32) -> SqlResult<Option<&mut Target>> {
+    fn target(
+        &mut self,
+        routine_context: &RoutineContext<'_>,
+        relation: u32,
+    ) -> SqlResult<Option<&mut Target>> {
         if !self.targets.contains_key(&relation) {
             let described = self.relations.get(&relation).ok_or_else(|| {
                 protocol_violation(format!(
                     "no relation map entry for remote relation ID {relation}"
                 ))
             })?;
-            self.targets.insert(relation, map_relation(host, &self.def, described)?);
+            self.targets.insert(relation, map_relation(routine_context, &self.def, described)?);
         }
         let is_due = |start: u64| self.commit_lsn >= start;
         let found = self.targets.get_mut(&relation).and_then(Option::as_mut);
         Ok(found.filter(|(start, _)| is_due(*start)).map(|(_, target)| target))
     }
 
-    fn flush(&mut self, host: &mut SqlHost<'_>) -> SqlResult<()> {
+    fn flush(&mut self, routine_context: &mut RoutineContext<'_>) -> SqlResult<()> {
         self.unwritten_bytes = 0;
-        self.targets.values_mut().flatten().try_for_each(|(_, target)| target.flush(host))
+        self.targets
+            .values_mut()
+            .flatten()
+            .try_for_each(|(_, target)| target.flush(routine_context))
     }
 
     /// Commits the batch, and confirms everything that has been received.
-    fn commit(&mut self, host: &mut SqlHost<'_>) -> SqlResult<()> {
+    fn commit(&mut self, routine_context: &mut RoutineContext<'_>) -> SqlResult<()> {
         if self.received_lsn == self.confirmed_lsn && self.batch_bytes == 0 {
             return Ok(());
         }
-        self.flush(host)?;
+        self.flush(routine_context)?;
         let has_skipped = self.def.skip_lsn != 0 && self.received_lsn > self.def.skip_lsn;
         if has_skipped {
-            ensure_transaction(host);
-            worker_session::report(host, &self.def, WorkerReport::Skipped)?;
+            ensure_transaction(routine_context);
+            worker_session::report(routine_context, &self.def, WorkerReport::Skipped)?;
         }
-        if host.context.transaction.is_some() {
+        if routine_context.context.transaction.is_some() {
             self.progress.lsn = self.received_lsn;
-            self.progress.commit(host)?;
+            self.progress.commit(routine_context)?;
             self.worker.activity.borrow_mut().last_error = None;
         }
         if has_skipped {
             Arc::make_mut(&mut self.def).skip_lsn = 0;
         }
         (self.confirmed_lsn, self.batch_bytes) = (self.received_lsn, 0);
-        self.send_feedback(host, false)
+        self.send_feedback(routine_context, false)
     }
 
-    fn send_feedback(&mut self, host: &SqlHost<'_>, wants_reply: bool) -> SqlResult<()> {
-        let (now, lsn) = (host.instance.borrow().env.now, self.confirmed_lsn);
+    fn send_feedback(
+        &mut self,
+        routine_context: &RoutineContext<'_>,
+        wants_reply: bool,
+    ) -> SqlResult<()> {
+        let (now, lsn) = (routine_context.instance.borrow().env.now, self.confirmed_lsn);
         let time = now.wall.since_2000();
         self.last_feedback = now.mono;
         {
@@ -350,7 +381,7 @@ impl Applier<'_> {
         }
         let feedback =
             Feedback { written: self.received_lsn, flushed: lsn, applied: lsn, time, wants_reply };
-        host.wait(self.upstream.send_copy_data(feedback.encode()))?
+        routine_context.wait(self.upstream.send_copy_data(feedback.encode()))?
     }
 }
 
@@ -360,12 +391,12 @@ impl Applier<'_> {
 /// # Errors
 /// `55000` if there is no such table.
 fn map_relation(
-    host: &SqlHost<'_>,
+    routine_context: &RoutineContext<'_>,
     def: &SubscriptionDef,
     relation: &Relation,
 ) -> SqlResult<Option<(u64, Target)>> {
     let (catalog, Relation { schema, name, columns, .. }) =
-        (worker_session::catalog(host)?, relation);
+        (worker_session::catalog(routine_context)?, relation);
     let Some(table) = catalog.lookup(Some(schema), name) else {
         let message =
             format!("logical replication target relation \"{schema}.{name}\" does not exist");

@@ -55,7 +55,7 @@ impl CallContext<'_> {
     pub fn call_slot_function(&self, name: &str, args: &[Datum]) -> Option<SqlResult<Datum>> {
         if name.starts_with("pg_current_wal_") {
             let position =
-                |fiber: &StatementFiber<'_>| fiber.wait(current_position(fiber.host.instance));
+                |fiber: &StatementFiber<'_>| fiber.wait(current_position(fiber.config.instance));
             return Some(self.fiber().and_then(position).map(|position| lsn::to_datum(position.0)));
         }
         let call = SlotCall::parse(name, args).transpose()?;
@@ -81,7 +81,7 @@ impl CallContext<'_> {
         }
         self.require_all_buckets()?;
         let fiber = self.begin_irreversible_call()?;
-        let (instance, interrupt) = (fiber.host.instance, fiber.host.interrupt);
+        let (instance, interrupt) = (fiber.config.instance, fiber.config.interrupt);
         fiber.wait_to_end(Box::pin(call.run(SessionSlots { instance, context, interrupt }, name)))
     }
 }

@@ -11,7 +11,7 @@ use basalt_catalog::ddl::replication_request::{
 use basalt_catalog::ddl::{DdlRequest, ObjectName, SchemaOp};
 use basalt_catalog::replication::{ReplicationChange, SubscriptionDef, SubscriptionScope};
 use basalt_cluster::draft::Change;
-use basalt_exec::{Host, NullSink};
+use basalt_exec::{NullSink, SqlRunner};
 use basalt_pgwire::connection_string::ConnectionString;
 use basalt_plan::{Ddl, Plan, Prepared};
 use basalt_session::{Call, CommandCompletion, Notice, Tag};

@@ -20,7 +20,7 @@ use super::state::Worker;
 use super::worker_session::{self, Progress, is_transient};
 use super::{apply, cluster_copy, table_copy};
 use crate::phase::Phase;
-use crate::routine::host::SqlHost;
+use crate::routine::routine_context::RoutineContext;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, unless_interrupted, with_background};
 
@@ -101,8 +101,8 @@ async fn supervise(instance: &InstanceHandle, worker: &Worker) {
                 Box::pin(cluster_copy::run(instance, worker, copies_data)).await
             }
             SubscriptionScope::Tables => {
-                worker_session::run(instance, def, &worker.interrupt, |host| {
-                    replicate(host, worker)
+                worker_session::run(instance, def, &worker.interrupt, |routine_context| {
+                    replicate(routine_context, worker)
                 })
                 .await
             }
@@ -125,11 +125,11 @@ async fn supervise(instance: &InstanceHandle, worker: &Worker) {
 }
 
 /// Copies the tables that need it, and then applies transactions. Returns `Ok` to be restarted.
-fn replicate(host: &mut SqlHost<'_>, worker: &Worker) -> SqlResult<()> {
-    let mut progress = Progress::claim(host, &worker.subscription)?;
-    table_copy::copy_tables(host, worker, &mut progress)?;
-    host.omit_statement_triggers();
-    apply::stream(host, worker, progress)
+fn replicate(routine_context: &mut RoutineContext<'_>, worker: &Worker) -> SqlResult<()> {
+    let mut progress = Progress::claim(routine_context, &worker.subscription)?;
+    table_copy::copy_tables(routine_context, worker, &mut progress)?;
+    routine_context.omit_statement_triggers();
+    apply::stream(routine_context, worker, progress)
 }
 
 /// Updates the statistics after a run of `worker`, and logs its `error`.
@@ -155,7 +155,9 @@ fn record_end(worker: &Worker, error: Option<&SqlError>) {
 
 async fn disable(instance: &InstanceHandle, worker: &Worker) {
     let def = &worker.subscription;
-    let report = |host: &mut SqlHost<'_>| worker_session::report(host, def, WorkerReport::Failed);
+    let report = |routine_context: &mut RoutineContext<'_>| {
+        worker_session::report(routine_context, def, WorkerReport::Failed)
+    };
     if worker_session::run(instance, def, &worker.interrupt, report).await.is_ok() {
         tracing::warn!(subscription = def.name, "subscription disabled because of an error");
     }

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::replication_request::WorkerReport;
 use basalt_catalog::replication::SubscriptionDef;
-use basalt_exec::{Host, NullSink};
+use basalt_exec::{NullSink, SqlRunner};
 use basalt_pgwire::client::CopyEvent;
 use basalt_pgwire::pgoutput::Value;
 use basalt_pgwire::protocol_violation;
@@ -25,7 +25,7 @@ use super::state::Worker;
 use super::target_table::Target;
 use super::upstream::Upstream;
 use super::worker_session::{self, Progress, ensure_transaction, literal, query, quoted_name};
-use crate::routine::host::SqlHost;
+use crate::routine::routine_context::RoutineContext;
 
 /// The input size at which a part of a copy is committed.
 const PART_BYTES: usize = 2 << 20;
@@ -36,31 +36,37 @@ const DELETED_ROWS_MAX: usize = 8_192;
 
 /// Copies the tables of the worker's subscription that have not been copied yet.
 pub fn copy_tables(
-    host: &mut SqlHost<'_>,
+    routine_context: &mut RoutineContext<'_>,
     worker: &Worker,
     progress: &mut Progress,
 ) -> SqlResult<()> {
-    let (def, catalog) =
-        (worker_session::current_definition(host, worker)?, worker_session::catalog(host)?);
+    let (def, catalog) = (
+        worker_session::current_definition(routine_context, worker)?,
+        worker_session::catalog(routine_context)?,
+    );
     let pending = def.tables.iter().filter(|(_, start)| start.is_none());
     let tables: Vec<&TableRef> = pending.filter_map(|(id, _)| catalog.by_id(*id)).collect();
     let Some(first) = tables.first() else { return Ok(()) };
     worker.activity.borrow_mut().copied_table = Some(first.id);
     let partial = progress.partial_copy.map(|(id, _)| id);
     if let Some(table) = tables.iter().find(|table| Some(table.id) == partial) {
-        discard_partial_copy(host, table, progress)?;
+        discard_partial_copy(routine_context, table, progress)?;
     }
-    let mut upstream = worker_session::connect(host, worker)?;
-    let lsn = open_snapshot(host, &mut upstream)?;
+    let mut upstream = worker_session::connect(routine_context, worker)?;
+    let lsn = open_snapshot(routine_context, &mut upstream)?;
     for table in tables {
         worker.activity.borrow_mut().copied_table = Some(table.id);
         let context = format!("copying table \"{}.{}\"", table.schema, table.name);
-        let rows = copy_table(host, &mut upstream, &def, table, progress)
+        let rows = copy_table(routine_context, &mut upstream, &def, table, progress)
             .map_err(|e| within(e, context))?;
-        ensure_transaction(host);
-        worker_session::report(host, &def, WorkerReport::Copied { table: table.id, lsn })?;
+        ensure_transaction(routine_context);
+        worker_session::report(
+            routine_context,
+            &def,
+            WorkerReport::Copied { table: table.id, lsn },
+        )?;
         progress.partial_copy = None;
-        progress.commit(host)?;
+        progress.commit(routine_context)?;
         worker.activity.borrow_mut().last_error = None;
         tracing::info!(subscription = def.name, table = quoted_name(table), rows, "table copied");
     }
@@ -75,13 +81,13 @@ pub fn within(mut error: SqlError, context: String) -> SqlError {
 }
 
 /// Begins a transaction on the publisher, and returns the position of its snapshot.
-fn open_snapshot(host: &SqlHost<'_>, upstream: &mut Upstream) -> SqlResult<u64> {
-    let number = u64::from_be_bytes(host.instance.borrow_mut().env.random());
+fn open_snapshot(routine_context: &RoutineContext<'_>, upstream: &mut Upstream) -> SqlResult<u64> {
+    let number = u64::from_be_bytes(routine_context.instance.borrow_mut().env.random());
     let sql = format!(
         "CREATE_REPLICATION_SLOT basalt_copy_{number:016x} TEMPORARY LOGICAL pgoutput USE_SNAPSHOT"
     );
-    host.wait(upstream.query("BEGIN READ ONLY ISOLATION LEVEL REPEATABLE READ"))??;
-    let rows = host.wait(upstream.query(&sql))??;
+    routine_context.wait(upstream.query("BEGIN READ ONLY ISOLATION LEVEL REPEATABLE READ"))??;
+    let rows = routine_context.wait(upstream.query(&sql))??;
     let position = rows.first().and_then(|row| row.get(1)?.as_deref());
     lsn::parse(position.ok_or_else(|| protocol_violation("the new slot has no position"))?)
 }
@@ -91,13 +97,13 @@ fn open_snapshot(host: &SqlHost<'_>, upstream: &mut Upstream) -> SqlResult<u64> 
 /// # Errors
 /// `55000` if it may also have other rows.
 fn discard_partial_copy(
-    host: &mut SqlHost<'_>,
+    routine_context: &mut RoutineContext<'_>,
     table: &TableDef,
     progress: &mut Progress,
 ) -> SqlResult<()> {
     let (name, (id, mut rows)) =
         (quoted_name(table), progress.partial_copy.unwrap_or((TableId(0), 0)));
-    let count = query(host, &format!("SELECT count(*) FROM {name}"))?;
+    let count = query(routine_context, &format!("SELECT count(*) FROM {name}"))?;
     if count == [[Datum::Int8(0)]] {
         return Ok(());
     }
@@ -125,58 +131,59 @@ fn discard_partial_copy(
         ),
     };
     while rows > 0 {
-        ensure_transaction(host);
-        let statement = host.prepare(&sql, &[])?;
-        rows = match host.execute(&statement, &[], &mut NullSink)? {
+        ensure_transaction(routine_context);
+        let statement = routine_context.prepare(&sql, &[])?;
+        rows = match routine_context.execute(&statement, &[], &mut NullSink)? {
             0 => 0,
             deleted => rows.saturating_sub(deleted),
         };
         progress.partial_copy = Some((id, rows));
-        progress.commit(host)?;
+        progress.commit(routine_context)?;
     }
     Ok(())
 }
 
 /// Copies the rows of `table` and returns their number. The last of them are left uncommitted.
 fn copy_table(
-    host: &mut SqlHost<'_>,
+    routine_context: &mut RoutineContext<'_>,
     upstream: &mut Upstream,
     def: &SubscriptionDef,
     table: &TableRef,
     progress: &mut Progress,
 ) -> SqlResult<u64> {
-    let source = Source::fetch(host, upstream, def, table)?;
+    let source = Source::fetch(routine_context, upstream, def, table)?;
     let names: Vec<&str> = source.columns.iter().map(String::as_str).collect();
     let mut target =
-        Target::new(&worker_session::catalog(host)?, table, &names, &[], def.is_upsert)?;
-    let was_empty = query(host, &format!("SELECT FROM {} LIMIT 1", quoted_name(table)))?.is_empty();
+        Target::new(&worker_session::catalog(routine_context)?, table, &names, &[], def.is_upsert)?;
+    let was_empty =
+        query(routine_context, &format!("SELECT FROM {} LIMIT 1", quoted_name(table)))?.is_empty();
     // A trigger may add or suppress rows, and its other effects could not be undone.
     let commits_parts =
         !target.has_triggers() && (was_empty || def.is_upsert && table.has_primary_key());
     let part_bytes =
         if basalt_runtime::buggify!("subscription: small parts") { 512 } else { PART_BYTES };
-    host.wait(upstream.start_copy(&source.statement(table)))??;
+    routine_context.wait(upstream.start_copy(&source.statement(table)))??;
     let (mut rows, mut bytes) = (0, 0);
     loop {
-        let line = match host.wait(upstream.next_copy_event())?? {
+        let line = match routine_context.wait(upstream.next_copy_event())?? {
             CopyEvent::Data(line) => line,
             CopyEvent::Done => break,
             CopyEvent::Started | CopyEvent::Notice(_) => continue,
         };
-        host.charge()?;
-        target.copy(host, &fields(&line, names.len())?)?;
+        routine_context.charge()?;
+        target.copy(routine_context, &fields(&line, names.len())?)?;
         (rows, bytes) = (rows + 1, bytes + line.len().max(ROW_BYTES_MIN));
         if bytes >= part_bytes {
             bytes = 0;
-            target.flush(host)?;
+            target.flush(routine_context)?;
             if commits_parts {
                 progress.partial_copy = was_empty.then_some((table.id, rows));
-                progress.commit(host)?;
+                progress.commit(routine_context)?;
             }
         }
     }
-    host.wait(upstream.reply())??;
-    target.flush(host).map(|()| rows)
+    routine_context.wait(upstream.reply())??;
+    target.flush(routine_context).map(|()| rows)
 }
 
 /// The rows and columns of a table that the publications cover.
@@ -190,7 +197,7 @@ struct Source {
 
 impl Source {
     fn fetch(
-        host: &SqlHost<'_>,
+        routine_context: &RoutineContext<'_>,
         upstream: &mut Upstream,
         def: &SubscriptionDef,
         table: &TableDef,
@@ -211,7 +218,7 @@ impl Source {
         let sends_generated = upstream.major_version() > 15;
         let (mut is_partitioned, mut has_generated_columns) = (false, false);
         let mut entries: BTreeMap<String, (Option<String>, Vec<String>)> = BTreeMap::new();
-        for row in host.wait(upstream.query(&sql))?? {
+        for row in routine_context.wait(upstream.query(&sql))?? {
             let Ok([Some(publication), filter, kind, column, generated]) = <[_; 5]>::try_from(row)
             else {
                 return Err(protocol_violation("invalid description of a published table"));

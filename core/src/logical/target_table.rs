@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::descendants;
-use basalt_exec::{Host, NullSink};
+use basalt_exec::{NullSink, SqlRunner};
 use basalt_pgwire::pgoutput::{OldRow, Value};
 use basalt_pgwire::protocol_violation;
 use basalt_types::partition::LEAF_KEY_COLUMN;
@@ -23,7 +23,7 @@ use basalt_types::{
 use bytes::Bytes;
 
 use super::worker_session::{ensure_transaction, quoted_name};
-use crate::routine::host::SqlHost;
+use crate::routine::routine_context::RoutineContext;
 
 /// The maximum numbers of rows and of parameters in one statement.
 const ROWS_MAX: usize = 512;
@@ -93,10 +93,10 @@ impl Parameters {
     }
 
     /// Runs `sql` in the current transaction, and returns the number of rows that it has changed.
-    fn execute(self, host: &mut SqlHost<'_>, sql: &str) -> SqlResult<u64> {
-        ensure_transaction(host);
-        let prepared = host.prepare(sql, &self.types)?;
-        host.execute(&prepared, &self.values, &mut NullSink)
+    fn execute(self, routine_context: &mut RoutineContext<'_>, sql: &str) -> SqlResult<u64> {
+        ensure_transaction(routine_context);
+        let prepared = routine_context.prepare(sql, &self.types)?;
+        routine_context.execute(&prepared, &self.values, &mut NullSink)
     }
 }
 
@@ -178,17 +178,25 @@ impl Target {
     }
 
     /// Adds a row of the initial copy, whose rows are all distinct.
-    pub fn copy(&mut self, host: &mut SqlHost<'_>, new: &[Value]) -> SqlResult<()> {
+    pub fn copy(
+        &mut self,
+        routine_context: &mut RoutineContext<'_>,
+        new: &[Value],
+    ) -> SqlResult<()> {
         self.inserts.push(self.row(new, 0..self.columns.len())?);
-        if self.inserts.len() >= ROWS_MAX { self.flush(host) } else { Ok(()) }
+        if self.inserts.len() >= ROWS_MAX { self.flush(routine_context) } else { Ok(()) }
     }
 
-    pub fn insert(&mut self, host: &mut SqlHost<'_>, new: &[Value]) -> SqlResult<()> {
+    pub fn insert(
+        &mut self,
+        routine_context: &mut RoutineContext<'_>,
+        new: &[Value],
+    ) -> SqlResult<()> {
         let row = self.row(new, 0..self.columns.len())?;
         if !self.key.is_empty() {
             let key = self.raw_key(new);
             if self.pending.contains_key(&key) {
-                self.flush(host)?;
+                self.flush(routine_context)?;
             }
             self.pending.insert(key, Pending::Insert(self.inserts.len()));
         }
@@ -198,7 +206,7 @@ impl Target {
 
     pub fn update(
         &mut self,
-        host: &mut SqlHost<'_>,
+        routine_context: &mut RoutineContext<'_>,
         old: Option<&OldRow>,
         new: &[Value],
     ) -> SqlResult<()> {
@@ -210,8 +218,8 @@ impl Target {
             && key == self.raw_key(new)
             && !new.contains(&Value::Unchanged);
         if !is_plain {
-            self.flush(host)?;
-            return self.update_one(host, before, new);
+            self.flush(routine_context)?;
+            return self.update_one(routine_context, before, new);
         }
         let row = self.row(new, 0..self.columns.len())?;
         match self.pending.get(&key) {
@@ -221,15 +229,19 @@ impl Target {
                 self.pending.insert(key, Pending::Update(self.updates.len()));
                 self.updates.push(row);
             }
-            None => return self.insert(host, new),
+            None => return self.insert(routine_context, new),
         }
         Ok(())
     }
 
-    pub fn delete(&mut self, host: &mut SqlHost<'_>, old: &OldRow) -> SqlResult<()> {
+    pub fn delete(
+        &mut self,
+        routine_context: &mut RoutineContext<'_>,
+        old: &OldRow,
+    ) -> SqlResult<()> {
         self.check_width(&old.values)?;
         if self.key.is_empty() || self.pending.contains_key(&self.raw_key(&old.values)) {
-            self.flush(host)?;
+            self.flush(routine_context)?;
         }
         if !self.key.is_empty() {
             self.deletes.push(self.row(&old.values, self.key.iter().copied())?);
@@ -237,20 +249,22 @@ impl Target {
         }
         let mut parameters = Parameters::default();
         let condition = self.condition(&old.values, &mut parameters)?;
-        let count = parameters
-            .execute(host, &format!("DELETE FROM {} AS t WHERE {condition}", self.name))?;
+        let count = parameters.execute(
+            routine_context,
+            &format!("DELETE FROM {} AS t WHERE {condition}", self.name),
+        )?;
         self.log_missing("delete_missing", 1, count);
         Ok(())
     }
 
     /// Writes the collected changes. Deletes come first, because they free unique values.
-    pub fn flush(&mut self, host: &mut SqlHost<'_>) -> SqlResult<()> {
+    pub fn flush(&mut self, routine_context: &mut RoutineContext<'_>) -> SqlResult<()> {
         self.pending.clear();
         for rows in chunks(std::mem::take(&mut self.deletes)) {
             let (wanted, mut parameters) = (rows.len(), Parameters::default());
             let (source, condition) = self.join(rows, &self.key, &mut parameters);
             let sql = format!("DELETE FROM {} AS t USING {source} WHERE {condition}", self.name);
-            self.log_missing("delete_missing", wanted, parameters.execute(host, &sql)?);
+            self.log_missing("delete_missing", wanted, parameters.execute(routine_context, &sql)?);
         }
         let all: Vec<usize> = (0..self.columns.len()).collect();
         for rows in chunks(std::mem::take(&mut self.updates)) {
@@ -261,8 +275,9 @@ impl Target {
                 list(assigned.map(|at| format!("{} = v.c{at}", self.columns[*at].quoted_name)));
             let sql =
                 format!("UPDATE {} AS t SET {assigned} FROM {source} WHERE {condition}", self.name);
-            let count =
-                parameters.execute(host, &sql).map_err(|e| self.conflict("update_exists", e))?;
+            let count = parameters
+                .execute(routine_context, &sql)
+                .map_err(|e| self.conflict("update_exists", e))?;
             self.log_missing("update_missing", wanted, count);
         }
         for rows in chunks(std::mem::take(&mut self.inserts)) {
@@ -277,7 +292,7 @@ impl Target {
             };
             let sql = format!("INSERT INTO {} {source}{}", self.name, self.on_conflict);
             parameters
-                .execute(host, &sql)
+                .execute(routine_context, &sql)
                 .map_err(|error| self.conflict("insert_exists", error))?;
         }
         Ok(())
@@ -286,7 +301,7 @@ impl Target {
     /// Updates the row that has the identity of `old`, including any key columns that change.
     fn update_one(
         &mut self,
-        host: &mut SqlHost<'_>,
+        routine_context: &mut RoutineContext<'_>,
         old: &[Value],
         new: &[Value],
     ) -> SqlResult<()> {
@@ -310,11 +325,11 @@ impl Target {
         let sql =
             format!("UPDATE {} AS t SET {} WHERE {condition}", self.name, assigned.join(", "));
         match parameters
-            .execute(host, &sql)
+            .execute(routine_context, &sql)
             .map_err(|error| self.conflict("update_exists", error))?
         {
             0 if !self.on_conflict.is_empty() && !new.contains(&Value::Unchanged) => {
-                self.insert(host, new)
+                self.insert(routine_context, new)
             }
             count => {
                 self.log_missing("update_missing", 1, count);

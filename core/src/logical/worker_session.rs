@@ -14,7 +14,7 @@ use basalt_catalog::ddl::replication_request::{
     ReplicationRequest, SubscriptionChange, SubscriptionRequest, WorkerReport,
 };
 use basalt_catalog::replication::SubscriptionDef;
-use basalt_exec::{Host, NullSink};
+use basalt_exec::{NullSink, SqlRunner};
 use basalt_pgwire::connection_string::ConnectionString;
 use basalt_plan::{Ddl, Plan, Prepared};
 use basalt_session::runner::Caller;
@@ -27,7 +27,7 @@ use super::state::Worker;
 use super::upstream::{SessionKind, Upstream};
 use crate::errors::{no_leader, starting};
 use crate::membership::readiness::sync_with_ring;
-use crate::routine::host::SqlHost;
+use crate::routine::routine_context::RoutineContext;
 use crate::state::InstanceHandle;
 
 /// A worker's copy of its subscription's progress row.
@@ -50,7 +50,7 @@ pub async fn run<T>(
     instance: &InstanceHandle,
     subscription: &SubscriptionDef,
     interrupt: &Interrupt,
-    body: impl FnOnce(&mut SqlHost<'_>) -> SqlResult<T>,
+    body: impl FnOnce(&mut RoutineContext<'_>) -> SqlResult<T>,
 ) -> SqlResult<T> {
     let catalog =
         instance.borrow().replicas.ring.as_ref().ok_or_else(starting)?.state.catalog.clone();
@@ -70,16 +70,16 @@ pub async fn run<T>(
     values.database = catalog.databases.name(database).into();
     let memory = instance.borrow().memory.budgets.guest(&catalog, 0, subscription.owner, &user);
     let context = SessionContext::detached(subscription.owner, values, settings, memory);
-    SqlHost::run(
+    RoutineContext::run(
         instance,
         interrupt,
         SessionContext { superuser: true, database, ..context },
-        |host| {
-            host.set_caller(Caller::Subscription);
-            let result = body(host);
-            match host.context.transaction {
+        |routine_context| {
+            routine_context.set_caller(Caller::Subscription);
+            let result = body(routine_context);
+            match routine_context.context.transaction {
                 None => result,
-                Some(_) => Err(host.abort(result.err().unwrap_or_else(starting))),
+                Some(_) => Err(routine_context.abort(result.err().unwrap_or_else(starting))),
             }
         },
     )
@@ -94,8 +94,8 @@ pub fn is_transient(error: &SqlError) -> bool {
 }
 
 /// Returns the committed catalog of the worker's database.
-pub fn catalog(host: &SqlHost<'_>) -> SqlResult<Catalog> {
-    let state = host.instance.borrow();
+pub fn catalog(routine_context: &RoutineContext<'_>) -> SqlResult<Catalog> {
+    let state = routine_context.instance.borrow();
     Ok(state
         .replicas
         .ring
@@ -103,44 +103,48 @@ pub fn catalog(host: &SqlHost<'_>) -> SqlResult<Catalog> {
         .ok_or_else(starting)?
         .state
         .catalog
-        .in_database(host.context.database))
+        .in_database(routine_context.context.database))
 }
 
 /// Returns the current definition of the worker's subscription, which has its latest table states.
-pub fn current_definition(host: &SqlHost<'_>, worker: &Worker) -> SqlResult<Arc<SubscriptionDef>> {
-    let current = catalog(host)?.replication.subscriptions.get(&worker.subscription.oid).cloned();
+pub fn current_definition(
+    routine_context: &RoutineContext<'_>,
+    worker: &Worker,
+) -> SqlResult<Arc<SubscriptionDef>> {
+    let current =
+        catalog(routine_context)?.replication.subscriptions.get(&worker.subscription.oid).cloned();
     current.filter(|def| def.revision == worker.subscription.revision).ok_or_else(superseded)
 }
 
 /// Opens a replication connection to the publisher.
-pub fn connect(host: &SqlHost<'_>, worker: &Worker) -> SqlResult<Upstream> {
+pub fn connect(routine_context: &RoutineContext<'_>, worker: &Worker) -> SqlResult<Upstream> {
     let def = &worker.subscription;
     let options = ConnectionString::parse(&def.connection.0)?;
     let connecting =
-        Upstream::connect(host.instance, &options, &def.name, SessionKind::Replication);
-    let upstream = host.wait(connecting)??;
-    let pid = pid::without_session(host.instance.borrow().env.instance_id());
+        Upstream::connect(routine_context.instance, &options, &def.name, SessionKind::Replication);
+    let upstream = routine_context.wait(connecting)??;
+    let pid = pid::without_session(routine_context.instance.borrow().env.instance_id());
     worker.activity.borrow_mut().pid = Some(pid.cast_signed());
     Ok(upstream)
 }
 
 /// Begins a transaction unless one is in progress. The publisher has already serialized the changes,
 /// so it runs at `READ COMMITTED`, where other writers cannot make it fail.
-pub fn ensure_transaction(host: &mut SqlHost<'_>) {
-    if host.context.transaction.is_none() {
-        host.begin(true);
+pub fn ensure_transaction(routine_context: &mut RoutineContext<'_>) {
+    if routine_context.context.transaction.is_none() {
+        routine_context.begin(true);
     }
 }
 
 /// Runs `sql` without parameters, and returns its rows.
-pub fn query(host: &mut SqlHost<'_>, sql: &str) -> SqlResult<Vec<Vec<Datum>>> {
-    let (prepared, mut rows) = (host.prepare(sql, &[])?, Vec::new());
-    host.execute(&prepared, &[], &mut rows).map(|_| rows)
+pub fn query(routine_context: &mut RoutineContext<'_>, sql: &str) -> SqlResult<Vec<Vec<Datum>>> {
+    let (prepared, mut rows) = (routine_context.prepare(sql, &[])?, Vec::new());
+    routine_context.execute(&prepared, &[], &mut rows).map(|_| rows)
 }
 
 /// Records `report` in the catalog, as part of the current transaction if there is one.
 pub fn report(
-    host: &mut SqlHost<'_>,
+    routine_context: &mut RoutineContext<'_>,
     def: &SubscriptionDef,
     report: WorkerReport,
 ) -> SqlResult<()> {
@@ -152,8 +156,9 @@ pub fn report(
     });
     let request = DdlRequest::Replication(Box::new(request));
     let plan = Plan::Ddl(Ddl::new("ALTER SUBSCRIPTION", request), Default::default());
-    let template = host.prepare("ALTER SUBSCRIPTION s ENABLE", &[])?;
-    host.execute(&Arc::new(Prepared { plan, ..Prepared::clone(&template) }), &[], &mut NullSink)
+    let template = routine_context.prepare("ALTER SUBSCRIPTION s ENABLE", &[])?;
+    routine_context
+        .execute(&Arc::new(Prepared { plan, ..Prepared::clone(&template) }), &[], &mut NullSink)
         .map(drop)
 }
 
@@ -179,21 +184,25 @@ fn superseded() -> SqlError {
 impl Progress {
     /// Fences all earlier workers of `def`, and returns what they have committed. Afterward, the
     /// local catalog has all their reports.
-    pub fn claim(host: &mut SqlHost<'_>, def: &SubscriptionDef) -> SqlResult<Progress> {
-        let table = catalog(host)?.by_id(def.progress).map(|table| quoted_name(table));
+    pub fn claim(
+        routine_context: &mut RoutineContext<'_>,
+        def: &SubscriptionDef,
+    ) -> SqlResult<Progress> {
+        let table = catalog(routine_context)?.by_id(def.progress).map(|table| quoted_name(table));
         let table = table.ok_or_else(superseded)?;
         let sql = format!(
             "INSERT INTO {table} AS p VALUES (0, 1, 0, 0, 0) ON CONFLICT (id) \
              DO UPDATE SET epoch = p.epoch + 1 RETURNING epoch, lsn, copied_table, copied_rows"
         );
-        let rows = query(host, &sql)?;
+        let rows = query(routine_context, &sql)?;
         let Some(&[Datum::Int8(epoch), Datum::Int8(lsn), Datum::Int8(copied), Datum::Int8(count)]) =
             rows.first().map(Vec::as_slice)
         else {
             return Err(SqlError::internal(format!("table {table} has an invalid row")));
         };
-        let deadline = host.instance.borrow().env.leader_wait_deadline();
-        host.wait(sync_with_ring(host.instance, deadline))?
+        let deadline = routine_context.instance.borrow().env.leader_wait_deadline();
+        routine_context
+            .wait(sync_with_ring(routine_context.instance, deadline))?
             .ok_or_else(|| no_leader(GroupId::RING))?;
         let partial_copy = (copied != 0).then_some((TableId(copied as u32), count.cast_unsigned()));
         Ok(Progress { table, epoch, lsn: lsn.cast_unsigned(), partial_copy })
@@ -203,20 +212,20 @@ impl Progress {
     ///
     /// # Errors
     /// `40001` if another worker has started. After any error, this value must be discarded.
-    pub fn commit(&self, host: &mut SqlHost<'_>) -> SqlResult<()> {
-        ensure_transaction(host);
+    pub fn commit(&self, routine_context: &mut RoutineContext<'_>) -> SqlResult<()> {
+        ensure_transaction(routine_context);
         let sql = format!(
             "UPDATE {} SET lsn = $1, copied_table = $2, copied_rows = $3 WHERE id = 0 AND epoch = $4",
             self.table
         );
         let (copied, count) = self.partial_copy.unwrap_or_default();
         let values = [self.lsn.cast_signed(), copied.0.into(), count.cast_signed(), self.epoch];
-        let update = host.prepare(&sql, &[SqlType::Int8; 4])?;
-        if host.execute(&update, &values.map(Datum::Int8), &mut NullSink)? != 1 {
+        let update = routine_context.prepare(&sql, &[SqlType::Int8; 4])?;
+        if routine_context.execute(&update, &values.map(Datum::Int8), &mut NullSink)? != 1 {
             return Err(superseded());
         }
-        host.commit_durably()?;
-        host.send_notifications();
+        routine_context.commit_durably()?;
+        routine_context.send_notifications();
         Ok(())
     }
 }

@@ -9,7 +9,7 @@ use basalt_session::audit::{LoginAttempt, LoginChannel};
 
 use super::state::{Module, Service};
 use super::values::EPOCH_OFFSET_US;
-use crate::routine::host::SqlHost;
+use crate::routine::routine_context::RoutineContext;
 use crate::security::passwords;
 use crate::state::State;
 use crate::wait::{self, with_timeout};
@@ -52,10 +52,10 @@ pub fn info(state: &State, service: Option<&Service>) -> Reply {
 }
 
 /// Returns the clocks of the current turn and transaction.
-pub fn now(host: &SqlHost<'_>) -> Reply {
-    let now = host.instance.borrow().env.now;
+pub fn now(routine_context: &RoutineContext<'_>) -> Reply {
+    let now = routine_context.instance.borrow().env.now;
     let wall = now.wall.since_2000();
-    let began = host.context.transaction.as_ref().map_or(wall, |own| own.began());
+    let began = routine_context.context.transaction.as_ref().map_or(wall, |own| own.began());
     Reply::Time {
         monotonic_ns: now.mono.0,
         wall_us: wall + EPOCH_OFFSET_US,
@@ -77,24 +77,26 @@ pub fn log(module: &Module, level: u8, message: &str) {
 
 /// Waits until `key` is woken, and returns `false` if `timeout_us` expires first.
 pub fn wait(
-    host: &SqlHost<'_>,
+    routine_context: &RoutineContext<'_>,
     module: &Module,
     key: u64,
     timeout_us: Option<u64>,
 ) -> SqlResult<Reply> {
     if timeout_us == Some(0) {
-        return host.wait(wait::next_turn(host.instance)).map(|()| Reply::Flag(false));
+        return routine_context
+            .wait(wait::next_turn(routine_context.instance))
+            .map(|()| Reply::Flag(false));
     }
     let (woken, timer) = {
-        let state = &mut *host.instance.borrow_mut();
+        let state = &mut *routine_context.instance.borrow_mut();
         let (woken, resolver) = state.env.spawner.completion();
         module.waiters.borrow_mut().entry(key).or_default().push(resolver);
         let now = state.env.now.mono;
         (woken, timeout_us.map(|us| state.env.sleep_until(now + timeout(us))))
     };
     let result = match timer {
-        Some(timer) => host.wait(with_timeout(woken, timer)),
-        None => host.wait(woken),
+        Some(timer) => routine_context.wait(with_timeout(woken, timer)),
+        None => routine_context.wait(woken),
     };
     let waiters = &mut *module.waiters.borrow_mut();
     if let Some(others) = waiters.get_mut(&key) {
@@ -113,9 +115,18 @@ pub fn wake(module: &Module, key: u64) {
 }
 
 /// Returns whether `user` may log in with `password`.
-pub fn authenticate(host: &SqlHost<'_>, user: &str, password: &str) -> SqlResult<Reply> {
+pub fn authenticate(
+    routine_context: &RoutineContext<'_>,
+    user: &str,
+    password: &str,
+) -> SqlResult<Reply> {
     let attempt = LoginAttempt { channel: LoginChannel::Plugin, user, client: None, session: None };
-    match host.wait(passwords::log_in(host.instance, &attempt, password, |_, _| Ok(())))? {
+    match routine_context.wait(passwords::log_in(
+        routine_context.instance,
+        &attempt,
+        password,
+        |_, _| Ok(()),
+    ))? {
         Ok(()) => Ok(Reply::Flag(true)),
         Err(error) if error.state.code().starts_with("28") => Ok(Reply::Flag(false)),
         Err(error) => Err(error),

@@ -13,7 +13,7 @@ use std::time::Duration;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::PUBLIC_SCHEMA;
 use basalt_catalog::plugins::role_name;
-use basalt_exec::Host;
+use basalt_exec::SqlRunner;
 use basalt_plugin_abi::protocol::{Callback, HostCall, Input, Output, Reply, Route};
 use basalt_runtime::Mono;
 use basalt_session::retry::RetryPolicy;
@@ -26,7 +26,7 @@ use super::state::{Counters, Module, Service, ServicePhase};
 use super::values::{to_error, to_failure};
 use super::{host_calls, network, queries, rpc, tables};
 use crate::errors::starting;
-use crate::routine::host::SqlHost;
+use crate::routine::routine_context::RoutineContext;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 
@@ -83,15 +83,17 @@ fn return_context(module: &Module, context: SessionContext, version: u64) {
     }
 }
 
-/// Runs `callback` of `service` on the fiber of `host`, in its transaction.
+/// Runs `callback` of `service` on the fiber of `routine_context`, in its transaction.
 pub fn run_inline(
-    host: &mut SqlHost<'_>,
+    routine_context: &mut RoutineContext<'_>,
     service: &Rc<Service>,
     callback: &Callback,
 ) -> SqlResult<Output> {
-    let mut context = take_context(&host.instance.borrow(), &service.module)?;
+    let mut context = take_context(&routine_context.instance.borrow(), &service.module)?;
     let version = context.settings.borrow().version();
-    let result = host.run_as(&mut context, |host| run(host, &service.module, service, callback));
+    let result = routine_context.run_as(&mut context, |routine_context| {
+        run(routine_context, &service.module, service, callback)
+    });
     return_context(&service.module, context, version);
     result
 }
@@ -115,10 +117,10 @@ pub async fn run_detached(
     };
     let interrupt = Interrupt::default();
     let version = context.settings.borrow().version();
-    let mut fiber = pin!(SqlHost::run(instance, &interrupt, context, |host| {
-        host.set_caller(Caller::Plugin);
-        let result = run(host, &service.module, service, &callback);
-        return_context(&service.module, host.context.clone(), version);
+    let mut fiber = pin!(RoutineContext::run(instance, &interrupt, context, |routine_context| {
+        routine_context.set_caller(Caller::Plugin);
+        let result = run(routine_context, &service.module, service, &callback);
+        return_context(&service.module, routine_context.context.clone(), version);
         result
     }));
     poll_fn(|task| {
@@ -140,7 +142,7 @@ pub fn run_pure(
     callback: Callback,
 ) -> SqlResult<Output> {
     let refusal = "the database cannot be used from a registrar or validator";
-    let mut host = |request: HostCall| match request {
+    let mut routine_context = |request: HostCall| match request {
         HostCall::Info => host_calls::info(&instance.borrow(), None),
         HostCall::Log { level, message } => {
             host_calls::log(module, level, &message);
@@ -151,7 +153,10 @@ pub fn run_pure(
             refusal,
         ))),
     };
-    module.library.invoke(&callback, &mut host).map_err(|failure| to_error(&module.plugin, failure))
+    module
+        .library
+        .invoke(&callback, &mut routine_context)
+        .map_err(|failure| to_error(&module.plugin, failure))
 }
 
 /// Starts the jobs that `service` has registered, if it is active.
@@ -184,15 +189,15 @@ pub fn schedule_restart(state: &State, service: &Service) {
     service.restart_at.update(|at| at.min(state.env.now.mono + RESTART_DELAY));
 }
 
-/// Runs `callback` with the context that `host` already has.
+/// Runs `callback` with the context that `routine_context` already has.
 fn run(
-    host: &mut SqlHost<'_>,
+    routine_context: &mut RoutineContext<'_>,
     module: &Module,
     service: &Rc<Service>,
     callback: &Callback,
 ) -> SqlResult<Output> {
     let mut invocation =
-        Invocation { host, module, service, own_transaction: None, is_cancelled: false };
+        Invocation { routine_context, module, service, own_transaction: None, is_cancelled: false };
     let result = module.library.invoke(callback, &mut |request| invocation.answer(request));
     let is_panic = result.as_ref().is_err_and(|failure| failure.is_panic);
     module.counters.update(|Counters { calls, errors, panics }| Counters {
@@ -209,7 +214,7 @@ fn run(
     }
     if invocation.own_transaction.is_some() {
         let abandoned = SqlError::internal("the plugin has left a transaction open");
-        invocation.host.abort(abandoned.clone());
+        invocation.routine_context.abort(abandoned.clone());
         return result.and(Err(abandoned));
     }
     result
@@ -217,7 +222,7 @@ fn run(
 
 /// The state of one callback in progress.
 struct Invocation<'a, 'h> {
-    host: &'a mut SqlHost<'h>,
+    routine_context: &'a mut RoutineContext<'h>,
     module: &'a Module,
     service: &'a Rc<Service>,
     /// The attempts of the transaction that the plugin itself has begun, if there is one.
@@ -229,7 +234,8 @@ struct Invocation<'a, 'h> {
 impl Invocation<'_, '_> {
     fn answer(&mut self, request: HostCall) -> Reply {
         let may_wait = request.may_wait();
-        if may_wait && self.host.charge().and_then(|()| self.check_cancelled()).is_err() {
+        if may_wait && self.routine_context.charge().and_then(|()| self.check_cancelled()).is_err()
+        {
             return self.cancel();
         }
         match self.execute(request) {
@@ -243,7 +249,7 @@ impl Invocation<'_, '_> {
     /// would never give up the thread, so each further reply is delayed.
     fn cancel(&mut self) -> Reply {
         if std::mem::replace(&mut self.is_cancelled, true) {
-            self.host.block_on(wait::pause(self.host.instance));
+            self.routine_context.block_on(wait::pause(self.routine_context.instance));
         }
         Reply::Cancelled
     }
@@ -253,49 +259,61 @@ impl Invocation<'_, '_> {
             let message = format!("service \"{}\" has stopped", self.service.name);
             return Err(SqlError::new(SqlState::QueryCanceled, message));
         }
-        self.host.interrupt.check()
+        self.routine_context.interrupt.check()
     }
 
     fn execute(&mut self, request: HostCall) -> SqlResult<Reply> {
-        let (host, module) = (&mut *self.host, self.module);
-        if host.context.transaction.is_some() {
+        let (routine_context, module) = (&mut *self.routine_context, self.module);
+        if routine_context.context.transaction.is_some() {
             check_repeatable(&request)?;
         }
         match request {
             HostCall::Access { table, operation, values } => {
-                return tables::access(host, module, table, operation, values);
+                return tables::access(routine_context, module, table, operation, values);
             }
-            HostCall::Query { sql, params } => return queries::query(host, module, &sql, params),
+            HostCall::Query { sql, params } => {
+                return queries::query(routine_context, module, &sql, params);
+            }
             HostCall::OpenTable { name, key, columns } => {
-                return tables::open(host, module, &name, &key, &columns);
+                return tables::open(routine_context, module, &name, &key, &columns);
             }
-            HostCall::Locate { table, key } => return tables::locate(host, module, table, key),
+            HostCall::Locate { table, key } => {
+                return tables::locate(routine_context, module, table, key);
+            }
             HostCall::Begin => return Ok(Reply::Flag(self.begin())),
             HostCall::End { commit } => return self.end(commit).map(Reply::Flag),
             HostCall::Info => {
-                return Ok(host_calls::info(&host.instance.borrow(), Some(self.service)));
+                return Ok(host_calls::info(
+                    &routine_context.instance.borrow(),
+                    Some(self.service),
+                ));
             }
-            HostCall::Now => return Ok(host_calls::now(host)),
+            HostCall::Now => return Ok(host_calls::now(routine_context)),
             HostCall::Wait { key, timeout_us } => {
-                return host_calls::wait(host, module, key, timeout_us);
+                return host_calls::wait(routine_context, module, key, timeout_us);
             }
             HostCall::Authenticate { user, password } => {
-                return host_calls::authenticate(host, &user, &password);
+                return host_calls::authenticate(routine_context, &user, &password);
             }
-            HostCall::Fetch(request) => return network::fetch(host, request),
-            HostCall::Listen => return network::listen(host, self.service),
-            HostCall::Accept => return network::accept(host, self.service),
+            HostCall::Fetch(request) => return network::fetch(routine_context, request),
+            HostCall::Listen => return network::listen(routine_context, self.service),
+            HostCall::Accept => return network::accept(routine_context, self.service),
             HostCall::Receive { connection, timeout_us } => {
-                return network::receive(host, self.service, connection, timeout_us);
+                return network::receive(routine_context, self.service, connection, timeout_us);
             }
             HostCall::Send { connection, bytes } => {
-                return network::send(host, self.service, connection, bytes);
+                return network::send(routine_context, self.service, connection, bytes);
             }
             HostCall::Close { connection } => {
-                network::close(&mut host.instance.borrow_mut(), self.service, connection);
+                network::close(
+                    &mut routine_context.instance.borrow_mut(),
+                    self.service,
+                    connection,
+                );
             }
             HostCall::Rpc { target, to, path, body, timeout_us } => {
-                let (id, body) = (host.instance.borrow_mut().env.random_uuid(), body.into());
+                let (id, body) =
+                    (routine_context.instance.borrow_mut().env.random_uuid(), body.into());
                 let request = RpcRequest {
                     plugin: to.plugin,
                     version: to.version,
@@ -304,9 +322,13 @@ impl Invocation<'_, '_> {
                     id,
                     body,
                 };
-                let sent =
-                    rpc::call(host.instance, &target, request, host_calls::timeout(timeout_us));
-                return Ok(Reply::Bytes(host.wait(sent)??.into()));
+                let sent = rpc::call(
+                    routine_context.instance,
+                    &target,
+                    request,
+                    host_calls::timeout(timeout_us),
+                );
+                return Ok(Reply::Bytes(routine_context.wait(sent)??.into()));
             }
             HostCall::Register { handler, route } => self.register(handler, route)?,
             HostCall::Unregister { handler } => {
@@ -314,17 +336,17 @@ impl Invocation<'_, '_> {
             }
             HostCall::Log { level, message } => host_calls::log(module, level, &message),
             HostCall::Wake { key } => host_calls::wake(module, key),
-            HostCall::Yield => host.wait(wait::next_turn(host.instance))?,
+            HostCall::Yield => routine_context.wait(wait::next_turn(routine_context.instance))?,
         }
         Ok(Reply::Done)
     }
 
     /// Begins a transaction unless one is in progress, and returns whether it did.
     fn begin(&mut self) -> bool {
-        let is_new = self.host.context.transaction.is_none();
+        let is_new = self.routine_context.context.transaction.is_none();
         if is_new {
-            self.host.begin(false);
-            self.own_transaction = Some(self.host.retry_policy());
+            self.routine_context.begin(false);
+            self.own_transaction = Some(self.routine_context.retry_policy());
         }
         is_new
     }
@@ -336,7 +358,7 @@ impl Invocation<'_, '_> {
                 "the plugin has begun no transaction",
             ));
         };
-        let is_repeated = queries::end_transaction(self.host, commit, &mut retries)?;
+        let is_repeated = queries::end_transaction(self.routine_context, commit, &mut retries)?;
         self.own_transaction = is_repeated.then_some(retries);
         Ok(is_repeated)
     }
@@ -347,10 +369,10 @@ impl Invocation<'_, '_> {
             let message = format!("a service may have at most {JOBS_MAX} jobs and handlers");
             return Err(SqlError::new(SqlState::InsufficientResources, message));
         }
-        check_route(&self.host.instance.borrow(), service, &route)?;
+        check_route(&self.routine_context.instance.borrow(), service, &route)?;
         service.routes.borrow_mut().retain(|(_, known)| !route.replaces(known));
         service.routes.borrow_mut().push((handler, route));
-        start_jobs(self.host.instance, service);
+        start_jobs(self.routine_context.instance, service);
         Ok(())
     }
 }

@@ -12,7 +12,7 @@ use basalt_plugin_abi::protocol::{HttpFetch, Reply, decode};
 use super::host_calls::timeout;
 use super::state::{Connection, Service, ServicePhase};
 use crate::outbound::start;
-use crate::routine::host::SqlHost;
+use crate::routine::routine_context::RoutineContext;
 use crate::state::State;
 use crate::wait::with_timeout;
 
@@ -34,14 +34,14 @@ fn to_reply(operation: &str, result: Option<NetworkResult>) -> SqlResult<Reply> 
 ///
 /// # Errors
 /// `08006` if there is no complete response in time. The server may have received the request.
-pub fn fetch(host: &SqlHost<'_>, request: HttpFetch) -> SqlResult<Reply> {
+pub fn fetch(routine_context: &RoutineContext<'_>, request: HttpFetch) -> SqlResult<Reply> {
     let ((number, response), timer) = {
-        let state = &mut *host.instance.borrow_mut();
+        let state = &mut *routine_context.instance.borrow_mut();
         let deadline = state.env.now.mono + timeout(request.timeout_us);
         (start(state, &NetworkRequest::Fetch(request)), state.env.deadline(deadline))
     };
-    let response = host.wait(with_timeout(response, timer));
-    host.instance.borrow_mut().plugins.network.pending.remove(&number);
+    let response = routine_context.wait(with_timeout(response, timer));
+    routine_context.instance.borrow_mut().plugins.network.pending.remove(&number);
     to_reply("HTTP request", response?)
 }
 
@@ -50,17 +50,17 @@ fn port_name(service: &Service) -> String {
 }
 
 /// Returns the address of the port of `service`, if the process has one for it.
-pub fn listen(host: &SqlHost<'_>, service: &Service) -> SqlResult<Reply> {
+pub fn listen(routine_context: &RoutineContext<'_>, service: &Service) -> SqlResult<Reply> {
     let request = NetworkRequest::Listen { port: port_name(service) };
-    let (_, address) = start(&mut host.instance.borrow_mut(), &request);
-    to_reply("listen", host.wait(address)?)
+    let (_, address) = start(&mut routine_context.instance.borrow_mut(), &request);
+    to_reply("listen", routine_context.wait(address)?)
 }
 
 /// Waits for a connection to the port of `service`.
 ///
 /// # Errors
 /// `57P01` once the service is stopping, or `55006` if another fiber is waiting.
-pub fn accept(host: &SqlHost<'_>, service: &Service) -> SqlResult<Reply> {
+pub fn accept(routine_context: &RoutineContext<'_>, service: &Service) -> SqlResult<Reply> {
     let stopping = || {
         SqlError::new(SqlState::AdminShutdown, format!("service \"{}\" is stopping", service.name))
     };
@@ -69,7 +69,7 @@ pub fn accept(host: &SqlHost<'_>, service: &Service) -> SqlResult<Reply> {
     }
     let port = port_name(service);
     let (mut accepted, stop) = {
-        let state = &mut *host.instance.borrow_mut();
+        let state = &mut *routine_context.instance.borrow_mut();
         let accepted = match state.plugins.network.accepts.insert(port.clone(), None) {
             None => start(state, &NetworkRequest::Accept { port: port.clone() }).1,
             Some(Some(unfinished)) => unfinished,
@@ -82,8 +82,8 @@ pub fn accept(host: &SqlHost<'_>, service: &Service) -> SqlResult<Reply> {
         service.acceptor.replace(Some(resolver));
         (accepted, stop)
     };
-    let waited = host.wait(with_timeout(&mut accepted, stop));
-    let network = &mut host.instance.borrow_mut().plugins.network;
+    let waited = routine_context.wait(with_timeout(&mut accepted, stop));
+    let network = &mut routine_context.instance.borrow_mut().plugins.network;
     let Ok(Some(result)) = waited else {
         network.accepts.insert(port, Some(accepted));
         return Err(waited.err().unwrap_or_else(stopping));
@@ -106,13 +106,13 @@ fn find<'a>(state: &'a mut State, service: &Service, number: u64) -> SqlResult<&
 
 /// Returns the next bytes of `connection`, or [`Reply::Done`] if `timeout_us` expires first.
 pub fn receive(
-    host: &SqlHost<'_>,
+    routine_context: &RoutineContext<'_>,
     service: &Service,
     connection: u64,
     timeout_us: Option<u64>,
 ) -> SqlResult<Reply> {
     let (mut read, timer) = {
-        let state = &mut *host.instance.borrow_mut();
+        let state = &mut *routine_context.instance.borrow_mut();
         let unfinished = find(state, service, connection)?.unfinished_read.take();
         let read =
             unfinished.unwrap_or_else(|| start(state, &NetworkRequest::Receive { connection }).1);
@@ -120,29 +120,30 @@ pub fn receive(
         (read, timeout_us.map(|us| state.env.sleep_until(now + timeout(us))))
     };
     let result = match timer {
-        Some(timer) => host.wait(with_timeout(&mut read, timer)),
-        None => host.wait(&mut read),
+        Some(timer) => routine_context.wait(with_timeout(&mut read, timer)),
+        None => routine_context.wait(&mut read),
     };
     if let Ok(Some(result)) = result {
         return to_reply("receive", Some(result));
     }
-    find(&mut host.instance.borrow_mut(), service, connection)?.unfinished_read = Some(read);
+    find(&mut routine_context.instance.borrow_mut(), service, connection)?.unfinished_read =
+        Some(read);
     result.map(|_| Reply::Done)
 }
 
 /// Writes all `bytes` to `connection`.
 pub fn send(
-    host: &SqlHost<'_>,
+    routine_context: &RoutineContext<'_>,
     service: &Service,
     connection: u64,
     bytes: Vec<u8>,
 ) -> SqlResult<Reply> {
     let (_, written) = {
-        let state = &mut *host.instance.borrow_mut();
+        let state = &mut *routine_context.instance.borrow_mut();
         find(state, service, connection)?;
         start(state, &NetworkRequest::Send { connection, bytes })
     };
-    to_reply("send", host.wait(written)?)
+    to_reply("send", routine_context.wait(written)?)
 }
 
 /// Closes `connection` if it is an open one of `service`.

@@ -15,7 +15,7 @@ use super::admission::{self, Admitted, Lookup, plugin_defs};
 use super::invoke;
 use super::state::Service;
 use super::values::{is_compatible, to_datums, to_value};
-use crate::routine::host::SqlHost;
+use crate::routine::routine_context::RoutineContext;
 use crate::state::State;
 
 /// Returns the name of the installed plugin whose role owns the procedure `def`.
@@ -24,7 +24,7 @@ pub fn plugin_of<'a>(state: &'a State, def: &FunctionDef) -> Option<&'a str> {
 }
 
 /// Returns whether this instance can run the procedure `def`, possibly after a wait for its service.
-pub fn is_hosted(state: &State, def: &FunctionDef) -> bool {
+pub fn is_procedural(state: &State, def: &FunctionDef) -> bool {
     def.body != FunctionBody::Plugin
         || matches!(find(state, def), Lookup::Found(..) | Lookup::Pending)
 }
@@ -60,41 +60,45 @@ pub fn find(state: &State, def: &FunctionDef) -> Lookup<()> {
 }
 
 /// Admits a call of the procedure `def`, waiting for its service if necessary.
-fn admit(host: &SqlHost<'_>, def: &FunctionDef) -> SqlResult<Admitted> {
+fn admit(routine_context: &RoutineContext<'_>, def: &FunctionDef) -> SqlResult<Admitted> {
     let lookup = |state: &State| find(state, def);
-    let mut found = host.wait(admission::admit(host.instance, lookup))??;
+    let mut found = routine_context.wait(admission::admit(routine_context.instance, lookup))??;
     if found.is_none() {
         // The plugin may have just been enabled through another instance.
-        let doubt = unavailable(&host.instance.borrow(), def);
-        host.block_on(host.engine().refresh_catalog(&doubt, host.interrupt))?;
-        found = host.wait(admission::admit(host.instance, lookup))??;
+        let doubt = unavailable(&routine_context.instance.borrow(), def);
+        routine_context.block_on(
+            routine_context.engine().refresh_catalog(&doubt, routine_context.interrupt),
+        )?;
+        found = routine_context.wait(admission::admit(routine_context.instance, lookup))??;
     }
-    found.map(|(call, ())| call).ok_or_else(|| unavailable(&host.instance.borrow(), def))
+    found.map(|(call, ())| call).ok_or_else(|| unavailable(&routine_context.instance.borrow(), def))
 }
 
-/// Runs the procedure `def` in the transaction of `host`, and returns its output parameters.
+/// Runs the procedure `def` in the transaction of `routine_context`, and returns its output
+/// parameters.
 ///
 /// # Errors
 /// The plugin's error, `38000` if it panics, `55000` if no service on this instance has the
 /// procedure, or `0A000` at READ COMMITTED.
 pub fn call(
-    host: &mut SqlHost<'_>,
+    routine_context: &mut RoutineContext<'_>,
     def: &FunctionDef,
     arguments: &[Datum],
 ) -> SqlResult<Vec<Datum>> {
     // A plugin reads a row and then writes it back, which would lose updates at this level.
-    if host.transaction()?.is_read_committed() {
+    if routine_context.transaction()?.is_read_committed() {
         let message = format!("procedure {} cannot run at READ COMMITTED", def.signature());
         return Err(SqlError::new(SqlState::FeatureNotSupported, message)
             .with_hint("Call it outside a transaction block, or in a serializable one."));
     }
-    let call = admit(host, def)?;
-    check_database(&host.instance.borrow(), def, host.context.database)?;
+    let call = admit(routine_context, def)?;
+    check_database(&routine_context.instance.borrow(), def, routine_context.context.database)?;
     let values =
         def.inputs().zip(arguments).map(|(parameter, datum)| to_value(parameter.ty, datum));
     let input = Input::Arguments(values.collect());
     let callback = Callback::Run { service: call.service.id, handler: call.handler, input };
-    let Output::Values(outputs) = invoke::run_inline(host, &call.service, &callback)? else {
+    let Output::Values(outputs) = invoke::run_inline(routine_context, &call.service, &callback)?
+    else {
         return Err(SqlError::internal("the plugin's procedure has returned no values"));
     };
     to_datums(&output_types(def), outputs)

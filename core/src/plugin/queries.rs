@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_exec::{Host, Memory, RowSink};
+use basalt_exec::{Memory, RowSink, SqlRunner};
 use basalt_plan::{Plan, Prepared, ResultColumn};
 use basalt_plugin_abi::protocol::{Reply, Value};
 use basalt_session::retry::RetryPolicy;
@@ -15,7 +15,7 @@ use basalt_types::{Datum, SqlType};
 use super::dialect;
 use super::state::{Module, PlannedStatement};
 use super::values::{natural_type, to_datums, to_value};
-use crate::routine::host::SqlHost;
+use crate::routine::routine_context::RoutineContext;
 
 /// The maximum number of plans that a module keeps.
 const STATEMENTS_MAX: usize = 1_000;
@@ -24,25 +24,25 @@ const UNCOUNTED_BYTES: usize = 64 << 10;
 
 /// Runs a plugin's statement and returns its rows with their column names.
 pub fn query(
-    host: &mut SqlHost<'_>,
+    routine_context: &mut RoutineContext<'_>,
     module: &Module,
     sql: &str,
     params: Vec<Value>,
 ) -> SqlResult<Reply> {
-    let plan = |host: &mut SqlHost<'_>, params: &[Value]| {
+    let plan = |routine_context: &mut RoutineContext<'_>, params: &[Value]| {
         let fits = |(value, ty): (&Value, &SqlType)| {
             matches!(value, Value::Null) || natural_type(value) == *ty
         };
         let is_usable = |known: &&PlannedStatement| {
             params.len() == known.value_types.len()
                 && params.iter().zip(&known.value_types).all(fits)
-                && host.is_current(&known.prepared)
+                && routine_context.is_current(&known.prepared)
         };
         let known =
             module.statements.borrow().get(sql).filter(is_usable).map(|own| own.prepared.clone());
-        known.map_or_else(|| prepare(host, module, sql, params), Ok)
+        known.map_or_else(|| prepare(routine_context, module, sql, params), Ok)
     };
-    let (prepared, count, values) = run(host, params, plan)?;
+    let (prepared, count, values) = run(routine_context, params, plan)?;
     let columns = prepared.columns.iter().flatten().map(|column| column.name.clone());
     Ok(Reply::Rows { count, columns: columns.collect(), values })
 }
@@ -50,7 +50,7 @@ pub fn query(
 /// Plans a statement and keeps the plan. A parameter has the type that its context implies, or
 /// else that of its value.
 fn prepare(
-    host: &mut SqlHost<'_>,
+    routine_context: &mut RoutineContext<'_>,
     module: &Module,
     sql: &str,
     params: &[Value],
@@ -60,7 +60,7 @@ fn prepare(
         return Err(SqlError::new(SqlState::SyntaxError, "the plugin's statement is empty"));
     }
     let natural: Vec<SqlType> = params.iter().map(natural_type).collect();
-    let prepared = match host.prepare(&text, &[]) {
+    let prepared = match routine_context.prepare(&text, &[]) {
         Ok(inferred) => {
             // An unconstrained parameter is inferred to be text.
             let choose = |(ty, natural): (&SqlType, &SqlType)| match (*ty, *natural) {
@@ -70,7 +70,7 @@ fn prepare(
             let types: Vec<SqlType> = inferred.params.iter().zip(&natural).map(choose).collect();
             match inferred.params.starts_with(&types) {
                 true => inferred,
-                false => host.prepare(&text, &types).unwrap_or(inferred),
+                false => routine_context.prepare(&text, &types).unwrap_or(inferred),
             }
         }
         Err(error)
@@ -81,8 +81,9 @@ fn prepare(
         {
             let or_text = |ty: &SqlType| if *ty == SqlType::Unknown { SqlType::Text } else { *ty };
             let texts: Vec<SqlType> = natural.iter().map(or_text).collect();
-            host.prepare(&text, &natural)
-                .or_else(|error| host.prepare(&text, &texts).or(Err(error)))?
+            routine_context
+                .prepare(&text, &natural)
+                .or_else(|error| routine_context.prepare(&text, &texts).or(Err(error)))?
         }
         Err(error) => return Err(error),
     };
@@ -100,27 +101,27 @@ fn prepare(
 /// Runs the statement that `plan` returns with `params`. Returns the plan, the number of rows and
 /// their values. Outside a transaction, the statement is repeated after a conflict.
 pub fn run(
-    host: &mut SqlHost<'_>,
+    routine_context: &mut RoutineContext<'_>,
     mut params: Vec<Value>,
-    plan: impl Fn(&mut SqlHost<'_>, &[Value]) -> SqlResult<Arc<Prepared>>,
+    plan: impl Fn(&mut RoutineContext<'_>, &[Value]) -> SqlResult<Arc<Prepared>>,
 ) -> SqlResult<(Arc<Prepared>, u64, Vec<Value>)> {
-    let mut retries = host.retry_policy();
+    let mut retries = routine_context.retry_policy();
     loop {
-        let prepared = plan(host, &params)?;
+        let prepared = plan(routine_context, &params)?;
         let datums = to_datums(&prepared.params, params)?;
-        let mut rows = ValueSink::new(host, prepared.columns.as_deref().unwrap_or(&[]));
-        let result = host.execute(&prepared, &datums, &mut rows);
+        let mut rows = ValueSink::new(routine_context, prepared.columns.as_deref().unwrap_or(&[]));
+        let result = routine_context.execute(&prepared, &datums, &mut rows);
         let values = rows.values;
-        let is_autocommit = host.context.transaction.is_none();
+        let is_autocommit = routine_context.context.transaction.is_none();
         match result {
             Ok(count) => {
                 if is_autocommit {
-                    host.send_notifications();
+                    routine_context.send_notifications();
                 }
                 return Ok((prepared, count, values));
             }
             Err(error) if is_autocommit => {
-                host.context.channels.statement_actions.borrow_mut().clear();
+                routine_context.context.channels.statement_actions.borrow_mut().clear();
                 // The engine repeats such a procedure itself, unless it has executed `COMMIT`.
                 if let Plan::Call(call) = &prepared.plan
                     && call.procedure.body == FunctionBody::Plpgsql
@@ -128,7 +129,7 @@ pub fn run(
                 {
                     return Err(error);
                 }
-                host.retry(error, &mut retries)?;
+                routine_context.retry(error, &mut retries)?;
             }
             Err(error) => return Err(error),
         }
@@ -139,30 +140,38 @@ pub fn run(
 
 /// Returns the values of the row that the lookup `prepared` finds for `key`, if this instance can
 /// [read it at once](crate::state::State::try_committed_point). No transaction may be in progress.
-pub fn try_read(host: &SqlHost<'_>, prepared: &Prepared, key: &[Datum]) -> Option<Vec<Value>> {
+pub fn try_read(
+    routine_context: &RoutineContext<'_>,
+    prepared: &Prepared,
+    key: &[Datum],
+) -> Option<Vec<Value>> {
     let columns = prepared.columns.as_deref()?;
     let mut row = ValueSink { columns, values: Vec::with_capacity(columns.len()), memory: None };
-    host.instance.borrow_mut().try_committed_point(prepared, key, &mut row).then_some(row.values)
+    routine_context
+        .instance
+        .borrow_mut()
+        .try_committed_point(prepared, key, &mut row)
+        .then_some(row.values)
 }
 
 /// Commits or rolls back a plugin's own transaction. Returns `true` if it has had a conflict, after
 /// beginning the next attempt.
 pub fn end_transaction(
-    host: &mut SqlHost<'_>,
+    routine_context: &mut RoutineContext<'_>,
     commit: bool,
     retries: &mut RetryPolicy,
 ) -> SqlResult<bool> {
     let rolled_back = || SqlError::new(SqlState::RaiseException, "the transaction was rolled back");
-    let result = if commit { host.commit_durably() } else { Err(rolled_back()) };
+    let result = if commit { routine_context.commit_durably() } else { Err(rolled_back()) };
     let Err(error) = result else {
-        host.send_notifications();
+        routine_context.send_notifications();
         return Ok(false);
     };
-    match host.abort(error) {
+    match routine_context.abort(error) {
         error if error == rolled_back() => Ok(false),
         error => {
-            host.retry(error, retries)?;
-            host.begin(false);
+            routine_context.retry(error, retries)?;
+            routine_context.begin(false);
             Ok(true)
         }
     }
@@ -178,9 +187,10 @@ struct ValueSink<'a> {
 }
 
 impl<'a> ValueSink<'a> {
-    fn new(host: &SqlHost<'_>, columns: &'a [ResultColumn]) -> ValueSink<'a> {
-        let state = host.instance.borrow();
-        let memory = Memory::new(state.env.config.limits.statement_memory, &host.context.memory);
+    fn new(routine_context: &RoutineContext<'_>, columns: &'a [ResultColumn]) -> ValueSink<'a> {
+        let state = routine_context.instance.borrow();
+        let memory =
+            Memory::new(state.env.config.limits.statement_memory, &routine_context.context.memory);
         ValueSink { columns, values: Vec::with_capacity(columns.len()), memory: Some((memory, 0)) }
     }
 

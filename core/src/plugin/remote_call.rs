@@ -24,8 +24,8 @@ use super::procedure::{self, plugin_of, service_tiers};
 use super::{invoke, rpc};
 use crate::errors::{outcome_unknown, starting};
 use crate::membership::readiness;
-use crate::routine::host::SqlHost;
 use crate::routine::routed::{decode, encode};
+use crate::routine::routine_context::RoutineContext;
 use crate::rpc::client;
 use crate::rpc::message::{RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
@@ -119,8 +119,8 @@ fn choose(
     tiers: &BTreeSet<String>,
 ) -> Option<(InstanceId, String)> {
     let (plugin, ring) = (plugin_of(state, def)?.to_owned(), &state.replicas.ring.as_ref()?.state);
-    let (failing, healthy): (Vec<_>, Vec<_>) = ring.online_in(tiers).partition(|host| {
-        let failing = ring.failing_services.get(&(host.id, plugin.clone()));
+    let (failing, healthy): (Vec<_>, Vec<_>) = ring.online_in(tiers).partition(|routine_context| {
+        let failing = ring.failing_services.get(&(routine_context.id, plugin.clone()));
         failing.is_some_and(|services| !services.is_empty())
     });
     let hosts = if healthy.is_empty() { failing } else { healthy };
@@ -135,7 +135,7 @@ pub async fn serve(
     request: CallRequest,
     interrupt: &Interrupt,
 ) -> SqlResult<ResponseKind> {
-    let find = || hosted_procedure(&instance.borrow(), request.database, request.procedure);
+    let find = || procedural_procedure(&instance.borrow(), request.database, request.procedure);
     // The procedure or the placement of its service may be new to this instance.
     let deadline = instance.borrow().env.leader_wait_deadline();
     let is_behind =
@@ -151,24 +151,24 @@ pub async fn serve(
         invoke::new_context(&state, plugin_of(&state, &def).unwrap_or_default(), true)?
     };
     let routines = RoutineState { is_read_only: request.is_read_only, ..RoutineState::default() };
-    SqlHost::run(instance, interrupt, context, |host| {
-        let mut retries = host.retry_policy();
+    RoutineContext::run(instance, interrupt, context, |routine_context| {
+        let mut retries = routine_context.retry_policy();
         loop {
-            host.begin(false);
-            host.transaction()?.routines.set(routines);
-            let error = match attempt(host, &def, &arguments) {
+            routine_context.begin(false);
+            routine_context.transaction()?.routines.set(routines);
+            let error = match attempt(routine_context, &def, &arguments) {
                 Ok(result) => return Ok(ResponseKind::Payload(result)),
-                Err(error) => host.abort(error),
+                Err(error) => routine_context.abort(error),
             };
-            host.notices.clear();
-            host.retry(error, &mut retries)?;
+            routine_context.notices.clear();
+            routine_context.retry(error, &mut retries)?;
         }
     })
     .await
 }
 
 /// Returns the plugin procedure `oid`, unless no service in this instance's tier registers it.
-fn hosted_procedure(state: &State, database: DatabaseId, oid: u32) -> Option<Arc<FunctionDef>> {
+fn procedural_procedure(state: &State, database: DatabaseId, oid: u32) -> Option<Arc<FunctionDef>> {
     let def = state
         .replicas
         .ring
@@ -179,18 +179,22 @@ fn hosted_procedure(state: &State, database: DatabaseId, oid: u32) -> Option<Arc
         .objects(database)
         .functions
         .by_oid(oid)?;
-    let is_hosted =
+    let is_procedural =
         def.body == FunctionBody::Plugin && !matches!(procedure::find(state, def), Lookup::Missing);
-    is_hosted.then(|| def.clone())
+    is_procedural.then(|| def.clone())
 }
 
 /// Runs the procedure `def` once, commits its transaction, and returns the encoded result.
-fn attempt(host: &mut SqlHost<'_>, def: &FunctionDef, arguments: &[Datum]) -> SqlResult<Bytes> {
-    let outputs = procedure::call(host, def, arguments)?;
-    let notices = host.notices.drain(..).map(|notice| notice.message).collect();
+fn attempt(
+    routine_context: &mut RoutineContext<'_>,
+    def: &FunctionDef,
+    arguments: &[Datum],
+) -> SqlResult<Bytes> {
+    let outputs = procedure::call(routine_context, def, arguments)?;
+    let notices = routine_context.notices.drain(..).map(|notice| notice.message).collect();
     let result = encode(&Some(CallResult { outputs, notices }));
     rpc::check_size(&result)?;
-    host.commit_durably()?;
-    host.send_notifications();
+    routine_context.commit_durably()?;
+    routine_context.send_notifications();
     Ok(result)
 }

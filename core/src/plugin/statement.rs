@@ -14,7 +14,7 @@ use basalt_catalog::access::Access;
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::DdlRequest;
 use basalt_catalog::plugins::{PluginChange, PluginDef, PluginVersion, role_name};
-use basalt_exec::{Host, NullSink};
+use basalt_exec::{NullSink, SqlRunner};
 use basalt_parser::{DdlOptions, PluginAction, PluginSetting, PluginStmt};
 use basalt_plan::{Ddl, Plan, Prepared};
 use basalt_plugin_abi::protocol::Callback;
@@ -29,7 +29,7 @@ use super::state::{Module, config_json};
 use super::{invoke, modules, rpc};
 use crate::errors::{no_leader, starting};
 use crate::membership::readiness;
-use crate::routine::host::SqlHost;
+use crate::routine::routine_context::RoutineContext;
 use crate::rpc::broadcast;
 use crate::rpc::message::ResponseKind;
 use crate::rpc::pending_requests::RpcOutcome;
@@ -54,23 +54,26 @@ pub async fn execute(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<Co
         .catalog
         .check(call.context.user, Access::Administer)?;
     definition::check_name(&stmt.name)?;
-    let notices = SqlHost::run(instance, call.interrupt, call.context.clone(), |host| {
-        let mut retries = host.retry_policy();
-        while let Err(error) = Change::new(host, call.prepared, stmt).and_then(Change::commit) {
-            let error = host.abort(error);
-            host.notices.clear();
-            host.retry(error, &mut retries)?;
-        }
-        host.send_notifications();
-        announce(host, stmt);
-        Ok(std::mem::take(&mut host.notices))
-    });
+    let notices =
+        RoutineContext::run(instance, call.interrupt, call.context.clone(), |routine_context| {
+            let mut retries = routine_context.retry_policy();
+            while let Err(error) =
+                Change::new(routine_context, call.prepared, stmt).and_then(Change::commit)
+            {
+                let error = routine_context.abort(error);
+                routine_context.notices.clear();
+                routine_context.retry(error, &mut retries)?;
+            }
+            routine_context.send_notifications();
+            announce(routine_context, stmt);
+            Ok(std::mem::take(&mut routine_context.notices))
+        });
     Ok(CommandCompletion { tag: Tag { command: stmt.tag(), rows: None }, notices: notices.await? })
 }
 
 /// One attempt to change a plugin.
 struct Change<'a, 'h> {
-    host: &'a mut SqlHost<'h>,
+    routine_context: &'a mut RoutineContext<'h>,
     prepared: &'a Prepared,
     stmt: &'a PluginStmt,
     /// The committed catalog when the attempt began.
@@ -92,14 +95,16 @@ enum Preparation {
 
 impl<'a, 'h> Change<'a, 'h> {
     fn new(
-        host: &'a mut SqlHost<'h>,
+        routine_context: &'a mut RoutineContext<'h>,
         prepared: &'a Prepared,
         stmt: &'a PluginStmt,
     ) -> SqlResult<Self> {
-        let (instance, deadline) = (host.instance, deadline(host.instance, stmt));
-        host.wait(readiness::sync_with_ring(instance, deadline))?
+        let (instance, deadline) =
+            (routine_context.instance, deadline(routine_context.instance, stmt));
+        routine_context
+            .wait(readiness::sync_with_ring(instance, deadline))?
             .ok_or_else(|| no_leader(GroupId::RING))?;
-        let database = host.context.database;
+        let database = routine_context.context.database;
         let ring =
             instance.borrow().replicas.ring.as_ref().ok_or_else(starting)?.in_database(database);
         let catalog = ring.catalog.clone();
@@ -113,26 +118,26 @@ impl<'a, 'h> Change<'a, 'h> {
                     .with_hint("A plugin can be in only one database of a cluster."));
             }
         };
-        Ok(Change { host, prepared, stmt, catalog, def, deadline })
+        Ok(Change { routine_context, prepared, stmt, catalog, def, deadline })
     }
 
     fn commit(mut self) -> SqlResult<()> {
         let before = self.def.clone();
-        self.host.begin(false);
+        self.routine_context.begin(false);
         let preparation = self.apply()?;
         if self.def != before {
             let def = Arc::new(std::mem::take(&mut self.def));
             self.store(&def)?;
             if self.is_purged(&def) {
                 let role = quote_identifier(&role_name(&self.stmt.name));
-                self.host.execute_text(&format!("DROP OWNED BY {role}"))?;
-                self.host.execute_text(&format!("DROP ROLE {role}"))?;
+                self.routine_context.execute_text(&format!("DROP OWNED BY {role}"))?;
+                self.routine_context.execute_text(&format!("DROP ROLE {role}"))?;
             }
             if preparation != Preparation::None {
                 self.prepare(def, preparation == Preparation::HoldCalls)?;
             }
         }
-        self.host.commit_durably()
+        self.routine_context.commit_durably()
     }
 
     /// Changes `self.def`, and runs the statement's SQL.
@@ -188,16 +193,16 @@ impl<'a, 'h> Change<'a, 'h> {
 
     fn notice(&mut self, message: String) {
         let message = SqlError::new(SqlState::SuccessfulCompletion, message);
-        self.host.notices.push(Notice { severity: "NOTICE", message });
+        self.routine_context.notices.push(Notice { severity: "NOTICE", message });
     }
 
     fn check_tier(&self, tier: &str) -> SqlResult<()> {
         let (state, problem) = match self
-            .host
+            .routine_context
             .instance
             .borrow()
             .replicas
-            .ring_for(&self.host.context)?
+            .ring_for(&self.routine_context.context)?
             .tiers
             .get(tier)
         {
@@ -219,18 +224,18 @@ impl<'a, 'h> Change<'a, 'h> {
             self.notice(message + ", skipping");
             return Ok(());
         }
-        let manifest = modules::loader(self.host.instance)?.manifest(name, version)?;
+        let manifest = modules::loader(self.routine_context.instance)?.manifest(name, version)?;
         let is_postgresql = manifest.is_postgresql;
-        let id = u64::from_le_bytes(self.host.instance.borrow_mut().env.random());
+        let id = u64::from_le_bytes(self.routine_context.instance.borrow_mut().env.random());
         definition::install(&mut self.def, self.stmt, manifest, id)?;
         let (role, schema) = (quote_identifier(&role_name(name)), quote_identifier(name));
         // Only a role that was created for the plugin is used again. Anyone might control another
         // role of that name, so creating this one then fails.
         if self.role_id()? != Some(self.def.role) {
-            self.host.execute_text(&format!("CREATE ROLE {role} NOLOGIN")).map_err(|error| {
-                error.with_context(format!("creating the role of {}", describe(self.stmt)))
-            })?;
-            self.host.execute_text(&format!(
+            self.routine_context.execute_text(&format!("CREATE ROLE {role} NOLOGIN")).map_err(
+                |error| error.with_context(format!("creating the role of {}", describe(self.stmt))),
+            )?;
+            self.routine_context.execute_text(&format!(
                 "ALTER DEFAULT PRIVILEGES FOR ROLE {role} REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC"
             ))?;
             self.def.role = self.role_id()?.ok_or_else(|| SqlError::internal("no new role"))?;
@@ -239,19 +244,22 @@ impl<'a, 'h> Change<'a, 'h> {
         }
         // Creating the schema fails if another role owns it, and could place objects in it.
         if self.catalog.namespaces.get(name).is_none_or(|schema| schema.owner != self.def.role) {
-            self.host.execute_text(&format!("CREATE SCHEMA {schema} AUTHORIZATION {role}"))?;
-            self.host.execute_text(&format!("GRANT USAGE ON SCHEMA {schema} TO PUBLIC"))?;
+            self.routine_context
+                .execute_text(&format!("CREATE SCHEMA {schema} AUTHORIZATION {role}"))?;
+            self.routine_context
+                .execute_text(&format!("GRANT USAGE ON SCHEMA {schema} TO PUBLIC"))?;
         }
         if !is_postgresql {
-            self.host.execute_text(&format!("GRANT CREATE ON SCHEMA public TO {role}"))?;
+            self.routine_context
+                .execute_text(&format!("GRANT CREATE ON SCHEMA public TO {role}"))?;
         }
         Ok(())
     }
 
     /// Returns the role that has the name of the plugin's role in this transaction, if any.
     fn role_id(&self) -> SqlResult<Option<UserId>> {
-        let state = self.host.instance.borrow();
-        let ring = state.replicas.ring_for(&self.host.context)?;
+        let state = self.routine_context.instance.borrow();
+        let ring = state.replicas.ring_for(&self.routine_context.context)?;
         Ok(ring.catalog.users.by_name(&role_name(&self.stmt.name)).map(|role| role.id))
     }
 
@@ -265,24 +273,30 @@ impl<'a, 'h> Change<'a, 'h> {
                 format!("service \"{name}\" is in no tier, so it does not run"),
             );
             let hint = "Use ALTER PLUGIN ... ADD SERVICE ... TO TIER.";
-            self.host.notices.push(Notice::warning(warning.with_hint(hint)));
+            self.routine_context.notices.push(Notice::warning(warning.with_hint(hint)));
         }
         Ok(())
     }
 
     fn load(&mut self) -> SqlResult<(Rc<Module>, PluginVersion)> {
         let version = installed(&mut self.def, self.stmt)?.clone();
-        let loading =
-            modules::load(self.host.instance, &self.stmt.name, &self.stmt.version, &version);
-        Ok((self.host.wait(loading)??, version))
+        let loading = modules::load(
+            self.routine_context.instance,
+            &self.stmt.name,
+            &self.stmt.version,
+            &version,
+        );
+        Ok((self.routine_context.wait(loading)??, version))
     }
 
     /// Runs a validator of `module`, and reports its refusal of `subject` as `22023`.
     fn validate(&self, module: &Module, subject: &str, callback: Callback) -> SqlResult<()> {
-        invoke::run_pure(self.host.instance, module, callback).map(drop).map_err(|error| {
-            let message = format!("invalid {subject}: {}", error.message);
-            SqlError { state: SqlState::InvalidParameterValue, message, ..error }
-        })
+        invoke::run_pure(self.routine_context.instance, module, callback).map(drop).map_err(
+            |error| {
+                let message = format!("invalid {subject}: {}", error.message);
+                SqlError { state: SqlState::InvalidParameterValue, message, ..error }
+            },
+        )
     }
 
     fn set(&mut self, settings: &[PluginSetting]) -> SqlResult<()> {
@@ -308,7 +322,7 @@ impl<'a, 'h> Change<'a, 'h> {
 
     /// Reads the migration files of `version`, and checks those that have been applied.
     fn read_migrations(&self, version: &PluginVersion) -> SqlResult<Vec<Migration>> {
-        let loader = modules::loader(self.host.instance)?;
+        let loader = modules::loader(self.routine_context.instance)?;
         let read = |file: &String| {
             Migration::parse(file, &loader.read(&self.stmt.name, &self.stmt.version, file)?)
         };
@@ -328,7 +342,7 @@ impl<'a, 'h> Change<'a, 'h> {
             let warning = format!("the later migration \"{}\" remains applied", later.file);
             let hint = "To revert the migrations of a version, use DROP PLUGIN ... WITH DATA.";
             let warning = SqlError::new(SqlState::Warning, warning).with_hint(hint);
-            self.host.notices.push(Notice::warning(warning));
+            self.routine_context.notices.push(Notice::warning(warning));
         }
         let all = Some(version.migration_context.clone().into_iter().collect());
         let callback = Callback::ValidateMigrationContext { changed: Vec::new(), all };
@@ -374,17 +388,17 @@ impl<'a, 'h> Change<'a, 'h> {
         statements: &[MigrationStatement],
     ) -> SqlResult<()> {
         let mut context = invoke::new_context(
-            &self.host.instance.borrow(),
+            &self.routine_context.instance.borrow(),
             &self.stmt.name,
             version.is_postgresql,
         )?;
         // A migration may take as long as it needs, unless the statement says otherwise.
         let deadline = self.stmt.timeout.map_or(Mono::NEVER, |_| self.deadline);
-        self.host.run_as(&mut context, |host| {
+        self.routine_context.run_as(&mut context, |routine_context| {
             statements.iter().try_for_each(|statement| {
                 let sql = statement.to_sql(&version.migration_context, version.is_postgresql);
-                let mut done = sql.and_then(|sql| run_migration_statement(host, &sql));
-                if done.is_ok() && host.instance.borrow().env.now.mono >= deadline {
+                let mut done = sql.and_then(|sql| run_migration_statement(routine_context, &sql));
+                if done.is_ok() && routine_context.instance.borrow().env.now.mono >= deadline {
                     done = Err(SqlError::new(
                         SqlState::QueryCanceled,
                         "canceling migration due to timeout",
@@ -407,7 +421,7 @@ impl<'a, 'h> Change<'a, 'h> {
         };
         let plan =
             Plan::Ddl(Ddl::new(self.stmt.tag(), DdlRequest::Plugin(change)), DdlOptions::default());
-        self.host
+        self.routine_context
             .execute(&Arc::new(Prepared { plan, ..self.prepared.clone() }), &[], &mut NullSink)
             .map(drop)
     }
@@ -417,19 +431,29 @@ impl<'a, 'h> Change<'a, 'h> {
             plugin: self.stmt.name.clone(),
             version: self.stmt.version.clone(),
             def,
-            transaction: self.host.transaction()?.id(),
-            index: ring_applied(self.host.instance),
+            transaction: self.routine_context.transaction()?.id(),
+            index: ring_applied(self.routine_context.instance),
             holds_calls,
         });
-        self.host.wait(send_to_all(self.host.instance, &request, self.deadline))?
+        self.routine_context.wait(send_to_all(
+            self.routine_context.instance,
+            &request,
+            self.deadline,
+        ))?
     }
 }
 
-fn run_migration_statement(host: &mut SqlHost<'_>, sql: &str) -> SqlResult<()> {
-    host.charge()?;
-    let catalog = host.instance.borrow().replicas.ring_for(&host.context)?.catalog.clone();
-    migrations::check_not_adopted(sql, &catalog, &host.context)?;
-    host.execute_text(sql)
+fn run_migration_statement(routine_context: &mut RoutineContext<'_>, sql: &str) -> SqlResult<()> {
+    routine_context.charge()?;
+    let catalog = routine_context
+        .instance
+        .borrow()
+        .replicas
+        .ring_for(&routine_context.context)?
+        .catalog
+        .clone();
+    migrations::check_not_adopted(sql, &catalog, &routine_context.context)?;
+    routine_context.execute_text(sql)
 }
 
 fn deadline(instance: &InstanceHandle, stmt: &PluginStmt) -> Mono {
@@ -442,15 +466,21 @@ fn ring_applied(instance: &InstanceHandle) -> LogIndex {
 }
 
 /// Waits until the services of every online instance match the committed change, or warns.
-fn announce(host: &mut SqlHost<'_>, stmt: &PluginStmt) {
-    let request =
-        PluginRequest::Settle { plugin: stmt.name.clone(), index: ring_applied(host.instance) };
-    let settled = host.wait(send_to_all(host.instance, &request, deadline(host.instance, stmt)));
+fn announce(routine_context: &mut RoutineContext<'_>, stmt: &PluginStmt) {
+    let request = PluginRequest::Settle {
+        plugin: stmt.name.clone(),
+        index: ring_applied(routine_context.instance),
+    };
+    let settled = routine_context.wait(send_to_all(
+        routine_context.instance,
+        &request,
+        deadline(routine_context.instance, stmt),
+    ));
     if let Err(cause) = settled.and_then(|settled| settled) {
         let message = "the change is committed, but not every instance has applied it yet";
         let warning = SqlError::new(SqlState::Warning, message)
             .with_detail(format!("Cause: {}.", cause.message));
-        host.notices.push(Notice::warning(warning));
+        routine_context.notices.push(Notice::warning(warning));
     }
 }
 

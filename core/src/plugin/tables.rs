@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_exec::Host;
+use basalt_exec::SqlRunner;
 use basalt_exec::key_encoding;
 use basalt_plan::{Plan, Prepared};
 use basalt_plugin_abi::protocol::{Operation, Reply, Value, ValueKind};
@@ -22,7 +22,7 @@ use itertools::Itertools;
 use super::queries;
 use super::state::{Module, OpenTable};
 use super::values::{is_compatible, to_datum, to_datums};
-use crate::routine::host::SqlHost;
+use crate::routine::routine_context::RoutineContext;
 
 /// The maximum number of distinct handles per module.
 const TABLES_MAX: usize = 10_000;
@@ -34,7 +34,7 @@ const TABLES_MAX: usize = 10_000;
 /// `42P01` or `42703` for a missing table or column, `42804` for other types, `42P10` if there is no
 /// primary key, or `42501` if the plugin's role may not read the columns.
 pub fn open(
-    host: &mut SqlHost<'_>,
+    routine_context: &mut RoutineContext<'_>,
     module: &Module,
     name: &str,
     key: &[ValueKind],
@@ -45,7 +45,7 @@ pub fn open(
         return Err(SqlError::new(SqlState::InvalidColumnReference, message));
     }
     let names: Vec<String> = columns.iter().map(|(name, _)| quote_identifier(name)).collect();
-    let table = find_table(host, name, &names)?;
+    let table = find_table(routine_context, name, &names)?;
     let key_columns = table.declared_key().iter().map(|at| &table.columns[usize::from(*at)]);
     if table.declared_key().len() != key.len() || key_columns.clone().any(|column| column.hidden) {
         let message =
@@ -88,13 +88,18 @@ pub fn open(
 }
 
 /// Resolves a table name as a query of `columns` would, with the same errors.
-fn find_table(host: &mut SqlHost<'_>, name: &str, columns: &[String]) -> SqlResult<TableRef> {
+fn find_table(
+    routine_context: &mut RoutineContext<'_>,
+    name: &str,
+    columns: &[String],
+) -> SqlResult<TableRef> {
     let name = basalt_parser::parse_name(name)?;
     let quoted =
         name.schema.iter().chain([&name.name]).map(|part| quote_identifier(part)).join(".");
-    let query = host.prepare(&format!("SELECT {} FROM {quoted}", columns.join(", ")), &[])?;
-    let state = host.instance.borrow();
-    let ring = state.replicas.ring_for(&host.context)?;
+    let query =
+        routine_context.prepare(&format!("SELECT {} FROM {quoted}", columns.join(", ")), &[])?;
+    let state = routine_context.instance.borrow();
+    let ring = state.replicas.ring_for(&routine_context.context)?;
     let read = query.access.relations.direct_reads.iter().filter_map(|id| ring.catalog.by_id(*id));
     let mut named = read.filter(|table| table.name == name.name && table.has_rows());
     named.next().cloned().ok_or_else(|| {
@@ -104,7 +109,7 @@ fn find_table(host: &mut SqlHost<'_>, name: &str, columns: &[String]) -> SqlResu
 
 /// Performs `operation` on the open table `number`.
 pub fn access(
-    host: &mut SqlHost<'_>,
+    routine_context: &mut RoutineContext<'_>,
     module: &Module,
     number: u32,
     operation: Operation,
@@ -112,8 +117,8 @@ pub fn access(
 ) -> SqlResult<Reply> {
     let table = handle(module, number)?;
     if operation == Operation::Get
-        && host.context.transaction.is_none()
-        && let Some(values) = try_get(host, &table, &values)
+        && routine_context.context.transaction.is_none()
+        && let Some(values) = try_get(routine_context, &table, &values)
     {
         return Ok(Reply::Rows {
             count: u64::from(!values.is_empty()),
@@ -121,36 +126,46 @@ pub fn access(
             values,
         });
     }
-    let (_, count, values) =
-        queries::run(host, values, |host, values| plan(host, &table, operation, values.len()))?;
+    let (_, count, values) = queries::run(routine_context, values, |routine_context, values| {
+        plan(routine_context, &table, operation, values.len())
+    })?;
     Ok(Reply::Rows { count, columns: Vec::new(), values })
 }
 
 /// Reads the row with the primary key `key` without the steps of a statement, which would take
 /// longer than the lookup. Returns `None` if the read needs them, or fails.
-fn try_get(host: &SqlHost<'_>, table: &OpenTable, key: &[Value]) -> Option<Vec<Value>> {
+fn try_get(
+    routine_context: &RoutineContext<'_>,
+    table: &OpenTable,
+    key: &[Value],
+) -> Option<Vec<Value>> {
     let plans = table.plans.borrow();
-    let prepared = plans.get(&(Operation::Get, key.len())).filter(|plan| host.is_current(plan))?;
+    let prepared =
+        plans.get(&(Operation::Get, key.len())).filter(|plan| routine_context.is_current(plan))?;
     match (&prepared.params[..], key) {
-        ([ty], [value]) => queries::try_read(host, prepared, &[to_datum(*ty, value.clone()).ok()?]),
-        (types, _) => queries::try_read(host, prepared, &to_datums(types, key.to_vec()).ok()?),
+        ([ty], [value]) => {
+            queries::try_read(routine_context, prepared, &[to_datum(*ty, value.clone()).ok()?])
+        }
+        (types, _) => {
+            queries::try_read(routine_context, prepared, &to_datums(types, key.to_vec()).ok()?)
+        }
     }
 }
 
 /// Returns the bucket of the row with the primary key `key`, and whether this instance leads the
 /// replica set that owns it.
 pub fn locate(
-    host: &mut SqlHost<'_>,
+    routine_context: &mut RoutineContext<'_>,
     module: &Module,
     number: u32,
     key: Vec<Value>,
 ) -> SqlResult<Reply> {
-    let prepared = plan(host, &*handle(module, number)?, Operation::Get, key.len())?;
+    let prepared = plan(routine_context, &*handle(module, number)?, Operation::Get, key.len())?;
     let params = to_datums(&prepared.params, key)?;
     let Plan::Point(point) = &prepared.plan else {
         return Err(SqlError::unsupported("locating a row by a key of this type"));
     };
-    let state = host.instance.borrow();
+    let state = routine_context.instance.borrow();
     let bucket = key_encoding::locate(&point.table, &point.key, &params, &mut Vec::new())?;
     let bucket =
         bucket.ok_or_else(|| SqlError::new(SqlState::NullValueNotAllowed, "the key is null"))?;
@@ -166,17 +181,17 @@ fn handle(module: &Module, number: u32) -> SqlResult<Rc<OpenTable>> {
 
 /// Returns the current plan for `operation` with `count` parameters.
 fn plan(
-    host: &mut SqlHost<'_>,
+    routine_context: &mut RoutineContext<'_>,
     table: &OpenTable,
     operation: Operation,
     count: usize,
 ) -> SqlResult<Arc<Prepared>> {
     if let Some(known) = table.plans.borrow().get(&(operation, count))
-        && host.is_current(known)
+        && routine_context.is_current(known)
     {
         return Ok(known.clone());
     }
-    let prepared = host.prepare(&statement(table, operation, count)?, &[])?;
+    let prepared = routine_context.prepare(&statement(table, operation, count)?, &[])?;
     table.plans.borrow_mut().insert((operation, count), prepared.clone());
     Ok(prepared)
 }

@@ -62,7 +62,7 @@ impl<'a> CallContext<'a> {
             CallMode::DryRun(state) | CallMode::FastPath(state) => read(state),
             CallMode::Pure(instance) => read(&instance.borrow()),
             CallMode::Local(fiber) | CallMode::Distributed(fiber, _) => {
-                read(&fiber.host.instance.borrow())
+                read(&fiber.config.instance.borrow())
             }
         }
     }
@@ -95,7 +95,7 @@ impl<'a> CallContext<'a> {
         fiber.wait(async {
             match self.mode {
                 CallMode::Distributed(_, transaction) => {
-                    validate_reads(fiber.host.instance, transaction, None, fiber.host.interrupt)
+                    validate_reads(fiber.config.instance, transaction, None, fiber.config.interrupt)
                         .await
                 }
                 // The hooks of the wait check a local attempt's reads.

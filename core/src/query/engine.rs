@@ -32,7 +32,7 @@ use super::attempt::StatementResult;
 use super::dispatch::Outcome::{PointDeclined, Routed};
 use super::dispatch::{Attempts, Placement, Step, next_step};
 use super::planning::{
-    must_wait_for_catalog, needs_host, planning_error, prepare_long, reads_ring_only,
+    must_wait_for_catalog, needs_routine_context, planning_error, prepare_long, reads_ring_only,
     refresh_catalog,
 };
 use super::route::Route;
@@ -260,7 +260,7 @@ impl Engine for InstanceEngine {
     fn try_execute(&self, call: &Call<'_>, rows: &mut dyn RowSink) -> FastPathResult {
         let state = &mut *self.instance.borrow_mut();
         leave_snapshot_to_write(call);
-        if needs_host(call.prepared)
+        if needs_routine_context(call.prepared)
             || definitions::may_postdate_snapshot(call.prepared, call.context)
             || must_wait_for_catalog(&state.replicas, call.prepared)
         {
@@ -653,7 +653,7 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowS
     {
         return failed(error);
     }
-    if needs_host(call.prepared) {
+    if needs_routine_context(call.prepared) {
         let handler = instance.borrow().routine_handler;
         return handler(instance, call, rows).await;
     }

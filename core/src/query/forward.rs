@@ -16,7 +16,7 @@ use bytes::Bytes;
 use super::forwarded_rows::Outbox;
 use super::forwarded_session::{ResolvedStatement, resolve, template_of};
 use super::local;
-use super::planning::needs_host;
+use super::planning::needs_routine_context;
 use super::receipt_source::ReceiptSource;
 use super::side_effects::SideEffects;
 use super::statement::Statement;
@@ -79,7 +79,8 @@ pub fn describe(
     let sizes = parameters.iter().map(|value| value.as_ref().map_or(0, Bytes::len));
     check_forwarded_size(call.prepared.text.len() + sizes.sum::<usize>())?;
     // A plan does not cover the statements of the routines that it calls.
-    let reads_channels = call.prepared.access.effects.reads_channels || needs_host(call.prepared);
+    let reads_channels =
+        call.prepared.access.effects.reads_channels || needs_routine_context(call.prepared);
     let channels = if reads_channels { call.context.channels.names() } else { Vec::new() };
     let (handle, template) = template_of(&mut instance.borrow_mut().rpc.sent_templates, call);
     Ok(ForwardedStatement {
@@ -208,7 +209,7 @@ async fn run_request(
 ) -> SqlResult<Option<PendingResponse>> {
     let ResolvedStatement { context, prepared, params } =
         resolve(instance, forwarded, interrupt).await?;
-    if prepared.hosted.is_some() {
+    if prepared.procedural.is_some() {
         // The sender would not have forwarded a statement that it knew to run user code.
         return Err(SqlError::table_changed());
     }

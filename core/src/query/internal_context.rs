@@ -67,7 +67,7 @@ impl InternalContext {
             instrumentation: None,
             kept_tables: None,
             interleaving: None,
-            hosted: None,
+            procedural: None,
         })
     }
 }

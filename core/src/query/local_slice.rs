@@ -23,7 +23,7 @@ use bytes::Bytes;
 use super::attempt::{AttemptOutcome, StatementAttempt};
 use super::call_context::{CallContext, CallMode};
 use super::statement::Statement;
-use crate::fiber::{FiberHost, StatementFiber, SuspendHooks};
+use crate::fiber::{FiberConfig, StatementFiber, SuspendHooks};
 use crate::state::{InstanceHandle, State};
 
 /// The number of keys of a cold table whose existence one read checks.
@@ -43,8 +43,8 @@ pub async fn run(
     }
     let slice = LocalSlice { instance, attempt, outcome: RefCell::default() };
     let budget = &attempt.borrow().statement.context.memory.clone();
-    let host = FiberHost { instance, interrupt, budget, hooks: Some(&slice) };
-    let advanced = host.run(|fiber| slice.advance(fiber, sink)).await;
+    let fiber_config = FiberConfig { instance, interrupt, budget, hooks: Some(&slice) };
+    let advanced = fiber_config.run(|fiber| slice.advance(fiber, sink)).await;
     if let Some(outcome) = slice.outcome.take() {
         return Poll::Ready(outcome);
     }
@@ -168,7 +168,7 @@ pub struct LocalReader<'a, S> {
 
 impl<S: StoreAccess> LocalReader<'_, S> {
     fn with_store<T>(&self, read: impl FnOnce(&StoreReader<'_>) -> T) -> SqlResult<T> {
-        self.store.with_reader(&self.fiber.host.instance.borrow(), read)
+        self.store.with_reader(&self.fiber.config.instance.borrow(), read)
     }
 
     /// Calls `read` to read stored rows, at a point where the statement could wait for them.
@@ -259,7 +259,7 @@ impl<S: StoreAccess> Reader for LocalReader<'_, S> {
 
     fn prefers_all_buckets(&self) -> bool {
         self.fiber
-            .host
+            .config
             .instance
             .borrow()
             .replicas
@@ -269,7 +269,7 @@ impl<S: StoreAccess> Reader for LocalReader<'_, S> {
     }
 
     fn prefers_bucket(&self, bucket: BucketId) -> bool {
-        self.fiber.host.instance.borrow().replicas.owns(bucket)
+        self.fiber.config.instance.borrow().replicas.owns(bucket)
     }
 
     fn lock_row(
@@ -294,7 +294,7 @@ impl<S: StoreAccess> Reader for LocalReader<'_, S> {
         let Some((statement, time)) = self.store.statement() else {
             return Err(SqlError::internal("virtual table read without a session context"));
         };
-        super::system_views::compute(self.fiber.host.instance, statement, time, table, keys)
+        super::system_views::compute(self.fiber.config.instance, statement, time, table, keys)
     }
 
     fn lock_before_error(&self, table: &TableDef, bucket: BucketId, key: &[u8], mode: RowLock) {

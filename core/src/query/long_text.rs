@@ -16,7 +16,7 @@ use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_exec::{Memory, Slice};
 use basalt_session::{Interrupt, SessionContext};
 
-use crate::fiber::FiberHost;
+use crate::fiber::FiberConfig;
 use crate::memory::planning_bytes;
 use crate::scheduler::Ticket;
 use crate::state::InstanceHandle;
@@ -50,8 +50,8 @@ pub async fn run<T>(
         }
         work()
     };
-    let host = FiberHost { instance, interrupt, budget: &context.memory, hooks: None };
-    let output = host.run(|_| slice.work().track(sliced)).await;
+    let fiber_config = FiberConfig { instance, interrupt, budget: &context.memory, hooks: None };
+    let output = fiber_config.run(|_| slice.work().track(sliced)).await;
     instance.borrow().env.charge_slice(&slice);
     drop(ticket);
     output?

@@ -1,6 +1,6 @@
 //! Statements that write more rows to a cold table than fit in memory.
 //!
-//! Such a statement first fails with 53200, and then runs again in its [hosted
+//! Such a statement first fails with 53200, and then runs again in its [procedural
 //! form](Prepared::as_oversized). That keeps the rows of its source in a temporary file, and the
 //! transaction [spills](crate::cold::spill) the writes of its batches.
 

@@ -273,7 +273,7 @@ impl State {
     pub fn can_run_locally(&self, prepared: &Prepared) -> bool {
         match &prepared.plan {
             Plan::Ddl(..) | Plan::Access(_) | Plan::AlterSystem(_) => false,
-            _ if needs_host(prepared) => false,
+            _ if needs_routine_context(prepared) => false,
             _ if self.replicas.ring.is_none() => false,
             _ if reads_ring_only(prepared) => true,
             _ => self.is_shard_leader(),
@@ -388,8 +388,8 @@ fn catalog_view<'a>(
 
 /// Returns whether the statement runs further statements. A session sends `COMMIT` to its engine
 /// only to have deferred triggers fired.
-pub fn needs_host(prepared: &Prepared) -> bool {
-    prepared.hosted.is_some()
+pub fn needs_routine_context(prepared: &Prepared) -> bool {
+    prepared.procedural.is_some()
         || matches!(&prepared.plan, Plan::Ddl(ddl, _) if ddl.publisher_request().is_some())
         || matches!(
             prepared.plan,

@@ -23,7 +23,7 @@ use super::state::QueryState;
 use crate::ddl::message::{SequenceOperation, SequenceRequest};
 use crate::ddl::owners::Owners;
 use crate::errors::{self, outcome_unknown};
-use crate::fiber::FiberHost;
+use crate::fiber::FiberConfig;
 use crate::membership::readiness::wait_for_known_catalog;
 use crate::read_only::is_worker;
 use crate::replicas::Replicas;
@@ -49,16 +49,16 @@ const CACHED_MAX: usize = 1_000;
 /// # Errors
 /// `57P03` if the sequence's replica set has no leader, or the error of `nextval`.
 pub async fn next_values(
-    host: FiberHost<'_>,
+    fiber_config: FiberConfig<'_>,
     context: &SessionContext,
     sequence: TableId,
     count: usize,
 ) -> SqlResult<Vec<i64>> {
-    if let Some(owners) = draft_owners(host, context, sequence) {
+    if let Some(owners) = draft_owners(fiber_config, context, sequence) {
         let operation = SequenceOperation::Next { count: count as u64 };
         return owners.change_sequence(sequence, operation).await;
     }
-    let (instance, cached) = (host.instance, &context.routines.sequence_values);
+    let (instance, cached) = (fiber_config.instance, &context.routines.sequence_values);
     let version = instance.borrow().replicas.catalog_version();
     let current = context.sequences.borrow().current_value(sequence);
     let mut values =
@@ -75,7 +75,7 @@ pub async fn next_values(
     let operation = SequenceOperation::Next { count: wanted as u64 };
     let deadline = instance.borrow().env.leader_wait_deadline();
     loop {
-        match call_when_unlocked(host, context, sequence, operation, deadline).await {
+        match call_when_unlocked(fiber_config, context, sequence, operation, deadline).await {
             // Retrying is safe, because sequences may have gaps.
             Err(error) if error.state == SqlState::TransactionResolutionUnknown => {
                 basalt_runtime::sometimes!("statement: sequence fetch retried");
@@ -98,12 +98,14 @@ pub async fn next_values(
 /// `08007` if the outcome is unknown, `57P03` if the sequence's replica set has no leader, or the
 /// error of `setval`.
 pub async fn set_value(
-    host: FiberHost<'_>,
+    fiber_config: FiberConfig<'_>,
     context: &SessionContext,
     sequence: TableId,
     SequenceValue { last, is_called }: SequenceValue,
 ) -> SqlResult<()> {
-    apply(host, context, sequence, SequenceOperation::Set { last, is_called }).await.map(drop)
+    apply(fiber_config, context, sequence, SequenceOperation::Set { last, is_called })
+        .await
+        .map(drop)
 }
 
 /// Returns the last value that any session took from `sequence`, or `None` if none was taken.
@@ -111,15 +113,15 @@ pub async fn set_value(
 /// # Errors
 /// `57P03` if the sequence's replica set has no leader.
 pub async fn last_value(
-    host: FiberHost<'_>,
+    fiber_config: FiberConfig<'_>,
     context: &SessionContext,
     sequence: TableId,
 ) -> SqlResult<Option<i64>> {
     loop {
-        match apply(host, context, sequence, SequenceOperation::Read).await {
+        match apply(fiber_config, context, sequence, SequenceOperation::Read).await {
             Err(error) if error.state == SqlState::TransactionResolutionUnknown => {
-                host.interrupt.check()?;
-                wait::pause(host.instance).await;
+                fiber_config.interrupt.check()?;
+                wait::pause(fiber_config.instance).await;
             }
             values => return Ok(values?.first().copied()),
         }
@@ -128,18 +130,18 @@ pub async fn last_value(
 
 /// Applies `operation` to `sequence` wherever it is, and returns the resulting values.
 async fn apply(
-    host: FiberHost<'_>,
+    fiber_config: FiberConfig<'_>,
     context: &SessionContext,
     sequence: TableId,
     operation: SequenceOperation,
 ) -> SqlResult<Vec<i64>> {
-    let instance = host.instance;
-    if let Some(owners) = draft_owners(host, context, sequence) {
+    let instance = fiber_config.instance;
+    if let Some(owners) = draft_owners(fiber_config, context, sequence) {
         return owners.change_sequence(sequence, operation).await;
     }
     let deadline = instance.borrow().env.leader_wait_deadline();
     loop {
-        match call_when_unlocked(host, context, sequence, operation, deadline).await {
+        match call_when_unlocked(fiber_config, context, sequence, operation, deadline).await {
             // The caller can no longer restart its statement, so wait for the handover here.
             Err(error)
                 if error.is_bucket_not_owned() && instance.borrow().env.now.mono < deadline =>
@@ -154,7 +156,7 @@ async fn apply(
 /// Returns the handle for draft requests if the session's transaction has created or altered
 /// `sequence`.
 fn draft_owners<'a>(
-    FiberHost { instance, interrupt, .. }: FiberHost<'a>,
+    FiberConfig { instance, interrupt, .. }: FiberConfig<'a>,
     context: &'a SessionContext,
     sequence: TableId,
 ) -> Option<Owners<'a>> {
@@ -168,7 +170,7 @@ fn draft_owners<'a>(
 /// Also `55P03` after `lock_timeout`. A transaction fails with `40001` at `deadline`, because the
 /// other one may be waiting for its locks, and deadlock detection does not see this wait.
 async fn call_when_unlocked(
-    FiberHost { instance, interrupt, .. }: FiberHost<'_>,
+    FiberConfig { instance, interrupt, .. }: FiberConfig<'_>,
     context: &SessionContext,
     sequence: TableId,
     operation: SequenceOperation,

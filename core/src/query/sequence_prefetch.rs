@@ -18,7 +18,7 @@ use super::call_context::{CallContext, CallMode};
 use super::remote_sequences;
 use super::route::home_owner_for;
 use super::statement::Statement;
-use crate::fiber::FiberHost;
+use crate::fiber::FiberConfig;
 use crate::state::{InstanceHandle, State};
 use crate::wait::unless_interrupted;
 
@@ -37,9 +37,9 @@ pub async fn run(
         // The dry run checks the user's privileges, so that a forbidden call uses up no value.
         let missing = instance.borrow().first_missing_sequence(&statement);
         let Some((id, count)) = missing.and_then(|id| calls.remove_entry(&id)) else { break };
-        let host =
-            FiberHost { instance, interrupt, budget: &statement.context.memory, hooks: None };
-        let values = remote_sequences::next_values(host, statement.context, id, count);
+        let fiber_config =
+            FiberConfig { instance, interrupt, budget: &statement.context.memory, hooks: None };
+        let values = remote_sequences::next_values(fiber_config, statement.context, id, count);
         match unless_interrupted(interrupt, values).await {
             None => return interrupt.check(),
             // The sequence is migrating, which a distributed statement waits for.

@@ -15,7 +15,7 @@ use basalt_types::sequence::SequenceValue;
 use super::call_context::{CallContext, CallMode};
 use super::remote_sequences::{self, check_sequence_unchanged, local_sequence};
 use super::statement::Statement;
-use crate::fiber::{FiberHost, StatementFiber};
+use crate::fiber::{FiberConfig, StatementFiber};
 use crate::read_only::is_read_only_for;
 use crate::rpc::message::WaitingSession;
 use crate::state::State;
@@ -112,7 +112,7 @@ impl CallContext<'_> {
         self.with_state(|state| self.sequence(state, id, SequenceOperation::Read))?;
         let fiber = self.fiber()?;
         let value =
-            fiber.wait(remote_sequences::last_value(fiber.host, self.statement.context, id))?;
+            fiber.wait(remote_sequences::last_value(fiber.config, self.statement.context, id))?;
         Ok(value.map_or(Datum::Null, Datum::Int8))
     }
 
@@ -159,7 +159,7 @@ impl CallContext<'_> {
         let must_wait = blocked.is_some_and(|(_, blockers)| !blockers.is_empty());
         if must_wait {
             let (fiber, waiter) = (self.fiber()?, WaitingSession::from_context(context));
-            let FiberHost { instance, interrupt, .. } = fiber.host;
+            let FiberConfig { instance, interrupt, .. } = fiber.config;
             fiber.wait_to_end(wait_for_tables(
                 instance,
                 owner,
@@ -228,7 +228,7 @@ impl CallContext<'_> {
             }
             sequence.expected_calls.max(1)
         };
-        let values = remote_sequences::next_values(fiber.host, context, id, count);
+        let values = remote_sequences::next_values(fiber.config, context, id, count);
         let mut values = fiber.wait(values)?.into_iter();
         let mut current = effects.current();
         let sequence = current.remote_sequences.entry(id).or_default();
@@ -256,7 +256,7 @@ impl CallContext<'_> {
         context.routines.sequence_values.borrow_mut().discard(id);
         if is_remote {
             effects.current().remote_sequences.remove(&id);
-            fiber.wait(remote_sequences::set_value(fiber.host, context, id, value))?;
+            fiber.wait(remote_sequences::set_value(fiber.config, context, id, value))?;
         } else {
             self.with_state(|state| {
                 let table = &*self.sequence(state, id, SequenceOperation::Set)?;

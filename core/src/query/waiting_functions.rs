@@ -13,7 +13,7 @@ use crate::advisory::functions::{LockCall, lock_call_result, parse_lock_call};
 use crate::advisory::held_locks::LockScope;
 use crate::advisory::service;
 use crate::feed::{self, service::Caller};
-use crate::fiber::FiberHost;
+use crate::fiber::FiberConfig;
 use crate::monitor::{signals, statistics};
 use crate::rpc::message::Signal;
 use crate::wait;
@@ -65,7 +65,7 @@ impl CallContext<'_> {
         let fiber = self.fiber()?;
         let (pid, timeout) =
             (context.values.backend_pid, context.settings.borrow().timeouts().lock);
-        let FiberHost { instance, interrupt, .. } = fiber.host;
+        let FiberConfig { instance, interrupt, .. } = fiber.config;
         fiber.wait(async {
             // The ring's leader grants its own requests without a wait.
             instance.borrow().env.charge_rows(ROWS_PER_LOCK);
@@ -87,7 +87,8 @@ impl CallContext<'_> {
         let lock = if let LockCall::Release(lock) = call { Some(lock) } else { None };
         let (fiber, pid) = (self.fiber()?, self.statement.context.values.backend_pid);
         fiber.wait(async {
-            let removed = fiber.host.instance.borrow_mut().advisory.claims.remove_holds(pid, lock);
+            let removed =
+                fiber.config.instance.borrow_mut().advisory.claims.remove_holds(pid, lock);
             let (was_held, mut effects) =
                 (!removed.is_empty(), self.statement.side_effects.current());
             effects.unlocks.extend(removed);
@@ -109,7 +110,7 @@ impl CallContext<'_> {
         self.require_all_buckets()?;
         let fiber = self.begin_irreversible_call()?;
         fiber.wait(async {
-            effects.finish_unlocks(fiber.host.instance, self.statement.context).await;
+            effects.finish_unlocks(fiber.config.instance, self.statement.context).await;
             Ok(())
         })
     }
@@ -117,7 +118,7 @@ impl CallContext<'_> {
     fn signal(&self, pid: i32, signal: Signal) -> SqlResult<Datum> {
         self.require_all_buckets()?;
         let fiber = self.begin_irreversible_call()?;
-        let sent = signals::send(fiber.host.instance, pid, signal, fiber.host.interrupt);
+        let sent = signals::send(fiber.config.instance, pid, signal, fiber.config.interrupt);
         let (succeeded, warning) = fiber.wait(sent)?;
         self.statement.side_effects.current().warnings.extend(warning);
         Ok(Datum::Bool(succeeded))
@@ -153,7 +154,7 @@ impl CallContext<'_> {
         self.require_all_buckets()?;
         let fiber = self.begin_irreversible_call()?;
         let warning =
-            fiber.wait(async { Ok(statistics::reset(fiber.host.instance, filter).await) })?;
+            fiber.wait(async { Ok(statistics::reset(fiber.config.instance, filter).await) })?;
         self.statement.side_effects.current().warnings.extend(warning);
         Ok(Datum::text(""))
     }
@@ -169,7 +170,8 @@ impl CallContext<'_> {
         let fiber = self.begin_irreversible_call()?;
         let caller = Caller { pid: context.values.backend_pid, database: context.database };
         let request = bytes::Bytes::copy_from_slice(request);
-        let response = fiber.wait(feed::service::execute(fiber.host.instance, caller, request))?;
+        let response =
+            fiber.wait(feed::service::execute(fiber.config.instance, caller, request))?;
         Ok(Datum::Bytea(response[..].into()))
     }
 
@@ -178,9 +180,9 @@ impl CallContext<'_> {
         let snapshot = match effects.activity() {
             Some(snapshot) => snapshot,
             None => fiber.wait(effects.collect_activity(
-                fiber.host.instance,
+                fiber.config.instance,
                 None,
-                fiber.host.interrupt,
+                fiber.config.interrupt,
             ))?,
         };
         let pids = snapshot.blocking_pids.get(&pid).into_iter().flatten();
@@ -193,7 +195,7 @@ impl CallContext<'_> {
             return Ok(Datum::text(""));
         }
         self.finish_unlocks()?;
-        let (instance, context) = (self.fiber()?.host.instance, self.statement.context);
+        let (instance, context) = (self.fiber()?.config.instance, self.statement.context);
         let pid = context.values.backend_pid;
         let end = {
             let state = &mut *instance.borrow_mut();

@@ -1,20 +1,20 @@
 //! One call of a user-defined aggregate.
 //!
 //! The executor runs no user code, so it only collects the inputs of a group in an array of rows.
-//! The host then passes them through the transition function, by the rules of the PostgreSQL manual
-//! ("CREATE AGGREGATE").
+//! The routine context then passes them through the transition function, by the rules of the
+//! PostgreSQL manual ("CREATE AGGREGATE").
 
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult};
-use basalt_exec::{Host, RowSink};
+use basalt_exec::{RowSink, SqlRunner};
 use basalt_expr::function;
 use basalt_plan::Prepared;
 use basalt_types::extension::Extension;
 use basalt_types::function_def::AggregateDef;
 use basalt_types::{Datum, SqlType, quote_identifier, quote_literal, stored_name};
 
-use super::host::SqlHost;
+use super::routine_context::RoutineContext;
 
 /// A planned call of a support function, whose arguments are the parameters of `query`.
 struct SupportCall {
@@ -36,7 +36,7 @@ impl RowSink for SingleValue {
     }
 }
 
-impl SqlHost<'_> {
+impl RoutineContext<'_> {
     /// Computes `aggregate` for one group. The first of the `arguments` is the array of input rows,
     /// or NULL if there are none. The others are NULLs with the `types` of the state and of the
     /// inputs.
@@ -99,6 +99,6 @@ impl SqlHost<'_> {
             return self.evaluate_expression(query, params);
         }
         let mut value = SingleValue(Datum::Null);
-        Host::execute(self, query, params, &mut value).map(|_| value.0)
+        SqlRunner::execute(self, query, params, &mut value).map(|_| value.0)
     }
 }

@@ -1,14 +1,14 @@
 //! One execution of a procedure, within a transaction that is already in progress.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_exec::{Host, NullSink, RowSink};
+use basalt_exec::{NullSink, RowSink, SqlRunner};
 use basalt_plan::{CallPlan, Prepared};
 use basalt_session::RoutineState;
 use basalt_types::Datum;
 use basalt_types::function_def::{FunctionBody, FunctionDef};
 use basalt_types::typmod::format_type;
 
-use super::host::SqlHost;
+use super::routine_context::RoutineContext;
 use crate::plugin;
 
 /// The maximum number of nested procedure calls. Each has a fiber of its own.
@@ -19,32 +19,40 @@ const CALL_DEPTH_MAX: u32 = 64;
 ///
 /// # Errors
 /// The first error of the body, or `54001` if calls are nested too deeply.
-pub fn run(host: &mut SqlHost<'_>, plan: &CallPlan, arguments: &[Datum]) -> SqlResult<Vec<Datum>> {
+pub fn run(
+    routine_context: &mut RoutineContext<'_>,
+    plan: &CallPlan,
+    arguments: &[Datum],
+) -> SqlResult<Vec<Datum>> {
     if plan.procedure.body == FunctionBody::Plpgsql {
-        let outputs = host.call_procedure(&plan.procedure, arguments);
-        return outputs.and_then(|outputs| host.check_transaction().map(|()| outputs));
+        let outputs = routine_context.call_procedure(&plan.procedure, arguments);
+        return outputs.and_then(|outputs| routine_context.check_transaction().map(|()| outputs));
     }
-    host.frames.current.owns_transaction = false;
-    let transaction = host.transaction()?;
+    routine_context.frames.current.owns_transaction = false;
+    let transaction = routine_context.transaction()?;
     let outer = transaction.routines.get();
     if outer.depth >= CALL_DEPTH_MAX {
         return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded")
             .with_detail(format!("Procedure calls can be nested {CALL_DEPTH_MAX} deep.")));
     }
-    let is_read_only = outer.is_read_only || host.context.settings.borrow().read_only();
+    let is_read_only = outer.is_read_only || routine_context.context.settings.borrow().read_only();
     transaction.routines.set(RoutineState { depth: outer.depth + 1, is_read_only, ..outer });
     let outputs = match plan.procedure.body {
-        FunctionBody::Plugin => plugin::procedure::call(host, &plan.procedure, arguments),
-        _ => host.with_clauses(&plan.procedure, |host| run_statements(host, plan, arguments)),
+        FunctionBody::Plugin => {
+            plugin::procedure::call(routine_context, &plan.procedure, arguments)
+        }
+        _ => routine_context.with_clauses(&plan.procedure, |routine_context| {
+            run_statements(routine_context, plan, arguments)
+        }),
     };
     transaction
         .routines
         .update(|RoutineState { has_side_effects, .. }| RoutineState { has_side_effects, ..outer });
-    host.check_transaction().and(outputs)
+    routine_context.check_transaction().and(outputs)
 }
 
 fn run_statements(
-    host: &mut SqlHost<'_>,
+    routine_context: &mut RoutineContext<'_>,
     plan: &CallPlan,
     arguments: &[Datum],
 ) -> SqlResult<Vec<Datum>> {
@@ -53,18 +61,18 @@ fn run_statements(
     for (number, sql) in (1..).zip(&plan.statements) {
         let has_result = number == plan.statements.len() && !def.returns.columns.is_empty();
         let mut run = || {
-            host.charge()?;
-            let prepared = host.prepare(sql, &types)?;
+            routine_context.charge()?;
+            let prepared = routine_context.prepare(sql, &types)?;
             let Some(params) = arguments.get(..prepared.params.len()) else {
                 let message = format!("there is no parameter ${}", prepared.params.len());
                 return Err(SqlError::new(SqlState::UndefinedParameter, message));
             };
             if !has_result {
-                return host.execute(&prepared, params, &mut NullSink).map(drop);
+                return routine_context.execute(&prepared, params, &mut NullSink).map(drop);
             }
             let mut first = FirstRow(None);
-            host.execute(&prepared, params, &mut first)?;
-            outputs = convert_result(host, def, &prepared, first.0)?;
+            routine_context.execute(&prepared, params, &mut first)?;
+            outputs = convert_result(routine_context, def, &prepared, first.0)?;
             Ok(())
         };
         run().map_err(|mut error: SqlError| {
@@ -79,7 +87,7 @@ fn run_statements(
 
 /// Casts the first `row` of a procedure's last statement to the types of its output parameters.
 fn convert_result(
-    host: &mut SqlHost<'_>,
+    routine_context: &mut RoutineContext<'_>,
     def: &FunctionDef,
     statement: &Prepared,
     row: Option<Vec<Datum>>,
@@ -92,10 +100,10 @@ fn convert_result(
     let mut row = row.ok_or_else(|| SqlError::internal("procedure returned null record"))?;
     for ((value, column), (_, ty)) in row.iter_mut().zip(columns).zip(&def.returns.columns) {
         if column.ty != *ty {
-            let cast =
-                host.prepare(&format!("SELECT $1::{}", format_type(*ty, -1)), &[column.ty])?;
+            let cast = routine_context
+                .prepare(&format!("SELECT $1::{}", format_type(*ty, -1)), &[column.ty])?;
             let mut result = FirstRow(None);
-            host.execute(&cast, std::slice::from_ref(value), &mut result)?;
+            routine_context.execute(&cast, std::slice::from_ref(value), &mut result)?;
             *value = result.0.and_then(|mut row| row.pop()).unwrap_or(Datum::Null);
         }
     }

@@ -7,7 +7,7 @@ use std::pin::Pin;
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_exec::time_slice::SLICE_ROWS;
-use basalt_exec::{Host, RowSink, Slice};
+use basalt_exec::{RowSink, Slice, SqlRunner};
 use basalt_expr::Expr;
 use basalt_expr::context::NoRow;
 use basalt_plan::{CallArguments, CallPlan, Plan, Prepared};
@@ -18,11 +18,11 @@ use basalt_shard::transactions::transaction_lost;
 use basalt_types::Datum;
 use basalt_types::function_def::FunctionBody;
 
-use super::host::SqlHost;
 use super::own_transaction::must_be_serializable;
+use super::routine_context::RoutineContext;
 use super::{body, routed};
 use crate::errors::{failed, not_retried, outcome_unknown};
-use crate::fiber::FiberHost;
+use crate::fiber::FiberConfig;
 use crate::plugin::{self, remote_call};
 use crate::query::call_context::{CallContext, CallMode};
 use crate::query::engine::InstanceEngine;
@@ -74,18 +74,19 @@ pub fn execute<'a>(
             Outcome { result: plugin::statement::execute(instance, call).await, barrier: None }
         }),
         Plan::Session(_) => Box::pin(async move {
-            let mut fire = |host: &mut SqlHost<'_>| {
-                host.fire_deferred(host.transaction()?.routines.get().is_committing)
+            let mut fire = |routine_context: &mut RoutineContext<'_>| {
+                routine_context
+                    .fire_deferred(routine_context.transaction()?.routines.get().is_committing)
                     .map(|()| Tag::default())
             };
-            outcome(run_on_host(instance, call, &mut fire).await)
+            outcome(run_in_routine_context(instance, call, &mut fire).await)
         }),
-        _ => Box::pin(async move { outcome(run_hosted(instance, call, rows).await) }),
+        _ => Box::pin(async move { outcome(run_procedural(instance, call, rows).await) }),
     }
 }
 
 /// Runs a statement that calls functions or fires triggers, here or at the leader of its database.
-async fn run_hosted(
+async fn run_procedural(
     instance: &InstanceHandle,
     call: &Call<'_>,
     rows: &mut dyn RowSink,
@@ -102,14 +103,15 @@ async fn run_hosted(
         let notices = done.notices.into_iter().map(routed::as_notice).collect();
         return Ok(Called { output, notices, barrier: None });
     }
-    let mut statement = |host: &mut SqlHost<'_>| {
+    let mut statement = |routine_context: &mut RoutineContext<'_>| {
         rows.restart();
-        let tag = host.run_hosted(call.prepared, call.params, rows, copy.as_mut())?;
+        let tag =
+            routine_context.run_procedural(call.prepared, call.params, rows, copy.as_mut())?;
         let returned = tag.rows.filter(|_| call.prepared.columns.is_some());
-        routed::review(host, call, returned.unwrap_or(0));
+        routed::review(routine_context, call, returned.unwrap_or(0));
         Ok(tag)
     };
-    let called = run_on_host(instance, call, &mut statement).await;
+    let called = run_in_routine_context(instance, call, &mut statement).await;
     call.context.routines.copy.replace(copy);
     called
 }
@@ -120,22 +122,22 @@ fn result_not_sent(error: &SqlError) -> SqlError {
 }
 
 /// One attempt at the work of a statement.
-type Work<'w, T> = &'w mut dyn FnMut(&mut SqlHost<'_>) -> SqlResult<T>;
+type Work<'w, T> = &'w mut dyn FnMut(&mut RoutineContext<'_>) -> SqlResult<T>;
 
 /// Runs `work` as the statement `call`. After an error, leaves its notices with the session.
-async fn run_on_host<T>(
+async fn run_in_routine_context<T>(
     instance: &InstanceHandle,
     call: &Call<'_>,
     work: Work<'_, T>,
 ) -> SqlResult<Called<T>> {
-    SqlHost::run(instance, call.interrupt, call.context.clone(), |host| {
-        host.share_statement_time();
-        host.context.values.style_changes = call.context.values.style_changes.share();
+    RoutineContext::run(instance, call.interrupt, call.context.clone(), |routine_context| {
+        routine_context.share_statement_time();
+        routine_context.context.values.style_changes = call.context.values.style_changes.share();
         let done = match call.context.transaction {
-            None => run_transaction(host, call.prepared, work),
-            Some(_) => run_as_statement(host, work).map(|output| (output, None)),
+            None => run_transaction(routine_context, call.prepared, work),
+            Some(_) => run_as_statement(routine_context, work).map(|output| (output, None)),
         };
-        let notices = std::mem::take(&mut host.notices);
+        let notices = std::mem::take(&mut routine_context.notices);
         match done {
             Ok((output, barrier)) => Ok(Called { output, notices, barrier }),
             Err(error) => {
@@ -165,24 +167,24 @@ async fn run(
         }
         // The procedure's transaction may run in another tier.
         CallArguments::Query(prepared)
-            if prepared.hosted.is_some()
+            if prepared.procedural.is_some()
                 && is_autocommit
                 && plan.procedure.body == FunctionBody::Plugin =>
         {
             Box::pin(read_only_arguments(instance, &Call { prepared, ..*call })).await?
         }
         // User code can write, so it must run in the procedure's transaction.
-        CallArguments::Query(query) if query.hosted.is_some() => {
-            let mut work = |host: &mut SqlHost<'_>| -> SqlResult<Vec<Datum>> {
+        CallArguments::Query(query) if query.procedural.is_some() => {
+            let mut work = |routine_context: &mut RoutineContext<'_>| -> SqlResult<Vec<Datum>> {
                 let mut rows: Vec<Vec<Datum>> = Vec::new();
-                host.frames.current.owns_transaction = false;
-                host.execute(query, call.params, &mut rows)?;
+                routine_context.frames.current.owns_transaction = false;
+                routine_context.execute(query, call.params, &mut rows)?;
                 let arguments =
                     rows.pop().ok_or_else(|| SqlError::internal("CALL has no arguments"))?;
-                host.frames.current.owns_transaction = is_autocommit;
-                body::run(host, plan, &arguments)
+                routine_context.frames.current.owns_transaction = is_autocommit;
+                body::run(routine_context, plan, &arguments)
             };
-            return run_on_host(instance, call, &mut work).await;
+            return run_in_routine_context(instance, call, &mut work).await;
         }
         CallArguments::Query(prepared) => {
             Box::pin(query_arguments(instance, &Call { prepared, ..*call })).await?
@@ -202,9 +204,10 @@ async fn run(
         let notices = done.notices.into_iter().map(routed::as_notice).collect();
         return Ok(Called { output: done.outputs, notices, barrier: None });
     }
-    run_on_host(instance, call, &mut |host| {
-        host.frames.current.owns_transaction = is_autocommit;
-        body::run(host, plan, &arguments).inspect(|_| routed::review(host, call, 1))
+    run_in_routine_context(instance, call, &mut |routine_context| {
+        routine_context.frames.current.owns_transaction = is_autocommit;
+        body::run(routine_context, plan, &arguments)
+            .inspect(|_| routed::review(routine_context, call, 1))
     })
     .await
 }
@@ -233,17 +236,19 @@ async fn evaluate_in_slices(
     exprs: &[Expr],
 ) -> SqlResult<Vec<Datum>> {
     let Call { context, interrupt, .. } = *call;
-    let host = FiberHost { instance, interrupt, budget: &context.memory, hooks: None };
-    host.run(|_| evaluate(CallMode::Pure(instance), call, exprs, &Slice::new(SLICE_ROWS))).await?
+    let routine_context = FiberConfig { instance, interrupt, budget: &context.memory, hooks: None };
+    routine_context
+        .run(|_| evaluate(CallMode::Pure(instance), call, exprs, &Slice::new(SLICE_ROWS)))
+        .await?
 }
 
-/// Evaluates arguments with the hosted query of `call` in a transaction of its own. Fails with
+/// Evaluates arguments with the procedural query of `call` in a transaction of its own. Fails with
 /// `0A000` if it writes, because a failure of the procedure would not undo that.
 async fn read_only_arguments(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<Vec<Datum>> {
-    let mut work = |host: &mut SqlHost<'_>| -> SqlResult<Vec<Datum>> {
+    let mut work = |routine_context: &mut RoutineContext<'_>| -> SqlResult<Vec<Datum>> {
         let mut rows: Vec<Vec<Datum>> = Vec::new();
-        host.run_hosted(call.prepared, call.params, &mut rows, None)?;
-        if host.transaction()?.has_changed_database() {
+        routine_context.run_procedural(call.prepared, call.params, &mut rows, None)?;
+        if routine_context.transaction()?.has_changed_database() {
             let feature = "writing in the arguments of a plugin's procedure in autocommit mode";
             return Err(SqlError::unsupported(feature)
                 .with_hint("Call the procedure in a serializable transaction block."));
@@ -251,7 +256,7 @@ async fn read_only_arguments(instance: &InstanceHandle, call: &Call<'_>) -> SqlR
         rows.pop().ok_or_else(|| SqlError::internal("CALL has no arguments"))
     };
     // The commit of a transaction that has not written waits for the barriers of its reads.
-    run_on_host(instance, call, &mut work).await.map(|called| called.output)
+    run_in_routine_context(instance, call, &mut work).await.map(|called| called.output)
 }
 
 /// Evaluates volatile arguments by running the query of `call`.
@@ -271,27 +276,27 @@ async fn query_arguments(instance: &InstanceHandle, call: &Call<'_>) -> SqlResul
 /// Runs the `work` of the statement `prepared` as a transaction of its own. Returns its output, and
 /// the barrier of its commit.
 fn run_transaction<T>(
-    host: &mut SqlHost<'_>,
+    routine_context: &mut RoutineContext<'_>,
     prepared: &Prepared,
     work: Work<'_, T>,
 ) -> SqlResult<(T, Option<CommitBarrier>)> {
-    let mut retries = host.retry_policy();
+    let mut retries = routine_context.retry_policy();
     // A rollback keeps prepared statements, but a repeated `PREPARE` must not find its own.
-    let statements = host.context.routines.statements.borrow().clone();
+    let statements = routine_context.context.routines.statements.borrow().clone();
     loop {
         if must_be_serializable(prepared) {
-            host.begin(false)
+            routine_context.begin(false)
         } else {
-            host.begin_for_session();
+            routine_context.begin_for_session();
             // The statement itself is the first query of its transaction.
-            host.context.settings.borrow_mut().record_query();
+            routine_context.context.settings.borrow_mut().record_query();
         }
-        let done = work(host)
-            .and_then(|output| Ok((output, host.commit()?)))
-            .map_err(|error| host.abort(error));
-        host.end_for_session(done.is_ok());
+        let done = work(routine_context)
+            .and_then(|output| Ok((output, routine_context.commit()?)))
+            .map_err(|error| routine_context.abort(error));
+        routine_context.end_for_session(done.is_ok());
         let Err(error) = done else { return done };
-        if host.frames.has_committed {
+        if routine_context.frames.has_committed {
             // The session must not repeat the statement either.
             if error.retry_reason.is_none() {
                 return Err(error);
@@ -300,39 +305,45 @@ fn run_transaction<T>(
                 .with_detail("The procedure's earlier transactions remain committed.")
                 .with_hint("Call it again only if it is safe to repeat them."));
         }
-        host.retry(error.clone(), &mut retries)?;
-        host.notices.clear();
-        host.context.routines.statements.replace(statements.clone());
-        if error.is_table_changed() && prepared.hosted.is_some() && !host.is_current(prepared) {
+        routine_context.retry(error.clone(), &mut retries)?;
+        routine_context.notices.clear();
+        routine_context.context.routines.statements.replace(statements.clone());
+        if error.is_table_changed()
+            && prepared.procedural.is_some()
+            && !routine_context.is_current(prepared)
+        {
             return Err(error);
         }
     }
 }
 
 /// Runs `work` as one statement of the current transaction.
-fn run_as_statement<T>(host: &mut SqlHost<'_>, work: Work<'_, T>) -> SqlResult<T> {
-    let transaction = host.transaction()?;
+fn run_as_statement<T>(
+    routine_context: &mut RoutineContext<'_>,
+    work: Work<'_, T>,
+) -> SqlResult<T> {
+    let transaction = routine_context.transaction()?;
     let done = transaction.completed_statements();
-    let notifications = host.context.channels.statement_actions.borrow().count();
-    let cursors = host.context.routines.cursors.borrow().mark();
-    let settings = host.context.settings.borrow().overrides();
+    let notifications = routine_context.context.channels.statement_actions.borrow().count();
+    let cursors = routine_context.context.routines.cursors.borrow().mark();
+    let settings = routine_context.context.settings.borrow().overrides();
     let lasting_calls = transaction.lasting_calls.get();
-    let statements = host.context.routines.statements.borrow().clone();
-    let output = work(host);
-    host.report_released_snapshots(&transaction);
-    host.settle().and(output).map_err(|error| {
+    let statements = routine_context.context.routines.statements.borrow().clone();
+    let output = work(routine_context);
+    routine_context.report_released_snapshots(&transaction);
+    routine_context.settle().and(output).map_err(|error| {
         transaction.roll_back_to(done);
-        host.engine().rollback_to_savepoint(&transaction);
-        host.context.channels.statement_actions.borrow_mut().truncate(notifications);
-        host.context.routines.cursors.borrow_mut().close_since(cursors);
+        routine_context.engine().rollback_to_savepoint(&transaction);
+        routine_context.context.channels.statement_actions.borrow_mut().truncate(notifications);
+        routine_context.context.routines.cursors.borrow_mut().close_since(cursors);
         if error.is_table_changed() {
             if transaction.lasting_calls.get() != lasting_calls {
                 return not_retried();
             }
             // The session repeats the statement.
-            host.context.routines.statements.replace(statements);
-            host.notices.clear();
-            host.context.settings.borrow_mut().rollback_to_savepoint(settings);
+            routine_context.context.routines.statements.replace(statements);
+            routine_context.notices.clear();
+            routine_context.context.settings.borrow_mut().rollback_to_savepoint(settings);
         }
         error
     })

@@ -1,17 +1,17 @@
-//! The domains of a function's arguments and results. Values have only base types, so the host
-//! checks them as they pass into and out of the function.
+//! The domains of a function's arguments and results. Values have only base types, so the routine
+//! context checks them as they pass into and out of the function.
 
 use std::borrow::Cow;
 
 use basalt_base::SqlResult;
-use basalt_exec::Host;
+use basalt_exec::SqlRunner;
 use basalt_expr::function::UserBody;
 use basalt_types::function_def::{DomainRef, FunctionBody, FunctionDef};
 use basalt_types::{Datum, Record, SqlType, stored_name, typmod};
 
-use super::host::SqlHost;
+use super::routine_context::RoutineContext;
 
-impl SqlHost<'_> {
+impl RoutineContext<'_> {
     /// Converts the `arguments` of `def`, which have the `types`, to the domains of its parameters.
     ///
     /// # Errors

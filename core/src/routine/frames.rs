@@ -1,10 +1,10 @@
-//! The state of the routines that are running on one host.
+//! The state of the routines that are running in one routine context.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
 use basalt_base::{CatalogVersion, TransactionId};
-use basalt_exec::hosted::PendingWrites;
+use basalt_exec::procedural::PendingWrites;
 use basalt_plan::Prepared;
 use basalt_plpgsql::{Program, Trace};
 use basalt_session::SessionContext;
@@ -16,7 +16,7 @@ use basalt_types::schema::TableRef;
 
 use crate::query::state::ProgramKey;
 
-/// A function that a host has looked up.
+/// A function that a routine context has looked up.
 pub struct Routine {
     pub def: Arc<FunctionDef>,
     pub program: Rc<Program>,
@@ -24,7 +24,7 @@ pub struct Routine {
     pub lookup: (ProgramKey, Option<TransactionId>, CatalogVersion),
 }
 
-/// The call stack of a host, and the work that its routines have not finished.
+/// The call stack of a routine context, and the work that its routines have not finished.
 #[derive(Default)]
 pub struct Frames {
     pub current: Frame,
@@ -34,9 +34,11 @@ pub struct Frames {
     pub trace: Option<Rc<Trace>>,
     /// The functions that were looked up most recently, the latest first.
     pub routines: Vec<Rc<Routine>>,
-    /// The changes that hosted statements have not written yet, oldest first, each with its statement.
+    /// The changes that procedural statements have not written yet, oldest first, each with its
+    /// statement.
     pub pending: Vec<(Arc<Prepared>, PendingWrites)>,
-    /// The snapshots of the running hosted statements, innermost last. Those that are taken come first.
+    /// The snapshots of the running procedural statements, innermost last. Those that are taken
+    /// come first.
     pub scopes: Vec<SnapshotScope>,
     /// Whether leaders may still have snapshots of statements that have ended.
     pub has_retained_snapshots: bool,
@@ -45,13 +47,15 @@ pub struct Frames {
     pub is_in_schema_change: bool,
     /// Whether the outermost statements stand for the row changes of a publisher.
     pub is_applying_changes: bool,
-    /// The tables that the running hosted statements change. Their definitions must stay as they are.
+    /// The tables that the running procedural statements change. Their definitions must stay as
+    /// they are.
     pub tables_in_use: Vec<TableRef>,
-    /// The running hosted statements. The tables that they read must stay as they are too.
+    /// The running procedural statements. The tables that they read must stay as they are too.
     pub statements: Vec<Arc<Prepared>>,
     /// Whether user code may have written to one of `tables_in_use`.
     pub has_nested_writes: bool,
-    /// The `SET` values at the start of the transaction, if the host has begun it for a session.
+    /// The `SET` values at the start of the transaction, if the routine context has begun it for a
+    /// session.
     pub settings_before: Option<SettingOverrides>,
     /// Whether a procedure has committed, so that the statement must not be repeated.
     pub has_committed: bool,
@@ -59,7 +63,7 @@ pub struct Frames {
     pub has_used_session: bool,
     /// The start of the client's statement, in microseconds since 2000-01-01 UTC.
     pub statement_time: i64,
-    /// The size of the notices that the host keeps.
+    /// The size of the notices that the routine context keeps.
     pub notice_bytes: usize,
 }
 
@@ -75,7 +79,7 @@ pub struct Frame {
     pub owns_transaction: bool,
 }
 
-/// The snapshot of one attempt of a hosted statement.
+/// The snapshot of one attempt of a procedural statement.
 pub struct SnapshotScope {
     /// The snapshot, or `None` until a table is accessed. It then gets `extent`.
     pub snapshot: Option<StatementSnapshot>,
@@ -115,7 +119,7 @@ pub struct Savepoint {
 }
 
 impl Frames {
-    /// Returns the state of a new host in `context`, at the wall-clock time `now`.
+    /// Returns the state of a new routine context in `context`, at the wall-clock time `now`.
     pub fn new(context: &SessionContext, now: i64) -> Frames {
         let outer = context.transaction.as_ref().map(|own| own.routines.get()).unwrap_or_default();
         let current =

@@ -1,41 +1,42 @@
 //! The [statement runner](runner)'s view of a routine, a plugin or a subscription.
 //!
-//! The methods of this frontend wait by suspending the host's fiber, not by returning `Pending`.
+//! The methods of this frontend wait by suspending the routine context's fiber, not by returning
+//! `Pending`.
 
 use std::sync::Arc;
 
 use basalt_base::{SqlResult, UserId};
 use basalt_catalog::roles::ADMIN;
-use basalt_exec::{Host, Memory, NullSink, RowSink};
+use basalt_exec::{Memory, NullSink, RowSink, SqlRunner};
 use basalt_parser::SessionStmt;
 use basalt_plan::{Plan, Prepared, ResultColumn};
 use basalt_session::runner::{self, Caller, Frontend};
 use basalt_session::{Engine, Interrupt, Notice, Role, SessionContext, SessionLimits, Tag};
 use basalt_types::{Datum, SqlType};
 
-use super::host::SqlHost;
+use super::routine_context::RoutineContext;
 use crate::query::engine::InstanceEngine;
 
 /// The maximum number of cursors in a session beyond which routines cannot open more.
 const CURSORS_MAX: usize = 10_000;
 
-/// A host, with the destination of its current statement's rows.
-pub(super) struct HostFrontend<'a, 'h> {
-    host: &'a mut SqlHost<'h>,
+/// A routine context, with the destination of its current statement's rows.
+pub(super) struct RoutineFrontend<'a, 'h> {
+    routine_context: &'a mut RoutineContext<'h>,
     rows: &'a mut dyn RowSink,
     /// The number of rows that the runner has produced itself.
     sent: u64,
 }
 
-impl<'h> SqlHost<'h> {
+impl<'h> RoutineContext<'h> {
     /// Runs an `operation` of the runner to its end, and sends any result to `rows`.
     pub(super) fn with_runner<T>(
         &mut self,
         rows: &mut dyn RowSink,
-        operation: impl AsyncFnOnce(&mut HostFrontend<'_, 'h>) -> T,
+        operation: impl AsyncFnOnce(&mut RoutineFrontend<'_, 'h>) -> T,
     ) -> T {
         let suspender = self.suspender;
-        suspender.wait(operation(&mut HostFrontend { host: self, rows, sent: 0 }))
+        suspender.wait(operation(&mut RoutineFrontend { routine_context: self, rows, sent: 0 }))
     }
 
     /// Runs the utility statement `stmt`, whose plan is `prepared`, and returns its row count.
@@ -62,23 +63,23 @@ impl<'h> SqlHost<'h> {
     }
 }
 
-impl Frontend for HostFrontend<'_, '_> {
+impl Frontend for RoutineFrontend<'_, '_> {
     type Engine = InstanceEngine;
 
     fn caller(&self) -> Caller {
-        self.host.caller()
+        self.routine_context.caller()
     }
 
     fn engine(&self) -> &InstanceEngine {
-        self.host.engine()
+        self.routine_context.engine()
     }
 
     fn context(&self) -> &SessionContext {
-        &self.host.context
+        &self.routine_context.context
     }
 
     fn context_mut(&mut self) -> &mut SessionContext {
-        &mut self.host.context
+        &mut self.routine_context.context
     }
 
     fn session_user(&self) -> UserId {
@@ -98,59 +99,73 @@ impl Frontend for HostFrontend<'_, '_> {
     }
 
     fn memory(&self) -> Memory {
-        self.host.instance.borrow().env.statement_memory(&self.host.context.memory)
+        self.routine_context
+            .instance
+            .borrow()
+            .env
+            .statement_memory(&self.routine_context.context.memory)
     }
 
     fn apply_settings(&mut self) {
-        self.host.apply_settings();
+        self.routine_context.apply_settings();
     }
 
     fn notice(&mut self, notice: Notice) {
-        self.host.add_notice(notice);
+        self.routine_context.add_notice(notice);
     }
 
     fn send_rows(&mut self, _: &[ResultColumn], rows: &[Vec<Datum>]) -> SqlResult<()> {
         self.sent += rows.len() as u64;
-        self.host.instance.borrow().env.scheduler.rows_this_turn.update(|used| used + rows.len());
-        self.host.count_steps(rows.len());
+        self.routine_context
+            .instance
+            .borrow()
+            .env
+            .scheduler
+            .rows_this_turn
+            .update(|used| used + rows.len());
+        self.routine_context.count_steps(rows.len());
         rows.iter().try_for_each(|row| self.rows.row(row))
     }
 
     async fn yield_if_needed(&mut self) -> SqlResult<()> {
-        self.host.charge()
+        self.routine_context.charge()
     }
 
     async fn settle(&mut self) -> SqlResult<()> {
-        self.host.settle()
+        self.routine_context.settle()
     }
 
     async fn wait<T>(
         &mut self,
         operation: impl AsyncFnOnce(&InstanceEngine, &SessionContext, &Interrupt) -> SqlResult<T>,
     ) -> SqlResult<T> {
-        self.host.settle()?;
-        self.host.block_on(operation(self.engine(), self.context(), self.host.interrupt))
+        self.routine_context.settle()?;
+        self.routine_context.block_on(operation(
+            self.engine(),
+            self.context(),
+            self.routine_context.interrupt,
+        ))
     }
 
     async fn plan(&mut self, sql: &str, types: &[SqlType]) -> SqlResult<Arc<Prepared>> {
-        self.host.prepare(sql, types)
+        self.routine_context.prepare(sql, types)
     }
 
     async fn named_plan(&mut self, name: &str) -> SqlResult<Option<Arc<Prepared>>> {
         let Some(stored) = self.context().routines.statement(name)? else { return Ok(None) };
         // The stored plan may be another role's. The new one stays private for the same reason.
         let text = runner::text_to_replan(self.engine(), self.context(), &stored);
-        let own = self.host.prepare(&text, &stored.params)?;
+        let own = self.routine_context.prepare(&text, &stored.params)?;
         runner::check_same_shape(&stored, &own).map(|()| Some(own))
     }
 
     async fn execute(&mut self, prepared: &Arc<Prepared>, params: &[Datum]) -> SqlResult<Tag> {
-        let HostFrontend { host, rows, .. } = self;
-        host.check_tables_not_in_use(prepared)?;
-        let transaction = host.transaction()?;
+        let RoutineFrontend { routine_context, rows, .. } = self;
+        routine_context.check_tables_not_in_use(prepared)?;
+        let transaction = routine_context.transaction()?;
         let count = match prepared.plan {
-            Plan::Session(_) => host.run_in_engine(prepared, params, *rows)?,
-            _ => host.run_atomically(&transaction, prepared, params, *rows)?,
+            Plan::Session(_) => routine_context.run_in_engine(prepared, params, *rows)?,
+            _ => routine_context.run_atomically(&transaction, prepared, params, *rows)?,
         };
         Ok(Tag { rows: Some(count), ..Tag::default() })
     }
@@ -161,14 +176,14 @@ impl Frontend for HostFrontend<'_, '_> {
         params: &[Datum],
         rows: &mut dyn RowSink,
     ) -> SqlResult<()> {
-        self.host.execute(prepared, params, rows).map(drop)
+        self.routine_context.execute(prepared, params, rows).map(drop)
     }
 
     fn require_transaction(&mut self) -> SqlResult<()> {
-        self.host.transaction().map(drop)
+        self.routine_context.transaction().map(drop)
     }
 
     async fn fire_immediate_triggers(&mut self) -> SqlResult<()> {
-        self.host.fire_deferred(false)
+        self.routine_context.fire_deferred(false)
     }
 }

@@ -6,19 +6,19 @@ use std::sync::Arc;
 use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::built_in_routines::{VECTOR_TRIGGER, VECTOR_TRIGGER_COLUMN};
 use basalt_catalog::roles::ADMIN;
-use basalt_exec::Host;
-use basalt_exec::hosted::TriggerCall;
+use basalt_exec::SqlRunner;
+use basalt_exec::procedural::TriggerCall;
 use basalt_expr::function::{Function, UserBody};
 use basalt_plan::definition_reads::{DefinitionKey, DefinitionReads};
 use basalt_planner::bind::TEMPORARY_PREFIX;
-use basalt_plpgsql::{FunctionCall, Program, Returned, RoutineHost};
+use basalt_plpgsql::{FunctionCall, Program, Returned, RoutineRunner};
 use basalt_session::settings::CallerSettings;
 use basalt_session::{Engine, Role};
 use basalt_types::function_def::{FunctionDef, FunctionVolatility};
 use basalt_types::{Datum, SqlType};
 
 use super::frames::{Frame, Routine};
-use super::host::SqlHost;
+use super::routine_context::RoutineContext;
 use crate::query::long_text;
 use crate::query::state::{CachedProgram, ProgramKey};
 use crate::txn::definitions;
@@ -27,7 +27,7 @@ use crate::txn::definitions;
 const CALLS_MAX: u32 = 1_000;
 /// The maximum number of parsed routines that an instance keeps.
 const PROGRAMS_MAX: usize = 1_024;
-/// The number of functions that a host finds again without the catalog.
+/// The number of functions that a routine context finds again without the catalog.
 const RECENT_ROUTINES_MAX: usize = 8;
 
 /// The role and settings to restore when a routine with clauses returns.
@@ -37,7 +37,7 @@ pub(super) struct Caller {
     settings: CallerSettings,
 }
 
-impl SqlHost<'_> {
+impl RoutineContext<'_> {
     /// Evaluates a call of a user-defined function. A set is returned as an array.
     pub(super) fn call_function(
         &mut self,
@@ -59,7 +59,9 @@ impl SqlHost<'_> {
         }
         let call = FunctionCall { arguments, types: function.args, result: body.row };
         let frame = Frame { owns_transaction: false, ..self.frames.current };
-        match self.enter(def, frame, |host| program.call_function(host, &call))? {
+        match self
+            .enter(def, frame, |routine_context| program.call_function(routine_context, &call))?
+        {
             Returned::Value(mut value) => {
                 self.results_in_domains(def, body, std::slice::from_mut(&mut value)).map(|()| value)
             }
@@ -81,7 +83,7 @@ impl SqlHost<'_> {
             &*self.routine(call.trigger.function, call.table.id.0)?;
         let outer = self.frames.current;
         let frame = Frame { triggers: outer.triggers + 1, owns_transaction: false, ..outer };
-        self.enter(def, frame, |host| program.call_trigger(host, call))
+        self.enter(def, frame, |routine_context| program.call_trigger(routine_context, call))
     }
 
     /// Runs a PL/pgSQL procedure or a `DO` block, and returns the values of its output parameters.
@@ -95,7 +97,7 @@ impl SqlHost<'_> {
         let outer = self.frames.current;
         let frame =
             Frame { owns_transaction: outer.owns_transaction && !has_clauses(def), ..outer };
-        self.enter(def, frame, |host| program.call_procedure(host, &call))
+        self.enter(def, frame, |routine_context| program.call_procedure(routine_context, &call))
     }
 
     /// Adds definitions that are used outside any statement to the reads of the transaction.
@@ -105,7 +107,7 @@ impl SqlHost<'_> {
         valid.map_err(|error| self.doom(error))
     }
 
-    /// Returns the function `oid` with the [program](SqlHost::program) for `variant`.
+    /// Returns the function `oid` with the [program](RoutineContext::program) for `variant`.
     fn routine(&mut self, oid: u32, variant: u32) -> SqlResult<Rc<Routine>> {
         let key = ProgramKey { database: self.context.database, routine: oid, variant };
         let transaction = self.context.transaction.as_ref().map(|own| own.id());
@@ -196,7 +198,7 @@ impl SqlHost<'_> {
         &mut self,
         def: &FunctionDef,
         frame: Frame,
-        body: impl FnOnce(&mut dyn RoutineHost) -> SqlResult<T>,
+        body: impl FnOnce(&mut dyn RoutineRunner) -> SqlResult<T>,
     ) -> SqlResult<T> {
         let outer = self.frames.current;
         if outer.calls >= CALLS_MAX {
@@ -208,7 +210,9 @@ impl SqlHost<'_> {
         self.charge()?;
         let is_stable = def.volatility != FunctionVolatility::Volatile;
         self.frames.current = Frame { calls: outer.calls + 1, is_stable, ..frame };
-        let result = self.with_clauses(def, |host| host.with_free_stack(|host| body(host)));
+        let result = self.with_clauses(def, |routine_context| {
+            routine_context.with_free_stack(|routine_context| body(routine_context))
+        });
         self.frames.current = outer;
         result
     }
@@ -249,7 +253,7 @@ impl SqlHost<'_> {
         Ok(caller)
     }
 
-    /// Undoes [`SqlHost::apply_clauses`].
+    /// Undoes [`RoutineContext::apply_clauses`].
     pub(super) fn restore_caller(&mut self, def: &FunctionDef, caller: Caller) {
         self.context.settings.borrow_mut().leave_routine(def, &caller.settings);
         self.assume(caller.role, caller.name);

@@ -1,5 +1,5 @@
-//! Procedural code: functions, procedures and triggers, and the host through which they and plugins
-//! run SQL.
+//! Procedural code: functions, procedures and triggers, and the routine context through which they
+//! and plugins run SQL.
 //!
 //! ```text
 //!   CALL ─► evaluate the arguments ─► forward to the leader of basalt.route_by, if possible
@@ -9,17 +9,17 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`host`] | statements, transactions and retries for synchronous code on a fiber |
-//! | `frames` | the routines that are running on a host |
+//! | [`routine_context`] | statements, transactions and retries for synchronous code on a fiber |
+//! | `frames` | the routines that are running in a routine context |
 //! | `function` | one call of a function, trigger or PL/pgSQL procedure, with its role and settings |
-//! | `hosted` | statements that call functions or fire triggers, and deferred triggers |
-//! | `frontend` | a host's use of the [statement runner](basalt_session::runner) |
+//! | `procedural` | statements that call functions or fire triggers, and deferred triggers |
+//! | `frontend` | a routine context's use of the [statement runner](basalt_session::runner) |
 //! | `snapshots` | the snapshot of such a statement, and its restart at READ COMMITTED |
 //! | `aggregate`, `domains` | user-defined aggregates, and the domains of arguments and results |
 //! | `services` | subtransactions, cursors and messages for PL/pgSQL |
 //! | `own_transaction` | the transactions of an autocommit statement, and `COMMIT` in procedures |
 //! | [`body`] | one execution of a procedure |
-//! | [`call`] | the statements that need a host, as the engine sees them |
+//! | [`call`] | the statements that need a routine context, as the engine sees them |
 //! | [`routed`] | both ends of a statement that runs, with its user code, at the leader of its rows |
 //!
 //! Procedural code runs at the coordinator of its transaction. Its statements go through the same
@@ -32,10 +32,10 @@ mod domains;
 mod frames;
 mod frontend;
 mod function;
-pub mod host;
-mod hosted;
 mod own_transaction;
+mod procedural;
 pub mod routed;
+pub mod routine_context;
 mod services;
 mod snapshots;
 mod vector_trigger;

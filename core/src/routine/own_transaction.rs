@@ -1,15 +1,15 @@
-//! The transactions that a host runs for an autocommit statement of a session, and `COMMIT` and
-//! `ROLLBACK` in procedures.
+//! The transactions that a routine context runs for an autocommit statement of a session, and
+//! `COMMIT` and `ROLLBACK` in procedures.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_exec::{Host, NullSink};
+use basalt_exec::{NullSink, SqlRunner};
 use basalt_plan::{Plan, Prepared};
 use basalt_session::runner;
 use basalt_session::temporary_tables::plan_without_triggers;
 use basalt_session::{Engine, LockReleaseScope};
 use basalt_types::function_def::FunctionBody;
 
-use super::host::SqlHost;
+use super::routine_context::RoutineContext;
 
 /// Returns whether the autocommit statement `prepared` ignores its session's isolation level.
 pub(super) fn must_be_serializable(prepared: &Prepared) -> bool {
@@ -18,7 +18,7 @@ pub(super) fn must_be_serializable(prepared: &Prepared) -> bool {
         || matches!(&prepared.plan, Plan::Call(plan) if plan.procedure.body == FunctionBody::Plugin)
 }
 
-impl SqlHost<'_> {
+impl RoutineContext<'_> {
     /// Begins a transaction with the modes that the session's settings specify.
     pub(super) fn begin_for_session(&mut self) {
         let is_read_committed = {
@@ -30,8 +30,8 @@ impl SqlHost<'_> {
         self.begin(is_read_committed);
     }
 
-    /// Gives the transaction of [`SqlHost::begin_for_session`] the isolation level of the settings,
-    /// which `SET TRANSACTION` can then no longer change.
+    /// Gives the transaction of [`RoutineContext::begin_for_session`] the isolation level of the
+    /// settings, which `SET TRANSACTION` can then no longer change.
     pub(super) fn fix_isolation_level(&self) -> SqlResult<()> {
         let mut settings = self.context.settings.borrow_mut();
         if !settings.has_queried() {
@@ -41,7 +41,8 @@ impl SqlHost<'_> {
         Ok(())
     }
 
-    /// Updates the session after the transaction of [`SqlHost::begin_for_session`] has ended.
+    /// Updates the session after the transaction of [`RoutineContext::begin_for_session`] has
+    /// ended.
     pub(super) fn end_for_session(&mut self, is_committed: bool) {
         let Some(before) = self.frames.settings_before.take() else { return };
         let version = self.context.settings.borrow().version();

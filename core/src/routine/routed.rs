@@ -15,7 +15,7 @@
 use std::sync::Arc;
 
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState, Wire, format, wire_struct};
-use basalt_exec::{BoundedRows, CommandTag, Host, key_encoding};
+use basalt_exec::{BoundedRows, CommandTag, SqlRunner, key_encoding};
 use basalt_parser::ForwardMode;
 use basalt_plan::{CallPlan, Plan, Prepared};
 use basalt_session::follower_reads::ReadPreference;
@@ -26,8 +26,8 @@ use basalt_types::function_def::FunctionBody;
 use bytes::Bytes;
 
 use super::body;
-use super::host::{SqlHost, is_fatal};
 use super::own_transaction::must_be_serializable;
+use super::routine_context::{RoutineContext, is_fatal};
 use crate::errors::{no_leader, outcome_unknown};
 use crate::plugin;
 use crate::query::delegation::StatementKey;
@@ -67,7 +67,7 @@ pub struct RoutedResult {
 wire_struct!(RoutedResult { rows, count, notices, sequences, has_written, error });
 
 impl RoutedResult {
-    /// Returns the command tag of this result of the hosted statement `prepared`.
+    /// Returns the command tag of this result of the procedural statement `prepared`.
     pub fn tag(&self, prepared: &Prepared) -> Tag {
         command_of(prepared).map_or_else(Tag::default, |tag| tag(self.count).into())
     }
@@ -125,10 +125,10 @@ fn is_remote(state: &State, group: GroupId) -> bool {
     group != state.replicas.own_group() || !state.is_shard_leader()
 }
 
-/// Notes whether `call` is worth delegating. Its work has just succeeded on `host`, in a
+/// Notes whether `call` is worth delegating. Its work has just succeeded on `routine_context`, in a
 /// transaction that has yet to commit, and has returned `rows` rows.
-pub(super) fn review(host: &SqlHost<'_>, call: &Call<'_>, rows: u64) {
-    let state = &mut *host.instance.borrow_mut();
+pub(super) fn review(routine_context: &RoutineContext<'_>, call: &Call<'_>, rows: u64) {
+    let state = &mut *routine_context.instance.borrow_mut();
     let Some((owner, key)) = remote_home(state, call).zip(delegation_key(call)) else { return };
     // The owner has its own copy of the global tables that were read on this replica set.
     let has_used_owner = |own: &Transaction| {
@@ -138,18 +138,19 @@ pub(super) fn review(host: &SqlHost<'_>, call: &Call<'_>, rows: u64) {
         own.involved().contains(&owner) && own.participants().into_iter().all(may_move)
     };
     if rows <= RESULT_ROWS_MAX
-        && !needs_session(host)
-        && host.context.transaction.as_deref().is_some_and(has_used_owner)
+        && !needs_session(routine_context)
+        && routine_context.context.transaction.as_deref().is_some_and(has_used_owner)
     {
         state.query.delegation.record_candidate(key, state.env.now.mono);
     }
 }
 
-/// Returns whether the routines of `host` have had effects that only their session can complete.
-fn needs_session(host: &SqlHost<'_>) -> bool {
-    host.frames.has_used_session
-        || host.context.channels.statement_actions.borrow().count() > 0
-        || host.notices.iter().any(loses_severity)
+/// Returns whether the routines of `routine_context` have had effects that only their session can
+/// complete.
+fn needs_session(routine_context: &RoutineContext<'_>) -> bool {
+    routine_context.frames.has_used_session
+        || routine_context.context.channels.statement_actions.borrow().count() > 0
+        || routine_context.notices.iter().any(loses_severity)
 }
 
 /// Returns the replica set that the autocommit statement `call` should be sent to, or `None` if
@@ -163,7 +164,7 @@ pub fn destination(state: &State, call: &Call<'_>, arguments: &[Datum]) -> Optio
     }?;
     // A row that cannot be converted must prevent the commit, and a cursor's name must be unique.
     let Call { prepared, context, .. } = call;
-    let converts_rows = prepared.hosted.is_some()
+    let converts_rows = prepared.procedural.is_some()
         && prepared.columns.is_some()
         && context.settings.borrow().client_encoding().converts();
     (!converts_rows && context.routines.cursors.borrow().rows().next().is_none())
@@ -267,37 +268,37 @@ pub async fn serve(
         let can_run = match &prepared.plan {
             Plan::Call(plan) => {
                 plan.procedure.inputs().count() == arguments.len()
-                    && plugin::procedure::is_hosted(&instance.borrow(), &plan.procedure)
+                    && plugin::procedure::is_procedural(&instance.borrow(), &plan.procedure)
             }
-            _ => prepared.hosted.is_some() && command_of(&prepared).is_some(),
+            _ => prepared.procedural.is_some() && command_of(&prepared).is_some(),
         };
         if !can_run {
             return Err(SqlError::bucket_not_owned());
         }
-        let values = if prepared.hosted.is_some() { &params } else { &arguments };
-        SqlHost::run(instance, interrupt, context, |host| {
-            host.share_statement_time();
-            let mut retries = host.retry_policy();
+        let values = if prepared.procedural.is_some() { &params } else { &arguments };
+        RoutineContext::run(instance, interrupt, context, |routine_context| {
+            routine_context.share_statement_time();
+            let mut retries = routine_context.retry_policy();
             loop {
-                let error = match attempt(host, &prepared, values, id) {
+                let error = match attempt(routine_context, &prepared, values, id) {
                     Ok(response) => return Ok(response),
-                    Err(error) => host.abort(error),
+                    Err(error) => routine_context.abort(error),
                 };
-                let notices = std::mem::take(&mut host.notices);
+                let notices = std::mem::take(&mut routine_context.notices);
                 if notices.iter().any(loses_severity) && !is_fatal(&error) {
                     return Err(SqlError::bucket_not_owned());
                 }
-                host.context.routines.cursors.borrow_mut().clear();
+                routine_context.context.routines.cursors.borrow_mut().clear();
                 let is_deposed = instance.borrow().replicas.leading_term().ok() != Some(id.term);
                 if is_deposed && error.state != SqlState::TransactionResolutionUnknown {
                     return Ok(ResponseKind::NotLeader(None));
                 }
-                if let Err(error) = host.retry(error.clone(), &mut retries) {
-                    return Ok(failure(host, error, notices));
+                if let Err(error) = routine_context.retry(error.clone(), &mut retries) {
+                    return Ok(failure(routine_context, error, notices));
                 }
                 if error.is_table_changed()
-                    && prepared.hosted.is_some()
-                    && !host.is_current(&prepared)
+                    && prepared.procedural.is_some()
+                    && !routine_context.is_current(&prepared)
                 {
                     return Err(error);
                 }
@@ -310,13 +311,17 @@ pub async fn serve(
 
 /// Returns the response for the final `error` of a routed statement. Its calls of `nextval` remain
 /// in effect, and an error that it has raised itself must not be mistaken for one of the protocol.
-fn failure(host: &SqlHost<'_>, error: SqlError, notices: Vec<Notice>) -> ResponseKind {
+fn failure(
+    routine_context: &RoutineContext<'_>,
+    error: SqlError,
+    notices: Vec<Notice>,
+) -> ResponseKind {
     let is_in_doubt =
         error.state == SqlState::TransactionResolutionUnknown && !error.fields.is_raised;
     if is_in_doubt || error.retry_reason.is_some() {
         return ResponseKind::Failed(error);
     }
-    let (sequences, error) = (host.context.sequences.borrow().clone(), Some(error));
+    let (sequences, error) = (routine_context.context.sequences.borrow().clone(), Some(error));
     let notices = notices.into_iter().map(|notice| notice.message).collect();
     ResponseKind::Payload(encode(&RoutedResult {
         notices,
@@ -329,27 +334,29 @@ fn failure(host: &SqlHost<'_>, error: SqlError, notices: Vec<Notice>) -> Respons
 /// Runs a routed statement once, and commits it with its receipt. `values` are the arguments of a
 /// `CALL`, and the parameters of any other statement.
 fn attempt(
-    host: &mut SqlHost<'_>,
+    routine_context: &mut RoutineContext<'_>,
     prepared: &Arc<Prepared>,
     values: &[Datum],
     id: WriteId,
 ) -> SqlResult<ResponseKind> {
-    let settings = host.context.settings.clone();
+    let settings = routine_context.context.settings.clone();
     let (version, overrides) = (settings.borrow().version(), settings.borrow().overrides());
-    host.begin(!must_be_serializable(prepared) && settings.borrow().is_read_committed());
+    routine_context.begin(!must_be_serializable(prepared) && settings.borrow().is_read_committed());
     let mut rows = BoundedRows::new(RESULT_BYTES_MAX, SqlError::bucket_not_owned);
     let mut outputs = None;
     let count = match &prepared.plan {
         Plan::Call(plan) => {
-            host.frames.current.owns_transaction = true;
-            body::run(host, plan, values).map(|row| outputs = Some(row)).map(|()| 0)
+            routine_context.frames.current.owns_transaction = true;
+            body::run(routine_context, plan, values).map(|row| outputs = Some(row)).map(|()| 0)
         }
         _ => {
             basalt_runtime::sometimes!("routine: a statement is delegated to its leader");
-            host.run_hosted(prepared, values, &mut rows, None).map(|tag| tag.rows.unwrap_or(0))
+            routine_context
+                .run_procedural(prepared, values, &mut rows, None)
+                .map(|tag| tag.rows.unwrap_or(0))
         }
     };
-    let count = count.and_then(|count| host.fire_deferred(true).map(|()| count));
+    let count = count.and_then(|count| routine_context.fire_deferred(true).map(|()| count));
     if settings.borrow().has_reset()
         || settings.borrow().version() != version
             && !settings.borrow().overrides().lasts_like(&overrides)
@@ -358,29 +365,32 @@ fn attempt(
     }
     settings.borrow_mut().rollback_to_savepoint(overrides);
     if settings.borrow().version() != version {
-        host.apply_settings();
+        routine_context.apply_settings();
     }
     let count = count?;
-    if needs_session(host) {
+    if needs_session(routine_context) {
         return Err(SqlError::bucket_not_owned());
     }
-    let transaction = host.transaction()?;
+    let transaction = routine_context.transaction()?;
     if transaction.has_deferred_checks() {
-        host.settle()?;
-        let checked =
-            host.block_on(deferred_fk::check(host.instance, &transaction, host.interrupt));
-        if !host.is_on_own_replicaset(&transaction) {
+        routine_context.settle()?;
+        let checked = routine_context.block_on(deferred_fk::check(
+            routine_context.instance,
+            &transaction,
+            routine_context.interrupt,
+        ));
+        if !routine_context.is_on_own_replicaset(&transaction) {
             return Err(SqlError::bucket_not_owned());
         }
         checked?;
     }
-    let notices = host.notices.drain(..).map(|notice| notice.message).collect();
-    let sequences = host.context.sequences.borrow().clone();
+    let notices = routine_context.notices.drain(..).map(|notice| notice.message).collect();
+    let sequences = routine_context.context.sequences.borrow().clone();
     let has_written = transaction.has_written();
     let (rows, error) = (outputs.map_or_else(|| rows.into_rows(), |row| vec![row]), None);
     let result = encode(&RoutedResult { rows, count, notices, sequences, has_written, error });
     if !has_written {
-        return host.commit_durably().map(|()| ResponseKind::Payload(result));
+        return routine_context.commit_durably().map(|()| ResponseKind::Payload(result));
     }
     let logged = match result.len() <= LOGGED_BYTES_MAX {
         true => ResponseKind::Payload(result.clone()),
@@ -388,11 +398,17 @@ fn attempt(
             outcome_unknown().with_detail("The statement committed, but its result was lost."),
         ),
     };
-    let (instance, group) = (host.instance, host.instance.borrow().replicas.own_group());
+    let (instance, group) =
+        (routine_context.instance, routine_context.instance.borrow().replicas.own_group());
     let receipt = Some(Receipt { id, response: logged.encode() });
     let catalog = validate_definitions(&instance.borrow().replicas, &transaction)?;
     let request = commit::CommitRequest { progress: transaction.progress(group), catalog, receipt };
-    match host.block_on(commit::handle_commit(instance, group, request, host.interrupt)) {
+    match routine_context.block_on(commit::handle_commit(
+        instance,
+        group,
+        request,
+        routine_context.interrupt,
+    )) {
         ResponseKind::Done => {
             commit::forget(instance, &transaction);
             Ok(ResponseKind::Payload(result))

@@ -8,7 +8,7 @@ use basalt_base::{SqlError, SqlResult, UserId};
 use basalt_exec::{Memory, NullSink};
 use basalt_parser::{CursorOptions, Fetch};
 use basalt_plan::Prepared;
-use basalt_plpgsql::{Fetched, OpenCursor, RoutineHost, Trace, TransactionEnd};
+use basalt_plpgsql::{Fetched, OpenCursor, RoutineRunner, Trace, TransactionEnd};
 use basalt_session::cursors::{CursorDefinition, LoopBatch, no_cursor};
 use basalt_session::runner;
 use basalt_session::{Engine, Notice};
@@ -17,9 +17,9 @@ use basalt_types::function_def::DomainRef;
 use basalt_types::{Datum, TextContext};
 
 use super::frames::Savepoint;
-use super::host::SqlHost;
+use super::routine_context::RoutineContext;
 
-impl SqlHost<'_> {
+impl RoutineContext<'_> {
     /// Returns the current state of the transaction and its session.
     pub(super) fn savepoint(&self) -> SqlResult<Savepoint> {
         Ok(Savepoint {
@@ -53,7 +53,7 @@ impl SqlHost<'_> {
     }
 }
 
-impl RoutineHost for SqlHost<'_> {
+impl RoutineRunner for RoutineContext<'_> {
     fn user(&self) -> UserId {
         self.context.user
     }

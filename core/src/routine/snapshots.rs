@@ -1,8 +1,9 @@
-//! The [snapshots](basalt_session::statement_snapshot) of hosted statements, and their restart.
+//! The [snapshots](basalt_session::statement_snapshot) of procedural statements, and their restart.
 //!
-//! Each hosted statement opens a scope, unless it runs in a `STABLE` or `IMMUTABLE` function, which
-//! reads the snapshot of its calling statement. A scope takes its snapshot just before anything within
-//! it accesses a table, so a function that only computes leaves its callers' writes in their batches.
+//! Each procedural statement opens a scope, unless it runs in a `STABLE` or `IMMUTABLE` function,
+//! which reads the snapshot of its calling statement. A scope takes its snapshot just before
+//! anything within it accesses a table, so a function that only computes leaves its callers' writes
+//! in their batches.
 
 use std::sync::Arc;
 
@@ -16,23 +17,23 @@ use basalt_shard::transactions::read_conflict;
 use basalt_types::Datum;
 
 use super::frames::SnapshotScope;
-use super::host::SqlHost;
+use super::routine_context::RoutineContext;
 
-/// The number of attempts of a hosted statement before it takes a global snapshot.
+/// The number of attempts of a procedural statement before it takes a global snapshot.
 const OPTIMISTIC_ATTEMPTS: u32 = 2;
 
-/// One execution of a hosted statement or expression.
-type Attempt<'a, 'h, T> = &'a mut dyn FnMut(&mut SqlHost<'h>) -> SqlResult<T>;
+/// One execution of a procedural statement or expression.
+type Attempt<'a, 'h, T> = &'a mut dyn FnMut(&mut RoutineContext<'h>) -> SqlResult<T>;
 
-impl<'h> SqlHost<'h> {
+impl<'h> RoutineContext<'h> {
     /// Returns whether statements read the snapshot of the statement that has called their routine.
     pub(super) fn inherits_snapshot(&self) -> bool {
         self.frames.current.is_stable && !self.frames.scopes.is_empty()
     }
 
-    /// Runs a hosted statement with one snapshot. At READ COMMITTED, rolls it back and runs it again
-    /// if it cannot continue on that snapshot. It keeps its row locks, so each attempt gets further.
-    /// `command_id` is as in [`SnapshotScope`].
+    /// Runs a procedural statement with one snapshot. At READ COMMITTED, rolls it back and runs it
+    /// again if it cannot continue on that snapshot. It keeps its row locks, so each attempt gets
+    /// further. `command_id` is as in [`SnapshotScope`].
     ///
     /// # Errors
     /// The error of the last attempt, which is `40001` if a restart would repeat a lasting effect.
@@ -82,7 +83,7 @@ impl<'h> SqlHost<'h> {
                     error
                 }));
             }
-            basalt_runtime::sometimes!("read committed: a hosted statement restarts");
+            basalt_runtime::sometimes!("read committed: a procedural statement restarts");
             self.interrupt.check()?;
             // Leaders undo a schema change by the number of its statement, together with its locks.
             if self.draft_steps() == draft_steps {

@@ -5,7 +5,7 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::built_in_routines::VECTOR_TRIGGER_COLUMN;
-use basalt_exec::hosted::TriggerCall;
+use basalt_exec::procedural::TriggerCall;
 use basalt_expr::context::{NoRow, with_detached_context};
 use basalt_expr::step_budget::STEPS_MAX;
 use basalt_expr::{Expr, ExprBuilder};

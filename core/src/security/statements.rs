@@ -20,7 +20,7 @@ use crate::clients::state::Clients;
 fn is_audited(prepared: &Prepared) -> bool {
     match &prepared.plan {
         // A `TRUNCATE` that fires triggers runs again without them.
-        Plan::Ddl(..) if prepared.hosted.is_some() => false,
+        Plan::Ddl(..) if prepared.procedural.is_some() => false,
         Plan::Ddl(ddl, _) => match (&ddl.request, ddl.replication()) {
             // This is one step of a plugin statement, which is recorded as a whole.
             (Some(DdlRequest::Plugin(_)), _) => false,

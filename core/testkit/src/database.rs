@@ -263,7 +263,7 @@ impl TestDb {
                 instrumentation: None,
                 kept_tables: None,
                 interleaving: None,
-                hosted: None,
+                procedural: None,
             };
             let mut operator = open(plan);
             let mut batches = Vec::new();

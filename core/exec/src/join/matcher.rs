@@ -217,7 +217,7 @@ pub fn may_skip_left(kind: JoinKind, context: &ExecContext<'_>) -> bool {
 pub fn reads_left_first(join: &HashJoin, context: &ExecContext<'_>) -> bool {
     join.kind != JoinKind::Full
         && join.left.estimated_rows() < join.right.estimated_rows()
-        && context.hosted.is_none()
+        && context.procedural.is_none()
         && !context.reader.spans_replica_sets()
 }
 

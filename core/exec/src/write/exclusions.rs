@@ -1,5 +1,5 @@
 //! The stage for [exclusion constraints and deferrable keys](basalt_plan::exclusion). It searches a
-//! snapshot that is newer than its locks, so it needs a hosted statement.
+//! snapshot that is newer than its locks, so it needs a procedural statement.
 //!
 //! Every constraint is checked when the statement ends. A row that violates a deferrable one joins
 //! the queue of constraint triggers, which checks it again at once or at commit. Its values stay
@@ -10,15 +10,15 @@ use std::sync::Arc;
 use basalt_base::SqlResult;
 use basalt_plan::Arbiter;
 use basalt_plan::exclusion::{ExclusionAction, ExclusionPlan};
-use basalt_plan::hosted::{ChangedTable, RowChange};
+use basalt_plan::procedural::{ChangedTable, RowChange};
 use basalt_types::Datum;
 use basalt_types::schema::{Deferral, IndexDef};
 use basalt_types::trigger::{TriggerDef, TriggerEvent, TriggerFiring, TriggerTiming};
 
 use super::triggers::TriggerQueue;
 use crate::ExecContext;
-use crate::hosted::DeferredTrigger;
 use crate::operator::Row;
+use crate::procedural::DeferredTrigger;
 
 /// Enforces the constraints for the changes in `queue` that are not yet checked. They are written.
 pub fn enforce(queue: &mut TriggerQueue, context: &ExecContext<'_>) -> SqlResult<()> {
@@ -45,15 +45,16 @@ fn enforce_one(
 ) -> SqlResult<()> {
     let is_deferrable = plan.definition().deferral() != Deferral::NotDeferrable;
     let action = if is_deferrable { ExclusionAction::Report } else { ExclusionAction::Fail };
-    let (host, trigger) = (context.host()?, Arc::new(recheck_trigger(plan.definition())));
+    let (sql_runner, trigger) =
+        (context.sql_runner()?, Arc::new(recheck_trigger(plan.definition())));
     for row in search_locked(plan, action, rows, context)? {
-        host.fire_or_defer(DeferredTrigger {
+        sql_runner.fire_or_defer(DeferredTrigger {
             table: table.table.clone(),
             trigger: trigger.clone(),
             event: TriggerEvent::Insert,
             row_type: table.row_type,
             change: RowChange { old: None, new: Some(row.into()) },
-            recheck: Some(host.statement().clone()),
+            recheck: Some(sql_runner.statement().clone()),
         })?;
     }
     Ok(())
@@ -86,9 +87,9 @@ fn search_locked(
     rows: Vec<Arc<[Datum]>>,
     context: &ExecContext<'_>,
 ) -> SqlResult<Vec<Row>> {
-    let hosted = context.host()?.statement();
-    context.fetch(&plan.statement(hosted, ExclusionAction::Lock, rows.clone()))?;
-    context.fetch(&plan.statement(hosted, action, rows))
+    let procedural = context.sql_runner()?.statement();
+    context.fetch(&plan.statement(procedural, ExclusionAction::Lock, rows.clone()))?;
+    context.fetch(&plan.statement(procedural, action, rows))
 }
 
 /// Returns the new row of `change` if it can have a conflict that no earlier check covers.

@@ -8,8 +8,8 @@
 //!   at the end   foreign keys (whose actions reenter the pipeline) ─► exclusions ─► AFTER triggers
 //! ```
 //!
-//! A [hosted](basalt_plan::hosted) statement runs the same stages. It cannot access tables itself, so
-//! it sends the stages that do, such as a batch for the write set, to [internal
+//! A [procedural](basalt_plan::procedural) statement runs the same stages. It cannot access tables
+//! itself, so it sends the stages that do, such as a batch for the write set, to [internal
 //! statements](crate::step).
 //!
 //! | module | contents |
@@ -17,7 +17,7 @@
 //! | `statement`, `row_query` | the commands, with `ON CONFLICT` and `RETURNING` |
 //! | `point` | a change of one row that needs no write set |
 //! | `table_writer`, `partitions` | the path of one row into a table, or into its partition |
-//! | `upsert_batch` | batches of `ON CONFLICT` in a hosted statement |
+//! | `upsert_batch` | batches of `ON CONFLICT` in a procedural statement |
 //! | `row_rules`, `row_builder` | the constraints of a row, and rows that stay encoded |
 //! | `write_set`, `change_map`, `unique_key` | the buffered changes and their unique keys |
 //! | `final_stages`, `foreign_keys`, `exclusions`, `triggers` | the end of the statement |
@@ -52,7 +52,8 @@ use write_set::WriteSets;
 /// The number of changes that can be converted to writes for the time slice cost of reading a row.
 const CHANGES_PER_ROW: usize = 4;
 
-/// The work that a statement's changes leave for its end. The batches of a hosted `COPY` share it.
+/// The work that a statement's changes leave for its end. The batches of a procedural `COPY` share
+/// it.
 #[derive(Default)]
 pub struct StatementEvents {
     pub(crate) triggers: TriggerQueue,
@@ -83,9 +84,9 @@ pub struct StatementWrites<'p> {
     pub deferred_checks: Vec<DeferredFkCheck>,
     /// The partitions that rows have been routed to, and their index tables.
     pub routed_tables: Vec<TableId>,
-    /// The memory of the changes that a hosted statement has queued since it last wrote them.
+    /// The memory of the changes that a procedural statement has queued since it last wrote them.
     queued_bytes: usize,
-    /// The last statement whose writes a hosted statement saw when it read the rows that it is
+    /// The last statement whose writes a procedural statement saw when it read the rows that it is
     /// changing, or `None` if it read them from its snapshot.
     read_after: Option<u64>,
     /// The memory of the foreign key work in `events`.
@@ -113,17 +114,18 @@ impl<'p> StatementWrites<'p> {
         }
     }
 
-    /// Enforces the unique keys for all changes so far. A hosted statement does so by writing them.
+    /// Enforces the unique keys for all changes so far. A procedural statement does so by writing
+    /// them.
     pub fn check_unique_keys(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
-        match context.hosted {
+        match context.procedural {
             Some(_) => Poll::Ready(self.flush(context)),
             None => self.sets.check_keys(context),
         }
     }
 
-    /// Writes the changes that a hosted statement has queued.
+    /// Writes the changes that a procedural statement has queued.
     fn flush(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
-        context.host()?.flush()?;
+        context.sql_runner()?.flush()?;
         context.memory.release(std::mem::take(&mut self.queued_bytes));
         Ok(())
     }

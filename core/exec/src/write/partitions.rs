@@ -7,9 +7,9 @@
 use std::sync::Arc;
 
 use basalt_base::{BucketId, SqlError, SqlResult, SqlState};
-use basalt_plan::hosted::ConflictTarget;
 use basalt_plan::logical::Scan;
 use basalt_plan::partition::{Leaf, Routing, Unrouted};
+use basalt_plan::procedural::ConflictTarget;
 use basalt_plan::row_security::CheckedRow;
 use basalt_plan::{CheckKind, Logical, Plan, TableAccess, lower};
 use basalt_types::Datum;
@@ -43,15 +43,15 @@ fn stored(routing: &Routing, row: &[Datum], context: &ExecContext<'_>) -> SqlRes
 /// Reads the empty partitioned `table` to detect a stale plan, because a partition for the row may
 /// have been added since planning.
 fn check_current(table: &TableRef, context: &ExecContext<'_>) -> SqlResult<()> {
-    let Some(hosted) = context.hosted else {
+    let Some(procedural) = context.procedural else {
         // The lookup of any key compares the table's versions.
         let bucket = if table.is_global() { BucketId::GLOBAL } else { table.buckets().first() };
         return context.reader.has_row(table, bucket, &[0]).map(drop);
     };
-    let (host, mut access) = (hosted.host(), TableAccess::default());
+    let (sql_runner, mut access) = (procedural.sql_runner(), TableAccess::default());
     access.read(table.id);
     let plan = Plan::Query(lower(Logical::Scan(Scan::of_table(table))));
-    host.run(&Arc::new(host.statement().internal(plan, access)), &[], &mut NullSink)
+    sql_runner.run(&Arc::new(sql_runner.statement().internal(plan, access)), &[], &mut NullSink)
 }
 
 impl<'p> TableWriter<'p> {
@@ -232,8 +232,8 @@ impl<'p> TableWriter<'p> {
             is_inserted.then(|| leaves[old.leaf].own_row(&leaves[new.leaf].routed_row(&new.row)));
         let delete = Change { moved: moved.as_deref(), ..Change::new(Some(&old.row), None) };
         let has_triggers = [old.leaf, new.leaf].into_iter().any(|leaf| {
-            let hosted = self.leaf(routing, leaf, writes).hosted;
-            hosted.is_some_and(|table| table.triggers.iter().any(is_after_row))
+            let procedural = self.leaf(routing, leaf, writes).procedural;
+            procedural.is_some_and(|table| table.triggers.iter().any(is_after_row))
         });
         if has_triggers {
             writes.events.keys.end_row();

@@ -10,9 +10,9 @@ use basalt_base::{BucketId, SqlError, SqlResult};
 use basalt_expr::context::NoRow;
 use basalt_expr::{ColumnSource, EvalContext, Expr};
 use basalt_plan::foreign_key::ForeignKeyPlan;
-use basalt_plan::hosted::{RowChange, Step};
 use basalt_plan::logical::OwnChanges;
 use basalt_plan::physical::{LockPhase, PointPlan, TableScan, is_literal_key};
+use basalt_plan::procedural::{RowChange, Step};
 use basalt_plan::{
     Arbiter, OnConflict, Physical, Plan, Prepared, RowLock, RowLocking, Update, WaitPolicy,
 };
@@ -212,7 +212,7 @@ impl<'p> PointStatement<'p> {
                         && key.referenced_in(key.child).is_none()
                 })
         };
-        let is_simple = prepared.hosted.is_none()
+        let is_simple = prepared.procedural.is_none()
             && prepared.analyze.is_none()
             && prepared.outer_params == 0
             && prepared.routings.is_empty()
@@ -257,7 +257,7 @@ impl<'p> PointStatement<'p> {
         PointScratch { cte_rows, virtual_cache }: &PointScratch,
         sink: &mut dyn RowSink,
     ) -> SqlResult<ExecOutcome> {
-        let (instrumentation, hosted) = (None, None);
+        let (instrumentation, procedural) = (None, None);
         let context = ExecContext {
             reader,
             eval,
@@ -268,7 +268,7 @@ impl<'p> PointStatement<'p> {
             instrumentation,
             kept_tables: None,
             interleaving: None,
-            hosted,
+            procedural,
         };
         self.run(&context, sink)
     }

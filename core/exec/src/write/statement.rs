@@ -6,7 +6,7 @@ use std::task::{Poll, ready};
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
-use basalt_plan::hosted::ConflictTarget;
+use basalt_plan::procedural::ConflictTarget;
 use basalt_plan::row_security::CheckedRow;
 use basalt_plan::{ConflictUpdate, Insert, Merge, MergeAction, OnConflict, Plan, Update};
 use basalt_types::Datum;
@@ -104,7 +104,7 @@ impl<'p> DmlExec<'p> {
         let prepared = writes.prepared;
         let has_others = prepared.has_modifying_cte();
         let mode = WriteMode {
-            keys: command.key_dependence(prepared.hosted.is_some()),
+            keys: command.key_dependence(prepared.procedural.is_some()),
             revisits_old_rows: has_others
                 || !matches!(plan, Plan::Insert(_)) && !prepared.yields_rows_once(source),
             revisits_new_rows: has_others
@@ -120,7 +120,7 @@ impl<'p> DmlExec<'p> {
         Ok(Box::new(DmlExec {
             plan,
             command,
-            phase: if prepared.hosted.is_some() { Phase::Begin } else { Phase::ChangeRows },
+            phase: if prepared.procedural.is_some() { Phase::Begin } else { Phase::ChangeRows },
             writer: TableWriter::new(rules, policies, mode, writes),
             returning: returning.as_deref(),
             source: open(source),
@@ -455,12 +455,12 @@ impl<'p> DmlExec<'p> {
 }
 
 impl<'p> Command<'p> {
-    fn key_dependence(self, is_hosted: bool) -> KeyDependence {
+    fn key_dependence(self, is_procedural: bool) -> KeyDependence {
         match self {
             Command::Insert | Command::Delete => KeyDependence::Independent,
             Command::Upsert(..) => KeyDependence::Sequential,
-            // Only a hosted statement gains from knowing, because it can then write in batches.
-            Command::Update(plan) if is_hosted && plan.preserves_keys() => {
+            // Only a procedural statement gains from knowing, because it can then write in batches.
+            Command::Update(plan) if is_procedural && plan.preserves_keys() => {
                 KeyDependence::Independent
             }
             Command::Update(_) | Command::Merge(_) => KeyDependence::Simultaneous,

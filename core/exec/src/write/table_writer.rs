@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_plan::RowCheckStep;
-use basalt_plan::hosted::{ChangedTable, ConflictTarget, RowChange};
 use basalt_plan::partition::{Leaf, Routing};
+use basalt_plan::procedural::{ChangedTable, ConflictTarget, RowChange};
 use basalt_plan::row_security::{CheckedRow, PolicyCheck, PolicyTest};
 use basalt_types::Datum;
 use basalt_types::schema::ColumnIndex;
@@ -18,12 +18,12 @@ use super::row_rules::RowRules;
 use super::triggers::observes_action_order;
 use super::write_set::{Change, KeyCheck, ROUTING_ROWS};
 use super::{StatementEvents, StatementWrites, exclusions};
-use crate::hosted::PendingWrites;
 use crate::memory::row_bytes;
 use crate::operator::Row;
+use crate::procedural::PendingWrites;
 use crate::{ExecContext, Memory, constraint_errors};
 
-/// The maximum size of a hosted statement's batch of changes, in bytes and as a fraction of its
+/// The maximum size of a procedural statement's batch of changes, in bytes and as a fraction of its
 /// memory limit. Each batch visits all buckets, so a few large batches cost less than many small
 /// ones.
 const BATCH_BYTES_MAX: usize = 32 << 20;
@@ -59,8 +59,8 @@ pub struct TableWriter<'p> {
     /// The policy checks, over the columns of the table that the statement names.
     pub(super) policies: &'p [PolicyCheck],
     pub(super) mode: WriteMode,
-    /// The triggers and exclusion constraints, which only a hosted statement has.
-    pub(super) hosted: Option<&'p Arc<ChangedTable>>,
+    /// The triggers and exclusion constraints, which only a procedural statement has.
+    pub(super) procedural: Option<&'p Arc<ChangedTable>>,
     /// The partitions, if the table is partitioned.
     pub(super) routing: Option<&'p Routing>,
     /// The table's position in the statement's foreign key plan, if it is listed there.
@@ -69,7 +69,7 @@ pub struct TableWriter<'p> {
     alternates_actions: bool,
     /// The trigger groups that have begun, in the order of their `BEFORE` statement triggers.
     groups: Vec<(TriggerEvent, usize)>,
-    /// The columns that updates assign, if the statement is hosted.
+    /// The columns that updates assign, if the statement is procedural.
     pub(super) assigned: Vec<ColumnIndex>,
     /// This table as a leaf of the partitioned table that the statement names, if it names one.
     pub(super) as_leaf: Option<&'p Leaf>,
@@ -106,10 +106,10 @@ impl<'p> TableWriter<'p> {
             rules,
             policies,
             mode,
-            hosted: prepared.hosted.as_ref().and_then(|plan| plan.table(id)),
+            procedural: prepared.procedural.as_ref().and_then(|plan| plan.table(id)),
             routing: prepared.routing(id).map(|routing| &**routing),
             related,
-            alternates_actions: (keys.zip(related).filter(|_| prepared.hosted.is_some()))
+            alternates_actions: (keys.zip(related).filter(|_| prepared.procedural.is_some()))
                 .is_some_and(|(plan, table)| observes_action_order(plan, table)),
             groups: Vec::new(),
             assigned: Vec::new(),
@@ -121,13 +121,13 @@ impl<'p> TableWriter<'p> {
     }
 
     pub fn is_view(&self) -> bool {
-        self.hosted.is_some() && self.rules.table.view().is_some()
+        self.procedural.is_some() && self.rules.table.view().is_some()
     }
 
     /// Returns whether no stage before [`TableWriter::write`] needs the values of a new row, apart
     /// from `NOT NULL` constraints.
     pub fn accepts_encoded_rows(&self) -> bool {
-        self.hosted.is_none()
+        self.procedural.is_none()
             && self.routing.is_none()
             && self.rules.checks.is_empty()
             && self.policies.is_empty()
@@ -142,7 +142,7 @@ impl<'p> TableWriter<'p> {
         writes: &mut StatementWrites<'p>,
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
-        let Some(table) = self.hosted else { return Ok(()) };
+        let Some(table) = self.procedural else { return Ok(()) };
         // A `BEFORE` trigger can change the input of any generated column.
         let changes_any = event == TriggerEvent::Update
             && table.table.constraints.triggers.iter().any(|def| {
@@ -279,7 +279,7 @@ impl<'p> TableWriter<'p> {
                 return Ok(Insertion::Skipped);
             }
             self.complete(row, CheckedRow::Inserted, context)?;
-            if let Some(table) = self.hosted {
+            if let Some(table) = self.procedural {
                 // The outcome decides which triggers fire, so the row cannot wait for a batch.
                 writes.flush(context)?;
                 if exclusions::is_excluded(table, target.arbiter, row, context)? {
@@ -299,7 +299,7 @@ impl<'p> TableWriter<'p> {
         Ok(Insertion::Written)
     }
 
-    /// Returns the trigger group for `event` on the hosted `table`.
+    /// Returns the trigger group for `event` on the procedural `table`.
     fn group(
         &mut self,
         table: &Arc<ChangedTable>,
@@ -327,7 +327,7 @@ impl<'p> TableWriter<'p> {
         writes: &mut StatementWrites<'p>,
         context: &ExecContext<'_>,
     ) -> SqlResult<bool> {
-        let Some(table) = self.hosted else { return Ok(true) };
+        let Some(table) = self.procedural else { return Ok(true) };
         if let Some(row) = new.as_deref_mut() {
             self.rules.clear_generated_columns(row);
         }
@@ -360,7 +360,7 @@ impl<'p> TableWriter<'p> {
         writes: &mut StatementWrites<'p>,
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
-        match self.hosted {
+        match self.procedural {
             None => writes.sets.of(self.rules).apply(change, self.key_check(context), context)?,
             Some(_) if self.is_view() => {}
             Some(table) => self.queue(table, change, writes, context)?,
@@ -381,7 +381,7 @@ impl<'p> TableWriter<'p> {
         }
     }
 
-    /// Adds `change` to the host's pending writes, and writes them if they fill a batch.
+    /// Adds `change` to the SQL runner's pending writes, and writes them if they fill a batch.
     fn queue(
         &self,
         table: &Arc<ChangedTable>,
@@ -392,7 +392,11 @@ impl<'p> TableWriter<'p> {
         let bytes = change.old.into_iter().chain(change.new).map(row_bytes).sum();
         context.memory.reserve(bytes)?;
         writes.queued_bytes += bytes;
-        context.host()?.queue(table, RowChange::new(change.old, change.new), writes.read_after)?;
+        context.sql_runner()?.queue(
+            table,
+            RowChange::new(change.old, change.new),
+            writes.read_after,
+        )?;
         let is_full = writes.queued_bytes >= batch_bytes(context.memory)
             || context.memory.should_spill(writes.queued_bytes);
         if is_full && self.mode.keys != KeyDependence::Simultaneous {
@@ -420,7 +424,7 @@ impl<'p> TableWriter<'p> {
             context.memory.reserve_key(&location.1)?;
             context.cte_rows.changed_rows().borrow_mut().insert((self.rules.table.id, location));
         }
-        if self.hosted.is_some() && !self.is_view() {
+        if self.procedural.is_some() && !self.is_view() {
             let old = change.old.filter(|_| self.mode.revisits_old_rows);
             let new = change.new.filter(|_| self.mode.revisits_new_rows);
             writes.sets.of(self.rules).record_locations(Change::new(old, new), context)?;
@@ -437,7 +441,7 @@ impl<'p> TableWriter<'p> {
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
         self.count += 1;
-        let Some(table) = self.hosted else { return Ok(()) };
+        let Some(table) = self.procedural else { return Ok(()) };
         let group = self.group(table, event_of(change.old, change.new), writes)?;
         let StatementEvents { triggers, keys } = &mut writes.events;
         let has_queued = triggers.record(group, &self.assigned, change, context)?;
@@ -468,11 +472,11 @@ pub(super) fn upsert(
     writes: &mut StatementWrites<'_>,
     context: &ExecContext<'_>,
 ) -> SqlResult<Vec<UpsertOutcome>> {
-    let (host, mut found) = (context.host()?, Vec::<Row>::new());
-    let step = PendingWrites::upsert(host.statement(), table, rows.clone(), target, is_ahead);
-    host.run(&step, &[], &mut found)?;
+    let (sql_runner, mut found) = (context.sql_runner()?, Vec::<Row>::new());
+    let step = PendingWrites::upsert(sql_runner.statement(), table, rows.clone(), target, is_ahead);
+    sql_runner.run(&step, &[], &mut found)?;
     assert!(is_ahead || found.len() == rows.len(), "each row has an outcome");
-    writes.read_after = Some(host.completed_statements()?);
+    writes.read_after = Some(sql_runner.completed_statements()?);
     let outcome = |(row, found): (Row, Row)| UpsertOutcome {
         row,
         existing: (!found.is_empty()).then_some(found),
@@ -480,7 +484,7 @@ pub(super) fn upsert(
     Ok(rows.into_iter().zip(found).map(outcome).collect())
 }
 
-/// Returns the size of the rows at which a hosted statement writes a batch.
+/// Returns the size of the rows at which a procedural statement writes a batch.
 fn batch_bytes(memory: &Memory) -> usize {
     if basalt_runtime::buggify!("statement: a batch of writes ends early") {
         0

@@ -14,15 +14,15 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_plan::foreign_key::{FkAction, ForeignKeyPlan};
-use basalt_plan::hosted::{BoundTrigger, ChangedTable, RowChange};
+use basalt_plan::procedural::{BoundTrigger, ChangedTable, RowChange};
 use basalt_types::schema::ColumnIndex;
 use basalt_types::trigger::{TriggerDef, TriggerEvent, TriggerTiming};
 use basalt_types::{Datum, Record};
 
 use super::write_set::Change;
 use crate::ExecContext;
-use crate::hosted::{DeferredTrigger, TransitionTable, TriggerCall, visible};
 use crate::operator::Row;
+use crate::procedural::{DeferredTrigger, TransitionTable, TriggerCall, visible};
 
 /// The start of the names of PostgreSQL's triggers for foreign keys.
 const FOREIGN_KEY_TRIGGERS: &str = "RI_ConstraintTrigger_";
@@ -304,7 +304,7 @@ impl TriggerQueue {
         due: &[QueuedTrigger],
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
-        let host = context.host()?;
+        let sql_runner = context.sql_runner()?;
         for queued in due {
             let group = &self.groups[queued.group];
             let Some((number, change)) = queued.row else {
@@ -313,7 +313,7 @@ impl TriggerQueue {
             };
             let (trigger, change) = (&group.table.triggers[number], &group.changes[change]);
             if trigger.def.constraint.is_some() {
-                host.fire_or_defer(DeferredTrigger {
+                sql_runner.fire_or_defer(DeferredTrigger {
                     table: group.table.table.clone(),
                     trigger: trigger.def.clone(),
                     event: group.event,
@@ -329,7 +329,7 @@ impl TriggerQueue {
                     Entry::Vacant(new) => new.insert(group.transition_tables(trigger, context)?),
                 };
             let call = group.call(trigger, change.old.as_deref(), change.new.as_deref());
-            host.fire(&TriggerCall { transition_tables, ..call })?;
+            sql_runner.fire(&TriggerCall { transition_tables, ..call })?;
         }
         Ok(())
     }
@@ -395,7 +395,7 @@ impl Group {
             if self.holds(trigger, None, None, context)? {
                 let transition_tables = &self.transition_tables(trigger, context)?;
                 let call = TriggerCall { transition_tables, ..self.call(trigger, None, None) };
-                context.host()?.fire(&call)?;
+                context.sql_runner()?.fire(&call)?;
             }
         }
         Ok(())
@@ -418,7 +418,8 @@ impl Group {
             if !self.holds(trigger, old, current, context)? {
                 continue;
             }
-            let Some(result) = context.host()?.fire(&self.call(trigger, old, current))? else {
+            let Some(result) = context.sql_runner()?.fire(&self.call(trigger, old, current))?
+            else {
                 return Ok(false);
             };
             let Some(new) = new.as_deref_mut() else { continue };
@@ -447,7 +448,7 @@ impl Group {
                 let Some(row) = (if is_new { &change.new } else { &change.old }) else { continue };
                 let value = Datum::Record(Record::new(*row_type, visible(table, row)));
                 context.memory.reserve(value.memory_bytes())?;
-                context.host()?.charge(1)?;
+                context.sql_runner()?.charge(1)?;
                 rows.push(value);
             }
             tables.push(TransitionTable { name, rows: Datum::Array(rows.into()) });

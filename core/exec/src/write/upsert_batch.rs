@@ -1,15 +1,15 @@
-//! Batches of `INSERT … ON CONFLICT` in a hosted statement.
+//! Batches of `INSERT … ON CONFLICT` in a procedural statement.
 //!
-//! The outcome of each row decides which stages come next, so a hosted statement normally needs an
-//! internal statement for every row. If no user code runs between two rows, however, the early
+//! The outcome of each row decides which stages come next, so a procedural statement normally needs
+//! an internal statement for every row. If no user code runs between two rows, however, the early
 //! insertion of later rows is not observable. One internal statement per table then finds the
 //! outcomes of a whole batch, and the rows pass through the other stages afterward.
 
 use std::collections::BTreeMap;
 
 use basalt_base::SqlResult;
-use basalt_plan::hosted::ConflictTarget;
 use basalt_plan::preserves_keys;
+use basalt_plan::procedural::ConflictTarget;
 use basalt_plan::row_security::CheckedRow;
 use basalt_types::trigger::TriggerTiming;
 
@@ -28,7 +28,7 @@ impl<'p> TableWriter<'p> {
         writes: &mut StatementWrites<'p>,
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
-        if self.hosted.is_none()
+        if self.procedural.is_none()
             || rows.len() < 2
             || !writes.prepared.access.relations.calls.is_empty()
         {
@@ -50,7 +50,7 @@ impl<'p> TableWriter<'p> {
                 None => &mut *self,
             };
             let target = writer.as_leaf.map_or(Ok(target), |leaf| leaf_target(leaf, target))?;
-            let table = writer.hosted.expect("only a hosted table inserts ahead");
+            let table = writer.procedural.expect("only a procedural table inserts ahead");
             assert!(writer.inserted_ahead.is_empty(), "the previous batch has been used");
             writer.inserted_ahead = upsert(table, rows, target, true, writes, context)?.into();
         }
@@ -81,7 +81,7 @@ impl<'p> TableWriter<'p> {
 
     /// Returns whether no stage of one row can affect, or observe, the conflicts of later rows.
     fn has_independent_rows(&self) -> bool {
-        let Some(changed) = self.hosted else { return false };
+        let Some(changed) = self.procedural else { return false };
         let runs_later = changed.triggers.iter().all(|trigger| {
             (!trigger.def.is_per_row || trigger.def.timing == TriggerTiming::After)
                 && !trigger.condition.as_ref().is_some_and(|when| when.calls_user_code())

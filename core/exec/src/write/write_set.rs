@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::task::{Poll, ready};
 
 use basalt_base::{BucketId, SqlError, SqlResult};
-use basalt_plan::hosted::ConflictTarget;
+use basalt_plan::procedural::ConflictTarget;
 use basalt_plan::{Arbiter, RowLock};
 use basalt_types::schema::TableDef;
 use basalt_types::{Datum, RowRef, RowWrite};

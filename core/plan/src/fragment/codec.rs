@@ -415,7 +415,7 @@ code_enum!(CheckedRow { 1 = Inserted, 2 = Updated, 3 = ToUpdate, 4 = ToDelete, 5
 impl Code for PolicyTest<Physical> {
     fn put(&self, e: &mut Encoder<'_>) {
         let PolicyTest::Condition(condition) = self else {
-            unreachable!("a policy with a query makes its statement hosted");
+            unreachable!("a policy with a query makes its statement procedural");
         };
         condition.put(e);
     }

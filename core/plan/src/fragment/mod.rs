@@ -145,7 +145,7 @@ impl EncodedFragment {
         let bindings = Bindings::read(&mut decoder.r)?;
         decoder.r.finish()?;
         let mut statement = Prepared {
-            hosted: None,
+            procedural: None,
             oversized: None,
             routings: Vec::new(),
             text: "".into(),

@@ -794,7 +794,7 @@ fn reject_lateral_references(arguments: &[CorrelatedParam], left: &Scope) -> Sql
     Err(SqlError::new(SqlState::InvalidColumnReference, message).with_detail(detail))
 }
 
-/// The catalog functions that are defined by a SQL query, as (name, query) pairs.
+/// The catalog functions that are defined by an SQL query, as (name, query) pairs.
 #[rustfmt::skip]
 const QUERY_FUNCTIONS: &[(&str, &str)] = &[
     ("pg_show_all_settings", "SELECT * FROM pg_catalog.pg_settings"),

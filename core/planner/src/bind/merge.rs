@@ -42,7 +42,7 @@ pub struct BoundMerge {
 
 impl BoundMerge {
     /// Makes the source choose the clause for each matched row, and omit the rows that get no
-    /// action. A hosted statement locks every row of its source, and must not lock those.
+    /// action. A procedural statement locks every row of its source, and must not lock those.
     pub fn choose_actions_in_source(&mut self) {
         let has_action = |clause: &MergeClause| !matches!(clause.action, MergeAction::Nothing);
         let first = self.clauses.iter().find(|clause| clause.is_matched);

@@ -193,8 +193,8 @@ pub struct Binder<'a> {
     pub variables: basalt_parser::Variables,
     /// Whether the statement calls a user-defined function that is not inlined.
     pub calls_user_code: bool,
-    /// Whether the statement must be hosted for another reason than user code.
-    pub needs_host: bool,
+    /// Whether the statement must be procedural for another reason than user code.
+    pub needs_routine_context: bool,
     /// Whether SQL functions are called instead of inlined, because no subquery can be planned.
     forbids_inlining: bool,
     /// Whether no user code can run, so that even simple PL/pgSQL functions are inlined.
@@ -409,7 +409,7 @@ impl<'a> Binder<'a> {
             access: TableAccess::default(),
             variables: Default::default(),
             calls_user_code: false,
-            needs_host: false,
+            needs_routine_context: false,
             forbids_inlining: false,
             needs_inlining: false,
             is_printed: false,
@@ -462,8 +462,9 @@ impl<'a> Binder<'a> {
     /// Returns whether an inlined `VOLATILE` function would miss writes of the statement `prepared` or
     /// of its user code, because it would read the statement's snapshot.
     pub fn has_missed_writes(&self, prepared: &basalt_plan::Prepared) -> bool {
-        let is_written =
-            |table| prepared.hosted.is_some() || prepared.access.relations.writes.contains(table);
+        let is_written = |table| {
+            prepared.procedural.is_some() || prepared.access.relations.writes.contains(table)
+        };
         self.volatile_reads.iter().any(is_written)
     }
 

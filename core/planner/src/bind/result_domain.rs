@@ -4,8 +4,8 @@
 //! Constructs"), a construct that returns one of its inputs unchanged has a domain if all of those
 //! inputs have that domain. Such a value has already passed the domain's constraints, unless it is
 //! a NULL that stands for a missing row. A polymorphic function also returns the domain of its
-//! arguments. Its host checks the result, unless that is NULL or the call is in a table's
-//! definition.
+//! arguments. Its routine context checks the result, unless that is NULL or the call is in a
+//! table's definition.
 
 use std::sync::Arc;
 
@@ -81,7 +81,7 @@ impl Binder<'_> {
     ) -> SqlResult<Expr> {
         let (mut call, domain) = self.call_with_domain(name, overloads, arguments, args, at)?;
         at.call_domains.extend(domain.map(|domain| (name.span, domain)));
-        // A clause that allows no subquery may be stored, or evaluated without a host.
+        // A clause that allows no subquery may be stored, or evaluated without a routine context.
         call.checked_domain.take_if(|_| !at.allows_marks);
         // A generated column trusts a marked call to be immutable. The arguments of a variadic
         // function are no longer as they were written.

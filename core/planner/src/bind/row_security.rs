@@ -213,7 +213,7 @@ impl Binder<'_> {
                 negated: false,
             });
         }
-        self.needs_host = true;
+        self.needs_routine_context = true;
         let RowQuery { arguments, plan } = self.row_query(at.scope);
         let input = Box::new(at.attach_subplans(*plan, [&mut condition]));
         let input = Box::new(Logical::Filter { input, conditions: condition.conjuncts() });

@@ -53,7 +53,7 @@ const CALL_COST_BYTES: usize = 64;
 /// argument that is used more than once is not substituted into a scalar body.
 pub(super) const COPIED_NODES_MAX: usize = 64;
 
-/// A resolved call to a SQL function, with one coerced argument per parameter.
+/// A resolved call to an SQL function, with one coerced argument per parameter.
 pub(super) struct SqlCall {
     pub def: Arc<FunctionDef>,
     pub args: Vec<Expr>,
@@ -61,8 +61,8 @@ pub(super) struct SqlCall {
     pub result_sources: Vec<usize>,
     /// The positions of the written arguments whose parameters are polymorphic.
     pub polymorphic_arguments: Vec<usize>,
-    /// The OID of the domain whose `CHECK` constraints the result must satisfy. The host checks
-    /// them, so the call is not inlined.
+    /// The OID of the domain whose `CHECK` constraints the result must satisfy. The routine context
+    /// checks them, so the call is not inlined.
     pub checked_domain: Option<u32>,
 }
 
@@ -223,7 +223,7 @@ impl Binder<'_> {
         Ok(value)
     }
 
-    /// Inlines a call to a SQL function within the clause `at`, and returns an expression for its
+    /// Inlines a call to an SQL function within the clause `at`, and returns an expression for its
     /// result. A body of the form `SELECT expr` is substituted directly if possible, and any other
     /// body becomes a subquery.
     pub(super) fn sql_call_value(
@@ -343,7 +343,7 @@ impl Binder<'_> {
         Ok(Correlation { arguments: Vec::new(), is_correlated: reads_outer_row(args) })
     }
 
-    /// Inlines a call to a SQL function in `FROM`. Returns the plan of its rows and a scope with
+    /// Inlines a call to an SQL function in `FROM`. Returns the plan of its rows and a scope with
     /// its columns, with `alias` applied. Any lateral references in the arguments must already be
     /// bound as correlated parameters.
     pub(super) fn sql_call_rows(
@@ -705,7 +705,7 @@ fn argument_position(part: &Expr, arguments: &[CorrelatedParam]) -> Option<usize
     }
 }
 
-/// Replaces `part`, a node of a SQL function's body, with the call's argument `args[i]` if it is
+/// Replaces `part`, a node of an SQL function's body, with the call's argument `args[i]` if it is
 /// the parameter `arguments[i]`. Other nodes are left unchanged.
 fn substitute_argument(part: &mut Expr, arguments: &[CorrelatedParam], args: &[Expr]) {
     if let Some(at) = argument_position(part, arguments) {

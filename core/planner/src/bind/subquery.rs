@@ -143,7 +143,7 @@ impl Binder<'_> {
         param
     }
 
-    /// Resolves `$number` in a SQL function body, where the function's parameters form the
+    /// Resolves `$number` in an SQL function body, where the function's parameters form the
     /// outermost scope. Returns `None` if there is no such parameter.
     pub(super) fn function_parameter(&mut self, number: usize) -> Option<Expr> {
         let count =

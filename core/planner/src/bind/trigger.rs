@@ -15,7 +15,7 @@ use basalt_parser::{
 use basalt_plan::catalog::Relation;
 use basalt_plan::exclusion::ExclusionPlan;
 use basalt_plan::foreign_key::FkAction;
-use basalt_plan::hosted::{BoundTrigger, ChangedTable};
+use basalt_plan::procedural::{BoundTrigger, ChangedTable};
 use basalt_plan::{Ddl, ForeignKeyPlan, RowCheckStep};
 use basalt_types::schema::{ColumnIndex, IndexDef, RelationKind, TableDef, TableRef};
 use basalt_types::trigger::{TriggerDef, TriggerEvent, TriggerFiring, TriggerTiming};
@@ -153,14 +153,16 @@ impl Binder<'_> {
             def.firing.is_enabled(is_replica_session)
                 && kinds.any(|(_, kind)| def.events.contains(&event_of(kind)))
         };
-        let mut is_hosted =
-            self.calls_user_code || self.needs_host || keys.is_some_and(has_user_defaults);
+        let mut is_procedural = self.calls_user_code
+            || self.needs_routine_context
+            || keys.is_some_and(has_user_defaults);
         for (table, kind) in &changes {
-            is_hosted = is_hosted || is_hosted_change(table, kind, |def| fires(table, def))?;
+            is_procedural =
+                is_procedural || is_procedural_change(table, kind, |def| fires(table, def))?;
         }
         let mut tables: Vec<Arc<ChangedTable>> = Vec::new();
         let mut listed = BTreeSet::new();
-        for (table, _) in changes.iter().filter(|_| is_hosted) {
+        for (table, _) in changes.iter().filter(|_| is_procedural) {
             if !listed.insert(table.id) {
                 continue;
             }
@@ -182,7 +184,7 @@ impl Binder<'_> {
                 },
             }));
         }
-        Ok(is_hosted.then_some(tables))
+        Ok(is_procedural.then_some(tables))
     }
 
     fn bound_trigger(&self, table: &TableRef, def: &TriggerDef) -> SqlResult<BoundTrigger> {
@@ -197,9 +199,9 @@ impl Binder<'_> {
     }
 }
 
-/// Returns whether a statement that makes a change of `kind` to `table` must be hosted. `fires` tells
-/// which triggers it can fire.
-fn is_hosted_change(
+/// Returns whether a statement that makes a change of `kind` to `table` must be procedural. `fires`
+/// tells which triggers it can fire.
+fn is_procedural_change(
     table: &TableDef,
     kind: &DmlKind,
     fires: impl Fn(&TriggerDef) -> bool,

@@ -378,7 +378,7 @@ impl Binder<'_> {
                 format!("new row violates check option for view \"{}\"", layer.view.name);
             let test = self.policy_test(condition, &mut at);
             checks.insert(0, PolicyCheck { row: CheckedRow::Written, violation, test });
-            self.needs_host = true;
+            self.needs_routine_context = true;
         }
         Ok(checks)
     }

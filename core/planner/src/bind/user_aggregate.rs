@@ -7,7 +7,7 @@
 //!   cat(a, b ORDER BY c)      cat(array_agg(ROW(a, b) ORDER BY c), NULL::state, NULL::a, NULL::b)
 //! ```
 //!
-//! The NULLs tell the host the actual types of a polymorphic aggregate.
+//! The NULLs tell the routine context the actual types of a polymorphic aggregate.
 
 use basalt_ast::{self as ast, Arguments, QualifiedName};
 use basalt_base::{SqlError, SqlResult, SqlState};

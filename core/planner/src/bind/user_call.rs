@@ -1,5 +1,5 @@
 //! Calls of user-defined functions that are not inlined. A statement with such a call is
-//! [hosted](basalt_plan::hosted).
+//! [procedural](basalt_plan::procedural).
 
 use basalt_ast::{Query, Statement, TableAlias};
 use basalt_base::{SqlError, SqlResult, SqlState};
@@ -90,8 +90,8 @@ impl Binder<'_> {
         )
     }
 
-    /// Binds `pg_trigger_depth()`. Only the host of the triggers knows the answer, so it counts as
-    /// user code, with the OID 0.
+    /// Binds `pg_trigger_depth()`. Only the routine context of the triggers knows the answer, so it
+    /// counts as user code, with the OID 0.
     pub(super) fn trigger_depth(&mut self) -> Expr {
         self.calls_user_code = true;
         let body = UserBody { row: SqlType::Int4, is_set: false, domain: None };

@@ -72,8 +72,8 @@ impl Interpreter<'_> {
     /// Returns the type of the field `at` of `row`, with its domain.
     fn field_type(&mut self, row: CompositeType, at: usize) -> SqlResult<Type> {
         let CompositeField { ty, typmod, .. } = &row.def().fields[at];
-        let domain = match self.host.field_domain(row, at) {
-            Some(domain) => Some(self.host.prepare(&format!("SELECT $1::{domain}"), &[*ty])?),
+        let domain = match self.sql_runner.field_domain(row, at) {
+            Some(domain) => Some(self.sql_runner.prepare(&format!("SELECT $1::{domain}"), &[*ty])?),
             None => None,
         };
         Ok(Type { ty: *ty, typmod: *typmod, domain })
@@ -109,10 +109,10 @@ impl Interpreter<'_> {
         if to.element().unwrap_or(to).is_oid_alias() {
             // A cast to a type such as `regclass` needs the catalog, so it runs as a query.
             let prepared =
-                self.host.prepare(&format!("SELECT $1::{}", to.info().sql_name), &[from])?;
+                self.sql_runner.prepare(&format!("SELECT $1::{}", to.info().sql_name), &[from])?;
             return self.evaluate_prepared(&prepared, &[datum]);
         }
-        let context = self.host.text_context();
+        let context = self.sql_runner.text_context();
         if cast::can_coerce(from, to, CastContext::Assignment) {
             return cast::convert(datum, from, to, &context);
         }
@@ -151,7 +151,7 @@ impl Interpreter<'_> {
 
     /// Returns the text of `value` as the client would see it, or `None` for NULL.
     pub(super) fn output(&self, value: &Value) -> SqlResult<Option<String>> {
-        let (datum, style) = (value.to_datum(), self.host.text_context().style);
+        let (datum, style) = (value.to_datum(), self.sql_runner.text_context().style);
         step_budget::check_size(&datum)?;
         Ok((!datum.is_null()).then(|| text_format::to_string_in(value.ty(), &datum, style)))
     }
@@ -188,7 +188,7 @@ impl Interpreter<'_> {
             return Ok(());
         }
         let mut account = self.trace.outermost().large_values.borrow_mut();
-        let new_account = || Box::new(LargeValues::new(self.host.memory()));
+        let new_account = || Box::new(LargeValues::new(self.sql_runner.memory()));
         account.get_or_insert_with(new_account).add(datum, bytes)
     }
 
@@ -324,7 +324,7 @@ impl Interpreter<'_> {
         let key = self.evaluate_as(key, SqlType::Text)?;
         let value = self.cast(value, &SqlType::Text.into())?.to_datum();
         let types = [SqlType::Hstore, SqlType::Text, SqlType::Text];
-        let set = self.host.prepare("SELECT pg_catalog.hstore_set($1, $2, $3)", &types)?;
+        let set = self.sql_runner.prepare("SELECT pg_catalog.hstore_set($1, $2, $3)", &types)?;
         Ok(Value::Plain(SqlType::Hstore, self.evaluate_prepared(&set, &[whole, key, value])?))
     }
 
@@ -351,11 +351,11 @@ impl Interpreter<'_> {
             return Err(SqlError::new(SqlState::NullValueNotAllowed, message));
         };
         let types = [SqlType::Jsonb, SqlType::Text, SqlType::Jsonb];
-        let get = self.host.prepare("SELECT $1 #> ARRAY[$2]", &types[..2])?;
+        let get = self.sql_runner.prepare("SELECT $1 #> ARRAY[$2]", &types[..2])?;
         let member = self.evaluate_prepared(&get, &[whole.clone(), key.clone()])?;
         let member = self.replace_json_member(member, rest, value)?.to_datum();
         let set = "SELECT pg_catalog.jsonb_set($1, ARRAY[$2], coalesce($3, 'null'))";
-        let set = self.host.prepare(set, &types)?;
+        let set = self.sql_runner.prepare(set, &types)?;
         Ok(Value::Plain(SqlType::Jsonb, self.evaluate_prepared(&set, &[whole, key, member])?))
     }
 }

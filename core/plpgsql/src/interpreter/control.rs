@@ -11,7 +11,7 @@ use crate::ast::{
     Block, Handlers, LabelId, LoopKind, Query, Slot, Sql, Statement, StatementKind, Target,
 };
 use crate::conditions;
-use crate::host::TransactionEnd;
+use crate::sql_runner::TransactionEnd;
 use crate::trace::Location;
 use crate::value::Value;
 
@@ -56,15 +56,15 @@ impl Interpreter<'_> {
     /// Runs `statements` in a subtransaction. After an error, rolls it back and runs the first
     /// handler that matches. Variables keep their values.
     fn guarded(&mut self, statements: &[Statement], handlers: &Handlers) -> SqlResult<Flow> {
-        self.host.begin_subtransaction()?;
+        self.sql_runner.begin_subtransaction()?;
         let error = match self.statements(statements) {
             Ok(flow) => {
-                self.host.commit_subtransaction();
+                self.sql_runner.commit_subtransaction();
                 return Ok(flow);
             }
             Err(error) => error,
         };
-        if self.host.roll_back_subtransaction().is_err() {
+        if self.sql_runner.roll_back_subtransaction().is_err() {
             return Err(error);
         }
         let catches = |condition: &Option<SqlState>| match condition {
@@ -91,7 +91,7 @@ impl Interpreter<'_> {
                 true => Location::SqlStatement(*line),
                 false => Location::Statement(*line, name),
             });
-            let flow = self.host.charge().and_then(|()| self.statement(kind));
+            let flow = self.sql_runner.charge().and_then(|()| self.statement(kind));
             match flow.map_err(|error| self.trace.locate(error))? {
                 Flow::Next => {}
                 flow => {
@@ -151,10 +151,10 @@ impl Interpreter<'_> {
                 self.fetch(*cursor, direction, targets)?
             }
             StatementKind::Close(cursor) => {
-                self.cursor_name(*cursor).and_then(|name| self.host.close_cursor(&name))?;
+                self.cursor_name(*cursor).and_then(|name| self.sql_runner.close_cursor(&name))?;
             }
             StatementKind::EndTransaction { commits, chains } => {
-                self.host
+                self.sql_runner
                     .restart_transaction(TransactionEnd { commits: *commits, chains: *chains })?;
             }
             StatementKind::Null => {}
@@ -181,7 +181,7 @@ impl Interpreter<'_> {
 
     /// Runs the body of a loop once. Returns whether the loop continues.
     fn iterate(&mut self, iteration: &mut Iteration<'_>) -> SqlResult<bool> {
-        self.host.charge()?;
+        self.sql_runner.charge()?;
         iteration.has_run = true;
         match self.statements(iteration.body)? {
             Flow::Next => return Ok(true),
@@ -220,7 +220,7 @@ impl Interpreter<'_> {
                 self.open_bound(*cursor, arguments, true)?;
                 let name = self.cursor_name(*cursor)?;
                 let done = self.loop_over_cursor(*record, &name, iteration);
-                let closed = match self.host.close_cursor(&name) {
+                let closed = match self.sql_runner.close_cursor(&name) {
                     // The body may have closed the cursor.
                     Err(error) if error.state == SqlState::InvalidCursorName => Ok(()),
                     closed => closed,
@@ -258,10 +258,11 @@ impl Interpreter<'_> {
                 self.loop_while(targets, ty, iteration, |_| Ok(rows.next()))
             }
             LoopRows::Cursor(name) => {
-                let next =
-                    |this: &mut Self| Ok(this.host.fetch_cursor(&name, Fetch::Forward(1))?.row);
+                let next = |this: &mut Self| {
+                    Ok(this.sql_runner.fetch_cursor(&name, Fetch::Forward(1))?.row)
+                };
                 let done = self.loop_while(targets, ty, iteration, next);
-                done.and(self.host.close_cursor(&name))
+                done.and(self.sql_runner.close_cursor(&name))
             }
         }
     }
@@ -290,7 +291,7 @@ impl Interpreter<'_> {
         iteration: &mut Iteration<'_>,
     ) -> SqlResult<()> {
         loop {
-            let fetched = self.host.fetch_cursor(name, Fetch::Forward(1))?;
+            let fetched = self.sql_runner.fetch_cursor(name, Fetch::Forward(1))?;
             let Some(row) = fetched.row else { return Ok(()) };
             self.set_value(record, Value::Row(fetched.query.row_type()?, row))?;
             if !self.iterate(iteration)? {

@@ -59,7 +59,7 @@ impl Interpreter<'_> {
         let fields = Box::new(ErrorFields { is_raised: true, ..report.fields });
         let error = self.trace.locate(SqlError { fields, ..SqlError::new(state, message) });
         let Some(severity) = raise.severity else { return Err(error) };
-        self.host.notice(severity, error);
+        self.sql_runner.notice(severity, error);
         Ok(())
     }
 
@@ -82,7 +82,7 @@ impl Interpreter<'_> {
     }
 
     pub(super) fn assert(&mut self, condition: &Sql, message: Option<&Sql>) -> SqlResult<()> {
-        let setting = self.host.setting("plpgsql.check_asserts");
+        let setting = self.sql_runner.setting("plpgsql.check_asserts");
         if setting.as_deref() == Some("off") || self.holds(condition)? {
             return Ok(());
         }

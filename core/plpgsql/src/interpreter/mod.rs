@@ -21,13 +21,13 @@ use std::rc::Rc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::Memory;
-use basalt_exec::hosted::{TransitionTable, TriggerCall};
+use basalt_exec::procedural::{TransitionTable, TriggerCall};
 use basalt_types::collation::Collation;
 use basalt_types::composite::CompositeType;
 use basalt_types::{Datum, SqlType};
 
 use crate::ast::{LabelId, Program, Slot, TriggerVariable, TypeSpec};
-use crate::host::RoutineHost;
+use crate::sql_runner::RoutineRunner;
 use crate::trace::{Location, Trace};
 use crate::value::{Type, Value};
 
@@ -61,7 +61,7 @@ enum Flow {
 /// The state of one call.
 struct Interpreter<'a> {
     program: &'a Program,
-    host: &'a mut dyn RoutineHost,
+    sql_runner: &'a mut dyn RoutineRunner,
     trace: Rc<Trace>,
     /// The declared type of each variable, as of the last entry into its block.
     types: Vec<Type>,
@@ -89,10 +89,10 @@ impl Program {
     /// Any error that the function does not handle, with the call stack as its context.
     pub fn call_function(
         &self,
-        host: &mut dyn RoutineHost,
+        sql_runner: &mut dyn RoutineRunner,
         call: &FunctionCall<'_>,
     ) -> SqlResult<Returned> {
-        Interpreter::run(self, host, call.result, |interpreter| {
+        Interpreter::run(self, sql_runner, call.result, |interpreter| {
             interpreter.set_parameters(call)?;
             interpreter.run_body()?;
             interpreter.function_result()
@@ -105,10 +105,10 @@ impl Program {
     /// As [`Program::call_function`].
     pub fn call_procedure(
         &self,
-        host: &mut dyn RoutineHost,
+        sql_runner: &mut dyn RoutineRunner,
         call: &FunctionCall<'_>,
     ) -> SqlResult<Vec<Datum>> {
-        Interpreter::run(self, host, SqlType::Void, |interpreter| {
+        Interpreter::run(self, sql_runner, SqlType::Void, |interpreter| {
             interpreter.set_parameters(call)?;
             interpreter.run_body()?;
             Ok(self.outputs.iter().map(|slot| interpreter.values[*slot].to_datum()).collect())
@@ -122,13 +122,13 @@ impl Program {
     /// As [`Program::call_function`].
     pub fn call_trigger(
         &self,
-        host: &mut dyn RoutineHost,
+        sql_runner: &mut dyn RoutineRunner,
         call: &TriggerCall<'_>,
     ) -> SqlResult<Option<Vec<Datum>>> {
         let Some(variables) = &self.trigger else {
             return Err(SqlError::internal("the function of a trigger does not return trigger"));
         };
-        Interpreter::run(self, host, SqlType::Trigger, |interpreter| {
+        Interpreter::run(self, sql_runner, SqlType::Trigger, |interpreter| {
             interpreter.set_trigger_variables(variables, call);
             interpreter.run_body()?;
             interpreter.trigger_result(call.row_type)
@@ -141,7 +141,7 @@ impl<'a> Interpreter<'a> {
     /// meanwhile.
     fn run<T>(
         program: &'a Program,
-        host: &'a mut dyn RoutineHost,
+        sql_runner: &'a mut dyn RoutineRunner,
         result_type: SqlType,
         body: impl FnOnce(&mut Interpreter<'a>) -> SqlResult<T>,
     ) -> SqlResult<T> {
@@ -152,17 +152,17 @@ impl<'a> Interpreter<'a> {
                 "while storing call arguments into local variables",
             )),
             sql: Default::default(),
-            caller: host.trace().take(),
+            caller: sql_runner.trace().take(),
             large_values: Default::default(),
         });
-        *host.trace() = Some(trace.clone());
+        *sql_runner.trace() = Some(trace.clone());
         let known = program.variables.iter().map(|variable| match variable.ty {
             TypeSpec::Known(ty) => ty,
             _ => SqlType::Unknown,
         });
         let mut interpreter = Interpreter {
             program,
-            host,
+            sql_runner,
             trace,
             types: known.clone().map(Type::from).collect(),
             values: known.map(Value::null).collect(),
@@ -177,7 +177,7 @@ impl<'a> Interpreter<'a> {
         };
         interpreter.set_found(false);
         let result = body(&mut interpreter).map_err(|error| interpreter.trace.locate(error));
-        interpreter.host.trace().clone_from(&interpreter.trace.caller);
+        interpreter.sql_runner.trace().clone_from(&interpreter.trace.caller);
         result
     }
 

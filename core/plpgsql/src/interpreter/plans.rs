@@ -98,8 +98,8 @@ impl Interpreter<'_> {
                 if is_same
                     && plan.uses.replace(plan.uses.get() + 1) < USES_MAX
                     && plan.tables == tables
-                    && plan.user == self.host.user()
-                    && self.host.is_current(&plan.prepared) =>
+                    && plan.user == self.sql_runner.user()
+                    && self.sql_runner.is_current(&plan.prepared) =>
             {
                 plan
             }
@@ -163,7 +163,7 @@ impl Interpreter<'_> {
         types: Vec<Option<SqlType>>,
         tables: Vec<(String, CompositeType)>,
     ) -> CachedPlan {
-        let (user, is_expression) = (self.host.user(), prepared.is_expression());
+        let (user, is_expression) = (self.sql_runner.user(), prepared.is_expression());
         let (row_type, uses) = (Cell::new(None), Cell::new(0));
         CachedPlan { prepared, user, types, tables, is_expression, row_type, uses }
     }
@@ -187,9 +187,9 @@ impl Interpreter<'_> {
             conflict: self.program.options.conflict,
             is_stored: self.program.options.is_stored,
         };
-        match self.host.prepare(&variables.declare_in(text), &types) {
+        match self.sql_runner.prepare(&variables.declare_in(text), &types) {
             // A statement without a query may mention a name that happens to be a variable's.
-            Err(error) if error == Variables::not_allowed() => self.host.prepare(text, &[]),
+            Err(error) if error == Variables::not_allowed() => self.sql_runner.prepare(text, &[]),
             planned => planned,
         }
     }
@@ -199,7 +199,7 @@ impl Interpreter<'_> {
         let mut params: Vec<Datum> = using.iter().map(Value::to_datum).collect();
         let tables = self.add_transition_tables(text, &mut params);
         let prepared = if tables.is_empty() {
-            self.host.prepare(text, &using.iter().map(Value::ty).collect::<Vec<_>>())?
+            self.sql_runner.prepare(text, &using.iter().map(Value::ty).collect::<Vec<_>>())?
         } else {
             let named = (1..).zip(using).map(|(number, value)| (format!("${number}"), value.ty()));
             self.prepare_with(text, &named.collect::<Vec<_>>(), &tables)?
@@ -276,7 +276,7 @@ impl Interpreter<'_> {
             return Err(SqlError::new(SqlState::SyntaxError, message));
         };
         if plan.is_expression {
-            return Ok(Value::Plain(column.ty, self.host.evaluate(&plan.prepared, params)?));
+            return Ok(Value::Plain(column.ty, self.sql_runner.evaluate(&plan.prepared, params)?));
         }
         let mut first = FirstRow::default();
         self.quoting(sql.kind, &sql.source, |this| this.execute(&bound, &mut first))?;
@@ -324,10 +324,10 @@ impl Interpreter<'_> {
         params: &[Datum],
     ) -> SqlResult<Datum> {
         if prepared.is_expression() {
-            return self.host.evaluate(prepared, params);
+            return self.sql_runner.evaluate(prepared, params);
         }
         let mut first = FirstRow::default();
-        self.host.execute(prepared, params, &mut first)?;
+        self.sql_runner.execute(prepared, params, &mut first)?;
         Ok(first.row.and_then(|mut row| row.pop()).unwrap_or(Datum::Null))
     }
 
@@ -336,10 +336,10 @@ impl Interpreter<'_> {
     pub(super) fn execute(&mut self, bound: &Bound, rows: &mut dyn RowSink) -> SqlResult<u64> {
         let Bound { plan, params } = bound;
         if plan.is_expression {
-            return rows.row(&[self.host.evaluate(&plan.prepared, params)?]).map(|()| 1);
+            return rows.row(&[self.sql_runner.evaluate(&plan.prepared, params)?]).map(|()| 1);
         }
         self.check_volatility(&plan.prepared)?;
-        self.host.execute(&plan.prepared, params, rows)
+        self.sql_runner.execute(&plan.prepared, params, rows)
     }
 
     /// Fails with SQLSTATE 0A000 if only a volatile routine may run `prepared`, and this is not one.

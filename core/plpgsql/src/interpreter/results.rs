@@ -15,7 +15,7 @@ impl Interpreter<'_> {
     pub(super) fn function_result(&mut self) -> SqlResult<Returned> {
         if self.program.options.returns_set {
             let (rows, memory) =
-                self.set.take().unwrap_or_else(|| (Vec::new(), self.host.memory()));
+                self.set.take().unwrap_or_else(|| (Vec::new(), self.sql_runner.memory()));
             return Ok(Returned::Set(rows, memory));
         }
         if self.result_type == SqlType::Void {
@@ -82,7 +82,7 @@ impl Interpreter<'_> {
     }
 
     fn add_to_set(&mut self, datum: Datum) -> SqlResult<()> {
-        let (rows, memory) = self.set.get_or_insert_with(|| (Vec::new(), self.host.memory()));
+        let (rows, memory) = self.set.get_or_insert_with(|| (Vec::new(), self.sql_runner.memory()));
         memory.reserve(datum.memory_bytes())?;
         rows.push(datum);
         Ok(())
@@ -112,7 +112,7 @@ impl Interpreter<'_> {
         self.row_count = buffer.rows.len() as u64;
         self.set_found(self.row_count > 0);
         for mut row in buffer.rows {
-            self.host.charge()?;
+            self.sql_runner.charge()?;
             // Fields are read by ID, so a row must have the declared type and not that of the query.
             let datum = match self.result_type {
                 SqlType::Composite(ty) if !has_nested_rows => Datum::Record(Record::new(ty, row)),
@@ -129,7 +129,7 @@ impl Interpreter<'_> {
         let (plan, buffer) = self.buffer_static(sql)?;
         let given = plan.row_type()?;
         for mut row in buffer.rows {
-            self.host.charge()?;
+            self.sql_runner.charge()?;
             let value = match given.def().fields.as_slice() {
                 [only] if only.ty.is_row() || !self.result_type.is_row() => {
                     Value::Plain(only.ty, row.swap_remove(0))

@@ -15,7 +15,7 @@ use super::plans::{Bound, FirstRow};
 use crate::ast::{
     CachedPlan, Count, CursorSource, Direction, DirectionKind, IntoClause, Query, Slot, Sql, Target,
 };
-use crate::host::OpenCursor;
+use crate::sql_runner::OpenCursor;
 use crate::value::Value;
 
 /// A sink that keeps all rows.
@@ -79,7 +79,7 @@ impl Interpreter<'_> {
         self.quoting("SQL statement", &Rc::from(&*text), |this| {
             let mut executed = Executed { plan: None, count: 0, using };
             for span in split_statements(&text)? {
-                this.host.charge()?;
+                this.sql_runner.charge()?;
                 let bound = this.bind_dynamic(&text[span.range], &executed.using)?;
                 rows.restart();
                 executed.count = this.execute(&bound, rows)?;
@@ -104,14 +104,14 @@ impl Interpreter<'_> {
         match query {
             Query::Static(sql) => self.buffer_static(sql),
             Query::Dynamic { text, using } => {
-                let mut buffer = RowBuffer { rows: Vec::new(), memory: self.host.memory() };
+                let mut buffer = RowBuffer { rows: Vec::new(), memory: self.sql_runner.memory() };
                 Ok((query_plan(self.run_dynamic(text, using, &mut buffer)?.plan)?, buffer))
             }
         }
     }
 
     pub(super) fn buffer_static(&mut self, sql: &Sql) -> SqlResult<(Rc<CachedPlan>, RowBuffer)> {
-        let mut buffer = RowBuffer { rows: Vec::new(), memory: self.host.memory() };
+        let mut buffer = RowBuffer { rows: Vec::new(), memory: self.sql_runner.memory() };
         Ok((query_plan(self.run_static(sql, None, &mut buffer)?.plan)?, buffer))
     }
 
@@ -161,7 +161,7 @@ impl Interpreter<'_> {
 
     /// Adds the values of the parameters of `query` to `error`, if `print_strict_params` is on.
     fn with_parameters(&self, error: SqlError, query: &Query, using: &[Value]) -> SqlError {
-        let is_set = || self.host.setting("plpgsql.print_strict_params");
+        let is_set = || self.sql_runner.setting("plpgsql.print_strict_params");
         if !self.program.options.prints_strict_params && is_set().as_deref() != Some("on") {
             return error;
         }
@@ -284,13 +284,13 @@ impl Interpreter<'_> {
         let is_lazy = prepared.depends_on_demand();
         let rows = self.quoting(kind, &source, |this| {
             if !is_lazy {
-                let mut buffer = RowBuffer { rows: Vec::new(), memory: this.host.memory() };
+                let mut buffer = RowBuffer { rows: Vec::new(), memory: this.sql_runner.memory() };
                 return this.execute(&bound, &mut buffer).map(|_| LoopRows::Buffered(buffer));
             }
             this.check_volatility(&plan.prepared)?;
             let cursor = new_cursor(bound, None)?;
             let cursor = OpenCursor { is_pinned: true, is_query_loop: true, ..cursor };
-            this.host.open_cursor(cursor).map(LoopRows::Cursor)
+            this.sql_runner.open_cursor(cursor).map(LoopRows::Cursor)
         })?;
         Ok((plan, rows))
     }
@@ -322,7 +322,7 @@ impl Interpreter<'_> {
             self.check_not_constant(slot)?;
         }
         self.check_volatility(&cursor.query)?;
-        let name = self.host.open_cursor(OpenCursor { name, ..cursor })?;
+        let name = self.sql_runner.open_cursor(OpenCursor { name, ..cursor })?;
         self.values[slot] = Value::Plain(SqlType::Refcursor, Datum::Text(name));
         Ok(())
     }
@@ -356,7 +356,7 @@ impl Interpreter<'_> {
             DirectionKind::Absolute => Fetch::Absolute(count),
             DirectionKind::Relative => Fetch::Relative(count),
         };
-        let fetched = self.host.fetch_cursor(&name, fetch)?;
+        let fetched = self.sql_runner.fetch_cursor(&name, fetch)?;
         if !targets.is_empty() {
             self.assign_row(targets, fetched.query.row_type()?, fetched.row)?;
         }

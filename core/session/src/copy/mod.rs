@@ -132,7 +132,8 @@ impl<E: Engine> Session<E> {
         self.context.transaction.iter().for_each(|transaction| transaction.begin_copy());
         // With triggers, the batches count as one statement, which this one ends.
         let ending = format!("INSERT INTO {} SELECT WHERE false", copy.target);
-        let ending = self.plan(&ending, &[]).await.ok().filter(|ending| ending.hosted.is_some());
+        let ending =
+            self.plan(&ending, &[]).await.ok().filter(|ending| ending.procedural.is_some());
         self.context.routines.copy.replace(ending.as_ref().map(|_| CopyEvents::default()));
         let format = wire_format(&copy.format);
         let (direction, columns) = (CopyDirection::In, copy.columns.len());
@@ -334,7 +335,9 @@ impl<E: Engine> Session<E> {
             let prepared = self.plan_insert(loader, rows.len()).await?;
             match self.run_insert(&prepared, params).await {
                 // User code must not run twice for a row.
-                Err(error) if prepared.hosted.is_none() && self.may_replan(&mut retry, &error) => {
+                Err(error)
+                    if prepared.procedural.is_none() && self.may_replan(&mut retry, &error) =>
+                {
                     self.refresh_catalog(&error).await?;
                 }
                 done => return done.map_err(without_replan),
@@ -385,8 +388,9 @@ impl<E: Engine> Session<E> {
         mut error: SqlError,
     ) -> SqlError {
         // User code must not run twice for a row.
-        let is_hosted = loader.inserts.iter().flatten().any(|insert| insert.hosted.is_some());
-        if !VIOLATIONS.contains(&error.state) || is_hosted {
+        let is_procedural =
+            loader.inserts.iter().flatten().any(|insert| insert.procedural.is_some());
+        if !VIOLATIONS.contains(&error.state) || is_procedural {
             return error;
         }
         while rows.len() > 1 {
@@ -413,7 +417,7 @@ impl<E: Engine> Session<E> {
         let query = format!("{}{suffix}", copy.query);
         let prepared = self.plan(&query, &[]).await.map_err(without_position)?;
         // Sending the rows can still fail or be canceled, which must undo the query's writes.
-        if !prepared.access.relations.writes.is_empty() || prepared.hosted.is_some() {
+        if !prepared.access.relations.writes.is_empty() || prepared.procedural.is_some() {
             self.begin_implicit();
         }
         self.check_may_run(&prepared)?;

@@ -148,7 +148,7 @@ async fn parameter_value(
 async fn evaluate(frontend: &mut impl Frontend, text: &str, ty: SqlType) -> SqlResult<Datum> {
     let type_name = basalt_types::stored_name::type_name(ty, -1);
     let query = frontend.plan(&format!("SELECT CAST(({text}) AS {type_name})"), &[]).await?;
-    if query.hosted.is_some() {
+    if query.procedural.is_some() {
         // User code can write, so it must run in the transaction of the enclosing statement.
         frontend.require_transaction()?;
     }

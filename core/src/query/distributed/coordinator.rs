@@ -31,7 +31,7 @@ use super::reader::DistributedReader;
 use super::row_cache::RemoteRowCache;
 use super::stages;
 use super::streaming::{ResultStream, is_paged};
-use crate::fiber::FiberHost;
+use crate::fiber::FiberConfig;
 use crate::query::call_context::{CallContext, CallMode};
 use crate::query::route::{may_take_snapshot, predicted_groups};
 use crate::query::statement::{Statement, is_read_only};
@@ -270,7 +270,7 @@ async fn run_read_committed(
             || fallbacks.is_some_and(|count| count % 2 == 0)
         {
             basalt_runtime::sometimes!("read committed: statement on a global snapshot");
-            // The later readers of a hosted statement's snapshot can use any table.
+            // The later readers of a procedural statement's snapshot can use any table.
             let access = &statement.prepared.access;
             let tables = access.tables().filter(|_| !is_retained || access.is_page).collect();
             run_on_global_snapshot(instance, statement, transaction, interrupt, tables, rows).await
@@ -537,7 +537,7 @@ async fn execute(
         interrupt.check()?;
         let slice = Slice::new(instance.borrow().env.config.limits.slice_rows);
         let budget = &statement.context.memory;
-        let advanced = FiberHost { instance, interrupt, budget, hooks: None }.run(|fiber| {
+        let advanced = FiberConfig { instance, interrupt, budget, hooks: None }.run(|fiber| {
             let reader =
                 DistributedReader { fiber, executor, cache, statement: Some((statement, time)) };
             CallContext::new(CallMode::Distributed(fiber, transaction), statement).evaluate(

@@ -34,7 +34,7 @@ use basalt_types::lock_tag::TableLockMode;
 use bytes::Bytes;
 
 use super::held_writes::HeldWrites;
-use crate::fiber::FiberHost;
+use crate::fiber::FiberConfig;
 use crate::follower::read_index::wait_for_writer;
 use crate::query::local_slice::{LocalReader, StoreAccess};
 use crate::replicas::Replicas;
@@ -307,9 +307,14 @@ impl FragmentRunner<'_> {
         let slice_rows = instance.borrow().env.config.limits.slice_rows;
         loop {
             self.interrupt.check()?;
-            let host =
-                FiberHost { instance, interrupt: self.interrupt, budget: self.budget, hooks: None };
-            let advanced = running.advance(host, execution, &Slice::new(slice_rows)).await?;
+            let fiber_config = FiberConfig {
+                instance,
+                interrupt: self.interrupt,
+                budget: self.budget,
+                hooks: None,
+            };
+            let advanced =
+                running.advance(fiber_config, execution, &Slice::new(slice_rows)).await?;
             if let Poll::Ready(result) = advanced {
                 return result;
             }
@@ -384,12 +389,12 @@ impl RunningFragment<'_> {
     /// Runs one time slice on a fiber, where it can wait for the disk or yield within a row.
     async fn advance(
         &mut self,
-        host: FiberHost<'_>,
+        fiber_config: FiberConfig<'_>,
         execution: &mut Execution<'_>,
         slice: &Slice,
     ) -> SqlResult<Poll<SqlResult<ExecOutcome>>> {
         let RunningFragment { rows, session, sender } = self;
-        let rng = host.instance.borrow().query.resources.rng.clone();
+        let rng = fiber_config.instance.borrow().query.resources.rng.clone();
         let fragment = rows.fragment;
         let mut advanced = Poll::Pending;
         let mut advance = |reader: &dyn Reader| {
@@ -409,13 +414,13 @@ impl RunningFragment<'_> {
             advanced = execution.advance(reader, eval, slice, &mut sink);
         };
         rows.error_locks.take();
-        host.run(|fiber| advance(&LocalReader { fiber, store: &*rows })).await?;
+        fiber_config.run(|fiber| advance(&LocalReader { fiber, store: &*rows })).await?;
         // The operators may have discarded the error of a read.
         {
-            let state = &*host.instance.borrow();
+            let state = &*fiber_config.instance.borrow();
             checked_shard(&state.replicas, &state.transactions, rows.snapshot)?;
         }
-        host.instance.borrow().env.charge_slice(slice);
+        fiber_config.instance.borrow().env.charge_slice(slice);
         Ok(advanced)
     }
 }

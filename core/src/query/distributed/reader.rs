@@ -16,7 +16,7 @@ use bytes::Bytes;
 use super::fetch::RemoteExecutor;
 use super::row_cache::{PageKey, RemoteRowCache, RowKey, Urgency};
 use super::stages::{StageRunner, receivers};
-use crate::fiber::{FiberHost, StatementFiber};
+use crate::fiber::{FiberConfig, StatementFiber};
 use crate::query::internal_context::internal_context;
 use crate::query::statement::Statement;
 use crate::txn::message::RowLocator;
@@ -35,7 +35,7 @@ impl RemoteExecutor<'_> {
     /// Runs `body`, which belongs to no statement, on a fiber. Its reads go through `cache`.
     ///
     /// # Errors
-    /// As [`FiberHost::run_unlimited`].
+    /// As [`FiberConfig::run_unlimited`].
     pub async fn run_internal<T>(
         &self,
         cache: &RemoteRowCache,
@@ -49,8 +49,9 @@ impl RemoteExecutor<'_> {
             )
         };
         let RemoteExecutor { instance, interrupt, .. } = *self;
-        let host = FiberHost { instance, interrupt, budget: memory.budget(), hooks: None };
-        let output = host.run_unlimited(|fiber| {
+        let fiber_config =
+            FiberConfig { instance, interrupt, budget: memory.budget(), hooks: None };
+        let output = fiber_config.run_unlimited(|fiber| {
             let reader = DistributedReader { fiber, executor: self, cache, statement: None };
             internal.with_reader(&reader, &memory, &Slice::unlimited(), body)
         });

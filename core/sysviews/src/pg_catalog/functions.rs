@@ -64,7 +64,7 @@ impl CatalogFunctions for RingFunctions<'_> {
         match self.evaluate(function.name, &args) {
             Some(result) => result,
             None if matches!(function.body, basalt_expr::function::Body::User(_)) => {
-                Err(basalt_expr::user_function::not_hosted(function))
+                Err(basalt_expr::user_function::not_procedural(function))
             }
             None => Err(SqlError::unsupported(format_args!("{}()", function.name))),
         }

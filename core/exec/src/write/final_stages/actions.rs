@@ -136,8 +136,8 @@ fn as_owner(
     context: &ExecContext<'_>,
     body: &mut dyn FnMut() -> SqlResult<()>,
 ) -> SqlResult<()> {
-    match context.hosted {
-        Some(hosted) => hosted.host().as_owner(table.owner, body),
+    match context.procedural {
+        Some(procedural) => procedural.sql_runner().as_owner(table.owner, body),
         None => body(),
     }
 }

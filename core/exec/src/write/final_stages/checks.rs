@@ -1,5 +1,5 @@
 //! The searches for parents and children. They read the snapshot overlaid with the write sets, which
-//! are empty in the internal statement that searches for a hosted one.
+//! are empty in the internal statement that searches for a procedural one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;

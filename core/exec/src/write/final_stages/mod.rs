@@ -156,7 +156,7 @@ pub(super) fn enforce_keys_early<'p>(
     };
     let may_be_in_cycle = plan.keys.iter().any(|key| is_target(key.parent))
         && plan.keys.iter().any(|key| is_target(key.child));
-    let tables = writes.prepared.hosted.iter().flat_map(|hosted| &hosted.tables);
+    let tables = writes.prepared.procedural.iter().flat_map(|procedural| &procedural.tables);
     if may_be_in_cycle
         || writer.mode.keys == KeyDependence::Simultaneous
         || writes.prepared.has_modifying_cte()
@@ -192,9 +192,9 @@ impl<'p> KeyStage<'p> {
             }
             _ => None,
         };
-        if context.hosted.is_some() {
+        if context.procedural.is_some() {
             let children = context.fetch(&writes.prepared.key_statement(task))?;
-            writes.read_after = Some(context.host()?.completed_statements()?);
+            writes.read_after = Some(context.sql_runner()?.completed_statements()?);
             if let Some(action) = action.as_ref().filter(|_| !children.is_empty()) {
                 action.check_transition_tables(writes)?;
             }

@@ -83,7 +83,8 @@ struct KeyState {
     updated: RemovedKeys,
     /// The old and new key of each update with an action. A cycle of cascades ends at a repetition.
     cascaded: BTreeSet<(Vec<u8>, Option<Vec<u8>>)>,
-    /// The new keys of the running command's updates with an action, if the statement is hosted.
+    /// The new keys of the running command's updates with an action, if the statement is
+    /// procedural.
     taken: BTreeSet<Vec<u8>>,
     /// Whether a row of the running command has taken a key that a later row gives up. Separate
     /// actions would then mistake the children of the first row for those of the second.
@@ -278,9 +279,9 @@ impl KeyState {
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
         let Some(new) = change.new else { return Ok(()) };
-        // A hosted statement writes its rows before it searches for children.
+        // A procedural statement writes its rows before it searches for children.
         if key.may_lose_parents
-            && context.hosted.is_none()
+            && context.procedural.is_none()
             && let Some(encoded) =
                 self.types.encode(Side::Child, &key_values(new, &key.columns), &context.eval)?
         {
@@ -334,7 +335,7 @@ impl KeyState {
         let encode = |values: &Vec<Datum>| self.types.encode(Side::Parent, values, &context.eval);
         let successor = || removed.new_values.as_ref().map_or(Ok(None), encode);
         let action = key.action_for(&removed);
-        if context.hosted.is_some() && !matches!(action, FkAction::NoAction) {
+        if context.procedural.is_some() && !matches!(action, FkAction::NoAction) {
             self.has_overlapping_keys |= self.taken.contains(&encoded);
             if let Some(taken) = successor()? {
                 context.memory.reserve_key(&taken)?;

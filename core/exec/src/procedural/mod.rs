@@ -1,12 +1,12 @@
-//! Execution of the remainder of a [hosted](basalt_plan::hosted) statement.
+//! Execution of the remainder of a [procedural](basalt_plan::procedural) statement.
 //!
 //! It is synchronous code on a routine's fiber. The ordinary operators and the ordinary
 //! [write pipeline](crate::write) process its rows, and read the rows of its parts like those of
-//! CTEs. Everything that touches a table goes to the [`StatementHost`].
+//! CTEs. Everything that touches a table goes to the [`ProceduralRunner`].
 //!
 //! | module | contents |
 //! |---|---|
-//! | `interface` | the host, and the data that passes through it |
+//! | `interface` | the SQL runner, and the data that passes through it |
 //! | `runner`, `part_rows` | subqueries and parts, which run on demand |
 
 mod interface;
@@ -24,8 +24,8 @@ use basalt_types::trigger::TriggerEvent;
 pub use crate::write::StatementEvents;
 pub(crate) use interface::visible;
 pub use interface::{
-    DeferredTrigger, HostedContext, HostedStatement, PendingWrites, StatementHost, TransitionTable,
-    TriggerCall,
+    DeferredTrigger, PendingWrites, ProceduralContext, ProceduralRunner, ProceduralStatement,
+    TransitionTable, TriggerCall,
 };
 
 use crate::row_store::{RowStore, StoreSink};
@@ -36,18 +36,19 @@ use crate::write::triggers::TriggerQueue;
 use crate::{CommandTag, ConstraintModes, NullSink, RowSink, open, poll_sink, send_rows};
 use runner::Runner;
 
-impl HostedStatement<'_> {
-    /// Runs the statement, and sends its result to `sink`. [`HostedStatement::finish`] must follow
-    /// with the same `events`.
+impl ProceduralStatement<'_> {
+    /// Runs the statement, and sends its result to `sink`. [`ProceduralStatement::finish`] must
+    /// follow with the same `events`.
     ///
     /// # Errors
-    /// Any error of the statement or its user code. The host must then roll the statement back.
+    /// Any error of the statement or its user code. The SQL runner must then roll the statement
+    /// back.
     pub fn run(
         self,
         events: &mut StatementEvents,
         sink: &mut dyn RowSink,
     ) -> SqlResult<CommandTag> {
-        // `SELECT f(…)` needs no operators. The host evaluates the function.
+        // `SELECT f(…)` needs no operators. The SQL runner evaluates the function.
         if let Some(expr) = self.prepared.sole_expression()
             && self.plan.parts.is_empty()
             && self.prepared.outer_params == 0
@@ -72,7 +73,7 @@ impl HostedStatement<'_> {
     /// Ends the statement: enforces its remaining constraints and fires its `AFTER` triggers.
     ///
     /// # Errors
-    /// As [`HostedStatement::run`].
+    /// As [`ProceduralStatement::run`].
     pub fn finish(self, events: StatementEvents) -> SqlResult<()> {
         if events.is_empty() || self.prepared.foreign_keys.is_none() && !events.triggers.has_work()
         {
@@ -87,7 +88,7 @@ impl HostedStatement<'_> {
     /// Runs a `TRUNCATE`, by calling `truncate` between its triggers.
     ///
     /// # Errors
-    /// As [`HostedStatement::run`].
+    /// As [`ProceduralStatement::run`].
     pub fn around_truncate(self, truncate: impl FnOnce() -> SqlResult<()>) -> SqlResult<()> {
         let (runner, mut triggers) = (Runner::new(self), TriggerQueue::default());
         for table in &self.plan.tables {
@@ -142,7 +143,7 @@ impl<'a> Runner<'a> {
         after_main: bool,
         writes: &mut StatementWrites<'a>,
     ) -> SqlResult<()> {
-        let HostedStatement { prepared, memory, .. } = self.statement;
+        let ProceduralStatement { prepared, memory, .. } = self.statement;
         for (param, subquery) in (prepared.params.len()..).zip(&prepared.subqueries) {
             if subquery.runs_after_main == after_main && !matches!(subquery.plan, Plan::Query(_)) {
                 let mut rows = RowStore::default();

@@ -1,4 +1,4 @@
-//! The rows of one [part](Part) of a hosted statement.
+//! The rows of one [part](Part) of a procedural statement.
 //!
 //! | consumer | rows |
 //! |---|---|
@@ -16,7 +16,7 @@ use std::task::{Poll, ready};
 
 use basalt_base::codec::{Reader, Writer};
 use basalt_base::{SqlError, SqlResult, Wire};
-use basalt_plan::hosted::Part;
+use basalt_plan::procedural::Part;
 use basalt_plan::{Plan, Prepared};
 use basalt_types::Datum;
 
@@ -95,14 +95,14 @@ impl PartRows {
 
     /// Fetches the first of the remaining `pages`, or all remaining rows if that list is empty.
     fn fetch_page(&mut self, pages: &'static [u64], context: &ExecContext<'_>) -> SqlResult<()> {
-        let (host, mut statement) = (context.host()?, self.statement.clone());
+        let (sql_runner, mut statement) = (context.sql_runner()?, self.statement.clone());
         if let Some(limit) = pages.first()
             && let Plan::Query(plan) = &mut Arc::make_mut(&mut statement).plan
         {
             *plan = plan.clone().first_rows(*limit);
         }
         let mut sink = PartSink::new(context.memory, self.is_read_once);
-        host.read(&statement, &self.params, &mut sink)?;
+        sql_runner.read(&statement, &self.params, &mut sink)?;
         let is_full = pages.first().is_some_and(|limit| sink.rows.len() as u64 == *limit);
         self.pages = is_full.then(|| &pages[1..]);
         self.spool = sink.spool.map(|(mut spool, block)| {
@@ -117,7 +117,7 @@ impl PartRows {
         let mut known = BTreeMap::<_, usize>::new();
         for row in &self.rows {
             *known.entry(encode(row)).or_default() += 1;
-            host.charge(1)?;
+            sql_runner.charge(1)?;
         }
         for row in sink.rows {
             if let Some(count) = known.get_mut(&encode(&row)).filter(|count| **count > 0) {
@@ -126,7 +126,7 @@ impl PartRows {
             } else {
                 self.rows.push(row);
             }
-            host.charge(1)?;
+            sql_runner.charge(1)?;
         }
         Ok(())
     }

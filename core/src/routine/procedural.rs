@@ -1,4 +1,4 @@
-//! The execution of [hosted](basalt_plan::hosted) statements, and of deferred triggers.
+//! The execution of [procedural](basalt_plan::procedural) statements, and of deferred triggers.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -6,20 +6,20 @@ use std::time::Duration;
 
 use basalt_base::{BucketId, SqlError, SqlResult, SqlState, UserId};
 use basalt_cluster::draft::is_draft_version;
-use basalt_exec::hosted::{
-    DeferredTrigger, HostedStatement, PendingWrites, StatementHost, TriggerCall,
+use basalt_exec::procedural::{
+    DeferredTrigger, PendingWrites, ProceduralRunner, ProceduralStatement, TriggerCall,
 };
 use basalt_exec::table_rewrite::TableRewrite;
 use basalt_exec::{
-    CteRows, ExecContext, Host, NullSink, Reader, RowSink, ScanPosition, ScanRequest, ScanSink,
-    Slice, VirtualRows,
+    CteRows, ExecContext, NullSink, Reader, RowSink, ScanPosition, ScanRequest, ScanSink, Slice,
+    SqlRunner, VirtualRows,
 };
 use basalt_expr::context::NoRow;
 use basalt_expr::function::{Body, Function, Volatility};
 use basalt_expr::regex::RegexCache;
 use basalt_expr::{CatalogFunctions, EvalContext, Expr};
 use basalt_plan::catalog::VirtualTable;
-use basalt_plan::hosted::{ChangedTable, RowChange};
+use basalt_plan::procedural::{ChangedTable, RowChange};
 use basalt_plan::{Physical, Plan, Prepared, TableAccess};
 use basalt_session::routines::{CopyEvents, DeferredTriggers};
 use basalt_session::{Call, Engine, Tag};
@@ -29,7 +29,7 @@ use basalt_types::trigger::TriggerEvent;
 use basalt_types::{Datum, RowWrite};
 use bytes::Bytes;
 
-use super::host::SqlHost;
+use super::routine_context::RoutineContext;
 use crate::membership::readiness::wait_for_known_catalog;
 use crate::query::call_context::{CallContext, CallMode};
 use crate::query::side_effects::SideEffects;
@@ -39,17 +39,17 @@ use crate::wait;
 /// The interval at which a statement checks whether its temporary files have caught up.
 const DISK_POLL_INTERVAL: Duration = Duration::from_micros(200);
 
-/// The services that a [`SqlHost`] provides to the remainder of one hosted statement.
+/// The services that a [`RoutineContext`] provides to the remainder of one procedural statement.
 struct Callbacks<'s, 'h> {
-    host: RefCell<&'s mut SqlHost<'h>>,
+    routine_context: RefCell<&'s mut RoutineContext<'h>>,
     prepared: &'s Arc<Prepared>,
     side_effects: SideEffects,
 }
 
-impl SqlHost<'_> {
-    /// Runs a hosted statement in the current transaction. With `copy`, it is a batch of that
+impl RoutineContext<'_> {
+    /// Runs a procedural statement in the current transaction. With `copy`, it is a batch of that
     /// `COPY`. After an error, the caller must roll the statement back.
-    pub(super) fn run_hosted(
+    pub(super) fn run_procedural(
         &mut self,
         prepared: &Arc<Prepared>,
         params: &[Datum],
@@ -58,18 +58,20 @@ impl SqlHost<'_> {
     ) -> SqlResult<Tag> {
         if let Some(copy) = copy {
             let (mut snapshot, is_last) = (copy.snapshot.take(), copy.is_last);
-            let mut batch = |host: &mut Self| host.attempt_hosted(prepared, params, rows, copy);
+            let mut batch = |routine_context: &mut Self| {
+                routine_context.attempt_procedural(prepared, params, rows, copy)
+            };
             let tag = self.with_shared_snapshot(&mut snapshot, is_last, &mut batch);
             copy.snapshot = snapshot;
             return tag;
         }
         let mut is_restart = false;
-        let command_id = prepared.hosted.as_ref().and_then(|plan| plan.command_id);
-        self.with_snapshot(command_id, &mut |host| {
+        let command_id = prepared.procedural.as_ref().and_then(|plan| plan.command_id);
+        self.with_snapshot(command_id, &mut |routine_context| {
             if std::mem::replace(&mut is_restart, true) {
                 rows.restart();
             }
-            host.attempt_hosted(
+            routine_context.attempt_procedural(
                 prepared,
                 params,
                 rows,
@@ -78,7 +80,7 @@ impl SqlHost<'_> {
         })
     }
 
-    fn attempt_hosted(
+    fn attempt_procedural(
         &mut self,
         prepared: &Arc<Prepared>,
         params: &[Datum],
@@ -86,9 +88,9 @@ impl SqlHost<'_> {
         batch: &mut CopyEvents,
     ) -> SqlResult<Tag> {
         let plan = prepared
-            .hosted
+            .procedural
             .as_ref()
-            .ok_or_else(|| SqlError::internal("the statement is not hosted"))?;
+            .ok_or_else(|| SqlError::internal("the statement is not procedural"))?;
         let CopyEvents { events, memory, is_last, .. } = batch;
         let memory = &*memory.get_or_insert_with(|| {
             self.instance.borrow().env.statement_memory(&self.context.memory)
@@ -97,18 +99,25 @@ impl SqlHost<'_> {
         let outer_tables = self.frames.tables_in_use.len();
         self.frames.tables_in_use.extend(plan.tables.iter().map(|changed| changed.table.clone()));
         self.frames.statements.push(prepared.clone());
-        let result = self.with_callbacks(prepared, params, |host, eval| {
-            let statement = HostedStatement { prepared, plan, host, reader: host, eval, memory };
+        let result = self.with_callbacks(prepared, params, |routine_context, eval| {
+            let statement = ProceduralStatement {
+                prepared,
+                plan,
+                sql_runner: routine_context,
+                reader: routine_context,
+                eval,
+                memory,
+            };
             if let Plan::Ddl(ddl, _) = &prepared.plan {
-                let plain = Arc::new(Prepared { hosted: None, ..Prepared::clone(prepared) });
+                let plain = Arc::new(Prepared { procedural: None, ..Prepared::clone(prepared) });
                 let has_started = Cell::new(false);
                 let done = statement.around_truncate(|| {
                     has_started.set(true);
-                    host.run(&plain, &[], &mut NullSink)
+                    routine_context.run(&plain, &[], &mut NullSink)
                 });
                 // The engine audits `plain`, but never sees it if a `BEFORE` trigger fails.
                 if let (Err(error), false) = (&done, has_started.get()) {
-                    host.host.borrow().audit_failure(&plain, error);
+                    routine_context.routine_context.borrow().audit_failure(&plain, error);
                 }
                 done?;
                 return Ok(Tag { command: ddl.tag, rows: None });
@@ -148,7 +157,7 @@ impl SqlHost<'_> {
         })
     }
 
-    /// Adds the definitions of the hosted statement `prepared` to the transaction, after its
+    /// Adds the definitions of the procedural statement `prepared` to the transaction, after its
     /// internal statements have read their rows.
     fn check_own_definitions(&mut self, prepared: &Prepared) -> SqlResult<()> {
         self.block_on(wait_for_known_catalog(self.instance, self.interrupt))?;
@@ -198,7 +207,8 @@ impl SqlHost<'_> {
         let ring = state.replicas.ring_for(&self.context).ok()?;
         let version = ring.catalog.version;
         let has_altered = is_draft_version(version) && version != prepared.catalog_version;
-        let plan = prepared.hosted.as_ref().filter(|_| has_altered && error.is_table_changed())?;
+        let plan =
+            prepared.procedural.as_ref().filter(|_| has_altered && error.is_table_changed())?;
         let table = plan.tables.iter().map(|changed| &changed.table).find(|planned| {
             ring.catalog.by_id(planned.id).is_none_or(|table| table.version != planned.version)
         })?;
@@ -236,7 +246,7 @@ impl SqlHost<'_> {
                     instrumentation: None,
                     kept_tables: None,
                     interleaving: None,
-                    hosted: None,
+                    procedural: None,
                 };
                 rewrite.convert(row, &context)
             })?);
@@ -255,9 +265,9 @@ impl SqlHost<'_> {
             .sole_expression()
             .ok_or_else(|| SqlError::internal("the query is not an expression"))?;
         self.read_definitions(&query.access.relations.definition_reads)?;
-        if query.hosted.is_some() {
-            return self.with_snapshot(None, &mut |host| {
-                host.with_callbacks(query, params, |_, eval| expr.eval(&NoRow, &eval))
+        if query.procedural.is_some() {
+            return self.with_snapshot(None, &mut |routine_context| {
+                routine_context.with_callbacks(query, params, |_, eval| expr.eval(&NoRow, &eval))
             });
         }
         self.with_eval(query, params, |eval| expr.eval(&NoRow, &eval))
@@ -298,8 +308,11 @@ impl SqlHost<'_> {
         let (transaction_time, instance) = (self.transaction()?.began(), self.instance);
         let rng = instance.borrow().query.resources.rng.clone();
         let slice = Slice::new(instance.borrow().env.config.limits.slice_rows);
-        let callbacks =
-            Callbacks { host: RefCell::new(self), prepared, side_effects: SideEffects::default() };
+        let callbacks = Callbacks {
+            routine_context: RefCell::new(self),
+            prepared,
+            side_effects: SideEffects::default(),
+        };
         let eval = EvalContext {
             params,
             param_failures: &[],
@@ -332,8 +345,8 @@ impl SqlHost<'_> {
         };
         let mut due = std::mem::take(&mut self.frames.pending);
         self.frames.pending.extend(due.extract_if(.., |pending| !is_seen(pending)));
-        for (hosted, writes) in due {
-            let step = writes.into_statement(&hosted, self.frames.has_nested_writes);
+        for (procedural, writes) in due {
+            let step = writes.into_statement(&procedural, self.frames.has_nested_writes);
             self.run_internal(&step, &[], &mut NullSink)?;
         }
         Ok(())
@@ -396,12 +409,13 @@ impl SqlHost<'_> {
 impl Callbacks<'_, '_> {
     /// Calls `body` with the context for built-in functions that do not wait.
     fn with_calls<T>(&self, body: impl FnOnce(&CallContext<'_>) -> T) -> T {
-        let host = self.host.borrow();
-        let (state, Callbacks { prepared, side_effects, .. }) = (host.instance.borrow(), self);
+        let routine_context = self.routine_context.borrow();
+        let (state, Callbacks { prepared, side_effects, .. }) =
+            (routine_context.instance.borrow(), self);
         let statement = Statement {
             prepared,
             params: &[],
-            context: &host.context,
+            context: &routine_context.context,
             side_effects,
             receipt: None,
         };
@@ -430,7 +444,9 @@ impl Callbacks<'_, '_> {
 impl CatalogFunctions for Callbacks<'_, '_> {
     fn call(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum> {
         match function.body {
-            Body::User(body) => self.host.borrow_mut().call_function(function, body, args),
+            Body::User(body) => {
+                self.routine_context.borrow_mut().call_function(function, body, args)
+            }
             _ if function.volatility == Volatility::Volatile => self.call_volatile(function, args),
             _ => self.with_calls(|calls| calls.call(function, args)),
         }
@@ -441,14 +457,14 @@ impl CatalogFunctions for Callbacks<'_, '_> {
     }
 }
 
-impl StatementHost for Callbacks<'_, '_> {
+impl ProceduralRunner for Callbacks<'_, '_> {
     fn run(
         &self,
         statement: &Arc<Prepared>,
         params: &[Datum],
         rows: &mut dyn RowSink,
     ) -> SqlResult<()> {
-        self.host.borrow_mut().run_internal(statement, params, rows)
+        self.routine_context.borrow_mut().run_internal(statement, params, rows)
     }
 
     fn statement(&self) -> &Arc<Prepared> {
@@ -461,7 +477,7 @@ impl StatementHost for Callbacks<'_, '_> {
         params: &[Datum],
         rows: &mut dyn RowSink,
     ) -> SqlResult<()> {
-        self.host.borrow_mut().read_snapshot(query, params, rows).map(drop)
+        self.routine_context.borrow_mut().read_snapshot(query, params, rows).map(drop)
     }
 
     fn queue(
@@ -470,10 +486,10 @@ impl StatementHost for Callbacks<'_, '_> {
         change: RowChange,
         read_after: Option<u64>,
     ) -> SqlResult<()> {
-        let mut host = self.host.borrow_mut();
-        let command_id = host.command_id()?;
+        let mut routine_context = self.routine_context.borrow_mut();
+        let command_id = routine_context.command_id()?;
         let read_after = read_after.unwrap_or(command_id);
-        let pending = &mut host.frames.pending;
+        let pending = &mut routine_context.frames.pending;
         match pending.iter_mut().rfind(|(_, writes)| Arc::ptr_eq(&writes.table, table)) {
             Some((_, writes)) => {
                 writes.changes.push(change);
@@ -488,41 +504,46 @@ impl StatementHost for Callbacks<'_, '_> {
     }
 
     fn completed_statements(&self) -> SqlResult<u64> {
-        Ok(self.host.borrow().transaction()?.completed_statements())
+        Ok(self.routine_context.borrow().transaction()?.completed_statements())
     }
 
     fn command_id(&self) -> SqlResult<Option<u64>> {
-        let mut host = self.host.borrow_mut();
-        let command_id = host.command_id()?;
-        Ok(host.transaction()?.has_written().then_some(command_id))
+        let mut routine_context = self.routine_context.borrow_mut();
+        let command_id = routine_context.command_id()?;
+        Ok(routine_context.transaction()?.has_written().then_some(command_id))
     }
 
     fn flush(&self) -> SqlResult<()> {
-        self.host.borrow_mut().write_pending(None)
+        self.routine_context.borrow_mut().write_pending(None)
     }
 
     fn fire(&self, call: &TriggerCall<'_>) -> SqlResult<Option<Vec<Datum>>> {
-        let mut host = self.host.borrow_mut();
-        let is_applied = host.frames.is_applying_changes && host.frames.current.calls == 0;
+        let mut routine_context = self.routine_context.borrow_mut();
+        let is_applied =
+            routine_context.frames.is_applying_changes && routine_context.frames.current.calls == 0;
         if is_applied && !call.trigger.is_per_row && call.event != TriggerEvent::Truncate {
             return Ok(None);
         }
-        host.call_trigger(call)
+        routine_context.call_trigger(call)
     }
 
     fn fire_or_defer(&self, trigger: DeferredTrigger) -> SqlResult<()> {
-        let mut host = self.host.borrow_mut();
-        let transaction = host.transaction()?;
+        let mut routine_context = self.routine_context.borrow_mut();
+        let transaction = routine_context.transaction()?;
         if !DeferredTriggers::is_deferred(&trigger, &transaction.constraint_modes()) {
-            return host.fire_constraint_trigger(&trigger, &trigger.table);
+            return routine_context.fire_constraint_trigger(&trigger, &trigger.table);
         }
         // A deferred trigger would fire after the restriction has ended, with the privileges of the
         // session's user.
-        if host.context.settings.borrow().is_restricted() && host.context.values.backend_pid != 0 {
+        if routine_context.context.settings.borrow().is_restricted()
+            && routine_context.context.values.backend_pid != 0
+        {
             let message = "cannot fire deferred trigger within security-restricted operation";
             return Err(SqlError::new(SqlState::InsufficientPrivilege, message));
         }
-        let memory = || host.instance.borrow().env.statement_memory(&host.context.memory);
+        let memory = || {
+            routine_context.instance.borrow().env.statement_memory(&routine_context.context.memory)
+        };
         transaction.deferred_triggers.borrow_mut().push(
             transaction.completed_statements(),
             trigger,
@@ -531,7 +552,7 @@ impl StatementHost for Callbacks<'_, '_> {
     }
 
     fn as_owner(&self, owner: UserId, body: &mut dyn FnMut() -> SqlResult<()>) -> SqlResult<()> {
-        if self.host.borrow().context.user == owner {
+        if self.routine_context.borrow().context.user == owner {
             return body();
         }
         let definer = FunctionDef {
@@ -539,32 +560,32 @@ impl StatementHost for Callbacks<'_, '_> {
             is_security_definer: true,
             ..FunctionDef::inline_block(String::new())
         };
-        let caller = self.host.borrow_mut().apply_clauses(&definer)?;
+        let caller = self.routine_context.borrow_mut().apply_clauses(&definer)?;
         let result = body();
-        self.host.borrow_mut().restore_caller(&definer, caller);
+        self.routine_context.borrow_mut().restore_caller(&definer, caller);
         result
     }
 
     fn charge(&self, rows: usize) -> SqlResult<()> {
-        let mut host = self.host.borrow_mut();
-        host.instance.borrow().env.scheduler.rows_this_turn.update(|used| used + rows);
-        host.count_steps(rows);
-        host.charge()
+        let mut routine_context = self.routine_context.borrow_mut();
+        routine_context.instance.borrow().env.scheduler.rows_this_turn.update(|used| used + rows);
+        routine_context.count_steps(rows);
+        routine_context.charge()
     }
 
     fn wait_for_disk(&self) -> SqlResult<()> {
-        let host = self.host.borrow();
-        host.wait(wait::pause_for(host.instance, DISK_POLL_INTERVAL))
+        let routine_context = self.routine_context.borrow();
+        routine_context.wait(wait::pause_for(routine_context.instance, DISK_POLL_INTERVAL))
     }
 }
 
 fn no_rows<T>() -> SqlResult<T> {
-    Err(SqlError::internal("the remainder of a hosted statement cannot read tables"))
+    Err(SqlError::internal("the remainder of a procedural statement cannot read tables"))
 }
 
 impl Reader for Callbacks<'_, '_> {
     fn prefers_bucket(&self, bucket: BucketId) -> bool {
-        self.host.borrow().instance.borrow().replicas.owns(bucket)
+        self.routine_context.borrow().instance.borrow().replicas.owns(bucket)
     }
 
     fn get(&self, _: &TableDef, _: BucketId, _: &[u8]) -> SqlResult<Option<Bytes>> {
@@ -583,7 +604,10 @@ impl Reader for Callbacks<'_, '_> {
 
     fn run_query(&self, plan: Physical, access: TableAccess) -> SqlResult<Vec<Vec<Datum>>> {
         let (query, mut rows) = (self.prepared.internal(Plan::Query(plan), access), Vec::new());
-        self.host.borrow_mut().read_committed_rows(&Arc::new(query), &mut rows).map(|()| rows)
+        self.routine_context
+            .borrow_mut()
+            .read_committed_rows(&Arc::new(query), &mut rows)
+            .map(|()| rows)
     }
 
     fn virtual_rows(&self, _: &VirtualTable, _: Option<&[Datum]>) -> SqlResult<Vec<Vec<Datum>>> {

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, UserId};
-use basalt_exec::{Host, Memory};
+use basalt_exec::{Memory, SqlRunner};
 use basalt_parser::Fetch;
 use basalt_plan::Prepared;
 use basalt_types::composite::CompositeType;
@@ -13,7 +13,7 @@ use basalt_types::{Datum, TextContext};
 use crate::trace::Trace;
 
 /// The database as a PL/pgSQL routine sees it. A transaction is always in progress.
-pub trait RoutineHost: Host {
+pub trait RoutineRunner: SqlRunner {
     /// Returns the current role.
     fn user(&self) -> UserId;
 

@@ -1,9 +1,9 @@
-//! The instance's implementation of [`Host`]: statements, transactions and retries for synchronous
-//! code on a fiber.
+//! The instance's implementation of [`SqlRunner`]: statements, transactions and retries for
+//! synchronous code on a fiber.
 //!
 //! A leader executes speculatively, so a statement may return rows that never commit. A session
-//! holds its reply behind a commit barrier. Procedural code has no reply to hold, so the host
-//! collects the barriers instead:
+//! holds its reply behind a commit barrier. Procedural code has no reply to hold, so the routine
+//! context collects the barriers instead:
 //!
 //! - Outside a transaction, a statement returns only after its barrier has opened.
 //! - In a transaction, results are provisional. The barriers are awaited before any step that
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_exec::{Host, NullSink, RowSink};
+use basalt_exec::{NullSink, RowSink, SqlRunner};
 use basalt_fiber::preemption::{StopReason, with_scheduler};
 use basalt_fiber::{Fiber, Suspender};
 use basalt_parser::SessionStmt;
@@ -53,7 +53,7 @@ const NOTICE_BYTES_MAX: usize = 16 << 20;
 const STACK_USED_MAX: usize = 1 << 20;
 
 /// The connection of one running routine to the database.
-pub struct SqlHost<'a> {
+pub struct RoutineContext<'a> {
     pub instance: &'a InstanceHandle,
     pub interrupt: &'a Interrupt,
     /// The role, settings and transaction of the next statement. A context that `is_remote` belongs
@@ -75,7 +75,7 @@ pub struct SqlHost<'a> {
     steps: usize,
 }
 
-impl SqlHost<'_> {
+impl RoutineContext<'_> {
     /// Runs `body` on a fiber of its own, in the session `context`. The future must be polled to
     /// completion while the instance runs, like that of a statement.
     ///
@@ -85,7 +85,7 @@ impl SqlHost<'_> {
         instance: &InstanceHandle,
         interrupt: &Interrupt,
         context: SessionContext,
-        body: impl FnOnce(&mut SqlHost<'_>) -> SqlResult<T>,
+        body: impl FnOnce(&mut RoutineContext<'_>) -> SqlResult<T>,
     ) -> SqlResult<T> {
         let frames = Frames::new(&context, instance.borrow().env.now.wall.since_2000());
         let stacks = instance.borrow().query.stacks.clone();
@@ -109,7 +109,7 @@ impl SqlHost<'_> {
                 yield_turn(instance, &budget, usage, wait_for_turn)
                     .map_err(|error| Box::new(error) as StopReason)
             };
-            let host = &mut SqlHost {
+            let routine_context = &mut RoutineContext {
                 instance,
                 interrupt,
                 context,
@@ -123,7 +123,7 @@ impl SqlHost<'_> {
                 notifications_before: 0,
                 steps: 0,
             };
-            with_scheduler(&scheduler, || body(host))
+            with_scheduler(&scheduler, || body(routine_context))
         });
         fiber.map_err(|error| exhausted().with_detail(error.to_string()))?.await
     }
@@ -131,12 +131,12 @@ impl SqlHost<'_> {
     /// Runs `body`, on a new fiber if much of the current one's stack is in use.
     pub(super) fn with_free_stack<T>(
         &mut self,
-        body: impl FnOnce(&mut SqlHost<'_>) -> SqlResult<T>,
+        body: impl FnOnce(&mut RoutineContext<'_>) -> SqlResult<T>,
     ) -> SqlResult<T> {
         if self.stack_start.abs_diff(stack_position()) < STACK_USED_MAX {
             return body(self);
         }
-        let SqlHost {
+        let RoutineContext {
             instance,
             interrupt,
             context,
@@ -149,8 +149,8 @@ impl SqlHost<'_> {
             steps,
             ..
         } = self;
-        suspender.wait(SqlHost::run(instance, interrupt, context.clone(), |inner| {
-            let mut exchange = |inner: &mut SqlHost<'_>| {
+        suspender.wait(RoutineContext::run(instance, interrupt, context.clone(), |inner| {
+            let mut exchange = |inner: &mut RoutineContext<'_>| {
                 swap(context, &mut inner.context);
                 swap(notices, &mut inner.notices);
                 swap(frames, &mut inner.frames);
@@ -247,8 +247,8 @@ impl SqlHost<'_> {
         self.frames.is_applying_changes = true;
     }
 
-    /// Gives all statements of this host the same `statement_timestamp()`, because they run on
-    /// behalf of one client statement.
+    /// Gives all statements of this routine context the same `statement_timestamp()`, because they
+    /// run on behalf of one client statement.
     pub(super) fn share_statement_time(&mut self) {
         self.context.statement_time = Some(self.frames.statement_time);
     }
@@ -301,8 +301,8 @@ impl SqlHost<'_> {
         doomed.map_or(Ok(()), Err)
     }
 
-    /// Commits the transaction of [`SqlHost::begin`]. Returns the barrier that the acknowledgment
-    /// must wait for, if any. After an error, call [`SqlHost::abort`].
+    /// Commits the transaction of [`RoutineContext::begin`]. Returns the barrier that the
+    /// acknowledgment must wait for, if any. After an error, call [`RoutineContext::abort`].
     pub fn commit(&mut self) -> SqlResult<Option<CommitBarrier>> {
         self.check_transaction()?;
         self.fire_deferred(true)?;
@@ -338,14 +338,14 @@ impl SqlHost<'_> {
         Ok(barrier)
     }
 
-    /// Commits the transaction of [`SqlHost::begin`] and waits until that is durable.
+    /// Commits the transaction of [`RoutineContext::begin`] and waits until that is durable.
     pub fn commit_durably(&mut self) -> SqlResult<()> {
         let barrier = self.commit()?;
         self.barriers.extend(barrier);
         self.settle()
     }
 
-    /// Rolls back the transaction of [`SqlHost::begin`] at the routine's request.
+    /// Rolls back the transaction of [`RoutineContext::begin`] at the routine's request.
     ///
     /// # Errors
     /// A conflict if what the routine has read was never committed.
@@ -361,8 +361,8 @@ impl SqlHost<'_> {
         Ok(())
     }
 
-    /// Rolls back the transaction of [`SqlHost::begin`] unless it has ended. Returns the error to
-    /// report, which is a conflict instead of `error` if that may have been caused by one.
+    /// Rolls back the transaction of [`RoutineContext::begin`] unless it has ended. Returns the
+    /// error to report, which is a conflict instead of `error` if that may have been caused by one.
     pub fn abort(&mut self, error: SqlError) -> SqlError {
         let transaction = self.context.transaction.take();
         transaction.iter().for_each(|transaction| self.engine.roll_back(transaction));
@@ -383,7 +383,7 @@ impl SqlHost<'_> {
         if has_side_effects && is_conflict(&error) { not_retried() } else { error }
     }
 
-    /// Returns a new policy for [`SqlHost::retry`].
+    /// Returns a new policy for [`RoutineContext::retry`].
     pub fn retry_policy(&self) -> RetryPolicy {
         RetryPolicy::new(if self.context.is_remote {
             RetryScope::RoutedCall
@@ -485,8 +485,8 @@ impl SqlHost<'_> {
         }
         let version = self.context.settings.borrow().version();
         let count = match (&prepared.plan, self.context.transaction.clone()) {
-            (_, Some(_)) if prepared.hosted.is_some() => {
-                self.run_hosted(prepared, params, rows, None).map(|tag| tag.rows.unwrap_or(0))
+            (_, Some(_)) if prepared.procedural.is_some() => {
+                self.run_procedural(prepared, params, rows, None).map(|tag| tag.rows.unwrap_or(0))
             }
             (Plan::Session(stmt), _) => self.run_utility(stmt, prepared, params, rows),
             (Plan::Call(_), Some(transaction)) => {
@@ -509,7 +509,7 @@ impl SqlHost<'_> {
         count
     }
 
-    /// Runs a statement that needs nothing from this host.
+    /// Runs a statement that needs nothing from this routine context.
     pub(super) fn run_in_engine(
         &mut self,
         prepared: &Arc<Prepared>,
@@ -582,7 +582,7 @@ impl SqlHost<'_> {
             );
             return Err(self.doom(error));
         }
-        if prepared.hosted.is_none() {
+        if prepared.procedural.is_none() {
             self.take_snapshots()?;
         }
         let done = transaction.completed_statements();
@@ -658,11 +658,12 @@ fn has_side_effects(transaction: &Transaction) -> bool {
     transaction.routines.get().has_side_effects || transaction.lasting_calls.get() > 0
 }
 
-impl Host for SqlHost<'_> {
+impl SqlRunner for RoutineContext<'_> {
     fn prepare(&mut self, sql: &str, types: &[SqlType]) -> SqlResult<Arc<Prepared>> {
-        let plan = |host: &SqlHost<'_>| {
-            let SqlHost { engine, context, interrupt, .. } = host;
-            let in_slices = || host.block_on(engine.prepare_long(context, sql, types, interrupt));
+        let plan = |routine_context: &RoutineContext<'_>| {
+            let RoutineContext { engine, context, interrupt, .. } = routine_context;
+            let in_slices =
+                || routine_context.block_on(engine.prepare_long(context, sql, types, interrupt));
             engine.prepare_in_turn(context, sql, types).unwrap_or_else(in_slices)
         };
         let mut planned = plan(self);
@@ -732,7 +733,7 @@ impl Host for SqlHost<'_> {
             Plan::Query(_) | Plan::Point(_)
                 if self.inherits_snapshot() && prepared.access.relations.writes.is_empty() =>
             {
-                if prepared.hosted.is_none() {
+                if prepared.procedural.is_none() {
                     return self.read_snapshot(prepared, params, rows);
                 }
             }

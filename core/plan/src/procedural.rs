@@ -1,9 +1,9 @@
-//! Plans of statements that run user code, which are called *hosted*.
+//! Plans of statements that run user code, which are called *procedural*.
 //!
 //! A function or trigger runs statements of its own in the middle of its caller. A transaction's
-//! statements cannot overlap, though, because each may be retried or rerouted. A hosted statement
-//! is therefore divided into internal statements that run no user code, and a remainder that
-//! accesses no table. The remainder runs once, on the transaction's coordinator:
+//! statements cannot overlap, though, because each may be retried or rerouted. A procedural
+//! statement is therefore divided into internal statements that run no user code, and a remainder
+//! that accesses no table. The remainder runs once, on the transaction's coordinator:
 //!
 //! ```text
 //!   UPDATE t SET n = f(n) WHERE k > 5           with a trigger on t
@@ -14,8 +14,8 @@
 //!   check the foreign keys               ────►  fire AFTER triggers
 //! ```
 //!
-//! A statement is also hosted if one of its stages needs a statement of its own, as the check of an
-//! exclusion constraint does, or if it is [oversized](Prepared::as_oversized).
+//! A statement is also procedural if one of its stages needs a statement of its own, as the check
+//! of an exclusion constraint does, or if it is [oversized](Prepared::as_oversized).
 //!
 //! Each internal statement goes through the engine like a client's, so it works wherever its rows
 //! are. Those that read for the statement share its [snapshot](basalt_base::SnapshotRef).
@@ -39,9 +39,9 @@ use crate::{
 /// The parameter number of the `CteScan` that reads the first [`Part`]. Later parts follow it.
 pub const PART_PARAM: usize = 1 << 23;
 
-/// The parts and triggers of a hosted statement.
+/// The parts and triggers of a procedural statement.
 #[derive(Clone, Debug, Default)]
-pub struct HostedPlan {
+pub struct ProceduralPlan {
     pub parts: Vec<Part>,
     /// The relations that the statement changes, including through referential actions.
     pub tables: Vec<Arc<ChangedTable>>,
@@ -50,25 +50,25 @@ pub struct HostedPlan {
     pub is_row_by_row: bool,
     /// The last statement of the transaction whose writes are visible, or `None` for all so far.
     pub command_id: Option<u64>,
-    /// Whether the statement is hosted only because it is [oversized](Prepared::as_oversized). It
-    /// then does not lock the rows that it finds.
+    /// Whether the statement is procedural only because it is [oversized](Prepared::as_oversized).
+    /// It then does not lock the rows that it finds.
     pub is_oversized: bool,
 }
 
-impl HostedPlan {
+impl ProceduralPlan {
     /// Returns the relation `id`, or `None` if the statement does not change it.
     pub fn table(&self, id: TableId) -> Option<&Arc<ChangedTable>> {
         self.tables.iter().find(|changed| changed.table.id == id)
     }
 }
 
-/// A subtree of a hosted statement that runs as a statement of its own.
+/// A subtree of a procedural statement that runs as a statement of its own.
 #[derive(Clone, Debug)]
 pub struct Part {
     pub statement: Arc<Prepared>,
-    /// The parameter of the hosted statement that supplies each parameter of `statement`.
+    /// The parameter of the procedural statement that supplies each parameter of `statement`.
     pub arguments: Vec<usize>,
-    /// The CTEs of the hosted statement that the subtree reads, by parameter number.
+    /// The CTEs of the procedural statement that the subtree reads, by parameter number.
     pub inputs: Vec<usize>,
     /// Whether the part runs for each scan, because it is correlated or volatile. Otherwise it runs
     /// once.
@@ -77,7 +77,7 @@ pub struct Part {
     pub is_paged: bool,
 }
 
-/// A table or view that a hosted statement changes.
+/// A table or view that a procedural statement changes.
 #[derive(Debug)]
 pub struct ChangedTable {
     pub table: TableRef,
@@ -168,11 +168,11 @@ impl TableAccess {
 }
 
 impl Prepared {
-    /// Returns this query as a hosted statement with the given [`HostedPlan::command_id`]. The
-    /// result is never forwarded, so its plan need not correspond to its text.
-    pub fn into_hosted(mut self, command_id: Option<u64>) -> Prepared {
-        if let Some(hosted) = &mut self.hosted {
-            Arc::make_mut(hosted).command_id = command_id;
+    /// Returns this query as a procedural statement with the given [`ProceduralPlan::command_id`].
+    /// The result is never forwarded, so its plan need not correspond to its text.
+    pub fn into_procedural(mut self, command_id: Option<u64>) -> Prepared {
+        if let Some(procedural) = &mut self.procedural {
+            Arc::make_mut(procedural).command_id = command_id;
             self.query_id = 0;
             return self;
         }
@@ -192,25 +192,25 @@ impl Prepared {
             is_repeated: false,
             is_paged: false,
         };
-        let plan = HostedPlan { parts: vec![part], command_id, ..HostedPlan::default() };
-        Prepared { hosted: Some(Arc::new(plan)), ..outer }
+        let plan = ProceduralPlan { parts: vec![part], command_id, ..ProceduralPlan::default() };
+        Prepared { procedural: Some(Arc::new(plan)), ..outer }
     }
 
-    /// Returns the hosted form of a write to a cold table, or `None` if it has none.
+    /// Returns the procedural form of a write to a cold table, or `None` if it has none.
     ///
-    /// An ordinary statement buffers all its changes. A hosted one keeps the rows of its source in
-    /// a temporary file and writes them in batches, which its transaction can spill. It is slower,
-    /// so it runs only after the ordinary statement has run out of memory.
+    /// An ordinary statement buffers all its changes. A procedural one keeps the rows of its source
+    /// in a temporary file and writes them in batches, which its transaction can spill. It is
+    /// slower, so it runs only after the ordinary statement has run out of memory.
     pub fn as_oversized(&self) -> Option<Prepared> {
-        let hosted = Prepared::clone(self.oversized.as_ref()?);
+        let procedural = Prepared::clone(self.oversized.as_ref()?);
         let mut access = self.access.clone();
-        access.locking.locks_conflicts = hosted.access.locking.locks_conflicts;
-        Some(Prepared { text: self.text.clone(), query_id: self.query_id, access, ..hosted })
+        access.locking.locks_conflicts = procedural.access.locking.locks_conflicts;
+        Some(Prepared { text: self.text.clone(), query_id: self.query_id, access, ..procedural })
     }
 
     /// Returns whether the statement is the result of [`Prepared::as_oversized`].
     pub fn is_oversized(&self) -> bool {
-        self.hosted.as_ref().is_some_and(|hosted| hosted.is_oversized)
+        self.procedural.as_ref().is_some_and(|procedural| procedural.is_oversized)
     }
 
     /// Returns whether the statement is only correct in a serializable transaction, because it
@@ -253,7 +253,7 @@ impl Prepared {
             search_path: self.search_path.clone(),
             basis: Default::default(),
             analyze: None,
-            hosted: None,
+            procedural: None,
             oversized: None,
             routings: Vec::new(),
         };

@@ -1,7 +1,7 @@
 //! The interface through which procedural code runs SQL statements.
 //!
-//! A procedure, trigger or plugin is synchronous code on a fiber. It calls its [`Host`] for each
-//! statement, and the call returns when the statement has finished, wherever its rows are.
+//! A procedure, trigger or plugin is synchronous code on a fiber. It calls its [`SqlRunner`] for
+//! each statement, and the call returns when the statement has finished, wherever its rows are.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::sink::RowSink;
 
 /// The database as procedural code sees it. Statements run as the current role, and in the current
 /// transaction if there is one.
-pub trait Host {
+pub trait SqlRunner {
     /// Plans one statement. `types` holds the types of its leading parameters, with `Unknown` for
     /// those to be inferred.
     fn prepare(&mut self, sql: &str, types: &[SqlType]) -> SqlResult<Arc<Prepared>>;

@@ -1,4 +1,4 @@
-//! The state of a running hosted statement: its subqueries, its CTEs and the rows of its parts.
+//! The state of a running procedural statement: its subqueries, its CTEs and the rows of its parts.
 //!
 //! Each is computed when it is first needed, as in PostgreSQL, so that user code runs only for
 //! results that are used. All parts read the statement's snapshot, whenever they run.
@@ -12,11 +12,11 @@ use basalt_expr::context::NoRow;
 use basalt_expr::function::Function;
 use basalt_expr::{CatalogFunctions, EvalContext, Expr};
 use basalt_plan::explain::Instrumentation;
-use basalt_plan::hosted::PART_PARAM;
+use basalt_plan::procedural::PART_PARAM;
 use basalt_plan::{Physical, Plan, Prepared, SubqueryKind};
 use basalt_types::Datum;
 
-use super::interface::{HostedContext, HostedStatement, StatementHost};
+use super::interface::{ProceduralContext, ProceduralRunner, ProceduralStatement};
 use super::part_rows::PartRows;
 use crate::operator::{Row, open};
 use crate::subquery::SubqueryExec;
@@ -24,7 +24,7 @@ use crate::time_slice::SLICE_ROWS;
 use crate::{CteRows, ExecContext, Slice, VirtualRows};
 
 pub struct Runner<'a> {
-    pub statement: HostedStatement<'a>,
+    pub statement: ProceduralStatement<'a>,
     /// The statement's parameters, followed by NULLs for its subqueries and correlated parameters.
     params: Vec<Datum>,
     /// The result of each scalar or `EXISTS` subquery, by position in [`Prepared::subqueries`].
@@ -36,7 +36,7 @@ pub struct Runner<'a> {
 }
 
 impl<'a> Runner<'a> {
-    pub fn new(statement: HostedStatement<'a>) -> Runner<'a> {
+    pub fn new(statement: ProceduralStatement<'a>) -> Runner<'a> {
         let (prepared, mut params) = (statement.prepared, statement.eval.params.to_vec());
         let count = prepared.params.len() + prepared.subqueries.len() + prepared.outer_params;
         params.resize(count, Datum::Null);
@@ -55,7 +55,7 @@ impl<'a> Runner<'a> {
         &self,
         advance: impl FnMut(&ExecContext<'_>) -> Poll<SqlResult<T>>,
     ) -> SqlResult<T> {
-        let HostedStatement { prepared, plan, reader, eval, memory, .. } = self.statement;
+        let ProceduralStatement { prepared, plan, reader, eval, memory, .. } = self.statement;
         // A function must not run for rows that are not needed, or before earlier rows are written.
         let slice = Slice::new(SLICE_ROWS);
         let context = ExecContext {
@@ -68,13 +68,13 @@ impl<'a> Runner<'a> {
             instrumentation: prepared.analyze.map(|_| &self.instrumentation),
             kept_tables: None,
             interleaving: None,
-            hosted: Some(self),
+            procedural: Some(self),
         };
         context.drive(advance)
     }
 
     fn functions(&self) -> &dyn CatalogFunctions {
-        self.statement.eval.catalog.expect("a host evaluates functions")
+        self.statement.eval.catalog.expect("a sql_runner evaluates functions")
     }
 
     fn start_part(&self, index: usize, context: &ExecContext<'_>) -> SqlResult<PartRows> {
@@ -116,9 +116,9 @@ impl<'a> Runner<'a> {
     }
 }
 
-impl HostedContext for Runner<'_> {
-    fn host(&self) -> &dyn StatementHost {
-        self.statement.host
+impl ProceduralContext for Runner<'_> {
+    fn sql_runner(&self) -> &dyn ProceduralRunner {
+        self.statement.sql_runner
     }
 
     fn batch_at(

@@ -1,4 +1,4 @@
-//! The interface between a hosted statement and the routine host on which it runs.
+//! The interface between a procedural statement and the SQL runner on which it runs.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -6,7 +6,7 @@ use std::task::Poll;
 use basalt_base::{SqlError, SqlResult, UserId};
 use basalt_expr::EvalContext;
 use basalt_plan::exclusion::{ExclusionAction, ExclusionPlan};
-use basalt_plan::hosted::{ChangedTable, ConflictTarget, HostedPlan, RowChange, Step};
+use basalt_plan::procedural::{ChangedTable, ConflictTarget, ProceduralPlan, RowChange, Step};
 use basalt_plan::{Plan, Prepared, TableAccess};
 use basalt_types::Datum;
 use basalt_types::composite::CompositeType;
@@ -17,12 +17,12 @@ use crate::operator::Row;
 use crate::time_slice::SLICE_ROWS;
 use crate::{ExecContext, Memory, Reader, ReturningSink, RowSink};
 
-/// A hosted statement and its environment.
+/// A procedural statement and its environment.
 #[derive(Clone, Copy)]
-pub struct HostedStatement<'a> {
+pub struct ProceduralStatement<'a> {
     pub prepared: &'a Arc<Prepared>,
-    pub plan: &'a HostedPlan,
-    pub host: &'a dyn StatementHost,
+    pub plan: &'a ProceduralPlan,
+    pub sql_runner: &'a dyn ProceduralRunner,
     /// The source of the preferred buckets for new rows. No rows are read through it.
     pub reader: &'a dyn Reader,
     /// The context of expressions, with the statement's parameters.
@@ -30,9 +30,9 @@ pub struct HostedStatement<'a> {
     pub memory: &'a Memory,
 }
 
-/// A running hosted statement, as its operators and its write pipeline see it.
-pub trait HostedContext {
-    fn host(&self) -> &dyn StatementHost;
+/// A running procedural statement, as its operators and its write pipeline see it.
+pub trait ProceduralContext {
+    fn sql_runner(&self) -> &dyn ProceduralRunner;
 
     /// Returns the batch that starts at row `at` of the part `param`, or `None` at its end. The
     /// outer `None` means that `param` is a CTE, whose rows are in [`ExecContext::cte_rows`].
@@ -45,17 +45,18 @@ pub trait HostedContext {
 }
 
 impl ExecContext<'_> {
-    /// Returns the statement's host, or fails with XX000 if the statement is not hosted.
-    pub(crate) fn host(&self) -> SqlResult<&dyn StatementHost> {
-        self.hosted
-            .map(HostedContext::host)
-            .ok_or_else(|| SqlError::internal("the statement is not hosted"))
+    /// Returns the statement's SQL runner, or fails with XX000 if the statement is not procedural.
+    pub(crate) fn sql_runner(&self) -> SqlResult<&dyn ProceduralRunner> {
+        self.procedural
+            .map(ProceduralContext::sql_runner)
+            .ok_or_else(|| SqlError::internal("the statement is not procedural"))
     }
 
-    /// Runs an internal statement on the host, and returns its rows with their memory reserved.
+    /// Runs an internal statement on the SQL runner, and returns its rows with their memory
+    /// reserved.
     pub(crate) fn fetch(&self, statement: &Arc<Prepared>) -> SqlResult<Vec<Row>> {
         let mut rows = Vec::new();
-        self.host()?.run(
+        self.sql_runner()?.run(
             statement,
             &[],
             &mut ReturningSink { rows: &mut rows, memory: self.memory },
@@ -63,17 +64,18 @@ impl ExecContext<'_> {
         Ok(rows)
     }
 
-    /// Calls `advance` until it is ready, each time with a new time slice that is charged to the host.
+    /// Calls `advance` until it is ready, each time with a new time slice that is charged to the
+    /// SQL runner.
     pub(crate) fn drive<T>(
         &self,
         mut advance: impl FnMut(&ExecContext<'_>) -> Poll<SqlResult<T>>,
     ) -> SqlResult<T> {
-        let host = self.host()?;
+        let sql_runner = self.sql_runner()?;
         loop {
             let slice = &self.slice.renewed();
             let eval = EvalContext { budget: slice.work(), ..self.eval };
             let advanced = advance(&ExecContext { slice, eval, ..*self })?;
-            host.charge(if slice.check_steps() {
+            sql_runner.charge(if slice.check_steps() {
                 SLICE_ROWS
             } else {
                 slice.rows_charged().max(1)
@@ -82,18 +84,18 @@ impl ExecContext<'_> {
                 return Ok(output);
             }
             if self.memory.take_disk_wait() {
-                host.wait_for_disk()?;
+                sql_runner.wait_for_disk()?;
             }
         }
     }
 }
 
-/// The transaction in which a hosted statement runs. Any method may suspend the fiber.
-pub trait StatementHost {
-    /// Returns the hosted statement.
+/// The transaction in which a procedural statement runs. Any method may suspend the fiber.
+pub trait ProceduralRunner {
+    /// Returns the procedural statement.
     fn statement(&self) -> &Arc<Prepared>;
 
-    /// Runs an internal query on the hosted statement's snapshot, which has none of its writes.
+    /// Runs an internal query on the procedural statement's snapshot, which has none of its writes.
     fn read(
         &self,
         query: &Arc<Prepared>,
@@ -109,9 +111,9 @@ pub trait StatementHost {
         rows: &mut dyn RowSink,
     ) -> SqlResult<()>;
 
-    /// Adds a change of `table` to the pending writes. The host writes them before user code runs a
-    /// statement that uses the table, and before it sets a savepoint. The old row was read after
-    /// the statement numbered `read_after`, or from the snapshot for `None`.
+    /// Adds a change of `table` to the pending writes. The SQL runner writes them before user code
+    /// runs a statement that uses the table, and before it sets a savepoint. The old row was read
+    /// after the statement numbered `read_after`, or from the snapshot for `None`.
     fn queue(
         &self,
         table: &Arc<ChangedTable>,
@@ -228,7 +230,7 @@ pub fn visible(table: &TableDef, row: &[Datum]) -> Vec<Datum> {
     values
 }
 
-/// The changes of one table that a hosted statement has made and not yet written.
+/// The changes of one table that a procedural statement has made and not yet written.
 pub struct PendingWrites {
     pub table: Arc<ChangedTable>,
     pub changes: Vec<RowChange>,
@@ -237,20 +239,20 @@ pub struct PendingWrites {
 }
 
 impl PendingWrites {
-    /// Returns the internal statement of `hosted` that writes the changes. See [`Step::Write`].
+    /// Returns the internal statement of `procedural` that writes the changes. See [`Step::Write`].
     /// `has_other_writers` is set if user code may have changed the old rows since they were read.
-    pub fn into_statement(self, hosted: &Prepared, has_other_writers: bool) -> Arc<Prepared> {
+    pub fn into_statement(self, procedural: &Prepared, has_other_writers: bool) -> Arc<Prepared> {
         let PendingWrites { table, changes, read_after } = self;
         let mut access = TableAccess::default();
         access.add_with_indexes(&table.table, true);
         let step =
             Step::Write { table, changes, read_after: has_other_writers.then_some(read_after) };
-        Arc::new(hosted.internal(Plan::Step(Box::new(step)), access))
+        Arc::new(procedural.internal(Plan::Step(Box::new(step)), access))
     }
 
-    /// Returns the internal statement of `hosted` for a [`Step::Upsert`].
+    /// Returns the internal statement of `procedural` for a [`Step::Upsert`].
     pub(crate) fn upsert(
-        hosted: &Prepared,
+        procedural: &Prepared,
         table: &Arc<ChangedTable>,
         rows: Vec<Row>,
         target: ConflictTarget,
@@ -260,6 +262,6 @@ impl PendingWrites {
         access.locking.locks_conflicts = true;
         access.add_with_indexes(&table.table, true);
         let step = Step::Upsert { table: table.clone(), rows, target, is_ahead };
-        Arc::new(hosted.internal(Plan::Step(Box::new(step)), access))
+        Arc::new(procedural.internal(Plan::Step(Box::new(step)), access))
     }
 }
