@@ -545,7 +545,14 @@ fn after_left_operand(expr: &Expr, f: &mut Formatter<'_>) -> Result {
             joined(path, "").fmt(f)
         }
         Expr::Function(call) => call.fmt(f),
-        Expr::Row(fields, _) => write!(f, "{}({})", when(fields.len() < 2, "ROW"), commas(fields)),
+        Expr::Row(fields, keyword) => {
+            write!(
+                f,
+                "{}({})",
+                when(fields.len() < 2 || !keyword.is_empty(), "ROW"),
+                commas(fields)
+            )
+        }
         Expr::Array(elements) => write!(f, "ARRAY[{}]", commas(elements)),
         Expr::ArraySubquery(query, _) => write!(f, "ARRAY({query})"),
         Expr::Subquery(query) => write!(f, "({query})"),
@@ -773,6 +780,10 @@ impl Display for TypeName {
         };
         let modifiers: Vec<String> = self.modifiers.iter().map(modifier).collect();
         match keywords {
+            // Without quotes, the parser would read these names as the types of MySQL.
+            "" if self.name.is_plain("enum") || self.name.is_plain("set") => {
+                write!(f, "\"{}\"", self.name.name)?;
+            }
             "" => self.name.fmt(f)?,
             keywords => write!(f, "{keywords}{}", optional(" ", &self.interval_fields))?,
         }

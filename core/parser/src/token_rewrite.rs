@@ -39,6 +39,8 @@
 //!
 //! `TABLE t` is rewritten separately, in [`super::table_query`].
 
+use std::collections::BTreeSet;
+
 use basalt_fiber::preemption::Charging;
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Token, TokenWithSpan, Word};
@@ -172,6 +174,8 @@ struct TokenRewriter<'a> {
     /// The token index at which the source of an `INSERT` starts, which may be a parenthesized
     /// `VALUES` list.
     insert_source: Option<usize>,
+    /// The indexes of the keywords `ROW` that begin an element of a grouping list.
+    grouping_rows: BTreeSet<usize>,
 }
 
 fn word(keyword: &str) -> Token {
@@ -185,8 +189,13 @@ fn name(quoted: &str) -> Token {
 
 impl<'a> TokenRewriter<'a> {
     fn new(tokens: Vec<&'a Token>) -> TokenRewriter<'a> {
-        let mut text =
-            TokenRewriter { tokens, edits: Vec::new(), moved_to: 0, insert_source: None };
+        let mut text = TokenRewriter {
+            tokens,
+            edits: Vec::new(),
+            moved_to: 0,
+            insert_source: None,
+            grouping_rows: BTreeSet::new(),
+        };
         let into = (1..text.tokens.len()).find(|at| {
             text.keyword(*at) == Keyword::INTO && text.keyword(at - 1) == Keyword::INSERT
         });
@@ -891,7 +900,7 @@ impl<'a> TokenRewriter<'a> {
     }
 
     /// Removes the keyword `ROW` at token index `at` if its row constructor has several fields, in
-    /// which case the keyword is optional.
+    /// which case the keyword is optional. In a grouping list, it makes one key of the fields.
     fn row(&mut self, at: usize) {
         let Some(close) = self.closing(at + 1) else { return };
         let mut depth = 0usize;
@@ -903,7 +912,7 @@ impl<'a> TokenRewriter<'a> {
             }
             depth == 1 && **token == Token::Comma
         });
-        if has_comma {
+        if has_comma && !self.grouping_rows.contains(&at) {
             self.remove(at);
         }
     }
@@ -918,6 +927,9 @@ impl<'a> TokenRewriter<'a> {
                 if self.is(start, &Token::LParen) && self.closing(start) != Some(at - 1) {
                     self.insert(start, vec![Token::LParen]);
                     self.insert(at, vec![Token::RParen]);
+                }
+                if self.keyword(start) == Keyword::ROW {
+                    self.grouping_rows.insert(start);
                 }
                 start = at + 1;
             }

@@ -153,7 +153,9 @@ impl Lowering<'_> {
             E::Cast { .. } => return Err(SqlError::unsupported("this form of CAST")),
             E::TypedString(typed) => {
                 let text = self.value(&mut typed.value)?;
-                return self.cast(text, &mut typed.data_type);
+                let data_type = self.literal_type(&mut typed.data_type);
+                let data_type = data_type.map_err(|error| at(error, text.span()))?;
+                Expr::Cast { expr: Box::new(text), data_type: Box::new(data_type) }
             }
             E::Collate { expr, collation } => {
                 Expr::Collate { expr: self.boxed(expr)?, collation: self.name(collation)?.into() }
@@ -300,6 +302,14 @@ impl Lowering<'_> {
             let keyword = self.name(&mut call.name)?;
             unsupported(&[(!keyword.is_plain("array"), "a subquery in place of arguments")])?;
             return Ok(Expr::ArraySubquery(self.query(query)?, keyword.span));
+        }
+        // With quotes, such a keyword names a user-defined function, which the tree cannot express.
+        if let [sql::ObjectNamePart::Identifier(name)] = &call.name.0[..]
+            && name.quote_style == Some('"')
+            && ["coalesce", "greatest", "least", "nullif", "row"].contains(&name.value.as_str())
+        {
+            let error = SqlError::unsupported(format_args!("an unqualified call of {name}"));
+            return Err(error.with_hint("Qualify the name of the function with its schema."));
         }
         let mut call = self.function(call)?;
         if call.name.is_plain("row") {

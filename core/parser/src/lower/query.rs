@@ -435,7 +435,8 @@ fn grouping_element(mut keys: Vec<Expr>) -> Vec<Expr> {
     loop {
         keys = match <[Expr; 1]>::try_from(keys) {
             Ok([Expr::Nested(key)]) => vec![*key],
-            Ok([Expr::Row(fields, _)]) if fields.len() > 1 => fields,
+            // With the keyword `ROW`, the fields form one key.
+            Ok([Expr::Row(fields, keyword)]) if fields.len() > 1 && keyword.is_empty() => fields,
             Ok(key) => return key.into(),
             Err(keys) => return keys,
         };

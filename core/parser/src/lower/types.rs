@@ -32,6 +32,15 @@ impl Lowering<'_> {
         Ok(TypeName { is_array, ..element })
     }
 
+    /// Converts the type in `type 'text'`, where `character` and `bit` have no default length.
+    pub fn literal_type(&mut self, ty: &mut DataType) -> SqlResult<TypeName> {
+        match ty {
+            DataType::Char(None) | DataType::Character(None) => Ok(standard("bpchar", None)),
+            DataType::Bit(None) => Ok(standard("bit", None)),
+            other => self.type_name(other),
+        }
+    }
+
     /// Converts the `name` in `name%TYPE`.
     pub fn column_type(&mut self, name: &mut sql::ObjectName) -> SqlResult<TypeName> {
         let mut parts = self.parts(name)?;
