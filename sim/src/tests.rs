@@ -101,6 +101,7 @@ const REGRESSIONS: &[(&str, &[Feature])] = &[
     ("buckets: migration abandoned", &[SchemaChanges, Keyless, Moves, Steps]),
     ("buckets: the last part has a changed table", &[SchemaChanges, Programs, Moves, Tiers]),
     ("backup: a restore is compared with a snapshot", &[Shared, Sharded, Backup]),
+    ("schema: a new table waits for an abandoned one", &[Databases, Backup]),
     ("feed: a copy is compared with the history", &[Feed, Backup]),
     ("feed: a copy is compared with the history", &[Feed, LiveCopy]),
     ("statement: forwarded result is streamed", &[Bank, Replicated, Failovers, Buggify]),

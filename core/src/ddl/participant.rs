@@ -245,6 +245,17 @@ impl State {
         let is_ring_behind = ring.catalog.schema_version < shard.schema;
         let is_at_rest = self.begin_with_pinned_buckets(progress)?;
         let definitions = || tables.iter().filter_map(|one| Some((one, one.draft.as_ref()?)));
+        // A restore or a live copy gives a new table the ID that it has in the source, so an
+        // abandoned attempt may have left rows under that ID. They are dropped with its draft, but
+        // only if no other draft has the table by then.
+        let drafts = led_shard(&self.replicas)?.drafts();
+        let is_taken = |table: TableId| {
+            drafts.iter().any(|(owner, draft)| *owner != id && draft.tables.contains(&table))
+        };
+        if definitions().any(|(one, draft)| one.committed.is_none() && is_taken(draft.id)) {
+            basalt_runtime::sometimes!("schema: a new table waits for an abandoned one");
+            return Ok(false);
+        }
         for (one, draft) in definitions() {
             self.transactions.claim(id, draft.id, one.committed.is_some());
         }
