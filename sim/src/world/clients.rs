@@ -8,7 +8,8 @@ use crate::plan::ClientPlan;
 use crate::plugin::clients as scripts;
 use crate::workload::operations::{self, Mailbox, Role};
 use crate::workload::{
-    Client, ClusterView, Input, Problem, greedy, intruder, locks, operator, program, shared,
+    Client, ClientAction, ClusterView, Input, Problem, greedy, intruder, locks, operator, program,
+    shared,
 };
 
 /// The time that a cluster gets to notice the loss of an instance and to replace the ring's leader.
@@ -141,6 +142,8 @@ impl World<'_> {
             Err(Problem::Violation(message)) => (Check::Invariants, message),
             Err(Problem::Feed(message)) => (Check::Feed, message),
         };
+        // The run continues if the check is waived, and the client must then not leak its session.
+        self.perform_action(id, ClientAction::Close);
         self.fail(check, format!("client c{id}: {message}"));
     }
 
