@@ -82,6 +82,34 @@ fn large_commit_is_atomic_and_does_not_block_other_tables() {
     world.check_stores();
 }
 
+#[test]
+fn conflict_names_a_large_commit_before_its_intents_are_resolved() {
+    let mut world = three_with_rows();
+    let leader = world.leaders(GroupId(1))[0];
+    let readers = [SHORT, ConnId(3)];
+    world.connect(leader, readers[1]);
+    for reader in readers {
+        let begin = format!(
+            "begin isolation level serializable; select v from t where id in (1, {ROWS});
+             insert into u values ({})",
+            reader.0
+        );
+        world.expect(leader, reader, &[(&begin, "INSERT 0 1")]);
+    }
+    world.query(leader, LONG, "update t set v = 2 where id > 1");
+    run_to_intents(&mut world, leader, 1);
+    while world.state(leader, |s| s.replicas.shard.as_ref().unwrap().store.has_undecided_intents())
+    {
+        world.step();
+    }
+    assert!(has_intents(&world, leader));
+    let [early, late] = readers.map(|reader| {
+        world.expect(leader, reader, &[("commit", "by a transaction that committed at")]);
+        world.response(leader, reader).unwrap().0
+    });
+    assert_eq!(early, late);
+}
+
 /// Checks that a large commit is atomic, and leaves the table writable, when the leader is killed
 /// at any of several points during the commit.
 #[test]

@@ -5,7 +5,7 @@
 //! instance has found that the user may read the key.
 
 use basalt_base::error::QuotedValues;
-use basalt_base::{BucketId, SqlError, TableId, Timestamp, TransactionId};
+use basalt_base::{BucketId, SqlError, TableId, TransactionId};
 use basalt_types::{RowWrite, lsn, text_format};
 
 use super::{OpenTransaction, Transactions, conflict, read_conflict};
@@ -46,8 +46,8 @@ impl<'a> ConflictingWrite<'a> {
     fn to_error(&self, shard: &ShardReplica) -> SqlError {
         let (error, store) = (read_conflict(), &shard.store);
         let Some(table) = store.table(self.table) else { return error };
-        let versions = || store.versions(self.table, self.bucket, self.key);
-        let row = self.row.or_else(|| versions().find_map(|version| version.row));
+        let mut versions = store.versions(self.table, self.bucket, self.key);
+        let row = self.row.or_else(|| versions.find_map(|version| version.row));
         let row = row.and_then(|row| store.decode_row(self.table, row));
         // The entries of a global index are in a hidden table, whose columns have no names.
         let named = table.indexed_table().and_then(|id| store.table(id)).unwrap_or(table);
@@ -75,8 +75,8 @@ impl<'a> ConflictingWrite<'a> {
                 id.instance
             ),
             None => {
-                let stamps = versions().map(|version| version.ts).filter(|ts| *ts < Timestamp::MAX);
-                let at = stamps.max().map(|stamp| format!(" at {}", lsn::format(stamp.0)));
+                let stamp = store.last_commit(self.table, self.bucket, self.key);
+                let at = stamp.map(|stamp| format!(" at {}", lsn::format(stamp.0)));
                 format!("was changed by a transaction that committed{}", at.unwrap_or_default())
             }
         };
