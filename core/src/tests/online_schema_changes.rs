@@ -204,6 +204,20 @@ fn uncommitted_drop_leaves_the_expressions_of_indexes_intact() {
 }
 
 #[test]
+fn indexes_that_are_dropped_with_a_column_are_no_longer_computed() {
+    let setup = "create table t (id int primary key, v text, n int);
+                 create index on t (lower(v), (1 / n)); insert into t values (1, 'a', 1)";
+    on_one_and_three_replica_sets(setup, |world| {
+        let statements = [
+            ("alter table t drop column v", "ALTER TABLE"),
+            ("insert into t values (1) on conflict (id) do update set n = 2", "INSERT 0 1"),
+            ("insert into t values (2, 0)", "INSERT 0 1"),
+        ];
+        world.expect(0, DDL, &statements);
+    });
+}
+
+#[test]
 fn a_change_among_many_tables_synchronizes_only_its_own() {
     let mut world = distributed::replica_sets(1);
     world.connect(0, DDL);

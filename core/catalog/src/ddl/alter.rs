@@ -7,7 +7,8 @@ use basalt_types::schema::{ColumnIndex, Identity, IndexDef, RelationKind, TableD
 use basalt_types::sequence::SequenceOptions;
 
 use super::constraints::{
-    check_condition, dependent_generated_columns, indexes_of_column, reads_column, set_deferral,
+    check_condition, dependent_generated_columns, drop_indexes, indexes_of_column, reads_column,
+    set_deferral,
 };
 use super::drop::describe_relation;
 use super::relation_names::NameAllocator;
@@ -315,7 +316,7 @@ impl Resolver<'_> {
             self.drop_dependent_foreign_keys(builder, *index, &description, &description, cascade)?;
         }
         let table = &mut builder.table;
-        table.indexes.retain(|index| !dropped.contains(&index.id));
+        drop_indexes(table, |index| dropped.contains(&index.id));
         let mut checks = std::mem::take(&mut table.constraints.checks);
         for check in &checks {
             check_condition(check)?;

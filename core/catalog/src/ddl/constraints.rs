@@ -220,9 +220,9 @@ impl Resolver<'_> {
         let mut indexes = table.indexes.iter().filter(|index| index.is_constraint);
         if let Some(index) = indexes.find(|index| index.name == name).map(|index| index.id) {
             self.drop_dependent_foreign_keys(builder, index, &description, &on, cascade)?;
-            let dropped = builder.table.indexes.extract_if(.., |of| of.id == index).last();
-            dropped.iter().for_each(|of| super::exclusions::release_name(&mut builder.table, of));
-            disable_unused_expression_columns(&mut builder.table);
+            for dropped in drop_indexes(&mut builder.table, |other| other.id == index) {
+                super::exclusions::release_name(&mut builder.table, &dropped);
+            }
             return Ok(true);
         }
         let before = table.constraints.foreign_keys.clone();
@@ -308,9 +308,15 @@ pub(super) fn set_deferral(table: &mut TableDef, name: &str, deferral: Deferral)
     Err(SqlError::new(SqlState::WrongObjectType, message))
 }
 
-/// Stops computing the hidden expression columns that no index uses any longer. New rows have no
-/// value in these columns, and the next table rewrite removes them.
-pub(super) fn disable_unused_expression_columns(table: &mut TableDef) {
+/// Removes the indexes of `table` for which `is_dropped` holds, and returns them.
+///
+/// The hidden expression columns that no index uses any longer stop being computed, because their
+/// inputs may be dropped. New rows have no value in them, and the next table rewrite removes them.
+pub(super) fn drop_indexes(
+    table: &mut TableDef,
+    is_dropped: impl Fn(&IndexDef) -> bool,
+) -> Vec<IndexDef> {
+    let dropped = table.indexes.extract_if(.., |index| is_dropped(index)).collect();
     let indexed = table.indexes.iter().flat_map(|index| &index.columns).map(|c| c.column);
     let used: BTreeSet<ColumnIndex> =
         indexed.chain(table.partition_columns().iter().copied()).collect();
@@ -320,6 +326,7 @@ pub(super) fn disable_unused_expression_columns(table: &mut TableDef) {
             column.calls.clear();
         }
     }
+    dropped
 }
 
 /// Returns the notice that the index `name` keeps no storage parameters, because it backs a

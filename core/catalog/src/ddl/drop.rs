@@ -22,7 +22,7 @@ use basalt_types::trigger::TriggerDef;
 use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
 use basalt_types::{SqlType, stored_name};
 
-use super::constraints::{disable_unused_expression_columns, literal_objects};
+use super::constraints::{drop_indexes, literal_objects};
 use super::extensions::Dependence;
 use super::functions::bound_objects;
 use super::namespaces::{self, Namespace};
@@ -488,11 +488,9 @@ impl<'a> Resolver<'a> {
                 let column = |key: &IndexColumn| &existing.columns[usize::from(key.column)];
                 index.columns.iter().map(column).any(|c| c.hidden && calls(&c.calls))
             };
-            for index in existing.indexes.iter().filter(|index| calls_function(index)) {
+            for index in drop_indexes(&mut without, calls_function) {
                 depends(format!("index {}", index.name));
             }
-            without.indexes.retain(|index| !calls_function(index));
-            disable_unused_expression_columns(&mut without);
             let is_same = without.columns == existing.columns
                 && without.constraints == existing.constraints
                 && without.indexes == existing.indexes;
@@ -737,8 +735,7 @@ impl<'a> Resolver<'a> {
             let table = changed.remove(&table.id).unwrap_or(table);
             let mut table =
                 self.without_foreign_keys_on(table, index, &mut changed, request.cascade)?;
-            table.indexes.retain(|i| i.id != index);
-            disable_unused_expression_columns(&mut table);
+            drop_indexes(&mut table, |other| other.id == index);
             changed.insert(table.id, table);
         }
         Ok(changed.into_values().map(|table| SchemaOp::AlterTable(Arc::new(table))).collect())

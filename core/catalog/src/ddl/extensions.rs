@@ -12,7 +12,7 @@ use basalt_types::user_type::DomainDef;
 use basalt_types::{SqlType, stored_name};
 use bytes::Bytes;
 
-use super::constraints::disable_unused_expression_columns;
+use super::constraints::drop_indexes;
 use super::drop::describe_trigger;
 use super::relation_names::duplicate_relation;
 use super::{Comment, PG_EXTENSION, Resolver, SchemaOp, describe_relation, namespaces};
@@ -289,9 +289,8 @@ impl Dependence {
             trigger.condition.iter().any(|when| self.on_text(&when.text()))
         });
         removed.extend(triggers.map(|trigger| describe_trigger(table, &trigger)));
-        let indexes = rest.indexes.extract_if(.., |index| self.on_index(table, index));
-        removed.extend(indexes.map(|index| format!("index {}", index.name)));
-        disable_unused_expression_columns(&mut rest);
+        let indexes = drop_indexes(&mut rest, |index| self.on_index(table, index));
+        removed.extend(indexes.iter().map(|index| format!("index {}", index.name)));
         (rest, removed)
     }
 }

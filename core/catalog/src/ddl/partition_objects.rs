@@ -10,7 +10,7 @@ use basalt_types::partition::Inherited;
 use basalt_types::schema::{CheckDef, ColumnDef, ColumnIndex, ForeignKeyDef, IndexDef, TableDef};
 use basalt_types::trigger::TriggerDef;
 
-use super::constraints::{check_condition, disable_unused_expression_columns, generation_expr};
+use super::constraints::{check_condition, drop_indexes, generation_expr};
 use super::partition_bounds::{same_column, translate_columns};
 use super::relation_names::NameAllocator;
 use super::resolve::{check_index_count, expression_column};
@@ -88,8 +88,7 @@ impl Resolver<'_> {
         }
         let table = &mut builder.table;
         let before = table.constraints.foreign_keys.clone();
-        table.indexes.retain(|index| index.id.0 != oid);
-        disable_unused_expression_columns(table);
+        drop_indexes(table, |index| index.id.0 == oid);
         table.constraints.checks.retain(|check| check.id.0 != oid);
         table.constraints.foreign_keys.retain(|key| key.id.0 != oid);
         table.constraints.triggers.retain(|trigger| trigger.oid != oid);
