@@ -118,6 +118,28 @@ fn row_lock_is_granted_in_fifo_order() {
     assert!(world.returns(0, A, &owner, "xyz"), "{:?}", world.response(0, A));
 }
 
+/// Checks that a distributed statement keeps its turn if the holder has deleted and reinserted the
+/// row, in which case the waiters are woken without the lock.
+#[test]
+fn waiter_keeps_its_turn_for_a_reinserted_row() {
+    let mut world = replica_sets(2);
+    world.connect(0, B);
+    let ids = one_account_per_set(&world, 2);
+    let [a, b] = ids[..] else { unreachable!() };
+    let delete = format!("delete from account where id = {a}");
+    let insert = format!("insert into account values ({a}, 'w', 0)");
+    world.expect(0, A, &[("begin", "BEGIN"), (&delete, "DELETE 1"), (&insert, "INSERT 0 1")]);
+    world.expect(1, A, &[("begin", "BEGIN")]);
+    world.query(1, A, &format!("update account set owner = owner || 'x' where id in ({a}, {b})"));
+    world.run(Duration::from_millis(100));
+    world.query(0, B, &format!("update account set owner = owner || 'y' where id = {a}"));
+    world.run(Duration::from_millis(100));
+    world.expect(0, A, &[("commit", "COMMIT")]);
+    assert!(world.received(1, A, "UPDATE 2"), "{:?}", world.response(1, A));
+    world.expect(1, A, &[("commit", "COMMIT")]);
+    world.expect(0, A, &[(&format!("select owner from account where id = {a}"), "wxy")]);
+}
+
 #[test]
 fn for_update_locks_rows_in_all_replica_sets() {
     let mut world = replica_sets(2);

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use basalt_base::{SqlError, SqlResult, TableId, TransactionId, TransactionProgress};
+use basalt_base::{SqlError, SqlResult, TableId, Timestamp, TransactionId, TransactionProgress};
 use basalt_exec::constraint_locks::REMOVED_KEYS;
 use basalt_plan::{ColumnSet, RowLock};
 use basalt_session::Interrupt;
@@ -70,7 +70,11 @@ pub async fn apply(
                 .lock_available_rows(progress, &locks)?
                 .map(|locked| response = ResponseKind::RowsLocked(locked))
                 .err(),
-            _ => state.try_apply(progress, &locks, &batch)?,
+            _ => state.try_apply(progress, &locks, &batch).inspect_err(|error| {
+                if has_waited && error.is_statement_outdated() {
+                    state.lock_for_retry(progress, &locks, &batch.writes);
+                }
+            })?,
         };
         if conflict.is_some() && on_conflict == OnLockConflict::Refuse {
             basalt_runtime::sometimes!("transaction: a batch that would wait is refused");
@@ -209,6 +213,36 @@ impl State {
             return Ok(None);
         }
         self.try_buffer_writes(progress, batch.part, batch.is_last, &batch.writes)
+    }
+
+    /// Locks the existing rows among `locks` and `writes`, up to the first conflict, for a
+    /// statement that has waited and must now be retried.
+    ///
+    /// A holder that may have removed a row wakes its waiters without granting them the lock. The
+    /// retry takes several round trips, so a later waiter would get the row first, and could send
+    /// the statement to the back of the queue again and again.
+    fn lock_for_retry(
+        &mut self,
+        progress: TransactionProgress,
+        locks: &[LockRequest],
+        writes: &[RowWrite],
+    ) {
+        let Some(shard) = self.replicas.shard.as_ref() else { return };
+        if !self.transactions.is_latest_attempt(progress) {
+            return;
+        }
+        // The retry does not find a deleted row, and its lock would block inserts of the key.
+        let may_exist = |request: &LockRequest| {
+            let (table, bucket, key) = &request.key;
+            bucket_of(&request.key).is_some_and(|bucket| shard.ledger.owns(bucket))
+                && !matches!(
+                    shard.store.cached_row(*table, *bucket, key.as_slice(), Timestamp::MAX),
+                    Ok(None)
+                )
+        };
+        let written = writes.iter().flat_map(|write| write_locks(&shard.store, write));
+        let rows = locks.iter().cloned().chain(written).filter(may_exist);
+        self.transactions.locks.acquire_until_conflict(rows, Locker::for_statement(progress));
     }
 
     /// Buffers one batch of a statement's writes in its transaction. Returns the conflict instead
