@@ -305,11 +305,16 @@ impl ShardReplica {
     /// Returns whether this replica is not the leader and its state is exactly that at `applied`,
     /// with nothing left over from a term as the leader.
     pub fn is_following(&self) -> bool {
-        self.leader_term.is_none()
-            && !self.group.is_leader()
-            && self.rollback_target.is_none()
-            && !self.is_loading
-            && !self.has_speculative_entries()
+        self.follower_position() == Some(self.applied)
+    }
+
+    /// Returns the index of the last entry that a follower's store reflects. The entry is
+    /// committed, but a former leader may have speculated it and not applied it yet. Returns `None`
+    /// on a leader, during a rollback and while a snapshot is loaded.
+    pub fn follower_position(&self) -> Option<LogIndex> {
+        let is_follower = self.leader_term.is_none() && !self.group.is_leader();
+        let is_settled = self.rollback_target.is_none() && !self.is_loading;
+        (is_follower && is_settled).then_some(self.speculated)
     }
 
     /// Returns the timestamp of a snapshot that includes all writes in the store and no later ones.

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId, LogIndex};
 use basalt_consensus::raft;
+use basalt_shard::ShardReplica;
 use basalt_storage::snapshot::SnapshotError;
 
 use super::message::ColdRequest;
@@ -55,7 +56,9 @@ pub fn advance(instance: &InstanceHandle) {
             state.cold.handover_not_before = now + HANDOVER_INTERVAL;
             shard.group.transfer_leader(*successor);
         }
-    } else if let Some(leader) = shard.group.leader().filter(|_| shard.is_following()) {
+    } else if let (Some(leader), Some(_)) = (shard.group.leader(), shard.follower_position()) {
+        // Do not wait until a former leader has applied its speculated entries, because applying
+        // them may require the damaged file.
         (state.cold.is_repairing, shard.is_apply_paused) = (true, true);
         state.env.spawner.spawn(run(instance.clone(), shard.group.id(), leader));
     }
@@ -130,8 +133,9 @@ async fn find_snapshot(
     // Give up eventually, because the leader's snapshots may be failing.
     let give_up_at = instance.borrow().env.leader_wait_deadline();
     while instance.borrow().env.now.mono < give_up_at {
-        let after =
-            instance.borrow().replicas.shard.as_ref().map_or(LogIndex(0), |shard| shard.applied);
+        let position =
+            instance.borrow().replicas.shard.as_ref().and_then(ShardReplica::follower_position);
+        let after = position.ok_or_else(superseded)?;
         let request = RequestKind::Cold(ColdRequest::FindSnapshot { after });
         let deadline = instance.borrow().env.now.mono + STEP_TIMEOUT;
         match call_instance(instance, leader, group, request, deadline).await {
@@ -150,7 +154,7 @@ fn superseded() -> SnapshotError {
 }
 
 fn may_skip_to(replicas: &Replicas, index: LogIndex) -> bool {
-    replicas.shard.as_ref().is_some_and(|shard| shard.is_following() && shard.applied < index)
+    replicas.shard.as_ref().is_some_and(|shard| shard.may_skip_to(index))
 }
 
 impl State {

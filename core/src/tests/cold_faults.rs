@@ -277,3 +277,29 @@ fn damaged_follower_with_a_full_log_is_repaired() {
     world.run(Duration::from_secs(10));
     assert_eq!(statistics(world, 0).damaged_files, 0);
 }
+
+/// The feed cannot read the rows that an entry replaces, so the entries that the replica has
+/// speculated as the leader are never applied. Its repair must not wait for them.
+#[test]
+fn damaged_former_leader_with_unapplied_entries_is_repaired() {
+    let delay_repair = |world: &World, until| {
+        let instance = world.nodes[0].instance.as_ref().unwrap();
+        instance.state.borrow_mut().cold.repair_not_before = until;
+    };
+    let mut session = loaded_replica_set();
+    session.expect("select pg_create_logical_replication_slot('s', 'test_decoding')", "SELECT 1");
+    let world = &mut session.world;
+    change_limits(world, |limits| limits.cold.cache = 0);
+    world.transfer_leadership(GroupId(1), 1);
+    delay_repair(world, Mono::NEVER);
+    damage_files(world, 0);
+    world.connect(1, OTHER);
+    world.expect(1, OTHER, &[("delete from t", "DELETE 600")]);
+    world.transfer_leadership(GroupId(1), 0);
+    assert!(world.state(0, |s| s.replicas.shard.as_ref().unwrap().has_speculative_entries()));
+    delay_repair(world, Mono::default());
+    world.run(Duration::from_secs(10));
+    let repaired = statistics(world, 0);
+    assert_eq!((repaired.repairs, repaired.damaged_files), (1, 0));
+    world.check_stores();
+}

@@ -22,12 +22,17 @@ impl ShardReplica {
         self.backlog.back().map_or(self.applied, |entry| entry.index)
     }
 
-    /// Replaces the state of this follower with a snapshot from the leader at `index`, which must be
-    /// queued but not applied. The entries up to it are skipped, apart from membership changes. Raft
-    /// is not involved, so the replica keeps its log and its vote. The rows must then be loaded, as
-    /// after [`ShardReplica::restore`].
+    /// Returns whether this replica is a follower whose whole state precedes the entry at `index`.
+    pub fn may_skip_to(&self, index: LogIndex) -> bool {
+        self.follower_position().is_some_and(|position| position < index)
+    }
+
+    /// Replaces the state of this follower with a snapshot from the leader at `index`, which must
+    /// be queued and satisfy [`ShardReplica::may_skip_to`]. The entries up to it are skipped, apart
+    /// from membership changes. Raft is not involved, so the replica keeps its log and its vote.
+    /// The rows must then be loaded, as after [`ShardReplica::restore`].
     pub fn skip_to(&mut self, index: LogIndex, position: ShardSnapshotState) {
-        assert!(self.is_following() && index <= self.last_queued(), "cannot skip to {index}");
+        assert!(self.may_skip_to(index) && index <= self.last_queued(), "cannot skip to {index}");
         let later = self.backlog.split_off((index.0 - self.applied.0) as usize);
         let mut term = self.applied_term;
         for entry in std::mem::take(&mut self.backlog) {
