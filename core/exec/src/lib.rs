@@ -464,7 +464,9 @@ impl<'p> Execution<'p> {
 
     /// Returns the statement as a point statement, if it is one and has not begun.
     fn point_statement(&self, reader: &dyn Reader) -> Option<PointStatement<'p>> {
-        let is_new = self.writes.is_none() && self.instrumentation.is_none();
+        // The simulator chooses the path at random on each call. Operators that began in an earlier
+        // time slice may have sent the row already, so they must also finish the statement.
+        let is_new = self.work.is_none() && self.writes.is_none() && self.instrumentation.is_none();
         (is_new && !reader.is_remote()).then(|| PointStatement::of(self.prepared)).flatten()
     }
 

@@ -2,7 +2,7 @@ use std::cell::RefCell;
 
 use basalt_base::{SqlState, golden};
 use basalt_exec::operator::BATCH_ROWS;
-use basalt_runtime::Rng;
+use basalt_runtime::{Rng, probe};
 use basalt_types::Datum;
 
 use crate::database::{TestDb, format_error};
@@ -426,6 +426,25 @@ fn lookups_with_a_limit_a_filter_or_expressions_are_point_statements() {
             assert_eq!(rows(&point), rows(&general), "{sql} with {params:?}");
         }
     }
+}
+
+/// Checks that a lookup which fault injection has sent to the operators stays there in its later
+/// time slices. The point path would send the row a second time.
+#[test]
+fn lookup_keeps_its_path_across_time_slices() {
+    let mut db = TestDb::new();
+    db.run("create table t (id int primary key, v int)");
+    db.run("insert into t select g, g from generate_series(1, 50) g");
+    let lookup = db.prepare("select v from t where id = $1 for update").unwrap();
+    assert!(basalt_exec::PointStatement::of(&lookup).is_some(), "{:?}", lookup.plan);
+    for seed in 0..64 {
+        probe::begin_run(Vec::new(), Some(Rng::from_u64(seed)));
+        for id in 1..=50 {
+            let (rows, _) = db.execute(&lookup, &[Datum::Int4(id)]).unwrap();
+            assert_eq!(rows, vec![vec![Datum::Int4(id)]], "seed {seed}");
+        }
+    }
+    probe::begin_run(Vec::new(), None);
 }
 
 #[test]
