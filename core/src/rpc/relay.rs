@@ -47,6 +47,14 @@ const SEARCH_WIDTH: u64 = 4;
 const SEARCH_PERIODS: u32 = 4;
 
 impl RpcState {
+    /// Returns whether no member of the replica set `group` responds to probes, either directly or
+    /// through a relay. A request to an unreachable leader starts the probes of all members.
+    pub fn is_replica_set_silent(&self, replicas: &Replicas, group: GroupId) -> bool {
+        replicas.ring.as_ref().is_some_and(|ring| {
+            ring.state.members(group).all(|member| self.reachability.is_silent(member.id))
+        })
+    }
+
     /// Returns the instances that may be needed at any time: those of this replica set, the ring
     /// leader and, for an election, the ring's voters.
     fn permanent_peers(&self, env: &Env, replicas: &Replicas) -> Vec<InstanceId> {

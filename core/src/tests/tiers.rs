@@ -143,7 +143,7 @@ fn tier_keeps_serving_while_another_is_down() {
 fn global_snapshot_leaves_out_a_tier_that_is_down() {
     let mut world = three_tiers();
     world.kill(3);
-    // The first snapshot waits until the instance is found to be offline.
+    // The wait lasts until the instance is marked offline, which the later snapshots rely on.
     world.query(COMPUTE, CONN, "BEGIN READ ONLY; SELECT 'n ' || count(*) FROM users");
     world.run(Duration::from_secs(7));
     assert!(world.received(COMPUTE, CONN, "n 100"), "{:?}", world.response(COMPUTE, CONN));
@@ -163,6 +163,19 @@ fn global_snapshot_leaves_out_a_tier_that_is_down() {
             ("SET statement_timeout = 200; BEGIN READ ONLY; SELECT count(*) FROM events", "57014"),
         ],
     );
+}
+
+#[test]
+fn global_snapshots_do_not_wait_until_a_silent_tier_is_marked_offline() {
+    let mut world = three_tiers();
+    world.kill(3);
+    // Only the first snapshot waits for the probes, so a retry does not repeat that wait.
+    for (mode, wait_ms) in [("ISOLATION LEVEL REPEATABLE READ", 2_500), ("READ ONLY", 300)] {
+        let read = format!("BEGIN {mode}; SELECT 'n ' || count(*) FROM users; END");
+        world.query(COMPUTE, CONN, &read);
+        world.run(Duration::from_millis(wait_ms));
+        assert!(world.received(COMPUTE, CONN, "n 100"), "{:?}", world.response(COMPUTE, CONN));
+    }
 }
 
 #[test]

@@ -75,7 +75,7 @@ use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, respond_when_committed, unless_interrupted};
 
-/// The interval at which a snapshot checks whether a silent replica set has been found to be down.
+/// The interval at which a snapshot checks whether a replica set that has not responded is down.
 const LIVENESS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The protocol by which a global snapshot is taken.
@@ -224,6 +224,15 @@ async fn pin_all_buckets(
             let timer = instance.borrow_mut().env.deadline(poll_at);
             if let Some(outcome) = wait::with_timeout(&mut call, timer).await {
                 break outcome;
+            }
+            // The ring takes seconds to mark instances offline. A schema change during that wait
+            // would fail the snapshot, and the retry would wait again. The request gets one
+            // interval first, because all peers seem silent just after this process was paused.
+            let state = instance.borrow();
+            if optional.contains(&group) && state.rpc.is_replica_set_silent(&state.replicas, group)
+            {
+                basalt_runtime::sometimes!("statement: a global snapshot meets a silent set");
+                return Ok(None);
             }
         };
         match outcome {
