@@ -99,6 +99,26 @@ fn a_replica_that_is_down_makes_the_verification_incomplete() {
 }
 
 #[test]
+fn verify_waits_only_once_for_a_missing_leader() {
+    let mut world = with_table("distributed by (id)");
+    let indexes = "create unique index on t (n); create unique index on t (last)";
+    world.expect(0, A, &[(indexes, "CREATE INDEX")]);
+    world.kill(1);
+    world.kill(2);
+    let message = verify(&mut world).unwrap_err();
+    assert_eq!(message.matches("was not compared with its rows").count(), 3, "{message}");
+}
+
+#[test]
+fn verify_waits_only_once_for_a_lagging_replica() {
+    let mut world = with_table("distributed by (id)");
+    world.nodes[2].drops_raft = |group, _| group != GroupId::RING;
+    world.expect(0, A, &[("delete from t where id = 1", "DELETE 1")]);
+    let message = verify(&mut world).unwrap_err();
+    assert!(message.starts_with("verification is incomplete:\n  Instance "), "{message}");
+}
+
+#[test]
 fn a_lost_request_makes_the_verification_incomplete() {
     let mut world = with_table("");
     world.nodes[0].drops_outgoing = |body| {

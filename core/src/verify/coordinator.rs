@@ -1,4 +1,8 @@
 //! The comparison of a replica set's replicas, and the report of a verification.
+//!
+//! A failed step is retried, unless it failed with `57P03`. That error usually follows a full wait
+//! for a replica or a leader, so the steps that would repeat the wait are reported as omitted.
+//! Otherwise an outage would cost one timeout per attempt, range of buckets and index.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -100,7 +104,7 @@ pub async fn verify_replica_set(
             table.index_tables().map(|index| (format!("a global index of {name}"), &**index)),
         );
     }
-    let mut verifier = Verifier { instance, group, replicas, report };
+    let mut verifier = Verifier { instance, group, replicas, report, leader_error: None };
     for (name, table) in tables {
         let buckets: Vec<BucketId> = if table.is_global() {
             vec![BucketId::GLOBAL]
@@ -122,6 +126,8 @@ struct Verifier<'a> {
     /// The IDs and names of the replicas that are still responding.
     replicas: Vec<(InstanceId, String)>,
     report: Report,
+    /// The `57P03` error that ended the comparison of global indexes, which reads from leaders.
+    leader_error: Option<SqlError>,
 }
 
 impl Verifier<'_> {
@@ -238,7 +244,11 @@ impl Verifier<'_> {
             }
             let name = format!("{} of table {}.{}", def.name, table.schema, table.name);
             for side in [Side::Rows, Side::Entries] {
-                match (IndexComparison { instance, group, index, side }).run(pause).await {
+                let outcome = match self.leader_error.clone() {
+                    Some(error) => Err(error),
+                    None => (IndexComparison { instance, group, index, side }).run(pause).await,
+                };
+                match outcome {
                     Ok(None) => {}
                     Ok(Some(bucket)) => {
                         add(&mut self.report.problems, describe_mismatch(&name, side, bucket));
@@ -249,6 +259,9 @@ impl Verifier<'_> {
                             error.message
                         );
                         add(&mut self.report.omissions, omission);
+                        if is_unavailable(&error) {
+                            self.leader_error = Some(error);
+                        }
                     }
                 }
             }
@@ -275,7 +288,7 @@ impl Verifier<'_> {
     }
 
     /// Sends `request` to all replicas, and returns their responses in order. A replica that does
-    /// not respond gets no further requests.
+    /// not respond, or is unavailable, gets no further requests.
     async fn call_all(
         &mut self,
         request: &VerifyRequest,
@@ -299,18 +312,30 @@ impl Verifier<'_> {
                 responses.push(Err(starting()));
                 continue;
             };
-            responses.push(match response {
+            let response = match response {
                 ResponseKind::Verify(response) => Ok(*response),
+                ResponseKind::Failed(error) if is_unavailable(&error) => {
+                    let omission = format!("Instance {name} is unavailable: {}.", error.message);
+                    add(&mut self.report.omissions, omission);
+                    responses.push(Err(error));
+                    continue;
+                }
                 ResponseKind::Failed(error) => Err(SqlError::new(
                     error.state,
                     format!("on instance {name}, {}", error.message),
                 )),
                 _ => Err(SqlError::internal("unexpected response type")),
-            });
+            };
+            responses.push(response);
             self.replicas.push((id, name));
         }
         responses
     }
+}
+
+/// Returns whether `error` means that a replica or a leader cannot serve this verification.
+pub(super) fn is_unavailable(error: &SqlError) -> bool {
+    error.state == SqlState::CannotConnectNow
 }
 
 fn add(findings: &mut Vec<String>, finding: String) {

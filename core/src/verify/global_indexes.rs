@@ -13,6 +13,7 @@ use basalt_exec::global_index::{IndexTable, Side};
 use basalt_plan::TableAccess;
 use basalt_session::{Interrupt, Transaction};
 
+use super::coordinator::is_unavailable;
 use crate::ddl::backfill::read_page;
 use crate::ddl::owners::Owners;
 use crate::ddl::validation::read_separately;
@@ -54,7 +55,9 @@ impl IndexComparison<'_> {
             let page = match self.compare_page(after.clone()).await {
                 Ok((_, Some(bucket))) => return Ok(Some(bucket)),
                 Ok((page, None)) => page,
-                Err(error) if failures + 1 == ATTEMPTS => return Err(error),
+                Err(error) if failures + 1 == ATTEMPTS || is_unavailable(&error) => {
+                    return Err(error);
+                }
                 Err(_) => {
                     failures += 1;
                     wait::pause_for(self.instance, RETRY_DELAY).await;

@@ -18,7 +18,8 @@ use crate::rpc::message::ResponseKind;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 
-/// Executes `request`. A response of `40001` means that the comparison can be repeated.
+/// Executes `request`. A response of `40001` means that the comparison can be repeated, and
+/// `57P03` that this replica should be left out of the verification.
 pub async fn handle_request(
     instance: &InstanceHandle,
     request: VerifyRequest,
@@ -66,7 +67,8 @@ async fn digest(
     while instance.borrow().replicas.shard.as_ref().is_none_or(|shard| !shard.has_applied(at.index))
     {
         if instance.borrow().env.now.mono >= pin.expires {
-            return Err(retry("it lags behind the other replicas"));
+            let message = "it lags behind the other replicas";
+            return Err(SqlError::new(SqlState::CannotConnectNow, message));
         }
         wait::pause(instance).await;
     }
