@@ -44,6 +44,8 @@ pub(super) async fn run<E: Engine>(
     handle.shared.logged_in();
     let (user, channel) = (login.user.clone(), channel(kind, &login.startup));
     let attempt = LoginAttempt { channel, user: &user, client: address.as_deref(), session: None };
+    // This comes first, because the database and the role's defaults are read from the catalog.
+    let notice = Box::pin(engine.confirm_catalog()).await;
     let interrupt = &handle.shared.interrupt;
     let opened = open_database(&*engine, kind, login.credentials.id, &login.startup, interrupt);
     let database = match Box::pin(opened).await {
@@ -69,7 +71,7 @@ pub(super) async fn run<E: Engine>(
         false => Ok(()),
     });
     let is_open = admitted.inspect_err(|error| session.client.fatal(error)).is_ok()
-        && session.finish_startup(&key);
+        && session.finish_startup(&key, notice);
     let opened = Some((&*session.context.values.database, key.pid.cast_signed()));
     let attempt = LoginAttempt { session: opened, ..attempt };
     session.engine.login_ended(&attempt, session.client.fatal_error.as_ref());

@@ -74,9 +74,10 @@ pub trait Authenticator {
     /// same on all instances of a cluster and is never revealed.
     fn salt_secret(&self) -> [u8; 32];
 
-    /// Returns a notice to send to each client at login, if any.
-    fn login_notice(&self) -> Option<Notice> {
-        None
+    /// Waits briefly until the catalog has every change that was committed before the call, so that
+    /// a new session sees them. Returns a warning for the client if that cannot be confirmed.
+    fn confirm_catalog(&self) -> impl Future<Output = Option<Notice>> {
+        async { None }
     }
 }
 

@@ -147,9 +147,9 @@ impl<E: Engine> Session<E> {
         }
     }
 
-    /// Applies the startup settings, then sends the client its cancel `key` and the first
-    /// `ReadyForQuery`. Returns `false` after sending a fatal error if a setting is invalid.
-    pub fn finish_startup(&mut self, key: &CancelKey) -> bool {
+    /// Applies the startup settings, then sends the client the `notice`, its cancel `key` and the
+    /// first `ReadyForQuery`. Returns `false` after sending a fatal error if a setting is invalid.
+    pub fn finish_startup(&mut self, key: &CancelKey, notice: Option<Notice>) -> bool {
         for (name, value) in std::mem::take(&mut self.role_settings) {
             // A default that is no longer valid must not lock the role out.
             if let Ok(Some(warning)) | Err(warning) = self.set_startup(&name, &value) {
@@ -168,7 +168,7 @@ impl<E: Engine> Session<E> {
             }
         }
         self.settings.borrow_mut().finish_startup(self.engine.is_follower());
-        if let Some(notice) = self.engine.login_notice() {
+        if let Some(notice) = notice {
             self.client.notice(&notice);
         }
         self.apply_settings();

@@ -51,7 +51,6 @@ use crate::logical::walsender;
 use crate::monitor::signals;
 use crate::notify;
 use crate::read_only::check_cluster_writable;
-use crate::replicas::Replicas;
 use crate::replicas::ring_view::RingView;
 use crate::security::logins;
 use crate::state::{InstanceHandle, State};
@@ -117,8 +116,8 @@ impl Authenticator for InstanceEngine {
         logins::salt_secret(&state.env, &state.replicas)
     }
 
-    fn login_notice(&self) -> Option<Notice> {
-        greeting(&self.instance.borrow().replicas)
+    fn confirm_catalog(&self) -> impl Future<Output = Option<Notice>> {
+        login::confirm_catalog(&self.instance)
     }
 }
 
@@ -512,15 +511,6 @@ impl Engine for InstanceEngine {
     fn forward_cancel(&self, key: CancelKey) -> impl Future<Output = ()> {
         signals::forward_cancel(self.instance.clone(), key)
     }
-}
-
-/// Returns a login warning if this instance has not caught up with the ring. Only the admin socket
-/// accepts sessions in that state.
-pub fn greeting(replicas: &Replicas) -> Option<Notice> {
-    let message = "the ring has had no leader since this instance started";
-    let warning = SqlError::new(SqlState::Warning, message)
-        .with_detail("Its information about users, tables and instances may be stale.");
-    (!replicas.caught_up).then(|| Notice::warning(warning))
 }
 
 #[inline(always)]

@@ -3,15 +3,49 @@
 use basalt_base::{DatabaseId, SqlError, SqlResult, SqlState, UserId};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::databases::{self, DatabaseDef};
-use basalt_session::{Interrupt, SessionDatabase};
+use basalt_session::{Interrupt, Notice, SessionDatabase};
 use basalt_types::privilege::RoleAttribute;
 
 use super::planning::refresh_catalog;
 use crate::errors::starting;
+use crate::membership::readiness::sync_with_ring;
 use crate::monitor::activity::collect_from_all;
 use crate::replicas::Replicas;
 use crate::state::InstanceHandle;
 use crate::wait;
+
+/// The number of election timeouts for which a login waits to confirm that the catalog is current.
+const CONFIRMATION_TIMEOUTS: u32 = 2;
+
+/// Waits until this instance has applied every ring entry that was committed before the call.
+/// Returns a warning for the new session if that takes too long.
+///
+/// A schema change waits only briefly for the other instances, so one that is slow or cut off can
+/// miss an acknowledged change, and nothing else reveals that to a query of the system catalogs.
+/// The session is admitted regardless, because tables stay available while the ring has no quorum,
+/// and an operator needs a session to diagnose the instance.
+pub async fn confirm_catalog(instance: &InstanceHandle) -> Option<Notice> {
+    let warn = |message: &str| {
+        let warning = SqlError::new(SqlState::Warning, message.to_owned())
+            .with_detail("Its information about users, tables and instances may be stale.");
+        Some(Notice::warning(warning))
+    };
+    // Only the admin socket accepts sessions in this state.
+    if !instance.borrow().replicas.caught_up {
+        return warn("the ring has had no leader since this instance started");
+    }
+    let (deadline, timer) = {
+        let env = &mut instance.borrow_mut().env;
+        let timeout = env.config.times.group.election_timeout() * CONFIRMATION_TIMEOUTS;
+        let deadline = env.now.mono + timeout;
+        (deadline, env.deadline(deadline))
+    };
+    // The timer is needed on the ring leader, where a request to itself has no deadline.
+    match wait::with_timeout(sync_with_ring(instance, deadline), timer).await {
+        Some(_) => None,
+        None => warn("this instance could not catch up with the ring leader"),
+    }
+}
 
 /// Returns the database `name`, or the default one for `None`, for a new session of `user`. Waits
 /// while a statement [excludes](crate::ddl::databases) new sessions from it.

@@ -100,3 +100,20 @@ fn leadership_is_kept_while_ring_has_no_leader() {
     world.run(Duration::from_secs(20));
     assert_eq!(world.leaders(GroupId(1)), [set_leader]);
 }
+
+#[test]
+fn new_session_is_warned_unless_its_catalog_is_current() {
+    let (mut world, stale, ring_leader) = cluster_with_stale_catalogs(3, 1);
+    assert!(world.received(ring_leader, CONN, "ALTER TABLE"));
+    world.connect(stale, CONN);
+    assert!(world.is_ready(stale, CONN), "the instance must stay open for diagnosis");
+    assert!(world.received(stale, CONN, "may be stale"), "{:?}", world.response(stale, CONN));
+
+    world.nodes[stale].drops_raft = |_, _| false;
+    world.run(Duration::from_secs(1));
+    let later = ConnId(8);
+    world.connect(stale, later);
+    assert!(world.is_ready(stale, later) && !world.received(stale, later, "may be stale"));
+    let column = "select from pg_attribute where attrelid = 't'::regclass and attname = 'v'";
+    world.expect(stale, later, &[(column, "SELECT 1")]);
+}
