@@ -199,6 +199,48 @@ fn queue_does_not_accumulate_tombstones() {
     );
 }
 
+/// The stamp of an evicted write is on disk, so the error cannot name the other transaction. Its
+/// key stays listed until the earlier write to `u` has been flushed too.
+#[test]
+fn conflict_names_the_writer_or_the_flush_at_every_step_of_an_eviction() {
+    let mut session = Session::new();
+    session.load();
+    session.run("create table u (id int primary key) using vinyl");
+    let world = &mut session.world;
+    change_limits(world, |limits| (limits.cold.write_buffer, limits.cold.cache) = (16 << 10, 0));
+    let readers = (100..160).map(ConnId);
+    for reader in readers.clone() {
+        let begin = format!(
+            "begin isolation level serializable; select * from t where id < 9;
+             insert into t values (-{}, 0)",
+            reader.0
+        );
+        world.connect(0, reader);
+        world.expect(0, reader, &[(&begin, "INSERT 0 1")]);
+    }
+    world.connect(0, OTHER);
+    world.query(
+        0,
+        OTHER,
+        "begin; insert into u values (1); commit; update t set v = 0 where id < 99",
+    );
+    while !world.is_ready(0, OTHER) {
+        world.step();
+    }
+    let mut flushed = 0;
+    for reader in readers {
+        world.query(0, reader, "commit");
+        while !world.is_ready(0, reader) {
+            world.step();
+        }
+        let (error, _) = world.response(0, reader).unwrap();
+        flushed += usize::from(error.contains("flushed"));
+        assert!(error.contains("flushed") || error.contains("that committed at"), "{error}");
+        world.run(Duration::from_micros(200));
+    }
+    assert!(flushed > 0);
+}
+
 /// Validation cannot read the disk, and must not assume that an uncached row was in an index range.
 #[test]
 fn index_range_conflicts_only_with_its_own_rows() {

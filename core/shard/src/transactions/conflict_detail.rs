@@ -5,7 +5,7 @@
 //! instance has found that the user may read the key.
 
 use basalt_base::error::QuotedValues;
-use basalt_base::{BucketId, SqlError, TableId, TransactionId};
+use basalt_base::{BucketId, SqlError, TableId, Timestamp, TransactionId};
 use basalt_types::{RowWrite, lsn, text_format};
 
 use super::{OpenTransaction, Transactions, conflict, read_conflict};
@@ -21,15 +21,21 @@ struct ConflictingWrite<'a> {
     key: &'a [u8],
     /// The new row, if it is not in the store yet.
     row: Option<&'a [u8]>,
-    /// The prepared transaction that has the write, or `None` if it has committed.
-    prepared_by: Option<TransactionId>,
+    writer: Writer,
+}
+
+/// The transaction that has a conflicting write.
+#[derive(Clone, Copy)]
+enum Writer {
+    Prepared(TransactionId),
+    Committed(Timestamp),
 }
 
 impl<'a> ConflictingWrite<'a> {
     fn prepared(id: TransactionId, write: &'a RowWrite) -> ConflictingWrite<'a> {
         let RowWrite { table, bucket, .. } = *write;
         let (key, row) = (&write.key[..], write.row.as_deref());
-        ConflictingWrite { table, bucket, key, row, prepared_by: Some(id) }
+        ConflictingWrite { table, bucket, key, row, writer: Writer::Prepared(id) }
     }
 
     /// Returns a write that stands for the intents of a large transaction, which block all of `table`.
@@ -39,7 +45,7 @@ impl<'a> ConflictingWrite<'a> {
             bucket: BucketId::GLOBAL,
             key: &[],
             row: None,
-            prepared_by: Some(id),
+            writer: Writer::Prepared(id),
         }
     }
 
@@ -69,15 +75,13 @@ impl<'a> ConflictingWrite<'a> {
                 table.columns.iter().map(|column| column.name.clone()).collect(),
             ),
         };
-        let writer = match self.prepared_by {
-            Some(id) => format!(
+        let writer = match self.writer {
+            Writer::Prepared(id) => format!(
                 "is being changed by a transaction that instance {} is committing",
                 id.instance
             ),
-            None => {
-                let stamp = store.last_commit(self.table, self.bucket, self.key);
-                let at = stamp.map(|stamp| format!(" at {}", lsn::format(stamp.0)));
-                format!("was changed by a transaction that committed{}", at.unwrap_or_default())
+            Writer::Committed(stamp) => {
+                format!("was changed by a transaction that committed at {}", lsn::format(stamp.0))
             }
         };
         let table = named;
@@ -100,7 +104,9 @@ impl OpenTransaction {
             (&shard.store, self.snapshot_ts, [&self.reads, &self.latest.reads]);
         let committed = read_sets.iter().find_map(|reads| {
             let (table, bucket, key) = reads.first_conflict(store, at, WRITES_SEARCHED_MAX)?;
-            Some(ConflictingWrite { table, bucket, key, row: None, prepared_by: None })
+            // A row of a cold table that has been flushed since has no stamp in memory.
+            let writer = Writer::Committed(store.last_commit(table, bucket, key)?);
+            Some(ConflictingWrite { table, bucket, key, row: None, writer })
         });
         let prepared = || {
             let others = shard.ledger.prepared().filter(|(other, _)| *other != id);
