@@ -1,20 +1,12 @@
 //! The adapter that runs a Basalt instance as the system under test.
 
-use std::collections::BTreeSet;
-
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_core::base::format::{FormatRange, FormatVersion};
-use basalt_core::base::{
-    BucketId, DatabaseId, GroupId, InstanceId, LogIndex, SqlState, Term, TransactionId,
-};
+use basalt_core::base::format::FormatRange;
+use basalt_core::base::{BucketId, DatabaseId, GroupId, SqlState};
 use basalt_core::cluster::placement::voter_count;
 use basalt_core::cluster::tiers::{self, TierDefinition};
-use basalt_core::monitor::handover_view::HandoverView;
-use basalt_core::monitor::index_audit::IndexAudit;
-use basalt_core::monitor::outcome_view::TwoPhaseStep;
 use basalt_core::plugin::message::PluginRequest;
 use basalt_core::rpc::message::{Body, FollowerRequest, Request, RequestKind, ShardRequest};
 use basalt_core::runtime::Now;
@@ -25,9 +17,8 @@ use basalt_core::{ColdLimits, Config, Control, Instance, Limits, Msg, Times};
 
 use crate::faults::steps::{ProtocolStep, RpcMessage};
 use crate::node::{
-    CORRUPT_BLOCKS, GOVERNOR_STEPS, GroupView, Inspectable, MIGRATIONS, NodeConfig, Ownership,
-    PREPARED, RING_WAITERS, SCHEMA_LAG, SNAPSHOTS, SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS,
-    VoterConfig,
+    CORRUPT_BLOCKS, GOVERNOR_STEPS, GroupView, MIGRATIONS, NodeConfig, PREPARED, RING_WAITERS,
+    SCHEMA_LAG, SNAPSHOTS, SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS, VoterConfig,
 };
 use crate::plan::{Limit, NodeTier};
 use crate::plugin::SimLoader;
@@ -47,7 +38,7 @@ impl Basalt {
     /// The number of files that an idle instance keeps open: the current WAL segment and the next
     /// one.
     pub const OPEN_FILES: u64 = 2;
-    /// The [resources](Inspectable::resources) that an instance keeps on behalf of a peer. Each
+    /// The [resources](Basalt::resources) that an instance keeps on behalf of a peer. Each
     /// peer holds at most one per Raft group that it shares with the instance.
     pub const PEER_RESOURCES: &[&str] = &["inbound requests in progress", SNAPSHOTS_READ];
 
@@ -202,8 +193,10 @@ fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
     })
 }
 
-impl Inspectable for Basalt {
-    fn groups(&self, now: Now, out: &mut Vec<GroupView>) {
+/// The state that the checks inspect.
+impl Basalt {
+    /// Appends a view of each Raft group that this instance belongs to.
+    pub fn groups(&self, now: Now, out: &mut Vec<GroupView>) {
         self.instance.members(now, &mut |member| {
             out.push(GroupView {
                 group: member.group,
@@ -224,82 +217,9 @@ impl Inspectable for Basalt {
         });
     }
 
-    fn voter_sets(&self, out: &mut Vec<(GroupId, Vec<InstanceId>)>) {
-        self.instance.voter_sets(&mut |group, voters| out.push((group, voters.to_vec())));
-    }
-
-    fn is_required(&self, group: GroupId) -> bool {
-        self.instance.may_hold_data(group)
-    }
-
-    fn cluster_format(&self) -> FormatVersion {
-        self.instance.cluster_format()
-    }
-
-    fn member_addresses(&self) -> Vec<String> {
-        self.instance.member_addresses()
-    }
-
-    fn entry(&self, group: GroupId, index: LogIndex) -> Option<(Term, u64)> {
-        self.instance.entry_digest(group, index)
-    }
-
-    fn two_phase_step(&self, group: GroupId, index: LogIndex) -> Option<TwoPhaseStep> {
-        self.instance.two_phase_step(group, index)
-    }
-
-    fn committed_drafts(&self) -> Vec<TransactionId> {
-        self.instance.committed_drafts()
-    }
-
-    fn take_commit_replies(&self) -> Vec<(TransactionId, bool)> {
-        self.instance.take_commit_replies()
-    }
-
-    fn acknowledged(&self, group: GroupId, visit: &mut dyn FnMut(InstanceId, LogIndex)) {
-        self.instance.acknowledged(group, visit);
-    }
-
-    fn state_digests(
-        &self,
-        wanted: &dyn Fn(GroupId, LogIndex) -> bool,
-        out: &mut Vec<(GroupId, LogIndex, u64)>,
-    ) {
-        self.instance.state_digests(wanted, &mut |group, applied, digest| {
-            out.push((group, applied, digest));
-        });
-    }
-
-    fn ownership_version(&self) -> Option<u64> {
-        self.instance.ownership_version()
-    }
-
-    fn ownership(&self) -> Option<Ownership> {
-        let (group, applied, buckets) = self.instance.owned_buckets()?;
-        Some(Ownership { group, applied, buckets })
-    }
-
-    fn global_digest(&self) -> Option<u64> {
-        self.instance.global_digest()
-    }
-
-    fn handovers(&self) -> Option<HandoverView> {
-        self.instance.handovers()
-    }
-
-    fn handover_destinations(&self) -> Vec<GroupId> {
-        self.instance.handover_destinations()
-    }
-
-    fn check_stores(&self) -> Result<(), String> {
-        self.instance.check_stores()
-    }
-
-    fn audit_global_indexes(&self) -> Option<IndexAudit> {
-        self.instance.audit_global_indexes()
-    }
-
-    fn resources(&self, out: &mut Vec<(&'static str, u64, u64)>) {
+    /// Appends (name, current value, maximum when idle) to `out` for each queue length or size, so
+    /// that the simulator can detect leaks once the cluster is idle.
+    pub fn resources(&self, out: &mut Vec<(&'static str, u64, u64)>) {
         let usage = self.instance.held_resources();
         // An instance that cannot reach the ring keeps two requests open: one for the ring's
         // progress and one that announces its current address.
@@ -341,15 +261,8 @@ impl Inspectable for Basalt {
         ]);
     }
 
-    fn sealed_files(&self) -> BTreeSet<Arc<str>> {
-        self.instance.cold_files()
-    }
-
-    fn describe_activity(&self) -> String {
-        format!("; {}", self.instance.describe_activity())
-    }
-
-    fn is_formed(&self, instances: usize) -> bool {
+    /// Returns whether this instance sees a fully formed cluster of `instances` instances.
+    pub fn is_formed(&self, instances: usize) -> bool {
         let mut complete = 0;
         self.instance.members(Now::default(), &mut |member| {
             let is_complete = match member.group {
@@ -366,18 +279,11 @@ impl Inspectable for Basalt {
             };
             complete += usize::from(is_complete && !member.changing);
         });
-        self.is_ready() && complete == 2
+        self.instance.is_running() && complete == 2
     }
 
-    fn is_log_durable(&self) -> bool {
-        self.instance.is_log_durable()
-    }
-
-    fn is_ready(&self) -> bool {
-        self.instance.is_running()
-    }
-
-    fn is_healthy(&self) -> bool {
+    /// Returns whether the instance can serve clients and is a full member of its groups.
+    pub fn is_healthy(&self) -> bool {
         let mut votes = false;
         self.instance.members(Now::default(), &mut |member| {
             votes |= member.group != GroupId::RING && member.is_voter && !member.changing;

@@ -1,15 +1,9 @@
 //! The configuration of a simulated instance, and the state that it exposes to the checks.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-
-use basalt_core::base::format::FormatVersion;
-use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term, TransactionId};
-use basalt_core::monitor::handover_view::HandoverView;
-use basalt_core::monitor::index_audit::IndexAudit;
-use basalt_core::monitor::outcome_view::TwoPhaseStep;
+use basalt_core::Instance;
+use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term};
 use basalt_core::plugin::abi::simulation::SimulationSpec;
-use basalt_core::runtime::{Mono, Now, PeerAddr};
+use basalt_core::runtime::{Mono, PeerAddr};
 use basalt_core::storage::lsm::Archive;
 
 use crate::plan::{LimitOverrides, NodeTier};
@@ -131,139 +125,42 @@ pub struct Ownership {
     pub buckets: Vec<BucketId>,
 }
 
-/// Read-only access to a node's state for the checks. The default methods report nothing, so that
-/// the test of a check can supply only the state that it needs.
+/// The log and the state of an instance, as the Raft and replica checks read them. The default
+/// methods report nothing, so that the test of a check can supply only the part that it needs.
 pub trait Inspectable {
-    /// Appends a view of each Raft group that this node belongs to.
-    fn groups(&self, _now: Now, _out: &mut Vec<GroupView>) {}
-
-    /// Appends, for each of this node's groups, every set of voters in which a majority is
-    /// required.
-    fn voter_sets(&self, _out: &mut Vec<(GroupId, Vec<InstanceId>)>) {}
-
-    /// Returns whether the cluster needs `group` to be available. This is `false` only if the node
-    /// knows that the group owns no buckets.
-    fn is_required(&self, _group: GroupId) -> bool {
-        true
-    }
-
-    /// Returns the cluster's format, as far as this node knows.
-    fn cluster_format(&self) -> FormatVersion {
-        FormatVersion::CURRENT
-    }
-
-    /// Returns the peer addresses of the cluster's members, as far as this node knows.
-    fn member_addresses(&self) -> Vec<String> {
-        Vec::new()
-    }
-
     /// Returns the term and digest of a log entry, or `None` if it is absent or has been compacted.
     fn entry(&self, _group: GroupId, _index: LogIndex) -> Option<(Term, u64)> {
         None
-    }
-
-    /// Returns the part that a log entry of a replica set has in two-phase commit, if any.
-    fn two_phase_step(&self, _group: GroupId, _index: LogIndex) -> Option<TwoPhaseStep> {
-        None
-    }
-
-    /// Returns the transactions whose commit decision the node's replica of the ring holds.
-    fn committed_drafts(&self) -> Vec<TransactionId> {
-        Vec::new()
-    }
-
-    /// Takes the two-phase commits that the node has reported as a coordinator since the last call,
-    /// each with whether it succeeded.
-    fn take_commit_replies(&self) -> Vec<(TransactionId, bool)> {
-        Vec::new()
     }
 
     /// If this node leads `group`, calls the visitor with each member and the last index that it
     /// acknowledged.
     fn acknowledged(&self, _group: GroupId, _visit: &mut dyn FnMut(InstanceId, LogIndex)) {}
 
-    /// Appends (group, applied index, state digest) to `out` for each Raft group for which
+    /// Returns (group, applied index, state digest) for each Raft group for which
     /// `wanted(group, applied index)` is true, so that replicas can be compared.
-    fn state_digests(
-        &self,
-        _wanted: &dyn Fn(GroupId, LogIndex) -> bool,
-        _out: &mut Vec<(GroupId, LogIndex, u64)>,
-    ) {
-    }
-
-    /// Returns a number that changes whenever [`Inspectable::ownership`] does, or `None` if the
-    /// node knows of no buckets.
-    fn ownership_version(&self) -> Option<u64> {
-        None
-    }
-
-    /// Returns the buckets owned by this node's replica set, or `None` if it knows of none.
-    fn ownership(&self) -> Option<Ownership> {
-        None
-    }
-
-    /// Returns a hash of the node's copy of the global tables, or `None` if it has none.
-    fn global_digest(&self) -> Option<u64> {
-        None
-    }
-
-    /// Returns the node's part in bucket handovers. It changes only with the `ownership_version`.
-    fn handovers(&self) -> Option<HandoverView> {
-        None
-    }
-
-    /// Returns the replica sets that must respond before the local one can finish its handovers.
-    fn handover_destinations(&self) -> Vec<GroupId> {
+    fn digests(&self, _wanted: &dyn Fn(GroupId, LogIndex) -> bool) -> Vec<StateDigest> {
         Vec::new()
     }
+}
 
-    /// Checks that the node's rows, indexes and memory accounting are consistent. Scans every row.
-    ///
-    /// # Errors
-    ///
-    /// Returns a description of the inconsistency.
-    fn check_stores(&self) -> Result<(), String> {
-        Ok(())
+/// A Raft group, an applied index, and the digest of a replica's state at that index.
+pub type StateDigest = (GroupId, LogIndex, u64);
+
+impl Inspectable for Instance {
+    fn entry(&self, group: GroupId, index: LogIndex) -> Option<(Term, u64)> {
+        self.entry_digest(group, index)
     }
 
-    /// Returns this node's part of the audit of global indexes, or `None` if it has none.
-    fn audit_global_indexes(&self) -> Option<IndexAudit> {
-        None
+    fn acknowledged(&self, group: GroupId, visit: &mut dyn FnMut(InstanceId, LogIndex)) {
+        Instance::acknowledged(self, group, visit);
     }
 
-    /// Appends (name, current value, maximum when idle) to `out` for each queue length or size, so
-    /// that the simulator can detect leaks once the cluster is idle.
-    fn resources(&self, _out: &mut Vec<(&'static str, u64, u64)>) {}
-
-    /// Returns the paths of the immutable files that the node uses.
-    fn sealed_files(&self) -> BTreeSet<Arc<str>> {
-        BTreeSet::new()
-    }
-
-    /// Describes the node's work in progress, to help diagnose a resource that exceeds its bound.
-    fn describe_activity(&self) -> String {
-        String::new()
-    }
-
-    /// Returns whether, in this node's view, a cluster with the given number of instances has fully
-    /// formed.
-    fn is_formed(&self, _instances: usize) -> bool {
-        self.is_ready()
-    }
-
-    /// Returns whether everything appended to the node's WAL has been synced.
-    fn is_log_durable(&self) -> bool {
-        true
-    }
-
-    /// Returns whether the node has finished recovery.
-    fn is_ready(&self) -> bool {
-        true
-    }
-
-    /// Returns whether the node reports that it can serve clients and is a full member of its
-    /// groups.
-    fn is_healthy(&self) -> bool {
-        self.is_ready()
+    fn digests(&self, wanted: &dyn Fn(GroupId, LogIndex) -> bool) -> Vec<StateDigest> {
+        let mut digests = Vec::new();
+        self.state_digests(wanted, &mut |group, applied, digest| {
+            digests.push((group, applied, digest))
+        });
+        digests
     }
 }

@@ -6,9 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use basalt_core::Instance;
 use basalt_core::base::{BucketId, GroupId};
 
-use crate::node::{Inspectable, Ownership};
+use crate::node::Ownership;
 
 /// The state of the bucket ownership check.
 pub struct OwnershipCheck {
@@ -39,17 +40,13 @@ impl OwnershipCheck {
     /// Checks that the replica set of `node`, the instance on `host`, owns no bucket that another
     /// replica set also owns. If its buckets have changed, records `now_ns` as the time of the last
     /// change.
-    pub fn observe(
-        &mut self,
-        now_ns: u64,
-        host: u16,
-        node: &impl Inspectable,
-    ) -> Result<(), String> {
+    pub fn observe(&mut self, now_ns: u64, host: u16, node: &Instance) -> Result<(), String> {
         let version = node.ownership_version();
         if std::mem::replace(&mut self.versions[usize::from(host)], version) == version {
             return Ok(());
         }
-        let Some(seen) = node.ownership() else { return Ok(()) };
+        let Some((group, applied, buckets)) = node.owned_buckets() else { return Ok(()) };
+        let seen = Ownership { group, applied, buckets };
         let known = self.newest.get(&seen.group);
         if known.is_none_or(|known| known.applied < seen.applied) {
             self.changed_ns = now_ns;

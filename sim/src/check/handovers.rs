@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 
+use basalt_core::Instance;
 use basalt_core::base::GroupId;
 use basalt_core::monitor::handover_view::{FinalRows, HandoverView};
 
 use super::disturbances::Period;
-use crate::node::Inspectable;
 
 /// The source's leader at a freeze, with the rows that it had and the time.
 struct Freeze {
@@ -33,12 +33,7 @@ pub struct HandoverCheck {
 impl HandoverCheck {
     /// Records the freezes that `node`, the instance on `host`, has begun or ended, and checks the
     /// rows that it has received.
-    pub fn observe(
-        &mut self,
-        now_ns: u64,
-        host: u16,
-        node: &impl Inspectable,
-    ) -> Result<(), String> {
+    pub fn observe(&mut self, now_ns: u64, host: u16, node: &Instance) -> Result<(), String> {
         let version = node.ownership_version();
         if self.versions.insert(host, version) == Some(version) {
             return Ok(());

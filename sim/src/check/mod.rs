@@ -33,12 +33,13 @@ mod transactions;
 mod turn_duration;
 mod waivers;
 
+use basalt_core::Instance;
 use basalt_core::base::{BucketId, GroupId};
 use basalt_core::monitor::index_audit::IndexAudit;
 use basalt_core::runtime::TurnWork;
 
 use crate::clock::Clock;
-use crate::node::{GroupView, Inspectable};
+use crate::node::GroupView;
 use crate::workload::History;
 pub use disturbances::{Disturbances, Period, SERVING_NS_MAX, is_unavailability};
 pub use error_causes::ErrorCauses;
@@ -150,7 +151,7 @@ impl Monitor {
 
     /// Checks the memory of `instance` on `host`, after a turn in which the heap has grown by
     /// `growth` bytes.
-    pub fn check_memory(&mut self, host: u16, instance: &basalt_core::Instance, growth: u64) {
+    pub fn check_memory(&mut self, host: u16, instance: &Instance, growth: u64) {
         let checked =
             memory::check(host, instance.memory_view(), growth, || instance.counted_bytes());
         self.record(Check::Resources, checked);
@@ -165,7 +166,7 @@ impl Monitor {
         host: u16,
         views: &[GroupView],
         clock: &Clock,
-        node: &impl Inspectable,
+        node: &Instance,
     ) {
         if !self.waivers.covers(Check::Raft) {
             let result = self.raft.observe(host, views, node);
@@ -222,7 +223,7 @@ impl Monitor {
     /// Compares the state digests of `node`, the instance on `host`, with those of other replicas,
     /// and records a mismatch as a failure. This is too expensive to run after every turn of every
     /// instance.
-    pub fn sample(&mut self, host: u16, node: &impl Inspectable) {
+    pub fn sample(&mut self, host: u16, node: &Instance) {
         if self.waivers.covers(Check::Replicas) {
             return;
         }
@@ -232,7 +233,7 @@ impl Monitor {
 
     /// Checks that the rows, indexes and memory accounting of an instance are consistent. This
     /// scans every row, so the store should be small or idle.
-    pub fn check_stores(&mut self, host: u16, node: &impl Inspectable) {
+    pub fn check_stores(&mut self, host: u16, node: &Instance) {
         let result =
             node.check_stores().map_err(|error| format!("the store of n{}: {error}", host + 1));
         self.record(Check::Invariants, result);
@@ -251,14 +252,11 @@ impl Monitor {
 
     /// Checks that every global index has exactly the entries that its table's rows imply. `nodes` are
     /// the instances of an idle cluster.
-    pub fn check_global_indexes<'a, N: Inspectable + 'a>(
-        &mut self,
-        nodes: impl Iterator<Item = &'a N>,
-    ) {
+    pub fn check_global_indexes<'a>(&mut self, nodes: impl Iterator<Item = &'a Instance>) {
         if self.waivers.covers(Check::Replicas) {
             return;
         }
-        let result = IndexAudit::check(nodes.filter_map(N::audit_global_indexes));
+        let result = IndexAudit::check(nodes.filter_map(Instance::audit_global_indexes));
         self.record(Check::Replicas, result.map(drop));
     }
 
@@ -273,7 +271,7 @@ impl Monitor {
         host: u16,
         durable: &[GroupView],
         views: &[GroupView],
-        node: &impl Inspectable,
+        node: &Instance,
     ) {
         let preserved = self.raft.check_acknowledged(views, node);
         let preserved = preserved.and_then(|()| replicas::check_vote(durable, views));

@@ -12,10 +12,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use basalt_core::Instance;
 use basalt_core::base::{GroupId, LogIndex, TransactionId};
 use basalt_core::monitor::outcome_view::TwoPhaseStep;
 
-use crate::node::{GroupView, Inspectable};
+use crate::node::GroupView;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Party {
@@ -46,7 +47,7 @@ pub struct OutcomeCheck {
 
 impl OutcomeCheck {
     /// Records the decisions that `node`, whose Raft states are `views`, is the first to know of.
-    pub fn observe(&mut self, views: &[GroupView], node: &impl Inspectable) -> Result<(), String> {
+    pub fn observe(&mut self, views: &[GroupView], node: &Instance) -> Result<(), String> {
         // The ring comes first, because a participant can follow it within the same turn.
         if let Some(ring) = views.iter().find(|view| view.group == GroupId::RING)
             && self.advance(GroupId::RING, ring.applied) < ring.applied

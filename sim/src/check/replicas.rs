@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use basalt_core::base::{GroupId, LogIndex};
 
-use crate::node::{GroupView, Inspectable};
+use crate::node::{GroupView, Inspectable, StateDigest};
 
 /// The recently observed state digests, by group and applied index.
 #[derive(Default)]
@@ -13,7 +13,6 @@ pub struct ReplicaCheck {
     seen: BTreeMap<GroupId, BTreeMap<LogIndex, (u16, u64)>>,
     /// The applied index at which each host's state was last digested, per group.
     digested: BTreeMap<(u16, GroupId), LogIndex>,
-    scratch: Vec<(GroupId, LogIndex, u64)>,
 }
 
 const DIGESTS_MAX: usize = 4_096;
@@ -22,13 +21,12 @@ impl ReplicaCheck {
     /// Digests each Raft group's state on `node`, the instance on `host`, if its applied index has
     /// changed. Fails if another replica had a different digest at the same index.
     pub fn sample(&mut self, host: u16, node: &impl Inspectable) -> Result<(), String> {
-        self.scratch.clear();
         let moved = |group, applied| self.digested.get(&(host, group)) != Some(&applied);
-        node.state_digests(&moved, &mut self.scratch);
-        for (group, applied, _) in &self.scratch {
+        let digests = node.digests(&moved);
+        for (group, applied, _) in &digests {
             self.digested.insert((host, *group), *applied);
         }
-        self.compare_digests(host)
+        self.compare_digests(host, &digests)
     }
 
     /// Checks that `node`, which was recovered from a copy of the disk of `host`, has the same
@@ -40,15 +38,13 @@ impl ReplicaCheck {
         node: &impl Inspectable,
         committed: &dyn Fn(GroupId) -> LogIndex,
     ) -> Result<(), String> {
-        self.scratch.clear();
-        node.state_digests(&|group, applied| applied <= committed(group), &mut self.scratch);
-        self.compare_digests(host)
+        self.compare_digests(host, &node.digests(&|group, applied| applied <= committed(group)))
     }
 
-    /// Compares each state digest just collected from `host` with the first digest that any replica
+    /// Compares each state digest `collected` from `host` with the first digest that any replica
     /// reported at the same applied index, and fails if they differ.
-    fn compare_digests(&mut self, host: u16) -> Result<(), String> {
-        for (group, applied, digest) in &self.scratch {
+    fn compare_digests(&mut self, host: u16, collected: &[StateDigest]) -> Result<(), String> {
+        for (group, applied, digest) in collected {
             let digests = self.seen.entry(*group).or_default();
             let (first, known) = *digests.entry(*applied).or_insert((host, *digest));
             if known != *digest {
@@ -124,14 +120,9 @@ mod tests {
     struct FakeReplica(u64, u64);
 
     impl Inspectable for FakeReplica {
-        fn state_digests(
-            &self,
-            wanted: &dyn Fn(GroupId, LogIndex) -> bool,
-            out: &mut Vec<(GroupId, LogIndex, u64)>,
-        ) {
-            if wanted(GroupId(1), LogIndex(self.0)) {
-                out.push((GroupId(1), LogIndex(self.0), self.1));
-            }
+        fn digests(&self, wanted: &dyn Fn(GroupId, LogIndex) -> bool) -> Vec<StateDigest> {
+            let (group, applied) = (GroupId(1), LogIndex(self.0));
+            Vec::from_iter(wanted(group, applied).then_some((group, applied, self.1)))
         }
     }
 

@@ -10,7 +10,6 @@ use super::{SAMPLE_NS, World};
 use crate::basalt::Basalt;
 use crate::check::{Check, SERVING_NS_MAX, is_unavailability};
 use crate::feature::Feature;
-use crate::node::Inspectable;
 use crate::plan::{Limit, NodeTier};
 use crate::workload::{Op, Outcome, Wait};
 

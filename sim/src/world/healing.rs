@@ -24,7 +24,6 @@ use basalt_core::base::{GroupId, InstanceId};
 use super::World;
 use super::host::{Host, VoterSet};
 use crate::faults::{FaultArea, FaultKind};
-use crate::node::Inspectable;
 use crate::plan::Fault;
 
 /// Returns whether a fault affects links, and therefore heals per link rather than per instance.
@@ -81,7 +80,7 @@ impl World<'_> {
     fn may_own_buckets(&self, group: GroupId) -> bool {
         let mut processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
         self.migration_destinations.contains(&group)
-            || processes.all(|process| process.node.is_required(group))
+            || processes.all(|process| process.node.instance.may_hold_data(group))
     }
 
     /// Returns the Raft member IDs of the instance `node`, one per group. Falls back to the IDs of
@@ -185,7 +184,10 @@ impl Host {
     pub(super) fn voter_sets(&self) -> Vec<VoterSet> {
         let mut known = Vec::new();
         if let Some(process) = &self.process {
-            process.node.voter_sets(&mut known);
+            process
+                .node
+                .instance
+                .voter_sets(&mut |group, voters| known.push((group, voters.to_vec())));
         }
         if known.is_empty() { self.last_voter_sets.clone() } else { known }
     }

@@ -15,7 +15,6 @@ use crate::disk::DiskFaults;
 use crate::faults::cross_shard::WHOLE_SET;
 use crate::faults::{Damage, FaultArea, FaultKind};
 use crate::node::GroupView;
-use crate::node::Inspectable;
 use crate::plan::{Fault, Limit};
 
 /// A migration fault splits a replica set's buckets into this many equal parts and moves one.
@@ -410,7 +409,7 @@ impl World<'_> {
             sets.iter().map(|(other, _)| *other).filter(|other| *other != group).collect();
         let Some(to) = others.get(to % others.len().max(1)) else { return };
         let Some(process) = &self.hosts[usize::from(leader)].process else { return };
-        let owned = process.node.ownership().map_or(Vec::new(), |owned| owned.buckets);
+        let owned = process.node.instance.owned_buckets().map_or(Vec::new(), |(.., owned)| owned);
         let Some(buckets) = owned.chunks(owned.len().div_ceil(BUCKET_PARTS).max(1)).nth(part)
         else {
             return;

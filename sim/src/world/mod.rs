@@ -407,7 +407,7 @@ impl<'a> World<'a> {
         self.queue.push(self.now_ns + SAMPLE_NS, SimEvent::Sample);
         for host in &self.hosts {
             if let Some(process) = &host.process {
-                self.monitor.sample(host.config.node, &process.node);
+                self.monitor.sample(host.config.node, &process.node.instance);
             }
         }
         self.take_failure();

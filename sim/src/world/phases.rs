@@ -25,7 +25,6 @@ use crate::basalt::Basalt;
 use crate::check::{Check, Waiver, check_history};
 use crate::faults::FaultKind;
 use crate::feature::Feature;
-use crate::node::Inspectable;
 use crate::node::{
     CORRUPT_BLOCKS, FILES, GOVERNOR_STEPS, GroupView, MIGRATIONS, ORPHANS, PREPARED, RING_WAITERS,
     SCHEMA_LAG, SNAPSHOTS, SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS,
@@ -255,7 +254,9 @@ impl World<'_> {
         let any_lost = !self.lost_nodes().is_empty();
         let is_recovered = |host: &Host| match &host.process {
             None => self.plan.has(Feature::BeyondBudget),
-            Some(process) if self.plan.has(Feature::BeyondBudget) => process.node.is_ready(),
+            Some(process) if self.plan.has(Feature::BeyondBudget) => {
+                process.node.instance.is_running()
+            }
             Some(process) => {
                 process.node.is_healthy() && (any_lost || process.node.is_formed(size))
             }
@@ -516,7 +517,7 @@ impl World<'_> {
             let Some(process) = &host.process else { continue };
             resources.clear();
             process.node.resources(&mut resources);
-            let used = process.node.sealed_files();
+            let used = process.node.instance.cold_files();
             let stored = host.disk.files_in(COLD_DIR);
             resources.push((
                 ORPHANS,
@@ -530,7 +531,7 @@ impl World<'_> {
             if is_rebalancing_blocked {
                 // The source delays its other migrations, so the governor keeps requesting them.
                 // The source also keeps the global tables, which it does not own during a handover.
-                let is_source = !process.node.handover_destinations().is_empty();
+                let is_source = !process.node.instance.handover_destinations().is_empty();
                 resources.retain(|(name, ..)| *name != GOVERNOR_STEPS);
                 resources.retain(|(name, ..)| *name != UNOWNED_ROWS || !is_source);
             }
@@ -567,11 +568,11 @@ impl World<'_> {
         match (excess, self.straggler()) {
             (Some((node, (name, value, bound))), _) if is_late => {
                 let process = self.hosts[usize::from(node)].process.as_ref();
-                let activity =
-                    process.map_or_else(String::new, |process| process.node.describe_activity());
+                let activity = process
+                    .map_or_else(String::new, |process| process.node.instance.describe_activity());
                 let node = node + 1;
                 let message =
-                    format!("n{node}: {name}: {value} when idle, bound {bound}{activity}");
+                    format!("n{node}: {name}: {value} when idle, bound {bound}; {activity}");
                 self.fail(Check::Resources, message);
             }
             (None, Some(straggler)) if is_late => {
@@ -580,7 +581,7 @@ impl World<'_> {
             (None, None) => {
                 self.phase = Phase::Over;
                 let processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
-                self.monitor.check_global_indexes(processes.map(|process| &process.node));
+                self.monitor.check_global_indexes(processes.map(|process| &process.node.instance));
                 self.take_failure();
                 (0..self.hosts.len() as u16).for_each(|host| self.check_store_and_recovery(host));
                 self.check_global_copies();
@@ -596,7 +597,7 @@ impl World<'_> {
             self.hosts.iter().flat_map(|host| &host.views).all(|view| view.group != group)
         };
         let processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
-        processes.flat_map(|process| process.node.handover_destinations()).any(is_lost)
+        processes.flat_map(|process| process.node.instance.handover_destinations()).any(is_lost)
     }
 
     /// Returns whether the plan makes reads or writes fail on the disk of `node`, or corrupts it.
@@ -609,8 +610,9 @@ impl World<'_> {
 
     /// Checks that all copies of the global tables are equal, which holds once the cluster is idle.
     fn check_global_copies(&mut self) {
-        let digest =
-            |host: &Host| Some((host.config.node, host.process.as_ref()?.node.global_digest()?));
+        let digest = |host: &Host| {
+            Some((host.config.node, host.process.as_ref()?.node.instance.global_digest()?))
+        };
         let digests: Vec<(u16, u64)> = self.core().filter_map(digest).collect();
         self.monitor.check_global_copies(&digests);
         self.take_failure();
@@ -634,7 +636,9 @@ impl World<'_> {
             let name = &host.config.name;
             let state = match (&host.process, &host.stopped) {
                 (Some(process), _) if process.node.is_healthy() => "healthy".to_owned(),
-                (Some(process), _) if process.node.is_ready() => "running, not healthy".to_owned(),
+                (Some(process), _) if process.node.instance.is_running() => {
+                    "running, not healthy".to_owned()
+                }
                 (Some(_), _) => "recovering".to_owned(),
                 (None, Some(reason)) => format!("stopped: {reason:?}"),
                 (None, None) => "off".to_owned(),

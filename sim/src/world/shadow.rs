@@ -16,7 +16,6 @@ use super::phases::Phase;
 use crate::basalt::Basalt;
 use crate::check::Check;
 use crate::disk::PowerLoss;
-use crate::node::Inspectable;
 use crate::node::NodeConfig;
 use crate::plan::Limit;
 
@@ -63,7 +62,7 @@ impl World<'_> {
             && self.plan.topology.replica_set_size() > 1
             && self.plan.limits.contains_key(&Limit::LogBeforeSnapshotBytes);
         if is_compared && let Some(process) = &self.hosts[usize::from(host)].process {
-            self.monitor.sample(host, &process.node);
+            self.monitor.sample(host, &process.node.instance);
             self.take_failure();
         }
     }
@@ -81,7 +80,9 @@ impl World<'_> {
             return;
         }
         let is_durable = machine.process.as_ref().is_some_and(|process| {
-            process.is_idle() && process.node.is_ready() && process.node.is_log_durable()
+            process.is_idle()
+                && process.node.instance.is_running()
+                && process.node.instance.is_log_durable()
         });
         if is_durable && !machine.disk.unsynced().is_nonempty() {
             machine.shadowed_voters = voters().collect();
@@ -93,7 +94,7 @@ impl World<'_> {
     /// recovers correctly from a power failure.
     pub(super) fn check_store_and_recovery(&mut self, host: u16) {
         if let Some(process) = &self.hosts[usize::from(host)].process {
-            self.monitor.check_stores(host, &process.node);
+            self.monitor.check_stores(host, &process.node.instance);
             self.take_failure();
         }
         self.check_shadow_recovery(host);
@@ -101,7 +102,8 @@ impl World<'_> {
 
     fn check_shadow_recovery(&mut self, host: u16) {
         let machine = &self.hosts[usize::from(host)];
-        let was_ready = machine.process.as_ref().is_some_and(|process| process.node.is_ready());
+        let was_ready =
+            machine.process.as_ref().is_some_and(|process| process.node.instance.is_running());
         if self.waivers.covers(Check::Replicas) || (machine.is_damaged && !was_ready) {
             return;
         }
@@ -115,13 +117,13 @@ impl World<'_> {
                 // Require an idle process, because pending input may lead to writes that are not
                 // yet issued.
                 let is_idle =
-                    |process: &Process| process.is_idle() && process.node.is_log_durable();
+                    |process: &Process| process.is_idle() && process.node.instance.is_log_durable();
                 let is_idle = machine.process.as_ref().is_some_and(is_idle);
                 let is_durable = must_recover && is_idle && !machine.disk.unsynced().is_nonempty();
                 let durable = if is_durable { machine.views.as_slice() } else { &[] };
-                self.monitor.check_shadow(host, durable, &views, &node);
+                self.monitor.check_shadow(host, durable, &views, &node.instance);
                 // A sole voter's copy can commit a finalization that the live process has not.
-                if node.cluster_format() > FormatVersion::CURRENT {
+                if node.instance.cluster_format() > FormatVersion::CURRENT {
                     probe::take_newest_encoded();
                 }
                 self.take_failure();
@@ -171,12 +173,14 @@ impl World<'_> {
                     _ => {}
                 }
             }
-            turns_since_ready += u32::from(node.is_ready());
+            turns_since_ready += u32::from(node.instance.is_running());
             if turns_since_ready == 1 {
                 let is_complete = |path: &str| {
                     machine.disk.contents(path).is_none_or(|c| Some(c) == disk.contents(path))
                 };
-                if let Some(path) = node.sealed_files().iter().find(|path| !is_complete(path)) {
+                if let Some(path) =
+                    node.instance.cold_files().iter().find(|path| !is_complete(path))
+                {
                     return ShadowOutcome::Stopped(format!("{path} would lose data"));
                 }
             }

@@ -13,7 +13,7 @@ use super::{CHECKPOINT_EVERY, SimEvent, World};
 use crate::basalt::Basalt;
 use crate::heap;
 use crate::network::{LinkEvent, LinkOutcome};
-use crate::node::{GroupView, Inspectable};
+use crate::node::GroupView;
 
 /// The fixed cost of a turn on a healthy CPU, in nanoseconds. `EVENT_NS` per event and the work
 /// that the instance reports are added to it.
@@ -132,7 +132,13 @@ impl World<'_> {
         }
         if !machine.views.is_empty() {
             self.logged_writes.observe(&machine.views, &process.node.instance);
-            self.monitor.observe(self.now_ns, host, &machine.views, &machine.clock, &process.node);
+            self.monitor.observe(
+                self.now_ns,
+                host,
+                &machine.views,
+                &machine.clock,
+                &process.node.instance,
+            );
             self.take_failure();
             self.observe_leases(host);
             self.check_freezes();

@@ -15,7 +15,6 @@ use super::{SimEvent, World};
 use crate::check::Check;
 use crate::faults::FaultKind;
 use crate::feature::Feature;
-use crate::node::Inspectable;
 use crate::plan::{Fault, Plan};
 
 /// The progress of the upgrade in a run.
@@ -97,11 +96,11 @@ impl World<'_> {
             return;
         };
         let Some(process) = &self.hosts[usize::from(host)].process else { return };
-        if process.node.cluster_format() == FormatVersion::CURRENT {
+        if process.node.instance.cluster_format() == FormatVersion::CURRENT {
             return;
         }
         upgrade.is_finalized = true;
-        let members = process.node.member_addresses().into_iter();
+        let members = process.node.instance.member_addresses().into_iter();
         let mut members =
             members.filter_map(|address| self.by_address.get(&PeerAddr::new(address)));
         let left_behind = members.find(|member| !upgrade.upgraded_once.contains(member));
