@@ -17,8 +17,8 @@ use basalt_core::{ColdLimits, Config, Control, Instance, Limits, Msg, Times};
 
 use crate::faults::steps::{ProtocolStep, RpcMessage};
 use crate::node::{
-    CORRUPT_BLOCKS, GOVERNOR_STEPS, GroupView, MIGRATIONS, NodeConfig, PREPARED, RING_WAITERS,
-    SCHEMA_LAG, SNAPSHOTS, SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS, VoterConfig,
+    CORRUPT_BLOCKS, GOVERNOR_STEPS, MIGRATIONS, NodeConfig, PREPARED, RING_WAITERS, SCHEMA_LAG,
+    SNAPSHOTS, SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS,
 };
 use crate::plan::{Limit, NodeTier};
 use crate::plugin::SimLoader;
@@ -195,28 +195,6 @@ fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
 
 /// The state that the checks inspect.
 impl Basalt {
-    /// Appends a view of each Raft group that this instance belongs to.
-    pub fn groups(&self, now: Now, out: &mut Vec<GroupView>) {
-        self.instance.members(now, &mut |member| {
-            out.push(GroupView {
-                group: member.group,
-                member: member.member,
-                term: member.term,
-                is_leader: member.is_leader,
-                last: member.last,
-                commit: member.commit,
-                applied: member.applied,
-                lease_until: member.lease_until,
-                vote: member.vote,
-                voter_config: VoterConfig {
-                    voters: member.voters,
-                    is_voter: member.is_voter,
-                    is_changing: member.changing,
-                },
-            });
-        });
-    }
-
     /// Appends (name, current value, maximum when idle) to `out` for each queue length or size, so
     /// that the simulator can detect leaks once the cluster is idle.
     pub fn resources(&self, out: &mut Vec<(&'static str, u64, u64)>) {

@@ -3,7 +3,7 @@
 use basalt_core::Instance;
 use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term};
 use basalt_core::plugin::abi::simulation::SimulationSpec;
-use basalt_core::runtime::{Mono, PeerAddr};
+use basalt_core::runtime::PeerAddr;
 use basalt_core::storage::lsm::Archive;
 
 use crate::plan::{LimitOverrides, NodeTier};
@@ -74,28 +74,30 @@ pub const ORPHANS: &str = "orphaned files";
 pub const CORRUPT_BLOCKS: &str = "unreadable blocks";
 
 /// The state of one member of a Raft group, as exposed to the checks.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct GroupView {
-    pub group: GroupId,
-    /// The member's ID in the group. An instance that loses its data gets a new ID.
-    pub member: InstanceId,
-    pub term: Term,
-    pub is_leader: bool,
-    /// The index of the last log entry.
-    pub last: LogIndex,
-    pub commit: LogIndex,
-    /// The index of the last entry applied to the state machine.
-    pub applied: LogIndex,
-    /// The expiry of the member's leader lease on its own monotonic clock, or `None` if it has no
-    /// lease. A leaseholder serves reads without contacting a quorum.
-    pub lease_until: Option<Mono>,
-    /// The candidate that the member voted for in this term, if any.
-    pub vote: Option<InstanceId>,
-    pub voter_config: VoterConfig,
+pub type GroupView = basalt_core::monitor::sim_view::MemberView;
+
+/// Returns the view of a voter that follows in term 1 of group 1, and has applied its one entry.
+#[cfg(test)]
+pub fn follower_view() -> GroupView {
+    GroupView {
+        group: GroupId(1),
+        member: InstanceId(7),
+        term: Term(1),
+        vote: None,
+        is_leader: false,
+        last: LogIndex(1),
+        commit: LogIndex(1),
+        applied: LogIndex(1),
+        lease_until: None,
+        voters: 3,
+        has_witness: false,
+        is_voter: true,
+        changing: false,
+    }
 }
 
 /// A summary of a group's voter configuration, as known to one member.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VoterConfig {
     pub voters: usize,
     /// Whether this member is a voter.
@@ -105,14 +107,9 @@ pub struct VoterConfig {
     pub is_changing: bool,
 }
 
-impl std::fmt::Display for GroupView {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let role = if self.is_leader { "leader" } else { "follower" };
-        write!(
-            f,
-            "group {} {role} in term {}, {} of {} committed, {} applied",
-            self.group, self.term, self.commit, self.last, self.applied
-        )
+impl VoterConfig {
+    pub fn of(view: &GroupView) -> VoterConfig {
+        VoterConfig { voters: view.voters, is_voter: view.is_voter, is_changing: view.changing }
     }
 }
 

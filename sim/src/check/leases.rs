@@ -96,30 +96,16 @@ impl LeaseCheck {
 
 #[cfg(test)]
 mod tests {
-    use basalt_core::base::{InstanceId, LogIndex, Term};
 
     use super::*;
-
-    fn view(lease: Option<u64>) -> GroupView {
-        GroupView {
-            group: GroupId(1),
-            member: InstanceId(7),
-            term: Term(1),
-            is_leader: true,
-            last: LogIndex(1),
-            commit: LogIndex(1),
-            applied: LogIndex(1),
-            lease_until: lease.map(Mono),
-            vote: None,
-            voter_config: crate::node::VoterConfig::default(),
-        }
-    }
+    use crate::node::follower_view;
 
     #[test]
     fn detects_overlapping_and_expired_leases() {
         let clock = Clock::new(0, 0);
         let observe = |check: &mut LeaseCheck, now_ns, host, lease| {
-            check.observe(now_ns, host, &[view(lease)], &clock)
+            let view = GroupView { lease_until: Option::map(lease, Mono), ..follower_view() };
+            check.observe(now_ns, host, &[view], &clock)
         };
         let mut check = LeaseCheck::default();
         observe(&mut check, 100, 0, Some(500)).unwrap();

@@ -223,6 +223,7 @@ impl GroupHistory {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::follower_view;
 
     /// A fake member whose log is a list of (term, digest) pairs.
     struct Log(Vec<(u64, u64)>);
@@ -239,18 +240,8 @@ mod tests {
     }
 
     fn view(term: u64, is_leader: bool, last: u64, commit: u64) -> GroupView {
-        GroupView {
-            group: GroupId(1),
-            member: InstanceId(7),
-            term: Term(term),
-            is_leader,
-            last: LogIndex(last),
-            commit: LogIndex(commit),
-            applied: LogIndex(commit),
-            lease_until: None,
-            vote: None,
-            voter_config: crate::node::VoterConfig::default(),
-        }
+        let (last, commit) = (LogIndex(last), LogIndex(commit));
+        GroupView { term: Term(term), is_leader, last, commit, ..follower_view() }
     }
 
     fn observe(

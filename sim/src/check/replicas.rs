@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use basalt_core::base::{GroupId, LogIndex};
 
-use crate::node::{GroupView, Inspectable, StateDigest};
+use crate::node::{GroupView, Inspectable, StateDigest, VoterConfig};
 
 /// The recently observed state digests, by group and applied index.
 #[derive(Default)]
@@ -72,13 +72,11 @@ impl ReplicaCheck {
 /// crash (`durable`) and after it (`recovered`). A member that forgot its vote could vote twice in
 /// one term.
 pub fn check_vote(durable: &[GroupView], recovered: &[GroupView]) -> Result<(), String> {
-    for (before, after) in
-        durable.iter().flat_map(|before| recovered.iter().map(move |after| (before, after)))
-    {
-        let same_member = (before.group, before.member) == (after.group, after.member);
+    for before in durable {
+        let Some(after) = same_member(before, recovered) else { continue };
         let has_forgotten =
             after.term < before.term || after.term == before.term && after.vote != before.vote;
-        if same_member && has_forgotten {
+        if has_forgotten {
             return Err(format!(
                 "{:?}: recovered term {} and vote {:?}, but had term {} and vote {:?}",
                 before.group, after.term, after.vote, before.term, before.vote
@@ -94,20 +92,22 @@ pub fn check_vote(durable: &[GroupView], recovered: &[GroupView]) -> Result<(), 
 /// takes effect when it is applied. A member that has applied more than before is skipped, because
 /// it may have seen a later change.
 pub fn check_voter_config(durable: &[GroupView], recovered: &[GroupView]) -> Result<(), String> {
-    for (before, after) in
-        durable.iter().flat_map(|before| recovered.iter().map(move |after| (before, after)))
-    {
-        let same_member = (before.group, before.member) == (after.group, after.member);
+    for before in durable {
+        let Some(after) = same_member(before, recovered) else { continue };
         let is_current = after.applied == after.commit && after.applied <= before.applied;
-        if same_member && is_current && after.voter_config != before.voter_config {
+        let [expected, actual] = [before, after].map(VoterConfig::of);
+        if is_current && actual != expected {
             let (group, applied) = (before.group, after.applied);
             return Err(format!(
-                "{group:?} at applied index {applied}: {:?} instead of {:?}",
-                after.voter_config, before.voter_config
+                "{group:?} at applied index {applied}: {actual:?} instead of {expected:?}"
             ));
         }
     }
     Ok(())
+}
+
+fn same_member<'a>(view: &GroupView, others: &'a [GroupView]) -> Option<&'a GroupView> {
+    others.iter().find(|other| (other.group, other.member) == (view.group, view.member))
 }
 
 #[cfg(test)]
@@ -115,7 +115,7 @@ mod tests {
     use basalt_core::base::{InstanceId, Term};
 
     use super::*;
-    use crate::node::VoterConfig;
+    use crate::node::follower_view;
 
     struct FakeReplica(u64, u64);
 
@@ -158,18 +158,8 @@ mod tests {
     }
 
     fn view(member: u64, applied: u64, voters: usize) -> GroupView {
-        GroupView {
-            group: GroupId(1),
-            member: InstanceId(member),
-            term: Term(1),
-            is_leader: false,
-            last: LogIndex(9),
-            commit: LogIndex(applied),
-            applied: LogIndex(applied),
-            lease_until: None,
-            vote: None,
-            voter_config: VoterConfig { voters, ..VoterConfig::default() },
-        }
+        let (member, applied) = (InstanceId(member), LogIndex(applied));
+        GroupView { member, commit: applied, applied, voters, ..follower_view() }
     }
 
     #[test]

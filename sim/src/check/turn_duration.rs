@@ -55,11 +55,10 @@ impl TurnCheck {
 
 #[cfg(test)]
 mod tests {
-    use basalt_core::base::{InstanceId, LogIndex};
     use basalt_core::runtime::{WorkKind, WorkMeter};
 
     use super::*;
-    use crate::node::VoterConfig;
+    use crate::node::follower_view;
 
     #[test]
     fn long_turn_reports_its_dominant_work() {
@@ -74,18 +73,7 @@ mod tests {
 
     #[test]
     fn leader_may_change_only_under_faults() {
-        let leads = |term| GroupView {
-            group: GroupId(1),
-            member: InstanceId(1),
-            term: Term(term),
-            is_leader: true,
-            last: LogIndex(1),
-            commit: LogIndex(1),
-            applied: LogIndex(1),
-            lease_until: None,
-            vote: None,
-            voter_config: VoterConfig::default(),
-        };
+        let leads = |term| GroupView { term: Term(term), is_leader: true, ..follower_view() };
         let mut check = TurnCheck::default();
         assert_eq!([1, 2].map(|term| check.observe(0, &[leads(term)])), [Ok(()), Ok(())]);
         check.expect_no_faults();

@@ -356,7 +356,7 @@ impl World<'_> {
             Some(view.commit) != commit || Some(view.applied) != commit
         })?;
         let other = first(view.group)?;
-        Some(format!("{}: {view}; another member: {other}", host.config.name))
+        Some(format!("{}: {view:?}; another member: {other:?}", host.config.name))
     }
 
     fn begin_chaos(&mut self) {
@@ -644,7 +644,7 @@ impl World<'_> {
                 (None, None) => "off".to_owned(),
             };
             lines.push(format!("{name} is {state}"));
-            lines.extend(host.views.iter().map(GroupView::to_string));
+            lines.extend(host.views.iter().map(|view| format!("{view:?}")));
         }
         self.fail(Check::Liveness, lines.join("; "));
     }
@@ -671,42 +671,24 @@ fn are_replica_sets_complete<'a>(
     copies: usize,
     instances: usize,
 ) -> bool {
-    let voting = views.filter(|view| view.group != GroupId::RING && view.voter_config.is_voter);
-    let voters: BTreeMap<GroupId, usize> =
-        voting.map(|view| (view.group, view.voter_config.voters)).collect();
+    let voting = views.filter(|view| view.group != GroupId::RING && view.is_voter);
+    let voters: BTreeMap<GroupId, usize> = voting.map(|view| (view.group, view.voters)).collect();
     let smaller = voters.values().filter(|voters| **voters != copies).count();
     voters.len() == instances.div_ceil(copies) && smaller <= 1
 }
 
 #[cfg(test)]
 mod tests {
-    use basalt_core::base::{InstanceId, LogIndex, Term};
 
     use super::*;
-    use crate::node::VoterConfig;
+    use crate::node::follower_view;
 
     #[test]
     fn only_one_replica_set_may_be_smaller() {
         let formed = |members: &[(u64, usize)], copies: usize| {
-            let views: Vec<GroupView> = members
-                .iter()
-                .map(|(group, voters)| GroupView {
-                    group: GroupId(*group),
-                    member: InstanceId(1),
-                    term: Term(1),
-                    is_leader: false,
-                    last: LogIndex(1),
-                    commit: LogIndex(1),
-                    applied: LogIndex(1),
-                    lease_until: None,
-                    vote: None,
-                    voter_config: VoterConfig {
-                        voters: *voters,
-                        is_voter: true,
-                        is_changing: false,
-                    },
-                })
-                .collect();
+            let view =
+                |&(group, voters)| GroupView { group: GroupId(group), voters, ..follower_view() };
+            let views: Vec<GroupView> = members.iter().map(view).collect();
             are_replica_sets_complete(views.iter(), copies, views.len())
         };
         assert!(formed(&[(1, 3), (1, 3), (1, 3), (2, 1)], 3));

@@ -16,7 +16,7 @@ use super::phases::Phase;
 use crate::basalt::Basalt;
 use crate::check::Check;
 use crate::disk::PowerLoss;
-use crate::node::NodeConfig;
+use crate::node::{NodeConfig, VoterConfig};
 use crate::plan::Limit;
 
 /// The number of periodic state checks between two shadow recoveries, each of which boots a copy of
@@ -74,8 +74,9 @@ impl World<'_> {
             return;
         }
         let machine = &mut self.hosts[usize::from(host)];
-        let voters = || machine.views.iter().map(|view| view.voter_config);
-        if voters().eq(machine.shadowed_voters.iter().copied()) || voters().any(|of| of.is_changing)
+        let voters = || machine.views.iter().map(VoterConfig::of);
+        if voters().eq(machine.shadowed_voters.iter().copied())
+            || voters().any(|config| config.is_changing)
         {
             return;
         }
@@ -112,8 +113,9 @@ impl World<'_> {
         match self.recover(host) {
             ShadowOutcome::Running(node) => {
                 let mut views = Vec::new();
-                node.groups(self.hosts[usize::from(host)].clock.read(self.now_ns), &mut views);
                 let machine = &self.hosts[usize::from(host)];
+                node.instance
+                    .members(machine.clock.read(self.now_ns), &mut |view| views.push(view));
                 // Require an idle process, because pending input may lead to writes that are not
                 // yet issued.
                 let is_idle =

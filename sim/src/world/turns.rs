@@ -126,7 +126,7 @@ impl World<'_> {
         let log_end = |views: &[GroupView]| views.last().map(|view| view.last);
         let before = log_end(&machine.views);
         machine.views.clear();
-        process.node.groups(now, &mut machine.views);
+        process.node.instance.members(now, &mut |view| machine.views.push(view));
         if log_end(&machine.views) != before {
             machine.appended_ns = self.now_ns;
         }
