@@ -12,10 +12,11 @@ use basalt_core::base::{BucketId, GroupId};
 use crate::node::Ownership;
 
 /// The state of the bucket ownership check.
+#[derive(Default)]
 pub struct OwnershipCheck {
     /// The last `ownership_version` observed on each host, used to skip the check while the host's
     /// buckets are unchanged.
-    versions: Vec<Option<u64>>,
+    versions: BTreeMap<u16, Option<u64>>,
     /// The buckets of each replica set, according to its replica with the highest applied index.
     newest: BTreeMap<GroupId, Ownership>,
     /// The buckets that have had an owner. The first replica set of each tier starts with all.
@@ -27,22 +28,12 @@ pub struct OwnershipCheck {
 }
 
 impl OwnershipCheck {
-    pub fn new(hosts: usize) -> OwnershipCheck {
-        OwnershipCheck {
-            versions: vec![None; hosts],
-            newest: BTreeMap::new(),
-            buckets: BTreeSet::new(),
-            acquired_ns: BTreeMap::new(),
-            changed_ns: 0,
-        }
-    }
-
     /// Checks that the replica set of `node`, the instance on `host`, owns no bucket that another
     /// replica set also owns. If its buckets have changed, records `now_ns` as the time of the last
     /// change.
     pub fn observe(&mut self, now_ns: u64, host: u16, node: &Instance) -> Result<(), String> {
         let version = node.ownership_version();
-        if std::mem::replace(&mut self.versions[usize::from(host)], version) == version {
+        if self.versions.insert(host, version).flatten() == version {
             return Ok(());
         }
         let Some((group, applied, buckets)) = node.owned_buckets() else { return Ok(()) };
@@ -62,6 +53,7 @@ impl OwnershipCheck {
         self.record(seen)
     }
 
+    /// Returns whether a bucket is in transit between two replica sets.
     pub fn has_unowned_buckets(&self) -> bool {
         self.newest.values().map(|owned| owned.buckets.len()).sum::<usize>() < self.buckets.len()
     }
@@ -75,12 +67,13 @@ impl OwnershipCheck {
         owner.map(|owned| owned.group)
     }
 
+    /// Returns the number of replica sets that own a bucket.
     pub fn owner_count(&self) -> usize {
         self.newest.values().filter(|owned| !owned.buckets.is_empty()).count()
     }
 
     pub fn process_started(&mut self, host: u16) {
-        self.versions[usize::from(host)] = None;
+        self.versions.remove(&host);
     }
 
     fn record(&mut self, seen: Ownership) -> Result<(), String> {
@@ -114,7 +107,7 @@ mod tests {
 
     #[test]
     fn detects_double_ownership_and_ignores_lagging_replicas() {
-        let mut check = OwnershipCheck::new(0);
+        let mut check = OwnershipCheck::default();
         check.record(owns(1, 5, &[1, 2])).unwrap();
         assert!(check.record(owns(2, 3, &[2])).unwrap_err().starts_with("bucket 2 is owned"));
         check.record(owns(1, 6, &[1])).unwrap();

@@ -34,7 +34,6 @@ mod turn_duration;
 mod waivers;
 
 use basalt_core::Instance;
-use basalt_core::base::{BucketId, GroupId};
 use basalt_core::monitor::index_audit::IndexAudit;
 use basalt_core::runtime::TurnWork;
 
@@ -112,11 +111,12 @@ impl Failure {
 }
 
 /// The online checks, which observe the instances during a run and keep the first failure.
+#[derive(Default)]
 pub struct Monitor {
     raft: raft::RaftCheck,
     leases: leases::LeaseCheck,
-    ownership: bucket_ownership::OwnershipCheck,
-    handovers: handovers::HandoverCheck,
+    pub ownership: bucket_ownership::OwnershipCheck,
+    pub handovers: handovers::HandoverCheck,
     outcomes: outcomes::OutcomeCheck,
     replicas: replicas::ReplicaCheck,
     turns: turn_duration::TurnCheck,
@@ -125,18 +125,8 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    pub fn new(hosts: usize, waivers: Waivers) -> Monitor {
-        Monitor {
-            raft: raft::RaftCheck::default(),
-            leases: leases::LeaseCheck::default(),
-            ownership: bucket_ownership::OwnershipCheck::new(hosts),
-            handovers: handovers::HandoverCheck::default(),
-            outcomes: outcomes::OutcomeCheck::default(),
-            replicas: replicas::ReplicaCheck::default(),
-            turns: turn_duration::TurnCheck::default(),
-            waivers,
-            failure: None,
-        }
+    pub fn new(waivers: Waivers) -> Monitor {
+        Monitor { waivers, ..Monitor::default() }
     }
 
     /// Declares that no fault is active or scheduled, so that any later leader change is a failure.
@@ -188,36 +178,6 @@ impl Monitor {
             let result = self.outcomes.observe(views, node);
             self.record(Check::Serializability, result);
         }
-    }
-
-    /// Returns the periods in which buckets were frozen that have ended since the last call.
-    pub fn take_freezes(&mut self) -> Vec<Period> {
-        std::mem::take(&mut self.handovers.ended)
-    }
-
-    /// Returns whether buckets that were frozen at or after `since_ns` are not served again yet.
-    pub fn has_freeze_since(&self, since_ns: u64) -> bool {
-        self.handovers.has_freeze_since(since_ns)
-    }
-
-    /// Returns the simulated time of the last change of bucket ownership, in nanoseconds.
-    pub fn last_migration_ns(&self) -> u64 {
-        self.ownership.changed_ns
-    }
-
-    /// Returns whether a bucket is in transit between two replica sets.
-    pub fn has_unowned_buckets(&self) -> bool {
-        self.ownership.has_unowned_buckets()
-    }
-
-    /// Returns the replica set that has owned `bucket` continuously since `since_ns`, if any.
-    pub fn owner_since(&self, bucket: BucketId, since_ns: u64) -> Option<GroupId> {
-        self.ownership.owner_since(bucket, since_ns)
-    }
-
-    /// Returns the number of replica sets that own a bucket.
-    pub fn owner_count(&self) -> usize {
-        self.ownership.owner_count()
     }
 
     /// Compares the state digests of `node`, the instance on `host`, with those of other replicas,

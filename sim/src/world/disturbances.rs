@@ -72,8 +72,8 @@ impl World<'_> {
     /// Samples whether the cluster is steady and whether buckets are in transit.
     pub(super) fn sample_disturbances(&mut self) {
         let is_frozen =
-            self.monitor.has_freeze_since(self.now_ns.saturating_sub(FREEZE_OBSERVED_NS));
-        if is_frozen || self.monitor.has_unowned_buckets() {
+            self.monitor.handovers.has_freeze_since(self.now_ns.saturating_sub(FREEZE_OBSERVED_NS));
+        if is_frozen || self.monitor.ownership.has_unowned_buckets() {
             self.disturbances.buckets_are_moving(self.now_ns);
         }
         for host in 0..self.hosts.len() {
@@ -131,7 +131,7 @@ impl World<'_> {
 
     /// Fails the run if a freeze that has just ended took too long although no fault was in effect.
     pub(super) fn check_freezes(&mut self) {
-        for freeze in self.monitor.take_freezes() {
+        for freeze in std::mem::take(&mut self.monitor.handovers.ended) {
             let lasted_ns = freeze.until_ns - freeze.from_ns;
             let mut faults = self.disturbances.faults.iter();
             if lasted_ns > FREEZE_NS + FREEZE_HOPS * self.plan.topology.latency_ns_max()
@@ -181,7 +181,8 @@ impl World<'_> {
         // have been routed to the previous owner, which the faults need not have spared.
         let settled_ns = since_ns.saturating_sub(self.settle_ns());
         let bucket = Basalt::bucket_of(&machine.config, self.plan.has(Feature::Homes), op);
-        let owner = bucket.and_then(|bucket| self.monitor.owner_since(bucket, settled_ns));
+        let owner =
+            bucket.and_then(|bucket| self.monitor.ownership.owner_since(bucket, settled_ns));
         owner.is_some_and(|owner| {
             let needed = [self.members_of(machine.replica_set()), self.members_of(Some(owner))];
             self.disturbances.spares(&needed.concat())

@@ -230,7 +230,7 @@ impl World<'_> {
         let sets = self.plan.topology.storage_sets();
         !self.is_dense
             || sets == 1
-            || (self.monitor.owner_count() == sets && self.is_placement_settled())
+            || (self.monitor.ownership.owner_count() == sets && self.is_placement_settled())
     }
 
     /// Returns the hosts that must be live after healing.

@@ -142,7 +142,7 @@ impl World<'_> {
             self.take_failure();
             self.observe_leases(host);
             self.check_freezes();
-            if self.monitor.last_migration_ns() == self.now_ns {
+            if self.monitor.ownership.changed_ns == self.now_ns {
                 self.disturbances.buckets_are_moving(self.now_ns);
             }
         }
