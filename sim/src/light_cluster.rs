@@ -17,7 +17,7 @@ use basalt_core::runtime::{
 use basalt_core::{Config, Instance, Limits, Msg, Times};
 use bytes::BytesMut;
 
-use crate::disk::{Disk, Latency, PowerLoss};
+use crate::disk::{Disk, PowerLoss};
 use crate::workload::wire::start_connection;
 
 /// The duration of a disk operation, and the latency within a data center.
@@ -85,7 +85,7 @@ impl Cluster {
             self.machines.push(Machine {
                 address: PeerAddr::new(format!("{node}:3301")),
                 instance: None,
-                disk: Disk::new(self.rng.fork("disk"), Latency::default()),
+                disk: Disk::new(self.rng.fork("disk")),
                 broken_links: BTreeSet::new(),
                 bytes: 0,
             });

@@ -51,21 +51,12 @@ pub struct DiskFaults {
     pub full: bool,
 }
 
-/// The base latencies of an idle, healthy disk, in nanoseconds.
-#[derive(Clone, Copy, Debug)]
-pub struct Latency {
-    pub read_ns: u64,
-    pub write_ns: u64,
-    pub sync_ns: u64,
-    /// The additional latency per KiB transferred.
-    pub kib_ns: u64,
-}
-
-impl Default for Latency {
-    fn default() -> Latency {
-        Latency { read_ns: 60_000, write_ns: 12_000, sync_ns: 90_000, kib_ns: 1_000 }
-    }
-}
+/// The base latencies of an idle, healthy disk.
+const READ_NS: u64 = 60_000;
+const WRITE_NS: u64 = 12_000;
+const SYNC_NS: u64 = 90_000;
+/// The additional latency per KiB transferred.
+const KIB_NS: u64 = 1_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct InodeId(u64);
@@ -188,6 +179,9 @@ enum SyncTarget {
     Directory { dir: Arc<str>, up_to: u64 },
 }
 
+/// The result of an operation that returns no data and may sync.
+type SyncResult = Result<SyncTarget, DiskError>;
+
 #[derive(Debug)]
 struct InFlight {
     result: DiskResult,
@@ -211,14 +205,6 @@ pub struct DiskImage {
     next_inode: u64,
 }
 
-/// Cumulative counters for one disk.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct DiskStats {
-    pub operations: u64,
-    pub syncs: u64,
-    pub bytes_written: u64,
-}
-
 /// The simulated disk of one machine.
 pub struct Disk {
     inodes: BTreeMap<InodeId, Inode>,
@@ -235,17 +221,15 @@ pub struct Disk {
     /// write.
     last_durable_write: BTreeMap<Arc<str>, (InodeId, Range<u64>)>,
     rng: Rng,
-    latency: Latency,
     /// Whether to keep overwritten bytes for stale reads, which costs a copy per write.
     pub keep_previous: bool,
     pub faults: DiskFaults,
-    pub stats: DiskStats,
     /// The number of times that each kind of disk fault took effect.
     pub coverage: FaultCounts,
 }
 
 impl Disk {
-    pub fn new(rng: Rng, latency: Latency) -> Disk {
+    pub fn new(rng: Rng) -> Disk {
         Disk {
             inodes: BTreeMap::new(),
             cached: Namespace::default(),
@@ -258,10 +242,8 @@ impl Disk {
             next_token: 0,
             last_durable_write: BTreeMap::new(),
             rng,
-            latency,
             keep_previous: false,
             faults: DiskFaults::default(),
-            stats: DiskStats::default(),
             coverage: FaultCounts::default(),
         }
     }
@@ -276,7 +258,6 @@ impl Disk {
     /// Issues `op` at `at_ns` and applies it to the cached state. The caller obtains the result
     /// from [`Disk::complete`] at the returned completion time.
     pub fn issue(&mut self, at_ns: u64, op: DiskOp) -> IssuedOp {
-        self.stats.operations += 1;
         let file = file_of(&op).and_then(|file| self.open.get(&file).copied());
         let cost = self.latency_of(&op);
         let (result, sync_target) = self.execute(op);
@@ -333,7 +314,7 @@ impl Disk {
             pending_names: self.pending_names.clone(),
             next_inode: self.next_inode,
             next_sequence: self.next_sequence,
-            ..Disk::new(rng, self.latency)
+            ..Disk::new(rng)
         }
     }
 
@@ -432,35 +413,43 @@ impl Disk {
         self.in_flight.get(&token).is_some_and(|op| !matches!(op.sync_target, SyncTarget::Nothing))
     }
 
+    /// Applies `op` to the cached state. Returns its result, and the changes that it makes durable.
     fn execute(&mut self, op: DiskOp) -> (DiskResult, SyncTarget) {
+        let unsynced = |result| (result, SyncTarget::Nothing);
+        let synced = |target| match target {
+            Ok(target) => (Ok(DiskOk::Done), target),
+            Err(error) => (Err(error), SyncTarget::Nothing),
+        };
         match op {
-            DiskOp::Open { file, path, mode } => (self.open(file, path, mode), SyncTarget::Nothing),
+            DiskOp::Open { file, path, mode } => unsynced(self.open(file, path, mode)),
             DiskOp::Close { file } => {
                 if let Some(inode) = self.open.remove(&file) {
                     self.forget_temporary(inode);
                 }
-                (Ok(DiskOk::Done), SyncTarget::Nothing)
+                unsynced(Ok(DiskOk::Done))
             }
             DiskOp::ReadAt { file, offset, len } => {
-                let read = self.inode(file).and_then(|inode| self.read(inode, offset, len));
-                (read, SyncTarget::Nothing)
+                unsynced(self.inode(file).and_then(|inode| self.read(inode, offset, len)))
             }
             DiskOp::ReadSealed { path, offset, len } => {
                 let inode = self.cached.files.get(&path).copied().ok_or_else(|| not_found(&path));
-                (inode.and_then(|inode| self.read(inode, offset, len)), SyncTarget::Nothing)
+                unsynced(inode.and_then(|inode| self.read(inode, offset, len)))
             }
             DiskOp::FreeSpace => {
-                let bytes = if self.faults.full { 0 } else { u64::MAX };
-                (Ok(DiskOk::FreeSpace(bytes)), SyncTarget::Nothing)
+                unsynced(Ok(DiskOk::FreeSpace(if self.faults.full { 0 } else { u64::MAX })))
             }
-            DiskOp::WriteAt { file, offset, data, then } => self.write(file, offset, data, then),
-            DiskOp::Sync { file } => self.sync(file),
-            DiskOp::Allocate { file, len, .. } => self.allocate(file, len),
-            DiskOp::Rename { from, to } => (self.rename(from, to), SyncTarget::Nothing),
-            DiskOp::Remove { path } => (self.remove(path), SyncTarget::Nothing),
-            DiskOp::List { dir } => (self.list(&dir), SyncTarget::Nothing),
-            DiskOp::MakeDir { dir } => (self.make_dir(dir), SyncTarget::Nothing),
-            DiskOp::SyncDir { dir } => self.sync_dir(dir),
+            DiskOp::WriteAt { file, offset, data, then } => {
+                synced(self.write(file, offset, data, then))
+            }
+            DiskOp::Sync { file } => {
+                synced(self.inode(file).and_then(|inode| self.sync_inode(inode)))
+            }
+            DiskOp::Allocate { file, len, .. } => synced(self.allocate(file, len)),
+            DiskOp::Rename { from, to } => unsynced(self.rename(from, to)),
+            DiskOp::Remove { path } => unsynced(self.remove(path)),
+            DiskOp::List { dir } => unsynced(self.list(&dir)),
+            DiskOp::MakeDir { dir } => unsynced(self.make_dir(dir)),
+            DiskOp::SyncDir { dir } => synced(self.sync_dir(dir)),
         }
     }
 
@@ -549,29 +538,19 @@ impl Disk {
         Ok(DiskOk::Read(Bytes::from(bytes)))
     }
 
-    fn write(
-        &mut self,
-        file: FileId,
-        offset: u64,
-        data: Bytes,
-        then: Sync,
-    ) -> (DiskResult, SyncTarget) {
-        let inode = match self.inode(file) {
-            Ok(inode) => inode,
-            Err(error) => return (Err(error), SyncTarget::Nothing),
-        };
+    fn write(&mut self, file: FileId, offset: u64, data: Bytes, then: Sync) -> SyncResult {
+        let inode = self.inode(file)?;
         let end = offset + data.len() as u64;
         if self.faults.full && end > self.inodes[&inode].cached.len() {
             self.coverage.record(FaultKind::DiskFull);
-            return (Err(no_space()), SyncTarget::Nothing);
+            return Err(no_space());
         }
         if self.rng.chance(self.faults.write_error_ppm) {
             self.coverage.record(FaultKind::DiskWriteError);
             let reached = self.rng.below(data.len() as u64 + 1) as usize;
             self.change(inode, Change::Write { offset, data: data.slice(..reached) });
-            return (Err(io_error("write failed")), SyncTarget::Nothing);
+            return Err(io_error("write failed"));
         }
-        self.stats.bytes_written += data.len() as u64;
         let requested = offset;
         let offset = if self.rng.chance(self.faults.misdirected_write_ppm) {
             self.misdirected_offset(inode, offset)
@@ -581,7 +560,7 @@ impl Disk {
         self.coverage.record_if(offset != requested, FaultKind::DiskMisdirected);
         self.write_pieces(inode, offset, data);
         match then {
-            Sync::No => (Ok(DiskOk::Done), SyncTarget::Nothing),
+            Sync::No => Ok(SyncTarget::Nothing),
             Sync::Data => self.sync_inode(inode),
         }
     }
@@ -604,25 +583,17 @@ impl Disk {
         self.rng.below(sectors) * SECTOR_BYTES + offset % SECTOR_BYTES
     }
 
-    fn sync(&mut self, file: FileId) -> (DiskResult, SyncTarget) {
-        match self.inode(file) {
-            Ok(inode) => self.sync_inode(inode),
-            Err(error) => (Err(error), SyncTarget::Nothing),
-        }
-    }
-
-    fn sync_inode(&mut self, inode: InodeId) -> (DiskResult, SyncTarget) {
-        self.stats.syncs += 1;
+    fn sync_inode(&mut self, inode: InodeId) -> SyncResult {
         if self.faults.fsync_lies {
             self.coverage.record(FaultKind::DiskLyingSync);
-            return (Ok(DiskOk::Done), SyncTarget::Nothing);
+            return Ok(SyncTarget::Nothing);
         }
         if self.rng.chance(self.faults.fsync_error_ppm) {
             self.coverage.record(FaultKind::DiskSyncError);
             self.drop_some_pending(inode);
-            return (Err(io_error("fsync failed")), SyncTarget::Nothing);
+            return Err(io_error("fsync failed"));
         }
-        (Ok(DiskOk::Done), SyncTarget::File { inode, up_to: self.next_sequence })
+        Ok(SyncTarget::File { inode, up_to: self.next_sequence })
     }
 
     /// Drops a random subset of a file's pending changes, because after a failed fsync the kernel
@@ -633,14 +604,11 @@ impl Disk {
         inode.pending.retain(|_| rng.below(2) == 0);
     }
 
-    fn allocate(&mut self, file: FileId, len: u64) -> (DiskResult, SyncTarget) {
-        let inode = match self.inode(file) {
-            Ok(inode) => inode,
-            Err(error) => return (Err(error), SyncTarget::Nothing),
-        };
+    fn allocate(&mut self, file: FileId, len: u64) -> SyncResult {
+        let inode = self.inode(file)?;
         if self.faults.full && len > self.inodes[&inode].cached.len() {
             self.coverage.record(FaultKind::DiskFull);
-            return (Err(no_space()), SyncTarget::Nothing);
+            return Err(no_space());
         }
         self.change(inode, Change::Extend { len });
         self.sync_inode(inode)
@@ -684,17 +652,17 @@ impl Disk {
         Ok(DiskOk::Done)
     }
 
-    fn sync_dir(&mut self, dir: Arc<str>) -> (DiskResult, SyncTarget) {
+    fn sync_dir(&mut self, dir: Arc<str>) -> SyncResult {
         if !self.cached.has_dir(&dir) {
-            return (Err(not_found(&dir)), SyncTarget::Nothing);
+            return Err(not_found(&dir));
         }
         if self.faults.fsync_lies {
-            return (Ok(DiskOk::Done), SyncTarget::Nothing);
+            return Ok(SyncTarget::Nothing);
         }
         if self.rng.chance(self.faults.fsync_error_ppm) {
-            return (Err(io_error("fsync of a directory failed")), SyncTarget::Nothing);
+            return Err(io_error("fsync of a directory failed"));
         }
-        (Ok(DiskOk::Done), SyncTarget::Directory { dir, up_to: self.next_sequence })
+        Ok(SyncTarget::Directory { dir, up_to: self.next_sequence })
     }
 
     fn inode(&self, file: FileId) -> Result<InodeId, DiskError> {
@@ -769,29 +737,24 @@ impl Disk {
 
     /// Returns a random latency for `op`, in nanoseconds.
     fn latency_of(&mut self, op: &DiskOp) -> u64 {
-        let latency = self.latency;
-        let moved = |bytes: u64| bytes / 1_024 * latency.kib_ns;
+        let moved = |bytes: u64| bytes / 1_024 * KIB_NS;
         let base = match op {
             DiskOp::ReadAt { len, .. } | DiskOp::ReadSealed { len, .. } => {
-                latency.read_ns + moved(u64::from(*len))
+                READ_NS + moved(u64::from(*len))
             }
-            DiskOp::FreeSpace => latency.write_ns,
-            DiskOp::WriteAt { data, then: Sync::No, .. } => {
-                latency.write_ns + moved(data.len() as u64)
-            }
+            DiskOp::FreeSpace => WRITE_NS,
+            DiskOp::WriteAt { data, then: Sync::No, .. } => WRITE_NS + moved(data.len() as u64),
             DiskOp::WriteAt { data, then: Sync::Data, .. } => {
-                latency.write_ns + latency.sync_ns + moved(data.len() as u64)
+                WRITE_NS + SYNC_NS + moved(data.len() as u64)
             }
-            DiskOp::Sync { .. } | DiskOp::SyncDir { .. } => latency.sync_ns,
+            DiskOp::Sync { .. } | DiskOp::SyncDir { .. } => SYNC_NS,
             DiskOp::Allocate { file, len, .. } => {
                 let inode = self.open.get(file).and_then(|inode| self.inodes.get(inode));
                 let held = inode.map_or(0, |inode| inode.cached.len());
-                latency.sync_ns + moved(len.saturating_sub(held))
+                SYNC_NS + moved(len.saturating_sub(held))
             }
-            DiskOp::Open { .. } | DiskOp::Close { .. } | DiskOp::List { .. } => latency.write_ns,
-            DiskOp::Rename { .. } | DiskOp::Remove { .. } | DiskOp::MakeDir { .. } => {
-                latency.write_ns
-            }
+            DiskOp::Open { .. } | DiskOp::Close { .. } | DiskOp::List { .. } => WRITE_NS,
+            DiskOp::Rename { .. } | DiskOp::Remove { .. } | DiskOp::MakeDir { .. } => WRITE_NS,
         };
         // Nine in ten operations are near the median, and the tail reaches ten times that, as
         // measured on SSDs.

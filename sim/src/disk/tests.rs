@@ -4,7 +4,7 @@ const F: FileId = FileId(1);
 const LOSE_ALL_ORDERS: [WriteSurvival; 2] = [WriteSurvival::Prefix, WriteSurvival::Any];
 
 fn disk(seed: u64) -> Disk {
-    Disk::new(Rng::from_u64(seed).fork("disk"), Latency::default())
+    Disk::new(Rng::from_u64(seed).fork("disk"))
 }
 
 fn run(disk: &mut Disk, op: DiskOp) -> DiskResult {

@@ -46,7 +46,7 @@ use bytes::Bytes;
 use crate::check::conflict_evidence::LoggedWrites;
 use crate::check::{Check, Disturbances, Failure, Monitor, Waivers};
 use crate::clock::Clock;
-use crate::disk::{Disk, Latency};
+use crate::disk::Disk;
 use crate::faults::{FaultCounts, FaultKind};
 use crate::feature::Feature;
 use crate::network::{LinkEvent, Network};
@@ -276,7 +276,7 @@ impl<'a> World<'a> {
                 let offset_us = rng.below(200_001) as i64 - 100_000;
                 let clock = Clock::new(rng.below(1_000_000_000_000), offset_us);
                 let disk_rng = root.fork(&format!("disk/{}", config.name));
-                let mut disk = Disk::new(disk_rng, Latency::default());
+                let mut disk = Disk::new(disk_rng);
                 disk.keep_previous = plan.faults.iter().any(|f| f.kind == FaultKind::DiskStaleRead);
                 let late = u32::from(plan.joins_late(config.node));
                 let base_cpu_factor = plan.limits.get(&Limit::TimesSlower).copied().unwrap_or(1);

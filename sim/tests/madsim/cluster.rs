@@ -9,9 +9,7 @@ use basalt_core::runtime::Rng;
 use basalt_core::{Instance, Limits, Times};
 use basalt_net::Neighbors;
 use basalt_net::reactor::{self, Config};
-use basalt_sim::disk::{
-    Disk, Latency, NameSurvival, PowerLoss, TailLoss, TornWrite, WriteSurvival,
-};
+use basalt_sim::disk::{Disk, NameSurvival, PowerLoss, TailLoss, TornWrite, WriteSurvival};
 use madsim::net::NetSim;
 use madsim::runtime::Handle;
 use madsim::task::NodeId;
@@ -39,7 +37,7 @@ impl Cluster {
         let mut cluster = Cluster { machines: Vec::new(), nodes: Vec::new() };
         for number in 1..=NODES {
             let (name, ip) = (format!("n{number}"), format!("10.0.0.{number}"));
-            let disk = Disk::new(rng.fork(&format!("disk/{name}")), Latency::default());
+            let disk = Disk::new(rng.fork(&format!("disk/{name}")));
             let clock_ahead = Duration::from_millis(rng.below(200));
             let machine = Arc::new(Machine::new(name, ip, clock_ahead, disk));
             let process = machine.clone();

@@ -10,7 +10,7 @@ use basalt_core::runtime::host_conformance::{ClientAction, ConformanceClient, Co
 use basalt_core::runtime::{Effects, Event, Now, PeerAddr, Rng};
 use basalt_net::reactor::{self, Config};
 use basalt_net::{Neighbors, Wire};
-use basalt_sim::disk::{Disk, Latency};
+use basalt_sim::disk::Disk;
 use bytes::Bytes;
 use madsim::net::NetSim;
 use madsim::runtime::{Handle, Runtime};
@@ -84,7 +84,7 @@ async fn run(machine: Arc<Machine>, other: PeerAddr) {
 
 fn start(number: usize, rng: &Rng) -> (Arc<Machine>, NodeId) {
     let (name, ip) = (format!("n{number}"), format!("10.0.0.{number}"));
-    let disk = Disk::new(rng.fork(&name), Latency::default());
+    let disk = Disk::new(rng.fork(&name));
     let machine = Arc::new(Machine::new(name, ip, Duration::ZERO, disk));
     let (process, other) = (machine.clone(), PeerAddr::new(format!("10.0.0.{}:3301", 3 - number)));
     let node = Handle::current()
