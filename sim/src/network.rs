@@ -76,6 +76,16 @@ struct Link {
     rng: Rng,
 }
 
+impl Link {
+    /// Makes the link idle, and drops its queued messages and scheduled events.
+    fn close(&mut self) {
+        self.state = LinkState::Idle;
+        self.epoch += 1;
+        self.waiting.clear();
+        self.clogged.clear();
+    }
+}
+
 /// The corruption that a frame suffers in transit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FrameDamage {
@@ -87,7 +97,6 @@ pub enum FrameDamage {
 #[derive(Debug)]
 pub enum LinkEvent {
     Deliver {
-        lane: Lane,
         bytes: Bytes,
         damage: Option<FrameDamage>,
     },
@@ -103,7 +112,6 @@ pub enum LinkEvent {
 pub enum LinkOutcome {
     Nothing,
     Deliver {
-        lane: Lane,
         bytes: Bytes,
     },
     Up,
@@ -201,20 +209,19 @@ impl Network {
         }
     }
 
-    /// Schedules `bytes` on `lane` from instance `from` to arrive at instance `to` at `arrival_ns`,
+    /// Schedules `bytes` from instance `from` to arrive at instance `to` at `arrival_ns`,
     /// after the messages that are sent later. The message is lost unless the link stays up.
     pub fn send_late(
         &self,
         arrival_ns: u64,
         from: u16,
         to: u16,
-        lane: Lane,
         bytes: Bytes,
         queue: &mut Queue<SimEvent>,
     ) {
         let k = self.index(from, to);
         if self.links[k].state == LinkState::Up {
-            self.schedule(k, arrival_ns, LinkEvent::Deliver { lane, bytes, damage: None }, queue);
+            self.schedule(k, arrival_ns, LinkEvent::Deliver { bytes, damage: None }, queue);
         }
     }
 
@@ -235,8 +242,8 @@ impl Network {
             return LinkOutcome::Nothing;
         }
         match event {
-            LinkEvent::Deliver { lane, bytes, damage } => {
-                self.arrive(k, now_ns, lane, bytes, damage, receiver_alive, queue)
+            LinkEvent::Deliver { bytes, damage } => {
+                self.arrive(k, now_ns, bytes, damage, receiver_alive, queue)
             }
             LinkEvent::DialDone => self.dial_done(k, now_ns, receiver_alive, queue),
             LinkEvent::Redial => {
@@ -262,11 +269,7 @@ impl Network {
     ) {
         for other in 0..self.nodes as u16 {
             let own = self.index(node, other);
-            let link = &mut self.links[own];
-            link.state = LinkState::Idle;
-            link.epoch += 1;
-            link.waiting.clear();
-            link.clogged.clear();
+            self.links[own].close();
             let towards = self.index(other, node);
             if other != node && self.links[towards].state == LinkState::Up {
                 self.links[towards].is_orphaned = true;
@@ -298,10 +301,7 @@ impl Network {
             if link.state == LinkState::Up {
                 linked.push(other);
             }
-            link.state = LinkState::Idle;
-            link.epoch += 1;
-            link.waiting.clear();
-            link.clogged.clear();
+            link.close();
         }
         linked
     }
@@ -464,30 +464,25 @@ impl Network {
             arrival_ns = arrival_ns.max(*last_ns);
             *last_ns = arrival_ns;
         }
-        let mut duplicates_ns = [None; 2];
+        let (mut duplicate_ns, mut replay_ns) = (None, None);
         if link.rng.chance(link.faults.duplicate_ppm) {
             coverage.record(FaultKind::NetDuplicate);
-            duplicates_ns[0] = Some(arrival_ns + link.rng.below(5_000_000));
+            duplicate_ns = Some(arrival_ns + link.rng.below(5_000_000));
         }
         if link.rng.chance(link.faults.replay_ppm) {
             coverage.record(FaultKind::NetLateReplay);
-            duplicates_ns[1] = Some(arrival_ns + link.rng.range(REPLAY_NS_MIN, self.replay_ns_max));
+            replay_ns = Some(arrival_ns + link.rng.range(REPLAY_NS_MIN, self.replay_ns_max));
         }
-        self.last_replay_ns = self.last_replay_ns.max(duplicates_ns[1].unwrap_or(0));
-        let copies = duplicates_ns.into_iter().flatten().map(|at_ns| (at_ns, bytes.clone()));
-        let copies: Vec<_> = copies.collect();
-        self.schedule(k, arrival_ns, LinkEvent::Deliver { lane, bytes, damage }, queue);
-        for (at_ns, bytes) in copies {
-            self.schedule(k, at_ns, LinkEvent::Deliver { lane, bytes, damage }, queue);
+        self.last_replay_ns = self.last_replay_ns.max(replay_ns.unwrap_or(0));
+        for at_ns in [Some(arrival_ns), duplicate_ns, replay_ns].into_iter().flatten() {
+            self.schedule(k, at_ns, LinkEvent::Deliver { bytes: bytes.clone(), damage }, queue);
         }
     }
 
-    #[expect(clippy::too_many_arguments, reason = "one caller; the parts of one event")]
     fn arrive(
         &mut self,
         k: usize,
         now_ns: u64,
-        lane: Lane,
         bytes: Bytes,
         damage: Option<FrameDamage>,
         receiver_alive: bool,
@@ -500,7 +495,7 @@ impl Network {
         if !receiver_alive || self.links[k].is_orphaned {
             return LinkOutcome::Nothing;
         }
-        let Some(damage) = damage else { return LinkOutcome::Deliver { lane, bytes } };
+        let Some(damage) = damage else { return LinkOutcome::Deliver { bytes } };
         let bytes = damaged(&bytes, damage, &mut self.links[k].rng);
         let (from, to) = self.endpoints(k as u32);
         let after_ns = self.base_ns(to, from);
@@ -678,7 +673,7 @@ mod tests {
                 break;
             }
             let outcome = network.handle_event(now_ns, link, epoch, event, true, &mut queue);
-            if let LinkOutcome::Deliver { bytes, .. } = &outcome {
+            if let LinkOutcome::Deliver { bytes } = &outcome {
                 seen.extend_from_slice(bytes);
             }
             if !sent && seen == [255] {

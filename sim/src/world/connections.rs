@@ -8,7 +8,6 @@ use bytes::Bytes;
 
 use super::host::{InboxItem, Process};
 use super::{SimEvent, World};
-
 use crate::faults::FaultKind;
 use crate::workload::{ClientAction, Input};
 
@@ -17,6 +16,12 @@ use crate::workload::{ClientAction, Input};
 struct Stream {
     pieces: VecDeque<(u64, Bytes)>,
     last_ns: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Direction {
+    ToNode,
+    ToClient,
 }
 
 /// A connection from a client to an instance.
@@ -166,21 +171,46 @@ impl World<'_> {
     }
 
     fn client_sends(&mut self, connection: u32, bytes: Bytes) {
+        if self.transmit(connection, Direction::ToNode, self.now_ns, bytes) {
+            let is_delayed = self.client_fault(connection, FaultKind::ClientDelay) > 0;
+            self.coverage.record_if(is_delayed, FaultKind::ClientDelay);
+        }
+    }
+
+    /// Sends `bytes` at `sent_ns`, possibly in several chunks. Returns `false` if a partition drops
+    /// them, which breaks the connection.
+    fn transmit(
+        &mut self,
+        connection: u32,
+        direction: Direction,
+        sent_ns: u64,
+        mut bytes: Bytes,
+    ) -> bool {
         if self.path_is_cut(connection) {
             self.connections[connection as usize].is_broken = true;
-            return;
+            return false;
         }
-        let latency_ns = self.connection_latency_ns(connection);
+        let arrival_ns = sent_ns + self.connection_latency_ns(connection);
         let split_ppm = self.client_fault(connection, FaultKind::ClientSplit);
-        let state = &mut self.connections[connection as usize];
-        let at_ns = self.now_ns + latency_ns;
-        let happening = || SimEvent::ToNode { connection };
-        let times = push_pieces(&mut state.to_node, at_ns, bytes, split_ppm, &mut state.rng);
-        self.coverage.record_if(times.len() > 1, FaultKind::ClientSplit);
-        for at_ns in times {
-            self.queue.push(at_ns, happening());
+        let Connection { to_node, to_client, rng, .. } = &mut self.connections[connection as usize];
+        let stream = if direction == Direction::ToNode { to_node } else { to_client };
+        let (mut at_ns, first) = (arrival_ns.max(stream.last_ns), stream.pieces.len());
+        while bytes.len() > 1 && rng.chance(split_ppm) {
+            let piece = bytes.split_to(rng.range(1, bytes.len() as u64 - 1) as usize);
+            stream.pieces.push_back((at_ns, piece));
+            at_ns += rng.below(3_000_000);
         }
-        self.record_delay(connection);
+        self.coverage.record_if(stream.pieces.len() > first, FaultKind::ClientSplit);
+        stream.pieces.push_back((at_ns, bytes));
+        stream.last_ns = at_ns;
+        for (at_ns, _) in stream.pieces.range(first..) {
+            let event = match direction {
+                Direction::ToNode => SimEvent::ToNode { connection },
+                Direction::ToClient => SimEvent::ToClient { connection },
+            };
+            self.queue.push(*at_ns, event);
+        }
+        true
     }
 
     pub(super) fn bytes_to_node(&mut self, connection: u32) {
@@ -206,19 +236,7 @@ impl World<'_> {
 
     pub(super) fn node_writes(&mut self, host: u16, at_ns: u64, conn: ConnId, bytes: Bytes) {
         let Some(connection) = self.own_connection(host, conn) else { return };
-        if self.path_is_cut(connection) {
-            self.connections[connection as usize].is_broken = true;
-            return;
-        }
-        let latency_ns = self.connection_latency_ns(connection);
-        let split_ppm = self.client_fault(connection, FaultKind::ClientSplit);
-        let state = &mut self.connections[connection as usize];
-        let at_ns = at_ns + latency_ns;
-        let times = push_pieces(&mut state.to_client, at_ns, bytes, split_ppm, &mut state.rng);
-        self.coverage.record_if(times.len() > 1, FaultKind::ClientSplit);
-        for at_ns in times {
-            self.queue.push(at_ns, SimEvent::ToClient { connection });
-        }
+        self.transmit(connection, Direction::ToClient, at_ns, bytes);
     }
 
     pub(super) fn bytes_to_client(&mut self, connection: u32) {
@@ -334,11 +352,6 @@ impl World<'_> {
         }
     }
 
-    fn record_delay(&mut self, connection: u32) {
-        let delayed = self.client_fault(connection, FaultKind::ClientDelay) > 0;
-        self.coverage.record_if(delayed, FaultKind::ClientDelay);
-    }
-
     fn own_connection(&self, host: u16, conn: ConnId) -> Option<u32> {
         let k = connection_of(conn)?;
         let state = self.connections.get(k)?;
@@ -384,29 +397,6 @@ impl World<'_> {
             .map(|(_, fault, _)| fault.amount);
         u32::try_from(amounts.sum::<u64>()).unwrap_or(u32::MAX)
     }
-}
-
-/// Queues `bytes` on `stream` to arrive no earlier than `at_ns`, repeatedly splitting off a chunk
-/// with probability `split_ppm` in parts per million. Returns the arrival time of each chunk.
-fn push_pieces(
-    stream: &mut Stream,
-    at_ns: u64,
-    mut bytes: Bytes,
-    split_ppm: u32,
-    rng: &mut Rng,
-) -> Vec<u64> {
-    let mut times = Vec::with_capacity(1);
-    let mut at_ns = at_ns.max(stream.last_ns);
-    while bytes.len() > 1 && rng.chance(split_ppm) {
-        let piece = bytes.split_to(rng.range(1, bytes.len() as u64 - 1) as usize);
-        stream.pieces.push_back((at_ns, piece));
-        times.push(at_ns);
-        at_ns += rng.below(3_000_000);
-    }
-    stream.pieces.push_back((at_ns, bytes));
-    times.push(at_ns);
-    stream.last_ns = at_ns;
-    times
 }
 
 fn pop_piece(stream: &mut Stream, now_ns: u64) -> Option<Bytes> {

@@ -199,7 +199,7 @@ impl World<'_> {
         let bytes = Bytes::copy_from_slice(&self.encoded);
         match self.trigger_step_fault(Transmission { from: host, to, at_ns }, msg) {
             Some(arrival_ns) => {
-                self.network.send_late(arrival_ns, host, to, lane, bytes, &mut self.queue)
+                self.network.send_late(arrival_ns, host, to, bytes, &mut self.queue)
             }
             None => self.network.send(at_ns, host, to, lane, bytes, &mut self.queue),
         }
@@ -290,21 +290,17 @@ impl World<'_> {
         let alive = self.hosts[usize::from(to)].is_running();
         let outcome =
             self.network.handle_event(self.now_ns, link, epoch, event, alive, &mut self.queue);
-        let peer = |of: u16| self.hosts[usize::from(of)].config.address.clone();
+        let address = |host: u16| self.hosts[usize::from(host)].config.address.clone();
         match outcome {
             LinkOutcome::Nothing => {}
-            LinkOutcome::Deliver { bytes, .. } => {
-                let from = peer(from);
-                self.enqueue(to, InboxItem::Message { from, wire: bytes });
+            LinkOutcome::Deliver { bytes } => {
+                self.enqueue(to, InboxItem::Message { from: address(from), wire: bytes })
             }
             // Link state changes are not reported for an instance's link to itself.
             LinkOutcome::Up | LinkOutcome::Down if from == to => {}
-            LinkOutcome::Up => {
-                let peer = peer(to);
-                self.deliver(from, Event::LinkUp { peer });
-            }
+            LinkOutcome::Up => self.deliver(from, Event::LinkUp { peer: address(to) }),
             LinkOutcome::Down => {
-                let peer = peer(to);
+                let peer = address(to);
                 self.observe_touched(self.now_ns, to);
                 self.deliver(from, Event::LinkDown { peer });
             }
