@@ -603,14 +603,7 @@ mod tests {
     use super::*;
 
     fn fault(kind: FaultKind, nodes: &[u16], peers: &[u16]) -> Fault {
-        Fault {
-            kind,
-            at_ms: 0,
-            for_ms: Some(1),
-            nodes: nodes.to_vec(),
-            peers: peers.to_vec(),
-            amount: 1,
-        }
+        Fault::between(kind, 0, 1, nodes, peers)
     }
 
     /// Renders which of `nodes` instances can reach each other under `fault`, with one word per
@@ -650,21 +643,15 @@ mod tests {
         }
     }
 
-    fn topology(nodes: usize) -> Topology {
-        Topology {
-            nodes: vec![0; nodes],
-            replication_factor: nodes as u8,
-            latency_us: vec![vec![100]],
-            tiers: Vec::new(),
-        }
-    }
-
     /// Sends `count` messages from node 0 to node 1 under `fault`, and returns them in arrival
     /// order.
     fn arrivals(fault: Option<Fault>, count: u8) -> Vec<u8> {
         let mut queue = Queue::default();
-        let mut network =
-            Network::new(&topology(2), ServerTimeouts::of(&Default::default()), &Rng::from_u64(9));
+        let mut network = Network::new(
+            &Topology::local(2, 2),
+            ServerTimeouts::of(&Default::default()),
+            &Rng::from_u64(9),
+        );
         network.send(0, 0, 1, Lane::Fast, Bytes::from_static(&[255]), &mut queue);
         let mut seen = Vec::new();
         let mut sent = false;
@@ -696,7 +683,7 @@ mod tests {
     #[test]
     fn message_for_an_ended_process_does_not_reach_its_successor() {
         let (mut queue, timeouts) = (Queue::default(), ServerTimeouts::of(&Default::default()));
-        let mut network = Network::new(&topology(2), timeouts, &Rng::from_u64(9));
+        let mut network = Network::new(&Topology::local(2, 2), timeouts, &Rng::from_u64(9));
         network.send(0, 0, 1, Lane::Fast, Bytes::new(), &mut queue);
         while let Some((now_ns, SimEvent::Link { link, epoch, event })) = queue.pop() {
             let outcome = network.handle_event(now_ns, link, epoch, event, true, &mut queue);

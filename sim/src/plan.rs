@@ -13,6 +13,7 @@ use std::time::Duration;
 use basalt_core::Times;
 use basalt_core::consensus::group::GroupTiming;
 use basalt_core::plugin::abi::simulation::SimulationSpec;
+use basalt_core::runtime::Rng;
 use serde::{Deserialize, Serialize};
 
 use crate::faults::FaultKind;
@@ -186,6 +187,18 @@ pub enum NodeTier {
 }
 
 impl Topology {
+    /// Returns `instances` instances in one data center.
+    #[cfg(test)]
+    pub fn local(instances: usize, replication_factor: u8) -> Topology {
+        let (nodes, latency_us) = (vec![0; instances], vec![vec![100]]);
+        Topology { nodes, replication_factor, latency_us, tiers: Vec::new() }
+    }
+
+    /// Picks one of the data centers.
+    pub fn random_dc(&self, rng: &mut Rng) -> u8 {
+        rng.below(self.dcs().into()) as u8
+    }
+
     pub fn tier_of(&self, node: u16) -> NodeTier {
         self.tiers.get(usize::from(node)).copied().unwrap_or_default()
     }
@@ -285,6 +298,23 @@ pub struct Fault {
 }
 
 impl Fault {
+    /// Creates a temporary fault of `nodes`, without peers and with an `amount` of 1.
+    pub fn new(kind: FaultKind, at_ms: u64, for_ms: u64, nodes: &[u16]) -> Fault {
+        let (for_ms, nodes) = (Some(for_ms), nodes.to_vec());
+        Fault { kind, at_ms, for_ms, nodes, peers: Vec::new(), amount: 1 }
+    }
+
+    /// Creates a temporary fault of the links from `nodes` to `peers`, with an `amount` of 1.
+    pub fn between(
+        kind: FaultKind,
+        at_ms: u64,
+        for_ms: u64,
+        nodes: &[u16],
+        peers: &[u16],
+    ) -> Fault {
+        Fault { peers: peers.to_vec(), ..Fault::new(kind, at_ms, for_ms, nodes) }
+    }
+
     /// Returns the instances that are unavailable while the fault lasts. For a one-way partition
     /// this is the smaller side, and it is empty if an indirect route remains.
     pub fn unavailable_nodes(&self) -> &[u16] {
@@ -451,16 +481,7 @@ mod tests {
 
     #[test]
     fn smallest_replica_set_determines_tolerated_failures() {
-        let tolerated = |instances: usize, factor: u8| {
-            let nodes = vec![0; instances];
-            Topology {
-                nodes,
-                replication_factor: factor,
-                latency_us: vec![vec![100]],
-                tiers: Vec::new(),
-            }
-            .tolerated_failures()
-        };
+        let tolerated = |instances, factor| Topology::local(instances, factor).tolerated_failures();
         assert_eq!([1, 2, 3, 4, 5].map(|n| tolerated(n, n as u8)), [0, 0, 1, 1, 2]);
         assert_eq!([4, 5, 6, 7].map(|n| tolerated(n, 3)), [0, 0, 1, 0]);
         assert_eq!([tolerated(3, 1), tolerated(8, 5), tolerated(2, 5)], [0, 1, 0]);

@@ -245,8 +245,7 @@ mod tests {
     use super::*;
 
     fn fault(kind: FaultKind, nodes: &[u16], peers: &[u16]) -> Fault {
-        let (nodes, peers) = (nodes.to_vec(), peers.to_vec());
-        Fault { kind, at_ms: 0, for_ms: Some(1), nodes, peers, amount: 1 }
+        Fault::between(kind, 0, 1, nodes, peers)
     }
 
     #[test]

@@ -21,8 +21,7 @@ pub fn migrations(gap_ms: u64, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
     let mut at_ms = rng.below(1_000);
     while at_ms < chaos_ms {
         let amount = rng.below(1_000);
-        let (kind, for_ms) = (FaultKind::MoveBuckets, Some(1));
-        faults.push(Fault { kind, at_ms, for_ms, nodes: vec![0], peers: Vec::new(), amount });
+        faults.push(Fault { amount, ..Fault::new(FaultKind::MoveBuckets, at_ms, 1, &[0]) });
         at_ms += rng.range(gap_ms / 4, gap_ms);
     }
     faults
@@ -45,19 +44,14 @@ pub fn joins_or_leaves(
     let (all, half_ms) = (topology.nodes.len(), chaos_ms / 2);
     let mut faults = Vec::new();
     for node in all - topology.replica_set_size()..all {
-        let fault = |kind, at_ms, for_ms| Fault {
-            kind,
-            at_ms,
-            for_ms,
-            nodes: vec![node as u16],
-            peers: Vec::new(),
-            amount: 1,
-        };
-        faults.extend(joins.then(|| fault(FaultKind::LateJoin, rng.below(half_ms), Some(1))));
-        let earliest_ms = if joins { half_ms } else { 0 };
-        faults.extend(
-            leaves.then(|| fault(FaultKind::Expel, earliest_ms + rng.below(half_ms), None)),
-        );
+        let fault = |kind, at_ms| Fault::new(kind, at_ms, 1, &[node as u16]);
+        if joins {
+            faults.push(fault(FaultKind::LateJoin, rng.below(half_ms)));
+        }
+        if leaves {
+            let at_ms = if joins { half_ms } else { 0 } + rng.below(half_ms);
+            faults.push(Fault { for_ms: None, ..fault(FaultKind::Expel, at_ms) });
+        }
     }
     // In half of the plans, expel the replica set by name instead of one instance at a time.
     let is_expulsion = |fault: &&mut Fault| fault.kind == FaultKind::Expel;

@@ -34,19 +34,15 @@ pub fn generate(
     let mut nodes: Vec<u16> = (0..topology.replica_set_size() as u16).collect();
     shuffle(&mut nodes, rng);
     let [a, b, c, ..] = nodes[..] else { return None };
-    let fault = |kind, at_ms, for_ms, nodes, peers, amount| {
-        let for_ms = Some(for_ms);
-        Fault { kind, at_ms, for_ms, nodes, peers, amount }
-    };
     let start_ms = rng.below(chaos_ms / 4 + 1);
     let short_ms = election_ms + PROGRESS_MS;
     let slow_us = short_ms * 1_000 * 2;
-    let slow = fault(FaultKind::NetDelay, start_ms, chaos_ms - start_ms, vec![c], vec![a], slow_us);
-    let mut faults = vec![slow];
+    let slow = Fault::between(FaultKind::NetDelay, start_ms, chaos_ms - start_ms, &[c], &[a]);
+    let mut faults = vec![Fault { amount: slow_us, ..slow }];
     let (mut at_ms, mut to) = (start_ms, a);
     while at_ms < chaos_ms {
         // An odd amount targets the leader of a replica set instead of the ring's.
-        faults.push(fault(FaultKind::HandOver, at_ms, 1, vec![to], Vec::new(), 1));
+        faults.push(Fault::new(FaultKind::HandOver, at_ms, 1, &[to]));
         at_ms += if to == a { short_ms * 5 / 2 } else { short_ms + rng.below(PROGRESS_MS) };
         to = if to == a { b } else { a };
     }

@@ -5,18 +5,14 @@
 //!   long outage   the leader is isolated ═══════════════► meanwhile the others compact their logs
 //!   storm         the current leader is isolated briefly and repeatedly
 //! ```
+//!
+//! The default `amount` is odd, so these faults target the leader of a replica set, not the ring's.
 
 use basalt_core::runtime::Rng;
 
 use super::FaultKind;
 use super::budget::shuffle;
 use crate::plan::{Fault, Topology};
-
-fn fault(kind: FaultKind, at_ms: u64, for_ms: u64, nodes: &[u16], peers: &[u16]) -> Fault {
-    let (nodes, peers) = (nodes.to_vec(), peers.to_vec());
-    // An odd amount targets the leader of a replica set instead of the ring's.
-    Fault { kind, at_ms, for_ms: Some(for_ms), nodes, peers, amount: 1 }
-}
 
 /// Picks an instance to become the leader of a replica set, and returns it with all other
 /// instances.
@@ -42,12 +38,13 @@ pub fn stale_lease(
         let (leader, others) = leader_and_others(topology, rng);
         let slow_ms = election_ms * 3;
         let delay_us = rng.range(election_ms * 300, election_ms * 900);
-        let delay = fault(FaultKind::NetDelay, at_ms + election_ms, slow_ms, &others, &[leader]);
+        let delay =
+            Fault::between(FaultKind::NetDelay, at_ms + election_ms, slow_ms, &others, &[leader]);
         let cut_at_ms = at_ms + election_ms * 2 + rng.below(election_ms + 1);
         faults.extend([
-            fault(FaultKind::HandOver, at_ms, 1, &[leader], &[]),
+            Fault::new(FaultKind::HandOver, at_ms, 1, &[leader]),
             Fault { amount: delay_us, ..delay },
-            fault(FaultKind::NetOneWay, cut_at_ms, election_ms * 3, &[leader], &others),
+            Fault::between(FaultKind::NetOneWay, cut_at_ms, election_ms * 3, &[leader], &others),
         ]);
         at_ms += election_ms * 8 + rng.below(500);
     }
@@ -61,8 +58,8 @@ pub fn long_outage(topology: &Topology, chaos_ms: u64, rng: &mut Rng) -> Vec<Fau
     let at_ms = rng.below(chaos_ms / 4 + 1);
     let for_ms = (chaos_ms - at_ms) * rng.range(5, 9) / 10;
     vec![
-        fault(FaultKind::HandOver, at_ms, 1, &[leader], &[]),
-        fault(FaultKind::NetHalves, at_ms + 200, for_ms, &[leader], &others),
+        Fault::new(FaultKind::HandOver, at_ms, 1, &[leader]),
+        Fault::between(FaultKind::NetHalves, at_ms + 200, for_ms, &[leader], &others),
     ]
 }
 
@@ -73,8 +70,8 @@ pub fn unnoticed_transfers(topology: &Topology, election_ms: u64, chaos_ms: u64)
     let rounds = (0..chaos_ms).step_by(3 * election_ms as usize).zip(0..);
     let round = |(at_ms, k): (u64, usize)| {
         let [old, new] = [k, k + 1].map(|k| members[k % members.len()]);
-        let delay = fault(FaultKind::NetDelay, at_ms, 2 * election_ms, &members, &[old]);
-        let transfer = fault(FaultKind::HandOver, at_ms + 1, 1, &[new], &[]);
+        let delay = Fault::between(FaultKind::NetDelay, at_ms, 2 * election_ms, &members, &[old]);
+        let transfer = Fault::new(FaultKind::HandOver, at_ms + 1, 1, &[new]);
         [Fault { amount: election_ms * 400, ..delay }, transfer]
     };
     rounds.flat_map(round).collect()
@@ -84,7 +81,7 @@ pub fn unnoticed_transfers(topology: &Topology, election_ms: u64, chaos_ms: u64)
 /// the links also lose and reorder a few messages.
 pub fn unreliable_links(topology: &Topology, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
     let all: Vec<u16> = (0..topology.nodes.len() as u16).collect();
-    let on_all = |kind, amount| Fault { amount, ..fault(kind, 0, chaos_ms, &all, &all) };
+    let on_all = |kind, amount| Fault { amount, ..Fault::between(kind, 0, chaos_ms, &all, &all) };
     let mut faults = vec![on_all(FaultKind::NetDuplicate, rng.range(100_000, 500_000))];
     if rng.below(2) == 0 {
         faults.push(on_all(FaultKind::NetDrop, rng.range(2_000, 20_000)));
@@ -102,7 +99,7 @@ pub fn storm(chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
     let start_times = (1..).map(|k| k * STORM_EVERY_MS).take_while(|at_ms| *at_ms < chaos_ms);
     let isolation = |at_ms| {
         let for_ms = rng.range(50, 400);
-        fault(FaultKind::NetIsolateLeader, at_ms + rng.below(100), for_ms, &[0], &[])
+        Fault::new(FaultKind::NetIsolateLeader, at_ms + rng.below(100), for_ms, &[0])
     };
     start_times.map(isolation).collect()
 }

@@ -136,9 +136,12 @@ impl StepTrigger {
         }
     }
 
-    pub fn amount(self) -> u64 {
+    /// Returns the step fault with this trigger.
+    fn fault(self, kind: FaultKind, at_ms: u64, for_ms: u64) -> Fault {
         let flags = u64::from(self.on_response) | u64::from(self.hits_callee) << 1;
-        self.step as u64 + STEP_CODES * (flags | self.delay_ms << 2)
+        let amount = self.step as u64 + STEP_CODES * (flags | self.delay_ms << 2);
+        // The instance is a placeholder, because the message determines the target.
+        Fault { amount, ..Fault::new(kind, at_ms, for_ms, &[0]) }
     }
 
     fn generate(steps: &[ProtocolStep], rng: &mut Rng) -> StepTrigger {
@@ -174,13 +177,9 @@ pub fn generate(schedule: StepSchedule<'_>, topology: &Topology, rng: &mut Rng) 
         let (kind, trigger) = if rng.below(2) == 0 { favorite } else { draw(rng) };
         // Other kinds stop many clients, so they are mostly just long enough for an election.
         let is_long = kind == FaultKind::StepDelay || rng.below(8) == 0;
-        let for_ms = match is_long {
-            true => rng.range(schedule.timeout_ms / 8, schedule.timeout_ms * 3 / 2),
-            false => rng.range(150, 600),
-        };
-        // The instance is a placeholder, because the message determines the target.
-        let (nodes, peers, amount) = (vec![0], Vec::new(), trigger.amount());
-        faults.push(Fault { kind, at_ms, for_ms: Some(for_ms), nodes, peers, amount });
+        let timeout_ms = schedule.timeout_ms;
+        let (low, high) = if is_long { (timeout_ms / 8, timeout_ms * 3 / 2) } else { (150, 600) };
+        faults.push(trigger.fault(kind, at_ms, rng.range(low, high)));
         at_ms += rng.range(schedule.gap_ms / 2, schedule.gap_ms * 3 / 2);
     }
     faults
@@ -198,9 +197,7 @@ pub fn long_faults(schedule: StepSchedule<'_>, topology: &Topology, rng: &mut Rn
         if kind != FaultKind::StepDelay {
             recovered_ms = at_ms + for_ms + gap_ms;
         }
-        let (nodes, peers, amount) =
-            (vec![0], Vec::new(), StepTrigger::generate(steps, rng).amount());
-        faults.push(Fault { kind, at_ms, for_ms: Some(for_ms), nodes, peers, amount });
+        faults.push(StepTrigger::generate(steps, rng).fault(kind, at_ms, for_ms));
     }
     faults
 }
@@ -212,9 +209,8 @@ pub fn long_stalls(schedule: StepSchedule<'_>, rng: &mut Rng) -> Vec<Fault> {
     let (mut faults, mut at_ms) = (Vec::new(), rng.below(gap_ms));
     while at_ms + 3 * timeout_ms < chaos_ms {
         let (delay_ms, for_ms) = (rng.range(timeout_ms, 3 * timeout_ms), rng.range(50, 200));
-        let amount = StepTrigger { delay_ms, ..StepTrigger::generate(steps, rng) }.amount();
-        let (kind, nodes, peers) = (FaultKind::StepPowerLoss, vec![0], Vec::new());
-        faults.push(Fault { kind, at_ms, for_ms: Some(for_ms), nodes, peers, amount });
+        let trigger = StepTrigger { delay_ms, ..StepTrigger::generate(steps, rng) };
+        faults.push(trigger.fault(FaultKind::StepPowerLoss, at_ms, for_ms));
         at_ms += delay_ms + for_ms + gap_ms;
     }
     faults
@@ -226,9 +222,8 @@ pub fn short_delays(steps: &[ProtocolStep], chaos_ms: u64, rng: &mut Rng) -> Vec
     let favorite = StepTrigger { on_response: false, ..StepTrigger::generate(steps, rng) };
     let delay = |at_ms| {
         let trigger = if rng.below(2) == 0 { favorite } else { StepTrigger::generate(steps, rng) };
-        let for_ms = Some(rng.range(SHORT_DELAY_MS_MAX / 8, SHORT_DELAY_MS_MAX));
-        let (nodes, peers, amount) = (vec![0], Vec::new(), trigger.amount());
-        Fault { kind: FaultKind::StepDelay, at_ms, for_ms, nodes, peers, amount }
+        let for_ms = rng.range(SHORT_DELAY_MS_MAX / 8, SHORT_DELAY_MS_MAX);
+        trigger.fault(FaultKind::StepDelay, at_ms, for_ms)
     };
     (0..chaos_ms).step_by(SHORT_DELAY_GAP_MS).map(delay).collect()
 }
@@ -253,15 +248,7 @@ mod tests {
         let mut rng = Rng::from_u64(1);
         for step in ProtocolStep::ALL {
             let trigger = StepTrigger::generate(&[step], &mut rng);
-            let fault = Fault {
-                kind: FaultKind::StepDelay,
-                at_ms: 0,
-                for_ms: Some(1),
-                nodes: vec![0],
-                peers: Vec::new(),
-                amount: trigger.amount(),
-            };
-            assert_eq!(StepTrigger::of(&fault), trigger);
+            assert_eq!(StepTrigger::of(&trigger.fault(FaultKind::StepDelay, 0, 1)), trigger);
         }
     }
 }

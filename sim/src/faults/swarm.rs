@@ -169,17 +169,11 @@ fn add_occurrence(
     let mut nodes = budget.candidates(kind, topology);
     shuffle(&mut nodes, rng);
     let for_ms = duration_ms(kind, rng);
-    let mut fault = Fault {
-        kind,
-        at_ms,
-        for_ms: (kind != FaultKind::Expel).then_some(for_ms),
-        nodes: Vec::new(),
-        peers: Vec::new(),
-        amount: amount(kind, rng),
-    };
+    let mut fault = Fault { amount: amount(kind, rng), ..Fault::new(kind, at_ms, for_ms, &[]) };
+    fault.for_ms.take_if(|_| kind == FaultKind::Expel);
     match kind.area() {
         FaultArea::Topology if kind != FaultKind::PermanentLoss => {
-            let dc = rng.below(u64::from(topology.dcs())) as u8;
+            let dc = topology.random_dc(rng);
             fault.nodes = topology.in_dc(dc).collect();
             if fault.nodes.is_empty() {
                 return;
@@ -342,17 +336,9 @@ mod tests {
 
     #[test]
     fn generated_faults_are_survivable_and_cover_every_kind() {
-        let areas = [
-            FaultArea::Network,
-            FaultArea::Client,
-            FaultArea::Disk,
-            FaultArea::Files,
-            FaultArea::Clock,
-            FaultArea::Process,
-            FaultArea::Topology,
-            FaultArea::Members,
-        ];
-        let allowed = survivable(&areas);
+        use FaultArea::*;
+        let allowed =
+            survivable(&[Network, Client, Disk, Files, Clock, Process, Topology, Members]);
         let mut seen = std::collections::BTreeSet::new();
         for seed in 0..600 {
             let mut rng = Rng::from_u64(seed).fork("faults");
@@ -370,14 +356,7 @@ mod tests {
 
     #[test]
     fn budget_rejects_the_loss_of_a_majority() {
-        let wipe = |nodes: Vec<u16>| Fault {
-            kind: FaultKind::ProcessWiped,
-            at_ms: 0,
-            for_ms: Some(1),
-            nodes,
-            peers: vec![],
-            amount: 1,
-        };
+        let wipe = |nodes: Vec<u16>| Fault::new(FaultKind::ProcessWiped, 0, 1, &nodes);
         for (copies, lost) in [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2)] {
             let topology = topology(copies, 1);
             let survives =
@@ -388,10 +367,8 @@ mod tests {
 
     #[test]
     fn one_instance_may_leave_where_each_is_a_replica_set_of_its_own() {
-        let leaves = |nodes: Vec<u16>| {
-            let (kind, peers) = (FaultKind::Expel, Vec::new());
-            Fault { kind, at_ms: 0, for_ms: None, nodes, peers, amount: 1 }
-        };
+        let leaves =
+            |nodes| Fault { for_ms: None, nodes, ..Fault::new(FaultKind::Expel, 0, 1, &[]) };
         let alone = |nodes| Topology { replication_factor: 1, ..topology(nodes, 1) };
         let survives =
             |topology: &Topology, nodes| FaultBudget::is_survivable(topology, &[leaves(nodes)]);

@@ -89,7 +89,6 @@ fn any_site_fault(plan: &Plan, rng: &mut Rng) -> Fault {
 }
 
 fn site_fault(plan: &Plan, kind: FaultKind, site: u8, period_ms: std::ops::Range<u64>) -> Fault {
-    let (at_ms, for_ms) = (period_ms.start, Some(period_ms.end - period_ms.start));
-    let nodes = plan.topology.in_dc(site).collect();
-    Fault { kind, at_ms, for_ms, nodes, peers: Vec::new(), amount: 1 }
+    let nodes: Vec<u16> = plan.topology.in_dc(site).collect();
+    Fault::new(kind, period_ms.start, period_ms.end - period_ms.start, &nodes)
 }

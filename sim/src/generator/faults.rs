@@ -67,13 +67,11 @@ pub(super) fn add_to(plan: &mut Plan, root: &Rng) {
             Outage => vec![outage(plan, rng)],
             TierOutage => vec![tier_outage(plan)],
             CatalogOutage => {
-                let (kind, nodes, peers) =
-                    (FaultKind::ProcessKill, vec![rng.below(3) as u16], Vec::new());
-                vec![Fault { kind, at_ms: 3_000, for_ms: Some(chaos_ms), nodes, peers, amount: 1 }]
+                vec![Fault::new(FaultKind::ProcessKill, 3_000, chaos_ms, &[rng.below(3) as u16])]
             }
             QuorumLoss => recovery_faults(plan, rng),
             SiteLoss => arbiter::faults(plan, rng),
-            Permanent => Vec::from_iter(permanent_fault(&plan.topology, budget, chaos_ms, rng)),
+            Permanent => vec![permanent_fault(&plan.topology, budget, chaos_ms, rng)],
             _ => continue,
         };
         plan.faults.extend(faults);
@@ -120,7 +118,6 @@ fn gap_ms(plan: &Plan, dense_gap_ms: u64) -> u64 {
 fn random_faults(
     plan: &Plan,
     areas: &[FaultArea],
-
     budget: &FaultBudget,
     rng: &mut Rng,
 ) -> Vec<Fault> {
@@ -255,11 +252,10 @@ fn loss_of_two_disks(rng: &mut Rng) -> Vec<Fault> {
     // The first instance usually leads, and the survivors must not catch up from it afterward.
     let (shift, at_ms) = (rng.below(3) as u16, rng.range(200, 1_000));
     let [victim, current, lagging] = [0, 1, 2].map(|k| 1 + (k + shift) % 3);
-    let (nodes, peers) = (vec![0, victim], vec![current]);
-    let loss =
-        Fault { kind: FaultKind::QuorumLoss, at_ms, for_ms: Some(200), nodes, peers, amount: 1 };
-    let (nodes, peers) = (vec![lagging], vec![0, victim, current]);
-    vec![Fault { kind: FaultKind::NetHalves, at_ms: at_ms - 80, nodes, peers, ..loss }, loss]
+    vec![
+        Fault::between(FaultKind::NetHalves, at_ms - 80, 200, &[lagging], &[0, victim, current]),
+        Fault::between(FaultKind::QuorumLoss, at_ms, 200, &[0, victim], &[current]),
+    ]
 }
 
 /// Generates a fault that makes a replica set, or a minority of the only one, unavailable until the
@@ -303,14 +299,7 @@ fn tier_outage(plan: &mut Plan) -> Fault {
     });
     let mut nodes: Vec<u16> = (0..plan.topology.nodes.len() as u16).collect();
     nodes.retain(|node| plan.topology.tier_of(*node) == NodeTier::Cold);
-    Fault {
-        kind: FaultKind::ProcessKill,
-        at_ms: 0,
-        for_ms: Some(plan.chaos_ms),
-        nodes,
-        peers: Vec::new(),
-        amount: 1,
-    }
+    Fault::new(FaultKind::ProcessKill, 0, plan.chaos_ms, &nodes)
 }
 
 /// Generates a fault that never heals. The victims die, lose their data
@@ -321,7 +310,7 @@ fn permanent_fault(
     budget: &FaultBudget,
     chaos_ms: u64,
     rng: &mut Rng,
-) -> Option<Fault> {
+) -> Fault {
     let mut all: Vec<u16> = (0..topology.nodes.len() as u16).collect();
     let budgeted = budget.candidates(FaultKind::PermanentLoss, topology);
     let mut victims = budgeted.clone();
@@ -346,5 +335,5 @@ fn permanent_fault(
     };
     let at_ms = rng.below(chaos_ms);
     let amount = if kind == FaultKind::DiskSlow { rng.range(20, 200) } else { 1 };
-    Some(Fault { kind, at_ms, for_ms: None, nodes, peers, amount })
+    Fault { kind, at_ms, for_ms: None, nodes, peers, amount }
 }

@@ -28,7 +28,7 @@ pub fn generate_clients(
     let draw = |weights: &Weights, client: u16, ops: u64, rng: &mut Rng| {
         let ops_here = rng.range(ops / 2 + 1, ops + ops / 2 + 1);
         ClientPlan {
-            dc: rng.below(u64::from(topology.dcs())) as u8,
+            dc: topology.random_dc(rng),
             think_us: chaos_ms * 1_000 / ops_here,
             ops: (0..ops_here).map(|k| weights.op(client, k, rng)).collect(),
             followers: 0,
@@ -136,7 +136,7 @@ pub fn generate_fill(
         }
     }
     let plan = |ops: Vec<Op>, rng: &mut Rng| ClientPlan {
-        dc: rng.below(u64::from(topology.dcs())) as u8,
+        dc: topology.random_dc(rng),
         think_us: chaos_ms * 1_000 / (ops.len() as u64 + 1),
         ops,
         followers: 0,
@@ -174,7 +174,7 @@ pub fn generate_bulk(
         }));
         ops.push(Op::BulkRead);
         ClientPlan {
-            dc: rng.below(u64::from(topology.dcs())) as u8,
+            dc: topology.random_dc(rng),
             think_us: chaos_ms * 1_000 / ops.len() as u64,
             ops,
             followers: 0,
@@ -229,7 +229,7 @@ pub fn generate_sequence_fk_clients(
         keys: 1,
     };
     let mut draw = |client| ClientPlan {
-        dc: rng.below(u64::from(topology.dcs())) as u8,
+        dc: topology.random_dc(rng),
         think_us: chaos_ms * 1_000 / op_count,
         ops: (0..op_count).map(|k| weights.op(client, k, rng)).collect(),
         followers: 0,

@@ -208,7 +208,7 @@ pub fn generate_race_clients(chaos_ms: u64, topology: &Topology, rng: &mut Rng) 
             let is_read_committed = client + 1 < CLIENTS;
             ops.push(Op::Race { race: Race { action, is_read_committed, pause_us, ddl: None } });
         }
-        let dc = rng.below(u64::from(topology.dcs())) as u8;
+        let dc = topology.random_dc(rng);
         ClientPlan { dc, think_us, ops, followers: 0, stays_on: None }
     };
     (0..CLIENTS).map(&mut client).collect()

@@ -225,16 +225,14 @@ mod tests {
     use super::*;
     use crate::check::Check;
     use crate::feature::Feature;
-    use crate::plan::Plan;
+    use crate::plan::{Plan, Topology};
     use crate::run::{Verdict, run};
     use crate::tests::plan_of;
 
     /// Runs five Basalt instances in one data center with the given faults and healing order.
     fn run_five_instances(faults: Vec<Fault>, core: &[u16]) -> Verdict {
         let mut plan = plan_of(&[Feature::Mixed], 2);
-        plan.topology.nodes = vec![0; 5];
-        plan.topology.latency_us = vec![vec![100]];
-        plan.topology.replication_factor = 5;
+        plan.topology = Topology::local(5, 5);
         plan.clients.truncate(3);
         plan.clients.iter_mut().for_each(|client| client.dc = 0);
         plan.chaos_ms = 3_000;
@@ -242,8 +240,7 @@ mod tests {
     }
 
     fn fault(kind: FaultKind, nodes: &[u16], peers: &[u16]) -> Fault {
-        let (nodes, peers) = (nodes.to_vec(), peers.to_vec());
-        Fault { kind, at_ms: 1_000, for_ms: Some(60_000), nodes, peers, amount: 1 }
+        Fault::between(kind, 1_000, 60_000, nodes, peers)
     }
 
     fn logged(verdict: &Verdict, text: &str) -> bool {
@@ -277,20 +274,19 @@ mod tests {
     #[test]
     fn everything_heals_if_no_fault_would_remain() {
         let core = [0, 1, 2, 3, 4];
-        let lasting = |kind, nodes: &[u16], peers: &[u16]| fault(kind, nodes, peers);
         let over = |fault: Fault| Fault { for_ms: Some(500), ..fault };
         for faults in [
             vec![over(fault(FaultKind::ProcessPause, &[4], &[]))],
-            vec![lasting(FaultKind::NetOneWay, &[0], &[1])],
-            vec![lasting(FaultKind::ProcessPause, &[0], &[])],
+            vec![fault(FaultKind::NetOneWay, &[0], &[1])],
+            vec![fault(FaultKind::ProcessPause, &[0], &[])],
         ] {
             let verdict = run_five_instances(faults, &core);
             assert_eq!(verdict.failure, None, "{:#?}", verdict.event_log);
             assert!(logged(&verdict, "everything heals"), "{:#?}", verdict.event_log);
         }
         for faults in [
-            vec![lasting(FaultKind::NetOneWay, &[0], &[3])],
-            vec![lasting(FaultKind::ProcessPause, &[4], &[])],
+            vec![fault(FaultKind::NetOneWay, &[0], &[3])],
+            vec![fault(FaultKind::ProcessPause, &[4], &[])],
         ] {
             let verdict = run_five_instances(faults, &core);
             assert_eq!(verdict.failure, None, "{:#?}", verdict.event_log);

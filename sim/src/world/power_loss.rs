@@ -282,7 +282,7 @@ pub(super) fn power_loss_for(fault: &Fault) -> PowerLoss {
 mod tests {
     use super::*;
     use crate::feature::Feature;
-    use crate::plan::Plan;
+    use crate::plan::{Plan, Topology};
     use crate::run::{Verdict, run};
     use crate::tests::plan_of;
 
@@ -329,12 +329,9 @@ mod tests {
     /// Returns a plan with three instances and a single fault, which starts after one second.
     fn single_fault_plan(kind: FaultKind, for_ms: Option<u64>, amount: u64) -> Plan {
         let mut plan = plan_of(&[Feature::Registers, Feature::Replicated], 2);
-        plan.topology.nodes = vec![0; 3];
-        plan.topology.latency_us = vec![vec![100]];
-        plan.topology.replication_factor = 3;
+        plan.topology = Topology::local(3, 3);
         plan.clients.iter_mut().for_each(|client| (client.dc, client.think_us) = (0, 30_000));
-        plan.faults =
-            vec![Fault { kind, at_ms: 1_000, for_ms, nodes: vec![1], peers: vec![], amount }];
+        plan.faults = vec![Fault { for_ms, amount, ..Fault::new(kind, 1_000, 0, &[1]) }];
         plan
     }
 

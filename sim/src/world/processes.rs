@@ -182,8 +182,7 @@ mod tests {
     fn instance_may_stop_only_for_a_planned_fault() {
         let plan = plan_of(&[Feature::Registers, Feature::Replicated], 2);
         let explains = |kind, nodes: &[u16], reason: &StopReason| {
-            let (for_ms, nodes, peers) = (Some(1), nodes.to_vec(), Vec::new());
-            let faults = vec![Fault { kind, at_ms: 0, for_ms, nodes, peers, amount: 1 }];
+            let faults = vec![Fault::new(kind, 0, 1, nodes)];
             let plan = crate::plan::Plan { faults, ..plan.clone() };
             World::new(&plan, None, &[]).explains_stop(0, reason)
         };

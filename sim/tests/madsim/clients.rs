@@ -94,14 +94,8 @@ impl ClientPool {
 
 /// Returns a plan with the options of the clients. They expect faults, which madsim injects.
 fn plan() -> Plan {
-    let (nodes, peers) = (Vec::new(), Vec::new());
-    let fault =
-        Fault { kind: FaultKind::ProcessKill, at_ms: 0, for_ms: None, nodes, peers, amount: 1 };
-    Plan {
-        features: [Feature::Passwords, Feature::Paced].into(),
-        faults: vec![fault],
-        ..Plan::default()
-    }
+    let faults = vec![Fault { for_ms: None, ..Fault::new(FaultKind::ProcessKill, 0, 0, &[]) }];
+    Plan { features: [Feature::Passwords, Feature::Paced].into(), faults, ..Plan::default() }
 }
 
 /// Generates clients with the simulator's mix of statements, and others with list-append

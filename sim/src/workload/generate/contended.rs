@@ -150,7 +150,7 @@ pub fn generate_contended(
         _ => {}
     }
     for client in &mut clients {
-        client.dc = rng.below(u64::from(topology.dcs())) as u8;
+        client.dc = topology.random_dc(rng);
     }
     clients
 }
@@ -173,7 +173,7 @@ pub fn add_schema_changers(clients: &mut Vec<ClientPlan>, topology: &Topology, r
     };
     let writer = client_of(write);
     for client in [rewriting_client(changer, cycle, rng), writer] {
-        clients.push(ClientPlan { dc: rng.below(u64::from(topology.dcs())) as u8, ..client });
+        clients.push(ClientPlan { dc: topology.random_dc(rng), ..client });
     }
 }
 

@@ -41,7 +41,7 @@ pub fn generate_transactions(
     let hot = rng.range(2, u64::from(SETUP_LISTS)) as u8;
     let think_us = chaos_ms * 1_000 / per_client;
     let mut draw = |client: u64| ClientPlan {
-        dc: rng.below(u64::from(topology.dcs())) as u8,
+        dc: topology.random_dc(rng),
         think_us,
         ops: (0..per_client)
             .map(|k| {
@@ -258,18 +258,8 @@ mod tests {
     use super::*;
 
     fn generated(seed: u64) -> Vec<Transaction> {
-        let topology = Topology {
-            nodes: vec![0],
-            replication_factor: 1,
-            latency_us: vec![vec![100]],
-            tiers: Vec::new(),
-        };
-        let clients = generate_transactions(
-            seed.is_multiple_of(4),
-            10_000,
-            &topology,
-            &mut Rng::from_u64(seed),
-        );
+        let (topology, rng) = (Topology::local(1, 1), &mut Rng::from_u64(seed));
+        let clients = generate_transactions(seed.is_multiple_of(4), 10_000, &topology, rng);
         let ops = clients.into_iter().flat_map(|client| client.ops);
         ops.map(|op| match op {
             Op::Transaction(transaction) => transaction,
