@@ -273,6 +273,11 @@ pub struct ClientPlan {
 }
 
 impl ClientPlan {
+    /// Creates a client without followers that connects to any instance.
+    pub fn new(dc: u8, think_us: u64, ops: Vec<Op>) -> ClientPlan {
+        ClientPlan { dc, think_us, ops, followers: 0, stays_on: None }
+    }
+
     /// Returns whether this client uses list-append transactions, stale reads, sequences or foreign
     /// keys. Such clients start last, so that they do not shift the IDs of the others.
     pub fn starts_last(&self) -> bool {

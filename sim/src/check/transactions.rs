@@ -142,16 +142,13 @@ fn step<'a>(fact: &MicroOp, list: &'a [Atom]) -> Step<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::{BlockReads, Ending, Rows};
+    use crate::workload::Step::{Append, Read};
+    use crate::workload::{BlockReads, Rows};
 
     /// Returns a transaction for building write skew: it reads the list with key `reads` and
     /// appends to the list with key `appends`. Its appended values are numbered from `first`.
     fn skewed(first: u32, reads: u8, appends: u8) -> Transaction {
-        use crate::workload::Step::{Append, Read};
-        let mut transaction = Transaction::autocommit(first, Read(reads));
-        transaction.steps[1] = Some(Append(appends));
-        transaction.ending = Ending::Commit;
-        transaction
+        Transaction::block(first, &[Read(reads), Append(appends)])
     }
 
     /// Checks a history built from (transaction, start time, end time, outcome) tuples.
@@ -182,8 +179,8 @@ mod tests {
 
     #[test]
     fn stale_read_is_detected_by_real_time_order() {
-        let append = Transaction::autocommit(8, crate::workload::Step::Append(0));
-        let read = Transaction::autocommit(16, crate::workload::Step::Read(0));
+        let append = Transaction::autocommit(8, Append(0));
+        let read = Transaction::autocommit(16, Read(0));
         let done = Outcome::Ok(Vec::new());
         let stale = |from| check_all(&[(append, 1, 3, done.clone()), (read, from, 9, saw(0, &[]))]);
         assert_eq!(stale(2), Ok(()), "at the same time");
@@ -192,8 +189,8 @@ mod tests {
 
     #[test]
     fn unknown_outcome_may_be_visible_but_failed_one_may_not() {
-        let append = Transaction::autocommit(8, crate::workload::Step::Append(0));
-        let read = Transaction::autocommit(16, crate::workload::Step::Read(0));
+        let append = Transaction::autocommit(8, Append(0));
+        let read = Transaction::autocommit(16, Read(0));
         let verify = |outcome: Outcome, list: &[i64]| {
             check_all(&[(append, 1, 2, outcome), (read, 3, 4, saw(0, list))])
         };
@@ -208,12 +205,7 @@ mod tests {
 
     #[test]
     fn a_torn_read_is_found_in_a_transaction_that_does_not_commit() {
-        use crate::workload::Step::{Append, Read};
-        let block = |first, steps: [crate::workload::Step; 2]| {
-            let mut transaction = Transaction::autocommit(first, steps[0]);
-            transaction.steps[1] = Some(steps[1]);
-            Op::Transaction(Transaction { ending: Ending::Commit, ..transaction })
-        };
+        let block = |first, steps: [_; 2]| Op::Transaction(Transaction::block(first, &steps));
         let (writer, reader) = (block(8, [Append(0), Append(1)]), block(16, [Read(0), Read(1)]));
         for outcome in [Outcome::Fail(String::new()), Outcome::Info(String::new())] {
             let check_after = |steps| {

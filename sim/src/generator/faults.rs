@@ -291,12 +291,7 @@ fn outage(plan: &mut Plan, rng: &mut Rng) -> Fault {
 /// probe that reads snapshots on the first instance.
 fn tier_outage(plan: &mut Plan) -> Fault {
     let ops = [Op::Snapshot, Op::BankRead].repeat(10);
-    plan.clients.push(ClientPlan {
-        think_us: 100_000,
-        ops,
-        stays_on: Some(0),
-        ..ClientPlan::default()
-    });
+    plan.clients.push(ClientPlan { stays_on: Some(0), ..ClientPlan::new(0, 100_000, ops) });
     let mut nodes: Vec<u16> = (0..plan.topology.nodes.len() as u16).collect();
     nodes.retain(|node| plan.topology.tier_of(*node) == NodeTier::Cold);
     Fault::new(FaultKind::ProcessKill, 0, plan.chaos_ms, &nodes)

@@ -27,13 +27,11 @@ pub fn generate_clients(
     let weights = Weights::generate(features, rng);
     let draw = |weights: &Weights, client: u16, ops: u64, rng: &mut Rng| {
         let ops_here = rng.range(ops / 2 + 1, ops + ops / 2 + 1);
-        ClientPlan {
-            dc: topology.random_dc(rng),
-            think_us: chaos_ms * 1_000 / ops_here,
-            ops: (0..ops_here).map(|k| weights.op(client, k, rng)).collect(),
-            followers: 0,
-            stays_on: None,
-        }
+        ClientPlan::new(
+            topology.random_dc(rng),
+            chaos_ms * 1_000 / ops_here,
+            (0..ops_here).map(|k| weights.op(client, k, rng)).collect(),
+        )
     };
     let mut clients: Vec<ClientPlan> =
         (0..count).map(|client| draw(&weights, client, ops, rng)).collect();
@@ -52,7 +50,7 @@ pub fn generate_canceler(chaos_ms: u64, rng: &mut Rng) -> ClientPlan {
     let ops = (0..CANCEL_OPS)
         .map(|_| Op::Cancel { part: rng.below(3) as u8, ends: rng.below(4) == 0 })
         .collect();
-    ClientPlan { dc: 0, think_us: chaos_ms * 1_000 / CANCEL_OPS, ops, followers: 0, stays_on: None }
+    ClientPlan::new(0, chaos_ms * 1_000 / CANCEL_OPS, ops)
 }
 
 /// Appends to one client's `ops` a read of each private row that they update, so that the last
@@ -135,12 +133,8 @@ pub fn generate_fill(
             list.push(Op::BatchRead);
         }
     }
-    let plan = |ops: Vec<Op>, rng: &mut Rng| ClientPlan {
-        dc: topology.random_dc(rng),
-        think_us: chaos_ms * 1_000 / (ops.len() as u64 + 1),
-        ops,
-        followers: 0,
-        stays_on: None,
+    let plan = |ops: Vec<Op>, rng: &mut Rng| {
+        ClientPlan::new(topology.random_dc(rng), chaos_ms * 1_000 / (ops.len() as u64 + 1), ops)
     };
     ops.into_iter().map(|ops| plan(ops, rng)).collect()
 }
@@ -173,13 +167,7 @@ pub fn generate_bulk(
             _ => Op::BulkRead,
         }));
         ops.push(Op::BulkRead);
-        ClientPlan {
-            dc: topology.random_dc(rng),
-            think_us: chaos_ms * 1_000 / ops.len() as u64,
-            ops,
-            followers: 0,
-            stays_on: None,
-        }
+        ClientPlan::new(topology.random_dc(rng), chaos_ms * 1_000 / ops.len() as u64, ops)
     };
     let clients = rng.range(1, 2);
     (0..clients).map(|client| draw(client, rng)).collect()
@@ -228,12 +216,12 @@ pub fn generate_sequence_fk_clients(
         generators: vec![(3, next_value), (6, foreign_key_change), (1, orphans), (2, snapshot)],
         keys: 1,
     };
-    let mut draw = |client| ClientPlan {
-        dc: topology.random_dc(rng),
-        think_us: chaos_ms * 1_000 / op_count,
-        ops: (0..op_count).map(|k| weights.op(client, k, rng)).collect(),
-        followers: 0,
-        stays_on: None,
+    let mut draw = |client| {
+        ClientPlan::new(
+            topology.random_dc(rng),
+            chaos_ms * 1_000 / op_count,
+            (0..op_count).map(|k| weights.op(client, k, rng)).collect(),
+        )
     };
     (first..first + 2).map(&mut draw).collect()
 }

@@ -209,7 +209,7 @@ pub fn generate_race_clients(chaos_ms: u64, topology: &Topology, rng: &mut Rng) 
             ops.push(Op::Race { race: Race { action, is_read_committed, pause_us, ddl: None } });
         }
         let dc = topology.random_dc(rng);
-        ClientPlan { dc, think_us, ops, followers: 0, stays_on: None }
+        ClientPlan::new(dc, think_us, ops)
     };
     (0..CLIENTS).map(&mut client).collect()
 }

@@ -462,10 +462,7 @@ impl World<'_> {
         for dc in 0..if self.plan.clients.is_empty() { 1 } else { 2 } {
             let dc = dc % self.plan.topology.dcs().max(1);
             for reads in reads.chunks(each) {
-                self.add_operations(
-                    Role::Auditor,
-                    ClientPlan { dc, ops: reads.to_vec(), ..ClientPlan::default() },
-                );
+                self.add_operations(Role::Auditor, ClientPlan::new(dc, 0, reads.to_vec()));
             }
         }
     }

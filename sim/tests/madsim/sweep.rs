@@ -197,11 +197,7 @@ async fn run_phases(
     wait(cluster, pool, HEAL_TIMEOUT, "clients did not finish after healing").await?;
 
     for _ in 0..2 {
-        pool.spawn(
-            Role::Auditor,
-            ClientPlan { ops: final_reads(&[]), ..ClientPlan::default() },
-            root,
-        );
+        pool.spawn(Role::Auditor, ClientPlan::new(0, 0, final_reads(&[])), root);
     }
     wait(cluster, pool, AUDIT_TIMEOUT, "the final reads did not finish").await?;
     wait_until_ready(cluster).await

@@ -185,7 +185,7 @@ pub fn generate_probe(client: u16, key: u64) -> ClientPlan {
         _ => Op::Read { key },
     };
     let ops = (0..OPS / 5).map(op).collect();
-    ClientPlan { dc: 0, think_us: 100_000, ops, followers: 0, stays_on: None }
+    ClientPlan::new(0, 100_000, ops)
 }
 
 fn client_with(weights: &Weights, client: u16, rng: &mut Rng) -> ClientPlan {
@@ -194,7 +194,7 @@ fn client_with(weights: &Weights, client: u16, rng: &mut Rng) -> ClientPlan {
 
 /// Returns a client without think time whose operation number `k` is `op(k)`.
 fn client_of(op: impl FnMut(u64) -> Op) -> ClientPlan {
-    ClientPlan { dc: 0, think_us: 0, ops: (0..OPS).map(op).collect(), followers: 0, stays_on: None }
+    ClientPlan::new(0, 0, (0..OPS).map(op).collect())
 }
 
 fn ddl_client(client: u16, focus: &Focus, rng: &mut Rng) -> ClientPlan {

@@ -421,12 +421,6 @@ mod tests {
 
     use super::*;
 
-    fn transaction(steps: &[Step], ending: Ending) -> Transaction {
-        let mut all = [None; STEPS_MAX];
-        all.iter_mut().zip(steps).for_each(|(to, step)| *to = Some(*step));
-        Transaction { first: 8, steps: all, ending, pause_us: 0 }
-    }
-
     fn done(tag: &str, status: u8) -> Reply {
         let end = ResultEnd::Complete(tag.to_owned());
         Reply {
@@ -481,7 +475,7 @@ mod tests {
         let begin = [done("BEGIN", b'T'), done("UPDATE 0", b'T'), done("INSERT 0 1", b'T')];
         let read = rows(&[["0", ""], ["2", ",5,7"], ["9", ",8"]], b'T');
         let replies = [begin.to_vec(), vec![read, done("COMMIT", b'I')]].concat();
-        let (sent, response) = run_with_replies(transaction(&steps, Ending::Commit), &replies);
+        let (sent, response) = run_with_replies(Transaction::block(8, &steps), &replies);
         assert_eq!(sent, ["BEGIN", "UPDATE", "INSERT", "SELECT", "COMMIT"]);
         let seen = [(2, 5), (2, 7), (9, 8)].map(|(key, element)| element_seen(1, key, element));
         assert_eq!(response, Ok(Response::Rows([vec![missing(0, 9)], seen.to_vec()].concat())));
@@ -491,7 +485,7 @@ mod tests {
     fn error_aborts_the_transaction_and_ends_the_block() {
         let begin = [done("BEGIN", b'T'), failed("40001", b'E')];
         let all = |rest: &[Reply]| [&begin, rest].concat();
-        let first = transaction(&[Step::Append(1), Step::Read(1)], Ending::Commit);
+        let first = Transaction::block(8, &[Step::Append(1), Step::Read(1)]);
         let (sent, response) = run_with_replies(first, &all(&[done("ROLLBACK", b'I')]));
         assert_eq!(
             (sent.as_slice(), code(response)),
@@ -511,7 +505,7 @@ mod tests {
 
     #[test]
     fn only_commit_may_have_an_unknown_outcome() {
-        let read = transaction(&[Step::Savepoint], Ending::Commit);
+        let read = Transaction::block(8, &[Step::Savepoint]);
         let ends = |replies: &[Reply]| run_with_replies(read, replies).1;
         let (begin, save) = (done("BEGIN", b'T'), done("SAVEPOINT", b'T'));
         let commit = |code: &str| ends(&[begin.clone(), save.clone(), failed(code, b'I')]);
@@ -526,7 +520,7 @@ mod tests {
 
     #[test]
     fn disconnect_before_commit_has_no_effect() {
-        let mut driver = TransactionDriver::new(transaction(&[Step::Append(1)], Ending::Commit));
+        let mut driver = TransactionDriver::new(Transaction::block(8, &[Step::Append(1)]));
         for reply in [done("BEGIN", b'T'), done("UPDATE 1", b'T')] {
             driver.statement();
             assert!(driver.aborts_on_disconnect());
@@ -545,14 +539,15 @@ mod tests {
         let begin = [done("BEGIN", b'T'), done("SAVEPOINT", b'T')];
         let rest = [failed("22012", b'E'), done("ROLLBACK", b'T'), done("ROLLBACK", b'I')];
         let replies = [begin.as_slice(), &rest].concat();
-        let (sent, response) = run_with_replies(transaction(&steps, Ending::RollBack), &replies);
+        let block = Transaction { ending: Ending::RollBack, ..Transaction::block(8, &steps) };
+        let (sent, response) = run_with_replies(block, &replies);
         assert_eq!(sent, ["BEGIN", "SAVEPOINT", "SELECT", "ROLLBACK", "ROLLBACK"]);
         assert_eq!(code(response), "ROLLBACK retry false");
     }
 
     #[test]
     fn renew_deletes_reads_and_reinserts_a_list() {
-        let steps = transaction(&[Step::Renew(2)], Ending::Commit);
+        let steps = Transaction::block(8, &[Step::Renew(2)]);
         let mut deleted = rows(&[["2", ",5,7"]], b'T');
         deleted.results[0].end = ResultEnd::Complete("DELETE 1".to_owned());
         let begin = [done("BEGIN", b'T'), deleted];
@@ -575,7 +570,7 @@ mod tests {
         let begin = [done("BEGIN", b'T'), done("SAVEPOINT", b'T'), quoted];
         let rest = [done("ROLLBACK", b'T'), done("COMMIT", b'I')];
         let replies = [begin.as_slice(), &rest].concat();
-        let (_, response) = run_with_replies(transaction(&steps, Ending::Commit), &replies);
+        let (_, response) = run_with_replies(Transaction::block(8, &steps), &replies);
         let seen = [5, 7].map(|element| element_seen(1, 1, element));
         assert_eq!(response, Ok(Response::Rows(seen.to_vec())));
     }

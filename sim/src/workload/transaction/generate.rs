@@ -40,18 +40,14 @@ pub fn generate_transactions(
     let per_client = rng.range(8, TRANSACTIONS_MAX / clients);
     let hot = rng.range(2, u64::from(SETUP_LISTS)) as u8;
     let think_us = chaos_ms * 1_000 / per_client;
-    let mut draw = |client: u64| ClientPlan {
-        dc: topology.random_dc(rng),
-        think_us,
-        ops: (0..per_client)
-            .map(|k| {
-                let first = (client * per_client + k + 1) as u32 * ELEMENTS;
-                let keys = KeyWindow { hot, next: next_key(k, per_client) };
-                Op::Transaction(transaction(first, keys, think_us, rng))
-            })
-            .collect(),
-        followers: 0,
-        stays_on: None,
+    let mut draw = |client: u64| {
+        let dc = topology.random_dc(rng);
+        let op = |k| {
+            let first = (client * per_client + k + 1) as u32 * ELEMENTS;
+            let keys = KeyWindow { hot, next: next_key(k, per_client) };
+            Op::Transaction(transaction(first, keys, think_us, rng))
+        };
+        ClientPlan::new(dc, think_us, (0..per_client).map(op).collect())
     };
     (0..clients).map(&mut draw).collect()
 }
@@ -73,7 +69,7 @@ pub fn generate_contended_transactions(clients: u16, rng: &mut Rng) -> Vec<Clien
             })
         };
         let ops = (0..CONTENDED_TRANSACTIONS).map(op).collect();
-        ClientPlan { dc: 0, think_us: 0, ops, followers: 0, stays_on: None }
+        ClientPlan::new(0, 0, ops)
     };
     (0..u64::from(clients)).map(&mut draw).collect()
 }
@@ -94,10 +90,7 @@ const SKEWS: [Skew; 5] = [
 fn skewed(first: u32, skew: Skew, hot: u8, rng: &mut Rng) -> Transaction {
     let key = rng.below(u64::from(hot)) as u8;
     let other = (key + rng.range(1, u64::from(hot) - 1) as u8) % hot;
-    let mut steps = [None; STEPS_MAX];
-    let chosen = skew(key).into_iter().chain([Step::Append(other)]);
-    steps.iter_mut().zip(chosen).for_each(|(to, step)| *to = Some(step));
-    Transaction { first, steps, ending: Ending::Commit, pause_us: 0 }
+    Transaction::block(first, &[skew(key), vec![Step::Append(other)]].concat())
 }
 
 /// Replaces about a third of the transactions with slow ones, which read one list and then read or
@@ -111,10 +104,8 @@ pub fn add_slow_transactions(clients: &mut [ClientPlan], rng: &mut Rng) {
         }
         let [read, other] = [(); 2].map(|()| rng.below(u64::from(SETUP_LISTS)) as u8);
         let then = if rng.below(3) == 0 { Step::Read(other) } else { Step::Append(other) };
-        let mut steps = [None; STEPS_MAX];
-        (steps[0], steps[1]) = (Some(Step::Read(read)), Some(then));
-        let (ending, pause_us) = (Ending::Commit, SLOW_PAUSE_US);
-        *transaction = Transaction { first: transaction.first, steps, ending, pause_us };
+        let block = Transaction::block(transaction.first, &[Step::Read(read), then]);
+        *transaction = Transaction { pause_us: SLOW_PAUSE_US, ..block };
     }
 }
 
@@ -126,15 +117,14 @@ pub fn add_slow_transactions(clients: &mut [ClientPlan], rng: &mut Rng) {
 pub fn add_long_updates(clients: &mut Vec<ClientPlan>, chaos_ms: u64) {
     let transactions = clients.iter().map(|client| client.ops.len() as u32).sum::<u32>();
     let mut firsts = (transactions + 1..).map(|number| number * ELEMENTS);
-    let mut steps = [None; STEPS_MAX];
-    (steps[0], steps[1]) = (Some(Step::Read(SETUP_LISTS - 1)), Some(Step::Append(SETUP_LISTS - 1)));
-    let (ending, pause_us) = (Ending::Commit, LONG_PAUSE_US);
+    let steps = [Step::Read(SETUP_LISTS - 1), Step::Append(SETUP_LISTS - 1)];
+    let update =
+        |first| Transaction { pause_us: LONG_PAUSE_US, ..Transaction::block(first, &steps) };
     // A transaction pauses three times.
-    let count = (chaos_ms * 1_000).div_ceil(3 * u64::from(pause_us)) as usize;
+    let count = (chaos_ms * 1_000).div_ceil(3 * u64::from(LONG_PAUSE_US)) as usize;
     for _ in 0..LONG_UPDATE_CLIENTS {
-        let transaction = |first| Op::Transaction(Transaction { first, steps, ending, pause_us });
-        let ops = firsts.by_ref().take(count).map(transaction).collect();
-        clients.push(ClientPlan { dc: 0, think_us: 0, ops, followers: 0, stays_on: None });
+        let ops = firsts.by_ref().take(count).map(update).map(Op::Transaction).collect();
+        clients.push(ClientPlan::new(0, 0, ops));
     }
 }
 
@@ -193,13 +183,11 @@ fn transaction(first: u32, keys: KeyWindow, think_us: u64, rng: &mut Rng) -> Tra
         2 => add_nested_savepoints(&accesses, rng),
         _ => accesses,
     };
-    let mut steps = [None; STEPS_MAX];
-    steps.iter_mut().zip(with_savepoint).for_each(|(to, step)| *to = Some(step));
     let ending = if rng.below(12) == 0 { Ending::RollBack } else { Ending::Commit };
     // Some transactions run without pauses and others slowly.
     let pause_us = *rng.choose(&[0, think_us / 16, think_us / 4]).expect("not empty");
     let pause_us = pause_us.min(PAUSE_US_MAX) as u32;
-    Transaction { first, steps, ending, pause_us }
+    Transaction { ending, pause_us, ..Transaction::block(first, &with_savepoint) }
 }
 
 /// Returns the steps to choose from for a transaction that accesses only the list `key`. The append
@@ -247,8 +235,7 @@ fn add_nested_savepoints(steps: &[Step], rng: &mut Rng) -> Vec<Step> {
         1 => &[Step::Release, Step::RollBack],
         _ => &[Step::RollBack, Step::Release, Step::RollBack],
     };
-    let all = [&[Step::Savepoint], first, &[Step::Savepoint], second, rollback, rest].concat();
-    all.into_iter().take(STEPS_MAX).collect()
+    [&[Step::Savepoint], first, &[Step::Savepoint], second, rollback, rest].concat()
 }
 
 #[cfg(test)]

@@ -135,17 +135,21 @@ pub fn group_of(key: u8) -> u8 {
 }
 
 impl Transaction {
+    /// Creates a block that runs the first [`STEPS_MAX`] of `steps` without pauses, and commits.
+    pub fn block(first: u32, steps: &[Step]) -> Transaction {
+        let steps = std::array::from_fn(|index| steps.get(index).copied());
+        Transaction { first, steps, ending: Ending::Commit, pause_us: 0 }
+    }
+
     /// Creates a transaction that runs `step` as a single autocommit statement. `first` is the
     /// value to append, if the step appends.
     pub fn autocommit(first: u32, step: Step) -> Transaction {
-        let mut steps = [None; STEPS_MAX];
-        steps[0] = Some(step);
-        Transaction { first, steps, ending: Ending::Alone, pause_us: 0 }
+        Transaction { ending: Ending::Alone, ..Transaction::block(first, &[step]) }
     }
 
     /// Creates a `READ ONLY` transaction that reads all lists, which needs a global snapshot.
     pub fn report(first: u32) -> Transaction {
-        Transaction { ending: Ending::Commit, ..Transaction::autocommit(first, Step::ReadAll) }
+        Transaction::block(first, &[Step::ReadAll])
     }
 
     pub fn is_report(&self) -> bool {
@@ -326,12 +330,6 @@ fn list_seen(rows: &[Row], index: usize, key: u8) -> impl Iterator<Item = i64> {
 mod tests {
     use super::*;
 
-    fn transaction(steps: &[Step]) -> Transaction {
-        let mut all = [None; STEPS_MAX];
-        all.iter_mut().zip(steps).for_each(|(to, step)| *to = Some(*step));
-        Transaction { first: 100, steps: all, ending: Ending::Commit, pause_us: 0 }
-    }
-
     fn read(key: u8, list: &[i64]) -> MicroOp {
         MicroOp::Read { key, list: Some(list.to_vec()) }
     }
@@ -341,7 +339,7 @@ mod tests {
         use Step::{Append, Read, RollBack, Savepoint};
         let steps =
             [Append(3), Savepoint, Append(3), Read(3), RollBack, Append(3), Read(3), Savepoint];
-        let transaction = transaction(&steps);
+        let transaction = Transaction::block(100, &steps);
         let seen = |index, list: &[i64]| {
             list.iter().map(|element| element_seen(index, 3, *element)).collect::<Vec<Row>>()
         };
@@ -369,7 +367,7 @@ mod tests {
     fn rollback_goes_to_the_latest_savepoint_only() {
         use Step::{Append, RollBack, Savepoint};
         let steps = [Savepoint, Append(1), Savepoint, Append(1), RollBack, Append(1)];
-        let transaction = transaction(&steps);
+        let transaction = Transaction::block(100, &steps);
         let held = [1, 3, 5].map(|index| transaction.survives(index, STEPS_MAX));
         assert_eq!(held, [true, false, true]);
         assert!(transaction.survives(3, 4), "in effect until the rollback");
@@ -380,7 +378,10 @@ mod tests {
         use Step::{Append, Release, RollBack, Savepoint};
         let steps = [Savepoint, Append(1), Savepoint, Append(1), Release, Append(1), RollBack];
         let held = |steps: &[Step], indexes: &[usize]| -> Vec<bool> {
-            indexes.iter().map(|index| transaction(steps).survives(*index, STEPS_MAX)).collect()
+            indexes
+                .iter()
+                .map(|index| Transaction::block(100, steps).survives(*index, STEPS_MAX))
+                .collect()
         };
         assert_eq!(held(&steps, &[1, 3, 5]), [false, false, false]);
         let steps = [Append(1), Savepoint, Append(1), Savepoint, RollBack, Release, Append(1)];
@@ -390,7 +391,7 @@ mod tests {
     #[test]
     fn detects_transactions_that_lock_their_only_row() {
         use Step::{Append, Lock, Read, ReadAll, Savepoint};
-        let locks_only_row = |steps: &[Step]| transaction(steps).locks_its_only_row();
+        let locks_only_row = |steps: &[Step]| Transaction::block(100, steps).locks_its_only_row();
         assert!(locks_only_row(&[Lock(1), Read(1), Savepoint, Append(1)]));
         assert!(!locks_only_row(&[Read(1), Lock(1), Append(1)]));
         assert!(!locks_only_row(&[Lock(1), Append(2)]));
@@ -400,7 +401,7 @@ mod tests {
 
     #[test]
     fn renew_reads_the_group_and_then_appends() {
-        let transaction = transaction(&[Step::Renew(1)]);
+        let transaction = Transaction::block(100, &[Step::Renew(1)]);
         let rows = [element_seen(0, 1, 7), element_seen(0, 4, 9)];
         let micro_ops = transaction.micro_ops(Some(&rows));
         let groups = usize::from(LISTS).div_ceil(usize::from(LIST_GROUPS));
@@ -411,7 +412,7 @@ mod tests {
 
     #[test]
     fn missing_list_is_read_as_empty() {
-        let transaction = transaction(&[Step::ReadRange(4, 6), Step::Append(5)]);
+        let transaction = Transaction::block(100, &[Step::ReadRange(4, 6), Step::Append(5)]);
         let rows = vec![element_seen(0, 4, 9), missing(1, 5)];
         assert_eq!(
             transaction.micro_ops(Some(&rows)),
