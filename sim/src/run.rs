@@ -1,7 +1,6 @@
 //! Runs a single plan and returns its verdict.
 
 use std::cell::{Cell, RefCell};
-use std::mem::take;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use basalt_core::runtime::Rng;
@@ -15,10 +14,8 @@ use crate::check::{
 use crate::faults::FaultCounts;
 use crate::feature::Feature;
 use crate::generator::arbitrary_plan;
-
 use crate::oracle::{self, Reference, serial};
 use crate::plan::Plan;
-
 use crate::workload::History;
 use crate::workload::program::ProgramHistory;
 use crate::workload::shared::{Effect, Execution};
@@ -27,7 +24,7 @@ use crate::world::{Recorder, SimOutput, Span, World};
 include!(concat!(env!("OUT_DIR"), "/marks.rs"));
 
 /// The result of a run.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Verdict {
     pub failure: Option<Failure>,
     pub trace_hash: u64,
@@ -98,86 +95,61 @@ fn run_world<'a>(plan: &'a Plan, recorder: Option<Recorder<'a>>, sought: &[Check
     }
     let world = World::new(plan, recorder, sought);
     let waivers = world.waivers().clone();
-    let mut finished = world.run(&last_panic);
+    let SimOutput { mut verdict, chaos_start_ns, last_migration_ns, disturbances, requests } =
+        world.run(&last_panic);
     IN_RUN.set(false);
     if !Waivers::for_plan(plan).is_empty() {
         Waiver::UndetectableFault.record();
     }
-    let success_rates = SuccessRates::measure(&finished.requests);
-    let causes =
-        ErrorCauses::new(plan, take(&mut finished.disturbances), take(&mut finished.requests));
-    if finished.failure.is_none() {
-        finished.failure = check_history(&finished.history, &waivers, Some(&causes));
+    verdict.success_rates = SuccessRates::measure(&requests);
+    let causes = ErrorCauses::new(plan, disturbances, requests);
+    if verdict.failure.is_none() {
+        verdict.failure = check_history(&verdict.history, &waivers, Some(&causes));
     }
-    let outage_ns = site_outage::measure(
-        plan,
-        &finished.history,
-        &finished.pinned_clients,
-        finished.chaos_start_ns,
-    );
-    finished.failure = finished.failure.or_else(|| outage_ns.and_then(site_outage::check));
-    let mut marks = probe::marks_reached();
+    verdict.outage_ns =
+        site_outage::measure(plan, &verdict.history, &verdict.pinned_clients, chaos_start_ns);
+    verdict.failure = verdict.failure.or_else(|| verdict.outage_ns.and_then(site_outage::check));
+    verdict.marks = probe::marks_reached();
     probe::begin_run(Vec::new(), None);
-    check_programs(plan, &mut finished, &mut marks);
-    finished.failure =
-        finished.failure.or_else(|| check_shared(plan, &finished.shared, &mut marks));
-    let rejects = [Feature::TightLimit, Feature::Interruptions, Feature::Buggify]
-        .iter()
-        .any(|feature| plan.has(*feature));
-    if finished.failure.is_none() && plan.faults.is_empty() && !rejects {
-        finished.failure =
-            success_rates.shortfalls().next().map(|message| Failure::new(Check::Errors, message));
+    check_programs(plan, &mut verdict, last_migration_ns);
+    verdict.failure =
+        verdict.failure.or_else(|| check_shared(plan, &verdict.shared, &mut verdict.marks));
+    let rejecting = [Feature::TightLimit, Feature::Interruptions, Feature::Buggify];
+    let rejects = rejecting.iter().any(|feature| plan.has(*feature));
+    if verdict.failure.is_none() && plan.faults.is_empty() && !rejects {
+        let shortfall = verdict.success_rates.shortfalls().next();
+        verdict.failure = shortfall.map(|message| Failure::new(Check::Errors, message));
     }
-    Verdict {
-        failure: finished.failure,
-        trace_hash: finished.trace_hash,
-        checkpoints: finished.checkpoints,
-        events: finished.events,
-        simulated_ns: finished.simulated_ns,
-        acknowledged: finished.history.ok_count()
-            + finished
-                .shared
-                .iter()
-                .filter(|execution| execution.effect == Effect::Committed)
-                .count() as u64
-            + finished.programs.iter().map(ProgramHistory::committed_count).sum::<u64>(),
-        outage_ns,
-        pinned_clients: finished.pinned_clients,
-        coverage: finished.coverage,
-        history: finished.history,
-        programs: finished.programs,
-        shared: finished.shared,
-        success_rates,
-        spans: finished.spans,
-        event_log: finished.event_log,
-        marks,
-    }
+    let shared = verdict.shared.iter().filter(|execution| execution.effect == Effect::Committed);
+    verdict.acknowledged = verdict.history.ok_count()
+        + shared.count() as u64
+        + verdict.programs.iter().map(ProgramHistory::committed_count).sum::<u64>();
+    verdict
 }
 
-/// Checks the histories of the generated programs in `finished` with the oracle, which adds to
-/// `counts`. A wrong reply replaces a liveness failure, which may be its consequence.
+/// Checks the histories of the generated programs in `verdict` with the oracle, which adds to its
+/// marks. A wrong reply replaces a liveness failure, which may be its consequence.
 ///
 /// Must run while no bug is planted, because the reference instances would have it too.
-fn check_programs(plan: &Plan, finished: &mut SimOutput, counts: &mut oracle::Counts) {
-    if finished.failure.as_ref().is_some_and(|failure| failure.check != Check::Liveness) {
+fn check_programs(plan: &Plan, verdict: &mut Verdict, last_migration_ns: u64) {
+    if verdict.failure.as_ref().is_some_and(|failure| failure.check != Check::Liveness) {
         return;
     }
     // Anything that can restart a statement or move a sequence can leave a gap in it.
     let is_calm = plan.faults.is_empty()
         && !plan.has(Feature::Buggify)
-        && finished.programs.len() == 1
+        && verdict.programs.len() == 1
         && plan.features.iter().filter(|feature| feature.is_workload()).count() == 1;
-    let gapless_from_ns =
-        if is_calm { finished.last_migration_ns + 1_000_000_000 } else { u64::MAX };
-    for history in &mut finished.programs {
+    let gapless_from_ns = if is_calm { last_migration_ns + 1_000_000_000 } else { u64::MAX };
+    for history in &mut verdict.programs {
         let repeat = REPLAY_COMMAND.with_borrow(String::clone);
-        let failure = match catch_panic(repeat, || oracle::check(history, gapless_from_ns, counts))
-        {
+        let check = || oracle::check(history, gapless_from_ns, &mut verdict.marks);
+        let failure = match catch_panic(repeat, check) {
             Ok(Ok(())) => continue,
             Ok(Err(message)) => Failure::new(Check::Sql, message),
             Err(panic) => Failure::new(Check::Crash, format!("on a reference instance: {panic}")),
         };
-        finished.failure = Some(failure);
+        verdict.failure = Some(failure);
         return;
     }
 }

@@ -25,7 +25,7 @@ fn record_processes(family: Feature, seed: u64) -> Vec<(String, Vec<u8>)> {
     let plan = plan_of(&[Feature::Mixed, Feature::Replicated, family], seed);
     let (mut world, recordings) = (World::new(&plan, None, &[]), Recordings::default());
     world.recordings = Some(recordings.clone());
-    assert_eq!(world.run(&|| "a panic".to_owned()).failure, None);
+    assert_eq!(world.run(&|| "a panic".to_owned()).verdict.failure, None);
     let recorded = recordings.take().into_iter();
     recorded.map(|(host, writer)| (format!("n{}", host + 1), writer.bytes().to_vec())).collect()
 }

@@ -53,8 +53,8 @@ use crate::network::{LinkEvent, Network};
 use crate::node::NodeConfig;
 use crate::plan::{Fault, Limit, Plan, ServerTimeouts};
 use crate::queue::Queue;
+use crate::run::Verdict;
 use crate::workload::feed::history::SharedHistory;
-use crate::workload::program::ProgramHistory;
 use crate::workload::shared::Execution;
 use crate::workload::{History, RequestRecord};
 use clients::Endpoint;
@@ -240,28 +240,15 @@ pub type Recordings = Rc<RefCell<Vec<(u16, basalt_core::runtime::RecordingWriter
 /// The raw results of a simulation, before the history is checked.
 #[derive(Debug)]
 pub struct SimOutput {
-    pub failure: Option<Failure>,
-    pub trace_hash: u64,
-    pub checkpoints: Vec<u64>,
-    /// The number of events and effects that crossed the runtime interface.
-    pub events: u64,
-    pub simulated_ns: u64,
+    /// The verdict of the online checks. The fields that derive from the history are still empty.
+    pub verdict: Verdict,
     /// The simulated time at which the fault phase began.
     pub chaos_start_ns: u64,
     /// The simulated time of the last change of bucket ownership.
     pub last_migration_ns: u64,
     /// The periods in which faults and bucket migrations were in effect.
     pub disturbances: Disturbances,
-    /// The number of times that each kind of fault took effect.
-    pub coverage: FaultCounts,
-    pub history: History,
-    pub programs: Vec<ProgramHistory>,
-    pub shared: Vec<Execution>,
     pub requests: Vec<RequestRecord>,
-    /// The IDs of the workers that stayed on one instance during the faults.
-    pub pinned_clients: Vec<u16>,
-    pub spans: Vec<Span>,
-    pub event_log: Vec<String>,
 }
 
 impl<'a> World<'a> {
@@ -463,23 +450,27 @@ impl<'a> World<'a> {
             trace.number(entry.time_ns);
             entry.outcome.add_to(&mut trace);
         }
-        SimOutput {
+        let verdict = Verdict {
             failure: self.failure,
             trace_hash: trace.digest(),
             checkpoints: self.checkpoints,
             events: trace.count(),
             simulated_ns: self.now_ns,
-            chaos_start_ns: self.chaos_start_ns,
-            last_migration_ns: self.monitor.ownership.changed_ns,
-            disturbances: self.disturbances,
             coverage,
             history,
             programs,
             shared: self.shared.take(),
-            requests,
             pinned_clients: self.pinned_clients,
             spans: self.spans,
             event_log: self.event_log,
+            ..Verdict::default()
+        };
+        SimOutput {
+            verdict,
+            chaos_start_ns: self.chaos_start_ns,
+            last_migration_ns: self.monitor.ownership.changed_ns,
+            disturbances: self.disturbances,
+            requests,
         }
     }
 }
