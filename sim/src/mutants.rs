@@ -1,10 +1,8 @@
 //! Mutation testing: plants each known bug and measures how many runs it takes to detect it, and
 //! with which check.
 
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use basalt_core::base::limits::STACK_BYTES;
 use basalt_core::runtime::probe::Canary;
 
 use crate::check::Check;
@@ -13,7 +11,7 @@ use crate::feature::Feature;
 use crate::generator::generate;
 use crate::plan::{Limit, Plan, Recipe};
 use crate::run::run_seeking;
-
+use crate::sweep::map_in_parallel;
 use crate::workload::Op;
 
 /// A bug that can be planted in the database.
@@ -100,21 +98,12 @@ pub fn test_mutants(
     mutants: &[Mutant],
     search: Search,
     jobs: usize,
-
     on_result: &(dyn Fn(&MutantResult) + Sync),
 ) -> Vec<MutantResult> {
-    let queue = Mutex::new(mutants.iter().copied());
-    let next = || queue.lock().expect("no worker panics").next();
-    let work = || -> Vec<MutantResult> {
-        let results = std::iter::from_fn(next).map(|mutant| test_mutant(mutant, search));
-        results.inspect(on_result).collect()
-    };
-    std::thread::scope(|scope| {
-        let spawn =
-            |_| std::thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, work);
-        let workers: Result<Vec<_>, _> = (0..jobs.max(1)).map(spawn).collect();
-        let workers = workers.expect("a worker thread can be spawned").into_iter();
-        workers.flat_map(|worker| worker.join().expect("no worker panics")).collect()
+    map_in_parallel(mutants.iter(), jobs, |mutant| {
+        let result = test_mutant(*mutant, search);
+        on_result(&result);
+        result
     })
 }
 
@@ -151,7 +140,6 @@ fn recipe_for(name: &str) -> Recipe {
         "SkipReadIndex" | "ReadBeforeApplied" => &[Registers, FollowerReads],
         "IgnoreMaxStaleness" => &[Registers, FollowerReads, Outage],
         "CommitUnvalidated" => &[Lists],
-
         "PresumeCommit" | "NeverResolveInDoubt" => &[Bank, Stalls, Timeouts],
         "ForgetReadRanges" | "TornSnapshot" => &[Shared, Sharded],
         "LoseLastRow" => &[Plugin, Calm],

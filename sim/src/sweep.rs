@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread::Builder;
 use std::time::Instant;
+
+use basalt_core::base::limits::STACK_BYTES;
 
 use crate::check::{Check, Failure, SuccessRates, Waiver};
 use crate::determinism::{ChildCommand, compare};
@@ -177,37 +179,35 @@ pub fn sweep(
     on_result: &(dyn Fn(&Plan, &Verdict) + Sync),
 ) -> SweepSummary {
     let started = Instant::now();
-    let next = AtomicUsize::new(0);
-    let results: Mutex<Vec<(usize, RunResult)>> = Mutex::default();
     let summary: Mutex<SweepSummary> = Mutex::default();
-    std::thread::scope(|scope| {
-        for _ in 0..jobs.max(1) {
-            let work = || {
-                loop {
-                    let k = next.fetch_add(1, Ordering::Relaxed);
-                    let Some(seed) = seeds.clone().nth(k) else { return };
-                    let plan = make(seed);
-                    let (verdict, repeated) = run_and_compare(&plan, child_command);
-                    on_result(&plan, &verdict);
-                    add(&mut lock(&summary), &plan, &verdict, repeated);
-                    lock(&results).push((k, run_result(&plan, verdict)));
-                }
-            };
-            let worker =
-                std::thread::Builder::new().stack_size(basalt_core::base::limits::STACK_BYTES);
-            worker.spawn_scoped(scope, work).expect("a worker thread can be spawned");
-        }
+    let mut runs = map_in_parallel(seeds, jobs, |seed| {
+        let plan = make(seed);
+        let (verdict, repeated) = run_and_compare(&plan, child_command);
+        on_result(&plan, &verdict);
+        add(&mut summary.lock().expect("no worker panics"), &plan, &verdict, repeated);
+        let Verdict { trace_hash, failure, acknowledged, .. } = verdict;
+        RunResult { seed, features: plan.features, trace_hash, failure, acknowledged }
     });
-    let mut runs = results.into_inner().expect("no worker panics");
-    runs.sort_by_key(|(k, _)| *k);
-    let mut summary = summary.into_inner().expect("no worker panics");
-    summary.runs = runs.into_iter().map(|(_, done)| done).collect();
-    summary.wall_s = started.elapsed().as_secs_f64();
-    summary
+    runs.sort_by_key(|run| run.seed);
+    let summary = summary.into_inner().expect("no worker panics");
+    SweepSummary { runs, wall_s: started.elapsed().as_secs_f64(), ..summary }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().expect("no worker panics")
+/// Applies `work` to `items` on `jobs` threads, and returns the results in any order.
+pub fn map_in_parallel<T, R: Send>(
+    items: impl Iterator<Item = T> + Send,
+    jobs: usize,
+    work: impl Fn(T) -> R + Sync,
+) -> Vec<R> {
+    let queue = Mutex::new(items);
+    let next = || queue.lock().expect("no worker panics").next();
+    let drain = || std::iter::from_fn(next).map(&work).collect::<Vec<R>>();
+    std::thread::scope(|scope| {
+        let spawn = |_| Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, drain);
+        let workers: Result<Vec<_>, _> = (0..jobs.max(1)).map(spawn).collect();
+        let workers = workers.expect("a worker thread can be spawned").into_iter();
+        workers.flat_map(|worker| worker.join().expect("no worker panics")).collect()
+    })
 }
 
 /// Runs a plan, and returns its verdict and whether it was rerun for the determinism check. The
@@ -236,16 +236,6 @@ fn add(summary: &mut SweepSummary, plan: &Plan, verdict: &Verdict, repeated: boo
     for (mark, count) in &verdict.marks {
         *summary.marks.entry(mark).or_default() += count;
         *summary.runs_per_mark.entry(mark).or_default() += 1;
-    }
-}
-
-fn run_result(plan: &Plan, verdict: Verdict) -> RunResult {
-    RunResult {
-        seed: plan.seed,
-        features: plan.features.clone(),
-        trace_hash: verdict.trace_hash,
-        failure: verdict.failure,
-        acknowledged: verdict.acknowledged,
     }
 }
 

@@ -2,13 +2,13 @@
 
 use std::fmt::Write;
 use std::ops::Range;
-use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
 use basalt_core::runtime::Rng;
 use basalt_sim::check::{Waivers, check_history};
 use basalt_sim::plan::ClientPlan;
+use basalt_sim::sweep::map_in_parallel;
 use basalt_sim::workload::operations::Role;
 use basalt_sim::workload::{History, Outcome, final_reads};
 use madsim::net::NetSim;
@@ -60,26 +60,15 @@ fn fault_free_cluster_answers_every_request() {
 /// Runs `seeds` on up to four threads, injecting faults if `with_faults` is set, and returns the
 /// summed counters. Panics if any seed fails.
 fn sweep(seeds: Range<u64>, with_faults: bool) -> Verdict {
-    let queue = Mutex::new(seeds);
-    let total = Mutex::new((Verdict::default(), Vec::new()));
-    let work = || {
-        loop {
-            let Some(seed) = queue.lock().unwrap().next() else { return };
-            let verdict = check_seed(seed, with_faults);
-            let (sum, failed) = &mut *total.lock().unwrap();
-            sum.acknowledged += verdict.acknowledged;
-            sum.unknown += verdict.unknown;
-            sum.killed += verdict.killed;
-            failed.extend(verdict.failure.map(|failure| format!("seed {seed}: {failure}")));
-        }
-    };
     let workers = thread::available_parallelism().map_or(1, usize::from).min(4);
-    thread::scope(|scope| {
-        for _ in 0..workers {
-            scope.spawn(work);
-        }
-    });
-    let (sum, failed) = total.into_inner().unwrap();
+    let verdicts = map_in_parallel(seeds, workers, |seed| (seed, check_seed(seed, with_faults)));
+    let (mut sum, mut failed) = (Verdict::default(), Vec::new());
+    for (seed, verdict) in verdicts {
+        sum.acknowledged += verdict.acknowledged;
+        sum.unknown += verdict.unknown;
+        sum.killed += verdict.killed;
+        failed.extend(verdict.failure.map(|failure| format!("seed {seed}: {failure}")));
+    }
     assert!(failed.is_empty(), "{} seeds failed:\n{}", failed.len(), failed.join("\n"));
     sum
 }
