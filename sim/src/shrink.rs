@@ -13,7 +13,7 @@ use basalt_sqlgen::program;
 use crate::check::Check;
 use crate::faults::FaultBudget;
 use crate::feature::Feature;
-use crate::plan::{ClientPlan, Plan};
+use crate::plan::Plan;
 use crate::run::{Verdict, run};
 use crate::workload::program::{Markers, SqlPlan};
 
@@ -125,24 +125,26 @@ impl Shrinker<'_> {
         same
     }
 
+    /// Attempts the best plan with `edit` applied.
+    fn attempt_edit(&mut self, edit: impl FnOnce(&mut Plan)) -> bool {
+        let mut candidate = self.best.clone();
+        edit(&mut candidate);
+        self.attempt(candidate)
+    }
+
     fn shorten_fault_phase(&mut self) {
-        let mut chaos_ms = self.best.chaos_ms;
-        while chaos_ms > 100 {
-            chaos_ms /= 2;
-            let mut candidate = self.best.clone();
-            candidate.chaos_ms = chaos_ms;
-            candidate.faults.retain(|fault| fault.at_ms < chaos_ms);
-            if !self.attempt(candidate) {
-                break;
-            }
-        }
+        let halve = |plan: &mut Plan| {
+            plan.chaos_ms /= 2;
+            plan.faults.retain(|fault| fault.at_ms < plan.chaos_ms);
+        };
+        while self.best.chaos_ms > 100 && self.attempt_edit(halve) {}
     }
 
     fn drop_workloads(&mut self) {
-        self.attempt(Plan { sql: None, ..self.best.clone() });
-        self.attempt(Plan { shared: None, ..self.best.clone() });
-        self.attempt(Plan { plugin: None, ..self.best.clone() });
-        self.attempt(Plan { feed: None, ..self.best.clone() });
+        self.attempt_edit(|plan| plan.sql = None);
+        self.attempt_edit(|plan| plan.shared = None);
+        self.attempt_edit(|plan| plan.plugin = None);
+        self.attempt_edit(|plan| plan.feed = None);
     }
 
     fn shrink_shared(&mut self) {
@@ -168,9 +170,7 @@ impl Shrinker<'_> {
             let ops = self.best.clients[k].ops.clone();
             self.minimize(ops, |plan, ops| plan.clients[k].ops = ops);
         }
-        let mut candidate = self.best.clone();
-        candidate.clients.retain(|client: &ClientPlan| !client.ops.is_empty());
-        self.attempt(candidate);
+        self.attempt_edit(|plan| plan.clients.retain(|client| !client.ops.is_empty()));
     }
 
     /// Simplifies the options of the generated programs, removes clients, and shrinks each program.
@@ -191,9 +191,7 @@ impl Shrinker<'_> {
 
     /// Attempts the best plan with `edit` applied to its generated programs.
     fn attempt_sql(&mut self, edit: impl FnMut(&mut SqlPlan)) -> bool {
-        let mut candidate = self.best.clone();
-        candidate.sql.iter_mut().for_each(edit);
-        self.attempt(candidate)
+        self.attempt_edit(|plan| plan.sql.iter_mut().for_each(edit))
     }
 
     /// Tries clusters of one and then three instances, removing the dropped instances from all
@@ -228,9 +226,7 @@ impl Shrinker<'_> {
     fn shorten_faults(&mut self) {
         for k in 0..self.best.faults.len() {
             while let Some(for_ms) = self.best.faults[k].for_ms.filter(|ms| *ms > 10) {
-                let mut candidate = self.best.clone();
-                candidate.faults[k].for_ms = Some(for_ms / 2);
-                if !self.attempt(candidate) {
+                if !self.attempt_edit(|plan| plan.faults[k].for_ms = Some(for_ms / 2)) {
                     break;
                 }
             }
@@ -240,23 +236,15 @@ impl Shrinker<'_> {
     fn reset_options(&mut self) {
         // The other features have already taken effect when the plan was generated.
         for feature in RUNTIME_FEATURES {
-            let mut candidate = self.best.clone();
-            candidate.features.remove(feature);
-            self.attempt(candidate);
+            self.attempt_edit(|plan| plan.features.retain(|other| other != feature));
         }
-        self.attempt(Plan { cold_tables: Vec::new(), ..self.best.clone() });
-        let mut candidate = self.best.clone();
-        candidate.core.clear();
-        self.attempt(candidate);
+        self.attempt_edit(|plan| plan.cold_tables = Vec::new());
+        self.attempt_edit(|plan| plan.core.clear());
         for k in 0..self.best.clients.len() {
-            let mut candidate = self.best.clone();
-            candidate.clients[k].followers = 0;
-            self.attempt(candidate);
+            self.attempt_edit(|plan| plan.clients[k].followers = 0);
         }
         for name in self.best.limits.keys().cloned().collect::<Vec<_>>() {
-            let mut candidate = self.best.clone();
-            candidate.limits.remove(&name);
-            self.attempt(candidate);
+            self.attempt_edit(|plan| plan.limits.retain(|other, _| *other != name));
         }
     }
 
@@ -269,9 +257,7 @@ impl Shrinker<'_> {
             while at < items.len() {
                 let mut fewer = items.clone();
                 fewer.drain(at..(at + chunk).min(items.len()));
-                let mut candidate = self.best.clone();
-                set(&mut candidate, fewer.clone());
-                if self.attempt(candidate) {
+                if self.attempt_edit(|plan| set(plan, fewer.clone())) {
                     items = fewer;
                 } else {
                     at += chunk;
