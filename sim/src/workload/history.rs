@@ -5,7 +5,7 @@ use std::fmt::Write;
 
 use basalt_core::runtime::Trace;
 
-use super::op::{Item, ItemChange, Op};
+use super::op::Op;
 use super::transaction::{MicroOp, Transaction};
 
 /// The result of a read as (key, value) pairs in key order. A row with several values has one pair
@@ -190,88 +190,33 @@ fn edn_facts(transaction: Transaction, rows: Option<&[(i64, Option<i64>)]>) -> S
     format!("[{}]", facts.join(" "))
 }
 
-fn edn_operation(op: Op, rows: Option<&[(i64, Option<i64>)]>) -> (&'static str, String) {
-    let number = |value: Option<i64>| value.map_or("nil".to_owned(), |v| v.to_string());
-    let first = || number(rows.and_then(|rows| rows.first()).and_then(|(_, value)| *value));
-    let all = || {
+/// Returns the function and the value of `op`, whose result is `rows`. The workloads that Jepsen
+/// also has use its notation. The value of any other operation is its description and its rows.
+fn edn_operation(op: Op, rows: Option<&[(i64, Option<i64>)]>) -> (String, String) {
+    let number = |value: Option<i64>| value.map_or("nil".to_owned(), |value| value.to_string());
+    let collection = |open: &str, close: &str, item: &dyn Fn(i64, String) -> String| {
         let Some(rows) = rows else { return "nil".to_owned() };
-        let pairs: Vec<_> = rows.iter().map(|(k, v)| format!("{k} {}", number(*v))).collect();
-        format!("{{{}}}", pairs.join(", "))
+        let items: Vec<_> = rows.iter().map(|(key, value)| item(*key, number(*value))).collect();
+        format!("{open}{}{close}", items.join(" "))
     };
-    let list = || {
-        let Some(rows) = rows else { return "nil".to_owned() };
-        let pairs: Vec<_> = rows.iter().map(|(k, v)| format!("[{k} {}]", number(*v))).collect();
-        format!("[{}]", pairs.join(" "))
-    };
-    match op {
-        Op::Write { key, value } => ("write", format!("[{key} {value}]")),
-        Op::Read { key } => ("read", format!("[{key} {}]", first())),
-        Op::StaleRead { key, .. } => ("stale-read", format!("[{key} {}]", first())),
+    let tagged = serde_json::to_value(op).expect("an operation is serializable");
+    let name = tagged["op"].as_str().expect("an operation has a tag");
+    let (function, value) = match op {
+        Op::Write { key, value } => (name, format!("[{key} {value}]")),
+        Op::Read { key } | Op::StaleRead { key, .. } => {
+            (name, format!("[{key} {}]", number(rows.and_then(|rows| rows.first()?.1))))
+        }
         Op::Insert { id } => ("add", id.to_string()),
-        Op::ReadInserted => {
-            let ids = rows.map(|rows| {
-                rows.iter().map(|(id, _)| id.to_string()).collect::<Vec<_>>().join(" ")
-            });
-            ("read-set", ids.map_or("nil".to_owned(), |ids| format!("#{{{ids}}}")))
-        }
-        Op::ReadOneInserted { id } => {
-            let seen = rows.map_or("nil".to_owned(), |rows| (!rows.is_empty()).to_string());
-            ("read-one", format!("[{id} {seen}]"))
-        }
-        Op::PairWrite { pair, value } => ("pair-write", format!("[{pair} {value}]")),
-        Op::PairRead { pair } => ("pair-read", format!("[{pair} {}]", all())),
+        Op::ReadInserted => ("read-set", collection("#{", "}", &|id, _| id.to_string())),
         Op::Transfer { from, to, amount } => {
-            ("transfer", format!("{{:from {from}, :to {to}, :amount {amount}}}"))
+            (name, format!("{{:from {from}, :to {to}, :amount {amount}}}"))
         }
-        Op::BankRead => ("bank-read", all()),
-        Op::OwnUpdate { row, factor, add } => ("own-update", format!("[{row} {factor} {add}]")),
-        Op::OwnRead { row } => ("own-read", format!("[{row} {}]", first())),
-        Op::OwnReadAll => ("own-read-all", all()),
-        Op::ItemInsert { row, item: Item { u, g, t } } => {
-            let values = [u, g, t].map(number);
-            ("item-insert", format!("[{row} {}]", values.join(" ")))
-        }
-        Op::ItemUpdate { row, to } => {
-            let (column, value) = match to {
-                ItemChange::U(value) => ("u", value),
-                ItemChange::G(value) => ("g", value),
-                ItemChange::T(value) => ("t", value),
-            };
-            ("item-update", format!("[{row} :{column} {}]", number(value)))
-        }
-        Op::ItemDelete { row } => ("item-delete", row.to_string()),
-        Op::ItemDeleteGroup { g } => ("item-delete-group", g.to_string()),
-        Op::ItemRead { by } => ("item-read", format!("[\"{by:?}\" {}]", list())),
-        Op::BatchInsert { batch, rows } => ("batch-insert", format!("[{batch} {rows}]")),
-        Op::BatchRead => ("batch-read", all()),
-        Op::BulkInsert { first, rows } => ("bulk-insert", format!("[{first} {rows}]")),
-        Op::BulkUpdate => ("bulk-update", all()),
-        Op::BulkDelete => ("bulk-delete", all()),
-        Op::BulkRead => ("bulk-read", list()),
-        Op::BulkReadAll => ("bulk-read-all", list()),
-        Op::BulkBlock => ("bulk-block", list()),
-        Op::TakeNumber => ("take-number", list()),
-        Op::Family { change } => ("family", format!("\"{change:?}\"")),
-        Op::Race { race } => ("race", format!("[\"{race:?}\" {}]", all())),
-        Op::Orphans => ("orphans", list()),
-        Op::Snapshot => ("snapshot", all()),
-        Op::ExportSnapshot { name } => ("export-snapshot", format!("[{name} {}]", all())),
-        Op::ImportSnapshot => ("import-snapshot", all()),
-        Op::Notify { id } => ("notify", id.to_string()),
-        Op::NotifyBlock { id, commits } => ("notify-block", format!("[{id} {commits}]")),
-        Op::Statistics { id } => ("statistics", id.to_string()),
-        Op::Listen => ("listen", list()),
-        Op::Schema { change } => ("schema", format!("\"{change:?}\"")),
-        Op::ScratchInsert { id } => ("scratch-insert", id.to_string()),
-        Op::ScratchRead => ("scratch-read", list()),
-        Op::ScratchBlock { id, .. } => ("scratch-block", format!("[{id} {}]", list())),
-        Op::ScratchListed => ("scratch-listed", list()),
-        Op::Message { first, message } => ("message", format!("[{first} \"{message:?}\"]")),
-        Op::Cancel { part, ends } => ("cancel", format!("[{part} {ends}]")),
-        Op::Database { number, action } => {
-            ("database", format!("[{number} \"{action:?}\" {}]", list()))
-        }
-        Op::CatalogRead => ("catalog-read", list()),
+        Op::BankRead => (name, collection("{", "}", &|key, value| format!("{key} {value}"))),
         Op::Transaction(transaction) => ("txn", edn_facts(transaction, rows)),
-    }
+        _ => {
+            let rows = collection("[", "]", &|key, value| format!("[{key} {value}]"));
+            (name, format!("[\"{op:?}\" {rows}]"))
+        }
+    };
+    (function.to_owned(), value)
 }
