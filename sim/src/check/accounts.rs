@@ -63,16 +63,18 @@ fn expected_balances(
 ) -> (Balances, Vec<Balances>) {
     let mut base = [ACCOUNT_START; ACCOUNTS as usize];
     let mut pending = Vec::new();
-    let read_ended_at = read.completion.map_or(u64::MAX, |(_, at)| at);
-    for transfer in all_transfers.iter().take_while(|transfer| transfer.invoked_at < read_ended_at)
+    for transfer in
+        all_transfers.iter().take_while(|transfer| transfer.invoked_at < read.ended_at())
     {
         let Op::Transfer { from, to, amount } = transfer.invocation.op else { continue };
         let mut delta = [0; ACCOUNTS as usize];
         delta[from as usize] -= amount;
         delta[to as usize] += amount;
-        match transfer.completion.map(|(entry, at)| (&entry.outcome, at)) {
-            Some((Outcome::Fail(_), _)) => {}
-            Some((Outcome::Ok(_), at)) if at < read.invoked_at => base = sum(base, delta),
+        match transfer.outcome() {
+            Some(Outcome::Fail(_)) => {}
+            Some(Outcome::Ok(_)) if transfer.ended_at() < read.invoked_at => {
+                base = sum(base, delta)
+            }
             _ => pending.push(delta),
         }
     }
@@ -87,12 +89,10 @@ fn sum(a: Balances, b: Balances) -> Balances {
 /// transfers that may or may not have committed.
 fn check_reachable(seen: &Balances, base: Balances, pending: &[Balances]) -> Result<(), String> {
     if pending.len() <= JOINT_CHECK_MAX {
-        return match subset_sums(base, pending, sum).contains(seen) {
-            true => Ok(()),
-            false => {
-                Err(format!("expected {base:?} plus some of {} pending transfers", pending.len()))
-            }
-        };
+        if subset_sums(base, pending, sum).contains(seen) {
+            return Ok(());
+        }
+        return Err(format!("expected {base:?} plus some of {} pending transfers", pending.len()));
     }
     Waiver::AccountsCheckedSeparately.record();
     for (k, balance) in seen.iter().enumerate() {
@@ -125,22 +125,14 @@ fn check_pair(pair: u64, rows: &[(i64, Option<i64>)]) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::{BlockReads, Entry};
+    use crate::workload::BlockReads;
 
     fn run(transfer: Outcome, delta: i64) -> Result<(), String> {
-        let mut history = History::default();
-        let mut push = |process, op, outcome| {
-            history.push(Entry { time_ns: 0, process, client: 0, op, outcome });
-        };
         let op = Op::Transfer { from: 0, to: 1, amount: 5 };
-        push(0, op, Outcome::Invoked);
-        push(0, op, transfer);
         let mut rows: Rows = (0..ACCOUNTS as i64).map(|k| (k, Some(ACCOUNT_START))).collect();
         rows[0].1 = Some(ACCOUNT_START - delta);
         rows[1].1 = Some(ACCOUNT_START + delta);
-        push(1, Op::BankRead, Outcome::Invoked);
-        push(1, Op::BankRead, Outcome::Ok(rows));
-        check(&history)
+        check(&History::sequential([(0, op, transfer), (0, Op::BankRead, Outcome::Ok(rows))]))
     }
 
     #[test]

@@ -23,41 +23,35 @@ pub fn check(history: &History) -> Result<(), String> {
     for operation in &operations {
         let begun = operation.invocation;
         let ended = operation.completion.map(|(entry, _)| (&entry.outcome, entry.time_ns));
-        match (begun.op, ended) {
-            (Op::Insert { id }, outcome) => {
-                invoked.insert(id);
-                match outcome {
-                    Some((Outcome::Ok(_), at_ns)) => {
-                        committed_at.insert(id, at_ns);
-                    }
-                    Some((Outcome::Fail(_), _)) => {
-                        failed.insert(id);
-                    }
-                    _ => {}
-                }
-            }
-            (Op::Message { first, message }, outcome) => {
-                let added = message.committed_ids(first);
-                for id in first..first + MESSAGE_IDS {
-                    invoked.insert(id);
-                    match outcome {
-                        Some((Outcome::Ok(_), at_ns)) if added.contains(&id) => {
-                            committed_at.insert(id, at_ns);
-                        }
-                        Some((Outcome::Fail(_), _)) => drop(failed.insert(id)),
-                        _ if !added.contains(&id) => drop(failed.insert(id)),
-                        _ => {}
-                    }
-                }
-                atomic_groups.push(added);
+        // The IDs that the operation sends, and those of them that it commits if it is executed.
+        let (sent, added) = match (begun.op, ended) {
+            (Op::Insert { id }, _) => (id..id + 1, vec![id]),
+            (Op::Message { first, message }, _) => {
+                (first..first + MESSAGE_IDS, message.committed_ids(first))
             }
             (Op::ReadInserted, Some((Outcome::Ok(rows), ended_ns))) => {
                 reads.push(Read { began_ns: begun.time_ns, ended_ns, only: None, rows });
+                continue;
             }
             (Op::ReadOneInserted { id }, Some((Outcome::Ok(rows), ended_ns))) => {
                 reads.push(Read { began_ns: begun.time_ns, ended_ns, only: Some(id), rows });
+                continue;
             }
-            _ => {}
+            _ => continue,
+        };
+        for id in sent {
+            invoked.insert(id);
+            match ended {
+                Some((Outcome::Ok(_), at_ns)) if added.contains(&id) => {
+                    committed_at.insert(id, at_ns);
+                }
+                Some((Outcome::Fail(_), _)) => drop(failed.insert(id)),
+                _ if !added.contains(&id) => drop(failed.insert(id)),
+                _ => {}
+            }
+        }
+        if added.len() > 1 {
+            atomic_groups.push(added);
         }
     }
     reads.sort_by_key(|read| read.began_ns);
@@ -101,22 +95,12 @@ pub fn check(history: &History) -> Result<(), String> {
 fn check_batches(operations: &[Operation<'_>]) -> Result<(), String> {
     let mut batches = BTreeMap::new();
     for operation in operations {
-        match (
-            operation.invocation.op,
-            operation.completion.map(|(entry, at)| (&entry.outcome, at)),
-        ) {
-            (Op::BatchInsert { batch, .. }, Some((Outcome::Fail(_), _))) => {
-                batches.remove(&batch);
-            }
-            (Op::BatchInsert { batch, rows }, ended) => {
-                let known_at = match ended {
-                    Some((Outcome::Ok(_), at)) => at,
-                    _ => u64::MAX,
-                };
-                batches.insert(batch, (rows as i64, known_at));
-            }
-            _ => {}
-        }
+        let Op::BatchInsert { batch, rows } = operation.invocation.op else { continue };
+        match operation.outcome() {
+            Some(Outcome::Fail(_)) => batches.remove(&batch),
+            Some(Outcome::Ok(_)) => batches.insert(batch, (rows as i64, operation.ended_at())),
+            _ => batches.insert(batch, (rows as i64, u64::MAX)),
+        };
     }
     // Operations are in invocation order, so a read that ended before another began is processed
     // first.
@@ -158,21 +142,14 @@ struct Read<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::Entry;
+
+    fn rows(ids: &[i64]) -> Outcome {
+        Outcome::Ok(ids.iter().map(|id| (*id, None)).collect())
+    }
 
     fn run(insert: Outcome, reads: &[&[i64]]) -> Result<(), String> {
-        let mut history = History::default();
-        let mut push = |time_ns, process, op, outcome| {
-            history.push(Entry { time_ns, process, client: 0, op, outcome });
-        };
-        push(1, 0, Op::Insert { id: 7 }, Outcome::Invoked);
-        push(2, 0, Op::Insert { id: 7 }, insert);
-        for (k, ids) in (0u32..).zip(reads) {
-            let rows = ids.iter().map(|id| (*id, None)).collect();
-            push(10 + u64::from(k) * 2, k + 1, Op::ReadInserted, Outcome::Invoked);
-            push(11 + u64::from(k) * 2, k + 1, Op::ReadInserted, Outcome::Ok(rows));
-        }
-        check(&history)
+        let reads = reads.iter().map(|ids| (1, Op::ReadInserted, rows(ids)));
+        check(&History::sequential([(0, Op::Insert { id: 7 }, insert)].into_iter().chain(reads)))
     }
 
     #[test]
@@ -192,8 +169,7 @@ mod tests {
         use crate::workload::Message::{self, *};
         let verify = |message: Message, outcome: Outcome, seen: &[i64]| {
             let message = (0, Op::Message { first: 7, message }, outcome);
-            let rows = seen.iter().map(|id| (*id, None)).collect();
-            super::check(&History::sequential([message, (1, Op::ReadInserted, Outcome::Ok(rows))]))
+            super::check(&History::sequential([message, (1, Op::ReadInserted, rows(seen))]))
         };
         let ok = || Outcome::Ok(Vec::new());
         assert_eq!(verify(Whole, ok(), &[7, 8, 9]), Ok(()));
@@ -235,22 +211,10 @@ mod tests {
     #[test]
     fn point_reads_and_scans_must_agree() {
         let verify = |one: &[i64], all: &[i64]| {
-            let mut history = History::default();
-            let mut push = |time_ns, process, op, outcome| {
-                history.push(Entry { time_ns, process, client: 0, op, outcome });
-            };
-            let rows = |ids: &[i64]| Outcome::Ok(ids.iter().map(|id| (*id, None)).collect());
-            for (process, id) in [(0, 7), (1, 8)] {
-                push(1, process, Op::Insert { id }, Outcome::Invoked);
-                push(2, process, Op::Insert { id }, Outcome::Info(String::new()));
-            }
-            push(3, 2, Op::ReadOneInserted { id: 7 }, Outcome::Invoked);
-            push(4, 2, Op::ReadOneInserted { id: 7 }, rows(one));
-            push(5, 3, Op::ReadInserted, Outcome::Invoked);
-            push(6, 3, Op::ReadInserted, rows(all));
-            push(7, 4, Op::ReadOneInserted { id: 7 }, Outcome::Invoked);
-            push(8, 4, Op::ReadOneInserted { id: 7 }, rows(one));
-            check(&history)
+            let insert = |id| (0, Op::Insert { id }, Outcome::Info(String::new()));
+            let lookup = || (1, Op::ReadOneInserted { id: 7 }, rows(one));
+            let scan = (1, Op::ReadInserted, rows(all));
+            check(&History::sequential([insert(7), insert(8), lookup(), scan, lookup()]))
         };
         assert!(verify(&[7], &[7]).is_ok());
         assert!(verify(&[7], &[7, 8]).is_ok());

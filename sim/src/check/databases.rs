@@ -47,11 +47,11 @@ pub fn check(history: &History) -> Result<(), String> {
             Some(Outcome::Fail(_)) => {}
             _ => possible.add_pending(step),
         }
-        timeline.push(operation.invoked_at, ended_at(operation), possible.states());
+        timeline.push(operation.invoked_at, operation.ended_at(), possible.states());
     }
     let mut connected_at = BTreeMap::new();
     for (operation, step) in steps() {
-        let (client, until) = (operation.invocation.client, ended_at(operation));
+        let (client, until) = (operation.invocation.client, operation.ended_at());
         if step.action == DatabaseAction::Connect {
             connected_at.insert(client, operation.invoked_at);
         }
@@ -76,10 +76,6 @@ pub fn check(history: &History) -> Result<(), String> {
 fn step_of(operation: &Operation<'_>) -> Option<Step> {
     let Op::Database { number, action } = operation.invocation.op else { return None };
     Some(Step { number, action })
-}
-
-fn ended_at(operation: &Operation<'_>) -> u64 {
-    operation.completion.map_or(u64::MAX, |(_, at)| at)
 }
 
 /// Returns the state after `step`, or `None` if the step must fail.

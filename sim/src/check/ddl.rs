@@ -63,7 +63,7 @@ pub fn timeline(operations: &[Operation<'_>]) -> Result<Timeline<Schema>, String
         fits.map_err(|before| {
             format!("{change:?} ended as {outcome:?}, the model allows {before:?} before")
         })?;
-        timeline.push(operation.invoked_at, ended_at(operation), possible.states());
+        timeline.push(operation.invoked_at, operation.ended_at(), possible.states());
     }
     Ok(timeline)
 }
@@ -91,10 +91,6 @@ fn next(schema: &Schema, change: SchemaChange) -> Option<Schema> {
     }
 }
 
-fn ended_at(operation: &Operation<'_>) -> u64 {
-    operation.completion.map_or(u64::MAX, |(_, at)| at)
-}
-
 /// Checks that each statement accepted by `is_selected` found the `scratch` table present or absent
 /// only if `timeline` allows that schema while the statement ran.
 fn check_statements(
@@ -110,7 +106,7 @@ fn check_statements(
             Some(Outcome::Fail(reason)) if reason.starts_with("42P01") => false,
             _ => continue,
         };
-        let (from, until) = (operation.invoked_at, ended_at(operation));
+        let (from, until) = (operation.invoked_at, operation.ended_at());
         if !timeline.any_during(from, until, |schema| schema.table == existed) {
             let client = operation.invocation.client;
             let found = if existed { "succeeded" } else { "found no table" };
@@ -142,7 +138,7 @@ impl Contents {
         for operation in operations {
             let until = match operation.outcome() {
                 Some(Outcome::Fail(_)) => continue,
-                Some(Outcome::Ok(_)) => ended_at(operation),
+                Some(Outcome::Ok(_)) => operation.ended_at(),
                 _ => u64::MAX,
             };
             let from = operation.invoked_at;
@@ -184,7 +180,7 @@ impl Contents {
             self.check_visible_rows(read, rows, &gone)?;
             // The last truncation must have begun before any visible row was acknowledged.
             let confirmed = |id| self.inserts.get(id).map_or(u64::MAX, |(_, until)| *until);
-            let earliest = ids.iter().map(confirmed).min().unwrap_or(u64::MAX).min(ended_at(read));
+            let earliest = ids.iter().map(confirmed).min().unwrap_or(u64::MAX).min(read.ended_at());
             let candidates: Vec<&Truncation> =
                 self.truncations.iter().filter(|e| e.from < earliest).collect();
             let missing = self.inserts.iter().filter(|(id, _)| !ids.contains(id));
@@ -194,7 +190,7 @@ impl Contents {
                     return Err(format!("row {id} was acknowledged at {until} but is lost"));
                 }
                 let since = gone.entry(*id).or_insert(u64::MAX);
-                *since = ended_at(read).min(*since);
+                *since = read.ended_at().min(*since);
             }
         }
         Ok(())
@@ -209,7 +205,7 @@ impl Contents {
         gone: &BTreeMap<i64, u64>,
     ) -> Result<(), String> {
         for (id, _) in rows {
-            let Some((from, until)) = self.inserts.get(id).filter(|a| a.0 < ended_at(read)) else {
+            let Some((from, until)) = self.inserts.get(id).filter(|a| a.0 < read.ended_at()) else {
                 return Err(format!("row {id} is visible but was never inserted"));
             };
             let emptied = |e: &Truncation| *until < e.from && e.until < read.invoked_at;

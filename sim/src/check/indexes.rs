@@ -69,7 +69,7 @@ fn timelines(operations: &[Operation<'_>]) -> Result<BTreeMap<u16, Timeline<Stat
             let outcome = operation.outcome();
             format!("c{client} {op:?} ended as {outcome:?}, the model allows {before:?} before")
         })?;
-        let until = operation.completion.map_or(u64::MAX, |(_, at)| at);
+        let until = operation.ended_at();
         timeline.push(operation.invoked_at, until, possible.states());
     }
     Ok(clients.into_iter().map(|(client, (_, timeline))| (client, timeline)).collect())
@@ -342,7 +342,7 @@ fn expected_rows(state: &State, by: ItemKey) -> State {
 /// Returns the history positions at which an operation began and ended. The end is `u64::MAX` if it
 /// never completed.
 fn interval(operation: &Operation<'_>) -> (u64, u64) {
-    (operation.invoked_at, operation.completion.map_or(u64::MAX, |(_, at)| at))
+    (operation.invoked_at, operation.ended_at())
 }
 
 #[cfg(test)]
@@ -429,31 +429,13 @@ mod tests {
     #[test]
     fn index_is_enforced_while_its_failing_build_runs() {
         let create = Op::Schema { change: SchemaChange::CreateOnce };
-        let (client, op, refused) = refused(2, 9, "items_g_once");
-        let entry = |process, op, outcome| crate::workload::Entry {
-            time_ns: 0,
-            process,
-            client,
-            op,
-            outcome,
-        };
-        let conflicting = entry(1, insert(1, 7).1, Outcome::Invoked);
-        let conflicting = crate::workload::Entry { client: 1, ..conflicting };
-        let done = crate::workload::Entry { outcome: Outcome::Ok(vec![]), ..conflicting.clone() };
+        let refused = refused(2, 9, "items_g_once");
         let failed = Outcome::Fail("23505 they have the same g".to_owned());
-        let mut entries = vec![
-            conflicting,
-            done,
-            entry(2, create, Outcome::Invoked),
-            entry(3, op, Outcome::Invoked),
-            entry(3, op, refused),
-            entry(2, create, failed),
-        ];
-        assert_eq!(check(&History { entries: entries.clone(), ..History::default() }), Ok(()));
-        // Reorder the entries so that the two operations no longer overlap.
-        entries[2..].rotate_right(1);
-        entries[2..4].swap(0, 1);
-        assert!(check(&History { entries, ..History::default() }).is_err());
+        let mut history = History::sequential([insert(1, 7), (9, create, failed), refused]);
+        assert!(check(&history).is_err());
+        // Move the end of the build after the write, so that the two operations overlap.
+        history.entries[3..].rotate_left(1);
+        assert_eq!(check(&history), Ok(()));
     }
 
     #[test]

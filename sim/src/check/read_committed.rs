@@ -60,18 +60,17 @@ fn check_shifts(
     reader: &Operation<'_>,
     shifts: &[&Operation<'_>],
 ) -> Result<(), String> {
-    let ended_at = |operation: &Operation<'_>| operation.completion.map_or(u64::MAX, |(_, at)| at);
     let own = i64::from(shift_of(reader) == Some(Position::BeforeWrites));
     let (mut certain, mut possible) = (own, own);
     for shift in shifts.iter().filter(|shift| shift.invoked_at != reader.invoked_at) {
         let is_acknowledged = matches!(shift.outcome(), Some(Outcome::Ok(_)));
-        certain += i64::from(is_acknowledged && ended_at(shift) < reader.invoked_at);
-        possible += i64::from(shift.invoked_at < ended_at(reader));
+        certain += i64::from(is_acknowledged && shift.ended_at() < reader.invoked_at);
+        possible += i64::from(shift.invoked_at < reader.ended_at());
     }
-    match (certain..=possible).contains(&seen) {
-        true => Ok(()),
-        false => Err(format!("shows {seen} rewrites, but {certain} to {possible} had committed")),
+    if !(certain..=possible).contains(&seen) {
+        return Err(format!("shows {seen} rewrites, but {certain} to {possible} had committed"));
     }
+    Ok(())
 }
 
 /// Checks the results of all racing transaction blocks, and returns the first violation.
@@ -82,14 +81,13 @@ pub fn check(history: &History) -> Result<(), String> {
     let shifts: Vec<_> = operations.iter().filter(|other| shift_of(other).is_some()).collect();
     for operation in &operations {
         let Op::Race { race } = operation.invocation.op else { continue };
-        let completion = operation.completion.map(|(entry, at)| (&entry.outcome, at));
-        match (race.action, completion) {
-            (_, Some((Outcome::Fail(_), _))) => {}
+        match (race.action, operation.outcome()) {
+            (_, Some(Outcome::Fail(_))) => {}
             (RaceAction::Increment { upserted, locked }, _) => {
                 for key in [upserted, locked] {
                     counters.entry(key).or_default().possible += 1;
                 }
-                let Some((Outcome::Ok(rows), completed_at)) = completion else { continue };
+                let Some(Outcome::Ok(rows)) = operation.outcome() else { continue };
                 for (key, value) in rows {
                     let (value, invoked_at) = (value.unwrap_or_default(), operation.invoked_at);
                     if *key >= COUNTERS as i64 {
@@ -97,11 +95,12 @@ pub fn check(history: &History) -> Result<(), String> {
                             .map_err(|error| format!("counter {key} {error}"))?;
                     }
                     let value = if *key >= COUNTERS as i64 { value % COUNTER_SHIFT } else { value };
-                    let increment = Increment { value, invoked_at, completed_at };
+                    let increment =
+                        Increment { value, invoked_at, completed_at: operation.ended_at() };
                     counters.entry(*key).or_default().committed.push(increment);
                 }
             }
-            (RaceAction::Claim { id, u }, Some((Outcome::Ok(_), _))) => {
+            (RaceAction::Claim { id, u }, Some(Outcome::Ok(_))) => {
                 if let Some(other) = claims.insert(u, id) {
                     return Err(format!("rows {other} and {id} both have the unique value {u}"));
                 }

@@ -16,11 +16,7 @@ pub fn check(history: &History) -> Result<(), String> {
     // Pairs of (end position, value). After sorting, each value is replaced by the running maximum.
     let mut known: Vec<(u64, i64)> = Vec::new();
     for operation in &operations {
-        let Some((Outcome::Ok(rows), ended_at)) =
-            operation.completion.map(|(entry, at)| (&entry.outcome, at))
-        else {
-            continue;
-        };
+        let Some(Outcome::Ok(rows)) = operation.outcome() else { continue };
         let client = operation.invocation.client;
         match (operation.invocation.op, rows.as_slice()) {
             (Op::TakeNumber, [(number, second)]) => {
@@ -37,7 +33,7 @@ pub fn check(history: &History) -> Result<(), String> {
                 if !given.insert(*number) {
                     return Err(format!("c{client} got the duplicate sequence value {number}"));
                 }
-                known.push((ended_at, *number));
+                known.push((operation.ended_at(), *number));
             }
             (Op::Orphans, [(0, None)]) => {}
             (op @ (Op::TakeNumber | Op::Orphans), rows) => {
@@ -69,7 +65,6 @@ pub fn check(history: &History) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::Entry;
 
     fn returned(op: Op, number: i64) -> (u16, Op, Outcome) {
         (0, op, Outcome::Ok(vec![(number, None)]))
@@ -111,18 +106,11 @@ mod tests {
 
     #[test]
     fn concurrent_sequence_values_may_arrive_in_any_order() {
-        let entry = |process, outcome| {
-            let (time_ns, client, op) = (0, 0, Op::TakeNumber);
-            Entry { time_ns, process, client, op, outcome }
-        };
-        let given = |number| Outcome::Ok(vec![(number, None)]);
-        let entries = vec![
-            entry(1, Outcome::Invoked),
-            entry(2, Outcome::Invoked),
-            entry(1, given(7)),
-            entry(2, given(6)),
-        ];
-        assert_eq!(check(&History { entries, ..History::default() }), Ok(()));
+        let mut history =
+            History::sequential([7, 6].map(|number| returned(Op::TakeNumber, number)));
+        // Start the second call before the first one ends.
+        history.entries.swap(1, 2);
+        assert_eq!(check(&history), Ok(()));
     }
 
     #[test]

@@ -40,12 +40,13 @@ fn position_written(
     if matches!(write, Op::Write { value: 0, .. }) {
         return Ok(0);
     }
-    let read_end = read.completion.map_or(u64::MAX, |(_, at)| at);
-    let found = writes.iter().find(|o| o.invocation.op == write && o.invoked_at < read_end);
+    let found = writes
+        .iter()
+        .find(|other| other.invocation.op == write && other.invoked_at < read.ended_at());
     let found = found.ok_or("its write had not begun")?;
-    match (found.outcome(), found.completion) {
-        (Some(Outcome::Fail(_)), _) => Err("its write failed".to_owned()),
-        (Some(Outcome::Ok(_)), Some((_, at))) => Ok(at),
+    match found.outcome() {
+        Some(Outcome::Fail(_)) => Err("its write failed".to_owned()),
+        Some(Outcome::Ok(_)) => Ok(found.ended_at()),
         _ => Ok(u64::MAX),
     }
 }

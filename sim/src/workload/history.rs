@@ -76,6 +76,11 @@ impl<'a> Operation<'a> {
     pub fn outcome(&self) -> Option<&'a Outcome> {
         self.completion.map(|(entry, _)| &entry.outcome)
     }
+
+    /// Returns the position of the completion, or `u64::MAX` if the operation never completed.
+    pub fn ended_at(&self) -> u64 {
+        self.completion.map_or(u64::MAX, |(_, at)| at)
+    }
 }
 
 /// All history entries of a run, in time order.
