@@ -21,7 +21,7 @@ use bytes::Bytes;
 use super::dump::{self, Dump};
 use super::target::Target;
 use super::{Reference, drop_slots, statement};
-use crate::workload::feed::{begin_at_slot, request, send_once};
+use crate::workload::feed::{begin_at_slot, send_once};
 use crate::workload::{Problem, SECOND_NS, Session, wire};
 
 /// The SQLSTATE with which a job is ended. It is one that the job does not retry.
@@ -213,7 +213,7 @@ impl Source {
 
     async fn send(&mut self, argument: &[u8]) -> Result<SqlResult<Bytes>, Problem> {
         self.session.connect().await?;
-        Ok(match self.session.send(&request(&self.session, &statement(argument))).await? {
+        Ok(match self.session.send(&self.session.simple_query(&statement(argument))).await? {
             Err(interruption) => Err(connection_failure(interruption.reason)),
             Ok(reply) => response(reply),
         })

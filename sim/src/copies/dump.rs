@@ -6,7 +6,6 @@ use basalt_core::backup::environment::run_blocking;
 use basalt_sqlgen::program::Reply;
 
 use super::target::Target;
-use crate::workload::feed::request;
 use crate::workload::{Problem, Session};
 
 /// The permanent relations that users have created, as `c`, and their schemas, as `n`.
@@ -103,7 +102,7 @@ async fn read<E>(mut query: impl AsyncFnMut(&str) -> Result<Reply, E>) -> Result
 /// Waits until the workloads have ended, and dumps the simulated cluster.
 pub async fn of_source(session: &mut Session) -> Result<Dump, Problem> {
     session.wait_until(|view| view.is_quiet).await?;
-    read(async |sql| session.require(&request(session, sql)).await).await
+    read(async |sql| session.require(&session.simple_query(sql)).await).await
 }
 
 pub fn of_target(target: &mut Target) -> Result<Dump, String> {

@@ -13,7 +13,6 @@ use basalt_sqlgen::program::Reply;
 
 use super::target::Target;
 use super::{Reference, drop_slots, dump};
-use crate::workload::feed::request;
 use crate::workload::{Input, Problem, Retries, SECOND_NS, Session, wire};
 
 const PUBLISH: &str = "CREATE PUBLICATION live FOR ALL TABLES WITH (publish_schema = true)";
@@ -82,7 +81,7 @@ pub(super) async fn run(mut session: Session, reference: Reference) -> Outcome {
 impl Operator {
     async fn ask_source(&mut self, sql: &str) -> Outcome<Reply> {
         self.disconnect();
-        self.session.require(&request(&self.session, sql)).await
+        self.session.require(&self.session.simple_query(sql)).await
     }
 
     fn ask_copy(&mut self, sql: &str) -> Outcome<Option<String>> {

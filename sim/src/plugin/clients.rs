@@ -11,7 +11,7 @@ use basalt_core::plugin::abi::protocol::{HttpRequest, HttpResponse, decode, enco
 use basalt_core::plugin::abi::simulation::{ClientSpec, SimulationSpec, TcpClientSpec};
 use basalt_core::runtime::Rng;
 use basalt_core::types::{quote_identifier, quote_literal};
-use basalt_sqlgen::program::{Reply, Request};
+use basalt_sqlgen::program::Reply;
 
 use crate::feature::Feature;
 use crate::plan::Plan;
@@ -78,14 +78,9 @@ fn fill(text: &str, arguments: &[i64]) -> String {
 }
 
 impl Tester {
-    fn request(&self, text: &str) -> Request {
-        let purpose = basalt_sqlgen::program::Purpose::MultiStatement;
-        Request { text: text.to_owned(), purpose, ..self.session.setup.clone() }
-    }
-
     /// Runs `sql` until it has a definite reply, which must not be an error.
     async fn run(&mut self, sql: &str) -> Result<Reply, Problem> {
-        match self.session.insist(self.request(sql)).await?.reply {
+        match self.session.insist(self.session.simple_query(sql)).await?.reply {
             Ok(reply) if reply.error.is_none() => Ok(reply),
             reply => Err(Problem::Violation(format!(
                 "{sql} failed with: {}",
@@ -99,7 +94,7 @@ impl Tester {
     async fn alter(&mut self, action: &str) -> Outcome {
         let sql = format!("ALTER PLUGIN {} {action}", quote_identifier(&self.spec.plugin));
         match self.spec.has_faults {
-            true => self.session.require(&self.request(&sql)).await.map(drop),
+            true => self.session.require(&self.session.simple_query(&sql)).await.map(drop),
             false => self.run(&sql).await.map(drop),
         }
     }

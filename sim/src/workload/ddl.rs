@@ -5,6 +5,7 @@ use basalt_core::pgwire::client::Reply;
 
 use super::history::Rows;
 use super::multi_statement::{Script, Statement};
+use super::pg::rows;
 
 /// The script of a transaction that inserts the row `id` into `scratch`.
 #[derive(Debug)]
@@ -12,7 +13,7 @@ pub struct ScratchScript {
     id: i64,
     pause_us: u32,
     /// The row IDs returned by the first read.
-    seen: Vec<i64>,
+    seen: Rows,
 }
 
 const READ: &str = "SELECT id FROM scratch ORDER BY id";
@@ -25,22 +26,21 @@ impl ScratchScript {
 
 impl Script for ScratchScript {
     fn statement(&self, at: usize) -> Option<Statement> {
-        let read = Statement { is_read: true, ..Statement::plain(READ) };
+        let read = || Statement { is_read: true, ..Statement::plain(READ) };
         let insert = Statement {
             parameters: vec![self.id.into()],
             ..Statement::plain("INSERT INTO scratch (id) VALUES ($1)")
         };
-        let all = [Statement::plain("BEGIN"), read, insert];
-        let again = Statement { is_read: true, ..Statement::plain(READ) };
-        all.into_iter().chain([again, Statement::plain("COMMIT")]).nth(at)
+        let [begin, commit] = ["BEGIN", "COMMIT"].map(Statement::plain);
+        [begin, read(), insert, read(), commit].into_iter().nth(at)
     }
 
     fn on_result(&mut self, at: usize, reply: &Reply) -> Result<(), String> {
         match at {
-            1 => self.seen = ids(reply)?,
+            1 => self.seen = rows(reply)?,
             3 => {
-                let (again, mut expected) = (ids(reply)?, self.seen.clone());
-                expected.push(self.id);
+                let (again, mut expected) = (rows(reply)?, self.seen.clone());
+                expected.push((self.id, None));
                 expected.sort_unstable();
                 if again != expected {
                     return Err(format!("expected rows {expected:?}, but read {again:?}"));
@@ -56,18 +56,10 @@ impl Script for ScratchScript {
     }
 
     fn take_rows(&mut self) -> Rows {
-        std::mem::take(&mut self.seen).into_iter().map(|id| (id, None)).collect()
+        std::mem::take(&mut self.seen)
     }
 
     fn pause_us(&self) -> u32 {
         self.pause_us
     }
-}
-
-fn ids(reply: &Reply) -> Result<Vec<i64>, String> {
-    let id = |row: &Vec<Option<bytes::Bytes>>| {
-        let text = std::str::from_utf8(row.first()?.as_ref()?).ok()?;
-        text.parse().ok()
-    };
-    reply.rows().map(|row| id(row).ok_or_else(|| format!("row {row:?}"))).collect()
 }

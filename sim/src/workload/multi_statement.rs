@@ -82,7 +82,7 @@ pub struct ScriptedTransaction<S> {
 
 /// The statements of a [`ScriptedTransaction`], from `BEGIN` to `COMMIT`, and the checks on their
 /// results.
-pub trait Script: Debug {
+pub trait Script: Debug + 'static {
     /// Returns the statement at index `at`, or `None` after the last one.
     fn statement(&self, at: usize) -> Option<Statement>;
 
@@ -91,7 +91,9 @@ pub trait Script: Debug {
     /// # Errors
     ///
     /// Fails if the reply is inconsistent with the earlier ones.
-    fn on_result(&mut self, at: usize, reply: &Reply) -> Result<(), String>;
+    fn on_result(&mut self, _at: usize, _reply: &Reply) -> Result<(), String> {
+        Ok(())
+    }
 
     /// Returns whether some state of the data or the schema makes the script fail with this
     /// SQLSTATE.
@@ -105,11 +107,6 @@ pub trait Script: Debug {
         false
     }
 
-    /// Returns whether the statement at index `at` commits the transaction.
-    fn commits(&self, at: usize) -> bool {
-        self.statement(at).is_some_and(|statement| statement.sql == COMMIT)
-    }
-
     /// Returns the rows that the first `statements` statements have read, or `None` if they need no
     /// check unless the transaction commits.
     fn rows_after(&self, _statements: usize) -> Option<&Rows> {
@@ -117,7 +114,9 @@ pub trait Script: Debug {
     }
 
     /// Takes the rows that the script has read.
-    fn take_rows(&mut self) -> Rows;
+    fn take_rows(&mut self) -> Rows {
+        Rows::new()
+    }
 
     /// Returns the average pause between statements, in microseconds.
     fn pause_us(&self) -> u32 {
@@ -126,8 +125,12 @@ pub trait Script: Debug {
 }
 
 impl<S: Script> ScriptedTransaction<S> {
-    pub fn new(script: S) -> ScriptedTransaction<S> {
-        ScriptedTransaction { script, at: 0, failure: None }
+    pub fn start(script: S) -> Box<dyn MultiStatementOp> {
+        Box::new(ScriptedTransaction { script, at: 0, failure: None })
+    }
+
+    fn is_committing(&self) -> bool {
+        self.script.statement(self.at).is_some_and(|statement| statement.sql == COMMIT)
     }
 
     fn on_error(
@@ -138,16 +141,15 @@ impl<S: Script> ScriptedTransaction<S> {
     ) -> Result<Option<Response>, String> {
         let (code, message) = (error.code().to_owned(), error.message().to_owned());
         let hit_limit = tight_limit.is_some() && ["53200", "54000"].contains(&code.as_str());
-        let response =
-            if self.script.commits(self.at) && AMBIGUOUS_SQLSTATES.contains(&code.as_str()) {
-                Response::Unknown { code, message }
-            } else if self.script.may_fail_with(&code) {
-                Response::Failed { code, message, retry: false }
-            } else if hit_limit || TRANSIENT_SQLSTATES.contains(&code.as_str()) {
-                Response::Failed { code, message, retry: true }
-            } else {
-                return Err(format!("statement {} of {:?} failed: {error}", self.at, self.script));
-            };
+        let response = if self.is_committing() && AMBIGUOUS_SQLSTATES.contains(&code.as_str()) {
+            Response::Unknown { code, message }
+        } else if self.script.may_fail_with(&code) {
+            Response::Failed { code, message, retry: false }
+        } else if hit_limit || TRANSIENT_SQLSTATES.contains(&code.as_str()) {
+            Response::Failed { code, message, retry: true }
+        } else {
+            return Err(format!("statement {} of {:?} failed: {error}", self.at, self.script));
+        };
         if !is_in_block {
             return Ok(Some(response));
         }
@@ -182,7 +184,7 @@ impl<S: Script> MultiStatementOp for ScriptedTransaction<S> {
         }
         self.script.on_result(self.at, reply)?;
         // `COMMIT` returns the tag `ROLLBACK` if the transaction was aborted.
-        if self.script.commits(self.at) && reply.tag() != Some(COMMIT) {
+        if self.is_committing() && reply.tag() != Some(COMMIT) {
             return Err(format!("COMMIT returned {:?}", reply.tag()));
         }
         self.at += 1;
@@ -191,7 +193,7 @@ impl<S: Script> MultiStatementOp for ScriptedTransaction<S> {
     }
 
     fn aborts_on_disconnect(&self) -> bool {
-        self.failure.is_some() || !self.script.commits(self.at)
+        self.failure.is_some() || !self.is_committing()
     }
 
     fn block_reads(&self) -> Option<BlockReads> {

@@ -32,14 +32,6 @@ impl Script for NotifyScript {
         let end = Statement::plain(if self.commits { "COMMIT" } else { "ROLLBACK" });
         [Statement::plain("BEGIN"), notify(NOTIFY), notify(NOTIFY_AGAIN), end].into_iter().nth(at)
     }
-
-    fn on_result(&mut self, _: usize, _: &Reply) -> Result<(), String> {
-        Ok(())
-    }
-
-    fn take_rows(&mut self) -> Rows {
-        Rows::new()
-    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -312,18 +312,16 @@ fn start_multi_statement(
         }
         Op::Transaction(transaction) => Box::new(TransactionDriver::new(transaction)),
         Op::ScratchBlock { id, pause_us } => {
-            Box::new(ScriptedTransaction::new(ScratchScript::new(id, pause_us)))
+            ScriptedTransaction::start(ScratchScript::new(id, pause_us))
         }
-        Op::BulkBlock => Box::new(ScriptedTransaction::new(BulkScript::new(client))),
-        Op::Race { race } => Box::new(ScriptedTransaction::new(RaceScript::new(race))),
-        Op::Snapshot => Box::new(ScriptedTransaction::new(SnapshotScript::new(client))),
-        Op::ExportSnapshot { name } => Box::new(ScriptedTransaction::new(ExportScript::new(name))),
-        Op::ImportSnapshot => Box::new(ScriptedTransaction::new(ImportScript::default())),
-        Op::NotifyBlock { id, commits } => {
-            Box::new(ScriptedTransaction::new(NotifyScript { id, commits }))
-        }
-        Op::Statistics { id } => Box::new(ScriptedTransaction::new(StatisticsScript { id })),
-        Op::Listen => Box::new(ScriptedTransaction::new(ListenScript::default())),
+        Op::BulkBlock => ScriptedTransaction::start(BulkScript::new(client)),
+        Op::Race { race } => ScriptedTransaction::start(RaceScript::new(race)),
+        Op::Snapshot => ScriptedTransaction::start(SnapshotScript::new(client)),
+        Op::ExportSnapshot { name } => ScriptedTransaction::start(ExportScript::new(name)),
+        Op::ImportSnapshot => ScriptedTransaction::start(ImportScript::default()),
+        Op::NotifyBlock { id, commits } => ScriptedTransaction::start(NotifyScript { id, commits }),
+        Op::Statistics { id } => ScriptedTransaction::start(StatisticsScript { id }),
+        Op::Listen => ScriptedTransaction::start(ListenScript::default()),
         other => unreachable!("{other:?} is a single request"),
     }
 }
@@ -337,6 +335,11 @@ pub fn own_keys() -> impl Iterator<Item = i64> {
     let of_client = |client| (0..OWN_ROWS).map(move |row| client * KEYS_PER_CLIENT + row as i64);
     (1..=CLIENTS_MAX as i64).flat_map(of_client)
 }
+
+/// The tables that [`SetupOption::GlobalTables`] affects.
+const GLOBAL_TABLES: [&str; 6] = ["lists", "accounts", "pairs", "parents", "counters", "claims"];
+/// The tables that [`SetupOption::ColdTables`] affects. The foreign keys then cross tiers.
+const COLD_TIER_TABLES: [&str; 6] = ["lists", "accounts", "batches", "parents", "claims", "bulk"];
 
 /// The setup statements, each with the option that enables it, or `None` if it always runs. Every
 /// statement is safe to retry.
@@ -409,9 +412,13 @@ fn setup() -> Vec<(Option<SetupOption>, String)> {
     let races = read_committed::SETUP
         .map(|step| (Some(SetupOption::SequenceAndForeignKey), step.to_owned()));
     let steps: Vec<_> = always.chain(races).chain(some).collect();
-    let global = steps.iter().filter_map(|(_, step)| as_global_table(step));
+    let global = steps
+        .iter()
+        .filter_map(|(_, step)| with_clause(step, &GLOBAL_TABLES, "DISTRIBUTED GLOBALLY"));
     let global: Vec<_> = global.map(|step| (Some(SetupOption::GlobalTables), step)).collect();
-    let cold = steps.iter().filter_map(|(_, step)| as_cold_table(step));
+    let cold = steps
+        .iter()
+        .filter_map(|(_, step)| with_clause(step, &COLD_TIER_TABLES, "WITH (tier = 'cold')"));
     let cold: Vec<_> = cold.map(|step| (Some(SetupOption::ColdTables), step)).collect();
     let engines =
         super::ENGINE_CHOICES.map(|table| (Some(SetupOption::Vinyl(table)), make_cold(table)));
@@ -420,12 +427,10 @@ fn setup() -> Vec<(Option<SetupOption>, String)> {
     overrides.chain(global).chain(cold).chain(steps).chain(engines).chain([last]).collect()
 }
 
-/// Returns the setup statement `step` in the tier `cold`, if it creates one of the tables that
-/// [`SetupOption::ColdTables`] affects. The foreign keys then cross tiers.
-fn as_cold_table(step: &str) -> Option<String> {
+/// Returns the setup statement `step` followed by `clause`, if it creates one of `tables`.
+fn with_clause(step: &str, tables: &[&str], clause: &str) -> Option<String> {
     let name = step.strip_prefix("CREATE TABLE IF NOT EXISTS ")?.split(' ').next()?;
-    let is_affected = ["lists", "accounts", "batches", "parents", "claims", "bulk"].contains(&name);
-    is_affected.then(|| format!("{step} WITH (tier = 'cold')"))
+    tables.contains(&name).then(|| format!("{step} {clause}"))
 }
 
 /// Returns the setup statement that makes `table` a cold table.
@@ -434,15 +439,6 @@ fn make_cold(table: &str) -> String {
         "scratch" => "ALTER ROLE admin SET default_table_access_method = vinyl".to_owned(),
         _ => format!("ALTER TABLE IF EXISTS {table} SET ACCESS METHOD vinyl"),
     }
-}
-
-/// Returns the setup statement `step` with a global distribution, if it creates one of the tables
-/// that [`SetupOption::GlobalTables`] affects.
-fn as_global_table(step: &str) -> Option<String> {
-    let name = step.strip_prefix("CREATE TABLE IF NOT EXISTS ")?.split(' ').next()?;
-    let is_affected =
-        ["lists", "accounts", "pairs", "parents", "counters", "claims"].contains(&name);
-    is_affected.then(|| format!("{step} DISTRIBUTED GLOBALLY"))
 }
 
 /// Returns the SQL text of the single-statement operation `op`, with `$n` placeholders, and its

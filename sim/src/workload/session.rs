@@ -140,6 +140,11 @@ impl Session {
         Request { text: text.to_owned(), purpose, ..self.namespace.request("") }
     }
 
+    /// Returns the request that runs `text` as a simple query.
+    pub fn simple_query(&self, text: &str) -> Request {
+        Request { text: text.to_owned(), purpose: Purpose::MultiStatement, ..self.setup.clone() }
+    }
+
     pub fn view(&self) -> ClusterView {
         self.link.borrow().view.clone()
     }

@@ -6,7 +6,6 @@
 
 use basalt_core::pgwire::client::Reply;
 
-use super::history::Rows;
 use super::multi_statement::{Script, Statement};
 use super::pg::{Value, rows};
 
@@ -39,9 +38,5 @@ impl Script for StatisticsScript {
             return Ok(());
         }
         Err(format!("pg_stat_statements shows {counted:?} after {CALLS} calls"))
-    }
-
-    fn take_rows(&mut self) -> Rows {
-        Rows::new()
     }
 }

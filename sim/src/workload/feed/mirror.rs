@@ -6,7 +6,7 @@
 
 use super::history::SharedHistory;
 use super::replica::{FIXED_TABLES, Tables, check_table, difference};
-use super::{drop_slots, parse_tables, request, select_tables};
+use super::{drop_slots, parse_tables, select_tables};
 use crate::workload::{Problem, Retries, SECOND_NS, Session};
 
 const CHECK_INTERVAL_NS: u64 = SECOND_NS / 10;
@@ -47,7 +47,7 @@ pub async fn run(session: Session, history: SharedHistory, may_lose_slot: bool) 
 impl Operator {
     /// Runs `sql` until it succeeds, and returns all values of its result.
     async fn execute(&mut self, sql: &str) -> Outcome<Vec<String>> {
-        let reply = self.session.require(&request(&self.session, sql)).await?;
+        let reply = self.session.require(&self.session.simple_query(sql)).await?;
         Ok(reply.results.into_iter().flat_map(|result| result.rows).flatten().flatten().collect())
     }
 
@@ -66,7 +66,7 @@ impl Operator {
         self.execute(&create.join("; ")).await?;
         let mut retries = Retries::default();
         while self.execute("SELECT subname FROM pg_subscription").await?.is_empty() {
-            let exchange = self.session.insist(request(&self.session, SUBSCRIBE)).await?;
+            let exchange = self.session.insist(self.session.simple_query(SUBSCRIBE)).await?;
             self.session
                 .back_off(&mut retries, &format!("to subscribe: {:?}", exchange.reply))
                 .await?;
@@ -75,7 +75,7 @@ impl Operator {
     }
 
     async fn read(&mut self, names: &[impl AsRef<str>]) -> Outcome<Tables> {
-        let select = request(&self.session, &select_tables(names));
+        let select = self.session.simple_query(&select_tables(names));
         self.session.require(&select).await.map(|reply| parse_tables(&reply))
     }
 

@@ -13,7 +13,7 @@ mod subscriber;
 
 use basalt_core::runtime::Rng;
 use basalt_core::types::lsn;
-use basalt_sqlgen::program::{Purpose, Reply, Request};
+use basalt_sqlgen::program::Reply;
 
 use super::{Client, Problem, Session};
 use crate::feature::Feature;
@@ -45,14 +45,9 @@ pub fn clients(plan: &Plan, history: &SharedHistory, rng: &Rng) -> Vec<Client> {
     clients
 }
 
-/// Returns the request that runs `text` as a simple query.
-pub fn request(session: &Session, text: &str) -> Request {
-    Request { text: text.to_owned(), purpose: Purpose::MultiStatement, ..session.setup.clone() }
-}
-
 /// Sends `sql` once. Returns `None` if it has failed in a way that a fault explains.
 pub async fn send_once(session: &mut Session, sql: &str) -> Result<Option<Reply>, Problem> {
-    let Ok(reply) = session.send(&request(session, sql)).await? else { return Ok(None) };
+    let Ok(reply) = session.send(&session.simple_query(sql)).await? else { return Ok(None) };
     match reply.sqlstate() {
         None => Ok(Some(reply)),
         // A slot that is being created is dropped when its instance is considered offline.
@@ -100,5 +95,5 @@ pub async fn drop_slots(session: &mut Session, prefix: &str) -> Result<(), Probl
         "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
          WHERE slot_name LIKE '{prefix}%' AND NOT temporary"
     );
-    session.require(&request(session, &sql)).await.map(drop)
+    session.require(&session.simple_query(&sql)).await.map(drop)
 }

@@ -14,9 +14,7 @@ use basalt_core::types::lsn;
 
 use super::history::SharedHistory;
 use super::replica::{Replica, check_order, difference, is_tracked};
-use super::{
-    SLOT_LOST, begin_at_slot, drop_slots, parse_tables, request, select_tables, send_once,
-};
+use super::{SLOT_LOST, begin_at_slot, drop_slots, parse_tables, select_tables, send_once};
 use crate::workload::{Problem, Retries, SECOND_NS, Session, StreamEvent, wire};
 
 /// The longest time for which one connection streams while there are faults.
@@ -210,7 +208,7 @@ impl Subscriber {
             "SELECT data FROM pg_logical_slot_peek_binary_changes('{slot}', NULL, {limit}, \
              'proto_version', '1', 'publication_names', 'everything')"
         );
-        let reply = match self.session.send(&request(&self.session, &peek)).await? {
+        let reply = match self.session.send(&self.session.simple_query(&peek)).await? {
             Ok(reply) if reply.error.is_none() => reply,
             Ok(reply) if self.may_lose_slot && reply.sqlstate() == Some(SLOT_LOST) => {
                 return Ok(End::SlotLost);
@@ -231,7 +229,7 @@ impl Subscriber {
         // The slot refuses to move backward, and the next read reports any other problem.
         let durable = lsn::format(self.durable.position);
         let advance = format!("SELECT pg_replication_slot_advance('{slot}', '{durable}')");
-        self.session.send(&request(&self.session, &advance)).await.map(|_| End::Closed)
+        self.session.send(&self.session.simple_query(&advance)).await.map(|_| End::Closed)
     }
 
     fn crash(&mut self) {
