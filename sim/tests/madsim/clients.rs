@@ -7,7 +7,7 @@ use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Poll, ready};
 use std::time::Duration;
 
 use basalt_core::runtime::Rng;
@@ -117,12 +117,6 @@ enum Connection {
     Open(SimReader, SimWriter),
 }
 
-enum ConnectionEvent {
-    Opened(SimReader, SimWriter),
-    Bytes(Vec<u8>),
-    Closed,
-}
-
 /// Performs one client's actions on madsim sockets and timers.
 struct Driver {
     id: usize,
@@ -136,8 +130,8 @@ impl Driver {
     async fn run(mut self) {
         while !self.client.is_done() {
             let left = Duration::from_nanos(self.wake_at_ns.saturating_sub(elapsed_ns()));
-            let event = timeout(left, self.connection.next_event()).await.ok();
-            match self.dispatch(event) {
+            let input = timeout(left, self.connection.next_input()).await.unwrap_or(Input::Timer);
+            match self.dispatch(input) {
                 Ok(actions) => {
                     for action in actions {
                         self.perform(action).await;
@@ -153,19 +147,7 @@ impl Driver {
         }
     }
 
-    fn dispatch(&mut self, event: Option<ConnectionEvent>) -> Result<Vec<ClientAction>, Problem> {
-        let input = match event {
-            None => Input::Timer,
-            Some(ConnectionEvent::Opened(reader, writer)) => {
-                self.connection = Connection::Open(reader, writer);
-                Input::Opened
-            }
-            Some(ConnectionEvent::Bytes(bytes)) => Input::Bytes(bytes.into()),
-            Some(ConnectionEvent::Closed) => {
-                self.connection = Connection::None;
-                Input::Closed
-            }
-        };
+    fn dispatch(&mut self, input: Input) -> Result<Vec<ClientAction>, Problem> {
         let is_after_faults = self.pool.skip_think_time.get();
         let view = ClusterView {
             now_ns: elapsed_ns(),
@@ -180,10 +162,8 @@ impl Driver {
         match action {
             ClientAction::Connect { node, has_password } => {
                 let machine = &self.pool.machines[usize::from(node)];
-                let address = match has_password {
-                    true => machine.pg_address(),
-                    false => machine.admin_address(),
-                };
+                let address =
+                    if has_password { machine.pg_address() } else { machine.admin_address() };
                 let dial = async move { socket::connect(&address).await };
                 self.connection = Connection::Dialing(Box::pin(dial));
             }
@@ -204,17 +184,23 @@ impl Driver {
 
 impl Connection {
     /// Waits for the next event on the connection. This is cancellation safe.
-    async fn next_event(&mut self) -> ConnectionEvent {
+    async fn next_input(&mut self) -> Input {
         match self {
             Connection::None => pending().await,
-            Connection::Dialing(dial) => match dial.as_mut().await {
-                Ok((reader, writer)) => ConnectionEvent::Opened(reader, writer),
-                Err(_) => ConnectionEvent::Closed,
-            },
+            Connection::Dialing(dial) => {
+                if let Ok((reader, writer)) = dial.as_mut().await {
+                    *self = Connection::Open(reader, writer);
+                    return Input::Opened;
+                }
+            }
             Connection::Open(reader, _) => {
-                read(reader).await.map_or(ConnectionEvent::Closed, ConnectionEvent::Bytes)
+                if let Some(bytes) = read(reader).await {
+                    return Input::Bytes(bytes.into());
+                }
             }
         }
+        *self = Connection::None;
+        Input::Closed
     }
 }
 
@@ -230,11 +216,8 @@ pub async fn read(reader: &mut SimReader) -> Option<Vec<u8>> {
 pub async fn write_all(writer: &mut SimWriter, mut bytes: &[u8]) -> io::Result<()> {
     poll_fn(|context| {
         while !bytes.is_empty() {
-            match writer.poll_write(context, &[io::IoSlice::new(bytes)]) {
-                Poll::Ready(Ok(taken)) => bytes = &bytes[taken..],
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-                Poll::Pending => return Poll::Pending,
-            }
+            let taken = ready!(writer.poll_write(context, &[io::IoSlice::new(bytes)]))?;
+            bytes = &bytes[taken..];
         }
         Poll::Ready(Ok(()))
     })

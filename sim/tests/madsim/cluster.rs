@@ -115,19 +115,8 @@ pub fn generate_power_loss(rng: &mut Rng) -> PowerLoss {
 /// Runs one process: an instance inside the production reactor.
 async fn run(machine: Arc<Machine>, dc: usize) {
     let config = Config {
-        listen: machine.peer_address(),
-        advertise: None,
-        pg_listen: Some(machine.pg_address()),
-        shares_pg_port: false,
         http_listen: Some(machine.http_address()),
-        http_auth: basalt_net::HttpAuth::Auto,
-        plugin_listen: Default::default(),
-        admin_socket: Some(PathBuf::from("admin.sock")),
-        connections_max: CONNECTIONS_MAX,
-        peer_connections_max: CONNECTIONS_MAX,
-        spin: Duration::ZERO,
-        memory: None,
-        secrets: cluster_secrets(),
+        ..reactor_config(&machine, CONNECTIONS_MAX)
     };
     let instance = instance_config(&machine, dc);
     let platform = SimPlatform::new(machine.clone());
@@ -136,6 +125,25 @@ async fn run(machine: Arc<Machine>, dc: usize) {
         Instance::new(instance, seed)
     });
     machine.set_ended(outcome.await);
+}
+
+/// Returns the configuration of a reactor on `machine` that does not serve HTTP.
+pub fn reactor_config(machine: &Machine, connections_max: usize) -> Config {
+    Config {
+        listen: machine.peer_address(),
+        advertise: None,
+        pg_listen: Some(machine.pg_address()),
+        shares_pg_port: false,
+        http_listen: None,
+        http_auth: basalt_net::HttpAuth::Auto,
+        plugin_listen: Default::default(),
+        admin_socket: Some(PathBuf::from("admin.sock")),
+        connections_max,
+        peer_connections_max: connections_max,
+        spin: Duration::ZERO,
+        memory: None,
+        secrets: cluster_secrets(),
+    }
 }
 
 fn instance_config(machine: &Machine, dc: usize) -> basalt_core::Config {

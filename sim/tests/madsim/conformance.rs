@@ -1,14 +1,13 @@
 //! Runs the runtime conformance suite against `basalt-net` under madsim, with sockets that stall
 //! and accept partial writes.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_core::base::codec::CodecResult;
 use basalt_core::runtime::host_conformance::{ClientAction, ConformanceClient, ConformanceTest};
 use basalt_core::runtime::{Effects, Event, Now, PeerAddr, Rng};
-use basalt_net::reactor::{self, Config};
+use basalt_net::reactor;
 use basalt_net::{Neighbors, Wire};
 use basalt_sim::disk::Disk;
 use bytes::Bytes;
@@ -18,7 +17,8 @@ use madsim::task::NodeId;
 use madsim::time::sleep;
 
 use crate::clients::{read, write_all};
-use crate::platform::{Machine, SimPlatform, cluster_secrets};
+use crate::cluster::reactor_config;
+use crate::platform::{Machine, SimPlatform};
 use crate::{faults, socket};
 
 struct RawMessage(Bytes);
@@ -60,21 +60,7 @@ impl basalt_net::Machine for ConformanceMachine {
 }
 
 async fn run(machine: Arc<Machine>, other: PeerAddr) {
-    let config = Config {
-        listen: machine.peer_address(),
-        advertise: None,
-        pg_listen: Some(machine.pg_address()),
-        shares_pg_port: false,
-        http_listen: None,
-        http_auth: basalt_net::HttpAuth::Auto,
-        plugin_listen: Default::default(),
-        admin_socket: Some(PathBuf::from("admin.sock")),
-        connections_max: 10,
-        peer_connections_max: 10,
-        spin: Duration::ZERO,
-        memory: None,
-        secrets: cluster_secrets(),
-    };
+    let config = reactor_config(&machine, 10);
     let platform = SimPlatform::new(machine.clone());
     let make = |bound: &reactor::BoundAddresses, _| {
         ConformanceMachine(ConformanceTest::new(bound.advertise.clone(), other))

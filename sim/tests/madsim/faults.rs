@@ -1,7 +1,6 @@
 //! The faults of a madsim run, which are generated from its seed in advance and injected on
 //! schedule.
 
-use std::fmt;
 use std::time::Duration;
 
 use basalt_core::runtime::Rng;
@@ -58,12 +57,6 @@ pub struct Fault {
     pub at: Duration,
     pub lasts: Duration,
     pub kind: MadsimFaultKind,
-}
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "at {:?} for {:?}: {:?}", self.at, self.lasts, self.kind)
-    }
 }
 
 /// Generates the faults of a seed, ordered by start time. One data center always loses power.

@@ -28,7 +28,8 @@ const AUDIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The result of a run, or the totals of a sweep.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Verdict {
-    digest: u64,
+    /// The checksum of the history.
+    digest: u32,
     failure: Option<String>,
     acknowledged: u64,
     unknown: usize,
@@ -94,7 +95,7 @@ fn check_seed(seed: u64, with_faults: bool) -> Verdict {
         verdict.failure = Some(failure);
     }
     let mut message = format!(
-        "seed {seed:3}: {:016x}, {} acknowledged, {} unknown, {} processes killed, {} messages, {:.1} s",
+        "seed {seed:3}: {:08x}, {} acknowledged, {} unknown, {} processes killed, {} messages, {:.1} s",
         verdict.digest,
         verdict.acknowledged,
         verdict.unknown,
@@ -144,8 +145,10 @@ async fn run(seed: u64, with_faults: bool) -> (Verdict, History) {
     let pool = ClientPool::new(&cluster.machines);
     let generated = || faults::generate(&mut root.fork("faults"));
     let faults = if with_faults { generated() } else { Vec::new() };
-    let mut verdict =
-        Verdict { faults: faults.iter().map(ToString::to_string).collect(), ..Verdict::default() };
+    let mut verdict = Verdict {
+        faults: faults.iter().map(|fault| format!("{fault:?}")).collect(),
+        ..Verdict::default()
+    };
 
     let outcome = run_phases(&cluster, &pool, &faults, &root, &mut verdict.killed).await;
 
@@ -161,7 +164,7 @@ async fn run(seed: u64, with_faults: bool) -> (Verdict, History) {
     verdict.unknown = history.entries.iter().filter(|entry| is_unknown(&entry.outcome)).count();
     verdict.messages = network.stat().msg_count;
     verdict.simulated = Duration::from_nanos(platform::elapsed_ns());
-    verdict.digest = digest(&history, verdict.messages);
+    verdict.digest = crc32fast::hash(history.to_edn().as_bytes());
     (verdict, history)
 }
 
@@ -242,12 +245,4 @@ async fn get(address: &str, path: &str) -> String {
         answer.extend(bytes);
     }
     String::from_utf8_lossy(&answer).into_owned()
-}
-
-/// Returns an FNV-1a hash of the client history and the number of network messages.
-fn digest(history: &History, messages: u64) -> u64 {
-    let text = format!("{}{messages}", history.to_edn());
-    text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-    })
 }
