@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 
 use serde::{Deserialize, Serialize};
 
+use crate::check::Failure;
 use crate::plan::Plan;
 use crate::run::{Verdict, run, run_recorded};
 use crate::world::CHECKPOINT_EVERY;
@@ -52,7 +53,7 @@ pub fn run_digest(plan: &Plan, window: Option<EventWindow>) -> RunDigest {
     };
     RunDigest {
         hash: verdict.trace_hash,
-        failure: verdict.failure.map(|f| format!("{}: {}", f.check.name(), f.message)),
+        failure: verdict.failure.as_ref().map(Failure::to_string),
         checkpoints: verdict.checkpoints,
         lines,
     }
@@ -70,7 +71,7 @@ pub fn compare(
     child_command: ChildCommand<'_>,
 ) -> Result<(), String> {
     let child = run_in_child(plan, child_command(None))?;
-    let failure = verdict.failure.as_ref().map(|f| format!("{}: {}", f.check.name(), f.message));
+    let failure = verdict.failure.as_ref().map(Failure::to_string);
     if child.hash == verdict.trace_hash && child.failure == failure {
         return Ok(());
     }

@@ -111,26 +111,15 @@ pub fn sql_script(plan: &Plan, verdict: &Verdict) -> String {
 /// Formats the result of a run. For a failure, this includes the check, the end of the event log
 /// and a command to reproduce it, which names `file` if the seed is not sufficient.
 pub fn describe(plan: &Plan, verdict: &Verdict, file: &Path) -> String {
-    let mut out = String::new();
-    match &verdict.failure {
-        None => {
-            let _ = writeln!(out, "seed {} ({}): clean", plan.seed, names(&plan.features));
-        }
+    let result = match &verdict.failure {
+        None => "clean".to_owned(),
         Some(failure) => {
-            let _ = writeln!(
-                out,
-                "seed {} ({}): check {} failed: {}",
-                plan.seed,
-                names(&plan.features),
-                failure.check.name(),
-                failure.message
-            );
-            out.push_str(&event_log_tail(verdict, 20));
-            let _ = writeln!(out, "replay: {}", replay_command(plan, file));
+            let (log, command) = (event_log_tail(verdict, 20), replay_command(plan, file));
+            format!("{failure}\n{log}replay: {command}")
         }
-    }
-    let _ = writeln!(out, "trace hash {:016x}", verdict.trace_hash);
-    out
+    };
+    let (seed, features) = (plan.seed, names(&plan.features));
+    format!("seed {seed} ({features}): {result}\ntrace hash {:016x}\n", verdict.trace_hash)
 }
 
 /// Returns the command that reproduces `plan`: by seed if this build generates the same plan from
@@ -172,11 +161,7 @@ fn matches_seed(plan: &Plan) -> bool {
 /// Returns the end of the event log in `verdict` as text of at most `lines` lines.
 pub fn event_log_tail(verdict: &Verdict, lines: usize) -> String {
     let skip = verdict.event_log.len().saturating_sub(lines);
-    let mut out = String::new();
-    for line in &verdict.event_log[skip..] {
-        let _ = writeln!(out, "{line}");
-    }
-    out
+    verdict.event_log[skip..].iter().map(|line| format!("{line}\n")).collect()
 }
 
 /// Reruns `plan` and renders its final events as an HTML table, with one column per instance and
@@ -192,10 +177,7 @@ pub fn space_time(plan: &Plan) -> String {
     let verdict = run_recorded(plan, Some(&mut record));
     let nodes = plan.topology.nodes.len();
     let mut html = String::from(HEAD);
-    let title = match &verdict.failure {
-        Some(failure) => format!("{}: {}", failure.check.name(), failure.message),
-        None => "clean".to_owned(),
-    };
+    let title = verdict.failure.as_ref().map_or("clean".to_owned(), ToString::to_string);
     let _ = write!(
         html,
         "<h1>Seed {}</h1><p>{}</p><pre>{}</pre>{}<pre>{}</pre><table><tr><th>time (s)</th>",

@@ -318,7 +318,7 @@ fn compare_with_postgres(source: &PlanSource, address: &str) -> Result<u8, Strin
     let shared = plan.shared.as_ref().ok_or("the plan has no shared tables; add --with shared")?;
     let (mut postgres, verdict) = (Postgres::connect(address)?, run(&plan));
     let result = match verdict.failure.filter(|failure| failure.check != Check::Replay) {
-        Some(failure) => Err(format!("check {} failed: {}", failure.check.name(), failure.message)),
+        Some(failure) => Err(failure.to_string()),
         None => serial::check(shared, &verdict.shared, &mut postgres),
     };
     match &result {
@@ -341,13 +341,18 @@ fn chosen_plan(source: &PlanSource) -> Result<Plan, String> {
     Ok(plan)
 }
 
+/// Returns the function that prefixes an error with `path`.
+fn in_file<E: std::fmt::Display>(path: &Path) -> impl Fn(E) -> String {
+    move |error| format!("{}: {error}", path.display())
+}
+
 fn read_plan(path: &Path) -> Result<Plan, String> {
-    let text = std::fs::read_to_string(path).map_err(|e| format!("{}: {e}", path.display()))?;
-    Plan::from_json(&text).map_err(|e| format!("{}: {e}", path.display()))
+    let text = std::fs::read_to_string(path).map_err(in_file(path))?;
+    Plan::from_json(&text).map_err(in_file(path))
 }
 
 fn write(path: &Path, text: &str) -> Result<(), String> {
-    std::fs::write(path, text).map_err(|e| format!("{}: {e}", path.display()))
+    std::fs::write(path, text).map_err(in_file(path))
 }
 
 /// Builds the command that reruns a plan for the determinism check: this executable's `echo`
@@ -362,10 +367,10 @@ fn echo_command(window: Option<EventWindow>) -> Command {
 }
 
 fn print_echo(window: Option<(u64, u64)>) -> Result<u8, String> {
-    let text = std::io::read_to_string(std::io::stdin()).map_err(|e| e.to_string())?;
+    let text = std::io::read_to_string(std::io::stdin()).map_err(|error| error.to_string())?;
     let plan = Plan::from_json(&text)?;
     let echo = run_digest(&plan, window.map(|(from, to)| EventWindow { from, to }));
-    let line = serde_json::to_string(&echo).map_err(|e| e.to_string())?;
+    let line = serde_json::to_string(&echo).map_err(|error| error.to_string())?;
     print_line!("{ECHO_PREFIX}{line}");
     Ok(0)
 }
@@ -397,17 +402,14 @@ fn run_one(
 
 /// Runs the plugin test in the file `path` until a seed fails, and returns the exit status.
 fn test_plugin(path: &Path, seeds: std::ops::Range<u64>, twice: bool) -> Result<u8, String> {
-    let text = std::fs::read_to_string(path).map_err(|e| format!("{}: {e}", path.display()))?;
-    let spec: SimulationSpec =
-        serde_json::from_str(&text).map_err(|e| format!("{}: {e}", path.display()))?;
+    let text = std::fs::read_to_string(path).map_err(in_file(path))?;
+    let spec: SimulationSpec = serde_json::from_str(&text).map_err(in_file(path))?;
     for seed in seeds {
         print_line!("running seed {seed}");
         let plan = plugin_plan(spec.clone(), seed);
         let verdict = run(&plan);
         if let Some(failure) = &verdict.failure {
-            print_line!("check {} failed: {}", failure.check.name(), failure.message);
-            let log = &verdict.event_log;
-            print_line!("{}", log[log.len().saturating_sub(20)..].join("\n"));
+            print_line!("{failure}\n{}", failure_report::event_log_tail(&verdict, 20).trim_end());
             return Ok(failure.check.exit_status());
         }
         if twice && run(&plan).trace_hash != verdict.trace_hash {
@@ -421,7 +423,7 @@ fn test_plugin(path: &Path, seeds: std::ops::Range<u64>, twice: bool) -> Result<
 
 fn run_traced(plan: &Plan, path: &Path) -> Result<Verdict, String> {
     use std::io::Write;
-    let file = std::fs::File::create(path).map_err(|e| format!("{}: {e}", path.display()))?;
+    let file = std::fs::File::create(path).map_err(in_file(path))?;
     let mut file = std::io::BufWriter::new(file);
     let mut failed = None;
     let mut record = |at_ns: u64, node: u16, text: String| {
@@ -431,10 +433,7 @@ fn run_traced(plan: &Plan, path: &Path) -> Result<Verdict, String> {
         }
     };
     let verdict = run_recorded(plan, Some(&mut record));
-    match failed.or(file.flush().err()) {
-        Some(error) => Err(format!("{}: {error}", path.display())),
-        None => Ok(verdict),
-    }
+    failed.or(file.flush().err()).map_or(Ok(verdict), Err).map_err(in_file(path))
 }
 
 impl BundleOptions {
@@ -473,16 +472,14 @@ fn describe_bundle(plan: &Plan, bundle: &Bundle) -> String {
 /// starts on a new line, and is empty if the plan has no generated SQL.
 fn describe_script(shrunk: &ShrinkResult) -> String {
     const LINES_MAX: usize = 40;
-    match shrunk
-        .plan
-        .sql
-        .as_ref()
-        .map(|_| failure_report::sql_script(&shrunk.plan, &shrunk.verdict))
-    {
-        Some(script) if script.lines().count() <= LINES_MAX => format!("\n{}", script.trim_end()),
-        Some(_) => "\nthe statements and replies are in script.sql".to_owned(),
-        None => String::new(),
+    if shrunk.plan.sql.is_none() {
+        return String::new();
     }
+    let script = failure_report::sql_script(&shrunk.plan, &shrunk.verdict);
+    if script.lines().count() > LINES_MAX {
+        return "\nthe statements and replies are in script.sql".to_owned();
+    }
+    format!("\n{}", script.trim_end())
 }
 
 fn replay(dir: &Path) -> Result<u8, String> {
@@ -577,14 +574,9 @@ fn print_summary(summary: &SweepSummary, gaps: &[String]) {
         print_line!("completed: {percent:>3}% of {}", workload.name());
     }
     for done in summary.failures() {
-        if let Some(failure) = &done.failure {
-            print_line!(
-                "failing: seed {} ({}) check {}",
-                done.seed,
-                names(&done.features),
-                failure.check.name()
-            );
-        }
+        let Some(failure) = &done.failure else { continue };
+        let (seed, features) = (done.seed, names(&done.features));
+        print_line!("failing: seed {seed} ({features}) check {}", failure.check.name());
     }
     for line in [summary.migrations_line(), summary.outages_line()].into_iter().flatten() {
         print_line!("{line}");
@@ -647,7 +639,7 @@ fn run_shrink(source: &PlanSource, runs: u32, bundles: &BundleOptions) -> Result
     let bounds = ShrinkLimits { runs, until };
     let bundle = failure_report::write_bundle(&bundles.dir, &plan, &verdict, bounds, &mut show);
     progress.finish_and_clear();
-    let bundle = bundle.map_err(|error| format!("{}: {error}", bundles.dir.display()))?;
+    let bundle = bundle.map_err(in_file(&bundles.dir))?;
     match &bundle.shrunk {
         Some(shrunk) => {
             let minimal = bundle.dir.join("minimal.json");
@@ -665,18 +657,14 @@ fn run_shrink(source: &PlanSource, runs: u32, bundles: &BundleOptions) -> Result
 fn describe_size(plan: &Plan) -> String {
     let programs = plan.sql.iter().flat_map(|sql| &sql.programs);
     let statements: usize = programs.map(|program| program.statement_count()).sum();
+    let shared = plan.shared.iter().flat_map(|shared| &shared.clients);
+    let shared_statements = shared.flat_map(|client| &client.transactions).flatten().count();
     format!(
         "{} faults, {} operations, {} instances, {:.1} s",
         plan.faults.len(),
         plan.clients.iter().map(|client| client.ops.len()).sum::<usize>()
             + statements
-            + plan
-                .shared
-                .iter()
-                .flat_map(|shared| &shared.clients)
-                .flat_map(|client| &client.transactions)
-                .map(Vec::len)
-                .sum::<usize>(),
+            + shared_statements,
         plan.topology.nodes.len(),
         plan.chaos_ms as f64 / 1e3
     )

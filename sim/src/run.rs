@@ -66,7 +66,7 @@ pub fn fuzz(input: &[u8]) {
         return;
     };
     if let Some(failure) = run(&plan).failure {
-        panic!("{}\ncheck {} failed: {}", plan.to_json(), failure.check.name(), failure.message);
+        panic!("{}\n{failure}", plan.to_json());
     }
 }
 

@@ -110,6 +110,12 @@ impl Failure {
     }
 }
 
+impl std::fmt::Display for Failure {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "check {} failed: {}", self.check.name(), self.message)
+    }
+}
+
 /// The online checks, which observe the instances during a run and keep the first failure.
 #[derive(Default)]
 pub struct Monitor {

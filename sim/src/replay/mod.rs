@@ -7,7 +7,7 @@
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
-use basalt_core::replay::{Replay, ReplayError, Turn};
+use basalt_core::replay::{Replay, Turn};
 
 use crate::run::catch_panic;
 
@@ -22,9 +22,10 @@ const LINES_MAX: usize = 40;
 const LINE_CHARS_MAX: usize = 300;
 
 /// The result of a replay.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub enum ReplayOutcome {
     /// Every turn matched the recording.
+    #[default]
     Same,
     /// `turn` is the first turn that diverged. `lines` lists its events and its replayed effects.
     Diverged { turn: u64, lines: Vec<String> },
@@ -33,7 +34,7 @@ pub enum ReplayOutcome {
 }
 
 /// The outcome and statistics of a replay.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ReplayReport {
     pub outcome: ReplayOutcome,
     pub turns: u64,
@@ -76,7 +77,7 @@ pub fn recordings(path: &Path) -> Result<Vec<PathBuf>, String> {
 ///
 /// Fails if the input cannot be read, is corrupt or is not a recording.
 pub fn replay(name: &str, recording: impl Read) -> Result<ReplayReport, String> {
-    let mut player = Player::new();
+    let mut player = Player { replay: Replay::new(), report: Default::default(), start_ns: None };
     let repeat = format!("basalt-sim replay {name}");
     match catch_panic(repeat, || player.play(recording)) {
         Ok(played) => played?,
@@ -95,20 +96,6 @@ struct Player {
 }
 
 impl Player {
-    fn new() -> Player {
-        let report = ReplayReport {
-            outcome: ReplayOutcome::Same,
-            turns: 0,
-            events: 0,
-            nanoseconds: 0,
-            hash: 0,
-            ends_mid_turn: false,
-            bytes_left: 0,
-            other_version: None,
-        };
-        Player { replay: Replay::new(), report, start_ns: None }
-    }
-
     fn play(&mut self, mut recording: impl Read) -> Result<(), String> {
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {
@@ -118,7 +105,7 @@ impl Player {
                 Err(error) => return Err(error.to_string()),
             };
             self.replay.feed(&chunk[..read]);
-            while let Some(turn) = self.replay.next_turn().map_err(error_text)? {
+            while let Some(turn) = self.replay.next_turn().map_err(|error| error.to_string())? {
                 self.record_turn(turn);
                 if self.report.outcome != ReplayOutcome::Same {
                     return Ok(());
@@ -156,10 +143,6 @@ impl Player {
                 ReplayOutcome::Diverged { turn: turn.number, lines: format_turn(&turn) };
         }
     }
-}
-
-fn error_text(error: ReplayError) -> String {
-    error.to_string()
 }
 
 /// Formats a turn's events and effects for display, truncating long output.
