@@ -83,6 +83,8 @@ impl World<'_> {
     /// Handles an instance that stops itself. Fails the run if no fault justifies the stop, and
     /// schedules a restart unless the reason is permanent.
     pub(super) fn instance_stopped(&mut self, host: u16, reason: StopReason) {
+        let name = self.hosts[usize::from(host)].config.name.clone();
+        self.log(format!("{name} stops: {reason:?}"));
         if self.replace_refused_release(host, &reason) {
             return;
         }
@@ -91,51 +93,36 @@ impl World<'_> {
         let machine = &mut self.hosts[usize::from(host)];
         let incarnation = machine.incarnation;
         machine.stopped = Some(reason.clone());
-        let requested_stops = [
-            (StopReason::Shutdown, FaultKind::ProcessStop),
-            (StopReason::Expelled, FaultKind::Expel),
-        ];
-        requested_stops
-            .iter()
-            .for_each(|(expected, kind)| self.coverage.record_if(reason == *expected, *kind));
-        let machine = &mut self.hosts[usize::from(host)];
+        self.coverage.record_if(reason == StopReason::Shutdown, FaultKind::ProcessStop);
+        self.coverage.record_if(reason == StopReason::Expelled, FaultKind::Expel);
         match &reason {
             _ if !is_explained => {
-                let name = machine.config.name.clone();
-                self.fail(Check::Acks, format!("{name} stopped without a fault: {reason:?}"));
+                return self
+                    .fail(Check::Acks, format!("{name} stopped without a fault: {reason:?}"));
             }
             StopReason::Unusable(text) | StopReason::NeedsPeer(text) if !machine.is_damaged => {
-                let name = machine.config.name.clone();
-                self.fail(Check::Acks, format!("{name} rejected an undamaged disk: {text}"));
+                return self.fail(Check::Acks, format!("{name} rejected an undamaged disk: {text}"));
             }
             StopReason::LostEntries(text) if !machine.is_damaged => {
-                let name = machine.config.name.clone();
-                self.fail(Check::Acks, format!("{name} lost entries on an undamaged disk: {text}"));
+                let message = format!("{name} lost entries on an undamaged disk: {text}");
+                return self.fail(Check::Acks, message);
             }
             StopReason::IncompatibleRelease(text) if !machine.is_damaged => {
-                let name = machine.config.name.clone();
-                self.fail(Check::Upgrade, format!("{name} refused to run its release: {text}"));
+                let message = format!("{name} refused to run its release: {text}");
+                return self.fail(Check::Upgrade, message);
             }
             // Follow the error's advice, as an operator would, and restart with a peer list.
-            StopReason::NeedsPeer(_) => {
-                machine.config.may_bootstrap = false;
-                let at_ns = self.now_ns + RESTART_DELAY_NS;
-                self.queue.push(at_ns, SimEvent::Restart { host, incarnation });
-            }
+            StopReason::NeedsPeer(_) => machine.config.may_bootstrap = false,
             // These need manual intervention, so the instance stays down.
             StopReason::Unusable(_) | StopReason::IncompatibleRelease(_) | StopReason::Expelled => {
+                return;
             }
-            StopReason::DiskFailed(_)
-            | StopReason::LostEntries(_)
-            | StopReason::Rejected(_)
-            | StopReason::Shutdown => {
-                if reason != StopReason::Shutdown {
-                    self.stopped_after_healing(host, &format!("{reason:?}"));
-                }
-                let at_ns = self.now_ns + RESTART_DELAY_NS;
-                self.queue.push(at_ns, SimEvent::Restart { host, incarnation });
+            StopReason::DiskFailed(_) | StopReason::LostEntries(_) | StopReason::Rejected(_) => {
+                self.stopped_after_healing(host, &format!("{reason:?}"))
             }
+            StopReason::Shutdown => {}
         }
+        self.queue.push(self.now_ns + RESTART_DELAY_NS, SimEvent::Restart { host, incarnation });
     }
 
     /// Returns whether the plan contains a fault that justifies `host` stopping for `reason`.

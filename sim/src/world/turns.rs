@@ -2,7 +2,7 @@
 
 use basalt_core::Msg;
 use basalt_core::base::OpId;
-use basalt_core::runtime::{Effect, Event, Lane, PeerAddr, StopReason};
+use basalt_core::runtime::{Effect, Event, Lane, PeerAddr};
 use bytes::Bytes;
 
 use super::connections::report_flushed;
@@ -228,7 +228,7 @@ impl World<'_> {
                 self.node_sends_for_plugin(host, at_ns, exchange, message)
             }
             Effect::Inspected { .. } => {}
-            Effect::Stop(reason) => self.stopped(host, reason),
+            Effect::Stop(reason) => self.instance_stopped(host, reason),
         }
     }
 
@@ -310,12 +310,6 @@ impl World<'_> {
                 let _ = Msg::decode(bytes);
             }
         }
-    }
-
-    fn stopped(&mut self, host: u16, reason: StopReason) {
-        let name = self.hosts[usize::from(host)].config.name.clone();
-        self.log(format!("{name} stops: {reason:?}"));
-        self.instance_stopped(host, reason);
     }
 }
 
