@@ -11,7 +11,6 @@ use basalt_core::plugin::message::PluginRequest;
 use basalt_core::rpc::message::{Body, FollowerRequest, Request, RequestKind, ShardRequest};
 use basalt_core::runtime::Now;
 use basalt_core::session::audit::{AuditLog, AuditRecord};
-
 use basalt_core::types::{Datum, SqlType, bucket};
 use basalt_core::{ColdLimits, Config, Control, Instance, Limits, Msg, Times};
 

@@ -42,7 +42,6 @@ pub mod scale;
 pub mod shrink;
 pub mod sweep;
 mod timeline;
-
 pub mod workload;
 pub mod world;
 

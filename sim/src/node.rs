@@ -36,7 +36,6 @@ pub struct NodeConfig {
     /// Whether the instance runs the new release of a rolling upgrade.
     pub is_upgraded: bool,
     pub limits: LimitOverrides,
-
     /// The blocks of all cold files of the run, from which the checks read cold tables.
     pub archive: Archive,
     /// The plugin whose files the instance has.

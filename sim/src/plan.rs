@@ -126,7 +126,6 @@ pub struct Plan {
     pub seed: u64,
     pub recipe: Recipe,
     pub features: Features,
-
     /// The duration of the fault phase, which starts once the cluster is set up.
     pub chaos_ms: u64,
     /// The time that clients have to finish after the faults are healed.

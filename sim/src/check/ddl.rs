@@ -182,7 +182,7 @@ impl Contents {
             let confirmed = |id| self.inserts.get(id).map_or(u64::MAX, |(_, until)| *until);
             let earliest = ids.iter().map(confirmed).min().unwrap_or(u64::MAX).min(read.ended_at());
             let candidates: Vec<&Truncation> =
-                self.truncations.iter().filter(|e| e.from < earliest).collect();
+                self.truncations.iter().filter(|truncation| truncation.from < earliest).collect();
             let missing = self.inserts.iter().filter(|(id, _)| !ids.contains(id));
             for (id, (from, until)) in missing.filter(|(_, (_, until))| *until < read.invoked_at) {
                 let after = |emptied: &&Truncation| *from < emptied.until.min(earliest);
@@ -231,7 +231,7 @@ fn check_catalogs_agree(operations: &[Operation<'_>]) -> Result<(), String> {
     if !operations.iter().filter(is_change).copied().all(is_known) {
         return Ok(());
     }
-    let reads = operations.iter().filter(|o| o.invocation.op == Op::CatalogRead);
+    let reads = operations.iter().filter(|read| read.invocation.op == Op::CatalogRead);
     let mut seen = reads.filter_map(|o| match o.outcome() {
         Some(Outcome::Ok(rows)) => Some(rows),
         _ => None,

@@ -86,10 +86,10 @@ impl Disturbances {
     ) {
         let mut started: Vec<_> =
             faults.filter(|(fault, _)| fault.kind.may_cause_errors()).collect();
-        for (period, known, of) in
+        for (period, known, target) in
             self.active_faults.iter_mut().filter(|(period, ..)| period.until_ns == u64::MAX)
         {
-            match started.iter().position(|active| *active == (&*known, *of)) {
+            match started.iter().position(|active| *active == (&*known, *target)) {
                 Some(at) => drop(started.remove(at)),
                 None => period.until_ns = now_ns,
             }
@@ -111,7 +111,7 @@ impl Disturbances {
         if self
             .touches
             .iter()
-            .rfind(|(_, of)| *of == host)
+            .rfind(|(_, touched)| *touched == host)
             .is_none_or(|(last, _)| last.until_ns != u64::MAX)
         {
             self.touches.push((Period { from_ns, until_ns: u64::MAX }, host));

@@ -57,7 +57,9 @@ impl OutcomeCheck {
             }
         }
         // A witness does not store the contents of entries.
-        for view in views.iter().filter(|v| v.group != GroupId::RING && !v.member.is_witness()) {
+        for view in
+            views.iter().filter(|view| view.group != GroupId::RING && !view.member.is_witness())
+        {
             for index in self.advance(view.group, view.commit).0 + 1..=view.commit.0 {
                 let step = node.two_phase_step(view.group, LogIndex(index));
                 step.map_or(Ok(()), |step| self.record_step(view.group, step))?;

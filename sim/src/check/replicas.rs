@@ -64,7 +64,7 @@ impl ReplicaCheck {
     /// Forgets the indexes at which `host` was last sampled, so that its state is compared with
     /// other replicas again after a restart, even if its applied index is unchanged.
     pub fn process_started(&mut self, host: u16) {
-        self.digested.retain(|(of, _), _| *of != host);
+        self.digested.retain(|(sampled, _), _| *sampled != host);
     }
 }
 

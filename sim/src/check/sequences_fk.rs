@@ -48,7 +48,7 @@ pub fn check(history: &History) -> Result<(), String> {
         highest = highest.max(*number);
         *number = highest;
     }
-    for operation in operations.iter().filter(|o| o.invocation.op == Op::TakeNumber) {
+    for operation in operations.iter().filter(|call| call.invocation.op == Op::TakeNumber) {
         let Some(Outcome::Ok(rows)) = operation.outcome() else { continue };
         let before = known.partition_point(|(ended_at, _)| *ended_at < operation.invoked_at);
         let before = before.checked_sub(1).map(|last| known[last].1);

@@ -75,7 +75,9 @@ pub(super) async fn run(session: Session, reference: Reference) -> Result<(), Pr
     source.session.close();
     let backups = source.check(archive::list(&mut store).await)?;
     let is_continuable = |id: &String| {
-        backups.iter().any(|of| of.id == *id && of.origin.is_incremental && of.earliest.is_some())
+        backups.iter().any(|backup| {
+            backup.id == *id && backup.origin.is_incremental && backup.earliest.is_some()
+        })
     };
     if let Some((id, cause)) =
         source.abandoned.iter().find(|(id, _)| !may_lose_slot && is_continuable(id))
@@ -283,10 +285,10 @@ struct FaultyStore {
 
 impl FaultyStore {
     fn maybe_fail(&mut self) -> SqlResult<()> {
-        match self.is_faulty && self.rng.below(25) == 0 {
-            true => Err(SqlError::new(SqlState::IoError, "injected failure of the object store")),
-            false => Ok(()),
+        if self.is_faulty && self.rng.below(25) == 0 {
+            return Err(SqlError::new(SqlState::IoError, "injected failure of the object store"));
         }
+        Ok(())
     }
 }
 

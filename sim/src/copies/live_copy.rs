@@ -198,7 +198,7 @@ impl Operator {
 
     /// Waits for the input that the copy needs, or only briefly if it can proceed.
     async fn wait_for_source(&mut self) {
-        let has_input = self.connection.as_ref().is_some_and(|of| !of.unread.is_empty());
+        let has_input = self.connection.as_ref().is_some_and(|own| !own.unread.is_empty());
         self.receive(if self.is_waiting() && !has_input { 10 * STEP_NS } else { STEP_NS / 10 })
             .await;
     }

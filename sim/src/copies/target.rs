@@ -74,7 +74,8 @@ impl Target {
     /// Returns the tables of the `feed` workload.
     pub fn feed_tables(&mut self) -> Result<Tables, String> {
         let names = self.require(FEED_TABLES)?.results.remove(0).rows;
-        let names: Vec<_> = names.iter().flatten().flatten().filter(|of| is_tracked(of)).collect();
+        let names: Vec<_> =
+            names.iter().flatten().flatten().filter(|name| is_tracked(name)).collect();
         Ok(parse_tables(&self.require(&select_tables(&names))?))
     }
 

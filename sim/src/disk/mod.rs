@@ -378,7 +378,7 @@ impl Disk {
         if self
             .last_durable_write
             .get(log)
-            .is_some_and(|(of, range)| *of == id && range.contains(&offset))
+            .is_some_and(|(last, range)| *last == id && range.contains(&offset))
         {
             return None;
         }

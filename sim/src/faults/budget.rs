@@ -57,7 +57,8 @@ impl FaultBudget {
     pub fn is_survivable(topology: &Topology, faults: &[Fault]) -> bool {
         let mut affected: Vec<u16> = Vec::new();
         let covers_whole_set = |kind: FaultKind| {
-            let nodes = faults.iter().filter(|f| f.kind == kind).map(|f| f.nodes.len());
+            let nodes =
+                faults.iter().filter(|fault| fault.kind == kind).map(|fault| fault.nodes.len());
             topology.has_several_sets() && nodes.sum::<usize>() == topology.replica_set_size()
         };
         for fault in faults {

@@ -54,7 +54,6 @@ pub fn generate(recipe: &Recipe, seed: u64) -> Result<Plan, String> {
         format: FORMAT,
         seed,
         recipe: recipe.clone(),
-
         chaos_ms: chaos_ms(&features, &mut root.fork("length")),
         heal_ms: heal_ms(&features),
         topology: topology::generate(&features, &mut root.fork("topology")),

@@ -301,7 +301,9 @@ impl Tester {
             self.assert(query).await?;
         }
         self.assert_invariants().await?;
-        for version in spec.upgrade_from.iter().chain([&spec.version]).filter(|of| !of.is_empty()) {
+        for version in
+            spec.upgrade_from.iter().chain([&spec.version]).filter(|name| !name.is_empty())
+        {
             self.alter(&format!("{version} DISABLE")).await?;
         }
         Ok(())

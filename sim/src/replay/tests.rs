@@ -4,7 +4,6 @@
 use std::io::Cursor;
 
 use basalt_core::Msg;
-
 use basalt_core::runtime::probe::{self, Canary};
 use basalt_core::runtime::{
     DiskError, DiskErrorKind, Event, Inspect, Now, RecordingHeader, RecordingReader,
@@ -12,11 +11,8 @@ use basalt_core::runtime::{
 };
 
 use super::*;
-
 use crate::feature::Feature;
-
 use crate::tests::plan_of;
-
 use crate::world::{Recordings, World};
 
 /// Runs a seed and returns the recording of every process, including those ended by kills and power

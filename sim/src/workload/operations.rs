@@ -105,7 +105,8 @@ pub fn client(
     options.has_password &= !work.stays_on.is_some_and(is_arbiter);
     options.reads = options.reads.and_then(|_| ReadOptions::of_client(id, &work.ops));
     // The probes of an outage use the registers beside any workload.
-    let workload = plan.features.iter().find(|of| of.dimension() == Dimension::Operations);
+    let workload =
+        plan.features.iter().find(|feature| feature.dimension() == Dimension::Operations);
     Client::new(plan, workload.copied().unwrap_or(Feature::Registers), rng, |mut session| {
         (session.think_ns, session.pinned_node) = (work.think_us * 1_000, work.stays_on);
         let runner = Runner {

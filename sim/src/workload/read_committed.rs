@@ -94,14 +94,13 @@ impl RaceScript {
 
     /// Returns `BEGIN` and the other statements that precede the writes.
     fn prologue(&self) -> Vec<&'static str> {
-        let begin = match self.race.is_read_committed {
-            true => "BEGIN ISOLATION LEVEL READ COMMITTED",
-            false => "BEGIN ISOLATION LEVEL SERIALIZABLE",
+        let begin = if self.race.is_read_committed {
+            "BEGIN ISOLATION LEVEL READ COMMITTED"
+        } else {
+            "BEGIN ISOLATION LEVEL SERIALIZABLE"
         };
-        [begin]
-            .into_iter()
-            .chain(self.race.ddl.into_iter().flat_map(BlockDdl::before_writes))
-            .collect()
+        let ddl = self.race.ddl.map(BlockDdl::before_writes).unwrap_or_default();
+        [vec![begin], ddl].concat()
     }
 
     /// Returns whether an increment locks its row through a cursor. At READ COMMITTED, the fetch

@@ -458,7 +458,7 @@ impl Session {
             Some(if is_replication { connection.streaming_copies() } else { connection });
         match self.event(CONNECT_TIMEOUT_NS).await? {
             Ok(ClientEvent::Ready) => {
-                Ok(Ok(self.connection.iter().all(|of| of.startup_notices().is_empty())))
+                Ok(Ok(self.connection.iter().all(|client| client.startup_notices().is_empty())))
             }
             Ok(event) => Err(Problem::Wrong(format!("unexpected {event:?}"))),
             Err(reason) => Ok(Err(reason)),

@@ -141,7 +141,8 @@ impl World<'_> {
         if !self.hosts.iter().any(|host| self.reaches_quorum(host, group)) {
             return Some(format!("no quorum of group {group} is connected"));
         }
-        let all = self.hosts.iter().flat_map(|host| host.views.iter().map(move |v| (host, v)));
+        let all =
+            self.hosts.iter().flat_map(|host| host.views.iter().map(move |view| (host, view)));
         let leaders = all.filter(|(_, view)| view.group == group && view.is_leader);
         let Some((host, view)) = leaders.max_by_key(|(_, view)| view.term) else {
             return Some(format!("group {group} has no leader"));
@@ -171,7 +172,7 @@ impl World<'_> {
             .map(|view| view.member)
             .collect();
         let mut known = host.voter_sets();
-        known.retain(|(of, _)| *of == group);
+        known.retain(|(own, _)| *own == group);
         host.is_running()
             && !known.is_empty()
             && known.iter().all(|(_, voters)| is_majority(voters, |id| connected.contains(id)))

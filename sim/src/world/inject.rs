@@ -394,7 +394,9 @@ impl World<'_> {
     fn move_buckets(&mut self, fault: &Fault) {
         let mut leaders: BTreeMap<GroupId, (Term, u16)> = BTreeMap::new();
         for host in &self.hosts {
-            for view in host.views.iter().filter(|v| v.is_leader && v.group != GroupId::RING) {
+            for view in
+                host.views.iter().filter(|view| view.is_leader && view.group != GroupId::RING)
+            {
                 let leader = leaders.entry(view.group).or_default();
                 *leader = (*leader).max((view.term, host.config.node));
             }

@@ -356,8 +356,8 @@ impl<'a> World<'a> {
         }
     }
 
-    fn dispatch(&mut self, happening: SimEvent) {
-        match happening {
+    fn dispatch(&mut self, event: SimEvent) {
+        match event {
             SimEvent::Turn { host, incarnation } => self.turn(host, incarnation),
             SimEvent::Wake { host, incarnation } => self.check_wake(host, incarnation),
             SimEvent::Link { link, epoch, event } => self.link_event(link, epoch, event),
@@ -499,7 +499,6 @@ fn node_configs(plan: &Plan) -> Vec<NodeConfig> {
             common_peers: if has_common_peers { peers.clone() } else { Vec::new() },
             is_upgraded: false,
             limits: plan.limits.clone(),
-
             archive: archive.clone(),
             plugin: plan.plugin.clone(),
         })

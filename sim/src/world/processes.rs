@@ -101,7 +101,8 @@ impl World<'_> {
                     .fail(Check::Acks, format!("{name} stopped without a fault: {reason:?}"));
             }
             StopReason::Unusable(text) | StopReason::NeedsPeer(text) if !machine.is_damaged => {
-                return self.fail(Check::Acks, format!("{name} rejected an undamaged disk: {text}"));
+                return self
+                    .fail(Check::Acks, format!("{name} rejected an undamaged disk: {text}"));
             }
             StopReason::LostEntries(text) if !machine.is_damaged => {
                 let message = format!("{name} lost entries on an undamaged disk: {text}");

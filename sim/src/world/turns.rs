@@ -321,5 +321,5 @@ fn write_recording(
     write: impl FnOnce(&mut basalt_core::runtime::RecordingWriter),
 ) {
     let Some(recordings) = recordings else { return };
-    write(&mut recordings.borrow_mut().iter_mut().rfind(|(of, _)| *of == host).unwrap().1);
+    write(&mut recordings.borrow_mut().iter_mut().rfind(|(own, _)| *own == host).unwrap().1);
 }

@@ -84,9 +84,9 @@ impl World<'_> {
             | NetworkRequest::Close { connection } => *connection,
             _ => return Some(request),
         };
-        let is_named = |of: &&mut Upstream| (of.host, of.id) == (host, connection);
+        let is_named = |open: &&mut Upstream| (open.host, open.id) == (host, connection);
         let mut all = self.upstreams.iter_mut();
-        let found = all.find_map(|(client, of)| Some((*client, of.as_mut().filter(is_named)?)));
+        let found = all.find_map(|(client, slot)| Some((*client, slot.as_mut().filter(is_named)?)));
         let Some((client, upstream)) = found else { return Some(request) };
         match request {
             NetworkRequest::Receive { .. } => {
@@ -111,7 +111,8 @@ impl World<'_> {
     fn connect_upstream(&mut self, host: u16, number: u64) -> bool {
         let mut rng = self.root.fork(&format!("upstream/{}/{number}", self.now_ns));
         let node = rng.choose(&self.reachable()).copied().unwrap_or_default();
-        let Some((&client, free)) = self.upstreams.iter_mut().find(|(_, of)| of.is_none()) else {
+        let Some((&client, free)) = self.upstreams.iter_mut().find(|(_, slot)| slot.is_none())
+        else {
             return false;
         };
         let (id, waiting, unread) = (UPSTREAM | number, Some(number), Vec::new());
@@ -126,7 +127,7 @@ impl World<'_> {
     pub(super) fn drive_upstream(&mut self, client: u16, input: Input) {
         let is_lost = matches!(input, Input::Timer) && self.live_connection_of(client).is_none();
         self.update_upstream(client, if is_lost { Input::Closed } else { input });
-        if matches!(self.upstreams.get(&client), Some(Some(of)) if of.is_open && !of.is_closed) {
+        if matches!(self.upstreams.get(&client), Some(Some(own)) if own.is_open && !own.is_closed) {
             self.perform_action(client, ClientAction::WakeAt(self.now_ns + KEEPALIVE_NS));
         }
     }
@@ -152,8 +153,10 @@ impl World<'_> {
 
     /// Closes the connections of the process on `host`, which has ended.
     pub(super) fn close_upstreams_of(&mut self, host: u16) {
-        let own =
-            self.upstreams.iter().filter(|(_, of)| of.as_ref().is_some_and(|of| of.host == host));
+        let own = self
+            .upstreams
+            .iter()
+            .filter(|(_, slot)| slot.as_ref().is_some_and(|own| own.host == host));
         for client in own.map(|(client, _)| *client).collect::<Vec<_>>() {
             self.close_upstream(client);
         }

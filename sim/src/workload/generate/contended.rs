@@ -1,5 +1,5 @@
 //! Contended workloads: clients without think time that all work on one invariant and a few keys,
-//! with readers right behind the writers.
+//! with readers right after the writers.
 
 use basalt_core::runtime::Rng;
 

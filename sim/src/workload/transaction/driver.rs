@@ -351,9 +351,13 @@ fn step_statement(step: Step, element: i64) -> Statement {
             let parameters = vec![key(to), Value::Text(format!(",{element}"))];
             ("UPDATE lists SET items = items || $2 WHERE id = $1", parameters)
         }
-        Step::Renew(of) => ("DELETE FROM lists WHERE id = $1 RETURNING id, items", vec![key(of)]),
-        Step::Read(of) => ("SELECT id, items FROM lists WHERE id = $1", vec![key(of)]),
-        Step::Lock(of) => ("SELECT id, items FROM lists WHERE id = $1 FOR UPDATE", vec![key(of)]),
+        Step::Renew(list) => {
+            ("DELETE FROM lists WHERE id = $1 RETURNING id, items", vec![key(list)])
+        }
+        Step::Read(list) => ("SELECT id, items FROM lists WHERE id = $1", vec![key(list)]),
+        Step::Lock(list) => {
+            ("SELECT id, items FROM lists WHERE id = $1 FOR UPDATE", vec![key(list)])
+        }
         Step::ReadRange(from, to) => (
             "SELECT id, items FROM lists WHERE id >= $1 AND id < $2 ORDER BY id",
             vec![key(from), key(to)],
@@ -364,7 +368,9 @@ fn step_statement(step: Step, element: i64) -> Statement {
         Step::ReadAll => ("SELECT id, items FROM lists ORDER BY id", vec![]),
         Step::Savepoint => ("SAVEPOINT here", vec![]),
         Step::Stumble => ("SELECT 1 / 0", vec![]),
-        Step::StumbleOver(of) => ("SELECT items::BIGINT FROM lists WHERE id = $1", vec![key(of)]),
+        Step::StumbleOver(list) => {
+            ("SELECT items::BIGINT FROM lists WHERE id = $1", vec![key(list)])
+        }
         Step::RollBack => ("ROLLBACK TO SAVEPOINT here", vec![]),
         Step::Release => ("RELEASE SAVEPOINT here", vec![]),
     };
@@ -445,10 +451,10 @@ mod tests {
     /// Runs a transaction against canned replies. Returns the first keyword of each statement sent,
     /// and the result.
     fn run_with_replies(
-        of: Transaction,
+        transaction: Transaction,
         replies: &[Reply],
     ) -> (Vec<&'static str>, Result<Response, String>) {
-        let mut driver = TransactionDriver::new(of);
+        let mut driver = TransactionDriver::new(transaction);
         let mut sent = Vec::new();
         for reply in replies {
             sent.push(driver.statement().sql.split(' ').next().unwrap());
