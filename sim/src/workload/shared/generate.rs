@@ -26,6 +26,9 @@ const TRANSACTIONS_PER_CLIENT: usize = 70;
 /// A condition for each operator class of an inverted index.
 const SEARCH: &str = "[[to_tsvector('simple', body) @@ '[[w$f & v$a;;w$f <-> v$b | v$a;;v:* & !w$f]]';;\
     tags [[&&;;<@;;@>]] '{$f,$a}';;data @> '{\"n\": $f}';;data ? 'k$a';;body like '%w$f v%']]";
+/// A join condition with a second part that uses the left side, the right side, both or neither.
+const JOIN: &str = "i.folder [[=;;=;;<]] a.zone [[and;;and;;or]] \
+    [[a.id;;nullif(a.id, $b);;i.v;;i.v - a.id;;$b]] $COMPARE $a";
 
 #[derive(Clone, Copy)]
 struct Template {
@@ -64,6 +67,7 @@ impl Template {
         let mut text = format!("{}\n{}", self.tags, self.body.replace("\n    ", " "));
         for (name, value) in [
             ("$SEARCH", SEARCH),
+            ("$JOIN", JOIN),
             ("$COMPARE", "[[<;;<=;;=;;<>;;>=;;>]]"),
             ("$STORAGE", "<<$ENGINE [[$GLOBAL;;$TIER]]~~>>"),
             ("$ENGINE", when(Feature::ColdTables, "[[using vinyl;;using vinyl;;]]")),

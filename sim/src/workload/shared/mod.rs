@@ -15,11 +15,12 @@ pub use client::{clients, installer};
 pub use generate::{generate, invariants};
 
 /// Each table, with the query for its contents. `log` is only ever read through sums.
-pub const CONTENTS: [(&str, &str); 6] = [
+pub const CONTENTS: [(&str, &str); 7] = [
     ("account", "select * from account order by id"),
     ("folder", "select * from folder order by id"),
     ("item", "select * from item order by id"),
     ("seat", "select id, place, span from seat order by id"),
+    ("booking", "select * from booking order by id"),
     ("setting", "select * from setting"),
     ("log", "select source s, id, sum(delta), sum(n) from log group by s, id order by s, id"),
 ];

@@ -8,6 +8,8 @@ create table folder (id int primary key, n int not null)
     [[$STORAGE;;$STORAGE;;<<$ENGINE distributed by (n) $TIER~~>>]];
 create table log (source text, id int, delta int, n int) $STORAGE;
 create table seat (id int primary key, place int, span int4range) $STORAGE;
+create table booking (id int primary key, seat int, place int, span int4range, is_active bool)
+    $STORAGE;
 <<create view setting as~~create table setting as>> select 1 as n
 
 --: !partitions
@@ -48,6 +50,7 @@ insert into seat select g, g, int4range(4 * g, 4 * g + 2) from generate_series(1
 insert into item select g, 1 + g % 2, g, array[g % 3], 'w' || g % 3 || ' v' || g,
     jsonb_build_object('n', g % 3) from generate_series(1, 6) g;
 insert into log select 'account', id, v, 1 from account union all select 'item', id, v, 1 from item;
+create function pi() returns float8 language sql immutable as 'select 3::float8';
 create function same(x int) returns int language plpgsql stable as $$ declare y int := x;
     begin return y; end $$;
 create function others(x int) returns bigint language plpgsql stable as $$
@@ -77,7 +80,30 @@ create function pass() returns trigger language plpgsql as $$
 <<alter table seat add twice int generated always as (2 * place) stored
     check (twice = 2 * place)~~>>;
 alter table seat add unique (place) [[;;deferrable;;initially deferred]];
-alter table seat add exclude using gist (span with &&) [[;;initially deferred]]
+alter table seat add exclude using gist (span with &&) [[;;initially deferred]];
+alter table seat add unique (id, place);
+insert into booking select g, 1 + g % 2, 1 + g % 2, int4range(1, 1 + g), g < 3
+    from generate_series(1, 6) g;
+alter table booking add foreign key [[(seat, place) references seat (id, place);;(place, seat)
+    references seat (place, id)]] [[;;match full]] [[on update cascade;;on update set null;;]]
+    [[on delete cascade;;on delete set null;;deferrable initially deferred]];
+-- The view `clash` returns the violations of the constraint that the seed has chosen.
+[[alter table booking add exclude using gist (seat with =, span with &&) where (is_active)
+    [[;;initially deferred]]; create view clash as select a.id from booking a join booking b
+    on a.id < b.id and a.seat = b.seat and a.span && b.span and a.is_active and b.is_active;;create
+    unique index on booking (seat, lower(span)) [[;;nulls not distinct]] where is_active; create
+    view clash as select min(id) as id from booking where is_active and seat is not null
+    group by seat, lower(span) having count(*) > 1;;create view clash as select 0 as id limit 0]]
+
+--: maintenance
+-- No statement changes these tables, so a schema change that their rows violate must always fail.
+<<create table period (id int primary key) partition by range (id);
+    create table period_1 partition of period for values from (1) to (3) $ENGINE;
+    create table period_2 partition of period default~~>>;
+<<create table entry (id int primary key, spare int, period int references period,
+    amount numeric check (amount > 0), code int not null unique) $STORAGE~~>>;
+<<insert into period values (1), (3);
+    insert into entry values (1, 0, 1, 0.2, 1), (2, 0, 3, 1, 2)~~>>
 
 --: search
 <<create extension if not exists pg_trgm schema pg_catalog~~>>;
@@ -97,17 +123,31 @@ create function log_row() returns trigger language plpgsql as $$ begin
     if tg_op <> 'DELETE' then insert into log values (tg_argv[0], new.id, new.v, 1); end if;
     return null; end $$;
 create function log_rows() returns trigger language plpgsql as $$ begin
-    insert into log select 'account', id, -v, 1 from o union all select 'account', id, v, 1 from n;
+    if tg_op <> 'INSERT' then insert into log select tg_argv[0], id, -v, 1 from o; end if;
+    if tg_op <> 'DELETE' then insert into log select tg_argv[0], id, v, 1 from n; end if;
     return null; end $$;
+create function log_folder() returns trigger language plpgsql as $$ begin insert into log
+    <<select 'folder', id, 0, n from changed~~select 'folder', old.id, 0, old.n
+    where tg_argv[0] = 'old' union all select 'folder', new.id, 0, new.n where tg_argv[0] = 'new'>>;
+    return null; end $$;
+-- The reference has a row trigger in place of each trigger with transition tables.
+create trigger log after [[[[delete;;update]] on folder <<referencing old table changed~~for each
+    row>> execute function log_folder('old');;[[insert;;update]] on folder <<referencing new table
+    changed~~for each row>> execute function log_folder('new')]];
 create trigger revise before update [[;;of v]] on account for each row
     [[;;when (new.v > old.v)]] execute function revise();
 [[create trigger screen before insert or update of v on item for each row
     execute function screen();;]];
 [[create trigger log after insert or update or delete on account for each row
     execute function log_row('account');;create trigger log after update on account
-    referencing old table o new table n for each statement execute function log_rows()]];
-create constraint trigger log after insert or update or delete on item [[;;initially deferred]]
-    for each row execute function log_row('item');
+    <<referencing old table o new table n execute function log_rows~~for each row
+    execute function log_row>>('account')]];
+[[create constraint trigger log after insert or update or delete on item [[;;initially deferred]]
+    for each row execute function log_row('item');;<<create trigger log after update on item
+    referencing old table o new table n execute function log_rows('item'); create trigger log_old
+    after delete on item referencing old table o execute function log_rows('item'); create trigger
+    log_new after insert on item referencing new table n execute function log_rows~~create trigger
+    log after insert or update or delete on item for each row execute function log_row>>('item')]];
 <<create function shift() returns trigger language plpgsql as $$
     begin insert into log values ('account', 1, tg_argv[0]::int, 0); return null; end $$~~>>;
 <<[[create trigger opening before update on item execute function shift('1'); create trigger closing
@@ -152,7 +192,7 @@ create function bump(f int) returns int language sql as
 
 --: policies
 grant usage on schema shared to sim_tenant;
-grant all on account, folder, item, log, seat, setting<<, marker~~>> to sim_tenant;
+grant all on account, folder, item, log, seat, booking, setting<<, marker~~>> to sim_tenant;
 alter table item enable row level security;
 create policy own on item using ([[id;;<<same(id)~~id>>]] % 3 <> 0) with check (true);
 <<alter table account enable row level security~~>>;

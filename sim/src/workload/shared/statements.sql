@@ -47,6 +47,11 @@ select a.id, (select [[sum((select n from folder where id = i.folder));;max((sel
     <= (select count(*) from account where zone = i.folder)>>
 
 --: any-level
+select a.id, [[<<count(i.id) as n from account a left join item i on~~(select count(*) from item i
+    where>> $JOIN <<group by a.id~~) as n from account a>>;;a.v from account a where [[;;not]]
+    <<exists (select~~0 < (select count(*)>> from item i where $JOIN)]]
+
+--: any-level
 select id, [[<<sum(v) over (order by zone)~~(select sum(v) from account where zone <= a.zone)>>;;
     <<rank() over (order by v)~~(select count(*) + 1 from account where v < a.v)>>;;
     <<lag(v, $f) over (order by id)~~(select v from account where id = a.id - $f)>>;;
@@ -99,6 +104,37 @@ set local application_name = '$a';
 <<savepoint t; set [[local;;]] application_name = '$b';
     [[rollback to t; show~~select '$a';;release t; show~~select '$b']] as>> application_name
 
+-- The same text needs another plan after each of these settings has changed. VALUES is never
+-- prepared, which would fix the value of its literal as in PostgreSQL.
+--:
+set local [[search_path = shared[[;;, pg_catalog]];;datestyle = [[mdy;;dmy]];;timezone = '$f']];
+select pi();
+values (extract(epoch from timestamptz '1/2/2003'))
+
+--: owner account=$f item=$f
+savepoint r;
+set local session_replication_role = replica;
+[[update item set folder = folder + 9;;update account set v = v + 1]] where id = $f returning *;
+set local session_replication_role = origin;
+[[update item set folder = folder + 9;;update account set v = v + 1]] where id = $f returning *;
+rollback to r
+
+-- The reference omits the writes that the error must undo.
+--: folder=$f account=$a
+savepoint p;
+update folder set n = n + $n where id = $f;
+savepoint q;
+<<update folder set n = 0 where id = $f; [[;;savepoint r;]] update account set v = 0 where id = $a;
+    ~~>>select 1 / 0;
+rollback to [[p;;q;;q]];
+select n, v from folder f, account a where f.id = $f and a.id = $a
+
+-- A read set changes its representation after many lookups.
+--: account=$b
+select count(*) from account where id = any (array(select generate_series(11, 40 + $n)));
+select rev, v from account where id = $a;
+update account set rev = rev + 1 where id = $b
+
 -- With short time slices, these expressions yield in the middle of a row.
 --: any-level
 select id, v, length(upper(repeat('ab', 2000 + v))) from [[account;;item where id in ($i, $j)]]
@@ -137,7 +173,7 @@ copy (select * from item order by id) to stdout (format [[binary;;text]])
 set [[local;;]] sim.amount = $n;
 update folder set n = n + current_setting('sim.amount')::int where id = $f returning n
 
---: folder=$f item=* seat=*
+--: folder=$f item=* seat=* booking=*
 set constraints all [[immediate;;deferred]];
 delete from folder where id = $f;
 insert into folder values ($f, $n)
@@ -263,15 +299,28 @@ update item set v = <<same(v)~~v>> + 1 where <<same(folder)~~folder>> = $f
 --: constraints seat=$a
 insert into seat values ($a, $i, int4range($n, $n + 3))
 
---: constraints any-level seat=$f
+--: constraints any-level seat=$f booking=*
 update seat set [[place = $a;;span = int4range($n, $n + 3)]] where id = $f returning place, span
 
---: constraints seat=*
+--: constraints seat=* booking=*
 delete from seat where id > 3 and [[place = $i;;span && int4range($a, $a + $n)]] returning id, span
 
 --: constraints any-level alone
 select count(*) = 0 as holds from seat a join seat b
     on a.id < b.id and (a.place = b.place or a.span && b.span)
+
+--: constraints booking=$i
+insert into booking select $i, id, place, int4range($f, $f + 2), $n > 9 from seat where id = $a
+
+--: constraints frequent booking=$a
+update booking set [[seat = $f;;place = $f;;place = nullif($f, 3);;seat = $f, place = $f;;span =
+    int4range($f, $f + 2);;is_active = not is_active;;is_active = true;;is_active = true]]
+    where id = $a
+
+--: constraints frequent any-level alone owner
+select count(*) = 0 as holds from (select id from clash union all select id from booking b
+    where seat + place > 0 and not exists (select from seat
+    where id = b.seat and place = b.place)) s
 
 --: search any-level
 select id, body from item where $SEARCH
@@ -339,6 +388,12 @@ select n from setting
 --: maintenance alone owner
 <<[[analyze item, account, folder;;alter table folder alter n type int using n + 0;;create unique
     index extra on folder (id, n);;alter table account alter rev [[set;;drop]] not null]]~~>>
+
+--: maintenance frequent alone owner
+<<alter table [[period detach partition period_[[1;;2]];;entry [[;;drop spare,;;drop spare,;;add
+    extra int default $a,;;alter spare type text,]] alter [[amount type int;;period type bigint
+    using period + 1;;code type int using [[0;;nullif(code, 1)]];;id type int using 0]]
+    [[;;, add other float8 default random()]]]]~~select 1 / 0>>
 
 --: maintenance partitions alone owner
 <<set local session_replication_role = replica; [[create table account_3 (like account);
