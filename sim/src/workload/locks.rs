@@ -1,9 +1,10 @@
 //! Clients that compete for advisory locks and row locks, and record when they had them.
 //!
 //! A client has certainly held a lock from the reply that granted it until it sent the release, if
-//! that release succeeded. Such periods must not overlap in true time, unless both locks are shared.
+//! that release succeeded. Such periods must not overlap in true time, if the modes conflict.
 //! Conversely, `NOWAIT`, `SKIP LOCKED` and `pg_try_advisory_lock` may refuse a lock only while
-//! another client may hold or await it. That is checked only without faults, which delay releases.
+//! another client may hold or await it. That is checked only without faults, which delay releases,
+//! and without global tables, whose rows are locked one copy at a time.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -20,6 +21,13 @@ const KEYS: u64 = 4;
 /// How long after its reply a release may take effect, in multiples of the largest latency.
 const RELEASE_HOPS: u64 = 4;
 const RELEASE_NS_MIN: u64 = 5_000_000;
+/// A statement that fails with 22012.
+const FAILURE: &str = "select 1 / 0";
+/// The row lock modes, weakest first. Two of them conflict if their indexes add up to at least
+/// [`EXCLUSIVE`]. An advisory lock has the strength [`SHARED`] or [`EXCLUSIVE`].
+const MODES: [&str; 4] = ["key share", "share", "no key update", "update"];
+const SHARED: usize = 1;
+const EXCLUSIVE: usize = 3;
 
 /// A period in which a client held, wanted or was refused a lock.
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +36,8 @@ struct LockUse {
     is_advisory: bool,
     /// The key, or `None` for a request that takes the first free row.
     key: Option<u64>,
-    is_shared: bool,
+    /// An index into [`MODES`].
+    strength: usize,
     from_ns: u64,
     /// The end of the period, or `u64::MAX` if the release has not been confirmed.
     until_ns: u64,
@@ -38,7 +47,7 @@ impl LockUse {
     fn conflicts_with(&self, other: &LockUse) -> bool {
         self.is_advisory == other.is_advisory
             && self.key.zip(other.key).is_none_or(|(own, other)| own == other)
-            && !(self.is_shared && other.is_shared)
+            && self.strength + other.strength >= EXCLUSIVE
             && self.from_ns.max(other.from_ns) <= self.until_ns.min(other.until_ns)
     }
 
@@ -66,7 +75,10 @@ impl LockHistory {
         let Some(release_ns) = release_ns else { return Ok(()) };
         for refusal in &self.refused {
             let LockUse { from_ns, until_ns, .. } = *refusal;
-            let wanted = refusal.during(from_ns.saturating_sub(release_ns), until_ns);
+            let mut wanted = refusal.during(from_ns.saturating_sub(release_ns), until_ns);
+            // Unlike PostgreSQL, the server may refuse `FOR KEY SHARE` whenever it may refuse
+            // `FOR SHARE`.
+            wanted.strength = wanted.strength.max(SHARED);
             let mut others = self.claimed.iter().filter(|claim| claim.client != refusal.client);
             if !others.any(|claim| claim.conflicts_with(&wanted)) {
                 return Err(format!("a free lock was refused: {refusal:?}"));
@@ -79,8 +91,9 @@ impl LockHistory {
 /// Returns the client that creates the table, if `plan` has this workload.
 pub fn installer(plan: &Plan, rng: Rng) -> Option<Client> {
     let engine = if plan.has(Feature::ColdTables) { "using vinyl" } else { "" };
+    let distribution = if plan.has(Feature::GlobalTables) { "distributed globally" } else { "" };
     let script = format!(
-        "create table job (id int primary key, runs int) {engine}; \
+        "create table job (id int primary key, runs int) {engine} {distribution}; \
          insert into job select g, 0 from generate_series(1, {KEYS}) g"
     );
     plan.has(Feature::Locks).then(|| {
@@ -93,7 +106,8 @@ pub fn installer(plan: &Plan, rng: Rng) -> Option<Client> {
 /// Returns the clients of the fault phase. The last one to finish checks their history.
 pub fn clients(plan: &Plan, rng: &Rng) -> Vec<Client> {
     let history = Rc::new(RefCell::new(LockHistory::default()));
-    let release_ns = (plan.faults.is_empty() && !plan.has(Feature::Buggify))
+    let is_exact = !plan.has(Feature::Buggify) && !plan.has(Feature::GlobalTables);
+    let release_ns = (plan.faults.is_empty() && is_exact)
         .then(|| RELEASE_NS_MIN + RELEASE_HOPS * plan.topology.latency_ns_max());
     let think_ns = plan.chaos_ms * 1_000_000 / 200;
     let start = |client: u64| {
@@ -117,9 +131,10 @@ pub fn clients(plan: &Plan, rng: &Rng) -> Vec<Client> {
 fn statements(lock: LockUse, rng: &mut Rng) -> (String, String) {
     let mut choose = |texts: &[&'static str]| *rng.choose(texts).expect("not empty");
     let begin = choose(&["begin", "begin isolation level read committed"]);
+    let begin = format!("{begin}{}", choose(&["", "; savepoint enclosing"]));
     let key = lock.key.unwrap_or_default();
     if lock.is_advisory {
-        let mode = if lock.is_shared { "_shared" } else { "" };
+        let mode = if lock.strength == SHARED { "_shared" } else { "" };
         let (begin, scope, release) = match choose(&["", "_xact"]) {
             "" => (String::new(), "", format!("select pg_advisory_unlock{mode}(0, {key})")),
             scope => (format!("{begin}; "), scope, "commit".to_owned()),
@@ -130,12 +145,12 @@ fn statements(lock: LockUse, rng: &mut Rng) -> (String, String) {
             _ => (format!("{begin}select {key} where pg_try_{call}"), release),
         };
     }
-    let mode = if lock.is_shared { "share" } else { choose(&["update", "no key update"]) };
+    let mode = MODES[lock.strength];
     let (rows, wait) = match lock.key {
         Some(_) => (format!("where id = {key}"), choose(&["", "nowait", "skip locked"])),
         None => ("order by id limit 1".to_owned(), "skip locked"),
     };
-    let release = match lock.key.filter(|_| !lock.is_shared && rng.below(2) == 0) {
+    let release = match lock.key.filter(|_| lock.strength > SHARED && rng.below(2) == 0) {
         Some(_) => format!("update job set runs = runs + 1 where id = {key}; commit"),
         None => "commit".to_owned(),
     };
@@ -150,10 +165,14 @@ async fn attempt(
 ) -> Result<(), Problem> {
     session.connect().await?;
     let (requested_ns, rng) = (session.now_ns(), &mut session.rng);
-    let (is_advisory, is_shared) = (rng.below(2) == 0, rng.below(4) == 0);
+    let is_advisory = rng.below(2) == 0;
+    let strength = match is_advisory {
+        true => [SHARED, EXCLUSIVE, EXCLUSIVE, EXCLUSIVE][rng.below(4) as usize],
+        false => rng.below(MODES.len() as u64) as usize,
+    };
     let key = (is_advisory || rng.below(3) != 0).then(|| rng.range(1, KEYS));
     let wanted =
-        LockUse { client, is_advisory, key, is_shared, from_ns: requested_ns, until_ns: u64::MAX };
+        LockUse { client, is_advisory, key, strength, from_ns: requested_ns, until_ns: u64::MAX };
     let (acquire, release) = statements(wanted, rng);
     let reply = send(session, &acquire).await?;
     let (granted_ns, granted) = (session.now_ns(), reply.as_ref().ok().cloned().flatten());
@@ -175,13 +194,20 @@ async fn attempt(
         }
         return Ok(());
     }
-    // Taking the lock again and giving that up must leave it held.
-    let again = match acquire.split_once("; ") {
-        Some((_, request)) => format!("savepoint s; {request}; rollback to s"),
-        None => format!("{acquire}; {release}"),
+    // Taking the lock again and giving that up, also through an error, must leave it held.
+    let again = match (acquire.split_once("; "), session.rng.below(2) == 0) {
+        (Some((_, request)), true) => vec![format!("savepoint s; {request}; rollback to s")],
+        (Some((_, request)), false) => {
+            vec![format!("savepoint s; {request}; {FAILURE}"), "rollback to s".to_owned()]
+        }
+        (None, true) => vec![format!("{acquire}; {release}")],
+        (None, false) => vec![FAILURE.to_owned()],
     };
-    if key.is_some() && session.rng.below(3) == 0 && send(session, &again).await?.is_err() {
-        session.close();
+    let repeats = key.is_some() && session.rng.below(2) == 0;
+    for text in again.iter().filter(|_| repeats) {
+        if send(session, text).await?.is_err() {
+            session.close();
+        }
     }
     session.think().await?;
     let (lock, released_ns) = (LockUse { key: granted, ..wanted }, session.now_ns());
@@ -207,7 +233,7 @@ async fn send(
     text: &str,
 ) -> Result<Result<Option<String>, String>, Problem> {
     match session.send(&session.request(text)).await? {
-        Ok(reply) if reply.error.is_some() => {
+        Ok(reply) if reply.sqlstate() != text.ends_with(FAILURE).then_some("22012") => {
             Err(Problem::Violation(format!("{text} failed with: {reply}")))
         }
         Ok(mut reply) => {
@@ -223,13 +249,13 @@ mod tests {
     use super::*;
 
     fn lock(client: u64, from_ns: u64, until_ns: u64) -> LockUse {
-        LockUse { client, is_advisory: false, key: Some(1), is_shared: false, from_ns, until_ns }
+        LockUse { client, is_advisory: false, key: Some(1), strength: EXCLUSIVE, from_ns, until_ns }
     }
 
     #[test]
     fn only_shared_locks_overlap_and_only_claimed_locks_are_refused() {
         let holds = |held| LockHistory { held, ..LockHistory::default() }.check(None).is_ok();
-        let shared = |lock| LockUse { is_shared: true, ..lock };
+        let shared = |lock| LockUse { strength: SHARED, ..lock };
         assert!(holds(vec![lock(0, 1, 5), lock(1, 6, 9)]));
         assert!(holds(vec![shared(lock(0, 1, 5)), shared(lock(1, 4, 9))]));
         assert!(!holds(vec![shared(lock(0, 1, 5)), lock(1, 4, 9)]));
