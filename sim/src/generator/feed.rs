@@ -30,7 +30,7 @@ const FOCUSED: [(&str, Option<&str>); 3] = [
 ];
 
 /// The statements of every other plan. `$1` is between 1 and 12, and `$2` between 1 and 4.
-const WRITES: [&str; 12] = [
+const WRITES: [&str; 13] = [
     TRANSFER,
     TRANSFER,
     TRANSFER,
@@ -40,10 +40,16 @@ const WRITES: [&str; 12] = [
     "INSERT INTO observation SELECT $0, version, id FROM counter WHERE id = $2",
     "DELETE FROM observation WHERE value = $2",
     "UPDATE batch SET version = version + 1, value = $0",
+    "UPDATE gauge SET version = version + 1, value = nullif($1, 9), \
+     id = CASE WHEN $1 % 4 = 0 THEN -id ELSE id END WHERE id IN ($2, -$2)",
     "UPDATE seat SET version = version + 1, value = 3 - value",
     "DELETE FROM sheet; INSERT INTO sheet SELECT id, 0, $0 FROM generate_series($2, $2 + 4) id",
     "UPDATE batch SET version = -1; SELECT 1 / count(*) FROM batch WHERE id < 0",
 ];
+
+/// The row filters with which the subscription receives `gauge`. Updates move rows in and out.
+const FILTERS: [&str; 4] =
+    ["value > 6", "value % 2 = 0 OR id < 0", "value IS NULL OR value < id * 2", "id > 0"];
 
 /// The additional statements of the plans with schema changes.
 const SCHEMA_CHANGES: [&str; 11] = [
@@ -79,8 +85,9 @@ const ORDERED_WRITES: [&str; 4] = [
 /// Generates the tables and the writers.
 pub(super) fn writers(plan: &Plan, rng: &mut Rng) -> SimulationSpec {
     let engine = if plan.has(Feature::ColdTables) { "USING vinyl" } else { "" };
-    let mut setup =
-        vec!["CREATE SCHEMA feed".to_owned(), include_str!("feed.sql").replace("$ENGINE", engine)];
+    let filter = rng.choose(&FILTERS).expect("not empty");
+    let tables = include_str!("feed.sql").replace("$ENGINE", engine).replace("$FILTER", filter);
+    let mut setup = vec!["CREATE SCHEMA feed".to_owned(), tables];
     setup.extend(plan.has(Feature::ChangeOrder).then(|| ORDERED_TABLES.to_owned()));
     if plan.has(Feature::Subscription) {
         setup.push("CREATE DATABASE mirror".to_owned());

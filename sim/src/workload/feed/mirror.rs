@@ -5,13 +5,17 @@
 //! in the end.
 
 use super::history::SharedHistory;
-use super::replica::{FIXED_TABLES, Tables, check_table, difference};
+use super::replica::{FIXED_TABLES, Tables, check_table, difference, is_tracked};
 use super::{drop_slots, parse_tables, select_tables};
 use crate::workload::{Problem, Retries, SECOND_NS, Session};
 
 const CHECK_INTERVAL_NS: u64 = SECOND_NS / 10;
 const SUBSCRIBE: &str = "CREATE SUBSCRIPTION mirror CONNECTION 'host=cluster user=admin dbname=basalt' \
                          PUBLICATION mirrored WITH (create_slot = false)";
+/// The table that is published with a row filter. In the source, the view `filtered` applies the
+/// same filter, so the two views must have the same rows.
+const CREATE_FILTERED: &str = "CREATE TABLE IF NOT EXISTS gauge (id bigint PRIMARY KEY, \
+    version bigint, value bigint); CREATE OR REPLACE VIEW filtered AS SELECT * FROM gauge";
 const COPIED_TABLES: &str =
     "SELECT srrelid::regclass FROM pg_subscription_rel WHERE srsubstate = 'r'";
 /// Parts of the messages with which a subscription reports a conflict and a lost slot.
@@ -63,7 +67,7 @@ impl Operator {
             format!("CREATE TABLE IF NOT EXISTS {name} (id bigint PRIMARY KEY, version bigint, value bigint)")
         });
         self.execute("CREATE SCHEMA IF NOT EXISTS feed").await?;
-        self.execute(&create.join("; ")).await?;
+        self.execute(&format!("{}; {CREATE_FILTERED}", create.join("; "))).await?;
         let mut retries = Retries::default();
         while self.execute("SELECT subname FROM pg_subscription").await?.is_empty() {
             let exchange = self.session.insist(self.session.simple_query(SUBSCRIBE)).await?;
@@ -84,7 +88,8 @@ impl Operator {
     }
 
     async fn check_copied_tables(&mut self) -> Outcome {
-        let names = self.execute(COPIED_TABLES).await?;
+        let mut names = self.execute(COPIED_TABLES).await?;
+        names.retain(|name| is_tracked(name));
         if !names.is_empty() {
             let tables = self.read(&names).await?;
             let checked = names.iter().try_for_each(|name| check_table(&tables, name));
@@ -111,12 +116,13 @@ impl Operator {
 
     /// Waits until the mirror equals its source. Returns `false` if the slot has been lost.
     async fn wait_until_equal(&mut self) -> Outcome<bool> {
-        let mut retries = Retries::default();
+        let (names, mut retries) =
+            ([&FIXED_TABLES[..], &["filtered"]].concat(), Retries::default());
         loop {
             self.use_mirror(false);
-            let expected = self.read(&FIXED_TABLES).await?;
+            let expected = self.read(&names).await?;
             self.use_mirror(true);
-            let Some(difference) = difference(&expected, &self.read(&FIXED_TABLES).await?) else {
+            let Some(difference) = difference(&expected, &self.read(&names).await?) else {
                 return Ok(true);
             };
             let error = self.last_error().await?;
