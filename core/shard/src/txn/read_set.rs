@@ -91,18 +91,27 @@ impl PointRead {
 impl ReadSet {
     /// Records a point lookup of a primary key that used the given `columns` of the row.
     pub fn add_key(&mut self, table: TableId, bucket: BucketId, key: &[u8], columns: ColumnSet) {
-        match self.points.len() {
-            LISTED_READS_MAX => self.index_mut().add_key(table, bucket, key, columns),
-            _ => self.list(PointRead { table, bucket, key: Key::new(key), columns: Some(columns) }),
+        if self.is_list_full() {
+            self.index_mut().add_key(table, bucket, key, columns);
+        } else {
+            self.list(PointRead { table, bucket, key: Key::new(key), columns: Some(columns) });
         }
     }
 
     /// Records an existence check for a primary key.
     pub fn add_presence(&mut self, table: TableId, bucket: BucketId, key: &[u8]) {
-        match self.points.len() {
-            LISTED_READS_MAX => self.index_mut().add_presence(table, bucket, key),
-            _ => self.list(PointRead { table, bucket, key: Key::new(key), columns: None }),
+        if self.is_list_full() {
+            self.index_mut().add_presence(table, bucket, key);
+        } else {
+            self.list(PointRead { table, bucket, key: Key::new(key), columns: None });
         }
+    }
+
+    /// Returns whether the next point lookup must be recorded in the index instead of the list.
+    #[inline(always)]
+    fn is_list_full(&self) -> bool {
+        self.points.len() >= LISTED_READS_MAX
+            || basalt_runtime::buggify!("transaction: the list of point reads is full")
     }
 
     /// Adds `read` to the list, which must not be full.
@@ -182,7 +191,7 @@ impl ReadSet {
         for read in points {
             let PointRead { table, bucket, ref key, columns } = read;
             match columns {
-                _ if self.points.len() < LISTED_READS_MAX => self.list(read),
+                _ if !self.is_list_full() => self.list(read),
                 Some(columns) => self.add_key(table, bucket, key.as_slice(), columns),
                 None => self.add_presence(table, bucket, key.as_slice()),
             }
