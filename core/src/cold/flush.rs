@@ -139,9 +139,12 @@ async fn evict(instance: &InstanceHandle, mut eviction: Eviction) {
 async fn build_index(instance: &InstanceHandle, mut step: IndexBuildStep) -> Result<(), LsmError> {
     let (space, limits) =
         (instance.borrow().cold.space.clone(), instance.borrow().env.config.limits.cold);
+    let is_interrupted = basalt_runtime::buggify!("cold: a flush interrupts an index build");
+    instance.borrow_mut().cold.is_flush_requested |= is_interrupted;
+    let budget = if is_interrupted { 1 } else { 4 * limits.slice_keys.max(1) };
     let mut pins = Pins::default();
     loop {
-        match with_store(instance, |store| step.scan(store, 4 * limits.slice_keys.max(1))) {
+        match with_store(instance, |store| step.scan(store, budget)) {
             Ok(true) => break,
             Ok(false) if step.bytes() >= limits.flush_at || is_flush_due(instance) => {
                 break;
