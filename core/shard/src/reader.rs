@@ -638,7 +638,11 @@ impl Reader for StoreReader<'_> {
                 return Ok(false);
             }
             // During a long scan, another transaction may have locked, changed and released the row.
-            if self.shard(table)?.store.is_written_after(table.id, bucket, key, self.snapshot_ts) {
+            // That need not conflict with `FOR KEY SHARE`, which leaves the change to validation.
+            let store = &self.shard(table)?.store;
+            if mode != RowLock::KeyShare
+                && store.is_written_after(table.id, bucket, key, self.snapshot_ts)
+            {
                 return Ok(false);
             }
             reads.borrow_mut().add_key(table.id, bucket, key, ColumnSet::ALL);

@@ -342,6 +342,52 @@ fn locked_rows_are_skipped_in_all_replica_sets() {
     world.check_stores();
 }
 
+#[test]
+fn key_share_is_granted_beside_a_prepared_update_of_other_columns() {
+    let mut world = replica_sets(2);
+    (0..2).for_each(|at| world.connect(at, B));
+    let ids = one_account_per_set(&world, 2);
+    let rows = format!("where id in ({}, {})", ids[0], ids[1]);
+    // The update remains prepared on node 0.
+    world.nodes[1].drops_outgoing =
+        |body| matches!(shard_request(body), Some(ShardRequest::End { .. }));
+    world.nodes[0].drops_outgoing =
+        |body| matches!(shard_request(body), Some(ShardRequest::ResolveOutcome { .. }));
+    let update = format!("update account set balance = 1 {rows}");
+    world.expect(1, A, &[("begin", "BEGIN"), (&update, "UPDATE 2"), ("commit", "COMMIT")]);
+    for (clause, expected) in [
+        ("key share nowait", "SELECT 2"),
+        ("key share skip locked", "SELECT 2"),
+        ("share skip locked", "SELECT 1"),
+    ] {
+        world.expect(0, B, &[(&format!("select id from account {rows} for {clause}"), expected)]);
+    }
+}
+
+#[test]
+fn key_share_does_not_skip_a_row_that_is_updated_between_its_read_and_its_lock() {
+    let mut world = replica_sets(2);
+    let ids = one_account_per_set(&world, 2);
+    let (first, second) = (ids[0], ids[1]);
+    let lock =
+        format!("select id from account where id in ({first}, {second}) for key share skip locked");
+    let update = format!("update account set balance = balance + 1 where id = {first}");
+    for begin in ["begin", "begin isolation level read committed"] {
+        world.expect(1, A, &[(begin, "BEGIN")]);
+        world.query(1, A, &lock);
+        // The row changes before each of the statement's first requests to its replica set.
+        for _ in 0..3 {
+            world.nodes[1].delay_requests_to = Some(0);
+            world.query(0, A, &update);
+            world.run(Duration::from_millis(30));
+            world.deliver_delayed();
+        }
+        world.run(Duration::from_secs(1));
+        assert!(world.received(1, A, "SELECT 2"), "{:?}", world.response(1, A));
+        world.expect(1, A, &[("rollback", "ROLLBACK")]);
+    }
+}
+
 /// Checks that several transactions can hold `FOR SHARE` locks on a row of a sharded table, and
 /// that a writer waits for all of them.
 #[test]

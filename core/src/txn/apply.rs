@@ -157,7 +157,7 @@ fn has_current_version(
 }
 
 /// Returns whether the transaction `id` could lock `row` now: no other transaction holds a
-/// conflicting lock or has prepared a write to it.
+/// conflicting lock or has prepared a write to it without a lock.
 pub fn is_row_available(
     replicas: &Replicas,
     transactions: &Transactions,
@@ -165,12 +165,14 @@ pub fn is_row_available(
     id: TransactionId,
 ) -> bool {
     let (table, bucket, key) = &row.key;
-    let is_prepared = replicas.shard.as_ref().is_some_and(|shard| {
+    let has_unlocked_write = replicas.shard.as_ref().is_some_and(|shard| {
         let key = Bytes::copy_from_slice(key.as_slice());
         let write = RowWrite { table: *table, bucket: *bucket, key, row: None };
-        shard.ledger.conflicting_writer(&[write], Some(id)).is_some()
+        // The writer's lock tells whether it keeps the keys, which `FOR KEY SHARE` allows.
+        let writer = shard.ledger.conflicting_writer(&[write], Some(id));
+        writer.is_some_and(|writer| !transactions.is_write_locked(writer, &row.key))
     });
-    !is_prepared && transactions.locks.first_conflict([row.clone()], Some(id)).is_none()
+    !has_unlocked_write && transactions.locks.first_conflict([row.clone()], Some(id)).is_none()
 }
 
 impl State {

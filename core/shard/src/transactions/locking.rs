@@ -98,6 +98,13 @@ impl Transactions {
         rows.any(|(table, _, key)| !is_written(*table, key.as_slice()))
     }
 
+    /// Returns whether the transaction `id` holds a lock on the row `key` that is strong enough for
+    /// its write to that row, if any. A prepared transaction has no locks after a leader change.
+    pub fn is_write_locked(&self, id: TransactionId, key: &LockKey) -> bool {
+        self.open.get(&id).is_some_and(|open| !open.has_unlocked_writes)
+            && self.locks.mode_held(key, id).is_some()
+    }
+
     /// Checks that the transaction `id` may commit `writes`: this replica set owns their buckets,
     /// and no other transaction has locked their rows or prepared writes to them. Fails with
     /// SQLSTATE `40001` otherwise.

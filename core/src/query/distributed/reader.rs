@@ -207,7 +207,13 @@ impl Reader for DistributedReader<'_> {
         // Another transaction may have changed the row between the scan and the lock. The statement
         // has then evaluated its conditions on an old version, so it must skip the row.
         let locked = self.row(table, &RowKey::checked(table.id, bucket, key))?;
-        Ok(locked.is_some_and(|locked| self.cache.has_seen(&locked)))
+        let Some(locked) = locked else { return Ok(false) };
+        let is_unchanged = self.cache.has_seen(&locked);
+        // An update need not conflict with `FOR KEY SHARE`, so it is no reason to skip the row.
+        if !is_unchanged && mode == RowLock::KeyShare {
+            return Err(SqlError::statement_outdated());
+        }
+        Ok(is_unchanged)
     }
 
     fn virtual_rows(
