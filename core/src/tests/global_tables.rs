@@ -157,6 +157,22 @@ fn row_locks_conflict_across_copies() {
 }
 
 #[test]
+fn skipped_row_stays_locked_on_no_copy() {
+    let mut world = with_rates(2);
+    let claim = "select code from rate order by id limit 1 for update skip locked";
+    for (holder, other) in [(0, 1), (1, 0)] {
+        // A shared lock is on one copy only, so the claim may find the other one free.
+        world.expect(holder, A, &[("begin; select code from rate where id = 1 for share", "c1")]);
+        world.expect(other, B, &[("begin", "BEGIN"), (claim, "c2")]);
+        world.expect(holder, A, &[("commit", "COMMIT")]);
+        world.expect(holder, A, &[("update rate set v = v + 1 where id = 1", "UPDATE 1")]);
+        // The skipped row is not in the read set either.
+        let update = "update rate set v = v + 1 where id = 2";
+        world.expect(other, B, &[(update, "UPDATE 1"), ("commit", "COMMIT")]);
+    }
+}
+
+#[test]
 fn parent_cannot_be_deleted_under_a_child_on_another_copy() {
     let mut world = with_rates(2);
     let begin = "begin isolation level read committed";

@@ -5,7 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use basalt_base::{SqlError, SqlResult, TableId, Timestamp, TransactionId, TransactionProgress};
+use basalt_base::{
+    BucketId, SqlError, SqlResult, TableId, Timestamp, TransactionId, TransactionProgress,
+};
 use basalt_exec::constraint_locks::REMOVED_KEYS;
 use basalt_plan::{ColumnSet, RowLock};
 use basalt_session::Interrupt;
@@ -25,6 +27,7 @@ use super::message::{ApplyBatch, OnLockConflict, RowLocator, WaitingSession};
 use super::write_admission::WriteDelay;
 use crate::cold::spill::wait_until_spilled;
 use crate::query::distributed::held_writes::HeldWrites;
+use crate::rebalance::global_copies::locks_all_copies;
 use crate::replicas::Replicas;
 use crate::rpc::message::ResponseKind;
 use crate::state::{InstanceHandle, State};
@@ -344,7 +347,11 @@ impl State {
                 // Others may still update a row that is locked `FOR KEY SHARE`.
                 let columns =
                     if row.mode == RowLock::KeyShare { ColumnSet::NONE } else { ColumnSet::ALL };
-                reads.add_key(*table, *bucket, key.as_slice(), columns);
+                // Another copy may yet refuse a global row, and a skipped row is not validated.
+                // If the statement gets the row, it reads one copy, which adds it to the read set.
+                if *bucket != BucketId::GLOBAL || !locks_all_copies(row.mode) {
+                    reads.add_key(*table, *bucket, key.as_slice(), columns);
+                }
                 self.transactions.lock(progress, [row.clone()]);
             }
             locked.push(is_free);

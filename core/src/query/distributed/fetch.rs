@@ -261,14 +261,14 @@ impl RemoteExecutor<'_> {
     }
 
     /// Locks each of `rows` that is available immediately. Returns every row with whether it was
-    /// locked.
+    /// locked. A global row is locked on all copies that `mode` requires, or on none.
     pub(super) async fn try_lock(
         &self,
         cache: &RemoteRowCache,
         rows: Vec<RowLocator>,
         mode: RowLock,
     ) -> SqlResult<Vec<(RowLocator, bool)>> {
-        let mut unavailable = BTreeSet::new();
+        let (mut unavailable, mut locked_copies) = (BTreeSet::new(), Vec::new());
         for (group, mut wanted) in self.group_locks(cache, &rows, mode).await? {
             // A global row may have been unavailable on an earlier copy.
             wanted.retain(|row| !unavailable.contains(row));
@@ -279,11 +279,26 @@ impl RemoteExecutor<'_> {
                 match self.call(group, request).await? {
                     ResponseKind::RowsLocked(taken) if taken.len() == rows.len() => {
                         self.transaction.record_response(group);
-                        let missed = rows.iter().zip(taken).filter(|(_, is_taken)| !is_taken);
-                        unavailable.extend(missed.map(|(row, _)| row.clone()));
+                        let mut global_rows = Vec::new();
+                        for (row, is_taken) in rows.into_iter().zip(taken) {
+                            let (_, (bucket, _)) = row;
+                            if !is_taken {
+                                unavailable.insert(row);
+                            } else if bucket == BucketId::GLOBAL {
+                                global_rows.push(row);
+                            }
+                        }
+                        locked_copies.push((group, global_rows));
                     }
                     _ => return Err(SqlError::internal("unexpected response type")),
                 }
+            }
+        }
+        // A shared lock is on one copy only, which can refuse a row that earlier copies granted.
+        for (group, mut granted) in locked_copies {
+            granted.retain(|row| unavailable.contains(row));
+            if !granted.is_empty() {
+                self.unlock_on(cache, group, granted, mode).await?;
             }
         }
         let with_result = |row| {
@@ -291,6 +306,19 @@ impl RemoteExecutor<'_> {
             (row, is_locked)
         };
         Ok(rows.into_iter().map(with_result).collect())
+    }
+
+    /// Releases the locks in `mode` that the statement has taken on `rows` in `group`.
+    pub(super) async fn unlock_on(
+        &self,
+        cache: &RemoteRowCache,
+        group: GroupId,
+        rows: Vec<RowLocator>,
+        mode: RowLock,
+    ) -> SqlResult<()> {
+        let (transaction, number) = (self.transaction.progress(group), cache.unlocks.get() + 1);
+        cache.unlocks.set(number);
+        self.call(group, ShardRequest::Unlock { transaction, number, mode, rows }).await.map(drop)
     }
 
     /// Returns `rows` by the replica sets on which they must be locked in `mode`.

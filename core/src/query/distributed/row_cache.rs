@@ -73,6 +73,8 @@ pub struct RemoteRowCache {
     /// The non-blocking row locks that remain to be tried, and the results of the others.
     queued_locks: RefCell<BTreeMap<RowLock, BTreeSet<RowLocator>>>,
     locks: RefCell<BTreeMap<RowLock, BTreeMap<RowLocator, bool>>>,
+    /// The number of `Unlock` requests that the attempt has sent.
+    pub unlocks: Cell<u64>,
     /// The replica sets that hold the writes of a DML fragment, each with their total size.
     pub held_writes: RefCell<Vec<(GroupId, Traffic)>>,
     /// The stored rows that the statement has read since this was last taken.
@@ -210,6 +212,7 @@ impl RemoteRowCache {
             seen: RefCell::default(),
             queued_locks: RefCell::default(),
             locks: RefCell::default(),
+            unlocks: Cell::default(),
             held_writes: RefCell::default(),
             fetched: Cell::default(),
             versions: RefCell::default(),

@@ -19,7 +19,6 @@ use basalt_plan::{RowLock, RowLocking, WaitPolicy};
 use super::fetch::{ROWS_PER_TURN, RemoteExecutor};
 use super::row_cache::RemoteRowCache;
 use crate::query::local::row_locked_error;
-use crate::rpc::message::ShardRequest;
 use crate::txn::apply_batches::LOCKS_MAX;
 use crate::txn::message::RowLocator;
 use crate::wait::next_turn;
@@ -128,8 +127,7 @@ impl RemoteExecutor<'_> {
         }
         let rows: Vec<_> = rows.into_iter().filter(|row| !cache.has_tried_lock(row)).collect();
         for (group, rows) in self.group_locks(cache, &rows, mode).await? {
-            let (transaction, number) = (self.transaction.progress(group), window.start as u64);
-            self.call(group, ShardRequest::Unlock { transaction, number, mode, rows }).await?;
+            self.unlock_on(cache, group, rows, mode).await?;
         }
         Ok(())
     }
