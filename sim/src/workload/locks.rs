@@ -3,8 +3,7 @@
 //! A client has certainly held a lock from the reply that granted it until it sent the release, if
 //! that release succeeded. Such periods must not overlap in true time, if the modes conflict.
 //! Conversely, `NOWAIT`, `SKIP LOCKED` and `pg_try_advisory_lock` may refuse a lock only while
-//! another client may hold or await it. That is checked only without faults, which delay releases,
-//! and without global tables, whose rows are locked one copy at a time.
+//! another client may hold or await it. That is checked only without faults, which delay releases.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -75,10 +74,7 @@ impl LockHistory {
         let Some(release_ns) = release_ns else { return Ok(()) };
         for refusal in &self.refused {
             let LockUse { from_ns, until_ns, .. } = *refusal;
-            let mut wanted = refusal.during(from_ns.saturating_sub(release_ns), until_ns);
-            // Unlike PostgreSQL, the server may refuse `FOR KEY SHARE` whenever it may refuse
-            // `FOR SHARE`.
-            wanted.strength = wanted.strength.max(SHARED);
+            let wanted = refusal.during(from_ns.saturating_sub(release_ns), until_ns);
             let mut others = self.claimed.iter().filter(|claim| claim.client != refusal.client);
             if !others.any(|claim| claim.conflicts_with(&wanted)) {
                 return Err(format!("a free lock was refused: {refusal:?}"));
@@ -106,8 +102,7 @@ pub fn installer(plan: &Plan, rng: Rng) -> Option<Client> {
 /// Returns the clients of the fault phase. The last one to finish checks their history.
 pub fn clients(plan: &Plan, rng: &Rng) -> Vec<Client> {
     let history = Rc::new(RefCell::new(LockHistory::default()));
-    let is_exact = !plan.has(Feature::Buggify) && !plan.has(Feature::GlobalTables);
-    let release_ns = (plan.faults.is_empty() && is_exact)
+    let release_ns = (plan.faults.is_empty() && !plan.has(Feature::Buggify))
         .then(|| RELEASE_NS_MIN + RELEASE_HOPS * plan.topology.latency_ns_max());
     let think_ns = plan.chaos_ms * 1_000_000 / 200;
     let start = |client: u64| {
