@@ -130,12 +130,19 @@ impl Memory {
     /// Returns whether an operator that holds `held` bytes should spill, because memory is running
     /// short and its share is large enough to matter. Requires temporary files to be enabled.
     pub fn should_spill(&self, held: usize) -> bool {
+        self.is_short(held)
+            || (self.spill.is_some()
+                && held > 0
+                && basalt_runtime::buggify!("exec: memory is short"))
+    }
+
+    /// Like [`Memory::should_spill`], but the simulator never forces the result.
+    pub fn is_short(&self, held: usize) -> bool {
         let Some(Spill { threshold, .. }) = self.spill else { return false };
         // Leave a quarter of each budget for other statements.
         let is_under_pressure =
             || self.used.get() + self.detached.get() > threshold || self.budget.exceeds_quarters(3);
-        (held > threshold / MIN_SPILL_DIVISOR && is_under_pressure())
-            || (held > 0 && basalt_runtime::buggify!("exec: memory is short"))
+        held > threshold / MIN_SPILL_DIVISOR && is_under_pressure()
     }
 
     /// Runs `reserve` and returns its result. If spilling is enabled, its reservations may exceed

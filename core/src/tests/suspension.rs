@@ -46,7 +46,10 @@ fn check_everywhere(script: &str) {
             if world.response(at, A).is_none() {
                 world.connect(at, A);
             }
-            probe::begin_run(vec![], is_forced.then(forcing_rng));
+            probe::begin_run(
+                vec![],
+                is_forced.then(|| enabling_rng("statement: forced suspension")),
+            );
             check_script(&mut world, at, script);
             probe::begin_run(vec![], None);
             world.run(Duration::from_secs(1));
@@ -57,9 +60,9 @@ fn check_everywhere(script: &str) {
     }
 }
 
-/// Returns a generator that enables the forced suspension of statements.
-fn forcing_rng() -> Rng {
-    let enables = |rng: &Rng| rng.fork("statement: forced suspension").chance(250_000);
+/// Returns a generator that enables the `buggify!` site with the name `site`.
+fn enabling_rng(site: &str) -> Rng {
+    let enables = |rng: &Rng| rng.fork(site).chance(250_000);
     (0..).map(Rng::from_u64).find(enables).unwrap()
 }
 
@@ -251,6 +254,21 @@ fn bulk_insert_batches_its_remote_reads() {
         println!("{messages} messages: {sql}");
         assert!(messages < 400, "{messages} messages: {sql}");
     }
+}
+
+#[test]
+fn large_statement_has_few_forced_batches() {
+    const SITE: &str = "statement: a batch of writes ends early";
+    let mut world = replica_sets(3);
+    let create = "create table item (id int primary key);
+                  create function f() returns trigger language plpgsql as 'begin return null; end';
+                  create trigger f before insert on item execute function f()";
+    check(&mut world, 0, create, "CREATE TRIGGER");
+    probe::begin_run(vec![], Some(enabling_rng(SITE)));
+    check(&mut world, 0, "insert into item select generate_series(1, 1000)", "INSERT 0 1000");
+    let batches = probe::marks_reached().get(SITE).copied().unwrap_or(0);
+    probe::begin_run(vec![], None);
+    assert!((1..50).contains(&batches), "{batches} batches ended early");
 }
 
 #[test]

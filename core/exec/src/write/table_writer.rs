@@ -28,6 +28,8 @@ use crate::{ExecContext, Memory, constraint_errors};
 /// ones.
 const BATCH_BYTES_MAX: usize = 32 << 20;
 const BATCHES_PER_LIMIT: usize = 8;
+/// The number of a writer's first rows, after any of which the simulator may end a batch.
+const FORCED_BATCH_ROWS: u64 = 32;
 
 /// The properties of a command that determine how its rows are buffered.
 #[derive(Clone, Copy, Default)]
@@ -398,11 +400,22 @@ impl<'p> TableWriter<'p> {
             writes.read_after,
         )?;
         let is_full = writes.queued_bytes >= batch_bytes(context.memory)
-            || context.memory.should_spill(writes.queued_bytes);
+            || self.should_release(writes.queued_bytes, context.memory);
         if is_full && self.mode.keys != KeyDependence::Simultaneous {
             writes.flush(context)?;
         }
         Ok(())
+    }
+
+    /// Returns whether to end a batch early in order to release the `held` bytes of its work.
+    pub(super) fn should_release(&self, held: usize, memory: &Memory) -> bool {
+        // Each batch can cost several round trips, so the number of batches that the simulator
+        // forces must not be proportional to the number of rows.
+        let may_force = self.count < FORCED_BATCH_ROWS || self.count.is_power_of_two();
+        memory.is_short(held)
+            || (held > 0
+                && may_force
+                && basalt_runtime::buggify!("statement: a batch of writes ends early"))
     }
 
     /// Checks a buffered `change` against `WITH CHECK OPTION`, and queues its foreign keys.
@@ -486,11 +499,7 @@ pub(super) fn upsert(
 
 /// Returns the size of the rows at which a procedural statement writes a batch.
 fn batch_bytes(memory: &Memory) -> usize {
-    if basalt_runtime::buggify!("statement: a batch of writes ends early") {
-        0
-    } else {
-        BATCH_BYTES_MAX.min(memory.limit() / BATCHES_PER_LIMIT)
-    }
+    BATCH_BYTES_MAX.min(memory.limit() / BATCHES_PER_LIMIT)
 }
 
 fn event_of(old: Option<&[Datum]>, new: Option<&[Datum]>) -> TriggerEvent {

@@ -145,7 +145,7 @@ pub(super) fn enforce_keys_early<'p>(
     context: &ExecContext<'_>,
 ) -> SqlResult<()> {
     let Some(plan) = &writes.prepared.foreign_keys else { return Ok(()) };
-    if !context.memory.should_spill(writes.key_bytes) {
+    if !writer.should_release(writes.key_bytes, context.memory) {
         return Ok(());
     }
     // In a cycle, a row could reference, or be changed through, a later row.
