@@ -85,11 +85,13 @@ pub fn follower_view() -> GroupView {
         vote: None,
         is_leader: false,
         last: LogIndex(1),
+        last_term: Some(Term(1)),
         commit: LogIndex(1),
         applied: LogIndex(1),
         lease_until: None,
         voters: 3,
         has_witness: false,
+        is_degraded: false,
         is_voter: true,
         changing: false,
     }

@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use crate::check::Check;
+use crate::check::{Check, Waiver::Unavailable};
 use crate::determinism::{ECHO_PREFIX, EventWindow, compare, run_digest};
 use crate::faults::FaultKind;
 use crate::feature::Feature::{self, *};
@@ -148,6 +148,17 @@ fn degraded_replica_set_refuses_writes() {
     assert_reaches(&[Registers, SiteLoss, RedundantWrites], "a refusal", |verdict| {
         verdict.history.entries.iter().any(is_refused)
     });
+}
+
+#[test]
+fn degraded_replica_set_may_stay_unavailable_without_its_only_copy() {
+    let plan = Plan { chaos_ms: 3_000, ..plan_of(&[Registers, Arbiter, Calm], 0) };
+    let is_waived = |faults: &[Fault]| pass(&plan, faults).marks.contains_key(Unavailable.mark());
+    assert!([0, 1].into_iter().any(|node| {
+        let outage = Fault { for_ms: Some(2_500), ..fault(FaultKind::ProcessKill, 0, &[1 - node]) };
+        let wipe = fault(FaultKind::ProcessWiped, 2_000, &[node]);
+        !is_waived(std::slice::from_ref(&wipe)) && is_waived(&[outage, wipe])
+    }));
 }
 
 #[test]

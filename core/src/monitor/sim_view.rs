@@ -31,6 +31,8 @@ pub struct MemberView {
     pub is_leader: bool,
     /// The index of the last log entry.
     pub last: LogIndex,
+    /// The term of the last log entry.
+    pub last_term: Option<Term>,
     pub commit: LogIndex,
     /// The index of the last applied entry.
     pub applied: LogIndex,
@@ -40,6 +42,8 @@ pub struct MemberView {
     /// The number of voters other than a witness.
     pub voters: usize,
     pub has_witness: bool,
+    /// Whether the replica is a leader that commits with the witness instead of another replica.
+    pub is_degraded: bool,
     /// Whether the replica is itself a voter.
     pub is_voter: bool,
     /// Whether the replica is in a joint configuration, in which the outgoing voters still count.
@@ -447,11 +451,13 @@ fn view(group: &Group, applied: LogIndex, member: InstanceId, now: Mono) -> Memb
         vote: group.node().vote(),
         is_leader: group.is_leader(),
         last: group.last_index(),
+        last_term: group.node().entry_term(group.last_index()),
         commit: group.committed(),
         applied,
         lease_until: group.may_serve(now).then(|| group.lease_until()),
         voters: group.membership().voters.iter().filter(|id| !id.is_witness()).count(),
         has_witness: group.membership().voters.iter().any(|id| id.is_witness()),
+        is_degraded: group.is_degraded(),
         is_voter: group.membership().voters.contains(&member),
         changing: group.membership().is_joint(),
     }

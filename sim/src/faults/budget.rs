@@ -78,11 +78,9 @@ impl FaultBudget {
             match fault.kind.damage() {
                 Damage::BeyondBudget => return false,
                 Damage::None if fault.kind == FaultKind::LateJoin => affected.extend(&fault.nodes),
-                Damage::None if fault.for_ms.is_some() => {}
-                Damage::None | Damage::OneCopy if fault.for_ms.is_none() => {
-                    affected.extend(fault.unavailable_nodes());
-                }
-                Damage::None | Damage::OneCopy => affected.extend(&fault.nodes),
+                _ if fault.for_ms.is_none() => affected.extend(fault.unavailable_nodes()),
+                Damage::None => {}
+                Damage::OneCopy => affected.extend(&fault.nodes),
             }
         }
         affected.sort_unstable();

@@ -120,6 +120,23 @@ impl World<'_> {
         is_nonempty.then_some(remaining)
     }
 
+    /// Returns whether the leader of a degraded replica set was damaged or lost with the only copy
+    /// of an entry. The witness must then refuse its vote to every remaining replica.
+    pub(super) fn has_lost_only_copy(&self) -> bool {
+        let lost = self.lost_nodes();
+        let victims =
+            self.hosts.iter().filter(|host| host.is_damaged || lost.contains(&host.config.node));
+        victims.filter_map(|host| host.degraded_group).any(|group| {
+            let views =
+                || self.core().flat_map(|host| &host.views).filter(|view| view.group == group);
+            let log_end = |is_witness: bool| {
+                let members = views().filter(|view| view.member.is_witness() == is_witness);
+                members.map(|view| (view.last_term, view.last)).max()
+            };
+            log_end(false).is_some_and(|replicas| Some(replicas) < log_end(true))
+        })
+    }
+
     /// Diagnoses a liveness failure by returning the first unmet precondition: a connected quorum,
     /// a leader, a lease, or an instance that accepts clients.
     pub(super) fn missing_precondition(&self) -> Option<String> {
@@ -244,54 +261,42 @@ mod tests {
         Fault::between(kind, 1_000, 60_000, nodes, peers)
     }
 
-    fn logged(verdict: &Verdict, text: &str) -> bool {
-        verdict.event_log.iter().any(|line| line.contains(text))
+    /// Asserts that the run passes, and that its event log has each of `texts`.
+    fn assert_logs(faults: Vec<Fault>, core: &[u16], texts: &[&str]) {
+        let verdict = run_five_instances(faults, core);
+        let log = verdict.event_log.join("\n");
+        assert_eq!(verdict.failure, None, "{log}");
+        assert!(texts.iter().all(|text| log.contains(text)), "{texts:?} in {log}");
     }
 
     #[test]
     fn shortest_quorum_prefix_heals_and_other_faults_remain() {
-        let faults = vec![
-            fault(FaultKind::ProcessPause, &[4, 1], &[]),
-            fault(FaultKind::NetHalves, &[0, 3], &[1, 2, 4]),
+        let pause = fault(FaultKind::ProcessPause, &[4, 1], &[]);
+        let partition = fault(FaultKind::NetHalves, &[0, 3], &[1, 2, 4]);
+        let texts = [
+            "only a core heals: n3,n1,n2",
+            "fault 0 is now permanent: process.pause on n5,",
+            "fault 1 is now permanent: net.halves on n1,n4 against n2,n3,n5",
         ];
-        let verdict = run_five_instances(faults, &[2, 0, 1, 4, 3]);
-        assert_eq!(verdict.failure, None, "{:#?}", verdict.event_log);
-        assert!(logged(&verdict, "only a core heals: n3,n1,n2"), "{:#?}", verdict.event_log);
-        assert!(logged(&verdict, "fault 0 is now permanent: process.pause on n5,"));
-        assert!(logged(&verdict, "fault 1 is now permanent: net.halves on n1,n4 against n2,n3,n5"));
+        assert_logs(vec![pause, partition], &[2, 0, 1, 4, 3], &texts);
     }
 
     #[test]
     fn damaged_replica_does_not_count_toward_the_core() {
-        let faults = vec![
-            fault(FaultKind::DiskBitRot, &[0], &[]),
-            fault(FaultKind::ProcessPause, &[4], &[]),
-        ];
-        let verdict = run_five_instances(faults, &[0, 1, 2, 3, 4]);
-        assert_eq!(verdict.failure, None, "{:#?}", verdict.event_log);
-        assert!(logged(&verdict, "only a core heals: n1,n2,n3,n4"), "{:#?}", verdict.event_log);
+        let rot = fault(FaultKind::DiskBitRot, &[0], &[]);
+        let pause = fault(FaultKind::ProcessPause, &[4], &[]);
+        assert_logs(vec![rot, pause], &[0, 1, 2, 3, 4], &["only a core heals: n1,n2,n3,n4"]);
     }
 
     #[test]
     fn everything_heals_if_no_fault_would_remain() {
-        let core = [0, 1, 2, 3, 4];
-        let over = |fault: Fault| Fault { for_ms: Some(500), ..fault };
-        for faults in [
-            vec![over(fault(FaultKind::ProcessPause, &[4], &[]))],
-            vec![fault(FaultKind::NetOneWay, &[0], &[1])],
-            vec![fault(FaultKind::ProcessPause, &[0], &[])],
-        ] {
-            let verdict = run_five_instances(faults, &core);
-            assert_eq!(verdict.failure, None, "{:#?}", verdict.event_log);
-            assert!(logged(&verdict, "everything heals"), "{:#?}", verdict.event_log);
+        let pause = |node| fault(FaultKind::ProcessPause, &[node], &[]);
+        let cut = |peer| fault(FaultKind::NetOneWay, &[0], &[peer]);
+        for fault in [Fault { for_ms: Some(500), ..pause(4) }, cut(1), pause(0)] {
+            assert_logs(vec![fault], &[0, 1, 2, 3, 4], &["everything heals"]);
         }
-        for faults in [
-            vec![fault(FaultKind::NetOneWay, &[0], &[3])],
-            vec![fault(FaultKind::ProcessPause, &[4], &[])],
-        ] {
-            let verdict = run_five_instances(faults, &core);
-            assert_eq!(verdict.failure, None, "{:#?}", verdict.event_log);
-            assert!(logged(&verdict, "only a core heals: n1,n2,n3"), "{:#?}", verdict.event_log);
+        for fault in [cut(3), pause(4)] {
+            assert_logs(vec![fault], &[0, 1, 2, 3, 4], &["only a core heals: n1,n2,n3"]);
         }
     }
 

@@ -51,6 +51,8 @@ pub struct Host {
     /// Whether a fault has damaged the durable data, in which case the instance may refuse to
     /// start.
     pub is_damaged: bool,
+    /// The replica set that the instance has led while it was degraded, if any.
+    pub degraded_group: Option<GroupId>,
     /// The instance's Raft group views as of its last turn.
     pub views: Vec<GroupView>,
     /// The time at which the length of the replica set's log last changed.
@@ -134,6 +136,7 @@ impl Host {
             expulsion: None,
             saved_image: None,
             is_damaged: false,
+            degraded_group: None,
             views: Vec::new(),
             appended_ns: 0,
             last_voter_sets: Vec::new(),

@@ -121,8 +121,8 @@ const TRANSACTION_QUEUE_NS_MAX: u64 = RESPONSE_NS_MAX * 9 / 5;
 /// in distant replica sets. A transaction holds its locks during all its remaining steps.
 fn lock_queue_ns(plan: &Plan) -> u64 {
     let topology = &plan.topology;
-    let has_several_sets = topology.nodes.len() > topology.replica_set_size();
-    let farthest_us = topology.latency_us.iter().flatten().max().filter(|_| has_several_sets);
+    let farthest_us =
+        topology.latency_us.iter().flatten().max().filter(|_| topology.has_several_sets());
     let statement_ns = ROUND_TRIPS_LOCKED * 2_000 * farthest_us.copied().unwrap_or(0);
     let steps = |op: &Op| match op {
         Op::Transaction(transaction) => transaction.steps.iter().flatten().count() as u64,
@@ -616,9 +616,9 @@ impl World<'_> {
     }
 
     /// Reports a liveness failure with a description of the cluster's state. A beyond-budget run
-    /// ends without a failure instead.
+    /// ends without a failure instead, as does a run that has lost the only copy of an entry.
     fn fail_liveness(&mut self, problem: &str) {
-        if self.plan.has(Feature::BeyondBudget) {
+        if self.plan.has(Feature::BeyondBudget) || self.has_lost_only_copy() {
             self.log(format!("unavailable, which a beyond-budget run allows: {problem}"));
             Waiver::Unavailable.record();
             self.phase = Phase::Over;

@@ -127,6 +127,8 @@ impl World<'_> {
         let before = log_end(&machine.views);
         machine.views.clear();
         process.node.instance.members(now, &mut |view| machine.views.push(view));
+        let degraded = machine.views.iter().find(|view| view.is_degraded);
+        machine.degraded_group = degraded.map(|view| view.group).or(machine.degraded_group);
         if log_end(&machine.views) != before {
             machine.appended_ns = self.now_ns;
         }
