@@ -117,6 +117,8 @@ impl World<'_> {
         };
         let (id, waiting, unread) = (UPSTREAM | number, Some(number), Vec::new());
         *free = Some(Upstream { host, id, is_open: false, is_closed: false, waiting, unread });
+        // `CREATE SUBSCRIPTION` fails if a fault touches the instance to which it connects.
+        self.disturbances.record_call(self.now_ns, host, node);
         self.perform_action(client, ClientAction::Connect { node, has_password: false });
         self.perform_action(client, ClientAction::WakeAt(self.now_ns + CONNECT_TIMEOUT_NS));
         true
@@ -165,5 +167,23 @@ impl World<'_> {
     fn close_upstream(&mut self, client: u16) {
         self.upstreams.insert(client, None);
         self.perform_action(client, ClientAction::Close);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::check::Period;
+
+    #[test]
+    fn publisher_participates_in_the_requests_of_its_subscriber() {
+        let plan = crate::tests::plan_of(&[Feature::Registers, Feature::Replicated], 2);
+        let mut world = World::new(&plan, None, &[]);
+        let client = world.add_endpoint(0, None);
+        world.upstreams.insert(client, None);
+        // No machine has this ID, so the random publisher is another instance.
+        let (subscriber, during) = (u16::MAX, Period { from_ns: 0, until_ns: 0 });
+        assert!(world.connect_upstream(subscriber, 1));
+        assert_eq!(world.disturbances.participants([subscriber].into(), during).len(), 2);
     }
 }
