@@ -96,11 +96,8 @@ impl Disturbances {
         }
         for (fault, leader) in started {
             self.instance_is_disturbed(now_ns, None);
-            self.active_faults.push((
-                Period { from_ns: now_ns, until_ns: u64::MAX },
-                fault.clone(),
-                leader,
-            ));
+            let period = Period { from_ns: now_ns, until_ns: u64::MAX };
+            self.active_faults.push((period, fault.clone(), leader));
             self.recent_faults.push((fault.clone(), leader));
         }
     }
@@ -108,12 +105,8 @@ impl Disturbances {
     /// Records that `host` is not steady from `from_ns` on, until
     /// [`Disturbances::hosts_are_steady`] says otherwise.
     pub fn touch(&mut self, from_ns: u64, host: u16) {
-        if self
-            .touches
-            .iter()
-            .rfind(|(_, touched)| *touched == host)
-            .is_none_or(|(last, _)| last.until_ns != u64::MAX)
-        {
+        let last = self.touches.iter().rfind(|(_, touched)| *touched == host);
+        if last.is_none_or(|(period, _)| period.until_ns != u64::MAX) {
             self.touches.push((Period { from_ns, until_ns: u64::MAX }, host));
         }
     }

@@ -50,11 +50,8 @@ impl World<'_> {
         all.extend(program::clients(plan, root));
         all.extend(locks::clients(plan, &root.fork("locks")));
         for spec in plan.plugin.iter().chain(&plan.feed) {
-            all.extend(scripts::workload(
-                plan,
-                spec,
-                &root.fork(&format!("script/{}", spec.plugin)),
-            ));
+            let rng = root.fork(&format!("script/{}", spec.plugin));
+            all.extend(scripts::workload(plan, spec, &rng));
         }
         all.extend(
             plan.has(Feature::Passwords).then(|| intruder::client(plan, root.fork("intruder"))),
@@ -84,19 +81,14 @@ impl World<'_> {
                 .map(|id| (id, Mailbox::default()))
                 .collect();
             all_followers.extend(followers.iter().map(|(_, mailbox)| (worker.dc, mailbox.clone())));
-            self.pinned_clients.extend(
-                worker
-                    .stays_on
-                    .filter(|_| !worker.starts_last())
-                    .map(|_| self.endpoints.len() as u16),
-            );
+            if worker.stays_on.is_some() && !worker.starts_last() {
+                self.pinned_clients.push(self.endpoints.len() as u16);
+            }
             self.add_operations(Role::Worker { followers }, worker.clone());
         }
         for (dc, mailbox) in all_followers {
-            self.add_operations(
-                Role::Follower(mailbox),
-                ClientPlan { dc, ..ClientPlan::default() },
-            );
+            let work = ClientPlan { dc, ..ClientPlan::default() };
+            self.add_operations(Role::Follower(mailbox), work);
         }
     }
 

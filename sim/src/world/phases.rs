@@ -676,7 +676,6 @@ fn are_replica_sets_complete<'a>(
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
     use crate::node::follower_view;
 

@@ -9,7 +9,7 @@ use basalt_core::plugin::abi::protocol::Reply;
 
 use super::World;
 use crate::feature::Feature;
-use crate::workload::{ClientAction, Input};
+use crate::workload::{ClientAction, Input, feed};
 
 /// The number of connections that can be open at once.
 const CONNECTIONS_MAX: u16 = 8;
@@ -62,8 +62,7 @@ impl World<'_> {
             let id = self.add_endpoint(0, None);
             self.upstreams.insert(id, None);
         }
-        for client in crate::workload::feed::clients(self.plan, &self.feed, &self.root.fork("feed"))
-        {
+        for client in feed::clients(self.plan, &self.feed, &self.root.fork("feed")) {
             self.add_endpoint(0, Some(client));
         }
     }
@@ -155,10 +154,7 @@ impl World<'_> {
 
     /// Closes the connections of the process on `host`, which has ended.
     pub(super) fn close_upstreams_of(&mut self, host: u16) {
-        let own = self
-            .upstreams
-            .iter()
-            .filter(|(_, slot)| slot.as_ref().is_some_and(|own| own.host == host));
+        let own = self.upstreams.iter().filter(|(_, slot)| slot.iter().any(|own| own.host == host));
         for client in own.map(|(client, _)| *client).collect::<Vec<_>>() {
             self.close_upstream(client);
         }
