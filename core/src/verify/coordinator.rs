@@ -12,7 +12,7 @@ use basalt_exec::global_index::{IndexTable, Side};
 use basalt_runtime::{Lane, PeerAddr};
 use basalt_types::schema::TableDef;
 
-use super::global_indexes::IndexComparison;
+use super::global_indexes::{IndexComparison, is_unavailable};
 use super::message::{BucketDigest, Position, RangeDigest, VerifyRequest, VerifyResponse};
 use crate::errors::starting;
 use crate::rpc::client::call_instance;
@@ -331,11 +331,6 @@ impl Verifier<'_> {
         }
         responses
     }
-}
-
-/// Returns whether `error` means that a replica or a leader cannot serve this verification.
-pub(super) fn is_unavailable(error: &SqlError) -> bool {
-    error.state == SqlState::CannotConnectNow
 }
 
 fn add(findings: &mut Vec<String>, finding: String) {

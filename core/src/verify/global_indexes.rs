@@ -7,13 +7,12 @@
 
 use std::time::Duration;
 
-use basalt_base::{BucketId, GroupId, SqlResult};
+use basalt_base::{BucketId, GroupId, SqlError, SqlResult, SqlState};
 use basalt_exec::ExecContext;
 use basalt_exec::global_index::{IndexTable, Side};
 use basalt_plan::TableAccess;
 use basalt_session::{Interrupt, Transaction};
 
-use super::coordinator::is_unavailable;
 use crate::ddl::backfill::read_page;
 use crate::ddl::owners::Owners;
 use crate::ddl::validation::read_separately;
@@ -141,4 +140,9 @@ impl IndexComparison<'_> {
         let cache = RemoteRowCache::new(&instance.borrow(), transaction);
         executor.run_internal(&cache, body).await?
     }
+}
+
+/// Returns whether `error` means that a replica or a leader cannot serve this verification.
+pub(super) fn is_unavailable(error: &SqlError) -> bool {
+    error.state == SqlState::CannotConnectNow
 }

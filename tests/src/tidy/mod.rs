@@ -229,10 +229,10 @@ const LAYERED_CRATES: [LayeredCrate; 5] = [
             "shrink",
             "timeline",
             "failure_report",
-            "mutants",
             "determinism",
             "replay",
             "sweep",
+            "mutants",
             "interpose",
         ],
         // A plan is plain data that refers to the types of faults and operations.
