@@ -491,9 +491,7 @@ impl Reader for StoreReader<'_> {
         };
         let has_all = match bucket {
             Some(bucket) => ledger.has_owned_since(bucket, self.bucket_changes),
-            None => {
-                ledger.owns_tier(request.table.buckets()) && ledger.changes() <= self.bucket_changes
-            }
+            None => ledger.has_owned_tier_since(request.table.buckets(), self.bucket_changes),
         };
         let is_covered = has_all || self.coverage != BucketCoverage::All && bucket.is_none();
         if !is_covered {

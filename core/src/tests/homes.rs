@@ -212,6 +212,21 @@ fn only_tables_that_declare_no_placement_go_home() {
     world.check_stores();
 }
 
+/// Returns a [`cluster`] that moves no buckets by itself, the replica set of the home, and a bucket
+/// of another replica set.
+fn cluster_without_rebalancing() -> (World, GroupId, BucketId) {
+    let mut world = cluster();
+    world.connect(0, B);
+    world.expect(0, B, &[("alter system set governor_move_buckets = false", "ALTER")]);
+    world.run(Duration::from_secs(5));
+    let (own, foreign) = world.state(0, |state| {
+        let mut buckets = (1..=3000).map(BucketId);
+        let own = state.replicas.own_group();
+        (own, buckets.find(|bucket| state.replicas.bucket_map.owner(*bucket) != own).unwrap())
+    });
+    (world, own, foreign)
+}
+
 #[test]
 fn transactions_at_a_home_outlive_the_arrival_of_other_buckets() {
     for (begin, concurrent, last, result) in [
@@ -219,20 +234,27 @@ fn transactions_at_a_home_outlive_the_arrival_of_other_buckets() {
         ("begin", "update team set size = 1", "select from member", "SELECT 400"),
         ("begin read only", "update team set size = 1", "select from member", "SELECT 400"),
     ] {
-        let mut world = cluster();
-        world.connect(0, B);
-        world.expect(0, B, &[("alter system set governor_move_buckets = false", "ALTER")]);
-        world.run(Duration::from_secs(5));
-        let (own, foreign) = world.state(0, |state| {
-            let mut buckets = (1..=3000).map(BucketId);
-            let own = state.replicas.own_group();
-            (own, buckets.find(|bucket| state.replicas.bucket_map.owner(*bucket) != own).unwrap())
-        });
+        let (mut world, own, foreign) = cluster_without_rebalancing();
         world.expect(0, A, &[(begin, "BEGIN"), ("select size from team", "SELECT 20")]);
         world.expect(0, B, &[(concurrent, "Z")]);
         move_bucket(&mut world, foreign, own);
         world.expect(0, A, &[(last, result), ("commit", "COMMIT")]);
     }
+}
+
+/// Checks that the query is not restarted on a global snapshot, which could not agree with the
+/// transaction's first query.
+#[test]
+fn a_running_query_at_a_home_outlives_the_arrival_of_other_buckets() {
+    let (mut world, own, foreign) = cluster_without_rebalancing();
+    world.expect(0, A, &[("begin read only; select size from team", "SELECT 20")]);
+    world.expect(0, B, &[("update team set size = 1", "UPDATE 20")]);
+    world.query(0, A, "select 0 from pg_sleep(5) union all select id from team where size = 0");
+    world.run(Duration::from_millis(10));
+    move_bucket(&mut world, foreign, own);
+    assert!(!world.is_ready(0, A), "{:?}", world.response(0, A));
+    world.run(Duration::from_secs(5));
+    assert!(world.received(0, A, "SELECT 21"), "{:?}", world.response(0, A));
 }
 
 #[test]

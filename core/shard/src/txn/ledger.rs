@@ -420,6 +420,14 @@ impl Ledger {
         self.owns(bucket) && (self.changes <= changes || is_unchanged())
     }
 
+    /// Returns whether this replica set has served every bucket of `tier`, which may also be a
+    /// home, ever since [`Ledger::changes`] returned `changes`.
+    #[inline(always)]
+    pub fn has_owned_tier_since(&self, tier: TierBuckets, changes: u64) -> bool {
+        let is_unchanged = || !self.changed_since(changes, |bucket| tier.contains(bucket));
+        self.owns_tier(tier) && (self.changes <= changes || is_unchanged())
+    }
+
     /// Stops serving `buckets` until they are given away or [thawed](Ledger::thaw). Panics unless
     /// they are owned and no bucket is frozen.
     pub fn freeze(&mut self, buckets: &BTreeSet<BucketId>) {
