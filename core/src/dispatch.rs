@@ -156,7 +156,7 @@ pub async fn dispatch(
         }
         RequestKind::Membership { group, changes } => change_membership(instance, group, &changes),
         RequestKind::TransferLeadership { group, to } => transfer_leadership(instance, group, to),
-        RequestKind::RingIndex => ring_index(instance).await,
+        RequestKind::RingIndex => ring_index(&instance.borrow()),
         RequestKind::ReadIndex { group } => {
             let response = follower::read_index::report(instance, group).await;
             response.unwrap_or_else(|| not_leader(instance, group))
@@ -382,22 +382,17 @@ fn must_keep_leadership(state: &State) -> bool {
     has_long_work && own.is_some_and(|own| own.is_member())
 }
 
-/// Returns the ring's commit index once it is applied, if this instance holds the leader lease.
-async fn ring_index(instance: &InstanceHandle) -> ResponseKind {
-    let (index, reached) = {
-        let state = &mut *instance.borrow_mut();
-        let now = state.env.now.mono;
-        let Some(ring) = &mut state.replicas.ring else { return ResponseKind::NotLeader(None) };
-        if !ring.group.may_serve(now) {
-            return ResponseKind::NotLeader(
-                ring.group.leader().filter(|_| !ring.group.is_leader()),
-            );
-        }
-        let index = ring.group.committed();
-        (index, ring.wait_applied(&state.env.spawner, index))
-    };
-    reached.await;
-    ResponseKind::Applied { index }
+/// Returns the ring's commit index, if this instance holds the leader lease.
+///
+/// The response does not wait until this instance has applied the index, because the caller needs
+/// only its own replica to do so. The followers can commit an entry that a leader with a full or
+/// hung disk never applies, and keepalives would extend the caller's deadline indefinitely.
+fn ring_index(state: &State) -> ResponseKind {
+    let Some(ring) = &state.replicas.ring else { return ResponseKind::NotLeader(None) };
+    if !ring.group.may_serve(state.env.now.mono) {
+        return ResponseKind::NotLeader(ring.group.leader().filter(|_| !ring.group.is_leader()));
+    }
+    ResponseKind::Applied { index: ring.group.committed() }
 }
 
 /// The longest that a `WaitRingApplied` request waits. The sender has given up by then, and a

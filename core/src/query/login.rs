@@ -40,7 +40,7 @@ pub async fn confirm_catalog(instance: &InstanceHandle) -> Option<Notice> {
         let deadline = env.now.mono + timeout;
         (deadline, env.deadline(deadline))
     };
-    // The timer is needed on the ring leader, where a request to itself has no deadline.
+    // The timer is needed because the pause between two requests can outlast the deadline.
     match wait::with_timeout(sync_with_ring(instance, deadline), timer).await {
         Some(_) => None,
         None => warn("this instance could not catch up with the ring leader"),

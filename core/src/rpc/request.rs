@@ -69,7 +69,7 @@ pub enum RequestKind {
         group: GroupId,
         to: InstanceId,
     },
-    /// Returns the ring's commit index, from a leader that holds a valid lease and has applied it.
+    /// Returns the ring's commit index, from a leader that holds a valid lease.
     RingIndex,
     /// Returns the read index of `group`, from a leader that holds a valid lease.
     ReadIndex {

@@ -117,3 +117,26 @@ fn new_session_is_warned_unless_its_catalog_is_current() {
     let column = "select from pg_attribute where attrelid = 't'::regclass and attname = 'v'";
     world.expect(stale, later, &[(column, "SELECT 1")]);
 }
+
+#[test]
+fn follower_catches_up_with_ring_leader_whose_disk_hangs() {
+    let mut world = three_instances();
+    let leader = world.leaders(GroupId::RING)[0];
+    let follower = (leader + 1) % 3;
+    // The followers commit an entry that the leader cannot persist, and therefore cannot apply.
+    world.nodes[leader].write_time = 60_000 * MS;
+    let instance = world.nodes[leader].instance.as_ref().unwrap().state.clone();
+    let proposed =
+        instance.borrow_mut().replicas.ring.as_mut().unwrap().group.propose(Bytes::new());
+    let index = proposed.expect("the instance leads the ring");
+    let end = world.now + 1_000 * MS;
+    while world.state(leader, |s| s.replicas.ring.as_ref().unwrap().group.committed() < index) {
+        assert!(world.now < end, "the entry was not committed");
+        world.step();
+    }
+
+    world.connect(follower, CONN);
+    assert!(world.state(leader, |s| s.replicas.ring.as_ref().unwrap().applied < index));
+    assert_eq!(world.usage(leader).serving, 0);
+    assert!(world.is_ready(follower, CONN) && !world.received(follower, CONN, "may be stale"));
+}
