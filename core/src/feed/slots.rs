@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use basalt_base::limits::NAME_BYTES_MAX;
-use basalt_base::{GroupId, SqlError, SqlResult, SqlState, Timestamp};
-use basalt_cluster::slots::{Slot, SlotEntry, SlotLease, slot_in_use, slot_lost};
+use basalt_base::{GroupId, SqlError, SqlResult, SqlState, Timestamp, TransactionId};
+use basalt_cluster::slots::{Slot, SlotEntry, SlotLease, slot_in_use, slot_lost, undefined_slot};
 use basalt_cluster::{RingEntry, RingState};
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::transactions::Transactions;
@@ -159,9 +159,8 @@ impl SlotClient<'_> {
             let state = &mut *self.instance.borrow_mut();
             state.feed.issue_lease(&state.env, &mut state.transactions, self.pid)
         };
-        let (name, plugin) = (slot.name.to_owned(), slot.plugin.to_owned());
-        let (database, creator) = (slot.database, lease.slot);
-        self.propose(SlotEntry::Create { name: name.clone(), plugin, database, creator }).await?;
+        let (name, creator) = (slot.name.to_owned(), lease.slot);
+        self.add_slot(slot, creator).await?;
         let own = snapshot.is_none().then(|| {
             let state = &mut *self.instance.borrow_mut();
             Transaction::begin(
@@ -170,7 +169,7 @@ impl SlotClient<'_> {
             )
         });
         let transaction = snapshot.or(own.as_ref()).expect("there is a transaction");
-        let stamp = self.find_first_stamp(transaction).await;
+        let stamp = self.find_first_stamp(slot, creator, transaction).await;
         own.iter().for_each(|own| commit::roll_back(self.instance, own));
         let (stamp, is_temporary) = match stamp {
             Ok(stamp) => (stamp, slot.is_temporary),
@@ -182,6 +181,26 @@ impl SlotClient<'_> {
         };
         self.propose(SlotEntry::Start { name, creator: creator.id, stamp, is_temporary }).await?;
         Ok(CreatedSlot { position: Position::after_group(stamp), lease })
+    }
+
+    /// Adds `slot` to the ring, as a temporary slot that has no position yet.
+    async fn add_slot(self, slot: NewSlot<'_>, creator: SlotLease) -> SqlResult<()> {
+        let (name, plugin) = (slot.name.to_owned(), slot.plugin.to_owned());
+        self.propose(SlotEntry::Create { name, plugin, database: slot.database, creator }).await
+    }
+
+    /// Checks that the slot `name` of `creator` still makes the replica sets record changes.
+    ///
+    /// # Errors
+    /// `42704` if it has been dropped, or `55000` if it has been invalidated.
+    fn check_slot(self, name: &str, creator: TransactionId) -> SqlResult<()> {
+        with_ring(self.instance, |ring| {
+            match ring.slots.by_name.get(name).filter(|slot| slot.creator.id == creator) {
+                None => Err(undefined_slot(name)),
+                Some(slot) if slot.is_lost => Err(slot_lost(name)),
+                Some(_) => Ok(()),
+            }
+        })?
     }
 
     /// Drops the temporary slots of this instance's sessions that have ended. Housekeeping does so
@@ -204,11 +223,16 @@ impl SlotClient<'_> {
 
     /// Gives `transaction` a global snapshot, and returns the stamp that separates the transactions
     /// in it from the later ones, all of which are recorded.
-    async fn find_first_stamp(self, transaction: &Transaction) -> SqlResult<Timestamp> {
+    async fn find_first_stamp(
+        self,
+        slot: NewSlot<'_>,
+        creator: SlotLease,
+        transaction: &Transaction,
+    ) -> SqlResult<Timestamp> {
         transaction.begin_statement();
         let mut attempts = 0;
         loop {
-            match self.try_first_stamp(transaction).await {
+            match self.try_first_stamp(slot.name, creator.id, transaction).await {
                 Err(error)
                     if error.state != SqlState::CannotConnectNow && attempts < ATTEMPTS_MAX =>
                 {
@@ -219,10 +243,22 @@ impl SlotClient<'_> {
             self.interrupt.check()?;
             transaction.restart_statement();
             wait::pause(self.instance).await;
+            // The ring drops the slot if this instance is not online, and invalidates it if changes
+            // are lost. No attempt can succeed after that. The client has no position yet, so a new
+            // slot serves it equally well.
+            if self.check_slot(slot.name, creator.id).is_err() {
+                self.propose(SlotEntry::Release { lease: creator.id }).await?;
+                self.add_slot(slot, creator).await?;
+            }
         }
     }
 
-    async fn try_first_stamp(self, transaction: &Transaction) -> SqlResult<Timestamp> {
+    async fn try_first_stamp(
+        self,
+        name: &str,
+        creator: TransactionId,
+        transaction: &Transaction,
+    ) -> SqlResult<Timestamp> {
         let instance = self.instance;
         let (ring_index, groups) = with_ring(instance, |ring| (ring.applied, ring.feed_sources()))?;
         let started = self.call_all(&groups, FeedRequest::Start { ring_index });
@@ -235,6 +271,8 @@ impl SlotClient<'_> {
             let groups = with_ring(instance, RingState::feed_sources)?;
             let stamp = latest_stamp(instance, &groups).await?;
             self.call_all(&groups, FeedRequest::Advance { to: stamp }).await?;
+            // The replica sets may be recording only for other slots.
+            self.check_slot(name, creator)?;
             Ok(stamp)
         };
         let request = global_snapshot::SnapshotRequest::default();

@@ -1,9 +1,13 @@
 //! Tests of replication connections: their commands, snapshots, backpressure and timeout.
 
+use basalt_base::Timestamp;
+use basalt_cluster::RingEntry;
+use basalt_cluster::slots::SlotEntry;
 use basalt_pgwire::client;
 use bytes::BytesMut;
 
 use super::*;
+use crate::rebalance::global_copies::announce;
 
 const SQL: ConnId = ConnId(7);
 const STREAM: ConnId = ConnId(8);
@@ -94,6 +98,39 @@ fn temporary_slot_can_be_created_again_as_soon_as_its_session_has_ended() {
     world.expect(1, STREAM, &[(create, "consistent_point")]);
     world.push(1, 0, NodeInput::Event(Box::new(Event::Closed { conn: STREAM })));
     world.expect(1, OTHER, &[(create, "consistent_point")]);
+}
+
+#[test]
+fn creation_starts_over_if_its_slot_is_dropped_or_invalidated() {
+    for is_dropped in [true, false] {
+        let mut world = cluster();
+        // The creation waits for this schema change.
+        world.expect(0, SQL, &[("begin; create index on t (body)", "CREATE INDEX")]);
+        let create = "CREATE_REPLICATION_SLOT s LOGICAL test_decoding NOEXPORT_SNAPSHOT";
+        assert!(!world.returns(1, STREAM, create, "consistent_point"));
+
+        let lease = world.state(0, |state| {
+            state.replicas.ring.as_ref().unwrap().state.slots.by_name["s"].creator.id
+        });
+        let entry = if is_dropped {
+            SlotEntry::Release { lease }
+        } else {
+            SlotEntry::Invalidate { before: Timestamp::MAX }
+        };
+        let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
+        world.state(0, |state| {
+            state.env.spawner.spawn(async move {
+                announce(&instance, RingEntry::Slot(entry)).await.unwrap();
+            });
+        });
+        world.run(Duration::from_secs(1));
+
+        world.expect(0, SQL, &[("commit", "COMMIT")]);
+        world.run(Duration::from_secs(1));
+        assert!(world.received(1, STREAM, "consistent_point"), "{:?}", world.response(1, STREAM));
+        world.expect(0, SQL, &[("insert into t values (1)", "INSERT 0 1")]);
+        world.expect(1, STREAM, &[(START, "INSERT: id[integer]:1")]);
+    }
 }
 
 #[test]
