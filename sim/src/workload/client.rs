@@ -59,6 +59,7 @@ pub struct ClusterView {
     pub now_ns: u64,
     /// The instances that the client may connect to.
     pub reachable: Vec<u16>,
+    pub is_before_faults: bool,
     pub is_after_faults: bool,
     /// The time since which every instance has been healthy, once the fault phase is over.
     pub healthy_since_ns: Option<u64>,

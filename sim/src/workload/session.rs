@@ -78,7 +78,7 @@ pub struct Session {
     last_answered_ns: u64,
     /// The average pause of [`Session::think`].
     pub think_ns: u64,
-    /// How long the client waits for a reply until the cluster has healed.
+    /// How long the client waits for a reply between the setup and the recovery.
     pub reply_timeout_ns: u64,
     uses_extended_protocol: bool,
     /// The prepared statements, or `None` if the client sends constants in the text.
@@ -471,7 +471,7 @@ impl Session {
         &mut self,
         request: &Request,
     ) -> Result<Result<Reply, Interruption>, Problem> {
-        let is_healthy = self.view().healthy_since_ns.is_some();
+        let is_healthy = self.view().is_before_faults || self.view().healthy_since_ns.is_some();
         let timeout_ns = if is_healthy { HEALTHY_REPLY_TIMEOUT_NS } else { self.reply_timeout_ns };
         self.send_with_timeout(request, timeout_ns).await
     }

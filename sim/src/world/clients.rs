@@ -150,6 +150,7 @@ impl World<'_> {
         ClusterView {
             now_ns: self.now_ns,
             reachable,
+            is_before_faults: self.phase == super::Phase::Setup,
             is_after_faults: self.phase.is_after_chaos(),
             // A message that the network has yet to replay could still commit a transaction.
             healthy_since_ns: healthy_ns.map(|ns| ns.max(self.network.last_replay_ns)),

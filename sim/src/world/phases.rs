@@ -646,18 +646,20 @@ impl World<'_> {
         self.fail(Check::Liveness, lines.join("; "));
     }
 
-    /// Returns the instances that clients may connect to: all of them until the fault phase ends,
-    /// and then only the running ones that have healed.
+    /// Returns the instances that clients may connect to: the initial ones during setup, all of
+    /// them in the fault phase, and then only the running ones that have healed.
     pub(super) fn reachable(&self) -> Vec<u16> {
         let gone = |node: u16| {
             let is_permanent =
                 |fault: &Fault| fault.for_ms.is_none() && fault.unavailable_nodes().contains(&node);
             !self.heals(node) || self.active_faults.iter().any(|(_, fault, _)| is_permanent(fault))
         };
-        let over = self.phase.is_after_chaos();
-        (0..self.hosts.len() as u16)
-            .filter(|node| !over || (!gone(*node) && self.hosts[usize::from(*node)].is_running()))
-            .collect()
+        let is_reachable = |node: &u16| match self.phase {
+            Phase::Setup => !self.plan.joins_late(*node),
+            Phase::Chaos => true,
+            _ => !gone(*node) && self.hosts[usize::from(*node)].is_running(),
+        };
+        (0..self.hosts.len() as u16).filter(is_reachable).collect()
     }
 }
 
@@ -678,6 +680,13 @@ fn are_replica_sets_complete<'a>(
 mod tests {
     use super::*;
     use crate::node::follower_view;
+
+    #[test]
+    fn setup_does_not_dial_an_instance_that_joins_late() {
+        let mut plan = crate::tests::plan_of(&[Feature::Registers, Feature::Replicated], 2);
+        plan.faults = vec![Fault::new(FaultKind::LateJoin, 0, 1, &[1])];
+        assert!(!World::new(&plan, None, &[]).reachable().contains(&1));
+    }
 
     #[test]
     fn only_one_replica_set_may_be_smaller() {
