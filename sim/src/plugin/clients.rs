@@ -40,9 +40,10 @@ struct Tester {
     spec: Rc<SimulationSpec>,
 }
 
-/// Returns the client that installs and enables the plugin, and runs the setup scripts.
+/// Returns the client that enables the plugin and runs the setup scripts, before any faults.
 pub fn installer(plan: &Plan, spec: &SimulationSpec, rng: Rng) -> Client {
-    client(plan, &Rc::new(spec.clone()), rng, Tester::install)
+    let spec = SimulationSpec { has_faults: false, ..spec.clone() };
+    client(plan, &Rc::new(spec), rng, Tester::install)
 }
 
 /// Returns the clients of the fault phase.
@@ -80,12 +81,9 @@ fn fill(text: &str, arguments: &[i64]) -> String {
 impl Tester {
     /// Runs `sql` until it has a definite reply, which must not be an error.
     async fn run(&mut self, sql: &str) -> Result<Reply, Problem> {
-        match self.session.insist(self.session.simple_query(sql)).await?.reply {
-            Ok(reply) if reply.error.is_none() => Ok(reply),
-            reply => Err(Problem::Violation(format!(
-                "{sql} failed with: {}",
-                reply.map_or_else(|reason| reason, |reply| reply.to_string())
-            ))),
+        match self.session.insist(self.session.simple_query(sql)).await? {
+            reply if reply.error.is_none() => Ok(reply),
+            reply => Err(Problem::Violation(format!("{sql} failed with: {reply}"))),
         }
     }
 
@@ -133,9 +131,7 @@ impl Tester {
     }
 
     async fn install(mut self) -> Outcome {
-        // There are no faults yet.
-        let spec = std::mem::take(Rc::make_mut(&mut self.spec));
-        self.spec = Rc::new(SimulationSpec { has_faults: false, ..spec.clone() });
+        let spec = self.spec.clone();
         if !spec.plugin.is_empty() {
             self.deploy(spec.upgrade_from.as_ref().unwrap_or(&spec.version), &spec.settings)
                 .await?;

@@ -71,9 +71,9 @@ pub fn installer(plan: &Plan, options: &[SetupOption], rng: Rng) -> Client {
         session.settings = &[];
         for step in steps {
             let mut retries = Retries::default();
-            while let Ok(reply) = session.insist(session.request(step)).await?.reply
+            while let Some(error) = session.insist(session.request(step)).await?.error
                 // An earlier attempt can have inserted the rows.
-                && let Some(error) = reply.error.filter(|error| error.sqlstate != "23505")
+                && error.sqlstate != "23505"
             {
                 // An earlier step may still be replicating, or the instances of a tier joining.
                 if error.sqlstate != "53200" && !error.message.starts_with("tier \"cold\"") {

@@ -12,7 +12,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::client::{ClientAction, ClusterView, Input, Link, Problem, RequestRecord, Wait};
 use super::multi_statement::{AMBIGUOUS_SQLSTATES, TRANSIENT_SQLSTATES};
-use super::program::{Exchange, ProgramEvent};
+use super::program::ProgramEvent;
 use super::wire;
 use crate::feature::Feature;
 use crate::plan::Plan;
@@ -75,7 +75,7 @@ pub struct Session {
     workload: Feature,
     /// The time at which the open transaction block began, if there is one.
     block_start_ns: Option<u64>,
-    last_answered_ns: u64,
+    pub last_answered_ns: u64,
     /// The average pause of [`Session::think`].
     pub think_ns: u64,
     /// How long the client waits for a reply between the setup and the recovery.
@@ -424,8 +424,7 @@ impl Session {
         if !self.dial(node, false).await || self.log_in(login, self.settings).await? != Ok(true) {
             return Ok(false);
         }
-        let setup = self.setup.clone();
-        Ok(self.send(&setup).await?.is_ok_and(|reply| reply.error.is_none()))
+        Ok(self.send(&self.setup.clone()).await?.is_ok_and(|reply| reply.error.is_none()))
     }
 
     /// Replaces the connection with one to `node`, over TCP if `has_password` is set and otherwise
@@ -545,13 +544,12 @@ impl Session {
     }
 
     /// Sends `request`, which must be safe to repeat, until the cluster gives a definite reply.
-    pub async fn insist(&mut self, request: Request) -> Result<Exchange, Problem> {
+    pub async fn insist(&mut self, request: Request) -> Result<Reply, Problem> {
         let mut retries = Retries::default();
         loop {
             self.connect().await?;
-            let time_ns = self.now_ns();
             match self.send(&request).await? {
-                Ok(reply) => return Ok(Exchange { time_ns, request, reply: Ok(reply) }),
+                Ok(reply) => return Ok(reply),
                 Err(Interruption { reason, .. }) => {
                     self.back_off(&mut retries, &format!("{request} with: {reason}")).await?;
                 }
@@ -565,12 +563,10 @@ impl Session {
     pub async fn require(&mut self, request: &Request) -> Result<Reply, Problem> {
         let mut retries = Retries::default();
         loop {
-            let reason = match self.insist(request.clone()).await?.reply {
-                Ok(reply) if reply.error.is_none() => return Ok(reply),
-                Ok(reply) => reply.to_string(),
-                Err(reason) => reason,
-            };
-            self.back_off(&mut retries, &format!("{request} with: {reason}")).await?;
+            match self.insist(request.clone()).await? {
+                reply if reply.error.is_none() => return Ok(reply),
+                reply => self.back_off(&mut retries, &format!("{request} with: {reply}")).await?,
+            }
         }
     }
 }

@@ -153,8 +153,7 @@ impl World<'_> {
             state.incarnation = host.incarnation;
             let remote = format!("10.0.0.{}:40000", state.client).into_boxed_str();
             let (node, kind) = (state.node, state.kind);
-            let conn = conn_id(connection);
-            self.deliver(node, Event::Accepted { conn, kind, remote });
+            self.deliver(node, Event::Accepted { conn: conn_id(connection), kind, remote });
             self.queue.push(self.now_ns + latency_ns, SimEvent::Dialed { connection });
         } else if host.held_down == 0 {
             // The operating system refuses the connection. A machine that is powered off does not

@@ -70,10 +70,8 @@ impl Operator {
         self.execute(&format!("{}; {CREATE_FILTERED}", create.join("; "))).await?;
         let mut retries = Retries::default();
         while self.execute("SELECT subname FROM pg_subscription").await?.is_empty() {
-            let exchange = self.session.insist(self.session.simple_query(SUBSCRIBE)).await?;
-            self.session
-                .back_off(&mut retries, &format!("to subscribe: {:?}", exchange.reply))
-                .await?;
+            let reply = self.session.insist(self.session.simple_query(SUBSCRIBE)).await?;
+            self.session.back_off(&mut retries, &format!("to subscribe: {reply}")).await?;
         }
         Ok(())
     }

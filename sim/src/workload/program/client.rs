@@ -198,8 +198,9 @@ impl Runner {
         let namespace = self.session.namespace.clone();
         let mut queries = audit::catalog_queries(&namespace, Audience::BasaltOnly);
         let mut reads: Vec<Exchange> = Vec::new();
-        while let Some(query) = queries.get(reads.len()) {
-            let read = self.session.insist(query.clone()).await?;
+        while let Some(request) = queries.get(reads.len()).cloned() {
+            let reply = Ok(self.session.insist(request.clone()).await?);
+            let read = Exchange { time_ns: self.session.last_answered_ns, request, reply };
             if let (true, Ok(relations)) = (reads.is_empty(), &read.reply) {
                 queries.extend(audit::table_queries(&namespace, relations));
             }

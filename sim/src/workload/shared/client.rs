@@ -24,8 +24,7 @@ pub fn installer(plan: &Plan, rng: Rng) -> Option<Client> {
     let schema = plan.shared.as_ref()?.schema.clone();
     Some(Client::new(plan, Feature::Shared, rng, async move |mut session| {
         for Statement { text, .. } in &schema {
-            let reply = session.insist(session.request(text)).await?.reply;
-            if let Some(error) = reply.ok().and_then(|reply| reply.error) {
+            if let Some(error) = session.insist(session.request(text)).await?.error {
                 return Err(Problem::Wrong(format!("{text} failed with: {error:?}")));
             }
         }
