@@ -16,6 +16,7 @@ use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::{Datum, RowLayout, RowRef, RowWrite};
 use bytes::Bytes;
 
+use super::slots::sync_with_ring;
 use super::stream::{Message, Row, Rows};
 use crate::ddl::owners::Owners;
 use crate::ddl::{self, backfill};
@@ -35,7 +36,7 @@ const ROWS_PER_STEP: usize = 1_000;
 const PROGRESS_ROW: i32 = 0;
 
 /// One transaction of a restore or of a subscription to a cluster. It must end with
-/// [`Applier::commit`] or [`Applier::roll_back`].
+/// [`Applier::commit`], [`Applier::fail`] or [`Applier::roll_back`].
 pub struct Applier<'a> {
     instance: &'a InstanceHandle,
     interrupt: &'a Interrupt,
@@ -245,6 +246,28 @@ impl<'a> Applier<'a> {
             return Box::pin(ddl::commit::commit(instance, transaction, interrupt, None)).await;
         }
         txn::commit::commit_durably(instance, transaction, interrupt).await
+    }
+
+    /// Rolls back a transaction that began at the position `expected` and has failed with `error`.
+    /// Returns the error to report, which is `40001` if the position has changed in the meantime.
+    ///
+    /// Only a commit validates the position. Until then, another applier of the same batch can
+    /// commit, after which the batch no longer fits the catalog although nothing has diverged.
+    pub async fn fail(self, expected: Option<&Bytes>, error: SqlError) -> SqlError {
+        let Applier { instance, interrupt, owner, .. } = self;
+        self.roll_back();
+        // A lost connection, a conflict or an interrupt does not put the blame on the batch.
+        if matches!(&error.state.code()[..2], "08" | "40" | "57") {
+            return error;
+        }
+        if let Err(unavailable) = sync_with_ring(instance).await {
+            return unavailable;
+        }
+        // Use a new transaction, because the error may have ended the old one on a replica set.
+        let reader = Applier::begin(instance, interrupt, owner);
+        let checked = reader.expect(expected).await;
+        reader.roll_back();
+        checked.err().unwrap_or(error)
     }
 
     pub fn roll_back(self) {

@@ -249,9 +249,6 @@ async fn apply(client: SlotClient<'_>, request: Apply) -> SqlResult<()> {
     };
     match applied.await {
         Ok(()) => applier.commit(&request.position).await,
-        Err(error) => {
-            applier.roll_back();
-            Err(error)
-        }
+        Err(error) => Err(applier.fail(request.expected.as_ref(), error).await),
     }
 }

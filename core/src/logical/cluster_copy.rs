@@ -163,9 +163,8 @@ impl<'a> Follower<'a> {
         done: SqlResult<T>,
         progress: Progress,
     ) -> SqlResult<T> {
-        if done.is_err() {
-            applier.roll_back();
-            return done;
+        if let Err(error) = done {
+            return Err(applier.fail(self.recorded.as_ref(), error).await);
         }
         let encoded = protocol::encode(&progress);
         applier.commit(&encoded).await?;

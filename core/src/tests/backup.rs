@@ -305,6 +305,61 @@ fn late_load_does_not_undo_later_transactions() {
     assert_eq!(target.dump(), source.dump());
 }
 
+/// A cluster in which a session on another instance also executes each `Apply`, as if the job had
+/// lost its connection and repeated the request.
+struct RepeatingCluster(Cluster);
+
+impl<O: ObjectStore> Workers<O> for RepeatingCluster {}
+
+impl Session for RepeatingCluster {
+    async fn execute(&mut self, request: Bytes) -> SqlResult<Bytes> {
+        let (cluster, other) = (&mut self.0, ConnId(1));
+        if !matches!(BackupRequest::decode(request.clone()), Ok(BackupRequest::Apply(_))) {
+            return cluster.execute(request).await;
+        }
+        let hex = Vec::from_iter(request.iter().map(|byte| format!("{byte:02x}"))).concat();
+        let world = &mut cluster.world;
+        world.query(1, other, &format!("select basalt_replicate('\\x{hex}')"));
+        // Let the other session check its position, and stop it before it opens a draft.
+        let opens_draft = |(_, event): &(usize, Event<Msg>)| {
+            let Event::Peer { msg, .. } = event else { return false };
+            matches!(msg.body, Body::Request(Request { kind: RequestKind::Ring { .. }, .. }))
+        };
+        while !world.is_ready(1, other) && !world.delayed.iter().any(opens_draft) {
+            world.deliver_delayed();
+            world.nodes[1].delay_requests_to = Some(0);
+            world.run(Duration::from_millis(1));
+        }
+        if world.is_ready(1, other) {
+            world.deliver_delayed();
+        }
+        let response = cluster.execute(request).await;
+        cluster.world.deliver_delayed();
+        cluster.world.run(Duration::from_secs(2));
+        assert!(cluster.world.is_ready(1, other));
+        assert!(!cluster.world.received(1, other, "C55000"), "the error is not retryable");
+        response
+    }
+
+    async fn sleep(&mut self, time: Duration) {
+        self.0.world.run(time);
+    }
+
+    fn report(&mut self, _: Progress<'_>) {}
+}
+
+#[test]
+fn overtaken_attempt_to_restore_a_schema_change_can_be_retried() {
+    let (mut source, mut store) = (source(1), Store::new());
+    source.back_up(&mut store, Mode::Incremental).unwrap();
+    source.run("alter table app.log add column level int");
+    source.back_up(&mut store, Mode::Incremental).unwrap();
+    let mut target = RepeatingCluster(Cluster::empty(2, 10));
+    target.0.world.connect(1, ConnId(1));
+    run_blocking(restore(&mut target, &mut store, &restore::Options::default())).unwrap();
+    assert_eq!(target.0.dump(), source.dump());
+}
+
 #[test]
 fn every_point_of_an_incremental_backup_can_be_restored() {
     let (mut source, mut store) = (source(2), Store::new());
