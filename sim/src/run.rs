@@ -11,49 +11,16 @@ use crate::check::{
     Check, ErrorCauses, Failure, SuccessRates, Waiver, Waivers, check_history, conflict_evidence,
     site_outage,
 };
-use crate::faults::FaultCounts;
 use crate::feature::Feature;
 use crate::generator::arbitrary_plan;
 use crate::oracle::{self, Reference, serial};
 use crate::plan::Plan;
-use crate::workload::History;
 use crate::workload::program::ProgramHistory;
 use crate::workload::shared::{Effect, Execution};
-use crate::world::{Recorder, SimOutput, Span, World};
+pub use crate::world::Verdict;
+use crate::world::{Recorder, SimOutput, World};
 
 include!(concat!(env!("OUT_DIR"), "/marks.rs"));
-
-/// The result of a run.
-#[derive(Clone, Debug, Default)]
-pub struct Verdict {
-    pub failure: Option<Failure>,
-    pub trace_hash: u64,
-    /// The trace digest at regular intervals, used to locate where two runs diverge.
-    pub checkpoints: Vec<u64>,
-    /// The number of events and effects that crossed the runtime interface.
-    pub events: u64,
-    pub simulated_ns: u64,
-    /// The number of client operations that succeeded.
-    pub acknowledged: u64,
-    /// The outage that the loss of a site caused, if the plan measures one.
-    pub outage_ns: Option<u64>,
-    /// The IDs of the workers that stayed on one instance during the faults.
-    pub pinned_clients: Vec<u16>,
-    /// The number of times that each kind of fault took effect.
-    pub coverage: FaultCounts,
-    pub history: History,
-    /// The histories of the generated SQL programs. One that failed ends with the wrong reply.
-    pub programs: Vec<ProgramHistory>,
-    /// The transactions on shared tables, in the order in which they ended.
-    pub shared: Vec<Execution>,
-    pub success_rates: SuccessRates,
-    /// The periods of faults and leaders, if the run had a recorder.
-    pub spans: Vec<Span>,
-    /// The event log: timestamped lines that describe faults, phases and failures.
-    pub event_log: Vec<String>,
-    /// The hit count of each coverage mark that was reached and each waiver that was used.
-    pub marks: std::collections::BTreeMap<&'static str, u64>,
-}
 
 /// Runs a plan. A panic in the system under test is reported as a failure of the `crash` check.
 pub fn run(plan: &Plan) -> Verdict {

@@ -44,7 +44,7 @@ use basalt_core::storage::lsm::Archive;
 use bytes::Bytes;
 
 use crate::check::conflict_evidence::LoggedWrites;
-use crate::check::{Check, Disturbances, Failure, Monitor, Waivers};
+use crate::check::{Check, Disturbances, Failure, Monitor, SuccessRates, Waivers};
 use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::faults::{FaultCounts, FaultKind};
@@ -53,8 +53,8 @@ use crate::network::{LinkEvent, Network};
 use crate::node::NodeConfig;
 use crate::plan::{Fault, Limit, Plan, ServerTimeouts};
 use crate::queue::Queue;
-use crate::run::Verdict;
 use crate::workload::feed::history::SharedHistory;
+use crate::workload::program::ProgramHistory;
 use crate::workload::shared::Execution;
 use crate::workload::{History, RequestRecord};
 use clients::Endpoint;
@@ -236,6 +236,38 @@ pub struct World<'a> {
 /// The recorded inputs of every process of a run, each with its host, in the order of their starts.
 #[cfg(test)]
 pub type Recordings = Rc<RefCell<Vec<(u16, basalt_core::runtime::RecordingWriter)>>>;
+
+/// The result of a run.
+#[derive(Clone, Debug, Default)]
+pub struct Verdict {
+    pub failure: Option<Failure>,
+    pub trace_hash: u64,
+    /// The trace digest at regular intervals, used to locate where two runs diverge.
+    pub checkpoints: Vec<u64>,
+    /// The number of events and effects that crossed the runtime interface.
+    pub events: u64,
+    pub simulated_ns: u64,
+    /// The number of client operations that succeeded.
+    pub acknowledged: u64,
+    /// The outage that the loss of a site caused, if the plan measures one.
+    pub outage_ns: Option<u64>,
+    /// The IDs of the workers that stayed on one instance during the faults.
+    pub pinned_clients: Vec<u16>,
+    /// The number of times that each kind of fault took effect.
+    pub coverage: FaultCounts,
+    pub history: History,
+    /// The histories of the generated SQL programs. One that failed ends with the wrong reply.
+    pub programs: Vec<ProgramHistory>,
+    /// The transactions on shared tables, in the order in which they ended.
+    pub shared: Vec<Execution>,
+    pub success_rates: SuccessRates,
+    /// The periods of faults and leaders, if the run had a recorder.
+    pub spans: Vec<Span>,
+    /// The event log: timestamped lines that describe faults, phases and failures.
+    pub event_log: Vec<String>,
+    /// The hit count of each coverage mark that was reached and each waiver that was used.
+    pub marks: BTreeMap<&'static str, u64>,
+}
 
 /// The raw results of a simulation, before the history is checked.
 #[derive(Debug)]
