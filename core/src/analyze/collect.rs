@@ -17,6 +17,7 @@ use super::sample::{SampleScope, key_prefixes, sample_table};
 use super::state::SampleOrigin;
 use crate::replicas::Replicas;
 use crate::rpc::client::call_leader;
+use crate::rpc::inflight_requests::KEEPALIVE_TIMEOUT;
 use crate::rpc::message::{RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
@@ -24,8 +25,6 @@ use crate::wait;
 
 /// The time for which `ANALYZE` waits for other instances. A slower one finishes by itself.
 pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time for which a replica set may scan its rows, which can be on disk.
-const SAMPLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns whether the replica sets of `table` can have very different rows, because many rows can
 /// share a value of its distribution key. One large tenant is on one replica set.
@@ -43,7 +42,8 @@ async fn request_samples(
     table: &TableDef,
     total_keys: Option<u64>,
 ) -> Option<Vec<TableSample>> {
-    let timeout = if total_keys.is_some() { SAMPLE_TIMEOUT } else { PEER_TIMEOUT };
+    // A scan can take long, but its keepalives extend the wait.
+    let timeout = if total_keys.is_some() { KEEPALIVE_TIMEOUT } else { PEER_TIMEOUT };
     let (groups, deadline) = {
         let state = instance.borrow();
         let owners = state.replicas.bucket_map.groups_in(table.buckets()).iter();

@@ -775,6 +775,29 @@ fn every_instance_knows_a_tenant_that_one_replica_set_stores() {
 }
 
 #[test]
+fn lost_sample_delays_statistics_only_briefly() {
+    let mut session = Session::in_world(replica_sets(3));
+    session.examine(
+        "create table t (tenant int, id int, primary key (tenant, id)) distributed by (tenant)",
+    );
+    session.examine("insert into t select 1, generate_series(1, 1500)");
+    session.examine("analyze");
+    for node in &mut session.world.nodes {
+        // The counts of keys, which cover no buckets, still arrive.
+        node.drops_outgoing = |body| {
+            let Body::Response(response) = body else { return false };
+            matches!(&response.kind, message::ResponseKind::Sample(Some(of)) if of.buckets > 0)
+        };
+    }
+    session.examine("insert into t select 2, generate_series(1, 4500)");
+    let world = &mut session.world;
+    world.run(Duration::from_secs(4));
+    world.nodes.iter_mut().for_each(|node| node.drops_outgoing = |_| false);
+    world.run(Duration::from_secs(6));
+    world.expect(0, A, &[("explain select * from t where tenant in (2, null)", "rows=4500 ")]);
+}
+
+#[test]
 fn statistics_script() {
     let mut session = Session::new();
     let script = include_str!("scripts/analyze.txt");
