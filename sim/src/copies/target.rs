@@ -94,3 +94,13 @@ impl Target {
         Ok(())
     }
 }
+
+#[cfg(test)]
+#[test]
+fn more_feed_tables_are_read_than_one_statement_allows() {
+    let mut target = Target::start(&mut Rng::from_u64(1)).unwrap();
+    target.require("CREATE SCHEMA feed").unwrap();
+    target.require("CREATE VIEW feed.t AS SELECT 1 AS id, 2 AS version, 3 AS value").unwrap();
+    let reply = target.require(&select_tables(&["t"; 600])).unwrap();
+    assert_eq!(reply.results.iter().flat_map(|result| &result.rows).count(), 600);
+}

@@ -95,11 +95,8 @@ impl Operator {
             // The history ends soon after the faults, and a lost slot leaves a gap in it.
             if self.session.view().healthy_since_ns.is_none() && !self.may_lose_slot {
                 for name in names {
-                    let rows = tables
-                        .iter()
-                        .filter(|((table, _), _)| *table == name)
-                        .map(|(key, row)| (key.clone(), *row))
-                        .collect();
+                    let rows = tables.iter().filter(|((table, _), _)| *table == name);
+                    let rows = rows.map(|(key, row)| (key.clone(), *row)).collect();
                     self.history.borrow_mut().mirrored.entry(name).or_default().push(rows);
                 }
             }

@@ -73,10 +73,12 @@ pub async fn begin_at_slot(
     position.map(Some).ok_or_else(|| Problem::Feed(format!("no position: {reply}")))
 }
 
-/// Returns a query for the rows of the tables `names`, whose reply [`parse_tables`] reads.
+/// Returns a query for the rows of the tables `names`, whose reply [`parse_tables`] reads. A plan can
+/// create more tables than one statement may read, so there is a statement for every 100.
 pub fn select_tables(names: &[impl AsRef<str>]) -> String {
     let select = |name: &str| format!("SELECT '{name}', id, version, value FROM feed.{name}");
-    names.iter().map(|name| select(name.as_ref())).collect::<Vec<_>>().join(" UNION ALL ")
+    let selects: Vec<_> = names.iter().map(|name| select(name.as_ref())).collect();
+    selects.chunks(100).map(|chunk| chunk.join(" UNION ALL ")).collect::<Vec<_>>().join("; ")
 }
 
 /// Returns the rows in the reply to [`select_tables`].

@@ -115,13 +115,8 @@ impl Subscriber {
         let Some(position) = begin_at_slot(session, definition).await? else { return Ok(None) };
         let published = "SELECT tablename FROM pg_publication_tables WHERE pubname = 'everything'";
         let Some(names) = send_once(session, published).await? else { return Ok(None) };
-        let names: Vec<_> = names.results[0]
-            .rows
-            .iter()
-            .flatten()
-            .flatten()
-            .filter(|name| is_tracked(name))
-            .collect();
+        let names = names.results[0].rows.iter().flatten().flatten();
+        let names: Vec<_> = names.filter(|name| is_tracked(name)).collect();
         let Some(reply) = send_once(session, &select_tables(&names)).await? else {
             return Ok(None);
         };
