@@ -6,6 +6,7 @@ use basalt_core::backup::environment::run_blocking;
 use basalt_sqlgen::program::Reply;
 
 use super::target::Target;
+use crate::workload::feed::union_all;
 use crate::workload::{Problem, Session};
 
 /// The permanent relations that users have created, as `c`, and their schemas, as `n`.
@@ -83,7 +84,7 @@ impl Dump {
 /// Returns one query for all rows of `tables`, each with the name of its table.
 pub fn select_rows<'a>(tables: impl Iterator<Item = &'a str>) -> String {
     let select = |table| format!("select $${table}$$, whole_row::text from {table} whole_row");
-    tables.map(select).collect::<Vec<_>>().join(" union all ")
+    union_all(tables.map(select))
 }
 
 /// Dumps the default database with `query`, which must fail if the reply is an error.

@@ -73,11 +73,16 @@ pub async fn begin_at_slot(
     position.map(Some).ok_or_else(|| Problem::Feed(format!("no position: {reply}")))
 }
 
-/// Returns a query for the rows of the tables `names`, whose reply [`parse_tables`] reads. A plan can
-/// create more tables than one statement may read, so there is a statement for every 100.
+/// Returns a query for the rows of the tables `names`, whose reply [`parse_tables`] reads.
 pub fn select_tables(names: &[impl AsRef<str>]) -> String {
     let select = |name: &str| format!("SELECT '{name}', id, version, value FROM feed.{name}");
-    let selects: Vec<_> = names.iter().map(|name| select(name.as_ref())).collect();
+    union_all(names.iter().map(|name| select(name.as_ref())))
+}
+
+/// Returns a query for the rows of all `selects`. A plan can create more tables than one statement
+/// may read, so there is a statement for every 100.
+pub fn union_all(selects: impl Iterator<Item = String>) -> String {
+    let selects: Vec<_> = selects.collect();
     selects.chunks(100).map(|chunk| chunk.join(" UNION ALL ")).collect::<Vec<_>>().join("; ")
 }
 
