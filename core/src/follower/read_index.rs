@@ -15,6 +15,7 @@ use basalt_shard::transactions::transaction_lost;
 use super::message::ReadIndex;
 use super::state::{FollowerState, Freshness, IndexRequest};
 use crate::env::Env;
+use crate::membership::readiness::wait_for_known_catalog;
 use crate::replicas::Replicas;
 use crate::rpc::client;
 use crate::rpc::message::{RequestKind, ResponseKind};
@@ -196,6 +197,18 @@ pub async fn catch_up_strictly(instance: &InstanceHandle, interrupt: &Interrupt)
         (state.followers.strict_freshness(), follower_deadline(&state.env))
     };
     catch_up(instance, freshness, deadline, interrupt).await
+}
+
+/// Waits until this follower has applied every catalog version that it has heard of. Returns `false`
+/// if that takes longer than a read waits for a follower, or `interrupt` is raised.
+pub async fn catch_up_with_catalog(instance: &InstanceHandle, interrupt: &Interrupt) -> bool {
+    if !instance.borrow().replicas.is_catalog_behind() {
+        return true;
+    }
+    let deadline = follower_deadline(&instance.borrow().env);
+    let timer = instance.borrow_mut().env.deadline(deadline);
+    let arrived = async { wait_for_known_catalog(instance, interrupt).await.ok() };
+    wait::boxed(|| wait::with_timeout(arrived, timer)).await.is_some()
 }
 
 /// Waits until this follower has applied the outcome of the prepared transaction `id`. Returns

@@ -22,6 +22,7 @@ use super::side_effects::SideEffects;
 use super::statement::Statement;
 use crate::errors::outcome_unknown;
 use crate::follower;
+use crate::follower::read_index::catch_up_with_catalog;
 use crate::rpc::message::{ForwardedStatement, RequestKind, ResponseKind};
 use crate::rpc::row_codec::ResultWriter;
 use crate::rpc::stream_message::Shipment;
@@ -207,6 +208,11 @@ async fn run_request(
     side_effects: &SideEffects,
     interrupt: &Interrupt,
 ) -> SqlResult<Option<PendingResponse>> {
+    // Planning would wait for the catalog as long as for a leader, although another replica can
+    // serve a follower's read.
+    if forwarded.follower.is_some() && !catch_up_with_catalog(instance, interrupt).await {
+        return interrupt.check().map(|()| None);
+    }
     let ResolvedStatement { context, prepared, params } =
         resolve(instance, forwarded, interrupt).await?;
     if prepared.procedural.is_some() {

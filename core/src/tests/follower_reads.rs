@@ -359,6 +359,27 @@ fn follower_with_a_stale_catalog_does_not_serve_an_old_view() {
 }
 
 #[test]
+fn forwarded_read_avoids_a_follower_whose_catalog_lags() {
+    let (mut world, [lagging, other, writer]) = one_set();
+    if world.leaders(GroupId::RING) != [writer.at] {
+        world.transfer_leadership(GroupId::RING, writer.at);
+    }
+    // Consecutive sessions prefer different followers.
+    let settings = [("read_preference", "replica")];
+    let readers =
+        [8, 9].map(|conn| Client::connect(&mut world, writer.at, ConnId(conn), &settings));
+    world.nodes[lagging.at].drops_raft = |group, m| group == GroupId::RING && m.entry_bytes() > 0;
+    writer.send(&mut world, "create view w as select 1 as a");
+    world.run(Duration::from_millis(50));
+    for reader in readers {
+        let time = reader.expect(&mut world, SUM, "n60");
+        assert!(time < Duration::from_secs(1), "the read waited {time:?} for the catalog");
+    }
+    assert_eq!(metrics(&world, writer.at).follower_read_fallbacks, 1);
+    assert_eq!(metrics(&world, other.at).follower_reads, 2);
+}
+
+#[test]
 fn session_on_a_follower_can_act_as_a_hot_standby() {
     let (mut world, [follower, _, leader]) = one_set();
     let state = "select pg_is_in_recovery(), current_setting('in_hot_standby'), \
