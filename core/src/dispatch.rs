@@ -62,7 +62,7 @@ async fn handle_request(
         interrupted.await;
         std::future::pending().await
     };
-    let may_ride = kind.response_may_ride();
+    let (may_ride, is_retransmitted) = (kind.response_may_ride(), kind.is_retransmitted());
     let response = with_background(dispatch(&instance, kind, &interrupt), wake_on_interrupt).await;
     let kind = inflight_requests::retryable_if_disconnected(response, &interrupt);
     if interrupt.reason() == Some(InterruptReason::Disconnected)
@@ -72,6 +72,9 @@ async fn handle_request(
         instance.borrow_mut().abort_transactions_of(&from);
     }
     instance.borrow_mut().rpc.inflight.end(&from, id);
+    if is_retransmitted {
+        instance.borrow_mut().rpc.request_dedup.keep_response(&from, id, &kind);
+    }
     if may_ride && matches!(kind, ResponseKind::Done) {
         let state = &mut *instance.borrow_mut();
         return state.rpc.riders.push(

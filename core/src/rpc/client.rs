@@ -282,6 +282,9 @@ fn start_request(
     if request.boot.is_none() {
         state.rpc.requests.expect_boot_id(state.env.now.mono);
     }
+    if request.kind.is_retransmitted() {
+        state.rpc.requests.keep_copy(&request, state.env.now.mono);
+    }
     if let Some(complete) = state.rpc.sent_templates.abbreviate(to, &mut request.kind) {
         state.rpc.requests.keep_complete(id, complete);
     }

@@ -15,6 +15,10 @@
 //!   request for B        ──►               a duplicate, delivered after a restart
 //!                        ◄──  "I am C"     outcome unknown, if the caller is still waiting
 //! ```
+//!
+//! A message can be lost while its link stays up, for example when a queue overflows. A request for
+//! which [`RequestKind::is_retransmitted`] holds is therefore sent again under the same ID until it
+//! ends. If the recipient has already responded, it repeats its response.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -22,7 +26,7 @@ use std::time::Duration;
 use basalt_base::{GroupId, InstanceId};
 use basalt_runtime::{Completion, Mono, PeerAddr, Resolver, Spawner};
 
-use super::message::{BootId, Request, RequestKind, ResponseKind};
+use super::message::{BootId, Request, RequestKind, Response, ResponseKind};
 
 /// The outcome of an RPC.
 #[derive(Debug)]
@@ -69,13 +73,19 @@ pub struct PendingRequests {
     next: u64,
     /// The last boot ID that each peer reported.
     boots: BTreeMap<InstanceId, BootId>,
-    /// The time at which to ask again for the boot IDs that pending requests lack.
-    ask_at: Mono,
+    /// The requests to retransmit, each with the time at which it was first sent. Those that have
+    /// ended are removed at `resend_at`.
+    copies: BTreeMap<u64, (Mono, Box<RequestKind>)>,
+    /// The time at which to retransmit requests, and to ask again for missing boot IDs.
+    resend_at: Mono,
 }
 
-/// The interval at which a boot ID is requested. A restarting peer can receive a request before it
-/// is able to respond.
-const BOOT_ID_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval at which a request is retransmitted or a boot ID is requested. A restarting peer
+/// can receive a request before it is able to respond.
+const RESEND_INTERVAL: Duration = Duration::from_millis(250);
+/// The size of the largest request that is retransmitted. A larger one is more likely slow than
+/// lost, and its copies would congest the link.
+const RETRANSMITTED_BYTES_MAX: usize = 16 << 10;
 
 /// The deduplication state for incoming requests, which ensures at-most-once execution.
 ///
@@ -86,14 +96,36 @@ pub struct RequestDedup {
     /// This process's boot ID. Only requests that carry it are executed.
     pub boot: BootId,
     seen: BTreeMap<PeerAddr, (BTreeSet<u64>, VecDeque<u64>)>,
+    /// The latest responses to requests that their callers retransmit, oldest first.
+    responses: VecDeque<(PeerAddr, Response)>,
 }
+
+/// The number of responses kept for repeating. The caller of an older one times out if it was lost.
+const RESPONSES_MAX: usize = 64;
 
 /// The number of request IDs remembered per sender.
 const DEDUP_WINDOW: usize = 16_384;
 
 impl RequestDedup {
     pub fn new(boot: BootId) -> RequestDedup {
-        RequestDedup { boot, seen: BTreeMap::new() }
+        RequestDedup { boot, seen: BTreeMap::new(), responses: VecDeque::new() }
+    }
+
+    /// Keeps the response `kind` to the request `id` from `caller`, which may be retransmitted.
+    #[cold]
+    pub fn keep_response(&mut self, caller: &PeerAddr, id: u64, kind: &ResponseKind) {
+        if self.responses.len() == RESPONSES_MAX {
+            self.responses.pop_front();
+        }
+        self.responses.push_back((caller.clone(), Response { id, kind: kind.clone() }));
+    }
+
+    /// Returns the response to the request `id` from `caller`, or `None` if the request is still
+    /// running or its response is not kept.
+    #[cold]
+    pub fn kept_response(&self, caller: &PeerAddr, id: u64) -> Option<ResponseKind> {
+        let kept = self.responses.iter().find(|(to, response)| response.id == id && to == caller);
+        kept.map(|(_, response)| response.kind.clone())
     }
 
     /// Records the request `id` from `from`, and returns whether this is its first delivery.
@@ -125,7 +157,8 @@ impl PendingRequests {
             waiting: BTreeMap::new(),
             next: first >> 1,
             boots: BTreeMap::new(),
-            ask_at: Mono::NEVER,
+            copies: BTreeMap::new(),
+            resend_at: Mono::NEVER,
         }
     }
 
@@ -262,24 +295,50 @@ impl PendingRequests {
 
     /// Records that a request without a boot ID has been sent at `now`.
     pub fn expect_boot_id(&mut self, now: Mono) {
-        self.ask_at = self.ask_at.min(now + BOOT_ID_INTERVAL);
+        self.resend_at = self.resend_at.min(now + RESEND_INTERVAL);
     }
 
-    /// Returns the messages that ask again for overdue boot IDs, with their recipients. They are
-    /// never executed, so a small request can stand in for the pending one.
-    pub fn due_boot_id_requests(&mut self, now: Mono) -> Vec<(InstanceId, Request)> {
+    /// Keeps a copy of `request`, which is being sent at `now`, for retransmission.
+    #[cold]
+    pub fn keep_copy(&mut self, request: &Request, now: Mono) {
+        self.copies.insert(request.id, (now, Box::new(request.kind.clone())));
+        self.resend_at = self.resend_at.min(now + RESEND_INTERVAL);
+    }
+
+    /// Returns the retransmissions and the requests for boot IDs that are due, with their
+    /// recipients.
+    #[inline]
+    pub fn due_resends(&mut self, now: Mono) -> Vec<(InstanceId, Request)> {
+        if now >= self.resend_at { self.collect_resends(now) } else { Vec::new() }
+    }
+
+    #[cold]
+    fn collect_resends(&mut self, now: Mono) -> Vec<(InstanceId, Request)> {
+        self.copies.retain(|id, (_, kind)| {
+            // A copy would be executed again if later requests had displaced its ID from the
+            // recipient's window. The other half is a margin for earlier requests that arrive late.
+            self.next - *id < DEDUP_WINDOW as u64 / 2
+                && self.waiting.get(id).is_some_and(|pending| !pending.is_interrupted)
+                && basalt_base::format::frame(|w| kind.write(w)).len() <= RETRANSMITTED_BYTES_MAX
+        });
         let mut due = Vec::new();
-        if now >= self.ask_at {
-            for (&id, pending) in &self.waiting {
-                if matches!(pending.addressee, Addressee::Unaddressed(_)) {
-                    due.push((
-                        pending.to,
-                        Request { id, boot: None, kind: RequestKind::RingIndex },
-                    ));
+        for (&id, pending) in &self.waiting {
+            let request = match (&pending.addressee, self.copies.get(&id)) {
+                // Without a boot ID it is never executed, so a small request can stand in.
+                (Addressee::Unaddressed(_), _) => {
+                    Request { id, boot: None, kind: RequestKind::RingIndex }
                 }
-            }
-            self.ask_at = if due.is_empty() { Mono::NEVER } else { now + BOOT_ID_INTERVAL };
+                (Addressee::Process(boot), Some((sent_at, kind)))
+                    if now.since(*sent_at) >= RESEND_INTERVAL / 2 =>
+                {
+                    Request { id, boot: Some(*boot), kind: RequestKind::clone(kind) }
+                }
+                (Addressee::Process(_), _) => continue,
+            };
+            due.push((pending.to, request));
         }
+        let is_idle = due.is_empty() && self.copies.is_empty();
+        self.resend_at = if is_idle { Mono::NEVER } else { now + RESEND_INTERVAL };
         due
     }
 
@@ -304,9 +363,9 @@ impl PendingRequests {
         self.waiting.get(&id).is_some_and(|pending| pending.is_interrupted)
     }
 
-    /// Returns the earliest time at which a request expires or a boot ID is overdue.
+    /// Returns the earliest time at which a request expires or must be resent.
     pub fn next_wake(&self) -> Mono {
-        self.waiting.values().map(|pending| pending.deadline).fold(self.ask_at, Mono::min)
+        self.waiting.values().map(|pending| pending.deadline).fold(self.resend_at, Mono::min)
     }
 
     /// Returns the recipient of each pending request.

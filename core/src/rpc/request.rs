@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::ddl::message::DraftStatus;
+use crate::ddl::message::{DraftRequest, DraftStatus};
 use crate::quorum_loss::message::{ForceRequest, InstanceFacts};
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{
@@ -205,6 +205,26 @@ impl RequestKind {
             }
             RequestKind::Write { request, .. } => request.statement_mut(),
             _ => None,
+        }
+    }
+
+    /// Returns whether the request is [retransmitted](super::pending_requests) until its response
+    /// arrives. This applies to the steps of a catalog change, which has so many round trips that
+    /// it would rarely complete on a lossy link. Other requests avoid the cost of the copies.
+    #[inline]
+    pub fn is_retransmitted(&self) -> bool {
+        match self {
+            RequestKind::Ring { .. }
+            | RequestKind::CommitDraft(_)
+            | RequestKind::RingIndex
+            | RequestKind::IsOpen { .. } => true,
+            RequestKind::Shard { request: ShardRequest::Draft(request), .. } => {
+                !matches!(request, DraftRequest::Fill { .. } | DraftRequest::Sequence { .. })
+            }
+            RequestKind::Shard { request: ShardRequest::Prepare { primary, .. }, .. } => {
+                *primary == GroupId::RING
+            }
+            _ => false,
         }
     }
 

@@ -43,12 +43,12 @@ impl RpcState {
         }
     }
 
-    /// Expires overdue requests, and sends the boot ID requests, riders and keepalives that are
-    /// due.
+    /// Expires overdue requests, and sends the retransmissions, boot ID requests, riders and
+    /// keepalives that are due.
     pub fn advance(&mut self, env: &mut Env, replicas: &Replicas) {
         let now = env.now.mono;
         self.requests.expire(now);
-        for (to, request) in self.requests.due_boot_id_requests(now) {
+        for (to, request) in self.requests.due_resends(now) {
             self.send_to(env, replicas, to, Lane::Fast, Body::Request(request));
         }
         while let Some((to, body)) = self.riders.take_due(now) {
@@ -197,8 +197,9 @@ impl RpcState {
     }
 
     /// Returns whether `request` is to be executed, and if so completes it from its template. A
-    /// duplicate is ignored. A request for an earlier process, or with an unknown template, gets a
-    /// response that makes the sender repeat it.
+    /// duplicate gets the earlier response if that was kept, and is otherwise ignored. A request
+    /// for an earlier process, or with an unknown template, gets a response that makes the sender
+    /// repeat it.
     #[inline]
     pub fn admit_request(
         &mut self,
@@ -212,8 +213,13 @@ impl RpcState {
         } else if !self.received_templates.complete(from, &mut request.kind) {
             // The sender repeats the request under the same ID, so it must not count as seen.
             ResponseKind::UnknownHandle
+        } else if self.request_dedup.is_new(from, request.id) {
+            return true;
         } else {
-            return self.request_dedup.is_new(from, request.id);
+            let Some(kind) = self.request_dedup.kept_response(from, request.id) else {
+                return false;
+            };
+            kind
         };
         let response = Body::Response(Response { id: request.id, kind });
         self.send(env, replicas, from.clone(), Lane::Fast, response);

@@ -970,6 +970,31 @@ fn late_duplicate_of_a_handover_does_not_change_the_bucket_map() {
 }
 
 #[test]
+fn schema_change_commits_although_every_request_and_response_is_lost_once() {
+    thread_local! {
+        static LOST: RefCell<Vec<(bool, u64)>> = const { RefCell::new(Vec::new()) };
+    }
+    fn is_first_copy(body: &Body) -> bool {
+        let message = match body {
+            Body::Request(request) => (true, request.id),
+            Body::Response(response) => (false, response.id),
+            _ => return false,
+        };
+        let is_first = LOST.with_borrow(|lost| !lost.contains(&message));
+        LOST.with_borrow_mut(|lost| lost.push(message));
+        is_first
+    }
+    let mut world = replica_sets(2);
+    world.expect(0, A, &[("alter system set governor_move_buckets = false", "ALTER SYSTEM")]);
+    for node in &mut world.nodes {
+        node.drops_outgoing = is_first_copy;
+    }
+    world.query(1, A, "alter table account add column note text");
+    world.run(Duration::from_secs(12));
+    assert!(world.received(1, A, "ALTER TABLE"), "{:?}", world.response(1, A));
+}
+
+#[test]
 fn a_lost_boot_id_is_requested_again() {
     use crate::rpc::message::{Response, ResponseKind};
     let mut world = replica_sets(2);
