@@ -388,6 +388,28 @@ fn key_share_does_not_skip_a_row_that_is_updated_between_its_read_and_its_lock()
     }
 }
 
+#[test]
+fn row_that_is_skipped_because_it_has_changed_is_not_left_locked() {
+    let mut world = replica_sets(2);
+    let ids = one_account_per_set(&world, 2);
+    let lock = format!("select id from account where id in ({}, {}) for update", ids[0], ids[1]);
+    let lock = format!("{lock} skip locked");
+    let update = format!("update account set balance = balance + 1 where id = {}", ids[0]);
+    world.expect(1, A, &[("begin isolation level read committed", "BEGIN")]);
+    world.query(1, A, &lock);
+    // The row changes before the statement reads it, and again before the statement locks it.
+    for _ in 0..2 {
+        world.nodes[1].delay_requests_to = Some(0);
+        world.query(0, A, &update);
+        world.run(Duration::from_millis(30));
+        world.deliver_delayed();
+    }
+    world.run(Duration::from_secs(1));
+    assert!(world.received(1, A, "SELECT 1"), "{:?}", world.response(1, A));
+    world.expect(0, A, &[(&lock, "SELECT 1")]);
+    world.expect(1, A, &[("commit", "COMMIT")]);
+}
+
 /// Checks that several transactions can hold `FOR SHARE` locks on a row of a sharded table, and
 /// that a writer waits for all of them.
 #[test]

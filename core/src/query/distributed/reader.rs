@@ -207,11 +207,20 @@ impl Reader for DistributedReader<'_> {
         // Another transaction may have changed the row between the scan and the lock. The statement
         // has then evaluated its conditions on an old version, so it must skip the row.
         let locked = self.row(table, &RowKey::checked(table.id, bucket, key))?;
-        let Some(locked) = locked else { return Ok(false) };
-        let is_unchanged = self.cache.has_seen(&locked);
+        let is_unchanged = locked.as_ref().is_some_and(|locked| self.cache.has_seen(locked));
         // An update need not conflict with `FOR KEY SHARE`, so it is no reason to skip the row.
-        if !is_unchanged && mode == RowLock::KeyShare {
+        if !is_unchanged && locked.is_some() && mode == RowLock::KeyShare {
             return Err(SqlError::statement_outdated());
+        }
+        // The row is now in the read set. If that outlasts the statement, the lock must stay,
+        // because the next writer of the row would otherwise fail this transaction.
+        let transaction = self.executor.transaction;
+        if !is_unchanged
+            && transaction.is_read_committed()
+            && !transaction.reads_retained_snapshot()
+            && self.statement.is_some_and(|(statement, _)| statement.context.transaction.is_some())
+        {
+            self.cache.give_up_lock(row, mode);
         }
         Ok(is_unchanged)
     }

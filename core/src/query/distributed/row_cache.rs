@@ -73,6 +73,8 @@ pub struct RemoteRowCache {
     /// The non-blocking row locks that remain to be tried, and the results of the others.
     queued_locks: RefCell<BTreeMap<RowLock, BTreeSet<RowLocator>>>,
     locks: RefCell<BTreeMap<RowLock, BTreeMap<RowLocator, bool>>>,
+    /// The rows that were locked and then skipped, to be unlocked when the statement ends.
+    pub rows_to_unlock: RefCell<BTreeMap<RowLock, Vec<RowLocator>>>,
     /// The number of `Unlock` requests that the attempt has sent.
     pub unlocks: Cell<u64>,
     /// The replica sets that hold the writes of a DML fragment, each with their total size.
@@ -212,6 +214,7 @@ impl RemoteRowCache {
             seen: RefCell::default(),
             queued_locks: RefCell::default(),
             locks: RefCell::default(),
+            rows_to_unlock: RefCell::default(),
             unlocks: Cell::default(),
             held_writes: RefCell::default(),
             fetched: Cell::default(),
@@ -437,6 +440,12 @@ impl RemoteRowCache {
             self.queue_row(self.version(*table), key, Urgency::Announced);
         }
         self.locks.borrow_mut().entry(mode).or_default().extend(tried);
+    }
+
+    /// Schedules the release of the lock on `row`, which the rest of the statement must skip.
+    pub fn give_up_lock(&self, row: RowLocator, mode: RowLock) {
+        self.locks.borrow_mut().entry(mode).or_default().insert(row.clone(), false);
+        self.rows_to_unlock.borrow_mut().entry(mode).or_default().push(row);
     }
 
     /// Returns whether `row` was locked, or `None` if that has not been tried.

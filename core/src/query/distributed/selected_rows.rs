@@ -33,11 +33,19 @@ fn locators(rows: &[SelectedRow]) -> Vec<RowLocator> {
 }
 
 impl RemoteExecutor<'_> {
-    /// Locks the rows that the statement has collected in `cache`.
+    /// Locks the rows that the statement has collected in `cache`, after unlocking those that it
+    /// has given up.
     ///
     /// # Errors
     /// `55P03` if another transaction has locked a row whose clause specifies `NOWAIT`.
     pub async fn lock_selected(&self, cache: &RemoteRowCache) -> SqlResult<()> {
+        for (mode, rows) in cache.rows_to_unlock.take() {
+            for rows in rows.chunks(LOCKS_MAX) {
+                for (group, rows) in self.group_locks(cache, rows, mode).await? {
+                    self.unlock_on(cache, group, rows, mode).await?;
+                }
+            }
+        }
         let (all, mut done) = (cache.rows_to_lock.take(), 0);
         while let Some((_, locking)) = all.get(done) {
             let rest = all[done..].iter();
