@@ -26,12 +26,12 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::task::Poll;
 
-use basalt_base::{SqlError, SqlResult, SqlState, TableId, TransactionId};
+use basalt_base::{SqlError, SqlResult, SqlState, TableId, Timestamp, TransactionId};
 use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_exec::{ExecOutcome, Execution, PointStatement, RowSink};
 use basalt_plan::WaitPolicy;
 use basalt_session::{Interrupt, SessionContext};
-use basalt_shard::row_locks::Locker;
+use basalt_shard::row_locks::{LockKey, LockRequest, Locker, bucket_of};
 use basalt_shard::sequences::LeadershipLost;
 use basalt_shard::transactions;
 
@@ -228,6 +228,7 @@ pub async fn run(
             exclusive = Some(lock_exclusively(&mut instance.borrow_mut().env, statement));
         }
         let locker = locks.as_ref().map(|locks: &StatementLocks<'_>| locks.locker.id);
+        let began = instance.borrow().env.now.mono;
         let outcome = run_once(instance, statement, locker, interrupt, sink).await;
         if statement.prepared.access.effects.may_wait {
             // The time that its functions have waited does not count toward the timeout.
@@ -288,8 +289,8 @@ pub async fn run(
             AttemptOutcome::Blocked(row) => {
                 let held =
                     locks.get_or_insert_with(|| StatementLocks::new(instance, statement.context));
-                let waiter = WaitingSession::from_context(statement.context);
-                let waited = wait_for_row(instance, row, held.locker, waiter, interrupt).await;
+                let has_yielded = instance.borrow().env.now.mono > began;
+                let waited = held.wait(row, has_yielded, statement.context, interrupt).await;
                 if let Err(error) = waited {
                     let is_deadlock = error.state == SqlState::DeadlockDetected;
                     if !is_deadlock || !held.release_on_drop || deadlocks >= DEADLOCKS_MAX {
@@ -334,6 +335,47 @@ impl<'a> StatementLocks<'a> {
             }
         }
     }
+
+    /// Waits for the lock on `row`, which has blocked an attempt of the statement.
+    ///
+    /// A holder that may have removed the row wakes its waiters without the lock. They keep their
+    /// order only if they ask again in the same turn. If the attempt `has_yielded`, the next one
+    /// would ask too late, so the lock is taken at once, provided that the row still exists.
+    ///
+    /// # Errors
+    /// As [`wait_for_row`].
+    async fn wait(
+        &self,
+        row: LockRequest,
+        has_yielded: bool,
+        context: &SessionContext,
+        interrupt: &Interrupt,
+    ) -> SqlResult<()> {
+        let waiter = WaitingSession::from_context(context);
+        // `ON CONFLICT DO NOTHING` also waits for a new row, but must not lock it.
+        let keeps_turn = has_yielded && is_stored(&self.instance.borrow().replicas, &row.key);
+        loop {
+            wait_for_row(self.instance, row.clone(), self.locker, waiter, interrupt).await?;
+            let state = &mut *self.instance.borrow_mut();
+            if !keeps_turn || !is_stored(&state.replicas, &row.key) {
+                return Ok(());
+            }
+            // A lock for an attempt that was abandoned in the meantime might never be released.
+            let is_current = context.transaction.as_ref().is_none_or(|own| {
+                state.transactions.is_latest_attempt(own.progress(state.replicas.own_group()))
+            });
+            let locks = &mut state.transactions.locks;
+            if !is_current || locks.acquire_until_conflict([row.clone()], self.locker).is_none() {
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// Returns whether `key` identifies a row whose latest version is in memory and is not a deletion.
+fn is_stored(replicas: &Replicas, key: &LockKey) -> bool {
+    let (Some(shard), Some(bucket)) = (&replicas.shard, bucket_of(key)) else { return false };
+    matches!(shard.store.cached_row(key.0, bucket, key.2.as_slice(), Timestamp::MAX), Ok(Some(_)))
 }
 
 impl Drop for StatementLocks<'_> {

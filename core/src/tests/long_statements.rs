@@ -149,6 +149,25 @@ fn long_update_is_not_starved() {
     assert!(world.state(0, |s| !s.env.scheduler.has_waiters()));
 }
 
+/// Checks that a long statement keeps its turn if the holder has deleted and reinserted the row, in
+/// which case the waiters are woken without the lock.
+#[test]
+fn long_update_keeps_its_turn_for_a_reinserted_row() {
+    let (mut world, holder) = (one_with_rows(), ConnId(3));
+    world.connect(0, holder);
+    let replace = "begin; delete from t where id = 1; insert into t values (1, 1)";
+    world.expect(0, holder, &[(replace, "INSERT 0 1")]);
+    world.expect(0, LONG, &[("begin isolation level read committed", "BEGIN")]);
+    world.query(0, LONG, "update t set v = v * 10 where id % 100000 = 1");
+    world.run(Duration::from_millis(500));
+    world.query(0, SHORT, "update t set v = v + 1 where id = 1");
+    world.run(Duration::from_millis(100));
+    world.expect(0, holder, &[("commit", "COMMIT")]);
+    assert!(world.received(0, LONG, "UPDATE 1"), "{:?}", world.response(0, LONG));
+    world.expect(0, LONG, &[("commit", "COMMIT")]);
+    world.expect(0, holder, &[("select 'n' || v from t where id = 1", "n11C")]);
+}
+
 #[test]
 fn forwarded_statement_outlasts_rpc_timeout_and_is_canceled_on_disconnect() {
     let mut world = three_instances();
