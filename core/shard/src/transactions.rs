@@ -52,6 +52,7 @@ mod follower;
 mod global_writes;
 mod liveness;
 mod locking;
+mod missing_writes;
 mod overlay;
 mod read_committed;
 mod recording;
@@ -93,6 +94,7 @@ use crate::txn::ReadSet;
 use crate::write_buffer::{WriteBuffer, size_of_write, write_position, writes_ts_after};
 use errors::conflict;
 pub use errors::{read_conflict, transaction_lost, with_conflict_of};
+use missing_writes::MissingWrites;
 pub use spill_state::{SpillLimits, SpillTask};
 
 /// The maximum number of buffered rows that one turn checks or indexes for a new table definition.
@@ -175,9 +177,10 @@ struct OpenTransaction {
     /// Whether a concurrent write has invalidated the read set. The snapshot then stays fixed and
     /// the transaction can only read.
     is_invalidated: bool,
-    /// Whether any transaction was prepared when the snapshot was taken. Its writes may already
-    /// have been visible elsewhere, so the snapshot must not be used once it cannot be refreshed.
-    had_prepared: bool,
+    /// The writes that were prepared when the snapshot was taken.
+    missing_writes: MissingWrites,
+    /// The reason why a statement could not refresh the snapshot, or `Valid` if none has failed to.
+    failed_refresh: ReadValidity,
     /// The store's table change counter at the snapshot. Tables created or rewritten later have no
     /// rows in the snapshot.
     table_changes: u64,
@@ -288,7 +291,8 @@ impl OpenTransaction {
             attempt: progress.attempt,
             snapshot_ts: newest,
             is_invalidated: false,
-            had_prepared: shard.ledger.has_prepared(),
+            missing_writes: MissingWrites::of(shard),
+            failed_refresh: ReadValidity::Valid,
             table_changes: shard.store.table_changes(),
             gc_pin,
             is_read_committed: progress.is_read_committed,
@@ -397,7 +401,8 @@ impl OpenTransaction {
         (self.snapshot_ts, self.bucket_changes) =
             (shard.newest_timestamp(), shard.ledger.changes());
         self.gc_pin = Some(shard.store.pin(AsOf::ts(self.snapshot_ts)));
-        self.had_prepared = shard.ledger.has_prepared();
+        (self.missing_writes, self.failed_refresh) =
+            (MissingWrites::of(shard), ReadValidity::Valid);
         self.table_changes = shard.store.table_changes();
     }
 

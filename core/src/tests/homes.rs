@@ -307,3 +307,31 @@ fn the_shared_port_leads_to_the_home_unless_a_table_is_sharded() {
         );
     }
 }
+
+/// A reader at a home has no global snapshot, so it relies on the leader's old snapshot.
+#[test]
+fn a_reader_at_a_home_ignores_prepared_writes_of_another_database() {
+    const C: ConnId = ConnId(3);
+    let (mut world, ..) = cluster_without_rebalancing();
+    world.expect(0, A, &[("create database other", "CREATE DATABASE")]);
+    world.connect_to(1, C, "other");
+    let create = "create table s (id int primary key, v int) distributed by (id); \
+        insert into s select g, 0 from generate_series(1, 30) g";
+    world.expect(1, C, &[(create, "INSERT 0 30"), ("begin", "BEGIN")]);
+    world.expect(1, C, &[("update s set v = 1", "UPDATE 30")]);
+    world.query(1, C, "commit");
+    let is_prepared = |state: &State| state.replicas.shard.as_ref().unwrap().ledger.has_prepared();
+    while !world.state(0, is_prepared) {
+        world.run(Duration::from_micros(100));
+    }
+    world.nodes[1].delay_requests_to = Some(0);
+    let sum = "select '<' || sum(size) || '>' from team";
+    world.query(0, A, &format!("begin isolation level repeatable read; {sum}"));
+    world.run(Duration::from_millis(20));
+    assert!(world.received(0, A, "<0>") && world.state(0, is_prepared));
+    world.query(0, B, "update team set size = 1");
+    world.run(Duration::from_millis(20));
+    assert!(world.received(0, B, "UPDATE 20"));
+    world.nodes[1].delay_requests_to = None;
+    world.expect(0, A, &[(sum, "<0>"), ("commit", "COMMIT")]);
+}

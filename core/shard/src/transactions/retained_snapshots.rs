@@ -14,6 +14,7 @@
 use basalt_base::{SnapshotSlot, Timestamp};
 use basalt_storage::{GcPin, Store};
 
+use super::missing_writes::MissingWrites;
 use crate::txn::ReadSet;
 
 /// The retained snapshots of one transaction on this leader. No two have the same slot index.
@@ -32,7 +33,7 @@ pub(super) struct ParkedSnapshot {
     pub reads: ReadSet,
     pub is_invalidated: bool,
     pub is_pinned: bool,
-    pub had_prepared: bool,
+    pub missing_writes: MissingWrites,
     pub table_changes: u64,
     pub bucket_changes: u64,
 }

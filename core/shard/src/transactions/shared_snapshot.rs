@@ -8,6 +8,7 @@ use std::rc::Rc;
 use basalt_base::{SqlResult, Timestamp, TransactionId, TransactionProgress};
 use basalt_storage::AsOf;
 
+use super::missing_writes::MissingWrites;
 use super::snapshot_patch::SnapshotPatch;
 use super::{OpenTransaction, ReadValidity, Transactions, transaction_lost};
 use crate::ShardReplica;
@@ -89,6 +90,6 @@ impl OpenTransaction {
             return self.advance_snapshot(shard);
         }
         // Without its patch, the old snapshot lacks commits that are visible elsewhere.
-        (self.is_invalidated, self.had_prepared) = (true, true);
+        (self.is_invalidated, self.missing_writes) = (true, MissingWrites::Anywhere);
     }
 }

@@ -44,7 +44,7 @@ impl OpenTransaction {
             reads: take(&mut self.reads),
             is_invalidated: take(&mut self.is_invalidated),
             is_pinned,
-            had_prepared: self.had_prepared,
+            missing_writes: self.missing_writes.clone(),
             table_changes: self.table_changes,
             bucket_changes: self.bucket_changes,
         });
@@ -58,7 +58,7 @@ impl OpenTransaction {
             reads: self.reads,
             is_invalidated: self.is_invalidated,
             is_pinned: self.is_pinned,
-            had_prepared: self.had_prepared,
+            missing_writes: self.missing_writes,
             table_changes: self.table_changes,
             bucket_changes: self.bucket_changes,
         } = parked;

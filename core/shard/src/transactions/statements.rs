@@ -51,6 +51,24 @@ impl OpenTransaction {
         if self.is_pinned && self.has_moved_tables(shard) { Err(read_conflict()) } else { Ok(()) }
     }
 
+    /// Returns whether the snapshot is old and therefore unusable, because it lacks prepared writes
+    /// or the rows that a table lock or a schema change must cover.
+    #[inline(always)]
+    fn needs_failed_refresh(&self, shard: &ShardReplica) -> bool {
+        let tables = || self.table_versions.keys().map(|table| shard.store.table(*table));
+        self.failed_refresh != ReadValidity::Valid
+            && (self.draft.pins_buckets || self.missing_writes.affects(tables()))
+    }
+
+    /// Returns the error for a statement of the transaction `id` that needs a newer snapshot.
+    #[cold]
+    fn refresh_error(&self, shard: &ShardReplica, id: TransactionId) -> SqlError {
+        match self.failed_refresh {
+            ReadValidity::StatementOutdated => SqlError::statement_outdated(),
+            _ => self.explain_conflict(shard, id),
+        }
+    }
+
     /// Returns whether rows of the tables that the transaction uses may have arrived or left since
     /// its snapshot.
     #[inline(always)]
@@ -157,14 +175,9 @@ impl Transactions {
                 open.advance_snapshot(shard);
             }
         }
-        let needs_newest = open.had_prepared || open.draft.pins_buckets;
-        if open.has_moved_tables(shard) || needs_newest && validity != ReadValidity::Valid {
-            // The old snapshot is unusable, because it lacks migrated rows, prepared writes, or the
-            // rows that a table lock or a schema change must cover.
-            return Err(match validity {
-                ReadValidity::StatementOutdated => SqlError::statement_outdated(),
-                _ => open.explain_conflict(shard, progress.id),
-            });
+        open.failed_refresh = validity;
+        if open.has_moved_tables(shard) || open.needs_failed_refresh(shard) {
+            return Err(open.refresh_error(shard, progress.id));
         }
         if open.snapshot_ts == newest {
             // The snapshot has the rows of all tables, including those created since it was taken.
@@ -186,6 +199,9 @@ impl Transactions {
     ) -> SqlResult<()> {
         let open = self.open.get_mut(&progress.id).ok_or_else(transaction_lost)?;
         let newest_table = open.add_tables(shard, &progress, tables)?;
+        if !open.is_pinned && open.needs_failed_refresh(shard) {
+            return Err(open.refresh_error(shard, progress.id));
+        }
         open.check_tables(shard, newest_table)
     }
 

@@ -354,6 +354,18 @@ impl Ledger {
         !self.writers.is_empty() || self.large.is_some()
     }
 
+    /// Returns the tables that prepared transactions write, possibly with duplicates. The cost does
+    /// not depend on the number of rows.
+    pub fn prepared_tables(&self) -> impl Iterator<Item = TableId> {
+        let first_from = |table: u32| {
+            let from = (TableId(table), BucketId(0), Key::new(&[]));
+            self.writers.range(from..).next().map(|((table, ..), _)| *table)
+        };
+        let small =
+            std::iter::successors(first_from(0), move |table| first_from(table.0.checked_add(1)?));
+        small.chain(self.large.iter().flat_map(|(_, prepared)| prepared.intents.iter().copied()))
+    }
+
     /// Returns whether the store's intents are prepared, in which case they survive leader changes
     /// until the primary participant decides.
     pub fn has_prepared_intents(&self) -> bool {
