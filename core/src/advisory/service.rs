@@ -232,6 +232,7 @@ async fn request_until_decided(
                 let is_current = state.advisory.claims.record_ack(registration, sent);
                 if is_current
                     && state.env.now.mono < state.advisory.claims.lease_start + HOLDER_LEASE
+                    && !basalt_runtime::buggify!("advisory locks: a grant is treated as late")
                 {
                     return Ok(true);
                 }

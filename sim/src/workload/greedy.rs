@@ -26,18 +26,20 @@ pub fn suits(plan: &Plan) -> bool {
         && !conflicts.into_iter().any(|feature| plan.has(feature))
 }
 
-/// Returns the client if `plan` limits the memory of all sessions.
-pub fn client(plan: &Plan, rng: Rng) -> Option<Client> {
+/// Returns the client if `plan` limits the memory of all sessions. One that `only_hoards` holds
+/// memory without running a statement, until the demand of the other one has it revoked.
+pub fn client(plan: &Plan, rng: Rng, only_hoards: bool) -> Option<Client> {
     let is_wanted = plan.limits.get(&Limit::WorkingBytes) == Some(&WORKING_BYTES) && suits(plan);
-    is_wanted.then(|| Client::new(plan, Feature::SmallSlices, rng, run))
+    let work = |session| run(session, only_hoards);
+    is_wanted.then(|| Client::new(plan, Feature::SmallSlices, rng, work))
 }
 
-async fn run(mut session: Session) -> Result<(), Problem> {
+async fn run(mut session: Session, only_hoards: bool) -> Result<(), Problem> {
     let login = Login { user: "admin", database: "basalt", password: None, nonce: "n" };
     while !session.view().is_after_faults {
         let node = session.rng.choose(&session.view().reachable).copied().unwrap_or_default();
         if session.dial(node, false).await && session.log_in(login, &[]).await?.is_ok() {
-            request_memory(&mut session).await?;
+            request_memory(&mut session, only_hoards).await?;
         }
         session.close();
         let pause_ns = session.rng.below(2 * SECOND_NS);
@@ -46,12 +48,13 @@ async fn run(mut session: Session) -> Result<(), Problem> {
     Ok(())
 }
 
-async fn request_memory(session: &mut Session) -> Result<(), Problem> {
+async fn request_memory(session: &mut Session, only_hoards: bool) -> Result<(), Problem> {
     // The planner can neither fold nor share a volatile expression.
     let value = format!("repeat('x', {VALUE_BYTES} + random()::int)");
     let values = vec![value; (WORKING_BYTES / VALUE_BYTES * 5 / 4) as usize].join(", ");
     let expression = format!("(array[{values}])[1] is null");
-    let (kind, length) = (session.rng.below(3), session.rng.range(VALUE_BYTES, 2 * WORKING_BYTES));
+    let kind = if only_hoards { 2 } else { session.rng.below(3) };
+    let length = session.rng.range(VALUE_BYTES, 2 * WORKING_BYTES);
     session.send_bytes(|out| match kind {
         0 => client::query(out, &format!("select {expression}")),
         1 => client::query(out, &format!("do $$ begin if {expression} then end if; end $$")),

@@ -4,17 +4,24 @@
 //! that release succeeded. Such periods must not overlap in true time, if the modes conflict.
 //! Conversely, `NOWAIT`, `SKIP LOCKED` and `pg_try_advisory_lock` may refuse a lock only while
 //! another client may hold or await it. That is checked only without faults, which delay releases.
+//! Two more clients deadlock and hold their locks for longer than a lease, and one cancels them.
 
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use basalt_core::pgwire::CancelKey;
+use basalt_core::pgwire::client::{self, ClientEvent};
 use basalt_core::runtime::Rng;
 
-use super::{Client, Problem, Session};
+use super::{Client, Problem, SECOND_NS, Session};
 use crate::feature::Feature;
 use crate::plan::Plan;
 
+/// The number of clients that take one lock at a time. The next two run [`hold_both`].
 const CLIENTS: u64 = 4;
+const CANCELER: u64 = CLIENTS + 2;
+/// The longest time for which [`hold_both`] keeps its locks, which exceeds their lease.
+const HOLD_NS_MAX: u64 = 4 * SECOND_NS;
 /// The number of advisory locks, and of rows.
 const KEYS: u64 = 4;
 /// How long after its reply a release may take effect, in multiples of the largest latency.
@@ -55,12 +62,18 @@ impl LockUse {
     }
 }
 
+type History = RefCell<LockHistory>;
+
 #[derive(Debug, Default)]
 struct LockHistory {
+    /// Whether nothing can delay a request or end a session.
+    is_calm: bool,
     held: Vec<LockUse>,
     /// The periods in which a lock may have been held or awaited.
     claimed: Vec<LockUse>,
     refused: Vec<LockUse>,
+    /// The connection and the start of the current request of each client in [`hold_both`].
+    running: [Option<(CancelKey, u64)>; 2],
 }
 
 impl LockHistory {
@@ -101,24 +114,29 @@ pub fn installer(plan: &Plan, rng: Rng) -> Option<Client> {
 
 /// Returns the clients of the fault phase. The last one to finish checks their history.
 pub fn clients(plan: &Plan, rng: &Rng) -> Vec<Client> {
-    let history = Rc::new(RefCell::new(LockHistory::default()));
     let release_ns = (plan.faults.is_empty() && !plan.has(Feature::Buggify))
         .then(|| RELEASE_NS_MIN + RELEASE_HOPS * plan.topology.latency_ns_max());
     let think_ns = plan.chaos_ms * 1_000_000 / 200;
+    let is_calm = release_ns.is_some() && plan.has(Feature::Calm);
+    let history = Rc::new(RefCell::new(LockHistory { is_calm, ..LockHistory::default() }));
     let start = |client: u64| {
         let history = history.clone();
         let rng = rng.fork(&client.to_string());
         Client::new(plan, Feature::Locks, rng, async move |mut session| {
             session.think_ns = think_ns;
             while !session.is_after_faults() {
-                attempt(&mut session, client, &history).await?;
+                match client {
+                    0..CLIENTS => attempt(&mut session, client, &history).await?,
+                    CANCELER => cancel(&mut session, &history).await?,
+                    _ => hold_both(&mut session, client, &history).await?,
+                }
                 session.think().await?;
             }
             let checked = Rc::into_inner(history).map(|all| all.into_inner().check(release_ns));
             checked.unwrap_or(Ok(())).map_err(Problem::Violation)
         })
     };
-    (0..CLIENTS).filter(|_| plan.has(Feature::Locks)).map(start).collect()
+    (0..=CANCELER).filter(|_| plan.has(Feature::Locks)).map(start).collect()
 }
 
 /// Generates a request for `lock`, whose last statement returns the key if the lock is granted, and
@@ -153,11 +171,7 @@ fn statements(lock: LockUse, rng: &mut Rng) -> (String, String) {
 }
 
 /// Requests a random lock, and releases it after a while.
-async fn attempt(
-    session: &mut Session,
-    client: u64,
-    history: &RefCell<LockHistory>,
-) -> Result<(), Problem> {
+async fn attempt(session: &mut Session, client: u64, history: &History) -> Result<(), Problem> {
     session.connect().await?;
     let (requested_ns, rng) = (session.now_ns(), &mut session.rng);
     let is_advisory = rng.below(2) == 0;
@@ -222,6 +236,58 @@ async fn attempt(
     Ok(())
 }
 
+/// Takes two advisory locks in the opposite order to the other such client, and keeps them.
+/// These requests may wait and fail without a fault, so they bypass the checks of other requests.
+async fn hold_both(session: &mut Session, client: u64, history: &History) -> Result<(), Problem> {
+    session.connect().await?;
+    let (own, is_calm, mut periods) = (client as usize % 2, history.borrow().is_calm, Vec::new());
+    let [first, second] = [own, 1 - own].map(|key| format!("select pg_advisory_lock({key}, 0)"));
+    // An instance that resumes from a pause may answer once before it notices the lost lease.
+    for text in [first.as_str(), second.as_str(), "select 1", "select 1"] {
+        let (Some(key), sent_ns) = (session.cancel_key(), session.now_ns()) else { break };
+        history.borrow_mut().running[own] = Some((key, sent_ns));
+        session.send_bytes(|out| client::query(out, text));
+        let event = session.event(4 * HOLD_NS_MAX).await?;
+        history.borrow_mut().running[own] = None;
+        match event {
+            Ok(ClientEvent::Reply(reply)) if reply.error.is_none() => {}
+            Err(why) if is_calm => return Err(Problem::Unavailable(format!("{text}: {why}"))),
+            _ => break,
+        }
+        periods.push((sent_ns, session.now_ns()));
+        let is_long = text == second && !session.is_after_faults();
+        let pause_ns = session.rng.below(if is_long { HOLD_NS_MAX } else { SECOND_NS / 20 });
+        session.sleep(pause_ns).await?;
+    }
+    if let [_, (_, from_ns), (until_ns, _), _] = periods[..] {
+        let (key, strength) = (Some(0), EXCLUSIVE);
+        let lock = LockUse { client, is_advisory: true, key, strength, from_ns, until_ns };
+        history.borrow_mut().held.push(lock);
+    }
+    session.close();
+    Ok(())
+}
+
+/// Sends a `CancelRequest` for a waiting request of [`hold_both`] to a random instance.
+async fn cancel(session: &mut Session, history: &History) -> Result<(), Problem> {
+    let target = session.rng.below(2) as usize;
+    let running = || history.borrow().running[target].clone();
+    let before = running();
+    // The request must have arrived, because an idle session ignores a cancellation.
+    session.sleep(SECOND_NS * 3 / 4).await?;
+    if let Some((key, _)) = before.as_ref().filter(|_| running() == before)
+        && let Some(node) = session.choose_node()
+        && session.dial(node, false).await
+    {
+        session.send_bytes(|out| client::cancel_request(out, key));
+        session.sleep(SECOND_NS).await?;
+        if history.borrow().is_calm && running() == before {
+            return Err(Problem::Violation("a canceled request kept waiting".to_owned()));
+        }
+    }
+    Ok(())
+}
+
 /// Sends `text` once. Returns the value of its last statement, or else why it was interrupted.
 async fn send(
     session: &mut Session,
@@ -256,7 +322,7 @@ mod tests {
         assert!(!holds(vec![shared(lock(0, 1, 5)), lock(1, 4, 9)]));
         let refuses = |refusal| {
             let (claimed, refused) = (vec![lock(0, 1, 5)], vec![refusal]);
-            LockHistory { held: Vec::new(), claimed, refused }.check(Some(2)).is_ok()
+            LockHistory { claimed, refused, ..LockHistory::default() }.check(Some(2)).is_ok()
         };
         assert!(refuses(lock(1, 7, 9)) && !refuses(lock(1, 8, 9)) && !refuses(lock(0, 2, 3)));
     }

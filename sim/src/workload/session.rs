@@ -5,6 +5,7 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
 
+use basalt_core::pgwire::CancelKey;
 use basalt_core::pgwire::client::{self, Client as PgClient, ClientEvent, CopyEvent, Login};
 use basalt_core::runtime::Rng;
 use basalt_sqlgen::program::{Namespace, Purpose, Reply, Request};
@@ -159,6 +160,10 @@ impl Session {
 
     pub fn is_connected(&self) -> bool {
         self.connection.is_some()
+    }
+
+    pub fn cancel_key(&self) -> Option<CancelKey> {
+        self.connection.as_ref()?.cancel_key().cloned()
     }
 
     /// Publishes the wait for a reply, or its end, for the checks of response times.

@@ -59,7 +59,8 @@ impl World<'_> {
         all.extend(
             plan.has(Feature::Controls).then(|| operator::client(plan, root.fork("operator"))),
         );
-        all.extend(greedy::client(plan, root.fork("greedy")));
+        all.extend(greedy::client(plan, root.fork("greedy"), false));
+        all.extend(greedy::client(plan, root.fork("hoarder"), true));
         all.extend(crate::copies::clients(plan, &self.feed, &self.shared, root));
         for client in all {
             self.add_endpoint(0, Some(client));

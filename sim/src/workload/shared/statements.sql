@@ -129,6 +129,11 @@ savepoint q;
 rollback to [[p;;q;;q]];
 select n, v from folder f, account a where f.id = $f and a.id = $a
 
+-- A scan decides at run time whether to search for each value of its second list.
+--: any-level
+select id, v from [[account where id = any (array(select id from folder)) and zone;;item where
+    folder = any (array(select $f)) and v]] = any (array(select generate_series($f, 10 + $n)))
+
 -- A read set changes its representation after many lookups.
 --: account=$b
 select count(*) from account where id = any (array(select generate_series(11, 40 + $n)));
