@@ -32,6 +32,8 @@ impl Postgres {
         postgres.client.startup(&mut startup);
         postgres.exchange(&startup)?;
         postgres.execute("set synchronous_commit = off; drop schema if exists shared cascade; drop role if exists sim_tenant")?;
+        // Unlike Basalt, PostgreSQL needs an extension for `=` in a GiST exclusion constraint.
+        postgres.execute("create extension if not exists btree_gist schema pg_catalog")?;
         Ok(postgres)
     }
 
