@@ -3,19 +3,22 @@
 use basalt_jepsen::history::{self, Atom, Function, Step};
 use basalt_jepsen::{CheckOptions, check_register};
 
-use crate::workload::{History, Op, Outcome};
+use super::transactions::describe_anomaly;
+use crate::workload::{Entry, History, Op, Outcome};
 
 /// Checks that the history of every register and row pair is linearizable.
 pub fn check(history: &History) -> Result<(), String> {
-    let verdict = check_register(&to_jepsen_history(history)?, &CheckOptions::default())
+    let (theirs, invocations) = to_jepsen_history(history)?;
+    let verdict = check_register(&theirs, &CheckOptions::default())
         .map_err(|error| format!("the checker cannot read the history: {error}"))?;
-    if verdict.is_clean() { Ok(()) } else { Err(super::transactions::describe_anomaly(&verdict)) }
+    if verdict.is_clean() { Ok(()) } else { Err(describe_anomaly(&verdict, &invocations)) }
 }
 
 /// Converts the register and pair operations to a `basalt-jepsen` history, in which the initial
-/// value of a register is nil instead of 0. Fails if a successful read has no value.
-fn to_jepsen_history(ours: &History) -> Result<history::History, String> {
-    let mut theirs = history::History::new();
+/// value of a register is nil instead of 0. Also returns the invocation of each operation. Fails if
+/// a successful read has no value.
+fn to_jepsen_history(ours: &History) -> Result<(history::History, Vec<&Entry>), String> {
+    let (mut theirs, mut invocations) = (history::History::new(), Vec::new());
     let mut open = std::collections::BTreeMap::new();
     for entry in &ours.entries {
         // Map registers to even keys and pairs to odd keys.
@@ -43,6 +46,7 @@ fn to_jepsen_history(ours: &History) -> Result<history::History, String> {
                 let function = if written.is_some() { Function::Write } else { Function::Read };
                 let process = Atom::from(i64::from(entry.process));
                 open.insert(entry.process, theirs.invoke(process, time_ns, function, &[step]));
+                invocations.push(entry);
                 continue;
             }
             Outcome::Ok(_) => history::Outcome::Ok,
@@ -53,13 +57,12 @@ fn to_jepsen_history(ours: &History) -> Result<history::History, String> {
             theirs.complete(id, time_ns, outcome, &[step]);
         }
     }
-    Ok(theirs)
+    Ok((theirs, invocations))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::Entry;
 
     /// Builds a history from (operation, start, end) triples, where the operation is written like
     /// `w5` or `r5`. An end of 0 means an unknown outcome.

@@ -18,29 +18,36 @@ use crate::workload::{Entry, History, MicroOp, Op, Outcome, Transaction};
 
 /// Checks the history's transactions, and describes the most severe anomaly if there is one.
 pub fn check(history: &History) -> Result<(), String> {
-    let theirs = to_jepsen_history(history)?;
+    let (theirs, invocations) = to_jepsen_history(history)?;
     let options = CheckOptions { examples_max: 1, ..CheckOptions::default() };
     let verdict = check_list_append(&theirs, &options)
         .map_err(|error| format!("the checker cannot read the history: {error}"))?;
     if verdict.satisfies(Model::StrictSerializable) {
         Ok(())
     } else {
-        Err(describe_anomaly(&verdict))
+        Err(describe_anomaly(&verdict, &invocations))
     }
 }
 
 /// Describes the most severe anomaly: the transactions involved and why no serial order exists.
-pub(super) fn describe_anomaly(verdict: &Verdict) -> String {
+/// `invocations` holds the history entry of each of the checker's operations, by ID.
+pub(super) fn describe_anomaly(verdict: &Verdict, invocations: &[&Entry]) -> String {
     let Some(worst) = verdict.anomalies.first() else { return "no anomaly details".to_owned() };
     let title = format!("{}: {}", worst.kind.name(), worst.kind.description());
-    let lines = [&[title], worst.explanation.as_slice()].concat();
+    let mut lines = [&[title], worst.explanation.as_slice()].concat();
+    // The checker numbers operations differently from `history.edn`, and the timeline highlights
+    // an operation only if the message has its client and description.
+    for OperationId(id) in worst.operations.iter().take(40) {
+        let Entry { client, op, time_ns, .. } = invocations[*id as usize];
+        lines.push(format!("T{id} is c{client} {op:?}, invoked at {time_ns} ns"));
+    }
     lines.join("\n  ")
 }
 
-/// Converts the transactions to a `basalt-jepsen` history. Fails if a transaction did not read its
-/// own writes.
-fn to_jepsen_history(ours: &History) -> Result<history::History, String> {
-    let mut theirs = history::History::new();
+/// Converts the transactions to a `basalt-jepsen` history, and also returns the invocation of each
+/// of its operations. Fails if a transaction did not read its own writes.
+fn to_jepsen_history(ours: &History) -> Result<(history::History, Vec<&Entry>), String> {
+    let (mut theirs, mut invocations) = (history::History::new(), Vec::new());
     let mut open = BTreeMap::new();
     let uncommitted = uncommitted_reads(ours)?;
     let mut open_readers = BTreeMap::new();
@@ -60,8 +67,9 @@ fn to_jepsen_history(ours: &History) -> Result<history::History, String> {
                 facts.iter().zip(&lists).map(|(fact, list)| step(fact, list)).collect();
             theirs.complete(id, time_ns, history::Outcome::Ok, &steps);
         }
+        invocations.resize(theirs.operation_count(), entry);
     }
-    Ok(theirs)
+    Ok((theirs, invocations))
 }
 
 /// Returns the reads of each transaction that is not known to have committed, by the index of its
@@ -174,6 +182,7 @@ mod tests {
         let (a, b) = (skewed(8, 0, 1), skewed(16, 1, 0));
         let reason = check_all(&[(a, 1, 9, saw(0, &[])), (b, 2, 8, saw(1, &[]))]).unwrap_err();
         assert!(reason.starts_with("G2-item: ") && reason.contains("-rw->"), "{reason}");
+        assert!(reason.contains(&format!("T1 is c0 {:?}", Op::Transaction(b))), "{reason}");
         assert_eq!(check_all(&[(a, 1, 9, saw(0, &[])), (b, 2, 8, saw(1, &[9]))]), Ok(()));
     }
 
