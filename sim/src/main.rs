@@ -46,7 +46,7 @@ enum CliCommand {
         /// Write every event and effect to this file, as one JSON object per line.
         #[arg(long)]
         trace: Option<PathBuf>,
-        /// Write an HTML space-time diagram to this file.
+        /// Write an HTML timeline of the run to this file.
         #[arg(long)]
         report: Option<PathBuf>,
         #[command(flatten)]
@@ -64,17 +64,18 @@ enum CliCommand {
         #[command(flatten)]
         bundles: BundleOptions,
     },
-    /// Plants each known bug and reports how many seeds it takes to detect it.
+    /// Enables each canary (planted bug) and reports how many seeds it takes to detect it.
     Mutants {
-        /// Maximum number of seeds to run for each bug.
+        /// Maximum number of seeds to run for each canary.
         #[arg(long, default_value_t = 100)]
         seeds: usize,
-        /// Number of detections to collect for each bug. Several measure its detection rate.
+        /// Number of detections to collect for each canary. Several measure its detection rate.
         #[arg(long, default_value_t = 1)]
         detections: usize,
-        /// Plant only the bugs with these names, separated by commas.
+        /// Enable only the canaries with these names, separated by commas.
         #[arg(long, value_delimiter = ',')]
         only: Vec<String>,
+        /// Number of threads. The default is one per CPU.
         #[arg(long)]
         jobs: Option<usize>,
     },
@@ -126,7 +127,7 @@ enum CliCommand {
         /// Bundle directory, directory of recordings, or single recording.
         dir: PathBuf,
     },
-    /// Lists presets, features, faults, checks and bugs that can be planted.
+    /// Lists presets, features, faults, kinds of generated SQL, checks and canaries.
     List,
     /// Runs a plan from standard input and prints its trace digest, for the determinism check.
     #[command(hide = true)]
@@ -143,6 +144,7 @@ struct SweepOptions {
     /// Range of seeds, as A..B with B excluded.
     #[arg(long, value_parser = seed_range)]
     seeds: (u64, u64),
+    /// Number of threads. The default is one per CPU.
     #[arg(long)]
     jobs: Option<usize>,
     /// Write the results to this file as JSON.
@@ -175,7 +177,7 @@ struct PlanOptions {
     /// Features that no run has, separated by commas.
     #[arg(long, value_delimiter = ',', value_parser = feature)]
     without: Vec<Feature>,
-    /// Plant the bug with this name. May be repeated.
+    /// Enable the canary (planted bug) with this name. May be repeated.
     #[arg(long)]
     canary: Vec<String>,
 }
@@ -186,17 +188,18 @@ struct BundleOptions {
     /// Directory for failure bundles.
     #[arg(long = "bundles", default_value = "target/sim-failures")]
     dir: PathBuf,
-    /// Time limit for shrinking a failing plan. The `shrink` command has no limit by default.
+    /// Time limit for shrinking a failing plan. The default is 20, or no limit for `shrink`.
     #[arg(long)]
     shrink_seconds: Option<u64>,
 }
 
 #[derive(Args)]
 struct PlanSource {
+    /// Generate the plan from this seed.
     #[arg(long, required_unless_present = "plan")]
     seed: Option<u64>,
     /// Read the plan from this file instead of generating it from a seed.
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["seed", "preset", "with", "without", "omit_sql"])]
     plan: Option<PathBuf>,
     #[command(flatten)]
     options: PlanOptions,
@@ -295,15 +298,16 @@ fn feature(name: &str) -> Result<Feature, &'static str> {
     Feature::by_name(name).ok_or("see basalt-sim list")
 }
 
+fn check_canary_names(canaries: &[String]) -> Result<(), String> {
+    let unknown = canaries.iter().find(|name| mutants().iter().all(|bug| bug.name != **name));
+    unknown.map_or(Ok(()), |name| Err(format!("unknown canary {name}; see basalt-sim list")))
+}
+
 fn make_plan(options: &PlanOptions, seed: u64) -> Result<Plan, String> {
     if let Some(name) = options.omit_sql.iter().find(|name| Kind::named(name).is_empty()) {
         return Err(format!("unknown statement kind {name}; see basalt-sim list"));
     }
-    let bugs = mutants();
-    if let Some(name) = options.canary.iter().find(|name| bugs.iter().all(|bug| bug.name != *name))
-    {
-        return Err(format!("unknown bug {name}; see basalt-sim list"));
-    }
+    check_canary_names(&options.canary)?;
     let recipe = Recipe {
         with: options.with.iter().chain(options.preset.features).copied().collect(),
         without: options.without.iter().copied().collect(),
@@ -312,7 +316,7 @@ fn make_plan(options: &PlanOptions, seed: u64) -> Result<Plan, String> {
     Ok(Plan { canaries: options.canary.clone(), ..generate(&recipe, seed)? })
 }
 
-/// Runs a plan, and replays its transactions on shared tables on the PostgreSQL server at `address`.
+/// Runs a plan, and replays its shared transactions on the PostgreSQL server at `address`.
 fn compare_with_postgres(source: &PlanSource, address: &str) -> Result<u8, String> {
     let plan = chosen_plan(source)?;
     let shared = plan.shared.as_ref().ok_or("the plan has no shared tables; add --with shared")?;
@@ -325,7 +329,9 @@ fn compare_with_postgres(source: &PlanSource, address: &str) -> Result<u8, Strin
         Ok(serial::Conclusion::Serializable) => {
             print_line!("PostgreSQL agrees on {} transactions", verdict.shared.len())
         }
-        Ok(serial::Conclusion::Undecided) => print_line!("there are too many orders to try"),
+        Ok(serial::Conclusion::Undecided) => {
+            print_line!("undecided: too many serial orders to try")
+        }
         Err(message) => print_line!("{message}"),
     }
     Ok(u8::from(result.is_err()))
@@ -338,6 +344,7 @@ fn chosen_plan(source: &PlanSource) -> Result<Plan, String> {
         (None, None) => return Err("either --seed or --plan is required".to_owned()),
     };
     plan.canaries.extend(source.options.canary.iter().cloned());
+    check_canary_names(&plan.canaries)?;
     Ok(plan)
 }
 
@@ -671,10 +678,8 @@ fn describe_size(plan: &Plan) -> String {
 }
 
 fn run_mutants(search: Search, only: &[String], jobs: Option<usize>) -> Result<u8, String> {
+    check_canary_names(only)?;
     let mut wanted = mutants();
-    if let Some(unknown) = only.iter().find(|name| wanted.iter().all(|m| m.name != **name)) {
-        return Err(format!("unknown bug {unknown}; see basalt-sim list"));
-    }
     wanted.retain(|mutant| only.is_empty() || only.iter().any(|name| name == mutant.name));
     let progress = progress_bar(wanted.len() as u64);
     let on_result = |result: &MutantResult| {
@@ -724,7 +729,7 @@ fn list() {
     for (check, description) in Check::ALL {
         print_line!("  {:<16} {description}", check.name());
     }
-    print_line!("bugs that can be planted, and their checks");
+    print_line!("canaries, and the checks that detect them");
     for bug in mutants() {
         print_line!("  {:<24} {}", bug.name, bug.expected_checks);
     }

@@ -355,6 +355,17 @@ impl Plan {
         if plan.format != FORMAT {
             return Err(format!("unsupported plan format {}, expected {FORMAT}", plan.format));
         }
+        // These mistakes in an edited plan would otherwise be reported as a crash of the server.
+        let topology = &plan.topology;
+        let mut targets =
+            plan.faults.iter().flat_map(|fault| fault.nodes.iter().chain(&fault.peers));
+        if let Some(node) = targets.find(|node| usize::from(**node) >= topology.nodes.len()) {
+            return Err(format!("invalid plan: node {node} of a fault is not in the topology"));
+        }
+        let mut dcs = topology.nodes.iter().chain(plan.clients.iter().map(|client| &client.dc));
+        if let Some(dc) = dcs.find(|dc| **dc >= topology.dcs()) {
+            return Err(format!("invalid plan: data center {dc} is not in latency_us"));
+        }
         Ok(plan)
     }
 
