@@ -7,6 +7,7 @@
 //! | target | input | property |
 //! |---|---|---|
 //! | [`pgwire`] | client protocol bytes | the result does not depend on how the stream is split |
+//! | [`replication`] | logical replication messages and commands | no decoder panics |
 //! | [`sql_text`] | SQL text | planning is deterministic |
 //! | [`sql_tree`] | choices for a query generator | as above; most queries reach the binder |
 //! | `cluster` | features, a seed and shifts of faults | all checks of the simulator pass |
@@ -23,6 +24,7 @@
 //! cargo +nightly fuzz run --sanitizer none wal /tmp/wal corpus/wal -- \
 //!     -runs=1000000 -max_len=2048 -timeout=10 -rss_limit_mb=2048 -print_funcs=0
 //! cargo +nightly fuzz run --sanitizer none wal artifacts/wal/…     # reproduces one input
+//! cargo +nightly fuzz run --sanitizer none cluster -- -timeout=300 -rss_limit_mb=4096
 //! cargo run --bin wal                                              # writes the seed corpus
 //! ```
 //!
