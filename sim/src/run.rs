@@ -22,7 +22,7 @@ use crate::world::{Recorder, SimOutput, World};
 
 include!(concat!(env!("OUT_DIR"), "/marks.rs"));
 
-/// Runs a plan. A panic in the system under test is reported as a failure of the `crash` check.
+/// Runs a plan. A panic, also in the simulator or a checker, is a failure of the `crash` check.
 pub fn run(plan: &Plan) -> Verdict {
     run_recorded(plan, None)
 }
@@ -53,18 +53,21 @@ fn run_world<'a>(plan: &'a Plan, recorder: Option<Recorder<'a>>, sought: &[Check
     let planted = plan.canaries.iter().filter_map(|name| Canary::by_name(name)).collect();
     let buggify = plan.has(Feature::Buggify).then(|| Rng::from_u64(plan.seed).fork("buggify"));
     probe::begin_run(planted, buggify);
-    capture_panics();
     // The replay command is needed only if a panic aborts the process.
-    if cfg!(panic = "abort") {
-        let by_seed = crate::failure_report::seed_command(plan);
-        REPLAY_COMMAND
-            .set(by_seed.unwrap_or_else(|| "the same command (this plan has no seed)".to_owned()));
-    }
+    let by_seed =
+        if cfg!(panic = "abort") { crate::failure_report::seed_command(plan) } else { None };
+    let repeat = by_seed.unwrap_or_else(|| "the same command (this plan has no seed)".to_owned());
+    catch_panic(repeat, || run_and_check(plan, recorder, sought)).unwrap_or_else(|panic| Verdict {
+        failure: Some(Failure::new(Check::Crash, panic)),
+        ..Verdict::default()
+    })
+}
+
+fn run_and_check<'a>(plan: &'a Plan, recorder: Option<Recorder<'a>>, sought: &[Check]) -> Verdict {
     let world = World::new(plan, recorder, sought);
     let waivers = world.waivers().clone();
     let SimOutput { mut verdict, chaos_start_ns, last_migration_ns, disturbances, requests } =
         world.run(&last_panic);
-    IN_RUN.set(false);
     if !Waivers::for_plan(plan).is_empty() {
         Waiver::UndetectableFault.record();
     }
@@ -151,8 +154,9 @@ fn check_shared(
 pub(crate) fn catch_panic<T>(repeat: String, body: impl FnOnce() -> T) -> Result<T, String> {
     capture_panics();
     REPLAY_COMMAND.set(repeat);
+    let was_in_run = IN_RUN.replace(true);
     let done = catch_unwind(AssertUnwindSafe(body));
-    IN_RUN.set(false);
+    IN_RUN.set(was_in_run);
     done.map_err(|_| last_panic())
 }
 
@@ -169,10 +173,8 @@ fn last_panic() -> String {
     LAST_PANIC.with_borrow_mut(Option::take).unwrap_or_default()
 }
 
-/// Marks this thread as running a simulation, and installs a panic hook that saves panic messages
-/// instead of printing them.
+/// Installs a panic hook that saves the panic messages of a simulation instead of printing them.
 fn capture_panics() {
-    IN_RUN.set(true);
     static ONCE: std::sync::Once = std::sync::Once::new();
     ONCE.call_once(|| {
         let default_hook = std::panic::take_hook();

@@ -330,3 +330,12 @@ fn failing_plan_shrinks_to_a_few_faults_and_operations() {
     assert!(ops <= 40, "{ops} operations");
     assert_eq!(shrunk.verdict.failure.map(|f| f.check), Some(Check::Serializability));
 }
+
+#[test]
+fn panic_outside_the_event_loop_is_a_crash() {
+    // The schedule of the upgrade overflows. Without overflow checks, the fault panics instead.
+    let faults = vec![fault(FaultKind::DiskStall, 1, &[99])];
+    let plan = Plan { chaos_ms: 1 << 63, faults, ..plan_of(&[Registers, Replicated, Upgrade], 0) };
+    let failure = run(&plan).failure.unwrap().to_string();
+    assert!(failure.starts_with("check crash failed: panicked at"), "{failure}");
+}
