@@ -62,7 +62,6 @@ impl ShrinkLimits {
 }
 
 struct Shrinker<'a> {
-    check: Check,
     best: Plan,
     verdict: Verdict,
     runs: u32,
@@ -79,12 +78,9 @@ pub fn shrink(
     bounds: ShrinkLimits,
     progress: &mut dyn FnMut(u32, &Plan),
 ) -> Option<ShrinkResult> {
-    let check = verdict.failure.as_ref()?.check;
-    if check == Check::Determinism {
-        return None;
-    }
+    verdict.failure.as_ref().filter(|failure| failure.check != Check::Determinism)?;
     let (best, verdict) = (plan.clone(), verdict.clone());
-    let mut shrinker = Shrinker { check, best, verdict, runs: 0, bounds, progress };
+    let mut shrinker = Shrinker { best, verdict, runs: 0, bounds, progress };
     loop {
         let before = shrinker.best.clone();
         shrinker.drop_workloads();
@@ -103,8 +99,15 @@ pub fn shrink(
     Some(ShrinkResult { plan: shrinker.best, verdict: shrinker.verdict, runs: shrinker.runs })
 }
 
+/// Returns the failed check and, for a crash, the line that locates the panic. The messages of the
+/// other checks name clients and times, which change as the plan shrinks.
+fn symptom(verdict: &Verdict) -> Option<(Check, Option<&str>)> {
+    let failure = verdict.failure.as_ref()?;
+    Some((failure.check, failure.message.lines().next().filter(|_| failure.check == Check::Crash)))
+}
+
 impl Shrinker<'_> {
-    /// Runs `candidate` and adopts it if it fails the same check. Returns whether it was adopted.
+    /// Runs `candidate` and adopts it if it has the same symptom. Returns whether it was adopted.
     fn attempt(&mut self, candidate: Plan) -> bool {
         if candidate == self.best || self.bounds.are_reached(self.runs) {
             return false;
@@ -116,7 +119,7 @@ impl Shrinker<'_> {
         }
         self.runs += 1;
         let verdict = run(&candidate);
-        let same = verdict.failure.as_ref().is_some_and(|failure| failure.check == self.check);
+        let same = symptom(&verdict) == symptom(&self.verdict);
         if same {
             self.best = candidate;
             self.verdict = verdict;

@@ -339,3 +339,14 @@ fn panic_outside_the_event_loop_is_a_crash() {
     let failure = run(&plan).failure.unwrap().to_string();
     assert!(failure.starts_with("check crash failed: panicked at"), "{failure}");
 }
+
+#[test]
+fn shrinking_keeps_the_location_of_a_panic() {
+    let endless = Fault { for_ms: Some(1 << 63), ..fault(FaultKind::DiskStall, 2, &[0]) };
+    let faults = vec![fault(FaultKind::DiskStall, 1, &[99]), endless];
+    let mut plan = Plan { chaos_ms: 100, faults, ..plan_of(&[Registers], 0) };
+    plan.features.insert(BeyondBudget);
+    let (verdict, bounds) = (run(&plan), ShrinkLimits { runs: 2, until: None });
+    let shrunk = shrink(&plan, &verdict, bounds, &mut |_, _| {}).expect("the plan fails");
+    assert_eq!(shrunk.verdict.failure, verdict.failure);
+}
