@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::Builder;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use basalt_core::base::limits::STACK_BYTES;
 
@@ -13,6 +14,9 @@ use crate::faults::{FaultCounts, FaultKind};
 use crate::feature::{Feature, Features, PairCoverage, names};
 use crate::plan::Plan;
 use crate::run::{MARKS, Verdict, run};
+
+/// The real time after which a seed is considered to hang, in seconds.
+const SEED_SECONDS_MAX: u32 = 1_800;
 
 /// The result of one run in a sweep, without its history.
 #[derive(Clone, Debug)]
@@ -181,6 +185,7 @@ pub fn sweep(
     let started = Instant::now();
     let summary: Mutex<SweepSummary> = Mutex::default();
     let mut runs = map_in_parallel(seeds, jobs, |seed| {
+        let _watchdog = start_watchdog(seed);
         let plan = make(seed);
         let (verdict, repeated) = run_and_compare(&plan, child_command);
         on_result(&plan, &verdict);
@@ -191,6 +196,22 @@ pub fn sweep(
     runs.sort_by_key(|run| run.seed);
     let summary = summary.into_inner().expect("no worker panics");
     SweepSummary { runs, wall_s: started.elapsed().as_secs_f64(), ..summary }
+}
+
+/// Ends the process unless the result is dropped in time. A loop within one turn stops simulated
+/// time, so no check can report it.
+fn start_watchdog(seed: u64) -> Sender<()> {
+    let (guard, dropped) = channel::<()>();
+    std::thread::spawn(move || {
+        // Count single seconds, so that the suspension of the process is not taken for a hang.
+        let is_running =
+            || dropped.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout);
+        if (0..SEED_SECONDS_MAX).all(|_| is_running()) {
+            eprintln!("seed {seed}: check liveness failed: no verdict in {SEED_SECONDS_MAX} s");
+            std::process::exit(Check::Liveness.exit_status().into());
+        }
+    });
+    guard
 }
 
 /// Applies `work` to `items` on `jobs` threads, and returns the results in any order.
