@@ -94,8 +94,8 @@ pub fn compare(
     };
     Err(format!(
         "hash {:016x} here, {:016x} in another process; checkpoint {equal} is the first to differ; \
-         {detail}",
-        verdict.trace_hash, child.hash
+         {detail}\nfailure here: {failure:?}, there: {:?}",
+        verdict.trace_hash, child.hash, child.failure
     ))
 }
 
