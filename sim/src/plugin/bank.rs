@@ -113,6 +113,7 @@ pub(super) struct Bank {
     accounts: Cell<u32>,
     /// The number of running jobs of all versions in this process.
     jobs: Rc<Cell<u32>>,
+    has_faults: bool,
 }
 
 type Host<'a> = &'a mut dyn FnMut(HostCall) -> Reply;
@@ -126,8 +127,8 @@ fn call(host: Host<'_>, request: HostCall) -> Result<Reply, Failure> {
 }
 
 impl Bank {
-    pub fn new(version: &str, jobs: Rc<Cell<u32>>) -> Bank {
-        Bank { version: version.to_owned(), accounts: Cell::new(0), jobs }
+    pub fn new(version: &str, jobs: Rc<Cell<u32>>, has_faults: bool) -> Bank {
+        Bank { version: version.to_owned(), accounts: Cell::new(0), jobs, has_faults }
     }
 
     fn start(&self, host: Host<'_>) -> Result<(), Failure> {
@@ -186,13 +187,12 @@ impl Bank {
         let locate = HostCall::Locate { table: self.accounts.get(), key: arguments[..1].to_vec() };
         let Reply::Location { bucket, .. } = call(host, locate)? else { return Ok(()) };
         let target = RpcTarget::Bucket { tier: None, bucket: bucket.into(), to_leader: true };
-        let to = ServiceIdentity {
-            plugin: "bank".to_owned(),
-            version: self.version.clone(),
-            service: "teller".to_owned(),
-        };
+        let (plugin, service) = ("bank".to_owned(), "teller".to_owned());
+        let to = ServiceIdentity { plugin, version: self.version.clone(), service };
         let (path, body) = ("/transfer".to_owned(), encode(&arguments));
-        call(host, HostCall::Rpc { target, to, path, body, timeout_us: 2_000_000 }).map(drop)
+        // Without faults a timeout fails the run, so it must outlast the 10 seconds of retries.
+        let timeout_us = if self.has_faults { 2_000_000 } else { 20_000_000 };
+        call(host, HostCall::Rpc { target, to, path, body, timeout_us }).map(drop)
     }
 
     fn run_job(&self, host: Host<'_>) {
@@ -202,11 +202,8 @@ impl Bank {
                 self.version
             ));
         }
-        let request = HttpRequest {
-            method: "GET".to_owned(),
-            target: "http://auditor/".to_owned(),
-            ..HttpRequest::default()
-        };
+        let (method, target) = ("GET".to_owned(), "http://auditor/".to_owned());
+        let request = HttpRequest { method, target, ..HttpRequest::default() };
         let fetch = HttpFetch { request, timeout_us: 200_000, response_bytes_max: 100 };
         while call(host, HostCall::Wait { key: 0, timeout_us: Some(300_000) }).is_ok() {
             let _ = call(host, HostCall::Fetch(fetch.clone()));

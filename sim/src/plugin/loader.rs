@@ -21,6 +21,7 @@ pub struct SimLoader {
     /// The files of the plugin under test, or `None` for the built-in one.
     files: Option<ShareDir>,
     allows_panics: bool,
+    has_faults: bool,
     rng: RefCell<Rng>,
     /// The number of the built-in plugin's jobs that are running in this process.
     jobs: Rc<Cell<u32>>,
@@ -32,6 +33,7 @@ impl SimLoader {
         SimLoader {
             files: spec.share_dir.clone().map(ShareDir::new),
             allows_panics: spec.expected_errors.iter().any(|code| code == sqlstate::EXTERNAL),
+            has_faults: spec.has_faults,
             rng: RefCell::new(Rng::from_u64(
                 seed[..8].iter().fold(0, |all, byte| all << 8 | u64::from(*byte)),
             )),
@@ -54,8 +56,8 @@ impl Loader for SimLoader {
     }
 
     fn load(&self, plugin: &str, version: &str) -> Loading {
-        let loaded = match &self.files {
-            None => Ok(Rc::new(Bank::new(version, self.jobs.clone())) as Rc<dyn Library>),
+        let loaded: Result<Rc<dyn Library>, LoadError> = match &self.files {
+            None => Ok(Rc::new(Bank::new(version, self.jobs.clone(), self.has_faults)) as _),
             Some(files) => files.load(plugin, version, &std::env::temp_dir()).map(|entry| {
                 let random = Cell::new(self.rng.borrow_mut().below(u64::MAX));
                 Rc::new(SimLibrary { entry, random, allows_panics: self.allows_panics })
