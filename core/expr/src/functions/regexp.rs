@@ -249,6 +249,8 @@ fn captures_array(
         0 => vec![Some(found)],
         _ => matches.groups(&found, context.budget)?,
     };
+    // Nested groups can each capture the whole text.
+    check_length(groups.iter().flatten().map(|span| span.end - span.start).sum())?;
     Ok(Datum::Array(groups.into_iter().map(|span| span_text(s, span)).collect()))
 }
 
@@ -345,8 +347,7 @@ fn replace(
         copied = found.end;
         let groups =
             if wants_groups { matches.groups(&found, context.budget)? } else { Vec::new() };
-        expand_replacement(template, s, found, &groups, &mut result);
-        check_length(result.len())?;
+        expand_replacement(template, s, found, &groups, &mut result)?;
         Ok(if n > 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })?;
     result.push_str(&s[copied..]);
@@ -355,17 +356,18 @@ fn replace(
 
 /// Appends the replacement `template` to `result`, expanding `\1` to `\9` to the captures in
 /// `groups`, `\&` to the whole match `found`, and `\\` to a backslash. All spans refer to the
-/// searched text `s`.
+/// searched text `s`. Fails with 54000 as soon as `result` exceeds the size limit.
 fn expand_replacement(
     template: &str,
     s: &str,
     found: Span,
     groups: &[Option<Span>],
     result: &mut String,
-) {
+) -> SqlResult<()> {
     let mut rest = template;
     while let Some((before, after)) = rest.split_once('\\') {
         charge(20);
+        check_length(result.len())?;
         result.push_str(before);
         rest = after;
         let Some(sign) = after.chars().next() else {
@@ -389,6 +391,7 @@ fn expand_replacement(
         rest = &after[1..];
     }
     result.push_str(rest);
+    check_length(result.len())
 }
 
 fn regexp_count(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
@@ -459,4 +462,26 @@ fn substring(s: &str, pattern: &str, context: &EvalContext) -> SqlResult<Datum> 
         _ => Ok(matches.groups(&found, context.budget)?.swap_remove(0)),
     })?;
     Ok(span_text(s, found.flatten()))
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_base::limits::VALUE_BYTES_MAX;
+
+    use super::*;
+    use crate::context::with_detached_context;
+    use crate::step_budget::STEPS_MAX;
+
+    #[test]
+    fn copies_of_one_match_stop_at_the_size_limit() {
+        let s = "a".repeat(1 << 20);
+        let mut result = String::new();
+        let _ = expand_replacement(&r"\&".repeat(40), &s, 0..s.len(), &[], &mut result);
+        assert!(result.len() <= VALUE_BYTES_MAX + s.len());
+
+        let pattern = format!("{}.*{}", "(".repeat(20), ")".repeat(20));
+        let args = [Datum::text(s), Datum::text(pattern)];
+        let captures = with_detached_context(STEPS_MAX, |context| regexp_match(&args, context));
+        assert_eq!(captures.map(drop).unwrap_err().message, "requested length too large");
+    }
 }
