@@ -297,8 +297,21 @@ impl Array {
     }
 
     /// Applies `transform` to each element and returns an array of the same shape.
-    pub fn map(&self, transform: impl FnMut(&Datum) -> SqlResult<Datum>) -> SqlResult<Array> {
-        let elements = self.iter().map(transform).collect::<SqlResult<Vec<Datum>>>()?;
+    ///
+    /// Fails with 54000 as soon as the elements have grown by more than the size limit of a value.
+    /// A check of the result would be too late, because each element can grow to that limit.
+    pub fn map(&self, mut transform: impl FnMut(&Datum) -> SqlResult<Datum>) -> SqlResult<Array> {
+        let mut elements = Vec::with_capacity(self.len());
+        let mut growth = 0;
+        for old in self.iter() {
+            let new = transform(old)?;
+            growth += new.data_bytes().saturating_sub(old.data_bytes());
+            if growth > limits::VALUE_BYTES_MAX {
+                let message = "requested length too large";
+                return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
+            }
+            elements.push(new);
+        }
         Ok(Array::new(self.lengths(), elements))
     }
 

@@ -123,6 +123,16 @@ mod tests {
     }
 
     #[test]
+    fn padding_cannot_grow_an_array_beyond_the_size_limit() {
+        let padded = |count: usize| {
+            let array = Datum::Array(vec![Datum::text("x"); count].into());
+            apply(SqlType::BpcharArray, 6_000_000, array, true).map(drop)
+        };
+        assert!(padded(2).is_ok());
+        assert_eq!(padded(3).unwrap_err().state.code(), "54000");
+    }
+
+    #[test]
     fn strings_are_truncated_padded_or_rejected() {
         assert_eq!(fitted(SqlType::Varchar, 3, "abc   ", false).unwrap(), "abc");
         assert_eq!(fitted(SqlType::Varchar, 3, "abcdef", true).unwrap(), "abc");
