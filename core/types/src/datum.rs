@@ -28,6 +28,12 @@ pub enum Numeric {
     NaN,
 }
 
+/// Estimates the heap memory of a [`Numeric::Large`], whose digits can take about 60 kB.
+#[inline(never)]
+fn large_numeric_bytes(number: &BigDecimal) -> usize {
+    (48 + number.as_bigint_and_scale().0.bits() as usize / 8).max(64)
+}
+
 /// The reference-counted memory of a value.
 pub(crate) struct Allocation {
     address: *const (),
@@ -95,7 +101,7 @@ impl Datum {
                 Datum::Array(elements) => elements.iter().map(Datum::memory_bytes).sum(),
                 Datum::Record(record) => record.memory_bytes(),
                 Datum::Ranges(ranges) => ranges.iter().map(Bounds::memory_bytes).sum(),
-                Datum::Numeric(Numeric::Large(_)) => 64,
+                Datum::Numeric(Numeric::Large(number)) => large_numeric_bytes(number),
                 _ => 0,
             }
     }

@@ -354,6 +354,8 @@ fn expression_cost_is_bounded() {
         ("cardinality(string_to_array(repeat('a', 1048577), null))", elements),
         ("cardinality(('{' || repeat('1,', 1048575) || '1}')::int[])", "1048576"),
         ("cardinality(('{' || repeat('1,', 1048576) || '1}')::int[])", elements),
+        ("cardinality(array_fill(1e10000, array[3000]))", "3000"),
+        ("cardinality(array_fill(1e10000, array[5000]))", length),
         ("length(quote_literal(repeat('''', 8000000)))", "16000002"),
         ("length(quote_literal(repeat('''', 9000000)))", length),
         ("length(array[repeat('a', 9000000)]::text)", "9000002"),
