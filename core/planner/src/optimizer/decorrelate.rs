@@ -20,6 +20,8 @@
 //! `NOT IN` is also left alone, because its NULL semantics differ from an anti join. Column
 //! positions are preserved: after a semi or anti join, the mark column becomes a constant.
 
+use std::collections::BTreeSet;
+
 use basalt_expr::aggregate::Accumulator;
 use basalt_expr::tree::{CaseArm, Truth};
 use basalt_expr::{CompareOp, Expr};
@@ -367,13 +369,20 @@ fn aggregate_as_left_join(mark: &Mark, wanted: f64, estimator: &Estimator<'_>) -
     let mut rows = (**rows).clone();
     let mut rows_depend = rows.is_volatile();
     rows.rewrite_exprs(&mut |expr| rows_depend |= reads_arguments(expr, &mark.arguments));
-    // The join also computes groups that no outer row needs, so their expressions must not fail.
-    let computed =
-        own.iter().chain(calls.iter().flat_map(|call| call.args.iter().chain(&call.filter)));
-    if calls_depend || rows_depend || outer.is_empty() || computed.into_iter().any(can_fail) {
+    if calls_depend || rows_depend || outer.is_empty() {
         return None;
     }
     let (keys, values) = equal_keys(&outer, &mark.arguments)?;
+    // The join also computes groups that no outer row needs, so their expressions must not fail.
+    // The subquery itself evaluates its first key for all rows, but the others only for matches.
+    let mut computed: Vec<&Expr> = own.iter().chain(keys.iter().skip(1)).collect();
+    for call in &calls {
+        computed.extend(call.args.iter().chain(&call.filter));
+        computed.extend(call.order.iter().map(|key| &key.expr));
+    }
+    if can_fail_over(&rows, &computed) || calls.iter().any(stacks_arrays) {
+        return None;
+    }
     // The join evaluates its keys regardless of the guard.
     if mark.guard.is_some() && keys.iter().chain(&values).any(can_fail) {
         return None;
@@ -518,6 +527,42 @@ fn can_fail(expr: &Expr) -> bool {
         _ => false,
     };
     itself || expr.children().into_iter().any(can_fail)
+}
+
+/// Returns whether any of `exprs` [can fail](can_fail), or the expressions that compute the columns
+/// of `plan` that they read.
+fn can_fail_over(plan: &Logical, exprs: &[&Expr]) -> bool {
+    let columns: BTreeSet<usize> = exprs.iter().flat_map(|expr| expr.columns()).collect();
+    exprs.iter().any(|expr| can_fail(expr)) || columns_can_fail(plan, &columns)
+}
+
+/// Returns whether a projection in `plan` [can fail](can_fail) to compute the output `columns`.
+fn columns_can_fail(plan: &Logical, columns: &BTreeSet<usize>) -> bool {
+    match plan {
+        Logical::Project { input, exprs } => {
+            let read: Vec<&Expr> = columns.iter().map(|at| &exprs[*at]).collect();
+            can_fail_over(input, &read)
+        }
+        Logical::Filter { input, .. }
+        | Logical::Sort { input, .. }
+        | Logical::Barrier { input } => columns_can_fail(input, columns),
+        Logical::Join(join) => {
+            let width = join.left.width();
+            let left: BTreeSet<usize> = columns.range(..width).copied().collect();
+            let right: BTreeSet<usize> = columns.range(width..).map(|at| at - width).collect();
+            columns_can_fail(&join.left, &left) || columns_can_fail(&join.right, &right)
+        }
+        Logical::SetOperation { left, right, .. } => {
+            columns_can_fail(left, columns) || columns_can_fail(right, columns)
+        }
+        _ => false,
+    }
+}
+
+/// Returns whether `call` is `array_agg` over arrays, which fails if one is NULL or empty, or if
+/// their dimensions differ.
+fn stacks_arrays(call: &AggregateCall) -> bool {
+    call.aggregate.name == "array_agg" && call.args.iter().any(|arg| arg.ty().element().is_some())
 }
 
 /// Splits a subquery's `conditions` of the form `inner = outer` into join keys, where `outer`
