@@ -672,6 +672,11 @@ fn unneeded_subqueries_script() {
 }
 
 #[test]
+fn equal_values_script() {
+    check_on_one_and_three_sets("equal_values.txt", include_str!("scripts/equal_values.txt"));
+}
+
+#[test]
 fn late_evaluation_script() {
     check("late_evaluation.txt", include_str!("scripts/late_evaluation.txt"));
 }

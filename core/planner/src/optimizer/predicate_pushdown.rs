@@ -12,9 +12,11 @@
 //! [leakproof](super::leakproof) ones pass a security barrier.
 
 use basalt_expr::Expr;
+use basalt_expr::operator::OperatorAction;
 use basalt_plan::Logical;
 use basalt_plan::logical::{Join, JoinKind, LogicalAggregate, Mark, SetKind};
 use basalt_plan::window::Windows;
+use basalt_types::SqlType;
 
 use super::leakproof::is_leakproof;
 use super::or_factoring::implied_restriction;
@@ -65,7 +67,9 @@ fn push(plan: Logical, conditions: Vec<Expr>) -> Logical {
             // partitions.
             let (below, above) = split(conditions, |condition| {
                 let mut columns = condition.columns();
-                !is_volatile(condition) && columns.all(|index| is_partition_key(&windows, index))
+                !is_volatile(condition)
+                    && columns.all(|index| is_partition_key(&windows, index))
+                    && !separates_equal_values(condition)
             });
             filter(Logical::Window { input: Box::new(push(*input, below)), windows }, above)
         }
@@ -200,11 +204,39 @@ fn push_group(group: LogicalAggregate, conditions: Vec<Expr>) -> Logical {
         Some(sets) => sets.iter().any(Vec::is_empty),
     };
     let (below, above) = split(conditions, |condition| {
-        !has_empty_set && condition.columns().all(is_key) && can_substitute(condition, &keys)
+        !has_empty_set
+            && condition.columns().all(is_key)
+            && can_substitute(condition, &keys)
+            && !separates_equal_values(condition)
     });
     let below = below.into_iter().map(|condition| substitute(condition, &keys)).collect();
     let input = Box::new(push(*input, below));
     filter(Logical::Aggregate(LogicalAggregate { input, keys, calls, sets, rows }), above)
+}
+
+/// Returns whether `expr` may have different results for rows whose columns are equal, as `n::text`
+/// has for 1.0 and 1.00. Such a condition could remove only a part of a group.
+fn separates_equal_values(expr: &Expr) -> bool {
+    match expr {
+        Expr::Column { ty, .. } => has_distinct_equal_values(*ty),
+        Expr::Compare { .. }
+        | Expr::IsNull { .. }
+        | Expr::IsDistinct { .. }
+        | Expr::InList { .. }
+        | Expr::AnyArray { op: OperatorAction::Compare(_), .. } => {
+            let is_computed = |operand: &&Expr| !matches!(operand, Expr::Column { .. });
+            expr.children().into_iter().filter(is_computed).any(separates_equal_values)
+        }
+        _ => expr.children().into_iter().any(separates_equal_values),
+    }
+}
+
+/// Returns whether two values of `ty` can be equal without being the same.
+fn has_distinct_equal_values(ty: SqlType) -> bool {
+    use SqlType::{Citext, Float4, Float8, Interval, Jsonb, Numeric};
+    let ty = ty.element().unwrap_or(ty);
+    ty.nondeterministic_collation().is_some()
+        || matches!(ty.uncollated(), Numeric | Float4 | Float8 | Interval | Jsonb | Citext)
 }
 
 fn is_partition_key(windows: &Windows, column: usize) -> bool {
