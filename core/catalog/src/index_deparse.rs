@@ -6,7 +6,7 @@ use basalt_expr::deparse::{DeparseStyle, Deparser};
 use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::{quote_identifier, stored_name};
 
-use crate::ddl::generation_expr;
+use crate::ddl::{declared_expr, generation_expr};
 
 /// Returns the SQL text of an expression over the columns of `table`, using their current names.
 pub fn deparse_expr(table: &TableDef, expr: &Expr, style: DeparseStyle) -> String {
@@ -24,7 +24,7 @@ pub fn deparse_generation_expr(
     style: DeparseStyle,
 ) -> Option<String> {
     let def = &table.columns[usize::from(column)];
-    match generation_expr(def) {
+    match declared_expr(def) {
         // The conversion to the type of a generated column is implied.
         Ok(Some(Expr::Cast { ref input, explicit: false, .. })) if !def.hidden => {
             Some(deparse_expr(table, input, style))

@@ -6,7 +6,7 @@
 //! A [small](SMALL_TABLE_ROWS) table is planned as if nothing were known about it. Any path is
 //! cheap then, but a key keeps the read set narrow and stays cheap when the table grows.
 
-use basalt_catalog::ddl::generation_expr;
+use basalt_catalog::ddl::{generation_expr, split_guard};
 use basalt_expr::operator::OperatorAction;
 use basalt_expr::tree::Truth;
 use basalt_expr::{CompareOp, Expr};
@@ -81,28 +81,119 @@ impl AccessPath {
     }
 }
 
+/// An index expression and the hidden column that stores it.
+struct StoredExpr {
+    value: Expr,
+    /// The normalized form of `value`, unless that is a column or a constant.
+    normal: Option<Expr>,
+    column: Expr,
+    /// The predicate column of the partial index outside of which `column` is NULL, if the key has
+    /// a [guard](basalt_catalog::ddl::add_guard).
+    guard: Option<ColumnIndex>,
+}
+
+impl StoredExpr {
+    /// Returns the expressions of `table` that queries may read from their columns.
+    fn all(table: &TableDef) -> Vec<StoredExpr> {
+        let hidden = table.columns.iter().enumerate().filter(|(_, column)| column.hidden);
+        let checked = hidden.filter(|(at, _)| !table.is_unchecked_expression(*at as ColumnIndex));
+        let stored = checked.filter_map(|(index, column)| {
+            let (value, predicate) = split_guard(generation_expr(column).ok()??);
+            let has_key = |def: &&IndexDef| key_columns(def).contains(&(index as ColumnIndex));
+            let guard = match predicate {
+                Some(_) => Some(table.indexes.iter().find(has_key)?.predicate()?),
+                None => None,
+            };
+            let value = Some(value.fold()).filter(|value| value.column_position().is_none())?;
+            let normal =
+                Some(normalize(value.clone())).filter(|normal| !normal.children().is_empty());
+            let column = Expr::Column { index, ty: column.ty, typmod: column.typmod };
+            Some(StoredExpr { value, normal, column, guard })
+        });
+        stored.collect()
+    }
+
+    fn matches(&self, part: &Expr) -> bool {
+        self.normal.iter().chain([&self.value]).any(|form| part.is_identical(form))
+    }
+
+    fn replace_in(&self, expr: &mut Expr) {
+        expr.rewrite(&mut |part| {
+            if self.matches(part) {
+                *part = self.column.clone();
+            }
+        });
+    }
+
+    /// Returns whether the column equals the expression in all rows that satisfy `conditions`.
+    fn holds_under(&self, table: &TableDef, conditions: &[Expr]) -> bool {
+        self.guard.is_none_or(|guard| implied_by(table, guard, conditions).is_some())
+    }
+}
+
+fn has_part(expr: &Expr, is_wanted: &dyn Fn(&Expr) -> bool) -> bool {
+    let mut is_found = false;
+    expr.walk(&mut |part| is_found |= is_wanted(part));
+    is_found
+}
+
+/// Replaces the `stored` expressions in `expr` with their columns. One that has a guard is replaced
+/// only if it `is_usable`.
+fn substitute(
+    stored: &[StoredExpr],
+    mut expr: Expr,
+    is_usable: &dyn Fn(&StoredExpr) -> bool,
+) -> Expr {
+    for key in stored {
+        if key.guard.is_none() || is_usable(key) {
+            key.replace_in(&mut expr);
+        }
+    }
+    expr
+}
+
 /// Replaces indexed expressions in `conditions` with the hidden columns that store them, so that
-/// expression indexes can match.
+/// expression indexes can match. The conjunction of the conditions selects the same rows as before.
 pub fn substitute_index_exprs(table: &TableDef, mut conditions: Vec<Expr>) -> Vec<Expr> {
-    let hidden = table.columns.iter().enumerate().filter(|(_, column)| column.hidden);
-    let checked = hidden.filter(|(at, _)| !table.is_unchecked_expression(*at as ColumnIndex));
-    let computed = checked.filter_map(|(index, column)| {
-        let value = generation_expr(column).ok()??.fold();
-        let is_column = matches!(value, Expr::Column { .. });
-        let column = Expr::Column { index, ty: column.ty, typmod: column.typmod };
-        (!is_column).then_some((value, column))
-    });
-    for (value, column) in computed.collect::<Vec<_>>() {
-        let normal = Some(normalize(value.clone())).filter(|normal| !normal.children().is_empty());
-        for condition in &mut conditions {
-            condition.rewrite(&mut |part| {
-                if normal.iter().chain([&value]).any(|form| part.is_identical(form)) {
-                    *part = column.clone();
+    let stored = StoredExpr::all(table);
+    let is_guarded =
+        |part: &Expr| stored.iter().any(|key| key.guard.is_some() && key.matches(part));
+    // A guarded column is NULL outside its index, so the conditions must reject those rows. Only
+    // the conditions without a guarded key are certain to do so after the replacement too.
+    let (mut all, mut unaffected) = (Vec::<Expr>::new(), Vec::<Expr>::new());
+    if stored.iter().any(|key| key.guard.is_some()) {
+        for condition in &conditions {
+            let unguarded = substitute(&stored, condition.clone(), &|_| false);
+            unaffected.extend((!has_part(condition, &is_guarded)).then(|| unguarded.clone()));
+            all.push(unguarded);
+        }
+    }
+    for key in &stored {
+        if key.holds_under(table, &unaffected) {
+            for condition in &mut conditions {
+                key.replace_in(condition);
+            }
+        } else if key.holds_under(table, &all) {
+            // The predicate tests the key itself, as in `WHERE v::int IS NOT NULL`.
+            for condition in &mut conditions {
+                let mut replaced = condition.clone();
+                key.replace_in(&mut replaced);
+                if excludes_null(&replaced, &key.column) {
+                    *condition = replaced;
                 }
-            });
+            }
         }
     }
     conditions
+}
+
+/// Like [`substitute_index_exprs`], for an `expr` whose value matters only in the rows that satisfy
+/// `conditions`.
+pub fn substitute_in_output(table: &TableDef, conditions: &[Expr], expr: Expr) -> Expr {
+    let is_usable = |key: &StoredExpr| {
+        key.holds_under(table, &substitute_index_exprs(table, conditions.to_vec()))
+    };
+    substitute(&StoredExpr::all(table), expr, &is_usable)
 }
 
 /// Returns the path through `key`, or `None` if it cannot find all rows that satisfy `conditions`,
@@ -670,17 +761,24 @@ pub fn implied_by(
 
 /// Returns the result of [`implied_by`] for the conjunction of `parts`.
 fn implied_parts(table: &TableDef, parts: Vec<Expr>, conditions: &[Expr]) -> Option<Vec<usize>> {
+    let stored = StoredExpr::all(table);
+    // Conditions read a guarded column only if they reject the rows outside its index.
+    let is_read = |key: &StoredExpr| {
+        conditions.iter().any(|condition| has_part(condition, &|part| *part == key.column))
+    };
+    let forms = |expr: &Expr| {
+        [substitute(&stored, expr.clone(), &|_| false), substitute(&stored, expr.clone(), &is_read)]
+    };
     let mut enforced = Vec::new();
     for part in parts {
         let given = match &part {
-            Expr::IsNull { input, negated: true } => {
-                substitute_index_exprs(table, vec![Expr::clone(input)]).pop()
-            }
+            Expr::IsNull { input, negated: true } => Some(forms(input)),
             _ => None,
         };
-        let is_given = |of: &Expr| given.as_ref().is_some_and(|value| excludes_null(of, value));
-        let indexed = substitute_index_exprs(table, vec![part.clone()]).pop()?;
-        match conditions.iter().position(|condition| condition.is_identical(&indexed)) {
+        let is_given = |of: &Expr| given.iter().flatten().any(|value| excludes_null(of, value));
+        let indexed = forms(&part);
+        let is_same = |condition: &Expr| indexed.iter().any(|form| condition.is_identical(form));
+        match conditions.iter().position(is_same) {
             Some(same) => enforced.push(same),
             None if conditions.iter().any(|of| is_given(of) || implies(of, &part)) => {}
             None => return None,

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use basalt_base::TableId;
+use basalt_catalog::ddl::is_guarded;
 use basalt_catalog::statistics::{ColumnStatistics, PrefixStatistics, TableStatistics};
 use basalt_expr::context::{NoRow, with_detached_context};
 use basalt_expr::operator::OperatorAction;
@@ -96,6 +97,9 @@ impl TableProfile {
             }
             None => distinct_for_type(def),
         };
+        // The frequencies of a guarded key include the selectivity of its index's predicate, which
+        // the query's own conditions would count a second time.
+        let statistics = statistics.filter(|_| !is_guarded(def));
         let default = if def.nullable { DEFAULT_NULL_FRACTION } else { 0.0 };
         let null_fraction = statistics.as_ref().map_or(default, |known| known.null_fraction);
         let sampled = self.statistics.as_ref().map_or(rows, |all| all.rows);

@@ -153,6 +153,22 @@ fn delete_row(world: &World, at: usize, is_entry: bool) {
 }
 
 #[test]
+fn partial_index_keys_are_not_evaluated_outside_the_predicate() {
+    let mut world = distributed::replica_sets(3);
+    let create = "create table t (id int primary key, v text) distributed by (id);
+        insert into t select g, case when g > 10 then g::text else 'abc' end
+        from generate_series(1, 100) g";
+    let index = "create unique index on t ((v::int)) where id > 10";
+    let insert = "insert into t values (0, 'abc'), (101, '101')";
+    world.expect(
+        0,
+        A,
+        &[(create, "INSERT 0 100"), (index, "CREATE INDEX"), (insert, "INSERT 0 2")],
+    );
+    verify(&mut world).unwrap();
+}
+
+#[test]
 fn a_global_index_that_disagrees_with_its_table_is_found() {
     for count in [1, 3] {
         let mut world = distributed::replica_sets(count);

@@ -21,6 +21,7 @@ mod extensions;
 mod foreign_keys;
 mod functions;
 mod global_indexes;
+mod guarded_keys;
 pub mod import;
 pub mod namespaces;
 mod ownership;
@@ -83,6 +84,7 @@ pub(crate) use drop::{describe_policy, describe_relation, format_dependents, qua
 pub use extensions::{ExtensionRequest, PLPGSQL, undefined_extension};
 pub use foreign_keys::check_truncated;
 pub use functions::{Functions, bound_objects};
+pub use guarded_keys::{add_guard, declared_expr, is_guarded, split_guard};
 pub use namespaces::{Namespace, Namespaces};
 pub use partition_request::{PartitionAlterations, PartitionKeyRequest, PartitionRequest};
 pub use partitions::descendants;

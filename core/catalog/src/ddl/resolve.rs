@@ -23,6 +23,7 @@ use basalt_types::schema::{
 use basalt_types::{SqlType, memcomparable};
 
 use super::foreign_keys::check_truncated;
+use super::guarded_keys::guarded_key;
 use super::relation_names::{NameAllocator, duplicate_relation};
 use super::stored_texts::check_not_in_literals;
 use super::table_builder::TableBuilder;
@@ -423,7 +424,10 @@ impl Resolver<'_> {
         }
         for key in &request.columns {
             let column = match &key.expression {
-                Some(expression) => expression_column(table, &mut new, expression),
+                Some(expression) => {
+                    let stored = guarded_key(expression, request.predicate.as_ref())?;
+                    expression_column(table, &mut new, &stored)
+                }
                 None => table.column(&key.column).ok_or_else(|| undefined_column(&key.column))?,
             };
             let (descending, nulls_first) = (key.descending, key.nulls_first);

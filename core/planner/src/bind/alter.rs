@@ -9,8 +9,8 @@ use basalt_ast::QualifiedName;
 use basalt_base::{ConstraintId, SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::{
     AddedColumn, ColumnTypeChange, ConstraintRequest, CreateTableRequest, DdlRequest,
-    DistributionRequest, DropOptions, IndexExpression, ObjectName, TableAlteration,
-    dependent_generated_columns, generation_expr,
+    DistributionRequest, DropOptions, IndexExpression, ObjectName, TableAlteration, add_guard,
+    dependent_generated_columns, generation_expr, split_guard,
 };
 use basalt_expr::deparse::{DeparseStyle, Deparser};
 use basalt_expr::{CastContext, Expr};
@@ -473,8 +473,14 @@ impl Binder<'_> {
             let def = &state.table.columns[usize::from(position)];
             // A visible column is here only if the statement drops its expression.
             let Some(old) = generation_expr(def)?.filter(|_| def.hidden) else { continue };
-            let text = Deparser { column: &names, style: DeparseStyle::Definition }.text(&old);
-            let new = self.index_expression(&parse_expression(&text)?, &state.draft)?;
+            let mut rebind = |old: &Expr| -> SqlResult<Expr> {
+                let text = Deparser { column: &names, style: DeparseStyle::Definition }.text(old);
+                self.index_expression(&parse_expression(&text)?, &state.draft)
+            };
+            let new = match split_guard(old) {
+                (key, Some(predicate)) => add_guard(rebind(&key)?, rebind(&predicate)?),
+                (value, None) => rebind(&value)?,
+            };
             let (value, calls) = (new.to_bytes(), def.calls.clone());
             expressions
                 .push((position, IndexExpression { value, ty: new.ty(), typmod: -1, calls }));

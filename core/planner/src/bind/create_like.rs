@@ -6,7 +6,7 @@ use basalt_catalog::access::Requirement;
 use basalt_catalog::ddl::sequences::referenced_sequences;
 use basalt_catalog::ddl::{
     CheckRequest, ColumnSequence, CreateIndexRequest, CreateTableRequest, IndexExpression,
-    IndexKeyRequest, UniqueRequest, check_condition, generation_expr, remap_columns,
+    IndexKeyRequest, UniqueRequest, check_condition, declared_expr, generation_expr, remap_columns,
 };
 use basalt_catalog::index_deparse;
 use basalt_parser::LikeClause;
@@ -135,7 +135,7 @@ fn copy_indexes(
 ) -> SqlResult<()> {
     let expression = |column: ColumnIndex| {
         let def = &source.columns[usize::from(column)];
-        let value = generation_expr(def)?.filter(|_| source.is_expression(column));
+        let value = declared_expr(def)?.filter(|_| source.is_expression(column));
         SqlResult::Ok(value.map(|value| IndexExpression {
             value: remap_columns(value, |at| usize::from(remap(at as ColumnIndex))).to_bytes(),
             ty: def.ty,

@@ -4,7 +4,7 @@ use basalt_ast::{
     self as ast, ConflictTarget, Ident, Insert, Overriding, Query, SetExpr, TargetTable,
 };
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_catalog::ddl::generation_expr;
+use basalt_catalog::ddl::declared_expr;
 use basalt_catalog::index_deparse::plain_column;
 use basalt_expr::Expr;
 use basalt_plan::catalog::Relation;
@@ -418,12 +418,13 @@ impl Binder<'_> {
 }
 
 /// Returns the hidden column that stores `value` for a unique index. The index may spell it
-/// differently, as a dump does when it writes `lower((email)::text)`.
+/// differently, as a dump does when it writes `lower((email)::text)`. Partial indexes can have one
+/// column each for the same expression, in which case the first represents them all.
 fn unique_expression(table: &TableRef, value: Expr) -> Option<ColumnIndex> {
     let is_key = |index: &&IndexDef| index.unique || index.is_constraint;
     let keys = table.indexes.iter().filter(is_key).flat_map(|index| &index.columns);
     let stored = keys.filter(|key| table.is_expression(key.column)).filter_map(|key| {
-        Some((key.column, generation_expr(&table.columns[usize::from(key.column)]).ok()??))
+        Some((key.column, declared_expr(&table.columns[usize::from(key.column)]).ok()??))
     });
     let normal = normalize(value.clone().fold());
     let same = stored.filter(|(_, stored)| normalize(stored.clone().fold()).is_identical(&normal));
@@ -509,6 +510,11 @@ fn find_arbiter(table: &TableRef, sorted: &[ColumnIndex], conditions: &[Expr]) -
     if same(table.declared_key().to_vec()) {
         return Some(primary_key_arbiter(table));
     }
+    let representative = |key: ColumnIndex| {
+        let value = declared_expr(&table.columns[usize::from(key)]).ok().flatten();
+        let value = value.filter(|_| table.is_expression(key));
+        value.and_then(|value| unique_expression(table, value)).unwrap_or(key)
+    };
     let matches = |index: &IndexDef, column: &dyn Fn(ColumnIndex) -> ColumnIndex| {
         (index.unique || index.is_deferrable_key())
             && !index.is_invalid
@@ -518,9 +524,11 @@ fn find_arbiter(table: &TableRef, sorted: &[ColumnIndex], conditions: &[Expr]) -
                 .is_none_or(|at| access_path::implied_by(table, at, conditions).is_some())
     };
     // A column without `COLLATE` also matches a key that gives it another collation.
-    let uncollated =
-        |key| if sorted.contains(&key) { key } else { plain_column(table, key).unwrap_or(key) };
-    let exact = table.indexes.iter().position(|index| matches(index, &|key| key));
+    let uncollated = |key: ColumnIndex| {
+        let key = representative(key);
+        if sorted.contains(&key) { key } else { plain_column(table, key).unwrap_or(key) }
+    };
+    let exact = table.indexes.iter().position(|index| matches(index, &representative));
     exact
         .or_else(|| table.indexes.iter().position(|index| matches(index, &uncollated)))
         .map(Arbiter::Index)

@@ -300,10 +300,11 @@ fn add_condition(scan: &mut Scan, condition: &Expr) -> bool {
         return true;
     }
     // The scan's own conditions may be a policy, whose hidden rows no other function may see.
-    let stored = substitute_index_exprs(table, vec![added.clone()]);
+    let all = scan.conditions.iter().chain([&added]).cloned().collect();
+    let stored = substitute_index_exprs(table, all).swap_remove(scan.conditions.len());
     let mut inverted = table.valid_indexes().filter(|index| !index.is_tree());
     let is_usable =
-        is_leakproof(&stored[0]) || inverted.any(|index| is_searchable(table, index, &stored[0]));
+        is_leakproof(&stored) || inverted.any(|index| is_searchable(table, index, &stored));
     scan.conditions.extend(is_usable.then_some(added));
     is_usable
 }

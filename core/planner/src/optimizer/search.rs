@@ -22,7 +22,7 @@ use std::cell::{Cell, RefCell};
 
 use basalt_expr::Expr;
 use basalt_plan::access_path::{
-    ScanChoice, is_in_one_bucket, path_through, substitute_index_exprs,
+    ScanChoice, is_in_one_bucket, path_through, substitute_in_output, substitute_index_exprs,
 };
 use basalt_plan::catalog::Relation;
 use basalt_plan::cost::{self, Estimate};
@@ -675,8 +675,8 @@ fn read_indexed_expr(scan: &mut Scan, expr: &mut Expr) {
     }
     let mut over_table = normalize(expr.clone());
     renumber(&mut over_table, |at| scan.columns[at]);
-    if let [Expr::Column { index, ty, typmod }] =
-        substitute_index_exprs(table, vec![over_table])[..]
+    if let Expr::Column { index, ty, typmod } =
+        substitute_in_output(table, &scan.conditions, over_table)
         && ty == expr.ty()
         && table
             .indexes

@@ -376,7 +376,7 @@ select n from setting
 
 --: maintenance alone owner
 <<[[create index online on item [[(v) where folder is not null;;(coalesce(folder, v));;(lower(body),
-    v) where v > 3]];;drop index online]]~~>>
+    v) where v > 3;;((v / (folder - 2))) where folder = 1]];;drop index online]]~~>>
 
 --: maintenance frequent alone owner
 <<[[create unique index concurrently staged on folder [[(id, n);;((-id));;((-id), n) where
