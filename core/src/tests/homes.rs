@@ -4,7 +4,7 @@ use basalt_base::{BucketId, DatabaseId, TierBuckets};
 
 use super::cold_tables::change_limits;
 use super::commit_cost::requests;
-use super::distributed::{move_bucket, replica_sets, served_buckets};
+use super::distributed::{move_bucket, one_account_per_set, replica_sets, served_buckets};
 use super::transaction_budgets::simple_query;
 use super::*;
 
@@ -334,4 +334,39 @@ fn a_reader_at_a_home_ignores_prepared_writes_of_another_database() {
     assert!(world.received(0, B, "UPDATE 20"));
     world.nodes[1].delay_requests_to = None;
     world.expect(0, A, &[(sum, "<0>"), ("commit", "COMMIT")]);
+}
+
+/// The second query of the function uses only the home, but its snapshot includes the first.
+#[test]
+fn a_retained_snapshot_does_not_ignore_prepared_writes_of_an_earlier_query() {
+    let (mut world, ..) = cluster_without_rebalancing();
+    let create = "create table account (id int primary key, balance int) distributed by (id); \
+        insert into account select g, 0 from generate_series(1, 30) g";
+    world.expect(0, A, &[(create, "INSERT 0 30")]);
+    let [id, other] = one_account_per_set(&world, 2)[..] else { unreachable!() };
+    let probe = format!(
+        "create function probe() returns int stable language plpgsql as 'declare n int; begin
+           select balance into n from account where id = {id}; perform pg_sleep(0.1);
+           return 100 * n + (select sum(size) from team); end'"
+    );
+    world.expect(0, A, &[(&probe, "CREATE"), ("begin isolation level read committed", "BEGIN")]);
+    let update = |id| format!("update account set balance = 1 where id = {id}");
+    world.expect(1, A, &[(&format!("begin; {}; {}", update(id), update(other)), "UPDATE 1")]);
+    world.query(0, A, "select '<' || probe() || '>'");
+    world.run(Duration::from_millis(20));
+    world.query(1, A, "commit");
+    let is_prepared = |state: &State| state.replicas.shard.as_ref().unwrap().ledger.has_prepared();
+    while !world.state(0, is_prepared) {
+        world.run(Duration::from_micros(100));
+    }
+    world.nodes[1].delay_requests_to = Some(0);
+    world.run(Duration::from_millis(20));
+    assert!(world.received(1, A, "COMMIT") && world.state(0, is_prepared));
+    world.query(0, B, "update team set size = 1");
+    world.run(Duration::from_millis(100));
+    assert!(world.received(0, B, "UPDATE 20"));
+    world.deliver_delayed();
+    world.run(Duration::from_secs(1));
+    // `<20>` would have the second commit without the first.
+    assert!(world.received(0, A, "<120>"), "{:?}", world.response(0, A));
 }

@@ -55,7 +55,11 @@ impl OpenTransaction {
     /// or the rows that a table lock or a schema change must cover.
     #[inline(always)]
     fn needs_failed_refresh(&self, shard: &ShardReplica) -> bool {
-        let tables = || self.table_versions.keys().map(|table| shard.store.table(*table));
+        // At READ COMMITTED, only the read set has the tables of a snapshot's earlier statements.
+        let tables = || {
+            let used = self.table_versions.keys().copied().chain(self.reads.tables());
+            used.map(|table| shard.store.table(table))
+        };
         self.failed_refresh != ReadValidity::Valid
             && (self.draft.pins_buckets || self.missing_writes.affects(tables()))
     }
