@@ -344,6 +344,18 @@ impl Transaction {
         });
     }
 
+    /// Turns the participants that `is_needed` rejects into [bystanders](Transaction::bystanders),
+    /// which keep their locks until the transaction ends. They must not have read or written rows.
+    pub fn retain_participants(&self, is_needed: impl Fn(GroupId) -> bool) {
+        if self.has_global_snapshot() || self.has_draft() {
+            return;
+        }
+        self.participants.borrow_mut().retain(|group, _| {
+            self.record_request(*group);
+            is_needed(*group)
+        });
+    }
+
     /// Returns the replica sets that may hold state for the transaction but are not participants.
     pub fn bystanders(&self) -> Vec<GroupId> {
         let (contacted, parts) = (self.contacted.borrow(), self.participants.borrow());

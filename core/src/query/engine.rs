@@ -468,10 +468,21 @@ impl Engine for InstanceEngine {
         };
         let Some(table) = table.filter(|table| table.has_rows()) else { return Ok(true) };
         let owners = Owners { instance, transaction, interrupt };
+        let earlier = transaction.participants();
         let locked = boxed(|| owners.lock(context.values.backend_pid, &table, mode, wait)).await;
         if locked != Ok(true) {
             transaction.roll_back_to(transaction.completed_statements());
             commit::rollback_to_savepoint(instance, transaction);
+        } else if let Some(owner) =
+            instance.borrow().replicas.bucket_map.sole_owner_of(table.buckets())
+            && transaction.has_participant(owner)
+        {
+            // The whole tier has the lock, but only the owner of the home has rows. More
+            // participants would require validation and a two-phase commit, either of which can
+            // fail a reader at the home, because it has no global snapshot.
+            transaction.retain_participants(|group| {
+                group == owner || earlier.iter().any(|(known, _)| *known == group)
+            });
         }
         locked
     }

@@ -370,3 +370,27 @@ fn a_retained_snapshot_does_not_ignore_prepared_writes_of_an_earlier_query() {
     // `<20>` would have the second commit without the first.
     assert!(world.received(0, A, "<120>"), "{:?}", world.response(0, A));
 }
+
+#[test]
+fn a_reader_at_a_home_keeps_its_snapshot_after_a_table_lock() {
+    let (mut world, ..) = cluster_without_rebalancing();
+    let sum = "select '<' || sum(size) || '>' from team";
+    world.expect(0, A, &[("begin read only", "BEGIN"), (sum, "<0>")]);
+    world.expect(0, B, &[("update team set size = 1", "UPDATE 20")]);
+    world.expect(0, A, &[("lock team in access share mode", "LOCK"), (sum, "<0>")]);
+    world.expect(0, A, &[("commit", "COMMIT")]);
+    world.expect(1, A, &[("begin; lock team nowait; commit", "COMMIT")]);
+}
+
+/// A prepared write would make the snapshots of the home's readers unusable.
+#[test]
+fn a_writer_at_a_home_does_not_prepare_because_of_a_table_lock() {
+    let (mut world, ..) = cluster_without_rebalancing();
+    for mode in ["row exclusive", "exclusive"] {
+        let write = format!("begin; lock team in {mode} mode; update team set size = 1");
+        world.expect(0, A, &[(&write, "UPDATE 20")]);
+        let sent = requests(&mut world, "commit", "COMMIT");
+        assert!(!sent.contains(&"validate") && !sent.contains(&"end"), "{mode}: {sent:?}");
+        world.expect(1, A, &[("begin; lock team nowait; commit", "COMMIT")]);
+    }
+}
