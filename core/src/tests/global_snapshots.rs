@@ -151,6 +151,25 @@ fn long_update_on_pinned_snapshot_terminates() {
     world.expect(0, A, &[(&lock, "40001")]);
 }
 
+/// Checks that a statement is not retried on a pinned snapshot after a row that it writes has
+/// changed. Each retry would take a round trip to read the same version again.
+#[test]
+fn distributed_update_of_a_changed_row_on_pinned_snapshot_fails_at_once() {
+    let mut world = replica_sets(2);
+    (0..2).for_each(|at| world.connect(at, B));
+    let [a, b] = one_account_per_set(&world, 2)[..] else { unreachable!() };
+    let create = "create table g (k int primary key, v int) distributed by (k)";
+    let fill = format!("insert into g values ({a}, 0), ({b}, 0)");
+    world.expect(0, A, &[(create, "CREATE TABLE"), (&fill, "INSERT 0 2")]);
+    begin_on_pinned_snapshot(&mut world);
+    world.expect(0, B, &[(&format!("update g set v = 1 where k = {a}"), "UPDATE 1")]);
+    world.latency = 20 * MS;
+    let update = format!("update g set v = v + (select v from g where k = {b}) where k = {a}");
+    world.query(0, A, &update);
+    world.run(Duration::from_millis(400));
+    assert!(world.received(0, A, "40001"), "{:?}", world.response(0, A));
+}
+
 /// Checks that a global snapshot cannot be used to read a replica set that it did not include, such
 /// as one that received its first buckets just afterward. The result would be inconsistent.
 #[test]

@@ -462,8 +462,13 @@ impl State {
         let (transactions, shard) = self.transactions_and_shard()?;
         match transactions.validity(shard, progress.id) {
             ReadValidity::Valid => Ok(()),
-            ReadValidity::StatementOutdated => Err(SqlError::statement_outdated()),
-            ReadValidity::Invalidated => Err(transactions.explain_conflict(shard, progress.id)),
+            // A global snapshot does not advance, so a retry on it would read the same versions.
+            ReadValidity::StatementOutdated if !progress.has_global_snapshot => {
+                Err(SqlError::statement_outdated())
+            }
+            ReadValidity::StatementOutdated | ReadValidity::Invalidated => {
+                Err(transactions.explain_conflict(shard, progress.id))
+            }
         }
     }
 
