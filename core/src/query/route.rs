@@ -156,7 +156,13 @@ fn home_for(
 /// replica sets without buckets, and cannot be extended to them.
 fn nearest_group(replicas: &Replicas, statement: &Statement<'_>) -> GroupId {
     let own = replicas.own_group();
-    let transaction = statement.context.transaction.as_ref();
+    let transaction = statement.context.transaction.as_deref();
+    let writes = !statement.prepared.access.relations.writes.is_empty();
+    if writes && transaction.is_some() && !replicas.bucket_map.groups().contains(&own) {
+        // A forwarded write makes its replica set a writing participant even if it changes no row,
+        // and a replica set without buckets refuses to prepare.
+        return global_copy_for(replicas, transaction);
+    }
     let usable = transaction.filter(|of| of.has_global_snapshot()).map(|of| of.usable_groups());
     usable.filter(|groups| !groups.contains(&own)).and_then(|of| of.first().copied()).unwrap_or(own)
 }

@@ -302,6 +302,34 @@ fn global_snapshot_on_a_compute_instance_serves_a_query_without_buckets() {
     world.expect(2, CONN, &statements);
 }
 
+/// One of the two compute instances is a follower, which forwards statements to its leader.
+#[test]
+fn transaction_on_a_compute_instance_commits_after_a_write_without_buckets() {
+    let mut world = World::new();
+    world.add_in_tier("hot", "{}", "a");
+    world.add_in_tier("cold", COLD, "a");
+    let compute = r#"{"compute": {"bucket_count": 0, "replication_factor": 2}}"#;
+    let nodes = ["a", "b"].map(|dc| world.add_in_tier("compute", compute, dc));
+    world.run(Duration::from_secs(4));
+    let groups = nodes.map(|at| world.state(at, |state| state.replicas.own_group()));
+    assert_eq!(groups[0], groups[1]);
+    world.connect(0, CONN);
+    let create = "CREATE TABLE t (k int PRIMARY KEY, v int) DISTRIBUTED BY (k) IN TIER cold";
+    world.expect(0, CONN, &[(create, "CREATE TABLE")]);
+    for at in nodes {
+        world.connect(at, CONN);
+        let insert = format!("INSERT INTO t VALUES ({at}, 0)");
+        let statements = [
+            ("BEGIN", "BEGIN"),
+            ("UPDATE t SET v = 1 WHERE false", "UPDATE 0"),
+            (insert.as_str(), "INSERT 0 1"),
+            ("COMMIT", "COMMIT"),
+        ];
+        world.expect(at, CONN, &statements);
+    }
+    world.expect(0, CONN, &[("SELECT * FROM t", "SELECT 2")]);
+}
+
 /// Checks that a long fragment sees an acknowledged write whose outcome arrives while it runs. Its
 /// replica set is the only participant, so no validation follows.
 #[test]
