@@ -100,7 +100,8 @@ pub struct CopiedRows {
     pub rows: Vec<RowWrite>,
     /// The position at which to continue, or `None` at the end of the range.
     pub next: Option<CopyPosition>,
-    /// A stamp that is at least that of every transaction that `rows` reflect.
+    /// A stamp that is at least that of every transaction that `rows` reflect. The replica
+    /// set's log has reached it.
     pub clock: Timestamp,
 }
 

@@ -240,7 +240,13 @@ impl Leader<'_> {
             Ok((page, None))
         };
         let (PageScan { rows, .. }, next) = self.with_blocks(read).await?;
-        let clock = self.instance.borrow().current_stamp();
+        // The copy is consistent only once the feed has passed `clock`. A wall clock can be set
+        // back and a leader can be replaced, so the feed is sure to reach only a logged stamp.
+        let clock = self.with_shard(|shard| shard.clock.last())?;
+        {
+            let state = &mut *self.instance.borrow_mut();
+            advance_stamp(&state.env, &mut state.replicas, clock)?;
+        }
         let rows = ResponseKind::CopiedRows(Box::new(CopiedRows { rows, next, clock }));
         Ok(self.when_committed(rows).await)
     }

@@ -408,6 +408,37 @@ fn a_dropped_database_can_be_restored_from_a_backup_that_was_connected_to_it() {
 }
 
 #[test]
+fn copy_becomes_consistent_after_the_wall_clock_is_set_back() {
+    let mut source = Cluster::empty(1, 7);
+    source.run("create table t as select 7 as n");
+    let slot = "standby".to_owned();
+    let create = BackupRequest::CreateSlot { slot: slot.clone() };
+    run_blocking(source.execute(create.encode())).unwrap();
+    let mut read = protocol::Read {
+        slot,
+        from: protocol::Start::Copy,
+        part: 0,
+        confirmed: Timestamp(0),
+        copier: protocol::Copier::Source,
+    };
+    for _ in 0..10 {
+        let request = BackupRequest::Read(read.clone()).encode();
+        let response = run_blocking(source.execute(request)).unwrap();
+        let batch: protocol::Batch = protocol::decode(response).unwrap();
+        let end = batch.end.unwrap();
+        if end.is_consistent {
+            assert!(end.copied_rows > 0);
+            return;
+        }
+        if end.copied_rows > 0 {
+            source.world.nodes[0].clock_lag_us = 3_600_000_000;
+        }
+        read.from = protocol::Start::After(end.cursor);
+    }
+    panic!("the feed does not reach the clock of the copied rows");
+}
+
+#[test]
 fn copy_is_consistent_while_rows_and_definitions_change() {
     let (mut source, mut store) = (source(2), Store::new());
     add_large_table(&mut source);

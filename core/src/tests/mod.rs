@@ -170,6 +170,8 @@ struct Node {
     snapshot_failures: Vec<u64>,
     /// The latency of a disk write or sync, in nanoseconds.
     write_time: u64,
+    /// The amount by which the wall clock has been set back, in microseconds.
+    clock_lag_us: u64,
     /// Whether opening a spill file fails with "no space".
     fail_spill_open: bool,
     /// The number of further reads of cold files that never complete.
@@ -304,6 +306,7 @@ impl World {
             fail_wal_allocate: false,
             snapshot_failures: Vec::new(),
             write_time: MS / 5,
+            clock_lag_us: 0,
             fail_spill_open: false,
             hung_reads: 0,
             fail_peer_file_open: false,
@@ -376,8 +379,9 @@ impl World {
     }
 
     fn turn(&mut self, to: usize, id: u64, input: NodeInput) {
-        let now = Now { mono: Mono(self.now), wall: Wall(1_700_000_000_000_000 + self.now / 1000) };
         let node = &mut self.nodes[to];
+        let wall = Wall(1_700_000_000_000_000 + self.now / 1000 - node.clock_lag_us);
+        let now = Now { mono: Mono(self.now), wall };
         let Some(instance) = &mut node.instance else { return };
         let mut effects = Vec::new();
         match input {
