@@ -41,9 +41,7 @@ use crate::feature::Feature;
 use crate::plan::{Limit, Plan, ServerTimeouts};
 use crate::workload::RequestRecord;
 use crate::workload::wire::{AT_COMMIT, DEGRADED};
-use crate::workload::{
-    DatabaseAction, Ending, History, Op, Operation, Step, TIMED_OUT, TightLimit,
-};
+use crate::workload::{DatabaseAction, Ending, History, Op, Step, TIMED_OUT, TightLimit};
 
 /// The SQLSTATEs of a serialization failure and of a deadlock.
 const CONFLICTS: &[&str] = &["40001", "40P01"];
@@ -161,7 +159,9 @@ impl ErrorCauses {
         let faults = self.fault_periods();
         let mut dropped = BTreeSet::new();
         for lookup in operations.iter().filter(|o| o.invocation.op == Op::ScratchListed) {
-            if faults.iter().any(|fault| fault.overlaps(period(lookup))) {
+            let until_ns = lookup.completion.map_or(u64::MAX, |(entry, _)| entry.time_ns);
+            let during = Period { from_ns: lookup.invocation.time_ns, until_ns };
+            if faults.iter().any(|fault| fault.overlaps(during)) {
                 dropped.insert(lookup.invoked_at);
                 dropped.extend(lookup.completion.map(|(_, at)| at));
             }
@@ -382,7 +382,7 @@ impl ErrorCauses {
         if overlaps_write
             && !is_misrouted
             && !lacks_evidence
-            && request.op.is_none_or(|op| self.can_conflict(op))
+            && request.op.is_none_or(|op| self.can_conflict(request, op, faults))
         {
             Some(Waiver::Conflict)
         } else if self.overlaps_schema_change(request, faults) || has_lost_snapshot() {
@@ -407,8 +407,8 @@ impl ErrorCauses {
         }
     }
 
-    /// Returns whether a concurrent write may make `op` fail.
-    fn can_conflict(&self, op: Op) -> bool {
+    /// Returns whether a concurrent write may make `request`, which runs `op`, fail.
+    fn can_conflict(&self, request: &RequestRecord, op: Op, faults: &[Period]) -> bool {
         match op {
             Op::Transaction(transaction) if transaction.locks_its_only_row() => false,
             // On one replica set, a transaction that only reads continues on its old snapshot.
@@ -416,6 +416,11 @@ impl ErrorCauses {
                 self.has_several_sets || writes_or_locks(op)
             }
             Op::Race { race } => !race.is_read_committed,
+            // Statistics can favor a sequential scan, which also reads the other client's rows.
+            Op::BulkBlock if !self.has_several_sets => self
+                .concurrent(request, 0, faults)
+                .filter(|other| other.client != request.client)
+                .any(|other| other.op.is_some_and(|op| op.is_bulk() && !op.is_read())),
             Op::ScratchBlock { .. } | Op::Message { .. } => true,
             // A query falls back to a global snapshot, and a local write to a table lock.
             _ => (self.has_several_sets || table_of(op) == Table::Other) && writes_or_locks(op),
@@ -434,18 +439,10 @@ fn may_write_row(op: Op, table: &str, key: u64) -> bool {
         (Op::PairWrite { pair, .. }, "pairs") => pair == key / 2,
         (Op::Transfer { from, to, .. }, "accounts") => from == key || to == key,
         (Op::Transaction(transaction), "lists") => transaction.steps().any(|(_, step)| {
-            let (Step::Append(own) | Step::Renew(own) | Step::Lock(own)) = step else {
-                return false;
-            };
-            u64::from(own) == key
+            matches!(step, Step::Append(k) | Step::Renew(k) | Step::Lock(k) if u64::from(k) == key)
         }),
         _ => true,
     }
-}
-
-fn period(operation: &Operation<'_>) -> Period {
-    let until_ns = operation.completion.map_or(u64::MAX, |(entry, _)| entry.time_ns);
-    Period { from_ns: operation.invocation.time_ns, until_ns }
 }
 
 fn writes_or_locks(op: Op) -> bool {
@@ -584,6 +581,8 @@ mod tests {
         assert!(!accepts(&one_set, &[done(0, WRITE), failed(0, append, "40001")]));
         assert!(!accepts(&one_set, &[done(0, append), failed(0, block(Step::ReadAll), "40001")]));
         assert!(!accepts(&several, &[done(0, append), failed(0, block(Step::Lock(1)), "40001")]));
+        let meets = |op| accepts(&one_set, &[done(0, op), failed(0, Op::BulkBlock, "40001")]);
+        assert!(meets(Op::BulkUpdate) && !meets(Op::BulkRead) && !meets(WRITE));
         let transfer = Op::Transfer { from: 0, to: 1, amount: 1 };
         assert!(accepts(&several, &[done(0, transfer), failed(0, transfer, "40001")]));
         assert!(!accepts(&one_set, &[done(0, transfer), failed(0, transfer, "40001")]));
