@@ -14,6 +14,7 @@ use basalt_core::rpc::message::Body;
 use basalt_core::runtime::{
     ConnKind, Effect, Event, Mono, Now, PeerAddr, PluginExchange, Rng, Wall,
 };
+use basalt_core::storage::lsm::Archive;
 use basalt_core::{Config, Instance, Limits, Msg, Times};
 use bytes::BytesMut;
 
@@ -46,6 +47,8 @@ pub struct Cluster {
     buckets: u16,
     replication_factor: u8,
     machines: Vec<Machine>,
+    /// The blocks of all cold files, which [`Cluster::check_stores`] reads instead of the disks.
+    archive: Archive,
     /// The events of each step and machine.
     queue: BTreeMap<(u64, u16), Vec<Event<Msg>>>,
     /// The open connections with their machines, oldest first. Requests use the last one.
@@ -69,6 +72,7 @@ impl Cluster {
             buckets,
             replication_factor,
             machines: Vec::new(),
+            archive: Archive::default(),
             queue: BTreeMap::new(),
             clients: Vec::new(),
             conn: ConnId(0),
@@ -96,7 +100,8 @@ impl Cluster {
     fn boot(&mut self, node: u16) {
         let (config, mut seed) = (config(node, self.buckets, self.replication_factor), [0; 32]);
         self.rng.fill(&mut seed);
-        self.machines[usize::from(node)].instance = Some(Instance::new(config, seed));
+        let instance = &mut self.machines[usize::from(node)].instance;
+        instance.insert(Instance::new(config, seed)).archive_cold_files(&self.archive);
         self.push(node, self.now_ns, Event::Boot);
     }
 
