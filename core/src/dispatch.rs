@@ -62,7 +62,9 @@ async fn handle_request(
         interrupted.await;
         std::future::pending().await
     };
-    let (may_ride, is_retransmitted) = (kind.response_may_ride(), kind.is_retransmitted());
+    let may_ride = kind.response_may_ride();
+    let is_retransmitted =
+        kind.is_retransmitted(|id| instance.borrow().replicas.has_open_draft(id));
     let response = with_background(dispatch(&instance, kind, &interrupt), wake_on_interrupt).await;
     let kind = inflight_requests::retryable_if_disconnected(response, &interrupt);
     if interrupt.reason() == Some(InterruptReason::Disconnected)

@@ -154,6 +154,11 @@ impl Replicas {
         self.shard.as_ref()?.uncommitted_index()
     }
 
+    /// Returns whether the local replica of the ring has an open draft of the transaction `id`.
+    pub fn has_open_draft(&self, id: TransactionId) -> bool {
+        self.ring.as_ref().is_some_and(|ring| ring.state.drafts.open.contains_key(&id))
+    }
+
     /// Returns whether transaction `id` is prepared on this replica set and still undecided here.
     pub fn has_prepared(&self, id: TransactionId) -> bool {
         self.primary_of(id).is_some()

@@ -282,7 +282,7 @@ fn start_request(
     if request.boot.is_none() {
         state.rpc.requests.expect_boot_id(state.env.now.mono);
     }
-    if request.kind.is_retransmitted() {
+    if request.kind.is_retransmitted(|id| state.replicas.has_open_draft(id)) {
         state.rpc.requests.keep_copy(&request, state.env.now.mono);
     }
     if let Some(complete) = state.rpc.sent_templates.abbreviate(to, &mut request.kind) {

@@ -211,8 +211,11 @@ impl RequestKind {
     /// Returns whether the request is [retransmitted](super::pending_requests) until its response
     /// arrives. This applies to the steps of a catalog change, which has so many round trips that
     /// it would rarely complete on a lossy link. Other requests avoid the cost of the copies.
+    ///
+    /// `has_draft` returns whether a transaction changes the catalog, for a step that other
+    /// transactions also have.
     #[inline]
-    pub fn is_retransmitted(&self) -> bool {
+    pub fn is_retransmitted(&self, has_draft: impl FnOnce(TransactionId) -> bool) -> bool {
         match self {
             RequestKind::Ring { .. }
             | RequestKind::CommitDraft(_)
@@ -223,6 +226,9 @@ impl RequestKind {
             }
             RequestKind::Shard { request: ShardRequest::Prepare { primary, .. }, .. } => {
                 *primary == GroupId::RING
+            }
+            RequestKind::Shard { request: ShardRequest::Validate { transaction }, .. } => {
+                has_draft(transaction.id)
             }
             _ => false,
         }

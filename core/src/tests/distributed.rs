@@ -994,6 +994,33 @@ fn schema_change_commits_although_every_request_and_response_is_lost_once() {
     assert!(world.received(1, A, "ALTER TABLE"), "{:?}", world.response(1, A));
 }
 
+/// Returns a cluster in which node 1 has prepared a schema change that fences no table, and keeps
+/// losing the requests that validate it.
+fn schema_change_without_validation() -> World {
+    let mut world = replica_sets(2);
+    world.expect(0, A, &[("alter system set governor_move_buckets = false", "ALTER SYSTEM")]);
+    let change =
+        "begin; create type pair as (n int); update account set balance = 1 where id <= 20";
+    world.expect(1, A, &[(change, "UPDATE 20")]);
+    world.nodes[1].drops_outgoing = |body| {
+        let Body::Request(request) = body else { return false };
+        matches!(request.kind, RequestKind::Shard { request: ShardRequest::Validate { .. }, .. })
+    };
+    world.query(1, A, "commit");
+    world.run(Duration::from_millis(100));
+    assert!(world.state(0, |state| state.replicas.shard.as_ref().unwrap().ledger.has_prepared()));
+    assert!(!world.received(1, A, "COMMIT"));
+    world
+}
+
+#[test]
+fn schema_change_commits_although_its_validation_is_lost() {
+    let mut world = schema_change_without_validation();
+    world.nodes[1].drops_outgoing = |_| false;
+    world.run(Duration::from_secs(1));
+    assert!(world.received(1, A, "COMMIT"), "{:?}", world.response(1, A));
+}
+
 #[test]
 fn a_lost_boot_id_is_requested_again() {
     use crate::rpc::message::{Response, ResponseKind};
