@@ -1022,6 +1022,17 @@ fn schema_change_commits_although_its_validation_is_lost() {
 }
 
 #[test]
+fn global_snapshot_waits_for_a_schema_change_that_fences_no_table() {
+    let mut world = schema_change_without_validation();
+    let count = "select '<' || count(*) || '>' from account";
+    world.query(0, A, &format!("begin isolation level repeatable read; {count}"));
+    world.run(Duration::from_millis(500));
+    world.nodes[1].drops_outgoing = |_| false;
+    world.run(Duration::from_secs(1));
+    assert!(world.received(0, A, "<1000>"), "{:?}", world.response(0, A));
+}
+
+#[test]
 fn a_lost_boot_id_is_requested_again() {
     use crate::rpc::message::{Response, ResponseKind};
     let mut world = replica_sets(2);

@@ -397,8 +397,11 @@ pub async fn list_committed(
 async fn wait_for_schema_changes(instance: &InstanceHandle) {
     let deadline = instance.borrow().env.now.mono + 4 * FREEZE_MAX;
     let is_waiting = |state: &State| {
-        let mut drafts = state.replicas.shard.iter().flat_map(|shard| shard.drafts().values());
-        state.env.now.mono < deadline && drafts.any(|draft| !draft.fenced.is_empty())
+        let Some(shard) = state.replicas.shard.as_ref() else { return false };
+        // A change such as `CREATE TYPE` fences no table, but also prevents pinning once prepared.
+        state.env.now.mono < deadline
+            && (shard.drafts().values().any(|draft| !draft.fenced.is_empty())
+                || shard.ledger.prepared().any(|(_, prepared)| prepared.primary == GroupId::RING))
     };
     while is_waiting(&instance.borrow()) {
         wait::pause(instance).await;
