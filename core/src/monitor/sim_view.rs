@@ -133,6 +133,22 @@ fn unowned_rows(shard: &ShardReplica) -> u64 {
     buckets.filter(|at| !shard.ledger.owns(*at)).map(|at| shard.store.bucket_keys(at)).sum()
 }
 
+/// Returns whether a bucket that has taken part in a migration is owned by none of `instances`.
+/// This is briefly true during a handover, and permanently if the destination has lost the log
+/// entries with which it received the bucket.
+pub fn has_lost_bucket<'a>(instances: impl Iterator<Item = &'a Instance>) -> bool {
+    let (mut migrated, mut owned) =
+        (BTreeSet::<BucketId>::new(), BTreeSet::from([BucketId::GLOBAL]));
+    for instance in instances {
+        owned.extend(instance.owned_buckets().into_iter().flat_map(|(.., buckets)| buckets));
+        let state = instance.state.borrow();
+        if let Some(shard) = &state.replicas.shard {
+            migrated.extend(shard.ledger.ownerships().map(|(bucket, _)| bucket));
+        }
+    }
+    !owned.is_superset(&migrated)
+}
+
 /// The bytes that all sessions of an instance have reserved, and their configured limit.
 #[derive(Clone, Copy, Debug)]
 pub struct MemoryView {

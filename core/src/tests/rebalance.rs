@@ -10,6 +10,7 @@ use basalt_types::{Datum, RowWrite};
 use super::distributed::{bucket_of, one_account_per_set, replica_sets, served_buckets};
 use super::global_tables::report_link;
 use super::*;
+use crate::monitor::sim_view::has_lost_bucket;
 use crate::rebalance::handover::is_handing_over;
 use crate::rebalance::migration::{self, handover_timeout};
 use crate::rpc::message::ShardRequest;
@@ -623,4 +624,25 @@ fn leaving_destination_keeps_the_global_tables_until_its_handover_ends() {
     world.run(Duration::from_secs(60));
     assert_eq!(served_buckets(&world, 0), 3000);
     assert_eq!(world.nodes[1].stopped, Some(StopReason::Expelled));
+}
+
+#[test]
+fn bucket_is_lost_if_its_destination_restarts_from_an_old_disk() {
+    let is_lost = |world: &World| {
+        has_lost_bucket(world.nodes.iter().filter_map(|node| node.instance.as_ref()))
+    };
+    let mut world = replica_sets(2);
+    world.expect(0, A, &[("alter system set governor_move_buckets = false", "ALTER SYSTEM")]);
+    let old = world.nodes[1].disk.clone();
+    let bucket = owned_by(&world, 0, GroupId(1))[0];
+    start_migration(&world, 0, vec![bucket], GroupId(2));
+    world.run(Duration::from_secs(2));
+    assert!(owned_by(&world, 0, GroupId(2)).contains(&bucket));
+    assert!(!is_lost(&world));
+    world.kill(1);
+    world.nodes[1].disk = old;
+    world.nodes[1].disk.close_all();
+    world.start(1);
+    world.run(Duration::from_secs(1));
+    assert!(is_lost(&world));
 }

@@ -17,6 +17,7 @@
 use std::collections::BTreeMap;
 
 use basalt_core::base::GroupId;
+use basalt_core::monitor::sim_view::has_lost_bucket;
 use basalt_core::storage::lsm::COLD_DIR;
 
 use super::host::Host;
@@ -509,23 +510,26 @@ impl World<'_> {
         let lost_peers = lost_peers.filter(|host| host.is_running()).count() as u64;
         let is_rebalancing_blocked =
             self.plan.has(Feature::BeyondBudget) && self.has_stranded_handover();
+        let running = self.hosts.iter().filter_map(|host| host.process.as_ref());
+        let is_bucket_lost = self.waivers.covers(Check::Ownership)
+            && has_lost_bucket(running.map(|process| &process.node.instance));
         // Skip unhealed instances, which may wait for their peers indefinitely.
         for host in self.hosts.iter().filter(|host| self.heals(host.config.node)) {
             let Some(process) = &host.process else { continue };
             resources.clear();
             process.node.resources(&mut resources);
             let used = process.node.instance.cold_files();
-            let stored = host.disk.files_in(COLD_DIR);
-            resources.push((
-                ORPHANS,
-                stored.filter(|path| !used.contains(*path)).count() as u64,
-                0,
-            ));
+            let orphans = host.disk.files_in(COLD_DIR).filter(|path| !used.contains(*path));
+            resources.push((ORPHANS, orphans.count() as u64, 0));
             if self.has_failing_disk(host.config.node) {
                 // A file whose removal has failed stays until the next startup.
                 resources.retain(|(name, ..)| ![ORPHANS, CORRUPT_BLOCKS].contains(name));
             }
-            if is_rebalancing_blocked {
+            if is_bucket_lost {
+                // The destination has forgotten a committed step, so the migration can never end.
+                let stuck = [GOVERNOR_STEPS, MIGRATIONS, UNOWNED_ROWS];
+                resources.retain(|(name, ..)| !stuck.contains(name));
+            } else if is_rebalancing_blocked {
                 // The source delays its other migrations, so the governor keeps requesting them.
                 // The source also keeps the global tables, which it does not own during a handover.
                 let is_source = !process.node.instance.handover_destinations().is_empty();
@@ -550,11 +554,8 @@ impl World<'_> {
                     ![SCHEMA_LAG, PREPARED, MIGRATIONS, UNOWNED_ROWS, SURPLUS_BYTES].contains(name)
                 });
             }
-            let by_others = |name: &str| {
-                let by = if Basalt::PEER_RESOURCES.contains(&name) { lost_peers } else { 0 };
-                by * GROUPS_SHARED
-            };
-            resources.iter_mut().for_each(|(name, _, bound)| *bound += by_others(name));
+            let held = resources.iter_mut().filter(|row| Basalt::PEER_RESOURCES.contains(&row.0));
+            held.for_each(|(.., bound)| *bound += lost_peers * GROUPS_SHARED);
             let read = resources.iter().find(|(name, ..)| *name == SNAPSHOTS_READ);
             let files = Basalt::OPEN_FILES + read.map_or(0, |(_, snapshots, _)| *snapshots);
             resources.push((FILES, host.disk.open_files() as u64, files));
@@ -590,9 +591,8 @@ impl World<'_> {
     /// Returns whether a handover waits for a replica set that has no running replica. A handover
     /// cannot be undone, so its source retries indefinitely.
     fn has_stranded_handover(&self) -> bool {
-        let is_lost = |group: GroupId| {
-            self.hosts.iter().flat_map(|host| &host.views).all(|view| view.group != group)
-        };
+        let views = || self.hosts.iter().flat_map(|host| &host.views);
+        let is_lost = |group: GroupId| views().all(|view| view.group != group);
         let processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
         processes.flat_map(|process| process.node.instance.handover_destinations()).any(is_lost)
     }
