@@ -102,11 +102,11 @@ fn affected_tables(
     let is_truncated = |id: TableId| {
         ops.iter().any(|op| matches!(op, SchemaOp::Truncate { table, .. } if table.id == id))
     };
-    // A live copy also applies the schema change, so it misses nothing.
-    let has_row_subscribers = ring.slots.by_name.values().any(|slot| slot.plugin == "pgoutput");
     let publications = committed.replication.publications.values();
     let mut affected = BTreeMap::new();
-    for publication in publications.filter(|def| has_row_subscribers || !def.publishes_schema) {
+    // Only a live copy can read a publication with `publish_schema`. It also applies the schema
+    // change, so it misses nothing.
+    for publication in publications.filter(|def| !def.publishes_schema) {
         let name = &publication.name;
         for table in committed.tables.iter().filter(|table| table.has_storage()) {
             let published = committed.coverage(publication, table);

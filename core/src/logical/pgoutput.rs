@@ -118,12 +118,7 @@ impl PgOutput {
             self.described.retain(|id, _| catalog.by_id(TableId(*id)).is_some());
         }
         if let Entry::Vacant(entry) = self.tables.entry(table.id) {
-            let find = |name: &String| {
-                catalog.replication.publication(name).map(|def| &**def).ok_or_else(|| {
-                    let message = format!("publication \"{name}\" does not exist");
-                    SqlError::new(SqlState::UndefinedObject, message)
-                })
-            };
+            let find = |name: &String| find_publication(catalog, name);
             let publications = self.publications.iter().map(find).collect::<SqlResult<Vec<_>>>()?;
             entry.insert(TableOutput::new(catalog, &publications, table)?);
         }
@@ -215,6 +210,24 @@ impl OutputPlugin for PgOutput {
         }
         Ok(())
     }
+}
+
+/// Returns the publication `name`.
+///
+/// # Errors
+/// `42704` if it does not exist. `0A000` if it has `publish_schema`, because such a publication
+/// neither requires a replica identity nor prevents schema changes that hide earlier writes.
+fn find_publication<'a>(catalog: &'a Catalog, name: &str) -> SqlResult<&'a PublicationDef> {
+    let Some(def) = catalog.replication.publication(name) else {
+        let message = format!("publication \"{name}\" does not exist");
+        return Err(SqlError::new(SqlState::UndefinedObject, message));
+    };
+    if def.publishes_schema {
+        let message = format!("publication \"{name}\" can be read only by a live copy");
+        return Err(SqlError::new(SqlState::FeatureNotSupported, message)
+            .with_hint("Use a publication without publish_schema."));
+    }
+    Ok(&**def)
 }
 
 impl TableOutput {

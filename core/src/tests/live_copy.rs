@@ -153,3 +153,25 @@ fn subscription_finds_a_publication_that_its_publisher_has_yet_to_receive() {
     assert!(pair.copy.received(0, CONN, "CREATE SUBSCRIPTION"));
     pair.wait_for("select v from m", "ERROR", "copied");
 }
+
+#[test]
+fn the_publication_of_a_live_copy_is_independent_of_pgoutput_slots() {
+    let mut session = super::golden::Session::new();
+    session.expect("create table t (id int primary key)", "CREATE TABLE");
+    session.expect("create table other (id int primary key)", "CREATE TABLE");
+    session.expect("create publication p for table other", "CREATE PUBLICATION");
+    session.expect(PUBLISH, "CREATE PUBLICATION");
+    session.expect("select 1 from pg_create_logical_replication_slot('s', 'pgoutput')", "SELECT 1");
+    session.expect("insert into t values (1); drop table t", "DROP TABLE");
+
+    // A reader of `live` would have missed that row, so the slot can read only `p`.
+    session.expect("insert into other values (1)", "INSERT 0 1");
+    let read = |publication: &str| {
+        format!(
+            "select count(*) from pg_logical_slot_peek_binary_changes('s', null, null, \
+             'proto_version', '1', 'publication_names', '{publication}')"
+        )
+    };
+    session.expect(&read("live"), "ERROR 0A000");
+    session.expect(&read("p"), "SELECT 1");
+}
