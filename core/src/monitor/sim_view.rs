@@ -3,7 +3,7 @@
 //!
 //! These have no side effects, and production hosts never call them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::{BucketId, GroupId, InstanceId, LogIndex, Term};
 use basalt_consensus::group::Group;
@@ -133,20 +133,28 @@ fn unowned_rows(shard: &ShardReplica) -> u64 {
     buckets.filter(|at| !shard.ledger.owns(*at)).map(|at| shard.store.bucket_keys(at)).sum()
 }
 
-/// Returns whether a bucket that has taken part in a migration is owned by none of `instances`.
-/// This is briefly true during a handover, and permanently if the destination has lost the log
-/// entries with which it received the bucket.
-pub fn has_lost_bucket<'a>(instances: impl Iterator<Item = &'a Instance>) -> bool {
-    let (mut migrated, mut owned) =
-        (BTreeSet::<BucketId>::new(), BTreeSet::from([BucketId::GLOBAL]));
+/// Returns whether, among `instances`, a bucket that has taken part in a migration is not owned by
+/// exactly one replica set. A bucket briefly has no owner during a handover. It permanently has
+/// none if the destination has lost the log entries of the handover, and two if the source has.
+pub fn has_bucket_without_sole_owner<'a>(instances: impl Iterator<Item = &'a Instance>) -> bool {
+    let mut migrated = BTreeSet::<BucketId>::new();
+    let mut newest = BTreeMap::<GroupId, (LogIndex, Vec<BucketId>)>::new();
     for instance in instances {
-        owned.extend(instance.owned_buckets().into_iter().flat_map(|(.., buckets)| buckets));
+        // A lagging replica may still own a bucket that its replica set has given away.
+        if let Some((group, applied, buckets)) = instance.owned_buckets()
+            && newest.get(&group).is_none_or(|(known, _)| *known < applied)
+        {
+            newest.insert(group, (applied, buckets));
+        }
         let state = instance.state.borrow();
         if let Some(shard) = &state.replicas.shard {
             migrated.extend(shard.ledger.ownerships().map(|(bucket, _)| bucket));
         }
     }
-    !owned.is_superset(&migrated)
+    migrated.remove(&BucketId::GLOBAL);
+    migrated.iter().any(|bucket| {
+        newest.values().filter(|(_, owned)| owned.binary_search(bucket).is_ok()).count() != 1
+    })
 }
 
 /// The bytes that all sessions of an instance have reserved, and their configured limit.

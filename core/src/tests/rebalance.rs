@@ -10,7 +10,7 @@ use basalt_types::{Datum, RowWrite};
 use super::distributed::{bucket_of, one_account_per_set, replica_sets, served_buckets};
 use super::global_tables::report_link;
 use super::*;
-use crate::monitor::sim_view::has_lost_bucket;
+use crate::monitor::sim_view::has_bucket_without_sole_owner;
 use crate::rebalance::handover::is_handing_over;
 use crate::rebalance::migration::{self, handover_timeout};
 use crate::rpc::message::ShardRequest;
@@ -626,23 +626,34 @@ fn leaving_destination_keeps_the_global_tables_until_its_handover_ends() {
     assert_eq!(world.nodes[1].stopped, Some(StopReason::Expelled));
 }
 
-#[test]
-fn bucket_is_lost_if_its_destination_restarts_from_an_old_disk() {
-    let is_lost = |world: &World| {
-        has_lost_bucket(world.nodes.iter().filter_map(|node| node.instance.as_ref()))
+/// Migrates a bucket from the node `source` to `to`, and restarts node 1 from its disk as of before
+/// the migration. Asserts that only the restart leaves the bucket without a sole owner.
+fn forget_migration(source: usize, to: GroupId) {
+    let is_broken = |world: &World| {
+        has_bucket_without_sole_owner(world.nodes.iter().filter_map(|node| node.instance.as_ref()))
     };
     let mut world = replica_sets(2);
     world.expect(0, A, &[("alter system set governor_move_buckets = false", "ALTER SYSTEM")]);
     let old = world.nodes[1].disk.clone();
-    let bucket = owned_by(&world, 0, GroupId(1))[0];
-    start_migration(&world, 0, vec![bucket], GroupId(2));
+    let bucket = owned_by(&world, 0, world.state(source, |s| s.replicas.own_group()))[0];
+    start_migration(&world, source, vec![bucket], to);
     world.run(Duration::from_secs(2));
-    assert!(owned_by(&world, 0, GroupId(2)).contains(&bucket));
-    assert!(!is_lost(&world));
+    assert!(owned_by(&world, 0, to).contains(&bucket));
+    assert!(!is_broken(&world));
     world.kill(1);
     world.nodes[1].disk = old;
     world.nodes[1].disk.close_all();
     world.start(1);
     world.run(Duration::from_secs(1));
-    assert!(is_lost(&world));
+    assert!(is_broken(&world));
+}
+
+#[test]
+fn bucket_has_no_owner_if_its_destination_restarts_from_an_old_disk() {
+    forget_migration(0, GroupId(2));
+}
+
+#[test]
+fn bucket_has_two_owners_if_its_source_restarts_from_an_old_disk() {
+    forget_migration(1, GroupId(1));
 }

@@ -17,7 +17,7 @@
 use std::collections::BTreeMap;
 
 use basalt_core::base::GroupId;
-use basalt_core::monitor::sim_view::has_lost_bucket;
+use basalt_core::monitor::sim_view::has_bucket_without_sole_owner;
 use basalt_core::storage::lsm::COLD_DIR;
 
 use super::host::Host;
@@ -511,8 +511,8 @@ impl World<'_> {
         let is_rebalancing_blocked =
             self.plan.has(Feature::BeyondBudget) && self.has_stranded_handover();
         let running = self.hosts.iter().filter_map(|host| host.process.as_ref());
-        let is_bucket_lost = self.waivers.covers(Check::Ownership)
-            && has_lost_bucket(running.map(|process| &process.node.instance));
+        let is_handover_lost = self.waivers.covers(Check::Ownership)
+            && has_bucket_without_sole_owner(running.map(|process| &process.node.instance));
         // Skip unhealed instances, which may wait for their peers indefinitely.
         for host in self.hosts.iter().filter(|host| self.heals(host.config.node)) {
             let Some(process) = &host.process else { continue };
@@ -525,8 +525,8 @@ impl World<'_> {
                 // A file whose removal has failed stays until the next startup.
                 resources.retain(|(name, ..)| ![ORPHANS, CORRUPT_BLOCKS].contains(name));
             }
-            if is_bucket_lost {
-                // The destination has forgotten a committed step, so the migration can never end.
+            if is_handover_lost {
+                // One side has forgotten a committed handover, so no migration of the bucket ends.
                 let stuck = [GOVERNOR_STEPS, MIGRATIONS, UNOWNED_ROWS];
                 resources.retain(|(name, ..)| !stuck.contains(name));
             } else if is_rebalancing_blocked {
