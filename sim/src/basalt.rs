@@ -113,9 +113,12 @@ impl Basalt {
         Msg::new(if is_from_member { self.instance.cluster_tag() } else { 0 }, body)
     }
 
-    /// Returns whether the message is a request, for whose response its sender waits.
+    /// Returns whether the message is a request, for whose response its sender waits. Both hops of
+    /// a relayed request count, because the sender depends on the relay and on the recipient.
     pub fn is_call(msg: &Msg) -> bool {
-        matches!(msg.body, Body::Request(_))
+        let is_request = |msg: &Msg| matches!(msg.body, Body::Request(_));
+        let Body::Envelope(envelope) = &msg.body else { return is_request(msg) };
+        Msg::decode(envelope.message.clone()).is_ok_and(|inner| is_request(&inner))
     }
 
     /// Returns the role of the message in a remote call, or `None` if no step fault can aim at it.
@@ -412,4 +415,17 @@ fn times(identity: &NodeConfig) -> Times {
         leader_wait_timeout: millis(Limit::LeaderWaitMs, default.leader_wait_timeout),
         in_doubt_timeout: millis(Limit::InDoubtMs, default.in_doubt_timeout),
     }
+}
+
+#[test]
+fn relayed_request_is_a_call() {
+    use basalt_core::{rpc::message::Envelope, runtime::Lane};
+    let relayed = |body| {
+        let (from, to, mut bytes) = ("n3".into(), "n2".into(), Vec::new());
+        Msg::new(1, body).encode(&mut bytes);
+        Msg::new(1, Body::Envelope(Envelope { from, to, lane: Lane::Fast, message: bytes.into() }))
+    };
+    let kind = RequestKind::Ring { entry: "entry".into() };
+    assert!(Basalt::is_call(&relayed(Body::Request(Request { id: 1, boot: None, kind }))));
+    assert!(!Basalt::is_call(&relayed(Body::Verify { request: 1 })));
 }
