@@ -717,7 +717,14 @@ impl<'a> Costing<'a> {
                 // The predicate of a partial index is usually rare, whatever its type suggests.
                 let is_assumed = def.is_partial
                     && (self.selectivity.column)(columns[0].into()).statistics.is_none();
-                let rows = if is_assumed { rows / 10.0 } else { rows };
+                let rows = if is_assumed {
+                    rows / 10.0
+                } else if predicate_reads_first_key(table, def) {
+                    // The predicate and the span are not independent, so their product is too low.
+                    rows.max(self.result_rows)
+                } else {
+                    rows
+                };
                 return if is_unique { rows.min(self.ranges(access)) / 2.0 } else { rows };
             }
             Access::Inverted { conditions, buckets, .. } => {
@@ -739,6 +746,18 @@ impl<'a> Costing<'a> {
         };
         others.map(equal).product()
     }
+}
+
+/// Returns whether `index` is partial, and its predicate reads its first declared column, as in
+/// `(total) WHERE total > 990`.
+fn predicate_reads_first_key(table: &TableDef, index: &IndexDef) -> bool {
+    let (Some(stored), Some(first)) = (index.predicate(), index.declared_columns().first()) else {
+        return false;
+    };
+    let Ok(Some(predicate)) = generation_expr(&table.columns[usize::from(stored)]) else {
+        return false;
+    };
+    predicate.columns().any(|at| at == usize::from(first.column))
 }
 
 /// Checks whether `conditions` imply the predicate of a partial index, which is stored as the

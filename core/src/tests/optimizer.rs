@@ -672,6 +672,24 @@ fn explain_analyze_counts_the_rows_that_scans_examine() {
 }
 
 #[test]
+fn a_partial_index_does_not_lower_the_estimate_of_a_range_within_its_predicate() {
+    let mut session = Session::in_world(replica_sets(1));
+    session.expect("create table w (id int primary key, a int)", "CREATE TABLE");
+    let rows = "select g, case when g <= 40 then 999 else 1 end from generate_series(1, 2000) g";
+    session.expect(&format!("insert into w {rows}"), "INSERT 0");
+    let estimate = |session: &mut Session, scan: &str| -> String {
+        session.examine("analyze");
+        let (plan, _) = session.examine("explain select * from w where a > 995");
+        assert!(plan.contains(scan), "{plan}");
+        let (_, rest) = plan.split_once("rows=").expect("the plan has an estimate");
+        rest.chars().take_while(char::is_ascii_digit).collect()
+    };
+    let without_index = estimate(&mut session, "Seq Scan");
+    session.expect("create index on w (a) where a > 990", "CREATE INDEX");
+    assert_eq!(estimate(&mut session, "w_a_idx"), without_index);
+}
+
+#[test]
 fn explain_has_estimates_qualified_names_and_the_execution_time() {
     let mut session = shop(1);
     session.examine("create table w (id int primary key)");
