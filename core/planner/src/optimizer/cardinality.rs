@@ -38,7 +38,8 @@ struct CteProfile {
     columns: Vec<ColumnProfile>,
 }
 
-/// The estimator of one statement.
+/// The source of row estimates for one statement, which also records the statistics and parameter
+/// values that its plans depend on.
 pub struct Estimator<'a> {
     pub catalog: &'a dyn Catalog,
     /// The number of the statement's own parameters.
@@ -46,7 +47,11 @@ pub struct Estimator<'a> {
     profiles: RefCell<BTreeMap<TableId, TableProfile>>,
     /// The materialized CTEs that have been planned, by parameter number.
     ctes: RefCell<BTreeMap<usize, CteProfile>>,
+    /// The conditions on parameters whose values are part of the class, in the order of the calls
+    /// to [`Estimator::decide`].
     decided: RefCell<Vec<Expr>>,
+    /// The estimates that depend on parameters, and that each execution evaluates to find its
+    /// class.
     guards: RefCell<Vec<Guard>>,
     /// Whether any decision has depended on an estimate.
     has_choice: Cell<bool>,
@@ -224,7 +229,8 @@ impl<'a> Estimator<'a> {
         profile
     }
 
-    /// Combines the profiles of the partitions of `table`. The largest one stands for all of them.
+    /// Combines the profiles of the partitions of `table`. The result has the sum of their rows,
+    /// and the column statistics of the largest partition.
     fn partitioned_profile(&self, table: &TableDef) -> TableProfile {
         let partitions = table.partitioning.partitions.iter();
         let partitions = partitions.filter_map(|partition| self.catalog.table(partition.table));

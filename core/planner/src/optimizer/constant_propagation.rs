@@ -12,8 +12,8 @@
 //! conditions.
 //!
 //! An equality never holds for NULL. It is therefore enough to know that a column is NULL or
-//! satisfies a restriction, which stays true on the nullable side of an outer join. A restriction is
-//! never copied into a side whose unmatched rows the join outputs.
+//! satisfies a restriction, which stays true on the nullable side of an outer join. A restriction
+//! is never copied into a side whose unmatched rows the join outputs.
 
 use basalt_expr::operator::OperatorAction;
 use basalt_expr::{CompareOp, Expr};
@@ -169,8 +169,8 @@ fn restrictions_of_value(input: &Logical, value: &Expr) -> Vec<Expr> {
     }
 }
 
-/// Adds `restriction` to the scans that produce output `column` of `plan`, given that the rows which
-/// do not satisfy it are not needed. Returns whether it added a condition.
+/// Adds `restriction` to the scans that produce output `column` of `plan`, given that the rows
+/// which do not satisfy it are not needed. Returns whether it added a condition.
 fn restrict(plan: &mut Logical, column: usize, restriction: &Expr) -> bool {
     // Removing rows would change the number of calls of a volatile function.
     if plan.exprs_mut().iter().any(|expr| expr.is_volatile()) {

@@ -13,8 +13,8 @@
 //!                                                          └── Scan b
 //! ```
 //!
-//! An `EXISTS` that is only part of a condition becomes a left join with its distinct keys, if that is
-//! cheaper than running it for each row.
+//! An `EXISTS` that is only part of a condition becomes a left join with its distinct keys, if that
+//! is cheaper than running it for each row.
 //!
 //! A subquery is left alone if it references the outer row anywhere but in its WHERE clause.
 //! `NOT IN` is also left alone, because its NULL semantics differ from an anti join. Column
@@ -252,8 +252,8 @@ fn with_column(plan: Logical, width: usize, column: Expr) -> Logical {
 }
 
 /// Converts `mark`, an `EXISTS` or scalar aggregate subquery that is correlated by equalities, to a
-/// left join with a grouped aggregation. Returns `None` if that is impossible, or if it is cheaper to
-/// run the subquery once for each of the `wanted` outer rows that the query needs.
+/// left join with a grouped aggregation. Returns `None` if that is impossible, or if it is cheaper
+/// to run the subquery once for each of the `wanted` outer rows that the query needs.
 pub fn as_left_join(mark: &Mark, wanted: f64, estimator: &Estimator<'_>) -> Option<Logical> {
     match mark.kind {
         _ if mark.arguments.is_empty() => None,
@@ -317,14 +317,16 @@ struct ScanCost {
 }
 
 impl ScanCost {
-    /// Returns the cost that a join would save for each outer row. Lookups are left to stop at their
-    /// first match, whereas any other scan has to read all its rows to find that there is none.
+    /// Returns the cost that a join would save for each outer row. Lookups are left to stop at
+    /// their first match, whereas any other scan has to read all its rows to find that there is
+    /// none.
     fn per_row(&self) -> f64 {
         if self.is_lookup { 0.0 } else { self.estimate.total }
     }
 }
 
-/// Returns the costs of the scans of `plan`, or `None` if it has any other source than plain tables.
+/// Returns the costs of the scans of `plan`, or `None` if it has any other source than plain
+/// tables.
 fn scan_costs(plan: &mut Logical, estimator: &Estimator<'_>) -> Option<Vec<ScanCost>> {
     match plan {
         Logical::Scan(Scan { relation: Relation::Table(table), conditions, .. })

@@ -1,4 +1,4 @@
-//! Hashed scans, which stand in for a missing index in a correlated subquery.
+//! Hashed scans, which replace a missing index in a correlated subquery.
 //!
 //! ```text
 //!   Scan t  a > 0 AND b + 1 = $1 AND c < $2      ──►      Join  b + 1 = value, and c < $2

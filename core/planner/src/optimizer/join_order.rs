@@ -44,7 +44,8 @@ const LOOKUPS_PER_INPUT_MAX: usize = 16;
 /// distinct references, for those to count as [concentrated](Graph::concentration).
 const CONCENTRATION_MIN: f64 = 10.0;
 /// The factor by which a lookup must cost less than its whole input, if neither side of the join is
-/// a scan. The outer side is then often underestimated, and the inner side repeats much of its work.
+/// a scan. The outer side is then often underestimated, and the inner side repeats much of its
+/// work.
 const LOOKUP_SAFETY_FACTOR: f64 = 16.0;
 
 /// Returns whether `plan` is a join, or a filter above one, whose inputs [`plan_joins`] can
@@ -116,10 +117,12 @@ struct Graph {
     conditions: Vec<Condition>,
     /// The input that each column belongs to.
     owners: Vec<usize>,
+    /// The number of joins that have been flattened, at most [`JOINS_MAX`].
     joins: usize,
     classes: Classes,
 }
 
+/// A relation that the search joins as a whole, such as a scan or the right side of a left join.
 struct Input {
     /// The plan as it was written.
     plan: Logical,
@@ -149,6 +152,7 @@ enum Role {
     },
 }
 
+/// A join condition or filter, over the column numbers of the [`Graph`].
 struct Condition {
     expr: Expr,
     inputs: InputSet,
@@ -577,6 +581,7 @@ struct Best {
 /// The lookups that have been planned, by input and join conditions.
 type Lookups = BTreeMap<(usize, Vec<usize>), Option<Lookup>>;
 
+/// The state of the dynamic programming over one [`Graph`].
 struct Enumerator<'a> {
     search: &'a Search<'a>,
     graph: &'a Graph,
@@ -786,7 +791,8 @@ impl Enumerator<'_> {
         let is_better = |cost| with_lookup(cost).cost_of(fraction) < joined.cost_of(fraction);
         let is_uncertain = !graph.is_scan(sides[0]) && !graph.is_scan(sides[1]);
         let margin = if is_uncertain { LOOKUP_SAFETY_FACTOR } else { 1.0 };
-        // A lookup that costs as much as the whole input would be ruinous for one more outer row.
+        // A lookup that costs as much as the whole input is too risky, because each unexpected
+        // outer row adds that cost again.
         if is_better(0.0)
             && let Some(cost) = self.lookup_cost(step, sides[1], keyed.is_colocated(loci))
             && is_better(cost)

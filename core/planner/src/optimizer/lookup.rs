@@ -44,9 +44,9 @@ impl Lookup {
         if kind.is_left_only() { self.first_match_cost } else { self.cost }
     }
 
-    /// Returns the hash join on the conditions `on` to which a join of this `kind` switches once its
-    /// lookups have cost as much. That bounds the harm of too low an estimate of its outer rows.
-    /// `whole` is the plan for all inner rows, and has this `estimate`.
+    /// Returns the hash join on the conditions `on` to which a join of this `kind` switches once
+    /// its lookups have cost as much. That bounds the harm of too low an estimate of its outer
+    /// rows. `whole` is the plan for all inner rows, and has this `estimate`.
     pub fn fallback(
         &self,
         kind: JoinKind,
@@ -77,8 +77,9 @@ impl Lookup {
     }
 }
 
-/// Returns the number of rows of the tables that `plan` scans, or `None` if it cannot take the place
-/// of lookups. It `is_known` if the lookups read the same partition and buckets.
+/// Returns the number of rows of the tables that `plan` scans, or `None` if it cannot take the
+/// place of lookups. `is_known` is true if the lookups are known to read the same partition and
+/// buckets as `plan`.
 fn hashed_rows(plan: &mut Logical, is_known: bool, search: &Search<'_>) -> Option<f64> {
     match plan {
         Logical::Scan(Scan {

@@ -10,9 +10,9 @@
 //! The search expands a scan when it plans it, so the rules before it treat the table like any
 //! other. Each leaf gets the access path that suits its own size and indexes.
 //!
-//! Without a default partition, the partitioned table's own empty storage stands in for the keys that
-//! have no partition. A statement thus reads a table whose definition changes whenever a partition for
-//! its keys appears, and so is not run with a stale plan or serialized before the new rows.
+//! Without a default partition, the partitioned table's own empty storage represents the keys that
+//! have no partition. A statement thus reads a table whose definition changes whenever a partition
+//! for its keys appears, and so is not run with a stale plan or serialized before the new rows.
 
 use basalt_expr::Expr;
 use basalt_plan::Logical;
@@ -83,8 +83,8 @@ fn plan_branch(search: &Search<'_>, branch: &mut Logical, goal: &Goal) -> Planne
 }
 
 impl Expander<'_> {
-    /// Adds a gate and a plan to `branches` for each leaf that `scan` of `table` needs. `outer` is the
-    /// gate of the table itself.
+    /// Adds a gate and a plan to `branches` for each leaf that `scan` of `table` needs. `outer` is
+    /// the gate of the table itself.
     fn add_branches(
         &self,
         scan: &Scan,
@@ -122,8 +122,8 @@ impl Expander<'_> {
     }
 }
 
-/// Translates `scan` of `parent` for its direct `partition`. Also returns the projection that restores
-/// the scan's columns, if the partition lacks some of them.
+/// Translates `scan` of `parent` for its direct `partition`. Also returns the projection that
+/// restores the scan's columns, if the partition lacks some of them.
 fn scan_of_partition(
     scan: &Scan,
     parent: &TableDef,

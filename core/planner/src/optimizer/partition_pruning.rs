@@ -1,8 +1,8 @@
 //! Partition pruning: derives from a scan's conditions whether a partition can have a matching row.
 //!
 //! The result is a *gate*, a condition that reads no column. If it has only constants, it is folded
-//! and the partition is left out of the plan. Otherwise it is evaluated each time the partition would
-//! be scanned, so a cached plan and the inner side of a join are pruned too:
+//! and the partition is left out of the plan. Otherwise it is evaluated each time the partition
+//! would be scanned, so a cached plan and the inner side of a join are pruned too:
 //!
 //! ```text
 //!   WHERE day >= $1 AND day < $2        FOR VALUES FROM (10) TO (20)       gate: $1 < 20 AND $2 > 10
@@ -192,7 +192,8 @@ impl<'a> Pruner<'a> {
         }
     }
 
-    /// Returns the gate of a hash partition whose key has several columns, which all need an equality.
+    /// Returns the gate of a hash partition whose key has several columns, which all need an
+    /// equality.
     fn composite_hash_gate(&self, modulus: u32, remainder: u32) -> Expr {
         let value_of = |key: &Expr| {
             self.conditions.iter().find_map(|condition| {

@@ -122,6 +122,7 @@ pub struct Search<'a> {
     pub estimator: &'a Estimator<'a>,
     /// The next unused parameter number.
     params: &'a Cell<usize>,
+    /// The planning work so far, in nodes. See [`STEPS_MAX`].
     steps: Cell<usize>,
     /// The innermost repeated subplan that is being planned, if any.
     repetition: RefCell<Option<Repetition>>,
@@ -433,7 +434,6 @@ impl Search<'_> {
             is_index_only: best.is_index_only,
             estimate,
             table_rows: profile.rows,
-
             refined_ranges_max: best.refined_ranges_max,
         });
         (Planned { estimate, is_ordered }, best.rank)
