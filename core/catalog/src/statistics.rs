@@ -11,13 +11,15 @@ use std::sync::Arc;
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{CatalogVersion, TableId, Wire};
 use basalt_types::compare::compare;
-use basalt_types::schema::{ColumnDef, TableDef};
+use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::{Datum, SqlType, memcomparable};
 
 const COMMON_VALUES_MAX: usize = 32;
 const HISTOGRAM_BOUNDS_MAX: usize = 64;
 /// The size in bytes above which a sampled value is counted as unique instead of being kept.
 const VALUE_BYTES_MAX: usize = 128;
+/// The size in bytes of a `numeric` value that has no digits on the heap.
+const NUMERIC_BYTES: usize = 8;
 /// The largest number of rows that is accepted from another instance.
 const ROWS_MAX: f64 = 1e20;
 
@@ -40,8 +42,8 @@ impl Eq for TableStatistics {}
 /// The statistics of two or more leading columns of a key, which often depend on each other.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PrefixStatistics {
-    /// The names of the columns.
-    pub columns: Vec<String>,
+    /// The [identifiers](TableDef::column_id) of the columns.
+    pub columns: Vec<u32>,
     /// The number of distinct combinations of their values.
     pub distinct: f64,
 }
@@ -49,7 +51,7 @@ pub struct PrefixStatistics {
 impl PrefixStatistics {
     /// Computes the statistics of `columns` from the `hashes` of their values in a sample.
     pub fn new(
-        columns: Vec<String>,
+        columns: Vec<u32>,
         mut hashes: Vec<u64>,
         population: Population,
     ) -> PrefixStatistics {
@@ -67,17 +69,24 @@ impl PrefixStatistics {
 }
 
 impl TableStatistics {
-    /// Returns the statistics of `column`, or `None` if it was added, renamed or converted to
-    /// another type after the sample was taken.
-    pub fn column(&self, column: &ColumnDef) -> Option<&Arc<ColumnStatistics>> {
-        self.columns.iter().find(|known| known.name == column.name && known.ty == column.ty)
+    /// Returns the statistics of the column at `position` of `table`, or `None` if it was added or
+    /// converted to another type after the sample was taken.
+    pub fn column(
+        &self,
+        table: &TableDef,
+        position: ColumnIndex,
+    ) -> Option<&Arc<ColumnStatistics>> {
+        let (id, ty) = (table.column_id(position), table.columns[usize::from(position)].ty);
+        self.columns.iter().find(|known| known.id == id && known.ty == ty)
     }
 }
 
 /// The statistics of one column. All fractions are relative to the table's rows.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ColumnStatistics {
-    pub name: String,
+    /// The column's [identifier](TableDef::column_id). Its name could pass to another column, whose
+    /// readers must not see these values.
+    pub id: u32,
     pub ty: SqlType,
     pub null_fraction: f64,
     /// The mean size in bytes of the values that are not NULL.
@@ -205,7 +214,11 @@ impl ColumnSample {
             self.nulls += 1;
             return;
         }
-        let bytes = usize::try_from(ty.info().len).unwrap_or_else(|_| value.data_bytes() + 1);
+        let bytes = match (usize::try_from(ty.info().len), &value) {
+            (Ok(bytes), _) => bytes,
+            (_, Datum::Numeric(_)) => NUMERIC_BYTES + value.memory_bytes() - size_of::<Datum>(),
+            _ => value.data_bytes() + 1,
+        };
         self.bytes += bytes as u64;
         if bytes > VALUE_BYTES_MAX || !memcomparable::is_orderable(ty) {
             self.omitted += 1;
@@ -214,9 +227,9 @@ impl ColumnSample {
         }
     }
 
-    /// Computes the statistics of `column`. The sample must not be empty.
-    pub fn summarize(mut self, column: &ColumnDef, population: Population) -> ColumnStatistics {
-        let (ty, omitted) = (column.ty, self.omitted as usize);
+    /// Computes the statistics of the column `id` of type `ty`. The sample must not be empty.
+    pub fn summarize(mut self, id: u32, ty: SqlType, population: Population) -> ColumnStatistics {
+        let omitted = self.omitted as usize;
         let (size, not_null) = (self.size() as f64, self.values.len() + omitted);
         assert!(size > 0.0, "an empty sample has no statistics");
         self.values.sort_by(|a, b| compare(ty, a, b));
@@ -245,7 +258,7 @@ impl ColumnSample {
         };
         let grows = distinct > 0.1 * population.rows;
         ColumnStatistics {
-            name: column.name.clone(),
+            id,
             ty,
             null_fraction,
             width: self.bytes as usize / not_null.max(1),
@@ -308,7 +321,7 @@ impl Wire for TableStatistics {
 
 impl Wire for ColumnStatistics {
     fn write(&self, w: &mut Writer) {
-        self.name.write(w);
+        self.id.write(w);
         Wire::write(&self.ty, w);
         w.u64(self.null_fraction.to_bits());
         w.u32(self.width as u32);
@@ -322,7 +335,7 @@ impl Wire for ColumnStatistics {
 
     fn read(r: &mut Reader) -> CodecResult<ColumnStatistics> {
         Ok(ColumnStatistics {
-            name: Wire::read(r)?,
+            id: Wire::read(r)?,
             ty: Wire::read(r)?,
             null_fraction: read_estimate(r, 0.0..=1.0)?,
             width: r.u32()? as usize,
@@ -340,7 +353,7 @@ mod tests {
     fn summarize(values: impl Iterator<Item = Option<i32>>, of: Population) -> ColumnStatistics {
         let mut sample = ColumnSample::default();
         values.for_each(|value| sample.add(SqlType::Int4, value.map_or(Datum::Null, Datum::Int4)));
-        sample.summarize(&ColumnDef::plain("c", SqlType::Int4, -1), of)
+        sample.summarize(1, SqlType::Int4, of)
     }
 
     #[test]

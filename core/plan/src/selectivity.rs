@@ -88,7 +88,8 @@ impl TableProfile {
     /// Returns the profile of the column at position `at` of `table`, which this profile describes.
     pub fn column(&self, table: &TableDef, at: usize) -> ColumnProfile {
         let (def, rows) = (&table.columns[at], self.rows);
-        let statistics = self.statistics.as_ref().and_then(|all| all.column(def)).cloned();
+        let statistics =
+            self.statistics.as_ref().and_then(|all| all.column(table, at as ColumnIndex)).cloned();
         let distinct = match &statistics {
             _ if is_unique(table, at) => rows,
             Some(statistics) => statistics.distinct_values(rows),
@@ -123,8 +124,8 @@ impl TableProfile {
         selectivity: Selectivity<'_>,
         is_counted: &dyn Fn(ColumnIndex) -> bool,
     ) -> f64 {
-        let fraction = |name: &String| {
-            let at = table.columns.iter().position(|column| column.name == *name)?;
+        let fraction = |id: &u32| {
+            let at = table.column_ids().position(|other| other == *id)?;
             let value = equal_value(table, at as ColumnIndex, conditions)
                 .filter(|_| is_counted(at as ColumnIndex))?;
             Some(selectivity.equal(&(selectivity.column)(at), value))

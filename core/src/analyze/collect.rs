@@ -10,7 +10,7 @@ use std::time::Duration;
 use basalt_base::{GroupId, TableId};
 use basalt_catalog::statistics::{Population, PrefixStatistics, TableSample, TableStatistics};
 use basalt_exec::time_slice::SLICE_ROWS;
-use basalt_types::schema::TableDef;
+use basalt_types::schema::{ColumnIndex, TableDef};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::sample::{SampleScope, key_prefixes, sample_table};
@@ -117,7 +117,8 @@ pub async fn analyze_table(instance: &InstanceHandle, id: TableId) -> Option<()>
         // All rows with one value of the distribution key are in one bucket.
         let is_key = matches!(table.distribution_columns(), [only] if usize::from(*only) == at);
         let population = Population { rows, coverage: if is_key { 1.0 / scale } else { 1.0 } };
-        columns.push(Arc::new(sample.summarize(&table.columns[at], population)));
+        let (id, ty) = (table.column_id(at as ColumnIndex), table.columns[at].ty);
+        columns.push(Arc::new(sample.summarize(id, ty, population)));
     }
     let mut statistics = TableStatistics { rows, columns, prefixes: Vec::new() };
     let keys: BTreeSet<_> = key_prefixes(&table).collect();
@@ -127,8 +128,8 @@ pub async fn analyze_table(instance: &InstanceHandle, id: TableId) -> Option<()>
         }
         let has_key = table.distribution_columns().iter().all(|column| key.contains(column));
         let population = Population { rows, coverage: if has_key { 1.0 / scale } else { 1.0 } };
-        let names = key.iter().map(|at| table.columns[usize::from(*at)].name.clone()).collect();
-        statistics.prefixes.push(PrefixStatistics::new(names, hashes, population));
+        let ids = key.iter().map(|at| table.column_id(*at)).collect();
+        statistics.prefixes.push(PrefixStatistics::new(ids, hashes, population));
     }
     basalt_runtime::sometimes!("analyze: a table is sampled");
     if basalt_runtime::buggify!("analyze: random statistics") {

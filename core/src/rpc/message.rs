@@ -474,7 +474,7 @@ mod tests {
         use basalt_catalog::statistics::{ColumnStatistics, PrefixStatistics, TableStatistics};
         use basalt_types::{Datum, SqlType};
         let column = ColumnStatistics {
-            name: "a".into(),
+            id: 1,
             ty: SqlType::Int4,
             null_fraction: 0.25,
             width: 4,
@@ -482,8 +482,7 @@ mod tests {
             common: vec![(Datum::Int4(7), 0.125)],
             histogram: vec![Datum::Int4(1), Datum::Int4(9)],
         };
-        let prefixes =
-            vec![PrefixStatistics { columns: vec!["a".into(), "b".into()], distinct: 8.0 }];
+        let prefixes = vec![PrefixStatistics { columns: vec![1, 2], distinct: 8.0 }];
         let statistics = TableStatistics { rows: 16.0, columns: vec![column.into()], prefixes };
         let table = basalt_base::TableId(16_384);
         RequestKind::TableStatistics(table, statistics.into(), vec![((table, None), 4_096)])

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use basalt_base::{TableId, UserId};
+use basalt_catalog::statistics::{ColumnStatistics, TableStatistics};
 use basalt_expr::operator::OperatorAction;
 use basalt_expr::{CompareOp, Expr};
 use basalt_plan::Logical;
@@ -234,20 +235,39 @@ impl<'a> Estimator<'a> {
     fn partitioned_profile(&self, table: &TableDef) -> TableProfile {
         let partitions = table.partitioning.partitions.iter();
         let partitions = partitions.filter_map(|partition| self.catalog.table(partition.table));
-        let profiles: Vec<_> = partitions.map(|partition| self.table_profile(&partition)).collect();
-        let largest = profiles.iter().max_by(|a, b| a.rows.total_cmp(&b.rows));
-        let mut statistics = largest.and_then(|profile| profile.statistics.clone());
-        if let Some(statistics) = statistics.as_mut().map(Arc::make_mut) {
-            // A column that differs between partitions, such as their key, cannot be generalized.
-            let others: Vec<_> = profiles.iter().filter_map(|of| of.statistics.as_ref()).collect();
-            statistics.prefixes.clear();
-            statistics.rows = others.iter().map(|other| other.rows).sum();
-            statistics.columns.retain(|column| {
-                let same = others.iter().flat_map(|other| &other.columns);
-                same.filter(|other| other.name == column.name).all(|other| column.overlaps(other))
+        let profiles: Vec<_> =
+            partitions.map(|partition| (self.table_profile(&partition), partition)).collect();
+        let rows = profiles.iter().map(|(profile, _)| profile.rows).sum();
+        let largest = profiles.iter().max_by(|a, b| a.0.rows.total_cmp(&b.0.rows));
+        let Some((TableProfile { statistics: Some(of_largest), .. }, largest)) = largest else {
+            return TableProfile { rows, statistics: None };
+        };
+        let sampled = profiles
+            .iter()
+            .filter_map(|(profile, partition)| Some((profile.statistics.as_ref()?, partition)));
+        // A partition has the same column names as its parent, but not the same identifiers.
+        let by_name = |statistics: &TableStatistics, partition: &TableDef, name: &str| {
+            let position = partition.columns.iter().position(|column| column.name == name)?;
+            statistics.column(partition, position as ColumnIndex).cloned()
+        };
+        let generalized =
+            table.columns.iter().zip(table.column_ids()).filter_map(|(column, id)| {
+                let known = by_name(of_largest, largest, &column.name)?;
+                let mut others = sampled.clone().filter_map(|(statistics, partition)| {
+                    by_name(statistics, partition, &column.name)
+                });
+                // A column that differs between partitions, such as their key, cannot be generalized.
+                others.all(|other| known.overlaps(&other)).then(|| match known.id == id {
+                    true => known,
+                    false => Arc::new(ColumnStatistics { id, ..ColumnStatistics::clone(&known) }),
+                })
             });
-        }
-        TableProfile { rows: profiles.iter().map(|profile| profile.rows).sum(), statistics }
+        let statistics = TableStatistics {
+            rows: sampled.clone().map(|(statistics, _)| statistics.rows).sum(),
+            columns: generalized.collect(),
+            prefixes: Vec::new(),
+        };
+        TableProfile { rows, statistics: Some(Arc::new(statistics)) }
     }
 
     /// Returns a chooser of the path to all rows of `table`, whose profile is `profile`, that

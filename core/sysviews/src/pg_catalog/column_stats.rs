@@ -41,7 +41,8 @@ fn columns(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         {
             for (at, column) in (0..).zip(&table.columns) {
                 if !column.hidden && rights.on_column(table, at).contains(Privileges::SELECT) {
-                    rows.extend(statistics.column(column).map(|column| row(table, column)));
+                    let known = statistics.column(table, at);
+                    rows.extend(known.map(|known| row(table, &column.name, known)));
                 }
             }
         }
@@ -49,13 +50,13 @@ fn columns(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     rows
 }
 
-fn row(table: &TableDef, column: &ColumnStatistics) -> Vec<Datum> {
+fn row(table: &TableDef, name: &str, column: &ColumnStatistics) -> Vec<Datum> {
     let (values, fractions): (Vec<Datum>, Vec<f64>) = column.common.iter().cloned().unzip();
     let fractions = fractions.into_iter().map(|fraction| Datum::Float4(fraction as f32));
     let mut row = vec![
         text(&*table.schema),
         text(&*table.name),
-        text(&*column.name),
+        text(name),
         Datum::Bool(false),
         Datum::Float4(column.null_fraction as f32),
         int(column.width),

@@ -260,6 +260,14 @@ struct ClassRow<'a> {
     bound: Option<String>,
 }
 
+/// Returns the number of rows of `table` and its partitions, or `None` if none has been sampled.
+fn sampled_rows(view: &VirtualTableContext<'_>, table: &TableDef) -> Option<f64> {
+    let partitions = table.partitioning.partitions.iter();
+    let partitions = partitions.filter_map(|partition| view.ring.catalog.by_id(partition.table));
+    let own = view.statistics.get(&table.id).map(|statistics| statistics.rows);
+    partitions.filter_map(|partition| sampled_rows(view, partition)).chain(own).reduce(|a, b| a + b)
+}
+
 fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let mut rows = Vec::new();
     for table in user_relations(view) {
@@ -306,7 +314,10 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             let width: usize = statistics.columns.iter().map(|column| column.width).sum();
             let pages = (statistics.rows * width as f64 / PAGE_BYTES).ceil();
             row[RELPAGES] = Datum::Int4(pages as i32);
-            row[RELPAGES + 1] = Datum::Float4(statistics.rows as f32);
+        }
+        let tuples = sampled_rows(view, table).map(|rows| Datum::Float4(rows as f32));
+        if let Some(tuples) = &tuples {
+            row[RELPAGES + 1] = tuples.clone();
         }
         rows.push(row);
         rows.extend(indexes.iter().map(|index| {
@@ -336,8 +347,9 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             row[RELHASSUBCLASS] = Datum::Bool(!table.partitioning.partitions.is_empty());
             let is_partial =
                 table.indexes.iter().any(|def| def.id.0 == index.oid && def.is_partial);
-            if let Some(statistics) = view.statistics.get(&table.id).filter(|_| !is_partial) {
-                row[RELPAGES + 1] = Datum::Float4(statistics.rows as f32);
+            if let Some(tuples) = tuples.clone().filter(|_| !is_partial && !table.is_partitioned())
+            {
+                row[RELPAGES + 1] = tuples;
             }
             row
         }));
