@@ -1,24 +1,13 @@
 //! Errors for statements that could not be routed or whose outcome is unknown.
 
 use basalt_base::limits::FORWARDED_BYTES_MAX;
-use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
+use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_session::Outcome;
+pub use basalt_shard::transactions::no_leader;
 
 /// Returns the `57P03` error for an instance that has no catalog yet.
 pub fn starting() -> SqlError {
     SqlError::new(SqlState::CannotConnectNow, "the instance is starting up")
-}
-
-/// Returns the `57P03` error for a statement that timed out waiting for a leader of `group`. The
-/// statement had no effect.
-pub fn no_leader(group: GroupId) -> SqlError {
-    let message = match group {
-        GroupId::RING => "could not reach a leader of the ring, which stores the catalog".into(),
-        set => format!("could not reach a leader of replica set {set}"),
-    };
-    SqlError::new(SqlState::CannotConnectNow, message)
-        .with_detail("The statement had no effect.")
-        .with_hint("Retry when a majority of its voters is running. See `basalt status`.")
 }
 
 /// Returns the `08007` error for a request that was sent but may or may not have been executed.

@@ -195,6 +195,8 @@ fn global_snapshot_fails_if_an_omitted_replica_set_decides_a_write_to_its_rows()
     world.kill(3);
     world.run(Duration::from_secs(7));
     world.expect(COMPUTE, CONN, &[("BEGIN READ ONLY; SELECT sum(kind) FROM users", "57P03")]);
+    let by_stamp = "ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT sum(kind) FROM users";
+    world.expect(COMPUTE, CONN, &[(by_stamp, "could not reach a leader of replica set")]);
 }
 
 #[test]

@@ -1,6 +1,6 @@
-//! The serialization failures of transactions.
+//! The errors after which a transaction can be retried.
 
-use basalt_base::{SqlError, SqlState};
+use basalt_base::{GroupId, SqlError, SqlState};
 
 /// Returns the serialization failure (`40001`) for an invalidated read set.
 pub fn read_conflict() -> SqlError {
@@ -30,4 +30,16 @@ pub fn transaction_lost() -> SqlError {
             "The leader changed or the snapshot became too old. No changes were committed.",
         )
         .with_hint("The transaction might succeed if retried.")
+}
+
+/// Returns the `57P03` error for a statement that needs a leader of `group` and cannot reach one.
+/// The statement had no effect.
+pub fn no_leader(group: GroupId) -> SqlError {
+    let message = match group {
+        GroupId::RING => "could not reach a leader of the ring, which stores the catalog".into(),
+        set => format!("could not reach a leader of replica set {set}"),
+    };
+    SqlError::new(SqlState::CannotConnectNow, message)
+        .with_detail("The statement had no effect.")
+        .with_hint("Retry when a majority of its voters is running. See `basalt status`.")
 }

@@ -1,13 +1,13 @@
 //! The commits that belong to a [snapshot by stamp](super::stamp_snapshot), although their rows
 //! have later timestamps.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use basalt_base::{BucketId, SqlError, SqlResult, SqlState, TableId, Timestamp};
+use basalt_base::{BucketId, GroupId, SqlResult, TableId, Timestamp};
 use basalt_storage::Store;
 
-use super::errors::conflict;
+use super::errors::{conflict, no_leader};
 use crate::txn::ledger::PreparedTransaction;
 use crate::write_buffer::{WriteBuffer, write_position};
 
@@ -31,8 +31,9 @@ pub(super) struct RecentCommits {
 #[derive(Debug, Default)]
 pub(super) struct SnapshotPatch {
     pub commits: Vec<Commit>,
-    /// The tables with writes that may belong to the snapshot, but whose primary was not asked.
-    pub unreadable: BTreeSet<TableId>,
+    /// The tables with writes that may belong to the snapshot, each with an omitted replica set on
+    /// which the outcome of such a write depends.
+    pub unreadable: BTreeMap<TableId, GroupId>,
     /// The tables whose rows have been removed from the patch.
     pub incomplete: BTreeSet<TableId>,
 }
@@ -51,11 +52,7 @@ impl SnapshotPatch {
         if self.incomplete.contains(&table) {
             return Err(conflict("a table was written while its snapshot was being taken"));
         }
-        if !self.unreadable.contains(&table) {
-            return Ok(());
-        }
-        let message = "a replica set that is down has yet to report the outcome of a transaction";
-        Err(SqlError::new(SqlState::CannotConnectNow, message).with_hint("Retry the transaction."))
+        self.unreadable.get(&table).map_or(Ok(()), |decider| Err(no_leader(*decider)))
     }
 
     /// Adds the rows to the empty buffer `writes`, where they precede the first statement.

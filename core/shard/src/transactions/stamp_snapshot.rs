@@ -13,7 +13,7 @@
 //! No other commit up to the stamp can follow one of the patch on the same row, so a reader
 //! overlays the patch like writes of its own.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use basalt_base::{GroupId, SqlResult, Timestamp, TransactionId, TransactionProgress};
@@ -91,9 +91,10 @@ impl Transactions {
         assert!(shard.clock.last() >= stamp, "a snapshot is pinned ahead of the clock");
         let later = commits.iter().filter(|of| of.stamp > stamp).map(|of| &*of.prepared);
         let undecided = shard.ledger.prepared().map(|(_, prepared)| prepared);
-        let mut unreadable = BTreeSet::new();
-        for prepared in later.chain(undecided).filter(|of| of.decider_in(omitted).is_some()) {
-            unreadable.extend(prepared.tables());
+        let mut unreadable = BTreeMap::new();
+        for prepared in later.chain(undecided) {
+            let Some(decider) = prepared.decider_in(omitted) else { continue };
+            unreadable.extend(prepared.tables().map(|table| (table, decider)));
         }
         commits.retain(|of| of.stamp <= stamp && stamp < of.applied_at);
         let rows: usize = commits.iter().map(|of| of.prepared.writes.len().max(1)).sum();
