@@ -80,8 +80,7 @@ pub async fn run(
         offset @ 0..2 => Confirmation::EveryMessage { offset },
         _ => Confirmation::Durable,
     };
-    let (replica, durable, history) = Default::default();
-    let slot = String::new();
+    let (slot, replica, durable, history) = Default::default();
     let mut subscriber = Subscriber {
         session,
         slot,
@@ -108,6 +107,12 @@ pub async fn run(
     Ok(())
 }
 
+/// Returns whether to skip a step toward a confirmation, which is taken once in `period` times.
+/// None is skipped after the faults, because a drained replica set waits for the slot.
+fn lags(session: &mut Session, period: u64) -> bool {
+    !session.is_after_faults() && session.rng.below(period) != 0
+}
+
 impl Subscriber {
     /// Creates a slot with the name and attributes `definition`, and reads all tables at its position.
     async fn snapshot(&mut self, definition: &str) -> Result<Option<Replica>, Problem> {
@@ -130,10 +135,8 @@ impl Subscriber {
         let Some(replica) = self.snapshot(&self.slot.clone()).await? else { return Ok(false) };
         (self.received, self.audit, self.history) = (replica.position, None, BTreeMap::new());
         self.first_position = replica.position;
-        self.committed
-            .borrow_mut()
-            .record(replica.position, &replica.tables)
-            .map_err(Problem::Feed)?;
+        let recorded = self.committed.borrow_mut().record(replica.position, &replica.tables);
+        recorded.map_err(Problem::Feed)?;
         (self.durable, self.replica) = (replica.clone(), replica);
         Ok(true)
     }
@@ -255,11 +258,8 @@ impl Subscriber {
                 // The check of errors demands a disk that has failed, or a damaged file.
                 let is_from_disk = matches!(state, "58030" | "XX001");
                 let cause = is_from_disk.then(|| format!("{state} {}", error.message()));
-                self.session.record_request(self.session.request_record(
-                    "START_REPLICATION",
-                    since_ns,
-                    cause,
-                ));
+                let record = self.session.request_record("START_REPLICATION", since_ns, cause);
+                self.session.record_request(record);
                 Ok(End::Failed(format!("to stream with: {error}")))
             }
             _ => Err(Problem::Feed(format!("the stream failed with: {error}"))),
@@ -301,8 +301,8 @@ impl Subscriber {
         }
         let flushed = match self.confirmation {
             Confirmation::EveryMessage { offset } => lsn + offset,
-            Confirmation::Durable if self.session.rng.below(8) == 0 => self.durable.position,
-            Confirmation::Durable => return Ok(()),
+            Confirmation::Durable if lags(&mut self.session, 8) => return Ok(()),
+            Confirmation::Durable => self.durable.position,
         };
         let feedback = Feedback { written: lsn, flushed, applied: flushed, ..Feedback::default() };
         self.session.send_bytes(|out| client::copy_data(out, feedback.encode()));
@@ -356,7 +356,7 @@ impl Subscriber {
         self.received = self.received.max(position);
         self.committed.borrow_mut().cover(self.first_position, position);
         self.replica.position = self.replica.position.max(position);
-        if self.confirmation != Confirmation::Durable || self.session.rng.below(16) == 0 {
+        if self.confirmation != Confirmation::Durable || !lags(&mut self.session, 16) {
             self.durable = self.replica.clone();
         }
         self.compare_with_audit(position)
