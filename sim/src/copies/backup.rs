@@ -43,11 +43,16 @@ pub(super) async fn run(session: Session, reference: Reference) -> Result<(), Pr
     let mut store =
         FaultyStore { objects: BTreeMap::new(), rng: rng.fork("store"), is_faulty: true };
     let mut source = Source { session, requests_left: 0, problem: None, abandoned: Vec::new() };
-    let mut snapshots = Vec::new();
+    let (mut snapshots, mut next_mode) = (Vec::new(), Mode::Full);
     while source.session.view().healthy_since_ns.is_none() {
         source.requests_left = rng.range(1, 60);
-        let mode = [Mode::Full, Mode::Continuous(Duration::ZERO), Mode::Incremental]
+        let mut mode = [Mode::Full, Mode::Continuous(Duration::ZERO), Mode::Incremental]
             [rng.below(8).min(2) as usize];
+        // A drained replica set waits for old slots, which only a finished job of their mode drops.
+        if source.session.is_after_faults() {
+            (source.requests_left, store.is_faulty) = (u64::MAX, false);
+            mode = std::mem::replace(&mut next_mode, Mode::Incremental);
+        }
         let options = Options { mode, starts_over: rng.below(6) == 0 };
         let done = back_up(&mut source, &mut store, options).await;
         source.check(done.map(drop).or_else(|error| match error.state {
@@ -74,14 +79,9 @@ pub(super) async fn run(session: Session, reference: Reference) -> Result<(), Pr
     drop_slots(&mut source.session, "backup").await?;
     source.session.close();
     let backups = source.check(archive::list(&mut store).await)?;
-    let is_continuable = |id: &String| {
-        backups.iter().any(|backup| {
-            backup.id == *id && backup.origin.is_incremental && backup.earliest.is_some()
-        })
-    };
-    if let Some((id, cause)) =
-        source.abandoned.iter().find(|(id, _)| !may_lose_slot && is_continuable(id))
-    {
+    let continuable = backups.iter().filter(|of| of.origin.is_incremental && of.earliest.is_some());
+    let is_continuable = |id: &String| !may_lose_slot && continuable.clone().any(|of| of.id == *id);
+    if let Some((id, cause)) = source.abandoned.iter().find(|(id, _)| is_continuable(id)) {
         return Err(Problem::Feed(format!("backup {id} could not be continued: {cause}")));
     }
     let mut target = restore(&mut store.objects, &newest.id, None, rng).map_err(Problem::Feed)?;
