@@ -21,6 +21,8 @@ const LOCK: &str = ".lock";
 /// released.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// The advice for an operator who names another directory for an existing WAL.
+const MOVE_HINT: &str = "move that directory and replace it with a symbolic link";
 /// The permissions of new directories and files, which allow access by the owner only.
 pub(super) const DIRECTORY_MODE: u32 = 0o700;
 pub(super) const FILE_MODE: u32 = 0o600;
@@ -73,9 +75,16 @@ impl DataDir {
         let wal = match (wanted, link.canonicalize()) {
             (Some(wanted), Err(_)) => {
                 if names(wanted).any(|name| name != LOCK) {
-                    return refuse(wanted, "it is not empty".into());
+                    return refuse(
+                        wanted,
+                        "it is not empty; a new WAL needs its own directory".into(),
+                    );
                 }
                 let wal = DataDir::lock(wanted)?;
+                if wal.path == link {
+                    // The default location needs no link.
+                    return Ok(self);
+                }
                 // The lock file must be durable before the link, or the directory could be empty.
                 DataDir::sync_parent(&wal.path.join(LOCK))
                     .and_then(|()| symlink(&wal.path, &link))
@@ -84,7 +93,7 @@ impl DataDir {
                 Some(wal)
             }
             (Some(wanted), Ok(actual)) if wanted.canonicalize().ok().as_ref() != Some(&actual) => {
-                return refuse(wanted, format!("the WAL is in {}", actual.display()));
+                return refuse(wanted, format!("the WAL is in {}; {MOVE_HINT}", actual.display()));
             }
             _ => current.map(|current| DataDir::lock(&current)).transpose()?,
         };
@@ -220,6 +229,16 @@ mod tests {
         assert!(open("data", Some("log")).unwrap_err().contains("mounted"));
         fs::create_dir(at("log")).unwrap();
         assert!(open("data", None).unwrap_err().contains("mounted"));
+    }
+
+    #[test]
+    fn wal_directory_can_be_the_default_location() {
+        let temporary = tempfile::tempdir().unwrap();
+        let wal = temporary.path().join(WAL_DIR);
+        for _ in 0..2 {
+            DataDir::lock(temporary.path()).unwrap().with_wal_in(Some(wal.as_path())).unwrap();
+            assert!(wal.is_dir() && !wal.is_symlink());
+        }
     }
 
     #[test]
