@@ -12,7 +12,7 @@ use basalt_net::peer_client::PeerClient;
 use crate::arguments::{
     ClusterArguments, ExpelArguments, PromoteArguments, RecoverArguments, SetWeightArguments,
 };
-use crate::{peer_failover, print_stdout, secret, tls};
+use crate::{peer_failover, print_stderr, print_stdout, secret, tls};
 
 /// Timeout for connecting and for the response. It exceeds the time that an instance waits for a
 /// ring leader.
@@ -61,13 +61,18 @@ pub fn send_command(cluster: &ClusterArguments, body: Body) -> Result<ExitCode> 
     let (mut client, peer) = peer_failover::try_each(&cluster.peer, |peer| {
         Ok((PeerClient::connect(peer, REQUEST_TIMEOUT, &secrets, tls.as_ref())?, peer.to_owned()))
     })?;
-    let timeout =
-        if matches!(body, Body::Verify { .. }) { VERIFY_TIMEOUT } else { REQUEST_TIMEOUT };
+    let is_verify = matches!(body, Body::Verify { .. });
+    let timeout = if is_verify { VERIFY_TIMEOUT } else { REQUEST_TIMEOUT };
     client.send(&Msg::new(0, body))?;
     match client.receive::<Msg>(timeout)?.body {
         Body::CommandReply { outcome: Ok(text), .. } => {
             print_stdout(&format!("{text}\n"));
             Ok(ExitCode::SUCCESS)
+        }
+        // The report has one line per finding. An error would be printed as a single line.
+        Body::CommandReply { outcome: Err(error), .. } if is_verify => {
+            print_stderr(&format!("basalt: {}\n", error.message));
+            Ok(ExitCode::FAILURE)
         }
         Body::CommandReply { outcome: Err(error), .. } => match &error.fields.hint {
             Some(hint) => bail!("{}. {}", error.message, hint.trim_end_matches('.')),
