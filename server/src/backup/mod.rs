@@ -147,10 +147,25 @@ fn complete<T>(job: impl Future<Output = SqlResult<T>>) -> Result<T> {
 
 /// Converts `error` to one line, together with its detail and hint.
 fn with_hint(error: SqlError) -> anyhow::Error {
-    let more: Vec<&str> =
-        error.fields.detail.iter().chain(&error.fields.hint).map(String::as_str).collect();
+    let sentence = |text: &String| format!("{}.", text.trim_end_matches('.'));
+    let more: Vec<String> =
+        error.fields.detail.iter().chain(&error.fields.hint).map(sentence).collect();
     match more.is_empty() {
         true => anyhow!("{}", error.message),
         false => anyhow!("{}. {}", error.message, more.join(" ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_core::base::{SqlError, SqlState};
+
+    #[test]
+    fn detail_and_hint_are_separate_sentences() {
+        let error = SqlError::new(SqlState::OutOfMemory, "out of memory")
+            .with_detail("9 more exceed 85 %")
+            .with_hint("Delete rows.");
+        let text = super::with_hint(error).to_string();
+        assert_eq!(text, "out of memory. 9 more exceed 85 %. Delete rows.");
     }
 }
