@@ -1,4 +1,4 @@
-//! The free disk space, and the part of it that is reserved for freeing more.
+//! The measurement of free disk space, and the reserve that deletes and snapshots need.
 //!
 //! ```text
 //!   free space   0 ──── WAL reserve ──────────────────── + a snapshot interval ────────────►
@@ -129,14 +129,14 @@ impl DiskSpace {
         self.has_less_space_than(wal_reserve(env, replicas))
     }
 
-    /// Returns whether a new snapshot should replace the last, which may have many deleted rows.
+    /// Returns whether to replace the latest snapshot, which may contain many deleted rows.
     pub fn must_reclaim(&self, env: &Env, replicas: &Replicas) -> bool {
         self.is_full(env, replicas)
             && !self.has_less_space_than(replicas.row_bytes())
             && env.now.mono >= self.snapshot_at + RECLAIM_INTERVAL
     }
 
-    /// Checks that there is disk space for those of `writes` that store rows.
+    /// Checks that there is disk space for the inserts and updates in `writes`.
     ///
     /// # Errors
     /// `53100`.
@@ -158,7 +158,7 @@ impl DiskSpace {
         basalt_runtime::sometimes!("disk: a write is refused for lack of space");
         let free = self.free.unwrap_or(0);
         SqlError::new(SqlState::DiskFull, "could not store rows: no space left on device")
-            .with_detail(format!("The remaining {free} bytes are reserved for freeing space."))
+            .with_detail(format!("The disk has {free} bytes free, which is less than its reserve."))
             .with_hint("Delete rows, drop tables, or add disk space or replica sets.")
     }
 

@@ -191,7 +191,8 @@ fn due_retention_entry(
     tracing::error!(
         bytes = feed.bytes(),
         is_disk_low = disk_space.is_low(env, replicas),
-        "too many changes are unconfirmed, invalidating the slowest replication slots"
+        "unconfirmed changes exceed max_slot_wal_keep_size or the disk is low: invalidating the \
+         slowest replication slots"
     );
     Some(SlotEntry::Invalidate { before })
 }

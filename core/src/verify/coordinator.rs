@@ -39,7 +39,7 @@ const FINDINGS_MAX: usize = 50;
 pub struct Report {
     /// The number of rows and index table entries, counted once per replica set.
     pub rows: u64,
-    /// The damage that was found, each with its repair.
+    /// One description per damaged object, including its repair.
     pub problems: Vec<String>,
     /// The parts that could not be verified, each with the reason.
     pub omissions: Vec<String>,
@@ -120,6 +120,7 @@ pub async fn verify_replica_set(
     Ok(verifier.report)
 }
 
+/// The progress of the verification of one replica set.
 struct Verifier<'a> {
     instance: &'a InstanceHandle,
     group: GroupId,
@@ -271,7 +272,7 @@ impl Verifier<'_> {
     async fn verify_files(&mut self) {
         let names: Vec<String> = self.replicas.iter().map(|(_, name)| name.clone()).collect();
         let repair = match names.len() {
-            1 => "No other replica is available, so restore a backup.",
+            1 => "No other replica is available. Start one if it exists, or restore a backup.",
             _ => "The instance replaces it with data from another replica.",
         };
         let responses = self.call_all(&VerifyRequest::ReadFiles, READ_TIMEOUT).await;
@@ -333,13 +334,15 @@ impl Verifier<'_> {
     }
 }
 
+/// Appends `finding`, unless it is a duplicate or there are already [`FINDINGS_MAX`] findings.
 fn add(findings: &mut Vec<String>, finding: String) {
     if findings.len() < FINDINGS_MAX && !findings.contains(&finding) {
         findings.push(finding);
     }
 }
 
-/// Returns the positions of the `digests` that differ from the majority, or all without one.
+/// Returns the positions of the `digests` that differ from the majority, or all positions if there
+/// is no majority.
 fn outliers(digests: &[BucketDigest]) -> Vec<usize> {
     let votes = |digest: &BucketDigest| digests.iter().filter(|other| *other == digest).count();
     (0..digests.len()).filter(|at| 2 * votes(&digests[*at]) <= digests.len()).collect()
