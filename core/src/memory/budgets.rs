@@ -32,7 +32,7 @@ impl ChargedSession {
     }
 }
 
-/// The budgets of an instance, of the roles that use it, and of the sessions that are not its own.
+/// The budgets of an instance, of its roles, and of other instances' sessions that do work on it.
 #[derive(Debug)]
 pub struct Budgets {
     pub instance: Rc<Budget>,
@@ -41,7 +41,7 @@ pub struct Budgets {
     /// The budgets of other instances' sessions by process ID and current user. The plugins and
     /// subscriptions of a role share the process ID 0.
     guests: RefCell<BTreeMap<(i32, UserId), Rc<Budget>>>,
-    /// The catalog version from which the roles have their limits.
+    /// The catalog version from which the roles' limits were last read.
     version: Cell<CatalogVersion>,
     refreshes: Cell<u32>,
 }

@@ -50,7 +50,7 @@ const WORKING_BYTES_MIN: usize = 16 << 20;
 /// The memory, in bytes, that parsing and planning take at their peak for each token of a
 /// statement.
 const TOKEN_BYTES: usize = 400;
-/// The same for a white space character, which only the tokenizer keeps.
+/// The peak memory, in bytes, for each white space character, which only the tokenizer keeps.
 const BLANK_TOKEN_BYTES: usize = 100;
 /// The number of copies of a literal that exist at once, as text, tokens, syntax and a value.
 const LITERAL_COPIES: usize = 4;
@@ -71,7 +71,7 @@ const DIRECTORY_MEMORY_PERCENT: u64 = 80;
 /// so that the others can still write.
 const SHORTAGE_PERCENT: u64 = 75;
 /// A session counts as a cause of a shortage of memory if it holds more than the memory limit
-/// divided by this number, and more than the minimum.
+/// divided by this number, and more than `LARGE_SESSION_BYTES_MIN`.
 const LARGE_SESSION_DIVISOR: u64 = 32;
 const LARGE_SESSION_BYTES_MIN: u64 = 1 << 20;
 
@@ -195,7 +195,8 @@ impl MemoryState {
         self.usage(env, replicas).held > env.config.limits.memory / 100 * SHORTAGE_PERCENT
     }
 
-    /// Continues the key directories that scans have asked for, while memory is not short.
+    /// Continues building the key directories that scans have requested, while memory use is below
+    /// `DIRECTORY_MEMORY_PERCENT`.
     pub fn build_directories(&self, env: &Env, replicas: &mut Replicas) {
         let has_memory =
             replicas.shard.as_ref().is_some_and(|shard| shard.store.wants_directories())

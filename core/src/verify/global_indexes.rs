@@ -34,7 +34,7 @@ const ROWS_PER_PAUSE: usize = 20_000;
 /// A bucket, and a key in it.
 type Location = (BucketId, Vec<u8>);
 
-/// The comparison of the rows that one replica set has of one side of a global index.
+/// The comparison of one replica set's table rows, or its index entries, with their counterparts.
 pub struct IndexComparison<'a> {
     pub instance: &'a InstanceHandle,
     pub group: GroupId,
@@ -44,7 +44,7 @@ pub struct IndexComparison<'a> {
 
 impl IndexComparison<'_> {
     /// Returns the bucket of the first row that disagrees with the other side, or `None` if all
-    /// agree. Sleeps for `pause` now and then.
+    /// agree. Sleeps for `pause` after every `ROWS_PER_PAUSE` rows.
     ///
     /// # Errors
     /// The last error of a page that could not be compared.

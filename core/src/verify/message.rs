@@ -9,7 +9,8 @@ use basalt_base::{
 /// A request to any replica. `id` identifies one comparison.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VerifyRequest {
-    /// Keeps the current row versions for a while, and returns the replica's position.
+    /// Keeps the current row versions until the `Digest` request or a timeout, and returns the
+    /// replica's position.
     Pin { id: TransactionId },
     /// Returns the digest of `buckets` of `table` as of the position `at`.
     Digest { id: TransactionId, at: Position, table: TableId, buckets: Vec<BucketId> },
@@ -17,7 +18,7 @@ pub enum VerifyRequest {
     ReadFiles,
 }
 
-/// The response to the request in the same position.
+/// The response to a [`VerifyRequest`]. The variants are in the order of their requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VerifyResponse {
     Pinned(Position),

@@ -19,7 +19,7 @@ pub struct VerifyState {
 /// The row versions that a replica keeps between the two steps of a comparison.
 pub struct Pin {
     pub versions: GcPin,
-    /// The number of bucket ownership changes when it was taken.
+    /// The number of bucket ownership changes before the versions were pinned.
     pub bucket_changes: u64,
     pub expires: Mono,
 }
