@@ -22,7 +22,7 @@ pub use crate::membership::message::{Envelope, GroupReport, Hello, Join, JoinRep
 pub use crate::txn::message::{
     Lookup, LookupKind, LookupResult, ShardRequest, SnapshotCoverage, WaitingSession,
 };
-pub use crate::verify::message::{VerifyRequest, VerifyResponse};
+pub use crate::verify::message::{DamagedFile, FileKind, VerifyRequest, VerifyResponse};
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, Wire, format};

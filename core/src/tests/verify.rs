@@ -229,3 +229,40 @@ fn a_damaged_file_is_found() {
     let message = verify(&mut session.world).unwrap_err();
     assert!(message.contains("is damaged. No other replica is available"), "{message}");
 }
+
+/// Flips a bit at `offset` in the first file of the second instance whose path has `prefix`.
+fn damage_file(world: &mut World, prefix: &str, offset: usize) -> String {
+    let disk = &mut world.nodes[1].disk;
+    let path = disk.paths().into_iter().find(|path| path.starts_with(prefix)).unwrap();
+    disk.file(&path)[offset] ^= 1;
+    path
+}
+
+#[test]
+fn a_damaged_snapshot_is_found_and_replaced() {
+    let mut world = with_table("");
+    world.expect(0, A, &[("checkpoint", "CHECKPOINT")]);
+    verify(&mut world).unwrap();
+    let newest = world.state(1, |s| s.replicas.group(GroupId(1)).unwrap().node().snapshot().index);
+    let path = basalt_storage::snapshot::file::file_path(GroupId(1), newest);
+    damage_file(&mut world, &path, 5_000);
+    let message = verify(&mut world).unwrap_err();
+    assert!(
+        message.contains(&format!("File {path} of instance default_1_2 is damaged")),
+        "{message}"
+    );
+    world.expect(0, A, &[("delete from t where id = 1", "DELETE 1")]);
+    world.run(Duration::from_secs(1));
+    verify(&mut world).unwrap();
+}
+
+#[test]
+fn a_damaged_wal_segment_is_found() {
+    let mut world = with_table("");
+    let path = damage_file(&mut world, "wal/", 3);
+    let message = verify(&mut world).unwrap_err();
+    assert!(
+        message.contains(&format!("{path} of instance default_1_2 is damaged. Restart")),
+        "{message}"
+    );
+}

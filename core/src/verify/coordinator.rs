@@ -13,7 +13,9 @@ use basalt_runtime::{Lane, PeerAddr};
 use basalt_types::schema::TableDef;
 
 use super::global_indexes::{IndexComparison, is_unavailable};
-use super::message::{BucketDigest, Position, RangeDigest, VerifyRequest, VerifyResponse};
+use super::message::{
+    BucketDigest, DamagedFile, FileKind, Position, RangeDigest, VerifyRequest, VerifyResponse,
+};
 use crate::errors::starting;
 use crate::rpc::client::call_instance;
 use crate::rpc::inflight_requests::KEEPALIVE_TIMEOUT;
@@ -37,7 +39,7 @@ const FINDINGS_MAX: usize = 50;
 /// The results of a verification.
 #[derive(Debug, Default)]
 pub struct Report {
-    /// The number of rows and index table entries, counted once per replica set.
+    /// The number of rows, counted once per replica set.
     pub rows: u64,
     /// One description per damaged object, including its repair.
     pub problems: Vec<String>,
@@ -111,7 +113,8 @@ pub async fn verify_replica_set(
         } else {
             table.buckets().ids().collect()
         };
-        verifier.verify_table(table.id, &name, &buckets, pause).await;
+        let rows = verifier.verify_table(table.id, &name, &buckets, pause).await;
+        verifier.report.rows += if table.indexed_table().is_none() { rows } else { 0 };
     }
     for table in catalog.databases.relations().filter(|table| table.has_storage()) {
         verifier.verify_global_indexes(table, pause).await;
@@ -132,13 +135,15 @@ struct Verifier<'a> {
 }
 
 impl Verifier<'_> {
+    /// Compares `buckets` of `table` between the replicas, and returns the number of their rows.
     async fn verify_table(
         &mut self,
         table: TableId,
         name: &str,
         mut buckets: &[BucketId],
         pause: Duration,
-    ) {
+    ) -> u64 {
+        let mut total_rows = 0;
         let (mut count, mut differences) = (FIRST_BUCKETS, BTreeMap::<_, Vec<BucketId>>::new());
         while !buckets.is_empty() && !self.replicas.is_empty() {
             let range;
@@ -167,7 +172,7 @@ impl Verifier<'_> {
                     add(&mut self.report.problems, problem);
                 }
             }
-            self.report.rows += rows;
+            total_rows += rows;
             count =
                 (count as u64 * RANGE_ROWS / rows.max(RANGE_ROWS / 16)).clamp(1, 3_000) as usize;
             if rows > 0 && !pause.is_zero() {
@@ -178,6 +183,7 @@ impl Verifier<'_> {
             let problem = describe_difference(name, buckets, names, self.replicas.len());
             add(&mut self.report.problems, problem);
         }
+        total_rows
     }
 
     /// Returns the digest of each replica for `buckets` of `table`. All have the same buckets.
@@ -271,17 +277,14 @@ impl Verifier<'_> {
 
     async fn verify_files(&mut self) {
         let names: Vec<String> = self.replicas.iter().map(|(_, name)| name.clone()).collect();
-        let repair = match names.len() {
-            1 => "No other replica is available. Start one if it exists, or restore a backup.",
-            _ => "The instance replaces it with data from another replica.",
-        };
         let responses = self.call_all(&VerifyRequest::ReadFiles, READ_TIMEOUT).await;
         for (name, response) in names.iter().zip(responses) {
-            let Ok(VerifyResponse::DamagedFiles(paths)) = response else {
+            let Ok(VerifyResponse::DamagedFiles(files)) = response else {
                 add(&mut self.report.omissions, format!("The files of {name} were not read."));
                 continue;
             };
-            for path in paths {
+            for DamagedFile { kind, path } in files {
+                let repair = describe_repair(kind, names.len());
                 let problem = format!("File {path} of instance {name} is damaged. {repair}");
                 add(&mut self.report.problems, problem);
             }
@@ -346,6 +349,22 @@ fn add(findings: &mut Vec<String>, finding: String) {
 fn outliers(digests: &[BucketDigest]) -> Vec<usize> {
     let votes = |digest: &BucketDigest| digests.iter().filter(|other| *other == digest).count();
     (0..digests.len()).filter(|at| 2 * votes(&digests[*at]) <= digests.len()).collect()
+}
+
+/// Describes the repair of a damaged file of `kind`, if `replicas` replicas have responded.
+fn describe_repair(kind: FileKind, replicas: usize) -> &'static str {
+    match (kind, replicas) {
+        (FileKind::Snapshot, _) => "The instance replaces it with a new snapshot.",
+        (FileKind::Cold, 1) => {
+            "No other replica is available. Start one if it exists, or restore a backup."
+        }
+        (FileKind::Cold, _) => "The instance replaces it with data from another replica.",
+        (FileKind::Wal, 1) => {
+            "The instance may be unable to restart, and no other replica is available. Add one, \
+             or take a backup now."
+        }
+        (FileKind::Wal, _) => "Restart the instance, which then copies another replica.",
+    }
 }
 
 /// Describes a row of `side` in `bucket` that has no counterpart in the global index `name`.

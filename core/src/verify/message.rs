@@ -14,7 +14,7 @@ pub enum VerifyRequest {
     Pin { id: TransactionId },
     /// Returns the digest of `buckets` of `table` as of the position `at`.
     Digest { id: TransactionId, at: Position, table: TableId, buckets: Vec<BucketId> },
-    /// Reads all files of the cold tables, and returns the paths of the damaged ones.
+    /// Reads the files that the replica needs, and returns the damaged ones.
     ReadFiles,
 }
 
@@ -23,7 +23,23 @@ pub enum VerifyRequest {
 pub enum VerifyResponse {
     Pinned(Position),
     Digest(RangeDigest),
-    DamagedFiles(Vec<String>),
+    DamagedFiles(Vec<DamagedFile>),
+}
+
+/// A file that could not be read, or whose checksums are wrong.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DamagedFile {
+    pub kind: FileKind,
+    /// The path relative to the data directory.
+    pub path: String,
+}
+
+/// The contents of a file, which determine its repair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileKind {
+    Cold,
+    Snapshot,
+    Wal,
 }
 
 /// A committed log entry, and the timestamp of the newest write up to it.
@@ -59,8 +75,14 @@ wire_enum!(VerifyRequest {
 wire_enum!(VerifyResponse {
     0 = Pinned(position),
     1 = Digest(digest),
-    2 = DamagedFiles(paths),
+    2 = DamagedFiles(files),
 });
+wire_enum!(FileKind {
+    0 = Cold,
+    1 = Snapshot,
+    2 = Wal,
+});
+wire_struct!(DamagedFile { kind, path });
 wire_struct!(Position { index, timestamp });
 wire_struct!(RangeDigest { version, buckets, incomplete_indexes });
 wire_struct!(BucketDigest { rows, hash });

@@ -9,10 +9,10 @@
 //! ```
 //! The second step also looks up each row in the indexes in memory. A range that migrates, or whose
 //! table is altered, between the steps is compared again. Then [`global_indexes`] are compared with
-//! their tables. Finally, each replica reads all files of its cold tables, which checks their
-//! checksums.
+//! their tables. Finally, each replica reads its [`files`], which validates their checksums.
 
 pub mod coordinator;
+mod files;
 mod global_indexes;
 pub mod message;
 pub mod replica;

@@ -33,7 +33,7 @@ pub async fn handle_request(
             digest(instance, id, at, table, &buckets, interrupt).await.map(VerifyResponse::Digest)
         }
         VerifyRequest::ReadFiles => {
-            read_files(instance, interrupt).await.map(VerifyResponse::DamagedFiles)
+            super::files::read_all(instance, interrupt).await.map(VerifyResponse::DamagedFiles)
         }
     };
     response.map_or_else(ResponseKind::Failed, |found| ResponseKind::Verify(Box::new(found)))
@@ -171,28 +171,4 @@ pub fn check_indexes(
         }
     }
     lookups
-}
-
-/// Reads all files of the cold tables, and returns the paths of the damaged ones.
-async fn read_files(instance: &InstanceHandle, interrupt: &Interrupt) -> SqlResult<Vec<String>> {
-    let (space, names, chunk_bytes) = {
-        let state = instance.borrow();
-        let store = &state.replicas.shard.as_ref().ok_or_else(starting)?.store;
-        let names: Vec<_> = store.cold_files().map(|file| file.name()).collect();
-        (state.cold.space.clone(), names, state.env.config.limits.snapshot_chunk as u64)
-    };
-    let mut damaged = Vec::new();
-    // A compaction may have replaced a file since it was listed.
-    for file in names.into_iter().filter_map(|name| space.file(name)) {
-        let mut offset = 0;
-        while file.is_present() && offset < file.bytes() {
-            interrupt.check()?;
-            let Ok(chunk) = space.read_chunk(&file, offset, chunk_bytes).await else {
-                damaged.push(file.name().path().to_string());
-                break;
-            };
-            offset += chunk.len() as u64;
-        }
-    }
-    Ok(damaged)
 }

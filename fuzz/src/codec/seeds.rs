@@ -146,7 +146,12 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
         (
             "damaged-files",
             response(ResponseKind::Verify(Box::new(
-                basalt_core::rpc::message::VerifyResponse::DamagedFiles(vec!["cold/1".into()]),
+                basalt_core::rpc::message::VerifyResponse::DamagedFiles(vec![
+                    basalt_core::rpc::message::DamagedFile {
+                        kind: basalt_core::rpc::message::FileKind::Cold,
+                        path: "cold/1".into(),
+                    },
+                ]),
             ))),
         ),
         ("needs-prepare", response(ResponseKind::NeedsPrepare)),

@@ -167,7 +167,7 @@ pub async fn close(reader: SnapshotReader) {
 impl ReplicationState {
     /// Records that a snapshot file could not be read. If it is the group's newest snapshot, a
     /// replacement will be created.
-    fn mark_snapshot_unreadable(
+    pub fn mark_snapshot_unreadable(
         &mut self,
         env: &mut Env,
         replicas: &Replicas,

@@ -37,7 +37,8 @@ fn group_dir(group: GroupId) -> String {
     format!("{SNAPSHOT_DIR}/{:016x}", group.0)
 }
 
-fn file_path(group: GroupId, index: LogIndex) -> String {
+/// Returns the path, relative to the data directory, of the snapshot of `group` at `index`.
+pub fn file_path(group: GroupId, index: LogIndex) -> String {
     format!("{}/{:016x}", group_dir(group), index.0)
 }
 

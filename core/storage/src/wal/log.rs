@@ -377,6 +377,20 @@ impl Wal {
         Some(WalExtent { start, end: segment.end, salt: self.salt })
     }
 
+    /// Returns the durable batches of each segment that recovery needs if the groups have
+    /// `snapshots` at these indexes. It always needs the current segment.
+    pub fn extents_after(&self, snapshots: &[(GroupId, LogIndex)]) -> Vec<WalExtent> {
+        let is_covered = |segment: &&Segment| {
+            snapshots.iter().all(|(group, index)| segment.highest.get(group) <= Some(index))
+        };
+        let sealed = self.tracker.sealed.iter().skip_while(is_covered);
+        let extent = |segment: &Segment| {
+            let start = WalPosition { segment_seq: segment.seq, offset: 0 };
+            (segment.end > 0).then_some(WalExtent { start, end: segment.end, salt: self.salt })
+        };
+        sealed.chain(&self.tracker.current).filter_map(extent).collect()
+    }
+
     /// Returns the number of oldest segments that are neither needed nor [held](Wal::hold).
     fn removable(&self) -> usize {
         let is_held = |segment: &Segment| {

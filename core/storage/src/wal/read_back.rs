@@ -1,4 +1,4 @@
-//! Reads entries from the WAL of a running instance, for followers that lag far behind.
+//! Reads entries from the WAL of a running instance, for verification and for lagging followers.
 
 use basalt_base::GroupId;
 use basalt_base::codec::Reader;
@@ -53,6 +53,16 @@ impl WalExtent {
             return Err(corrupt("invalid batch".into()));
         }
         Ok((entries, WalPosition { offset: self.start.offset + taken as u64, ..self.start }))
+    }
+
+    /// Returns the path of the segment, relative to the data directory.
+    pub fn path(&self) -> String {
+        segment_path(self.start.segment_seq)
+    }
+
+    /// Returns the batches from `start` on, which a read has returned, or `None` if none is left.
+    pub fn starting_at(self, start: WalPosition) -> Option<WalExtent> {
+        (start.offset < self.end).then_some(WalExtent { start, ..self })
     }
 
     fn identity(&self) -> SegmentIdentity {
