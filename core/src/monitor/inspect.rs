@@ -122,9 +122,12 @@ impl State {
             Inspect::Cluster => self.with_view(cluster_json),
             Inspect::Health => {
                 let live = self.env.phase != Phase::Stopped;
+                let ring = self.replicas.ring.as_ref();
+                let is_restoring = ring.is_some_and(|ring| ring.state.slots.restore.is_some());
                 match self
                     .not_ready_reason()
                     .or_else(|| self.plugins.awaited_plugin(&self.env, &self.replicas))
+                    .or_else(|| is_restoring.then(|| "the restore to finish".to_owned()))
                 {
                     None => serde_json::json!({ "live": live, "ready": true }),
                     Some(reason) => {

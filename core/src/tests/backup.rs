@@ -490,6 +490,9 @@ fn killed_jobs_resume() {
             was_closed |= target.sql("select count(*) from account") == "57P03";
             assert_eq!(target.sql("select count(restoring_from) from basalt_stat_backup"), "1");
             assert_eq!(target.sql("create table early (id int)"), "57P03");
+            let health = |s: &State| s.inspect(basalt_runtime::Inspect::Health);
+            let mut all = (0..target.world.nodes.len()).map(|at| target.world.state(at, health));
+            assert!(all.any(|health| health.contains("the restore to finish")));
         }
         target.restore(&mut store, None).map(drop)
     });
