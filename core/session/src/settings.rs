@@ -840,12 +840,22 @@ fn check_custom_size(bytes: usize) -> SqlResult<()> {
 fn check_custom_name(name: &str) -> SqlResult<()> {
     let is_letter = |c: char| c.is_ascii_alphabetic() || c == '_' || !c.is_ascii();
     let is_part = |c: char| is_letter(c) || c.is_ascii_digit() || c == '$';
-    if name.split('.').all(|part| part.starts_with(is_letter) && part.chars().all(is_part)) {
-        return Ok(());
+    let invalid = || {
+        let message = format!("invalid configuration parameter name \"{name}\"");
+        SqlError::new(SqlState::InvalidName, message)
+    };
+    if !name.split('.').all(|part| part.starts_with(is_letter) && part.chars().all(is_part)) {
+        let hint = "Use unquoted identifiers separated by periods, such as app.tenant.";
+        return Err(invalid().with_hint(hint));
     }
-    let message = format!("invalid configuration parameter name \"{name}\"");
-    Err(SqlError::new(SqlState::InvalidName, message)
-        .with_hint("Use unquoted identifiers separated by periods, such as app.tenant."))
+    // A misspelled limit would otherwise be stored as a custom setting, and have no effect.
+    let own = [MEMORY_LIMIT_SETTING, REPLICASETS_SETTING, basalt_types::function_def::ROUTE_BY];
+    if name.split('.').next().is_some_and(|prefix| prefix.eq_ignore_ascii_case("basalt"))
+        && !own.iter().any(|known| known.eq_ignore_ascii_case(name))
+    {
+        return Err(invalid().with_detail("\"basalt\" is a reserved prefix."));
+    }
+    Ok(())
 }
 
 fn is_custom(name: &str) -> bool {

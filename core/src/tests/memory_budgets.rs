@@ -45,6 +45,7 @@ fn only_a_superuser_changes_the_limit_of_a_role() {
     let mut world = with_ann(&[
         CREATE,
         ("alter role ann set basalt.memory_limit = 'much'", "C22023"),
+        ("alter role ann set basalt.memory_limt = '4MB'", "C42602"),
         ("alter role ann set basalt.memory_limit = '1kB'", "C22023"),
         ("alter database basalt set basalt.memory_limit = '4MB'", "C55P02"),
         ("alter role ann set basalt.memory_limit = '4MB'", "ALTER ROLE"),
