@@ -158,7 +158,10 @@ impl SpillFile {
         };
         let bytes_max = space.bytes_max.get();
         if all > bytes_max {
-            let message = format!("temporary files need more than {bytes_max} bytes");
+            let message = match bytes_max {
+                0 => "temporary files need more than the disk has free beyond its reserve".into(),
+                _ => format!("temporary files need more than {bytes_max} bytes"),
+            };
             return Err(disk_error(DiskErrorKind::NoSpace, message));
         }
         space.bytes.set(all);
