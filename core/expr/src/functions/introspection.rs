@@ -38,6 +38,8 @@ pub(super) static ROWS: &[Function] = &[
     Function::catalog(15_715, "pg_identify_object_schema", &[OID, OID, INT4], TEXTS),
     Function::catalog(15_716, "pg_identify_object_name", &[OID, OID, INT4], TEXTS),
     Function::catalog(15_717, "pg_identify_object_identity", &[OID, OID, INT4], TEXTS),
+    // The result is the text of a record, which the binder converts.
+    Function::catalog(3078, "pg_sequence_parameters", &[OID], TEXT),
     Function::catalog(1573, "pg_get_ruledef", &[OID], TEXT),
     Function::catalog(2504, "pg_get_ruledef", &[OID, BOOL], TEXT),
     Function::catalog(3159, "pg_get_viewdef", &[OID, INT4], TEXT),

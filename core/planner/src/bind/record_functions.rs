@@ -1,4 +1,5 @@
-//! The built-in functions that return records, and whose calls have effects or are expensive.
+//! The built-in functions that return whole records, mostly because their calls have effects or are
+//! expensive.
 //!
 //! Each is evaluated once, to an array with the text of each record. The texts are then converted
 //! to records, which in `FROM` are expanded to columns.
@@ -6,7 +7,9 @@
 use basalt_base::SqlResult;
 use basalt_expr::{CastContext, Expr};
 use basalt_plan::{Logical, ResultColumn};
-use basalt_types::SqlType::{self, Bytea, Int2Vector, Name, Oid, PgLsn, Text, TextArray, Xid};
+use basalt_types::SqlType::{
+    self, Bool, Bytea, Int2Vector, Int8, Name, Oid, PgLsn, Text, TextArray, Xid,
+};
 use basalt_types::composite::{CompositeField, CompositeType};
 
 use super::Binder;
@@ -16,10 +19,20 @@ type Fields = &'static [(&'static str, SqlType)];
 const CREATE_SLOT: &str = "pg_create_logical_replication_slot";
 const TEXT_CHANGES: Fields = &[("lsn", PgLsn), ("xid", Xid), ("data", Text)];
 const BINARY_CHANGES: Fields = &[("lsn", PgLsn), ("xid", Xid), ("data", Bytea)];
+const SEQUENCE_PARAMETERS: Fields = &[
+    ("start_value", Int8),
+    ("minimum_value", Int8),
+    ("maximum_value", Int8),
+    ("increment", Int8),
+    ("cycle_option", Bool),
+    ("cache_size", Int8),
+    ("data_type", Oid),
+];
 
 /// The functions, each with its output columns.
 const RECORD_FUNCTIONS: &[(&str, Fields)] = &[
     ("pg_get_publication_tables", &[("relid", Oid), ("attrs", Int2Vector), ("qual", Text)]),
+    ("pg_sequence_parameters", SEQUENCE_PARAMETERS),
     (CREATE_SLOT, &[("slot_name", Name), ("lsn", PgLsn)]),
     ("pg_replication_slot_advance", &[("slot_name", Name), ("end_lsn", PgLsn)]),
     ("pg_logical_slot_get_changes", TEXT_CHANGES),
@@ -46,7 +59,12 @@ impl Binder<'_> {
             let elements = args.drain(3..).map(to_text).collect::<SqlResult<_>>()?;
             args.push(Expr::Array { elements, ty: TextArray });
         }
-        self.exprs.call(name, args)
+        let texts = self.exprs.call(name, args)?;
+        if texts.ty() == Text {
+            // A function that does not return a set has one row, even if its result is null.
+            return Ok(Expr::Array { elements: vec![texts], ty: TextArray });
+        }
+        Ok(texts)
     }
 
     /// Converts `text` to a record with `fields`.

@@ -26,6 +26,7 @@ use basalt_catalog::roles::{ADMIN, READ_ALL_STATS};
 use basalt_cluster::ring::RingState;
 use basalt_expr::CatalogFunctions;
 use basalt_expr::function::Function;
+use basalt_types::privilege::Privileges;
 use basalt_types::schema::TableDef;
 use basalt_types::sequence::SequenceDef;
 use basalt_types::{Datum, quote_identifier};
@@ -149,6 +150,7 @@ impl<'a> RingFunctions<'a> {
             ("pg_get_serial_sequence", [Datum::Text(table), Datum::Text(column)]) => {
                 self.serial_sequence(table, column)
             }
+            ("pg_sequence_parameters", [Datum::Oid(oid)]) => self.sequence_parameters(*oid),
             ("pg_get_viewdef", [Datum::Oid(oid), ..]) => Ok(self.view_definition(*oid)),
             ("pg_get_viewdef", [Datum::Text(name), ..]) => {
                 self.find_relation(name).map(|oid| self.view_definition(oid))
@@ -305,6 +307,26 @@ impl<'a> RingFunctions<'a> {
             sequence
                 .map(|s| format!("{}.{}", quote_identifier(&s.schema), quote_identifier(&s.name))),
         ))
+    }
+
+    /// Implements `pg_sequence_parameters`, which requires any privilege on the sequence. Returns
+    /// the text of a record.
+    fn sequence_parameters(&self, oid: u32) -> SqlResult<Datum> {
+        let Some((_, name)) = self.relation_name(oid) else {
+            let message = format!("relation with OID {oid} does not exist");
+            return Err(SqlError::new(SqlState::UndefinedTable, message));
+        };
+        let catalog = &self.ring.catalog;
+        let found = catalog.by_id(TableId(oid)).and_then(|table| Some((table, table.sequence()?)));
+        let Some((relation, sequence)) = found else {
+            let message = format!("\"{name}\" is not a sequence");
+            return Err(SqlError::new(SqlState::WrongObjectType, message));
+        };
+        let any = Privileges::USAGE | Privileges::SELECT | Privileges::UPDATE;
+        catalog.check(self.user, Access::Relation(relation, any))?;
+        let SequenceDef { start, min, max, increment, cycle, cache, ty, .. } = sequence;
+        let ty = ty.info().oid;
+        Ok(Datum::text(format!("({start},{min},{max},{increment},{cycle},{cache},{ty})")))
     }
 
     fn user_name(&self, oid: u32) -> Datum {
