@@ -8,7 +8,8 @@ use basalt_catalog::access::AclObject;
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::sequences::referenced_sequences;
 use basalt_catalog::ddl::{
-    PG_AUTHID, PG_CLASS, PG_EXTENSION, PG_NAMESPACE, bound_objects, literal_objects,
+    PG_AUTHID, PG_CLASS, PG_EXTENSION, PG_NAMESPACE, bound_objects, check_condition,
+    generation_expr, literal_objects,
 };
 use basalt_catalog::index_deparse::{generation_inputs, plain_column};
 use basalt_catalog::replication::PublicationDef;
@@ -17,7 +18,7 @@ use basalt_expr::Expr;
 use basalt_types::composite::ROW_ARRAY_OID_OFFSET;
 use basalt_types::extension::Extension;
 use basalt_types::function_def::{FunctionBody, FunctionDef};
-use basalt_types::schema::{CheckDef, ColumnIndex, TableDef, ViewDef};
+use basalt_types::schema::{CheckDef, ColumnDef, ColumnIndex, TableDef, ViewDef};
 use basalt_types::user_type::{TypeDef, TypeKind};
 use basalt_types::{Datum, SqlType, stored_name};
 
@@ -315,7 +316,7 @@ impl Dependencies<'_> {
         if column.generated.is_some() {
             self.add(default, own, 'i');
             self.add_columns(default, table, generation_inputs(table, position), 'n');
-            self.add_normal(default, column.calls.iter().copied());
+            self.add_normal(default, generation_objects(column));
         } else if let (Some(text), None) = (&column.default, column.identity) {
             self.add(default, own, 'a');
             self.add_normal(default, referenced(text).chain(column.calls.iter().copied()));
@@ -348,7 +349,7 @@ impl Dependencies<'_> {
             'a',
         );
         let definition = |column: ColumnIndex| &table.columns[usize::from(column)];
-        self.add_normal(own, computed.iter().flat_map(|of| definition(*of).calls.iter().copied()));
+        self.add_normal(own, computed.iter().flat_map(|of| generation_objects(definition(*of))));
         let types = keys.map(|column| definition(column).ty);
         let classes = types.clone().enumerate().map(|(at, ty)| operator_class(ty, index, at));
         self.add_unless_built_in(own, PG_OPCLASS, classes);
@@ -427,7 +428,8 @@ impl Dependencies<'_> {
 
     fn add_checks(&mut self, checks: &[CheckDef]) {
         for check in checks {
-            let used = check.calls.iter().copied().chain(literal_objects(check));
+            let types = check_condition(check).into_iter().flat_map(|expr| constant_types(&expr));
+            let used = check.calls.iter().copied().chain(literal_objects(check)).chain(types);
             self.add_normal(Address::new(PG_CONSTRAINT, check.id.0), used);
         }
     }
@@ -513,6 +515,25 @@ pub(super) fn read_columns<'a>(
 /// Returns the visible columns that the key `column` of `table` is, or is computed from.
 fn source_columns(table: &TableDef, column: ColumnIndex) -> Vec<ColumnIndex> {
     plain_column(table, column).map_or_else(|| generation_inputs(table, column), |own| vec![own])
+}
+
+/// Returns the OIDs of the functions that the expression of the generated `column` calls, and of
+/// the types of its constants.
+fn generation_objects(column: &ColumnDef) -> Vec<u32> {
+    let expr = generation_expr(column).ok().flatten();
+    column.calls.iter().copied().chain(expr.iter().flat_map(constant_types)).collect()
+}
+
+/// Returns the OIDs of the types of the constants in `expr`. An array counts as its elements,
+/// because `IN` and `ARRAY[]` over constants can be stored as one constant.
+fn constant_types(expr: &Expr) -> Vec<u32> {
+    let mut oids = Vec::new();
+    expr.walk(&mut |node| {
+        if let Expr::Constant { ty, .. } = node {
+            oids.push(ty.element().unwrap_or(*ty).info().oid);
+        }
+    });
+    oids
 }
 
 /// Returns the OIDs of the objects that the stored `text` refers to.
