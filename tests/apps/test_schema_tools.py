@@ -23,6 +23,27 @@ NODE_READERS = {
     "sequelize-auto": ["sequelize-auto@0.8.8", "sequelize@6.37.8"],
     "zapatos/generate": ["zapatos@6.6.1"],
 }
+# The modules that read clinic.sql.
+CLINIC_READERS = {
+    "@databases/pg-schema-introspect": ["@databases/pg-schema-introspect@5.0.0"],
+    "@immich/sql-tools": ["@immich/sql-tools@0.6.4"],
+    "@mikro-orm/entity-generator": [
+        f"@mikro-orm/{name}@6.6.10" for name in ["core", "entity-generator", "postgresql"]
+    ],
+    "pg-diff-api/src/api/CompareApi.js": ["pg-diff-api@1.4.1"],
+}
+# The definitions in clinic.sql that Basalt prints differently, as patterns that match both forms.
+DIFFERENT_TEXTS = [
+    # A view is printed as it was written.
+    r'(?<="definition": ") ?SELECT .*',
+    # `pg_get_expr` ignores its argument `pretty`.
+    r'(?<="default": ")\(+first_name\)?::text \|\| .*',
+    r'(?<="default": ")\(?CURRENT_DATE \+ 30\)?',
+    # The implicit cast from a domain to its base type is omitted.
+    r"\(*net\)?(::numeric)? \* \(+1\)?::numeric \+ tax_rate\)+",
+    # `pg_get_expr` keeps the qualifier in a trigger's condition.
+    r'(?<="when": "\(NOT )(old\.)?is_archived',
+]
 
 
 @pytest.fixture(scope="module")
@@ -46,6 +67,18 @@ def shops(database, reference):
     for shop in database, reference:
         shop.rows((PROGRAMS / "shop.sql").read_text())
     return database, reference
+
+
+@pytest.fixture
+def clinics(database, reference):
+    """Returns a database in Basalt and one in PostgreSQL, both with the schema of clinic.sql."""
+    for clinic in database, reference:
+        clinic.rows((PROGRAMS / "clinic.sql").read_text())
+    return database, reference
+
+
+def mask_different_texts(report):
+    return re.sub("|".join(DIFFERENT_TEXTS), "...", report)
 
 
 def assert_same(shops, report, detail):
@@ -105,18 +138,41 @@ def test_pg_structure(shops, tmp_path_factory):
     assert_same(shops, report, "by_email")
 
 
+def run_reader(reader, database, directory):
+    """Returns the schema of `database` as the module `reader` describes it."""
+    readers = NODE_READERS | CLINIC_READERS
+    packages = [package for needed in readers.values() for package in needed]
+    return run_node("schema_readers", packages, database, directory, READER=reader)
+
+
 @pytest.mark.needs("node", "npm")
 def test_node_readers(shops, tmp_path_factory):
-    packages = [package for needed in NODE_READERS.values() for package in needed]
     for shop in shops:
         shop.rows((PROGRAMS / "shop_rules.sql").read_text())
 
     def report(reader, shop):
-        directory = tmp_path_factory.mktemp("project")
-        return run_node("schema_readers", packages, shop, directory, READER=reader)
+        return run_reader(reader, shop, tmp_path_factory.mktemp("project"))
 
     for reader in NODE_READERS:
         assert_same(shops, functools.partial(report, reader), "email")
+
+
+@pytest.mark.needs("node", "npm")
+def test_clinic_readers(clinics, tmp_path_factory):
+    def report(reader, clinic):
+        return mask_different_texts(run_reader(reader, clinic, tmp_path_factory.mktemp("project")))
+
+    for reader in CLINIC_READERS:
+        assert_same(clinics, functools.partial(report, reader), "tax_rate")
+
+
+def test_sqlacodegen(clinics):
+    def report(clinic):
+        program = install_application("sqlacodegen") / "sqlacodegen"
+        models = run(program, "--schemas=public,billing", clinic.url("postgresql+psycopg"))
+        return mask_different_texts(models)
+
+    assert_same(clinics, report, "moderate_tax")
 
 
 @pytest.mark.needs("postgresql_autodoc")

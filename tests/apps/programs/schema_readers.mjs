@@ -1,11 +1,35 @@
 // Prints the schema as the library in $READER reads it.
 const connectionString = process.env.URL;
 // The order of rows without ORDER BY, OIDs and sizes differ between servers.
-const UNSTABLE = /^(id|\w+_id|bytes|size|\w+_estimate)$/;
+const UNSTABLE = /^(id|\w+_id|\w+ID|bytes|size|\w+_estimate)$/;
+// The schemas of clinic.sql.
+const SCHEMAS = ["public", "billing"];
 
 const readers = {
+  async "@databases/pg-schema-introspect"({ default: { default: getSchema, connect } }) {
+    const database = connect({ connectionString, bigIntMode: "string" });
+    return Promise.all(SCHEMAS.map((schemaName) => getSchema(database, { schemaName })));
+  },
   async "@dbml/connector"({ default: { connector } }) {
     return connector.fetchSchemaJson(connectionString, "postgres");
+  },
+  async "@immich/sql-tools"({ schemaFromDatabase }) {
+    const connection = { connectionType: "url", url: connectionString };
+    return Promise.all(SCHEMAS.map((schemaName) => schemaFromDatabase({ connection, schemaName })));
+  },
+  async "@mikro-orm/entity-generator"({ EntityGenerator }) {
+    const { DatabaseSchema, MikroORM } = await import("@mikro-orm/postgresql");
+    const orm = await MikroORM.init({
+      clientUrl: connectionString,
+      discovery: { warnWhenNoEntities: false },
+      extensions: [EntityGenerator],
+    });
+    const entities = await orm.entityGenerator.generate();
+    // The migration generator compares the entities with this model.
+    const { em, config } = orm;
+    const model = await DatabaseSchema.create(em.getConnection(), em.getPlatform(), config);
+    const tables = model.getTables().map((table) => [table, table.getForeignKeys()]);
+    return [entities.map((text) => text.split("\n")), JSON.parse(JSON.stringify(tables))];
   },
   async "@supabase/postgres-meta"({ PostgresMeta }) {
     const meta = new PostgresMeta({ connectionString });
@@ -26,6 +50,15 @@ const readers = {
     const dialect = new PostgresDialect();
     const db = await dialect.introspector.connect({ connectionString, dialect });
     return (await generate({ db, dialect, outFile: null })).split("\n");
+  },
+  async "pg-diff-api/src/api/CompareApi.js"({ default: CompareApi }) {
+    const { default: core } = await import("pg-diff-api/src/core.js");
+    const { username: user, password, hostname: host, port, pathname } = new URL(connectionString);
+    const database = pathname.slice(1);
+    const client = await core.makePgClient({ user, password, host, port, database });
+    // pg-diff derives its patch from this description of each database.
+    const schemaCompare = { roles: [user, "nurse"] };
+    return CompareApi.collectSchemaObjects(client, { compareOptions: { schemaCompare } });
   },
   async "sequelize-auto"({ default: SequelizeAuto }) {
     const { Sequelize } = await import("sequelize");
