@@ -40,8 +40,9 @@ use bytes::Bytes;
 use super::constraints::{check_condition, generation_expr, remap_columns};
 use super::distribution::complete_stored_key;
 use super::foreign_keys::check_types;
-use super::resolve::check_column_count;
-use super::{BackfillSpec, DependentPolicy, DependentView, Resolver, SchemaOp};
+use super::guarded_keys::{guarded_key, is_guarded};
+use super::resolve::{check_column_count, expression_column};
+use super::{BackfillSpec, DependentPolicy, DependentView, IndexExpression, Resolver, SchemaOp};
 
 /// The number of dropped columns beyond which a table is rewritten, so that they cost little.
 const DROPPED_COLUMNS_MAX: usize = 64;
@@ -221,6 +222,7 @@ impl TableBuilder {
     /// existing rows as needed.
     pub fn finish(mut self, resolver: &mut Resolver<'_>) -> SqlResult<SchemaOp> {
         self.check_foreign_key_types(resolver)?;
+        self.guard_converted_keys()?;
         // The default key also depends on the types of the primary key's columns.
         self.update_default_distribution_key();
         complete_stored_key(&mut self.table)?;
@@ -259,6 +261,34 @@ impl TableBuilder {
         };
         self.related_ops.insert(0, op);
         Ok(SchemaOp::batch(self.related_ops).expect("the batch has the table's change"))
+    }
+
+    /// Adds a [guard](super::guarded_keys) to each key of a partial index that a change of type has
+    /// made able to fail. Other indexes may share its column, so the key moves to another one.
+    fn guard_converted_keys(&mut self) -> SqlResult<()> {
+        let stored = |def: &ColumnDef| {
+            let (value, calls) = (def.generated.clone().filter(|_| def.hidden)?, def.calls.clone());
+            Some(IndexExpression { value, ty: def.ty, typmod: def.typmod, calls })
+        };
+        for at in 0..self.table.indexes.len() {
+            let Some(predicate) = self.table.indexes[at].predicate() else { continue };
+            let predicate = stored(&self.table.columns[usize::from(predicate)]);
+            for position in 1..self.table.indexes[at].columns.len() {
+                let column = self.table.indexes[at].columns[position].column;
+                let def = &self.table.columns[usize::from(column)];
+                let is_exposed = self.converted.contains(&column) && !is_guarded(def);
+                let Some(key) = stored(def).filter(|_| is_exposed) else { continue };
+                let mut added = Vec::new();
+                let guarded = guarded_key(&key, predicate.as_ref())?;
+                let column = expression_column(&self.table, &mut added, &guarded);
+                for def in added {
+                    self.add_column(def, ColumnValueSource::Null)?;
+                }
+                self.convert(column, ColumnValueSource::Null);
+                self.table.indexes[at].columns[position].column = column;
+            }
+        }
+        Ok(())
     }
 
     /// Fails with 42804 if a converted column can no longer be compared with the other side of one
