@@ -321,11 +321,14 @@ pub fn portable_filter(filter: &Expr, context: &ExecContext<'_>) -> Option<Expr>
 /// # Errors
 /// The first error from evaluating such a subexpression.
 pub(super) fn inline_session_values(expr: &mut Expr, context: &ExecContext<'_>) -> SqlResult<()> {
+    let is_timestamp = |ty| matches!(ty, SqlType::TimestampTz | SqlType::TimestampTzArray);
     let mut failed = None;
     expr.rewrite(&mut |part| {
         let has_constant_args = part.children().iter().all(|child| child.as_constant().is_some());
         if has_constant_args && part.depends_on_session() && !part.is_volatile_call() {
             match part.eval(&NoRow, &context.eval) {
+                // The operand of a comparison can be a timestamp that no constant may hold.
+                Ok(value) if is_timestamp(part.ty()) && !survives_encoding(&value, part.ty()) => {}
                 Ok(value) => *part = Expr::constant(value, part.ty()),
                 Err(error) => drop(failed.get_or_insert(error)),
             }

@@ -227,6 +227,44 @@ pub fn cannot_cast(from: SqlType, to: SqlType) -> SqlError {
     SqlError::new(SqlState::CannotCoerce, format!("cannot cast type {from} to {to}"))
 }
 
+/// The type modifier of the cast to `timestamptz` that stands in for one of PostgreSQL's cross-type
+/// comparisons, such as `date < timestamptz`. See [`convert_for_comparison`].
+pub const COMPARISON_TYPMOD: i32 = -2;
+
+/// Converts a `date` or `timestamp`, or an array of them, to the `timestamptz` with which it is
+/// compared. A value that is out of range becomes one between the valid timestamps and infinity.
+/// It is not a valid timestamp itself, so the result must only be compared or hashed.
+pub fn convert_for_comparison(
+    value: Datum,
+    from: SqlType,
+    context: &TextContext<'_>,
+) -> SqlResult<Datum> {
+    let is_late = match &value {
+        Datum::Date(days) => *days > 0,
+        Datum::Timestamp(micros) => *micros > 0,
+        Datum::Array(array) => {
+            let from = from.element().unwrap_or(from);
+            let convert = |element: &Datum| {
+                charge(100);
+                convert_for_comparison(element.clone(), from, context)
+            };
+            return array.map(convert).map(Datum::Array);
+        }
+        _ => return Ok(value),
+    };
+    let beyond = if is_late {
+        datetime::TIMESTAMP_INFINITY - 1
+    } else {
+        datetime::TIMESTAMP_NEG_INFINITY + 1
+    };
+    match convert(value, from, SqlType::TimestampTz, context) {
+        Err(error) if error.state == SqlState::DatetimeFieldOverflow => {
+            Ok(Datum::Timestamp(beyond))
+        }
+        converted => converted,
+    }
+}
+
 /// Casts `value` from type `from` to type `to`, without applying a type modifier. NULL stays NULL.
 ///
 /// Errors: 22003, 22P02 and other data exceptions for an invalid value; 42846 if there is no such

@@ -41,6 +41,9 @@ impl Expr {
             Expr::Cast { input, ty, typmod, .. } if cast::is_integer_to_bits(input.ty(), *ty) => {
                 cast::integer_to_bits(&input.eval(row, context)?, *typmod)
             }
+            Expr::Cast { input, typmod: cast::COMPARISON_TYPMOD, .. } => {
+                convert_for_comparison(input, row, context)
+            }
             Expr::Cast { input, ty, typmod, explicit } => {
                 let value = convert(input.eval(row, context)?, input.ty(), *ty, context)?;
                 if *typmod < 0 {
@@ -308,6 +311,20 @@ fn convert(value: Datum, from: SqlType, to: SqlType, context: &EvalContext) -> S
     step_budget::check_size(&converted)?;
     context.budget.charge_result(&converted)?;
     Ok(converted)
+}
+
+/// Evaluates a cast of `input` that has the [`cast::COMPARISON_TYPMOD`], charging the step budget.
+#[inline(never)]
+fn convert_for_comparison(
+    input: &Expr,
+    row: &dyn ColumnSource,
+    context: &EvalContext,
+) -> SqlResult<Datum> {
+    let value = input.eval(row, context)?;
+    let steps = step_budget::value_steps(&value);
+    context.budget.charge(steps)?;
+    let convert = || cast::convert_for_comparison(value, input.ty(), &context.text());
+    if steps < TRACKED_BYTES_MIN { convert() } else { context.budget.track_call(steps, convert) }
 }
 
 /// Calls `function` with arguments of its declared types, charging the step budget. Returns NULL if

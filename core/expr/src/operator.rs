@@ -63,7 +63,8 @@ pub struct Operator {
 }
 
 /// The pairs of types that can be compared without a cast. PostgreSQL also has operators between
-/// types with and without a time zone. Basalt casts one operand instead, with the same result.
+/// types with and without a time zone. Basalt [converts](crate::cast::convert_for_comparison) one
+/// operand instead, with the same result.
 static COMPARABLE: &[(SqlType, SqlType)] = &[
     (SqlType::Bool, SqlType::Bool),
     (SqlType::Int2, SqlType::Int2),

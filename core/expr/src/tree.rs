@@ -129,7 +129,8 @@ pub enum Expr {
         right: Box<Expr>,
     },
     /// A cast to `ty`, followed by `typmod` unless it is -1. `explicit` marks `CAST` or `::`, which
-    /// silently truncates to `varchar(n)` where an assignment would fail.
+    /// silently truncates to `varchar(n)` where an assignment would fail. The operand of a
+    /// comparison can have the [`COMPARISON_TYPMOD`](crate::cast::COMPARISON_TYPMOD).
     Cast {
         input: Box<Expr>,
         ty: SqlType,

@@ -219,9 +219,29 @@ impl ExprBuilder {
         left: Expr,
         right: Expr,
     ) -> SqlResult<(Expr, Expr)> {
-        let left = self.coerce_argument(left, operator.left.unwrap_or(operator.right))?;
-        let right = self.coerce_argument(right, operator.right)?;
+        let left = self.coerce_operand(operator, left, operator.left.unwrap_or(operator.right))?;
+        let right = self.coerce_operand(operator, right, operator.right)?;
         Ok((left, right))
+    }
+
+    /// Implicitly coerces an operand of `operator` to `target`. A comparison accepts a `date` or
+    /// `timestamp` that is out of range for `timestamptz`.
+    fn coerce_operand(
+        &mut self,
+        operator: &Operator,
+        operand: Expr,
+        target: SqlType,
+    ) -> SqlResult<Expr> {
+        let from = operand.ty().element().unwrap_or(operand.ty());
+        let mut operand = self.coerce_argument(operand, target)?;
+        if matches!(operator.action, OperatorAction::Compare(_))
+            && operator.right == SqlType::TimestampTz
+            && matches!(from, SqlType::Date | SqlType::Timestamp)
+            && let Expr::Cast { typmod, .. } = &mut operand
+        {
+            *typmod = cast::COMPARISON_TYPMOD;
+        }
+        Ok(operand)
     }
 
     /// Implicitly coerces an operand or argument to `target`. A binary-coercible expression
@@ -659,6 +679,10 @@ impl ExprBuilder {
     pub fn null_if(&mut self, left: Expr, right: Expr) -> SqlResult<Expr> {
         let collation = collations::derive([&left, &right])?;
         let (mut left, right) = self.equal_operands(left, right)?;
+        // The left operand is also the result, so it must be a valid value.
+        if let Expr::Cast { typmod: typmod @ cast::COMPARISON_TYPMOD, .. } = &mut left {
+            *typmod = -1;
+        }
         // The result has the operand type of the `=` operator, which is `text` for `varchar`.
         if left.ty().uncollated() == SqlType::Varchar {
             left = self.coerce(left, SqlType::Text, -1, CastContext::Implicit)?;
@@ -704,7 +728,7 @@ impl ExprBuilder {
         };
         let collation = collations::derive(std::iter::once(&input).chain(&list))?;
         let operator = self.operator("=", Some(input.ty()), common)?;
-        let input = self.coerce_argument(input, operator.left.unwrap_or(common))?;
+        let input = self.coerce_operand(&operator, input, operator.left.unwrap_or(common))?;
         let list = list
             .into_iter()
             .map(|e| self.coerce_argument(e, operator.right))
@@ -775,9 +799,11 @@ impl ExprBuilder {
             let message = "op ANY/ALL (array) requires operator to yield boolean";
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
-        let left = self.coerce_argument(left, operator.left.unwrap_or(operator.right))?;
+        let left = self.coerce_operand(&operator, left, operator.left.unwrap_or(operator.right))?;
         let array = if cast::is_relabel(element, operator.right) {
             array
+        } else if operator.right == SqlType::TimestampTz {
+            self.coerce_operand(&operator, array, SqlType::TimestampTzArray)?
         } else {
             let ty = array_type_of(operator.right)?;
             self.coerce(array, ty, -1, CastContext::Implicit)?

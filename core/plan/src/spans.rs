@@ -200,7 +200,7 @@ impl<'c> Restriction<'c> {
         };
         let column = match (column, restriction) {
             (
-                Expr::Cast { input, ty: SqlType::TimestampTz, typmod: -1, .. },
+                Expr::Cast { input, ty: SqlType::TimestampTz, typmod: ..0, .. },
                 Restriction::Compare(_, value),
             ) if value.ty() == SqlType::TimestampTz && needs_rounding(input.ty(), value.ty()) => {
                 &**input
