@@ -370,6 +370,41 @@ impl Aggregate {
         matches!(self.kind, SumFloat | AverageFloat | StringAgg | ArrayAgg | JsonArray | JsonObject)
     }
 
+    /// Returns whether some inputs make the aggregate raise a data error, such as an overflow. The
+    /// limits on the size of a value or of an exact sum do not count.
+    pub fn can_fail(&self) -> bool {
+        match self.kind {
+            AggKind::CountRows
+            | AggKind::CountValues
+            | AggKind::SumInteger
+            | AggKind::SumNumeric
+            | AggKind::AverageInteger
+            | AggKind::AverageNumeric
+            | AggKind::RangeUnion
+            | AggKind::RangeIntersection
+            | AggKind::Min
+            | AggKind::Max
+            | AggKind::BoolAnd
+            | AggKind::BoolOr
+            | AggKind::Mode
+            | AggKind::StringAgg
+            | AggKind::JsonArray
+            | AggKind::Statistical(Statistic::RegrCount) => false,
+            AggKind::SumFloat
+            | AggKind::AverageFloat
+            | AggKind::SumInterval
+            | AggKind::AverageInterval
+            | AggKind::SumMoney
+            | AggKind::PercentileCont
+            | AggKind::PercentileDisc
+            | AggKind::JsonObject => true,
+            // Bit strings can differ in length, and arrays in their dimensions.
+            AggKind::BitAnd | AggKind::BitOr | AggKind::BitXor => self.result == SqlType::Bit,
+            AggKind::ArrayAgg => self.stacks_arrays(),
+            AggKind::Statistical(_) => !self.is_exact(),
+        }
+    }
+
     /// Returns whether the aggregate accepts precomputed sums through [`Accumulator::add_sum`].
     pub fn accepts_sums(&self) -> bool {
         use AggKind::{

@@ -175,6 +175,17 @@ fn aggregates_script() {
 }
 
 #[test]
+fn decorrelation_script() {
+    check_on_one_and_three_sets("decorrelation.txt", include_str!("scripts/decorrelation.txt"));
+}
+
+#[test]
+fn time_comparisons_script() {
+    let script = include_str!("scripts/time_comparisons.txt");
+    check_on_one_and_three_sets("time_comparisons.txt", script);
+}
+
+#[test]
 fn computed_views_script() {
     check_on_one_and_three_sets("computed_views.txt", include_str!("scripts/computed_views.txt"));
 }

@@ -17,8 +17,9 @@
 //! is cheaper than running it for each row.
 //!
 //! A subquery is left alone if it references the outer row anywhere but in its WHERE clause.
-//! `NOT IN` is also left alone, because its NULL semantics differ from an anti join. Column
-//! positions are preserved: after a semi or anti join, the mark column becomes a constant.
+//! `NOT IN` is also left alone if either side can be NULL, because it then differs from an anti
+//! join. Column positions are preserved: after a semi or anti join, the mark column becomes a
+//! constant.
 
 use std::collections::BTreeSet;
 
@@ -38,6 +39,7 @@ use basalt_types::{Datum, KeyOrder, SqlType};
 use super::cardinality::Estimator;
 use super::is_volatile;
 use super::lookup::push_to_scans;
+use super::outer_joins::is_never_null;
 use super::predicate_pushdown::pushdown;
 use crate::row_identifier::identified_key;
 
@@ -204,7 +206,11 @@ fn as_semi_join(mark: &Mark, conditions: &[Expr]) -> Option<(Logical, usize)> {
     let kind = if is_mark(&conditions[at]) { JoinKind::Semi } else { JoinKind::Anti };
     let (keys, matches) = match (&mark.kind, kind) {
         (MarkKind::Exists, _) => (&[][..], &[][..]),
-        (MarkKind::In { keys, matches }, JoinKind::Semi) => (keys.as_slice(), matches.as_slice()),
+        (MarkKind::In { keys, matches }, _)
+            if kind == JoinKind::Semi || is_anti_join(mark, keys, matches) =>
+        {
+            (keys.as_slice(), matches.as_slice())
+        }
         _ => return None,
     };
     if matches!(mark.kind, MarkKind::Exists) && mark.arguments.is_empty() {
@@ -241,6 +247,19 @@ fn as_semi_join(mark: &Mark, conditions: &[Expr]) -> Option<(Logical, usize)> {
     }
     let join = Logical::Join(Join::new(kind, (*mark.input).clone(), plan, on));
     Some((with_column(join, width, Expr::bool(kind == JoinKind::Semi)), at))
+}
+
+/// Returns whether `keys NOT IN (matches)`, which is the negation of `mark`, equals an anti join.
+fn is_anti_join(mark: &Mark, keys: &[Expr], matches: &[Expr]) -> bool {
+    if !keys.iter().all(|key| is_never_null(&mark.input, key))
+        || !matches.iter().all(|found| is_never_null(&mark.subquery, found))
+    {
+        return false;
+    }
+    // The join may read the subquery although no outer row reaches the condition.
+    let (mut subquery, mut may_fail) = ((*mark.subquery).clone(), false);
+    subquery.rewrite_exprs(&mut |expr| may_fail |= can_fail(expr) || expr.calls_user_code());
+    !may_fail && subquery.strongest_lock().is_none()
 }
 
 /// Returns a projection that outputs the first `width` columns of `plan`, followed by the value of
@@ -375,14 +394,14 @@ fn aggregate_as_left_join(mark: &Mark, wanted: f64, estimator: &Estimator<'_>) -
         return None;
     }
     let (keys, values) = equal_keys(&outer, &mark.arguments)?;
-    // The join also computes groups that no outer row needs, so their expressions must not fail.
+    // The join also computes groups that no outer row needs, so computing them must not fail.
     // The subquery itself evaluates its first key for all rows, but the others only for matches.
     let mut computed: Vec<&Expr> = own.iter().chain(keys.iter().skip(1)).collect();
     for call in &calls {
         computed.extend(call.args.iter().chain(&call.filter));
         computed.extend(call.order.iter().map(|key| &key.expr));
     }
-    if can_fail_over(&rows, &computed) || calls.iter().any(stacks_arrays) {
+    if can_fail_over(&rows, &computed) || calls.iter().any(|call| call.aggregate.can_fail()) {
         return None;
     }
     // The join evaluates its keys regardless of the guard.
@@ -538,7 +557,8 @@ fn can_fail_over(plan: &Logical, exprs: &[&Expr]) -> bool {
     exprs.iter().any(|expr| can_fail(expr)) || columns_can_fail(plan, &columns)
 }
 
-/// Returns whether a projection in `plan` [can fail](can_fail) to compute the output `columns`.
+/// Returns whether a projection or an aggregation in `plan` [can fail](can_fail) to compute the
+/// output `columns`.
 fn columns_can_fail(plan: &Logical, columns: &BTreeSet<usize>) -> bool {
     match plan {
         Logical::Project { input, exprs } => {
@@ -554,17 +574,17 @@ fn columns_can_fail(plan: &Logical, columns: &BTreeSet<usize>) -> bool {
             let right: BTreeSet<usize> = columns.range(width..).map(|at| at - width).collect();
             columns_can_fail(&join.left, &left) || columns_can_fail(&join.right, &right)
         }
+        Logical::Aggregate(group) => {
+            let calls = group.calls.iter();
+            let args: Vec<&Expr> = calls.clone().flat_map(|call| &call.args).collect();
+            calls.clone().any(|call| call.aggregate.can_fail())
+                || can_fail_over(&group.input, &args)
+        }
         Logical::SetOperation { left, right, .. } => {
             columns_can_fail(left, columns) || columns_can_fail(right, columns)
         }
         _ => false,
     }
-}
-
-/// Returns whether `call` is `array_agg` over arrays, which fails if one is NULL or empty, or if
-/// their dimensions differ.
-fn stacks_arrays(call: &AggregateCall) -> bool {
-    call.aggregate.name == "array_agg" && call.args.iter().any(|arg| arg.ty().element().is_some())
 }
 
 /// Splits a subquery's `conditions` of the form `inner = outer` into join keys, where `outer`

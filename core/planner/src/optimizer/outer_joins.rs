@@ -12,7 +12,8 @@ use std::collections::BTreeSet;
 use basalt_expr::Expr;
 use basalt_expr::operator::OperatorAction;
 use basalt_plan::Logical;
-use basalt_plan::logical::{Join, JoinKind};
+use basalt_plan::catalog::Relation;
+use basalt_plan::logical::{Join, JoinKind, Scan};
 
 use super::search::renumber;
 
@@ -100,6 +101,32 @@ fn simplify_join(join: &mut Join, mut required: Required) {
     required.retain(is_left);
     simplify(&mut join.left, required);
     simplify(&mut join.right, right);
+}
+
+/// Returns whether `expr` is a column that is certain not to be NULL in any row of `plan`.
+pub fn is_never_null(plan: &Logical, expr: &Expr) -> bool {
+    let Expr::Column { index: at, ty, .. } = *expr else { return false };
+    match plan {
+        Logical::Scan(Scan { relation: Relation::Table(table), columns, .. }) => {
+            !table.columns[columns[at]].nullable
+        }
+        Logical::Filter { input, conditions } => {
+            conditions.iter().flat_map(required_by).any(|set| set == Columns::from([at]))
+                || is_never_null(input, expr)
+        }
+        Logical::Project { input, exprs } => is_never_null(input, &exprs[at]),
+        Logical::Mark(mark) => at < mark.input.width() && is_never_null(&mark.input, expr),
+        Logical::Distinct { input, .. }
+        | Logical::Sort { input, .. }
+        | Logical::Limit { input, .. } => is_never_null(input, expr),
+        Logical::Join(join) => match at.checked_sub(join.left.width()) {
+            None => join.kind != JoinKind::Full && is_never_null(&join.left, expr),
+            Some(at) => {
+                join.kind == JoinKind::Inner && is_never_null(&join.right, &Expr::column(at, ty))
+            }
+        },
+        _ => false,
+    }
 }
 
 /// Returns the requirements that a row meets if `condition` is true.
