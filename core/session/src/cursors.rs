@@ -77,8 +77,8 @@ pub(super) struct Cursor {
     pub query_loop: Option<LoopBatch>,
     /// The work that was done for all rows when the cursor was opened, if there was any.
     pub eager_work: Option<EagerWork>,
-    /// The settings to check at the first fetch, or `None` after it.
-    pub opening: Option<OpeningSettings>,
+    /// The session state that fetches check, or `None` if no change can affect the rows.
+    pub opening: Option<Box<OpeningSettings>>,
 }
 
 /// The number of rows that a `FOR` loop over a query computes at a time.

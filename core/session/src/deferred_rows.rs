@@ -12,9 +12,9 @@
 //!
 //! As in PostgreSQL, the rows come from the cursor's snapshot, and a volatile function sees the
 //! database as of the fetch. Built-in functions that [use the session](SessionUse), such as
-//! `nextval`, are deferred in the same way. A call elsewhere, such as in `WHERE`, cannot be
-//! deferred, nor can a locking clause in a subquery. Such [eager](EagerWork) work is an error if
-//! its rows may never be fetched.
+//! `nextval`, are deferred in the same way, and so is an outermost condition that calls `nextval`.
+//! Any other call cannot be deferred, nor can a locking clause in a subquery. Such
+//! [eager](EagerWork) work is an error if its rows may never be fetched.
 
 use std::sync::Arc;
 
@@ -29,6 +29,7 @@ use basalt_types::{Datum, SqlType};
 
 use crate::context::SessionContext;
 use crate::cursors::ValueRows;
+use crate::deferred_condition::{FilteredRows, advances_sequence};
 use crate::deferred_locks::DeferredLocks;
 use crate::engine::{Engine, Notice};
 use crate::follower_reads::ReadPreference;
@@ -49,6 +50,8 @@ pub(crate) struct DeferredRows {
     pub source: Arc<Prepared>,
     /// The select list, over the columns of `inputs`.
     exprs: Vec<Expr>,
+    /// The condition that the `inputs` have yet to pass, if any.
+    condition: Option<Expr>,
     input_types: Vec<SqlType>,
     inputs: Inputs,
     /// The last statement of the transaction whose writes the cursor sees.
@@ -140,6 +143,7 @@ impl DeferredRows {
             query: query.clone(),
             input_types: select_list.early.iter().map(Expr::ty).collect(),
             exprs: select_list.late,
+            condition: select_list.condition,
             inputs,
             command_id: transaction.map_or(0, |transaction| transaction.completed_statements()),
             batch_rows: 0,
@@ -176,8 +180,12 @@ impl DeferredRows {
             let values = row.into_iter().zip(&self.input_types);
             values.map(|(value, ty)| Expr::constant(value, *ty)).collect()
         };
-        let input =
+        let mut input =
             Box::new(Physical::Values { rows: inputs.into_iter().map(constants).collect() });
+        if let Some(condition) = self.condition.clone() {
+            // Below a limit, the condition and the select list take turns, one row at a time.
+            input = Box::new(Physical::Filter { input, condition });
+        }
         let is_volatile = volatile_routines(frontend.engine(), frontend.context());
         let may_write = self.exprs.iter().any(|expr| expr.has_call(&is_volatile));
         let (plan, is_row_by_row) = match &self.inputs {
@@ -186,6 +194,7 @@ impl DeferredRows {
             }
             _ => (Physical::Project { input, exprs: self.exprs.clone() }, false),
         };
+        let plan = if self.condition.is_some() { plan.first_rows(wanted as u64) } else { plan };
         let (query, plan) = (&self.query, Plan::Query(plan));
         let statement = match &self.inputs {
             // Built-in functions need neither a routine context nor the tables.
@@ -244,6 +253,8 @@ struct SelectList {
     early: Vec<Expr>,
     /// The result columns, over those values.
     late: Vec<Expr>,
+    /// The deferred part of the query's condition, over those values.
+    condition: Option<Expr>,
 }
 
 impl SelectList {
@@ -254,8 +265,16 @@ impl SelectList {
         plan: &Physical,
         is_deferred: FunctionFilter<'_>,
     ) -> Option<(SelectList, Prepared)> {
-        let Projection { exprs, input, part } = Projection::of(query, plan, is_deferred)?;
-        let (select_list, mut source) = (SelectList::divide(exprs, is_deferred), query.clone());
+        let (select_list, input, part) = match FilteredRows::of_query(query, plan) {
+            Some(FilteredRows { input, condition, exprs }) => {
+                (SelectList::after_condition(exprs, condition), input, None)
+            }
+            None => {
+                let Projection { exprs, input, part } = Projection::of(query, plan, is_deferred)?;
+                (SelectList::divide(exprs, is_deferred), input, part)
+            }
+        };
+        let mut source = query.clone();
         if let Some((at, plan)) = part {
             *plan_of(&mut source, Some(at)) = Plan::Query(plan);
         }
@@ -271,7 +290,14 @@ impl SelectList {
     fn divide(mut late: Vec<Expr>, is_deferred: FunctionFilter<'_>) -> SelectList {
         let mut early = Vec::new();
         late.iter_mut().for_each(|expr| extract_early(expr, is_deferred, &mut early));
-        SelectList { early, late }
+        SelectList { early, late, condition: None }
+    }
+
+    /// Defers `condition` and the whole select list `late`, which may fail for a rejected row.
+    fn after_condition(mut late: Vec<Expr>, mut condition: Expr) -> SelectList {
+        let mut early = Vec::new();
+        late.iter_mut().chain([&mut condition]).for_each(|expr| extract_inputs(expr, &mut early));
+        SelectList { early, late, condition: Some(condition) }
     }
 }
 
@@ -368,7 +394,8 @@ impl EagerWork {
         let is_effect = context.routines.side_effects.get() != effects_before
             && calls_per_row(query, &volatile_routines(engine, context))
             || query.access.effects.session_use == Some(SessionUse::Changes)
-                && calls_per_row(query, &changes);
+                && calls_per_row(query, &changes)
+            || query.access.effects.uses_sequences && filters_by_sequence(query, plan);
         (is_effect || query.locks_on_demand(plan)).then_some(EagerWork { rows, is_effect })
     }
 
@@ -436,24 +463,31 @@ pub(crate) fn deferred_functions(
 /// Moves the parts of `expr` that are computed when the cursor is opened to `early`, and leaves
 /// references to them.
 fn extract_early(expr: &mut Expr, is_deferred: FunctionFilter<'_>, early: &mut Vec<Expr>) {
-    let mut extract = |expr: &mut Expr| {
-        *expr = Expr::column(add_early(expr.clone(), early), expr.ty());
-    };
     match expr {
         Expr::Constant { .. } => {}
-        _ if !expr.has_call(is_deferred) && !expr.has_side_effects() => extract(expr),
+        _ if !expr.has_call(is_deferred) && !expr.has_side_effects() => extract(expr, early),
         Expr::Call { args, .. } => {
             args.iter_mut().for_each(|arg| extract_early(arg, is_deferred, early))
         }
         Expr::Cast { input, .. } => extract_early(input, is_deferred, early),
         // An expression such as `CASE` may skip some of its operands, so only their inputs are
         // taken.
-        _ => expr.rewrite(&mut |part| {
-            if matches!(part, Expr::Column { .. } | Expr::Param { .. }) {
-                extract(part);
-            }
-        }),
+        _ => extract_inputs(expr, early),
     }
+}
+
+/// Moves the columns and parameters of `expr` to `early`, and leaves references to them.
+fn extract_inputs(expr: &mut Expr, early: &mut Vec<Expr>) {
+    expr.rewrite(&mut |part| {
+        if matches!(part, Expr::Column { .. } | Expr::Param { .. }) {
+            extract(part, early);
+        }
+    });
+}
+
+/// Moves `expr` to `early`, and leaves a reference to it.
+fn extract(expr: &mut Expr, early: &mut Vec<Expr>) {
+    *expr = Expr::column(add_early(expr.clone(), early), expr.ty());
 }
 
 /// Returns `query` limited to its first `count` rows, for a portal that will be closed after them.
@@ -500,6 +534,28 @@ fn has_call_per_row(query: &Prepared, plan: &mut Physical, is_wanted: FunctionFi
                     .any(|input| has_call_per_row(query, input, is_wanted))
         }
     }
+}
+
+/// Returns whether `plan`, which belongs to `query`, tests a condition that calls `nextval` as its
+/// rows are read.
+fn filters_by_sequence(query: &Prepared, plan: &Physical) -> bool {
+    let condition = match plan {
+        Physical::Sort { .. } | Physical::Aggregate(_) => return false,
+        _ if is_single_row(plan) => return false,
+        Physical::CteScan(scan) => {
+            return part_source(query, scan)
+                .is_some_and(|(_, part, source)| filters_by_sequence(&part.statement, source));
+        }
+        Physical::Scan(scan) => scan.filter.as_ref(),
+        Physical::VirtualScan(scan) => scan.filter.as_ref(),
+        Physical::Filter { condition, .. } => Some(condition),
+        Physical::HashJoin(join) => join.condition.as_ref(),
+        Physical::NestedLoop(join) => join.condition.as_ref(),
+        Physical::DependentJoin(join) => join.condition.as_ref(),
+        _ => None,
+    };
+    condition.is_some_and(advances_sequence)
+        || plan.inputs().into_iter().any(|input| filters_by_sequence(query, input))
 }
 
 /// Returns the plan of `query` if it matters which of its rows are computed, and PostgreSQL would

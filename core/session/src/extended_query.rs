@@ -15,6 +15,7 @@ use super::engine::Engine;
 use super::execution::{self, RowDestination, complete};
 use super::spooled_rows::SpooledRows;
 use crate::client_frontend::{ClientFrontend, needs_finishing};
+use crate::cursor_settings::OpeningSettings;
 use crate::deferred_rows::{
     DeferredRows, Demand, EagerWork, calls_per_row, deferred_functions, locks_per_row, with_limit,
 };
@@ -307,6 +308,28 @@ impl<E: Engine> Session<E> {
         prepared: &Arc<Prepared>,
         wanted: usize,
     ) -> SqlResult<()> {
+        self.start_portal(name, prepared, wanted).await?;
+        let portal = self.portals.get_mut(name)?;
+        let statement = match &portal.state {
+            PortalState::Suspended { deferred: Some(deferred), .. } => &deferred.source,
+            _ => prepared,
+        };
+        // PostgreSQL too runs a statement that writes to its end at once.
+        let access = &prepared.access;
+        let may_change =
+            access.effects.session_use.is_some() && access.relations.direct_writes.is_empty();
+        portal.opening = may_change
+            .then(|| OpeningSettings::new(statement.clone(), &self.context, Some(wanted)));
+        Ok(())
+    }
+
+    /// Does the work of [`Session::suspend_portal`] that computes or defers the rows.
+    async fn start_portal(
+        &mut self,
+        name: &str,
+        prepared: &Arc<Prepared>,
+        wanted: usize,
+    ) -> SqlResult<()> {
         self.check_may_run(prepared)?;
         if self.may_suspend(prepared) {
             let Portal { params, formats, .. } = self.portals.get_mut(name)?;
@@ -355,6 +378,12 @@ impl<E: Engine> Session<E> {
     /// Computes further rows of the portal `name`, unless it has rows ready. Of deferred rows, it
     /// computes at most `wanted`.
     pub(super) async fn compute_portal_rows(&mut self, name: &str, wanted: usize) -> SqlResult<()> {
+        if let Portal {
+            state: state @ PortalState::Suspended { .. }, opening: Some(opening), ..
+        } = self.portals.get_mut(name)?
+        {
+            opening.check(&self.context).inspect_err(|_| *state = PortalState::Failed)?;
+        }
         if self.producer.is_some() {
             self.produce_for_portal(name).await?;
         }

@@ -25,7 +25,7 @@
 //! | `lifecycle`, `message_loop`, `client_stream` | the session task and message dispatch |
 //! | `simple_query`, `extended_query`, [`batch`], `query_text` | the query protocols |
 //! | `portal`, `cursors` | prepared statements, portals and cursors |
-//! | `deferred_rows`, `deferred_locks`, `locking_query` | the work that waits for a fetch |
+//! | `deferred_*`, `locking_query` | the work that waits for a fetch |
 //! | `planning`, `execution`, [`result_rows`], `spooled_rows` | planning, execution, and the encoding and buffering of results |
 //! | `streamed_rows`, `producer` | the rows that leave a running query, and the queries that wait for a fetch |
 //! | `replication`, `replication_client` | the commands of the replication protocol |
@@ -66,6 +66,7 @@ mod context;
 mod copy;
 mod cursor_settings;
 pub mod cursors;
+mod deferred_condition;
 mod deferred_locks;
 mod deferred_rows;
 pub mod engine;

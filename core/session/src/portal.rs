@@ -12,6 +12,7 @@ use basalt_types::Datum;
 use basalt_types::text_format::truncate_name;
 
 use super::engine::Tag;
+use crate::cursor_settings::OpeningSettings;
 use crate::deferred_rows::DeferredRows;
 use crate::plan_memory::StatementMemory;
 use crate::result_rows::ResultFormats;
@@ -137,6 +138,8 @@ pub(super) struct Portal {
     pub memory: Option<Box<Memory>>,
     pub formats: ResultFormats,
     pub state: PortalState,
+    /// The session state to check before a suspended portal continues, if its query uses any.
+    pub opening: Option<Box<OpeningSettings>>,
     /// The creation time, in microseconds since 2000-01-01.
     pub created_at: i64,
 }

@@ -376,3 +376,27 @@ fn portal_in_a_transaction_block_computes_rows_as_they_are_fetched() {
     world.expect(0, READER, &[("commit", "COMMIT")]);
     assert_nothing_held(&mut world);
 }
+
+#[test]
+fn portal_fails_if_a_setting_in_its_condition_changes() {
+    let mut world = one_instance();
+    let fetch = |world: &mut World, mut message: BytesMut| {
+        client::execute(&mut message, "p", 1);
+        client::sync(&mut message);
+        world.send(0, READER, message.to_vec());
+        world.run(Duration::from_secs(1));
+        world.received(0, READER, "C0A000")
+    };
+    world.expect(0, READER, &[("begin; set my.id = 2", "SET")]);
+    let (mut open, query) = (
+        BytesMut::new(),
+        "select from generate_series(1, 9) g where g::text <> current_setting('my.id')",
+    );
+    client::parse(&mut open, "", query, &[]);
+    client::bind(&mut open, BindRequest { portal: "p", ..BindRequest::default() });
+    assert!(!fetch(&mut world, open));
+    world.expect(0, READER, &[("set my.other = 3", "SET")]);
+    assert!(!fetch(&mut world, BytesMut::new()));
+    world.expect(0, READER, &[("set my.id = 5", "SET")]);
+    assert!(fetch(&mut world, BytesMut::new()));
+}

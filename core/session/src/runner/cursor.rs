@@ -99,9 +99,10 @@ pub async fn open_cursor(
     }
     let is_committed = frontend.context().transaction.is_none();
     // A loop fetches at once, and a commit completes a holdable cursor.
-    let opening = (!demand.is_loop && !is_committed).then(|| OpeningSettings {
-        statement: deferred.as_ref().map_or(query, |deferred| &deferred.source).clone(),
-        overrides: frontend.context().settings.borrow().overrides(),
+    let may_change = !demand.is_loop || query.access.effects.session_use.is_some();
+    let opening = (may_change && !is_committed).then(|| {
+        let statement = deferred.as_ref().map_or(query, |deferred| &deferred.source);
+        OpeningSettings::new(statement.clone(), frontend.context(), first_rows)
     });
     let cursor = Cursor {
         opening,
@@ -225,11 +226,17 @@ async fn advance(
     cursor: &mut Cursor,
     fetch: Fetch,
 ) -> SqlResult<Option<(usize, usize)>> {
-    if let Some(opening) = cursor.opening.take().filter(|_| !cursor.is_committed) {
-        let checked = opening.check(&frontend.context().settings.borrow());
-        checked.inspect_err(|_| cursor.has_failed = true)?;
+    let (needed, count) = (cursor.rows_needed(fetch), cursor.rows.count() as usize);
+    // A query that has been asked for more rows than it has is complete.
+    if let Some(opening) = cursor.opening.as_mut().filter(|_| !cursor.is_committed)
+        && opening.requested.is_none_or(|requested| requested < needed && requested <= count)
+    {
+        let checked = opening.check(frontend.context());
+        opening.requested = Some(needed);
+        cursor.has_failed |= checked.is_err();
+        checked?;
     }
-    compute_rows(frontend, name, cursor, cursor.rows_needed(fetch)).await?;
+    compute_rows(frontend, name, cursor, needed).await?;
     cursor.advance(fetch)
 }
 
