@@ -11,7 +11,7 @@ use basalt_base::{SqlError, SqlResult};
 use basalt_expr::context::NoRow;
 use basalt_expr::function::Function;
 use basalt_expr::like::LikePattern;
-use basalt_expr::operator::OperatorAction;
+use basalt_expr::operator::{LikeForm, OperatorAction};
 use basalt_expr::step_budget::{COMPARISON_STEPS, SHORT_LIST_MAX};
 use basalt_expr::tree::CaseArm;
 use basalt_expr::{CompareOp, EvalContext, Expr};
@@ -157,10 +157,13 @@ fn eval_vectorized(
             eval_and_or(operands, matches!(expr, Expr::Or(_)), batch, context)?
         }
         Expr::InList { .. } | Expr::AnyArray { .. } => eval_short_list(expr, batch, context)?,
-        Expr::Like { input, pattern, escape: None, negated, case_insensitive: false } => {
+        Expr::Like { input, pattern, escape: None, negated, case_insensitive } => {
+            let form = LikeForm { negated: *negated, case_insensitive: *case_insensitive };
             match fixed_value(pattern, context) {
+                // A collation has its own rules for case, and so has the type `citext`.
+                _ if form.case_insensitive && !is_text(input.ty()) => None,
                 Some(Datum::Text(pattern)) => {
-                    eval_like(&*eval(input, batch, context)?, &pattern, *negated, context)?
+                    eval_like(&*eval(input, batch, context)?, &pattern, form, context)?
                 }
                 _ => None,
             }
@@ -272,19 +275,28 @@ fn eval_short_list(
 }
 
 /// Matches each string of `input` with `pattern`, which is parsed once. Returns `None` if the
-/// strings have no vectorized representation.
+/// strings have no vectorized representation, or if the case of other than ASCII text is ignored.
 fn eval_like(
     input: &Vector,
     pattern: &str,
-    negated: bool,
+    form: LikeForm,
     context: &EvalContext<'_>,
 ) -> SqlResult<Option<Vector>> {
     let Values::Texts { text, ends } = input.values() else { return Ok(None) };
     context.budget.charge((text.len() + ends.len() * pattern.len()) as u64)?;
-    let pattern = LikePattern::new(pattern, Some('\\'));
+    let (mut text, mut pattern) = (Cow::Borrowed(text.as_str()), Cow::Borrowed(pattern));
+    if form.case_insensitive {
+        // Only ASCII keeps its length, and thus the positions in `ends`.
+        if !text.is_ascii() || !pattern.is_ascii() {
+            return Ok(None);
+        }
+        text.to_mut().make_ascii_lowercase();
+        pattern.to_mut().make_ascii_lowercase();
+    }
+    let pattern = LikePattern::new(&pattern, Some('\\'));
     let matches = |row: usize| {
         Ok(!input.is_null(row)
-            && pattern.matches(text_at(text, ends, row), context.budget)? != negated)
+            && pattern.matches(text_at(&text, ends, row), context.budget)? != form.negated)
     };
     let values = (0..ends.len()).map(matches).collect::<SqlResult<_>>()?;
     Ok(Some(Vector::new(SqlType::Bool, Values::Bools(values), input.nulls().to_vec())))

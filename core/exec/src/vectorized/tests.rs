@@ -42,7 +42,7 @@ fn value(ty: SqlType) -> BoxedStrategy<Datum> {
             let some = prop::sample::select(vec![-1, 0, 1, DAY_MICROS, i64::MAX]);
             some.prop_map(Datum::Timestamp).boxed()
         }
-        _ => "[ab ]{0,3}".prop_map(Datum::text).boxed(),
+        _ => "[abB ]{0,3}".prop_map(Datum::text).boxed(),
     };
     prop_oneof![1 => Just(Datum::Null), 6 => known].boxed()
 }
@@ -96,11 +96,12 @@ fn expr() -> impl Strategy<Value = Expr> {
             Expr::InList { input: Box::new(column(at)), list, negated }
         })
     });
-    let like = ("[ab%_]{0,4}", 5..7usize, any::<bool>()).prop_map(move |(pattern, at, negated)| {
-        let pattern = Box::new(Expr::constant(Datum::text(pattern), SqlType::Text));
-        let (input, escape, case_insensitive) = (Box::new(column(at)), None, false);
-        Expr::Like { input, pattern, escape, negated, case_insensitive }
-    });
+    let like =
+        ("[aAb%_]{0,4}", 5..7usize, any::<[bool; 2]>()).prop_map(move |(pattern, at, form)| {
+            let pattern = Box::new(Expr::constant(Datum::text(pattern), SqlType::Text));
+            let (input, escape, [negated, case_insensitive]) = (Box::new(column(at)), None, form);
+            Expr::Like { input, pattern, escape, negated, case_insensitive }
+        });
     let condition = prop_oneof![
         leaf,
         list,
