@@ -15,10 +15,10 @@ use basalt_types::Datum;
 use super::group_ids::GroupIdCache;
 use crate::ExecContext;
 use crate::distinct::SpillingDistinct;
-use crate::external_sort::{KeyComparator, KeyedRow};
+use crate::external_sort::KeyComparator;
 use crate::hash_table::KeyTable;
 use crate::key_encoding::group_key;
-use crate::operator::{Row, eval_exprs};
+use crate::operator::Row;
 
 /// The groups in memory, indexed by encoded group key. Group ids are dense and start at 0.
 #[derive(Default)]
@@ -145,9 +145,10 @@ pub struct AggregateState {
     pub accumulator: Accumulator,
     /// The arguments seen so far, for a DISTINCT aggregate.
     seen: Option<Box<SpillingDistinct>>,
-    /// The buffered (sort keys, arguments) pairs of an ordered aggregate. The sort keys are the
-    /// ORDER BY expressions, followed by the arguments if the call is DISTINCT.
-    ordered: Option<Vec<KeyedRow>>,
+    /// The buffered input of an ordered aggregate: the sort keys and then the arguments of each row
+    /// in turn. The sort keys are the ORDER BY expressions, followed by the arguments if the call is
+    /// DISTINCT.
+    ordered: Option<Vec<Datum>>,
     /// The bytes reserved for the accumulator.
     reserved_bytes: usize,
 }
@@ -242,47 +243,44 @@ impl AggregateState {
             return Ok(());
         }
         args.clear();
-        args.reserve_exact(call.args.len());
         for arg in &call.args {
             args.push(arg.eval(row, &context.eval)?);
         }
-        let keys = match self.ordered {
-            Some(_) => eval_exprs(call.order.iter().map(|key| &key.expr), row, context)?,
-            None => Row::new(),
-        };
+        for key in &call.order {
+            args.push(key.expr.eval(row, &context.eval)?);
+        }
         if let Some(seen) = &mut self.seen {
             let mut key = Vec::with_capacity(32);
             for (arg, expr) in args.iter().zip(&call.args) {
                 group_key(expr.ty(), arg, &mut key)?;
             }
-            if !seen.insert(&key, || [args.as_slice(), &keys].concat(), context)? {
+            if !seen.insert(&key, || args.clone(), context)? {
                 return Ok(());
             }
         }
-        self.accumulate(call, args, keys, context)
+        self.accumulate(call, args, context)
     }
 
-    /// Feeds one row's `args`, which have passed FILTER and DISTINCT, to the accumulator. An
-    /// aggregate with ORDER BY instead buffers them with their sort `keys`, to be sorted once the
-    /// group is complete.
+    /// Feeds one row's `args`, which have passed FILTER and DISTINCT, to the accumulator. Those of
+    /// an aggregate with ORDER BY are followed by their sort keys, and are instead buffered until
+    /// the group is complete.
     fn accumulate(
         &mut self,
         call: &AggregateCall,
         args: &mut Row,
-        mut keys: Row,
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
         let Some(ordered) = &mut self.ordered else {
             self.accumulator.add(args)?;
             return self.reserve_memory(context);
         };
+        let start = ordered.len();
+        ordered.extend(args.drain(call.args.len()..));
         if call.distinct {
-            keys.extend_from_slice(args);
+            ordered.extend_from_slice(args);
         }
-        context.memory.reserve_row(args)?;
-        context.memory.reserve_row(&keys)?;
-        ordered.push((keys, std::mem::take(args)));
-        Ok(())
+        ordered.append(args);
+        context.memory.reserve_row(&ordered[start..])
     }
 
     /// Feeds the accumulator the arguments of a DISTINCT aggregate that were spilled to disk for
@@ -298,24 +296,26 @@ impl AggregateState {
                 break;
             }
             for mut args in rest {
-                let keys = args.split_off(call.args.len());
-                self.accumulate(call, &mut args, keys, context)?;
+                self.accumulate(call, &mut args, context)?;
             }
         }
         Poll::Ready(Ok(()))
     }
 
     fn finish(mut self, call: &AggregateCall) -> SqlResult<Datum> {
-        if let Some(mut ordered) = self.ordered {
+        if let Some(ordered) = self.ordered {
             let distinct = call.args.iter().filter(|_| call.distinct);
             let order = KeyComparator::new(&call.order).then(distinct.map(Expr::ty));
-            ordered.sort_by(|a, b| {
+            let (keys, args) = ordered_widths(call);
+            let mut rows: Vec<&[Datum]> = ordered.chunks_exact(keys + args).collect();
+            rows.sort_by(|a, b| {
                 charge(20);
-                order.compare(&a.0, &b.0)
+                order.compare(a, b)
             });
-            for (_, args) in ordered.into_iter().charging(50) {
-                self.accumulator.add(&args)?;
+            for row in rows.into_iter().charging(50) {
+                self.accumulator.add(&row[keys..])?;
             }
+            ordered.into_iter().charging(4).for_each(drop);
         }
         self.accumulator.finish()
     }
@@ -371,7 +371,6 @@ impl Group {
                 2 * at,
             )));
             let ordered = ordered.into_iter().flatten();
-            let ordered = ordered.flat_map(|(keys, args)| keys.into_iter().chain(args));
             let (keys, args) = ordered_widths(call);
             rest.push(Box::new(chunks(ordered, CHUNK_LEN * (keys + args), 2 * at + 1)));
         }
@@ -420,14 +419,10 @@ impl Group {
             }
             return Ok(());
         }
-        let (mut values, (keys, args)) = (values.into_iter(), ordered_widths(call));
-        while values.len() > 0 {
-            let keys: Row = values.by_ref().take(keys).collect();
-            let args: Row = values.by_ref().take(args).collect();
-            context.memory.reserve_row(&args)?;
-            context.memory.reserve_row(&keys)?;
-            state.ordered.get_or_insert_default().push((keys, args));
-        }
+        let (keys, args) = ordered_widths(call);
+        let ordered = state.ordered.as_mut().ok_or_else(invalid_chunk)?;
+        values.chunks(keys + args).try_for_each(|row| context.memory.reserve_row(row))?;
+        ordered.extend(values);
         Ok(())
     }
 
