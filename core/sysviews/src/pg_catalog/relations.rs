@@ -320,7 +320,8 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             row[RELPAGES + 1] = tuples.clone();
         }
         rows.push(row);
-        rows.extend(indexes.iter().map(|index| {
+        let selected = indexes.iter().filter(|index| view.selects(index.oid, index.name));
+        rows.extend(selected.map(|index| {
             let mut row = class(&ClassRow {
                 oid: index.oid,
                 name: index.name,

@@ -4,6 +4,9 @@
 //! references, because drivers check whether `typinput` is `array_in` or join `typreceive` with
 //! `pg_proc`.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
+
 use basalt_catalog::access::AclObject;
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::built_in_routines;
@@ -262,7 +265,7 @@ fn types(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         let schema = schema_oid(catalog, &def.schema);
         (def.ty(), schema, def.owner.0)
     });
-    let built_in = SqlType::ALL
+    let built_in = built_in_types(view.keys)
         .into_iter()
         .filter_map(|ty| Some((ty, schema_of(catalog, ty.info().oid)?, ADMIN.0)));
     let relations = user_relations(view)
@@ -340,6 +343,21 @@ fn types(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         }
     }
     rows
+}
+
+/// Returns the built-in types that can have one of `keys`, or whose array types can.
+fn built_in_types(keys: Option<&LookupKeys<'_>>) -> Vec<SqlType> {
+    /// The position in [`SqlType::ALL`] of the type from which each OID's row is derived.
+    static POSITIONS: LazyLock<BTreeMap<u32, usize>> = LazyLock::new(|| {
+        let types = SqlType::ALL.into_iter().enumerate().filter(|(_, ty)| !is_array(*ty));
+        types.flat_map(|(at, ty)| [(ty.info().oid, at), (ty.info().array_oid, at)]).collect()
+    });
+    let Some(keys) = keys.filter(|keys| keys.names.is_empty()) else {
+        return SqlType::ALL.to_vec();
+    };
+    let positions: BTreeSet<&usize> =
+        keys.oids.iter().filter_map(|oid| POSITIONS.get(oid)).collect();
+    positions.into_iter().map(|at| SqlType::ALL[*at]).collect()
 }
 
 /// Extends `keys` by the names, and for row types the OIDs, of the element types of the arrays that
