@@ -22,7 +22,7 @@ use basalt_plan::{RowLock, RowLocking};
 use basalt_session::Transaction;
 use basalt_types::schema::TableRef;
 use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use crate::rebalance::global_copies::global_copy_for;
 use crate::replicas::bucket_map::BucketMap;
@@ -583,6 +583,9 @@ impl RowKey {
 /// The identity of one page of a distributed scan: the scan's parameters and its position.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct PageKey {
+    /// A hash of the start of `range`. The lookups of one join differ only there, so this spares a
+    /// search among them from comparing the other fields.
+    digest: u64,
     table: TableId,
     source: ScanSource,
     /// The table's buckets, which are empty for a global table.
@@ -604,6 +607,7 @@ impl PageKey {
     /// Returns the key of the page with which the scan of `request` continues at `position`.
     pub fn new(request: &ScanRequest<'_>, position: &ScanPosition) -> PageKey {
         PageKey {
+            digest: xxh3_64(&request.range.start),
             table: request.table.id,
             source: request.source,
             tier: request.table.buckets(),
