@@ -105,6 +105,50 @@ impl BatchSize {
         };
         self.rows = rows.min(self.rows_max);
     }
+
+    /// Sizes the next batch of a filtered scan so that it finds the missing rows if the filter keeps
+    /// its rate. The scan's total grows by a quarter at least, and at most fourfold.
+    pub fn extrapolate(&mut self, progress: FilterProgress, context: &ExecContext<'_>) {
+        let FilterProgress { wanted, examined, found } = progress;
+        if found >= wanted {
+            return;
+        }
+        let expected = ((wanted - found) * examined / found.max(1)).min(3 * examined);
+        let least = if found == 0 { self.rows } else { examined.div_ceil(4) };
+        let costly = if context.reader.is_remote() { COSTLY_BATCH_ROWS_MIN / 2 } else { 1 };
+        self.rows = expected.max(least).max(costly).min(self.rows_max);
+    }
+}
+
+/// The progress of a filtered scan toward the rows after which its consumer will probably stop.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct FilterProgress {
+    /// The number of those rows, or 0 if the consumer has not named one.
+    wanted: usize,
+    examined: usize,
+    /// The number of examined rows that have passed the filter.
+    pub found: usize,
+}
+
+impl FilterProgress {
+    /// Records that a batch with this `size` has examined `rows` rows.
+    pub fn add_batch(&mut self, size: BatchSize, rows: usize) {
+        if size.is_first {
+            self.wanted = size.rows;
+        }
+        self.examined += rows;
+    }
+}
+
+/// The greatest number of rows per group that the first batch of a sorted input allows for, because
+/// the estimate may be far too high.
+const GROUP_ROWS_MAX: f64 = 4.0;
+
+/// Returns the number of rows of the sorted `input` that are expected to fill `count` of its
+/// estimated `groups`, which are 0 if there is no estimate.
+pub fn rows_for_groups(count: usize, input: &Physical, groups: f64) -> usize {
+    let per_group = if groups < 1.0 { 1.0 } else { input.estimated_rows() / groups };
+    (count as f64 * per_group.clamp(1.0, GROUP_ROWS_MAX)) as usize
 }
 
 /// A row of decoded values.
@@ -336,8 +380,8 @@ pub fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
         Physical::Motion(motion) => Box::new(GatherExec::new(FragmentRef::Motion(motion))),
         Physical::Receive(receive) => Box::new(ReceiveExec::new(receive)),
         Physical::Window { input, windows } => Box::new(WindowExec::new(input, windows)),
-        Physical::Distinct { input, columns, .. } => {
-            Box::new(DistinctExec::new(open(input), columns))
+        Physical::Distinct { input, columns, rows } => {
+            Box::new(DistinctExec::new(open(input), columns, *rows))
         }
         Physical::Sort { input, keys, top } => {
             Box::new(SortExec::new(open(input), keys.into(), top.as_ref()))

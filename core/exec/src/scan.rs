@@ -22,7 +22,8 @@ use basalt_types::{Datum, KeyOrder, RowRef, SqlType, memcomparable};
 
 use super::ExecContext;
 use super::operator::{
-    BATCH_ROWS, BatchSize, COSTLY_BATCH_ROWS_MIN, DeferredError, Operator, Row, project,
+    BATCH_ROWS, BatchSize, COSTLY_BATCH_ROWS_MIN, DeferredError, FilterProgress, Operator, Row,
+    project,
 };
 use crate::global_index::IndexTable;
 use crate::key_encoding::{self, KeyCoercion, coerce_key};
@@ -58,6 +59,7 @@ pub struct TableScanExec<'p> {
     /// The number of leading rows that remain to be [skipped](Operator::skip_first).
     to_skip: usize,
     size: BatchSize,
+    progress: FilterProgress,
     /// Whether each batch ends with a [marker](Merge::with_markers) for its last examined row.
     has_markers: bool,
     marker: Option<Row>,
@@ -137,6 +139,7 @@ impl<'p> TableScanExec<'p> {
             order: None,
             to_skip: 0,
             size: BatchSize::FULL,
+            progress: FilterProgress::default(),
             has_markers: false,
             marker: None,
         }
@@ -445,6 +448,7 @@ impl<'p> TableScanExec<'p> {
                 let counted = found.counter().map_or(0, |count| *count);
                 record(examined.max(counted), std::mem::take(&mut position.buckets));
                 if !position.done && examined > 0 {
+                    self.progress.add_batch(self.size, limit);
                     self.size.advance(context);
                 }
                 // An empty range costs a search too, and there can be many of them.
@@ -493,6 +497,10 @@ impl Operator for TableScanExec<'_> {
             let Some(BatchOutput::Batch(mut rows) | BatchOutput::Rows(mut rows)) = found else {
                 return Poll::Ready(Ok(None));
             };
+            if self.plan.filter.is_some() {
+                self.progress.found += rows.len();
+                self.size.extrapolate(self.progress, context);
+            }
             if self.processed == self.stored.len() && !self.deferred_error.is_pending() {
                 rows.extend(self.marker.take());
             }
@@ -505,6 +513,7 @@ impl Operator for TableScanExec<'_> {
     fn rewind(&mut self) -> bool {
         (self.state, self.size, self.processed) =
             (ScanState::New, BatchSize::FULL, self.stored.len());
+        self.progress = FilterProgress::default();
         self.order.is_none() && !self.deferred_error.is_pending()
     }
 

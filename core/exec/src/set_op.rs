@@ -9,7 +9,7 @@ use basalt_plan::logical::{SetKind, SortKey};
 use basalt_types::{Datum, SqlType};
 
 use super::ExecContext;
-use super::operator::{ExecNode, Operator, Row, RowInput};
+use super::operator::{ExecNode, Operator, Row, RowInput, rows_for_groups};
 use crate::distinct::{OrderRestorer, SpillingDistinct};
 use crate::external_sort::{KeyedRow, SortedRows, Sorter};
 use crate::key_encoding::group_key;
@@ -30,20 +30,34 @@ pub struct DistinctExec<'p> {
     input: Option<ExecNode<'p>>,
     columns: &'p [(usize, SqlType)],
     distinct: SpillingDistinct,
+    /// The estimated number of output rows, or 0 if there is no estimate.
+    rows: usize,
+    /// Whether the input is sorted, so that each output row is followed by its duplicates.
+    is_ordered: bool,
 }
 
 impl<'p> DistinctExec<'p> {
-    pub fn new(input: ExecNode<'p>, columns: &'p [(usize, SqlType)]) -> DistinctExec<'p> {
-        DistinctExec { input: Some(input), columns, distinct: SpillingDistinct::default() }
+    /// Creates the operator, which is expected to return this many `rows`, or 0 if that is unknown.
+    pub fn new(
+        input: ExecNode<'p>,
+        columns: &'p [(usize, SqlType)],
+        rows: usize,
+    ) -> DistinctExec<'p> {
+        let distinct = SpillingDistinct::default();
+        DistinctExec { input: Some(input), columns, distinct, rows, is_ordered: false }
     }
 }
 
 impl Operator for DistinctExec<'_> {
     fn start_small(&mut self, count: usize) {
-        self.input.iter_mut().for_each(|input| input.start_small(count));
+        let groups = if self.is_ordered { self.rows as f64 } else { 0.0 };
+        if let Some(input) = &mut self.input {
+            input.start_small(rows_for_groups(count, input.plan(), groups));
+        }
     }
 
     fn require_order(&mut self, order: &[SortKey]) {
+        self.is_ordered = !order.is_empty();
         self.input.iter_mut().for_each(|input| input.require_order(order));
     }
 

@@ -4,6 +4,7 @@ use basalt_base::golden;
 
 use super::distributed::replica_sets;
 use super::golden::Session;
+use super::transaction_budgets::simple_query;
 use super::*;
 
 const A: ConnId = ConnId(1);
@@ -273,6 +274,43 @@ fn large_offset_stops_an_ordered_scan() {
         session.examine("select id from t order by id desc offset 17000 limit 2");
     assert_eq!(result, "id\n282999\n282998\nSELECT 2");
     assert!(examined < 20_000, "{examined} rows");
+}
+
+#[test]
+fn offset_of_a_third_of_the_rows_is_not_sorted() {
+    let mut session = Session::new();
+    let setup = "create table t (id int primary key, k int, v int); create index on t (k);
+        insert into t select g, -g, g from generate_series(1, 15000) g";
+    session.expect(setup, "INSERT 0");
+    session.expect("analyze", "ANALYZE");
+    let (result, examined) = session.examine("select v from t order by k offset 5500 limit 1");
+    assert_eq!(result, "v\n9500\nSELECT 1");
+    assert!(examined < 6_000, "{examined} rows");
+}
+
+#[test]
+fn not_in_without_nulls_looks_up_its_keys() {
+    let mut session = shop(1);
+    let query =
+        "select count(*) from customer where id < 9 and id not in (select orders from item)";
+    let (result, examined) = session.examine(query);
+    assert_eq!(result, "count\n0\nSELECT 1");
+    assert!(examined < 100, "{examined} rows and buckets");
+}
+
+#[test]
+fn limit_above_a_filter_or_sorted_groups_needs_few_round_trips() {
+    let mut session = shop(3);
+    session.expect("analyze", "ANALYZE");
+    for (sql, round_trips) in [
+        ("select id from orders where total % 20 in (1, 2) order by created limit 30", 5.0),
+        ("select distinct customer from orders order by 1 limit 100", 3.0),
+        ("select customer, sum(total) from orders group by 1 order by 1 limit 100", 3.0),
+    ] {
+        let cost = session.world.cost_of(0, vec![simple_query(sql)]);
+        println!("{sql}: {cost:?}");
+        assert!(cost.round_trips <= round_trips, "{sql}: {cost:?}");
+    }
 }
 
 #[test]

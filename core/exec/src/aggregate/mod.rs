@@ -28,7 +28,9 @@ use basalt_types::Datum;
 
 use super::ExecContext;
 use super::memory::{OutputReservation, row_bytes};
-use super::operator::{BATCH_BYTES, BATCH_ROWS, BatchSize, Operator, Row, RowInput, open};
+use super::operator::{
+    BATCH_BYTES, BATCH_ROWS, BatchSize, Operator, Row, RowInput, open, rows_for_groups,
+};
 use crate::key_encoding::group_key;
 use crate::key_filter::KeyFilter;
 use crate::vectorized_plan::{BatchInput, BatchOutput};
@@ -361,7 +363,9 @@ impl Operator for HashAggregateExec<'_> {
         }
         self.size = BatchSize::starting_at(count);
         if let AggregateInput::Rows(input) = &mut self.source {
-            input.operator.start_small(count.saturating_add(1));
+            // Only the row after a group shows that it has ended.
+            let rows = rows_for_groups(count, &self.plan.input, self.plan.rows);
+            input.operator.start_small(rows.saturating_add(1));
         }
     }
 

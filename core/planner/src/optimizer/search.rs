@@ -44,9 +44,10 @@ use super::{hashed_scan, join_order, partition_expansion};
 /// The number of nodes that are planned before alternatives that plan a subtree again are no longer
 /// tried. Nested alternatives would otherwise multiply.
 const STEPS_MAX: usize = 2_000;
-/// The fraction of its rows up to which an ordered scan is expected to stop early.
-const EARLY_STOP_FRACTION: f64 = 0.25;
-/// The number of rows from which a complete sort is weighed against reading a key in order.
+/// The fraction of its rows up to which an ordered scan is expected to stop early. Beyond it, the
+/// replica sets would read all their rows anyway if each had to find the whole result.
+const EARLY_STOP_FRACTION: f64 = 1.0 / cost::REPLICA_SETS;
+/// The number of rows from which a sort costs more per row than a small top-N sort.
 const LARGE_SORT_ROWS: f64 = 4_096.0;
 /// The assumed number of iterations of a recursive CTE.
 const ITERATIONS: f64 = 10.0;
@@ -520,7 +521,8 @@ impl Search<'_> {
         let order: Vec<_> = order.collect();
         let is_ordered = goal.order.is_empty() || goal.order.first() == order.first();
         let fraction = if is_ordered { goal.fraction } else { 1.0 };
-        let rows = if goal.is_limit { 0.0 } else { self.estimator.rows(input) };
+        // A top-N sort orders the rows that it keeps, which a large `OFFSET` makes many.
+        let rows = self.estimator.rows(input) * if goal.is_limit { goal.fraction } else { 1.0 };
         let sort_row = if rows < LARGE_SORT_ROWS { cost::TOP_N_ROW } else { cost::sort_row(rows) };
         let below = Goal { order, fraction, sort_row, is_limit: false };
         // The choice changes when the input grows.
