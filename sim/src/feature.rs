@@ -246,8 +246,6 @@ impl Feature {
             | (EvenReplicas, Failovers | Permanent | PartialSet)
             | (PartialSet, Permanent | Membership)
             | (CatalogOutage, Replicated) => true,
-            // A transaction of several log entries publishes only its net effect.
-            (ChangeOrder, SmallEntries) => true,
             // A tight limit is derived from the size of the rows in memory.
             (TightLimit, ColdTables | QuerySpills) => true,
             // A spill would always fail on a disk that stays full.

@@ -84,6 +84,12 @@ impl Catalog {
         Some(Coverage { table, published_as, entry })
     }
 
+    /// Returns whether a publication other than that of a live copy covers `table`.
+    pub fn is_published(&self, table: &TableDef) -> bool {
+        let mut publications = self.replication.publications.values();
+        publications.any(|def| !def.publishes_schema && self.coverage(def, table).is_some())
+    }
+
     /// Returns the entry with which `publication` lists `table`, its schema or all tables.
     fn entry_of<'a>(
         &self,

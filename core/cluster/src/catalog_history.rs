@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use basalt_base::{CatalogVersion, DatabaseId, Timestamp, wire_struct};
+use basalt_base::{CatalogVersion, DatabaseId, Timestamp, TransactionId, wire_struct};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::SchemaOp;
 
-use crate::draft_registry::ResolvedChange;
+use crate::draft_registry::{DraftCommit, DraftStatement, ResolvedChange};
 
 /// Applies one statement's change to `catalog`, in time that does not depend on the catalog's size
 /// unless that is shared.
@@ -31,27 +31,33 @@ pub struct CatalogChange {
     pub stamp: Timestamp,
     /// The version of the resulting catalog.
     pub version: CatalogVersion,
+    /// The transaction, or `None` if the change is [discarded](CatalogChange::discarded).
+    pub transaction: Option<TransactionId>,
     next_oid: u32,
     /// The database in whose view `changes` were applied, or `None` for the whole catalog.
     scope: Option<DatabaseId>,
     changes: Vec<ResolvedChange>,
+    statements: Vec<DraftStatement>,
 }
 
 impl CatalogChange {
-    pub(crate) fn new(
-        stamp: Timestamp,
-        result: &Catalog,
-        scope: Option<DatabaseId>,
-        changes: &[ResolvedChange],
-    ) -> Self {
-        let (version, next_oid) = (result.version, result.next_oid);
-        CatalogChange { stamp, version, next_oid, scope, changes: changes.to_vec() }
+    pub(crate) fn new(stamp: Timestamp, result: &Catalog, commit: &DraftCommit) -> Self {
+        CatalogChange {
+            stamp,
+            transaction: Some(commit.transaction),
+            scope: Some(commit.database),
+            changes: commit.changes.clone(),
+            statements: commit.statements.clone(),
+            ..CatalogChange::discarded(result)
+        }
     }
 
     /// Returns a change that stands for discarded ones, which concerned no rows and led to `result`.
     /// It is to be applied to `result` itself.
     pub fn discarded(result: &Catalog) -> CatalogChange {
-        CatalogChange::new(Timestamp(0), result, None, &[])
+        let (version, next_oid) = (result.version, result.next_oid);
+        let (stamp, transaction, scope, changes, statements) = Default::default();
+        CatalogChange { stamp, version, transaction, next_oid, scope, changes, statements }
     }
 
     /// Returns the schema operations, in order.
@@ -68,25 +74,29 @@ impl CatalogChange {
 
     /// Applies the changes to `catalog`, which must be the one that they were committed on.
     pub fn apply_to(&self, catalog: &mut Arc<Catalog>) {
-        self.apply_by_statement(catalog, |_, _| {});
+        (0..self.changes.len()).for_each(|at| self.apply_statement(at, catalog));
+        self.finish(catalog);
     }
 
-    /// Like [`CatalogChange::apply_to`], and calls `visit` before each statement with the catalog
-    /// at that point and the statement's schema operations.
-    pub fn apply_by_statement(
-        &self,
-        catalog: &mut Arc<Catalog>,
-        mut visit: impl FnMut(&Catalog, &[SchemaOp]),
-    ) {
+    /// Returns the statement at position `at` with its effect, or `None` after the last one.
+    pub fn statement(&self, at: usize) -> Option<(DraftStatement, &ResolvedChange)> {
+        Some((self.statements.get(at).copied().unwrap_or_default(), self.changes.get(at)?))
+    }
+
+    /// Applies the statement at position `at` to `catalog`, which must have all earlier ones.
+    /// [`CatalogChange::finish`] must follow the last one.
+    pub fn apply_statement(&self, at: usize, catalog: &mut Arc<Catalog>) {
         let catalog = Arc::make_mut(catalog);
         catalog.set_scope(self.scope);
-        for change in &self.changes {
-            visit(catalog, change.ops());
-            apply_change(catalog, change);
-        }
+        apply_change(catalog, &self.changes[at]);
         catalog.set_scope(None);
+    }
+
+    /// Gives `catalog`, to which all statements have been applied, the version of the commit.
+    pub fn finish(&self, catalog: &mut Arc<Catalog>) {
+        let catalog = Arc::make_mut(catalog);
         (catalog.version, catalog.next_oid) = (self.version, self.next_oid);
     }
 }
 
-wire_struct!(CatalogChange { stamp, version, next_oid, scope, changes });
+wire_struct!(CatalogChange { stamp, version, transaction, next_oid, scope, changes, statements });

@@ -26,7 +26,9 @@ use basalt_catalog::ddl::{DdlRequest, Resolver, SchemaOp, write_bindings};
 use basalt_catalog::roles::ADMIN;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::draft_registry::{DraftCommit, OpenDraft, ResolvedChange};
+use crate::draft_registry::{
+    DraftCommit, DraftStatement, OpenDraft, ResolvedChange, TruncateOptions,
+};
 use crate::parameters::{READ_ONLY, read_only_error};
 use crate::ring::RingState;
 
@@ -204,6 +206,8 @@ pub struct CommitRequest {
     pub clock: Timestamp,
     database: DatabaseId,
     steps: Vec<Step>,
+    /// The statement of each step.
+    statements: Vec<DraftStatement>,
     needs_writable_cluster: bool,
 }
 
@@ -218,6 +222,7 @@ impl CommitRequest {
             participants: self.participants.clone(),
             clock: self.clock,
             changes: Vec::new(),
+            statements: self.statements.clone(),
         };
         let is_refused = self.needs_writable_cluster && ring.is_read_only();
         Replay {
@@ -290,6 +295,18 @@ struct AppliedStep {
     statement: u64,
     step: Step,
     effect: ResolvedChange,
+}
+
+impl AppliedStep {
+    fn describe(&self) -> DraftStatement {
+        let mut truncate = TruncateOptions::default();
+        if let Change::Schema { request, .. } = &self.step.change
+            && let DdlRequest::Truncate { cascade, restart_identity, .. } = **request
+        {
+            truncate = TruncateOptions { cascade, restart_identity };
+        }
+        DraftStatement { number: self.statement, truncate }
+    }
 }
 
 /// The uncommitted catalog changes of one transaction.
@@ -403,17 +420,6 @@ impl Draft {
         self.steps.len()
     }
 
-    /// Returns the storage that table rewrites have replaced, as opposed to truncations.
-    pub fn rewritten_storage(&self) -> BTreeSet<TableId> {
-        let (mut current, mut rewritten) = (BTreeMap::new(), BTreeSet::new());
-        for op in self.steps.iter().flat_map(|step| step.effect.ops()) {
-            let Some((table, storage)) = op.relation().zip(op.new_storage()) else { continue };
-            let replaced = current.insert(table, storage).unwrap_or(table);
-            rewritten.extend(matches!(op, SchemaOp::Backfill(_)).then_some(replaced));
-        }
-        rewritten
-    }
-
     /// Returns the committed state that the draft is based on.
     pub fn base(&self) -> &RingState {
         &self.base
@@ -507,6 +513,7 @@ impl Draft {
             clock,
             database,
             steps,
+            statements: self.steps.iter().map(AppliedStep::describe).collect(),
             needs_writable_cluster,
         }
     }
@@ -525,5 +532,6 @@ wire_struct!(CommitRequest {
     clock,
     database,
     steps,
+    statements,
     needs_writable_cluster
 });

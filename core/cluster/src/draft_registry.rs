@@ -63,6 +63,23 @@ pub struct DraftCommit {
     /// The timestamp that the transaction's stamp must exceed.
     pub clock: Timestamp,
     pub changes: Vec<ResolvedChange>,
+    /// The statement of each of `changes`.
+    pub statements: Vec<DraftStatement>,
+}
+
+/// The facts about a statement that logical decoding needs besides its effect on the catalog.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DraftStatement {
+    /// The statement's number in its transaction.
+    pub number: u64,
+    pub truncate: TruncateOptions,
+}
+
+/// The options of a `TRUNCATE` statement. Any other statement has none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TruncateOptions {
+    pub cascade: bool,
+    pub restart_identity: bool,
 }
 
 impl DraftCommit {
@@ -192,7 +209,18 @@ wire_enum!(ResolvedChange {
     1 = Access(ops),
     2 = Import(import),
 });
-wire_struct!(DraftCommit { transaction, opened_at, base, database, participants, clock, changes });
+wire_struct!(DraftCommit {
+    transaction,
+    opened_at,
+    base,
+    database,
+    participants,
+    clock,
+    changes,
+    statements
+});
+wire_struct!(DraftStatement { number, truncate });
+wire_struct!(TruncateOptions { cascade, restart_identity });
 wire_struct!(OpenDraft { opened_at, first_oid, end_oid, first_version, end_version, excluded });
 wire_struct!(CommittedDraft { version, participants, stamp });
 wire_struct!(DraftRegistry { open, committed, last_version });

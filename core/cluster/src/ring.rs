@@ -21,9 +21,11 @@ use basalt_base::{
     TierBuckets, Timestamp, Wire,
 };
 use basalt_catalog::catalog::Catalog;
+use basalt_catalog::replication::is_publishable;
 use basalt_catalog::roles::{ADMIN, Secret, User};
 use basalt_catalog::tier::Tier;
 use basalt_runtime::Wall;
+use basalt_types::schema::TableDef;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -107,6 +109,20 @@ impl NameFilter {
 }
 
 impl RingState {
+    /// Returns whether logical decoding can show the changes of `table`, because it is published or
+    /// a slot decodes its whole database.
+    pub fn is_decoded(&self, table: &TableDef) -> bool {
+        let database = self.catalog.databases.database_of(table.id);
+        match database.filter(|_| is_publishable(table)) {
+            None => false,
+            Some(database) if self.slots.decodes_all_of(database) => true,
+            Some(database) if database == self.catalog.database_id() => {
+                self.catalog.is_published(table)
+            }
+            Some(database) => self.catalog.in_database(database).is_published(table),
+        }
+    }
+
     pub fn new() -> RingState {
         RingState::default()
     }
@@ -813,9 +829,8 @@ impl RingState {
                 if commit.concerns_replicasets() {
                     catalog.schema_version = catalog.version;
                 }
-                next.slots.record_catalog_change(stamp, || {
-                    CatalogChange::new(stamp, catalog, Some(commit.database), &commit.changes)
-                });
+                next.slots
+                    .record_catalog_change(stamp, || CatalogChange::new(stamp, catalog, commit));
                 next.slots.drop_orphans(catalog);
                 *self = next;
             }

@@ -24,6 +24,8 @@ pub use crate::slot_entry::{SlotEntry, SlotLease};
 /// The output plugin of the slots of backups and live copies, which have the changes of all
 /// databases.
 pub const CLUSTER_PLUGIN: &str = "basalt";
+/// The output plugin that shows the changes of all tables of a database, published or not.
+pub const TEXT_PLUGIN: &str = "test_decoding";
 
 /// The maximum number of replication slots in a cluster.
 pub const SLOTS_MAX: usize = 64;
@@ -267,6 +269,16 @@ impl SlotRegistry {
     pub(crate) fn invalidate(&mut self, before: Timestamp) {
         self.by_name.values_mut().for_each(|slot| slot.is_lost |= slot.confirmed < before);
         self.trim_history();
+    }
+
+    /// Returns whether there is a slot for logical decoding, as opposed to a backup or live copy.
+    pub fn has_decoding_slot(&self) -> bool {
+        self.by_name.values().any(|slot| slot.plugin != CLUSTER_PLUGIN)
+    }
+
+    /// Returns whether a slot decodes all tables of `database`.
+    pub(crate) fn decodes_all_of(&self, database: DatabaseId) -> bool {
+        self.by_name.values().any(|slot| slot.plugin == TEXT_PLUGIN && slot.database == database.0)
     }
 
     /// Drops the slots of the databases that `catalog` no longer has, except those that serve the

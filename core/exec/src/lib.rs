@@ -118,6 +118,7 @@ pub use storage_reader::{
     ScanSink, ScanSource,
 };
 pub use time_slice::Slice;
+pub use write::change_order::{Rank, RankedWrite, RowOrder};
 pub use write::foreign_keys::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck};
 pub use write::point::{PointScratch, PointStatement, send_point_row};
 
@@ -191,6 +192,8 @@ pub struct ExecOutcome {
     pub tag: CommandTag,
     /// At most one write per row. The writes to each table are ordered by bucket and key.
     pub writes: Vec<RowWrite>,
+    /// The orders of the first `writes`. The others are independent.
+    pub orders: Vec<RowOrder>,
     /// The locks that the writes need in addition to those on their own rows.
     pub locks: ConstraintLocks,
 }
@@ -198,7 +201,7 @@ pub struct ExecOutcome {
 impl ExecOutcome {
     /// Creates the outcome of a statement that wrote nothing.
     pub fn without_writes(tag: CommandTag) -> ExecOutcome {
-        ExecOutcome { tag, writes: Vec::new(), locks: ConstraintLocks::new() }
+        ExecOutcome { tag, writes: Vec::new(), orders: Vec::new(), locks: ConstraintLocks::new() }
     }
 }
 

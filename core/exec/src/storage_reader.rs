@@ -165,6 +165,12 @@ pub trait Reader {
         1
     }
 
+    /// Returns whether logical decoding can show the changes of `table`, which then need an
+    /// [order](crate::RowOrder).
+    fn is_decoded(&self, _table: &TableDef) -> bool {
+        false
+    }
+
     /// Returns whether reads cost a round trip, so that [`Reader::prefetch`] is worthwhile.
     fn is_remote(&self) -> bool {
         false

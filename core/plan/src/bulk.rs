@@ -141,7 +141,7 @@ impl Prepared {
             oversized: None,
             ..self.clone()
         };
-        batch.access.is_internal = true;
+        (batch.access.is_merged, batch.access.is_internal) = (true, true);
         let Plan::Insert(insert) = &mut batch.plan else { unreachable!("it is an INSERT") };
         let values = match &mut insert.source {
             Physical::Project { input, .. } => &mut **input,

@@ -30,6 +30,9 @@ pub struct TableAccess {
     /// Whether the statement's parameters are the [packed rows](crate::Prepared::with_packed_rows)
     /// that it inserts.
     pub has_packed_rows: bool,
+    /// Whether each row that the statement inserts stands for a
+    /// [statement of its own](crate::Prepared::with_parameter_sets).
+    pub is_merged: bool,
     /// Whether the statement reads [one page](crate::Prepared::with_buckets) of a table, and its
     /// transaction will go on to read the others.
     pub is_page: bool,

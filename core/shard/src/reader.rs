@@ -403,6 +403,10 @@ impl<'a> StoreReader<'a> {
 }
 
 impl Reader for StoreReader<'_> {
+    fn is_decoded(&self, table: &TableDef) -> bool {
+        self.ring.is_decoded(table)
+    }
+
     fn get(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<Option<Bytes>> {
         let shard = self.owner_of(table, bucket)?;
         if let Some(own) = &self.overlay {

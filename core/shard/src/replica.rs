@@ -418,8 +418,9 @@ impl ShardReplica {
         &mut self,
         now: Now,
         writes: &[RowWrite],
+        history: &WriteHistory,
     ) -> Result<LogIndex, ProposeError> {
-        let index = self.append(now, ShardEntry::encode_intents(writes))?;
+        let index = self.append(now, ShardEntry::encode_intents(writes, history))?;
         self.load.record_writes(writes);
         self.intents_term = self.group.term();
         self.store.put_intents(index, writes);
@@ -434,8 +435,9 @@ impl ShardReplica {
         &mut self,
         now: Now,
         writes: &[RowWrite],
+        history: &WriteHistory,
     ) -> Result<LogIndex, ProposeError> {
-        let index = self.append(now, ShardEntry::encode_staged_intents(writes))?;
+        let index = self.append(now, ShardEntry::encode_staged_intents(writes, history))?;
         self.load.record_writes(writes);
         self.intents_term = self.group.term();
         self.store.put_staged_intents(index, writes);

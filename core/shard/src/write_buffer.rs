@@ -6,9 +6,12 @@
 //! schema, or writes more than [`LISTED_WRITES_MAX`] rows.
 
 use std::cell::OnceCell;
+use std::collections::BTreeMap;
 
 use basalt_base::{BucketId, LogIndex, TableId, Timestamp};
+use basalt_exec::RowOrder;
 use basalt_runtime::{WorkKind, WorkMeter};
+use basalt_storage::inline_key::Key;
 use basalt_storage::{Store, VisibleVersion};
 use basalt_types::RowWrite;
 use basalt_types::schema::TableRef;
@@ -17,7 +20,7 @@ use itertools::{Either, Itertools};
 
 /// The number of low bits of a buffered write's timestamp that hold its batch number within the
 /// statement. The high bits hold the statement number.
-pub(crate) const BATCH_BITS: u32 = 20;
+const BATCH_BITS: u32 = 20;
 
 /// Returns the timestamp at which a transaction's buffered writes are those of its statements up to
 /// the one numbered `command_id`.
@@ -33,6 +36,11 @@ pub(crate) fn write_position(statement: u64, part: u64) -> LogIndex {
     LogIndex(statement << BATCH_BITS | part)
 }
 
+/// Returns the number of the statement that has buffered a write at `position`.
+pub fn statement_at(position: LogIndex) -> u64 {
+    position.0 >> BATCH_BITS
+}
+
 /// Returns the size of a write's key and row in bytes.
 pub fn size_of_write(write: &RowWrite) -> usize {
     write.key.len() + write.row.as_ref().map_or(0, Bytes::len)
@@ -42,6 +50,10 @@ pub fn size_of_write(write: &RowWrite) -> usize {
 const LISTED_WRITES_MAX: usize = 64;
 /// The number of writes for which the first one reserves space.
 const WRITES_RESERVED: usize = 8;
+/// The size of all versions in bytes up to which they fit in one log entry.
+const ENTRY_VERSION_BYTES_MAX: u64 = 1 << 20;
+/// The size in bytes that is counted for a version or an order, besides its key and rows.
+const VERSION_OVERHEAD_BYTES: usize = 128;
 
 /// A transaction's writes, each at a position that orders it among the others. The position also
 /// serves as the write's timestamp.
@@ -51,7 +63,22 @@ pub struct WriteBuffer {
     list: WriteList,
     /// It is boxed because it is large and rarely needed.
     store: OnceCell<Box<Store>>,
+    /// The size of all versions that `store` has received, even if they were rolled back.
+    stored_bytes: u64,
+    /// The orders of the statements that have any, oldest first.
+    orders: Vec<StatementOrders>,
     work: WorkMeter,
+}
+
+/// The [orders](RowOrder) of one statement's writes, unless they are independent.
+#[derive(Debug, Default)]
+struct StatementOrders {
+    statement: u64,
+    ranked: BTreeMap<(TableId, BucketId, Key), RowOrder>,
+    /// The tables whose order is [unknown](RowOrder::Unknown) in this or an earlier statement.
+    unordered: Vec<TableId>,
+    /// The approximate memory use of this and all earlier statements.
+    bytes: u64,
 }
 
 #[derive(Debug, Default)]
@@ -94,7 +121,8 @@ impl WriteList {
 impl WriteBuffer {
     /// Creates an empty buffer that charges its work to `work`.
     pub fn new(work: &WorkMeter) -> WriteBuffer {
-        WriteBuffer { list: WriteList::default(), store: OnceCell::new(), work: work.clone() }
+        let (list, store, orders) = Default::default();
+        WriteBuffer { list, store, stored_bytes: 0, orders, work: work.clone() }
     }
 
     /// Returns the writes as a store, which is built if necessary.
@@ -105,7 +133,7 @@ impl WriteBuffer {
     /// Like [`WriteBuffer::store`], for changes.
     pub fn store_mut(&mut self) -> &mut Store {
         self.store();
-        self.list = WriteList::default();
+        self.stored_bytes += std::mem::take(&mut self.list).bytes;
         self.store.get_mut().expect("the store was just built")
     }
 
@@ -162,10 +190,16 @@ impl WriteBuffer {
 
     /// Returns the approximate memory use in bytes.
     pub fn bytes(&self) -> u64 {
-        match self.built_store() {
-            Some(store) => store.bytes(),
-            None => self.list.bytes,
-        }
+        self.built_store().map_or(self.list.bytes, Store::bytes) + self.order_bytes()
+    }
+
+    fn order_bytes(&self) -> u64 {
+        self.orders.last().map_or(0, |orders| orders.bytes)
+    }
+
+    /// Returns whether all versions of the written rows may be too many for one log entry.
+    pub fn has_many_versions(&self) -> bool {
+        self.list.bytes + self.stored_bytes + self.order_bytes() > ENTRY_VERSION_BYTES_MAX
     }
 
     /// Looks up `key` as [`Store::get`] does. Spilled writes are not considered.
@@ -202,39 +236,65 @@ impl WriteBuffer {
         }
     }
 
-    /// Returns all writes with their positions, in the order of table, bucket, key and position.
-    /// Returns `None` if there are more than `count_max`, or they take more than `bytes_max` bytes.
-    pub fn versions(
-        &self,
-        count_max: usize,
-        bytes_max: usize,
-    ) -> Option<Vec<(LogIndex, RowWrite)>> {
-        let all = match self.built_store() {
-            Some(store) => {
-                let versions_of = move |newest: RowWrite| {
-                    store.versions(newest.table, newest.bucket, &newest.key).map(move |version| {
-                        let row = version.row.map(Bytes::copy_from_slice);
-                        (version.log_index, RowWrite { row, ..newest.clone() })
-                    })
-                };
-                Either::Left(
-                    store.next_writes(None, count_max + 1).into_iter().flat_map(versions_of),
-                )
-            }
-            None => {
-                let listed = self.list.writes.iter().cloned();
-                Either::Right(listed.sorted_by(|a, b| a.1.place().cmp(&b.1.place())))
-            }
-        };
-        let (mut versions, mut bytes) = (Vec::new(), 0);
-        for version in all {
-            bytes += size_of_write(&version.1);
-            if versions.len() == count_max || bytes > bytes_max {
-                return None;
-            }
-            versions.push(version);
+    /// Returns the versions of the row of `write` from the newest to the oldest, each with the
+    /// number of its statement. Spilled writes are not included.
+    pub fn versions_of<'a>(
+        &'a self,
+        write: &'a RowWrite,
+    ) -> impl Iterator<Item = (u64, Option<&'a [u8]>)> {
+        match self.built_store() {
+            Some(store) => Either::Left(
+                (store.versions(write.table, write.bucket, &write.key).rev())
+                    .map(|version| (statement_at(version.log_index), version.row)),
+            ),
+            None => Either::Right(
+                (self.list.writes.iter().rev())
+                    .filter(|(_, listed)| listed.place() == write.place())
+                    .map(|(position, listed)| (statement_at(*position), listed.row.as_deref())),
+            ),
         }
-        Some(versions)
+    }
+
+    /// Records the `orders` of the first of `writes`, which belong to the latest `statement`.
+    pub fn add_orders(&mut self, statement: u64, writes: &[RowWrite], orders: &[RowOrder]) {
+        let known = |table| self.unordered_tables().any(|unordered| unordered == table);
+        let is_new = |(write, order): &(&RowWrite, &RowOrder)| match order {
+            RowOrder::Independent => false,
+            RowOrder::Unknown => !known(write.table),
+            RowOrder::Ranked(_) => true,
+        };
+        let added: Vec<_> = writes.iter().zip(orders).filter(is_new).collect();
+        if !added.is_empty() && self.orders.last().is_none_or(|last| last.statement < statement) {
+            let (unordered, bytes) = (self.unordered_tables().collect(), self.order_bytes());
+            self.orders.push(StatementOrders { statement, unordered, bytes, ..Default::default() });
+        }
+        let Some(last) = self.orders.last_mut() else { return };
+        for (write, order) in added {
+            let mut order = order.clone();
+            let RowOrder::Ranked(ranked) = &mut order else {
+                last.unordered.push(write.table);
+                continue;
+            };
+            // The rows share an allocation with the rest of their statement or request.
+            for row in ranked.earlier.iter_mut().flat_map(|(_, row)| row) {
+                *row = Bytes::copy_from_slice(row);
+            }
+            let overhead = (1 + ranked.earlier.len()) * VERSION_OVERHEAD_BYTES;
+            last.bytes += (overhead + write.key.len() + order.row_bytes()) as u64;
+            last.ranked.insert((write.table, write.bucket, Key::new(&write.key)), order);
+        }
+    }
+
+    /// Returns the order of the write by `statement` to the row of `write`.
+    pub fn order_of(&self, statement: u64, write: &RowWrite) -> RowOrder {
+        let found = self.orders.binary_search_by_key(&statement, |orders| orders.statement).ok();
+        let key = || (write.table, write.bucket, Key::new(&write.key));
+        found.and_then(|at| self.orders[at].ranked.get(&key())).cloned().unwrap_or_default()
+    }
+
+    /// Returns the tables that have writes whose order is [unknown](RowOrder::Unknown).
+    pub fn unordered_tables(&self) -> impl Iterator<Item = TableId> {
+        self.orders.last().into_iter().flat_map(|orders| &orders.unordered).copied()
     }
 
     /// Prepares for writes to `table`, unless the buffer already has a definition of it.
@@ -259,6 +319,8 @@ impl WriteBuffer {
             || basalt_runtime::buggify!("transaction: few writes are kept in a store")
         {
             self.store_mut().apply(position, Timestamp(position.0), writes);
+            let bytes = writes.iter().map(|write| size_of_write(write) + VERSION_OVERHEAD_BYTES);
+            self.stored_bytes += bytes.sum::<usize>() as u64;
         } else if position > self.list.applied {
             let list = &mut self.list;
             if list.writes.capacity() == 0 {
@@ -278,6 +340,8 @@ impl WriteBuffer {
     /// Removes the writes above `position` that are in memory, in at most `budget` steps. Returns
     /// whether none remain.
     pub fn undo_above(&mut self, position: LogIndex, budget: usize) -> bool {
+        let kept = self.orders.partition_point(|orders| orders.statement <= statement_at(position));
+        self.orders.truncate(kept);
         if self.built_store().is_some() {
             return self.store_mut().undo_above(position, budget);
         }

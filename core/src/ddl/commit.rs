@@ -112,12 +112,12 @@ async fn prepare(owners: Owners<'_>) -> SqlResult<CommitRequest> {
     owners.install([]).await?;
     deferred_fk::check(instance, transaction, interrupt).await?;
     deferred_keys::validate(owners, &[]).await?;
-    let (opened_at, mut groups, tables, rewritten) = owners.with_draft(|draft, ring| {
+    let (opened_at, mut groups, tables) = owners.with_draft(|draft, ring| {
         let storage = |id: &TableId, storage| ring.catalog.databases.table(*id).map(|_| storage);
         let relations = draft.relations().iter();
         let tables: BTreeMap<_, _> =
             relations.map(|(id, r)| (*id, storage(id, r.storage))).collect();
-        (draft.opened_at, draft.groups.clone(), tables, draft.rewritten_storage())
+        (draft.opened_at, draft.groups.clone(), tables)
     })?;
     let writers = transaction.participants().into_iter().filter(|(_, has_written)| *has_written);
     groups.extend(writers.map(|(group, _)| group));
@@ -126,12 +126,7 @@ async fn prepare(owners: Owners<'_>) -> SqlResult<CommitRequest> {
     let deadline = instance.borrow().env.leader_wait_deadline();
     let fence = async |group: &GroupId| {
         let transaction = transaction.progress(*group);
-        let request = || DraftRequest::Fence {
-            transaction,
-            opened_at,
-            tables: tables.clone(),
-            rewritten: rewritten.clone(),
-        };
+        let request = || DraftRequest::Fence { transaction, opened_at, tables: tables.clone() };
         owners.complete(*group, request, deadline).await
     };
     for fenced in wait::join(groups.iter().map(fence)).await {

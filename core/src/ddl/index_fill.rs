@@ -109,8 +109,9 @@ impl IndexFill<'_> {
             .into_iter()
             .map(|((bucket, key), write)| ((self.table.id, bucket, key), write))
             .unzip();
-        let locks = executor.divide(cache, locks, Vec::new()).await?.locking(RowLock::Share);
-        for shares in [locks, executor.divide(cache, Default::default(), writes).await?] {
+        let locks = executor.divide(cache, locks, Vec::new(), Vec::new()).await?;
+        let writes = executor.divide(cache, Default::default(), writes, Vec::new()).await?;
+        for shares in [locks.locking(RowLock::Share), writes] {
             if rows.len() == 1 {
                 executor.send_in_order(shares).await?;
             } else {

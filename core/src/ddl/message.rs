@@ -1,6 +1,6 @@
 //! Requests to a replica set's leader for table locks and uncommitted schema changes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use basalt_base::{
     CatalogVersion, LogIndex, TableId, TransactionId, TransactionProgress, wire_enum, wire_struct,
@@ -41,19 +41,15 @@ pub enum DraftRequest {
     /// Advances or sets a sequence that the draft has created or altered.
     Sequence { transaction: TransactionId, sequence: TableId, operation: SequenceOperation },
     /// Keeps other statements away from the changed `tables` until the draft is decided. Each maps
-    /// to its final storage, or to `None` if it is dropped. `rewritten` is the storage that table
-    /// rewrites have replaced.
+    /// to its final storage, or to `None` if it is dropped.
     Fence {
         transaction: TransactionProgress,
         opened_at: LogIndex,
         tables: BTreeMap<TableId, Option<TableId>>,
-        rewritten: BTreeSet<TableId>,
     },
     /// Keeps writes to the tables that the prepared transaction has read from committing until the
     /// draft is decided.
     HoldReads { transaction: TransactionId, opened_at: LogIndex },
-    /// Asks which of the stored `tables` have uncommitted writes of the transaction.
-    FindWrites { transaction: TransactionProgress, tables: Vec<TableId> },
 }
 
 /// The definition under which a transaction uses one relation.
@@ -108,8 +104,6 @@ pub struct DraftStatus {
     pub schema: CatalogVersion,
     /// The values taken from a sequence.
     pub values: Vec<i64>,
-    /// The tables that [`DraftRequest::FindWrites`] found.
-    pub written: Vec<TableId>,
 }
 
 wire_enum!(DraftRequest {
@@ -118,8 +112,7 @@ wire_enum!(DraftRequest {
     2 = Install { transaction, opened_at, tables },
     3 = Fill { transaction, writes },
     4 = Sequence { transaction, sequence, operation },
-    5 = Fence { transaction, opened_at, tables, rewritten },
-    7 = FindWrites { transaction, tables },
+    5 = Fence { transaction, opened_at, tables },
     8 = HoldReads { transaction, opened_at },
     9 = AwaitUsers { transaction, pid, table, mode, among },
 });
@@ -129,13 +122,4 @@ wire_enum!(SequenceOperation {
     2 = Read,
 });
 wire_struct!(Installation { table, draft, committed });
-wire_struct!(DraftStatus {
-    is_ready,
-    is_queued,
-    users,
-    buckets,
-    global_copy,
-    schema,
-    values,
-    written,
-});
+wire_struct!(DraftStatus { is_ready, is_queued, users, buckets, global_copy, schema, values });

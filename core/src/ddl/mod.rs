@@ -20,7 +20,7 @@
 //! | role | modules |
 //! |---|---|
 //! | the session's instance | [`statement`], [`owners`], [`backfill`], [`sequences`], [`commit`] |
-//! | | [`databases`], [`deferred_keys`], [`published_writes`], [`validation`] |
+//! | | [`databases`], [`deferred_keys`], [`validation`] |
 //! | | [`command`], [`concurrent_index`], `index_fill`, `yielding_lock` |
 //! | a replica set's leader | [`participant`], [`schema_sync`] |
 //! | the ring leader | [`decision`] |
@@ -37,7 +37,6 @@ mod index_fill;
 pub mod message;
 pub mod owners;
 pub mod participant;
-pub mod published_writes;
 pub mod roles_and_parameters;
 pub mod schema_sync;
 pub mod sequences;

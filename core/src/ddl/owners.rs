@@ -369,26 +369,6 @@ impl Owners<'_> {
         }
     }
 
-    /// Returns the subset of the stored `tables` in which the transaction has uncommitted writes.
-    pub async fn written_among(&self, tables: Vec<TableId>) -> SqlResult<BTreeSet<TableId>> {
-        if tables.is_empty() {
-            return Ok(BTreeSet::new());
-        }
-        self.transaction.next_attempt();
-        let request = |group| DraftRequest::FindWrites {
-            transaction: self.transaction.progress(group),
-            tables: tables.clone(),
-        };
-        let statuses = self.round(&self.writers(), request).await?;
-        Ok(statuses.into_values().flat_map(|status| status.written).collect())
-    }
-
-    /// Returns the replica sets on which the transaction may have written.
-    fn writers(&self) -> Vec<GroupId> {
-        let writers = self.transaction.participants().into_iter().filter(|(_, wrote)| *wrote);
-        writers.map(|(group, _)| group).collect()
-    }
-
     /// Locks a committed table for a schema change, under the session's `lock_timeout`.
     pub async fn lock_for_change(
         &self,

@@ -28,6 +28,7 @@ use crate::env::Env;
 use crate::replicas::Replicas;
 use crate::rpc::message::ResponseKind;
 use crate::state::{InstanceHandle, State};
+use crate::txn::history::HistoryScope;
 use crate::wait::{self, respond_when_committed, yield_if_slice_spent};
 
 /// How long a leader repeats an incomplete request before it responds.
@@ -44,8 +45,7 @@ pub async fn handle_request(instance: &InstanceHandle, request: DraftRequest) ->
     if let DraftRequest::Lock { transaction, .. }
     | DraftRequest::AwaitUsers { transaction, .. }
     | DraftRequest::Install { transaction, .. }
-    | DraftRequest::Fence { transaction, .. }
-    | DraftRequest::FindWrites { transaction, .. } = &request
+    | DraftRequest::Fence { transaction, .. } = &request
     {
         crate::txn::commit::wait_for_rollback(instance, transaction.id).await;
     }
@@ -145,17 +145,11 @@ impl State {
                 status.values = self.change_draft_sequence(*transaction, *sequence, *operation)?;
                 true
             }
-            DraftRequest::Fence { transaction, opened_at, tables, rewritten } => {
-                self.try_fence(*transaction, *opened_at, tables, rewritten)?
+            DraftRequest::Fence { transaction, opened_at, tables } => {
+                self.try_fence(*transaction, *opened_at, tables)?
             }
             DraftRequest::HoldReads { transaction, opened_at } => {
                 self.try_hold_reads(*transaction, *opened_at)?
-            }
-            DraftRequest::FindWrites { transaction, tables } => {
-                self.begin_statement(*transaction, std::iter::empty())?;
-                status.written.clone_from(tables);
-                status.written.retain(|id| self.transactions.has_writes_to(transaction.id, *id));
-                true
             }
         };
         status.buckets = u16::try_from(self.replicas.owned_bucket_count()).unwrap_or(u16::MAX);
@@ -450,10 +444,10 @@ impl State {
         progress: TransactionProgress,
         opened_at: LogIndex,
         tables: &BTreeMap<TableId, Option<TableId>>,
-        rewritten: &BTreeSet<TableId>,
     ) -> SqlResult<bool> {
+        let has_history = !HistoryScope::new(&self.replicas, Some(progress.id))?.is_empty();
         let (transactions, shard) = self.transactions_and_shard()?;
-        transactions.finish_draft(shard, progress, tables, rewritten)?;
+        transactions.finish_draft(shard, progress, tables, has_history)?;
         if shard.has_pending_schema_change()
             || tables.keys().any(|t| shard.is_building_index_of(*t))
         {

@@ -34,7 +34,6 @@ use basalt_types::sequence::SequenceValue;
 use super::backfill::RowAccess;
 use super::message::SequenceOperation;
 use super::owners::Owners;
-use super::published_writes::{self, DraftBefore};
 use super::roles_and_parameters::{AccessInputs, access_request};
 use super::{backfill, commit, databases, deferred_keys, index_fill, validation, yielding_lock};
 use crate::errors::{no_leader, starting};
@@ -459,13 +458,11 @@ async fn execute_resolved(
         }
     }
     let statement = transaction.completed_statements() + 1;
-    let before = owners.with_draft(|draft, ring| DraftBefore::new(draft, ring))?;
     let catalog: Arc<Catalog> = owners
         .with_draft(|draft, _| draft.push(statement, resolution))?
         .and_then(|()| owners.with_draft(|_, ring| ring.catalog.clone()))?;
     transaction.next_statement();
     transaction.record_row_locks();
-    published_writes::check_statement(owners, before, ops).await?;
     owners.install(stored.keys().copied().chain(sequences.iter().map(|(id, _)| *id))).await?;
     for (sequence, SequenceValue { last, is_called }) in sequences {
         owners.change_sequence(sequence, SequenceOperation::Set { last, is_called }).await?;

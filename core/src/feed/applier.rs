@@ -8,7 +8,7 @@
 use basalt_base::codec::{FormatVersion, Reader};
 use basalt_base::{BucketId, DatabaseId, SqlError, SqlResult, SqlState, TableId, Timestamp};
 use basalt_catalog::ddl::import::diverged;
-use basalt_exec::key_encoding;
+use basalt_exec::{RowOrder, key_encoding};
 use basalt_plan::{TableAccess, layout_of};
 use basalt_session::{Interrupt, Transaction};
 use basalt_types::byte_arena::ByteArena;
@@ -16,6 +16,7 @@ use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::{Datum, RowLayout, RowRef, RowWrite};
 use bytes::Bytes;
 
+use super::net_order;
 use super::slots::sync_with_ring;
 use super::stream::{Message, Row, Rows};
 use crate::ddl::owners::Owners;
@@ -75,6 +76,18 @@ impl<'a> Applier<'a> {
         let state = self.instance.borrow();
         let ring = RingView::new(state.replicas.ring.as_ref(), Some(&self.transaction))?;
         Ok(ring.catalog.databases.table(id).filter(|table| table.has_storage()).cloned())
+    }
+
+    /// Returns the table `id` if a slot of this cluster decodes it, and it has unique indexes.
+    fn table_to_order(&self, id: TableId) -> SqlResult<Option<TableRef>> {
+        let state = self.instance.borrow();
+        let ring = RingView::new(state.replicas.ring.as_ref(), Some(&self.transaction))?;
+        let needs_order = |table: &&TableRef| {
+            ring.slots.has_decoding_slot()
+                && table.indexes.iter().any(|index| index.unique)
+                && ring.is_decoded(table)
+        };
+        Ok(ring.catalog.databases.table(id).filter(needs_order).cloned())
     }
 
     /// Returns the position that the owner's last transaction has recorded, if any. This transaction
@@ -223,7 +236,17 @@ impl<'a> Applier<'a> {
         let cache = RemoteRowCache::new(&instance.borrow(), transaction);
         let access = &TableAccess::default();
         let executor = RemoteExecutor { instance, transaction, access, waiter: WAITER, interrupt };
-        executor.send_in_order(executor.divide(&cache, Default::default(), writes).await?).await?;
+        let (mut orders, mut count) = (Vec::new(), 0);
+        for run in writes.chunk_by(|a, b| a.table == b.table) {
+            if let Some(table) = self.table_to_order(run[0].table)? {
+                orders.resize(count, RowOrder::Independent);
+                orders
+                    .extend(Box::pin(net_order::of_writes(&executor, &cache, &table, run)).await?);
+            }
+            count += run.len();
+        }
+        let shares = executor.divide(&cache, Default::default(), writes, orders).await?;
+        executor.send_in_order(shares).await?;
         transaction.next_statement();
         Ok(())
     }

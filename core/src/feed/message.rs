@@ -5,7 +5,7 @@ use std::sync::Arc;
 use basalt_base::{
     BucketId, CatalogVersion, LogIndex, TableId, TierBuckets, Timestamp, wire_enum, wire_struct,
 };
-use basalt_shard::feed::{RecordKey, StagedChanges};
+use basalt_shard::feed::{ChangePosition, RecordKey, StagedChanges};
 use basalt_types::RowWrite;
 use bytes::Bytes;
 
@@ -23,8 +23,8 @@ pub enum FeedRequest {
     Wait { after: Timestamp },
     /// Returns the records that follow `after`, once those up to `through` are final.
     Read { after: RecordKey, through: Timestamp },
-    /// Returns the batches of `staged` that follow the log index `after`.
-    ReadStaged { staged: StagedChanges, after: LogIndex },
+    /// Returns the batches of `staged` that follow the one with the position and log index `after`.
+    ReadStaged { staged: StagedChanges, after: (ChangePosition, LogIndex) },
     /// Returns the newest rows of `table`, which must have the definition `version`, in `buckets`.
     Copy { table: TableId, version: CatalogVersion, from: CopyPosition, buckets: BucketRanges },
     /// Returns a payload with an estimate of the number of rows in all sharded tables.

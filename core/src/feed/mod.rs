@@ -20,18 +20,20 @@
 //!
 //! | role | modules |
 //! |---|---|
-//! | a consumer's instance | [`slots`], [`reader`], [`merge`], [`position`] |
+//! | a consumer's instance | [`slots`], [`reader`], [`merge`], `change_merge`, [`position`] |
 //! | a replica set's leader | [`source`] |
-//! | backups, restores and live copies | [`service`], [`stream`], [`producer`], `copy`, [`applier`], `loader`, `importer` |
+//! | backups, restores and live copies | [`service`], [`stream`], [`producer`], `copy`, [`applier`], `net_order`, `loader`, `importer` |
 //! | every instance | [`maintenance`], [`state`], [`message`] |
 
 pub mod applier;
+mod change_merge;
 mod copy;
 mod importer;
 mod loader;
 pub mod maintenance;
 pub mod merge;
 pub mod message;
+mod net_order;
 pub mod producer;
 pub mod reader;
 pub mod service;

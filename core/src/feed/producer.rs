@@ -241,7 +241,7 @@ impl Producer {
                     has_schema_change = true;
                 }
                 FeedEvent::Changes(changes) => self.send_changes(changes),
-                FeedEvent::Truncate(_) => return Err(SqlError::internal("unexpected feed event")),
+                FeedEvent::Truncate(..) => return Err(SqlError::internal("unexpected feed event")),
                 FeedEvent::Commit(_) => {
                     self.cursor.stamp = self.open_group.take().unwrap_or(self.cursor.stamp);
                     if has_schema_change {

@@ -45,7 +45,7 @@ pub async fn handle_request(
         }
         FeedRequest::Read { after, through } => leader.read(after, through).await,
         FeedRequest::ReadStaged { staged, after } => {
-            let range = (staged.batch_key(after), staged.batch_key(LogIndex(u64::MAX)));
+            let range = (staged.batch_key(after.0, after.1), staged.end_key());
             let tables = |shard: &ShardReplica| Some(vec![shard.feed.table_of(&staged)?]);
             leader.read_page(range, tables).await
         }

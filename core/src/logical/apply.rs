@@ -241,8 +241,8 @@ impl Applier<'_> {
             | Message::Delete { relation, .. } => *relation,
             _ => return Ok(()),
         };
-        let Some(has_triggers) =
-            self.target(routine_context, relation)?.map(|target| target.has_triggers())
+        let Some(is_observed) =
+            self.target(routine_context, relation)?.map(|target| target.is_observed())
         else {
             return Ok(());
         };
@@ -252,7 +252,7 @@ impl Applier<'_> {
         {
             check_identity(&target.table, described)?;
         }
-        if has_triggers {
+        if is_observed {
             self.flush(routine_context)?;
         }
         // The publisher has not checked such a key after each row.
@@ -272,7 +272,7 @@ impl Applier<'_> {
             (Message::Delete { old, .. }, Some(target)) => target.delete(routine_context, old)?,
             _ => {}
         }
-        if has_triggers || !self.is_batching() || self.unwritten_bytes >= BATCH_BYTES {
+        if is_observed || !self.is_batching() || self.unwritten_bytes >= BATCH_BYTES {
             self.flush(routine_context)?;
         }
         Ok(())

@@ -1,10 +1,12 @@
 //! Passes the events of a slot's database through its output plugin.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use basalt_base::{DatabaseId, SqlError, SqlResult, SqlState};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::replication::is_publishable;
+use basalt_cluster::draft_registry::TruncateOptions;
+use basalt_cluster::slots::TEXT_PLUGIN;
 use basalt_pgwire::replication_command::CommandOption;
 use basalt_session::SessionContext;
 use basalt_types::schema::{TableDef, TableRef};
@@ -30,7 +32,7 @@ impl PluginKind {
     pub fn named(name: &str) -> SqlResult<PluginKind> {
         match name {
             "pgoutput" => Ok(PluginKind::PgOutput),
-            "test_decoding" => Ok(PluginKind::TestDecoding),
+            TEXT_PLUGIN => Ok(PluginKind::TestDecoding),
             _ => {
                 let message = format!("output plugin \"{name}\" is not supported");
                 Err(SqlError::new(SqlState::FeatureNotSupported, message)
@@ -46,6 +48,9 @@ pub struct Decoder {
     database: DatabaseId,
     /// The view of `database` as of the current event.
     catalog: Arc<Catalog>,
+    /// The catalog of which that is a view. One from within a transaction has no version of its
+    /// own, so they are compared by address.
+    whole_catalog: Weak<Catalog>,
     /// The position of the current transaction.
     group: Position,
     /// Whether the start of that transaction has been sent.
@@ -73,6 +78,7 @@ impl Decoder {
             plugin,
             database: context.database,
             catalog: Arc::new(catalog.in_database(context.database)),
+            whole_catalog: Weak::new(),
             group: Position(0),
             has_begun: false,
             messages: Messages::default(),
@@ -80,8 +86,9 @@ impl Decoder {
     }
 
     /// Sets the catalog of the events that follow.
-    pub fn set_catalog(&mut self, catalog: &Catalog) {
-        if self.catalog.version != catalog.version {
+    pub fn set_catalog(&mut self, catalog: &Arc<Catalog>) {
+        if self.whole_catalog.as_ptr() != Arc::as_ptr(catalog) {
+            self.whole_catalog = Arc::downgrade(catalog);
             self.catalog = Arc::new(catalog.in_database(self.database));
         }
     }
@@ -94,18 +101,22 @@ impl Decoder {
     pub fn changes(&mut self, changes: &[Change], sink: MessageSink<'_>) -> SqlResult<()> {
         for change in changes {
             if self.is_decoded(&change.table) {
-                let catalog = change.earlier_catalog.as_ref().unwrap_or(&self.catalog);
-                self.plugin.change(catalog, change, &mut self.messages)?;
+                self.plugin.change(&self.catalog, change, &mut self.messages)?;
                 self.send(sink);
             }
         }
         Ok(())
     }
 
-    pub fn truncate(&mut self, mut tables: Vec<TableRef>, sink: MessageSink<'_>) -> SqlResult<()> {
+    pub fn truncate(
+        &mut self,
+        mut tables: Vec<TableRef>,
+        options: TruncateOptions,
+        sink: MessageSink<'_>,
+    ) -> SqlResult<()> {
         tables.retain(|table| self.is_decoded(table));
         if !tables.is_empty() {
-            self.plugin.truncate(&self.catalog, &tables, &mut self.messages)?;
+            self.plugin.truncate(&self.catalog, &tables, options, &mut self.messages)?;
             self.send(sink);
         }
         Ok(())

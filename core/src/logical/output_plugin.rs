@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::catalog::Catalog;
+use basalt_cluster::draft_registry::TruncateOptions;
 use basalt_pgwire::replication_command::CommandOption;
 use basalt_shard::feed::Previous;
 use basalt_types::schema::TableRef;
@@ -25,7 +26,7 @@ pub trait OutputPlugin {
     fn commit(&self, group: Position) -> Vec<u8>;
 
     /// Appends the messages for `change` to `out`. `catalog` is the view of the slot's database as
-    /// of the commit.
+    /// of the change's statement.
     fn change(
         &mut self,
         catalog: &Arc<Catalog>,
@@ -38,6 +39,7 @@ pub trait OutputPlugin {
         &mut self,
         catalog: &Arc<Catalog>,
         tables: &[TableRef],
+        options: TruncateOptions,
         out: &mut Messages,
     ) -> SqlResult<()>;
 }

@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::replication::{PublicationDef, PublishedActions};
+use basalt_cluster::draft_registry::TruncateOptions;
 use basalt_cluster::ring::RingState;
 use basalt_expr::Expr;
 use basalt_expr::context::with_detached_context;
@@ -182,7 +183,7 @@ impl OutputPlugin for PgOutput {
             }
             _ => return self.send(catalog, table, rows, out),
         };
-        // The row was written before its transaction changed the replica identity.
+        // The table was published after the write, or the old row is unreadable.
         let before = TableDef { replica_identity, ..table.clone() };
         self.tables.remove(&table.id);
         let sent = self.send(catalog, &before, rows, out);
@@ -194,6 +195,7 @@ impl OutputPlugin for PgOutput {
         &mut self,
         catalog: &Arc<Catalog>,
         tables: &[TableRef],
+        TruncateOptions { cascade, restart_identity }: TruncateOptions,
         out: &mut Messages,
     ) -> SqlResult<()> {
         let mut relations = Vec::new();
@@ -205,8 +207,7 @@ impl OutputPlugin for PgOutput {
             }
         }
         if !relations.is_empty() {
-            Message::Truncate { relations, cascade: false, restart_identity: false }
-                .encode(&mut out.change);
+            Message::Truncate { relations, cascade, restart_identity }.encode(&mut out.change);
         }
         Ok(())
     }
@@ -215,8 +216,8 @@ impl OutputPlugin for PgOutput {
 /// Returns the publication `name`.
 ///
 /// # Errors
-/// `42704` if it does not exist. `0A000` if it has `publish_schema`, because such a publication
-/// neither requires a replica identity nor prevents schema changes that hide earlier writes.
+/// `42704` if it does not exist. `0A000` if it has `publish_schema`, because the tables of such a
+/// publication need no replica identity, and only their net changes are recorded.
 fn find_publication<'a>(catalog: &'a Catalog, name: &str) -> SqlResult<&'a PublicationDef> {
     let Some(def) = catalog.replication.publication(name) else {
         let message = format!("publication \"{name}\" does not exist");

@@ -241,7 +241,7 @@ impl Changes {
         };
         match event {
             FeedEvent::Begin(_) => decoder.begin(group),
-            FeedEvent::Truncate(tables) => decoder.truncate(tables, &mut sink)?,
+            FeedEvent::Truncate(tables, options) => decoder.truncate(tables, options, &mut sink)?,
             FeedEvent::Changes(changes) => {
                 for step in changes.chunks(CHANGES_PER_STEP) {
                     wait::yield_if_slice_spent(slots.instance).await;

@@ -46,6 +46,7 @@ pub struct Target {
     /// The `ON CONFLICT` clause of inserts, which is empty unless they are upserts.
     on_conflict: String,
     has_triggers: bool,
+    is_published: bool,
     deletes: Vec<Row>,
     updates: Vec<Row>,
     inserts: Vec<Row>,
@@ -154,6 +155,9 @@ impl Target {
             .any(|def| matches!(def.firing, TriggerFiring::Replica | TriggerFiring::Always));
         Ok(Target {
             has_triggers,
+            is_published: std::iter::once(table)
+                .chain(&partitions)
+                .any(|level| catalog.is_published(level)),
             on_conflict: if is_upsert { upsert_clause(&columns, &primary) } else { String::new() },
             table: table.clone(),
             name: quoted_name(table),
@@ -167,9 +171,15 @@ impl Target {
         })
     }
 
-    /// Returns whether triggers fire for applied changes, and could observe their order.
+    /// Returns whether triggers fire for applied changes.
     pub fn has_triggers(&self) -> bool {
         self.has_triggers
+    }
+
+    /// Returns whether triggers or further subscribers observe each change, so that changes must
+    /// not be combined.
+    pub fn is_observed(&self) -> bool {
+        self.has_triggers || self.is_published
     }
 
     /// Returns whether the table has a deferrable key or exclusion constraint.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_catalog::catalog::Catalog;
+use basalt_cluster::draft_registry::TruncateOptions;
 use basalt_pgwire::replication_command::CommandOption;
 use basalt_plan::layout_of;
 use basalt_session::settings::Settings;
@@ -143,10 +144,17 @@ impl OutputPlugin for TextDecoding {
         &mut self,
         _: &Arc<Catalog>,
         tables: &[TableRef],
+        options: TruncateOptions,
         out: &mut Messages,
     ) -> SqlResult<()> {
         let names: Vec<String> = tables.iter().map(|table| qualified_name(table)).collect();
-        out.change = format!("table {}: TRUNCATE: (no-flags)", names.join(", ")).into_bytes();
+        let flags = match options {
+            TruncateOptions { restart_identity: true, cascade: true } => "restart_seqs cascade",
+            TruncateOptions { restart_identity: true, .. } => "restart_seqs",
+            TruncateOptions { cascade: true, .. } => "cascade",
+            _ => "(no-flags)",
+        };
+        out.change = format!("table {}: TRUNCATE: {flags}", names.join(", ")).into_bytes();
         Ok(())
     }
 }

@@ -169,7 +169,9 @@ impl<'s, 'c> Stream<'s, 'c> {
             decoder.set_catalog(reader.catalog());
             match event {
                 FeedEvent::Begin(group) => decoder.begin(group),
-                FeedEvent::Truncate(tables) => decoder.truncate(tables, &mut self.sink())?,
+                FeedEvent::Truncate(tables, options) => {
+                    decoder.truncate(tables, options, &mut self.sink())?
+                }
                 FeedEvent::Changes(changes) => {
                     for step in changes.chunks(CHANGES_PER_STEP) {
                         self.serve_during(wait::yield_if_slice_spent(instance)).await?;

@@ -2,12 +2,12 @@
 //! committing or buffering its writes.
 
 use basalt_base::{LogIndex, SqlError, SqlResult, SqlState, TransactionId, TransactionProgress};
-use basalt_exec::{CommandTag, ConstraintLocks, ExecOutcome};
+use basalt_exec::{CommandTag, ConstraintLocks, ExecOutcome, RowOrder};
 use basalt_plan::WaitPolicy;
 use basalt_session::Interrupt;
 use basalt_shard::row_locks::{LockRequest, Locker, bucket_of, write_locks};
 use basalt_shard::transactions::{Transactions, read_conflict};
-use basalt_shard::{ShardReplica, TURN_ROWS};
+use basalt_shard::{ShardReplica, TURN_BYTES, TURN_ROWS};
 use basalt_storage::Store;
 use basalt_types::RowWrite;
 
@@ -19,6 +19,7 @@ use crate::replicas::Replicas;
 use crate::rpc::message::WaitingSession;
 use crate::state::{InstanceHandle, State};
 use crate::txn::definitions::check_definitions;
+use crate::txn::history;
 use crate::txn::large_commit::{LargeCommit, LargeCommitError, commit_intents, is_large};
 use crate::txn::lock_wait::wait_for_row;
 use crate::txn::open_transactions::explain_conflict;
@@ -307,7 +308,9 @@ impl State {
         if let Err(error) = self.disk_space.check(&self.env, &self.replicas, &outcome.writes) {
             return AttemptOutcome::Finished((Err(error), wait));
         }
-        if attempt.locks_many_rows() || is_large(&outcome.writes, self.env.config.limits.entry_rows)
+        if attempt.locks_many_rows()
+            || is_large(&outcome.writes, self.env.config.limits.entry_rows)
+            || outcome.orders.iter().map(RowOrder::row_bytes).sum::<usize>() > TURN_BYTES
         {
             return match self.admission().yields_to_handover(attempt) {
                 true => AttemptOutcome::HeldBack,
@@ -326,7 +329,8 @@ impl State {
         if let Some(end) = self.recheck_locked_rows(attempt, wait) {
             return end;
         }
-        if attempt.transaction.is_some() {
+        if let Some(progress) = &attempt.transaction {
+            self.transactions.record_orders(progress, &outcome.writes, &outcome.orders);
             let wait = wait.and_then(|observed| {
                 revealed_index(&self.replicas, &mut self.transactions, attempt, &outcome, observed)
             });
@@ -339,7 +343,11 @@ impl State {
             return AttemptOutcome::Finished((Err(error), None));
         }
         let receipt = attempt.statement.receipt.map(|source| source.receipt(outcome.tag));
-        let committed = self.commit(&outcome.writes, &Default::default(), receipt.as_ref());
+        let committed = match outcome.orders.is_empty() {
+            true => self.commit(&outcome.writes, &Default::default(), receipt.as_ref()),
+            false => history::of_statement(&self.replicas, &outcome.writes, outcome.orders)
+                .and_then(|entry| self.commit(&entry.writes, &entry.history, receipt.as_ref())),
+        };
         AttemptOutcome::Finished(match committed {
             Ok(index) => (Ok(outcome.tag), Some(index)),
             Err(error) if error.state == SqlState::OutOfMemory && self.is_reclaiming_memory() => {
@@ -364,15 +372,17 @@ pub async fn buffer_large_writes(
     if attempt.snapshot_pin.is_none() {
         attempt.snapshot_pin = instance.borrow_mut().pin_snapshot(&attempt);
     }
-    let ExecOutcome { tag, writes, locks } = outcome;
+    let ExecOutcome { tag, writes, orders, locks } = outcome;
     let has_writes = !writes.is_empty();
     let (mut requests, mut writes) = (attempt.take_lock_requests(locks), writes.into_iter());
+    let mut orders = orders.into_iter();
     let batch_rows = instance.borrow().env.config.limits.entry_rows;
     for number in 0.. {
         let batch = WriteBatch {
             number,
             requests: requests.by_ref().take(batch_rows).collect(),
             writes: writes.by_ref().take(batch_rows).collect(),
+            orders: orders.by_ref().take(batch_rows).collect(),
         };
         if batch.requests.is_empty() && batch.writes.is_empty() {
             break;
@@ -389,6 +399,7 @@ struct WriteBatch {
     number: u64,
     requests: Vec<LockRequest>,
     writes: Vec<RowWrite>,
+    orders: Vec<RowOrder>,
 }
 
 /// Locks and buffers `batch` in a later turn. Returns `None` on success, and otherwise the outcome
@@ -426,6 +437,7 @@ async fn buffer_batch(
                 None => {
                     break interrupt.check().and_then(|()| {
                         let (transactions, shard) = state.transactions_and_shard()?;
+                        transactions.record_orders(&progress, &batch.writes, &batch.orders);
                         transactions.record_batch(shard, &progress, batch.number, &batch.writes)
                     });
                 }
@@ -503,7 +515,7 @@ pub async fn commit_large(
                 commit_intents(&state.env, &mut state.replicas, receipt.as_ref())
             };
             let ended = match commit.check_locks(requests, &outcome.writes, locker).await {
-                Ok(()) => commit.write(outcome.writes, decide).await,
+                Ok(()) => commit.write(outcome.writes, outcome.orders, decide).await,
                 Err(ended) => Err(ended),
             };
             (ended, observed)

@@ -239,6 +239,11 @@ impl<S: StoreAccess> Reader for LocalReader<'_, S> {
         1
     }
 
+    fn is_decoded(&self, table: &TableDef) -> bool {
+        // The attempt fails anyway if it has no reader.
+        self.with_store(|reader| reader.is_decoded(table)).unwrap_or(false)
+    }
+
     fn is_remote(&self) -> bool {
         false
     }

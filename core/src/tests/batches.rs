@@ -51,6 +51,21 @@ fn a_batch_costs_a_few_messages_per_replica_set() {
     world.expect(0, A, &[("select '<' || count(*) || '>' from t where id = a", "<1500>")]);
 }
 
+#[test]
+fn merged_inserts_are_published_in_the_order_of_their_executions() {
+    let mut world = replica_sets(3);
+    let schema = "create table t (id int primary key) partition by range (id);
+        create table low partition of t for values from (0) to (5);
+        create table high partition of t for values from (5) to (10)";
+    let slot = "select pg_create_logical_replication_slot('s', 'test_decoding')";
+    world.expect(0, A, &[(schema, "CREATE TABLE"), (slot, "SELECT 1")]);
+    world.cost_of(0, vec![pipeline("insert into t values ($1)", [7, 2, 9, 1, 5, 3], false)]);
+    assert_eq!(completions(&world), 6);
+    let ids = "select '<' || string_agg(right(data, 1), '') || '>'
+        from pg_logical_slot_get_changes('s', null, null) where data like 'table%'";
+    world.expect(0, A, &[(ids, "<729153>")]);
+}
+
 /// Returns three replica sets with the table `t` in `placement`. Node 1 does not have the home.
 fn cluster(placement: &str) -> World {
     let mut world = replica_sets(3);

@@ -1,24 +1,124 @@
-//! Tests of the order of published changes when only some replica sets know their statements.
+//! Tests of the kinds and the order of published changes.
 
-use super::distributed::{one_account_per_set, replica_sets};
+use basalt_base::golden;
+
+use super::cold_large_writes::spill_early;
+use super::cold_tables::change_limits;
+use super::distributed::replica_sets;
+use super::golden::{Session, check_on_one_and_three_sets};
 use super::*;
 
-const A: ConnId = ConnId(1);
+const OTHER: ConnId = ConnId(1);
+const SCRIPTS: [(&str, &str); 2] = [
+    ("change_order.txt", include_str!("scripts/change_order.txt")),
+    ("published_writes.txt", include_str!("scripts/published_writes.txt")),
+];
+/// The first letter of each message of the publication `p` that changes a row.
+const KINDS: &str = "select '<' || string_agg(kind, '' order by number) || '>' from (
+    select chr(get_byte(data, 0)) as kind, number from pg_logical_slot_get_binary_changes(
+        's', null, null, 'proto_version', '1', 'publication_names', 'p')
+    with ordinality as change (lsn, xid, data, number)) c where kind in ('I', 'U', 'D')";
+
+/// Returns a session with a slot and a publication, which does not have the table `t` yet.
+fn with_slot() -> Session {
+    let mut session = Session::new();
+    session.expect("create table t (id int primary key, u int unique, n int)", "CREATE TABLE");
+    session.expect("insert into t values (1, 1, 0), (2, 2, 0)", "INSERT 0 2");
+    session.expect("create publication p", "CREATE PUBLICATION");
+    session.expect("select pg_create_logical_replication_slot('s', 'pgoutput')", "SELECT 1");
+    session
+}
 
 #[test]
-fn a_row_without_a_history_gives_up_a_key_that_another_row_borrows() {
-    let mut world = replica_sets(2);
-    let [large, small] = one_account_per_set(&world, 2)[..] else { unreachable!() };
-    let create = "create table t (id int primary key, u int unique, v text) distributed by (id)";
-    let insert = format!("insert into t values ({large}, 1), ({small}, 2)");
-    let slot = "select pg_create_logical_replication_slot('s', 'test_decoding')";
-    let updates = format!(
-        "begin; update t set u = 3 where id = {large};
-         update t set u = 1 where id = {small}; update t set u = 2 where id = {small};
-         update t set u = 1, v = repeat('x', 300000) where id = {large}; commit"
-    );
-    let changes = "select string_agg(substr(data, 17, 6), ' ') || '.'
-                   from pg_logical_slot_get_changes('s', null, null) where data like 'table%'";
-    world.expect(0, A, &[(create, "CREATE"), (&insert, "INSERT 0 2"), (slot, "SELECT 1")]);
-    world.expect(0, A, &[(&updates, "COMMIT"), (changes, "DELETE UPDATE UPDATE INSERT.")]);
+fn scripts_give_the_results_of_postgresql() {
+    for (name, script) in SCRIPTS {
+        check_on_one_and_three_sets(name, script);
+    }
+}
+
+#[test]
+fn scripts_give_the_same_results_in_short_slices() {
+    for (name, script) in SCRIPTS {
+        let mut session = Session::new();
+        change_limits(&mut session.world, |limits| limits.slice_rows = 16);
+        golden::check_rows(name, script, |statement| session.run(statement));
+    }
+}
+
+#[test]
+fn scripts_give_the_same_results_for_spilled_and_global_rows() {
+    for (name, script) in SCRIPTS {
+        let mut session = Session::in_world(replica_sets(2));
+        spill_early(&mut session.world, 2 << 10);
+        change_limits(&mut session.world, |limits| limits.cold.flush_at = 4 << 10);
+        session.expect("set default_table_access_method = vinyl", "SET");
+        golden::check_rows(name, script, |statement| session.run(statement));
+        session.world.check_stores();
+    }
+    let (name, script) = SCRIPTS[0];
+    let script = script.replace("u int unique)\n", "u int unique) distributed globally\n");
+    let mut session = Session::in_world(replica_sets(2));
+    golden::check_rows(name, &script, |statement| session.run(statement));
+}
+
+#[test]
+fn replica_sets_that_rank_their_own_rows_send_whole_updates() {
+    let mut session = Session::in_world(replica_sets(3));
+    let create = "create table t (a int, b int, primary key (a, b)) distributed by (a)";
+    session.expect(create, "CREATE TABLE");
+    let rows = "generate_series(1, 12) a, generate_series(1, 2) b";
+    session.expect(&format!("insert into t select a, b from {rows}"), "INSERT 0 24");
+    session.expect("select pg_create_logical_replication_slot('s', 'test_decoding')", "SELECT 1");
+    session.expect("update t set b = b + 1", "UPDATE 24");
+    let updates = r"select count(*) || ' rows', max(steps), min(steps) from (
+        select string_agg(m[2] || '>' || m[3], ' ' order by number) as steps
+        from pg_logical_slot_get_changes('s', null, null) with ordinality c (l, x, data, number),
+        regexp_match(data, 'old-key: (a\S+) b\S+(\d) new-tuple: \1 b\S+(\d)') m
+        where m is not null group by m[1]) c";
+    session.expect(updates, "12 rows | 2>3 1>2 | 2>3 1>2");
+}
+
+#[test]
+fn rows_of_a_published_table_cannot_exchange_keys() {
+    let mut session = with_slot();
+    let swaps = ["update t set u = 3 - u", "update t set id = 3 - id"];
+    swaps.iter().for_each(|swap| session.expect(swap, "UPDATE 2"));
+    session.expect("alter publication p add table t", "ALTER PUBLICATION");
+    swaps.iter().for_each(|swap| session.expect(swap, "0A000 cannot exchange unique keys"));
+    session.expect("update t set id = id + 1, u = u + 1", "UPDATE 2");
+    session.expect(KINDS, "<UU>");
+}
+
+#[test]
+fn transaction_fails_if_its_table_is_published_after_it_has_changed_keys() {
+    let mut session = with_slot();
+    session.world.connect(0, OTHER);
+    session.world.expect(0, OTHER, &[("begin; update t set u = u + 1", "UPDATE 2")]);
+    session.expect("alter publication p add table t", "ALTER PUBLICATION");
+    session.world.expect(0, OTHER, &[("commit", "concurrent change of a publication")]);
+    session.world.expect(0, OTHER, &[("begin; update t set u = u + 1; commit", "COMMIT")]);
+    session.expect(KINDS, "<UU>");
+}
+
+#[test]
+fn only_a_published_table_has_a_history() {
+    let mut session = with_slot();
+    let updates =
+        "do $$ begin for i in 1..9000 loop update t set n = i where id = 1; end loop; end $$";
+    let cost = |session: &mut Session| {
+        let read = |session: &Session| {
+            session.world.state(0, |state| {
+                let shard = state.replicas.shard.as_ref().unwrap();
+                (shard.applied.0, shard.feed.bytes())
+            })
+        };
+        let (entries, bytes) = read(session);
+        session.expect(updates, "DO");
+        (read(session).0 - entries, read(session).1 - bytes)
+    };
+    let (entries, bytes) = cost(&mut session);
+    assert!(entries < 5 && bytes < 200, "{entries} entries, {bytes} bytes");
+    session.expect("alter publication p add table t", "ALTER PUBLICATION");
+    assert!(cost(&mut session).0 >= 9, "the history should take several entries");
+    session.expect(KINDS, &format!("<{}>", "U".repeat(9000)));
 }

@@ -343,20 +343,9 @@ fn replication_slots_script() {
 }
 
 #[test]
-fn change_order_script() {
-    check_on_one_and_three_sets("change_order.txt", include_str!("scripts/change_order.txt"));
-}
-
-#[test]
 fn dropped_columns_script() {
     let script = include_str!("scripts/dropped_columns.txt");
     check_on_one_and_three_sets("dropped_columns.txt", script);
-}
-
-#[test]
-fn published_writes_script() {
-    let script = include_str!("scripts/published_writes.txt");
-    check_on_one_and_three_sets("published_writes.txt", script);
 }
 
 #[test]

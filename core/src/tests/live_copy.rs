@@ -155,6 +155,33 @@ fn subscription_finds_a_publication_that_its_publisher_has_yet_to_receive() {
 }
 
 #[test]
+fn slot_of_a_copy_releases_unique_keys_before_other_rows_take_them() {
+    let (mut source, mut copy) = (replica_sets(1), World::new());
+    let create = "create table m (id int primary key, u int unique)";
+    let insert = "insert into m values (1, 1), (2, 2), (3, 3)";
+    source.connect(0, CONN);
+    source.expect(0, CONN, &[(create, "CREATE"), (insert, "INSERT"), (PUBLISH, "CREATE")]);
+    copy.add(1);
+    copy.run(Duration::from_secs(2));
+    copy.connect(0, CONN);
+    let mut pair =
+        Pair { source, copy, connection: ConnId(100), waiting_read: None, is_source_lost: false };
+    assert!(pair.ask_copy(SUBSCRIBE).contains("CREATE SUBSCRIPTION"));
+    let total = "select 'total=' || sum(u) || '.' from m";
+    pair.wait_for(total, "ERROR", "total=6.");
+    let slot = "select pg_create_logical_replication_slot('s', 'test_decoding')";
+    assert!(pair.ask_copy(slot).contains("SELECT 1"));
+    let change = "update m set u = case id when 3 then 9 else 3 - u end; truncate account";
+    pair.source.expect(0, CONN, &[(change, "TRUNCATE")]);
+    pair.wait_for(total, "total=6.", "total=12.");
+    let kinds = pair.ask_copy(
+        "select '<' || string_agg(substring(data from ': (.)'), '') || '>'
+         from pg_logical_slot_get_changes('s', null, null) where data like 'table%'",
+    );
+    assert!(kinds.contains("<TDDUII>"), "{kinds}");
+}
+
+#[test]
 fn the_publication_of_a_live_copy_is_independent_of_pgoutput_slots() {
     let mut session = super::golden::Session::new();
     session.expect("create table t (id int primary key)", "CREATE TABLE");

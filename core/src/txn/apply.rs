@@ -109,7 +109,7 @@ pub async fn apply_held(
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
     let held = instance.borrow_mut().take_held_writes(progress);
-    let HeldWrites { writes, locks, memory: _reservation, .. } =
+    let HeldWrites { writes, orders, locks, memory: _reservation, .. } =
         held.ok_or_else(transaction_lost)?;
     // Only READ COMMITTED on a global snapshot locks removed keys. Other transactions detect
     // new children by validating their reads.
@@ -119,7 +119,7 @@ pub async fn apply_held(
         .filter(|(_, bucket, _)| *bucket != REMOVED_KEYS || checks_removed_keys)
         .map(|(table, bucket, key)| (table, (bucket, Bytes::from(key))));
     let entry_rows = instance.borrow().env.config.limits.entry_rows;
-    for batch in batches(locks, RowLock::KeyShare, writes, entry_rows) {
+    for batch in batches(locks, RowLock::KeyShare, writes, orders, entry_rows) {
         apply(instance, progress, batch, OnLockConflict::Wait(waiter), interrupt).await?;
     }
     Ok(())
@@ -217,7 +217,7 @@ impl State {
         if batch.writes.is_empty() {
             return Ok(None);
         }
-        self.try_buffer_writes(progress, batch.part, batch.is_last, &batch.writes)
+        self.try_buffer_writes(progress, batch)
     }
 
     /// Locks the existing rows among `locks` and `writes`, up to the first conflict, for a
@@ -255,10 +255,9 @@ impl State {
     fn try_buffer_writes(
         &mut self,
         progress: TransactionProgress,
-        batch_number: u64,
-        is_last: bool,
-        writes: &[RowWrite],
+        batch: &ApplyBatch,
     ) -> SqlResult<Option<LockConflict>> {
+        let ApplyBatch { ref writes, ref orders, part: batch_number, is_last, .. } = *batch;
         let tables: BTreeSet<TableId> = writes.iter().map(|write| write.table).collect();
         let uses = tables.iter().map(|table| (*table, TableLockMode::RowExclusive));
         if let Some((used, _)) = self.admission().blocked_table(Some(progress.id), uses) {
@@ -294,6 +293,7 @@ impl State {
         self.env.charge_rows(WRITE_COST_ROWS * writes.len());
         tables.iter().for_each(|table| self.query.sequences.get_mut().forget(*table));
         let (transactions, shard) = self.transactions_and_shard()?;
+        transactions.record_orders(&progress, writes, orders);
         transactions.record_batch(shard, &progress, batch_number, writes)?;
         if is_last {
             transactions.end_statement(progress);

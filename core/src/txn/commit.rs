@@ -27,6 +27,7 @@ use basalt_shard::transactions::{IDLE_PROBE_INTERVAL, transaction_lost};
 use basalt_shard::txn::receipts::Receipt;
 
 use super::definitions::validate_definitions;
+use super::history::needs_several_entries;
 use super::large_commit::{
     LargeCommitError, commit_intents, lock_and_collect_writes, prepare_intents,
 };
@@ -94,7 +95,7 @@ pub fn try_commit(instance: &InstanceHandle, transaction: &Transaction) -> FastP
     }
     let progress = transaction.progress(group);
     let may_commit = state.is_shard_leader() && !state.admission().is_log_full();
-    let is_large = state.transactions.is_large(progress.id);
+    let is_large = needs_several_entries(state, progress.id);
     if !may_commit || is_large || state.admission().is_commit_delayed(progress.id) {
         return FastPathResult::MustWait;
     }
@@ -215,7 +216,7 @@ async fn commit_in_one_phase(
             (leads, state.admission().is_log_full(), state.env.now.mono >= deadline)
         };
         match (leads, is_full) {
-            (true, false) if instance.borrow().transactions.is_large(progress.id) => {
+            (true, false) if needs_several_entries(&instance.borrow(), progress.id) => {
                 let request = CommitRequest { progress, catalog, receipt: None };
                 let (result, wait) = finish_large(instance, &request, interrupt).await?;
                 return Some(instance.borrow_mut().commit_outcome(result, wait));
@@ -283,7 +284,7 @@ async fn finish_large(
     let ended = match lock_and_collect_writes(instance, request.progress, interrupt).await {
         Ok((commit, writes)) => {
             basalt_runtime::sometimes!("transaction: large multi-statement commit");
-            commit.write(writes, end).await
+            commit.write(writes, Vec::new(), end).await
         }
         Err(ended) => Err(ended),
     };
@@ -485,7 +486,7 @@ pub async fn handle_commit(
             basalt_runtime::sometimes!("transaction: a catalog change forces a two-phase commit");
             return ResponseKind::NeedsPrepare;
         }
-        state.transactions.is_large(progress.id)
+        needs_several_entries(&state, progress.id)
     };
     let ended = match is_large {
         true => finish_large(instance, &request, interrupt).await,

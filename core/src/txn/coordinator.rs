@@ -58,6 +58,7 @@ use basalt_session::{Interrupt, Transaction};
 use basalt_shard::TURN_BYTES;
 use basalt_shard::transactions::{read_conflict, with_conflict_of};
 
+use super::history::needs_several_entries;
 use super::message::OneRoundOffer;
 use super::one_round::{self, Votes, expects_final_vote};
 use super::read_age::publish_local_reads;
@@ -290,7 +291,7 @@ async fn prepare_writers(
     }
     if let Some(last) = last {
         // A large prepare validates before it logs its intents, so its reads are checked again.
-        let is_large = instance.borrow().transactions.is_large(transaction.id());
+        let is_large = needs_several_entries(&instance.borrow(), transaction.id());
         readers.extend(prepare(last, deadline).await?.filter(|_| is_large));
     }
     Ok(readers)
@@ -533,6 +534,6 @@ impl State {
         let (rows, bytes) = transaction.written();
         rows > self.env.config.limits.entry_rows
             || bytes > TURN_BYTES
-            || self.transactions.is_large(transaction.id())
+            || needs_several_entries(self, transaction.id())
     }
 }

@@ -190,7 +190,7 @@ impl DueChecks<'_> {
             let check = |context: &ExecContext<'_>| DeferredFkCheck::check_all(&checks, context);
             match executor.run_internal(&cache, check).await? {
                 Ok(parents) => {
-                    let shares = executor.divide(&cache, parents, Vec::new()).await?;
+                    let shares = executor.divide(&cache, parents, Vec::new(), Vec::new()).await?;
                     executor.send_in_order(shares).await?;
                 }
                 Err(error) => return Err(executor.confirm_error(&cache, error).await),

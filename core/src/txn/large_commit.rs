@@ -13,7 +13,9 @@
 //! other transaction once it has its tables. Readers are not blocked.
 //!
 //! The writes that a transaction has [spilled](crate::cold::spill) come first. They are read from disk
-//! as they are logged, as *staged* intents that replicas can flush before the decision.
+//! as they are logged, as *staged* intents that replicas can flush before the decision. The entries
+//! also carry the transaction's [history](super::history), which is read from its buffer in the
+//! same steps.
 //!
 //! If the statement is canceled or the leader changes before the decision is logged, the intents
 //! are aborted, either by this leader ([`abort_orphaned_intents`]) or by the next leader's
@@ -23,18 +25,25 @@ use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
-use basalt_base::{GroupId, LogIndex, SqlError, TableId, Term, TransactionId, TransactionProgress};
+use basalt_base::{
+    GroupId, LogIndex, SqlError, SqlResult, TableId, Term, TransactionId, TransactionProgress,
+};
 use basalt_consensus::group::commit_waiters::EntryOutcome;
+use basalt_exec::RowOrder;
 use basalt_runtime::Completion;
 use basalt_runtime::memory::{MemoryDemand, MemoryRequest};
 use basalt_session::Interrupt;
+use basalt_shard::feed::{EntryBuilder, LoggedWrites, RowVersion};
 use basalt_shard::row_locks::{LockRequest, write_locks};
+use basalt_shard::transactions::transaction_lost;
 use basalt_shard::txn::receipts::Receipt;
+use basalt_shard::write_buffer::{WriteBuffer, statement_at};
 use basalt_shard::{ShardReplica, TURN_BYTES, TURN_ROWS};
 use basalt_storage::Store;
-use basalt_storage::cold::SpilledRows;
+use basalt_storage::cold::{SpilledRows, SpilledVersion};
 use basalt_types::RowWrite;
 
+use super::history::HistoryScope;
 use super::leader_state::LockedTables;
 use super::write_admission::{self, WriteDelay};
 use crate::cold::{self, spill::wait_until_spilled};
@@ -92,8 +101,13 @@ pub struct LargeCommit<'a> {
     /// The leader term in which the tables were locked.
     term: Term,
     interrupt: &'a Interrupt,
-    /// The transaction that commits and its spilled writes, if it has any.
-    spilled: Option<(TransactionProgress, Vec<SpilledRows>)>,
+    /// The transaction that commits, or `None` for an autocommit statement.
+    transaction: Option<TransactionProgress>,
+    /// The spilled writes of that transaction.
+    spilled: Vec<SpilledRows>,
+    builder: EntryBuilder,
+    /// The entries that are not known to be committed, oldest first.
+    in_flight: VecDeque<Completion<EntryOutcome>>,
     /// The primary participant, if this is the prepare of a distributed transaction.
     primary: Option<GroupId>,
 }
@@ -116,6 +130,7 @@ impl<'a> LargeCommit<'a> {
             .replicas
             .leading_term()
             .map_err(|_| LargeCommitError::LeadershipLost)?;
+        let entry_rows = instance.borrow().env.config.limits.entry_rows;
         let mut since = instance.borrow().env.now.mono;
         loop {
             interrupt.check().map_err(LargeCommitError::Failed)?;
@@ -125,7 +140,10 @@ impl<'a> LargeCommit<'a> {
                     tables,
                     term,
                     interrupt,
-                    spilled: None,
+                    transaction: None,
+                    spilled: Vec::new(),
+                    builder: EntryBuilder::for_intents(entry_rows),
+                    in_flight: VecDeque::new(),
                     primary: None,
                 });
             }
@@ -185,20 +203,21 @@ impl<'a> LargeCommit<'a> {
     ) -> Result<LogIndex, LargeCommitError> {
         basalt_runtime::sometimes!("transaction: large prepare");
         self.primary = Some(primary);
-        self.write(writes, |state| prepare_intents(&state.env, &mut state.replicas, id, primary))
-            .await
+        let end = |state: &mut State| prepare_intents(&state.env, &mut state.replicas, id, primary);
+        self.write(writes, Vec::new(), end).await
     }
 
     /// Appends `writes`, at most one per row, as intents in batches, and then calls `end` to append
     /// the commit or prepare entry. Returns that entry's index. The intents are aborted if `end`
-    /// appends none.
+    /// appends none. `orders` are those of the first writes of an autocommit statement.
     pub async fn write(
         mut self,
         writes: Vec<RowWrite>,
+        orders: Vec<RowOrder>,
         end: impl FnOnce(&mut State) -> Result<LogIndex, LargeCommitError>,
     ) -> Result<LogIndex, LargeCommitError> {
-        if let Some((progress, tables)) = self.spilled.take() {
-            Box::pin(self.stage(progress, tables)).await?;
+        if let Some(progress) = self.transaction.filter(|_| !self.spilled.is_empty()) {
+            Box::pin(self.stage(progress)).await?;
         }
         let mut wanted = MemoryRequest { bytes: 0, demand: MemoryDemand::Delete };
         for batch in writes.chunks(ROWS_CHECKED_PER_TURN) {
@@ -214,25 +233,7 @@ impl<'a> LargeCommit<'a> {
             .await
             .map_err(LargeCommitError::Failed)?;
         basalt_runtime::sometimes!("transaction: committed in several entries");
-        let mut in_flight: VecDeque<Completion<EntryOutcome>> = VecDeque::new();
-        let mut writes = writes.into_iter();
-        while !writes.as_slice().is_empty() {
-            if in_flight.len() >= ENTRIES_IN_FLIGHT_MAX
-                && let Some(oldest) = in_flight.pop_front()
-            {
-                unless_interrupted(self.interrupt, oldest).await;
-            }
-            self.next_turn().await?;
-            let entry: Vec<RowWrite> = {
-                let entry_rows = self.instance.borrow().env.config.limits.entry_rows;
-                let count = entry_batch_len(writes.as_slice(), entry_rows);
-                writes.by_ref().take(count).collect()
-            };
-            in_flight.push_back(self.append(&entry)?);
-            if basalt_runtime::buggify!("transaction: delay between intent entries") {
-                wait::pause(self.instance).await;
-            }
-        }
+        self.log_intents(writes, orders).await?;
         self.next_turn().await?;
         let is_frozen = |state: &State| match self.primary {
             // Other participants must not wait, because the snapshot may wait for the primary.
@@ -266,42 +267,120 @@ impl<'a> LargeCommit<'a> {
         );
     }
 
-    fn append(&self, writes: &[RowWrite]) -> Result<Completion<EntryOutcome>, LargeCommitError> {
+    /// Appends `writes` and their history as intents, one entry per turn.
+    async fn log_intents(
+        &mut self,
+        writes: Vec<RowWrite>,
+        orders: Vec<RowOrder>,
+    ) -> Result<(), LargeCommitError> {
+        let entry_rows = self.instance.borrow().env.config.limits.entry_rows;
+        let (mut writes, mut orders) = (writes.into_iter(), orders.into_iter());
+        let (mut batch, is_transaction) = (VecDeque::new(), self.transaction.is_some());
+        while !writes.as_slice().is_empty() || !batch.is_empty() {
+            self.wait_for_window().await;
+            self.next_turn().await?;
+            if batch.is_empty() {
+                let count = entry_batch_len(writes.as_slice(), entry_rows);
+                batch.extend(writes.by_ref().take(count));
+            }
+            self.build(|builder, scope, buffer| {
+                if !is_transaction {
+                    return scope.add_statement(builder, batch.drain(..), &mut orders);
+                }
+                builder.add_buffered(scope, buffer, &mut batch)
+            })?;
+            let mut is_first = true;
+            while let Some(entry) = self.builder.take_entry() {
+                if !std::mem::take(&mut is_first) {
+                    self.wait_for_window().await;
+                    self.next_turn().await?;
+                }
+                self.append(&entry)?;
+            }
+            if basalt_runtime::buggify!("transaction: delay between intent entries") {
+                wait::pause(self.instance).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Calls `add` to add versions to the entries, with the transaction's buffer if it has one.
+    ///
+    /// The scope is determined anew each time, because the creation of a slot waits only
+    /// for the large commits that have logged an entry.
+    fn build<F>(&mut self, add: F) -> Result<(), LargeCommitError>
+    where
+        F: FnOnce(&mut EntryBuilder, &HistoryScope<'_>, Option<&WriteBuffer>) -> SqlResult<()>,
+    {
+        let (state, id) = (self.instance.borrow(), self.transaction.map(|progress| progress.id));
+        let scope = HistoryScope::new(&state.replicas, id).map_err(LargeCommitError::Failed)?;
+        let buffer = id.and_then(|id| state.transactions.writes_of(id));
+        if id.is_some() && buffer.is_none() && !scope.is_empty() {
+            return Err(LargeCommitError::LeadershipLost);
+        }
+        let unordered = buffer.into_iter().flat_map(WriteBuffer::unordered_tables);
+        let added =
+            scope.check_order(unordered).and_then(|()| add(&mut self.builder, &scope, buffer));
+        added.map_err(LargeCommitError::Failed)
+    }
+
+    /// Waits until another entry may be in flight.
+    async fn wait_for_window(&mut self) {
+        if self.in_flight.len() >= ENTRIES_IN_FLIGHT_MAX
+            && let Some(oldest) = self.in_flight.pop_front()
+        {
+            unless_interrupted(self.interrupt, oldest).await;
+        }
+    }
+
+    fn append(&mut self, entry: &LoggedWrites) -> Result<(), LargeCommitError> {
         let state = &mut *self.instance.borrow_mut();
         self.assert_holds_locks(&state.replicas);
-        let now = state.env.now;
         let shard = state.replicas.shard.as_mut().ok_or(LargeCommitError::LeadershipLost)?;
-        let index =
-            shard.write_intents(now, writes).map_err(|_| LargeCommitError::LeadershipLost)?;
-        Ok(shard.wait_committed(&state.env.spawner, index))
+        let index = shard.write_intents(state.env.now, &entry.writes, &entry.history);
+        let index = index.map_err(|_| LargeCommitError::LeadershipLost)?;
+        self.in_flight.push_back(shard.wait_committed(&state.env.spawner, index));
+        Ok(())
     }
 
     /// Appends the spilled writes of the transaction that `progress` identifies as staged intents.
-    async fn stage(
-        &self,
-        progress: TransactionProgress,
-        tables: Vec<SpilledRows>,
-    ) -> Result<(), LargeCommitError> {
+    async fn stage(&mut self, progress: TransactionProgress) -> Result<(), LargeCommitError> {
         let entry_rows = self.instance.borrow().env.config.limits.entry_rows;
-        let mut in_flight: VecDeque<Completion<EntryOutcome>> = VecDeque::new();
-        for mut rows in tables {
+        for mut rows in std::mem::take(&mut self.spilled) {
             let mut is_done = false;
             while !is_done {
-                let mut writes = Vec::new();
-                match rows.read(&mut writes, entry_rows, TURN_BYTES) {
+                let mut versions = Vec::new();
+                match rows.read(&mut versions, entry_rows, TURN_BYTES) {
                     Ok(has_ended) => is_done = has_ended,
                     Err(wait) => {
                         let pins = cold::read::load(self.instance, wait).await;
                         rows.hold(&pins.map_err(LargeCommitError::Failed)?);
                     }
                 }
-                if in_flight.len() >= ENTRIES_IN_FLIGHT_MAX
-                    && let Some(oldest) = in_flight.pop_front()
-                {
-                    unless_interrupted(self.interrupt, oldest).await;
+                self.wait_for_window().await;
+                let newest = versions.iter().filter(|version| version.is_newest);
+                self.admit_staged(&Vec::from_iter(newest.map(|newest| newest.write.clone())))
+                    .await?;
+                self.build(|builder, scope, buffer| {
+                    let buffer = buffer.ok_or_else(transaction_lost)?;
+                    for SpilledVersion { write, position, is_newest } in versions {
+                        let statement = statement_at(position);
+                        let order = buffer.order_of(statement, &write);
+                        builder.add(scope, RowVersion { write, statement, order, is_newest });
+                    }
+                    if is_done {
+                        builder.end_row(scope);
+                    }
+                    Ok(())
+                })?;
+                // An entry without rows still keeps the snapshot from getting old.
+                let first = self.builder.take_entry().unwrap_or_default();
+                self.append_staged(progress, &first)?;
+                while let Some(entry) = self.builder.take_entry() {
+                    self.wait_for_window().await;
+                    self.admit_staged(&entry.writes).await?;
+                    self.append_staged(progress, &entry)?;
                 }
-                self.admit_staged(&writes).await?;
-                in_flight.extend(self.append_staged(progress, writes)?);
             }
         }
         Ok(())
@@ -334,12 +413,12 @@ impl<'a> LargeCommit<'a> {
         }
     }
 
-    /// Checks and appends spilled `writes`. Returns `None` if none of them has an effect.
+    /// Checks an `entry` with spilled writes, and appends it unless it is empty.
     fn append_staged(
-        &self,
+        &mut self,
         progress: TransactionProgress,
-        writes: Vec<RowWrite>,
-    ) -> Result<Option<Completion<EntryOutcome>>, LargeCommitError> {
+        entry: &LoggedWrites,
+    ) -> Result<(), LargeCommitError> {
         let state = &mut *self.instance.borrow_mut();
         self.assert_holds_locks(&state.replicas);
         let (now, spawner, id) = (state.env.now, state.env.spawner.clone(), progress.id);
@@ -352,14 +431,14 @@ impl<'a> LargeCommit<'a> {
         if !progress.is_read_committed && transactions.may_write(shard, id) {
             transactions.advance_snapshot(shard, id);
         }
-        let writes = shard.without_noop_deletes(writes);
-        transactions.check_writes(shard, &writes, id).map_err(LargeCommitError::Failed)?;
-        if writes.is_empty() {
-            return Ok(None);
+        transactions.check_writes(shard, &entry.writes, id).map_err(LargeCommitError::Failed)?;
+        if entry.is_empty() {
+            return Ok(());
         }
-        let index = shard.write_staged_intents(now, &writes);
+        let index = shard.write_staged_intents(now, &entry.writes, &entry.history);
         let index = index.map_err(|_| LargeCommitError::LeadershipLost)?;
-        Ok(Some(shard.wait_committed(&spawner, index)))
+        self.in_flight.push_back(shard.wait_committed(&spawner, index));
+        Ok(())
     }
 
     /// Yields until a later turn in which this leader may append to the log. Fails if it is
@@ -412,7 +491,7 @@ pub async fn lock_and_collect_writes<'a>(
             .and_then(|own| own.store().spilled_rows(read_ahead))
             .ok_or(LargeCommitError::LeadershipLost)?
     };
-    commit.spilled = (!spilled.is_empty()).then_some((progress, spilled));
+    (commit.transaction, commit.spilled) = (Some(progress), spilled);
     let mut writes = Vec::new();
     let mut last = None;
     loop {
@@ -426,7 +505,6 @@ pub async fn lock_and_collect_writes<'a>(
             break;
         }
         let shard = state.replicas.shard.as_ref().ok_or(LargeCommitError::LeadershipLost)?;
-        let batch = shard.without_noop_deletes(batch);
         let checked = state.transactions.check_writes(shard, &batch, progress.id);
         checked.map_err(LargeCommitError::Failed)?;
         writes.extend(batch);

@@ -8,7 +8,7 @@ use basalt_base::{
     BucketId, CatalogVersion, GroupId, IndexId, LogIndex, TableId, Timestamp, TransactionId,
     TransactionProgress, Wire, wire_struct,
 };
-use basalt_exec::{FirstRows, KeyRange, ScanSource};
+use basalt_exec::{FirstRows, KeyRange, RowOrder, ScanSource};
 use basalt_plan::{ColumnsRead, RowLock};
 use basalt_session::SessionContext;
 use basalt_shard::feed::FeedRetention;
@@ -157,13 +157,15 @@ pub struct ApplyBatch {
     pub mode: RowLock,
     /// The writes, which also lock their rows.
     pub writes: Vec<RowWrite>,
+    /// The orders of the first `writes`.
+    pub orders: Vec<RowOrder>,
     /// The number of the statement's earlier batches with writes on this replica set.
     pub part: u64,
     /// Whether the writes complete the statement on this replica set.
     pub is_last: bool,
 }
 
-wire_struct!(ApplyBatch { locks, mode, writes, part, is_last });
+wire_struct!(ApplyBatch { locks, mode, writes, orders, part, is_last });
 
 /// The action of a leader that cannot take a lock of an [`ApplyBatch`] at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -633,8 +635,11 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
         cleared: vec![TableId(9)],
         rows: writes.clone(),
     };
-    let batch =
-        ApplyBatch { locks: rows.clone(), mode: RowLock::KeyShare, writes, part: 2, is_last: true };
+    let rank = |number| basalt_exec::Rank { number, is_move: true };
+    let ranked = basalt_exec::RankedWrite { last: rank(1), earlier: vec![(rank(0), None)] };
+    let orders = vec![RowOrder::Ranked(ranked.into()), RowOrder::Unknown, RowOrder::Independent];
+    let (locks, mode) = (rows.clone(), RowLock::KeyShare);
+    let batch = ApplyBatch { locks, mode, writes, orders, part: 2, is_last: true };
     let apply = |on_conflict, then| {
         let batch = batch.clone();
         ShardRequest::Apply { transaction, batch, on_conflict, then }

@@ -4,7 +4,7 @@
 //! | role | modules |
 //! |---|---|
 //! | the session's instance | [`commit`], [`coordinator`], [`one_round`], [`global_snapshot`], [`shared_snapshot`], [`exported_snapshot`], [`deferred_fk`], [`definitions`] |
-//! | a replica set's leader | [`participant`], [`open_transactions`], [`remote_read`], [`apply`], [`local_commit`], [`large_commit`] |
+//! | a replica set's leader | [`participant`], [`open_transactions`], [`remote_read`], [`apply`], [`local_commit`], [`large_commit`], [`history`] |
 //! | waiting | [`write_admission`], [`table_admission`], `freeze`, [`lock_wait`], [`deadlocks`] |
 //! | recovery | [`in_doubt`], [`forwarded_write`] |
 //!
@@ -24,6 +24,7 @@ pub mod forwarded_write;
 pub mod fragment_message;
 pub mod freeze;
 pub mod global_snapshot;
+pub mod history;
 pub mod in_doubt;
 pub mod large_commit;
 pub mod leader_state;

@@ -13,10 +13,12 @@ use basalt_exec::{ConstraintName, Memory};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_runtime::{PeerAddr, WorkKind};
 use basalt_shard::ShardReplica;
+use basalt_shard::feed::LoggedWrites;
 use basalt_shard::transactions::{Transactions, transaction_lost};
 use basalt_shard::txn::receipts::Receipt;
 use basalt_types::schema::{Deferral, TableRef};
 
+use super::history;
 use crate::replicas::Replicas;
 use crate::replicas::ring_view::RingView;
 use crate::state::State;
@@ -55,6 +57,24 @@ pub fn explain_conflict(
         Some(shard) => transactions.explain_conflict(shard, id),
         None => basalt_shard::transactions::read_conflict(),
     }
+}
+
+/// Validates a transaction that commits or prepares in one log entry, and returns that entry.
+///
+/// # Errors
+/// `40001` if the transaction cannot commit.
+#[inline(always)]
+pub fn validated_entry(
+    replicas: &mut Replicas,
+    transactions: &mut Transactions,
+    progress: TransactionProgress,
+) -> SqlResult<LoggedWrites> {
+    let shard = replicas.shard.as_mut().ok_or_else(transaction_lost)?;
+    let buffer = transactions.validate(shard, progress)?;
+    let entry = history::of_transaction(replicas, progress.id, buffer)?;
+    let shard = replicas.shard.as_ref().ok_or_else(transaction_lost)?;
+    transactions.check_writes(shard, &entry.writes, progress.id)?;
+    Ok(entry)
 }
 
 /// Resolves the constraint `names` of a `SET CONSTRAINTS` statement.
@@ -232,13 +252,11 @@ impl State {
             // A read-only transaction needs no validation, because it read one consistent snapshot.
             return transactions.check_intact(shard, progress).map(|()| None);
         }
-        let buffer = transactions.validate(shard, progress)?;
-        let (writes, history) = shard.writes_to_log(buffer);
-        if writes.is_empty() && history.is_empty() {
+        let entry = validated_entry(&mut self.replicas, &mut self.transactions, progress)?;
+        if entry.is_empty() {
             return Ok(None);
         }
-        transactions.check_writes(shard, &writes, progress.id)?;
         basalt_runtime::sometimes!("transaction: multi-statement commit");
-        self.commit(&writes, &history, receipt).map(Some)
+        self.commit(&entry.writes, &entry.history, receipt).map(Some)
     }
 }

@@ -8,14 +8,17 @@ use basalt_base::{
 };
 use basalt_session::Interrupt;
 use basalt_shard::PreparedOutcome;
+use basalt_shard::feed::LoggedWrites;
 use basalt_shard::transactions::{ReadValidity, read_conflict, transaction_lost, with_conflict_of};
 use basalt_shard::txn::ledger::TwoPhaseRecord;
 use basalt_storage::Store;
 
+use super::history::needs_several_entries;
 use super::large_commit::{LargeCommitError, lock_and_collect_writes};
 use super::lock_wait::LOCK_POLL_INTERVAL;
 use super::message::OneRoundOffer;
 use super::one_round::{RecoveredOutcome, depends_on_other_rows, final_vote};
+use super::open_transactions::validated_entry;
 use super::remote_read::{ReadMode, read};
 use super::write_admission;
 use super::{apply, freeze, global_snapshot, one_round};
@@ -227,7 +230,7 @@ async fn prepare(
         let index = instance.borrow().replicas.last_uncommitted_index();
         return vote(instance, progress.id, index, true).await;
     }
-    if instance.borrow().transactions.is_large(progress.id) {
+    if needs_several_entries(&instance.borrow(), progress.id) {
         return Box::pin(prepare_large(instance, progress, primary, interrupt)).await;
     }
     let mut waited = false;
@@ -506,10 +509,8 @@ impl State {
             // A replica set without buckets may be about to be removed.
             return Err(transaction_lost());
         }
-        let (transactions, shard) = self.transactions_and_shard()?;
-        let buffer = transactions.validate(shard, progress)?;
-        let (writes, history) = shard.writes_to_log(buffer);
-        transactions.check_writes(shard, &writes, id)?;
+        let LoggedWrites { writes, history } =
+            validated_entry(&mut self.replicas, &mut self.transactions, progress)?;
         self.admit(Store::memory_for(&writes))?;
         self.disk_space.check(&self.env, &self.replicas, &writes)?;
         let has_read = depends_on_other_rows(&self.transactions, id, &writes);

@@ -314,6 +314,7 @@ fn ring_entries() -> Vec<(&'static str, RingEntry)> {
         participants: vec![GroupId(1)],
         clock: Default::default(),
         changes: vec![ResolvedChange::Schema(create)],
+        statements: vec![Default::default()],
     };
     let role = AccessOp::PutRole(User::new(UserId(16_384), "u", UserId(10)));
     let user = DraftCommit { changes: vec![ResolvedChange::Access(vec![role])], ..commit.clone() };

@@ -55,7 +55,7 @@ impl LoggedWrites {
                 let writes = take_intents();
                 return self.prepare(group, transaction, writes);
             }
-            Intents { writes } | StagedIntents { writes } => {
+            Intents { writes, .. } | StagedIntents { writes, .. } => {
                 return self.pending.entry((group, None)).or_default().extend(writes);
             }
             Buckets(BucketChange::Arrive(part)) => return self.migrated.extend(part.rows),
@@ -161,7 +161,8 @@ mod tests {
         memcomparable::encode(SqlType::Int4, &Datum::Int4(3), KeyOrder::ASCENDING, &mut key)
             .unwrap();
         let write = RowWrite { table: TableId(1), bucket: BucketId(1), key: key.into(), row: None };
-        log.record(GroupId(1), ShardEntry::Intents { writes: vec![write] });
+        let (writes, history) = (vec![write], Default::default());
+        log.record(GroupId(1), ShardEntry::Intents { writes, history });
         log.record(GroupId(1), ShardEntry::Decision { commit: Some(Timestamp(7)) });
         let confirms = |id, name| {
             log.confirms(&format!(

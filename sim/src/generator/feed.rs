@@ -42,7 +42,7 @@ const WRITES: [&str; 13] = [
     "UPDATE batch SET version = version + 1, value = $0",
     "UPDATE gauge SET version = version + 1, value = nullif($1, 9), \
      id = CASE WHEN $1 % 4 = 0 THEN -id ELSE id END WHERE id IN ($2, -$2)",
-    "UPDATE seat SET version = version + 1, value = 3 - value",
+    "UPDATE seat SET version = version + 1, value = value + 1",
     "DELETE FROM sheet; INSERT INTO sheet SELECT id, 0, $0 FROM generate_series($2, $2 + 4) id",
     "UPDATE batch SET version = -1; SELECT 1 / count(*) FROM batch WHERE id < 0",
 ];
@@ -73,13 +73,18 @@ const SCHEMA_CHANGES: [&str; 11] = [
 const ORDERED_TABLES: &str = "CREATE TABLE outbox (id bigint PRIMARY KEY, version bigint); \
     CREATE TABLE ticket (id bigint PRIMARY KEY, value bigint UNIQUE); \
     INSERT INTO ticket VALUES (1, 1), (2, 2)";
-const ORDERED_WRITES: [&str; 4] = [
+const ORDERED_WRITES: [&str; 6] = [
     "INSERT INTO outbox VALUES ($0 * 4, 113); INSERT INTO outbox VALUES ($0 * 4 + 1); \
      DELETE FROM outbox WHERE id = $0 * 4 + 1",
     "INSERT INTO outbox VALUES ($0 * 4, 111); INSERT INTO outbox VALUES ($0 * 4 + 1); \
      INSERT INTO outbox VALUES ($0 * 4 + 2)",
     "INSERT INTO outbox VALUES ($0 * 4, 12); UPDATE outbox SET version = 0 WHERE id = $0 * 4",
-    "INSERT INTO outbox VALUES ($0 * 4, 122); UPDATE ticket SET value = value + 10",
+    "INSERT INTO outbox VALUES ($0 * 4, 122); UPDATE ticket SET value = value + 1",
+    "INSERT INTO outbox VALUES ($0 * 4, 1123); INSERT INTO outbox VALUES ($0 * 4 + 1); \
+     UPDATE outbox SET id = id + 1 WHERE id = $0 * 4 + 1; DELETE FROM outbox WHERE id = $0 * 4 + 2",
+    "INSERT INTO outbox VALUES ($0 * 4, 1141); CREATE TABLE outbox_$0 (id bigint); \
+     INSERT INTO outbox_$0 VALUES ($0 * 4 + 1); TRUNCATE outbox_$0; \
+     INSERT INTO outbox_$0 VALUES ($0 * 4 + 2); DROP TABLE outbox_$0",
 ];
 
 /// Generates the tables and the writers.

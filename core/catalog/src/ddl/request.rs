@@ -85,6 +85,8 @@ pub enum DdlRequest {
     Truncate {
         tables: Vec<ObjectName>,
         restart_identity: bool,
+        /// Whether the statement has the option `CASCADE`, which `tables` already reflects.
+        cascade: bool,
     },
     Drop(DropRequest),
     CreateSequence(CreateSequenceRequest),
@@ -676,10 +678,11 @@ impl Wire for DdlRequest {
                 set.write(w);
                 reset.write(w);
             }
-            DdlRequest::Truncate { tables, restart_identity } => {
+            DdlRequest::Truncate { tables, restart_identity, cascade } => {
                 w.u8(4);
                 tables.write(w);
                 restart_identity.write(w);
+                cascade.write(w);
             }
             DdlRequest::Drop(request) => {
                 w.u8(5);
@@ -831,7 +834,11 @@ impl Wire for DdlRequest {
                 set: Wire::read(r)?,
                 reset: Wire::read(r)?,
             },
-            4 => DdlRequest::Truncate { tables: Wire::read(r)?, restart_identity: Wire::read(r)? },
+            4 => DdlRequest::Truncate {
+                tables: Wire::read(r)?,
+                restart_identity: Wire::read(r)?,
+                cascade: Wire::read(r)?,
+            },
             5 => DdlRequest::Drop(Wire::read(r)?),
             6 => DdlRequest::CreateNamespace {
                 name: Wire::read(r)?,

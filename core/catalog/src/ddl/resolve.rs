@@ -89,7 +89,7 @@ impl Resolver<'_> {
             DdlRequest::SetIndexParameters { index, set, reset } => {
                 self.set_index_parameters(index, set, reset)
             }
-            DdlRequest::Truncate { tables, restart_identity } => {
+            DdlRequest::Truncate { tables, restart_identity, .. } => {
                 self.truncate(tables, *restart_identity)
             }
             DdlRequest::CreateSequence(request) => self.create_sequence(request),

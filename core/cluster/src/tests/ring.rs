@@ -356,6 +356,7 @@ fn commit_entry((name, transaction, after, base): (&str, TransactionId, u64, u64
         participants: Vec::new(),
         clock: Default::default(),
         changes: resolution.effect.into_iter().collect(),
+        statements: Vec::new(),
     })))
 }
 

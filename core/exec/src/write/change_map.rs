@@ -32,6 +32,8 @@ pub struct KeyChange {
     pub removes_stored: bool,
     /// The number of the row that added the key, until the snapshot has been searched for the key.
     pub unchecked_row: Option<u32>,
+    /// The number of the row that has left the key as it is, or 0.
+    pub last_change: u32,
 }
 
 impl KeyChange {

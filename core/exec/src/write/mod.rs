@@ -20,9 +20,11 @@
 //! | `upsert_batch` | batches of `ON CONFLICT` in a procedural statement |
 //! | `row_rules`, `row_builder` | the constraints of a row, and rows that stay encoded |
 //! | `write_set`, `change_map`, `unique_key` | the buffered changes and their unique keys |
+//! | `change_order` | the order in which subscribers receive the changes |
 //! | `final_stages`, `foreign_keys`, `exclusions`, `triggers` | the end of the statement |
 
 mod change_map;
+pub mod change_order;
 mod exclusions;
 pub mod final_stages;
 pub mod foreign_keys;
@@ -38,16 +40,15 @@ mod unique_key;
 mod upsert_batch;
 pub mod write_set;
 
-use std::task::Poll;
+use std::task::{Poll, ready};
 
 use basalt_base::{SqlResult, TableId};
 use basalt_plan::Prepared;
-use basalt_types::RowWrite;
 
 use crate::{CommandTag, ExecContext, ExecOutcome};
 use foreign_keys::{ConstraintModes, DeferredFkCheck, KeyQueue};
 use triggers::TriggerQueue;
-use write_set::WriteSets;
+use write_set::{DrainedWrites, WriteSets};
 
 /// The number of changes that can be converted to writes for the time slice cost of reading a row.
 const CHANGES_PER_ROW: usize = 4;
@@ -94,14 +95,14 @@ pub struct StatementWrites<'p> {
     /// Whether [`WriteSets::lock_removed_rows`] has run, before the first referential action.
     has_locked_parents: bool,
     /// The writes that have left `sets`.
-    output: Vec<RowWrite>,
+    output: DrainedWrites,
 }
 
 impl<'p> StatementWrites<'p> {
     pub fn new(prepared: &'p Prepared, modes: ConstraintModes) -> StatementWrites<'p> {
         StatementWrites {
             prepared,
-            sets: WriteSets::default(),
+            sets: WriteSets::new(prepared),
             events: StatementEvents::default(),
             modes,
             deferred_checks: Vec::new(),
@@ -110,7 +111,7 @@ impl<'p> StatementWrites<'p> {
             read_after: None,
             key_bytes: 0,
             has_locked_parents: false,
-            output: Vec::new(),
+            output: DrainedWrites::default(),
         }
     }
 
@@ -137,8 +138,11 @@ impl<'p> StatementWrites<'p> {
         tag: CommandTag,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<ExecOutcome>> {
-        if self.output.is_empty() && context.reader.is_remote() {
-            self.sets.lock_indexed_rows(context.reader)?;
+        if self.output.writes.is_empty() {
+            ready!(self.sets.rank_changes(context))?;
+            if context.reader.is_remote() {
+                self.sets.lock_indexed_rows(context.reader)?;
+            }
         }
         let slice = context.slice;
         while let Some(count) = self.sets.drain_some(&mut self.output) {
@@ -147,22 +151,22 @@ impl<'p> StatementWrites<'p> {
                 return Poll::Pending;
             }
         }
-        let (writes, locks) =
+        let (DrainedWrites { writes, orders }, locks) =
             (std::mem::take(&mut self.output), std::mem::take(&mut self.sets.locks));
-        Poll::Ready(Ok(ExecOutcome { tag, writes, locks }))
+        Poll::Ready(Ok(ExecOutcome { tag, writes, orders, locks }))
     }
 
     /// Frees about `count` buffered changes. Returns false once none are left.
     pub fn free(&mut self, count: usize) -> bool {
-        let mut freed = self.output.len().min(count);
-        self.output.truncate(self.output.len() - freed);
+        let mut freed = self.output.writes.len().min(count);
+        self.output.truncate(self.output.writes.len() - freed);
         while freed < count {
             let changes = self.sets.drain_some(&mut self.output);
             let lock = || self.sets.locks.pop_first().map(|_| 1);
             let Some(more) = changes.or_else(lock).or_else(|| self.events.keys.free_some()) else {
                 return false;
             };
-            self.output.clear();
+            self.output.truncate(0);
             freed += more;
         }
         true

@@ -578,7 +578,7 @@ impl<'p> PointStatement<'p> {
 }
 
 fn outcome(tag: CommandTag, writes: Vec<RowWrite>) -> ExecOutcome {
-    ExecOutcome { tag, writes, locks: Default::default() }
+    ExecOutcome { tag, writes, orders: Vec::new(), locks: Default::default() }
 }
 
 /// Returns the expressions of the projection at the top of `plan`, if any, and the plan beneath it.

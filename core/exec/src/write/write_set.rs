@@ -11,11 +11,12 @@ use std::task::{Poll, ready};
 
 use basalt_base::{BucketId, SqlError, SqlResult};
 use basalt_plan::procedural::ConflictTarget;
-use basalt_plan::{Arbiter, RowLock};
+use basalt_plan::{Arbiter, Prepared, RowLock};
 use basalt_types::schema::TableDef;
 use basalt_types::{Datum, RowRef, RowWrite};
 
 use super::change_map::{ChangeMap, KeyChange, UncheckedKey};
+use super::change_order::{ChangeOrder, KeyReuse, RowOrder};
 use super::row_rules::{RowLocation, RowRules};
 use super::unique_key::UniqueKey;
 use crate::operator::Row;
@@ -71,6 +72,25 @@ pub struct Conflict {
 pub struct WriteSets<'p> {
     tables: VecDeque<WriteSet<'p>>,
     pub locks: ConstraintLocks,
+    /// A counter that orders the rows of a [merged](basalt_plan::TableAccess::is_merged) statement
+    /// across its partitions, or `None` for any other statement.
+    merged_rank: Option<u32>,
+}
+
+/// The writes that have left the write sets.
+#[derive(Default)]
+pub struct DrainedWrites {
+    pub writes: Vec<RowWrite>,
+    /// The orders of the first `writes`.
+    pub orders: Vec<RowOrder>,
+}
+
+impl DrainedWrites {
+    /// Keeps only the first `count` writes.
+    pub fn truncate(&mut self, count: usize) {
+        self.writes.truncate(count);
+        self.orders.truncate(count);
+    }
 }
 
 /// The buffered changes of one statement to one table.
@@ -84,9 +104,16 @@ pub struct WriteSet<'p> {
     /// The earliest row that the running batched check has found to duplicate a stored key.
     duplicate: Option<(Arbiter, UncheckedKey)>,
     buffer: Vec<u8>,
+    order: ChangeOrder,
+    /// The rank of the next change, if the statement is merged.
+    merged_rank: Option<u32>,
 }
 
 impl<'p> WriteSets<'p> {
+    pub fn new(prepared: &Prepared) -> WriteSets<'p> {
+        WriteSets { merged_rank: prepared.access.is_merged.then_some(0), ..WriteSets::default() }
+    }
+
     /// Returns the write set for the table of `rules`.
     pub fn of(&mut self, rules: RowRules<'p>) -> &mut WriteSet<'p> {
         let known = self.tables.iter().position(|set| set.rules.table.id == rules.table.id);
@@ -94,7 +121,12 @@ impl<'p> WriteSets<'p> {
         if known.is_none() {
             self.tables.push_back(WriteSet::new(rules));
         }
-        &mut self.tables[position]
+        let set = &mut self.tables[position];
+        if let Some(rank) = &mut self.merged_rank {
+            *rank += 1;
+            set.merged_rank = Some(*rank);
+        }
+        set
     }
 
     /// Returns whether the table of `rules` has a row that equals `row` in the columns of `key`. If
@@ -200,10 +232,21 @@ impl<'p> WriteSets<'p> {
         Ok(())
     }
 
+    /// Computes the [ranks](super::change_order) of the changes, which must be complete.
+    ///
+    /// # Errors
+    /// As [`ChangeOrder::sort`].
+    pub fn rank_changes(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
+        for set in &mut self.tables {
+            ready!(set.order.sort(set.rules.table, context))?;
+        }
+        Poll::Ready(Ok(()))
+    }
+
     /// Moves a few changes to `writes`, in the order of bucket and key. The tables follow each
     /// other in the order of their first use, so the rows of a command are locked before those of
     /// its referential actions. Returns the number of changes, or `None` if none were left.
-    pub fn drain_some(&mut self, writes: &mut Vec<RowWrite>) -> Option<usize> {
+    pub fn drain_some(&mut self, writes: &mut DrainedWrites) -> Option<usize> {
         loop {
             if let Some(count) = self.tables.front_mut()?.drain_some(writes) {
                 return Some(count);
@@ -215,8 +258,8 @@ impl<'p> WriteSets<'p> {
 
 impl<'p> WriteSet<'p> {
     fn new(rules: RowRules<'p>) -> WriteSet<'p> {
-        let (rows, indexes, buffer) = Default::default();
-        WriteSet { rules, rows, indexes, count: 0, duplicate: None, buffer }
+        let (rows, indexes, buffer, order, merged_rank) = Default::default();
+        WriteSet { rules, rows, indexes, count: 0, duplicate: None, buffer, order, merged_rank }
     }
 
     fn changes(&self, key: Arbiter) -> Option<&ChangeMap> {
@@ -394,6 +437,12 @@ impl<'p> WriteSet<'p> {
         let in_place = old.zip(new).filter(|(old, new)| rules.has_same_key(old, new));
         if let (Some(old), None) = (old, in_place) {
             self.remove_key(Arbiter::PrimaryKey, rules.locate(old)?, context)?;
+            if new.is_some() {
+                self.order.add_move(rules.table, self.count, context)?;
+            }
+        }
+        if let Some(rank) = self.merged_rank {
+            self.order.add_ranked(rules.table, self.count, rank, context)?;
         }
         if let Some(row) = new {
             let (location, mut buffer) = (rules.locate(row)?, std::mem::take(&mut self.buffer));
@@ -484,8 +533,25 @@ impl<'p> WriteSet<'p> {
         (bucket, key): RowLocation,
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
-        self.changes_mut(arbiter).entry(bucket, &key).remove();
+        let number = self.count;
+        let change = self.changes_mut(arbiter).entry(bucket, &key);
+        let reuse = KeyReuse::of(change, number, true);
+        change.remove();
+        self.add_reuse(reuse, arbiter, bucket, context)?;
         context.memory.reserve_key(&key)
+    }
+
+    #[inline]
+    fn add_reuse(
+        &mut self,
+        reuse: Option<KeyReuse>,
+        arbiter: Arbiter,
+        bucket: BucketId,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        let Some(reuse) = reuse else { return Ok(()) };
+        let row_bucket = (arbiter == Arbiter::PrimaryKey).then_some(bucket);
+        self.order.add_reuse(self.rules.table, reuse, row_bucket, context)
     }
 
     fn add_key(
@@ -502,6 +568,7 @@ impl<'p> WriteSet<'p> {
         let changes = self.changes_mut(arbiter);
         let value = changes.copy(value);
         let change = changes.entry(location.0, &location.1);
+        let reuse = KeyReuse::of(change, number, false);
         if replaces {
             change.remove();
         }
@@ -511,15 +578,15 @@ impl<'p> WriteSet<'p> {
         change.value = Some(value);
         // A hidden key is random, so no stored row has it.
         let is_random = || arbiter == Arbiter::PrimaryKey && rules.hidden_key().is_some();
-        if change.removes_stored || u64::from(number) > ROUTING_ROWS && is_random() {
-            return Ok(());
+        let (bucket, is_free) =
+            (location.0, change.removes_stored || u64::from(number) > ROUTING_ROWS && is_random());
+        if !is_free && check == KeyCheck::Immediate {
+            UniqueKey::new(rules, arbiter).require_absent(location, row, context)?;
+        } else if !is_free {
+            change.unchecked_row = Some(number);
+            changes.note_unchecked();
         }
-        if check == KeyCheck::Immediate {
-            return UniqueKey::new(rules, arbiter).require_absent(location, row, context);
-        }
-        change.unchecked_row = Some(number);
-        changes.note_unchecked();
-        Ok(())
+        self.add_reuse(reuse, arbiter, bucket, context)
     }
 
     fn check_keys(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
@@ -566,16 +633,17 @@ impl<'p> WriteSet<'p> {
         Ok(())
     }
 
-    fn drain_some(&mut self, writes: &mut Vec<RowWrite>) -> Option<usize> {
+    fn drain_some(&mut self, output: &mut DrainedWrites) -> Option<usize> {
         if self.rows.count() > 0 {
-            writes.reserve(self.rows.count());
-            return Some(append_writes(self.rules.table, self.rows.pop_leaf()?, writes));
+            output.writes.reserve(self.rows.count());
+            let leaf = self.rows.pop_leaf()?;
+            return Some(append_writes(self.rules.table, leaf, &mut self.order, output));
         }
         let position = self.indexes.iter().position(|changes| changes.count() > 0)?;
         let leaf = self.indexes[position].pop_leaf()?;
         // Storage maintains the local indexes itself.
         Some(match UniqueKey::new(self.rules, Arbiter::Index(position)).entry_table() {
-            Some(table) => append_writes(table, leaf, writes),
+            Some(table) => append_writes(table, leaf, &mut ChangeOrder::default(), output),
             None => leaf.1.len(),
         })
     }
@@ -598,17 +666,25 @@ fn unique_keys(table: &TableDef) -> impl Iterator<Item = Arbiter> {
         .chain(indexes.map(|(position, _)| Arbiter::Index(position)))
 }
 
-/// Appends the changes of `leaf` that have an effect to `writes`, and returns the size of `leaf`.
+/// Appends the changes of `leaf` that have an effect or an `order` to `output`, and returns the
+/// size of `leaf`.
 fn append_writes(
     table: &TableDef,
     leaf: (BucketId, Vec<KeyChange>),
-    writes: &mut Vec<RowWrite>,
+    order: &mut ChangeOrder,
+    DrainedWrites { writes, orders }: &mut DrainedWrites,
 ) -> usize {
     let (bucket, count) = (leaf.0, leaf.1.len());
-    for KeyChange { key, value, removes_stored, .. } in leaf.1 {
-        if value.is_some() || removes_stored {
-            writes.push(RowWrite { table: table.id, bucket, key, row: value });
+    for change in leaf.1 {
+        match order.take(bucket, &change) {
+            RowOrder::Independent if change.value.is_none() && !change.removes_stored => continue,
+            RowOrder::Independent => {}
+            order => {
+                orders.resize(writes.len(), RowOrder::Independent);
+                orders.push(order);
+            }
         }
+        writes.push(RowWrite { table: table.id, bucket, key: change.key, row: change.value });
     }
     count
 }

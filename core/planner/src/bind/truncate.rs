@@ -56,7 +56,8 @@ impl Binder<'_> {
         for table in tables.iter().filter(|_| restart_identity) {
             self.require_sequence_ownership(table);
         }
-        let request = DdlRequest::Truncate { tables: names, restart_identity };
+        let request =
+            DdlRequest::Truncate { tables: names, restart_identity, cascade: truncate.cascade };
         Ok(Ddl { notices, ..Ddl::new("TRUNCATE TABLE", request) })
     }
 

@@ -11,6 +11,7 @@ use basalt_base::{
 use basalt_storage::Store;
 use basalt_types::schema::{ColumnDef, Engine, TableDef, TableRef};
 use basalt_types::{RowWrite, SqlType};
+use itertools::Itertools;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::record::{FeedRecord, RecordKey, RowChange, StagedChanges};
@@ -247,7 +248,7 @@ impl FeedLog {
 
     /// Stores `record`, of a transaction that the entry at `key.index` has committed.
     pub(crate) fn commit(&mut self, store: &mut Store, key: RecordKey, record: &FeedRecord) {
-        if *record == FeedRecord::default() {
+        if record.staged.is_empty() && record.changes.is_empty() {
             return;
         }
         for staged in &record.staged {
@@ -270,10 +271,6 @@ impl FeedLog {
             segment: self.segments.back().expect("changes are being recorded").number,
             first: index,
             is_fill: false,
-            inserts: 0,
-            updates: 0,
-            deletes: 0,
-            unique_key_changes: 0,
         }
     }
 
@@ -281,11 +278,14 @@ impl FeedLog {
         &mut self,
         store: &mut Store,
         index: LogIndex,
-        mut staged: StagedChanges,
-        batch: Vec<RowChange>,
+        staged: StagedChanges,
+        mut changes: Vec<RowChange>,
     ) -> StagedChanges {
-        staged.count(&batch);
-        self.segment_of(&staged).put(store, index, staged.batch_key(index), &batch);
+        changes.sort_by_key(RowChange::position);
+        let segment = self.segment_of(&staged);
+        for (position, batch) in &changes.into_iter().chunk_by(RowChange::position) {
+            segment.put(store, index, staged.batch_key(position, index), &Vec::from_iter(batch));
+        }
         staged
     }
 
@@ -329,6 +329,7 @@ impl FeedLog {
     pub(crate) fn prepare(&mut self, transaction: TransactionId, prepared: FeedRecord) {
         let Undecided { floor, record } = self.undecided.entry(transaction).or_default();
         *floor = Some(self.clock);
+        record.transaction = Some(transaction);
         record.staged.extend(prepared.staged);
         record.changes = prepared.changes;
     }

@@ -25,7 +25,7 @@ mod log;
 mod record;
 mod replaced_rows;
 
-pub use history::WriteHistory;
+pub use history::{CommitContext, EntryBuilder, LoggedWrites, Origin, RowVersion, WriteHistory};
 pub use log::{AppliedEntry, FeedChange, FeedLog, FeedRetention};
-pub use record::{FeedRecord, Previous, RecordKey, RowChange, StagedChanges};
+pub use record::{ChangePosition, FeedRecord, Previous, RecordKey, RowChange, StagedChanges};
 pub use replaced_rows::ReplacedRowReads;

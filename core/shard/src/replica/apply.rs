@@ -226,12 +226,12 @@ impl ShardReplica {
                 self.applied_at = timestamp;
                 writes.len()
             }
-            Ok(ShardEntry::Intents { writes }) => {
+            Ok(ShardEntry::Intents { writes, .. }) => {
                 self.intents_term = entry.term;
                 self.store.put_intents(index, &writes);
                 writes.len()
             }
-            Ok(ShardEntry::StagedIntents { writes }) => {
+            Ok(ShardEntry::StagedIntents { writes, .. }) => {
                 self.intents_term = entry.term;
                 self.store.put_staged_intents(index, &writes);
                 writes.len()

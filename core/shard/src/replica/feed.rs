@@ -9,17 +9,15 @@ use basalt_consensus::raft::{Entry, EntryKind, ProposeError};
 use basalt_runtime::{Now, WorkKind};
 use basalt_storage::cold::ColdWait;
 use basalt_storage::lsm::Access;
-use basalt_types::schema::TableDef;
-use basalt_types::{RowRef, RowWrite};
+use basalt_types::RowWrite;
 use bytes::Bytes;
 
 use super::ShardReplica;
 use crate::feed::{
-    AppliedEntry, FeedChange, FeedRecord, Previous, RecordKey, ReplacedRowReads, RowChange,
+    AppliedEntry, FeedChange, FeedRecord, Origin, Previous, RecordKey, ReplacedRowReads, RowChange,
     WriteHistory,
 };
 use crate::txn::ShardEntry;
-use crate::write_buffer::WriteBuffer;
 
 /// The number of later entries whose replaced rows are requested together with a missing one.
 const LOOKAHEAD_ENTRIES: usize = 64;
@@ -29,8 +27,8 @@ fn replacing_writes(entry: &ShardEntry) -> &[RowWrite] {
     match entry {
         ShardEntry::Write { writes, .. }
         | ShardEntry::Forwarded { writes: Some(writes), .. }
-        | ShardEntry::Intents { writes }
-        | ShardEntry::StagedIntents { writes }
+        | ShardEntry::Intents { writes, .. }
+        | ShardEntry::StagedIntents { writes, .. }
         | ShardEntry::Prepare { writes, .. } => writes,
         _ => &[],
     }
@@ -40,6 +38,8 @@ fn history_of(entry: &ShardEntry) -> Option<&WriteHistory> {
     match entry {
         ShardEntry::Write { history, .. }
         | ShardEntry::Forwarded { history, .. }
+        | ShardEntry::Intents { history, .. }
+        | ShardEntry::StagedIntents { history, .. }
         | ShardEntry::Prepare { history, .. } => Some(history),
         _ => None,
     }
@@ -67,12 +67,14 @@ impl ShardReplica {
         Ok(index)
     }
 
-    /// Returns what a transaction with the writes in `buffer` must log: the newest writes that have
-    /// an effect and, if the feed is recording, its history.
-    pub fn writes_to_log(&self, buffer: &WriteBuffer) -> (Vec<RowWrite>, WriteHistory) {
-        let writes = self.without_noop_deletes(buffer.newest_writes());
-        let history = self.feed.is_recording().then(|| WriteHistory::of(buffer, &writes));
-        (writes, history.unwrap_or_default())
+    /// Returns what the feed records of the row `old`, which `write` replaces.
+    pub fn previous(&self, write: &RowWrite, old: Option<Bytes>) -> Previous {
+        let Some(old) = old else { return Previous::Absent };
+        // An uncommitted schema change may have set another replica identity.
+        let is_needed = write.row.is_none()
+            || !self.drafts.is_empty()
+            || self.store.table(write.table).is_some_and(|table| table.logs_old_rows());
+        if is_needed { Previous::Row(old) } else { Previous::Present }
     }
 
     /// Ensures that the log gets a stamp of at least `stamp`, so that every later transaction has a
@@ -166,8 +168,8 @@ impl ShardReplica {
                 let insert = |write| RowChange {
                     write,
                     previous: Previous::Absent,
-                    changes_unique_key: false,
                     statement: 0,
+                    rank: None,
                     is_superseded: false,
                 };
                 feed.stage_fill(
@@ -207,40 +209,25 @@ impl ShardReplica {
         history: &WriteHistory,
     ) -> Result<Vec<RowChange>, ColdWait> {
         let (mut changes, mut wait) = (Vec::with_capacity(writes.len()), None::<ColdWait>);
-        self.store.work().add(WorkKind::Scan, writes.len());
-        let mut last: Option<&RowWrite> = None;
-        for version in history.versions(writes) {
-            let (write, statement) = (version.write, version.statement);
-            let Some(table) = self.store.table(write.table) else { continue };
-            let own = last.replace(write).filter(|last| last.place() == write.place());
-            let replaced = own.map_or_else(|| self.replaced_row(write), |own| Ok(own.row.clone()));
-            let (previous, changes_unique_key) = match replaced {
-                Ok(None) if write.row.is_none() => continue,
-                Ok(None) => (Previous::Absent, false),
-                Ok(Some(old)) => {
-                    let changes_key = self.changes_unique_key(table, write, &old);
-                    // An uncommitted schema change may have set another replica identity.
-                    let may_be_identity = !self.drafts.is_empty();
-                    let is_needed = write.row.is_none()
-                        || changes_key
-                        || table.logs_old_rows()
-                        || may_be_identity;
-                    (if is_needed { Previous::Row(old) } else { Previous::Present }, changes_key)
-                }
-                Err(_) if self.replaced_rows.skips_missing => (Previous::Present, false),
+        let logged = history.with_origins(writes).map(|version| (version, false));
+        let versions = logged.chain(history.superseded().map(|version| (version, true)));
+        for ((Origin { statement, rank, previous }, write), is_superseded) in versions {
+            self.store.work().add(WorkKind::Scan, 1);
+            if self.store.table(write.table).is_none() {
+                continue;
+            }
+            let stored = || self.replaced_row(write).map(|old| self.previous(write, old));
+            let previous = match previous.map_or_else(stored, Ok) {
+                Ok(Previous::Absent) if write.row.is_none() => continue,
+                Ok(previous) => previous,
+                Err(_) if self.replaced_rows.skips_missing => Previous::Present,
                 Err(more) => {
                     wait.get_or_insert_default().absorb(more);
                     continue;
                 }
             };
-            let (write, is_superseded) = (write.clone(), version.is_superseded);
-            changes.push(RowChange {
-                write,
-                previous,
-                changes_unique_key,
-                statement,
-                is_superseded,
-            });
+            let write = write.clone();
+            changes.push(RowChange { write, previous, statement, rank, is_superseded });
         }
         wait.map_or(Ok(changes), Err)
     }
@@ -258,22 +245,5 @@ impl ShardReplica {
                 Ok(seen.and_then(|seen| seen.row).map(Bytes::copy_from_slice))
             }
         }
-    }
-
-    /// Returns whether `write` updates the row `old` and changes its key in a unique index.
-    fn changes_unique_key(&self, table: &TableDef, write: &RowWrite, old: &[u8]) -> bool {
-        let Some(new) = &write.row else { return false };
-        table.indexes.iter().filter(|index| index.unique).any(|index| {
-            let key_of = |row| self.store.index_keys(table.id, index.id, row, &write.key).next();
-            // The entry also changes with an `INCLUDE` column.
-            key_of(old) != key_of(new)
-                && (index.include.is_empty() || {
-                    let layout = basalt_plan::layout_of(table);
-                    let value =
-                        |row, at| RowRef::new(&layout, row).and_then(|row| row.raw(at)).ok();
-                    let mut columns = index.columns.iter().map(|key| usize::from(key.column));
-                    columns.any(|at| value(old, at) != value(new, at))
-                })
-        })
     }
 }

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::{SqlResult, TableId, TransactionId, TransactionProgress};
+use basalt_catalog::replication::is_publishable;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::TableRef;
 
@@ -86,17 +87,12 @@ impl Transactions {
         })
     }
 
-    /// Returns whether the transaction `id` has uncommitted writes to the stored `table`.
-    pub fn has_writes_to(&self, id: TransactionId, table: TableId) -> bool {
-        self.open.get(&id).is_some_and(|open| open.writes.table_keys(table) > 0)
-    }
-
     /// Discards the transaction's writes to storage that will be dropped, and the deferred checks
     /// that were run before their tables changed.
     /// `tables` maps each changed relation to its final storage, or to `None` if it is dropped.
     ///
-    /// While the feed is recording, the writes to `rewritten` storage are committed instead. A
-    /// rewrite is not published, so subscribers would otherwise miss them.
+    /// If the transaction `has_history`, the writes that can be published are committed instead,
+    /// because subscribers receive the changes that precede a rewrite, a truncation or a drop.
     ///
     /// # Errors
     /// `40001` if the transaction cannot commit.
@@ -105,18 +101,15 @@ impl Transactions {
         shard: &mut ShardReplica,
         progress: TransactionProgress,
         tables: &BTreeMap<TableId, Option<TableId>>,
-        rewritten: &BTreeSet<TableId>,
+        has_history: bool,
     ) -> SqlResult<()> {
         let open = self.resume(shard, progress)?;
         if open.validity(shard) != ReadValidity::Valid {
             return Err(open.explain_conflict(shard, progress.id));
         }
         let mut live: BTreeSet<TableId> = tables.values().flatten().copied().collect();
-        live.extend(
-            rewritten
-                .iter()
-                .filter(|id| shard.feed.is_recording() && open.writes.table_keys(**id) > 0),
-        );
+        let published = open.writes.tables().filter(|table| has_history && is_publishable(table));
+        live.extend(published.map(|table| table.id).filter(|id| open.writes.table_keys(*id) > 0));
         for table in open.draft.storage.iter().chain(tables.keys()).filter(|t| !live.contains(t)) {
             open.writes.store_mut().drop_table(*table);
             open.spill.forget_table(*table);

@@ -1,6 +1,7 @@
 //! Adds the reads and writes of a statement to its transaction.
 
 use basalt_base::{SqlError, SqlResult, TransactionProgress};
+use basalt_exec::RowOrder;
 use basalt_storage::Store;
 use basalt_types::RowWrite;
 
@@ -77,6 +78,24 @@ impl Transactions {
             open.forget_statement();
         }
         Ok(())
+    }
+
+    /// Records the `orders` of the first of `writes`, which the statement of `progress` is about to
+    /// buffer. Their memory is reserved together with that of the writes.
+    #[inline]
+    pub fn record_orders(
+        &mut self,
+        progress: &TransactionProgress,
+        writes: &[RowWrite],
+        orders: &[RowOrder],
+    ) {
+        if !orders.is_empty()
+            && let Some(open) = self.open.get_mut(&progress.id).filter(|open| !open.is_rolling_back)
+        {
+            // The orders must be rolled back even if none of the writes gets buffered.
+            open.has_partial_statement = true;
+            open.writes.add_orders(progress.completed_statements + 1, writes, orders);
+        }
     }
 
     /// Buffers batch number `part` of a statement's writes and locks their rows. With an empty

@@ -105,18 +105,13 @@ impl ShardReplica {
         }
     }
 
-    /// Removes deletes of rows that do not exist in the store, which remain when a transaction
-    /// inserts a row and deletes it again. Deletes in buckets that are not owned are kept for
-    /// [`ShardReplica::check_writes`] to reject, because their rows may exist at the new owner.
-    pub fn without_noop_deletes(&self, mut writes: Vec<RowWrite>) -> Vec<RowWrite> {
-        let stored = |write: &RowWrite| {
-            self.store.cached_row(write.table, write.bucket, &write.key, Timestamp::MAX)
-        };
-        writes.retain(|write| {
-            write.row.is_some()
-                || !self.ledger.owns(write.bucket)
-                || !matches!(stored(write), Ok(None))
-        });
-        writes
+    /// Returns whether `write` deletes a row that is known not to be in the store, as when a
+    /// transaction inserts a row and deletes it again. A delete in a bucket that is not owned is
+    /// left for [`ShardReplica::check_writes`] to reject, because its row may be at the new owner.
+    #[inline]
+    pub fn is_noop_delete(&self, RowWrite { table, bucket, key, row }: &RowWrite) -> bool {
+        row.is_none()
+            && self.ledger.owns(*bucket)
+            && matches!(self.store.cached_row(*table, *bucket, key, Timestamp::MAX), Ok(None))
     }
 }

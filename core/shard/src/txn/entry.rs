@@ -7,7 +7,7 @@
 //!                    210 fill · 211 feed · 212 format, which has no fields
 //! write     timestamp u64, writes, history
 //! schema    catalog version varint, change bytes (a `SchemaChange`)
-//! intents, staged intents    writes
+//! intents, staged intents    writes, history
 //! decision  option<timestamp u64>
 //! prepare   transaction, primary participant varint, option<[`FinalVote`]>, writes, history
 //! end       option<timestamp u64>, transaction, list<group varint>, stamp u64
@@ -65,10 +65,12 @@ pub enum ShardEntry {
     /// A batch of a large transaction's writes, which a later entry commits or aborts.
     Intents {
         writes: Vec<RowWrite>,
+        history: WriteHistory,
     },
     /// Like `Intents`, for rows of cold tables that replicas may flush before the decision.
     StagedIntents {
         writes: Vec<RowWrite>,
+        history: WriteHistory,
     },
     /// Commits all preceding intents at the timestamp `commit`, or aborts them if it is `None`.
     Decision {
@@ -188,17 +190,17 @@ impl ShardEntry {
     }
 
     /// Encodes a `StagedIntents` entry from borrowed writes.
-    pub fn encode_staged_intents(writes: &[RowWrite]) -> Bytes {
-        let mut w = write_header(STAGED_INTENTS, encoded_capacity(writes) + 16);
+    pub fn encode_staged_intents(writes: &[RowWrite], history: &WriteHistory) -> Bytes {
+        let mut w = write_header(STAGED_INTENTS, encoded_capacity(writes) + history.bytes() + 16);
         w.list(writes, |w, write| write.write(w));
-        w.into_bytes()
+        with_history(w, history)
     }
 
     /// Encodes an `Intents` entry from borrowed writes.
-    pub fn encode_intents(writes: &[RowWrite]) -> Bytes {
-        let mut w = write_header(3, encoded_capacity(writes) + 16);
+    pub fn encode_intents(writes: &[RowWrite], history: &WriteHistory) -> Bytes {
+        let mut w = write_header(3, encoded_capacity(writes) + history.bytes() + 16);
         w.list(writes, |w, write| write.write(w));
-        w.into_bytes()
+        with_history(w, history)
     }
 
     /// Returns whether an encoded entry, which may be empty, is a `Schema` entry.
@@ -246,8 +248,10 @@ impl ShardEntry {
                 w.bytes(change);
                 w.into_bytes()
             }
-            ShardEntry::Intents { writes } => Self::encode_intents(writes),
-            ShardEntry::StagedIntents { writes } => Self::encode_staged_intents(writes),
+            ShardEntry::Intents { writes, history } => Self::encode_intents(writes, history),
+            ShardEntry::StagedIntents { writes, history } => {
+                Self::encode_staged_intents(writes, history)
+            }
             ShardEntry::Decision { commit } => {
                 let mut w = write_header(4, 12);
                 w.option(*commit, |w, commit| w.u64(commit.0));
@@ -316,8 +320,13 @@ impl ShardEntry {
                 }
             }
             2 => ShardEntry::Schema { version: CatalogVersion(r.varint()?), change: r.bytes()? },
-            3 => ShardEntry::Intents { writes: Wire::read(&mut r)? },
-            STAGED_INTENTS => ShardEntry::StagedIntents { writes: Wire::read(&mut r)? },
+            3 => {
+                ShardEntry::Intents { writes: Wire::read(&mut r)?, history: read_history(&mut r)? }
+            }
+            STAGED_INTENTS => ShardEntry::StagedIntents {
+                writes: Wire::read(&mut r)?,
+                history: read_history(&mut r)?,
+            },
             4 => {
                 let commit = r.option(Reader::u64)?.map(Timestamp);
                 ShardEntry::Decision { commit }
@@ -390,9 +399,9 @@ mod tests {
         assert_eq!(hex, "0201020100000000000002808001b817016b0103726f7780800101016c00");
         assert_eq!(ShardEntry::decode(entry.encode()).unwrap(), entry);
         assert_eq!(ShardEntry::timestamp(&entry.encode()), Some(Timestamp(0x0102)));
-        let ShardEntry::Write { writes, .. } = entry else { unreachable!() };
-        let staged = ShardEntry::StagedIntents { writes: writes.clone() };
-        let intents = ShardEntry::Intents { writes };
+        let ShardEntry::Write { writes, history, .. } = entry else { unreachable!() };
+        let staged = ShardEntry::StagedIntents { writes: writes.clone(), history: history.clone() };
+        let intents = ShardEntry::Intents { writes, history };
         assert_eq!(staged.encode(), [&[2, 60], &intents.encode()[2..]].concat());
         assert_eq!(ShardEntry::decode(staged.encode()).unwrap(), staged);
         let hex: String = intents.encode().iter().map(|b| format!("{b:02x}")).collect();

@@ -496,7 +496,8 @@ async fn attempt(
     interrupt.check()?;
     executor.lock_selected(&cache).await?;
     let (locks, writes) = (std::mem::take(&mut outcome.locks), std::mem::take(&mut outcome.writes));
-    let shares = executor.divide(&cache, locks, writes).await?;
+    let shares =
+        executor.divide(&cache, locks, writes, std::mem::take(&mut outcome.orders)).await?;
     if let Some(unsent) = unsent.filter(|_| shares.may_go_with_commit()) {
         statement.side_effects.has_sent_shares.set(true);
         *unsent = executor.leave_unsent(shares);

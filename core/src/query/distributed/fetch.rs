@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::{BucketId, GroupId, SqlError, SqlResult};
 use basalt_exec::KeyProbe;
+use basalt_exec::RowOrder;
 use basalt_exec::constraint_locks::is_pseudo_bucket;
 use basalt_plan::{RowLock, TableAccess};
 use basalt_session::horizon::ReadReport;
@@ -37,11 +38,23 @@ pub struct Share {
     pub locks: Vec<RowLocator>,
     pub mode: RowLock,
     pub writes: Vec<RowWrite>,
+    /// The orders of the first `writes`.
+    pub orders: Vec<RowOrder>,
+}
+
+impl Share {
+    pub fn add_write(&mut self, write: RowWrite, order: RowOrder) {
+        if order != RowOrder::Independent {
+            self.orders.resize(self.writes.len(), RowOrder::Independent);
+            self.orders.push(order);
+        }
+        self.writes.push(write);
+    }
 }
 
 impl Default for Share {
     fn default() -> Share {
-        Share { locks: Vec::new(), mode: RowLock::KeyShare, writes: Vec::new() }
+        Share { locks: Vec::new(), mode: RowLock::KeyShare, writes: Vec::new(), orders: Vec::new() }
     }
 }
 
@@ -208,7 +221,7 @@ impl RemoteExecutor<'_> {
         mode: RowLock,
     ) -> SqlResult<()> {
         for (group, locks) in self.group_locks(cache, &rows, mode).await? {
-            let share = Share { locks, mode, writes: Vec::new() };
+            let share = Share { locks, mode, ..Share::default() };
             self.send_share(group, share, OnLockConflict::Wait(self.waiter)).await?;
         }
         Ok(())
@@ -272,7 +285,7 @@ impl RemoteExecutor<'_> {
         for (group, mut wanted) in self.group_locks(cache, &rows, mode).await? {
             // A global row may have been unavailable on an earlier copy.
             wanted.retain(|row| !unavailable.contains(row));
-            for batch in batches(wanted, mode, Vec::new(), 0) {
+            for batch in batches(wanted, mode, Vec::new(), Vec::new(), 0) {
                 let (transaction, rows) = (self.transaction.progress(group), batch.locks.clone());
                 let on_conflict = OnLockConflict::Skip;
                 let request = ShardRequest::Apply { transaction, batch, on_conflict, then: None };
@@ -362,12 +375,12 @@ impl RemoteExecutor<'_> {
     pub(super) async fn send_share(
         &self,
         group: GroupId,
-        Share { locks, mode, writes }: Share,
+        Share { locks, mode, writes, orders }: Share,
         on_conflict: OnLockConflict,
     ) -> SqlResult<()> {
         self.transaction.count_written(writes.len(), writes.iter().map(size_of_write).sum());
         let entry_rows = self.instance.borrow().env.config.limits.entry_rows;
-        for batch in batches(locks, mode, writes, entry_rows) {
+        for batch in batches(locks, mode, writes, orders, entry_rows) {
             let (has_locks, is_last) = (!batch.locks.is_empty(), batch.is_last);
             let transaction = self.transaction.progress(group);
             self.call(group, ShardRequest::Apply { transaction, batch, on_conflict, then: None })

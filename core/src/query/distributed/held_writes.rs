@@ -5,7 +5,7 @@
 //! the coordinator then has them applied on one replica set after another.
 
 use basalt_base::{SqlResult, TransactionProgress};
-use basalt_exec::{ConstraintLocks, ExecOutcome, Memory};
+use basalt_exec::{ConstraintLocks, ExecOutcome, Memory, RowOrder};
 use basalt_plan::explain::Traffic;
 use basalt_shard::write_buffer::size_of_write;
 use basalt_types::RowWrite;
@@ -15,6 +15,7 @@ pub struct HeldWrites {
     /// The attempt that computed the writes. They are discarded when it ends.
     pub progress: TransactionProgress,
     pub writes: Vec<RowWrite>,
+    pub orders: Vec<RowOrder>,
     pub locks: ConstraintLocks,
     /// The number and total size of the writes.
     pub size: Traffic,
@@ -32,10 +33,10 @@ impl HeldWrites {
         outcome: ExecOutcome,
         memory: Memory,
     ) -> SqlResult<HeldWrites> {
-        let ExecOutcome { writes, locks, .. } = outcome;
+        let ExecOutcome { writes, orders, locks, .. } = outcome;
         let bytes: usize = writes.iter().map(size_of_write).sum();
-        memory.reserve(bytes)?;
+        memory.reserve(bytes + orders.iter().map(RowOrder::row_bytes).sum::<usize>())?;
         let size = Traffic { rows: writes.len() as u64, bytes: bytes as u64 };
-        Ok(HeldWrites { progress, writes, locks, size, memory })
+        Ok(HeldWrites { progress, writes, orders, locks, size, memory })
     }
 }

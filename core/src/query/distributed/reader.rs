@@ -19,6 +19,7 @@ use super::stages::{StageRunner, receivers};
 use crate::fiber::{FiberConfig, StatementFiber};
 use crate::query::internal_context::internal_context;
 use crate::query::statement::Statement;
+use crate::replicas::ring_view::RingView;
 use crate::txn::message::RowLocator;
 
 /// A [`Reader`] that serves rows from a [`RemoteRowCache`]. On a miss, it waits for the missing
@@ -137,6 +138,12 @@ impl Reader for DistributedReader<'_> {
 
     fn parts(&self, request: &ScanRequest<'_>) -> usize {
         self.cache.groups_of(&PageKey::new(request, &ScanPosition::default())).len()
+    }
+
+    fn is_decoded(&self, table: &TableDef) -> bool {
+        let state = self.executor.instance.borrow();
+        let ring = RingView::new(state.replicas.ring.as_ref(), Some(self.executor.transaction));
+        ring.is_ok_and(|ring| ring.is_decoded(table))
     }
 
     fn is_remote(&self) -> bool {

@@ -15,8 +15,8 @@
 use std::collections::BTreeMap;
 
 use basalt_base::{BucketId, GroupId, SqlResult};
-use basalt_exec::ConstraintLocks;
 use basalt_exec::constraint_locks::REMOVED_KEYS;
+use basalt_exec::{ConstraintLocks, RowOrder};
 use basalt_plan::RowLock;
 use basalt_types::RowWrite;
 use bytes::Bytes;
@@ -52,12 +52,14 @@ impl Shares {
 }
 
 impl RemoteExecutor<'_> {
-    /// Divides the constraint `locks` and the `writes` of a statement by replica set.
+    /// Divides the constraint `locks` and the `writes` of a statement by replica set. `orders` are
+    /// those of the first writes.
     pub async fn divide(
         &self,
         cache: &RemoteRowCache,
         locks: ConstraintLocks,
         writes: Vec<RowWrite>,
+        orders: Vec<RowOrder>,
     ) -> SqlResult<Shares> {
         let entry_rows = self.instance.borrow().env.config.limits.entry_rows;
         let mut shares = Shares {
@@ -68,19 +70,25 @@ impl RemoteExecutor<'_> {
             has_global_writes: false,
             has_sharded_writes: false,
         };
+        let mut orders = orders.into_iter();
         for (count, write) in writes.into_iter().enumerate() {
+            let order = orders.next().unwrap_or_default();
             if count % ROWS_PER_TURN == ROWS_PER_TURN - 1 {
                 next_turn(self.instance).await;
             }
             if write.bucket != BucketId::GLOBAL {
                 shares.has_sharded_writes = true;
-                shares.by_group.entry(cache.owner(write.bucket)).or_default().writes.push(write);
+                shares
+                    .by_group
+                    .entry(cache.owner(write.bucket))
+                    .or_default()
+                    .add_write(write, order);
                 continue;
             }
             shares.has_global_writes = true;
             self.begin_global_writes(cache).await?;
             for group in cache.owners.global_copies().iter() {
-                shares.by_group.entry(*group).or_default().writes.push(write.clone());
+                shares.by_group.entry(*group).or_default().add_write(write.clone(), order.clone());
             }
         }
         Ok(shares)
@@ -118,8 +126,8 @@ impl RemoteExecutor<'_> {
     /// [`Shares::may_go_with_commit`] must hold.
     pub fn leave_unsent(&self, shares: Shares) -> UnsentWrites {
         let mut unsent = BTreeMap::new();
-        for (group, Share { locks, mode, writes }) in shares.by_group {
-            let batch = ApplyBatch { locks, mode, writes, part: 0, is_last: true };
+        for (group, Share { locks, mode, writes, orders }) in shares.by_group {
+            let batch = ApplyBatch { locks, mode, writes, orders, part: 0, is_last: true };
             unsent.insert(group, (self.transaction.progress(group), batch));
         }
         for (group, (_, batch)) in &unsent {

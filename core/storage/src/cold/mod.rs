@@ -50,4 +50,4 @@ pub use index_build::IndexBuildStep;
 pub use maintenance::{ColdUsage, TreeCompaction};
 pub use read::{ColdEntry, ColdError, ColdReader, ColdRow, ColdWait, NotCached, RowScan, ScanPlan};
 pub use spill::{Spill, SpillWork};
-pub use spilled_writes::{OwnVersion, SpilledRows, SpilledWrites};
+pub use spilled_writes::{OwnVersion, SpilledRows, SpilledVersion, SpilledWrites};

@@ -303,7 +303,7 @@ impl Store {
         Ok(Either::Right(overlay(own, unwritten, plan.is_backward)))
     }
 
-    /// Returns a reader of the newest spilled writes of each table that has any, or `None` if the
+    /// Returns a reader of the spilled writes of each table that has any, or `None` if the
     /// buffer has further writes to one of them.
     pub fn spilled_rows(&self, read_ahead_blocks: usize) -> Option<Vec<SpilledRows>> {
         let rows = |table: &Table| {
@@ -352,8 +352,18 @@ fn overlay(
     })
 }
 
-/// The writes that a transaction commits to one table, in bucket and key order. The reader keeps their
-/// files.
+/// A version of a row that a transaction has spilled.
+#[derive(Debug)]
+pub struct SpilledVersion {
+    pub write: RowWrite,
+    /// The version's pseudo log index in the buffer.
+    pub position: LogIndex,
+    /// Whether the transaction has no later version of the row.
+    pub is_newest: bool,
+}
+
+/// The versions that a transaction has written to one table, in bucket and key order, and for each
+/// key from the newest to the oldest. The reader keeps their files.
 #[derive(Debug)]
 pub struct SpilledRows {
     table: TableId,
@@ -364,14 +374,14 @@ pub struct SpilledRows {
 }
 
 impl SpilledRows {
-    /// Examines up to `budget` versions, and adds their writes to `writes` until the added keys and rows
+    /// Examines up to `budget` versions, and adds them to `versions` until the added keys and rows
     /// reach `bytes_max`. Returns whether no version is left.
     ///
     /// # Errors
     /// The next versions are on disk. Pass the loaded blocks to [`SpilledRows::hold`].
     pub fn read(
         &mut self,
-        writes: &mut Vec<RowWrite>,
+        versions: &mut Vec<SpilledVersion>,
         budget: usize,
         bytes_max: usize,
     ) -> Result<bool, ColdWait> {
@@ -379,13 +389,16 @@ impl SpilledRows {
         for _ in 0..budget {
             let Some(entry) = self.cursor.peek()? else { return Ok(true) };
             let unversioned = without_version(entry.key);
-            if unversioned != self.last
-                && let Some(row) = valid_write(&self.positions, entry, Timestamp::MAX)
+            if let Some(row) = valid_write(&self.positions, entry, Timestamp::MAX)
+                && let Some(position) = entry.key.last_chunk()
             {
+                let (position, is_newest) =
+                    (LogIndex(!u64::from_be_bytes(*position)), unversioned != self.last);
                 unversioned.clone_into(&mut self.last);
                 let (bucket, key) = decode_key(unversioned);
                 bytes += key.len() + row.as_ref().map_or(0, Bytes::len);
-                writes.push(RowWrite { table: self.table, bucket, key: key.into(), row });
+                let write = RowWrite { table: self.table, bucket, key: key.into(), row };
+                versions.push(SpilledVersion { write, position, is_newest });
             }
             self.cursor.step();
             if bytes >= bytes_max {

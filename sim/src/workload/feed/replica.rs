@@ -69,42 +69,30 @@ fn rows_of<'a>(tables: &'a Tables, name: &str) -> impl Iterator<Item = [i64; 2]>
 
 /// Checks that `changes`, which have one commit position, have the kinds and the order of their
 /// statements. A transaction has four IDs in `outbox`. It first inserts the lowest, whose `version`
-/// lists its changes: each decimal digit is 1 for an insert, 2 for an update or 3 for a delete.
+/// lists its changes as decimal digits: 1 to 4 for an insert, update, delete or truncation.
 pub fn check_order(relations: &BTreeMap<u32, Relation>, changes: &[Message]) -> Result<(), String> {
     let describe = |change: &Message| {
         let (digit, relation, values) = match change {
-            Message::Insert { relation, new } => (1, relation, new),
-            Message::Update { relation, new, .. } => (2, relation, new),
-            Message::Delete { relation, old } => (3, relation, &old.values),
+            Message::Insert { relation, new } => (1, relation, &new[..]),
+            Message::Update { relation, new, .. } => (2, relation, &new[..]),
+            Message::Delete { relation, old } => (3, relation, &old.values[..]),
+            Message::Truncate { relations, .. } => (4, relations.first()?, &[][..]),
             _ => return None,
         };
-        ["outbox", "ticket"]
-            .contains(&&*relations.get(relation)?.name)
-            .then(|| (digit, numbers(values)))
+        let name = &relations.get(relation)?.name;
+        (name.starts_with("outbox") || name == "ticket").then(|| (digit, numbers(values)))
     };
     let rows: Vec<(i64, [i64; 3])> = changes.iter().filter_map(describe).collect();
-    // Several transactions can share a position. Those that change `ticket` conflict, so their
-    // changes are not interleaved.
-    let starts =
-        rows.iter().enumerate().filter(|(_, (digit, [id, ..]))| *digit == 1 && id % 4 == 0);
-    for (start, (_, [first, expected, _])) in starts.clone() {
-        let next = starts.clone().find(|(at, (_, [_, kinds, _]))| *at > start && *kinds == 122);
-        let tickets = start..next.map_or(rows.len(), |(at, _)| at);
-        let is_own = |at: usize, id: i64| {
-            id / 4 == first / 4 || id < 4 && *expected == 122 && tickets.contains(&at)
-        };
-        let own = || (0..).zip(&rows).filter(|(at, (_, [id, ..]))| is_own(*at, *id)).map(|of| of.1);
-        let kinds =
-            own().fold(0i64, |kinds, (digit, _)| kinds.saturating_mul(10).saturating_add(*digit));
-        if kinds != *expected
-            || !own().filter(|(digit, _)| *digit == 1).is_sorted_by_key(|(_, [id, ..])| id)
-        {
-            return Err(format!(
-                "the changes differ from the statements, as (kind, row): {rows:?}"
-            ));
-        }
+    // Several transactions can share a position, and then follow each other.
+    let is_ordered = |own: &[(i64, [i64; 3])]| {
+        let kinds: String = own.iter().map(|(digit, _)| digit.to_string()).collect();
+        let inserts = own.iter().filter(|(digit, _)| *digit == 1);
+        kinds == own[0].1[1].to_string() && inserts.is_sorted_by_key(|(_, [id, ..])| id)
+    };
+    match rows.chunk_by(|_, (digit, [id, ..])| *digit != 1 || id % 4 != 0).all(is_ordered) {
+        true => Ok(()),
+        false => Err(format!("the changes differ from the statements, as (kind, row): {rows:?}")),
     }
-    Ok(())
 }
 
 impl Replica {
@@ -163,9 +151,7 @@ impl Replica {
             {
                 false
             }
-            // A row of this table can be deleted and inserted by one transaction.
-            (Some(_), Some(_)) if table == "sheet" => true,
-            (Some([version, _]), Some([_, next, _])) => next == version + 1,
+            (Some([version, _]), Some([_, next, value])) => next == version + 1 && !is_taken(value),
             (Some(_), None) => true,
         };
         match new {
@@ -221,7 +207,7 @@ mod tests {
             new: [id, version].map(|n| Value::Text(n.to_string().into())).into(),
         };
         let accepts = |changes: &[Message]| check_order(&relations, changes).is_ok();
-        assert!(accepts(&[insert(8, 11), insert(12, 1), insert(9, 0)]));
+        assert!(accepts(&[insert(8, 11), insert(9, 0), insert(12, 1)]));
         assert!(!accepts(&[insert(9, 0), insert(8, 11)]) && !accepts(&[insert(8, 113)]));
     }
 }
