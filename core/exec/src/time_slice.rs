@@ -19,6 +19,8 @@
 use std::cell::Cell;
 
 use basalt_expr::step_budget::{STEPS_MAX, StepBudget};
+use basalt_runtime::WorkKind;
+use basalt_runtime::cost_meter::TURN_NS_MAX;
 
 use super::operator::BATCH_ROWS;
 
@@ -29,16 +31,25 @@ const ROWS_PER_WRITE: usize = 4;
 /// The number of bytes that can be processed for the cost of one row.
 const BYTES_PER_ROW: usize = 1_024;
 /// The number of expression evaluation steps per slice. This is also a few milliseconds of work.
-pub const SLICE_STEPS: u64 = 4_000_000;
+pub const SLICE_STEPS: u64 = 2_200_000;
 
 /// The number of steps after which evaluation yields in the middle of a row.
-pub const TURN_STEPS: u64 = SLICE_ROWS as u64 * STEPS_PER_ROW;
-/// The share of [`TURN_STEPS`] for each row of a slice's budget.
+pub const TURN_STEPS: u64 = 3 << 20;
+/// The steps for each row of a slice's budget, which make a small slice yield before
+/// [`TURN_STEPS`].
 pub const STEPS_PER_ROW: u64 = 3_072;
 /// The number of steps after which work that has begun without a fiber starts over on one.
-pub const ATTEMPT_STEPS: u64 = TURN_STEPS / 3;
+pub const ATTEMPT_STEPS: u64 = 2 << 20;
 
-const _: () = assert!(SLICE_STEPS < TURN_STEPS && TURN_STEPS * 10 <= STEPS_MAX);
+const _: () = {
+    assert!(ATTEMPT_STEPS < SLICE_STEPS && SLICE_STEPS < TURN_STEPS);
+    assert!(TURN_STEPS * 10 <= STEPS_MAX);
+    // A slice must fit in a turn, also if it ends with a vectorized batch, which cannot yield and
+    // has `SLICE_STEPS` of its own.
+    let rows_ns = SLICE_ROWS as u64 * WorkKind::Scan.unit_ns();
+    let steps_max = (TURN_NS_MAX - rows_ns) / WorkKind::Evaluate.unit_ns();
+    assert!(TURN_STEPS <= steps_max && 2 * SLICE_STEPS <= steps_max);
+};
 
 /// The budget of rows and evaluation steps that a statement may use before it yields.
 #[derive(Debug)]
@@ -68,7 +79,7 @@ impl Slice {
     fn with_budget(rows: usize, budget: impl FnOnce(u64) -> StepBudget) -> Slice {
         let rows = rows.max(1);
         let (remaining, batch) = (Cell::new(rows), rows.min(BATCH_ROWS));
-        let work = budget(rows.min(SLICE_ROWS) as u64 * STEPS_PER_ROW);
+        let work = budget(TURN_STEPS.min(rows.min(SLICE_ROWS) as u64 * STEPS_PER_ROW));
         Slice { rows, remaining, batch, work, steps_exhausted: Cell::default() }
     }
 

@@ -24,6 +24,9 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+/// The maximum cost of one turn on a healthy machine, in nanoseconds.
+pub const TURN_NS_MAX: u64 = 10_000_000;
+
 /// Declares the kinds of work, each with its name in logs and metrics and its cost in nanoseconds
 /// per unit.
 macro_rules! kinds {

@@ -174,7 +174,7 @@ impl State {
             return Some(generic);
         }
         let key = CacheKey { class, ..plan_key(&self.replicas, context, sql, types).ok()? };
-        if let Some(planned) = self.prepare_for(context, &key, params, 2 * TURN_STEPS) {
+        if let Some(planned) = self.prepare_for(context, &key, params, 4 * TURN_STEPS) {
             return planned.ok();
         }
         // A better plan for these values is not worth a stall, now or at the next execution.

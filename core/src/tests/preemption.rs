@@ -25,8 +25,9 @@ fn on_one_and_three_replica_sets(test: impl Fn(&mut World)) {
 }
 
 /// Runs `sql` to its end, and asserts that it returns `expected`, that it takes several turns, and
-/// that none of them is long.
-fn expect_in_slices(world: &mut World, sql: &str, expected: &str) {
+/// that none of them is long. Returns the cost of the longest turn, in nanoseconds.
+fn expect_in_slices(world: &mut World, sql: &str, expected: &str) -> u64 {
+    let mut longest_ns = 0;
     let (mut busy_turns, name) = (0, &sql[..sql.len().min(100)]);
     world.nodes.iter_mut().flat_map(|node| &mut node.instance).for_each(|instance| {
         instance.take_work();
@@ -37,12 +38,14 @@ fn expect_in_slices(world: &mut World, sql: &str, expected: &str) {
         for instance in world.nodes.iter_mut().flat_map(|node| &mut node.instance) {
             let work = instance.take_work();
             assert!(work.cost_ns() <= TURN_NS_MAX, "{name}: {work:?}");
+            longest_ns = longest_ns.max(work.cost_ns());
             busy_turns += usize::from(work.units(WorkKind::Evaluate) >= 100_000);
         }
     }
     let (response, _) = world.response(0, LONG).unwrap();
     assert!(response.contains(expected), "{name}: {response}");
     assert!(busy_turns > 1, "{name} ran in one turn");
+    longest_ns
 }
 
 /// Returns an expression that parses a JSON array of 200,000 + `extra` elements, and counts them.
@@ -73,6 +76,16 @@ fn a_costly_expression_yields_wherever_it_is_evaluated() {
             expect_in_slices(world, &sql, expected);
         }
         world.expect(0, SHORT, &[("select 'n' || balance from account where id = 3", "n200003")]);
+    });
+}
+
+#[test]
+fn the_sort_of_an_ordered_aggregate_yields_within_ten_milliseconds() {
+    on_one_and_three_replica_sets(|world| {
+        let sql = "select 'n' || cardinality(array_agg(g order by g * 7919 % 10007))
+                   from generate_series(1, 40000) g";
+        let longest_ns = expect_in_slices(world, sql, "n40000");
+        assert!(longest_ns <= 10 * MS, "a turn took {longest_ns} ns");
     });
 }
 

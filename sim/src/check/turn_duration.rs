@@ -7,11 +7,9 @@ use std::collections::BTreeMap;
 
 use basalt_core::base::{GroupId, Term};
 use basalt_core::runtime::TurnWork;
+use basalt_core::runtime::cost_meter::TURN_NS_MAX;
 
 use crate::node::GroupView;
-
-/// The maximum cost of one turn on a healthy machine, in nanoseconds.
-const TURN_NS_MAX: u64 = 10_000_000;
 
 #[derive(Default)]
 pub struct TurnCheck {
