@@ -65,6 +65,16 @@ async fn handle_request(
     let may_ride = kind.response_may_ride();
     let is_retransmitted =
         kind.is_retransmitted(|id| instance.borrow().replicas.has_open_draft(id));
+    if starts_statement(&kind) {
+        let admitted = {
+            let env = &mut instance.borrow_mut().env;
+            env.scheduler.admit(&env.spawner, 0)
+        };
+        // The wait precedes every check, so it has the same effect as a delay in the network.
+        if let Some(admitted) = admitted {
+            admitted.await;
+        }
+    }
     let response = with_background(dispatch(&instance, kind, &interrupt), wake_on_interrupt).await;
     let kind = inflight_requests::retryable_if_disconnected(response, &interrupt);
     if interrupt.reason() == Some(InterruptReason::Disconnected)
@@ -95,6 +105,17 @@ async fn handle_request(
         _ => Lane::Fast,
     };
     instance.borrow_mut().send(from, lane, Body::Response(Response { id, kind }));
+}
+
+/// Returns whether `kind` is a client's statement, which is admitted like that of a local session.
+fn starts_statement(kind: &RequestKind) -> bool {
+    match kind {
+        RequestKind::Write { request, .. } => starts_statement(request),
+        RequestKind::Statement { .. } | RequestKind::Batch { .. } | RequestKind::Call { .. } => {
+            true
+        }
+        _ => false,
+    }
 }
 
 /// Executes a request and returns its response. A request for a group's leader returns `NotLeader`

@@ -231,11 +231,11 @@ impl Instance {
         let rounds =
             if basalt_runtime::buggify!("turn: one round") { 1 } else { crate::turn::MAX_ROUNDS };
         for _ in 0..rounds {
-            self.executor.run_until_stalled();
+            let is_full = self.run_tasks();
             let progressed = self.state.borrow_mut().drive_groups();
             crate::feed::maintenance::after_apply(&self.state);
             has_more_work = progressed || self.executor.has_ready();
-            if !has_more_work {
+            if !has_more_work || is_full && !progressed {
                 break;
             }
         }
@@ -256,6 +256,18 @@ impl Instance {
             true => std::mem::swap(effects, &mut state.env.effects),
             false => effects.append(&mut state.env.effects),
         }
+    }
+
+    /// Polls tasks until none can run, or until the turn is full. Returns whether it is full.
+    fn run_tasks(&mut self) -> bool {
+        while !self.state.borrow().env.scheduler.is_turn_full() {
+            if self.executor.poll_one() {
+                self.state.borrow().env.scheduler.count_poll();
+            } else if !self.state.borrow_mut().env.scheduler.wake_next() {
+                return false;
+            }
+        }
+        true
     }
 
     /// Returns and resets the work counters. If called after every turn, they cover one turn.

@@ -2,8 +2,9 @@
 //! client output.
 //!
 //! Tasks and Raft drive each other (a task proposes an entry, and its commit wakes a task), so they
-//! run in alternating rounds until neither makes progress. All WAL records of a turn are written in
-//! one batch (group commit).
+//! run in alternating rounds until neither makes progress, or until the tasks have used up the
+//! [budget](crate::scheduler) of the turn. All WAL records of a turn are written in one batch
+//! (group commit).
 //!
 //! Most turns carry a single message, so there are two shortcuts. A turn with only an early tick or
 //! a flush notification ends immediately. A turn in which no timer is due skips time-based work,
@@ -44,7 +45,7 @@ impl State {
             self.rpc.advance(&mut self.env, &self.replicas);
         }
         self.env.scheduler.begin_turn();
-        self.clients.begin_turn(self.env.scheduler.was_overloaded());
+        self.clients.begin_turn();
         self.memory.budgets.plans.release_dropped();
         let until = now + self.env.config.times.leader_wait_timeout;
         let advances = |group: &Group| is_due || group.has_new_role();

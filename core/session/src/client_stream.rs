@@ -508,9 +508,15 @@ impl ClientStream {
     /// Yields until a later turn in the middle of a message, and waits while the output queue is
     /// over its limit. Fails if the session is interrupted in the meantime.
     pub async fn pause(&mut self) -> SqlResult<()> {
+        let turn = self.sessions.turns.wait_for_turn(&self.sessions.spawner);
+        self.pause_until(turn).await
+    }
+
+    /// Like [`ClientStream::pause`], but yields until `resumed` resolves.
+    pub async fn pause_until(&mut self, resumed: Completion<()>) -> SqlResult<()> {
         self.submit_output();
         self.shared.begin_statement();
-        let _ = self.sessions.turns.wait_for_turn(&self.sessions.spawner).await;
+        let _ = resumed.await;
         while self.shared.interrupt.reason().is_none() && self.is_output_full() {
             self.wait_for_capacity().await;
         }

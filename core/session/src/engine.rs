@@ -296,9 +296,10 @@ pub trait Engine: Authenticator + 'static {
         PlanMemory::default().reserve(&context.memory, prepared)
     }
 
-    /// Returns whether this turn's row budget is used up, so that the next statement must wait for
-    /// a later turn.
-    fn turn_is_full(&self) -> bool;
+    /// Charges a statement with `text_bytes` of SQL to the instance's turn. Returns `None` if it
+    /// may start now. If the instance is overloaded, returns a completion that resolves when it
+    /// may.
+    fn admit_statement(&self, text_bytes: usize) -> Option<Completion<()>>;
 
     /// Returns a completion that resolves at time `at` or soon after.
     fn timer(&self, at: Mono) -> Completion<()>;

@@ -12,7 +12,8 @@
 //! ```
 //!
 //! Waiting sessions resume in FIFO order. A statement that is [longer](is_long_text) than the quota
-//! is parsed and planned in time slices by the engine.
+//! is parsed and planned in time slices by the engine. The engine also limits the work of all
+//! sessions together, by [admitting](crate::Engine::admit_statement) each statement.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -50,12 +51,11 @@ impl Default for TurnQueue {
 }
 
 impl TurnQueue {
-    /// Starts a turn and resumes the sessions that have waited longest, or only one of them if the
-    /// instance `is_overloaded`. A resumed session runs a statement even if the turn is full.
-    pub fn begin(&self, is_overloaded: bool) {
+    /// Starts a turn and resumes the sessions that have waited longest.
+    pub fn begin(&self) {
         self.number.set(self.number.get() + 1);
         let mut waiting = self.waiting.borrow_mut();
-        let resumed = waiting.len().min(if is_overloaded { 1 } else { SESSIONS_RESUMED_PER_TURN });
+        let resumed = waiting.len().min(SESSIONS_RESUMED_PER_TURN);
         for session in waiting.drain(..resumed) {
             session.resolve(());
         }
@@ -115,15 +115,15 @@ mod tests {
     #[test]
     fn quota_limits_statements_and_text_bytes() {
         let turns = TurnQueue::default();
-        turns.begin(false);
+        turns.begin();
         let mut quota = TurnQuota::default();
         let taken = (0..1_000).take_while(|_| quota.take(&turns, 10)).count();
         assert_eq!(taken, STATEMENTS_PER_TURN as usize);
-        turns.begin(false);
+        turns.begin();
         assert!(quota.take(&turns, TEXT_BYTES_PER_TURN - 1));
         assert!(quota.take(&turns, 1_000_000));
         assert!(!quota.take(&turns, 1));
-        turns.begin(false);
+        turns.begin();
         assert!(quota.take(&turns, 1));
     }
 
@@ -143,7 +143,7 @@ mod tests {
         executor.run_until_stalled();
         for expected in [&[0, 1, 2, 3][..], &[0, 1, 2, 3, 4, 5]] {
             assert!(turns.has_waiters());
-            turns.begin(false);
+            turns.begin();
             executor.run_until_stalled();
             assert_eq!(*resumed_order.borrow(), expected);
         }

@@ -392,18 +392,18 @@ impl<E: Engine> Session<E> {
     }
 
     /// Charges the next statement, whose SQL text is `text_bytes` long, to the session's quota for
-    /// this turn. Yields first if that quota is used up, the turn is full, or the output queue is
+    /// this turn, and to the instance's. Yields first if either is used up or the output queue is
     /// full. Fails if the session is interrupted while it waits.
     pub(super) async fn yield_if_needed(&mut self, text_bytes: usize) -> SqlResult<()> {
-        if self.share.take(&self.client.sessions.turns, text_bytes)
-            && !self.engine.turn_is_full()
-            && !self.client.is_output_full()
+        if !self.share.take(&self.client.sessions.turns, text_bytes) || self.client.is_output_full()
         {
-            return Ok(());
+            self.client.pause().await?;
+            self.share.take(&self.client.sessions.turns, text_bytes);
         }
-        self.client.pause().await?;
-        self.share.take(&self.client.sessions.turns, text_bytes);
-        Ok(())
+        match self.engine.admit_statement(text_bytes) {
+            Some(admitted) => self.client.pause_until(admitted).await,
+            None => Ok(()),
+        }
     }
 
     /// Checks that a statement that the client has written may run now. Unlike a generated one, it

@@ -71,9 +71,9 @@ impl Clients {
     }
 
     /// Resets the sessions' per-turn fairness budget at the start of a turn.
-    pub fn begin_turn(&self, is_overloaded: bool) {
+    pub fn begin_turn(&self) {
         if let Some(sessions) = &self.sessions {
-            sessions.turns().begin(is_overloaded);
+            sessions.turns().begin();
         }
     }
 

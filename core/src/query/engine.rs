@@ -422,8 +422,9 @@ impl Engine for InstanceEngine {
         state.memory.reserve_statement(&state.env, &state.replicas, &context.memory, prepared)
     }
 
-    fn turn_is_full(&self) -> bool {
-        self.instance.borrow().env.scheduler.is_turn_full()
+    fn admit_statement(&self, text_bytes: usize) -> Option<Completion<()>> {
+        let env = &mut self.instance.borrow_mut().env;
+        env.scheduler.admit(&env.spawner, text_bytes)
     }
 
     fn timer(&self, at: Mono) -> Completion<()> {

@@ -750,7 +750,9 @@ impl SqlRunner for RoutineContext<'_> {
         if self.steps.is_multiple_of(STEPS_PER_CHECK) {
             let state = self.instance.borrow();
             state.env.scheduler.rows_this_turn.update(|rows| rows + STEPS_PER_CHECK);
-        } else if self.steps < STEPS_PER_CHECK / 4 || !self.engine.turn_is_full() {
+        } else if self.steps < STEPS_PER_CHECK / 4
+            || !self.instance.borrow().env.scheduler.is_turn_full()
+        {
             // A short transaction finishes its turn, because it may hold row locks.
             return self.interrupt.check();
         }

@@ -68,6 +68,7 @@ mod online_migration;
 mod online_schema_changes;
 mod optimizer;
 mod other_dialects;
+mod overload;
 mod partitions;
 mod placement;
 mod preemption;
@@ -508,11 +509,16 @@ impl World {
 
     /// Opens an admin connection and logs in as the superuser.
     fn connect(&mut self, at: usize, conn: ConnId) {
+        self.begin_login(at, conn);
+        self.run(Duration::from_secs(1));
+    }
+
+    /// Like [`World::connect`], but does not advance the clock.
+    fn begin_login(&mut self, at: usize, conn: ConnId) {
         let accepted = Event::Accepted { conn, kind: ConnKind::Admin, remote: "x".into() };
         self.push(at, 0, NodeInput::Event(Box::new(accepted)));
         let startup = [&[0, 0, 0, 20, 0, 3, 0, 0][..], b"user\0admin\0\0"].concat();
         self.send(at, conn, startup);
-        self.run(Duration::from_secs(1));
     }
 
     /// Sends a simple query and discards the connection's earlier output. Does not advance the

@@ -239,8 +239,8 @@ impl Engine for FakeEngine {
         }
     }
 
-    fn turn_is_full(&self) -> bool {
-        false
+    fn admit_statement(&self, _: usize) -> Option<Completion<()>> {
+        None
     }
 
     fn timer(&self, at: Mono) -> Completion<()> {

@@ -74,7 +74,7 @@ impl World {
 
     /// Runs one turn.
     pub fn turn(&mut self) {
-        self.sessions.turns().begin(false);
+        self.sessions.turns().begin();
         self.executor.run_until_stalled();
     }
 
