@@ -1007,6 +1007,9 @@ impl Accumulator {
 
     /// Returns the result of `array_agg`.
     fn finish_array(self) -> SqlResult<Datum> {
+        // The memory of the elements is in the budget, but their text can be far larger.
+        let text_bytes: usize = self.elements.iter().map(Datum::nested_bytes).sum();
+        check_size(text_bytes.saturating_sub(self.elements_bytes))?;
         if !self.aggregate.stacks_arrays() {
             return Ok(Datum::Array(self.elements.into()));
         }

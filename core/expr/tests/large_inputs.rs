@@ -4,6 +4,9 @@
 //! A test cannot measure time, so it counts the allocations between two points. A call that reaches
 //! no point at all must be listed in [`SINGLE_PASS`]. At each point, the test also compares the
 //! allocated bytes with those that the call reports to its scheduler.
+//!
+//! A second test looks for results that are much larger than their inputs. A call must notice that
+//! such a result is too large before it has allocated all of it.
 
 #![allow(unsafe_code, reason = "the test counts allocations")]
 
@@ -11,6 +14,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use basalt_base::limits::VALUE_BYTES_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::context::{NoRow, with_detached_context};
 use basalt_expr::function::{self, ANY, ANY_ARRAY, Body};
@@ -57,6 +61,8 @@ thread_local! {
     static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
     /// The bytes that were allocated, less those that were freed.
     static HELD_BYTES: Cell<isize> = const { Cell::new(0) };
+    /// The largest value of `HELD_BYTES`.
+    static PEAK_BYTES: Cell<isize> = const { Cell::new(0) };
 }
 
 // SAFETY: All calls are passed on unchanged.
@@ -64,6 +70,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.set(ALLOCATIONS.get() + 1);
         HELD_BYTES.set(HELD_BYTES.get() + layout.size().cast_signed());
+        PEAK_BYTES.set(PEAK_BYTES.get().max(HELD_BYTES.get()));
         unsafe { System.alloc(layout) }
     }
 
@@ -261,6 +268,15 @@ impl Findings {
     }
 }
 
+/// Returns the types whose casts are tested. Arrays share the code of their casts, and so do the
+/// types of strings.
+fn typical_types() -> impl Iterator<Item = SqlType> {
+    SqlType::ALL.into_iter().filter(|ty| match ty.element() {
+        Some(element) => [SqlType::Int4, SqlType::Numeric, SqlType::Text].contains(&element),
+        None => ![ANY, ANY_ARRAY, SqlType::Varchar, SqlType::Bpchar, SqlType::Citext].contains(ty),
+    })
+}
+
 #[test]
 fn every_function_and_cast_reaches_preemption_points() {
     let (mut samples, mut findings) = (Samples::default(), Findings::default());
@@ -272,15 +288,9 @@ fn every_function_and_cast_reaches_preemption_points() {
             }
         }
     }
-    // Arrays share the code of their casts, and so do the types of strings.
-    let is_typical = |ty: &SqlType| match ty.element() {
-        Some(element) => [SqlType::Int4, SqlType::Numeric, SqlType::Text].contains(&element),
-        None => ![ANY, ANY_ARRAY, SqlType::Varchar, SqlType::Bpchar, SqlType::Citext].contains(ty),
-    };
-    let types = || SqlType::ALL.into_iter().filter(is_typical);
-    for from in types().filter(|ty| !ty.is_polymorphic()) {
+    for from in typical_types().filter(|ty| !ty.is_polymorphic()) {
         let [large, _] = samples.of(from);
-        let mut casts: Vec<_> = types()
+        let mut casts: Vec<_> = typical_types()
             .filter(|to| !cast::is_relabel(from, *to) && cast::cast_context(from, *to).is_some())
             .flat_map(|to| large.iter().map(move |value| (from, to, value.clone())))
             .collect();
@@ -302,4 +312,187 @@ fn every_function_and_cast_reaches_preemption_points() {
     problems
         .extend(listed.difference(&single_pass).map(|name| format!("{name} need not be listed")));
     assert!(problems.is_empty(), "{problems:#?}");
+}
+
+/// The size of the inputs, in bytes, with which the arguments that expand most are found.
+const PROBE_BYTES: usize = 256;
+/// The sizes to which these arguments then grow. The square of the first is four times the limit.
+const GROWN_BYTES: [usize; 4] = [8 << 10, 128 << 10, 2 << 20, VALUE_BYTES_MAX - 100];
+/// The unit of a [`Pattern`] that stands for the size itself.
+const COUNT: &str = "#";
+/// The most that a call may allocate. A buffer of the largest size needs three times as much while
+/// it grows, and is then copied into a value.
+const PEAK_BYTES_MAX: usize = 5 * VALUE_BYTES_MAX;
+
+/// A value of a type, as the text `start`, any number of repetitions of `unit`, and `end`.
+#[derive(Clone, Copy, Debug)]
+struct Pattern {
+    ty: SqlType,
+    start: &'static str,
+    unit: &'static str,
+    end: &'static str,
+}
+
+impl Pattern {
+    /// Returns the patterns of `declared` that are likely to expand or to multiply another input.
+    fn all(declared: SqlType) -> Vec<Pattern> {
+        let of = |ty, parts: &[[&'static str; 3]]| -> Vec<Pattern> {
+            parts.iter().map(|&[start, unit, end]| Pattern { ty, start, unit, end }).collect()
+        };
+        let fixed = |texts: &[&'static str]| -> Vec<Pattern> {
+            texts.iter().flat_map(|text| of(declared, &[[text, "", ""]])).collect()
+        };
+        match declared {
+            ANY | SqlType::AnyElement => {
+                [SqlType::Text, SqlType::NumericArray].into_iter().flat_map(Pattern::all).collect()
+            }
+            ANY_ARRAY => [SqlType::TextArray, SqlType::NumericArray].map(Pattern::all).concat(),
+            SqlType::Text | SqlType::Bpchar | SqlType::Citext => {
+                let repeated = [["", "a", ""], ["", "\u{1}", ""], ["", "ΐ", ""]];
+                [fixed(&["a", "😀", "escape", "NFKD"]), of(declared, &repeated)].concat()
+            }
+            SqlType::Bytea => of(declared, &[["", "ä", ""]]),
+            SqlType::Int4 => of(declared, &[["1", "", ""], ["", COUNT, ""]]),
+            SqlType::Int4Array => of(declared, &[["{1}", "", ""], ["{", COUNT, "}"]]),
+            SqlType::Numeric => fixed(&["1e-16000"]),
+            SqlType::NumericArray => {
+                [fixed(&["{1e-16000}"]), of(declared, &[["{", "1e-9000,", "1}"]])].concat()
+            }
+            SqlType::TextArray => of(declared, &[["{", "a,a,", "a,a}"], ["{a,", "\u{1}", "}"]]),
+            SqlType::Json | SqlType::Jsonb => {
+                of(declared, &[["[", "1,", "1]"], ["[", "[[[[[]]]]],", "1]"], ["[", "1e99,", "1]"]])
+            }
+            SqlType::Hstore => of(declared, &[["a=>", "\u{1}", ""]]),
+            _ => fixed(small_texts(declared))
+                .into_iter()
+                .filter(|p| p.value(0).is_some())
+                .take(1)
+                .collect(),
+        }
+    }
+
+    /// Returns the value whose text has about `bytes`, or `None` if that text is not valid input.
+    fn value(self, bytes: usize) -> Option<Datum> {
+        let repeated = match self.unit {
+            COUNT => bytes.to_string(),
+            unit => unit.repeat(bytes / unit.len().max(1)),
+        };
+        text_format::parse(self.ty, -1, &[self.start, &repeated, self.end].concat()).ok()
+    }
+}
+
+/// The sizes of one call, in bytes.
+#[derive(Clone, Copy, Default)]
+struct Size {
+    input: usize,
+    /// The size of the result, or 0 if the call has failed.
+    result: usize,
+    /// The most memory that was allocated at once.
+    peak: usize,
+}
+
+type Call<'a> = &'a dyn Fn(&[Datum], &EvalContext<'_>) -> SqlResult<Datum>;
+
+/// Runs `call` with `args`, and stops it if it reports more than two values of the largest size.
+fn measure(args: &[Datum], call: Call<'_>) -> Size {
+    let input = args.iter().map(Datum::data_bytes).sum();
+    let steps = Cell::new(0);
+    let scheduler = |usage: Usage| {
+        steps.set(steps.get() + usage.steps as usize);
+        // A long call that allocates little is of no interest, and would only slow down the test.
+        let peak_bytes = PEAK_BYTES.get().cast_unsigned();
+        let is_slow = steps.get() > 8 * (input + peak_bytes);
+        if is_slow || usage.bytes > 2 * VALUE_BYTES_MAX || peak_bytes > PEAK_BYTES_MAX {
+            return Err(Box::new(SqlError::new(SqlState::OutOfMemory, "stopped")) as StopReason);
+        }
+        Ok(Some(Box::new(drop) as Reservation))
+    };
+    let budget = &StepBudget::yielding(1 << 20);
+    let result = with_detached_context(0, |context| {
+        HELD_BYTES.set(0);
+        PEAK_BYTES.set(0);
+        with_scheduler(&scheduler, || call(args, &EvalContext { budget, ..*context }))
+    });
+    let result = result.map_or(0, |value| value.data_bytes());
+    Size { input, result, peak: PEAK_BYTES.get().cast_unsigned() }
+}
+
+/// Returns the arguments of `types` with which `call` allocates too much, if there are any.
+fn find_excess(types: &[SqlType], call: Call<'_>) -> Option<Vec<Pattern>> {
+    let run = |patterns: &[Pattern], bytes: usize| {
+        let args: Option<Vec<Datum>> = patterns.iter().map(|of| of.value(bytes)).collect();
+        args.map_or_else(Size::default, |args| measure(&args, call))
+    };
+    let mut combinations = vec![Vec::new()];
+    for (at, ty) in types.iter().enumerate() {
+        // Later arguments are options, and would only multiply the combinations.
+        let patterns = Pattern::all(*ty).into_iter().take(if at < 3 { usize::MAX } else { 1 });
+        let extend = |last| combinations.iter().map(move |first| [&first[..], &[last]].concat());
+        combinations = patterns.flat_map(extend).collect();
+    }
+    // A product of two inputs would hide a result that is a multiple of one.
+    let (linear, others): (Vec<Vec<Pattern>>, _) = combinations
+        .into_iter()
+        .partition(|patterns| patterns.iter().filter(|of| !of.unit.is_empty()).count() == 1);
+    let expands_most = |combinations: Vec<Vec<Pattern>>| {
+        let sizes = combinations.into_iter().map(|of| (run(&of, PROBE_BYTES), of));
+        let expanding = sizes.filter(|(size, _)| size.result > 3 * size.input.max(PROBE_BYTES));
+        expanding.max_by_key(|(size, _)| size.result).map(|(_, patterns)| patterns)
+    };
+    [linear, others].into_iter().filter_map(expands_most).find(|patterns| {
+        let (mut failures, mut previous_bytes) = (0, 0);
+        for bytes in GROWN_BYTES {
+            let Size { result, peak, .. } = run(patterns, bytes);
+            if peak > PEAK_BYTES_MAX {
+                return true;
+            }
+            // The first failure may have exceeded the limit by too little to show.
+            failures += usize::from(result == 0);
+            if failures == 2 || (1..=previous_bytes).contains(&result) {
+                break;
+            }
+            previous_bytes = result;
+        }
+        false
+    })
+}
+
+#[test]
+fn no_function_or_cast_builds_a_result_far_beyond_the_size_limit() {
+    let can_grow = |ty: SqlType| ty != SqlType::Numeric && ty.info().len < 0 || ty == ANY_ARRAY;
+    let mut problems = BTreeSet::new();
+    for function in function::all().chain(function::of_extensions()) {
+        if matches!(function.body, Body::Native(_)) && can_grow(function.result) {
+            let apply =
+                |args: &[Datum], context: &EvalContext<'_>| eval::apply(function, args, context);
+            let excess = find_excess(function.args, &apply);
+            problems.extend(excess.map(|args| format!("{}({args:?})", function.name)));
+        }
+    }
+    for from in typical_types().filter(|ty| !ty.is_polymorphic()) {
+        for ty in
+            typical_types().filter(|to| can_grow(*to) && cast::cast_context(from, *to).is_some())
+        {
+            let convert = |args: &[Datum], context: &EvalContext<'_>| {
+                let input = Box::new(Expr::constant(args[0].clone(), from));
+                Expr::Cast { input, ty, typmod: -1, explicit: true }.eval(&NoRow, context)
+            };
+            let excess = find_excess(&[from], &convert);
+            problems.extend(excess.map(|args| format!("{args:?}::{}", ty.info().name)));
+        }
+    }
+    assert!(problems.is_empty(), "{problems:#?}");
+}
+
+#[test]
+fn the_size_of_a_value_bounds_the_length_of_its_text() {
+    let parse = |ty, text: &str| text_format::parse(ty, -1, text);
+    for (ty, text) in
+        [(SqlType::NumericArray, "{1e-16000,1e100000}"), (SqlType::NumRange, "[1e-16000,1)")]
+    {
+        let value = parse(ty, text).unwrap();
+        assert!(text_format::to_string(ty, &value).len() < 2 * value.data_bytes(), "{text}");
+    }
+    let error = parse(SqlType::NumericArray, &format!("{{{}1}}", "1e-16000,".repeat(2_000)));
+    assert_eq!(error.unwrap_err().state, SqlState::ProgramLimitExceeded);
 }

@@ -132,3 +132,18 @@ fn catalog_cannot_outgrow_its_restore() {
     world.expect(0, CONN, &[("drop table t", "DROP TABLE")]);
     assert!(world.returns(0, CONN, &comment("u"), "COMMENT"));
 }
+
+#[test]
+fn values_whose_text_would_be_far_too_large_are_refused() {
+    let mut world = distributed::replica_sets(1);
+    world.connect(0, CONN);
+    let nested = (0..15).fold("repeat('\"', 1000)".to_owned(), |inner, _| format!("row({inner})"));
+    for value in [
+        "array_fill(1e-16000, array[100000])",
+        "array_agg(1e-16000) from generate_series(1, 2000)",
+        "array_fill('1e-16000'::text, array[2000])::numeric[]",
+        &nested,
+    ] {
+        world.expect(0, CONN, &[(&format!("select {value}"), "C54000")]);
+    }
+}

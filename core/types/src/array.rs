@@ -176,6 +176,25 @@ pub fn check_element_count(elements: usize) -> SqlResult<()> {
     if elements <= limits::ARRAY_ELEMENTS_MAX { Ok(()) } else { Err(too_many_elements()) }
 }
 
+/// The bytes by which the elements of a new array exceed their sources. A check of the finished
+/// array would be too late, because each element can be thousands of times larger than its source.
+#[derive(Default)]
+pub(crate) struct Growth(usize);
+
+impl Growth {
+    /// Counts and returns `element`, which was made from `source_bytes`. Fails with 54000 if the
+    /// total exceeds the size limit of a value.
+    #[inline]
+    pub fn add(&mut self, source_bytes: usize, element: Datum) -> SqlResult<Datum> {
+        self.0 += element.nested_bytes().saturating_sub(source_bytes);
+        if self.0 > limits::VALUE_BYTES_MAX {
+            let message = "requested length too large";
+            return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
+        }
+        Ok(element)
+    }
+}
+
 /// Returns the error (54000) for an array that exceeds the size limit.
 pub fn too_many_elements() -> SqlError {
     let message =
@@ -299,18 +318,11 @@ impl Array {
     /// Applies `transform` to each element and returns an array of the same shape.
     ///
     /// Fails with 54000 as soon as the elements have grown by more than the size limit of a value.
-    /// A check of the result would be too late, because each element can grow to that limit.
     pub fn map(&self, mut transform: impl FnMut(&Datum) -> SqlResult<Datum>) -> SqlResult<Array> {
         let mut elements = Vec::with_capacity(self.len());
-        let mut growth = 0;
+        let mut growth = Growth::default();
         for old in self.iter() {
-            let new = transform(old)?;
-            growth += new.data_bytes().saturating_sub(old.data_bytes());
-            if growth > limits::VALUE_BYTES_MAX {
-                let message = "requested length too large";
-                return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
-            }
-            elements.push(new);
+            elements.push(growth.add(old.nested_bytes(), transform(old)?)?);
         }
         Ok(Array::new(self.lengths(), elements))
     }

@@ -88,6 +88,7 @@ fn write_quoted(bytes: &[u8], out: &mut Vec<u8>) {
     out.push(b'"');
     for byte in bytes.iter().charging(1) {
         if matches!(byte, b'"' | b'\\') {
+            retain(1);
             out.push(b'\\');
         }
         out.push(*byte);

@@ -24,7 +24,7 @@ use bigdecimal::BigDecimal;
 use bigdecimal::num_bigint::BigInt;
 use bigdecimal::num_traits::Signed;
 
-use super::array::{ArrayDims, DIMENSIONS_MAX};
+use super::array::{ArrayDims, DIMENSIONS_MAX, Growth};
 use super::byte_codec::{fixed, too_short, wrong_length};
 use super::datetime::{self, Interval, TimeTz};
 use super::{Array, Datum, Numeric, Record, SqlType, json, range_format};
@@ -613,11 +613,11 @@ fn decode_array(
     if count > words.0.len() / 4 {
         return Err(too_short());
     }
-    let mut values = Vec::with_capacity(count);
+    let (mut values, mut growth) = (Vec::with_capacity(count), Growth::default());
     for _ in 0..count {
         let len = words.word()?;
         values.push(match usize::try_from(len) {
-            Ok(len) => element_codec(element, words.bytes(len)?)?,
+            Ok(len) => growth.add(len, element_codec(element, words.bytes(len)?)?)?,
             Err(_) => Datum::Null,
         });
     }

@@ -13,6 +13,7 @@ use std::hash::{Hash, Hasher};
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::encode::Wire;
 use basalt_base::{SqlError, SqlResult, SqlState, wire_struct};
+use basalt_fiber::preemption::{Charging, retain};
 
 use super::quote_identifier;
 use crate::sql_type::{SqlType, TypeInfo};
@@ -268,8 +269,11 @@ pub fn write_field(field: &str, out: &mut String) {
         return out.push_str(field);
     }
     out.push('"');
-    for c in field.chars() {
-        out.extend(matches!(c, '"' | '\\').then_some(c));
+    for c in field.chars().charging(2) {
+        if matches!(c, '"' | '\\') {
+            retain(1);
+            out.push(c);
+        }
         out.push(c);
     }
     out.push('"');

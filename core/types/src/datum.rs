@@ -127,8 +127,8 @@ impl Datum {
         }
     }
 
-    /// Returns the bytes of string data in the value, plus one per element or field. Formatting or
-    /// copying the value takes time in proportion to this number.
+    /// Returns the bytes of string data in the value, plus the [size](Datum::nested_bytes) of each
+    /// element or field. Formatting or copying the value takes time in proportion to this number.
     #[inline]
     pub fn data_bytes(&self) -> usize {
         match self {
@@ -140,11 +140,25 @@ impl Datum {
         }
     }
 
+    /// Returns the bytes that the value adds to the [`Datum::data_bytes`] of an array or row. The
+    /// digits of a `numeric` count, because a few bytes such as `1e-16000` stand for thousands.
+    #[inline]
+    pub fn nested_bytes(&self) -> usize {
+        1 + match self {
+            Datum::Numeric(Numeric::Small { scale, .. }) => usize::from(*scale),
+            Datum::Numeric(Numeric::Large(number)) => {
+                let (digits, scale) = number.as_bigint_and_scale();
+                (digits.bits() / 3 + scale.unsigned_abs()) as usize
+            }
+            other => other.data_bytes(),
+        }
+    }
+
     /// The recursive part of [`Datum::data_bytes`], which would keep the rest from being inlined.
     #[inline(never)]
     fn element_bytes(&self) -> usize {
         match self {
-            Datum::Array(elements) => elements.iter().map(|element| 1 + element.data_bytes()).sum(),
+            Datum::Array(elements) => elements.iter().map(Datum::nested_bytes).sum(),
             Datum::Ranges(ranges) => ranges.iter().map(Bounds::data_bytes).sum(),
             _ => 0,
         }

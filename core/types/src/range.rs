@@ -15,7 +15,7 @@ use std::cmp::Ordering;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_fiber::preemption::charge;
 
-use super::{Datum, Numeric, SqlType, compare as order, datetime};
+use super::{Datum, SqlType, compare as order, datetime};
 
 /// The bounds of a non-empty range.
 #[derive(Clone, Debug, PartialEq)]
@@ -147,14 +147,7 @@ impl Bounds {
     }
 
     pub(crate) fn data_bytes(&self) -> usize {
-        let bytes = |value: &Datum| match value {
-            Datum::Numeric(Numeric::Large(number)) => {
-                let (digits, scale) = number.as_bigint_and_scale();
-                (digits.bits() / 3 + scale.unsigned_abs()) as usize
-            }
-            _ => 8,
-        };
-        self.values().map(bytes).sum()
+        self.values().map(|value| value.nested_bytes().max(8)).sum()
     }
 }
 

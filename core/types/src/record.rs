@@ -51,7 +51,9 @@ impl Record {
         let depth = 1 + fields.iter().map(Datum::row_depth).max().unwrap_or(0);
         let total =
             |size: fn(&Datum) -> usize| fields.iter().map(size).fold(0, usize::saturating_add);
-        let data_bytes = total(Datum::data_bytes).saturating_add(fields.len());
+        // Each level of nesting doubles the quotation marks in the text of the levels below.
+        let quotes = if depth > 1 { total(Datum::quotes) } else { 0 };
+        let data_bytes = total(Datum::nested_bytes).saturating_add(quotes);
         let memory_bytes = total(Datum::memory_bytes).saturating_add(size_of::<RecordData>());
         Record(Arc::new(RecordData { ty, fields, depth, data_bytes, memory_bytes }))
     }
@@ -235,6 +237,25 @@ impl Datum {
             Datum::Array(array) => array.iter().map(Datum::row_depth).max().unwrap_or(0),
             _ => 0,
         }
+    }
+
+    /// Returns an upper bound on the quotation marks and backslashes in the text of the value, as
+    /// a field or element.
+    fn quotes(&self) -> usize {
+        let count = |bytes: &[u8]| bytes.iter().filter(|byte| b"\"\\".contains(byte)).count();
+        let total =
+            |parts: &[Datum]| parts.iter().map(Datum::quotes).fold(0, usize::saturating_add);
+        let inner = match self {
+            Datum::Null | Datum::Bool(_) | Datum::Int2(_) | Datum::Int4(_) | Datum::Int8(_) => {
+                return 0;
+            }
+            Datum::Text(text) | Datum::Object { name: text, .. } => count(text.as_bytes()),
+            Datum::Bytea(bytes) => 1 + count(bytes),
+            Datum::Record(record) => total(&record.0.fields),
+            Datum::Array(array) => total(array),
+            _ => 0,
+        };
+        inner.saturating_mul(2).saturating_add(2)
     }
 }
 

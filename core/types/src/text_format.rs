@@ -5,8 +5,9 @@
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
-use basalt_fiber::preemption::Charging;
+use basalt_fiber::preemption::{Charging, retain};
 
+use super::array::Growth;
 use super::point::Point;
 use super::{
     Array, Datum, FormatSettings, Numeric, Record, SqlType, TextContext, array_text, datetime,
@@ -396,7 +397,10 @@ fn write_escaped(bytes: &[u8], out: &mut Vec<u8>) {
         match byte {
             b'\\' => out.extend_from_slice(b"\\\\"),
             0x20..0x7f => out.push(*byte),
-            _ => out.extend_from_slice(format!("\\{byte:03o}").as_bytes()),
+            _ => {
+                retain(3);
+                out.extend_from_slice(format!("\\{byte:03o}").as_bytes());
+            }
         }
     }
 }
@@ -438,9 +442,10 @@ fn write_uuid(uuid: &[u8; 16], out: &mut Vec<u8>) {
 
 fn parse_array(element: SqlType, text: &str, context: &TextContext<'_>) -> SqlResult<Datum> {
     let (lengths, parts) = array_text::split(text)?;
+    let mut growth = Growth::default();
     let values =
         parts.into_iter().charging(50).retaining(size_of::<Datum>()).map(|part| match part {
-            Some(text) => parse_plain(element, -1, &text, context),
+            Some(text) => growth.add(text.len(), parse_plain(element, -1, &text, context)?),
             None => Ok(Datum::Null),
         });
     Ok(Datum::Array(Array::new(lengths, values.collect::<SqlResult<Vec<Datum>>>()?)))

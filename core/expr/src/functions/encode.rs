@@ -8,7 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
 
-use super::{bytes, integer, invalid_parameter, text};
+use super::{bytes, check_length, integer, invalid_parameter, text};
 use crate::function::{Function, row};
 
 const TEXT: SqlType = SqlType::Text;
@@ -224,15 +224,18 @@ fn encode(value: &[u8], format: &str) -> SqlResult<Datum> {
             };
             value.chunks(LINE_BYTES).charging(100).map(line).collect()
         }
-        "escape" => value
-            .iter()
-            .charging(20)
-            .map(|byte| match byte {
-                b'\\' => "\\\\".to_owned(),
-                0 | 0x80.. => format!("\\{byte:03o}"),
-                byte => char::from(*byte).to_string(),
-            })
-            .collect(),
+        "escape" => {
+            let mut escaped = String::new();
+            for byte in value.iter().charging(20) {
+                check_length(escaped.len())?;
+                match byte {
+                    b'\\' => escaped.push_str("\\\\"),
+                    0 | 0x80.. => escaped.push_str(&format!("\\{byte:03o}")),
+                    byte => escaped.push(char::from(*byte)),
+                }
+            }
+            escaped
+        }
         _ => return Err(unknown_encoding(format)),
     };
     Ok(Datum::text(encoded))

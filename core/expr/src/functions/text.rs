@@ -342,7 +342,13 @@ fn translate(args: &[Datum]) -> SqlResult<Datum> {
         map.entry(c).or_insert(replacement);
     }
     let mapped = s.chars().charging(10).filter_map(|c| map.get(&c).copied().unwrap_or(Some(c)));
-    Ok(Datum::text(mapped.collect::<String>()))
+    let mut result = String::new();
+    for c in mapped {
+        // A replacement can have four times the bytes of the original character.
+        check_length(result.len())?;
+        result.push(c);
+    }
+    Ok(Datum::text(result))
 }
 
 /// Returns the character position of `part` in `s`, counting from 1, or 0 if it does not occur.

@@ -211,6 +211,7 @@ pub fn write_string(text: &str, out: &mut String) {
             '\r' => out.push_str("\\r"),
             '\t' => out.push_str("\\t"),
             c if c < ' ' => {
+                retain(5);
                 write!(out, "\\u{:04x}", u32::from(c)).expect("writing to a String cannot fail")
             }
             c => out.push(c),
