@@ -59,6 +59,33 @@ fn list_that_is_searched_sequentially_yields() {
 }
 
 #[test]
+fn long_list_that_a_follower_forwards_unseats_no_leader() {
+    let (mut world, leader) = three_with_rows();
+    let follower = (leader + 1) % 3;
+    world.connect(follower, LONG);
+    let terms = |world: &World| {
+        let term = |group| world.state(leader, |s| s.replicas.group(group).unwrap().term());
+        [GroupId::RING, GroupId(1)].map(term)
+    };
+    let (before, list) = (terms(&world), Vec::from_iter((2..=ROWS).map(|n| n.to_string())));
+    let query = format!("select 'n' || count(*) from t where id not in ({})", list.join(","));
+    world.query(follower, LONG, &query);
+    world.nodes.iter_mut().flat_map(|node| &mut node.instance).for_each(|instance| {
+        instance.take_work();
+    });
+    while !world.is_ready(follower, LONG) {
+        world.step();
+        // Turns take no time in this cluster, so only their cost shows a missed heartbeat.
+        for instance in world.nodes.iter_mut().flat_map(|node| &mut node.instance) {
+            let work = instance.take_work();
+            assert!(work.cost_ns() <= basalt_runtime::cost_meter::TURN_NS_MAX, "{work:?}");
+        }
+    }
+    assert!(world.received(follower, LONG, "n1CSELECT 1"), "{:?}", world.response(follower, LONG));
+    assert_eq!(terms(&world), before);
+}
+
+#[test]
 fn long_query_reads_a_snapshot_and_does_not_block_writers() {
     let mut world = one_with_rows();
     world.query(0, LONG, "select 'sum', sum(v) from t, generate_series(1, 50) g");

@@ -106,6 +106,39 @@ fn a_large_system_view_is_computed_in_slices() {
 }
 
 #[test]
+fn a_lookup_in_a_system_view_computes_no_rows_of_other_tables() {
+    let mut world = distributed::replica_sets(1);
+    world.connect(0, LONG);
+    world.expect(0, LONG, &[("create table t (id int primary key, k int)", "CREATE TABLE")]);
+    let costs = |world: &mut World| {
+        [
+            ("information_schema.columns where table_name = 't'", "n2"),
+            ("pg_class where relname = 't'", "n1"),
+            ("pg_class where oid = 't'::regclass", "n1"),
+            ("pg_attribute where attrelid = 't'::regclass and attnum > 0", "n2"),
+            ("pg_index where indrelid = 't'::regclass", "n1"),
+            ("pg_type where typname = 't'", "n1"),
+            // No lookup serves this condition, which shows that the cost is measured.
+            ("pg_class where relname || '' = 't'", "n1"),
+        ]
+        .map(|(rows, expected)| {
+            world.nodes[0].instance.as_mut().unwrap().take_work();
+            world.expect(0, LONG, &[(&format!("select 'n' || count(*) from {rows}"), expected)]);
+            let work = world.nodes[0].instance.as_mut().unwrap().take_work();
+            (rows, work.units(WorkKind::Evaluate))
+        })
+    };
+    let few = costs(&mut world);
+    let many = "do $$ begin for n in 1..300 loop execute format('create table t%s (like t)', n);
+                end loop; end $$";
+    world.expect(0, LONG, &[(many, "DO")]);
+    for ((rows, before), (_, after)) in few.into_iter().zip(costs(&mut world)) {
+        let has_grown = after > before + 300 * 100;
+        assert_eq!(has_grown, rows.contains("||"), "{rows}: {before} steps, and then {after}");
+    }
+}
+
+#[test]
 fn a_write_that_has_yielded_does_not_lose_a_concurrent_update() {
     on_one_and_three_replica_sets(|world| {
         let sql = format!("update account set balance = balance + {} where id = 3", costly("id"));
