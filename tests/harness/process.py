@@ -48,3 +48,9 @@ def cpu_seconds(pid):
 def anonymous_bytes(pid):
     """Returns the resident memory of a process without its program file."""
     return _status_bytes(pid, "RssAnon")
+
+
+def scheduled_seconds(pid):
+    """Returns the CPU time of the live threads of a process, at a resolution below a clock tick."""
+    threads = pathlib.Path(f"/proc/{pid}/task").glob("*/schedstat")
+    return sum(int(thread.read_text().split()[0]) for thread in threads) / 1e9

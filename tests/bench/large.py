@@ -1,0 +1,229 @@
+"""The CPU time per GB of the operations whose cost grows with the data, under writes.
+
+    cargo build --profile dist -p basalt-server
+    tests/python -m tests.bench.large [--memory-gb 4] [--cold-gb 20] [--older PATH]
+
+One instance is loaded with incompressible rows of 1 kB, in memory and in a cold table. It is killed
+and restarted, gets a second replica, and then gives half of its buckets to a second replica set.
+An index build, `basalt verify`, a backup and a restore into a new instance follow. A client updates
+rows throughout, and its acknowledged writes are checked at the end.
+
+The script runs at a tenth of the size first, and fails if an operation costs more than 1.3 times as
+much per GB at the full size. With `--older`, it also backs up and restores one instance with each
+binary, and fails if the current one needs more than half the CPU time.
+
+CPU times include all instances and the command. The machine needs memory for about five times
+`--memory-gb`, and disk space in $TMPDIR for about five times all data.
+"""
+
+import argparse
+import contextlib
+import itertools
+import pathlib
+import random
+import resource
+import shutil
+import sys
+import threading
+import time
+
+from tests.bench.servers import BINARY
+from tests.harness.cluster import Cluster, Node
+from tests.harness.process import cpu_seconds, run
+from tests.harness.wire import Connection, ServerError
+
+SIZE_RATIO_MAX, OLDER_RATIO_MAX = 1.3, 0.5
+ROW_BYTES, BATCH = 1_024, 5_000
+VALUE = " || ".join(f"sha512((g || '.{part}')::bytea)" for part in range(ROW_BYTES // 64))
+ENGINES = {"hot": "memtx", "cold": "vinyl"}
+# The time that any one operation may take, in seconds.
+TIMEOUT = 4 * 3600
+
+
+class Writer(threading.Thread):
+    """A client that increments a random row fifty times per second, and reconnects after errors."""
+
+    def __init__(self, port, rows):
+        super().__init__(daemon=True)
+        self.port, self.rows, self.stop = port, rows, threading.Event()
+        # A write whose reply was an error, or was lost, may have committed too.
+        self.attempted = self.acknowledged = 0
+
+    def run(self):
+        while not self.stop.wait(0.1):
+            with contextlib.suppress(ServerError, OSError), Connection(self.port, 60) as db:
+                for table, rows in itertools.cycle(self.rows.items()):
+                    self.attempted += 1
+                    db.query(f"UPDATE {table} SET n = n + 1 WHERE id = {random.randrange(rows)}")
+                    self.acknowledged += 1
+                    if self.stop.wait(0.02):
+                        return
+
+
+class Run:
+    """A cluster with `gigabytes` of rows per table, and the CPU seconds per GB of each phase."""
+
+    def __init__(self, binary, gigabytes):
+        self.binary, self.gigabytes = binary, sum(gigabytes.values())
+        self.rows = {
+            table: max(1, int(size * 1e9 / ROW_BYTES)) for table, size in gigabytes.items()
+        }
+        self.flags = ["--memory", f"{int(2_000 * gigabytes['hot']) + 512}M"]
+        self.cluster = Cluster(1, binary=binary)
+        self.first, self.costs = self.cluster.nodes[0], {}
+        self.first.flags = self.flags
+        self.writer = Writer(self.first.pg, self.rows)
+
+    def cpu_seconds(self):
+        """Returns the CPU time of the running instances and of all processes that have ended."""
+        ended = resource.getrusage(resource.RUSAGE_CHILDREN)
+        running = sum(cpu_seconds(node.process.pid) for node in self.cluster.nodes if node.alive())
+        return ended.ru_utime + ended.ru_stime + running
+
+    def measure(self, *phases):
+        for phase in phases:
+            began, cpu, writes = time.monotonic(), self.cpu_seconds(), self.writer.acknowledged
+            phase()
+            name = phase.__name__.replace("_", " ")
+            self.costs[name] = (self.cpu_seconds() - cpu) / self.gigabytes
+            print(
+                f"{self.gigabytes:7.3f} GB {name:12} {time.monotonic() - began:8.1f} s "
+                f"{self.costs[name]:8.1f} CPU s/GB {self.writer.acknowledged - writes:7} writes",
+                flush=True,
+            )
+
+    def query(self, sql):
+        with Connection(self.first.pg, TIMEOUT) as db:
+            return db.query(sql)
+
+    def add_node(self, peer):
+        """Starts an instance that joins `peer`, or that founds a cluster if that is None."""
+        number = len(self.cluster.nodes) + 1
+        node = Node(self.cluster.directory, number, peer, 1, f"dc{number}", self.binary)
+        node.flags = self.flags
+        self.cluster.nodes.append(node)
+        node.start()
+        node.wait_ready(TIMEOUT)
+        return node
+
+    def load(self):
+        with Connection(self.first.pg, TIMEOUT) as db:
+            for table, rows in self.rows.items():
+                db.query(
+                    f"CREATE TABLE {table} (id bigint PRIMARY KEY, k bigint, n bigint, v bytea) "
+                    f"USING {ENGINES[table]} DISTRIBUTED BY (id)"
+                )
+                for first in range(0, rows, BATCH):
+                    series = f"generate_series({first}::bigint, {min(first + BATCH, rows) - 1}) g"
+                    db.query(
+                        f"INSERT INTO {table} SELECT g, g * 7919 % {rows}, 0, {VALUE} FROM {series}"
+                    )
+        self.writer.start()
+
+    def restart(self):
+        self.first.kill()
+        self.first.start()
+        self.first.wait_ready(TIMEOUT)
+
+    def new_replica(self):
+        self.first.admin("ALTER SYSTEM SET replication_factor = 2;")
+        self.add_node(self.first.peer)
+        self.cluster.wait_online(2, TIMEOUT)
+
+    def rebalancing(self):
+        for _ in range(2):
+            self.add_node(self.first.peer)
+        # Each poll starts a process, so frequent ones would add to the cost of the phase.
+        while True:
+            with contextlib.suppress(RuntimeError):
+                return self.cluster.wait_balanced(0, replica_sets=2)
+            if not all(node.alive() for node in self.cluster.nodes):
+                sys.exit("an instance has exited during rebalancing")
+            time.sleep(1)
+
+    def index_build(self):
+        for table in self.rows:
+            self.query(f"CREATE INDEX ON {table} (k)")
+
+    def verify(self):
+        peer = [f"--peer={self.first.peer}", f"--cluster-secret-file={self.first.secret}"]
+        run(self.binary, "verify", *peer, timeout=TIMEOUT)
+
+    def backup(self):
+        socket, location = self.first.directory / "admin.sock", self.cluster.directory / "backups"
+        run(self.binary, "backup", "--connect", socket, "--to", location, timeout=TIMEOUT)
+
+    def restore(self):
+        socket, location = self.first.directory / "admin.sock", self.cluster.directory / "backups"
+        run(self.binary, "restore", "--connect", socket, "--from", location, timeout=TIMEOUT)
+
+    def check_rows(self, writes_min):
+        """Fails unless all rows and at least `writes_min` of the client's updates are present."""
+        writes = 0
+        for table, rows in self.rows.items():
+            ((count, updates),) = self.query(f"SELECT count(*), sum(n) FROM {table}")
+            assert int(count) == rows, f"{table} has {count} rows instead of {rows}"
+            writes += int(updates)
+        assert writes_min <= writes <= self.writer.attempted, f"{writes} of {writes_min} updates"
+
+    def back_up_and_restore(self):
+        """Measures a backup, replaces the cluster with a new instance, and restores into that."""
+        before_backup = self.writer.acknowledged
+        self.measure(self.backup)
+        self.writer.stop.set()
+        self.writer.join()
+        self.check_rows(self.writer.acknowledged)
+        for node in self.cluster.nodes:
+            node.kill()
+            shutil.rmtree(node.directory)
+        self.first = self.add_node(None)
+        self.measure(self.restore)
+        self.check_rows(before_backup)
+
+
+def whole_run(gigabytes):
+    large = Run(BINARY, gigabytes)
+    with large.cluster:
+        large.measure(large.load, large.restart, large.new_replica, large.rebalancing)
+        large.measure(large.index_build, large.verify)
+        large.back_up_and_restore()
+    return large.costs
+
+
+def backup_run(binary, gigabytes):
+    """Returns the costs on one instance, because an older binary may lack the other operations."""
+    print(binary)
+    single = Run(binary, gigabytes)
+    with single.cluster:
+        single.load()
+        single.back_up_and_restore()
+    return single.costs
+
+
+def compare(title, costs, base, ratio_max):
+    """Prints the ratios of `costs` to `base`, and returns the names of those above `ratio_max`."""
+    ratios = {f"{name}, {title}": cost / base[name] for name, cost in costs.items()}
+    for name, ratio in ratios.items():
+        print(f"{name:40} {ratio:6.2f}x")
+    return [name for name, ratio in ratios.items() if ratio > ratio_max]
+
+
+def main():
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawTextHelpFormatter
+    )
+    parser.add_argument("--memory-gb", type=float, default=4, help="size of the table in memory")
+    parser.add_argument("--cold-gb", type=float, default=20, help="size of the cold table")
+    parser.add_argument("--older", type=pathlib.Path, help="server binary of an older release")
+    args = parser.parse_args()
+    full = {"hot": args.memory_gb, "cold": args.cold_gb}
+    tenth = whole_run({table: size / 10 for table, size in full.items()})
+    missed = compare("against a tenth", whole_run(full), tenth, SIZE_RATIO_MAX)
+    if args.older:
+        costs, base = (backup_run(binary, full) for binary in (BINARY, args.older.absolute()))
+        missed += compare("against the older binary", costs, base, OLDER_RATIO_MAX)
+    sys.exit(f"missed: {'; '.join(missed)}" if missed else 0)
+
+
+if __name__ == "__main__":
+    main()
