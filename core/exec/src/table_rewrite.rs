@@ -16,9 +16,9 @@ use basalt_types::user_type::DomainDef;
 use basalt_types::{Datum, RowRef, RowWrite, SqlType};
 
 use super::ExecContext;
-use crate::constraint_errors;
 use crate::write::row_builder::DerivedRow;
 use crate::write::row_rules::RowRules;
+use crate::{constraint_errors, prefetch};
 
 /// A conversion of a table's rows from its old definition to a new one.
 pub struct TableRewrite {
@@ -149,6 +149,30 @@ impl TableRewrite {
         let (key, row) = (self.arena.copy(&key), Some(self.arena.copy(&self.encoded)));
         Ok(Some(RowWrite { table: self.into.id, bucket, key, row }))
     }
+}
+
+/// Returns those `writes` to `table` whose rows still exist and do not store `column`.
+///
+/// # Errors
+/// Any error of a read.
+pub fn writes_to_unfilled_rows(
+    table: &TableDef,
+    column: ColumnIndex,
+    writes: &[RowWrite],
+    context: &ExecContext<'_>,
+) -> SqlResult<Vec<RowWrite>> {
+    for write in writes {
+        prefetch::announce(context, |context| context.reader.get(table, write.bucket, &write.key));
+    }
+    let (layout, mut needed) = (layout_of(table), Vec::new());
+    for write in writes {
+        if let Some(row) = context.reader.get(table, write.bucket, &write.key)?
+            && !RowRef::new(&layout, &row)?.has_bytes(column.into())
+        {
+            needed.push(write.clone());
+        }
+    }
+    Ok(needed)
 }
 
 /// Returns the `CHECK` and domain constraints of `into` that were not validated in `from`, or that

@@ -3,13 +3,17 @@
 //! An index expression or predicate is a hidden generated column, which every write stores.
 //! Existing rows are not rewritten for a new index. They lack the column, and compute it whenever
 //! it is read, with the same result on every replica.
+//!
+//! Storage can neither run user code nor yield, so some expressions are not
+//! [computable](is_computable) there. Their index becomes valid only once every row stores them.
+//! Until then they read as NULL in the other rows.
 
 use std::sync::{Arc, OnceLock};
 
-use basalt_base::{SqlError, SqlResult};
+use basalt_base::SqlResult;
 use basalt_types::row::ColumnGenerator;
-use basalt_types::schema::ColumnDef;
-use basalt_types::{Datum, RowLayout, RowRef};
+use basalt_types::schema::{ColumnDef, ColumnIndex, IndexDef, TableDef};
+use basalt_types::{Datum, RowLayout, RowRef, SqlType};
 use bytes::Bytes;
 
 use crate::cast;
@@ -35,14 +39,25 @@ pub fn row_layout(columns: &[ColumnDef], version: u16) -> RowLayout {
     layout
 }
 
-/// Returns whether rows may lack the hidden `column`, because its expression needs neither a
-/// session nor user code.
+/// Returns whether rows may lack the hidden `column` while its index is valid.
 pub fn is_computable(column: &ColumnDef) -> bool {
-    let value = column.generated.clone().and_then(|encoded| Expr::from_bytes(encoded).ok());
-    let Some(value) = value.filter(|_| column.hidden && column.calls.is_empty()) else {
-        return false;
-    };
-    let mut is_computable = !value.calls_user_code();
+    column.hidden && column.generated.clone().and_then(decode_computable).is_some()
+}
+
+/// Returns a column of `index` that some rows of `table` may lack although it is not
+/// [computable](is_computable), or `None` if there is none.
+pub fn unfilled_column(table: &TableDef, index: &IndexDef) -> Option<ColumnIndex> {
+    index.columns.iter().map(|key| key.column).find(|at| {
+        table.is_unchecked_expression(*at) && !is_computable(&table.columns[usize::from(*at)])
+    })
+}
+
+/// Decodes an expression, unless it needs a session or user code. The body of an inlined function
+/// is part of the expression, so it needs neither.
+fn decode_computable(encoded: Bytes) -> Option<Expr> {
+    let value = Expr::from_bytes(encoded).ok()?;
+    // A text search checks each match, and parsing a document is too slow to repeat there.
+    let mut is_computable = value.ty() != SqlType::TsVector;
     value.walk(&mut |node| {
         is_computable &= is_immutable_operation(node)
             || matches!(
@@ -50,7 +65,7 @@ pub fn is_computable(column: &ColumnDef) -> bool {
                 Expr::Constant { .. } | Expr::Column { .. } | Expr::CaseOperand { .. }
             );
     });
-    is_computable
+    is_computable.then_some(value)
 }
 
 /// Returns whether the hidden `column` [is computable](is_computable) without an error in any row.
@@ -82,7 +97,8 @@ pub fn is_always_computable(column: &ColumnDef) -> bool {
     is_total
 }
 
-/// An expression that is decoded when a row first lacks its value, and is `None` if that fails.
+/// An expression that is decoded when a row first lacks its value, and is `None` if it is not
+/// computable.
 #[derive(Debug)]
 struct IndexExpression {
     encoded: Bytes,
@@ -92,12 +108,8 @@ struct IndexExpression {
 impl ColumnGenerator for IndexExpression {
     fn generate(&self, row: RowRef<'_>) -> SqlResult<Datum> {
         basalt_runtime::sometimes!("row: an index expression is computed on read");
-        let decode = || Expr::from_bytes(self.encoded.clone()).ok().map(Expr::fold);
-        let value = self
-            .decoded
-            .get_or_init(decode)
-            .as_ref()
-            .ok_or_else(|| SqlError::internal("invalid index expression"))?;
+        let decode = || decode_computable(self.encoded.clone()).map(Expr::fold);
+        let Some(value) = self.decoded.get_or_init(decode) else { return Ok(Datum::Null) };
         with_detached_context(STEPS_MAX, |context| value.eval(&row, context))
     }
 }

@@ -89,18 +89,7 @@ pub async fn run(
     let time = owners.instance.borrow().env.now.wall.since_2000();
     let mut bucket_rows: BTreeMap<BucketId, u64> = BTreeMap::new();
     let convert = async |rows: &[Bytes]| {
-        let writes = if rewrite.calls_user_code() {
-            let convert = |routine_context: &mut RoutineContext<'_>| {
-                routine_context.convert_rows(call.prepared, &mut rewrite, rows)
-            };
-            RoutineContext::run(owners.instance, call.interrupt, call.context.clone(), convert)
-                .await
-        } else {
-            convert_rows(owners.instance, call, time, &mut rewrite, rows).await
-        };
-        let writes = writes.inspect_err(|_| {
-            basalt_runtime::sometimes!("schema: existing rows violate the change");
-        })?;
+        let writes = convert_page(owners.instance, call, time, &mut rewrite, rows).await?;
         writes.iter().for_each(|write| *bucket_rows.entry(write.bucket).or_default() += 1);
         Ok(writes)
     };
@@ -324,6 +313,30 @@ pub async fn fill(owners: Owners<'_>, writes: Vec<RowWrite>) -> SqlResult<()> {
 }
 
 /// Converts the encoded `rows` in the session of `call`, whose statement began at `time`.
+///
+/// # Errors
+/// The first error that a row causes.
+pub async fn convert_page(
+    instance: &InstanceHandle,
+    call: &Call<'_>,
+    time: i64,
+    rewrite: &mut TableRewrite,
+    rows: &[Bytes],
+) -> SqlResult<Vec<RowWrite>> {
+    let writes = if rewrite.calls_user_code() {
+        let convert = |routine_context: &mut RoutineContext<'_>| {
+            routine_context.convert_rows(call.prepared, rewrite, rows)
+        };
+        RoutineContext::run(instance, call.interrupt, call.context.clone(), convert).await
+    } else {
+        convert_rows(instance, call, time, rewrite, rows).await
+    };
+    writes.inspect_err(|_| {
+        basalt_runtime::sometimes!("schema: existing rows violate the change");
+    })
+}
+
+/// Implements [`convert_page`] for a `rewrite` that calls no user code.
 async fn convert_rows(
     instance: &InstanceHandle,
     call: &Call<'_>,

@@ -1,5 +1,5 @@
 //! `CREATE INDEX CONCURRENTLY` for an index that existing rows can violate, because it is unique or
-//! its expression can fail.
+//! its expression can fail, or whose expression they must store.
 //!
 //! The rule is first enforced on new writes, and then checked for the old rows, as with a `NOT
 //! VALID` constraint. Each [stage](IndexStage) is a transaction:
@@ -7,7 +7,7 @@
 //! ```text
 //!   Add        build the local indexes                 writers continue, and enforce nothing
 //!              lock, commit the index as invalid       writers wait for the commit
-//!   Validate   check the rows, fill the index table    writers continue, and enforce the index
+//!   Validate   complete and check the rows and index   writers continue, and enforce the index
 //!              commit the index as valid
 //!   Abandon    drop the index, if Validate has failed
 //! ```
@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_catalog::ddl::{CreateIndexRequest, DdlRequest, IndexStage};
+use basalt_cluster::slots::{CLUSTER_PLUGIN, Slot};
 use basalt_plan::{Ddl, Plan, Prepared};
 use basalt_runtime::Mono;
 use basalt_session::{Call, Interrupt};
@@ -60,7 +61,9 @@ pub async fn create(
         let Some((table, _)) = added else { return Ok(()) };
         lock(owners, call, &table, TableLockMode::ShareRowExclusive).await
     };
-    let prepared = &plan_stage(call.prepared, IndexStage::Add(Box::new(request.clone())));
+    let may_update_rows = !is_decoded(instance, call, request)?;
+    let add = IndexStage::Add { request: Box::new(request.clone()), may_update_rows };
+    let prepared = &plan_stage(call.prepared, add);
     let notices =
         apply_and_commit(instance, &Call { prepared, ..*call }, deadline, exclude_writers).await?;
     let Some(index) = invalid.get() else { return Ok(notices) };
@@ -76,6 +79,29 @@ pub async fn create(
         error = error.with_hint("An invalid index may remain. Drop it before you try again.");
     }
     Err(error)
+}
+
+/// Returns whether logical decoding can send the updates of the table of `request`. Subscribers
+/// must not receive updates that no statement has made. Backups and live copies need them.
+fn is_decoded(
+    instance: &InstanceHandle,
+    call: &Call<'_>,
+    request: &CreateIndexRequest,
+) -> SqlResult<bool> {
+    let state = instance.borrow();
+    let ring = state.replicas.ring_for(call.context)?;
+    let catalog = &ring.catalog;
+    let Some(table) = catalog.lookup(Some(&request.schema), &request.table) else {
+        return Ok(false);
+    };
+    let mut publications = catalog.replication.publications.values();
+    // Other plugins ignore publications, and send the changes of every table.
+    let sends_all = |slot: &Slot| {
+        slot.database == call.context.database.0
+            && ![CLUSTER_PLUGIN, "pgoutput"].contains(&&*slot.plugin)
+    };
+    Ok(publications.any(|def| !def.publishes_schema && catalog.coverage(def, table).is_some())
+        || ring.slots.by_name.values().any(sends_all))
 }
 
 async fn run_stage(instance: &InstanceHandle, call: &Call<'_>, stage: IndexStage) -> SqlResult<()> {

@@ -1,9 +1,12 @@
-//! Fills the index table of an invalid [global index](basalt_types::global_index) while writers
-//! continue.
+//! Completes an invalid index while writers continue, in up to two passes over its table. Both make
+//! their changes in small serializable transactions.
 //!
-//! Every write that gives a row a key also adds its entry, and removes no other row's entry. One
-//! pass over the table therefore leaves each row with an entry of its own, which proves that the
-//! key is unique. The pass adds the missing entries in small serializable transactions.
+//! 1. If storage [cannot compute](basalt_expr::index_expression) an expression of the index, the
+//!    rows that lack it are updated to store it. Every other write stores it too, so a row that
+//!    still lacks it has not changed since the pass read it. These updates fire no triggers.
+//! 2. The index table of a [global index](basalt_types::global_index) gets its missing entries.
+//!    Every write that gives a row a key also adds its entry, and removes no other row's entry. The
+//!    pass therefore leaves each row with an entry of its own, which proves that the key is unique.
 //!
 //! A transaction for several rows never waits for a lock, so it cannot deadlock with a writer or
 //! keep one waiting for long. After a conflict, the batch is halved, and a single row does wait.
@@ -11,16 +14,21 @@
 use basalt_base::{SqlResult, SqlState};
 use basalt_exec::ExecContext;
 use basalt_exec::global_index::IndexTable;
+use basalt_exec::table_rewrite::{TableRewrite, writes_to_unfilled_rows};
+use basalt_expr::Expr;
+use basalt_expr::index_expression::unfilled_column;
 use basalt_plan::{RowLock, TableAccess};
 use basalt_session::retry::{RetryPolicy, RetryScope, is_conflict};
-use basalt_session::{SessionContext, Transaction};
-use basalt_types::schema::{IndexDef, TableDef};
+use basalt_session::{Call, Transaction};
+use basalt_types::schema::{ColumnDef, ColumnIndex, IndexDef, TableDef, TableRef};
+use basalt_types::{RowRef, RowWrite};
 use bytes::Bytes;
 
-use super::backfill::{RowAccess, for_each_page};
+use super::backfill::{RowAccess, convert_page, for_each_page};
 use super::owners::Owners;
 use crate::query::distributed::fetch::RemoteExecutor;
 use crate::query::distributed::row_cache::RemoteRowCache;
+use crate::query::distributed::shares::Shares;
 use crate::rpc::message::WaitingSession;
 use crate::txn::{commit, coordinator};
 use crate::wait;
@@ -28,42 +36,95 @@ use crate::wait;
 /// The maximum number of rows that one transaction locks.
 const BATCH_ROWS_MAX: usize = 512;
 
-/// Adds the missing entries of the committed `index` of `table`. Does nothing for a local index.
-/// The transaction of `owners` must have locked the table, so that no row escapes by migrating.
+/// Completes the committed `index` of `table` for the statement of `call`. The transaction of
+/// `owners` must have locked the table, so that no row escapes by migrating.
 ///
 /// # Errors
-/// `23505` if two rows have the same key, or any error of a write.
+/// `23505` if two rows have the same global key, or any error of an expression or a write.
 pub async fn run(
     owners: Owners<'_>,
-    context: &SessionContext,
-    table: &TableDef,
+    call: &Call<'_>,
+    table: &TableRef,
     index: &IndexDef,
 ) -> SqlResult<()> {
+    let timeout = call.context.settings.borrow().timeouts().lock;
+    let waiter = WaitingSession::new(call.context.values.backend_pid, timeout);
+    let mut fill = IndexFill { owners, access: TableAccess::default(), waiter };
+    if let Some(column) = unfilled_column(table, index) {
+        fill.store_expressions(call, table, column).await?;
+    }
     let Some(hidden) = IndexTable::of(table, index) else { return Ok(()) };
-    let mut access = TableAccess::default();
-    access.relations.columns_read.add(table, index.columns.iter().map(|key| key.column));
-    let timeout = context.settings.borrow().timeouts().lock;
-    let waiter = WaitingSession::new(context.values.backend_pid, timeout);
-    let fill = IndexFill { owners, table, hidden, access, waiter };
-    for_each_page(owners, table, RowAccess::Shared, async |rows| fill.fill_page(rows).await).await
+    // An entry depends only on the key, whereas an update depends on the whole row.
+    fill.access.relations.columns_read.add(table, index.columns.iter().map(|key| key.column));
+    let entries = async |executor: &RemoteExecutor<'_>, cache: &RemoteRowCache, rows: &[Bytes]| {
+        missing_entries(executor, cache, table, &hidden, rows).await
+    };
+    let fill_page = async |rows: &[Bytes]| fill.write_in_batches(rows, &entries).await;
+    for_each_page(owners, table, RowAccess::Shared, fill_page).await
 }
 
 struct IndexFill<'a> {
     owners: Owners<'a>,
-    table: &'a TableDef,
-    hidden: IndexTable<'a>,
     access: TableAccess,
     waiter: WaitingSession,
 }
 
 impl IndexFill<'_> {
-    async fn fill_page(&self, mut rows: &[Bytes]) -> SqlResult<()> {
+    /// Updates the rows of `table` that lack `column`, so that they store all index expressions.
+    async fn store_expressions(
+        &self,
+        call: &Call<'_>,
+        table: &TableRef,
+        column: ColumnIndex,
+    ) -> SqlResult<()> {
+        basalt_runtime::sometimes!("schema: rows are updated to store an index expression");
+        let copy =
+            |(index, of): (usize, &ColumnDef)| Expr::Column { index, ty: of.ty, typmod: of.typmod };
+        let columns = table.columns.iter().enumerate().map(copy).collect();
+        let mut rewrite = TableRewrite::new(table, table.clone(), columns, &[])?;
+        let (instance, layout) = (self.owners.instance, basalt_plan::layout_of(table));
+        let time = instance.borrow().env.now.wall.since_2000();
+        let updates = async |executor: &RemoteExecutor<'_>,
+                             cache: &RemoteRowCache,
+                             writes: &[RowWrite]| {
+            let find =
+                |context: &ExecContext<'_>| writes_to_unfilled_rows(table, column, writes, context);
+            let writes = executor.run_internal(cache, find).await??;
+            SqlResult::Ok(vec![
+                executor.divide(cache, Default::default(), writes, Vec::new()).await?,
+            ])
+        };
+        let fill_page = async |rows: &[Bytes]| {
+            let mut unfilled = Vec::new();
+            for row in rows {
+                if !RowRef::new(&layout, row)?.has_bytes(column.into()) {
+                    unfilled.push(row.clone());
+                }
+            }
+            let writes = convert_page(instance, call, time, &mut rewrite, &unfilled).await?;
+            self.write_in_batches(&writes, &updates).await?;
+            // The snapshot of the statement would retain the old version of every row. All rows of
+            // a page have the same owners.
+            match writes.first() {
+                Some(write) => self.owners.refresh_snapshot(write.bucket).await,
+                None => Ok(()),
+            }
+        };
+        for_each_page(self.owners, table, RowAccess::Shared, fill_page).await
+    }
+
+    /// Commits the locks and writes that `plan` returns for `rows`, in one transaction per batch.
+    async fn write_in_batches<T>(
+        &self,
+        mut rows: &[T],
+        plan: &impl AsyncFn(&RemoteExecutor<'_>, &RemoteRowCache, &[T]) -> SqlResult<Vec<Shares>>,
+    ) -> SqlResult<()> {
         let Owners { instance, interrupt, .. } = self.owners;
         let (mut limit, mut retry) = (BATCH_ROWS_MAX, RetryPolicy::new(RetryScope::Transaction));
         while !rows.is_empty() {
             let (batch, rest) = rows.split_at(limit.min(rows.len()));
             let transaction = &instance.borrow_mut().begin_transaction();
-            let filled = match self.write_entries(transaction, batch).await {
+            let filled = match self.write_batch(transaction, batch, plan).await {
                 Ok(()) => commit::commit_durably(instance, transaction, interrupt).await,
                 Err(error) => {
                     commit::roll_back(instance, transaction);
@@ -88,30 +149,21 @@ impl IndexFill<'_> {
         Ok(())
     }
 
-    /// Writes the entries that the current versions of `rows` lack, in `transaction`.
-    async fn write_entries(&self, transaction: &Transaction, rows: &[Bytes]) -> SqlResult<()> {
+    /// Sends the locks and writes that `plan` returns for `rows`, in `transaction`.
+    async fn write_batch<T>(
+        &self,
+        transaction: &Transaction,
+        rows: &[T],
+        plan: &impl AsyncFn(&RemoteExecutor<'_>, &RemoteRowCache, &[T]) -> SqlResult<Vec<Shares>>,
+    ) -> SqlResult<()> {
         let (Owners { instance, interrupt, .. }, waiter) = (self.owners, self.waiter);
         let executor =
-            RemoteExecutor { instance, transaction, access: &self.access, waiter, interrupt };
+            &RemoteExecutor { instance, transaction, access: &self.access, waiter, interrupt };
         transaction.begin_statement();
         transaction.next_attempt();
         instance.borrow().env.charge_rows(rows.len());
         let cache = &RemoteRowCache::new(&instance.borrow(), transaction);
-        let find = |context: &ExecContext<'_>| self.hidden.missing_entries(rows, context);
-        let missing = executor.run_internal(cache, find).await?;
-        if missing.as_ref().is_err_and(|error| error.state == SqlState::UniqueViolation) {
-            // The two rows may have had the key at different times.
-            coordinator::validate_participants(instance, transaction, interrupt).await?;
-        }
-        // Validating the reads would miss an uncommitted delete, which has found no entry to
-        // remove. The rows are locked before their entries, in the same order as by writers.
-        let (locks, writes) = missing?
-            .into_iter()
-            .map(|((bucket, key), write)| ((self.table.id, bucket, key), write))
-            .unzip();
-        let locks = executor.divide(cache, locks, Vec::new(), Vec::new()).await?;
-        let writes = executor.divide(cache, Default::default(), writes, Vec::new()).await?;
-        for shares in [locks.locking(RowLock::Share), writes] {
+        for shares in plan(executor, cache, rows).await? {
             if rows.len() == 1 {
                 executor.send_in_order(shares).await?;
             } else {
@@ -122,4 +174,29 @@ impl IndexFill<'_> {
         transaction.record_row_locks();
         Ok(())
     }
+}
+
+/// Returns the locks and writes that add the entries of the index table `hidden` which the current
+/// versions of `rows` of `table` lack.
+async fn missing_entries(
+    executor: &RemoteExecutor<'_>,
+    cache: &RemoteRowCache,
+    table: &TableDef,
+    hidden: &IndexTable<'_>,
+    rows: &[Bytes],
+) -> SqlResult<Vec<Shares>> {
+    let find = |context: &ExecContext<'_>| hidden.missing_entries(rows, context);
+    let missing = executor.run_internal(cache, find).await?;
+    if missing.as_ref().is_err_and(|error| error.state == SqlState::UniqueViolation) {
+        // The two rows may have had the key at different times.
+        let RemoteExecutor { instance, transaction, interrupt, .. } = *executor;
+        coordinator::validate_participants(instance, transaction, interrupt).await?;
+    }
+    // Validating the reads would miss an uncommitted delete, which has found no entry to remove.
+    // The rows are locked before their entries, in the same order as by writers.
+    let (locks, writes) =
+        missing?.into_iter().map(|((bucket, key), write)| ((table.id, bucket, key), write)).unzip();
+    let locks =
+        executor.divide(cache, locks, Vec::new(), Vec::new()).await?.locking(RowLock::Share);
+    Ok(vec![locks, executor.divide(cache, Default::default(), writes, Vec::new()).await?])
 }

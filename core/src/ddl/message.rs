@@ -50,6 +50,8 @@ pub enum DraftRequest {
     /// Keeps writes to the tables that the prepared transaction has read from committing until the
     /// draft is decided.
     HoldReads { transaction: TransactionId, opened_at: LogIndex },
+    /// Advances the snapshot of the transaction, if its reads allow that.
+    Refresh { transaction: TransactionProgress },
 }
 
 /// The definition under which a transaction uses one relation.
@@ -113,6 +115,7 @@ wire_enum!(DraftRequest {
     3 = Fill { transaction, writes },
     4 = Sequence { transaction, sequence, operation },
     5 = Fence { transaction, opened_at, tables },
+    7 = Refresh { transaction },
     8 = HoldReads { transaction, opened_at },
     9 = AwaitUsers { transaction, pid, table, mode, among },
 });

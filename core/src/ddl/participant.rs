@@ -45,7 +45,8 @@ pub async fn handle_request(instance: &InstanceHandle, request: DraftRequest) ->
     if let DraftRequest::Lock { transaction, .. }
     | DraftRequest::AwaitUsers { transaction, .. }
     | DraftRequest::Install { transaction, .. }
-    | DraftRequest::Fence { transaction, .. } = &request
+    | DraftRequest::Fence { transaction, .. }
+    | DraftRequest::Refresh { transaction } = &request
     {
         crate::txn::commit::wait_for_rollback(instance, transaction.id).await;
     }
@@ -150,6 +151,10 @@ impl State {
             }
             DraftRequest::HoldReads { transaction, opened_at } => {
                 self.try_hold_reads(*transaction, *opened_at)?
+            }
+            DraftRequest::Refresh { transaction } => {
+                self.begin_statement(*transaction, std::iter::empty())?;
+                true
             }
         };
         status.buckets = u16::try_from(self.replicas.owned_bucket_count()).unwrap_or(u16::MAX);

@@ -477,7 +477,7 @@ async fn execute_resolved(
         let committed = &stored[&table.id];
         for index in table.valid_indexes().filter_map(|index| committed.invalid_index(index.id)) {
             assert_eq!(rows, RowAccess::Shared, "an index is validated in its own transaction");
-            Box::pin(index_fill::run(owners, call.context, committed, index)).await?;
+            Box::pin(index_fill::run(owners, call, committed, index)).await?;
         }
     }
     for op in ops {

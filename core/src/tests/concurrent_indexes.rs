@@ -1,4 +1,4 @@
-//! Tests of `CREATE INDEX CONCURRENTLY` for indexes that existing rows can violate.
+//! Tests of `CREATE INDEX CONCURRENTLY` for indexes that existing rows can violate or must store.
 
 use super::placement::audit;
 use super::*;
@@ -9,6 +9,15 @@ const IDLE: ConnId = ConnId(9);
 const CREATE: &str = "create unique index concurrently by_k on t (k)";
 const STATE: &str = "select 'is ' || coalesce(min(indisvalid::text), 'absent') from pg_index
                      where indexrelid = to_regclass('by_k')";
+
+/// Functions that negate their argument. Storage cannot compute the last, because the text of a
+/// `float8` depends on a setting.
+pub(super) const FUNCTIONS: &str = "
+    create or replace function in_sql(k int) returns int immutable language sql as 'select -k';
+    create or replace function in_plpgsql(k int) returns int immutable language plpgsql
+        as 'begin return -k; end';
+    create or replace function stored(k int) returns int immutable language sql
+        as 'select -(k::float8::text::int)'";
 
 /// Tables in which the index on `k` is global, cold, local, replicated, and that of a partition.
 const TABLES: [&str; 5] = [
@@ -196,4 +205,88 @@ fn an_invalid_index_restricts_writes_but_is_not_relied_on() {
         ];
         world.expect(0, DDL, &statements);
     });
+}
+
+#[test]
+fn rows_come_to_store_an_expression_while_writers_continue() {
+    let indexes = [
+        ("unique index concurrently by_k on t (stored(k))", "stored(k) = -200"),
+        ("index concurrently by_k on t (v) where stored(k) < -199", "stored(k) < -199 and v >= 0"),
+        (
+            "index concurrently by_k on t using gin (to_tsvector('simple', k::text))",
+            "to_tsvector('simple', k::text) @@ to_tsquery('simple', '200')",
+        ),
+    ];
+    for (index, condition) in indexes {
+        for_each_table(&TABLES, |world| {
+            let trigger = "create or replace function refuse() returns trigger language plpgsql
+                           as 'begin raise exception ''fired''; end'; create trigger refuse before
+                           update on t for each row when (old.k = 200) execute function refuse()";
+            world.expect(0, DDL, &[(FUNCTIONS, "CREATE FUNCTION"), (trigger, "CREATE TRIGGER")]);
+            run_first_stage(world, DDL, &format!("create {index}"));
+            let begin = "begin isolation level read committed";
+            let holds = format!("{begin}; update t set v = 5 where k = 5");
+            world.expect(0, IDLE, &[(&holds, "UPDATE 1")]);
+            assert!(!world.is_ready(0, DDL), "the build must wait for the locked row");
+            let count = format!("select 'n' || count(*) from t where {condition}");
+            let statements = [
+                ("update t set v = 1 where k % 10 = 1; delete from t where k = 2", "DELETE 1"),
+                ("update t set id = -id where k % 10 = 3", "UPDATE 20"),
+                (&count, "n1"),
+                ("begin isolation level repeatable read; select 'n' || sum(v) from t", "n20"),
+            ];
+            world.expect(0, WRITER, &statements);
+            world.expect(0, IDLE, &[("commit", "COMMIT"), (STATE, "is true")]);
+            assert!(!world.received(0, DDL, "NOTICE"), "{:?}", world.response(0, DDL));
+            // In this snapshot, some rows do not store the expression.
+            world.expect(0, WRITER, &[(&count, "C40001"), ("rollback", "ROLLBACK")]);
+            let statements = [
+                ("select 'n' || count(*) || 'v' || sum(v) from t", "n199v25"),
+                ("select 'n' || count(stored(k)) from t", "n199"),
+                ("set enable_seqscan = off", "SET"),
+                (&format!("explain {count}"), "by_k"),
+                (&count, "n1"),
+                ("reset enable_seqscan", "RESET"),
+            ];
+            world.expect(0, WRITER, &statements);
+        });
+    }
+}
+
+#[test]
+fn stored_expressions_are_checked_and_no_index_relies_on_missing_ones() {
+    for_each_table(&TABLES[..4], |world| {
+        let statements = [
+            (FUNCTIONS, "CREATE FUNCTION"),
+            ("create unique index concurrently by_k on t ((stored(k) / 2))", "C23505"),
+            ("create unique index concurrently by_k on t ((in_sql(k) / 2))", "C23505"),
+            ("create index concurrently by_k on t ((1 / stored(k - 7)))", "C22012"),
+            (STATE, "is absent"),
+        ];
+        world.expect(0, DDL, &statements);
+    });
+    for second in ["create index", "create index concurrently"] {
+        for_each_table(&TABLES[..1], |world| {
+            world.expect(0, DDL, &[(FUNCTIONS, "CREATE FUNCTION")]);
+            leave_invalid(world, DDL, "create index concurrently on t (stored(k))");
+            let count = ("select 'n' || count(*) from t where stored(k) < 0", "n200");
+            let create = format!("{second} on t (stored(k), v)");
+            world.expect(0, DDL, &[count, (&create, "CREATE INDEX"), count]);
+        });
+    }
+}
+
+#[test]
+fn the_rows_of_a_decoded_table_are_not_updated_for_an_index() {
+    for decode in [
+        "create publication p for table t",
+        "select pg_create_logical_replication_slot('s', 'test_decoding')",
+    ] {
+        for_each_table(&TABLES[..1], |world| {
+            world.expect(0, DDL, &[(FUNCTIONS, "CREATE FUNCTION")]);
+            assert!(!world.returns(0, DDL, decode, "ERROR"));
+            let create = "create index concurrently on t (stored(k))";
+            world.expect(0, DDL, &[(create, "cannot be built concurrently")]);
+        });
+    }
 }

@@ -1,5 +1,6 @@
 //! Tests of schema changes that neither copy their table nor block its writers.
 
+use super::concurrent_indexes::FUNCTIONS;
 use super::memory_limit::set_memory;
 use super::*;
 
@@ -24,7 +25,7 @@ fn partial_and_expression_indexes_need_no_room_for_a_copy_of_the_table() {
     world.connect(0, DDL);
     let rows = "create table t (id int primary key, k int, v text);
                 insert into t select g, g, repeat('x', 20000) from generate_series(1, 300) g";
-    world.expect(0, DDL, &[(rows, "INSERT 0 300")]);
+    world.expect(0, DDL, &[(rows, "INSERT 0 300"), (FUNCTIONS, "CREATE FUNCTION")]);
     set_memory(
         &world,
         0,
@@ -36,9 +37,20 @@ fn partial_and_expression_indexes_need_no_room_for_a_copy_of_the_table() {
         "index on t ((k + 1))",
         "unique index on t ((-k))",
         "index on t using gin ((array[k])) where k > 5",
+        "index on t (in_sql(k))",
+        "unique index on t (in_plpgsql(k))",
     ] {
         world.expect(0, DDL, &[(&format!("create {index}"), "CREATE INDEX")]);
     }
+    // Updating the rows in place needs room for a few pages of them, but not for all.
+    let counted = world.state(0, |state| state.memory.counted_bytes(&state.replicas));
+    set_memory(&world, 0, (counted + (4 << 20)) / 85 * 100);
+    let documents = "on t using gin (to_tsvector('simple', left(v, 9)))";
+    let statements = [
+        (&*format!("create index {documents}"), "C53200"),
+        (&format!("create index concurrently {documents}"), "CREATE INDEX"),
+    ];
+    world.expect(0, DDL, &statements);
 }
 
 #[test]

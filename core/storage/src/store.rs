@@ -36,6 +36,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
 
 use basalt_base::{BucketId, IndexId, LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp};
+use basalt_expr::index_expression::unfilled_column;
 use basalt_runtime::{WorkKind, WorkMeter};
 use basalt_types::RowWrite;
 use basalt_types::byte_arena::ByteArena;
@@ -323,8 +324,11 @@ impl Store {
         let id = def.id;
         let Some(known) = self.table(id).filter(|known| **known != def) else { return };
         let validated = def.valid_indexes().filter(|index| known.invalid_index(index.id).is_some());
-        let filled: Vec<TableId> =
-            validated.filter_map(|index| Some(def.global_index(index.id)?.table().id)).collect();
+        let mut filled = Vec::new();
+        for index in validated {
+            filled.extend(def.global_index(index.id).map(|global| global.table().id));
+            filled.extend(unfilled_column(known, index).map(|_| id));
+        }
         // Under the same version, only the columns and indexes of an uncommitted schema change come
         // or go. Other transactions do not use them, so their statements continue.
         if !def.is_compatible_with(known) {
@@ -332,9 +336,10 @@ impl Store {
         } else if def.version != known.version {
             self.bump_definition_epoch(id);
         }
-        // An earlier snapshot lacks entries of these index tables, so they count as new.
-        for hidden in filled {
-            self.generation.entry(hidden).and_modify(|generation| *generation = self.table_changes);
+        // An earlier snapshot lacks index entries or expressions in these tables, so they count as
+        // new.
+        for table in filled {
+            self.generation.entry(table).and_modify(|generation| *generation = self.table_changes);
         }
         let removed = self.change(id, |table| table.alter(def));
         self.queue_free_indexes(id, removed.into_iter().flatten());

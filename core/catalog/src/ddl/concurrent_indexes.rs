@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use basalt_base::{IndexId, SqlError, SqlResult, SqlState, wire_enum};
-use basalt_expr::index_expression::is_always_computable;
+use basalt_expr::index_expression::{is_always_computable, is_computable};
 use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::{IndexColumn, IndexDef, TableDef};
 
@@ -14,24 +14,39 @@ use super::{CreateIndexRequest, DropRequest, ObjectName, Resolver, SchemaOp};
 /// One transaction of `CREATE INDEX CONCURRENTLY`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum IndexStage {
-    /// Adds the index, which is [invalid](IndexDef::is_invalid) if existing rows can violate it.
-    Add(Box<CreateIndexRequest>),
-    /// Checks the existing rows, and marks the index as valid.
+    /// Adds the index, which is [invalid](IndexDef::is_invalid) if existing rows can violate it
+    /// or must store its expressions. Unless the build `may_update_rows` to store them, it rewrites
+    /// the table instead.
+    Add { request: Box<CreateIndexRequest>, may_update_rows: bool },
+    /// Completes and checks the existing rows, and marks the index as valid.
     Validate(IndexId),
     /// Drops the index if it is still invalid.
     Abandon(IndexId),
 }
 
 wire_enum!(IndexStage {
-    0 = Add(request),
+    0 = Add { request, may_update_rows },
     1 = Validate(index),
     2 = Abandon(index),
 });
 
+/// The way in which a new index treats the existing rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum IndexBuild {
+    InTransaction,
+    /// See [`IndexStage::Add`].
+    Concurrent {
+        may_update_rows: bool,
+    },
+}
+
 impl Resolver<'_> {
     pub(super) fn index_stage(&mut self, stage: &IndexStage) -> SqlResult<Option<SchemaOp>> {
         match stage {
-            IndexStage::Add(request) => self.create_index(request, true),
+            IndexStage::Add { request, may_update_rows } => self.create_index(
+                request,
+                IndexBuild::Concurrent { may_update_rows: *may_update_rows },
+            ),
             IndexStage::Validate(id) => self.validate_index(*id),
             IndexStage::Abandon(id) => {
                 let Some((table, index)) = self.invalid_index(*id) else { return Ok(None) };
@@ -57,8 +72,11 @@ impl Resolver<'_> {
             index.is_invalid = false;
         }
         let can_fail = |key: &IndexColumn| {
+            // The other expressions are evaluated when they are stored in the rows.
+            let column = &old.columns[usize::from(key.column)];
             old.is_unchecked_expression(key.column)
-                && !is_always_computable(&old.columns[usize::from(key.column)])
+                && is_computable(column)
+                && !is_always_computable(column)
         };
         let change =
             if index.columns.iter().any(can_fail) { check_rows } else { SchemaOp::AlterTable };

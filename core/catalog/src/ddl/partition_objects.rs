@@ -5,7 +5,7 @@
 //! partition already has is adopted as the copy if it is equivalent.
 
 use basalt_base::{IndexId, SqlError, SqlResult, SqlState};
-use basalt_types::SqlType;
+use basalt_expr::index_expression::{is_computable, unfilled_column};
 use basalt_types::partition::Inherited;
 use basalt_types::schema::{CheckDef, ColumnDef, ColumnIndex, ForeignKeyDef, IndexDef, TableDef};
 use basalt_types::trigger::TriggerDef;
@@ -158,15 +158,14 @@ impl Resolver<'_> {
         hidden: Vec<ColumnDef>,
     ) -> SqlResult<()> {
         for column in hidden {
-            // A search of an inverted index checks each match, and parsing a document is too slow
-            // to repeat there, where evaluation cannot yield.
-            let is_document = !index.is_tree() && column.ty == SqlType::TsVector;
-            if !is_document && basalt_expr::index_expression::is_computable(&column) {
+            if is_computable(&column) {
                 builder.add_computed_column(column)?;
             } else {
                 builder.add_column(column, ColumnValueSource::Null)?;
             }
         }
+        // The index may share a column with an invalid one, whose build has not finished.
+        builder.has_new_generated_columns |= unfilled_column(&builder.table, &index).is_some();
         builder.needs_validation |= index.is_deferrable_primary_key()
             || index.columns.iter().any(|key| builder.table.is_unchecked_expression(key.column));
         self.push_index(&mut builder.table, index)?;

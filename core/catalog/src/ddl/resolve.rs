@@ -22,6 +22,7 @@ use basalt_types::schema::{
 };
 use basalt_types::{SqlType, memcomparable};
 
+use super::concurrent_indexes::IndexBuild;
 use super::foreign_keys::check_truncated;
 use super::guarded_keys::guarded_key;
 use super::relation_names::{NameAllocator, duplicate_relation};
@@ -83,7 +84,9 @@ impl Resolver<'_> {
             DdlRequest::CreateTable(request) => self.create_table(request),
             DdlRequest::Drop(request) => self.drop(request),
             DdlRequest::AlterTable(request) => self.alter_table(request),
-            DdlRequest::CreateIndex(request) => self.create_index(request, false),
+            DdlRequest::CreateIndex(request) => {
+                self.create_index(request, IndexBuild::InTransaction)
+            }
             DdlRequest::ConcurrentIndex(stage) => self.index_stage(stage),
             DdlRequest::RenameIndex { schema, name, to } => self.rename_index(schema, name, to),
             DdlRequest::SetIndexParameters { index, set, reset } => {
@@ -374,12 +377,12 @@ impl Resolver<'_> {
         })
     }
 
-    /// Resolves `CREATE INDEX`. If it `is_concurrent`, an index that existing rows can violate is
-    /// added as invalid, unless the table must be rewritten for it.
+    /// Resolves `CREATE INDEX`. If the `build` is concurrent, an index that existing rows can
+    /// violate or must store is added as invalid, unless the table is rewritten for it.
     pub(super) fn create_index(
         &mut self,
         request: &CreateIndexRequest,
-        is_concurrent: bool,
+        build: IndexBuild,
     ) -> SqlResult<Option<SchemaOp>> {
         let catalog = self.catalog;
         let table = self.table_to_alter(&request.schema, &request.table)?;
@@ -401,7 +404,13 @@ impl Resolver<'_> {
         let (index, expressions) = self.build_index_def(&table, request, &mut names)?;
         let mut builder = TableBuilder::new(table);
         self.add_index(&mut builder, index, expressions)?;
-        if is_concurrent && !builder.needs_rewrite() {
+        // The rows that have yet to be updated have NULL keys, which must conflict with none.
+        if build == (IndexBuild::Concurrent { may_update_rows: true })
+            && !request.nulls_not_distinct
+        {
+            builder.needs_validation |= std::mem::take(&mut builder.has_new_generated_columns);
+        }
+        if build != IndexBuild::InTransaction && !builder.needs_rewrite() {
             let index = builder.table.indexes.last_mut().expect("the index was appended");
             index.is_invalid = std::mem::take(&mut builder.needs_validation) || index.unique;
         }

@@ -383,8 +383,9 @@ select n from setting
     n > 0]];;drop index [[;;concurrently]] staged]]~~>>
 
 --: maintenance !partitions frequent alone owner
-<<[[create unique index concurrently staged_item on item [[((-id));;((-id), v) where
-    folder = 1]];;drop index concurrently staged_item]]~~>>
+<<[[create unique index concurrently staged_item on item [[((-id));;((-id), v) where folder = 1;;
+    (id, to_tsvector('simple', body));;((id + shared.pi()))]];;drop index concurrently
+    staged_item]]~~>>
 
 --: maintenance alone owner
 <<alter table item [[add constraint known check (id is not null) not valid;;validate constraint
