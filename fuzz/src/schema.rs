@@ -82,7 +82,10 @@ fn table(id: u32, name: &str, columns: Vec<ColumnDef>) -> TableDef {
 fn accounts() -> TableRef {
     let columns = vec![
         column("id", SqlType::Int8, -1),
-        ColumnDef { default: Some("'nobody'".into()), ..column("owner", SqlType::Text, -1) },
+        ColumnDef {
+            default: Some(basalt_core::catalog::stored_tree::text_default("nobody")),
+            ..column("owner", SqlType::Text, -1)
+        },
         ColumnDef { nullable: false, ..column("balance", SqlType::Numeric, (12 << 16 | 2) + 4) },
         column("since", SqlType::TimestampTz, -1),
     ];

@@ -19,6 +19,7 @@
 //! | `tree` | the nodes |
 //! | `print` | conversion of a node to SQL text |
 //! | `walk` | traversal of a tree |
+//! | `stored` | the encoding of a [`Definition`], and the traversal that changes one |
 //!
 //! # Invariants
 //!
@@ -26,6 +27,8 @@
 //!   this.
 //! - A parsed tree nests at most [`DEPTH_MAX`] levels, so recursive code can traverse, clone and
 //!   drop it.
+//! - A decoded tree has a bounded depth too, and the shape that the parser guarantees.
+//! - A name is either as written or resolved: see [`QualifiedName::oid`] and [`Referent`].
 //! - Names are case-folded and truncated, as the catalog stores them.
 //!
 //! # Boundaries
@@ -34,13 +37,11 @@
 
 mod name;
 mod print;
+mod stored;
 mod tree;
 mod walk;
 
-pub use name::{CATALOG_SCHEMA, Ident, QualifiedName, Span};
+pub use name::{CATALOG_SCHEMA, Ident, QualifiedName, Referent, Span};
+pub use stored::{Definition, NodeMut};
 pub use tree::*;
 pub use walk::Node;
-
-/// The maximum number of expressions and set operations on one path through a parsed tree. A chain
-/// of `AND` or of `OR` is one level, whatever its length.
-pub const DEPTH_MAX: usize = 400;

@@ -1,5 +1,7 @@
 //! Names, and positions in the text of a statement.
 
+use basalt_types::{quote_identifier, stored_name};
+
 /// The schema of the built-in types, functions and operators.
 pub const CATALOG_SCHEMA: &str = "pg_catalog";
 
@@ -52,12 +54,48 @@ pub struct Ident {
     /// Whether the name is written in double quotes.
     pub is_quoted: bool,
     pub span: Span,
+    /// The meaning of the name in a stored definition, or `None` if that does not depend on the
+    /// names of catalog objects.
+    pub referent: Option<Referent>,
+}
+
+/// The object to which an [`Ident`] was resolved when its definition was stored.
+///
+/// An `owner` is the OID of a relation or of a composite type, and an `id` is the identifier of one
+/// of its columns or fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Referent {
+    /// A column or field, whose current name replaces the stored one.
+    Column { owner: u32, id: u32 },
+    /// The column to which an entry of an alias list gives its name.
+    AliasedColumn { owner: u32, id: u32 },
+    /// The table of a policy, which cannot have an alias.
+    Relation(u32),
+    /// The primary key, unique or exclusion constraint of `table` that has the index `id`.
+    Constraint { table: u32, id: u32 },
+    /// The whole row of a `FROM` item, although a column may since have taken its name.
+    Row,
+    /// The parameter with this one-based number, although a column may since have taken its name.
+    Parameter(u32),
 }
 
 impl Ident {
     /// Creates a quoted name that does not occur in the text.
     pub fn new(value: impl Into<String>) -> Ident {
-        Ident { value: value.into(), is_quoted: true, span: Span::EMPTY }
+        Ident { value: value.into(), is_quoted: true, span: Span::EMPTY, referent: None }
+    }
+
+    /// Like [`Ident::new`], but quotes the name only if that is necessary.
+    pub fn printable(value: impl Into<String>) -> Ident {
+        let mut ident = Ident::new(value);
+        ident.quote_as_needed();
+        ident
+    }
+
+    /// Quotes the name if it could be read as anything else, and otherwise removes the quotes.
+    pub fn quote_as_needed(&mut self) {
+        // `psql` counts the word `begin` to find the end of a function's body.
+        self.is_quoted = self.value == "begin" || quote_identifier(&self.value) != self.value;
     }
 }
 
@@ -81,6 +119,16 @@ impl QualifiedName {
     /// Creates a name in [`CATALOG_SCHEMA`] that does not occur in the text.
     pub fn built_in(name: &str) -> QualifiedName {
         QualifiedName { schema: Some(CATALOG_SCHEMA.to_owned()), ..QualifiedName::plain(name) }
+    }
+
+    /// Creates a [reference](stored_name) to the object `oid`, which is now called `name`.
+    pub fn resolved(oid: u32, name: &str) -> QualifiedName {
+        QualifiedName { schema: Some(format!("${oid}")), ..QualifiedName::plain(name) }
+    }
+
+    /// Returns the OID of the object if the name is resolved, or `None` if it is as written.
+    pub fn oid(&self) -> Option<u32> {
+        stored_name::qualifier_oid(self.schema.as_deref()?)
     }
 
     /// Returns whether this is `name` without a schema.

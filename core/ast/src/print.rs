@@ -169,7 +169,7 @@ impl Display for OnConflict {
         f.write_str("ON CONFLICT")?;
         match &self.target {
             Some(ConflictTarget::Constraint(name)) => {
-                write!(f, " ON CONSTRAINT {}", quote_identifier(name))?;
+                write!(f, " ON CONSTRAINT {name}")?;
             }
             Some(ConflictTarget::Index { keys, predicate }) => {
                 write!(f, " ({}){}", commas(keys), optional(" WHERE ", predicate))?;
@@ -539,7 +539,9 @@ fn after_left_operand(expr: &Expr, f: &mut Formatter<'_>) -> Result {
         Expr::Or(operands) => joined(operands, " OR ").fmt(f),
         Expr::Not(operand) => write!(f, "NOT {operand}"),
         // Without a space, the operator could join one that follows: `--2` starts a comment.
-        Expr::UnaryOp { op, expr } => write!(f, "{op}{}{expr}", when(!is_primary(expr), " ")),
+        Expr::UnaryOp { op, expr } => {
+            write!(f, "{op}{}{expr}", when(!matches!(**expr, Expr::Value(..)), " "))
+        }
         Expr::Indirection { root, path } => {
             postfix_operand(root, f)?;
             joined(path, "").fmt(f)
@@ -579,9 +581,13 @@ fn postfix_operand(operand: &Expr, f: &mut Formatter<'_>) -> Result {
 /// Prints an expression whose operands are separated by keywords.
 fn keyword_form(expr: &Expr, f: &mut Formatter<'_>) -> Result {
     match expr {
-        Expr::Case { operand, conditions, else_result, .. } => {
-            let (operand, otherwise) = (optional(" ", operand), optional(" ELSE ", else_result));
-            write!(f, "CASE{operand} {}{otherwise} END", joined(conditions, " "))
+        Expr::Case { operand, conditions, else_result, is_multiline, .. } => {
+            let (start, arm, otherwise, end) = match is_multiline {
+                true => ("\n", "\n    ", "\n    ELSE ", "\n"),
+                false => ("", " ", " ELSE ", " "),
+            };
+            let (operand, otherwise) = (optional(" ", operand), optional(otherwise, else_result));
+            write!(f, "{start}CASE{operand}{arm}{}{otherwise}{end}END", joined(conditions, arm))
         }
         Expr::Interval { value, fields, precision } => {
             let precision = enclosed("(", precision.as_slice());
@@ -614,6 +620,7 @@ impl Display for Value {
             Value::Boolean(value) => value.fmt(f),
             Value::Number(text) | Value::Parameter(text) => f.write_str(text),
             Value::String(text) => f.write_str(&string(text)),
+            Value::Resolved(value) => f.write_str(&string(&value.text)),
             Value::BitString(digits) => write!(f, "B{}", string(digits)),
             Value::HexString(digits) => write!(f, "X{}", string(digits)),
         }
@@ -666,9 +673,11 @@ impl Display for Access {
         match self {
             Access::Field(name) => write!(f, ".{name}"),
             Access::Index(index) => write!(f, "[{index}]"),
-            // The space keeps `psql` from reading the upper bound as one of its variables.
             Access::Slice { lower, upper } => {
-                write!(f, "[{}:{}]", optional("", lower), optional(" ", upper))
+                // The space keeps `psql` from reading the upper bound as one of its variables.
+                let upper = optional("", upper).to_string();
+                let is_name = upper.starts_with(|c: char| !c.is_ascii_digit() && c != '(');
+                write!(f, "[{}:{}{upper}]", optional("", lower), when(is_name, " "))
             }
         }
     }

@@ -7,6 +7,10 @@ use std::borrow::Cow;
 
 use crate::name::{CATALOG_SCHEMA, Ident, QualifiedName, Span};
 
+/// The maximum number of expressions and set operations on one path through a parsed tree. A chain
+/// of `AND` or of `OR` is one level, whatever its length.
+pub const DEPTH_MAX: usize = 400;
+
 /// A statement that the planner turns into a plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Statement {
@@ -22,6 +26,18 @@ pub enum Statement {
         options: Vec<ExplainOption>,
         statement: Box<Statement>,
     },
+}
+
+impl Statement {
+    /// Returns the `RETURNING` list, if the statement has one.
+    pub fn returning_mut(&mut self) -> Option<&mut Vec<SelectItem>> {
+        match self {
+            Statement::Insert(insert) => insert.returning.as_mut(),
+            Statement::Update(update) => update.returning.as_mut(),
+            Statement::Delete(delete) => delete.returning.as_mut(),
+            _ => None,
+        }
+    }
 }
 
 /// An option of `EXPLAIN`.
@@ -75,7 +91,7 @@ pub struct OnConflict {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConflictTarget {
     /// `ON CONSTRAINT name`.
-    Constraint(String),
+    Constraint(Ident),
     /// `(keys) WHERE predicate`, from which the index is inferred.
     Index { keys: Vec<Expr>, predicate: Option<Expr> },
 }
@@ -536,6 +552,9 @@ pub enum Expr {
         operand: Option<Box<Expr>>,
         conditions: Vec<CaseWhen>,
         else_result: Option<Box<Expr>>,
+        /// Whether each arm is printed on its own line, as `pg_get_expr` does. The parser never
+        /// sets it.
+        is_multiline: bool,
         span: Span,
     },
     /// A row constructor, with the span of the keyword `ROW` if it is required.
@@ -613,6 +632,21 @@ pub enum Value {
     HexString(String),
     /// The text of a parameter, such as `$1`.
     Parameter(String),
+    /// A string in a stored definition that was resolved to a value with labels or fields.
+    Resolved(Box<ResolvedValue>),
+}
+
+/// A value of an enum or composite type, or of an array of one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ResolvedValue {
+    /// The OID of the enum or composite type.
+    pub type_oid: u32,
+    pub is_array: bool,
+    /// The value in the binary format, which has the IDs of labels and fields instead of their
+    /// names.
+    pub bytes: Vec<u8>,
+    /// The string as it was written.
+    pub text: String,
 }
 
 /// An infix operator, such as `+` or `OPERATOR(pg_catalog.+)`.

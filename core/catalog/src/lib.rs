@@ -13,6 +13,7 @@
 //! | [`statistics`] | the distribution of a table's values, for the optimizer and `pg_stats` |
 //! | [`tier`] | the classes of instances in which tables are placed |
 //! | [`index_deparse`] | index keys and generated columns as SQL text |
+//! | [`stored_tree`] | views, defaults, conditions and routine bodies with their current names |
 //!
 //! # Invariants
 //!
@@ -24,7 +25,7 @@
 //!
 //! # Boundaries
 //!
-//! This crate must not know about SQL syntax, stored rows or how the catalog is replicated.
+//! This crate must not know about the parser, stored rows or how the catalog is replicated.
 //! `basalt-cluster` embeds the catalog in the state of the ring.
 
 pub mod access;
@@ -37,4 +38,5 @@ pub mod published_tables;
 pub mod replication;
 pub mod roles;
 pub mod statistics;
+pub mod stored_tree;
 pub mod tier;

@@ -132,7 +132,7 @@ impl RingState {
         Ok(Resolution { step, effect, oids: next_oid - first_oid, notices })
     }
 
-    /// Returns a hash of `ops` and of the definitions to which their stored texts were bound.
+    /// Returns a hash of `ops` and of the definitions to which their stored trees were bound.
     fn digest(&self, ops: &[SchemaOp]) -> u64 {
         let mut w = Writer::new();
         ops.iter().for_each(|op| op.write(&mut w));

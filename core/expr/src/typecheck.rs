@@ -12,7 +12,7 @@ mod composites;
 mod enums;
 mod extensions;
 mod json;
-mod tracked_literals;
+pub mod tracked_literals;
 
 pub use arrays::{BOUND_OMITTED, SET_ELEMENT, SET_SLICE, SLICE};
 pub use collations::check_sort_collation;

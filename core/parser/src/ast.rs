@@ -455,8 +455,6 @@ pub struct CreateViewStmt {
     /// Names for the leading output columns. Any remaining columns keep their names from the query.
     pub columns: Vec<String>,
     pub query: Box<Query>,
-    /// The byte range of the query in the statement text.
-    pub text: Range<usize>,
 }
 
 /// `CREATE TABLE … AS`, `SELECT … INTO` and `CREATE MATERIALIZED VIEW`.
@@ -474,11 +472,6 @@ pub struct CreateTableAsStmt {
     pub engine: Option<Engine>,
     pub distribution: Option<DistributedClause>,
     pub query: Box<Query>,
-    /// The byte range of the query in the statement text.
-    pub text: Range<usize>,
-    /// For `SELECT … INTO`, the byte range of the `INTO` clause, which must be cut from the query
-    /// text.
-    pub into: Option<Range<usize>>,
     pub is_view: bool,
     /// False if `WITH NO DATA` was specified.
     pub with_data: bool,

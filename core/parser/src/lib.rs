@@ -29,10 +29,8 @@
 //! | `sentinels`, `create_table_like`, `table_actions` | further clauses and table actions |
 //! | `recursion_clauses` | `SEARCH` and `CYCLE` |
 //! | `lower` | conversion of sqlparser's tree, and rejection of other dialects' clauses |
-//! | `locate` | the extent of a clause, such as a natural join, in the text |
 //! | [`identifiers`] | case folding, truncation and qualified names |
 //! | `parameterize`, `cache` | automatic parameterization and the parse cache |
-//! | `portable` | the form of a text that is safe to store and to dump |
 //! | `normalize` | the text and ID of a statement without its constants |
 //!
 //! # Invariants
@@ -60,14 +58,12 @@ mod grammar;
 pub mod identifiers;
 mod insert_overriding;
 mod lexer;
-mod locate;
 mod lower;
 mod normalize;
 mod parameterize;
 mod partition_clauses;
 mod plugin_ast;
 mod policy_ast;
-mod portable;
 mod recursion_clauses;
 pub mod replication_ast;
 mod select_into;
@@ -92,19 +88,15 @@ pub use create_table_like::{LikeClause, LikeOptions};
 pub use database_ast::{DatabaseChange, DatabaseOptions, DatabaseStmt};
 pub use error::offset_error_position;
 pub use forward_option::ForwardMode;
-pub use locate::{
-    ItemEnd, NaturalJoinText, locate_from_item, locate_natural_join, locate_select_item,
-};
 pub use normalize::{normalize, query_id};
 pub use parameterize::{Parameterized, parameterize};
 pub use partition_clauses::{AttachAction, AttachStmt, BoundClause, PartitionClauses};
 pub use plugin_ast::{PluginAction, PluginSetting, PluginStmt};
 pub use policy_ast::{PolicyAction, PolicyClauses, PolicyStmt};
-pub use portable::{append_tokens, period_offsets, portable_text};
 pub use span::Source;
 pub use split::{StatementSpan, StatementSplitter};
 pub use table_ast::*;
-pub use trigger_ast::{CreateTriggerStmt, TriggerStmt, split_trigger_condition};
+pub use trigger_ast::{CreateTriggerStmt, TriggerStmt};
 pub use variables::{VariableConflict, Variables};
 
 use basalt_ast::{Expr, QualifiedName, Span};
@@ -219,7 +211,7 @@ fn parse_statement_text(text: &str, has_semicolon: bool) -> SqlResult<(Stmt, Opt
         if forward.is_some() {
             return Err(SqlError::unsupported("the FORWARD option in SELECT INTO"));
         }
-        stmt = select_into::into_create_table_as(stmt, into, cursor.range_from(0).end)?;
+        stmt = select_into::into_create_table_as(stmt, into)?;
     }
     stmt = match (variables, stmt) {
         (Some(variables), Stmt::Sql(statement)) => Stmt::InRoutine(statement, variables),

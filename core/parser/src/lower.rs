@@ -97,7 +97,12 @@ impl<'a> Lowering<'a> {
         if !is_quoted {
             value.make_ascii_lowercase();
         }
-        Ok(Ident { value: truncate_name(value), is_quoted, span: self.span(ident.span) })
+        Ok(Ident {
+            value: truncate_name(value),
+            is_quoted,
+            span: self.span(ident.span),
+            referent: None,
+        })
     }
 
     fn idents(&mut self, idents: &mut Vec<sql::Ident>) -> SqlResult<Vec<Ident>> {

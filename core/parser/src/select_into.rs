@@ -3,8 +3,6 @@
 //! The `INTO` clause is removed from the token stream, and the remaining query is wrapped in a
 //! `CREATE TABLE AS` statement.
 
-use std::ops::Range;
-
 use basalt_ast::Statement;
 use basalt_base::{SqlError, SqlResult};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
@@ -20,8 +18,6 @@ pub struct IntoClause {
     name: QualifiedName,
     unlogged: bool,
     is_temporary: bool,
-    /// The byte range of the clause in the statement text.
-    range: Range<usize>,
 }
 
 /// Removes the `INTO` clause from the tokens of a query. Returns the remaining tokens and the
@@ -41,7 +37,7 @@ pub fn extract(
     let end = next.peek().map_or(source.text().len(), |token| source.byte(token.span.start));
     let range = source.byte(tokens[begin].span.start)..end;
     tokens.retain(|token| !range.contains(&source.byte(token.span.start)));
-    Ok((tokens, Some(IntoClause { name, unlogged, is_temporary, range })))
+    Ok((tokens, Some(IntoClause { name, unlogged, is_temporary })))
 }
 
 /// Returns the token index of `INTO` outside parentheses in a query, or `None` if there is none or
@@ -66,9 +62,9 @@ fn find_into(tokens: &[TokenWithSpan]) -> Option<usize> {
     None
 }
 
-/// Combines a query and its `INTO` clause into a `CREATE TABLE AS` statement. `end` is the byte
-/// offset at which the query ends. Returns `0A000` if `stmt` is not a query.
-pub fn into_create_table_as(stmt: Stmt, into: IntoClause, end: usize) -> SqlResult<Stmt> {
+/// Combines a query and its `INTO` clause into a `CREATE TABLE AS` statement. Returns
+/// `0A000` if `stmt` is not a query.
+pub fn into_create_table_as(stmt: Stmt, into: IntoClause) -> SqlResult<Stmt> {
     let query = match stmt {
         Stmt::Sql(statement) => match *statement {
             Statement::Query(query) => query,
@@ -86,9 +82,7 @@ pub fn into_create_table_as(stmt: Stmt, into: IntoClause, end: usize) -> SqlResu
         engine: None,
         distribution: None,
         query,
-        text: 0..end,
         is_view: false,
-        into: Some(into.range),
         with_data: true,
     };
     let definition = Box::new(Definition::CreateTableAs(create));

@@ -2,13 +2,9 @@
 
 use std::ops::Range;
 
-use basalt_base::SqlResult;
-use basalt_types::trigger::{TriggerCondition, TriggerDef};
-use sqlparser::tokenizer::{Token, TokenWithSpan};
+use basalt_types::trigger::TriggerDef;
 
-use crate::identifiers::{QualifiedName, fold};
-use crate::lexer;
-use crate::span::Source;
+use crate::identifiers::QualifiedName;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TriggerStmt {
@@ -26,30 +22,4 @@ pub struct CreateTriggerStmt {
     pub condition: Option<Range<usize>>,
     /// The definition, without its OIDs and its condition.
     pub def: TriggerDef,
-}
-
-/// Splits the `WHEN` condition `text` at the column names that follow `OLD.` and `NEW.`.
-///
-/// # Errors
-/// `42601` for an invalid token.
-pub fn split_trigger_condition(text: &str) -> SqlResult<TriggerCondition> {
-    let source = Source::new(text);
-    let mut tokens = lexer::tokens(&source)?;
-    tokens.retain(|token| !matches!(token.token, Token::Whitespace(_)));
-    let name = |token: &TokenWithSpan| match &token.token {
-        Token::Word(word) => Some(fold(&word.to_ident(token.span))),
-        _ => None,
-    };
-    let (mut parts, mut columns, mut from) = (Vec::new(), Vec::new(), 0);
-    for window in tokens.windows(3) {
-        if let (Some("old" | "new"), Token::Period, Some(column)) =
-            (name(&window[0]).as_deref(), &window[1].token, name(&window[2]))
-        {
-            parts.push(text[from..source.byte(window[2].span.start)].to_owned());
-            columns.push(column);
-            from = source.byte(window[2].span.end);
-        }
-    }
-    parts.push(text[from..].to_owned());
-    Ok(TriggerCondition { parts, columns })
 }

@@ -178,21 +178,6 @@ pub trait Catalog {
     fn constraints(&self, _schema: &str, _name: &str) -> Vec<(TableRef, u32)> {
         Vec::new()
     }
-    /// Returns the views whose definitions reference `relation`, in OID order.
-    fn dependent_views(&self, relation: TableId) -> Vec<TableRef> {
-        let _ = relation;
-        Vec::new()
-    }
-    /// Returns the functions whose SQL-standard bodies or defaults refer to `relation`, in OID order.
-    fn dependent_functions(&self, relation: TableId) -> Vec<Arc<FunctionDef>> {
-        let _ = relation;
-        Vec::new()
-    }
-    /// Returns the tables with a policy that can refer to the columns of `relation`.
-    fn tables_with_dependent_policies(&self, relation: TableId) -> Vec<TableRef> {
-        let _ = relation;
-        Vec::new()
-    }
     /// Returns whether the row-level security policies of `table` restrict `user`.
     fn applies_policies(&self, user: UserId, table: &TableRef) -> bool {
         let _ = user;

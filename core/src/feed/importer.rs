@@ -3,6 +3,8 @@
 //! This is the only reader of format 1 in an instance. A change to the encoding of the catalog or of
 //! rows must add its conversion here. The backups in `tests/formats/1` check the result.
 
+use std::sync::Arc;
+
 use basalt_backup::protocol::invalid_message;
 use basalt_base::codec::{FormatVersion, Reader};
 use basalt_base::{SqlResult, Wire};
@@ -22,11 +24,13 @@ pub fn read_message(
     let mut message = r.begin_frame().and_then(|()| Message::read(r)).map_err(invalid_message)?;
     if r.format() == FormatVersion::RELEASE_0_1
         && let Message::Catalog(request) = &mut message
-        && let Some(previous) = &mut request.previous
     {
+        basalt_planner::bind::convert_release_0_1(Arc::make_mut(&mut request.catalog))?;
         // A fingerprint hashes the encoded catalog, so that of another format cannot be verified.
         // Nothing is lost, because clients cannot change the catalog during a restore.
-        *previous = own_fingerprint()?;
+        if let Some(previous) = &mut request.previous {
+            *previous = own_fingerprint()?;
+        }
     }
     Ok(message)
 }

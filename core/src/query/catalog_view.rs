@@ -147,21 +147,6 @@ impl Catalog for CatalogView<'_> {
         tables.filter(|table| table.schema == schema).filter_map(find).collect()
     }
 
-    fn dependent_views(&self, relation: TableId) -> Vec<TableRef> {
-        self.ring.catalog.tables.dependent_views(relation).cloned().collect()
-    }
-
-    fn dependent_functions(&self, relation: TableId) -> Vec<Arc<FunctionDef>> {
-        self.ring.catalog.functions.depending_on(relation.0).cloned().collect()
-    }
-
-    fn tables_with_dependent_policies(&self, relation: TableId) -> Vec<TableRef> {
-        let policies = self.ring.catalog.tables.dependent_policies(relation);
-        let mut tables: Vec<TableRef> = policies.map(|(table, _)| table.clone()).collect();
-        tables.dedup_by_key(|table| table.id);
-        tables
-    }
-
     fn applies_policies(&self, user: UserId, table: &TableRef) -> bool {
         self.ring.catalog.applies_policies(user, table)
     }

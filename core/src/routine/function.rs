@@ -148,28 +148,23 @@ impl RoutineContext<'_> {
     }
 
     pub(super) fn find_function(&self, oid: u32) -> SqlResult<Arc<FunctionDef>> {
-        let def = self
-            .instance
-            .borrow()
-            .replicas
-            .ring_for(&self.context)?
-            .catalog
-            .functions
-            .callable(oid)
-            .cloned();
-        def.ok_or_else(|| {
-            SqlError::new(
-                SqlState::UndefinedFunction,
-                format!("function with OID {oid} does not exist"),
-            )
-        })
+        let state = self.instance.borrow();
+        let catalog = &state.replicas.ring_for(&self.context)?.catalog;
+        let def = catalog.functions.callable(oid).cloned().ok_or_else(|| {
+            let message = format!("function with OID {oid} does not exist");
+            SqlError::new(SqlState::UndefinedFunction, message)
+        })?;
+        basalt_catalog::stored_tree::with_body_text(def, &**catalog)
     }
 
     /// Returns the parsed body of `def`. Each `variant` has plans of its own.
     fn program(&self, def: &Arc<FunctionDef>, variant: u32) -> SqlResult<Rc<Program>> {
         let key = ProgramKey { database: self.context.database, routine: def.oid, variant };
         let cached = self.instance.borrow().query.programs.get(&key).cloned();
-        if let Some(cached) = cached.filter(|cached| Arc::ptr_eq(&cached.def, def)) {
+        // Each lookup of a routine with an SQL-standard body yields a copy with the current names.
+        let is_same =
+            |own: &Arc<FunctionDef>| Arc::ptr_eq(own, def) || own.tree.is_some() && own == def;
+        if let Some(cached) = cached.filter(|cached| is_same(&cached.def)) {
             return Ok(cached.program.clone());
         }
         let parsed = if basalt_session::is_long_text(&def.query) {

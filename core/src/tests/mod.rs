@@ -95,6 +95,7 @@ mod statement_atomicity;
 mod statement_runner;
 mod statement_snapshots;
 mod statistics;
+mod stored_trees;
 mod streaming;
 mod suspension;
 mod temporary_tables;

@@ -93,15 +93,15 @@ fn added_column_cannot_capture_a_stored_name() {
     run_on_one_and_three(
         "a: create function del(k int) returns void begin atomic delete from t where id = k; end \
             => CREATE FUNCTION
-         a: alter table t add k int => 0A000
+         a: alter table t add k int => ALTER TABLE
+         a: select del(1); select 'total=' || sum(v) from t => total=50
          a: create view w as select v + 0 z, json_agg(r) j from t r group by z => CREATE VIEW
-         a: alter table t add z int => 0A000
-         a: alter table t add r int => 0A000
-         a: alter table t add j int => ALTER TABLE
-         a: create schema s; create table s.t (other int) => CREATE TABLE
+         a: alter table t add z int, add r int => ALTER TABLE
+         a: select 'rows=' || count(*) from w where j -> 0 ->> 'v' = z::text => rows=2
+         a: create schema s; create table s.t as select 2 other => SELECT 1
          a: create policy p on t using (exists (select from s.t where other = id)) => CREATE POLICY
-         a: alter table s.t add id int => 0A000
-         a: alter table s.t add v int => ALTER TABLE",
+         a: alter table s.t add id int default 9 => ALTER TABLE
+         a: select qual from pg_policies => t_1.other = t.id",
     );
 }
 
@@ -152,8 +152,8 @@ fn replaced_view_cannot_capture_a_stored_name() {
         "a: create view w as select id from t => CREATE VIEW
          a: create function f(k int) returns int8 return (select count(*) from w where id = k) \
             => CREATE FUNCTION
-         a: create or replace view w as select id, id k from t => 0A000
-         a: create or replace view w as select id, id n from t => CREATE VIEW",
+         a: create or replace view w as select id, id k from t => CREATE VIEW
+         a: select 'rows=' || f(1) => rows=1",
     );
 }
 
@@ -179,13 +179,13 @@ fn stored_expression_does_not_end_in_a_comment() {
 }
 
 #[test]
-fn edits_of_stored_text_keep_its_tokens() {
+fn printed_definitions_keep_their_tokens() {
     run_on_one_and_three(
         r#"a: create table u as select 41 a, 52 ab; create domain e text => CREATE DOMAIN
            a: create view w1 as select "a"b from"u"x; table w1 => 41
            a: create view w2 as select*from basalt/* a.b */.public.u; table w2 => 52
            a: create view w3 as select "e"'1\t2' a; table w3 => t2
-           a: select pg_get_viewdef('w3') => e '1
+           a: select pg_get_viewdef('w3') => '1\t2'::e
            a: create view w4 as select $1$a$1$ => 42601
            a: create view w4 as select 0x10 => 42601
            a: create view w4 as select "$1".a from u "$1" => 42939
@@ -207,10 +207,10 @@ fn stored_literal_ends_where_postgresql_ends_it() {
 }
 
 #[test]
-fn stored_text_quotes_case_and_end_only_as_names() {
+fn printed_definitions_quote_case_and_end_only_as_names() {
     run_on_one_and_three(
         r#"a: create view n as select 73 from (select 1) q(case) window end as () => CREATE VIEW
-           a: select pg_get_viewdef('n') => q("case") window "end"
+           a: select pg_get_viewdef('n') => q ("case") WINDOW "end"
            a: table n => 73
            a: create view w as select case when true then q.as end from (select 41 as as) q => CREATE
            a: table w => 41"#,

@@ -40,7 +40,7 @@ fn sample() -> RingState {
     )
     .unwrap();
     let mut orders = table("orders");
-    orders.columns[1].default = Some("'new'::text".into());
+    orders.columns[1].default = Some(basalt_catalog::stored_tree::text_default("new"));
     orders.columns[1].ty = SqlType::Varchar;
     orders.columns[1].typmod = 14;
     orders.uniques = vec![UniqueRequest {

@@ -8,6 +8,7 @@ use super::typmod::format_type;
 use super::user_type::DomainDef;
 use super::{quote_identifier, quote_literal};
 use crate::sql_type::SqlType;
+use crate::stored_tree::StoredTree;
 
 /// A user-defined function, procedure or aggregate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,8 +26,12 @@ pub struct FunctionDef {
     /// the body.
     pub is_strict: bool,
     pub body: FunctionBody,
-    /// The SQL text of the body, which refers to arguments by name or as `$1`, `$2` and so on.
+    /// The SQL text of the body, which refers to arguments by name or as `$1`, `$2` and so on. In
+    /// the catalog, it is empty for an SQL-standard body. A caller gets a copy with the text of
+    /// `tree`.
     pub query: String,
+    /// The SQL-standard body, or `None` for any other.
+    pub tree: Option<StoredTree>,
     /// Whether the routine is a procedure, which runs only through `CALL`. Its result consists of
     /// its output parameters, and `returns` lists them as columns.
     pub is_procedure: bool,
@@ -135,8 +140,7 @@ pub struct Parameter {
     /// The parameter name, or an empty string if it is unnamed.
     pub name: String,
     pub ty: SqlType,
-    /// The SQL text of the default expression.
-    pub default: Option<String>,
+    pub default: Option<StoredTree>,
     pub mode: ParameterMode,
     pub domain: Option<DomainRef>,
 }
@@ -227,14 +231,14 @@ pub enum FunctionBody {
 }
 
 /// The level of detail in a formatted parameter list.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ArgumentStyle {
+#[derive(Clone, Copy)]
+pub enum ArgumentStyle<'a> {
     /// Types only.
     TypesOnly,
     /// Names and types.
     Identity,
-    /// Names, types and defaults.
-    Full,
+    /// Names, types and defaults, which the function prints.
+    Full(&'a dyn Fn(&StoredTree) -> String),
 }
 
 impl FunctionDef {
@@ -252,6 +256,7 @@ impl FunctionDef {
             is_strict: false,
             body: FunctionBody::Plpgsql,
             query: body,
+            tree: None,
             is_procedure: true,
             route_by: None,
             is_security_definer: false,
@@ -305,6 +310,11 @@ impl FunctionDef {
         if self.is_procedure { "procedure" } else { "function" }
     }
 
+    /// Iterates over the defaults of the parameters and the SQL-standard body.
+    pub fn trees(&self) -> impl Iterator<Item = &StoredTree> {
+        self.parameters.iter().filter_map(|parameter| parameter.default.as_ref()).chain(&self.tree)
+    }
+
     /// Returns the domains of the parameters and of the result.
     pub fn domains(&self) -> impl Iterator<Item = &DomainRef> {
         let parameters = self.parameters.iter().map(|parameter| &parameter.domain);
@@ -326,19 +336,16 @@ impl FunctionDef {
 
     /// Formats the parameter list as SQL. Unless only types are shown, user-defined objects appear
     /// as [stored references](crate::stored_name), as they do in the other SQL texts below.
-    pub fn arguments(&self, style: ArgumentStyle) -> String {
-        let is_shown = |parameter: &&Parameter| {
-            style != ArgumentStyle::TypesOnly || parameter.mode != ParameterMode::Out
-        };
+    pub fn arguments(&self, style: ArgumentStyle<'_>) -> String {
+        let has_names = !matches!(style, ArgumentStyle::TypesOnly);
+        let is_shown = |parameter: &&Parameter| has_names || parameter.mode != ParameterMode::Out;
         let shown = self.parameters.iter().filter(is_shown);
         let shown = shown.map(|Parameter { name, ty, default, mode, domain }| {
             let mut text = String::new();
-            if style != ArgumentStyle::TypesOnly
-                && (self.is_procedure || *mode != ParameterMode::In)
-            {
+            if has_names && (self.is_procedure || *mode != ParameterMode::In) {
                 text = format!("{} ", mode.keyword());
             }
-            if style != ArgumentStyle::TypesOnly && !name.is_empty() {
+            if has_names && !name.is_empty() {
                 text += &format!("{} ", quote_identifier(name));
             }
             text += &match (style, domain) {
@@ -346,9 +353,9 @@ impl FunctionDef {
                 (ArgumentStyle::TypesOnly, None) => format_type(*ty, -1),
                 _ => declared_type_name(*ty, domain.as_ref()),
             };
-            match default {
-                Some(default) if style == ArgumentStyle::Full => {
-                    format!("{text} DEFAULT {default}")
+            match (default, style) {
+                (Some(default), ArgumentStyle::Full(print)) => {
+                    format!("{text} DEFAULT {}", print(default))
                 }
                 _ => text,
             }
@@ -375,8 +382,9 @@ impl FunctionDef {
         }
     }
 
-    /// Returns the `CREATE OR REPLACE FUNCTION` statement that defines the function.
-    pub fn definition(&self) -> String {
+    /// Returns the `CREATE OR REPLACE FUNCTION` statement that defines the function. `print`
+    /// returns the text of a default.
+    pub fn definition(&self, print: &dyn Fn(&StoredTree) -> String) -> String {
         let mut properties = String::new();
         match self.volatility {
             FunctionVolatility::Immutable => properties += " IMMUTABLE",
@@ -427,7 +435,7 @@ impl FunctionDef {
             self.noun().to_uppercase(),
             quote_identifier(&self.schema),
             quote_identifier(&self.name),
-            self.arguments(ArgumentStyle::Full),
+            self.arguments(ArgumentStyle::Full(print)),
             self.language(),
         )
     }
@@ -446,7 +454,7 @@ impl FunctionDef {
     }
 
     /// Returns whether the body is `RETURN …` or `BEGIN ATOMIC … END`. Its names are then resolved
-    /// when the function is created, and `query` is [stored text](crate::stored_name).
+    /// when the function is created.
     pub fn has_standard_body(&self) -> bool {
         matches!(self.body, FunctionBody::Return | FunctionBody::Atomic)
     }
@@ -494,6 +502,8 @@ wire_struct!(FunctionDef {
     hints,
     #[since(2)]
     aggregate,
+    #[since(2)]
+    tree,
 });
 wire_tags!(ParallelSafety { Unsafe = 0, Restricted = 1, Safe = 2 });
 wire_struct!(PlannerHints { cost, rows, parallel, is_leakproof });

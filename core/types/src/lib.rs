@@ -24,7 +24,8 @@
 //! | [`stored_key`] | the key of a table whose primary key lacks a distribution column |
 //! | [`sequence`], [`function_def`], [`object_kind`] | other schema objects |
 //! | [`tid`] | the identifiers of rows |
-//! | [`stored_name`] | references to objects in stored SQL text |
+//! | [`stored_name`] | references to objects in generated SQL text |
+//! | [`stored_tree`] | the encoded syntax tree of a view, default or condition, with its dependencies |
 //! | [`identifier`], [`lock_tag`] | SQL quoting, and the tags of advisory and table locks |
 //!
 //! # Invariants
@@ -89,6 +90,7 @@ pub mod sequence;
 pub mod sql_type;
 pub mod stored_key;
 pub mod stored_name;
+pub mod stored_tree;
 pub mod text_format;
 pub mod text_search;
 pub mod tid;

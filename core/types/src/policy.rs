@@ -1,8 +1,9 @@
 //! Catalog definitions of row-level security (PostgreSQL manual, "Row Security Policies").
 
-use std::collections::BTreeSet;
+use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::{TableId, UserId, Wire, wire_struct, wire_tags};
 
-use basalt_base::{TableId, UserId, wire_struct, wire_tags};
+use crate::stored_tree::StoredTree;
 
 /// The entry in [`PolicyDef::roles`] that stands for all roles.
 pub const PUBLIC: UserId = UserId(0);
@@ -46,12 +47,8 @@ pub enum PolicyCommand {
 /// A `USING` or `WITH CHECK` expression. It is bound for each statement, like a view's query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PolicyCondition {
-    /// The [stored text](crate::stored_name), over the columns of the policy's table.
-    pub text: String,
-    /// The OIDs of the relations, functions and types that the text names.
-    pub sources: Vec<TableId>,
-    /// The relation and the identifier of each column that the text reads.
-    pub columns: BTreeSet<(TableId, u32)>,
+    /// The expression, over the columns of the policy's table.
+    pub tree: StoredTree,
     /// Whether a subquery reads a relation, whose own policies could lead back to this one.
     pub reads_relations: bool,
 }
@@ -84,17 +81,20 @@ impl PolicyDef {
 
     /// Iterates over the OIDs of the objects that the conditions name.
     pub fn sources(&self) -> impl Iterator<Item = TableId> {
-        self.conditions().flat_map(|condition| condition.sources.iter().copied())
+        self.conditions().flat_map(|condition| condition.tree.objects())
+    }
+}
+
+impl Wire for PolicyCondition {
+    fn write(&self, w: &mut Writer) {
+        self.tree.write(w);
+        self.reads_relations.write(w);
+    }
+    fn read(r: &mut Reader) -> CodecResult<Self> {
+        Ok(PolicyCondition { tree: StoredTree::read_with_objects(r)?, reads_relations: r.bool()? })
     }
 }
 
 wire_tags!(PolicyCommand { All = 0, Select = 1, Insert = 2, Update = 3, Delete = 4 });
-wire_struct!(PolicyCondition {
-    text,
-    sources,
-    reads_relations,
-    #[since(2)]
-    columns
-});
 wire_struct!(PolicyDef { oid, name, command, is_permissive, roles, using, with_check });
 wire_struct!(RowSecurity { is_enabled, is_forced, policies });

@@ -1,13 +1,11 @@
 //! Table definitions, shared by the catalog, the planner and storage.
 
 use basalt_base::{SqlError, SqlResult, SqlState, TierBuckets};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use basalt_base::ids::{CatalogVersion, ConstraintId, IndexId, TableId, UserId};
 use bytes::Bytes;
 
-use super::identifier::quote_identifier;
 use super::sequence::SequenceDef;
 use super::user_type::DomainDef;
 use crate::composite::{CompositeDef, CompositeField, CompositeType, ROW_ARRAY_OID_OFFSET};
@@ -20,6 +18,7 @@ use crate::memcomparable::KeyOrder;
 use crate::partition::Partitioning;
 use crate::policy::RowSecurity;
 use crate::sql_type::SqlType;
+use crate::stored_tree::StoredTree;
 
 /// The zero-based position of a column in its table. Clients see its [`TableDef::attnum`].
 pub type ColumnIndex = u16;
@@ -33,10 +32,7 @@ pub struct ColumnDef {
     /// `(p << 16 | s) + 4` for `numeric(p,s)`.
     pub typmod: i32,
     pub nullable: bool,
-    /// The SQL text of the default expression. Sequences are referenced by OID, as in
-    /// `nextval('16384'::regclass)`, and so are [functions and types](crate::stored_name), so that
-    /// they can be renamed.
-    pub default: Option<String>,
+    pub default: Option<StoredTree>,
     /// Set for an identity column, whose default comes from a sequence that the column owns.
     pub identity: Option<Identity>,
     /// The encoded expression of a `GENERATED ALWAYS AS (...) STORED` column, over the row's other
@@ -141,14 +137,8 @@ impl RelationKind {
 /// The definition of a view or materialized view.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ViewDef {
-    /// The SQL text of the query. Relation names are schema-qualified and `*` is expanded, so that
-    /// its meaning does not depend on the search path or on columns added later.
-    pub query: String,
-    /// The OIDs of the relations, functions and types on which the view depends. They cannot be
-    /// dropped without also dropping the view.
-    pub sources: Vec<TableId>,
-    /// The relation and the [identifier](TableDef::column_id) of each column that the query reads.
-    pub columns: BTreeSet<(TableId, u32)>,
+    /// The query. Its output columns keep the names that they had when it was stored.
+    pub query: StoredTree,
     /// The `TimeZone` of the session that created the view. It is used with `date_order` to parse
     /// the query's date and time literals.
     pub zone: String,
@@ -198,19 +188,6 @@ impl ViewDef {
         }
         let message = "WITH CHECK OPTION is supported only on automatically updatable views";
         Err(SqlError::new(SqlState::FeatureNotSupported, message))
-    }
-
-    /// Wraps `query`, whose output columns are named `current_names`, so that they are named
-    /// `names`. Returns it unchanged if the names already match.
-    pub fn rename_columns(query: String, current_names: &[String], names: &[&str]) -> String {
-        if current_names.iter().map(String::as_str).eq(names.iter().copied()) {
-            return query;
-        }
-        let names: Vec<String> = names.iter().map(|name| quote_identifier(name)).collect();
-        let columns: Vec<String> = names.iter().map(|name| format!("named.{name}")).collect();
-        // A trailing `--` comment would otherwise swallow the closing parenthesis.
-        let end = if query.contains("--") { "\n" } else { "" };
-        format!("SELECT {} FROM ({query}{end}) AS named({})", columns.join(", "), names.join(", "))
     }
 }
 

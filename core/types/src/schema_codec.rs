@@ -14,6 +14,7 @@ use super::schema::{
     TierRef, ViewDef, ViewOptions,
 };
 use crate::format_settings::DateOrder;
+use crate::stored_tree::StoredTree;
 
 wire_tags!(Engine { Memtx = 0, Vinyl = 1 });
 wire_tags!(Identity { Always = 0, ByDefault = 1 });
@@ -265,18 +266,27 @@ impl Wire for RelationKind {
     }
 }
 
-wire_struct!(ViewDef {
-    query,
-    sources,
-    zone,
-    date_order,
-    base,
-    options,
-    #[since(2)]
-    columns,
-    #[since(2)]
-    base_columns
-});
+impl Wire for ViewDef {
+    fn write(&self, w: &mut Writer) {
+        self.query.write(w);
+        self.zone.write(w);
+        self.date_order.write(w);
+        self.base.write(w);
+        self.options.write(w);
+        w.field_since(FormatVersion(2), &self.base_columns);
+    }
+    fn read(r: &mut Reader) -> CodecResult<Self> {
+        Ok(ViewDef {
+            query: StoredTree::read_with_objects(r)?,
+            zone: Wire::read(r)?,
+            date_order: Wire::read(r)?,
+            base: Wire::read(r)?,
+            options: Wire::read(r)?,
+            base_columns: r.field_since(FormatVersion(2))?,
+        })
+    }
+}
+
 wire_tags!(CheckOption { Local = 0, Cascaded = 1 });
 wire_struct!(ViewOptions { security_barrier, security_invoker, check_option });
 wire_struct!(TableDef {
@@ -309,6 +319,7 @@ mod tests {
     use bytes::Bytes;
 
     use crate::SqlType;
+    use crate::stored_tree::Dependency;
     use basalt_base::{CatalogVersion, ConstraintId, IndexId, TableId, UserId};
 
     #[test]
@@ -325,7 +336,10 @@ mod tests {
                 ty: SqlType::Int4,
                 typmod: -1,
                 nullable: false,
-                default: Some("1".into()),
+                default: Some(StoredTree {
+                    encoded: Bytes::from_static(b"?"),
+                    dependencies: vec![Dependency::Object(TableId(16_389))],
+                }),
                 identity: Some(Identity::Always),
                 generated: Some(Bytes::from_static(b"?")),
                 calls: vec![16_389],

@@ -1,8 +1,8 @@
-//! References to user-defined objects in the SQL text that the catalog stores, such as a column
-//! default or the query of a view.
+//! References to user-defined objects in the SQL text that Basalt generates, such as a printed
+//! [definition](crate::stored_tree).
 //!
-//! Stored text must keep its meaning under any search path, and after objects are renamed or moved.
-//! It therefore has the object's OID in place of its schema:
+//! Such *stored text* must keep its meaning under any search path. It therefore has the object's
+//! OID in place of its schema:
 //!
 //! ```text
 //!   written   next_code('new'::state)
@@ -10,8 +10,7 @@
 //!   shown     shop.next_code('new'::shop.state)           if shop is not on the search path
 //! ```
 //!
-//! Only the OID identifies the object. The name is the one that it had when the text was stored,
-//! which keeps the implied names of output columns stable.
+//! Only the OID identifies the object. The name may be one that it had earlier.
 //!
 //! A literal of an OID alias type has the OID in place of the name, and always a cast:
 //! `'16390'::regclass`, `'{16390,16395}'::regclass[]`, or `'16388[]'::regtype` for an array type.
@@ -104,9 +103,9 @@ pub fn display(text: &str, name: impl Fn(u32) -> Option<String>) -> String {
 pub fn with_oids(text: &str, new: impl Fn(u32) -> u32) -> String {
     replace_quoted(text, |token, following| match token.strip_prefix(PREFIX) {
         Some(rest) => Some(qualifier(new(rest.strip_suffix('"')?.parse().ok()?))),
-        None => {
-            ObjectLiteral::parse(token, following)?.replace_oids(|oid| Some(new(oid).to_string()))
-        }
+        None => ObjectLiteral::parse(token, following)?
+            .replace_oids(|oid| Some(new(oid).to_string()))
+            .map(quoted),
     })
 }
 
@@ -116,15 +115,7 @@ pub fn with_literal_names(text: &str, name: impl Fn(SqlType, u32) -> Option<Stri
     replace_quoted(text, |token, following| {
         let literal = ObjectLiteral::parse(token, following)?;
         let ty = literal.ty;
-        literal.replace_oids(|oid| name(ty, oid))
-    })
-}
-
-/// Iterates over the values of the literals in `text` that are cast to the OID alias type `ty`.
-pub fn literals_of_type(text: &str, ty: SqlType) -> impl Iterator<Item = String> {
-    quoted_tokens(text).filter_map(move |token| {
-        text[token.end..].strip_prefix("::")?.strip_prefix(ty.info().name)?;
-        Some(text[token].strip_prefix('\'')?.strip_suffix('\'')?.replace("''", "'"))
+        literal.replace_oids(|oid| name(ty, oid)).map(quoted)
     })
 }
 
@@ -161,12 +152,7 @@ impl ObjectLiteral {
         ObjectLiteral::new(&token.strip_prefix('\'')?.strip_suffix('\'')?.replace("''", "'"), ty)
     }
 
-    /// Returns the cast that follows the literal in stored text.
-    pub fn cast(&self) -> String {
-        format!("::{}{}", self.ty.info().name, if self.is_array { "[]" } else { "" })
-    }
-
-    /// Returns the quoted literal with `new(item)` in place of each item, unless that is `None`.
+    /// Returns the value with `new(item)` in place of each item, unless that is `None`.
     /// Returns `None` if it is for all items.
     pub fn replace(self, new: impl Fn(&str) -> Option<String>) -> Option<String> {
         let (mut value, mut has_changed) = (Vec::new(), false);
@@ -182,12 +168,17 @@ impl ObjectLiteral {
             }
         }
         value.extend(self.is_array.then_some(b'}'));
-        has_changed.then(|| format!("'{}'", String::from_utf8_lossy(&value).replace('\'', "''")))
+        has_changed.then(|| String::from_utf8_lossy(&value).into_owned())
     }
 
-    fn replace_oids(self, new: impl Fn(u32) -> Option<String>) -> Option<String> {
+    /// Like [`ObjectLiteral::replace`], for the items that are OIDs.
+    pub fn replace_oids(self, new: impl Fn(u32) -> Option<String>) -> Option<String> {
         self.replace(|item| literal_oid(item).and_then(|(oid, suffix)| Some(new(oid)? + suffix)))
     }
+}
+
+fn quoted(value: String) -> String {
+    format!("'{}'", value.replace('\'', "''"))
 }
 
 /// Returns the OID in the `item` of a stored literal, and the `[]` after it if there is one.

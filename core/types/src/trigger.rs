@@ -1,9 +1,11 @@
 //! Catalog definitions of triggers (PostgreSQL manual, "CREATE TRIGGER").
 
-use basalt_base::{wire_struct, wire_tags};
+use basalt_base::codec::{CodecResult, FormatVersion, Reader, Writer};
+use basalt_base::{Wire, wire_struct, wire_tags};
 
 use super::{quote_identifier, quote_literal};
 use crate::schema::Deferral;
+use crate::stored_tree::StoredTree;
 
 /// A trigger of a table or view.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,11 +59,9 @@ pub enum TriggerFiring {
 /// that are added later.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TriggerCondition {
-    /// The [stored text](crate::stored_name) between the column names, with one more part than
-    /// there are `columns`.
-    pub parts: Vec<String>,
-    /// The name after each `OLD.` and `NEW.`.
-    pub columns: Vec<String>,
+    /// The expression. In a partition's copy of a trigger, it refers to the columns of the table
+    /// for which the trigger was created.
+    pub tree: StoredTree,
 }
 
 impl TriggerTiming {
@@ -100,25 +100,7 @@ impl TriggerFiring {
     }
 }
 
-impl TriggerCondition {
-    /// Returns the stored text of the condition.
-    pub fn text(&self) -> String {
-        let names = self.columns.iter().map(|name| quote_identifier(name)).chain([String::new()]);
-        self.parts.iter().zip(names).map(|(part, name)| format!("{part}{name}")).collect()
-    }
-}
-
 impl TriggerDef {
-    /// Iterates over the names of the columns that the definition mentions.
-    pub fn column_names(&mut self) -> impl Iterator<Item = &mut String> {
-        self.columns.iter_mut().chain(self.condition.iter_mut().flat_map(|when| &mut when.columns))
-    }
-
-    pub fn mentions_column(&self, name: &str) -> bool {
-        let in_condition = self.condition.iter().flat_map(|when| &when.columns);
-        self.columns.iter().chain(in_condition).any(|column| column == name)
-    }
-
     /// Returns `EXECUTE FUNCTION` with the SQL name `function` and the trigger's arguments.
     pub fn action(&self, function: &str) -> String {
         let arguments: Vec<String> =
@@ -127,8 +109,8 @@ impl TriggerDef {
     }
 
     /// Returns the `CREATE TRIGGER` statement as stored text, given the SQL names of the `table`
-    /// and the `function`.
-    pub fn definition(&self, table: &str, function: &str) -> String {
+    /// and the `function`, and the text of the `condition`.
+    pub fn definition(&self, table: &str, function: &str, condition: Option<&str>) -> String {
         let columns: Vec<String> = self.columns.iter().map(|name| quote_identifier(name)).collect();
         let events = self.events.iter().map(|event| match event {
             TriggerEvent::Update if !columns.is_empty() => {
@@ -158,15 +140,30 @@ impl TriggerDef {
             );
         }
         text += if self.is_per_row { "FOR EACH ROW " } else { "FOR EACH STATEMENT " };
-        text.extend(self.condition.as_ref().map(|when| format!("WHEN ({}) ", when.text())));
+        text.extend(condition.map(|when| format!("WHEN ({when}) ")));
         text + &self.action(function)
+    }
+}
+
+impl Wire for TriggerCondition {
+    fn write(&self, w: &mut Writer) {
+        self.tree.write(w);
+    }
+    fn read(r: &mut Reader) -> CodecResult<Self> {
+        if r.format() != FormatVersion::RELEASE_0_1 {
+            return Ok(TriggerCondition { tree: Wire::read(r)? });
+        }
+        // Format 1 has the text between the column names, and then those names.
+        let (parts, columns): (Vec<String>, Vec<String>) = Wire::read(r)?;
+        let names = columns.iter().map(|name| quote_identifier(name)).chain([String::new()]);
+        let text: String = parts.into_iter().zip(names).map(|(part, name)| part + &name).collect();
+        Ok(TriggerCondition { tree: StoredTree::from_release_0_1(&text, Vec::new()) })
     }
 }
 
 wire_tags!(TriggerTiming { Before = 0, After = 1, InsteadOf = 2 });
 wire_tags!(TriggerEvent { Insert = 0, Delete = 1, Update = 2, Truncate = 3 });
 wire_tags!(TriggerFiring { Origin = 0, Disabled = 1, Replica = 2, Always = 3 });
-wire_struct!(TriggerCondition { parts, columns });
 wire_struct!(TriggerDef {
     oid,
     name,

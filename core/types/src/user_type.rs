@@ -14,6 +14,7 @@ use super::composite::{CompositeDef, CompositeType};
 use super::enum_type::{EnumDef, EnumType};
 use super::schema::CheckDef;
 use crate::sql_type::SqlType;
+use crate::stored_tree::StoredTree;
 
 /// A user-defined type.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,8 +46,7 @@ pub struct DomainDef {
     pub ty: SqlType,
     pub typmod: i32,
     pub nullable: bool,
-    /// The SQL text of the default expression.
-    pub default: Option<String>,
+    pub default: Option<StoredTree>,
     /// The `CHECK` constraints, sorted by name. Their conditions refer to `VALUE` as column 0.
     pub checks: Vec<CheckDef>,
     /// Whether this stands for the domain's array type. `ty` is then an array of the base type, and

@@ -3,7 +3,7 @@
 
 use basalt_base::{IndexId, SqlError, SqlResult, SqlState};
 use basalt_types::SqlType;
-use basalt_types::schema::{ColumnIndex, Identity, IndexDef, RelationKind, TableDef, ViewDef};
+use basalt_types::schema::{ColumnIndex, Identity, IndexDef, RelationKind, TableDef};
 use basalt_types::sequence::SequenceOptions;
 
 use super::constraints::{
@@ -11,17 +11,17 @@ use super::constraints::{
     set_deferral,
 };
 use super::drop::describe_relation;
+use super::named_literals::check_not_in_literals;
+use super::readers::TablePart;
 use super::relation_names::NameAllocator;
 use super::resolve::{
     HIDDEN_KEY_COLUMN, add_hidden_key, check_column, check_key, check_relation_name,
     hidden_key_value, undefined_column, undefined_table_column,
 };
-use super::sequences::referenced_sequences;
-use super::stored_texts::check_not_in_literals;
 use super::table_builder::{ColumnValueSource, TableBuilder};
 use super::{
     AddedColumn, AlterSequenceRequest, AlterTableRequest, ColumnSequence, ColumnTypeChange,
-    DropOptions, IndexExpression, Resolver, SchemaOp, TableAlteration, TablePart, check_name,
+    DropOptions, IndexExpression, Resolver, SchemaOp, TableAlteration, check_name,
 };
 use crate::catalog::Catalog;
 
@@ -35,9 +35,8 @@ impl Resolver<'_> {
         &mut self,
         request: &AlterTableRequest,
     ) -> SqlResult<Option<SchemaOp>> {
-        let AlterTableRequest {
-            schema, name, if_exists, expected_version, alterations, views, ..
-        } = request;
+        let AlterTableRequest { schema, name, if_exists, expected_version, alterations, .. } =
+            request;
         if *if_exists && self.catalog.tables.by_name(schema, name).is_none() {
             let reason = format!("relation \"{name}\" does not exist");
             self.skip(SqlState::SuccessfulCompletion, reason);
@@ -48,33 +47,12 @@ impl Resolver<'_> {
         if expected_version.is_some_and(|version| version != existing) {
             return Err(SqlError::table_changed().with_table(schema, name));
         }
-        self.check_dependents(&table, alterations, views, &request.policies)?;
         alterations.iter().try_for_each(|action| self.check_partition_action(&table, action))?;
         let mut builder = TableBuilder::new(table);
-        builder.views.clone_from(views);
-        builder.policies.clone_from(&request.policies);
         if !self.apply_all(&mut builder, alterations)? {
             return Ok(None);
         }
         builder.finish(self).map(Some)
-    }
-
-    /// Fails if `alterations` can affect a view or policy of `table` that the planner has not seen.
-    pub(super) fn check_dependents(
-        &self,
-        table: &TableDef,
-        alterations: &[TableAlteration],
-        views: &[super::DependentView],
-        policies: &[super::DependentPolicy],
-    ) -> SqlResult<()> {
-        if !alterations
-            .iter()
-            .any(|action| may_affect_views(action) || action.drops_primary_key(table))
-        {
-            return Ok(());
-        }
-        self.check_views(table, views)?;
-        self.check_policies(table, policies)
     }
 
     /// Applies `alterations` to the builder. Returns `false` if all of them were no-ops.
@@ -105,12 +83,8 @@ impl Resolver<'_> {
                 check_relation_name(to)?;
                 table.name = NameAllocator::new(&self.catalog.tables, &table.schema).claim(to)?;
                 self.check_row_type_name(table)?;
-                self.rename_in_views(builder)?;
             }
-            TableAlteration::RenameColumn { from, to } => {
-                rename_column(table, from, to)?;
-                self.rename_in_views(builder)?;
-            }
+            TableAlteration::RenameColumn { from, to } => rename_column(table, from, to)?,
             TableAlteration::RenameConstraint { from, to } => {
                 self.rename_constraint(table, from, to)?;
             }
@@ -187,7 +161,6 @@ impl Resolver<'_> {
             TableAlteration::SetSchema(to) => {
                 check_name_may_change(self.catalog, table)?;
                 self.move_to_schema(table, to)?;
-                self.rename_in_views(builder)?;
                 self.update_owned_sequences(builder);
             }
         }
@@ -301,7 +274,7 @@ impl Resolver<'_> {
         self.drop_triggers_of_column(&mut builder.table, name, cascade)?;
         self.report_dependent_exclusions(&builder.table, position, cascade)?;
         self.unpublish_column(builder, position, cascade)?;
-        self.drop_readers(builder, &TablePart::Column(name.clone()), cascade)?;
+        self.drop_readers(builder, TablePart::Column(position), cascade)?;
         let generated = dependent_generated_columns(&builder.table, position);
         self.drop_generated(builder, name, &generated, cascade)?;
         let table = &mut builder.table;
@@ -323,29 +296,6 @@ impl Resolver<'_> {
         }
         checks.retain(|check| !reads_column(check, position));
         table.constraints.checks = checks;
-        Ok(())
-    }
-
-    /// Drops the views and policies that need `part`, or fails with 2BP01 without `cascade`.
-    pub(super) fn drop_readers(
-        &mut self,
-        builder: &mut TableBuilder,
-        part: &TablePart,
-        cascade: bool,
-    ) -> SqlResult<()> {
-        let relation = describe_relation(&builder.table);
-        let description = match part {
-            TablePart::Column(name) => format!("column {name} of {relation}"),
-            TablePart::PrimaryKey => {
-                format!("constraint {} on {relation}", builder.table.primary_key_name)
-            }
-        };
-        let dropped = self.drop_dependent_views(builder, part, &description, cascade)?;
-        self.drop_policies_of_part(builder, part, &description, cascade)?;
-        self.drop_policies_of_views(builder, &dropped);
-        // A later action of the statement must not find these views again.
-        builder.views.retain(|view| dropped.iter().all(|op| op.relation() != Some(view.id)));
-        builder.related_ops.extend(dropped);
         Ok(())
     }
 
@@ -482,28 +432,11 @@ impl Resolver<'_> {
 
     fn set_type(&mut self, builder: &mut TableBuilder, new: &ColumnTypeChange) -> SqlResult<()> {
         let ColumnTypeChange { column, ty, typmod, default, value, conditions, expressions } = new;
-        super::triggers::check_type_change(&builder.table, column)?;
-        self.check_policies_allow_type_change(builder, column)?;
-        let part = TablePart::Column(column.clone());
-        if let Some(view) = builder.views.iter().find(|view| view.required.contains(&part)) {
-            if let Some(def) = self.catalog.functions.by_oid(view.id.0) {
-                let message = "cannot alter type of a column used by a function or procedure";
-                let detail = format!("function {} depends on column \"{column}\"", def.signature());
-                return Err(
-                    SqlError::new(SqlState::FeatureNotSupported, message).with_detail(detail)
-                );
-            }
-            let message = "cannot alter type of a column used by a view or rule";
-            let view = self
-                .catalog
-                .tables
-                .get(view.id)
-                .map_or(String::new(), |view| describe_relation(view));
-            let detail = format!("rule _RETURN on {view} depends on column \"{column}\"");
-            return Err(SqlError::new(SqlState::FeatureNotSupported, message).with_detail(detail));
-        }
+        let position = builder.table.column(column);
+        let position = position.ok_or_else(|| undefined_table_column(column, &builder.table))?;
+        super::triggers::check_type_change(self.catalog, &builder.table, column)?;
+        self.check_type_is_unread(builder, position)?;
         let table = &mut builder.table;
-        let position = table.column(column).ok_or_else(|| undefined_table_column(column, table))?;
         self.check_unpublished_column(table, position)?;
         super::partitions::check_not_in_key(table, position, "alter")?;
         let def = &mut table.columns[usize::from(position)];
@@ -587,7 +520,7 @@ impl Resolver<'_> {
         let table = &mut builder.table;
         let position = table.column(column).ok_or_else(|| undefined_table_column(column, table))?;
         let def = &mut table.columns[usize::from(position)];
-        let sequence = def.default.iter().flat_map(|default| referenced_sequences(default)).next();
+        let sequence = def.default.iter().flat_map(|default| default.objects()).next();
         let sequence = sequence.and_then(|id| self.catalog.tables.get(id));
         let Some(sequence) = sequence.filter(|_| def.identity.is_some()) else {
             return Err(not_identity_column_error(column, table));
@@ -722,43 +655,10 @@ fn rename_column(table: &mut TableDef, from: &str, to: &str) -> SqlResult<()> {
     if table.column(to).is_some() {
         return Err(duplicate_column(to, table));
     }
-    let before: Vec<String> = visible_column_names(table).map(str::to_owned).collect();
     table.columns[usize::from(position)].name = to.to_owned();
-    let mentioned =
-        table.constraints.triggers.iter_mut().flat_map(|trigger| trigger.column_names());
+    let mentioned = table.constraints.triggers.iter_mut().flat_map(|trigger| &mut trigger.columns);
     mentioned.filter(|name| *name == from).for_each(|name| to.clone_into(name));
-    let names: Vec<&str> = visible_column_names(table).collect();
-    let query =
-        table.query().map(|view| ViewDef::rename_columns(view.query.clone(), &before, &names));
-    if let (Some(query), Some(view)) = (query, table.kind.query_mut()) {
-        view.query = query;
-    }
     Ok(())
-}
-
-/// Returns the names of a relation's columns, excluding hidden ones.
-fn visible_column_names(table: &TableDef) -> impl Iterator<Item = &str> {
-    table.columns.iter().filter(|column| !column.hidden).map(|column| column.name.as_str())
-}
-
-impl TableAlteration {
-    /// Returns whether this action drops the primary key constraint of `table` by its name.
-    pub fn drops_primary_key(&self, table: &TableDef) -> bool {
-        table.has_primary_key()
-            && matches!(self, TableAlteration::DropConstraint { name, .. } if *name == table.primary_key_name)
-    }
-}
-
-/// Returns whether an action renames, drops or retypes an object that a view's query may reference.
-fn may_affect_views(alteration: &TableAlteration) -> bool {
-    matches!(
-        alteration,
-        TableAlteration::RenameTo(_)
-            | TableAlteration::RenameColumn { .. }
-            | TableAlteration::SetSchema(_)
-            | TableAlteration::DropColumn { .. }
-            | TableAlteration::SetType(_)
-    )
 }
 
 fn check_identity_type(ty: SqlType) -> SqlResult<()> {

@@ -95,6 +95,7 @@ fn routine(
         settings: Vec::new(),
         hints: Default::default(),
         aggregate: None,
+        tree: None,
     })
 }
 

@@ -14,9 +14,9 @@ use basalt_types::SqlType;
 use basalt_types::exclusion::{Exclusion, ExclusionKind};
 use basalt_types::schema::{CheckDef, ColumnDef, ColumnIndex, Deferral, IndexDef, TableDef};
 
+use super::named_literals::check_not_in_literals;
 use super::relation_names::{NameAllocator, choose_name};
 use super::resolve::{check_index_count, set_key_include};
-use super::stored_texts::check_not_in_literals;
 use super::table_builder::TableBuilder;
 use super::{CheckRequest, ConstraintRequest, DropOptions, Relation, Resolver, check_name};
 
@@ -213,7 +213,7 @@ impl Resolver<'_> {
         if table.has_primary_key() && table.primary_key_name == name {
             let index = table.primary_key_id;
             self.drop_dependent_foreign_keys(builder, index, &description, &on, cascade)?;
-            self.drop_readers(builder, &super::TablePart::PrimaryKey, cascade)?;
+            self.drop_readers(builder, super::readers::TablePart::PrimaryKey, cascade)?;
             self.drop_primary_key(builder)?;
             return Ok(true);
         }

@@ -18,6 +18,7 @@ use basalt_types::function_def::FunctionDef;
 use basalt_types::object_kind::ObjectKind;
 use basalt_types::policy::PolicyDef;
 use basalt_types::schema::{CheckDef, IndexColumn, IndexDef, RelationKind, TableDef, TableRef};
+use basalt_types::stored_tree::{Dependency, StoredTree};
 use basalt_types::trigger::TriggerDef;
 use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
 use basalt_types::{SqlType, stored_name};
@@ -26,11 +27,9 @@ use super::constraints::{drop_indexes, literal_objects};
 use super::extensions::Dependence;
 use super::functions::bound_objects;
 use super::namespaces::{self, Namespace};
-use super::table_builder::TableBuilder;
+use super::readers::TablePart;
 use super::type_dependents::{find_type, stored_expressions};
-use super::{
-    DependentView, DropRequest, ObjectName, PUBLIC_SCHEMA, Relation, Resolver, SchemaOp, sequences,
-};
+use super::{DropRequest, ObjectName, PUBLIC_SCHEMA, Relation, Resolver, SchemaOp};
 use crate::catalog::{Access, relation_kind_name};
 
 /// The maximum number of dependent objects listed in a message. The rest are only counted.
@@ -156,7 +155,7 @@ impl<'a> Resolver<'a> {
             let (types, functions) = self.add_callers(&mut dropped);
             dependent_types.extend(types);
             dependent_functions.extend(functions);
-            // A view's `sources` also contains the OIDs of the functions and types that it uses.
+            // A view also depends on the functions and types that it uses.
             gone.extend(dropped.functions.iter().map(|def| TableId(def.oid)));
             gone.extend(dropped.types.iter().map(|def| TableId(def.oid())));
             self.add_views(&mut gone, &mut dependent_views);
@@ -340,9 +339,12 @@ impl<'a> Resolver<'a> {
             for def in catalog.types.iter() {
                 let Some(domain) = def.domain() else { continue };
                 let mut calls = domain.checks.iter().flat_map(|check| &check.calls);
-                let calls_function = calls.any(|oid| *oid == called.oid)
-                    || domain.default.as_ref().is_some_and(|default| text_calls(default, called));
-                if calls_function && !dropped.types.contains(&def) {
+                let is_caller = calls.any(|oid| *oid == called.oid)
+                    || domain
+                        .default
+                        .as_ref()
+                        .is_some_and(|default| calls_function(default, called));
+                if is_caller && !dropped.types.contains(&def) {
                     let description = format!("type {}", def.name());
                     dependent_types.push(Dependent { object: description, depends_on: on.clone() });
                     dropped.types.push(def);
@@ -464,7 +466,11 @@ impl<'a> Resolver<'a> {
                 if calls(&column.calls) && !column.hidden {
                     columns.push(description.clone());
                     depends(description);
-                } else if column.default.as_ref().is_some_and(|default| text_calls(default, def)) {
+                } else if column
+                    .default
+                    .as_ref()
+                    .is_some_and(|default| calls_function(default, def))
+                {
                     depends(format!("default value for {description}"));
                     new.default = None;
                 }
@@ -477,18 +483,19 @@ impl<'a> Resolver<'a> {
             without.constraints.checks.retain(|check| !calls(&check.calls));
             let runs_function = |trigger: &TriggerDef| {
                 let mut conditions = trigger.condition.iter();
-                trigger.function == def.oid || conditions.any(|when| text_calls(&when.text(), def))
+                trigger.function == def.oid
+                    || conditions.any(|when| calls_function(&when.tree, def))
             };
             let mut triggers: Vec<_> =
                 existing.constraints.triggers.iter().filter(|of| runs_function(of)).collect();
             triggers.sort_by_key(|trigger| trigger.oid);
             triggers.into_iter().for_each(|trigger| depends(describe_trigger(table, trigger)));
             without.constraints.triggers.retain(|trigger| !runs_function(trigger));
-            let calls_function = |index: &IndexDef| {
+            let is_caller = |index: &IndexDef| {
                 let column = |key: &IndexColumn| &existing.columns[usize::from(key.column)];
                 index.columns.iter().map(column).any(|c| c.hidden && calls(&c.calls))
             };
-            for index in drop_indexes(&mut without, calls_function) {
+            for index in drop_indexes(&mut without, is_caller) {
                 depends(format!("index {}", index.name));
             }
             let is_same = without.columns == existing.columns
@@ -550,19 +557,18 @@ impl<'a> Resolver<'a> {
         changed
     }
 
-    /// Returns the changes that drop the views that need the dropped `part`, and the views that
-    /// depend on those views. Without `cascade`, fails with 2BP01 if there are any. A function that
+    /// Returns the changes that drop the `readers` of the dropped `part`, and the views that
+    /// depend on them. Without `cascade`, fails with 2BP01 if there are any. A function that
     /// needs the part gives 2BP01 too, or 0A000 with `cascade`.
     pub(super) fn drop_dependent_views(
         &mut self,
-        builder: &TableBuilder,
-        part: &super::TablePart,
+        readers: &[TableId],
+        part: TablePart,
         description: &str,
         cascade: bool,
     ) -> SqlResult<Vec<SchemaOp>> {
-        let reads = |view: &&DependentView| view.required.contains(part);
         let (mut dropped, mut dependents) = (BTreeSet::new(), Vec::new());
-        for DependentView { id, .. } in builder.views.iter().filter(reads) {
+        for id in readers {
             let (object, depends_on) = (self.describe_source(*id), description.to_owned());
             dependents.push(Dependent { object, depends_on });
             dropped.insert(*id);
@@ -576,12 +582,8 @@ impl<'a> Resolver<'a> {
         }
         if has_function {
             let operation = match part {
-                super::TablePart::Column(_) => {
-                    "dropping a column together with the functions that use it"
-                }
-                super::TablePart::PrimaryKey => {
-                    "dropping a key together with the functions that use it"
-                }
+                TablePart::Column(_) => "dropping a column together with the functions that use it",
+                TablePart::PrimaryKey => "dropping a key together with the functions that use it",
             };
             return Err(SqlError::unsupported(operation).with_hint("Drop the functions first."));
         }
@@ -634,12 +636,11 @@ impl<'a> Resolver<'a> {
             let Some(default) = &column.default else { continue };
             // A column of a dropped type is itself a dependent.
             let own = [column.ty.definition_oid(), column.domain.as_ref().map(|of| of.oid)];
-            let types = stored_name::referenced_oids(default).filter(|oid| {
-                self.catalog.functions.by_oid(*oid).is_none()
-                    && *oid >= TableId::FIRST_USER.0
-                    && !own.contains(&Some(*oid))
+            let mut named = default.objects().filter(|oid| {
+                self.catalog.functions.by_oid(oid.0).is_none()
+                    && *oid >= TableId::FIRST_USER
+                    && !own.contains(&Some(oid.0))
             });
-            let mut named = sequences::referenced_sequences(default).chain(types.map(TableId));
             let Some(sequence) = named.find(|id| dropped.contains(id)) else { continue };
             let sequence = self.describe_source(sequence);
             let (column, of) = (&column.name, describe_relation(table));
@@ -1010,9 +1011,8 @@ pub(crate) fn format_dependents(mut lines: Vec<String>) -> String {
     lines.join("\n")
 }
 
-/// Returns whether the stored SQL `text` calls the function `def`.
-fn text_calls(text: &str, def: &FunctionDef) -> bool {
-    stored_name::referenced_oids(text).any(|oid| oid == def.oid)
+fn calls_function(tree: &StoredTree, def: &FunctionDef) -> bool {
+    tree.needs(&Dependency::Object(TableId(def.oid)))
 }
 
 /// Describes a trigger for an error message, as in `trigger audit on table account`.

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, wire_enum};
 use basalt_expr::Expr;
+use basalt_types::SqlType;
 use basalt_types::collation::Ctype;
 use basalt_types::extension::{Extension, ExtensionDef, ExtensionSet};
-use basalt_types::function_def::{FunctionBody, FunctionDef};
+use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::{CheckDef, ColumnDef, IndexDef, IndexMethod, TableDef};
+use basalt_types::stored_tree::StoredTree;
 use basalt_types::user_type::DomainDef;
-use basalt_types::{SqlType, stored_name};
 use bytes::Bytes;
 
 use super::constraints::drop_indexes;
@@ -228,8 +229,8 @@ impl Dependence {
         self.on_oid(ty.info().oid)
     }
 
-    fn on_text(self, stored: &str) -> bool {
-        stored_name::referenced_oids(stored).any(|oid| self.on_oid(oid))
+    fn on_tree(self, tree: &StoredTree) -> bool {
+        tree.objects().any(|oid| self.on_oid(oid.0))
     }
 
     fn on_expression(self, encoded: &Bytes) -> bool {
@@ -256,13 +257,13 @@ impl Dependence {
 
     pub fn on_domain(self, domain: &DomainDef) -> bool {
         self.on_type(domain.ty)
-            || domain.default.as_deref().is_some_and(|default| self.on_text(default))
+            || domain.default.as_ref().is_some_and(|default| self.on_tree(default))
             || domain.checks.iter().any(|check| self.on_expression(&check.condition))
     }
 
     pub fn on_function(self, def: &Arc<FunctionDef>) -> bool {
-        let is_bound = matches!(def.body, FunctionBody::Return | FunctionBody::Atomic);
-        def.signature_types().any(|ty| self.on_type(ty)) || is_bound && self.on_text(&def.query)
+        def.signature_types().any(|ty| self.on_type(ty))
+            || def.trees().any(|tree| self.on_tree(tree))
     }
 
     /// Describes the generated columns of `table` that depend on the extension but not on its type.
@@ -278,7 +279,7 @@ impl Dependence {
     pub fn remove_from(self, table: &TableDef) -> (TableDef, Vec<String>) {
         let (mut rest, mut removed, of) = (table.clone(), Vec::new(), describe_relation(table));
         for column in &mut rest.columns {
-            if column.default.take_if(|default| self.on_text(default)).is_some() {
+            if column.default.take_if(|default| self.on_tree(default)).is_some() {
                 removed.push(format!("default value for column {} of {of}", column.name));
             }
         }
@@ -286,7 +287,7 @@ impl Dependence {
         let checks = rest.constraints.checks.extract_if(.., is_lost);
         removed.extend(checks.map(|check| format!("constraint {} on {of}", check.name)));
         let triggers = rest.constraints.triggers.extract_if(.., |trigger| {
-            trigger.condition.iter().any(|when| self.on_text(&when.text()))
+            trigger.condition.iter().any(|when| self.on_tree(&when.tree))
         });
         removed.extend(triggers.map(|trigger| describe_trigger(table, &trigger)));
         let indexes = drop_indexes(&mut rest, |index| self.on_index(table, index));

@@ -42,11 +42,6 @@ impl Functions {
         self.iter().filter(move |def| def.schema == schema && def.name == name)
     }
 
-    /// Returns the functions that have the object `oid` among their [`bound_objects`].
-    pub fn depending_on(&self, oid: u32) -> impl Iterator<Item = &Arc<FunctionDef>> {
-        self.iter().filter(move |def| bound_objects(def).any(|used| used == oid))
-    }
-
     /// Adds a function or replaces its definition.
     pub(crate) fn put(&mut self, def: Arc<FunctionDef>) {
         self.0.insert(def.oid, def);
@@ -61,11 +56,7 @@ impl Functions {
 /// of `def` name, of the domains in its signature, and of an aggregate's support functions. A body
 /// that is given as a string is resolved at run time and depends on nothing.
 pub fn bound_objects(def: &FunctionDef) -> impl Iterator<Item = u32> {
-    let defaults = def.parameters.iter().filter_map(|parameter| parameter.default.as_ref());
-    let named = defaults.chain(def.has_standard_body().then_some(&def.query)).flat_map(|text| {
-        let literals = super::sequences::referenced_sequences(text).map(|id| id.0);
-        basalt_types::stored_name::referenced_oids(text).chain(literals)
-    });
+    let named = def.trees().flat_map(|tree| tree.objects()).map(|oid| oid.0);
     let support = def.aggregate.iter().flat_map(AggregateDef::functions);
     named.chain(def.domains().map(|domain| domain.oid)).chain(support)
 }
@@ -196,7 +187,15 @@ fn check_not_inlined(
     existing: &FunctionDef,
     new: &FunctionDef,
 ) -> SqlResult<()> {
-    if existing.query.trim() == new.query.trim() && existing.is_strict == new.is_strict {
+    // Trees also differ in the names that their objects had when they were stored.
+    let body = |def: &FunctionDef| match &def.tree {
+        Some(tree) => {
+            let text = crate::stored_tree::text(tree, catalog);
+            basalt_types::stored_name::display(&text, |oid| Some(format!("${oid}")))
+        }
+        None => def.query.trim().to_owned(),
+    };
+    if body(existing) == body(new) && existing.is_strict == new.is_strict {
         return Ok(());
     }
     let oid = existing.oid;

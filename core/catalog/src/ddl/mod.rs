@@ -13,6 +13,7 @@ mod comments;
 mod concurrent_indexes;
 mod constraints;
 mod databases;
+mod definitions;
 mod distribution;
 mod domains;
 mod drop;
@@ -23,6 +24,7 @@ mod functions;
 mod global_indexes;
 mod guarded_keys;
 pub mod import;
+mod named_literals;
 pub mod namespaces;
 mod ownership;
 pub mod partition_bounds;
@@ -33,6 +35,7 @@ mod partitions;
 mod policies;
 mod policy_request;
 mod publications;
+mod readers;
 mod references;
 mod relation_names;
 mod replica_identity;
@@ -40,7 +43,6 @@ pub mod replication_request;
 mod request;
 mod resolve;
 pub mod sequences;
-mod stored_texts;
 mod subscriptions;
 mod table_builder;
 mod tables;
@@ -79,24 +81,26 @@ pub use constraints::{
     literal_objects, named_constraints, remap_columns,
 };
 pub use databases::{DatabaseAction, DatabaseProperties, DatabaseRequest, NewDatabase};
+pub use definitions::TreeKind;
 pub use drop::needed_by_constraint;
 pub(crate) use drop::{describe_policy, describe_relation, format_dependents, qualified_name};
 pub use extensions::{ExtensionRequest, PLPGSQL, undefined_extension};
 pub use foreign_keys::check_truncated;
 pub use functions::{Functions, bound_objects};
 pub use guarded_keys::{add_guard, declared_expr, is_guarded, split_guard};
+pub use named_literals::dependency_on_name;
 pub use namespaces::{Namespace, Namespaces};
 pub use partition_request::{PartitionAlterations, PartitionKeyRequest, PartitionRequest};
 pub use partitions::descendants;
-pub use policy_request::{DependentPolicy, PolicyChange, PolicyClauses, TablePart};
+pub use policy_request::{PolicyChange, PolicyClauses};
 pub use references::write_bindings;
 pub use request::{
     AddedColumn, AlterSequenceRequest, AlterTableRequest, CheckRequest, ColumnSequence,
     ColumnTypeChange, ConstraintRequest, CreateDomainRequest, CreateIndexRequest,
-    CreateSequenceRequest, CreateTableRequest, CreateViewRequest, DdlRequest, DependentView,
-    DistributionRequest, DomainAlteration, DropOptions, DropRequest, ForeignKeyRequest,
-    IndexExpression, IndexKeyRequest, NamespaceAlteration, ObjectName, OwnedBy, TableAlteration,
-    TriggerChange, TypeAlteration, UniqueRequest,
+    CreateSequenceRequest, CreateTableRequest, CreateViewRequest, DdlRequest, DistributionRequest,
+    DomainAlteration, DropOptions, DropRequest, ForeignKeyRequest, IndexExpression,
+    IndexKeyRequest, NamespaceAlteration, ObjectName, OwnedBy, TableAlteration, TriggerChange,
+    TypeAlteration, UniqueRequest,
 };
 pub use resolve::{HIDDEN_KEY_COLUMN, Resolver, hidden_key_value};
 pub use tables::{Relation, Tables};

@@ -16,7 +16,7 @@ use basalt_base::{NamespaceId, SqlError, SqlResult, SqlState, UserId, Wire, wire
 use basalt_types::schema::TableDef;
 use basalt_types::user_type::TypeDef;
 
-use super::stored_texts::check_not_in_literals;
+use super::named_literals::check_not_in_literals;
 use super::{NamespaceAlteration, PUBLIC_SCHEMA, Resolver, SchemaOp, check_name};
 use crate::catalog::Access;
 use crate::roles::{ADMIN, DATABASE_OWNER};
@@ -168,9 +168,6 @@ impl Resolver<'_> {
                 catalog.check(self.requester, Access::CreateNamespace)?;
                 catalog.namespaces.check_new_name(to)?;
                 check_not_in_literals(catalog, SqlType::Regnamespace, None, name)?;
-                for table in catalog.tables.in_schema(name) {
-                    self.check_no_dependent_view(table.id, "renaming the schema of a relation")?;
-                }
                 changed.name.clone_from(to);
                 tables.extend(catalog.tables.in_schema(name).map(|table| {
                     let table = TableDef::clone(table);

@@ -4,8 +4,7 @@ use basalt_base::{CatalogVersion, wire_struct};
 use basalt_types::partition::{PartitionBound, PartitionStrategy};
 use bytes::Bytes;
 
-use super::policy_request::DependentPolicy;
-use super::request::{DependentView, IndexKeyRequest, ObjectName, TableAlteration};
+use super::request::{IndexKeyRequest, ObjectName, TableAlteration};
 
 /// `PARTITION BY`. The sort options of the `keys` are unused.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,10 +34,8 @@ pub struct PartitionAlterations {
     /// The version that the actions were planned for. The request fails if the table has changed.
     pub version: CatalogVersion,
     pub alterations: Vec<TableAlteration>,
-    pub views: Vec<DependentView>,
-    pub policies: Vec<DependentPolicy>,
 }
 
 wire_struct!(PartitionKeyRequest { strategy, keys });
 wire_struct!(PartitionRequest { parent, parent_version, shape, values });
-wire_struct!(PartitionAlterations { table, version, alterations, views, policies });
+wire_struct!(PartitionAlterations { table, version, alterations });

@@ -99,7 +99,6 @@ impl Resolver<'_> {
                 SqlError::table_changed().with_table(&request.schema, &request.name)
             })?;
             self.catalog.check(self.requester, Access::AlterTable(table))?;
-            self.check_dependents(table, &planned.alterations, &planned.views, &planned.policies)?;
         }
         Ok(request.partitions.iter().map(|planned| (planned.table, planned)).collect())
     }
@@ -150,8 +149,6 @@ impl Resolver<'_> {
                 builder.needs_validation = is_narrowed;
                 builder.table.partitioning.referencing_keys.clone_from(&referencing_keys);
                 if let Some(planned) = alterations {
-                    (builder.views, builder.policies) =
-                        (planned.views.clone(), planned.policies.clone());
                     resolver.apply_all(builder, &planned.alterations)?;
                 }
                 resolver.inherit_objects(builder, change)?;

@@ -8,8 +8,7 @@ use basalt_types::policy::{PUBLIC, PolicyDef};
 use basalt_types::schema::TableDef;
 
 use super::comments::{Comment, PG_POLICY};
-use super::drop::describe_policy;
-use super::policy_request::{DependentPolicy, PolicyChange, PolicyClauses};
+use super::policy_request::{PolicyChange, PolicyClauses};
 use super::request::ObjectName;
 use super::resolve::Resolver;
 use super::table_builder::TableBuilder;
@@ -100,68 +99,6 @@ impl Resolver<'_> {
         Ok(())
     }
 
-    /// Fails if a policy that can refer to the columns of `table` was created or changed after the
-    /// statement was planned. `planned` lists the policies that the planner saw.
-    pub(super) fn check_policies(
-        &self,
-        table: &TableDef,
-        planned: &[DependentPolicy],
-    ) -> SqlResult<()> {
-        let mut dependent = self.catalog.tables.dependent_policies(table.id);
-        let is_known = |(owner, policy): (&Arc<TableDef>, &PolicyDef)| {
-            planned.iter().any(|of| of.oid == policy.oid && of.version == owner.version)
-        };
-        if dependent.all(is_known) {
-            return Ok(());
-        }
-        Err(SqlError::table_changed().with_table(&table.schema, &table.name))
-    }
-
-    /// Updates the conditions of the dependent policies after a table or column is renamed.
-    ///
-    /// # Errors
-    /// `0A000` if a condition cannot be rewritten for the new name.
-    pub(super) fn rename_in_policies(&self, builder: &mut TableBuilder) -> SqlResult<()> {
-        for dependent in builder.policies.clone() {
-            let Some(texts) = &dependent.conditions else {
-                let operation = format!(
-                    "this rename of an object that {} references",
-                    self.describe_dependent_policy(&dependent)
-                );
-                return Err(SqlError::unsupported(operation)
-                    .with_hint("Drop the policy and recreate it afterward."));
-            };
-            self.edit_policies(builder, dependent.table, |policies| {
-                let policy = policies.iter_mut().filter(|policy| policy.oid == dependent.oid);
-                let conditions =
-                    policy.flat_map(|of| of.using.iter_mut().chain(&mut of.with_check));
-                conditions.zip(texts).for_each(|(condition, text)| condition.text.clone_from(text));
-            });
-        }
-        Ok(())
-    }
-
-    /// Drops the policies that need `part`, which is about to be dropped.
-    ///
-    /// # Errors
-    /// `2BP01` if there is one and `cascade` is not set.
-    pub(super) fn drop_policies_of_part(
-        &mut self,
-        builder: &mut TableBuilder,
-        part: &super::TablePart,
-        description: &str,
-        cascade: bool,
-    ) -> SqlResult<()> {
-        let readers: Vec<DependentPolicy> =
-            builder.policies.extract_if(.., |policy| policy.required.contains(part)).collect();
-        let objects = readers.iter().map(|policy| self.describe_dependent_policy(policy)).collect();
-        self.drop_described(description, objects, cascade)?;
-        for DependentPolicy { table, oid, .. } in readers {
-            self.edit_policies(builder, table, |policies| policies.retain(|of| of.oid != oid));
-        }
-        Ok(())
-    }
-
     /// Drops the policies that read one of the `views` that a `DROP COLUMN … CASCADE` drops.
     pub(super) fn drop_policies_of_views(&self, builder: &mut TableBuilder, views: &[SchemaOp]) {
         let views: BTreeSet<TableId> = views.iter().filter_map(SchemaOp::relation).collect();
@@ -171,22 +108,6 @@ impl Resolver<'_> {
                 self.edit_policies(builder, table.id, |all| all.retain(|of| !reads_view(of)));
             }
         }
-    }
-
-    /// Fails with `0A000` if a policy reads `column`, whose type is about to change.
-    pub(super) fn check_policies_allow_type_change(
-        &self,
-        builder: &TableBuilder,
-        column: &str,
-    ) -> SqlResult<()> {
-        let Some(policy) = builder.policies.iter().find(|policy| policy.reads(column)) else {
-            return Ok(());
-        };
-        let message = "cannot alter type of a column used in a policy definition";
-        Err(SqlError::new(SqlState::FeatureNotSupported, message).with_detail(format!(
-            "{} depends on column \"{column}\"",
-            self.describe_dependent_policy(policy)
-        )))
     }
 
     /// Extends `ops`, the changes of a `DROP OWNED`, to remove `roles` from the policies of the
@@ -209,7 +130,7 @@ impl Resolver<'_> {
     }
 
     /// Applies `edit` to the policies of the table `id`, which may be the one in `builder`.
-    fn edit_policies(
+    pub(super) fn edit_policies(
         &self,
         builder: &mut TableBuilder,
         id: TableId,
@@ -224,13 +145,6 @@ impl Resolver<'_> {
             edit(&mut table.security.policies);
         }
         builder.alter_related_table(table);
-    }
-
-    fn describe_dependent_policy(&self, dependent: &DependentPolicy) -> String {
-        let table = self.catalog.tables.get(dependent.table);
-        let policy =
-            table.and_then(|of| of.security.policies.iter().find(|p| p.oid == dependent.oid));
-        table.zip(policy).map_or(String::new(), |(table, policy)| describe_policy(table, policy))
     }
 }
 

@@ -23,34 +23,6 @@ pub struct PolicyClauses {
     pub versions: Vec<(TableId, CatalogVersion)>,
 }
 
-/// A part of a table on which a stored query can depend.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TablePart {
-    Column(String),
-    /// The primary key, which lets a query that groups by it select the other columns.
-    PrimaryKey,
-}
-
-/// The effect of an `ALTER TABLE` on one policy that can refer to the table's columns.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DependentPolicy {
-    pub oid: u32,
-    /// The table that has the policy, and its version when the policy was analyzed.
-    pub table: TableId,
-    pub version: CatalogVersion,
-    /// The texts of the policy's conditions with the new names, `USING` first, or `None` if the
-    /// rename would change their meaning.
-    pub conditions: Option<Vec<String>>,
-    /// The dropped or retyped parts of the table that the policy depends on.
-    pub required: Vec<TablePart>,
-}
-
-impl DependentPolicy {
-    pub(super) fn reads(&self, column: &str) -> bool {
-        self.required.contains(&TablePart::Column(column.to_owned()))
-    }
-}
-
 wire_enum!(PolicyChange {
     0 = Create { command, is_permissive, clauses },
     1 = Alter(clauses),
@@ -59,5 +31,3 @@ wire_enum!(PolicyChange {
     4 = Comment(text),
 });
 wire_struct!(PolicyClauses { roles, using, with_check, versions });
-wire_struct!(DependentPolicy { oid, table, version, conditions, required });
-basalt_base::wire_enum!(TablePart { 0 = Column(name), 1 = PrimaryKey, });

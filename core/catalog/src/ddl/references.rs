@@ -11,18 +11,21 @@ use basalt_expr::Expr;
 use basalt_types::enum_type::EnumDef;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::{CheckDef, TableDef};
+use basalt_types::stored_tree::{Dependency, StoredTree};
 use basalt_types::user_type::{TypeDef, TypeKind};
 use basalt_types::{SqlType, stored_name};
 use bytes::Bytes;
 
 use super::SchemaOp;
+use super::definitions::trees_of;
 use super::type_dependents::object_oid;
 use crate::catalog::Catalog;
 
 /// Checks the references that `ops` add to the definitions in `catalog`.
 ///
 /// # Errors
-/// `42704` if an object is gone, or [`SqlError::table_changed`] if an enum has other labels.
+/// `42704` if an object is gone, or [`SqlError::table_changed`] if an enum has other labels or a
+/// column is gone.
 pub(super) fn check_references(catalog: &Catalog, ops: &[SchemaOp]) -> SqlResult<()> {
     let (old, new) = old_and_new_references(catalog, ops);
     let written: BTreeSet<u32> = ops.iter().filter_map(object_oid).collect();
@@ -37,6 +40,17 @@ pub(super) fn check_references(catalog: &Catalog, ops: &[SchemaOp]) -> SqlResult
         let message = format!("object with OID {oid} does not exist");
         return Err(SqlError::new(SqlState::UndefinedObject, message));
     }
+    for (relation, id) in new.trees.difference(&old.trees).flat_map(StoredTree::columns) {
+        let has_column = |table: &TableDef| {
+            table
+                .column_ids()
+                .zip(&table.columns)
+                .any(|(own, column)| own == id && !column.is_dropped)
+        };
+        if catalog.tables.get(relation).is_some_and(|table| !has_column(table)) {
+            return Err(SqlError::table_changed());
+        }
+    }
     for used in new.enums.difference(&old.enums).filter(|used| !written.contains(&used.oid)) {
         let current = catalog.types.by_oid(used.oid).map(|def| &def.kind);
         if matches!(current, Some(TypeKind::Enum(current)) if current.labels != used.labels) {
@@ -46,14 +60,13 @@ pub(super) fn check_references(catalog: &Catalog, ops: &[SchemaOp]) -> SqlResult
     Ok(())
 }
 
-/// Encodes the columns, fields and labels to which the new stored texts in `ops` were bound. The
-/// resolver does not parse the texts, so they are valid only while this encoding stays the same.
+/// Encodes the columns, fields and labels to which the new stored trees in `ops` were bound. The
+/// resolver does not bind the trees, so they are valid only while this encoding stays the same.
 pub fn write_bindings(catalog: &Catalog, ops: &[SchemaOp], w: &mut Writer) {
     let (old, new) = old_and_new_references(catalog, ops);
     let mut oids: BTreeSet<u32> = BTreeSet::new();
-    for (text, sources) in new.texts.difference(&old.texts) {
-        oids.extend(stored_name::referenced_oids(text));
-        oids.extend(sources.iter().map(|id| id.0));
+    for tree in new.trees.difference(&old.trees) {
+        oids.extend(tree.dependencies.iter().filter_map(Dependency::oid).map(|id| id.0));
     }
     for oid in oids {
         if let Some(table) = catalog.tables.get(TableId(oid)) {
@@ -99,24 +112,18 @@ pub(super) fn referenced_objects(table: &TableDef) -> BTreeSet<u32> {
             references.add_checks(&domain.checks);
         }
     }
-    let References { mut oids, texts, field_types, .. } = references;
+    let References { mut oids, field_types, .. } = references;
     oids.extend(field_types);
     oids.extend(table.constraints.triggers.iter().map(|trigger| trigger.function));
-    for (text, sources) in texts {
-        oids.extend(
-            sources.into_iter().chain(super::sequences::referenced_sequences(&text)).map(|id| id.0),
-        );
-    }
     let constraints = &table.constraints;
     let parents = constraints.foreign_keys.iter().map(|key| key.references);
     let owner = table.sequence().and_then(|sequence| sequence.owner).map(|owner| owner.table);
-    let read = table.security.policies.iter().flat_map(|policy| policy.sources());
-    let related = parents.chain(constraints.referenced_by.iter().copied()).chain(owner).chain(read);
+    let related = parents.chain(constraints.referenced_by.iter().copied()).chain(owner);
     oids.extend(related.map(|id| id.0));
     oids
 }
 
-/// The objects that definitions use in their stored texts, expressions and signatures.
+/// The objects that definitions use in their stored trees, expressions and signatures.
 #[derive(Default)]
 struct References {
     oids: BTreeSet<u32>,
@@ -124,43 +131,31 @@ struct References {
     field_types: BTreeSet<u32>,
     /// The definitions of enums that the expressions and signatures embed.
     enums: BTreeSet<&'static EnumDef>,
-    /// The stored texts, each with the objects that it may read without naming their OIDs.
-    texts: BTreeSet<(String, Vec<TableId>)>,
+    trees: BTreeSet<StoredTree>,
 }
 
 impl References {
     fn add_table(&mut self, table: &TableDef) {
-        if let Some(view) = table.query() {
-            self.add_query(&view.query, &view.sources);
-        }
+        trees_of(table).for_each(|tree| self.add_tree(tree));
         for column in &table.columns {
             self.oids.extend(&column.calls);
-            column.default.iter().for_each(|text| self.add_text(text));
             column.generated.iter().for_each(|value| self.add_expression(value));
         }
         self.add_checks(&table.constraints.checks);
-        for policy in &table.security.policies {
-            policy
-                .conditions()
-                .for_each(|condition| self.add_query(&condition.text, &condition.sources));
-        }
-        for trigger in &table.constraints.triggers {
-            trigger.condition.iter().for_each(|condition| self.add_text(&condition.text()));
-        }
     }
 
     fn add_function(&mut self, def: &FunctionDef) {
         def.signature_types().for_each(|ty| self.add_type(ty));
         self.oids.extend(def.domains().map(|domain| domain.oid));
         self.oids.extend(def.aggregate.iter().flat_map(|aggregate| aggregate.functions()));
-        let defaults = def.parameters.iter().filter_map(|parameter| parameter.default.as_ref());
-        let body = def.has_standard_body().then_some(&def.query);
-        defaults.chain(body).chain(&def.returns.relation).for_each(|text| self.add_text(text));
+        def.trees().for_each(|tree| self.add_tree(tree));
+        self.oids
+            .extend(def.returns.relation.iter().flat_map(|of| stored_name::referenced_oids(of)));
     }
 
     fn add_domain(&mut self, def: &TypeDef) {
         let Some(domain) = def.domain() else { return };
-        domain.default.iter().for_each(|text| self.add_text(text));
+        domain.default.iter().for_each(|tree| self.add_tree(tree));
         self.add_checks(&domain.checks);
     }
 
@@ -195,15 +190,8 @@ impl References {
         }
     }
 
-    fn add_text(&mut self, text: &str) {
-        self.add_query(text, &[]);
-    }
-
-    fn add_query(&mut self, text: &str, sources: &[TableId]) {
-        self.texts.insert((text.to_owned(), sources.to_vec()));
-        self.oids.extend(stored_name::referenced_oids(text));
-        // Any other `regclass` literal may be an arbitrary number.
-        let sequence = |rest: &str| rest.split_once("'::regclass")?.0.parse::<u32>().ok();
-        self.oids.extend(text.split("nextval('").skip(1).filter_map(sequence));
+    fn add_tree(&mut self, tree: &StoredTree) {
+        self.trees.insert(tree.clone());
+        self.oids.extend(tree.dependencies.iter().filter_map(Dependency::oid).map(|id| id.0));
     }
 }

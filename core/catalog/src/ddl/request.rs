@@ -3,7 +3,7 @@
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::wire_enum;
-use basalt_base::{CatalogVersion, ConstraintId, TableId, UserId, Wire, wire_struct};
+use basalt_base::{CatalogVersion, ConstraintId, UserId, Wire, wire_struct};
 use basalt_types::SqlType;
 use basalt_types::exclusion::Exclusion;
 use basalt_types::function_def::FunctionDef;
@@ -14,6 +14,7 @@ use basalt_types::schema::{
     ViewOptions,
 };
 use basalt_types::sequence::SequenceOptions;
+use basalt_types::stored_tree::StoredTree;
 use basalt_types::trigger::{TriggerDef, TriggerFiring};
 use bytes::Bytes;
 
@@ -23,7 +24,7 @@ use super::CommentRequest;
 use super::attributes::AttributeChange;
 use super::collations::CollationRequest;
 use super::partition_request::{PartitionAlterations, PartitionKeyRequest, PartitionRequest};
-use super::policy_request::{DependentPolicy, PolicyChange, TablePart};
+use super::policy_request::PolicyChange;
 use super::replication_request::{IdentityRequest, ReplicationRequest};
 
 /// The `IF EXISTS` and `CASCADE` options of a `DROP` action.
@@ -183,7 +184,7 @@ pub struct CreateDomainRequest {
     pub ty: SqlType,
     pub typmod: i32,
     pub nullable: bool,
-    pub default: Option<String>,
+    pub default: Option<StoredTree>,
     /// The `CHECK` constraints, in which column 0 stands for `VALUE`. An unnamed constraint is
     /// called `<domain>_check`.
     pub checks: Vec<CheckRequest>,
@@ -214,7 +215,7 @@ pub enum TypeAlteration {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DomainAlteration {
     /// Sets the default expression, or drops it if `None`.
-    SetDefault(Option<String>),
+    SetDefault(Option<StoredTree>),
     SetNullable(bool),
     /// Adds a `CHECK` constraint, in which column 0 stands for `VALUE`.
     AddCheck(CheckRequest),
@@ -404,30 +405,10 @@ pub struct AlterTableRequest {
     /// The actions, in execution order. Column positions refer to the columns before the statement,
     /// followed by the columns that it adds.
     pub alterations: Vec<TableAlteration>,
-    /// All views that read the table, if the statement renames, drops or retypes an object that
-    /// they may reference.
-    pub views: Vec<DependentView>,
-    /// Likewise, the policies of the table and those that read it.
-    pub policies: Vec<DependentPolicy>,
     /// Whether `ONLY` keeps the partitions from getting the new indexes.
     pub is_only: bool,
     /// The actions on the columns of all descendants, if the statement has such actions.
     pub partitions: Vec<PartitionAlterations>,
-}
-
-/// The effect of an `ALTER TABLE` on one view that reads the table, or on a function whose
-/// SQL-standard body does.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DependentView {
-    /// The OID of the view or function.
-    pub id: TableId,
-    /// The view version that was analyzed. The request fails if the view has changed since.
-    pub version: CatalogVersion,
-    /// The view's query rewritten with the new names, or `None` if the rename would change its
-    /// meaning.
-    pub query: Option<String>,
-    /// The dropped or retyped parts of the table that the view depends on.
-    pub required: Vec<TablePart>,
 }
 
 /// An action of an `ALTER TABLE`.
@@ -458,7 +439,7 @@ pub enum TableAlteration {
     /// Sets the default for future inserts, or drops it if `default` is `None`.
     SetDefault {
         column: String,
-        default: Option<String>,
+        default: Option<StoredTree>,
     },
     SetNotNull {
         column: String,
@@ -530,8 +511,6 @@ impl AlterTableRequest {
             if_exists,
             expected_version: None,
             alterations: vec![alteration],
-            views: Vec::new(),
-            policies: Vec::new(),
             is_only: false,
             partitions: Vec::new(),
         }
@@ -556,7 +535,7 @@ pub struct ColumnTypeChange {
     pub column: String,
     pub ty: SqlType,
     pub typmod: i32,
-    pub default: Option<String>,
+    pub default: Option<StoredTree>,
     /// The encoded conversion expression over the old row, or `None` if the stored values need no
     /// conversion.
     pub value: Option<Bytes>,
@@ -1092,12 +1071,9 @@ wire_struct!(AlterTableRequest {
     if_exists,
     expected_version,
     alterations,
-    views,
-    policies,
     is_only,
     partitions
 });
-wire_struct!(DependentView { id, version, query, required });
 wire_struct!(CreateIndexRequest {
     schema,
     table,

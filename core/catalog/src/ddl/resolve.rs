@@ -25,8 +25,8 @@ use basalt_types::{SqlType, memcomparable};
 use super::concurrent_indexes::IndexBuild;
 use super::foreign_keys::check_truncated;
 use super::guarded_keys::guarded_key;
+use super::named_literals::check_not_in_literals;
 use super::relation_names::{NameAllocator, duplicate_relation};
-use super::stored_texts::check_not_in_literals;
 use super::table_builder::TableBuilder;
 use super::{
     CreateIndexRequest, CreateTableRequest, DdlRequest, DistributionRequest, INDEX_COLUMNS_MAX,

@@ -6,18 +6,21 @@
 
 use std::sync::Arc;
 
+use basalt_ast::{Definition, Expr, Function, QualifiedName};
 use basalt_base::{IndexId, SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_types::SqlType;
 use basalt_types::schema::{
     ColumnDef, Constraints, Distribution, Engine, RelationKind, TableDef, TableRef,
 };
 use basalt_types::sequence::{SequenceDef, SequenceOwner};
+use basalt_types::stored_tree::{Dependency, StoredTree};
 
 use super::relation_names::NameAllocator;
 use super::{
     AlterSequenceRequest, ColumnSequence, CreateSequenceRequest, ObjectName, OwnedBy, Resolver,
     SchemaOp,
 };
+use crate::stored_tree;
 
 /// The columns of a sequence relation: the three that PostgreSQL has, and a hidden key that
 /// distributes sequences across buckets.
@@ -28,22 +31,17 @@ const COLUMNS: [(&str, SqlType); 4] = [
     ("_sequence", SqlType::Oid),
 ];
 
-/// Returns the SQL text of a column default that takes the next value of `sequence`, which it
+/// Returns a column default that takes the next value of `sequence`, which it
 /// refers to by OID. For an `identity` column, the expression requires no privilege on the
 /// sequence.
-pub fn nextval_default(sequence: TableId, identity: bool) -> String {
+fn nextval_default(sequence: TableId, identity: bool) -> StoredTree {
     // An identity column needs only the privilege to insert into its table, and none on the
     // sequence.
     let function = if identity { "nextval_internal" } else { "nextval" };
-    format!("{function}('{sequence}'::regclass)")
-}
-
-/// Returns the sequences that a default expression references as `'oid'::regclass`.
-pub fn referenced_sequences(default: &str) -> impl Iterator<Item = TableId> {
-    default.split("'::regclass").filter_map(|before| {
-        let (_, oid) = before.rsplit_once('\'')?;
-        oid.parse().ok().map(TableId)
-    })
+    let argument = stored_tree::constant(&sequence.to_string(), "regclass");
+    let call = Function::new(QualifiedName::plain(function), vec![argument]);
+    let default = Definition::Expr(Expr::Function(Box::new(call)));
+    stored_tree::encode(&default, vec![Dependency::Object(sequence)])
 }
 
 impl Resolver<'_> {

@@ -42,7 +42,7 @@ use super::distribution::complete_stored_key;
 use super::foreign_keys::check_types;
 use super::guarded_keys::{guarded_key, is_guarded};
 use super::resolve::{check_column_count, expression_column};
-use super::{BackfillSpec, DependentPolicy, DependentView, IndexExpression, Resolver, SchemaOp};
+use super::{BackfillSpec, IndexExpression, Resolver, SchemaOp};
 
 /// The number of dropped columns beyond which a table is rewritten, so that they cost little.
 const DROPPED_COLUMNS_MAX: usize = 64;
@@ -105,10 +105,6 @@ pub(super) struct TableBuilder {
     pub has_new_generated_columns: bool,
     /// The changes to other relations that accompany the new definition of the altered table.
     pub related_ops: Vec<SchemaOp>,
-    /// The views that read the table, if the statement can affect them.
-    pub views: Vec<DependentView>,
-    /// The policies that can refer to the table, if the statement can affect them.
-    pub policies: Vec<DependentPolicy>,
 }
 
 impl TableBuilder {
@@ -124,8 +120,6 @@ impl TableBuilder {
             has_new_engine: false,
             has_new_generated_columns: false,
             related_ops: Vec::new(),
-            views: Vec::new(),
-            policies: Vec::new(),
         }
     }
 

@@ -13,8 +13,8 @@ use basalt_types::schema::{RelationKind, TableDef, TableRef};
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
 
+use super::named_literals::names_in_literals;
 use super::references::referenced_objects;
-use super::stored_texts::names_in_literals;
 
 /// The object that a relation name refers to. Tables and indexes share one namespace per schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -183,7 +183,7 @@ impl Tables {
     /// Returns the views whose queries reference `relation`.
     pub fn dependent_views(&self, relation: TableId) -> impl Iterator<Item = &TableRef> {
         let references_relation = move |view: &&TableRef| {
-            view.query().is_some_and(|view| view.sources.contains(&relation))
+            view.query().is_some_and(|view| view.query.objects().any(|id| id == relation))
         };
         self.referrers([relation.0]).filter(references_relation)
     }

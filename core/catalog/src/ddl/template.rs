@@ -3,7 +3,7 @@
 //! As in PostgreSQL, an object has the same OID in the copy. Tables and indexes are the exception,
 //! because replica sets store them by ID. To update the references to them, the objects are encoded
 //! and then decoded with a [`Relocation`], which sees every `TableId`, `IndexId` and SQL text,
-//! whichever kind of object has it.
+//! whichever kind of object has it. Encoded expressions and trees are updated afterward.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,6 +26,7 @@ use crate::catalog::Catalog;
 use crate::databases::{DatabaseDef, DatabaseObjects};
 use crate::replication::PROGRESS_SCHEMA;
 use crate::roles::ADMIN;
+use crate::stored_tree;
 
 /// The maximum encoded size of a template's objects, which must fit in one log entry.
 const TEMPLATE_BYTES_MAX: usize = WRITE_BYTES_MAX / 2;
@@ -73,9 +74,10 @@ impl Resolver<'_> {
             Arc::new(NewOids(old.into_iter().map(|old| (old, self.allocate_oid())).collect()));
         let sources = source.tables.stored().map(|table| (TableId(oids.oid(table.id.0)), table.id));
         let sources = sources.collect();
-        let objects = Copier(oids).objects(encoded);
+        let objects = Copier(oids.clone()).objects(encoded);
         let mut objects =
             objects.map_err(|error: CodecError| SqlError::internal(error.to_string()))?;
+        objects.replace_trees(&mut |_, tree| stored_tree::with_oids(tree, &|oid| oids.oid(oid)))?;
         for table in Vec::from_iter(objects.tables.iter().filter(|of| of.is_at_home()).cloned()) {
             let moved = redefined(&table, table.version, Some(&self.home(def.id)?));
             objects.tables.put(Arc::new(moved));

@@ -14,6 +14,7 @@ use super::drop::{describe_relation, describe_trigger};
 use super::request::{ObjectName, TriggerChange};
 use super::resolve::Resolver;
 use crate::catalog::{Access, Catalog};
+use crate::stored_tree::column_names;
 
 impl Resolver<'_> {
     pub(super) fn change_trigger(
@@ -120,10 +121,12 @@ impl Resolver<'_> {
         cascade: bool,
     ) -> SqlResult<()> {
         let depends_on = format!("column {column} of {}", describe_relation(table));
-        let triggers = table.constraints.triggers.iter().filter(|def| def.mentions_column(column));
+        let catalog = self.catalog;
+        let triggers =
+            table.constraints.triggers.iter().filter(|def| mentions_column(catalog, def, column));
         let objects = triggers.map(|def| describe_trigger(table, def)).collect();
         self.drop_described(&depends_on, objects, cascade)?;
-        table.constraints.triggers.retain(|def| !def.mentions_column(column));
+        table.constraints.triggers.retain(|def| !mentions_column(catalog, def, column));
         Ok(())
     }
 }
@@ -190,9 +193,19 @@ pub(super) fn enable_all(
     )
 }
 
+fn mentions_column(catalog: &Catalog, def: &TriggerDef, column: &str) -> bool {
+    def.columns.iter().any(|name| name == column)
+        || def.condition.iter().any(|when| column_names(&when.tree, catalog).contains(&column))
+}
+
 /// Fails with `0A000` if a trigger mentions `column`, whose type is about to change.
-pub(super) fn check_type_change(table: &TableDef, column: &str) -> SqlResult<()> {
-    let Some(def) = table.constraints.triggers.iter().find(|def| def.mentions_column(column))
+pub(super) fn check_type_change(
+    catalog: &Catalog,
+    table: &TableDef,
+    column: &str,
+) -> SqlResult<()> {
+    let Some(def) =
+        table.constraints.triggers.iter().find(|def| mentions_column(catalog, def, column))
     else {
         return Ok(());
     };

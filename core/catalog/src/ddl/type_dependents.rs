@@ -4,7 +4,7 @@
 //! A type embeds its definition, so that rows and plans can be read without the catalog. After every
 //! schema change, the copies in other types, tables and function signatures are therefore replaced.
 //! No row is rewritten, because stored values refer to labels and fields by ID. Changes that would
-//! make stored values, keys or SQL text invalid are refused.
+//! make stored values, keys or stored trees invalid are refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,12 +14,12 @@ use basalt_expr::Expr;
 use basalt_types::composite::{CompositeDef, CompositeType};
 use basalt_types::function_def::{DomainRef, FunctionDef};
 use basalt_types::schema::{CheckDef, ColumnDef, ColumnIndex, TableDef};
+use basalt_types::stored_tree::{Dependency, StoredTree};
 use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
-use basalt_types::{Datum, SqlType, binary_format, stored_name};
+use basalt_types::{Datum, SqlType, binary_format};
 use bytes::Bytes;
 
-use super::stored_texts::{StoredText, texts_with_type};
-use super::user_types::with_renamed_labels;
+use super::definitions::find_owner;
 use super::{Resolver, SchemaOp};
 use crate::catalog::Catalog;
 
@@ -224,9 +224,6 @@ impl AlteredTypes {
             return Ok(());
         }
         let (ty, domain) = (self.ty(domain.ty)?, Arc::make_mut(domain));
-        let now = ty.element().unwrap_or(ty);
-        domain.default =
-            domain.default.take().map(|text| with_renamed_labels(text, domain.ty, now));
         domain.ty = ty;
         self.update_checks(&mut domain.checks)
     }
@@ -341,7 +338,10 @@ impl ShapeChange<'_> {
                     .try_for_each(|expr| self.check_expression(&expr, &user.name))?;
             }
         }
-        texts_with_type(catalog, self.old.oid).iter().try_for_each(|text| self.check_text(text))?;
+        let users = catalog.tables.referrers([self.old.oid]);
+        if let Some(owner) = find_owner(catalog, users, &|tree| self.breaks(tree)) {
+            return Err(self.refusal(&owner.description).with_hint(owner.hint()));
+        }
         for domain in
             catalog.types.iter().filter_map(|def| def.domain()).filter(|of| self.is_in(of.ty))
         {
@@ -393,9 +393,7 @@ impl ShapeChange<'_> {
         {
             return Err(refusal());
         }
-        if self.old.field_ids != self.new.field_ids
-            && column.default.as_ref().is_some_and(|default| default.contains('('))
-        {
+        if column.default.as_ref().is_some_and(|default| self.breaks(default)) {
             return Err(refusal().with_hint("Drop the default of the column first."));
         }
         let Some(last_dropped) = old_ids().rfind(|id| self.is_dropped(*id)) else { return Ok(()) };
@@ -421,20 +419,17 @@ impl ShapeChange<'_> {
         if is_broken { Err(self.refusal(&format!("an expression of \"{owner}\""))) } else { Ok(()) }
     }
 
-    /// Checks that `stored` does not seem to select a field that changes, or to construct a value
-    /// with the old number of fields.
-    fn check_text(&self, stored: &StoredText) -> SqlResult<()> {
-        let (text, qualifier) = (&stored.text, stored_name::qualifier(self.old.oid));
-        let mut fields = self.old.fields.iter().zip(&self.old.field_ids);
-        let loses_field = fields.any(|(old, id)| {
-            self.new.position(*id).is_none_or(|at| self.new.fields[at] != *old)
-                && stored.selects(&old.name)
-        });
-        let constructs =
-            [")", ")'"].iter().any(|end| text.contains(&format!("{end}::{qualifier}")));
-        if loses_field || constructs && self.old.field_ids != self.new.field_ids {
-            return Err(self.refusal(&stored.object).with_hint(stored.hint()));
-        }
-        Ok(())
+    /// Returns whether `tree` reads a field that is lost, or constructs a value with the old
+    /// fields.
+    fn breaks(&self, tree: &StoredTree) -> bool {
+        tree.dependencies.iter().any(|dependency| match dependency {
+            Dependency::Field { owner, id } => {
+                owner.0 == self.old.oid && (self.is_dropped(*id) || self.is_retyped(*id))
+            }
+            Dependency::Shape(owner) => {
+                owner.0 == self.old.oid && self.old.field_ids != self.new.field_ids
+            }
+            _ => false,
+        })
     }
 }

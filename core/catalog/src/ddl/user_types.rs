@@ -8,13 +8,12 @@ use std::sync::Arc;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId, Wire};
+use basalt_types::SqlType;
 use basalt_types::composite::CompositeDef;
 use basalt_types::enum_type::{EnumDef, EnumLabel, LABELS_MAX};
 use basalt_types::schema::{CheckDef, ColumnDef, TableDef};
 use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
-use basalt_types::{SqlType, stored_name};
 
-use super::stored_texts::texts_with_type;
 use super::type_dependents::with_definition;
 use super::{
     Attribute, AttributeChange, CreateDomainRequest, ObjectName, Resolver, SchemaOp,
@@ -276,10 +275,7 @@ impl Resolver<'_> {
             }
             TypeAlteration::Domain(alteration) => return self.alter_domain(def, alteration),
             TypeAlteration::Attributes(changes) => self.alter_attributes(&mut def, changes)?,
-            TypeAlteration::RenameValue { from, to } => {
-                rename_value(&mut def, from, to)?;
-                self.check_label_is_unused(&def, from)?;
-            }
+            TypeAlteration::RenameValue { from, to } => rename_value(&mut def, from, to)?,
             TypeAlteration::RenameTo(to) => {
                 self.check_new_type(&def.schema, to)?;
                 def.rename(to);
@@ -306,35 +302,6 @@ impl Resolver<'_> {
         }
         ops.insert(0, SchemaOp::PutType(def.into()));
         Ok(SchemaOp::batch(ops))
-    }
-
-    /// Fails with 0A000 if a stored text may spell out `label`, which the enum `def` no longer
-    /// has. Stored text is not typed, so only a default's constants can be updated reliably.
-    fn check_label_is_unused(&self, def: &TypeDef, label: &str) -> SqlResult<()> {
-        let refusal = |object: &str| {
-            SqlError::unsupported(format_args!("renaming an enum label that {object} uses"))
-        };
-        let texts = texts_with_type(self.catalog, def.oid());
-        if let Some(stored) = texts.iter().find(|stored| has_label(&stored.text, label)) {
-            return Err(refusal(&stored.object).with_hint(stored.hint()));
-        }
-        for table in self
-            .catalog
-            .tables
-            .referrers([def.oid()])
-            .filter_map(|table| with_altered_type(table, def))
-        {
-            for column in table.columns.iter().filter(|column| uses_type(column, def)) {
-                if column.default.as_ref().is_some_and(|text| has_label(text, label)) {
-                    return Err(refusal(&format!(
-                        "the default of \"{}.{}\"",
-                        table.name, column.name
-                    ))
-                    .with_hint("Drop the default first, and recreate it afterward."));
-                }
-            }
-        }
-        Ok(())
     }
 
     /// Implements `ALTER TYPE … ADD VALUE` by adding `label` to the enum `def`. `next_to` places it
@@ -383,20 +350,6 @@ fn rename_value(def: &mut TypeDef, from: &str, to: &str) -> SqlResult<()> {
     Ok(())
 }
 
-/// Returns whether the SQL `text` has `label` as a string literal or as an element of an array or
-/// row literal.
-fn has_label(text: &str, label: &str) -> bool {
-    let label = label.replace('\'', "''");
-    let is_list = |literal: &&str| literal.starts_with(['{', '(']) && literal.ends_with(['}', ')']);
-    let mut elements = text
-        .split('\'')
-        .filter(is_list)
-        .flat_map(|list| list.split(['{', ',', '}']).chain(list.split(['(', ',', ')'])));
-    text.contains(&format!("'{label}'"))
-        || text.contains(&format!("${label}$"))
-        || elements.any(|element| !label.is_empty() && element.trim().trim_matches('"') == label)
-}
-
 fn not_an_enum(def: &TypeDef) -> SqlError {
     SqlError::new(SqlState::WrongObjectType, format!("{} is not an enum", def.name()))
 }
@@ -425,7 +378,7 @@ pub(super) fn uses_type(column: &ColumnDef, def: &TypeDef) -> bool {
     }
 }
 
-/// Returns a table's definition with the domains and defaults of its columns updated for the altered
+/// Returns a table's definition with the domains of its columns updated for the altered
 /// type `def`, or `None` if no column uses the type.
 pub(super) fn with_altered_type(table: &TableDef, def: &TypeDef) -> Option<TableDef> {
     if !table.columns.iter().any(|column| uses_type(column, def)) {
@@ -435,27 +388,7 @@ pub(super) fn with_altered_type(table: &TableDef, def: &TypeDef) -> Option<Table
     for column in table.columns.iter_mut().filter(|column| uses_type(column, def)) {
         if def.domain().is_some() {
             column.domain = column.domain.take().and_then(|old| def.domain_as(old.type_oid()));
-            continue;
         }
-        let renamed = |text| with_renamed_labels(text, column.ty, def.ty());
-        column.default = column.default.take().map(renamed);
     }
     Some(table)
-}
-
-/// Returns the SQL `text` of a column default, updated for a change of the column's type from
-/// `before` to `now`: a constant such as `'label'::type` gets the new name of its enum label.
-pub(super) fn with_renamed_labels(mut text: String, before: SqlType, now: SqlType) -> String {
-    let (SqlType::Enum(before) | SqlType::EnumArray(before), SqlType::Enum(now)) = (before, now)
-    else {
-        return text;
-    };
-    let qualifier = stored_name::qualifier(now.def().oid);
-    let literal = |label: &EnumLabel| format!("'{}'::{qualifier}", label.name.replace('\'', "''"));
-    for old in &before.def().labels {
-        if let Some(new) = now.def().labels.iter().find(|new| new.position == old.position) {
-            text = text.replace(&literal(old), &literal(new));
-        }
-    }
-    text
 }

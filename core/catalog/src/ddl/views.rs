@@ -1,9 +1,8 @@
-//! `CREATE VIEW`, and the restrictions that views place on altering the relations that they read.
+//! `CREATE VIEW` and `CREATE MATERIALIZED VIEW`.
 
 use std::sync::Arc;
 
 use basalt_base::{IndexId, SqlError, SqlResult, SqlState, TableId};
-use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::ViewOptions;
 use basalt_types::schema::{
     ColumnDef, Constraints, Distribution, Engine, RelationKind, TableDef, TableRef, ViewDef,
@@ -11,8 +10,7 @@ use basalt_types::schema::{
 
 use super::relation_names::NameAllocator;
 use super::resolve::{add_hidden_key, check_columns, check_relation_name};
-use super::table_builder::TableBuilder;
-use super::{CreateTableRequest, CreateViewRequest, DependentView, Resolver, SchemaOp};
+use super::{CreateTableRequest, CreateViewRequest, Resolver, SchemaOp};
 use crate::catalog::Access;
 
 impl Resolver<'_> {
@@ -106,65 +104,6 @@ impl Resolver<'_> {
     /// Returns the views whose queries reference a relation.
     pub(super) fn dependent_views(&self, table: TableId) -> impl Iterator<Item = &TableRef> {
         self.catalog.tables.dependent_views(table)
-    }
-
-    /// Fails if the table has a dependent view or function that was created or changed after the statement was
-    /// planned. `planned` lists the views that the planner saw.
-    pub(super) fn check_views(&self, table: &TableDef, planned: &[DependentView]) -> SqlResult<()> {
-        let views = self.dependent_views(table.id).map(|view| (view.id, view.version));
-        let functions = self.catalog.functions.depending_on(table.id.0);
-        let mut current = views.chain(functions.map(|def| (TableId(def.oid), def.version)));
-        if current.all(|found| planned.iter().any(|known| (known.id, known.version) == found)) {
-            return Ok(());
-        }
-        Err(SqlError::table_changed().with_table(&table.schema, &table.name))
-    }
-
-    /// Updates the dependent views, functions and policies after a table or column is renamed. Fails with 0A000
-    /// if a query cannot be rewritten for the new name.
-    pub(super) fn rename_in_views(&self, builder: &mut TableBuilder) -> SqlResult<()> {
-        for DependentView { id, query, .. } in builder.views.clone() {
-            if let Some(def) = self.catalog.functions.by_oid(id.0) {
-                let Some(query) = query else {
-                    let function = def.signature();
-                    let operation = format_args!(
-                        "this rename of an object that function {function} references"
-                    );
-                    return Err(SqlError::unsupported(operation)
-                        .with_hint("Drop the function and recreate it afterward."));
-                };
-                let def = FunctionDef { query, version: self.version, ..FunctionDef::clone(def) };
-                builder.related_ops.push(SchemaOp::PutFunction(def.into()));
-                continue;
-            }
-            let Some(view) = self.catalog.tables.get(id) else { continue };
-            let Some(query) = query else {
-                let operation =
-                    format_args!("this rename of an object that view \"{}\" references", view.name);
-                return Err(SqlError::unsupported(operation)
-                    .with_hint("Drop the view and recreate it afterward."));
-            };
-            let mut view = TableDef { version: self.version, ..TableDef::clone(view) };
-            if let Some(def) = view.kind.query_mut() {
-                def.query = query;
-            }
-            builder.alter_related_table(Some(view));
-        }
-        self.rename_in_policies(builder)
-    }
-
-    /// Fails with 0A000 if a view or policy names `table`. `operation` describes the attempted rename
-    /// for the error message.
-    pub(super) fn check_no_dependent_view(&self, table: TableId, operation: &str) -> SqlResult<()> {
-        let mut policies = self.catalog.tables.dependent_policies(table);
-        if let Some((_, policy)) = policies.find(|(_, of)| of.sources().any(|id| id == table)) {
-            let operation = format!("{operation} that policy \"{}\" reads", policy.name);
-            return Err(SqlError::unsupported(operation)
-                .with_hint("Drop the policy and recreate it afterward."));
-        }
-        let Some(view) = self.dependent_views(table).next() else { return Ok(()) };
-        Err(SqlError::unsupported(format_args!("{operation} that view \"{}\" reads", view.name))
-            .with_hint("Drop the view and recreate it afterward."))
     }
 }
 

@@ -1,8 +1,8 @@
-//! Tracking of the string literals whose meaning depends on the session.
+//! Tracking of the string literals whose meaning depends on the session or on the catalog.
 //!
-//! `'01/02/2020'` is a different date under each `DateStyle`, and `'t'` a different `regclass`
-//! under each search path. SQL text that is stored in the catalog must contain such a literal in
-//! its canonical form, but its type is known only after coercion.
+//! `'01/02/2020'` is a different date under each `DateStyle`, `'t'` a different `regclass` under
+//! each search path, and the label `'new'` can be renamed. A stored definition must contain the
+//! value of such a literal, but its type is known only after coercion.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,35 +12,41 @@ use basalt_types::{Datum, SqlType, text_format};
 use super::ExprBuilder;
 use crate::tree::Expr;
 
-/// A string literal, with the canonical text of each value that it was parsed as.
+/// A string literal, with the values that it was parsed as.
 #[derive(Clone, Debug)]
-pub(super) struct TrackedLiteral {
+pub struct TrackedLiteral {
     /// The literal's text. Its copies share the allocation, which tells them from equal literals.
-    text: Arc<str>,
-    range: Range<usize>,
-    canonical: Vec<String>,
+    pub text: Arc<str>,
+    /// The character positions of the literal in its statement.
+    pub positions: Range<u32>,
+    values: Vec<(SqlType, Datum)>,
     /// The OID alias type, or array of one, that the literal was coerced to.
-    object_type: Option<SqlType>,
+    pub object_type: Option<SqlType>,
+}
+
+impl TrackedLiteral {
+    /// Returns the date, time, interval, range, enum or composite value that the literal became,
+    /// with its canonical text. Returns `None` if it became none, or several that differ.
+    pub fn value(&self) -> Option<(SqlType, &Datum, String)> {
+        let ((ty, value), others) = self.values.split_last()?;
+        let text = text_format::to_string(*ty, value);
+        let is_same = |(ty, value): &(SqlType, Datum)| text_format::to_string(*ty, value) == text;
+        others.iter().all(is_same).then_some((*ty, value, text))
+    }
 }
 
 impl ExprBuilder {
-    /// Starts tracking the untyped `literal`, which occupies the byte `range` of the statement.
-    pub fn track_literal(&mut self, literal: &Expr, range: Range<usize>) {
+    /// Starts tracking the untyped `literal`, which is at `positions` in the statement.
+    pub fn track_literal(&mut self, literal: &Expr, positions: Range<u32>) {
         if let Some(Datum::Text(text)) = literal.as_constant() {
-            self.tracked.push(TrackedLiteral {
-                text: text.clone(),
-                range,
-                canonical: Vec::new(),
-                object_type: None,
-            });
+            let (text, values) = (text.clone(), Vec::new());
+            self.tracked.push(TrackedLiteral { text, positions, values, object_type: None });
         }
     }
 
-    /// Returns the byte range, text and type of each tracked literal that names catalog objects.
-    pub fn object_literals(&self) -> Vec<(Range<usize>, Arc<str>, SqlType)> {
-        let literal =
-            |of: &TrackedLiteral| Some((of.range.clone(), of.text.clone(), of.object_type?));
-        self.tracked.iter().filter_map(literal).collect()
+    /// Returns the tracked literals. One that was bound several times has an entry for each.
+    pub fn tracked_literals(&self) -> &[TrackedLiteral] {
+        &self.tracked
     }
 
     /// Records that `literal`, if it is an untyped one, is input of the OID alias type `ty`.
@@ -52,30 +58,16 @@ impl ExprBuilder {
         }
     }
 
-    /// Stops tracking, and returns the byte range and canonical text of each tracked literal that
-    /// became a date, time, interval, range or composite value.
-    pub fn take_canonical_literals(&mut self) -> Vec<(Range<usize>, String)> {
-        let tracked = std::mem::take(&mut self.tracked).into_iter();
-        let unambiguous = tracked.filter_map(|TrackedLiteral { range, mut canonical, .. }| {
-            let last = canonical.pop()?;
-            canonical.iter().all(|other| *other == last).then_some((range, last))
-        });
-        unambiguous.collect()
-    }
-
     /// Records that the literal `text` was parsed as `typed`.
     pub(super) fn record_literal_value(&mut self, text: &Arc<str>, typed: &Expr) {
         let Expr::Constant { value, ty } = typed else { return };
-        if !may_depend_on_settings(*ty) {
-            return;
+        match ty.element().unwrap_or(*ty).info().category {
+            'D' | 'T' | 'R' | 'C' => self.has_styled_literal = true,
+            'E' => {}
+            _ => return,
         }
-        self.has_styled_literal = true;
         if let Some(found) = self.tracked.iter_mut().rfind(|known| Arc::ptr_eq(&known.text, text)) {
-            found.canonical.push(text_format::to_string(*ty, value));
+            found.values.push((*ty, value.clone()));
         }
     }
-}
-
-fn may_depend_on_settings(ty: SqlType) -> bool {
-    matches!(ty.element().unwrap_or(ty).info().category, 'D' | 'T' | 'R' | 'C')
 }

@@ -30,9 +30,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     let distribution =
         cursor.consume_keyword("DISTRIBUTED").then(|| distributed(cursor)).transpose()?;
     cursor.expect_keyword("AS")?;
-    let start = cursor.offset();
     let query = cursor.query()?;
-    let text = cursor.range_from(start);
     let with_data = with_data(cursor);
     if on_commit.is_some() && !is_temporary {
         let message = "ON COMMIT can only be used on temporary tables";
@@ -48,8 +46,6 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
         engine,
         distribution,
         query,
-        text,
-        into: None,
         is_view: false,
         with_data,
     };

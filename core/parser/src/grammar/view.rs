@@ -1,5 +1,4 @@
-//! Parsing of view and materialized view DDL. sqlparser parses the query, whose byte range is
-//! recorded because a view is stored as text.
+//! Parsing of view and materialized view DDL. sqlparser parses the query.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::schema::{CheckOption, ViewOptions};
@@ -45,9 +44,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     let options = cursor.consume_keyword("WITH").then(|| options(cursor, false)).transpose()?;
     let mut options = options.unwrap_or_default();
     cursor.expect_keyword("AS")?;
-    let start = cursor.offset();
     let query = cursor.query()?;
-    let text = cursor.range_from(start);
     if cursor.consume_keyword("WITH") {
         let is_local = !cursor.consume_keyword("CASCADED") && cursor.consume_keyword("LOCAL");
         cursor.expect_keyword("CHECK")?;
@@ -55,16 +52,8 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
         options.check_option =
             Some(if is_local { CheckOption::Local } else { CheckOption::Cascaded });
     }
-    let stmt = CreateViewStmt {
-        name,
-        or_replace,
-        is_temporary,
-        is_recursive,
-        columns,
-        options,
-        query,
-        text,
-    };
+    let stmt =
+        CreateViewStmt { name, or_replace, is_temporary, is_recursive, columns, options, query };
     Ok(Some(Definition::CreateView(stmt)))
 }
 
@@ -161,9 +150,7 @@ fn create_materialized_view(cursor: &mut Cursor<'_>) -> SqlResult<Definition> {
         return Err(cursor.unsupported_clause("CREATE MATERIALIZED VIEW"));
     }
     cursor.expect_keyword("AS")?;
-    let start = cursor.offset();
     let query = cursor.query()?;
-    let text = cursor.range_from(start);
     Ok(Definition::CreateTableAs(CreateTableAsStmt {
         variables: None,
         name,
@@ -174,8 +161,6 @@ fn create_materialized_view(cursor: &mut Cursor<'_>) -> SqlResult<Definition> {
         engine,
         distribution: None,
         query,
-        text,
-        into: None,
         is_view: true,
         with_data: with_data(cursor),
     }))

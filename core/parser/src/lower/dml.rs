@@ -120,7 +120,7 @@ impl Lowering<'_> {
     ) -> SqlResult<OnConflict> {
         let target = match &mut clause.conflict_target {
             Some(sql::ConflictTarget::OnConstraint(name)) => {
-                Some(ConflictTarget::Constraint(self.name(name)?.name))
+                Some(ConflictTarget::Constraint(Ident::printable(self.name(name)?.name)))
             }
             Some(sql::ConflictTarget::Columns(columns)) => {
                 let keys = self.idents(columns)?.into_iter().map(Expr::Identifier).collect();

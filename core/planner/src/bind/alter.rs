@@ -7,6 +7,7 @@
 
 use basalt_ast::QualifiedName;
 use basalt_base::{ConstraintId, SqlError, SqlResult, SqlState};
+use basalt_catalog::ddl::AlterTableRequest;
 use basalt_catalog::ddl::{
     AddedColumn, ColumnTypeChange, ConstraintRequest, CreateTableRequest, DdlRequest,
     DistributionRequest, DropOptions, IndexExpression, ObjectName, TableAlteration, add_guard,
@@ -22,6 +23,7 @@ use basalt_plan::catalog::Relation;
 use basalt_plan::{Ddl, RowCheckStep};
 use basalt_types::index_options::IndexParameter;
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableRef};
+use basalt_types::stored_tree::StoredTree;
 use basalt_types::{SqlType, quote_identifier, stored_name};
 
 use super::constraint::draft_scope;
@@ -63,7 +65,7 @@ impl Binder<'_> {
         let state = self.bind_actions(table, alter)?;
         let AlterTableState { table, alterations, notices, .. } = state;
         let uses_indexes = alterations.iter().any(uses_column_indexes);
-        let mut request = self.alter_request(&table, alter.if_exists, alterations);
+        let mut request = alter_request(&table, alter.if_exists, alterations);
         if uses_indexes {
             request.expected_version = Some(table.version);
         }
@@ -90,11 +92,6 @@ impl Binder<'_> {
         actions.sort_by_key(|action| action_pass(action));
         for action in actions {
             self.alteration(&mut state, action)?;
-        }
-        for alteration in &state.alterations {
-            if let TableAlteration::AddColumn(added) = alteration {
-                self.check_no_capture(&state.table, &added.column)?;
-            }
         }
         Ok(state)
     }
@@ -334,7 +331,7 @@ impl Binder<'_> {
             }
             ColumnAction::SetDefault(value) => {
                 reject_generated_or_identity(&state.table.name, &def)?;
-                let default = Some(self.default_text(&value, &def)?);
+                let default = Some(self.default_tree(&value, &def)?);
                 TableAlteration::SetDefault { column, default }
             }
             ColumnAction::DropDefault => {
@@ -380,9 +377,9 @@ impl Binder<'_> {
         let value = self.coerce_checking_fields(input, ty, typmod, CastContext::Assignment);
         let value = value.map_err(|error| cannot_convert(error, &old.name, ty, using.is_some()))?;
         let default = match &old.default {
-            Some(text) if old.identity.is_none() => {
+            Some(default) if old.identity.is_none() => {
                 Some(self.with_resolved_names(|binder| {
-                    binder.converted_default(text, &old, ty, typmod)
+                    binder.converted_default(default, &old, ty, typmod)
                 })?)
             }
             default => default.clone(),
@@ -409,11 +406,11 @@ impl Binder<'_> {
     /// `42804` if there is no assignment cast from the old type to the new one.
     fn converted_default(
         &mut self,
-        text: &str,
+        default: &StoredTree,
         old: &ColumnDef,
         ty: SqlType,
         typmod: i32,
-    ) -> SqlResult<String> {
+    ) -> SqlResult<StoredTree> {
         let value = self.column_default(old)?;
         let converted = self.exprs.coerce(value, ty, typmod, CastContext::Assignment);
         if converted.is_err() {
@@ -423,11 +420,12 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::DatatypeMismatch, message));
         }
         let new = ColumnDef { ty, typmod, ..old.clone() };
-        let as_is = self.default_text(&parse_expression(text)?, &new);
-        // If the text is not valid for the new type on its own, add an explicit cast to the old
+        let expr = self.current_expr(default)?;
+        let as_is = self.default_tree(&expr, &new);
+        // If the default is not valid for the new type on its own, add an explicit cast to the old
         // type.
-        let with_type = format!("({text})::{}", stored_name::type_name(old.ty, old.typmod));
-        as_is.or_else(|_| self.default_text(&parse_expression(&with_type)?, &new))
+        let with_type = format!("({expr})::{}", stored_name::type_name(old.ty, old.typmod));
+        as_is.or_else(|_| self.default_tree(&parse_expression(&with_type)?, &new))
     }
 
     /// Rebinds the `CHECK` constraints that read the column at index `column`, using the new column
@@ -513,7 +511,7 @@ impl Binder<'_> {
             {
                 let table = self.relation_to_alter(name)?;
                 let alteration = self.rename_table(&table, to.clone())?;
-                let request = self.alter_request(&table, if_exists, vec![alteration]);
+                let request = alter_request(&table, if_exists, vec![alteration]);
                 return Ok(Ddl::new(tag, DdlRequest::AlterTable(request)));
             }
             let message = format!("relation \"{}\" does not exist", name.display());
@@ -536,7 +534,7 @@ impl Binder<'_> {
                 return Ok(Ddl::new(tag, DdlRequest::SetIndexParameters { index, set, reset }));
             }
             IndexAction::SetOwner | IndexAction::SetStatistics => {
-                let request = self.alter_request(&table, false, Vec::new());
+                let request = alter_request(&table, false, Vec::new());
                 let mut ddl = Ddl::new(tag, DdlRequest::AlterTable(request));
                 if *action == IndexAction::SetOwner {
                     ddl.notices.push(format!("cannot change owner of index \"{name}\""));
@@ -736,4 +734,22 @@ pub(super) fn undefined_column(table: &TableRef, column: &str) -> SqlError {
 fn duplicate_column(table: &TableRef, column: &str) -> SqlError {
     let message = format!("column \"{column}\" of relation \"{}\" already exists", table.name);
     SqlError::new(SqlState::DuplicateColumn, message)
+}
+
+/// Returns the request that applies `alterations` to `table`. `if_exists` is the statement's
+/// `IF EXISTS` flag.
+pub(super) fn alter_request(
+    table: &TableRef,
+    if_exists: bool,
+    alterations: Vec<TableAlteration>,
+) -> AlterTableRequest {
+    AlterTableRequest {
+        schema: table.schema.clone(),
+        name: table.name.clone(),
+        if_exists,
+        expected_version: None,
+        alterations,
+        is_only: false,
+        partitions: Vec::new(),
+    }
 }

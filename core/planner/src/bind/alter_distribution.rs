@@ -10,6 +10,7 @@ use basalt_parser::{DistributedClause, DistributionChange};
 use basalt_plan::Ddl;
 use basalt_types::schema::{Distribution, TableDef};
 
+use super::alter::alter_request;
 use super::{Binder, storage_parameters};
 
 impl Binder<'_> {
@@ -39,7 +40,7 @@ impl Binder<'_> {
             }
         };
         let alteration = TableAlteration::SetDistribution(distribution);
-        let mut request = self.alter_request(&table, if_exists, vec![alteration]);
+        let mut request = alter_request(&table, if_exists, vec![alteration]);
         request.expected_version = Some(table.version);
         Ok(Ddl::new(tag, DdlRequest::AlterTable(request)))
     }

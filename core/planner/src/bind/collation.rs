@@ -30,7 +30,7 @@ impl Binder<'_> {
         }
         let catalog = self.context.catalog;
         self.require_schema_usage(name);
-        let found = match (Self::referenced_oid(name), &name.schema) {
+        let found = match (name.oid(), &name.schema) {
             (Some(oid), _) => catalog.user_type_by_oid(oid),
             (None, Some(schema)) => catalog.collation(schema, &name.name),
             (None, None) => self.schemas().find_map(|schema| catalog.collation(schema, &name.name)),

@@ -3,7 +3,6 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::access::Requirement;
-use basalt_catalog::ddl::sequences::referenced_sequences;
 use basalt_catalog::ddl::{
     CheckRequest, ColumnSequence, CreateIndexRequest, CreateTableRequest, IndexExpression,
     IndexKeyRequest, UniqueRequest, check_condition, declared_expr, generation_expr, remap_columns,
@@ -89,8 +88,7 @@ impl Binder<'_> {
         let has_default = like.including.defaults && !is_identity;
         let identity = column.identity.filter(|_| like.including.identity);
         if identity.is_some() {
-            let sequence =
-                referenced_sequences(column.default.as_deref().unwrap_or_default()).next();
+            let sequence = column.default.iter().flat_map(|default| default.objects()).next();
             let sequence = sequence.and_then(|id| self.context.catalog.table(id));
             let options = match sequence.as_ref().and_then(|sequence| sequence.sequence()) {
                 Some(sequence) => copy_sequence_options(sequence),

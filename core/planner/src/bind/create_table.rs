@@ -21,6 +21,7 @@ use basalt_types::SqlType;
 use basalt_types::index_options::IndexOptions;
 use basalt_types::inverted::InvertedIndex;
 use basalt_types::schema::{ColumnDef, ColumnIndex, IndexMethod, TableRef};
+use basalt_types::stored_tree::StoredTree;
 
 use super::alter::table_draft;
 use super::constraint::dedup_unique_constraints;
@@ -30,7 +31,7 @@ use super::select::{column_name, is_descending};
 use super::sequence::serial_type;
 use super::stored_expression::{check_generated, column_type_mismatch};
 use super::user_type::ResolvedType;
-use super::{Binder, ExprBinder, default_deparse, storage_parameters, type_names};
+use super::{Binder, ExprBinder, storage_parameters, type_names};
 
 impl Binder<'_> {
     /// Binds a statement on tables or indexes, and returns the catalog request to execute.
@@ -157,7 +158,7 @@ impl Binder<'_> {
                 return Err(SqlError::new(SqlState::SyntaxError, message));
             }
             ColumnOption::Default(expr) => {
-                column.default = Some(self.default_text(expr, column)?);
+                column.default = Some(self.default_tree(expr, column)?);
             }
             ColumnOption::Constraint(constraint) => self.constraint(constraint, table)?,
             ColumnOption::Collation(collation) => {
@@ -180,11 +181,11 @@ impl Binder<'_> {
 
     /// Type-checks a `DEFAULT` expression for `column` and returns the text to store in the
     /// catalog. Rejects column references and subqueries.
-    pub(super) fn default_text(
+    pub(super) fn default_tree(
         &mut self,
         expr: &ast::Expr,
         column: &ColumnDef,
-    ) -> SqlResult<String> {
+    ) -> SqlResult<StoredTree> {
         let scope = Scope::default();
         let mut at = ExprBinder::new(&scope, "DEFAULT expressions");
         at.is_default = true;
@@ -202,12 +203,7 @@ impl Binder<'_> {
         let from = bound.ty();
         let converted = self.exprs.coerce(bound, column.ty, column.typmod, CastContext::Assignment);
         match converted {
-            Ok(value) => {
-                return match default_deparse::literal(expr, &value) {
-                    Some(literal) => Ok(literal),
-                    None => self.computed_default(expr, column.ty),
-                };
-            }
+            Ok(value) => return self.stored_default(expr, &value, column.ty),
             Err(error) if error.state != SqlState::CannotCoerce => return Err(error),
             Err(_) => {}
         }

@@ -1,8 +1,8 @@
 //! Binding of `CREATE TABLE … AS`, `SELECT … INTO` and materialized views. Each creates a table
 //! with the query's columns and populates it with a generated `INSERT`.
 //!
-//! The query text is normalized like a view definition, so that its names resolve the same way
-//! after the new table exists. A materialized view also stores the text in the catalog, and
+//! The query is resolved like a view definition, so that its names resolve the same way
+//! after the new table exists. A materialized view also stores it in the catalog, and
 //! `REFRESH` deletes all rows and runs the `INSERT` again, as the view's owner.
 
 use basalt_ast::QualifiedName;
@@ -16,27 +16,27 @@ use basalt_types::quote_identifier;
 use basalt_types::schema::RelationKind;
 
 use super::Binder;
+use super::alter::alter_request;
 use super::create_table::{already_exists, check_column_count};
-use super::object_literals::StoredAs;
-use super::stored_text::TextEdit;
-use super::view::named_query;
 
 const TAG: &str = "CREATE TABLE AS";
 
 impl Binder<'_> {
     pub(super) fn create_table_as(&mut self, stmt: &CreateTableAsStmt) -> SqlResult<Ddl> {
-        let into =
-            stmt.into.iter().map(|range| TextEdit { range: range.clone(), text: String::new() });
-        self.edits = Some(into.collect());
         self.variables = stmt.variables.clone().filter(|_| !stmt.is_view).unwrap_or_default();
         let bound = self.in_definition(|binder| binder.query(&stmt.query))?;
         if stmt.variables.is_none() && !self.param_types()?.is_empty() {
             return Err(SqlError::unsupported("a parameter in CREATE TABLE AS"));
         }
-        if stmt.is_view {
-            self.check_object_literals(StoredAs::Text)?;
-        }
-        let query = self.apply_edits(stmt.text.clone());
+        let tree = if stmt.is_view {
+            self.stored_view_query(&stmt.query)?
+        } else {
+            let mut binder = self.resolver();
+            (binder.variables, binder.exprs.params) =
+                (self.variables.clone(), self.exprs.params.clone());
+            binder.resolve_query(stmt.query.clone())?
+        };
+        let query = self.current_query(&tree)?;
         let tag = if stmt.is_view { "CREATE MATERIALIZED VIEW" } else { TAG };
         let (schema, temporary) = self.new_table_schema(&stmt.name, stmt.temporary)?;
         let name = &stmt.name.name;
@@ -73,8 +73,7 @@ impl Binder<'_> {
         });
         let request = match stmt.is_view {
             true => {
-                let query = named_query(query, &bound.columns, &request.columns);
-                let view = self.view_def(query);
+                let view = self.view_def(tree);
                 DdlRequest::CreateMaterializedView {
                     table: request,
                     view,
@@ -105,7 +104,11 @@ impl Binder<'_> {
         };
         self.require(Requirement::Own(table.id));
         let name = format!("{}.{}", quote_identifier(&table.schema), quote_identifier(&table.name));
-        let query = if with_data { &*view.query } else { "SELECT WHERE false" };
+        let query = if with_data {
+            self.current_query(&view.query)?.to_string()
+        } else {
+            "SELECT WHERE false".to_owned()
+        };
         let populate = Populate {
             clear: Some(format!("DELETE FROM {name}")),
             insert: format!("INSERT INTO {name} {query}"),
@@ -114,7 +117,7 @@ impl Binder<'_> {
         };
         let request = (with_data != table.is_populated()).then(|| {
             let alterations = vec![TableAlteration::SetPopulated(with_data)];
-            DdlRequest::AlterTable(self.alter_request(table, false, alterations))
+            DdlRequest::AlterTable(alter_request(table, false, alterations))
         });
         let tag = "REFRESH MATERIALIZED VIEW";
         Ok(Ddl { request, populate: Some(populate), ..Ddl::no_op(tag, Vec::new()) })

@@ -7,6 +7,7 @@ use basalt_catalog::ddl::{DdlRequest, NamespaceAlteration, TableAlteration};
 use basalt_parser::{Definition, OnCommit, RoleName, SchemaDefinition, StatisticsStmt};
 use basalt_plan::Ddl;
 
+use super::alter::alter_request;
 use super::view::AlterViewTarget;
 use super::{BindContext, Binder, ExprBinder};
 
@@ -89,7 +90,7 @@ impl Binder<'_> {
         let table = self.relation_to_alter(name)?;
         let stays = matches!(&alteration, TableAlteration::SetSchema(to) if *to == table.schema);
         let alterations = if stays { Vec::new() } else { vec![alteration] };
-        let request = self.alter_request(&table, if_exists, alterations);
+        let request = alter_request(&table, if_exists, alterations);
         Ok(Ddl::new(tag, DdlRequest::AlterTable(request)))
     }
 

@@ -72,7 +72,6 @@ impl Binder<'_> {
             for (target, value) in self.assignment_pairs(assignment, at)? {
                 let (ident, is_partial) = (&target.column, !target.path.is_empty());
                 let index = self.target_column(table, ident)?;
-                self.rename_target_column(table, ident);
                 let earlier = bound.iter().position(|(other, _)| *other == index);
                 if earlier.is_some() && !(is_partial && partially_assigned.contains(&index)) {
                     let message =
@@ -158,6 +157,7 @@ impl Binder<'_> {
             return self.default_in(column, at);
         }
         let bound = self.expr(value, at)?;
+        self.record_conversion(value, column.ty);
         self.assign(bound, column).map_err(|error| self.with_position(error, value.span()))
     }
 
@@ -195,16 +195,15 @@ impl Binder<'_> {
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let domain_default = column.domain.as_ref().and_then(|domain| domain.default.as_ref());
-        let text = match column.default.as_ref().or(domain_default) {
-            Some(text) => text,
-            None if column.hidden && !column.nullable => HIDDEN_KEY_DEFAULT,
+        let parsed = match column.default.as_ref().or(domain_default) {
+            Some(default) => self.current_expr(default)?,
+            None if column.hidden && !column.nullable => parse_expression(HIDDEN_KEY_DEFAULT)?,
             None => return Ok(Expr::null(column.ty)),
         };
-        let parsed = parse_expression(text)?;
         // Positions in the default do not refer to the statement's text.
-        let edits = self.edits.take();
+        let resolution = self.resolution.take();
         let bound = self.in_default_of(column, |binder| binder.expr(&parsed, at));
-        self.edits = edits;
+        self.resolution = resolution;
         let bound = bound?;
         self.assign(bound, column)
     }

@@ -77,7 +77,10 @@ impl Binder<'_> {
                     true => Expr::literal("{}"),
                     false => self.expr(expr, at)?,
                 };
-                self.cast(input, data_type).map_err(|error| self.with_position(error, expr.span()))
+                let cast = self.cast(input, data_type);
+                let cast = cast.map_err(|error| self.with_position(error, expr.span()))?;
+                self.record_conversion(expr, cast.ty());
+                Ok(cast)
             }
             E::Function(call) => self.function(call, at),
             E::Case { operand, conditions, else_result, .. } => {
@@ -165,7 +168,7 @@ impl Binder<'_> {
         };
         match found {
             Ok(index) => {
-                self.qualify_column_name(parts, at.scope, index);
+                self.record_column(parts, at.scope, index, false);
                 self.require_reads(at.scope, [index]);
                 self.with_current_name(column_ref(at, index, parts[0].span), at.scope)
             }
@@ -250,6 +253,7 @@ impl Binder<'_> {
             if let Ok(row) = self.column_or_variable(row, at)
                 && row.ty().is_row()
             {
+                self.record_field(name, row.ty());
                 let field = self.exprs.field(&row, &name.value);
                 return field.map_err(|error| self.with_position(error, table.span));
             }
@@ -257,7 +261,7 @@ impl Binder<'_> {
         };
         match at.scope.column_of(entry, &name.value) {
             ColumnLookup::Column(index) => {
-                self.qualify_column_name(parts, at.scope, index);
+                self.record_column(parts, at.scope, index, false);
                 self.require_reads(at.scope, [index]);
                 self.with_current_name(column_ref(at, index, table.span), at.scope)
             }
@@ -271,6 +275,7 @@ impl Binder<'_> {
                     && let Some(value) =
                         self.system_column_value(at, &name.value, first, table.span)
                 {
+                    self.record_system_column(parts, entry);
                     return value;
                 }
                 if let Some(value) = self.computed_field(table, name, at)? {
@@ -308,6 +313,7 @@ impl Binder<'_> {
         match value {
             Value::Number(digits) => self.number(digits, span),
             Value::String(text) => self.text(text, span),
+            Value::Resolved(value) => self.text(&value.text, span),
             Value::Boolean(value) => Ok(Expr::bool(*value)),
             Value::Null => Ok(Expr::null(SqlType::Unknown)),
             Value::Parameter(name) => self.param(name, span),
@@ -733,6 +739,7 @@ impl Binder<'_> {
         for step in chain.chunk_by(|a, b| !is_field(a) && !is_field(b)) {
             value = match step {
                 [Access::Field(field)] => {
+                    self.record_field(field, value.ty());
                     let selected = self.exprs.field(&value, &field.value);
                     selected.map_err(|error| self.with_position(error, root.span()))?
                 }

@@ -62,8 +62,7 @@ impl Binder<'_> {
 
     /// Returns whether `name` can refer to an object of `extension`, which must be installed.
     pub(super) fn is_in_extension(&self, name: &QualifiedName, extension: Extension) -> bool {
-        let is_referenced =
-            Self::referenced_oid(name).and_then(Extension::of_oid) == Some(extension);
+        let is_referenced = name.oid().and_then(Extension::of_oid) == Some(extension);
         self.installed_extension(extension).is_some_and(|def| {
             is_referenced || name.schema.as_ref().is_none_or(|schema| *schema == def.schema)
         })
@@ -136,7 +135,7 @@ impl Binder<'_> {
         if is_stored || self.schemas().any(|schema| schema == def.schema) {
             return Ok(false);
         }
-        if is_definition && self.edits.is_some() {
+        if is_definition && self.resolution.is_some() {
             let feature = "storing a comparison of citext values while their schema is not on the \
                            search path";
             let hint =

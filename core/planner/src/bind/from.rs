@@ -67,6 +67,7 @@ impl Binder<'_> {
                 match (self.built_in_call(&item.relation)?, plan.take()) {
                     (Some(call), Some(left)) if item.joins.is_empty() => {
                         let (joined, added) = self.lateral_function(&call, left, &scope, false)?;
+                        self.record_function_alias(&item.relation, &added);
                         scope.append(added)?;
                         plan = Some(joined);
                         continue;
@@ -172,6 +173,7 @@ impl Binder<'_> {
             _ => return Ok(Err((left, scope))),
         };
         let (plan, added) = self.lateral_function(&call, left, &scope, is_left_join)?;
+        self.record_function_alias(&join.relation, &added);
         scope.append(added)?;
         let Some(condition) = condition else { return Ok(Ok((plan, scope))) };
         let mut at = ExprBinder::new(&scope, "JOIN/ON");
@@ -209,6 +211,12 @@ impl Binder<'_> {
     }
 
     fn factor(&mut self, factor: &TableFactor) -> SqlResult<(Logical, Scope)> {
+        let (plan, scope) = self.factor_rows(factor)?;
+        self.record_function_alias(factor, &scope);
+        Ok((plan, scope))
+    }
+
+    fn factor_rows(&mut self, factor: &TableFactor) -> SqlResult<(Logical, Scope)> {
         let alias = factor.alias.as_ref();
         alias.map_or(Ok(()), |alias| self.check_stored_alias(&alias.name.value))?;
         if let Some(NamedCall { name, overloads, arguments, with_ordinality }) =
@@ -231,9 +239,6 @@ impl Binder<'_> {
                 let bound = strip_void_params(bound);
                 let (call, domain) =
                     binder.call_with_domain(name, &overloads, arguments, bound, &at)?;
-                if alias.is_none() {
-                    binder.record_function_alias(name);
-                }
                 let (plan, mut scope) = binder.sql_call_rows(call, alias, with_ordinality)?;
                 if let (Some(_), Some(result)) = (domain, scope.columns.first_mut()) {
                     result.domain = domain;
@@ -258,7 +263,6 @@ impl Binder<'_> {
         }
         match &factor.source {
             TableSource::Table { name, is_only, sample } => {
-                self.rename_in_from(name, alias.is_some());
                 let (plan, scope) =
                     self.as_from_item(|binder| binder.table_factor(name, alias, *is_only))?;
                 match sample {
@@ -314,10 +318,10 @@ impl Binder<'_> {
             return Err(SqlError::internal("catalog function is not defined by a query"));
         };
         let (ctes, outer) = (std::mem::take(&mut self.ctes), std::mem::take(&mut self.outer));
-        let edits = self.edits.take();
+        let resolution = self.resolution.take();
         let bind = |binder: &mut Self| binder.with_depth_check(|binder| binder.query(query));
         let bound = self.outside_from(|binder| binder.with_resolved_names(bind));
-        (self.ctes, self.outer, self.edits) = (ctes, outer, edits);
+        (self.ctes, self.outer, self.resolution) = (ctes, outer, resolution);
         self.aliased(bound?, name, alias)
     }
 
@@ -620,6 +624,8 @@ impl Binder<'_> {
         let mut on = Vec::new();
         for (l, r) in &pairs {
             self.require_reads(&scope, [*l, left_width + *r]);
+            self.record_read(&scope, *l);
+            self.record_read(&scope, left_width + *r);
             let (left, right) = (scope_expr(&scope, *l), scope_expr(&scope, left_width + *r));
             on.push(self.visible_binary("=", left, right)?);
         }

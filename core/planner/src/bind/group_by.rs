@@ -119,6 +119,7 @@ impl Binder<'_> {
             && at.scope.column(&ident.value) == ColumnLookup::NotFound
             && let Some(index) = self.output_named(ident, outputs)?
         {
+            self.record_output_name();
             return Ok(outputs.comparison_exprs(index));
         }
         Ok(vec![self.expr(item, at)?])

@@ -1,8 +1,6 @@
 //! Binding of `INSERT`, including `ON CONFLICT`.
 
-use basalt_ast::{
-    self as ast, ConflictTarget, Ident, Insert, Overriding, Query, SetExpr, TargetTable,
-};
+use basalt_ast::{self as ast, ConflictTarget, Ident, Insert, Overriding, Query, SetExpr};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::declared_expr;
 use basalt_catalog::index_deparse::plain_column;
@@ -86,7 +84,6 @@ impl Binder<'_> {
         let mut columns = Vec::with_capacity(listed.len());
         for ident in listed {
             let index = self.target_column(&target.visible, ident)?;
-            self.rename_target_column(&target.visible, ident);
             if columns.contains(&index) {
                 let message = format!("column \"{}\" specified more than once", ident.value);
                 return Err(self.error_at(SqlState::DuplicateColumn, message, ident.span));
@@ -119,22 +116,11 @@ impl Binder<'_> {
                 target
                     .check_assignable(targets.columns.iter().copied().take(width), "insert into")?;
                 self.require_inserts(target, targets.columns.iter().copied().take(width));
-                self.list_columns(target, insert, width);
+                self.record_insert_width(insert, width);
                 Ok((self.insert_values(table, targets, values)?, Vec::new()))
             }
             None => self.insert_query(target, targets, insert, query),
         }
-    }
-
-    /// Adds the first `width` columns of `target` to the stored text of `insert`, if it lists none.
-    fn list_columns(&mut self, target: &DmlTarget, insert: &Insert, width: usize) {
-        if !insert.columns.is_empty() {
-            return;
-        }
-        let TargetTable { name, alias, .. } = &insert.table;
-        let after = alias.as_ref().map_or(name.span, |alias| alias.name.span);
-        let name = |at: ColumnIndex| target.visible.columns[usize::from(at)].name.as_str();
-        self.record_insert_columns(after, target.columns().into_iter().take(width).map(name));
     }
 
     /// Expands each `record.*` in the rows of `values`.
@@ -234,7 +220,7 @@ impl Binder<'_> {
             "insert into",
         )?;
         self.require_inserts(target, targets.columns.iter().copied().take(bound.columns.len()));
-        self.list_columns(target, insert, bound.columns.len());
+        self.record_insert_width(insert, bound.columns.len());
         let scope = Scope::default();
         let mut at = ExprBinder::new(&scope, "DEFAULT");
         at.allows_marks = true;
@@ -358,7 +344,7 @@ impl Binder<'_> {
         target: &ConflictTarget,
     ) -> SqlResult<Arbiter> {
         match target {
-            ConflictTarget::Constraint(name) => {
+            ConflictTarget::Constraint(Ident { value: name, .. }) => {
                 if *name == table.primary_key_name && table.has_primary_key() {
                     return Ok(primary_key_arbiter(table));
                 }

@@ -33,7 +33,6 @@ mod create_table;
 mod create_table_as;
 mod database;
 mod ddl_dispatch;
-mod default_deparse;
 mod delete;
 mod dml;
 mod drop;
@@ -66,6 +65,9 @@ mod publication;
 mod query;
 mod record_functions;
 mod recursive_cte;
+mod release_0_1;
+mod resolution;
+mod resolved_tree;
 mod result_domain;
 mod routine_definition;
 mod row_comparison;
@@ -85,7 +87,6 @@ mod sql_function;
 mod statement;
 mod storage_parameters;
 mod stored_expression;
-mod stored_text;
 mod subquery;
 mod subscription;
 mod system_columns;
@@ -101,7 +102,6 @@ mod user_type;
 mod values;
 mod variables;
 mod view;
-mod view_rename;
 mod window;
 
 pub use basalt_ast::CATALOG_SCHEMA;
@@ -109,6 +109,7 @@ pub use merge::BoundMerge;
 pub use privileges::finish_requirements;
 pub use procedure::BoundCall;
 pub use query::BoundQuery;
+pub use release_0_1::convert_release_0_1;
 pub use scope::Scope;
 pub use statement::{
     BoundConflict, BoundConflictUpdate, BoundDelete, BoundInsert, BoundStatement, BoundUpdate,
@@ -116,7 +117,6 @@ pub use statement::{
 };
 pub use temporary_tables::{TEMPORARY_PREFIX, TEMPORARY_SCHEMA, is_temporary};
 
-use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use basalt_ast::{NamedWindow, QualifiedName, Span};
@@ -254,11 +254,8 @@ pub struct Binder<'a> {
     nested_body_bytes: usize,
     /// An upper bound on the number of relations in the statement once its CTEs are inlined.
     expanded_relations: usize,
-    /// The edits to apply to a text before it is stored in the catalog. `None` unless such a text
-    /// is being bound.
-    edits: Option<Vec<stored_text::TextEdit>>,
-    /// The relation and the identifier of each column that such a text reads.
-    stored_reads: BTreeSet<(TableId, u32)>,
+    /// The meanings of the tokens of the definition being resolved, or `None` outside of one.
+    resolution: Option<Box<resolution::Resolution>>,
     /// Whether a whole-row reference has been expanded to the current columns of its table.
     has_whole_row: bool,
     /// Whether the query or expression being bound is only stored, so that its plan is not run.
@@ -269,10 +266,8 @@ pub struct Binder<'a> {
     new_table: Option<String>,
     /// Whether a function's result has been given a domain whose constraints it may violate.
     has_unchecked_domain: bool,
-    /// Whether the text to store is the body of a function, which refers to relations by OID.
+    /// Whether the definition being resolved is the body of a routine.
     stores_body: bool,
-    /// The rename to apply to a view's text, while the view is rebound for `ALTER … RENAME`.
-    renaming: Option<view_rename::RelationRename>,
 }
 
 /// A bound common table expression (CTE).
@@ -363,6 +358,8 @@ pub struct ExprBinder<'s> {
     /// The input columns referenced outside aggregate calls, with their source spans for error
     /// positions.
     column_refs: Vec<(usize, Span)>,
+    /// The tables whose other columns the clause may read because it groups by their primary keys.
+    grouped_tables: Vec<TableId>,
 }
 
 impl<'s> ExprBinder<'s> {
@@ -387,6 +384,7 @@ impl<'s> ExprBinder<'s> {
             in_aggregate: false,
             in_window: false,
             column_refs: Vec::new(),
+            grouped_tables: Vec::new(),
         }
     }
 }
@@ -437,15 +435,13 @@ impl<'a> Binder<'a> {
             inlined_nodes: 0,
             nested_body_bytes: 0,
             expanded_relations: 0,
-            edits: None,
+            resolution: None,
             only_defines: false,
             in_resolved_text: false,
             new_table: None,
             has_unchecked_domain: false,
-            stored_reads: BTreeSet::new(),
             has_whole_row: false,
             stores_body: false,
-            renaming: None,
         }
     }
 
@@ -525,7 +521,7 @@ impl<'a> Binder<'a> {
                 if let Relation::Table(table) = &relation {
                     self.access.relations.definitions.push(table.version);
                 }
-                self.qualify_relation_name(name, &relation);
+                self.record_relation(name, &relation);
                 Ok(relation)
             }
             None => Err(self.error_at(
@@ -538,8 +534,7 @@ impl<'a> Binder<'a> {
 
     fn find_relation(&self, name: &QualifiedName) -> Option<Relation> {
         let catalog = self.context.catalog;
-        if let Some(table) = Self::referenced_oid(name).and_then(|oid| catalog.table(TableId(oid)))
-        {
+        if let Some(table) = name.oid().and_then(|oid| catalog.table(TableId(oid))) {
             self.require_usage_of(&table.schema, name.span);
             // An internal table has an OID, but must not be accessible.
             return catalog.relation(&table.schema, &table.name).filter(|of| of.id() == table.id);

@@ -4,11 +4,11 @@
 //! argument types, and the search path decides only between equal signatures. A name that PostgreSQL
 //! does not have, such as `datetime` or `bucket_id`, never hides a user's object.
 //!
-//! [Stored text](super::stored_text) refers to every user-defined object by OID. An unqualified name
-//! in it is therefore built in, and no function or type that is created later can capture it.
+//! A [stored tree](super::resolved_tree) refers to every user-defined object by OID. An unqualified
+//! name in it is therefore built in, and no function or type that is created later can capture it.
 
 use basalt_ast::{Arguments, QualifiedName, TypeName};
-use basalt_base::{SqlError, SqlResult};
+use basalt_base::SqlResult;
 use basalt_expr::overload::{self, OverloadChoice};
 use basalt_expr::{Expr, aggregate, function};
 use basalt_types::SqlType;
@@ -154,12 +154,9 @@ impl Binder<'_> {
 
     /// Returns the name of the user-defined type that `ty`, which is not an array, means although it
     /// is also built in. Returns `None` if there is no such type.
-    ///
-    /// # Errors
-    /// `0A000` if a definition cannot store the reference, because the parser has not located it.
-    pub(super) fn preferred_user_type(&self, ty: &TypeName) -> SqlResult<Option<QualifiedName>> {
+    pub(super) fn preferred_user_type(&self, ty: &TypeName) -> Option<QualifiedName> {
         if self.has_resolved_names() || ty.name.schema.is_some() || !ty.modifiers.is_empty() {
-            return Ok(None);
+            return None;
         }
         let (name, catalog_position) = (&ty.name, self.path_position(CATALOG_SCHEMA));
         let limit = if type_names::is_own_name(&name.name) { usize::MAX } else { catalog_position };
@@ -167,11 +164,6 @@ impl Binder<'_> {
             && self
                 .type_schema(&name.name)
                 .is_some_and(|schema| self.path_position(schema) < limit);
-        if is_preferred && self.edits.is_some() && name.span.is_empty() {
-            let feature =
-                format!("the unqualified user-defined type {} in a definition", name.name);
-            return Err(SqlError::unsupported(feature).with_hint("Add the schema of the type."));
-        }
-        Ok(is_preferred.then(|| name.clone()))
+        is_preferred.then(|| name.clone())
     }
 }

@@ -1,7 +1,7 @@
 //! Checks of the literals of OID alias types, such as `'t'::regclass`, in a new stored definition.
 //!
-//! PostgreSQL resolves such a literal once. Basalt [stores the OID](super::stored_text) if it can,
-//! and otherwise looks the name up at each use. A name may stay only if it cannot come to mean
+//! PostgreSQL resolves such a literal once. Basalt [stores the OID](super::resolved_tree) if it
+//! can, and otherwise looks the name up at each use. A name may stay only if it cannot come to mean
 //! another object: that of a built-in object, or one that keeps its object from being renamed.
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
@@ -13,7 +13,7 @@ use super::Binder;
 /// The form in which the catalog stores a definition.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum StoredAs {
-    Text,
+    Tree,
     /// An encoded expression, as for a `CHECK` constraint.
     Expression,
 }
@@ -25,13 +25,14 @@ impl Binder<'_> {
     /// The input error of a name that does not exist, or `0A000` for a role and for a name that
     /// would not follow a rename.
     pub(super) fn check_object_literals(&self, form: StoredAs) -> SqlResult<()> {
-        for (_, text, ty) in self.exprs.object_literals() {
+        for literal in self.exprs.tracked_literals() {
+            let (text, Some(ty)) = (&literal.text, literal.object_type) else { continue };
             let Some(element) = ty.element() else {
-                self.check_single_name(&text, ty, form)?;
+                self.check_single_name(text, ty, form)?;
                 continue;
             };
-            let (dimensions, names) = array_text::split(&text)?;
-            let has_oids = form == StoredAs::Text && dimensions.len() == 1;
+            let (dimensions, names) = array_text::split(text)?;
+            let has_oids = form == StoredAs::Tree && dimensions.len() == 1;
             for name in names.iter().flatten() {
                 let is_replaced = has_oids && self.literal_object(name, element).is_some();
                 if self.can_be_renamed(name, element)? && !is_replaced {
@@ -75,6 +76,30 @@ impl Binder<'_> {
             }
             _ => Ok(false),
         }
+    }
+
+    /// Returns the OID of the user-defined relation, type or function that `name` means as input of
+    /// the OID alias type `ty`. Returns `None` for any other object, including an index.
+    pub(super) fn literal_object(&self, name: &str, ty: SqlType) -> Option<u32> {
+        let catalog = self.context.catalog;
+        let oid = match name.parse() {
+            Ok(oid) => oid,
+            // The input function also accepts names that a statement would have to quote.
+            Err(_) => match parse_name(name).ok().filter(|_| ty == SqlType::Regclass) {
+                Some(parsed) => self.find_relation(&parsed)?.id().0,
+                None => self.named_object(name, ty)?.ok()?,
+            },
+        };
+        let is_table = || catalog.table(TableId(oid)).is_some();
+        let exists = match ty {
+            SqlType::Regclass => is_table(),
+            SqlType::Regtype => {
+                catalog.user_type_by_oid(oid).is_some_and(|def| def.oid() == oid) || is_table()
+            }
+            SqlType::Regproc | SqlType::Regprocedure => catalog.function_by_oid(oid).is_some(),
+            _ => false,
+        };
+        (exists && oid >= TableId::FIRST_USER.0).then_some(oid)
     }
 
     /// Resolves `name` as input of the OID alias type `ty`. Returns `None` if the catalog cannot.

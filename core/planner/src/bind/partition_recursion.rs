@@ -129,27 +129,11 @@ impl Binder<'_> {
         if request.is_only || !request.alterations.iter().any(is_column_action) {
             return Ok(());
         }
-        let mut rewritten: BTreeSet<u32> = dependents(request).collect();
-        let is_rename =
-            request.alterations.iter().any(|of| matches!(of, TableAlteration::RenameColumn { .. }));
         for partition in partitions {
             let mut alterations = bind(self, partition.clone())?;
             alterations.retain(is_column_action);
-            let own = self.alter_request(&partition, false, alterations);
-            if is_rename && !dependents(&own).all(|oid| rewritten.insert(oid)) {
-                let operation = "renaming a column of a partitioned table, if a view or policy reads \
-                                 several of its tables,";
-                return Err(SqlError::unsupported(operation));
-            }
-            let AlterTableRequest { alterations, views, policies, .. } = own;
             let (table, version) = (partition.id, partition.version);
-            request.partitions.push(PartitionAlterations {
-                table,
-                version,
-                alterations,
-                views,
-                policies,
-            });
+            request.partitions.push(PartitionAlterations { table, version, alterations });
         }
         Ok(())
     }
@@ -161,15 +145,6 @@ pub(super) fn own_rows(rows: Logical, table: &TableDef, is_only: bool) -> Logica
         true => Logical::Filter { input: Box::new(rows), conditions: vec![Expr::bool(false)] },
         false => rows,
     }
-}
-
-/// Iterates over the OIDs of the views and policies that `request` can rewrite.
-fn dependents(request: &AlterTableRequest) -> impl Iterator<Item = u32> {
-    request
-        .views
-        .iter()
-        .map(|view| view.id.0)
-        .chain(request.policies.iter().map(|policy| policy.oid))
 }
 
 fn is_column_action(alteration: &TableAlteration) -> bool {

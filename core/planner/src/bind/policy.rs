@@ -4,10 +4,12 @@ use std::ops::Range;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::{DdlRequest, ObjectName, PolicyChange, PolicyClauses};
-use basalt_parser::{PolicyAction, PolicyStmt, RoleName, Source, parse_expression};
-use basalt_plan::{Ddl, Logical};
+use basalt_parser::{PolicyAction, PolicyStmt, RoleName, parse_expression};
+use basalt_plan::Ddl;
+use basalt_plan::catalog::Relation;
 use basalt_types::policy::{PUBLIC, PolicyCommand, PolicyCondition};
 use basalt_types::schema::{RelationKind, TableRef};
+use basalt_types::stored_tree::StoredTree;
 
 use super::Binder;
 use super::copy::without_position;
@@ -69,8 +71,9 @@ impl Binder<'_> {
             range.clone().map(|range| self.stored_policy_condition(table, range)).transpose()
         };
         let (using, with_check) = (bind(&clauses.using)?, bind(&clauses.with_check)?);
-        let sources = using.iter().chain(&with_check).flat_map(|condition| &condition.sources);
-        let relations = sources.filter_map(|id| self.context.catalog.table(*id));
+        let sources =
+            using.iter().chain(&with_check).flat_map(|condition| condition.tree.objects());
+        let relations = sources.filter_map(|id| self.context.catalog.table(id));
         let versions = relations.chain([table.clone()]).map(|of| (of.id, of.version)).collect();
         Ok(PolicyClauses { roles, using, with_check, versions })
     }
@@ -81,32 +84,34 @@ impl Binder<'_> {
         table: &TableRef,
         range: Range<usize>,
     ) -> SqlResult<PolicyCondition> {
-        let text = self.source.part(range).trim();
-        let source = Source::new(text);
-        let mut binder = self.for_stored_text(&source);
-        binder.policy_plan(table, text).map_err(without_position)?;
+        let expr = parse_expression(self.source.part(range).trim()).map_err(without_position)?;
+        let mut binder = self.resolver();
+        let tree = binder.resolve_policy(table, expr)?;
         if !binder.param_types()?.is_empty() {
             return Err(SqlError::new(SqlState::UndefinedParameter, "there is no parameter $1"));
         }
         self.adopt_requirements(&mut binder);
-        binder.check_object_literals(StoredAs::Text)?;
-        let text = self.canonical_text(binder.apply_edits(0..text.len()), &policy_scope(table)?);
+        binder.check_object_literals(StoredAs::Tree)?;
+        let resolve = |binder: &mut Binder<'_>, expr| binder.resolve_policy(table, expr);
+        let tree = self.canonical_tree(tree, &policy_scope(table)?, &resolve)?;
         let reads_relations =
             binder.access.relations.direct_reads.iter().any(|id| *id >= TableId::FIRST_USER);
-        let (sources, columns) = (binder.view_dependencies(&text), binder.stored_reads);
-        Ok(PolicyCondition { text, sources, columns, reads_relations })
+        Ok(PolicyCondition { tree, reads_relations })
     }
 
-    /// Binds the condition `text` of a policy as a filter on the rows of `table`.
-    pub(super) fn policy_plan(&mut self, table: &TableRef, text: &str) -> SqlResult<Logical> {
-        let (mut scan, _) =
-            self.scan(basalt_plan::catalog::Relation::Table(table.clone()), None)?;
-        // The plan must not depend on the table's name.
-        if let Logical::Scan(scan) = &mut scan {
-            scan.alias.clear();
-        }
-        let bound = self.filter(scan, &policy_scope(table)?, &parse_expression(text)?, "POLICY");
-        bound.map_err(|error| {
+    /// Resolves the `condition` of a policy as a filter on the rows of `table`.
+    pub(super) fn resolve_policy(
+        &mut self,
+        table: &TableRef,
+        condition: basalt_ast::Expr,
+    ) -> SqlResult<StoredTree> {
+        let tree = self.resolve_expr(condition, &mut |binder, condition| {
+            let (scan, _) = binder.scan(Relation::Table(table.clone()), None)?;
+            binder.filter(scan, &policy_scope(table)?, condition, "POLICY")?;
+            binder.record_indirect_dependencies();
+            Ok(())
+        });
+        tree.map_err(|error| {
             let message =
                 error.message.replace("allowed in POLICY", "allowed in policy expressions");
             SqlError { message, ..error }

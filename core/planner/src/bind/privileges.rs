@@ -14,7 +14,6 @@ use basalt_ast::{LockClause, QualifiedName, Span};
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_catalog::access::{Required, Requirement};
 use basalt_catalog::catalog::relation_kind_name;
-use basalt_catalog::ddl::sequences::referenced_sequences;
 use basalt_catalog::ddl::{DdlRequest, generation_expr};
 use basalt_expr::Expr;
 use basalt_expr::function::Body;
@@ -146,11 +145,6 @@ impl Binder<'_> {
         for at in columns {
             self.count_target_read(scope, at);
             self.access.relations.required.extend(scope.columns[at].required);
-            if self.edits.is_some()
-                && let Some((relation, number)) = scope.columns[at].origin
-            {
-                self.stored_reads.insert((relation, number.unsigned_abs().into()));
-            }
         }
     }
 
@@ -343,8 +337,8 @@ impl Binder<'_> {
             self.access.read_indirectly(id);
             let Some(table) = catalog.table(id) else { continue };
             self.descendants(&table).iter().for_each(|of| self.access.read_indirectly(of.id));
-            let sources = table.view().into_iter().flat_map(|view| &view.sources);
-            let sources = sources.filter_map(|id| catalog.table(*id)).filter(|s| is_lockable(s));
+            let sources = table.view().into_iter().flat_map(|view| view.query.objects());
+            let sources = sources.filter_map(|id| catalog.table(id)).filter(|s| is_lockable(s));
             worklist.extend(sources.map(|source| (source.id, reading_role(&table))));
         }
         Ok(())
@@ -403,8 +397,8 @@ impl Binder<'_> {
 
     /// Requires ownership of the sequences that `TRUNCATE … RESTART IDENTITY` restarts.
     pub(super) fn require_sequence_ownership(&mut self, table: &TableDef) {
-        let defaults = table.columns.iter().filter_map(|column| column.default.as_deref());
-        for id in defaults.flat_map(referenced_sequences) {
+        let defaults = table.columns.iter().filter_map(|column| column.default.as_ref());
+        for id in defaults.flat_map(|default| default.objects()) {
             let linked = self.context.catalog.table(id).and_then(|found| found.sequence()?.owner);
             if linked.is_some_and(|linked| linked.table == table.id) {
                 self.require(Requirement::Own(id));

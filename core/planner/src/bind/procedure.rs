@@ -5,11 +5,14 @@
 
 use std::sync::Arc;
 
+use basalt_ast::Definition;
 use basalt_ast::{self as ast, QualifiedName};
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::ParamTypes;
 use basalt_expr::{CastContext, Expr, cast};
 use basalt_parser::{
-    SessionStmt, Source, Stmt, Variables, parse_cached, parse_expression, split_statements,
+    SessionStmt, Source, Stmt, Variables, parse_cached, parse_expression, parse_only,
+    split_statements,
 };
 use basalt_plan::catalog::Relation;
 use basalt_plan::{CallRoute, ResultColumn};
@@ -17,10 +20,12 @@ use basalt_types::SqlType;
 use basalt_types::function_def::{
     FunctionBody, FunctionDef, FunctionReturn, Parameter, ParameterMode, ROUTE_BY,
 };
+use basalt_types::stored_tree::StoredTree;
 use basalt_types::typmod::format_type;
 
 use super::arguments::Notation;
 use super::object_literals::StoredAs;
+use super::resolution::store;
 use super::sql_function::{SqlCall, return_type_mismatch};
 use super::{Binder, BoundStatement, ExprBinder, Scope};
 
@@ -119,6 +124,33 @@ impl Binder<'_> {
         check_result(def, result.as_deref())
     }
 
+    /// Returns the tree to store for `statements`, the SQL-standard body of the new routine `def`.
+    /// Unlike those in a string, the names in such a body are resolved when it is created.
+    pub(super) fn resolve_body(
+        &self,
+        def: &FunctionDef,
+        statements: Vec<ast::Statement>,
+    ) -> SqlResult<StoredTree> {
+        let (mut body, mut dependencies) = (Vec::new(), Vec::new());
+        for statement in statements {
+            let mut binder = self.resolver();
+            binder.exprs.params = ParamTypes::declared(def.types());
+            binder.variables = Variables { is_stored: false, ..variables_of(def) };
+            // The tree does not depend on the bodies of the functions that it calls.
+            (binder.stores_body, binder.forbids_inlining) = (true, true);
+            let single = Definition::Body(vec![statement]);
+            let (resolved, needs) = binder.resolve(single, &mut |binder, single| {
+                let Definition::Body(single) = single else { unreachable!("it is a body") };
+                binder.statement(&single[0])?;
+                binder.check_object_literals(StoredAs::Tree)
+            })?;
+            let Definition::Body(single) = resolved else { unreachable!("it is a body") };
+            body.extend(single);
+            dependencies.extend(needs);
+        }
+        store(&Definition::Body(body), dependencies)
+    }
+
     /// Binds `DO`, as a call of a procedure that is not in the catalog.
     pub fn inline_block(&mut self, body: &str) -> BoundStatement {
         let procedure = Arc::new(FunctionDef::inline_block(body.to_owned()));
@@ -169,51 +201,19 @@ impl Binder<'_> {
     }
 }
 
-/// Returns the text to store for the SQL-standard body of the new routine `def`. Unlike those in a
-/// string, the names in such a body are resolved when it is created.
-pub(super) fn resolve_statements(
-    context: super::BindContext<'_>,
-    def: &FunctionDef,
-) -> SqlResult<String> {
-    normalize_body(context, def, &Variables { is_stored: false, ..variables_of(def) }, None)
-}
-
-/// Binds the stored SQL-standard body of `def` again, and returns its text with the names of
-/// `renaming` if that is given.
-pub(super) fn stored_statements(
-    context: super::BindContext<'_>,
-    def: &FunctionDef,
-    renaming: Option<&super::view_rename::RelationRename>,
-) -> SqlResult<String> {
-    normalize_body(context, def, &variables_of(def), renaming)
-}
-
-fn normalize_body(
-    context: super::BindContext<'_>,
-    def: &FunctionDef,
-    variables: &Variables,
-    renaming: Option<&super::view_rename::RelationRename>,
-) -> SqlResult<String> {
-    let mut stored = Vec::new();
-    for span in split_statements(&def.query)? {
-        let text = def.query[span.range].trim_end_matches(';');
-        let Some(parsed) = parse_cached(text)? else { continue };
-        let Stmt::Sql(statement) = &parsed.stmt else {
-            return Err(SqlError::unsupported("a utility statement in an unquoted body"));
-        };
-        let source = parsed.source(text);
-        let mut binder = Binder::new(context, &source, def.types());
-        (binder.edits, binder.only_defines, binder.stores_body) = (Some(Vec::new()), true, true);
-        // The text does not depend on the bodies of the functions that it calls.
-        binder.forbids_inlining = true;
-        (binder.variables, binder.renaming) = (variables.clone(), renaming.cloned());
-        binder.statement(statement).map_err(super::copy::without_position)?;
-        if !variables.is_stored {
-            binder.check_object_literals(StoredAs::Text)?;
+/// Parses the statements of an SQL-standard body. Fails with `0A000` for a utility statement.
+pub(super) fn parse_body(text: &str) -> SqlResult<Vec<ast::Statement>> {
+    let mut statements = Vec::new();
+    for span in split_statements(text)? {
+        match parse_only(text[span.range].trim_end_matches(';'))?.map(|parsed| parsed.stmt) {
+            Some(Stmt::Sql(statement)) => statements.push(*statement),
+            Some(_) => {
+                return Err(SqlError::unsupported("a utility statement in an unquoted body"));
+            }
+            None => {}
         }
-        stored.push(binder.apply_edits(0..text.len()));
     }
-    Ok(stored.join(";\n "))
+    Ok(statements)
 }
 
 /// Returns the result type of a procedure with `parameters`.

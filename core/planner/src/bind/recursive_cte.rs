@@ -9,11 +9,12 @@
 use basalt_ast::{Cte, Node, SetExpr, SetOperator, Statement};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::{CastContext, overload};
-use basalt_parser::{CreateViewStmt, Source, Stmt, parse_only};
+use basalt_parser::CreateViewStmt;
 use basalt_plan::logical::{CteScan, RecursiveCte, WORKING_TABLE};
 use basalt_plan::{Ddl, Logical};
 use basalt_types::quote_identifier;
 
+use super::procedure::parse_body;
 use super::query::QueryModifiers;
 use super::{Binder, BoundCte, BoundQuery, BoundSubquery, SubqueryBody};
 
@@ -22,22 +23,16 @@ impl Binder<'_> {
     pub(super) fn create_recursive_view(&mut self, stmt: &CreateViewStmt) -> SqlResult<Ddl> {
         let columns: Vec<String> = stmt.columns.iter().map(|name| quote_identifier(name)).collect();
         let (name, columns) = (quote_identifier(&stmt.name.name), columns.join(", "));
-        let query = self.source.part(stmt.text.clone());
         let text =
-            format!("WITH RECURSIVE {name}({columns}) AS ({query}) SELECT {columns} FROM {name}");
-        let invalid = || Err(SqlError::internal("a recursive view is not defined by a query"));
-        let Some(Stmt::Sql(statement)) = parse_only(&text)?.map(|parsed| parsed.stmt) else {
-            return invalid();
+            format!("WITH RECURSIVE {name}({columns}) AS (SELECT) SELECT {columns} FROM {name}");
+        let Some(Statement::Query(mut query)) = parse_body(&text)?.pop() else {
+            return Err(SqlError::internal("a recursive view is not defined by a query"));
         };
-        let Statement::Query(query) = *statement else { return invalid() };
-        let source = Source::new(&text);
-        let mut binder = Binder::new(self.context, &source, Vec::new());
-        let plain =
-            CreateViewStmt { is_recursive: false, query, text: 0..text.len(), ..stmt.clone() };
-        let ddl = binder.create_view(&plain).map_err(super::copy::without_position)?;
-        self.adopt_requirements(&mut binder);
-        self.access.relations.definitions.append(&mut binder.access.relations.definitions);
-        Ok(ddl)
+        for cte in query.with.iter_mut().flat_map(|with| &mut with.ctes) {
+            cte.query.clone_from(&stmt.query);
+        }
+        let plain = CreateViewStmt { is_recursive: false, query, ..stmt.clone() };
+        self.create_view(&plain).map_err(super::copy::without_position)
     }
 
     /// Binds a CTE that may reference itself. Returns `None` if its body is not a `UNION`.

@@ -6,6 +6,7 @@ use basalt_ast::{Ident, QualifiedName, TypeName};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::{DdlRequest, ObjectName};
 use basalt_expr::CastContext;
+use basalt_parser::parse_expression;
 use basalt_parser::{
     CreateFunctionStmt, FunctionName, FunctionStmt, FunctionText, ParameterStmt, ReturnsStmt,
     RoutineKind, RoutineOption, SetValue,
@@ -20,7 +21,7 @@ use basalt_types::user_type::DomainDef;
 use basalt_types::{SqlType, stored_name};
 
 use super::Binder;
-use super::procedure::{output_columns, resolve_statements};
+use super::procedure::{output_columns, parse_body};
 
 impl Binder<'_> {
     pub(super) fn function_statement(&mut self, stmt: &FunctionStmt) -> SqlResult<Ddl> {
@@ -160,21 +161,21 @@ impl Binder<'_> {
                 return Err(SqlError::unsupported("a default for a polymorphic parameter"));
             }
             Some(range) => {
-                let default = self.source.part(range.clone()).trim();
-                let value = self.in_definition(|binder| binder.parameter_default(default))?;
+                let mut default = parse_expression(self.source.part(range.clone()).trim())?;
+                let value = self.in_definition(|binder| binder.parameter_default(&default))?;
                 let value = self.exprs.coerce(value, ty, -1, CastContext::Assignment)?;
-                let stored = self.stored_default(default, ty)?;
-                Some(if stored.eq_ignore_ascii_case("null") {
+                if matches!(default, basalt_ast::Expr::Value(basalt_ast::Value::Null, _)) {
                     let array = domain.as_ref().filter(|domain| domain.type_oid != domain.oid);
-                    let base = || basalt_types::stored_name::type_name(ty, -1);
-                    format!("NULL::{}", array.map_or_else(base, DomainRef::type_name))
-                } else {
-                    super::default_deparse::literal(
-                        &basalt_parser::parse_expression(&stored)?,
-                        &value,
+                    let base = || stored_name::type_name(ty, -1);
+                    let type_name = array.map_or_else(base, DomainRef::type_name);
+                    default = parse_expression(&format!("NULL::{type_name}"))?;
+                    Some(
+                        self.resolver()
+                            .with_resolved_names(|of| of.resolve_default(default, ty))?,
                     )
-                    .unwrap_or_else(|| self.canonical_text(stored, &super::Scope::default()))
-                })
+                } else {
+                    Some(self.stored_default(&default, &value, ty)?)
+                }
             }
             None if is_input && before.iter().any(|other| other.default.is_some()) => {
                 return Err(invalid_definition(
@@ -261,8 +262,10 @@ impl Binder<'_> {
         }
         self.route(def)?;
         if is_standard {
-            def.query = resolve_statements(self.context, def)?;
+            let statements = parse_body(&std::mem::take(&mut def.query))?;
+            def.tree = Some(self.resolve_body(def, statements)?);
         }
+        let def = &*self.with_body_text(def.clone().into())?;
         if is_standard
             || def.body == FunctionBody::Text && !is_polymorphic && def.settings.is_empty()
         {

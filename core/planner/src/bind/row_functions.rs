@@ -119,6 +119,7 @@ impl Binder<'_> {
             if builds_rows {
                 conditions.extend(self.field_check(&row, call.alias)?);
             }
+            self.record_expanded_row(expanded.len(), ty);
             for (name, field) in self.exprs.fields(&row)? {
                 let (ty, typmod) = (field.ty(), field.typmod());
                 expanded.push(ResultColumn { name, ty, typmod, origin: None, domain: None });

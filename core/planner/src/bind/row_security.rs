@@ -16,7 +16,6 @@
 use basalt_base::{SqlError, SqlResult, SqlState, UserId};
 use basalt_expr::Expr;
 use basalt_expr::tree::Truth;
-use basalt_parser::parse_expression;
 use basalt_plan::logical::CteScan;
 use basalt_plan::row_security::{CheckedRow, PolicyCheck, PolicyTest, SecuredTable};
 use basalt_plan::{Logical, RowQuery};
@@ -293,7 +292,7 @@ impl Binder<'_> {
     ) -> SqlResult<Expr> {
         let (Secured { table, role }, mut bound) = (secured, Vec::new());
         at.allows_marks = true;
-        for PolicyCondition { text, reads_relations, .. } in &alternatives.conditions {
+        for PolicyCondition { tree, reads_relations } in &alternatives.conditions {
             if *reads_relations && self.view_stack.contains(&table.id) {
                 let message = format!(
                     "infinite recursion detected in policy for relation \"{}\"",
@@ -301,16 +300,17 @@ impl Binder<'_> {
                 );
                 return Err(SqlError::new(SqlState::InvalidObjectDefinition, message));
             }
-            let parsed = parse_expression(text)?;
-            // Like a view's query, the text sees no names of the statement and has no positions in it.
+            let parsed = self.current_expr(tree)?;
+            // Like a view's query, the condition sees no names of the statement and has no
+            // positions in it.
             self.view_stack.push(table.id);
             let owner = self.view_owner.replace(*role);
             let (ctes, outer) = (std::mem::take(&mut self.ctes), std::mem::take(&mut self.outer));
-            let (edits, outermost) = (self.edits.take(), self.outermost);
+            let (resolution, outermost) = (self.resolution.take(), self.outermost);
             let condition = self.in_policy_text(|binder| binder.condition(&parsed, at));
             self.view_stack.pop();
             (self.view_owner, self.ctes, self.outer) = (owner, ctes, outer);
-            (self.edits, self.outermost) = (edits, outermost);
+            (self.resolution, self.outermost) = (resolution, outermost);
             bound.push(condition?);
         }
         Ok(Expr::or(bound))

@@ -63,6 +63,7 @@ impl Binder<'_> {
     ) -> SqlResult<Option<Expr>> {
         self.check_table_reference(schema, name, at.scope)?;
         if let Some(table) = at.scope.table(schema, name) {
+            self.record_row(span, table);
             let row = WholeRow::new(at.scope, table);
             self.require_reads(at.scope, row.fields.iter().map(|(_, index)| *index));
             let value = |index| self.with_current_name(column_ref(at, index, span), at.scope);
@@ -75,6 +76,7 @@ impl Binder<'_> {
             Some((level, outer.scope.clone(), row))
         });
         let Some((level, scope, row)) = found else { return Ok(None) };
+        self.record_row(span, &row.table);
         self.require_reads(&scope, row.fields.iter().map(|(_, index)| *index));
         let values = row.columns().map(|index| self.correlated_param(level, index)).collect();
         self.assemble_row(row, values).map(Some)
@@ -95,7 +97,7 @@ impl Binder<'_> {
 
     /// Binds `table.name` as the call `name(table.*)` if there is such a user-defined function
     /// (PostgreSQL manual, "Using Composite Types in Queries"). Stored definitions are left out,
-    /// because their text has no place for the function's schema.
+    /// because their trees have no place for the function's schema.
     pub(super) fn computed_field(
         &mut self,
         table: &ast::Ident,
@@ -103,7 +105,7 @@ impl Binder<'_> {
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Option<Expr>> {
         let function = QualifiedName { span: name.span, ..QualifiedName::plain(&name.value) };
-        if self.edits.is_some() || self.sql_functions(&function).is_empty() {
+        if self.resolution.is_some() || self.sql_functions(&function).is_empty() {
             return Ok(None);
         }
         let row =

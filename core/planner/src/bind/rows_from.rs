@@ -30,6 +30,7 @@ impl Binder<'_> {
             if at.set_calls.len() == sets {
                 value = in_first_row(value, &mut at);
             }
+            self.record_expanded_row(named.len(), value.ty());
             match value.ty() {
                 SqlType::Composite(_) => named.extend(self.exprs.fields(&value)?),
                 _ => named.push((

@@ -4,7 +4,7 @@
 use basalt_ast::{Ident, Span};
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::access::Required;
-use basalt_types::{SqlType, quote_identifier};
+use basalt_types::SqlType;
 
 /// A column in scope. Its index in [`Scope::columns`] is its index in the input row.
 #[derive(Clone, Debug, PartialEq)]
@@ -144,15 +144,6 @@ impl Scope {
     /// Returns whether tables of several schemas are in scope under `name`.
     pub fn is_shared_name(&self, name: &str) -> bool {
         self.tables.iter().filter(|table| table.name == name).nth(1).is_some()
-    }
-
-    /// Returns the SQL text that refers to `table`, with its schema if its name is shared.
-    pub fn qualifier(&self, table: &ScopeTable) -> String {
-        let name = quote_identifier(&table.name);
-        match table.schema.as_ref().filter(|_| self.is_shared_name(&table.name)) {
-            Some(schema) => format!("{}.{name}", quote_identifier(schema)),
-            None => name,
-        }
     }
 
     /// Looks up a column name within `table`.

@@ -18,6 +18,7 @@ use basalt_plan::logical::{AggregateCall, LogicalAggregate, SortKey};
 use basalt_plan::{Logical, ResultColumn};
 use basalt_types::SqlType;
 use basalt_types::memcomparable;
+use basalt_types::stored_tree::Dependency;
 
 use super::aggregate::Grouping;
 use super::group_by::GroupBy;
@@ -146,6 +147,9 @@ impl Binder<'_> {
                 })?;
         }
         drop(exprs);
+        for table in &at.grouped_tables {
+            self.record_dependency(Dependency::PrimaryKey(*table));
+        }
         let set_count = at.set_calls.len();
         let items = order.iter_mut().map(|(item, _)| item).chain(distinct.items_mut());
         let extra_exprs = items.filter_map(OrderItem::expr_mut);
@@ -409,10 +413,6 @@ impl Binder<'_> {
                 SelectItem::Expr { expr, alias: None } => {
                     let name = column_name(expr);
                     self.output(expr, name, at, &mut outputs)?;
-                    self.record_output_alias(expr);
-                    if let Some(Expr::Column { index, .. }) = outputs.exprs.last() {
-                        self.keep_output_name(expr, at.scope, *index);
-                    }
                 }
                 SelectItem::Expr { expr, alias: Some(alias) } => {
                     self.output(expr, alias.value.clone(), at, &mut outputs)?;
@@ -524,7 +524,7 @@ impl Binder<'_> {
         let Some(row) = row.ok().filter(|row| matches!(row.ty(), SqlType::Composite(_))) else {
             return Ok(false);
         };
-        if self.edits.is_some() {
+        if self.resolution.is_some() {
             return Err(SqlError::unsupported("expanding a composite column in a view")
                 .with_hint("List each field as (column).field."));
         }
@@ -553,7 +553,7 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
         let fields = self.exprs.fields(&row)?;
-        self.record_field_expansion(span, fields.iter().map(|(name, _)| name.as_str()));
+        self.record_field_expansion(span, row.ty());
         for (name, field) in fields {
             let (ty, typmod) = (field.ty(), field.typmod());
             outputs.columns.push(ResultColumn { name, ty, typmod, origin: None, domain: None });
@@ -695,9 +695,13 @@ fn group(
         in_subqueries.extend(arguments);
         all.extend(others);
     }
+    let written_keys = grouping.group_by.keys.len();
     for expr in all.iter().chain(&in_subqueries) {
         grouping.add_dependent_keys(expr);
     }
+    let dependent = grouping.group_by.keys[written_keys..].iter().flat_map(Expr::columns);
+    at.grouped_tables
+        .extend(dependent.filter_map(|column| grouping.scope.table_at(column)?.row_type));
     for expr in &mut all {
         grouping.rewrite(expr)?;
     }
@@ -777,11 +781,6 @@ fn output_column(exprs: &[Expr], index: usize) -> Expr {
 /// Returns the name that PostgreSQL gives to an output column without an alias.
 pub(super) fn column_name(expr: &ast::Expr) -> String {
     figure_column_name(expr).map_or_else(|| "?column?".to_owned(), |(name, _)| name)
-}
-
-/// Returns whether `expr` has a column name that a cast around it keeps.
-pub(super) fn has_own_name(expr: &ast::Expr) -> bool {
-    figure_column_name(expr).is_some_and(|(_, is_strong)| is_strong)
 }
 
 /// Derives an output column name from an expression, like PostgreSQL's `FigureColname`. The flag is

@@ -15,6 +15,7 @@ use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, RelationKind, Table
 use basalt_types::sequence::SequenceOptions;
 use basalt_types::{Datum, SqlType};
 
+use super::alter::alter_request;
 use super::{Binder, type_names};
 
 /// The functions whose first argument is a sequence.
@@ -81,7 +82,7 @@ impl Binder<'_> {
             SequenceChange::OwnerTo(owner) => TableAlteration::OwnerTo(self.role(owner)?),
             SequenceChange::SetSchema(to) => TableAlteration::SetSchema(to.clone()),
         };
-        let request = self.alter_request(&relation, if_exists, vec![alteration]);
+        let request = alter_request(&relation, if_exists, vec![alteration]);
         Ok(Ddl::new(tag, DdlRequest::AlterTable(request)))
     }
 

@@ -27,10 +27,10 @@ impl Binder<'_> {
             return Ok(None);
         }
         // The positions in this text do not refer to the statement.
-        let edits = self.edits.take();
+        let resolution = self.resolution.take();
         let value = parse_expression(&text)
             .and_then(|expr| self.with_resolved_names(|binder| binder.expr(&expr, at)));
-        self.edits = edits;
+        self.resolution = resolution;
         value.map(Some).map_err(super::copy::without_position)
     }
 }

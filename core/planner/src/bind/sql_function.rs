@@ -23,7 +23,7 @@ use basalt_catalog::access::Requirement;
 use basalt_catalog::ddl::built_in_routines;
 use basalt_expr::overload::{self, OverloadChoice};
 use basalt_expr::{CaseArm, CastContext, Expr};
-use basalt_parser::{Stmt, parse_cached, parse_expression};
+use basalt_parser::{Stmt, parse_cached};
 use basalt_plan::logical::{CorrelatedParam, Join, JoinKind};
 use basalt_plan::{Logical, ResultColumn};
 use basalt_types::function_def::{
@@ -78,7 +78,7 @@ impl Binder<'_> {
     /// Returns the built-in routines and the user-defined functions called `name`, in search path order.
     pub(super) fn sql_functions(&self, name: &QualifiedName) -> Vec<Arc<FunctionDef>> {
         let catalog = self.context.catalog;
-        if let Some(def) = Self::referenced_oid(name).and_then(|oid| catalog.function_by_oid(oid)) {
+        if let Some(def) = name.oid().and_then(|oid| catalog.function_by_oid(oid)) {
             self.require_usage_of(&def.schema, name.span);
             return vec![def];
         }
@@ -162,6 +162,7 @@ impl Binder<'_> {
         let polymorphic_arguments = (0..positions.len()).filter(is_polymorphic).collect();
         let def =
             self.specialize(def, &polymorphs, basalt_expr::ExprBuilder::input_collation(&args)?)?;
+        let def = self.with_body_text(def)?;
         let mut all = Vec::with_capacity(args.len());
         let mut given: Vec<(usize, Expr)> = positions.into_iter().zip(args).collect();
         for (at, Parameter { ty, default, mode, .. }) in
@@ -173,7 +174,8 @@ impl Binder<'_> {
                 match (ty.element().filter(|_| packs && *mode == ParameterMode::Variadic), default)
                 {
                     (_, Some(default)) if values.is_empty() => {
-                        self.with_resolved_names(|binder| binder.parameter_default(default))?
+                        let default = self.current_expr(default)?;
+                        self.with_resolved_names(|binder| binder.parameter_default(&default))?
                     }
                     (Some(element), _) => {
                         let values = values.into_iter().map(|value| {
@@ -202,13 +204,12 @@ impl Binder<'_> {
 
     /// Binds the stored default of a parameter in an empty scope. Subqueries and statement
     /// parameters are rejected.
-    pub(super) fn parameter_default(&mut self, text: &str) -> SqlResult<Expr> {
-        let parsed = parse_expression(text)?;
-        let edits = self.edits.take();
+    pub(super) fn parameter_default(&mut self, default: &basalt_ast::Expr) -> SqlResult<Expr> {
+        let resolution = self.resolution.take();
         let (scope, subqueries) = (Scope::default(), self.subqueries.len());
         let mut at = ExprBinder::new(&scope, "DEFAULT expressions");
-        let value = self.expr(&parsed, &mut at);
-        self.edits = edits;
+        let value = self.expr(default, &mut at);
+        self.resolution = resolution;
         let value = value?;
         if at.reject_marks().is_err() || self.subqueries.len() > subqueries {
             let message = "cannot use subquery in DEFAULT expression";
@@ -384,6 +385,9 @@ impl Binder<'_> {
             column.name = alias.name.value.clone();
         }
         set_result_domains(&mut bound, &def);
+        if let Some(row) = self.returned_row_type(&def) {
+            self.record_expanded_row(0, SqlType::Composite(row));
+        }
         let (plan, mut scope) = self.aliased(bound, &def.name, alias)?;
         scope.tables.iter_mut().for_each(|table| table.is_scalar = is_scalar);
         Ok((plan, scope))
@@ -441,7 +445,7 @@ impl Binder<'_> {
         let siblings = std::mem::take(&mut self.siblings);
         let first_sibling = std::mem::take(&mut self.first_sibling);
         let outermost = std::mem::replace(&mut self.outermost, usize::MAX);
-        let edits = self.edits.take();
+        let resolution = self.resolution.take();
         // The body runs with the caller's privileges, even if it is called from a view.
         let view_owner = self.view_owner.take();
         let in_resolved_text =
@@ -456,7 +460,7 @@ impl Binder<'_> {
         }
         let own = std::mem::replace(&mut self.outer, outer).pop();
         (self.ctes, self.siblings, self.first_sibling) = (ctes, siblings, first_sibling);
-        (self.outermost, self.edits, self.view_owner) = (outermost, edits, view_owner);
+        (self.outermost, self.resolution, self.view_owner) = (outermost, resolution, view_owner);
         self.function_stack.pop();
         // A definition that calls the function needs only its result type.
         let is_late_bound = self.is_restoring() && def.body == FunctionBody::Text;

@@ -8,7 +8,7 @@ use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::{CreateTableRequest, IndexExpression, check_condition};
 use basalt_expr::expansion::{Expansion, ExpansionKind};
 use basalt_expr::{CastContext, Expr};
-use basalt_parser::{ColumnOption, Source, parse_expression, parse_name};
+use basalt_parser::{ColumnOption, parse_name};
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef};
 use basalt_types::{Datum, SqlType, quote_identifier};
 
@@ -58,10 +58,10 @@ impl Binder<'_> {
         let mut bound = self.expr(expr, &mut at)?;
         if bound.has_call(|of| of.result.element().unwrap_or(of.result).is_oid_alias()) {
             // The bound form does not tell a literal from a name that is looked up at each use.
-            let text = expr.to_string();
-            let source = Source::new(&text);
-            let mut binder = self.for_stored_text(&source);
-            binder.expr(&parse_expression(&text)?, &mut ExprBinder::new(&scope, plural))?;
+            let mut binder = self.resolver();
+            binder.resolve_expr(expr.clone(), &mut |binder, expr| {
+                binder.expr(expr, &mut ExprBinder::new(&scope, plural)).map(drop)
+            })?;
             binder.check_object_literals(StoredAs::Expression)?;
         }
         bound.rewrite(&mut |node| self.resolve_object_literal(node));

@@ -117,10 +117,8 @@ impl Binder<'_> {
             let shadows =
                 |inner: &Scope| name.is_some_and(|name| inner.table(None, name).is_some());
             let inner = self.outer[level + 1..].iter().map(|inner| &*inner.scope);
-            let is_function_parameter = level == 0 && !self.function_stack.is_empty();
-            if !is_function_parameter && !inner.chain([at.scope]).any(shadows) {
-                self.qualify_column_name(parts, &scope, index);
-            }
+            let is_hidden = self.resolution.is_some() && inner.chain([at.scope]).any(shadows);
+            self.record_column(parts, &scope, index, is_hidden);
             self.require_reads(&scope, [index]);
             return Ok(Some(self.correlated_param(level, index)));
         }

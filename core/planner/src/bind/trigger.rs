@@ -8,16 +8,15 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::access::Requirement;
 use basalt_catalog::ddl::{DdlRequest, ObjectName, TableAlteration, TriggerChange};
 use basalt_expr::Expr;
-use basalt_parser::{
-    CreateTriggerStmt, Source, TriggerSelection, TriggerStmt, parse_expression,
-    split_trigger_condition,
-};
+use basalt_parser::{CreateTriggerStmt, TriggerSelection, TriggerStmt, parse_expression};
 use basalt_plan::catalog::Relation;
 use basalt_plan::exclusion::ExclusionPlan;
 use basalt_plan::foreign_key::FkAction;
 use basalt_plan::procedural::{BoundTrigger, ChangedTable};
 use basalt_plan::{Ddl, ForeignKeyPlan, RowCheckStep};
 use basalt_types::schema::{ColumnIndex, IndexDef, RelationKind, TableDef, TableRef};
+use basalt_types::stored_tree::{Dependency, StoredTree};
+use basalt_types::trigger::TriggerCondition;
 use basalt_types::trigger::{TriggerDef, TriggerEvent, TriggerFiring, TriggerTiming};
 
 use super::foreign_key::DmlKind;
@@ -88,16 +87,15 @@ impl Binder<'_> {
         check_transition_tables(&def, table)?;
         if let Some(range) = &stmt.condition {
             let text = self.source.part(range.clone()).trim();
-            let source = Source::new(text);
-            let mut binder = self.for_stored_text(&source);
-            let condition =
-                binder.trigger_condition(table, text).map_err(super::copy::without_position)?;
+            let expr = parse_expression(text).map_err(super::copy::without_position)?;
+            let mut binder = self.resolver();
+            let tree = binder.resolve_when(table, expr)?;
             self.adopt_requirements(&mut binder);
-            check_condition(&def, table, &condition)?;
-            binder.check_object_literals(StoredAs::Text)?;
-            let text =
-                self.canonical_text(binder.apply_edits(0..text.len()), &trigger_scope(table)?);
-            def.condition = Some(split_trigger_condition(&text)?);
+            check_condition(&def, table, &self.stored_condition(table, &tree)?)?;
+            binder.check_object_literals(StoredAs::Tree)?;
+            let resolve = |binder: &mut Binder<'_>, expr| binder.resolve_when(table, expr);
+            let tree = self.canonical_tree(tree, &trigger_scope(table)?, &resolve)?;
+            def.condition = Some(TriggerCondition { tree });
         }
         for (at, name) in def.columns.iter().enumerate() {
             self.target_column(table, &Ident::new(name))?;
@@ -124,12 +122,40 @@ impl Binder<'_> {
         Ok(TriggerDef { function: function.oid, ..def })
     }
 
+    /// Resolves the `WHEN` condition of a trigger of `table`.
+    pub(super) fn resolve_when(
+        &mut self,
+        table: &TableRef,
+        condition: basalt_ast::Expr,
+    ) -> SqlResult<StoredTree> {
+        self.resolve_expr(condition, &mut |binder, condition| {
+            binder.trigger_condition(table, condition)?;
+            if binder.has_whole_row {
+                // A column of the table can later take the name `old` or `new`.
+                binder.record_dependency(Dependency::Object(table.id));
+            }
+            Ok(())
+        })
+    }
+
+    /// Binds the stored `WHEN` condition `tree`, without any effect on this binder.
+    fn stored_condition(&self, table: &TableRef, tree: &StoredTree) -> SqlResult<Expr> {
+        let condition = self.current_expr(tree)?;
+        Binder::new(self.context, self.source, Vec::new())
+            .with_resolved_names(|binder| binder.trigger_condition(table, &condition))
+            .map_err(super::copy::without_position)
+    }
+
     /// Binds a `WHEN` condition over the old row of `table` followed by the new one.
-    fn trigger_condition(&mut self, table: &TableRef, text: &str) -> SqlResult<Expr> {
+    fn trigger_condition(
+        &mut self,
+        table: &TableRef,
+        condition: &basalt_ast::Expr,
+    ) -> SqlResult<Expr> {
         let scope = trigger_scope(table)?;
         let mut at = ExprBinder::new(&scope, "trigger WHEN conditions");
         self.forbids_inlining = true;
-        let condition = self.expr(&parse_expression(text)?, &mut at)?;
+        let condition = self.expr(condition, &mut at)?;
         if at.reject_marks().is_err() || !self.subqueries.is_empty() {
             let message = "cannot use subquery in trigger WHEN condition";
             return Err(SqlError::new(SqlState::FeatureNotSupported, message));
@@ -188,13 +214,10 @@ impl Binder<'_> {
     }
 
     fn bound_trigger(&self, table: &TableRef, def: &TriggerDef) -> SqlResult<BoundTrigger> {
-        let condition = def.condition.as_ref().map(|when| {
-            let text = when.text();
-            let source = Source::new(&text);
-            let bound = Binder::new(self.context, &source, Vec::new())
-                .with_resolved_names(|binder| binder.trigger_condition(table, &text));
-            bound.map(Expr::fold).map_err(super::copy::without_position)
-        });
+        let condition = def
+            .condition
+            .as_ref()
+            .map(|when| self.stored_condition(table, &when.tree).map(Expr::fold));
         Ok(BoundTrigger { def: Arc::new(def.clone()), condition: condition.transpose()? })
     }
 }

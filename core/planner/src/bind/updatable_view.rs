@@ -19,7 +19,6 @@ use basalt_ast::{
 };
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_expr::Expr;
-use basalt_parser::{Source, Stmt, parse_cached};
 use basalt_plan::Logical;
 use basalt_plan::catalog::Relation;
 use basalt_plan::row_security::{CheckedRow, PolicyCheck};
@@ -31,7 +30,6 @@ use super::from::scope_expr;
 use super::partition_recursion::own_rows;
 use super::privileges::TargetRelation;
 use super::scope::Scope;
-use super::view::parsed_view_query;
 use super::{Binder, ExprBinder};
 
 /// The target of a DML statement: a base table, possibly reached through updatable views.
@@ -159,7 +157,6 @@ impl Binder<'_> {
     /// Resolves the target of a DML statement, looking through updatable views. `action` is "insert
     /// into", "update", "delete from" or "merge into", for error messages.
     pub(super) fn dml_target(&mut self, table: &TargetTable, action: &str) -> SqlResult<DmlTarget> {
-        self.rename_in_from(&table.name, table.alias.is_some());
         let relation = self.queried_relation(&table.name)?;
         let target = match &relation {
             Relation::Table(view) if view.view().is_some() => {
@@ -182,8 +179,8 @@ impl Binder<'_> {
         let Some(def) = view.view() else {
             return Err(SqlError::internal("relation is not a view"));
         };
-        let parsed = parse_cached(&def.query)?;
-        let query = innermost(parsed_view_query(view, parsed.as_deref())?);
+        let query = self.current_query(&def.query)?;
+        let query = innermost(&query);
         let select = plain_select(query).map_err(not_updatable)?;
         let single = "that do not select from a single table or view";
         let [from] = select.from.as_slice() else { return Err(not_updatable(single)) };
@@ -274,12 +271,9 @@ impl Binder<'_> {
         })
     }
 
-    /// Returns the relation to which DML on a view with the query `text` is redirected, or `None`
+    /// Returns the relation to which DML on a view with this `query` is redirected, or `None`
     /// if the view is not automatically updatable. The result is stored as `ViewDef::base`.
-    pub(super) fn updatable_base(&self, text: &str) -> Option<TableId> {
-        let parsed = parse_cached(text).ok()??;
-        let Stmt::Sql(statement) = &parsed.stmt else { return None };
-        let ast::Statement::Query(query) = &**statement else { return None };
+    pub(super) fn updatable_base(&self, query: &Query) -> Option<TableId> {
         let select = plain_select(innermost(query)).ok()?;
         let [from] = select.from.as_slice() else { return None };
         let TableFactor { source: TableSource::Table { name, sample: None, .. }, alias } =
@@ -298,8 +292,7 @@ impl Binder<'_> {
         if !keeps_names || !from.joins.is_empty() || computed.len() == select.projection.len() {
             return None;
         }
-        let source = Source::new(text);
-        let values = Binder::new(self.context, &source, Vec::new())
+        let values = Binder::new(self.context, self.source, Vec::new())
             .with_resolved_names(|binder| binder.computed_values(&computed, &base, alias.as_ref()));
         values.is_ok_and(|values| values.is_ok()).then_some(base.id)
     }
@@ -425,7 +418,7 @@ fn innermost(mut query: &Query) -> &Query {
 }
 
 /// Returns the inner query if `query` only renames its columns, in the form that
-/// `ViewDef::rename_columns` generates.
+/// a dump can have.
 fn unwrap_renaming(query: &Query) -> Option<&Query> {
     let select = plain_select(query).ok()?;
     let [from] = select.from.as_slice() else { return None };
@@ -530,7 +523,7 @@ fn apply_view_names<'q>(view: &TableRef, inner: &TableRef, select: &'q Select) -
     ViewColumns { visible, order, computed }
 }
 
-/// Returns the expression of a select list item. Stored text has no other items, such as `*`.
+/// Returns the expression of a select list item. A stored tree has no other items, such as `*`.
 fn item_expr(item: &SelectItem) -> Option<&ast::Expr> {
     match item {
         SelectItem::Expr { expr, .. } => Some(expr),

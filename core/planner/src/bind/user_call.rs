@@ -218,6 +218,7 @@ impl Binder<'_> {
     /// second column is the ordinality.
     pub(super) fn expand_rows(&mut self, plan: Logical, name: &str) -> SqlResult<BoundQuery> {
         let types = plan.types();
+        self.record_expanded_row(0, types[0]);
         let mut named = match Expr::column(0, types[0]) {
             row if matches!(types[0], SqlType::Composite(_)) => self.exprs.fields(&row)?,
             value => vec![(name.to_owned(), value)],

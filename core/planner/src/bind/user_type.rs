@@ -41,7 +41,7 @@ impl Binder<'_> {
     /// The same as [`type_names::resolve`], and `0A000` for an array of a domain over an array.
     pub(super) fn resolve_type(&mut self, type_name: &TypeName) -> SqlResult<ResolvedType> {
         let is_array = type_name.is_array;
-        let name = match (self.preferred_user_type(type_name)?, type_names::resolve(type_name)) {
+        let name = match (self.preferred_user_type(type_name), type_names::resolve(type_name)) {
             (Some(name), _) => name,
             (None, Ok((ty, typmod))) => return Ok(ResolvedType { ty, typmod, domain: None }),
             (None, Err(error)) if error.state != SqlState::UndefinedObject => return Err(error),
@@ -63,7 +63,7 @@ impl Binder<'_> {
         let ty = def.ty();
         Ok(match def.domain() {
             Some(domain) => {
-                let is_array = is_array || Self::referenced_oid(&name) == Some(domain.array_oid);
+                let is_array = is_array || name.oid() == Some(domain.array_oid);
                 let domain = def.domain_as(if is_array { domain.array_oid } else { domain.oid });
                 let domain = domain
                     .ok_or_else(|| SqlError::unsupported("an array of a domain over an array"))?;
@@ -143,8 +143,7 @@ impl Binder<'_> {
 
     pub(super) fn find_type(&self, name: &QualifiedName) -> Option<Arc<TypeDef>> {
         let catalog = self.context.catalog;
-        if let Some(def) = Self::referenced_oid(name).and_then(|oid| catalog.user_type_by_oid(oid))
-        {
+        if let Some(def) = name.oid().and_then(|oid| catalog.user_type_by_oid(oid)) {
             // PL/pgSQL refers to the domain of a column in this way, which needs no privilege.
             if def.domain().is_none() {
                 self.require_usage_of(&def.schema, name.span);
@@ -168,8 +167,7 @@ impl Binder<'_> {
 
     /// Returns the row type of the relation `name`, or `None` if there is no such relation.
     fn row_type_named(&mut self, name: &QualifiedName) -> SqlResult<Option<SqlType>> {
-        let referenced =
-            Self::referenced_oid(name).and_then(|oid| self.context.catalog.table(TableId(oid)));
+        let referenced = name.oid().and_then(|oid| self.context.catalog.table(TableId(oid)));
         let relation = referenced.map(Relation::Table).or_else(|| self.find_relation(name));
         let Some(relation) = relation else { return Ok(None) };
         let Relation::Table(table) = &relation else {
@@ -323,7 +321,7 @@ impl Binder<'_> {
             match option {
                 ColumnOption::NotNull => draft.columns[0].nullable = false,
                 ColumnOption::Default(expr) => {
-                    let default = self.default_text(expr, &draft.columns[0])?;
+                    let default = self.default_tree(expr, &draft.columns[0])?;
                     draft.columns[0].default = Some(default);
                 }
                 _ => {}
@@ -373,8 +371,8 @@ impl Binder<'_> {
         let value = ColumnDef::plain("value", domain.ty, domain.typmod);
         Ok(match change {
             DomainChange::SetDefault(default) => {
-                let text = default.map(|default| self.default_text(&default, &value));
-                DomainAlteration::SetDefault(text.transpose()?)
+                let tree = default.map(|default| self.default_tree(&default, &value));
+                DomainAlteration::SetDefault(tree.transpose()?)
             }
             DomainChange::SetNullable(nullable) => DomainAlteration::SetNullable(nullable),
             DomainChange::AddCheck { name: check, condition } => {

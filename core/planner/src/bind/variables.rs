@@ -153,7 +153,7 @@ impl Binder<'_> {
 
     /// Fails with 0A000 in a stored definition, where `ROW(t.*)` would gain the columns that `t` does.
     fn check_star_in_row(&self) -> SqlResult<()> {
-        if self.edits.is_some() && (self.stores_body || !self.forbids_inlining) {
+        if self.resolution.is_some() && (self.stores_body || !self.forbids_inlining) {
             return Err(SqlError::unsupported("ROW(table.*) in a stored definition")
                 .with_hint("Use the table name without .* instead."));
         }

@@ -1,28 +1,22 @@
 //! View DDL and view expansion.
 //!
-//! A view is stored as SQL text, whose meaning must not change with the search path or with later
-//! DDL. The text is therefore [normalized](super::stored_text) when the view is created:
-//!
-//! ```text
-//!   CREATE VIEW v AS SELECT *, 1 AS one FROM t      stored: SELECT t.a, t.b, 1 AS one FROM public.t
-//! ```
+//! A view is stored as a [resolved tree](super::resolution), whose meaning does not change with the
+//! search path or with later DDL.
 //!
 //! A reference to a view is bound as a subquery. The view's query cannot see the names of the
 //! enclosing statement, and reads its relations with the privileges of the view's owner.
 
-use std::collections::BTreeSet;
-
-use basalt_ast::{QualifiedName, Query, Statement};
+use basalt_ast::{QualifiedName, Query};
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
-use basalt_catalog::ddl::sequences::referenced_sequences;
 use basalt_catalog::ddl::{CreateViewRequest, DdlRequest, TableAlteration};
-use basalt_parser::{CreateViewStmt, OnCommit, ParsedStatement, Stmt, ViewChange, parse_cached};
-use basalt_plan::catalog::Relation;
+use basalt_parser::{CreateViewStmt, OnCommit, ViewChange};
 use basalt_plan::{Ddl, ResultColumn};
+use basalt_types::FormatSettings;
 use basalt_types::datetime::zone::TimeZone;
 use basalt_types::schema::{ColumnDef, TableRef, ViewDef};
-use basalt_types::{FormatSettings, stored_name};
+use basalt_types::stored_tree::StoredTree;
 
+use super::alter::alter_request;
 use super::object_literals::StoredAs;
 use super::query::{BoundQuery, as_dml};
 use super::updatable_view::{behind_barrier, reading_role};
@@ -37,15 +31,14 @@ pub(super) struct AlterViewTarget<'a> {
 }
 
 impl Binder<'_> {
-    /// Expands a reference to the view `relation`: parses and binds the query stored in its
+    /// Expands a reference to the view `relation`: binds the query stored in its
     /// definition `view`, and gives the output columns the view's column names.
     pub(super) fn view_query(
         &mut self,
         relation: &TableRef,
         view: &ViewDef,
     ) -> SqlResult<BoundQuery> {
-        let parsed = parse_cached(&view.query)?;
-        let query = parsed_view_query(relation, parsed.as_deref())?;
+        let query = &self.current_query(&view.query)?;
         let mut bound = self.within_view(relation, view, |binder| binder.query(query))?;
         let declared: Vec<&ColumnDef> = relation.columns.iter().filter(|c| !c.hidden).collect();
         if declared.len() != bound.columns.len() {
@@ -79,7 +72,7 @@ impl Binder<'_> {
         self.view_stack.push(relation.id);
         let owner = self.view_owner.replace(reading_role(relation).unwrap_or(self.context.user));
         let (ctes, outer) = (std::mem::take(&mut self.ctes), std::mem::take(&mut self.outer));
-        let edits = self.edits.take();
+        let resolution = self.resolution.take();
         let style = FormatSettings {
             zone: TimeZone::from_name(&view.zone).unwrap_or_else(TimeZone::utc),
             date_order: view.date_order,
@@ -89,7 +82,8 @@ impl Binder<'_> {
         let bound = self.with_depth_check(bind);
         self.view_stack.pop();
         self.exprs.replace_style(session_style);
-        (self.view_owner, self.ctes, self.outer, self.edits) = (owner, ctes, outer, edits);
+        (self.view_owner, self.ctes, self.outer, self.resolution) =
+            (owner, ctes, outer, resolution);
         bound
     }
 
@@ -101,23 +95,13 @@ impl Binder<'_> {
             let message = "views must not contain data-modifying statements in WITH";
             return Err(SqlError::new(SqlState::FeatureNotSupported, message));
         }
-        self.edits = Some(Vec::new());
         let bound = self.in_definition(|binder| binder.query(&stmt.query))?;
         if !self.param_types()?.is_empty() {
             return Err(SqlError::new(SqlState::UndefinedParameter, "there is no parameter $1"));
         }
-        self.check_object_literals(StoredAs::Text)?;
-        let query = self.apply_edits(stmt.text.clone());
+        let query = self.stored_view_query(&stmt.query)?;
         let too_many = "CREATE VIEW specifies more column names than columns";
         let columns = self.query_column_defs(&bound.columns, &stmt.columns, too_many)?;
-        let query = named_query(query, &bound.columns, &columns);
-        if stmt.or_replace
-            && let Some(Relation::Table(old)) =
-                self.context.catalog.relation(&schema, &stmt.name.name)
-        {
-            columns.iter().try_for_each(|column| self.check_no_capture(&old, column))?;
-        }
-        self.check_stored_query(&query)?;
         let is_temporary_table = |id: &TableId| {
             self.context.catalog.table(*id).is_some_and(|table| is_temporary(&table.schema))
         };
@@ -126,7 +110,7 @@ impl Binder<'_> {
             return Err(SqlError::unsupported("a permanent view on a temporary table")
                 .with_hint("Use CREATE TEMPORARY VIEW instead."));
         }
-        let (base, options) = (self.updatable_base(&query), stmt.options);
+        let (base, options) = (self.updatable_base(&*self.current_query(&query)?), stmt.options);
         let number = |column: &ResultColumn| column.origin.map_or(0, |(_, number)| number as u32);
         let base_columns = bound.columns.iter().map(number).collect();
         let view = ViewDef { base, base_columns, options, ..self.view_def(query) };
@@ -165,21 +149,27 @@ impl Binder<'_> {
         Ok(named.collect())
     }
 
-    pub(super) fn view_def(&self, query: String) -> ViewDef {
+    /// Returns the tree to store for the `query` of a view, which has been bound before.
+    ///
+    /// # Errors
+    /// `0A000` if the tree does not bind, because such a view could be neither read nor restored.
+    pub(super) fn stored_view_query(&self, query: &Query) -> SqlResult<StoredTree> {
+        let mut binder = self.resolver();
+        let tree = binder.resolve_query(Box::new(query.clone()))?;
+        binder.check_object_literals(StoredAs::Tree)?;
+        let stored = self.current_query(&tree)?;
+        self.resolver().with_resolved_names(|binder| binder.query(&stored)).map_err(|error| {
+            SqlError::unsupported("this form of query in a view")
+                .with_detail(format!("With its names qualified, it fails: {}.", error.message))
+        })?;
+        Ok(tree)
+    }
+
+    pub(super) fn view_def(&self, query: StoredTree) -> ViewDef {
         let FormatSettings { zone, date_order, .. } = self.context.style;
         let (zone, date_order) = (zone.name().to_owned(), *date_order);
-        let (sources, options) = (self.view_dependencies(&query), Default::default());
-        let columns = self.stored_reads.clone();
-        ViewDef {
-            sources,
-            columns,
-            query,
-            zone,
-            date_order,
-            base: None,
-            base_columns: Vec::new(),
-            options,
-        }
+        let (base_columns, options) = Default::default();
+        ViewDef { query, zone, date_order, base: None, base_columns, options }
     }
 
     pub(super) fn alter_view(
@@ -210,44 +200,8 @@ impl Binder<'_> {
             ViewChange::OwnerTo(owner) => TableAlteration::OwnerTo(self.role(&owner)?),
             ViewChange::SetSchema(to) => TableAlteration::SetSchema(to),
         };
-        let request = self.alter_request(&relation, if_exists, vec![alteration]);
+        let request = alter_request(&relation, if_exists, vec![alteration]);
         Ok(Ddl::new(tag, DdlRequest::AlterTable(request)))
-    }
-
-    /// Returns the dependencies of the view being defined, whose stored text is `query`: the user
-    /// relations that it reads directly or names, and the user-defined functions and types it uses.
-    pub(super) fn view_dependencies(&self, query: &str) -> Vec<TableId> {
-        let read =
-            self.access.relations.direct_reads.iter().copied().chain(referenced_sequences(query));
-        let objects =
-            self.access.relations.calls.iter().copied().chain(stored_name::referenced_oids(query));
-        let objects = objects.chain(self.exprs.used.iter().map(|used| used.first_oid()));
-        let all = read.filter(|id| *id >= TableId::FIRST_USER).chain(objects.map(TableId));
-        let mut seen = BTreeSet::new();
-        all.filter(|id| seen.insert(*id)).collect()
-    }
-}
-
-/// Returns the text of `query`, rewritten if necessary so that its output columns `found` have the
-/// names in `columns`.
-pub(super) fn named_query(query: String, found: &[ResultColumn], columns: &[ColumnDef]) -> String {
-    let found: Vec<String> = found.iter().map(|column| column.name.clone()).collect();
-    let columns: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
-    ViewDef::rename_columns(query, &found, &columns)
-}
-
-/// Returns the query in `parsed`, the result of parsing the stored text of the view `relation`.
-/// Returns an internal error if the text is not a query.
-pub(super) fn parsed_view_query<'p>(
-    relation: &TableRef,
-    parsed: Option<&'p ParsedStatement>,
-) -> SqlResult<&'p Query> {
-    match parsed.map(|parsed| &parsed.stmt) {
-        Some(Stmt::Sql(statement)) => match &**statement {
-            Statement::Query(query) => Ok(query),
-            _ => Err(invalid_view_error(relation)),
-        },
-        _ => Err(invalid_view_error(relation)),
     }
 }
 

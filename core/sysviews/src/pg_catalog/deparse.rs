@@ -10,7 +10,6 @@ use basalt_expr::function::Body;
 use basalt_types::index_options::IndexParameter;
 use basalt_types::schema::{
     CheckDef, ColumnIndex, Deferral, ForeignKeyDef, IndexColumn, ReferentialAction, TableDef,
-    ViewDef,
 };
 use basalt_types::{SqlType, quote_identifier};
 
@@ -65,8 +64,8 @@ pub fn constraint_definition(
 
 /// Implements `pg_get_viewdef(oid)`. Returns the stored query with a leading space and a trailing
 /// semicolon, as PostgreSQL does.
-pub(super) fn view_definition(view: &ViewDef) -> String {
-    format!(" {};", view.query)
+pub(super) fn view_definition(ring: &RingState, view: &TableDef) -> String {
+    format!(" {};", basalt_catalog::stored_tree::view_text(view, &*ring.catalog))
 }
 
 pub(super) fn find_index(ring: &RingState, oid: u32) -> Option<(&TableDef, IndexInfo<'_>)> {

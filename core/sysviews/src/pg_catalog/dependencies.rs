@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use basalt_base::{TableId, UserId};
 use basalt_catalog::access::AclObject;
 use basalt_catalog::catalog::Catalog;
-use basalt_catalog::ddl::sequences::referenced_sequences;
 use basalt_catalog::ddl::{
     PG_AUTHID, PG_CLASS, PG_EXTENSION, PG_NAMESPACE, bound_objects, check_condition,
     generation_expr, literal_objects,
@@ -14,13 +13,15 @@ use basalt_catalog::ddl::{
 use basalt_catalog::index_deparse::{generation_inputs, plain_column};
 use basalt_catalog::replication::PublicationDef;
 use basalt_catalog::roles::{ADMIN, PUBLIC};
+use basalt_catalog::stored_tree::column_names;
 use basalt_expr::Expr;
 use basalt_types::composite::ROW_ARRAY_OID_OFFSET;
 use basalt_types::extension::Extension;
 use basalt_types::function_def::{FunctionBody, FunctionDef};
 use basalt_types::schema::{CheckDef, ColumnDef, ColumnIndex, TableDef, ViewDef};
+use basalt_types::stored_tree::{Dependency, StoredTree};
 use basalt_types::user_type::{TypeDef, TypeKind};
-use basalt_types::{Datum, SqlType, stored_name};
+use basalt_types::{Datum, SqlType};
 
 use super::acl::default_acls;
 use super::constraints::check_columns;
@@ -214,16 +215,25 @@ impl Dependencies<'_> {
 
     /// Adds the dependencies of a stored text on the `columns` that it reads, and on those of its
     /// `sources` that have none of them.
-    fn add_reads(
-        &mut self,
-        dependent: Address,
-        sources: &[TableId],
-        columns: &BTreeSet<(TableId, u32)>,
-    ) {
-        let is_whole = |id: &&TableId| columns.iter().all(|(relation, _)| relation != *id);
-        self.add_normal(dependent, sources.iter().filter(is_whole).map(|id| id.0));
-        for (table, at) in read_columns(self.catalog, columns) {
+    fn add_reads(&mut self, dependent: Address, tree: &StoredTree) {
+        let is_whole = |id: &TableId| tree.columns().all(|(relation, _)| relation != *id);
+        self.add_normal(dependent, tree.objects().filter(is_whole).map(|id| id.0));
+        for (table, at) in read_columns(self.catalog, tree) {
             self.add(dependent, Address::column(table, at), 'n');
+        }
+        self.add_keys(dependent, tree);
+    }
+
+    /// Adds the constraints that `tree` needs for `GROUP BY` or for `ON CONFLICT ON CONSTRAINT`.
+    fn add_keys(&mut self, dependent: Address, tree: &StoredTree) {
+        for dependency in &tree.dependencies {
+            let key = match dependency {
+                Dependency::PrimaryKey(id) => self.catalog.by_id(*id).map(|of| of.primary_key_id),
+                Dependency::Constraint { id, .. } => Some(*id),
+                _ => None,
+            };
+            key.into_iter()
+                .for_each(|key| self.add(dependent, Address::new(PG_CONSTRAINT, key.0), 'n'));
         }
     }
 
@@ -281,12 +291,13 @@ impl Dependencies<'_> {
                 trigger.columns.iter().filter_map(|of| relation.column(of)),
                 'n',
             );
-            let read = trigger.condition.iter().flat_map(|when| &when.columns);
-            self.add_columns(at, relation, read.filter_map(|name| relation.column(name)), 'n');
-            self.add_normal(
-                at,
-                trigger.condition.iter().flat_map(|when| Vec::from_iter(referenced(&when.text()))),
-            );
+            if let Some(when) = &trigger.condition {
+                let read = column_names(&when.tree, self.catalog).into_iter();
+                self.add_columns(at, relation, read.filter_map(|name| relation.column(name)), 'n');
+                let ancestors = &relation.partitioning.ancestors;
+                let is_other = |id: &TableId| *id != relation.id && !ancestors.contains(id);
+                self.add_normal(at, when.tree.objects().filter(is_other).map(|id| id.0));
+            }
             self.add_partition_copy(at, relation);
             if trigger.constraint.is_some() {
                 self.add(Address::new(PG_CONSTRAINT, trigger.oid), own, 'a');
@@ -296,11 +307,7 @@ impl Dependencies<'_> {
         for policy in &relation.security.policies {
             self.add(Address::new(PG_POLICY, policy.oid), own, 'a');
             for condition in policy.conditions() {
-                self.add_reads(
-                    Address::new(PG_POLICY, policy.oid),
-                    &condition.sources,
-                    &condition.columns,
-                );
+                self.add_reads(Address::new(PG_POLICY, policy.oid), &condition.tree);
             }
         }
         for (position, _) in (0..).zip(&relation.columns).filter(|(_, column)| !column.hidden) {
@@ -317,9 +324,9 @@ impl Dependencies<'_> {
             self.add(default, own, 'i');
             self.add_columns(default, table, generation_inputs(table, position), 'n');
             self.add_normal(default, generation_objects(column));
-        } else if let (Some(text), None) = (&column.default, column.identity) {
+        } else if let (Some(tree), None) = (&column.default, column.identity) {
             self.add(default, own, 'a');
-            self.add_normal(default, referenced(text).chain(column.calls.iter().copied()));
+            self.add_normal(default, referenced(tree).chain(column.calls.iter().copied()));
         }
     }
 
@@ -407,23 +414,7 @@ impl Dependencies<'_> {
         let rule = Address::new(PG_REWRITE, rule_oid(view));
         self.add(rule, Address::new(PG_CLASS, view.id.0), 'i');
         self.add(rule, Address::new(PG_CLASS, view.id.0), 'n');
-        self.add_reads(rule, &query.sources, &query.columns);
-        // A query that groups by a primary key may select the table's other columns. This can also
-        // match a string literal, but a spurious dependency is harmless.
-        if !mentions(&query.query, "group") {
-            return;
-        }
-        let catalog = self.catalog;
-        let tables = query.sources.iter().filter_map(|source| catalog.by_id(*source));
-        // A view from release 0.1 does not list its columns.
-        let tables = tables.filter(|table| {
-            let is_read =
-                |at: &ColumnIndex| query.columns.contains(&(table.id, table.column_id(*at)));
-            query.columns.is_empty() || table.declared_key().iter().all(is_read)
-        });
-        for key in tables.flat_map(|table| visible_indexes(table)).filter(|key| key.primary) {
-            self.add(rule, Address::new(PG_CONSTRAINT, key.oid), 'n');
-        }
+        self.add_reads(rule, &query.query);
     }
 
     fn add_checks(&mut self, checks: &[CheckDef]) {
@@ -441,7 +432,7 @@ impl Dependencies<'_> {
             self.add(Address::new(PG_TYPE, def.array_oid()), own, 'i');
         }
         if let Some(domain) = def.domain() {
-            self.add_normal(own, domain.default.iter().flat_map(|text| referenced(text)));
+            self.add_normal(own, domain.default.iter().flat_map(referenced));
             self.add_value_type(own, domain.ty, None);
             for check in &domain.checks {
                 self.add(Address::new(PG_CONSTRAINT, check.id.0), own, 'a');
@@ -476,39 +467,18 @@ impl Dependencies<'_> {
         );
         let is_declared = |oid: &u32| function.domains().any(|domain| domain.oid == *oid);
         self.add_normal(own, bound_objects(function).filter(|oid| !is_declared(oid)));
-        if function.has_standard_body() {
-            self.add_required_keys(function);
-        }
-    }
-
-    /// Adds the constraints that the body of `function` may need for `GROUP BY` or for
-    /// `ON CONFLICT ON CONSTRAINT`. The text is only searched for their names, so a dump can create
-    /// the function later than necessary.
-    fn add_required_keys(&mut self, function: &FunctionDef) {
-        let (catalog, own) = (self.catalog, Address::new(PG_PROC, function.oid));
-        let has = |word: &str| mentions(&function.query, word);
-        let oids: BTreeSet<u32> = stored_name::referenced_oids(&function.query).collect();
-        for table in oids.into_iter().filter_map(|oid| catalog.by_id(TableId(oid))) {
-            for key in visible_indexes(table).iter().filter(|key| key.is_constraint) {
-                let mut columns =
-                    key.columns.iter().map(|of| &table.columns[usize::from(of.column)]);
-                let is_grouped = key.primary && has("group") && columns.all(|of| has(&of.name));
-                if is_grouped || has("constraint") && has(key.name) {
-                    self.add(own, Address::new(PG_CONSTRAINT, key.oid), 'n');
-                }
-            }
-        }
+        function.tree.iter().for_each(|tree| self.add_keys(own, tree));
     }
 }
 
-/// Returns the user-defined relation and the position of each of the `columns` of a stored text.
+/// Returns the user-defined relation and the position of each column that `tree` needs.
 pub(super) fn read_columns<'a>(
     catalog: &'a Catalog,
-    columns: &BTreeSet<(TableId, u32)>,
+    tree: &StoredTree,
 ) -> impl Iterator<Item = (&'a TableDef, ColumnIndex)> {
-    columns.iter().filter_map(|(relation, id)| {
-        let table = catalog.by_id(*relation)?;
-        Some((&**table, table.position_of_attnum(*id as i32)? as ColumnIndex))
+    tree.columns().filter_map(|(relation, id)| {
+        let table = catalog.by_id(relation)?;
+        Some((&**table, table.position_of_attnum(id as i32)? as ColumnIndex))
     })
 }
 
@@ -536,16 +506,7 @@ fn constant_types(expr: &Expr) -> Vec<u32> {
     oids
 }
 
-/// Returns the OIDs of the objects that the stored `text` refers to.
-fn referenced(text: &str) -> impl Iterator<Item = u32> {
-    stored_name::referenced_oids(text).chain(referenced_sequences(text).map(|id| id.0))
-}
-
-/// Returns whether `text` contains the keyword or identifier `word`, ignoring case.
-fn mentions(text: &str, word: &str) -> bool {
-    let (text, word) = (text.to_ascii_lowercase(), word.replace('"', "\"\"").to_ascii_lowercase());
-    let is_letter = |c: char| c.is_ascii_alphabetic() || c == '_';
-    text.match_indices(word.as_str()).any(|(at, found)| {
-        !text[..at].ends_with(is_letter) && !text[at + found.len()..].starts_with(is_letter)
-    })
+/// Returns the OIDs of the objects that `tree` needs.
+fn referenced(tree: &StoredTree) -> impl Iterator<Item = u32> {
+    tree.objects().map(|id| id.0)
 }

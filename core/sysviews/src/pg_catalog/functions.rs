@@ -235,9 +235,8 @@ impl<'a> RingFunctions<'a> {
                     .or_else(|| type_sizes::evaluate(name, args).map(Ok))
                     .or_else(|| self.evaluate_partition_function(name, args).map(Ok))
                     .or_else(|| acl::evaluate(&self.ring.catalog.users, name, args));
-                let functions = &self.ring.catalog.functions;
                 let described = || {
-                    let text = function_deparse::describe(functions, name, args)?;
+                    let text = function_deparse::describe(&self.ring.catalog, name, args)?;
                     Some(Ok(text_or_null(text.map(|text| self.display(&text)))))
                 };
                 return named.or_else(described);
@@ -258,14 +257,14 @@ impl<'a> RingFunctions<'a> {
         let qualified = format!("{}.{}", quote(&table.schema), quote(&table.name));
         let table =
             self.relation_display_name(table.id.0).filter(|_| is_pretty).unwrap_or(qualified);
-        Some(self.display(
-            &trigger.definition(&table, &super::triggers::function_reference(catalog, trigger)),
-        ))
+        let function = super::triggers::function_reference(catalog, trigger);
+        let condition = super::triggers::condition_text(catalog, trigger);
+        Some(self.display(&trigger.definition(&table, &function, condition.as_deref())))
     }
 
     fn view_definition(&self, oid: u32) -> Datum {
-        let view = self.ring.catalog.by_id(TableId(oid)).and_then(|relation| relation.query());
-        text_or_null(view.map(|view| self.display(&view_definition(view))))
+        let view = self.ring.catalog.by_id(TableId(oid)).filter(|of| of.query().is_some());
+        text_or_null(view.map(|view| self.display(&view_definition(self.ring, view))))
     }
 
     /// Returns whether the relation is a table or an updatable view.
@@ -382,7 +381,8 @@ impl<'a> RingFunctions<'a> {
     fn rule_definition(&self, oid: u32) -> Option<String> {
         let view =
             self.ring.catalog.tables.iter().find(|view| super::relations::rule_oid(view) == oid)?;
-        let query = self.display(&view_definition(view.query()?));
+        view.query()?;
+        let query = self.display(&view_definition(self.ring, view));
         let name = format!("{}.{}", quote_identifier(&view.schema), quote_identifier(&view.name));
         Some(format!("CREATE RULE \"_RETURN\" AS\n    ON SELECT TO {name} DO INSTEAD {query}"))
     }

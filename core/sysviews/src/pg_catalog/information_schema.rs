@@ -21,7 +21,7 @@ use basalt_types::{Datum, SqlType};
 
 use super::constraints::check_columns;
 use super::deparse::{condition, domain_condition, view_definition};
-use super::functions::stored_text::default_display;
+use super::functions::stored_text::{default_display, display_tree};
 use super::privilege_views::PrivilegeView;
 use super::relations::is_view;
 use super::{IndexInfo, SchemaInfo, schemas, visible_indexes};
@@ -482,7 +482,7 @@ pub(super) fn collation_names(view: &VirtualTableContext<'_>, ty: SqlType) -> [D
 /// an identity column.
 fn display_default(view: &VirtualTableContext<'_>, column: &ColumnDef) -> Option<String> {
     let default = column.default.as_ref().filter(|_| column.identity.is_none())?;
-    Some(default_display(view.ring, default))
+    Some(display_tree(view.ring, default))
 }
 
 /// Returns the sequence of an identity column, or `None` for any other column.
@@ -813,8 +813,9 @@ fn views(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let rights = rights(view);
     let own = user_views(view).filter(|(t, _)| rights.can_see(&Securable::relation(t)));
     let own = own.map(|(t, v)| {
-        let definition =
-            rights.includes(t.owner).then(|| default_display(view.ring, &view_definition(v)));
+        let definition = rights
+            .includes(t.owner)
+            .then(|| default_display(view.ring, &view_definition(view.ring, t)));
         let is_updatable = view.ring.catalog.tables.is_updatable(t);
         let mut row = row(&t.schema, &t.name, text_or_null(definition), is_updatable);
         row[4] = text(v.options.check_option.map_or("none", |of| of.name()).to_uppercase());

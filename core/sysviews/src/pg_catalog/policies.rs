@@ -54,9 +54,10 @@ fn rows(view: &VirtualTableContext<'_>, row: RowOf) -> Vec<Vec<Datum>> {
         .collect()
 }
 
-fn catalog_row(_: &VirtualTableContext<'_>, table: &TableDef, policy: &PolicyDef) -> Vec<Datum> {
-    let stored =
-        |of: &Option<PolicyCondition>| of.as_ref().map(expression).map_or(Datum::Null, text);
+fn catalog_row(view: &VirtualTableContext<'_>, table: &TableDef, policy: &PolicyDef) -> Vec<Datum> {
+    let stored = |of: &Option<PolicyCondition>| {
+        of.as_ref().map(|of| expression(view, of)).map_or(Datum::Null, text)
+    };
     vec![
         Datum::Oid(policy.oid),
         text(policy.name.as_str()),
@@ -77,7 +78,8 @@ fn catalog_row(_: &VirtualTableContext<'_>, table: &TableDef, policy: &PolicyDef
 
 fn view_row(view: &VirtualTableContext<'_>, table: &TableDef, policy: &PolicyDef) -> Vec<Datum> {
     let shown = |of: &Option<PolicyCondition>| {
-        of.as_ref().map_or(Datum::Null, |of| text(default_display(view.ring, &expression(of))))
+        of.as_ref()
+            .map_or(Datum::Null, |of| text(default_display(view.ring, &expression(view, of))))
     };
     let name = |role: &UserId| {
         if *role == PUBLIC { "public" } else { view.ring.catalog.users.name(*role) }
@@ -99,8 +101,8 @@ fn view_row(view: &VirtualTableContext<'_>, table: &TableDef, policy: &PolicyDef
 
 /// Returns the stored text of `condition` as `pg_get_expr` prints it: in one pair of parentheses,
 /// unless it is one word or call. Restoring a dump therefore adds no further pair.
-fn expression(condition: &PolicyCondition) -> String {
-    let text = &condition.text;
+fn expression(view: &VirtualTableContext<'_>, condition: &PolicyCondition) -> String {
+    let text = &basalt_catalog::stored_tree::text(&condition.tree, &*view.ring.catalog);
     let is_name = |c: char| c.is_alphanumeric() || c == '_';
     let named = stored_name::display(text, |_| Some("name".to_owned()));
     let (rest, mut depth) = (named.trim_start_matches(is_name), 0);

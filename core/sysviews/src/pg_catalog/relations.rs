@@ -702,7 +702,9 @@ fn defaults(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 DeparseStyle::Definition,
             );
             let default = column.default.as_ref().filter(|_| column.identity.is_none());
-            let Some(value) = generated.or(default.cloned()).filter(|_| !column.hidden) else {
+            let print = |tree| basalt_catalog::stored_tree::text(tree, &*view.ring.catalog);
+            let Some(value) = generated.or_else(|| default.map(print)).filter(|_| !column.hidden)
+            else {
                 continue;
             };
             rows.push(vec![
@@ -850,7 +852,11 @@ fn pg_matviews(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             Datum::Null,
             Datum::Bool(!table.indexes.is_empty()),
             Datum::Bool(table.is_populated()),
-            text_or_null(table.query().map(|v| default_display(view.ring, &view_definition(v)))),
+            text_or_null(
+                table
+                    .query()
+                    .map(|_| default_display(view.ring, &view_definition(view.ring, table))),
+            ),
         ]
     };
     user_relations(view).filter(is_materialized).map(row).collect()
@@ -876,13 +882,13 @@ fn descriptions(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 fn pg_views(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let users = &view.ring.catalog.users;
     let name = |owner| text(users.get(owner).map_or("", |u| u.name.as_str()));
-    let own = user_views(view).map(|(relation, v)| {
+    let own = user_views(view).map(|(relation, _)| {
         let (schema, owner) = (text(relation.schema.as_str()), name(relation.owner));
         vec![
             schema,
             text(relation.name.as_str()),
             owner,
-            text(default_display(view.ring, &view_definition(v))),
+            text(default_display(view.ring, &view_definition(view.ring, relation))),
         ]
     });
     let system = system_relations(view).filter(|(_, t)| is_view(t));

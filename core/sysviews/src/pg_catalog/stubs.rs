@@ -20,7 +20,7 @@ use basalt_types::user_type::TypeDef;
 use basalt_types::{Datum, SqlType};
 
 use super::acl::format_acl;
-use super::functions::stored_text::default_display;
+use super::functions::stored_text::display_tree;
 use super::information_schema::{
     character_lengths, collation_names, data_type, datetime_precision, foreign_keys, interval_type,
     key_constraints, numeric_sizes, rights, type_schema, yes_or_no,
@@ -367,7 +367,7 @@ pub(super) fn type_modifiers(
 fn domains(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let row = |def: &Arc<TypeDef>| {
         let domain = def.domain()?;
-        let default = domain.default.as_ref().map(|default| default_display(view.ring, default));
+        let default = domain.default.as_ref().map(|default| display_tree(view.ring, default));
         let mut row = type_names(view, domain.ty);
         // A domain over an array reports the array type's name, whereas a column reports `ARRAY`.
         if domain.ty.element().is_some() {
@@ -453,7 +453,7 @@ fn routines(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     use basalt_types::function_def::FunctionVolatility::Immutable;
     let rights = rights(view);
     let row = |function: &Arc<FunctionDef>| {
-        let body = if function.has_standard_body() { "" } else { &function.query };
+        let body = function.query.as_str();
         let body = if function.aggregate.is_some() { "aggregate_dummy" } else { body };
         let definition = rights.includes(function.owner).then_some(body);
         let mut returned = Vec::new();
@@ -511,7 +511,7 @@ fn parameters(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
                 'b' => "INOUT",
                 _ => "OUT",
             };
-            let default = listed.default.map(|default| default_display(view.ring, default));
+            let default = listed.default.map(|default| display_tree(view.ring, default));
             let mut row = declared_type_names(view, listed.ty, listed.type_oid);
             row.extend([
                 ("specific_catalog", text(view.database())),
@@ -555,7 +555,7 @@ fn constraint_table_usage(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
 fn view_table_usage(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let (mut rows, rights) = (Vec::new(), rights(view));
     for (relation, definition) in user_views(view) {
-        let sources = definition.sources.iter().filter_map(|id| view.ring.catalog.by_id(*id));
+        let sources = definition.query.objects().filter_map(|id| view.ring.catalog.by_id(id));
         for table in sources.filter(|table| rights.includes(table.owner)) {
             rows.push(vec![
                 ("view_catalog", text(view.database())),

@@ -40,7 +40,11 @@ pub(super) static TABLE: VirtualTable = table(
         let mut rows = Vec::new();
         for table in user_relations(view) {
             rows.extend(
-                table.constraints.triggers.iter().map(|trigger| trigger_row(table, trigger)),
+                table
+                    .constraints
+                    .triggers
+                    .iter()
+                    .map(|trigger| trigger_row(&view.ring.catalog, table, trigger)),
             );
         }
         rows
@@ -61,6 +65,11 @@ pub(super) fn function_reference(catalog: &Catalog, trigger: &TriggerDef) -> Str
     stored_name::reference(trigger.function, name)
 }
 
+/// Returns the stored text of the `WHEN` condition of `trigger`, if it has one.
+pub(super) fn condition_text(catalog: &Catalog, trigger: &TriggerDef) -> Option<String> {
+    trigger.condition.as_ref().map(|when| basalt_catalog::stored_tree::text(&when.tree, catalog))
+}
+
 /// Returns the bits of `tgtype`.
 fn type_bits(trigger: &TriggerDef) -> usize {
     let timing = match trigger.timing {
@@ -77,7 +86,7 @@ fn optional(value: Option<&String>) -> Datum {
     value.map_or(Datum::Null, |value| text(value.as_str()))
 }
 
-fn trigger_row(table: &TableDef, trigger: &TriggerDef) -> Vec<Datum> {
+fn trigger_row(catalog: &Catalog, table: &TableDef, trigger: &TriggerDef) -> Vec<Datum> {
     let columns = trigger.columns.iter().filter_map(|name| table.column(name));
     let arguments: Vec<u8> =
         trigger.arguments.iter().flat_map(|argument| argument.bytes().chain([0])).collect();
@@ -103,7 +112,7 @@ fn trigger_row(table: &TableDef, trigger: &TriggerDef) -> Vec<Datum> {
         small(trigger.arguments.len()),
         array(columns.map(|column| Datum::Int2(table.attnum(column)))),
         Datum::Bytea(arguments.into()),
-        optional(trigger.condition.as_ref().map(|when| when.text()).as_ref()),
+        optional(condition_text(catalog, trigger).as_ref()),
         optional(trigger.old_table.as_ref()),
         optional(trigger.new_table.as_ref()),
     ]
@@ -122,7 +131,7 @@ pub(super) fn information_schema_rows(view: &VirtualTableContext<'_>) -> Vec<Vec
             };
             let peers = table.constraints.triggers.iter().filter(is_peer);
             let condition =
-                trigger.condition.as_ref().map(|when| default_display(view.ring, &when.text()));
+                condition_text(catalog, trigger).map(|when| default_display(view.ring, &when));
             let (database, schema) = (text(view.database()), text(table.schema.as_str()));
             let mut row = vec![
                 database.clone(),

@@ -216,7 +216,7 @@ pub(super) fn view_routine_usage(view: &VirtualTableContext<'_>) -> Rows {
     let (rights, database, mut rows) = (rights(view), view.database(), Vec::new());
     for (relation, definition) in user_views(view) {
         let called =
-            definition.sources.iter().filter_map(|id| view.ring.catalog.functions.by_oid(id.0));
+            definition.query.objects().filter_map(|id| view.ring.catalog.functions.by_oid(id.0));
         for function in called.filter(|function| rights.includes(function.owner)) {
             let names = [database, &relation.schema, &relation.name, database, &function.schema];
             rows.push(names.map(text).into_iter().chain([specific_name(function)]).collect());
@@ -236,7 +236,7 @@ pub(super) fn collation_character_sets(view: &VirtualTableContext<'_>) -> Rows {
 pub(super) fn view_column_usage(view: &VirtualTableContext<'_>) -> Rows {
     let (rights, database, mut rows) = (rights(view), view.database(), Vec::new());
     for (relation, definition) in user_views(view) {
-        for (table, at) in read_columns(&view.ring.catalog, &definition.columns) {
+        for (table, at) in read_columns(&view.ring.catalog, &definition.query) {
             let is_listed = table.kind == RelationKind::Table || table.view().is_some();
             if is_listed && rights.includes(table.owner) {
                 let reader = [database, &relation.schema, &relation.name];

@@ -11,6 +11,7 @@ use basalt_catalog::access::AclObject;
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::built_in_routines;
 use basalt_catalog::roles::ADMIN;
+use basalt_catalog::stored_tree;
 use basalt_expr::aggregate::{AGGREGATES, Aggregate};
 use basalt_expr::function::{self, Function, Volatility};
 use basalt_types::SqlType::{
@@ -22,6 +23,7 @@ use basalt_types::function_def::{
     FunctionBody, FunctionDef, FunctionVolatility, ParallelSafety, Parameter, ParameterMode,
     ROUTE_BY,
 };
+use basalt_types::stored_tree::StoredTree;
 use basalt_types::user_type::{DomainDef, TypeKind};
 use basalt_types::{Datum, SqlType};
 
@@ -419,7 +421,8 @@ fn domain_rows(
     };
     let mut row = type_row(&own);
     let column = |name: &str| TABLES[1].columns.iter().position(|(known, _)| *known == name);
-    let default = domain.default.as_deref();
+    let default = domain.default.as_ref().map(|tree| stored_tree::text(tree, &*view.ring.catalog));
+    let default = default.as_deref();
     let shown = default.map(|default| default_display(view.ring, default));
     for (name, value) in [
         ("typinput", named(DOMAIN_INPUT, "domain_in")),
@@ -679,15 +682,17 @@ fn user_function_row(catalog: &Catalog, def: &FunctionDef) -> Vec<Datum> {
     row[17] = small(def.inputs().filter(|parameter| parameter.default.is_some()).count());
     row[18] = Datum::Oid(result_oid(def));
     describe_parameters(def, &mut row);
-    row[25] = text(if def.sql_body().is_none() { &def.query } else { "" });
-    row[27] = def.sql_body().map_or(Datum::Null, Datum::text);
+    row[25] = text(def.query.as_str());
+    let with_body =
+        def.tree.as_ref().map(|_| stored_tree::with_body_text(def.clone().into(), catalog));
+    row[27] = with_body.and_then(|def| def.ok()?.sql_body()).map_or(Datum::Null, Datum::text);
     let route = def.route_by.iter().map(|route| format!("{ROUTE_BY}={route}"));
     let settings: Vec<String> = route.chain(def.settings.iter().map(setting_text)).collect();
     if !settings.is_empty() {
         row[28] = array(settings.into_iter().map(text));
     }
-    let defaults =
-        Vec::from_iter(def.inputs().filter_map(|parameter| parameter.default.as_deref()));
+    let defaults = def.inputs().filter_map(|parameter| parameter.default.as_ref());
+    let defaults = Vec::from_iter(defaults.map(|tree| stored_tree::text(tree, catalog)));
     if !defaults.is_empty() {
         row[23] = text(defaults.join(", "));
     }
@@ -733,7 +738,7 @@ pub(super) struct ListedParameter<'a> {
     pub type_oid: u32,
     /// The code in `proargmodes`.
     pub mode: char,
-    pub default: Option<&'a str>,
+    pub default: Option<&'a StoredTree>,
 }
 
 pub(super) fn all_parameters(def: &FunctionDef) -> Vec<ListedParameter<'_>> {
@@ -747,7 +752,7 @@ pub(super) fn all_parameters(def: &FunctionDef) -> Vec<ListedParameter<'_>> {
             ParameterMode::InOut => 'b',
             ParameterMode::Variadic => 'v',
         },
-        default: parameter.default.as_deref(),
+        default: parameter.default.as_ref(),
     });
     let columns = def.table_columns().iter().enumerate().map(|(at, (name, ty))| {
         let type_oid = def.returns.domain(at).map_or(ty.info().oid, |domain| domain.type_oid);

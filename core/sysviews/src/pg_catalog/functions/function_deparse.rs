@@ -1,7 +1,8 @@
 //! `pg_get_functiondef` and the related functions that describe a function. They return NULL for an
 //! unknown OID.
 
-use basalt_catalog::ddl::Functions;
+use basalt_catalog::catalog::Catalog;
+use basalt_catalog::stored_tree;
 use basalt_expr::aggregate::{AGGREGATES, Aggregate};
 use basalt_expr::function::{self, ANY, ANY_ARRAY, Function, SAME_ARRAY, Volatility};
 use basalt_types::function_def::ArgumentStyle;
@@ -12,26 +13,26 @@ use crate::pg_catalog::types_and_functions;
 /// Evaluates the SQL function `name` if it is `pg_get_functiondef` or one of the
 /// `pg_get_function_*` functions, which describe the function whose OID is in `args`. Returns
 /// `None` for any other name or arguments, and `Some(None)` if the result is NULL.
-pub(super) fn describe(
-    user_functions: &Functions,
-    name: &str,
-    args: &[Datum],
-) -> Option<Option<String>> {
+pub(super) fn describe(catalog: &Catalog, name: &str, args: &[Datum]) -> Option<Option<String>> {
+    let (user_functions, print) = (&catalog.functions, |tree: &_| stored_tree::text(tree, catalog));
     if let ("pg_get_function_arg_default", [Datum::Oid(oid), Datum::Int4(number)]) = (name, args) {
         let position = usize::try_from(*number).ok().and_then(|number| number.checked_sub(1));
         let found = user_functions.by_oid(*oid).zip(position);
-        return Some(
-            found.and_then(|(def, position)| def.parameters.get(position)?.default.clone()),
-        );
+        return Some(found.and_then(|(def, position)| {
+            def.parameters.get(position)?.default.as_ref().map(print)
+        }));
     }
     let [Datum::Oid(oid)] = args else { return None };
     if let Some(def) = user_functions.by_oid(*oid) {
+        let with_body = || stored_tree::with_body_text(def.clone(), catalog).ok();
         return Some(match name {
-            "pg_get_function_arguments" => Some(def.arguments(ArgumentStyle::Full)),
+            "pg_get_function_arguments" => Some(def.arguments(ArgumentStyle::Full(&print))),
             "pg_get_function_identity_arguments" => Some(def.arguments(ArgumentStyle::Identity)),
             "pg_get_function_result" => (!def.is_procedure).then(|| def.result()),
-            "pg_get_functiondef" => def.aggregate.is_none().then(|| def.definition()),
-            "pg_get_function_sqlbody" => def.sql_body(),
+            "pg_get_functiondef" => {
+                with_body().filter(|def| def.aggregate.is_none()).map(|def| def.definition(&print))
+            }
+            "pg_get_function_sqlbody" => with_body().and_then(|def| def.sql_body()),
             _ => return None,
         });
     }

@@ -1,8 +1,9 @@
-//! Display of the SQL text that the catalog stores, in which OIDs stand for the names of objects.
+//! Display of printed definitions, in which OIDs stand for the names of objects.
 
 use basalt_catalog::ddl::PUBLIC_SCHEMA;
 use basalt_cluster::ring::RingState;
 use basalt_expr::function;
+use basalt_types::stored_tree::StoredTree;
 use basalt_types::{Datum, SqlType, quote_identifier, stored_name};
 
 use super::RingFunctions;
@@ -10,6 +11,11 @@ use super::RingFunctions;
 /// Returns the stored `text` as a session with only `public` on its search path would see it.
 pub(in crate::pg_catalog) fn default_display(ring: &RingState, text: &str) -> String {
     RingFunctions::for_names(ring, &[PUBLIC_SCHEMA.to_owned()]).display(text)
+}
+
+/// Like [`default_display`], for the current text of `tree`.
+pub(in crate::pg_catalog) fn display_tree(ring: &RingState, tree: &StoredTree) -> String {
+    default_display(ring, &basalt_catalog::stored_tree::text(tree, &*ring.catalog))
 }
 
 impl RingFunctions<'_> {
