@@ -80,6 +80,18 @@ impl DmlTarget {
         declared.map(|(at, _)| at as ColumnIndex).collect()
     }
 
+    /// Returns [`DmlTarget::visible`] with the column names in `alias`, and `alias` without them. A
+    /// scan cannot apply them, because they follow the order of a view and not of its base table.
+    fn under_alias(&self, alias: Option<&ast::TableAlias>) -> (TableRef, Option<ast::TableAlias>) {
+        let (mut table, mut alias) = (self.visible.clone(), alias.cloned());
+        if let Some(alias) = &mut alias {
+            for (at, new) in self.columns().into_iter().zip(std::mem::take(&mut alias.columns)) {
+                Arc::make_mut(&mut table).columns[usize::from(at)].name = new.name.value;
+            }
+        }
+        (table, alias)
+    }
+
     /// Returns the values of the computed columns, over the columns of the base table.
     pub fn computed_columns(&self) -> Vec<Expr> {
         let mut values = Vec::new();
@@ -192,14 +204,14 @@ impl Binder<'_> {
         if sample.is_some() {
             return Err(not_updatable("containing TABLESAMPLE"));
         }
-        if alias.as_ref().is_some_and(|alias| !alias.columns.is_empty()) {
-            let action = "modifying a view that has column aliases in FROM";
-            return Err(SqlError::unsupported(action));
-        }
         let inner = match self.within_view(view, def, |binder| binder.relation(name))? {
             Relation::Table(inner) if from.joins.is_empty() => inner,
             _ => return Err(not_updatable(single)),
         };
+        if has_star(select) {
+            let action = "modifying a view that has duplicate column aliases in FROM";
+            return Err(SqlError::unsupported(action));
+        }
         self.access.read_indirectly(inner.id);
         let mut target = if inner.view().is_some() {
             self.within_view(view, def, |binder| binder.view_target(&inner, action))?
@@ -209,10 +221,10 @@ impl Binder<'_> {
         } else {
             return Err(not_updatable(single));
         };
-        let ViewColumns { visible, order, computed } =
-            apply_view_names(view, &target.visible, select);
+        let (source, alias) = target.under_alias(alias.as_ref());
+        let ViewColumns { visible, order, computed } = apply_view_names(view, &source, select);
         let computed = self.within_view(view, def, |binder| {
-            binder.computed_values(&computed, &target.visible, alias.as_ref())
+            binder.computed_values(&computed, &source, alias.as_ref())
         })?;
         let computed = computed.map_err(not_updatable)?;
         let width = target.table.columns.len();
@@ -221,13 +233,13 @@ impl Binder<'_> {
         }
         target.views.push(ViewLayer {
             view: view.clone(),
-            source: std::mem::replace(&mut target.visible, visible),
-            alias: alias.clone(),
+            source,
+            alias,
             condition: select.selection.clone(),
             order: order.clone(),
             computed,
         });
-        target.order = order;
+        (target.visible, target.order) = (visible, order);
         // Each level of views can double the size of the values.
         self.charge_inlined_nodes(target.computed_size())?;
         Ok(target)
@@ -284,12 +296,12 @@ impl Binder<'_> {
         let Relation::Table(base) = self.find_relation(name)? else {
             return None;
         };
-        let keeps_names = alias.as_ref().is_none_or(|alias| alias.columns.is_empty());
+        let (base, alias) = DmlTarget::from_table(base).under_alias(alias.as_ref());
         let is_computed =
             |item: &&SelectItem| plain_column(item).is_none_or(|of| base.column(&of).is_none());
         let computed: Vec<_> =
             select.projection.iter().filter(is_computed).filter_map(item_expr).collect();
-        if !keeps_names || !from.joins.is_empty() || computed.len() == select.projection.len() {
+        if has_star(select) || !from.joins.is_empty() || computed.len() == select.projection.len() {
             return None;
         }
         let values = Binder::new(self.context, self.source, Vec::new())
@@ -523,7 +535,12 @@ fn apply_view_names<'q>(view: &TableRef, inner: &TableRef, select: &'q Select) -
     ViewColumns { visible, order, computed }
 }
 
-/// Returns the expression of a select list item. A stored tree has no other items, such as `*`.
+/// Returns whether `select` has a `*`, which a stored tree keeps only for duplicate column names.
+fn has_star(select: &Select) -> bool {
+    select.projection.iter().any(|item| item_expr(item).is_none())
+}
+
+/// Returns the expression of a select list item, or `None` for `*`.
 fn item_expr(item: &SelectItem) -> Option<&ast::Expr> {
     match item {
         SelectItem::Expr { expr, .. } => Some(expr),
