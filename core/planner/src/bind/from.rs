@@ -281,6 +281,9 @@ impl Binder<'_> {
             }
             TableSource::Join(join) => {
                 let (plan, scope) = self.with_depth_check(|binder| binder.table_item(join))?;
+                if let Some(alias) = alias {
+                    self.record_join_columns(alias.name.span, &scope);
+                }
                 let columns = scope.star.iter().map(|at| {
                     let ScopeColumn { name, ty, typmod, origin, domain, .. } =
                         scope.columns[*at].clone();

@@ -40,8 +40,12 @@ pub(super) struct Resolution {
     /// The `FROM` items that are used as a whole row.
     pub rows: BTreeMap<u32, Qualifier>,
     pub fields: BTreeMap<u32, Referent>,
-    /// The expansion of each `*` in a select list.
+    /// The expansion of each `*` in a select list, and the columns of each join by its alias.
     pub stars: BTreeMap<u32, Vec<StarItem>>,
+    /// The dependencies that listing the columns of a join would add, by its alias.
+    pub join_reads: BTreeMap<u32, Vec<Dependency>>,
+    /// The keys of the `stars` whose items would not yield the same columns in the same order.
+    pub inexact_stars: BTreeSet<u32>,
     /// The fields that each `(row).*` selects.
     pub star_fields: BTreeMap<u32, Vec<Ident>>,
     /// The columns that each natural join matches, by the first token of its right operand.
@@ -410,17 +414,37 @@ impl Binder<'_> {
         let unnamed = columns.iter().zip(&references).filter(|(_, of)| of.qualifier.is_none());
         let starred = Vec::from_iter(unnamed.filter_map(|(at, _)| first_column(*at)));
         let (mut items, mut listed) = (Vec::with_capacity(columns.len()), BTreeSet::new());
+        let mut yielded: Vec<usize> = Vec::with_capacity(columns.len());
         for (at, reference) in columns.iter().zip(references) {
             match scope.table_at(*at).filter(|table| starred.contains(&table.first)) {
                 Some(table) if listed.insert(table.first) => {
                     items.push(StarItem::Table(Qualifier::new(table)));
+                    yielded.extend(scope.expand_star(table));
                 }
                 Some(_) => {}
-                None => items.push(StarItem::Column(reference)),
+                None => {
+                    items.push(StarItem::Column(reference));
+                    yielded.push(*at);
+                }
             }
         }
         if let Some(resolution) = self.resolution_at(star) {
             resolution.stars.insert(star.start, items);
+            if yielded.as_slice() != columns {
+                resolution.inexact_stars.insert(star.start);
+            }
+        }
+    }
+
+    /// Records the columns in `scope` of the join whose alias is at `span`.
+    pub(super) fn record_join_columns(&mut self, span: Span, scope: &Scope) {
+        let Some(earlier) = self.resolution_at(span).map(|of| of.dependencies.len()) else {
+            return;
+        };
+        self.record_star_expansion(span, scope, &scope.star);
+        if let Some(resolution) = &mut self.resolution {
+            let reads = resolution.dependencies.split_off(earlier);
+            resolution.join_reads.insert(span.start, reads);
         }
     }
 

@@ -8,6 +8,7 @@
 //! | `FROM t`, `FROM f()`, `SELECT f()` | `t AS t`, `f() AS f (f)`, `f() AS f` |
 //! | `*`, `(row).*`, `INSERT INTO t` | the list of columns |
 //! | `NATURAL JOIN u` | `JOIN u USING (a, b)` |
+//! | `(t JOIN u ON …) j (x, y)` | `(SELECT t.a, u.b FROM t JOIN u ON …) j (x, y)` |
 //! | `nextval('s')`, `'state'::regtype` | `'16390'::regclass`, `'16388'::regtype` |
 //! | a string that is an enum or composite value | that value |
 //! | a date or time, such as `'01/02/2020'` or `'today'` | `'2020-02-01'` |
@@ -18,11 +19,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_ast::{
     Access, Assignment, AssignmentTarget, ColumnAlias, ConflictTarget, Definition, Expr, Ident,
-    Insert, Join, JoinConstraint, MergeAction, Node, NodeMut, QualifiedName, Referent,
-    ResolvedValue, SelectItem, Span, Star, Statement, TableAlias, TableFactor, TableSource,
-    TargetTable, Value,
+    Insert, Join, JoinConstraint, MergeAction, Node, NodeMut, QualifiedName, Query, Referent,
+    ResolvedValue, Select, SelectItem, SetExpr, Span, Star, Statement, TableAlias, TableFactor,
+    TableSource, TableWithJoins, TargetTable, Value,
 };
-use basalt_base::{IndexId, SqlResult, TableId};
+use basalt_base::{IndexId, SqlError, SqlResult, TableId};
 use basalt_catalog::ddl::dependency_on_name;
 use basalt_catalog::stored_tree::{constant, unused_name};
 use basalt_expr::typecheck::tracked_literals::TrackedLiteral;
@@ -66,6 +67,10 @@ impl Binder<'_> {
         let extensions = self.context.catalog.extensions();
         let mut rewriter = Rewriter::new(definition, resolution, literals, extensions);
         definition.visit(&mut |node| rewriter.rewrite(node));
+        if rewriter.has_inexact_star {
+            let feature = "storing the columns of JOIN USING over duplicate column names";
+            return Err(SqlError::unsupported(feature).with_hint("Give the columns unique names."));
+        }
         Ok(rewriter.into_dependencies())
     }
 
@@ -142,6 +147,8 @@ struct Rewriter<'a> {
     displaced_aliases: BTreeMap<String, String>,
     /// The dependencies that the tree shows.
     dependencies: Vec<Dependency>,
+    /// Whether one of [`Resolution::inexact_stars`] has been expanded.
+    has_inexact_star: bool,
 }
 
 impl<'a> Rewriter<'a> {
@@ -200,6 +207,7 @@ impl<'a> Rewriter<'a> {
             fixes_names,
             relation_aliases,
             dependencies: Vec::new(),
+            has_inexact_star: false,
         }
     }
 
@@ -335,6 +343,7 @@ impl<'a> Rewriter<'a> {
             }
             return;
         }
+        self.fix_join_columns(table);
         let is_function =
             matches!(table.source, TableSource::Function { .. } | TableSource::RowsFrom { .. });
         let has_types = |alias: &TableAlias| alias.columns.iter().any(|of| of.data_type.is_some());
@@ -361,6 +370,46 @@ impl<'a> Rewriter<'a> {
         }
     }
 
+    /// Turns `table` into a subquery if it is a join whose columns are used by position: through an
+    /// alias list, as a whole row or as `*`. They would shift when an operand gains or loses one.
+    fn fix_join_columns(&mut self, table: &mut TableFactor) {
+        let (TableSource::Join(join), Some(alias)) = (&table.source, &table.alias) else { return };
+        let (name, span) = (&alias.name.value, alias.name.span);
+        let is_starred = |item: &StarItem| matches!(item, StarItem::Table(of) if of.name == *name);
+        let is_positional = !alias.columns.is_empty()
+            || self.resolution.rows.values().any(|of| of.name == *name)
+            || self.resolution.stars.values().flatten().any(is_starred);
+        if !is_positional {
+            return;
+        }
+        let Some(reads) = self.resolution.join_reads.remove(&span.start) else { return };
+        self.resolution.dependencies.extend(reads);
+        let is_lateral = has_lateral_item(join);
+        // The traversal expands this `*` next.
+        let star = Star { qualifier: Vec::new(), is_parenthesized: false, span };
+        let select = Select {
+            distinct: None,
+            projection: vec![SelectItem::Star(star)],
+            from: vec![TableWithJoins::clone(join)],
+            selection: None,
+            group_by: Vec::new(),
+            has_distinct_groups: false,
+            having: None,
+            windows: Vec::new(),
+            span: Span::EMPTY,
+        };
+        let query = Query {
+            with: None,
+            body: SetExpr::Select(Box::new(select)),
+            order_by: Vec::new(),
+            limit: None,
+            with_ties: false,
+            offset: None,
+            locks: Vec::new(),
+        };
+        table.source = TableSource::Subquery { query: Box::new(query), is_lateral };
+    }
+
     fn join(&self, join: &mut Join) {
         if join.constraint != JoinConstraint::Natural {
             return;
@@ -382,6 +431,8 @@ impl<'a> Rewriter<'a> {
                     items.push(SelectItem::Expr { expr, alias: name.map(Ident::printable) });
                 }
                 SelectItem::Star(star) if self.resolution.stars.contains_key(&star.span.start) => {
+                    self.has_inexact_star |=
+                        self.resolution.inexact_stars.contains(&star.span.start);
                     for part in self.resolution.stars[&star.span.start].clone() {
                         items.push(self.star_item(&part));
                     }
@@ -595,6 +646,17 @@ impl<'a> Rewriter<'a> {
             self.resolution.references.insert(first.span.start, reference);
         }
     }
+}
+
+/// Returns whether an operand of `join` can refer to the `FROM` items that precede it.
+fn has_lateral_item(join: &TableWithJoins) -> bool {
+    let mut operands = join.joins.iter().map(|join| &join.relation).chain([&join.relation]);
+    operands.any(|operand| match &operand.source {
+        TableSource::Table { .. } => false,
+        TableSource::Function { .. } | TableSource::RowsFrom { .. } => true,
+        TableSource::Subquery { is_lateral, .. } => *is_lateral,
+        TableSource::Join(inner) => has_lateral_item(inner),
+    })
 }
 
 /// Returns the schema and the name of `relation`.
