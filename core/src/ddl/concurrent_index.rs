@@ -8,7 +8,7 @@
 //!   Add        build the local indexes                 writers continue, and enforce nothing
 //!              lock, commit the index as invalid       writers wait for the commit
 //!   Validate   complete and check the rows and index   writers continue, and enforce the index
-//!              commit the index as valid
+//!              commit the index as valid               writers wait if rows were updated
 //!   Abandon    drop the index, if Validate has failed
 //! ```
 //!
@@ -20,6 +20,7 @@ use std::sync::Arc;
 use basalt_base::{SqlError, SqlResult};
 use basalt_catalog::ddl::{CreateIndexRequest, DdlRequest, IndexStage};
 use basalt_cluster::slots::{CLUSTER_PLUGIN, Slot};
+use basalt_expr::index_expression::unfilled_column;
 use basalt_plan::{Ddl, Plan, Prepared};
 use basalt_runtime::Mono;
 use basalt_session::{Call, Interrupt};
@@ -105,9 +106,22 @@ fn is_decoded(
 }
 
 async fn run_stage(instance: &InstanceHandle, call: &Call<'_>, stage: IndexStage) -> SqlResult<()> {
-    let call = &Call { prepared: &plan_stage(call.prepared, stage), ..*call };
+    let validated = if let IndexStage::Validate(index) = stage { Some(index) } else { None };
+    // Earlier snapshots cannot use a table whose rows have been completed. As with a rewrite, the
+    // commit therefore waits for the writers, and for readers that have locked the table.
+    let exclude_users = async |owners: Owners<'_>| {
+        let Some(index) = validated else { return Ok(()) };
+        let completed = owners.with_draft(|draft, ring| {
+            let id = ring.catalog.tables.by_index(index)?.id;
+            let table = draft.base().catalog.databases.table(id)?;
+            unfilled_column(table, table.invalid_index(index)?).map(|_| table.clone())
+        })?;
+        let Some(table) = completed else { return Ok(()) };
+        lock(owners, call, &table, TableLockMode::Redefine).await
+    };
+    let prepared = &plan_stage(call.prepared, stage);
     let deadline = instance.borrow().env.leader_wait_deadline();
-    apply_and_commit(instance, call, deadline, async |_| Ok(())).await.map(drop)
+    apply_and_commit(instance, &Call { prepared, ..*call }, deadline, exclude_users).await.map(drop)
 }
 
 /// Returns a copy of `statement` that executes only `stage`.

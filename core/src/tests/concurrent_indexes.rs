@@ -254,6 +254,21 @@ fn rows_come_to_store_an_expression_while_writers_continue() {
 }
 
 #[test]
+fn a_build_that_updates_rows_waits_for_a_dump_but_delays_no_writer() {
+    for_each_table(&TABLES[..1], |world| {
+        world.expect(0, DDL, &[(FUNCTIONS, "CREATE FUNCTION")]);
+        let begin = "begin isolation level repeatable read read only; lock t in access share mode";
+        let count = ("select 'n' || count(*) from t", "n200");
+        world.expect(0, IDLE, &[(begin, "LOCK TABLE"), count]);
+        world.query(0, DDL, "create index concurrently by_k on t (stored(k))");
+        world.run(Duration::from_secs(1));
+        world.expect(0, WRITER, &[("delete from t where id = 1", "DELETE 1")]);
+        assert!(!world.is_ready(0, DDL), "{:?}", world.response(0, DDL));
+        world.expect(0, IDLE, &[count, ("commit", "COMMIT"), (STATE, "is true")]);
+    });
+}
+
+#[test]
 fn stored_expressions_are_checked_and_no_index_relies_on_missing_ones() {
     for_each_table(&TABLES[..4], |world| {
         let statements = [
