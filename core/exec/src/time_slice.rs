@@ -48,7 +48,8 @@ const _: () = {
     // has `SLICE_STEPS` of its own.
     let rows_ns = SLICE_ROWS as u64 * WorkKind::Scan.unit_ns();
     let steps_max = (TURN_NS_MAX - rows_ns) / WorkKind::Evaluate.unit_ns();
-    assert!(TURN_STEPS <= steps_max && 2 * SLICE_STEPS <= steps_max);
+    assert!(TURN_STEPS <= steps_max);
+    assert!(2 * SLICE_STEPS <= steps_max);
 };
 
 /// The budget of rows and evaluation steps that a statement may use before it yields.

@@ -107,12 +107,15 @@ pub enum ChangeOrder {
     Decoded(Box<Dependencies>),
 }
 
+/// The number of a change, and the encoded row that it wrote or `None` for a delete.
+type ReplacedVersion = (u32, Option<Bytes>);
+
 /// The dependency graph of the changes that need ranks, and the state of its depth-first search.
 #[derive(Default)]
 pub struct Dependencies {
     changes: BTreeMap<u32, Node>,
-    /// The row versions that later changes have replaced, each with the number of its change.
-    versions: BTreeMap<(BucketId, Bytes), Vec<(u32, Option<Bytes>)>>,
+    /// The row versions that later changes have replaced, by primary key.
+    versions: BTreeMap<(BucketId, Bytes), Vec<ReplacedVersion>>,
     version_bytes: usize,
     path: Vec<u32>,
     /// The last change from which the search has started.
