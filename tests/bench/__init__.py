@@ -1,1 +1,1 @@
-"""Benchmarks. Run each as a module: `tests/python -m tests.bench.pair --help`."""
+"""Benchmarks. Run each as a module: `tests/python -m tests.bench.throughput --help`."""

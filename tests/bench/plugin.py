@@ -15,7 +15,7 @@ import subprocess
 import tempfile
 import urllib.request
 
-from tests.bench import pair
+from tests.bench import throughput
 from tests.bench.servers import QUIET, Basalt, Postgres, running
 from tests.harness.plugins import install_testbed
 from tests.harness.process import run
@@ -61,7 +61,7 @@ def measure_round(basalt, postgres, seconds, rows):
     call = f"CALL testbed.read_accounts({READS // 100}, {rows}, NULL);\n" * 100
 
     def measure(server, case):
-        return pair.measure(server, case, seconds, "pgbench_accounts", rows)
+        return throughput.measure(server, case, seconds, "pgbench_accounts", rows)
 
     reads = {
         "typed": cpu_per_read(basalt, lambda: urllib.request.urlopen(url).read()),
@@ -83,7 +83,7 @@ def main():
     parser.add_argument("--scale", type=int, default=1)
     parser.add_argument("--profile", default="release", help="the Cargo profile of the plugin")
     args = parser.parse_args()
-    pair.CASES["call"] = (pair.CASES["tpcb"][0], 1, CALL)
+    throughput.CASES["call"] = (pair.CASES["tpcb"][0], 1, CALL)
     with tempfile.TemporaryDirectory() as share:
         install_testbed(pathlib.Path(share), args.profile)
         os.environ["BASALT_SHARE_DIR"] = share
@@ -101,7 +101,7 @@ def main():
             ]
     for (work, unit), samples in zip([("point read", "CPU us"), ("tpcb", "per s")], zip(*rounds)):
         figures = {name: [sample[name] for sample in samples] for name in samples[0]}
-        pair.show(work, unit, figures, base=next(iter(figures)))
+        throughput.show(work, unit, figures, base=next(iter(figures)))
 
 
 if __name__ == "__main__":

@@ -13,7 +13,7 @@ import pathlib
 import re
 
 from tests.bench.backup import admin
-from tests.bench.pair import alternate, show
+from tests.bench.throughput import alternate, show
 from tests.bench.servers import BINARY, Basalt, Postgres, running
 from tests.bench.targets import wait_until_idle
 from tests.harness.process import run

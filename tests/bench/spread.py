@@ -22,7 +22,7 @@ import sys
 import tempfile
 import time
 
-from tests.bench import pair
+from tests.bench import throughput
 from tests.bench.servers import BINARY, Basalt
 from tests.harness.cluster import Cluster
 
@@ -108,10 +108,10 @@ def against(args, directory):
     try:
         for server in servers:
             server.start()
-            pair.fill(server, [])
+            throughput.fill(server, [])
 
         def sampler(server, case):
-            return lambda: pair.measure(server, case, args.seconds)[1]
+            return lambda: throughput.measure(server, case, args.seconds)[1]
 
         return [
             rounds(case, "us", args.rounds, *(sampler(server, case) for server in servers))

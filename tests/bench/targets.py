@@ -21,7 +21,7 @@ import statistics
 import tempfile
 import time
 
-from tests.bench.pair import CASES, DEPTH
+from tests.bench.throughput import CASES, DEPTH
 from tests.bench.servers import BINARY, Basalt, Postgres, cpu_seconds
 from tests.harness.cluster import Cluster
 from tests.harness.process import run

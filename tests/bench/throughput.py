@@ -1,7 +1,7 @@
 """Compares Basalt with PostgreSQL, and with Redis, etcd and DuckDB if they are installed.
 
     cargo build --profile dist -p basalt-server
-    tests/python -m tests.bench.pair [--rounds 3] [--seconds 2] [--only select]
+    tests/python -m tests.bench.throughput [--rounds 3] [--seconds 2] [--only select]
 
 | part       | measurement                                                 | compared with      |
 |------------|-------------------------------------------------------------|--------------------|
