@@ -1,1 +1,1 @@
-"""Benchmarks. Run each as a module: `tests/python -m tests.bench.throughput --help`."""
+"""Benchmarks. `tests/python -m tests.bench.report` runs those whose results are published."""

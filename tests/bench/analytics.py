@@ -2,7 +2,7 @@
 
     cargo build --profile dist -p basalt-server
     tests/python -m tests.bench.analytics tpch [--scale 0.1] [--only 9] [--replica-sets 3]
-    tests/python -m tests.bench.analytics tpcds
+    tests/python -m tests.bench.analytics [tpcds]
 
 The tables have only their primary keys. The rows and queries of TPC-DS come from DuckDB's
 extension, which is installed on first use. For each query, prints the least CPU time of all rounds.
@@ -23,7 +23,8 @@ import time
 import psycopg
 
 from tests.bench import cpu, shop, tpch
-from tests.harness.optional_dependencies import install_separately
+from tests.bench.results import Table
+from tests.bench.servers import connect_duckdb
 
 # A query that takes longer is not repeated.
 REPEATED_MS_MAX = 300
@@ -131,37 +132,52 @@ def compare(postgres, basalt, duckdb, queries, rounds):
     return verdicts, ratios
 
 
+def measure(suite, options):
+    """Returns the results of `compare` for one of the `SUITES`."""
+    duckdb = connect_duckdb().execute("SET threads = 1")
+    with shop.postgres() as postgres, shop.basalt(options.replica_sets) as basalt:
+        with tempfile.TemporaryDirectory() as directory:
+            directory = pathlib.Path(directory)
+            tables, queries = SUITES[suite](duckdb, options.scale, directory)
+            for database, seconds in (postgres, options.timeout), (basalt, BASALT_TIMEOUT_SECONDS):
+                load(database, tables, directory)
+                database.connection.execute(f"SET statement_timeout = '{seconds}s'")
+        if options.only:
+            queries = {f"Q{number}": queries[f"Q{number}"] for number in options.only}
+        return compare(postgres, basalt, duckdb, queries, options.rounds)
+
+
 def main():
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawTextHelpFormatter
     )
-    parser.add_argument("suite", choices=SUITES)
+    parser.add_argument("suite", nargs="?", choices=SUITES, help="the default is both")
     parser.add_argument("--scale", type=float, default=0.1, help="at least 0.01")
     parser.add_argument("--rounds", type=int, default=2)
     parser.add_argument("--only", type=int, nargs="+", help="the numbers of the queries")
     parser.add_argument("--replica-sets", type=int, default=1)
     parser.add_argument("--timeout", type=int, default=3, help="in seconds, for PostgreSQL")
     options = parser.parse_args()
-    sys.path.insert(0, str(install_separately("duckdb")))
-    duckdb = importlib.import_module("duckdb").connect()
-    duckdb.execute("SET threads = 1; SET enable_progress_bar = false")
-    with shop.postgres() as postgres, shop.basalt(options.replica_sets) as basalt:
-        with tempfile.TemporaryDirectory() as directory:
-            directory = pathlib.Path(directory)
-            tables, queries = SUITES[options.suite](duckdb, options.scale, directory)
-            for database, seconds in (postgres, options.timeout), (basalt, BASALT_TIMEOUT_SECONDS):
-                load(database, tables, directory)
-                database.connection.execute(f"SET statement_timeout = '{seconds}s'")
-        if options.only:
-            queries = {f"Q{number}": queries[f"Q{number}"] for number in options.only}
-        verdicts, ratios = compare(postgres, basalt, duckdb, queries, options.rounds)
-    to_postgres, to_duckdb = map(statistics.geometric_mean, zip(*ratios))
-    counts = ", ".join(f"{verdicts.count(word)} {word}" for word in dict.fromkeys(verdicts))
-    print(
-        f"{options.suite}: {to_postgres:.2f} times PostgreSQL's CPU and {to_duckdb:.2f} times "
-        f"DuckDB's, as geometric means of {len(ratios)} queries ({counts})"
+    note = (
+        f"The scale is {options.scale}, and PostgreSQL is stopped after {options.timeout} seconds."
     )
-    return int(any(word.isupper() for word in verdicts))
+    table = Table("Suite", note)
+    for suite in [options.suite] if options.suite else SUITES:
+        verdicts, ratios = measure(suite, options)
+        counts = ", ".join(f"{verdicts.count(word)} {word}" for word in dict.fromkeys(verdicts))
+        print(f"{suite}: {counts}")
+        if any(word.isupper() for word in verdicts):
+            return 1
+        to_postgres, to_duckdb = zip(*ratios)
+        figures = {
+            "Ratio to PostgreSQL": statistics.geometric_mean(to_postgres),
+            "Worst ratio": max(to_postgres),
+            "Ratio to one DuckDB thread": statistics.geometric_mean(to_duckdb),
+            "Queries that PostgreSQL did not finish": verdicts.count("timeout"),
+        }
+        table.add(f"TPC-{suite.removeprefix('tpc').upper()}", figures)
+    table.publish()
+    return 0
 
 
 if __name__ == "__main__":

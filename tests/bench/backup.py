@@ -18,6 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 
+from tests.bench.results import Table
 from tests.bench.servers import BINARY, QUIET, Basalt, Postgres, running
 from tests.harness.process import run
 
@@ -68,29 +69,29 @@ def cpu(server, *command):
     return used() - before
 
 
-def report(work, unit, postgres, basalt):
-    print(f"{work:34} {postgres:10.2f} {basalt:10.2f} {unit:12} {basalt / postgres:6.2f}x")
+def report(table, name, unit, postgres, basalt):
+    table.compare(name, unit, {"Basalt": [basalt], "PostgreSQL": [postgres]})
 
 
 def size(directory):
     return sum(file.stat().st_size for file in directory.rglob("*") if file.is_file())
 
 
-def backup_and_restore(postgres, basalt, rows):
+def backup_and_restore(table, postgres, basalt, rows):
     directory, per_row = basalt.directory, 1e6 / rows
     base, backups, dump = directory / "base", directory / "backups", directory / "dump"
     options = ["--format=tar", "--compress=lz4", "--checkpoint=fast"]
     theirs = cpu(postgres, "pg_basebackup", "-d", postgres.url(), "-D", base, *options)
     ours = cpu(basalt, BINARY, "backup", "--connect", socket(basalt), "--to", backups)
-    report("backup", "CPU us/row", theirs * per_row, ours * per_row)
-    report("backup", "bytes/row", size(base) / rows, size(backups) / rows)
+    report(table, "CPU per row of a backup", "µs", theirs * per_row, ours * per_row)
+    report(table, "Backup size per row", "bytes", size(base) / rows, size(backups) / rows)
     run("pg_dump", "--format=custom", "--compress=0", "--file", dump, postgres.url())
     postgres.psql("CREATE DATABASE restored")
     theirs = cpu(postgres, "pg_restore", "-d", f"{postgres.url()}?dbname=restored", dump)
     with new_basalt(directory, "restored") as target:
         ours = cpu(target, BINARY, "restore", "--connect", socket(target), "--from", backups)
         assert admin(target, "SELECT count(*) FROM t") == str(rows)
-    report("restore", "CPU us/row", theirs * per_row, ours * per_row)
+    report(table, "CPU per row of a restore", "µs", theirs * per_row, ours * per_row)
 
 
 def seconds_until(is_done):
@@ -100,7 +101,7 @@ def seconds_until(is_done):
     return time.monotonic() - started
 
 
-def live_copy(postgres, basalt, rows):
+def live_copy(table, postgres, basalt, rows):
     postgres.psql("CREATE PUBLICATION p FOR ALL TABLES; CREATE DATABASE copy")
     postgres.psql("SELECT pg_create_logical_replication_slot('s', 'pgoutput')")
     psql = ["psql", "-XAt", f"{postgres.url()}?dbname=copy", "-c"]
@@ -115,13 +116,13 @@ def live_copy(postgres, basalt, rows):
         admin(copy, subscribe.format(basalt.url()))
         is_copied = "SELECT NOT pg_is_in_recovery() AND EXISTS (SELECT FROM pg_publication)"
         ours = seconds_until(lambda: admin(copy, is_copied) == "t")
-        report("initial copy", "seconds", theirs, ours)
-        report_lag(basalt, copy, rows, rate / 2)
+        report(table, "Initial copy of a subscription", "s", theirs, ours)
+        report_lag(table, basalt, copy, rows, rate / 2)
         admin(copy, "DROP SUBSCRIPTION s")
 
 
-def report_lag(basalt, copy, rows, rate):
-    """Prints the lag of `copy` while `basalt` is asked for `rate` updates per second."""
+def report_lag(table, basalt, copy, rows, rate):
+    """Reports the lag of `copy` while `basalt` is asked for `rate` updates per second."""
     with (
         psycopg.connect(basalt.url(), autocommit=True) as source,
         psycopg.connect(copy.url(), autocommit=True) as target,
@@ -136,10 +137,9 @@ def report_lag(basalt, copy, rows, rate):
                 time.sleep(0.002)
             lags.append((time.monotonic() - started) * 1000)
     median, p99 = (sorted(lags)[len(lags) * percent // 100] for percent in (50, 99))
-    print(
-        f"lag at {load.result()[0]:.0f} updates per second, of at most {2 * rate:.0f}: "
-        f"median {median:.0f} ms, p99 {p99:.0f} ms, in {len(lags)} samples"
-    )
+    table.add("Lag of a live copy, median", {"Basalt": median}, "ms")
+    table.add("Lag of a live copy, 99th percentile", {"Basalt": p99}, "ms")
+    table.note += f" The lag is measured at {load.result()[0]:,.0f} updates per second."
 
 
 def updates(basalt, rows, *flags):
@@ -153,12 +153,11 @@ def updates(basalt, rows, *flags):
     return count / 4, (basalt.cpu_seconds() - before) * 1e6 / count
 
 
-def effect_on_clients(basalt, rows):
+def effect_on_clients(table, basalt, rows):
     rate, cost = updates(basalt, rows)
     admin(basalt, "SELECT pg_create_logical_replication_slot('idle', 'pgoutput')")
     _, recording = updates(basalt, rows)
     admin(basalt, "SELECT pg_drop_replication_slot('idle')")
-    print(f"CPU per update with a slot that is not read: {recording / cost:.2f}x of {cost:.1f} us")
     location = basalt.directory / "continuous"
     command = [BINARY, "backup", "--continuous", "--connect", socket(basalt), "--to", location]
     with subprocess.Popen(command, **QUIET) as backup:
@@ -168,8 +167,10 @@ def effect_on_clients(basalt, rows):
             _, with_slot = updates(basalt, rows)
         finally:
             backup.kill()
-    print(f"throughput in the first 4 s of a backup: {during / rate:.2f}x of {rate:.0f} per second")
-    print(f"CPU per update with a continuous backup: {with_slot / cost:.2f}x of {cost:.1f} us")
+    table.add("Throughput in the first 4 s of a backup", {"Basalt": 100 * during / rate}, "%")
+    table.add("CPU per update", {"Basalt": cost}, "µs")
+    table.add("CPU per update with a slot that is not read", {"Basalt": recording}, "µs")
+    table.add("CPU per update with a continuous backup", {"Basalt": with_slot}, "µs")
 
 
 def main():
@@ -181,10 +182,11 @@ def main():
         for server in (postgres, basalt):
             server.psql(f"{TABLE}; {ROWS}(1, {rows}) g")
         postgres.psql("VACUUM FREEZE; CHECKPOINT")
-        print(f"{'':34} {'PostgreSQL':>10} {'Basalt':>10}")
-        backup_and_restore(postgres, basalt, rows)
-        live_copy(postgres, basalt, rows)
-        effect_on_clients(basalt, rows)
+        table = Table("Measurement", f"The table has {rows:,} rows.")
+        backup_and_restore(table, postgres, basalt, rows)
+        live_copy(table, postgres, basalt, rows)
+        effect_on_clients(table, basalt, rows)
+    table.publish()
 
 
 if __name__ == "__main__":

@@ -16,6 +16,7 @@ import sys
 import threading
 import time
 
+from tests.bench.results import Table
 from tests.bench.servers import BINARY
 from tests.harness.cluster import Cluster
 from tests.harness.process import anonymous_bytes
@@ -147,10 +148,13 @@ def main():
     for (kind, outcome), count in sorted(outcomes.items()):
         print(f"{kind}: {count} {outcome}")
     growth = max(last / before for before, last in zip(*quarters[2:]))
-    print(
-        f"{'plateau' if growth <= GROWTH_MAX else 'no plateau'}: {growth:.3f}x in the last quarter"
-    )
     has_errors = any(outcome not in {"completed", *CONFLICTS} for _, outcome in outcomes)
+    note = f"The run takes {args.seconds:,} seconds, and clients pause for {args.pause_ms} ms."
+    table = Table("Measurement", note)
+    table.add("Rounds", {"Basalt": outcomes.total()})
+    table.add("Growth of peak memory in the last quarter", {"Basalt": 100 * (growth - 1)}, "%")
+    if not has_errors:
+        table.publish()
     sys.exit(1 if growth > GROWTH_MAX or has_errors else 0)
 
 

@@ -24,6 +24,7 @@ import psycopg
 
 from tests.bench import servers
 from tests.bench.bulk import read_rows
+from tests.bench.results import Table
 from tests.harness.process import run
 
 MIB = 1 << 20
@@ -34,16 +35,17 @@ BATCH = 2_000
 STRIDE = 7_368_787
 # 50 random bytes, twice.
 VALUE = "substr(sha512(g::text::bytea), 1, 50) || substr(sha512(g::text::bytea), 1, 50)"
-COLUMNS = [
-    ("insert", "insert µs"),
-    ("get", "get µs"),
-    ("absent", "absent µs"),
-    ("scan", "scan µs/row"),
-    ("update", "update µs"),
-    ("disk", "disk MiB"),
-    ("amplification", "write amp."),
-    ("absent_reads", "reads/absent"),
-]
+# The title and the unit of each figure.
+FIGURES = {
+    "insert": ("Insert in random order, in batches", "µs"),
+    "get": ("Point read", "µs"),
+    "absent": ("Point read of an absent key", "µs"),
+    "update": ("Update", "µs"),
+    "scan": ("Scan, per row", "µs"),
+    "disk": ("Size on disk", "MiB"),
+    "amplification": ("Write amplification", ""),
+    "absent_reads": ("Disk reads per absent key", ""),
+}
 
 
 class Measured:
@@ -200,11 +202,6 @@ def sustained_load(basalt, seconds):
     print(f"restart with {size:.0f} MiB on disk: {time.monotonic() - started:.1f} s")
 
 
-def report(name, result):
-    cells = ("" if result.get(key) is None else f"{result[key]:.3f}" for key, _ in COLUMNS)
-    print(f"{name:10}", *(f"{cell:>13}" for cell in cells), flush=True)
-
-
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--rows", type=int, default=1_000_000)
@@ -214,13 +211,16 @@ def main():
     options = parser.parse_args()
     servers.Postgres.shared_buffers = f"{options.cache_mib}MB"
     servers.Basalt.memory = str(int(options.cache_mib * MIB / CACHE_SHARE))
-    print(" " * 10, *(f"{title:>13}" for _, title in COLUMNS))
     with servers.running(servers.Postgres, servers.Basalt) as (postgres, server):
-        if shutil.which("db_bench"):
-            report("rocksdb", measure_rocksdb(server.directory, options))
-        report("postgres", Measured(postgres, options).measure())
         basalt = Measured(server, options)
-        report("basalt", basalt.measure())
+        results = {"Basalt": basalt.measure(), "PostgreSQL": Measured(postgres, options).measure()}
+        if shutil.which("db_bench"):
+            results["RocksDB"] = measure_rocksdb(server.directory, options)
+        note = f"The table has {options.rows:,} rows, and the cache {options.cache_mib} MiB."
+        table = Table("Measurement", note)
+        for key, (title, unit) in FIGURES.items():
+            table.add(title, {name: result.get(key) for name, result in results.items()}, unit)
+        table.publish()
         if options.load:
             sustained_load(basalt, options.load)
 

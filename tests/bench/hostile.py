@@ -21,6 +21,7 @@ import threading
 import time
 
 from tests.bench.failover import elections
+from tests.bench.results import Table
 from tests.bench.servers import BINARY
 from tests.harness.cluster import PASSWORD, Cluster
 from tests.harness.process import anonymous_bytes
@@ -196,13 +197,19 @@ def measure(cluster, kinds, seconds, limit):
     for (kind, outcome), count in sorted(outcomes.items()):
         print(f"{kind}: {count} {outcome}")
     latencies.sort()
-    print(
-        f"well-behaved client: {len(latencies)} statements, errors {dict(errors)}, "
-        f"median {1000 * latencies[len(latencies) // 2]:.1f} ms, "
-        f"maximum {1000 * latencies[-1]:.0f} ms\n"
-        f"elections: {elected}\npeak memory: {peak / limit:.2f} of the limit\n"
-        "longest turns: " + ", ".join(f"{work} {1000 * s:.0f} ms" for work, s in turns.items())
-    )
+    print(f"well-behaved client: {len(latencies)} statements, errors {dict(errors)}")
+    print("longest turns: " + ", ".join(f"{work} {1000 * s:.0f} ms" for work, s in turns.items()))
+    table = Table("Measurement", f"The run takes {seconds:,} seconds.")
+    for name, value, unit in [
+        ("Errors of well-behaved clients", errors.total(), ""),
+        ("Their median latency", 1000 * latencies[len(latencies) // 2], "ms"),
+        ("Their maximum latency", 1000 * latencies[-1], "ms"),
+        ("Elections", elected, ""),
+        ("Peak memory, relative to the limit", 100 * peak / limit, "%"),
+        ("CPU time of the longest turn", 1000 * max(turns.values()), "ms"),
+    ]:
+        table.add(name, {"Basalt": value}, unit)
+    table.publish()
     missed = {
         "elections": elected > 0,
         "errors": bool(errors),

@@ -32,6 +32,7 @@ import sys
 import threading
 import time
 
+from tests.bench.results import Table
 from tests.bench.servers import BINARY
 from tests.harness.cluster import Cluster, Node
 from tests.harness.process import cpu_seconds, run
@@ -50,6 +51,16 @@ QUIET_SECONDS = 2
 ENGINES = {"hot": "memtx", "cold": "vinyl"}
 # The time that any one operation may take, in seconds.
 TIMEOUT = 4 * 3600
+TITLES = {
+    "load": "Load one instance, including the generation of rows",
+    "restart": "Restart after `kill -9`",
+    "new replica": "Add a second replica",
+    "rebalancing": "Move half of the data to a new set of two replicas",
+    "index build": "Build an index on two replicas",
+    "verify": "`basalt verify`",
+    "backup": "Backup",
+    "restore": "Restore into one instance",
+}
 
 
 class Writer(threading.Thread):
@@ -280,8 +291,14 @@ def main():
     if args.older:
         costs, base = (backup_run(binary, tenth) for binary in (BINARY, args.older.absolute()))
         missed += compare("against the older binary", costs, base, OLDER_RATIO_MAX)
-    base = whole_run(tenth)
-    missed += compare("against a tenth", whole_run(full), base, SIZE_RATIO_MAX)
+    base, costs = whole_run(tenth), whole_run(full)
+    missed += compare("against a tenth", costs, base, SIZE_RATIO_MAX)
+    note = f"There are {args.memory_gb:g} GB in memory and {args.cold_gb:g} GB in a cold table."
+    table = Table("Operation", note)
+    for name, cost in costs.items():
+        figures = {"CPU seconds per GB": cost, "Ratio to a tenth of the size": cost / base[name]}
+        table.add(TITLES[name], figures | {"Extrapolated CPU hours per TB": cost * 1000 / 3600})
+    table.publish()
     sys.exit(f"missed: {'; '.join(missed)}" if missed else 0)
 
 

@@ -16,6 +16,7 @@ import tempfile
 import urllib.request
 
 from tests.bench import throughput
+from tests.bench.results import show
 from tests.bench.servers import QUIET, Basalt, Postgres, running
 from tests.harness.plugins import install_testbed
 from tests.harness.process import run
@@ -83,7 +84,7 @@ def main():
     parser.add_argument("--scale", type=int, default=1)
     parser.add_argument("--profile", default="release", help="the Cargo profile of the plugin")
     args = parser.parse_args()
-    throughput.CASES["call"] = (pair.CASES["tpcb"][0], 1, CALL)
+    throughput.CASES["call"] = (throughput.CASES["tpcb"][0], 1, CALL)
     with tempfile.TemporaryDirectory() as share:
         install_testbed(pathlib.Path(share), args.profile)
         os.environ["BASALT_SHARE_DIR"] = share
@@ -101,7 +102,7 @@ def main():
             ]
     for (work, unit), samples in zip([("point read", "CPU us"), ("tpcb", "per s")], zip(*rounds)):
         figures = {name: [sample[name] for sample in samples] for name in samples[0]}
-        throughput.show(work, unit, figures, base=next(iter(figures)))
+        show(work, unit, figures, base=next(iter(figures)))
 
 
 if __name__ == "__main__":

@@ -13,9 +13,8 @@ import pathlib
 import re
 
 from tests.bench.backup import admin
-from tests.bench.throughput import alternate, show
+from tests.bench.results import Table, alternate
 from tests.bench.servers import BINARY, Basalt, Postgres, running
-from tests.bench.targets import wait_until_idle
 from tests.harness.process import run
 
 # The percentage of each transaction.
@@ -33,7 +32,7 @@ def cpu_microseconds(server, args):
         script = server.directory / f"{name}.sql"
         script.write_text(f"\\set w :client_id + 1\n\\set d random(1, 10)\nCALL {name}(:w, :d);\n")
         flags += ["-f", f"{script}@{weight}"]
-    wait_until_idle([server.process.pid])
+    server.wait_until_idle()
     before = server.cpu_seconds()
     report = run("pgbench", *flags, "-t", str(args.transactions // args.warehouses), server.url())
     count = int(re.search(r"actually processed: (\d+)", report)[1])
@@ -56,7 +55,9 @@ def main():
         costs = alternate(args.rounds, servers, lambda server: cpu_microseconds(server, args))
         for server in servers:
             tpcc(server, "check", args)
-    show("TPC-C as procedures", "CPU us", costs)
+    table = Table("Server CPU per transaction", f"There are {args.warehouses} warehouses.")
+    table.compare("TPC-C as procedures", "µs", costs)
+    table.publish()
 
 
 if __name__ == "__main__":

@@ -11,7 +11,7 @@
 | join        | CPU per colocated join of 1,000,000 rows, on three replica sets and on one     |
 | join-bytes  | bytes that this join, with a global table added, moves between instances       |
 | global-read | peer messages per read of a global table, through every instance               |
-| pgbench     | CPU per unmodified pgbench TPC-B transaction, on three replica sets and on one |
+| pgbench     | CPU per pgbench TPC-B transaction on sharded tables, on three sets and on one  |
 | postgres    | CPU per TPC-C transaction with the standard schema, and PostgreSQL's           |
 | pinned      | throughput of partitioned scans on two pinned instances and on one             |
 
@@ -35,6 +35,7 @@ import sys
 import tempfile
 import time
 
+from tests.bench.results import Table, median_ratio
 from tests.bench.servers import BINARY, Postgres, cpu_seconds, running
 from tests.harness.cluster import Cluster
 from tests.harness.process import run
@@ -71,6 +72,13 @@ JOIN = """SELECT count(*), sum(o_total * c_discount)
 FROM orders JOIN customer ON c_w_id = o_w_id AND c_id = o_c_id"""
 STAR_JOIN = f"{JOIN} JOIN warehouse ON w_id = o_w_id WHERE w_name <> ''"
 INSERT_ROWS = 50_000
+# For the published rows: the title, the unit, and the microseconds in that unit.
+TITLES = {
+    "point": ("Point read with routing", "µs", 1),
+    "tpcc": ("TPC-C, distributed by warehouse, with routing", "µs", 1),
+    "pgbench": ("TPC-B, which spans replica sets", "µs", 1),
+    "join": ("Colocated join", "ms", 1000),
+}
 
 
 class Deployment:
@@ -147,6 +155,11 @@ class Session:
         self.scale, self.stack, self.deadline = scale, stack, time.monotonic() + seconds
         self.directory = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory()))
         self.has_failed = False
+        self.table = Table(
+            "Server CPU",
+            f"TPC-C has {scale.warehouses} warehouses of 1/{scale.scale_down} of the standard "
+            f"size, and the join reads {scale.orders:,} orders.",
+        )
 
     def seconds_left(self):
         return self.deadline - time.monotonic()
@@ -180,11 +193,15 @@ class Session:
         self.has_failed |= not is_met
 
     def compare(self, name, unit, sides, measure, **target):
-        """Reports the ratio of `measure` on the first of two deployments to that on the second."""
+        """Reports the ratio of `measure` on the first of two deployments to that on the second.
+
+        Returns the median of each, and the ratio.
+        """
         pairs = [[measure(side) for side in sides] for _ in range(self.scale.rounds)]
         first, second = (statistics.median(values) for values in zip(*pairs))
-        ratio = statistics.median(first / max(second, 1e-9) for first, second in pairs)
+        ratio = median_ratio(*zip(*pairs))
         self.report(name, f"{first:,.1f} / {second:,.1f} {unit}", ratio, **target)
+        return first, second, ratio
 
     def compare_cpu(self, name, work, at_most):
         """Compares the CPU time per operation of `work` on three replica sets with that on one."""
@@ -193,7 +210,12 @@ class Session:
             return side.cpu_per_operation(lambda: work(side))
 
         unit = "us of CPU on 3 sets / 1"
-        self.compare(name, unit, [self.three, self.one], measure, at_most=at_most)
+        three, one, ratio = self.compare(
+            name, unit, [self.three, self.one], measure, at_most=at_most
+        )
+        title, unit, divisor = TITLES[name]
+        values = {"One set": one / divisor, "Three sets": three / divisor, "Ratio": ratio}
+        self.table.add(title, values, unit)
 
 
 def tpcc(session):
@@ -364,7 +386,7 @@ def main():
     )
     print(scale)
     with contextlib.ExitStack() as stack:
-        session = Session(scale, args.limit, stack)
+        session, is_complete = Session(scale, args.limit, stack), True
         for name in (name for name in ROWS if name in args.only.split(",")):
             try:
                 if session.seconds_left() <= 0:
@@ -372,7 +394,9 @@ def main():
                 ROWS[name](session)
             except (RuntimeError, subprocess.TimeoutExpired) as error:
                 print(f"{name:12} FAILED: {error}", flush=True)
-                session.has_failed = True
+                session.has_failed, is_complete = True, False
+    if is_complete and session.table.rows:
+        session.table.publish()
     print(f"finished in {args.limit - session.seconds_left():.0f} s")
     sys.exit(session.has_failed)
 

@@ -1,30 +1,30 @@
-"""Full scans, aggregation, a hash join and memory per row, compared with PostgreSQL.
+"""Full scans, aggregation, a hash join and memory per row, beside PostgreSQL and DuckDB.
 
     cargo build --profile dist -p basalt-server
     tests/python -m tests.bench.scans [--rows 500000] [--rounds 5]
 
-The servers run each query alternately. Each line gives both medians, as reported by psql's
-\\timing, and their ratio. PostgreSQL may use parallel workers; Basalt uses one core. Memory is
-measured for rows with an 8-byte key and a 100-byte text: RSS growth for Basalt, and the size of the
-table and its index for PostgreSQL. Needs postgres, initdb and psql on PATH.
+The servers run each query alternately, and each figure is the median elapsed time. PostgreSQL and
+DuckDB may use several cores, while Basalt uses one. Memory is measured for eight times as many
+rows, with an 8-byte key and a 100-byte text: RSS growth for Basalt, and the size of the table and
+its index for PostgreSQL. Needs postgres, initdb and psql on PATH.
 """
 
 import argparse
 import re
-import statistics
 
-from tests.bench.servers import Basalt, Postgres, metric, running
+from tests.bench.results import Table, alternate
+from tests.bench.servers import Basalt, DuckDb, Postgres, running
 from tests.harness.process import resident_bytes
 
 STEP = 100_000
 QUERIES = {
-    "count": "SELECT count(*) FROM t",
-    "sum": "SELECT sum(v) FROM t",
-    "four aggregates by group": "SELECT g, count(*), sum(v), avg(v), max(v) FROM t GROUP BY g",
-    "filter of two columns": "SELECT count(*) FROM t WHERE v > 500 AND g < 50",
-    "groups by text": "SELECT c, count(*) FROM t GROUP BY c",
-    "sum of numerics": "SELECT sum(n * v) FROM t WHERE n > 3",
-    "hash join": "SELECT t.g, count(*) FROM t JOIN u ON t.id = u.t GROUP BY t.g",
+    "`count(*)`": "SELECT count(*) FROM t",
+    "`sum` of integers": "SELECT sum(v) FROM t",
+    "Four aggregates in 100 groups": "SELECT g, count(*), sum(v), avg(v), max(v) FROM t GROUP BY g",
+    "Filter on two columns": "SELECT count(*) FROM t WHERE v > 500 AND g < 50",
+    "Groups by text": "SELECT c, count(*) FROM t GROUP BY c",
+    "`sum` of numerics": "SELECT sum(n * v) FROM t WHERE n > 3",
+    "Join with a second table": "SELECT t.g, count(*) FROM t JOIN u ON t.id = u.t GROUP BY t.g",
 }
 
 
@@ -39,24 +39,20 @@ def load(server, table, rows, select):
 
 
 def bytes_per_row(basalt, postgres, rows):
-    """Returns bytes per row by Basalt's RSS, its memory accounting, and PostgreSQL's files."""
+    """Returns bytes per row by Basalt's RSS and by PostgreSQL's files."""
 
     def sizes():
         in_files = int(
             re.search(r"\d+", postgres.psql("SELECT pg_total_relation_size('kv');").stdout).group()
         )
-        tracked = metric(basalt.http_port, "basalt_memory_tracked_bytes")
-        return {
-            "basalt": resident_bytes(basalt.process.pid),
-            "tracked": tracked,
-            "postgres": in_files,
-        }
+        return {basalt.title: resident_bytes(basalt.process.pid), postgres.title: in_files}
 
     for server in (basalt, postgres):
         server.psql("CREATE TABLE kv (k bigint PRIMARY KEY, v text);")
     before = sizes()
     for server in (basalt, postgres):
         load(server, "kv", rows, "i, repeat('x', 100)")
+    basalt.wait_until_idle()
     return {name: (size - before[name]) / rows for name, size in sizes().items()}
 
 
@@ -84,19 +80,21 @@ def main():
     parser.add_argument("--rows", type=int, default=500_000)
     parser.add_argument("--rounds", type=int, default=5)
     args = parser.parse_args()
-    with running(Basalt, Postgres) as servers:
-        sizes = bytes_per_row(*servers, args.rows)
-        print("bytes per row:", ", ".join(f"{name} {size:.0f}" for name, size in sizes.items()))
+    rows = args.rows
+    note = f"The first table has {rows:,} rows, and the second {2 * rows:,}."
+    table = Table("Query", f"{note} Memory is measured with {8 * rows:,} rows.")
+    with running(Basalt, Postgres, DuckDb) as servers:
         for server in servers:
-            fill(server, args.rows)
+            fill(server, rows)
+        for server in servers[:2]:
+            server.wait_until_idle()
         for name, query in QUERIES.items():
-            times = [[server.milliseconds(query) for server in servers] for _ in range(args.rounds)]
-            ours, theirs = (statistics.median(column) for column in zip(*times))
-            print(
-                f"{name:26} basalt {ours:7.1f} ms  postgres {theirs:7.1f} ms  "
-                f"ratio {ours / theirs:.2f}",
-                flush=True,
-            )
+            times = alternate(args.rounds, servers, lambda server: server.milliseconds(query))
+            table.compare(name, "ms", times)
+    with running(Basalt, Postgres) as servers:
+        sizes = bytes_per_row(*servers, 8 * rows)
+    table.compare("Space per row of 108 bytes", "bytes", {of: [sizes[of]] for of in sizes})
+    table.publish()
 
 
 if __name__ == "__main__":

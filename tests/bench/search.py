@@ -4,9 +4,9 @@
     tests/python -m tests.bench.search [--documents 100000] [--queries 2000]
 
 A document has 60 words, drawn from 20,000 with Zipf's distribution, a title and a few attributes.
-The first table gives elapsed times. The second gives the CPU time of all server processes per
-prepared query from one client. Both servers must return the same rows. Needs pgbench, postgres,
-initdb and psql on PATH.
+Loading and indexing are measured as elapsed time, and queries as the CPU time of all server
+processes per prepared query from one client. Both servers must return the same rows. Needs pgbench,
+postgres, initdb and psql on PATH.
 """
 
 import argparse
@@ -16,8 +16,8 @@ import random
 import string
 import tempfile
 
+from tests.bench.results import Table
 from tests.bench.servers import Basalt, Postgres, running
-from tests.bench.targets import cpu_microseconds, wait_until_idle
 from tests.harness.process import run
 
 VOCABULARY, WORDS_PER_DOCUMENT, WORDS_PER_TITLE = 20_000, 60, 4
@@ -28,9 +28,9 @@ CREATE TABLE doc (id int PRIMARY KEY, title text, body text, data jsonb,
                   words tsvector GENERATED ALWAYS AS (to_tsvector('english', body)) STORED);
 """
 INDEXES = {
-    "index the vectors": "words",
-    "index the titles": "title gin_trgm_ops",
-    "index the JSON": "data jsonb_path_ops",
+    "Index the vectors": "words",
+    "Index the titles": "title gin_trgm_ops",
+    "Index the JSON": "data jsonb_path_ops",
 }
 
 
@@ -45,15 +45,15 @@ def matching(*parts):
 # In each query, `:n` is a number from 1 to 100.
 COUNT = "SELECT count(*) FROM doc WHERE "
 QUERIES = {
-    "rare word": "SELECT id, title FROM doc WHERE " + matching(word("15000 + :n")),
-    "frequent word": COUNT + matching(word("500 + :n")),
-    "two words": COUNT + matching(word(":n"), "' & '", word("1000 + :n")),
-    "phrase": COUNT + matching(word(":n"), "' <-> '", word("1000 + :n")),
-    "prefix": COUNT + matching(f"left({word('5000 + :n')}, 4)", "':*'"),
-    "ten best by rank": f"SELECT id FROM doc, to_tsquery('english', {word('1000 + :n')}) q "
+    "Rare word": "SELECT id, title FROM doc WHERE " + matching(word("15000 + :n")),
+    "Frequent word": COUNT + matching(word("500 + :n")),
+    "Two words": COUNT + matching(word(":n"), "' & '", word("1000 + :n")),
+    "Phrase": COUNT + matching(word(":n"), "' <-> '", word("1000 + :n")),
+    "Prefix": COUNT + matching(f"left({word('5000 + :n')}, 4)", "':*'"),
+    "Ten best by rank": f"SELECT id FROM doc, to_tsquery('english', {word('1000 + :n')}) q "
     "WHERE words @@ q ORDER BY ts_rank(words, q) DESC, id LIMIT 10",
-    "title ILIKE": COUNT + f"title ILIKE '%' || {word('1000 + :n')} || '%'",
-    "JSON containment": COUNT + "data @> jsonb_build_object('author', 7 * :n)",
+    "`ILIKE` with a trigram index": COUNT + f"title ILIKE '%' || {word('1000 + :n')} || '%'",
+    "`jsonb` containment": COUNT + "data @> jsonb_build_object('author', 7 * :n)",
 }
 
 
@@ -86,7 +86,7 @@ def load(server, words_path, documents_path):
     install_trigrams(server)
     server.psql(f"{SCHEMA}\\copy word FROM '{words_path}'\n")
     copy = f"\\copy doc (id, title, body, data) FROM '{documents_path}'"
-    yield "load and parse", server.milliseconds(copy)
+    yield "Load and parse", server.milliseconds(copy)
     for name, column in INDEXES.items():
         yield name, server.milliseconds(f"CREATE INDEX ON doc USING gin ({column})")
     server.psql("VACUUM ANALYZE;")
@@ -94,11 +94,23 @@ def load(server, words_path, documents_path):
 
 def search(server, count):
     """Yields the name of each query and its CPU time in microseconds."""
-    pids = [server.process.pid]
     for name, query in QUERIES.items():
-        wait_until_idle(pids)
-        script = f"\\set n random(1, 100)\n{query};\n"
-        yield name, cpu_microseconds(pids, server.url(), 1, count, script)
+        server.wait_until_idle()
+        before, script = server.cpu_seconds(), f"\\set n random(1, 100)\n{query};\n"
+        run(
+            "pgbench",
+            "-n",
+            "-M",
+            "prepared",
+            "-f",
+            "-",
+            "-t",
+            str(count),
+            server.url(),
+            input=script,
+        )
+        server.wait_until_idle()
+        yield name, (server.cpu_seconds() - before) * 1e6 / count
 
 
 def answers(server):
@@ -106,11 +118,11 @@ def answers(server):
     return [sorted(server.psql(f"{query};").stdout.splitlines()) for query in queries]
 
 
-def print_table(title, postgres, basalt):
-    print(f"\n{title:20} {'postgres':>10} {'basalt':>10} {'ratio':>6}")
-    for name, reference in postgres.items():
-        ratio = f"{basalt[name] / reference:6.2f}" if reference else ""
-        print(f"{name:20} {reference:10.0f} {basalt[name]:10.0f} {ratio}")
+def add_rows(table, unit, servers, measure):
+    """Adds a row for each name and figure that `measure` yields for a server."""
+    results = {server.title: dict(measure(server)) for server in servers}
+    for name in results["Basalt"]:
+        table.compare(name, unit, {title: [figures[name]] for title, figures in results.items()})
 
 
 def main():
@@ -123,14 +135,14 @@ def main():
     with (
         tempfile.NamedTemporaryFile("w") as words,
         tempfile.NamedTemporaryFile("w") as documents,
-        running(Postgres, Basalt) as servers,
+        running(Basalt, Postgres) as servers,
     ):
         write_data(words, documents, args.documents)
-        print_table(
-            "Elapsed time, ms", *(dict(load(s, words.name, documents.name)) for s in servers)
-        )
+        table = Table("Operation", f"There are {args.documents:,} documents.")
+        add_rows(table, "ms", servers, lambda server: load(server, words.name, documents.name))
         assert answers(servers[0]) == answers(servers[1]), "the servers return different rows"
-        print_table("Server CPU, µs", *(dict(search(s, args.queries)) for s in servers))
+        add_rows(table, "µs", servers, lambda server: search(server, args.queries))
+    table.publish()
 
 
 if __name__ == "__main__":

@@ -1,7 +1,8 @@
 """The servers that benchmarks compare. Each listens on loopback and uses a given directory."""
 
 import contextlib
-import importlib.util
+import ctypes
+import importlib
 import os
 import pathlib
 import pwd
@@ -16,6 +17,7 @@ import urllib.request
 
 from tests.harness import process
 from tests.harness.cluster import Cluster, free_ports
+from tests.harness.optional_dependencies import install_separately
 from tests.harness.paths import server_binary
 
 # Benchmarks measure the build that is distributed to users.
@@ -45,17 +47,30 @@ def children(pid):
     return found + [c for f in found for c in children(f)]
 
 
+def process_seconds(pid):
+    """Returns the CPU time in seconds of a process and of the children that it has reaped."""
+    fields = pathlib.Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
+    # A short run takes only a few ticks, so the process's own time comes from its CPU clock.
+    clock = ctypes.c_int()
+    if error := ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)):
+        raise OSError(error, os.strerror(error))
+    return time.clock_gettime(clock.value) + sum(map(int, fields[13:15])) / os.sysconf("SC_CLK_TCK")
+
+
 def cpu_seconds(pid):
     """Returns the user and system time of a process and all its descendants."""
     total = 0
     for member in [pid, *children(pid)]:
-        with contextlib.suppress(FileNotFoundError):
-            total += process.cpu_seconds(member)
+        with contextlib.suppress(OSError):  # The process has exited.
+            total += process_seconds(member)
     return total
 
 
 class Server:
     """The base class of a server under measurement."""
+
+    # The heading of the server's column in a table of results.
+    title = None
 
     def __init__(self, name, directory):
         self.name, self.directory, (self.port,) = name, directory, free_ports(1)
@@ -68,6 +83,14 @@ class Server:
 
     def cpu_seconds(self):
         return cpu_seconds(self.process.pid)
+
+    def wait_until_idle(self):
+        """Waits for up to ten seconds until the server uses little CPU time."""
+        for _ in range(50):
+            before = self.cpu_seconds()
+            time.sleep(0.2)
+            if self.cpu_seconds() - before < 0.025:
+                return
 
     def milliseconds(self, statement):
         """Returns the duration of a statement in milliseconds."""
@@ -105,6 +128,7 @@ class Server:
 
 
 class Postgres(Server):
+    title = "PostgreSQL"
     shared_buffers = "512MB"
     # The command under which the server runs, if any.
     prefix = ()
@@ -139,11 +163,12 @@ class Postgres(Server):
 
 
 class Basalt(Server):
+    title = "Basalt"
     memory = MEMORY
 
-    def __init__(self, name, directory, binary=BINARY):
+    def __init__(self, name, directory):
         super().__init__(name, directory)
-        self.binary, (self.http_port, self.peer_port) = binary, free_ports(2)
+        self.binary, (self.http_port, self.peer_port) = BINARY, free_ports(2)
 
     def resume(self):
         """Starts the server on its existing data without waiting for it to accept connections."""
@@ -184,6 +209,8 @@ class Basalt(Server):
 
 
 class Redis(Server):
+    title = "Redis"
+
     @staticmethod
     def is_installed():
         return shutil.which("redis-server") and shutil.which("redis-benchmark")
@@ -207,11 +234,33 @@ class Redis(Server):
         return f"redis://127.0.0.1:{self.port}"
 
 
+class Tarantool(Server):
+    title = "Tarantool"
+    script = pathlib.Path(__file__).with_name("tarantool.lua")
+
+    @staticmethod
+    def is_installed():
+        return shutil.which("tarantool")
+
+    def start(self):
+        """Starts the server without waiting for it, because `client` does that."""
+        data = self.directory / self.name
+        data.mkdir()
+        command = ["tarantool", self.script, "serve", str(self.port), data]
+        self.process = subprocess.Popen(command, **QUIET)
+
+    def client(self, command, *arguments):
+        """Runs a command of tarantool.lua, and returns its output."""
+        return process.run("tarantool", self.script, command, *map(str, [self.port, *arguments]))
+
+
 class Replicated(Server):
     """Three Basalt instances in one replica set. Clients connect to the leader."""
 
+    title = "Basalt"
+
     def start(self):
-        self.name, self.cluster = "basalt", Cluster(3, binary=BINARY)
+        self.cluster = Cluster(3, binary=BINARY)
         self.cluster.start()
 
     def url(self):
@@ -226,6 +275,8 @@ class Replicated(Server):
 
 class Etcd(Server):
     """A three-member etcd cluster. Clients connect to the leader."""
+
+    title = "etcd"
 
     @staticmethod
     def is_installed():
@@ -267,16 +318,21 @@ class Etcd(Server):
             member.wait()
 
 
+def connect_duckdb():
+    """Returns a new in-memory database. Installs DuckDB on first use."""
+    sys.path.insert(0, str(install_separately("duckdb")))
+    connection = importlib.import_module("duckdb").connect()
+    return connection.execute("SET enable_progress_bar = false")
+
+
 class DuckDb(Server):
     """An in-process, in-memory DuckDB database. Its writes are not durable."""
 
-    @staticmethod
-    def is_installed():
-        return importlib.util.find_spec("duckdb")
+    title = "DuckDB"
 
     def start(self):
-        self.connection = importlib.import_module("duckdb").connect()
-        self.connection.execute("SET integer_division = true; SET enable_progress_bar = false")
+        self.connection = connect_duckdb()
+        self.connection.execute("SET integer_division = true")
 
     def psql(self, sql):
         return self.connection.execute(sql).fetchall()

@@ -18,6 +18,7 @@ import statistics
 import sys
 
 from tests.bench import cpu, recorded, shop
+from tests.bench.results import Table
 
 SLOW_RATIO = 3
 # PostgreSQL settles on a plan after five executions, and Basalt builds key directories on demand.
@@ -81,7 +82,10 @@ def measure(database, query, arguments, seconds):
 
 
 def compare(databases, query, arguments, seconds):
-    """Prints a shape's line. Returns its ratios of CPU time and of rows, and if results differ."""
+    """Prints a shape's line.
+
+    Returns its ratios of CPU time and of rows, whether results differ, and PostgreSQL's CPU time.
+    """
     postgres, one, *several = [
         measure(database, query, arguments, seconds if at < 2 else 0)
         for at, database in enumerate(databases)
@@ -100,7 +104,22 @@ def compare(databases, query, arguments, seconds):
     differs = found[0] != found[1] or found[0] != found[2]
     if differs:
         print("the results differ:", *(of.rows[:3] for of in (postgres, one, sharded)))
-    return ratio, sharded.examined / max(1, one.examined), differs
+    return ratio, sharded.examined / max(1, one.examined), differs, postgres.microseconds
+
+
+def summarize(ratios, references, users):
+    """Returns the `ratios` to PostgreSQL, grouped by its CPU microseconds in `references`."""
+    table = Table("Shapes", f"The largest tables have {max(shop.sizes(users).values()):,} rows.")
+    groups = {
+        "All": ratios,
+        "Under 100 µs in PostgreSQL": [ratio for ratio, us in zip(ratios, references) if us < 100],
+        "Over 1 ms in PostgreSQL": [ratio for ratio, us in zip(ratios, references) if us > 1000],
+    }
+    for name, group in groups.items():
+        if group:
+            mean = statistics.geometric_mean(group)
+            table.add(name, {"Number": len(group), "Mean ratio": mean, "Worst ratio": max(group)})
+    return table
 
 
 def main():
@@ -140,7 +159,7 @@ def main():
                 compare_all(copies, shapes)
     if not results:
         sys.exit(f"no statement contains {options.only!r}")
-    times, rows, differences = zip(*results)
+    times, rows, differences, references = zip(*results)
     print(
         f"{len(times)} shapes, of which {len(times) - own} are recorded: "
         f"{sum(ratio > SLOW_RATIO for ratio in times)} over {SLOW_RATIO} times the CPU "
@@ -148,7 +167,10 @@ def main():
         f"{sum(ratio > SLOW_RATIO for ratio in rows)} examine over {SLOW_RATIO} times the rows on "
         f"{options.replica_sets} replica sets; {sum(differences)} different results"
     )
-    return int(any(differences))
+    if any(differences):
+        return 1
+    summarize(times, references, options.users).publish()
+    return 0
 
 
 if __name__ == "__main__":

@@ -188,9 +188,9 @@ def postgres():
 
 
 @contextlib.contextmanager
-def basalt(replica_sets=1, binary=BINARY):
+def basalt(replica_sets=1):
     """Yields an empty database of a new cluster with one instance per replica set."""
-    cluster = Cluster(replica_sets, factor=1, binary=binary)
+    cluster = Cluster(replica_sets, factor=1, binary=BINARY)
     for node in cluster.nodes:
         node.flags = ["--memory", MEMORY]
     with cluster:

@@ -1,7 +1,7 @@
 """The cost of short transactions: instructions, allocations, CPU time, messages and log entries.
 
     cargo build --profile dist -p basalt-server
-    tests/python -m tests.bench.transactions [--only counts,cpu] [--binary PATH]
+    tests/python -m tests.bench.transactions [--only counts,cpu]
 
 | part     | measurement per transaction                                                       |
 |----------|-----------------------------------------------------------------------------------|
@@ -13,7 +13,7 @@
 
 Callgrind counts the instructions of Basalt's whole process with 32 clients, and those of one
 PostgreSQL backend. Times are medians over alternating rounds, and exclude the CPU time that idle
-servers use. A figure that exceeds its target is marked. `tests.bench.procedures` measures TPC-C.
+servers use. Figures that exceed their targets are listed. `tests.bench.procedures` measures TPC-C.
 Needs cargo, valgrind, pgbench, postgres, initdb and psql on PATH.
 """
 
@@ -31,6 +31,7 @@ from dataclasses import dataclass
 import psycopg
 
 from tests.bench import servers
+from tests.bench.results import Table, alternate, median_ratio
 from tests.harness.callgrind import all_instructions, calls_of, under_callgrind
 from tests.harness.cluster import Cluster
 from tests.harness.paths import ROOT
@@ -84,22 +85,26 @@ END;
 class Workload:
     name: str
     script: str
-    # The targets: thousands of instructions, and the ratios of CPU time and latency to PostgreSQL's.
+    # The targets: thousands of instructions, and CPU time and latency relative to PostgreSQL's.
     instructions: float | None = None
     cpu: float | None = None
     latency: float | None = None
 
 
-SIGN_UP = Workload("sign-up", "INSERT INTO member (branch, email) VALUES (:branch, :unique);\n")
+SIGN_UP = Workload(
+    "Insert with three keys", "INSERT INTO member (branch, email) VALUES (:branch, :unique);\n"
+)
 STATEMENTS = Workload("TPC-B", TPCB, instructions=170, cpu=0.35, latency=0.7)
 WORKLOADS = [
-    Workload("read by key", READ),
-    Workload("update by key", UPDATE, instructions=30),
-    Workload("update with a trigger", "UPDATE note SET edits = edits + 1 WHERE id = :teller;\n", 70),
+    Workload("Read by key", READ),
+    Workload("Read by secondary index", "SELECT * FROM note WHERE author = :branch;\n"),
+    Workload("Update by key", UPDATE, instructions=30),
+    Workload(
+        "Update with a trigger", "UPDATE note SET edits = edits + 1 WHERE id = :teller;\n", 70
+    ),
     STATEMENTS,
     Workload("TPC-B as a function", "SELECT pay(:account, :teller, :branch, :delta);\n", 100, 0.17),
     SIGN_UP,
-    Workload("read by secondary index", "SELECT * FROM note WHERE author = :branch;\n"),
 ]
 
 
@@ -131,16 +136,18 @@ def marginal(cost_of, transactions):
     return [(more - less) / transactions for less, more in zip(short, long)]
 
 
-def cell(value, target, digits=2):
-    is_over = target is not None and value > target
-    return f"{value:.{digits}f}" + (f" (over {target})" if is_over else "")
+def checked(name, value, target):
+    """Returns `value`, and reports it if it exceeds `target`."""
+    if target is not None and value > target:
+        print(f"{name}: {value:.2f} is over the target of {target}", flush=True)
+    return value
 
 
-def count_basalt(args, directory):
+def count_basalt(directory):
     """Returns the instructions and allocations of each workload."""
-    cluster = Cluster(1, binary=args.binary)
+    cluster = Cluster(1, binary=servers.BINARY)
     (node,) = cluster.nodes
-    node.binary = under_callgrind(args.binary, directory)
+    node.binary = under_callgrind(servers.BINARY, directory)
 
     def counts(workload, transactions):
         run("vgdb", f"--pid={node.process.pid}", "dump")
@@ -180,13 +187,16 @@ def count_postgres(directory):
         return [marginal(lambda n, of=of: counts(server, of, n), 400)[0] for of in WORKLOADS]
 
 
-def show_counts(args):
+def show_counts(_):
     with tempfile.TemporaryDirectory() as name:
-        basalt, postgres = count_basalt(args, pathlib.Path(name)), count_postgres(pathlib.Path(name))
-    print("| Workload | Thousand instructions | PostgreSQL | Allocations |")
-    for workload, (instructions, allocations), theirs in zip(WORKLOADS, basalt, postgres):
-        own = cell(instructions / 1000, workload.instructions, 0)
-        print(f"| {workload.name} | {own} | {theirs / 1000:.0f} | {allocations:.0f} |")
+        basalt, postgres = count_basalt(pathlib.Path(name)), count_postgres(pathlib.Path(name))
+    table = Table("Workload")
+    for of, (instructions, allocations), theirs in zip(WORKLOADS, basalt, postgres):
+        own = checked(f"{of.name}, instructions", instructions / 1000, of.instructions)
+        counts = {"Thousand instructions": own, "In PostgreSQL": theirs / 1000}
+        counts["Allocations"] = allocations
+        table.add(of.name, {column: round(count) for column, count in counts.items()})
+    table.publish()
 
 
 def cpu_microseconds(url, cpu_seconds, workload, transactions):
@@ -210,12 +220,8 @@ def medians(rounds, sides, measure):
 
 
 def show_cpu(args):
-    class Basalt(servers.Basalt):
-        def __init__(self, name, directory):
-            super().__init__(name, directory, args.binary)
-
-    print("| Workload | CPU µs | PostgreSQL | Ratio | Latency ms | PostgreSQL | Ratio |")
-    with servers.running(Basalt, servers.Postgres) as both:
+    table = Table("Workload")
+    with servers.running(servers.Basalt, servers.Postgres) as both:
         for server in both:
             load(server.url())
         for of in WORKLOADS:
@@ -224,24 +230,23 @@ def show_cpu(args):
                 return cpu_microseconds(server.url(), server.cpu_seconds, of, args.transactions)
 
             def latency(server, of=of):
-                return pgbench(server.url(), of, 1, args.transactions // 20)
+                return 1000 * pgbench(server.url(), of, 1, args.transactions // 20)
 
-            (own, theirs), (wait, their_wait) = (
-                medians(args.rounds, both, measure) for measure in (cpu, latency)
-            )
-            cells = f"{own:.0f} | {theirs:.0f} | {cell(own / theirs, of.cpu)} | "
-            cells += f"{wait:.3f} | {their_wait:.3f} | {cell(wait / their_wait, of.latency)}"
-            print(f"| {of.name} | {cells} |", flush=True)
+            for name, measure, target in [("CPU", cpu, of.cpu), ("Latency", latency, of.latency)]:
+                own, theirs = alternate(args.rounds, both, measure).values()
+                ratio = checked(f"{of.name}, {name}", median_ratio(own, theirs), target)
+                table.add(of.name, {name: statistics.median(own), f"{name} ratio": ratio}, "µs")
+    table.publish()
 
 
 def show_clusters(args):
-    # Each layout has its instances, its placement, and the target for TPC-B relative to one instance.
+    # Each layout has its instances, its placement, and a target for TPC-B's ratio to one instance.
     layouts = [(3, "home", 1.1), (3, "sharded", 2.5), (16, "home", 1.2)]
-    print("| Workload | Instances | Placement | CPU µs | One instance | Ratio |")
+    table = Table("Instances and placement")
     for count, placement, target in layouts:
         with contextlib.ExitStack() as stack:
-            many = Cluster(count, factor=1, binary=args.binary, placement=placement)
-            both = [stack.enter_context(each) for each in (many, Cluster(1, binary=args.binary))]
+            many = Cluster(count, factor=1, binary=servers.BINARY, placement=placement)
+            both = [stack.enter_context(each) for each in (many, Cluster(1, binary=servers.BINARY))]
             for cluster in both:
                 load(cluster.nodes[0].url())
             for of in (STATEMENTS, SIGN_UP):
@@ -253,9 +258,13 @@ def show_clusters(args):
                     return cpu_microseconds(cluster.nodes[0].url(), seconds, of, args.transactions)
 
                 spread, single = medians(args.rounds, both, cpu)
-                ratio = cell(spread / single, target if of is STATEMENTS or count > 3 else None)
-                cells = f"{count} | {placement} | {spread:.0f} | {single:.0f} | {ratio}"
-                print(f"| {of.name} | {cells} |", flush=True)
+                name, limit = (
+                    f"{count}, {placement}",
+                    target if of is STATEMENTS or count > 3 else None,
+                )
+                ratio = checked(f"{of.name} on {name}", spread / single, limit)
+                table.add(name, {f"{of.name}, ratio": ratio})
+    table.publish()
 
 
 def writers_beside(url, reader, *reader_flags):
@@ -268,7 +277,7 @@ def writers_beside(url, reader, *reader_flags):
 
 
 def show_readers(args):
-    with Cluster(3, factor=1, binary=args.binary, placement="sharded") as cluster:
+    with Cluster(3, factor=1, binary=servers.BINARY, placement="sharded") as cluster:
         url = cluster.nodes[0].url()
         load(url)
 
@@ -280,8 +289,9 @@ def show_readers(args):
         sums = f"BEGIN ISOLATION LEVEL REPEATABLE READ;\n{total}{total}END;"
         _, succeeded, failed = writers_beside(url, sums, "-c", "2")
     print("| Commits per second beside BEGIN | Beside BEGIN READ ONLY | Share lost |")
-    print(f"| {plain:.0f} | {read_only:.0f} | {cell(1 - read_only / plain, 0.15)} |")
-    print(f"Sums at REPEATABLE READ: {succeeded} succeeded, {cell(failed, 0, 0)} failed")
+    lost = checked("Share lost", 1 - read_only / plain, 0.15)
+    print(f"| {plain:.0f} | {read_only:.0f} | {lost:.2f} |")
+    print(f"Sums at REPEATABLE READ: {succeeded} succeeded, {failed} failed")
 
 
 def show_messages(_):
@@ -309,7 +319,6 @@ def main():
     parser.add_argument("--only", type=lambda text: text.split(","), default=list(PARTS))
     parser.add_argument("--transactions", type=int, default=16_000, help="per timed run")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--binary", type=pathlib.Path, default=servers.BINARY)
     args = parser.parse_args()
     if unknown := set(args.only) - set(PARTS):
         parser.error(f"unknown parts: {', '.join(sorted(unknown))}")

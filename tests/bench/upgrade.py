@@ -25,7 +25,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 
-from tests.bench.throughput import show
+from tests.bench.results import show
 from tests.bench.servers import BINARY
 from tests.cluster.test_transfers import leaders
 from tests.harness.cluster import TRIAL_FORMAT, Cluster
