@@ -2,7 +2,6 @@
 
 import contextlib
 import itertools
-import subprocess
 import threading
 import time
 
@@ -18,7 +17,6 @@ from tests.cluster.test_transfers import (
     leaders,
     workload,
 )
-from tests.docs.test_commands import examples
 from tests.harness.cluster import PASSWORD, USER, Cluster
 from tests.harness.postgres import Postgres
 from tests.harness.process import run
@@ -372,39 +370,6 @@ def test_subscriber_logs_in_over_tls(urls, method, tmp_path):
             subscribe(f"{verified}{trusted.certificate}")
             wait_for(lambda: value(publisher, "SELECT count(*) FROM pg_stat_replication"), 1)
             db.execute("DROP SUBSCRIPTION s")
-
-
-@pytest.mark.needs("pgbench", "pg_dump")
-def test_documented_migration_of_a_running_application(urls):
-    source, target = urls["postgres"], urls["basalt"]
-    steps = [script for script, _ in examples("docs/operating/logical-replication.md", "sh")]
-    functions = steps[2].rpartition("}\n")[0] + "}\n"
-
-    def run_steps(*scripts):
-        run("bash", "-ec", "".join(scripts), env={"SOURCE": source, "TARGET": target}, timeout=120)
-
-    run("pgbench", "--initialize", "--foreign-keys", source)
-    run("psql", source, "-c", "ALTER TABLE pgbench_history ADD id serial")
-    command = ["pgbench", "--no-vacuum", "--client=2", "--rate=200", "--time=300", source]
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as application:
-        try:
-            run_steps(*steps[:3])
-            assert application.poll() is None
-        finally:
-            application.terminate()
-    with psycopg.connect(source, autocommit=True) as old:
-        others = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'pgbench'"
-        wait_for(lambda: value(old, others), 0)
-        paused = time.monotonic()
-        run_steps(functions, steps[3])
-        print(f"writes paused for {time.monotonic() - paused:.2f} s")
-        with psycopg.connect(target, autocommit=True) as new:
-            assert value(old, "SELECT count(*) FROM pgbench_history") > 0
-            for table in ("accounts", "branches", "tellers", "history"):
-                assert rows(new, f"pgbench_{table}") == rows(old, f"pgbench_{table}")
-            following = "SELECT nextval('pgbench_history_id_seq')"
-            assert value(new, following) == value(old, following)
-    run("pgbench", "--no-vacuum", "--transactions=20", target)
 
 
 @contextlib.contextmanager

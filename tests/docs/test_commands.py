@@ -19,9 +19,15 @@ EXAMPLE = re.compile(r"^```(\w+)\n(.*?)^```\n(?:\n```text\n(.*?)^```\n)?", re.S 
 TIMEOUT_SECONDS = 240
 
 
-def examples(document, language):
-    """Returns the input and the expected output of each example in `language`."""
-    found = EXAMPLE.findall((ROOT / document).read_text())
+def examples(document, language, section=None):
+    """Returns the input and the expected output of each example in `language`.
+
+    With `section`, returns only the examples under that second-level heading.
+    """
+    text = (ROOT / document).read_text()
+    if section:
+        text = text.partition(f"\n## {section}\n")[2].partition("\n## ")[0]
+    found = EXAMPLE.findall(text)
     selected = [(source, output) for kind, source, output in found if kind == language]
     assert selected, f"{document} has no {language} examples"
     return selected
