@@ -46,8 +46,8 @@ def test_missing_file_and_heading_are_reported(tmp_path):
     assert broken_links(page) == ["page.md#end", "gone.md"]
 
 
-def test_index_links_to_every_page():
-    index = (ROOT / "docs/README.md").read_text()
+def test_summary_lists_every_page():
+    summary = (ROOT / "docs/SUMMARY.md").read_text()
     paths = (ROOT / "docs").rglob("*.md")
-    pages = {str(path.relative_to(ROOT / "docs")) for path in paths} - {"README.md"}
-    assert {page for page in pages if f"]({page})" not in index} == set()
+    pages = {str(path.relative_to(ROOT / "docs")) for path in paths} - {"SUMMARY.md"}
+    assert {page for page in pages if f"]({page})" not in summary} == set()
