@@ -158,3 +158,21 @@ fn binary_format() {
         Err(BinaryError::InvalidValue(1700))
     );
 }
+
+/// Checks the vectors that all drivers share. The head of the file describes its format.
+#[test]
+fn shared_vectors() {
+    let lines = include_str!("../vectors.tsv").lines();
+    for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        let fields: Vec<&str> = line.split('\t').collect();
+        let mut hasher = KeyHasher::new();
+        for column in fields[1..].chunks(3) {
+            let value: Option<Vec<u8>> = column[2].strip_prefix("\\x").map(|hex| {
+                let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+                (0..hex.len()).step_by(2).map(byte).collect()
+            });
+            hasher.write_binary(column[0].parse().unwrap(), value.as_deref()).unwrap();
+        }
+        assert_eq!(hasher.bucket_id(3000).to_string(), fields[0], "{line}");
+    }
+}
