@@ -44,6 +44,18 @@ jobs:
             target/release/basalt-sim postgres 127.0.0.1:5432 --seed "$seed" --with shared
           done
 
+  go:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-go@v5
+        with:
+          go-version-file: sdk/go/go.mod
+          cache: false
+      - run: cargo build --locked --release -p basalt-server
+      - run: tests/pytest -m optional --require=all tests/clients/test_go.py tests/clients/test_pgx.py
+
   mutations:
     runs-on: ubuntu-latest
     timeout-minutes: 240
