@@ -56,6 +56,18 @@ jobs:
       - run: cargo build --locked --release -p basalt-server
       - run: tests/pytest -m optional --require=all tests/clients/test_go.py tests/clients/test_pgx.py
 
+  jdbc:
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-java@v4
+        with:
+          distribution: temurin
+          java-version: 17
+      - run: cargo build --locked --release -p basalt-server
+      - run: tests/pytest -m optional --require=mvn,java tests/clients/test_basalt_jdbc.py
+
   mutations:
     runs-on: ubuntu-latest
     timeout-minutes: 240
