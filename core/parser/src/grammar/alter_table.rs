@@ -144,7 +144,8 @@ pub(super) fn parameters(cursor: &mut Cursor<'_>) -> SqlResult<Option<Vec<Parame
     cursor.expect_token(&Token::RParen).map(|()| Some(parameters))
 }
 
-fn deferral(cursor: &mut Cursor<'_>) -> SqlResult<Deferral> {
+/// Parses a constraint's optional `[NOT] DEFERRABLE` and `INITIALLY` clauses, in any order.
+pub(super) fn deferral(cursor: &mut Cursor<'_>) -> SqlResult<Deferral> {
     let (mut is_deferrable, mut is_deferred) = (None, false);
     loop {
         if cursor.consume_keyword("DEFERRABLE") {

@@ -1,11 +1,11 @@
 //! Parsing of `CREATE`, `ALTER` and `DROP TRIGGER`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_types::schema::Deferral;
 use basalt_types::trigger::{TriggerDef, TriggerEvent, TriggerFiring, TriggerTiming};
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
+use super::alter_table::deferral;
 use crate::ast::Definition;
 use crate::token_cursor::Cursor;
 use crate::trigger_ast::{CreateTriggerStmt, TriggerStmt};
@@ -57,6 +57,9 @@ fn create(cursor: &mut Cursor<'_>, is_constraint: bool) -> SqlResult<CreateTrigg
     cursor.expect_keyword("ON")?;
     let table = cursor.qualified_name()?;
     if is_constraint {
+        if cursor.peek_keywords(&["FROM"]) {
+            return Err(SqlError::unsupported("CREATE CONSTRAINT TRIGGER … FROM"));
+        }
         def.constraint = Some(deferral(cursor)?);
     } else if cursor.consume_keyword("REFERENCING") {
         transition_tables(cursor, &mut def)?;
@@ -113,33 +116,6 @@ fn events(cursor: &mut Cursor<'_>, def: &mut TriggerDef) -> SqlResult<()> {
     }
     def.events.sort_unstable();
     Ok(())
-}
-
-fn deferral(cursor: &mut Cursor<'_>) -> SqlResult<Deferral> {
-    if cursor.peek_keywords(&["FROM"]) {
-        return Err(SqlError::unsupported("CREATE CONSTRAINT TRIGGER … FROM"));
-    }
-    let (mut is_deferrable, mut is_deferred) = (None, false);
-    loop {
-        if cursor.consume_keyword("DEFERRABLE") {
-            is_deferrable = Some(true);
-        } else if cursor.consume_keywords(&["NOT", "DEFERRABLE"]) {
-            is_deferrable = Some(false);
-        } else if cursor.consume_keywords(&["INITIALLY", "DEFERRED"]) {
-            is_deferred = true;
-        } else if !cursor.consume_keywords(&["INITIALLY", "IMMEDIATE"]) {
-            break;
-        }
-    }
-    match (is_deferrable, is_deferred) {
-        (Some(false), true) => {
-            let message = "constraint declared INITIALLY DEFERRED must be DEFERRABLE";
-            Err(SqlError::new(SqlState::SyntaxError, message))
-        }
-        (_, true) => Ok(Deferral::InitiallyDeferred),
-        (Some(true), false) => Ok(Deferral::InitiallyImmediate),
-        _ => Ok(Deferral::NotDeferrable),
-    }
 }
 
 /// Parses the list after `REFERENCING`.
