@@ -8,8 +8,6 @@
 //! Cold tables need a [larger reserve](disk_reserve) for flushes and compactions. If another
 //! process fills the disk anyway, the WAL waits for space, and so do the writes in progress.
 
-pub mod state;
-
 use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
@@ -18,11 +16,11 @@ use basalt_runtime::{DiskErrorKind, DiskOk, DiskOp};
 use basalt_storage::lsm::LsmError;
 use basalt_types::RowWrite;
 
-use self::state::DiskSpace;
 use crate::env::Env;
 use crate::phase::Phase;
 use crate::replicas::Replicas;
 use crate::state::InstanceHandle;
+use crate::state::disk_space::DiskSpace;
 
 /// The intervals between measurements while the instance is using the disk, and while it is not.
 const BUSY_INTERVAL: Duration = Duration::from_millis(500);

@@ -17,9 +17,9 @@ use basalt_storage::disk::DiskHandle;
 
 use crate::config::Config;
 use crate::identity::Identity;
+use crate::message::Msg;
 use crate::metrics::MetricsCollector;
 use crate::phase::Phase;
-use crate::rpc::message::Msg;
 use crate::scheduler::SliceScheduler;
 use crate::timers::Timers;
 

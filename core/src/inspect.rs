@@ -15,13 +15,13 @@ use basalt_cluster::governor::ObservedGroup;
 use basalt_consensus::group::Group;
 use basalt_runtime::{Effect, Inspect, Lane, PeerAddr};
 
-use super::activity;
 use crate::membership::upgrade::has_registered_release;
+use crate::message::{Body, DescribeFormat, RequestKind, ResponseKind};
+use crate::monitor::activity;
 use crate::phase::Phase;
 use crate::rpc::client;
-use crate::rpc::message::{Body, DescribeFormat, RequestKind, ResponseKind};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
+use crate::transport::pending_requests::RpcOutcome;
 
 /// The timeout for fetching a cluster description from the ring leader.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_millis(500);

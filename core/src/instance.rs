@@ -26,15 +26,16 @@ use uuid::Uuid;
 
 use crate::config::Config;
 use crate::env::Env;
-use crate::membership::{admit, instance_startup, peer_file_update, readiness, shutdown, upgrade};
+use crate::membership::{admit, instance_startup, peer_file_update, shutdown, upgrade};
+use crate::message::{Body, Msg, Response, ResponseKind};
 use crate::phase::Phase;
 use crate::plugin;
+use crate::readiness;
 use crate::rebalance::{destination, founding, handover};
 use crate::replication::log_compaction;
 use crate::replication::snapshot::{install, send};
-use crate::rpc::message::{Body, Msg, Response, ResponseKind};
-use crate::rpc::relay_state::Interest;
 use crate::state::{InstanceHandle, State};
+use crate::transport::relay_state::Interest;
 use crate::txn::{commit, deadlocks, in_doubt};
 
 /// The interval at which a WAL write is retried on a full disk.
@@ -58,7 +59,7 @@ impl Instance {
         let state = State::new(
             Env::new(config, Rng::from_seed(seed), executor.spawner()),
             crate::dispatch::dispatch_local,
-            crate::routine::call::execute,
+            crate::call::execute,
         );
         Instance {
             executor,
@@ -143,10 +144,10 @@ impl Instance {
                 }
             }
             Event::Inspect { request, subject: Inspect::Cluster } => {
-                state.env.spawner.spawn(crate::monitor::inspect::handle_cluster_page(
-                    self.state.clone(),
-                    request,
-                ));
+                state
+                    .env
+                    .spawner
+                    .spawn(crate::inspect::handle_cluster_page(self.state.clone(), request));
             }
             Event::Inspect { request, subject: Inspect::Metrics } if !state.plugins.is_empty() => {
                 let page = state.inspect(Inspect::Metrics);
@@ -204,7 +205,7 @@ impl Instance {
             state.housekeeping_due(is_due)
         };
         instance_startup::stop_if_entries_lost(&self.state);
-        crate::cold::maintenance::advance(&self.state);
+        crate::replication::cold_maintenance::advance(&self.state);
         if runs_housekeeping {
             self.state.borrow_mut().run_maintenance();
             commit::advance(&self.state);
@@ -225,7 +226,7 @@ impl Instance {
             readiness::advance(&self.state);
             crate::notify::advance(&self.state);
             plugin::supervisor::advance(&self.state);
-            crate::logical::supervisor::advance(&self.state);
+            crate::subscriber::supervisor::advance(&self.state);
         }
         let mut has_more_work = true;
         let rounds =
@@ -350,7 +351,7 @@ impl Instance {
                 }
             }
             Body::Status { request } => {
-                state.env.spawner.spawn(crate::monitor::inspect::handle_status_request(
+                state.env.spawner.spawn(crate::inspect::handle_status_request(
                     shared.clone(),
                     from,
                     request,

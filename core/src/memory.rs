@@ -20,9 +20,6 @@
 //!
 //! The block cache of cold tables counts as free memory, because it shrinks when other uses grow.
 
-pub mod budgets;
-pub mod state;
-
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,11 +33,11 @@ use basalt_runtime::memory::{MemoryDemand, MemoryRequest, MemoryUse};
 use basalt_session::{Interrupt, SessionHandle, StatementMemory};
 use basalt_shard::ShardReplica;
 
-use self::budgets::{Budgets, ChargedSession};
-use self::state::{MemorySample, MemoryState};
-use crate::clients::state::Clients;
 use crate::env::Env;
 use crate::replicas::Replicas;
+use crate::state::clients::Clients;
+use crate::state::memory::budgets::{Budgets, ChargedSession};
+use crate::state::memory::{MemorySample, MemoryState};
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 

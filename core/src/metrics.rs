@@ -13,7 +13,7 @@ use basalt_cluster::admin::metrics::Metrics;
 use basalt_consensus::group::Group;
 use basalt_runtime::{Mono, Now};
 
-use crate::rpc::message::{Body, Msg, RequestKind, ResponseKind};
+use crate::message::{Body, Msg, RequestKind, ResponseKind};
 
 /// The capacity, in bytes, that the buffer for measuring messages keeps between uses.
 const ENCODING_BYTES_KEPT: usize = 512 << 10;

@@ -11,8 +11,6 @@
 //!   terminates its listeners when a notifier stays offline.
 //! - An instance that has no ring leader for long cannot learn of that, and terminates them too.
 
-pub mod state;
-
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
@@ -22,16 +20,16 @@ use basalt_cluster::RingEntry;
 use basalt_runtime::Mono;
 use basalt_session::{Channels, Interrupt, Notification};
 
-use self::state::NotificationDelivery;
 use crate::env::Env;
 use crate::errors::no_leader;
+use crate::message::{RequestKind, ResponseKind};
 use crate::replicas::Replicas;
 use crate::rpc::broadcast::{broadcast, online_peers};
 use crate::rpc::client::call_leader;
-use crate::rpc::message::{RequestKind, ResponseKind};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::rpc::propose::propose;
+use crate::state::notify::NotificationDelivery;
 use crate::state::{InstanceHandle, State};
+use crate::transport::pending_requests::RpcOutcome;
 
 /// The timeout for delivering a batch of notifications, or a loss report, to the other instances.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);

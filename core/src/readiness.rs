@@ -20,17 +20,17 @@ use basalt_runtime::Mono;
 use basalt_session::Interrupt;
 use basalt_shard::schema_change::ShardDraft;
 
-use super::catalog_lag::CatalogLag;
-use super::state::MembershipState;
 use crate::env::Env;
 use crate::errors::stale_catalog;
+use crate::message::{ReadIndex, RequestKind, ResponseKind};
 use crate::phase::Phase;
 use crate::replicas::Replicas;
 use crate::replicas::ring_replica::RingReplica;
-use crate::rpc::message::{ReadIndex, RequestKind, ResponseKind};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::rpc::{broadcast, client};
+use crate::state::membership::MembershipState;
+use crate::state::membership::catalog_lag::CatalogLag;
 use crate::state::{InstanceHandle, State};
+use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;
 
 /// One catch-up attempt may take the leader wait timeout divided by this number.
@@ -111,7 +111,7 @@ pub async fn sync_with_ring(instance: &InstanceHandle, deadline: Mono) -> Option
 }
 
 /// Waits until this instance has applied every catalog version that it has
-/// [heard of](super::catalog_lag::CatalogClock).
+/// [heard of](crate::state::membership::catalog_lag::CatalogClock).
 ///
 /// # Errors
 /// `57P03` if a version does not arrive within the leader wait timeout, or the error of `interrupt`.

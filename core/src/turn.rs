@@ -18,13 +18,13 @@ use basalt_runtime::{Effect, Mono, StopReason};
 use basalt_shard::ShardReplica;
 
 use super::state::State;
-use crate::advisory::lock_table::AdvisoryTable;
 use crate::housekeeping::{GroupView, HousekeepingView};
 use crate::phase::Phase;
 use crate::replicas::bucket_map::BucketMap;
+use crate::replicas::leader::LeaderState;
 use crate::replicas::ring_replica::RingReplica;
+use crate::state::advisory::lock_table::AdvisoryTable;
 use crate::txn::large_commit::abort_orphaned_intents;
-use crate::txn::leader_state::LeaderState;
 
 /// The maximum number of rounds of tasks and Raft per turn. Remaining work runs in the next turn,
 /// which follows immediately.

@@ -15,8 +15,8 @@ use basalt_runtime::{Completion, Mono};
 use basalt_session::Interrupt;
 
 use super::state::InstanceHandle;
+use crate::message::ResponseKind;
 use crate::phase::Phase;
-use crate::rpc::message::ResponseKind;
 
 /// The default delay between retries, for example when looking for a leader.
 pub const RETRY_DELAY: Duration = Duration::from_millis(20);

@@ -15,7 +15,7 @@ mod seeds;
 use basalt_core::base::codec::{CodecResult, Reader, Writer};
 use basalt_core::cluster::{RingEntry, RingState};
 use basalt_core::expr::Expr;
-use basalt_core::rpc::message::Msg;
+use basalt_core::message::Msg;
 use basalt_core::runtime::{RecordingItem, RecordingReader, RecordingWriter};
 use basalt_core::shard::schema_change::SchemaChange;
 use basalt_core::shard::txn::entry::ShardEntry;

@@ -2,8 +2,8 @@
 
 use basalt_core::Instance;
 use basalt_core::base::codec::CodecResult;
+use basalt_core::message::Msg;
 use basalt_core::pgwire::Startup;
-use basalt_core::rpc::message::Msg;
 use basalt_core::runtime::{Effects, Event, Now, PeerAddr, TurnWork};
 use bytes::Bytes;
 use uuid::Uuid;

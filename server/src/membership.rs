@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use basalt_core::Control;
-use basalt_core::rpc::message::{Body, Msg};
+use basalt_core::message::{Body, Msg};
 use basalt_net::peer_client::PeerClient;
 
 use crate::arguments::{

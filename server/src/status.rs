@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use basalt_core::rpc::message::{Body, Msg};
+use basalt_core::message::{Body, Msg};
 use basalt_net::peer_client::PeerClient;
 use basalt_net::{PeerTls, Secrets};
 

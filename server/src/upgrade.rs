@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use basalt_core::rpc::message::Body;
+use basalt_core::message::Body;
 
 use crate::arguments::UpgradeCommand;
 use crate::membership::send_command;

@@ -7,8 +7,8 @@ use basalt_core::base::format::FormatRange;
 use basalt_core::base::{BucketId, DatabaseId, GroupId, SqlState};
 use basalt_core::cluster::placement::voter_count;
 use basalt_core::cluster::tiers::{self, TierDefinition};
-use basalt_core::plugin::message::PluginRequest;
-use basalt_core::rpc::message::{Body, FollowerRequest, Request, RequestKind, ShardRequest};
+use basalt_core::message::plugin::PluginRequest;
+use basalt_core::message::{Body, FollowerRequest, Request, RequestKind, ShardRequest};
 use basalt_core::runtime::Now;
 use basalt_core::session::audit::{AuditLog, AuditRecord};
 use basalt_core::types::{Datum, SqlType, bucket};
@@ -419,7 +419,8 @@ fn times(identity: &NodeConfig) -> Times {
 
 #[test]
 fn relayed_request_is_a_call() {
-    use basalt_core::{rpc::message::Envelope, runtime::Lane};
+    use basalt_core::message::Envelope;
+    use basalt_core::runtime::Lane;
     let relayed = |body| {
         let (from, to, mut bytes) = ("n3".into(), "n2".into(), Vec::new());
         Msg::new(1, body).encode(&mut bytes);

@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_core::base::{ConnId, GroupId};
+use basalt_core::message::Body;
 use basalt_core::pgwire::client::{self, Client, ClientEvent, Reply};
 use basalt_core::plugin::abi::network::{NetworkRequest, NetworkResult};
 use basalt_core::plugin::abi::protocol::{decode, encode};
-use basalt_core::rpc::message::Body;
 use basalt_core::runtime::{
     ConnKind, Effect, Event, Mono, Now, PeerAddr, PluginExchange, Rng, Wall,
 };

@@ -73,7 +73,7 @@ pub const ORPHANS: &str = "orphaned files";
 pub const CORRUPT_BLOCKS: &str = "unreadable blocks";
 
 /// The state of one member of a Raft group, as exposed to the checks.
-pub type GroupView = basalt_core::monitor::sim_view::MemberView;
+pub type GroupView = basalt_core::views::sim_view::MemberView;
 
 /// Returns the view of a voter that follows in term 1 of group 1, and has applied its one entry.
 #[cfg(test)]

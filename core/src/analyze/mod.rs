@@ -10,4 +10,3 @@
 pub mod collect;
 pub mod refresh;
 mod sample;
-pub mod state;

@@ -17,16 +17,17 @@ use basalt_types::{Datum, RowLayout, RowRef, RowWrite};
 use bytes::Bytes;
 
 use super::net_order;
-use super::slots::sync_with_ring;
 use super::stream::{Message, Row, Rows};
-use crate::ddl::owners::Owners;
 use crate::ddl::{self, backfill};
+use crate::feed::slots::sync_with_ring;
+use crate::message::{Lookup, LookupKind, ResponseKind, ShardRequest, WaitingSession};
 use crate::query::distributed::fetch::RemoteExecutor;
 use crate::query::distributed::row_cache::RemoteRowCache;
 use crate::replicas::ring_view::RingView;
-use crate::rpc::message::{Lookup, LookupKind, ResponseKind, ShardRequest, WaitingSession};
 use crate::state::InstanceHandle;
-use crate::txn::{self, large_commit::entry_batch_len};
+use crate::txn;
+use crate::txn::large_commit::entry_batch_len;
+use crate::txn::table_owners::Owners;
 use crate::wait;
 
 /// The applier has no session, and waits for locks until it is interrupted.

@@ -17,12 +17,12 @@ use basalt_base::{
 };
 use basalt_types::schema::TableRef;
 
-use super::message::{BucketRanges, CopyPosition, FeedRequest};
-use super::position::group_end;
-use super::slots::call;
 use super::stream::{Message, Row, Rows, Shape};
+use crate::feed::position::group_end;
+use crate::feed::slots::call;
+use crate::message::ResponseKind;
+use crate::message::feed::{BucketRanges, CopyPosition, FeedRequest};
 use crate::replicas::bucket_map::BucketMap;
-use crate::rpc::message::ResponseKind;
 use crate::state::InstanceHandle;
 use crate::wait;
 

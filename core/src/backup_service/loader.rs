@@ -23,10 +23,10 @@ use basalt_types::RowWrite;
 
 use super::applier::{Applier, convert_rows};
 use super::importer::read_message;
-use super::message::{FeedRequest, LoadRequest};
-use super::slots::{call, sync_with_ring, with_ring};
 use super::stream::Message;
+use crate::feed::slots::{call, sync_with_ring, with_ring};
 use crate::memory::wait_for_memory;
+use crate::message::feed::{FeedRequest, LoadRequest};
 use crate::state::{InstanceHandle, State};
 use crate::txn::large_commit::entry_batch_len;
 use crate::txn::write_admission;

@@ -1,5 +1,13 @@
 //! The server side of the [protocol](basalt_backup::protocol) for backups, restores and live copies.
 
+pub mod applier;
+pub mod copy;
+pub mod importer;
+pub mod loader;
+pub mod net_order;
+pub mod producer;
+pub mod stream;
+
 use std::time::Duration;
 
 use basalt_backup::protocol::{
@@ -13,16 +21,17 @@ use basalt_cluster::slots::{Restore, SlotEntry};
 use basalt_session::Interrupt;
 use bytes::Bytes;
 
-use super::applier::Applier;
-use super::copy::{CopyTask, batch_bytes};
-use super::loader;
-use super::position::Position;
-use super::producer::{Producer, leader_address};
-use super::reader::{FeedReader, FeedScope};
-use super::slots::{IfActive, NewSlot, SlotClient, current_position, sync_with_ring, with_ring};
-use super::state::ParkedStream;
+use self::applier::Applier;
+use self::copy::{CopyTask, batch_bytes};
+use self::producer::{Producer, leader_address};
 use crate::errors::{no_leader, starting};
+use crate::feed::position::Position;
+use crate::feed::reader::{FeedReader, FeedScope};
+use crate::feed::slots::{
+    IfActive, NewSlot, SlotClient, current_position, sync_with_ring, with_ring,
+};
 use crate::state::InstanceHandle;
+use crate::state::feed::ParkedStream;
 
 /// How long a stream stays open without a request. Its slot is shown as active until then.
 const PARK_TIME: Duration = Duration::from_secs(10);

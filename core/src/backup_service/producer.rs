@@ -24,12 +24,12 @@ use basalt_shard::feed::Previous;
 use basalt_types::schema::{TableDef, TableRef};
 
 use super::copy::{BATCH_BYTES_MAX, CopyTask, Lane, batch_bytes, check_batch_size};
-use super::message::FeedRequest;
-use super::position::Position;
-use super::reader::{Change, FeedEvent, FeedReader, FeedScope, is_permanent};
-use super::slots::{IfActive, SlotClient, call};
 use super::stream::{Message, Row, Rows, Shape};
-use crate::rpc::message::ResponseKind;
+use crate::feed::position::Position;
+use crate::feed::reader::{Change, FeedEvent, FeedReader, FeedScope, is_permanent};
+use crate::feed::slots::{IfActive, SlotClient, call};
+use crate::message::ResponseKind;
+use crate::message::feed::FeedRequest;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 

@@ -8,8 +8,8 @@ use basalt_types::Datum;
 use basalt_types::function_def::{FunctionBody, FunctionDef};
 use basalt_types::typmod::format_type;
 
-use super::routine_context::RoutineContext;
 use crate::plugin;
+use crate::routine::routine_context::RoutineContext;
 
 /// The maximum number of nested procedure calls. Each has a fiber of its own.
 const CALL_DEPTH_MAX: u32 = 64;

@@ -3,6 +3,9 @@
 //! In a transaction block, each is one statement of the client's transaction. Otherwise it is a
 //! transaction of its own, which is repeated after a conflict.
 
+pub mod body;
+pub mod routed;
+
 use std::pin::Pin;
 
 use basalt_base::{SqlError, SqlResult};
@@ -18,16 +21,15 @@ use basalt_shard::transactions::transaction_lost;
 use basalt_types::Datum;
 use basalt_types::function_def::FunctionBody;
 
-use super::own_transaction::must_be_serializable;
-use super::routine_context::RoutineContext;
-use super::{body, routed};
+use crate::engine::InstanceEngine;
 use crate::errors::{failed, not_retried, outcome_unknown};
 use crate::fiber::FiberConfig;
 use crate::plugin::{self, remote_call};
 use crate::query::call_context::{CallContext, CallMode};
-use crate::query::engine::InstanceEngine;
 use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
+use crate::routine::own_transaction::must_be_serializable;
+use crate::routine::routine_context::RoutineContext;
 use crate::state::InstanceHandle;
 
 /// The result of a statement that has succeeded.
@@ -52,7 +54,7 @@ pub fn execute<'a>(
     if let Plan::Ddl(ddl, _) = &call.prepared.plan
         && let Some(request) = ddl.publisher_request()
     {
-        let executed = crate::logical::subscription_statement::execute(instance, call, request);
+        let executed = crate::subscriber::subscription_statement::execute(instance, call, request);
         return Box::pin(async { Outcome { result: executed.await, barrier: None } });
     }
     match &call.prepared.plan {

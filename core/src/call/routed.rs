@@ -5,7 +5,7 @@
 //!
 //! - A procedure's `basalt.route_by` names the row that it works on.
 //! - One replica set has the database's home, and the statement has proved to be
-//!   [worth delegating](crate::query::delegation).
+//!   [worth delegating](crate::state::query::delegation).
 //!
 //! The statement is a [forwarded write](crate::txn::forwarded_write): its result is logged with its
 //! rows, and so survives a lost response. That works only for a commit on one replica set. If it
@@ -26,20 +26,20 @@ use basalt_types::function_def::FunctionBody;
 use bytes::Bytes;
 
 use super::body;
-use super::own_transaction::must_be_serializable;
-use super::routine_context::{RoutineContext, is_fatal};
 use crate::errors::{no_leader, outcome_unknown};
+use crate::message::{ForwardedStatement, RequestKind, ResponseKind};
 use crate::plugin;
-use crate::query::delegation::StatementKey;
-use crate::query::forward;
 use crate::query::forwarded_session::{ResolvedStatement, resolve};
 use crate::query::planning::specialize;
 use crate::query::side_effects::SideEffects;
-use crate::rpc::message::{ForwardedStatement, RequestKind, ResponseKind};
-use crate::rpc::pending_requests::RpcOutcome;
+use crate::query::{deferred_fk, forward};
+use crate::routine::own_transaction::must_be_serializable;
+use crate::routine::routine_context::{RoutineContext, is_fatal};
+use crate::state::query::delegation::StatementKey;
 use crate::state::{InstanceHandle, State};
+use crate::transport::pending_requests::RpcOutcome;
 use crate::txn::definitions::validate_definitions;
-use crate::txn::{commit, coordinator, deferred_fk, forwarded_write};
+use crate::txn::{commit, coordinator, forwarded_write};
 use crate::wait::{self, unless_interrupted};
 
 /// The maximum size of a result that is logged, in bytes.

@@ -2,7 +2,6 @@
 //! sessions.
 
 mod assignment;
-pub mod state;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,14 +12,13 @@ use basalt_runtime::{ConnKind, Effect};
 use basalt_session::{SessionLimits, Sessions};
 use bytes::Bytes;
 
-use self::state::Clients;
 use super::state::{InstanceHandle, State};
+use crate::engine::InstanceEngine;
 use crate::env::Env;
 use crate::monitor::signals;
 use crate::phase::Phase;
-use crate::query::engine::InstanceEngine;
 use crate::replicas::Replicas;
-use state::RejectedClient;
+use crate::state::clients::{Clients, RejectedClient};
 
 /// The maximum number of rejected connections that wait for a startup message. Further connections
 /// get their error immediately.

@@ -17,11 +17,11 @@ use std::time::Duration;
 use basalt_base::{GroupId, TableId};
 use basalt_runtime::memory::MemoryUse;
 
-use super::state::{ColdState, RUNS_BEFORE_COMPACTION};
 use crate::env::Env;
-use crate::memory::state::MemoryState;
 use crate::replicas::Replicas;
 use crate::state::State;
+use crate::state::cold::{ColdState, RUNS_BEFORE_COMPACTION};
+use crate::state::memory::MemoryState;
 
 /// The backlog at which writes stop, in the unit of [`share`].
 pub const FULL: u64 = 1_000;
@@ -114,7 +114,7 @@ impl State {
     /// would exhaust its memory: it is not applying any, or it `is_catching_up` and receives them
     /// faster than it applies them. The leader sends them again.
     ///
-    /// A [repair](super::repair) cannot end without the entries up to its snapshot, so those are
+    /// A [repair](crate::replication::cold_repair) cannot end without the entries up to its snapshot, so those are
     /// accepted.
     pub fn refuses_entries(&self, group: GroupId, is_catching_up: bool) -> bool {
         let limit = (2 * self.env.config.limits.log_before_snapshot).max(PAUSED_LOG_BYTES_MIN);

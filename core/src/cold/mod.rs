@@ -15,13 +15,7 @@
 pub mod admission;
 pub mod compaction;
 pub mod flush;
-pub mod maintenance;
-pub mod message;
 pub mod page_scan;
 pub mod read;
-pub mod repair;
-pub mod snapshot_files;
 pub mod spill;
-pub mod state;
 pub mod statistics;
-pub mod transfer;

@@ -29,20 +29,20 @@ use basalt_types::schema::{ColumnIndex, ForeignKeyDef, IndexDef, TableDef, Table
 use basalt_types::{Datum, RowRef, RowWrite};
 use bytes::Bytes;
 
-use super::message::{DraftRequest, Installation};
-use super::owners::{Owners, Placement};
 use super::validation::read_separately;
 use crate::fiber::FiberConfig;
+use crate::message::ddl::{DraftRequest, Installation};
+use crate::message::{
+    Lookup, LookupKind, LookupResult, ResponseKind, ShardRequest, WaitingSession,
+};
 use crate::query::call_context::{CallContext, CallMode};
 use crate::query::distributed::coordinator;
 use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
 use crate::routine::routine_context::RoutineContext;
-use crate::rpc::message::{
-    Lookup, LookupKind, LookupResult, ResponseKind, ShardRequest, WaitingSession,
-};
 use crate::state::InstanceHandle;
 use crate::txn::large_commit::entry_batch_len;
+use crate::txn::table_owners::{Owners, Placement};
 use crate::wait;
 
 /// The maximum size in bytes of the rewritten rows that are sorted together.

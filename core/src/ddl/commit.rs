@@ -22,19 +22,20 @@ use basalt_session::audit::AuditOutcome;
 use basalt_session::{Interrupt, Transaction};
 
 use super::deferred_keys;
-use super::message::DraftRequest;
-use super::owners::Owners;
 use super::schema_sync::wait_for_schema;
 use crate::errors::{check_ring_change_size, no_leader, outcome_unknown};
-use crate::membership::readiness;
+use crate::message::ddl::DraftRequest;
+use crate::message::{RequestKind, ResponseKind};
+use crate::query::deferred_fk;
+use crate::readiness;
 use crate::replicas::ring_replica::RingReplica;
-use crate::rpc::message::{RequestKind, ResponseKind};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::rpc::{broadcast, client};
 use crate::state::InstanceHandle;
+use crate::transport::pending_requests::RpcOutcome;
 use crate::txn::coordinator::CommitDecision;
 use crate::txn::definitions::validate_definitions;
-use crate::txn::{self, coordinator, deferred_fk};
+use crate::txn::table_owners::Owners;
+use crate::txn::{self, coordinator};
 use crate::wait;
 
 /// How long a commit waits for the other instances and the replica sets to apply it.

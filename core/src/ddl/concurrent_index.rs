@@ -25,10 +25,10 @@ use basalt_runtime::Mono;
 use basalt_session::{Call, Interrupt};
 use basalt_types::lock_tag::TableLockMode;
 
-use super::owners::Owners;
 use super::statement::{added_index, apply_and_commit};
 use super::yielding_lock::lock;
 use crate::state::InstanceHandle;
+use crate::txn::table_owners::Owners;
 
 /// Returns the request of `plan` if it is `CREATE INDEX CONCURRENTLY`.
 pub fn request_of(plan: &Plan) -> Option<&CreateIndexRequest> {

@@ -30,14 +30,14 @@ use basalt_types::{Array, Datum, Record, RowRef, RowWrite, SqlType};
 use bytes::Bytes;
 
 use super::backfill::{RowAccess, fill_from};
-use super::message::SequenceOperation;
-use super::owners::Owners;
+use crate::message::Signal;
+use crate::message::ddl::SequenceOperation;
 use crate::monitor::activity::collect_from_all;
 use crate::monitor::signals::{self, check_may_signal};
 use crate::rpc::broadcast;
-use crate::rpc::message::Signal;
 use crate::rpc::propose::propose_repeatedly;
 use crate::state::{InstanceHandle, State};
+use crate::txn::table_owners::Owners;
 use crate::wait;
 
 /// How long a statement waits for other sessions to end, as in PostgreSQL.

@@ -13,11 +13,11 @@ use basalt_shard::transactions::transaction_lost;
 
 use super::schema_sync::wait_for_schema;
 use crate::errors::{check_ring_change_size, outcome_unknown};
+use crate::message::{RequestKind, ResponseKind};
 use crate::replicas::ring_replica::ProposalOutcome;
 use crate::rpc::client;
-use crate::rpc::message::{RequestKind, ResponseKind};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
+use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;
 
 /// The interval between checks for abandoned drafts, and the timeout of each probe.

@@ -18,9 +18,9 @@ use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::{ForeignKeyDef, TableDef, TableRef};
 
 use super::backfill;
-use super::owners::Owners;
-use crate::txn::deferred_fk;
+use crate::query::deferred_fk;
 use crate::txn::open_transactions::resolve_deferrable;
+use crate::txn::table_owners::Owners;
 
 /// Settles the pending checks that were planned for any of `tables`, which a statement in `context`
 /// is about to change.

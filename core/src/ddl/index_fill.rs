@@ -25,11 +25,11 @@ use basalt_types::{RowRef, RowWrite};
 use bytes::Bytes;
 
 use super::backfill::{RowAccess, convert_page, for_each_page};
-use super::owners::Owners;
+use crate::message::WaitingSession;
 use crate::query::distributed::fetch::RemoteExecutor;
 use crate::query::distributed::row_cache::RemoteRowCache;
 use crate::query::distributed::shares::Shares;
-use crate::rpc::message::WaitingSession;
+use crate::txn::table_owners::Owners;
 use crate::txn::{commit, coordinator};
 use crate::wait;
 

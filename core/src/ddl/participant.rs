@@ -23,10 +23,10 @@ use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::sequence::SequenceValue;
 use basalt_types::{RowRef, RowWrite};
 
-use super::message::{DraftRequest, DraftStatus, Installation, SequenceOperation};
 use crate::env::Env;
+use crate::message::ResponseKind;
+use crate::message::ddl::{DraftRequest, DraftStatus, Installation, SequenceOperation};
 use crate::replicas::Replicas;
-use crate::rpc::message::ResponseKind;
 use crate::state::{InstanceHandle, State};
 use crate::txn::history::HistoryScope;
 use crate::wait::{self, respond_when_committed, yield_if_slice_spent};

@@ -8,11 +8,11 @@ use basalt_cluster::RingState;
 use basalt_runtime::Mono;
 use basalt_shard::ShardReplica;
 
-use super::message::DraftRequest;
+use crate::message::ddl::DraftRequest;
+use crate::message::{ResponseKind, ShardRequest};
 use crate::rpc::client::call_shard;
-use crate::rpc::message::{ResponseKind, ShardRequest};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
+use crate::transport::pending_requests::RpcOutcome;
 
 /// Waits until the replica set `group` has reached the schema `version`. Returns `false` if that is
 /// not confirmed by `deadline`.

@@ -16,10 +16,10 @@ use basalt_session::{Call, LockWait};
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::TableDef;
 
-use super::message::DraftRequest;
-use super::owners::{Owners, Placement};
+use crate::message::ddl::DraftRequest;
 use crate::txn::commit::rollback_to_savepoint;
 use crate::txn::table_admission::lock_timeout;
+use crate::txn::table_owners::{Owners, Placement};
 
 /// How long a failed index build waits for writers before it leaves its invalid index in place.
 const ABANDON_TIMEOUT: Duration = Duration::from_secs(2);

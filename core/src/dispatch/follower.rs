@@ -22,15 +22,15 @@ use basalt_base::{GroupId, SqlError, SqlResult, TransactionProgress};
 use basalt_session::Interrupt;
 use basalt_shard::transactions::{Transactions, transaction_lost};
 
-use super::message::{FollowerRequest, SnapshotPosition};
-use super::query::check_opened_by;
-use super::read_index::{catch_up_strictly, follower_deadline};
 use crate::cold::read::unless_disk_stalls;
+use crate::message::follower::{FollowerRequest, SnapshotPosition};
+use crate::message::{RequestKind, ResponseKind, ShardRequest};
+use crate::query::on_follower::check_opened_by;
 use crate::replicas::Replicas;
 use crate::rpc::client;
-use crate::rpc::message::{RequestKind, ResponseKind, ShardRequest};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
+use crate::transport::pending_requests::RpcOutcome;
+use crate::txn::follower_read_index::{catch_up_strictly, follower_deadline};
 use crate::txn::participant;
 
 /// Executes `request` as a follower of `group`. The response is `NotLeader` if this instance is not

@@ -1,5 +1,7 @@
 //! The RPC server: dispatches requests from other instances, and from this one, to their handlers.
 
+pub mod follower;
+
 use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,21 +15,21 @@ use basalt_session::{Interrupt, InterruptReason};
 use basalt_shard::txn::receipts::Receipt;
 use bytes::Bytes;
 
+use self::follower::{handle_request, snapshot_position};
 use crate::advisory::service;
 use crate::ddl::{self, decision};
 use crate::errors::{check_ring_change_size, outcome_unknown};
-use crate::follower;
-use crate::follower::participant::snapshot_position;
+use crate::message::{Body, Request, RequestKind, Response, ResponseKind, ShardRequest};
 use crate::monitor::activity::is_large_report;
 use crate::monitor::signals;
 use crate::query::forward;
 use crate::quorum_loss::survey::force_group;
 use crate::replicas::ring_replica::ProposalOutcome;
-use crate::rpc::message::{Body, Request, RequestKind, Response, ResponseKind, ShardRequest};
-use crate::rpc::{inflight_requests, stream_sender};
+use crate::rpc::stream_sender;
 use crate::state::{InstanceHandle, State};
+use crate::transport::inflight_requests;
 use crate::txn::forwarded_write::reject_outdated_write;
-use crate::txn::{commit, forwarded_write, participant};
+use crate::txn::{commit, follower_read_index, forwarded_write, participant};
 use crate::wait::{with_background, with_timeout};
 
 /// Starts a task that executes a request from the peer `from` and sends the response.
@@ -159,14 +161,12 @@ pub async fn dispatch(
             if !instance.borrow().serves_group(group) || !instance.borrow().replicas.caught_up {
                 return not_leader(instance, group);
             }
-            Box::pin(crate::query::batch::serve(instance, &batch, interrupt)).await
+            Box::pin(crate::engine::batch::serve(instance, &batch, interrupt)).await
         }
         RequestKind::Call { group, statement, arguments } => match write_id {
             Some(id) if instance.borrow().serves_group(group) => {
-                Box::pin(crate::routine::routed::serve(
-                    instance, &statement, arguments, id, interrupt,
-                ))
-                .await
+                Box::pin(crate::call::routed::serve(instance, &statement, arguments, id, interrupt))
+                    .await
             }
             _ => not_leader(instance, group),
         },
@@ -184,7 +184,7 @@ pub async fn dispatch(
         RequestKind::TransferLeadership { group, to } => transfer_leadership(instance, group, to),
         RequestKind::RingIndex => ring_index(&instance.borrow()),
         RequestKind::ReadIndex { group } => {
-            let response = follower::read_index::report(instance, group).await;
+            let response = follower_read_index::report(instance, group).await;
             response.unwrap_or_else(|| not_leader(instance, group))
         }
         RequestKind::SnapshotPosition { group, .. } if !is_leader_of(instance, group) => {
@@ -198,16 +198,15 @@ pub async fn dispatch(
             position.map_or_else(ResponseKind::Failed, ResponseKind::SnapshotPosition)
         }
         RequestKind::Follower { group, request } => {
-            Box::pin(follower::participant::handle_request(instance, group, request, interrupt))
-                .await
+            Box::pin(handle_request(instance, group, request, interrupt)).await
         }
         RequestKind::WaitRingApplied { index } => wait_ring_applied(instance, index).await,
         RequestKind::Describe(_) if !is_leader_of(instance, GroupId::RING) => {
             not_leader(instance, GroupId::RING)
         }
-        RequestKind::Describe(page) => ResponseKind::Text(
-            Box::pin(crate::monitor::inspect::describe_locally(instance, page)).await,
-        ),
+        RequestKind::Describe(page) => {
+            ResponseKind::Text(Box::pin(crate::inspect::describe_locally(instance, page)).await)
+        }
         RequestKind::Commit { group, .. } | RequestKind::RollBack { group, .. }
             if !is_leader_of(instance, group) =>
         {
@@ -295,7 +294,8 @@ pub async fn dispatch(
             Box::pin(service::handle_request(instance, kind, interrupt)).await
         }
         RequestKind::Cold(request) => {
-            Box::pin(crate::cold::transfer::handle_request(instance, request)).await
+            Box::pin(crate::replication::snapshot::cold_transfer::handle_request(instance, request))
+                .await
         }
         RequestKind::Verify(request) => {
             Box::pin(crate::verify::replica::handle_request(instance, request, interrupt)).await

@@ -6,10 +6,10 @@ use basalt_catalog::databases::{self, DatabaseDef};
 use basalt_session::{Interrupt, Notice, SessionDatabase};
 use basalt_types::privilege::RoleAttribute;
 
-use super::planning::refresh_catalog;
 use crate::errors::starting;
-use crate::membership::readiness::sync_with_ring;
 use crate::monitor::activity::collect_from_all;
+use crate::query::planning::refresh_catalog;
+use crate::readiness::sync_with_ring;
 use crate::replicas::Replicas;
 use crate::state::InstanceHandle;
 use crate::wait;

@@ -5,6 +5,13 @@
 //! statement that touches one replica set runs on its leader, against one snapshot. DDL and
 //! privilege changes go into the transaction's draft of the catalog.
 
+pub mod batch;
+pub mod dispatch;
+pub mod login;
+pub mod oversized;
+pub mod route_feedback;
+pub mod steps;
+
 use std::cell::Cell;
 use std::sync::Arc;
 use std::task::Poll;
@@ -28,34 +35,34 @@ use basalt_types::SqlType;
 use basalt_types::function_def::FunctionVolatility;
 use basalt_types::lock_tag::TableLockMode;
 
-use super::attempt::StatementResult;
-use super::dispatch::Outcome::{PointDeclined, Routed};
-use super::dispatch::{Attempts, Placement, Step, next_step};
-use super::planning::{
+use self::dispatch::Outcome::{PointDeclined, Routed};
+use self::dispatch::{Attempts, Placement, Step, next_step};
+use self::route_feedback::{record_local_statement, record_remote_statement};
+use self::steps::{ExecutionResult, as_notices, barrier_for, statement_of};
+use crate::advisory::service;
+use crate::ddl;
+use crate::env::Env;
+use crate::errors::failed;
+use crate::monitor::signals;
+use crate::notify;
+use crate::publisher::session_slots::check_replication_role;
+use crate::publisher::walsender;
+use crate::query::attempt::StatementResult;
+use crate::query::planning::{
     Specialization, must_wait_for_catalog, needs_routine_context, planning_error, prepare_long,
     reads_ring_only, refresh_catalog, specialize,
 };
-use super::route::Route;
-use super::route_feedback::{record_local_statement, record_remote_statement};
-use super::side_effects::SideEffects;
-use super::statement::{Statement, is_read_only};
-use super::steps::{self, ExecutionResult, as_notices, barrier_for, statement_of};
-use super::{local, login, oversized};
-use crate::advisory::service;
-use crate::ddl;
-use crate::ddl::owners::Owners;
-use crate::env::Env;
-use crate::errors::failed;
-use crate::logical::session_slots::check_replication_role;
-use crate::logical::walsender;
-use crate::monitor::signals;
-use crate::notify;
+use crate::query::route::Route;
+use crate::query::side_effects::SideEffects;
+use crate::query::statement::{Statement, is_read_only};
+use crate::query::{deferred_fk, local};
 use crate::read_only::check_cluster_writable;
 use crate::replicas::ring_view::RingView;
 use crate::security::logins;
 use crate::state::{InstanceHandle, State};
 use crate::txn::definitions::finish_definition_reads;
-use crate::txn::{commit, deferred_fk, definitions, exported_snapshot};
+use crate::txn::table_owners::Owners;
+use crate::txn::{commit, definitions, exported_snapshot};
 use crate::wait::{boxed, next_turn};
 
 /// The [`Engine`] through which this instance's sessions plan and execute statements.
@@ -245,7 +252,7 @@ impl Engine for InstanceEngine {
         interrupt: &Interrupt,
         parse: impl FnOnce() -> SqlResult<T>,
     ) -> SqlResult<T> {
-        super::long_text::run(&self.instance, context, sql, interrupt, parse).await
+        crate::query::long_text::run(&self.instance, context, sql, interrupt, parse).await
     }
 
     fn refresh_catalog<'a>(
@@ -340,7 +347,7 @@ impl Engine for InstanceEngine {
         statements: &[BoundStatement],
         interrupt: &Interrupt,
     ) -> SqlResult<Vec<SqlResult<BatchResult>>> {
-        boxed(|| super::batch::execute(&self.instance, context, statements, interrupt)).await
+        boxed(|| batch::execute(&self.instance, context, statements, interrupt)).await
     }
 
     fn record_statement(&self, statement: basalt_session::FinishedStatement<'_>) {

@@ -6,9 +6,9 @@ use basalt_parser::ForwardMode;
 use basalt_session::{Call, Notice, Outcome};
 use serde_json::json;
 
-use super::planning::reads_ring_only;
-use super::route::Route;
 use crate::env::Env;
+use crate::query::planning::reads_ring_only;
+use crate::query::route::Route;
 use crate::replicas::Replicas;
 
 /// Checks that the `forward` option or setting of `call` permits `route`.

@@ -10,35 +10,35 @@ use basalt_exec::{CommandTag, RowSink};
 use basalt_session::retry::{RetryPolicy, RetryScope};
 use basalt_session::{Call, CommandCompletion, CommitBarrier, Interrupt, Notice, Outcome, Tag};
 
-use super::attempt::StatementResult;
-use super::call_context::{CallContext, CallMode};
 use super::dispatch::Outcome::{
     BucketMoving, Deposed, FollowersDeclined, NeedsCoordinator, NoResponse, NotExecuted, NotLeader,
     Routed, RowsLost, Waited,
 };
 use super::dispatch::{self, Attempts, Delay, Failure, Placement, Step, next_step};
-use super::distributed::coordinator;
-use super::forwarded_rows::Inbox;
-use super::remote_sequences::check_sequence_unchanged;
-use super::route::Route;
 use super::route_feedback::check_forwarding;
-use super::shared_resources::WaitReason;
-use super::side_effects::SideEffects;
-use super::state::QueryState;
-use super::statement::Statement;
-use super::{forward, local, sequence_prefetch};
 use crate::ddl;
-use crate::ddl::owners::Owners;
 use crate::errors::{no_leader, outcome_unknown};
 use crate::follower::routing::{FollowerOutcome, FollowerRouter};
+use crate::message::ResponseKind;
+use crate::query::attempt::StatementResult;
+use crate::query::call_context::{CallContext, CallMode};
+use crate::query::distributed::coordinator;
+use crate::query::forwarded_rows::Inbox;
+use crate::query::remote_sequences::check_sequence_unchanged;
+use crate::query::route::Route;
+use crate::query::side_effects::SideEffects;
+use crate::query::statement::Statement;
+use crate::query::{forward, local, sequence_prefetch};
 use crate::replicas::Replicas;
 use crate::rpc::client;
-use crate::rpc::inflight_requests::KEEPALIVE_TIMEOUT;
-use crate::rpc::message::ResponseKind;
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::rpc::stream_reader::read_result;
 use crate::state::InstanceHandle;
+use crate::state::query::QueryState;
+use crate::state::query::shared_resources::WaitReason;
+use crate::transport::inflight_requests::KEEPALIVE_TIMEOUT;
+use crate::transport::pending_requests::RpcOutcome;
 use crate::txn::local_commit::commit_barrier_at;
+use crate::txn::table_owners::Owners;
 use crate::txn::{forwarded_write, read_age};
 use crate::wait::{self, boxed, unless_interrupted};
 

@@ -10,7 +10,7 @@ use basalt_base::{GroupId, LogIndex, SqlResult};
 use basalt_shard::feed::{ChangePosition, RowChange, StagedChanges};
 
 use super::merge::{ReadSlot, decode};
-use super::message::FeedRequest;
+use crate::message::feed::FeedRequest;
 use crate::state::InstanceHandle;
 use crate::wait;
 

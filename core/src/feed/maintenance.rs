@@ -11,14 +11,15 @@ use basalt_shard::feed::{FeedChange, FeedRetention};
 use basalt_storage::cold::ColdWait;
 
 use super::source::change_feed;
-use super::state::FeedState;
-use crate::disk_space::state::DiskSpace;
+use crate::cold;
 use crate::env::Env;
 use crate::phase::Phase;
-use crate::rebalance::global_copies::announce;
 use crate::replicas::Replicas;
 use crate::state::InstanceHandle;
-use crate::{cold, wait};
+use crate::state::disk_space::DiskSpace;
+use crate::state::feed::FeedState;
+use crate::txn::global_copies::announce;
+use crate::wait;
 
 /// The shortest interval between an instance's updates of the slots in the ring.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(200);

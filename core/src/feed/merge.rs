@@ -20,9 +20,9 @@ use basalt_cluster::slots::{SlotLease, slot_in_use, slot_lost};
 use basalt_shard::feed::{FeedRecord, RecordKey};
 use bytes::Bytes;
 
-use super::message::{FeedPage, FeedRequest};
 use super::slots::{call, latest_stamp, sync_with_ring, with_ring};
-use crate::rpc::message::ResponseKind;
+use crate::message::ResponseKind;
+use crate::message::feed::{FeedPage, FeedRequest};
 use crate::state::InstanceHandle;
 use crate::wait;
 

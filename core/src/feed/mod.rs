@@ -25,21 +25,11 @@
 //! | backups, restores and live copies | [`service`], [`stream`], [`producer`], `copy`, [`applier`], `net_order`, `loader`, `importer` |
 //! | every instance | [`maintenance`], [`state`], [`message`] |
 
-pub mod applier;
 mod change_merge;
-mod copy;
-mod importer;
-mod loader;
 pub mod maintenance;
 pub mod merge;
-pub mod message;
-mod net_order;
-pub mod producer;
 pub mod reader;
-pub mod service;
 pub mod slots;
 pub mod source;
-pub mod state;
-pub mod stream;
 
 pub use basalt_cluster::feed_position as position;

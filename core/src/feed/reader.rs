@@ -31,8 +31,8 @@ use super::change_merge::{ChangeMerge, RecordedChange};
 use super::merge::{Committed, Merge, Pace, ReadSlot};
 use super::position::{Position, group_end};
 use super::slots::{IfActive, SlotClient, with_ring};
-use super::state::Lease;
 use crate::state::InstanceHandle;
+use crate::state::feed::Lease;
 use crate::wait;
 
 /// The changes that a reader returns.

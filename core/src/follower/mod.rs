@@ -21,12 +21,6 @@
 //!
 //! `docs/cluster/follower-reads.md` describes the guarantees.
 
-pub mod client;
 pub mod explain;
-pub mod message;
-pub mod participant;
-pub mod query;
-pub mod read_index;
 pub mod routing;
 pub mod selection;
-pub mod state;

@@ -22,23 +22,23 @@ use basalt_session::follower_reads::{
 use basalt_session::{Call, SessionContext, Transaction};
 use basalt_shard::transactions::{read_conflict, transaction_lost};
 
-use super::message::QuerySnapshot;
-use super::query::{self, is_snapshot_query};
 use super::selection::nearest_replicas;
-use super::state::FollowerState;
 use crate::env::Env;
+use crate::message::follower::QuerySnapshot;
+use crate::message::{RequestKind, ResponseKind};
 use crate::query::call_context::{CallContext, CallMode};
-use crate::query::forward;
 use crate::query::forwarded_rows::Inbox;
+use crate::query::on_follower::is_snapshot_query;
 use crate::query::planning::reads_ring_only;
 use crate::query::route::Route;
 use crate::query::statement::Statement;
+use crate::query::{forward, on_follower};
 use crate::replicas::Replicas;
 use crate::rpc::client::call_follower;
-use crate::rpc::message::{RequestKind, ResponseKind};
-use crate::rpc::state::RpcState;
 use crate::rpc::stream_reader::read_result;
+use crate::state::follower::FollowerState;
 use crate::state::{InstanceHandle, State};
+use crate::transport::state::RpcState;
 use crate::wait::unless_interrupted;
 
 /// A follower on which to run a statement.
@@ -397,7 +397,8 @@ impl<'a> FollowerRouter<'a> {
             call.context.reads.ticket.set(None);
         }
         if is_local {
-            return query::run(instance, statement, target.snapshot, call.interrupt, rows).await;
+            return on_follower::run(instance, statement, target.snapshot, call.interrupt, rows)
+                .await;
         }
         self.forward(target, rows).await.transpose()
     }

@@ -11,10 +11,10 @@ use basalt_base::{GroupId, InstanceId};
 use basalt_cluster::topology::Instance;
 use basalt_session::follower_reads::{FollowerPolicy, ReadPreference};
 
-use super::state::FollowerState;
 use crate::env::Env;
 use crate::replicas::Replicas;
-use crate::rpc::state::RpcState;
+use crate::state::follower::FollowerState;
+use crate::transport::state::RpcState;
 
 /// The time for which a follower is avoided after it has failed to serve a read.
 const SUSPECT_TIME: Duration = Duration::from_secs(1);

@@ -12,13 +12,13 @@ use basalt_cluster::topology::InstanceState::{Expelled, Offline};
 use basalt_cluster::topology::{Instance, ReplicasetState};
 use basalt_consensus::raft::MemberChange;
 
-use super::state::GovernorState;
 use crate::membership::registration::{STEP_TIMEOUT, bootstrap_if_due, register_if_changed};
+use crate::message::{Report, RequestKind, ResponseKind, ShardRequest};
 use crate::phase::Phase;
 use crate::rpc::client;
-use crate::rpc::message::{Report, RequestKind, ResponseKind, ShardRequest};
-use crate::rpc::pending_requests::RpcOutcome;
+use crate::state::governor::GovernorState;
 use crate::state::{InstanceHandle, State};
+use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;
 
 /// The number of report intervals without a report after which an instance is considered

@@ -6,4 +6,3 @@
 //! state and fresh reports.
 
 pub mod driver;
-pub mod state;

@@ -6,13 +6,13 @@ use basalt_cluster::placement::{self, JoinPlan, JoinRequest};
 use basalt_cluster::topology::{Endpoints, FailureDomain, Instance};
 use basalt_runtime::{Lane, PeerAddr};
 
-use super::state::MembershipState;
 use crate::env::Env;
+use crate::message::{Body, Join, JoinReply};
 use crate::replicas::Replicas;
 use crate::replicas::ring_replica::ProposalOutcome;
-use crate::rpc::message::{Body, Join, JoinReply};
-use crate::rpc::state::RpcState;
+use crate::state::membership::MembershipState;
 use crate::state::{InstanceHandle, State};
+use crate::transport::state::RpcState;
 
 /// Handles a request to join the cluster, and sends the reply to the address `from`. Some requests
 /// get no reply, in which case the joining instance retries.

@@ -6,13 +6,13 @@ use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState};
 use basalt_cluster::RingEntry;
 use basalt_runtime::{Lane, PeerAddr};
 
-use super::message::Control;
 use super::shutdown::apply_in_ring;
 use crate::feed::slots::{sync_with_ring, with_ring};
+use crate::message::membership::Control;
+use crate::message::{Body, RequestKind, ResponseKind};
 use crate::rpc::client;
-use crate::rpc::message::{Body, RequestKind, ResponseKind};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
+use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;
 
 /// The interval at which a leadership transfer is requested again. It exceeds an election timeout,

@@ -9,14 +9,14 @@ use basalt_consensus::group::Group;
 use basalt_runtime::{Lane, PeerAddr};
 use basalt_shard::ShardReplica;
 
-use super::state::MembershipState;
 use crate::env::Env;
+use crate::message::{Body, GroupReport, Report};
 use crate::phase::Phase;
 use crate::rebalance::migration::handover_timeout;
 use crate::replicas::Replicas;
-use crate::rpc::message::{Body, GroupReport, Report};
-use crate::rpc::state::RpcState;
 use crate::state::State;
+use crate::state::membership::MembershipState;
+use crate::transport::state::RpcState;
 
 /// The report interval of a leader whose learners are catching up. It is short because their
 /// promotion and online state depend on the reports.

@@ -9,15 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use basalt_runtime::{Lane, PeerAddr, StopReason};
 
 use super::boot_error::BootError;
-use super::discovery::WARNING_PERIOD;
 use super::peer_file_update::has_configured_peers;
-use super::state::MembershipState;
 use crate::config::Config;
 use crate::env::Env;
 use crate::identity::Identity;
+use crate::message::{Body, Join, JoinReply};
 use crate::phase::Phase;
-use crate::rpc::message::{Body, Join, JoinReply};
 use crate::state::InstanceHandle;
+use crate::state::membership::MembershipState;
+use crate::state::membership::discovery::WARNING_PERIOD;
 
 /// The maximum number of unprocessed join replies to buffer.
 const JOIN_REPLIES_MAX: usize = 16;

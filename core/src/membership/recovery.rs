@@ -20,11 +20,11 @@ use basalt_storage::wal::{
 use super::boot_error::{BootError, corrupt_group, unusable};
 use crate::identity::Identity;
 use crate::replicas::ring_replica::RingReplica;
-use crate::replication::persist::{ORIGIN, from_log, meta_from_mark, origin};
 use crate::replication::snapshot::file;
-use crate::replication::snapshot::state::LoadedSnapshot;
-use crate::replication::witness::Witness;
 use crate::state::InstanceHandle;
+use crate::state::replication::persist::{ORIGIN, from_log, meta_from_mark, origin};
+use crate::state::replication::snapshot::LoadedSnapshot;
+use crate::state::replication::witness::Witness;
 
 /// The number of log entries that recovery loads into memory per turn.
 const ENTRIES_PER_TURN: usize = 4_096;
@@ -100,7 +100,7 @@ async fn start_recovered(
     let (data, (store, position)) =
         load_snapshot(disk, identity.group, &data, identity.group_founder, load_shard).await?;
     if restarted {
-        crate::cold::snapshot_files::finish_recovery(instance, identity.group).await?;
+        crate::replication::snapshot::cold_files::finish_recovery(instance, identity.group).await?;
     }
     let ring_log = build_log(instance, log_owner(identity), &ring, ring_log).await?;
     let data_log = build_log(instance, log_owner(identity), &data, data_log).await?;

@@ -15,11 +15,11 @@ use basalt_runtime::StopReason;
 use super::peer_file_update::has_configured_peers;
 use crate::config::Config;
 use crate::identity::Identity;
+use crate::message::{RequestKind, ResponseKind};
 use crate::replicas::ring_replica::ProposalOutcome;
 use crate::rpc::client;
-use crate::rpc::message::{RequestKind, ResponseKind};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
+use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;
 
 /// The timeout of a governor step, after which it is planned again.

@@ -10,15 +10,16 @@ use basalt_runtime::{Lane, PeerAddr, StopReason};
 use basalt_shard::ShardReplica;
 
 use crate::env::Env;
+use crate::errors;
+use crate::message::{Body, RequestKind, ResponseKind};
 use crate::notify;
 use crate::phase::Phase;
 use crate::replicas::Replicas;
 use crate::replicas::ring_replica::RingReplica;
 use crate::rpc::client;
-use crate::rpc::message::{Body, RequestKind, ResponseKind};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
-use crate::{errors, wait};
+use crate::transport::pending_requests::RpcOutcome;
+use crate::wait;
 
 /// How long a stopping instance waits for leadership transfers and running statements.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);

@@ -21,14 +21,15 @@ use basalt_runtime::{DiskError, Lane, PeerAddr, StopReason};
 use basalt_storage::disk::DiskHandle;
 
 use super::boot_error::BootError;
-use super::{readiness, shutdown};
+use super::shutdown;
 use crate::atomic_file::{self, FileFraming};
 use crate::env::Env;
 use crate::errors::no_leader;
 use crate::identity;
+use crate::message::Body;
 use crate::phase::Phase;
+use crate::readiness;
 use crate::replicas::Replicas;
-use crate::rpc::message::Body;
 use crate::state::InstanceHandle;
 use crate::wait;
 

@@ -5,7 +5,7 @@ use basalt_base::{
     CatalogVersion, LogIndex, Term, Timestamp, TransactionId, TransactionProgress, Wire, wire_enum,
 };
 
-use crate::txn::message::ShardRequest;
+use super::txn::ShardRequest;
 
 /// The state that a follower must reach to reflect everything that its leader had committed or
 /// prepared when it received a request.

@@ -11,18 +11,33 @@
 //! The receiver drops messages from other clusters. This header and the ID that starts a request are
 //! the same in all formats, so that an instance can refuse a request of a newer release.
 
-pub use super::cancel_request::{Signal, SignalOutcome};
-pub use super::request::{
+pub(crate) mod advisory;
+pub mod cancel_request;
+pub(crate) mod cold;
+pub(crate) mod ddl;
+pub(crate) mod feed;
+pub(crate) mod follower;
+pub(crate) mod fragment;
+pub(crate) mod membership;
+pub mod plugin;
+pub(crate) mod quorum_loss;
+pub mod request;
+pub mod stream;
+pub(crate) mod txn;
+pub(crate) mod verify;
+
+pub use self::cancel_request::{Signal, SignalOutcome};
+pub use self::cold::ColdRequest;
+pub use self::follower::{FollowerRequest, QuerySnapshot, ReadIndex, SnapshotPosition};
+pub use self::membership::{Envelope, GroupReport, Hello, Join, JoinReply, Report};
+pub use self::request::{
     BatchExecution, BootId, DescribeFormat, ForwardedBatch, ForwardedStatement, Request,
     RequestKind, Response, ResponseKind, StatementTemplate,
 };
-pub use crate::cold::message::ColdRequest;
-pub use crate::follower::message::{FollowerRequest, QuerySnapshot, ReadIndex, SnapshotPosition};
-pub use crate::membership::message::{Envelope, GroupReport, Hello, Join, JoinReply, Report};
-pub use crate::txn::message::{
+pub use self::txn::{
     Lookup, LookupKind, LookupResult, ShardRequest, SnapshotCoverage, WaitingSession,
 };
-pub use crate::verify::message::{DamagedFile, FileKind, VerifyRequest, VerifyResponse};
+pub use self::verify::{DamagedFile, FileKind, VerifyRequest, VerifyResponse};
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, Wire, format};
@@ -42,7 +57,7 @@ pub struct Msg {
     /// other messages.
     pub catalog: CatalogVersion,
     pub body: Body,
-    /// The earlier requests and responses that [travel with](super::riders) a request or response.
+    /// The earlier requests and responses that [travel with](crate::transport::riders) a request or response.
     pub riders: Vec<Body>,
 }
 
@@ -84,7 +99,7 @@ pub enum Body {
     /// An operator's request to change the weight or the leader of a replica set.
     Control {
         request: u64,
-        command: crate::membership::message::Control,
+        command: membership::Control,
     },
     /// An operator's request to plan a recovery from the loss of a quorum, or to apply the plan with
     /// the given ID.
@@ -418,8 +433,8 @@ impl Recorded for Msg {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rpc::stream_message::{Shipment, StreamBatch, StreamRef, StreamRequest};
-    use crate::txn::fragment_message::FragmentResponse;
+    use crate::message::fragment::FragmentResponse;
+    use crate::message::stream::{Shipment, StreamBatch, StreamRef, StreamRequest};
     use basalt_base::{BucketId, SqlState, TableId, Term, TransactionId, UserId};
     use basalt_base::{DatabaseId, Timestamp, TransactionProgress};
     use basalt_cluster::activity::Activity;
@@ -533,7 +548,7 @@ mod tests {
             waits: vec![StatementWait { pid: 7, event, since: 3, lock: Some(lock) }],
             advisory: vec![AdvisoryLockStatus {
                 pid: 5,
-                lock: crate::advisory::message::claims().held[0].lock,
+                lock: crate::message::advisory::claims().held[0].lock,
                 waits_since: Some(-1),
                 blockers: vec![6],
             }],
@@ -709,11 +724,11 @@ mod tests {
         ] {
             round_trip(Body::Request(Request { id: 6, boot: None, kind }));
         }
-        crate::advisory::message::examples().into_iter().for_each(|kind| {
+        crate::message::advisory::examples().into_iter().for_each(|kind| {
             let kind = RequestKind::Advisory(kind);
             round_trip(Body::Request(Request { id: 6, boot: None, kind }));
         });
-        for kind in crate::txn::message::examples(progress()) {
+        for kind in crate::message::txn::examples(progress()) {
             let kind = RequestKind::Shard { group: GroupId(2), request: kind };
             round_trip(Body::Request(Request { id: 6, boot: None, kind }));
         }
@@ -761,17 +776,17 @@ mod tests {
         round_trip(Body::Response(Response { id: 6, kind }));
         let kind = ResponseKind::RowsLocked(vec![true, false]);
         round_trip(Body::Response(Response { id: 6, kind }));
-        let registration = crate::advisory::message::Registration { term: 300, number: 1 };
+        let registration = crate::message::advisory::Registration { term: 300, number: 1 };
         let kind = ResponseKind::Registered(registration);
         round_trip(Body::Response(Response { id: 6, kind }));
-        let kind = ResponseKind::Claims(crate::advisory::message::claims());
+        let kind = ResponseKind::Claims(crate::message::advisory::claims());
         round_trip(Body::Response(Response { id: 6, kind }));
         round_trip(Body::Status { request: 8 });
         round_trip(Body::Expel { request: 9, uuid: Uuid::from_u128(5), force: true });
         round_trip(Body::CommandReply { request: 9, outcome: Ok("i2".into()) });
         round_trip(Body::ExpelReplicaset { request: 9, name: "default_2".into() });
         round_trip(Body::Recover { request: 9, plan: Some("0a1b2c3d".into()) });
-        let command = crate::membership::message::Control::Promote { instance: "i2".into() };
+        let command = crate::message::membership::Control::Promote { instance: "i2".into() };
         round_trip(Body::Control { request: 9, command });
         round_trip(Body::Expelled(InstanceId(4)));
         round_trip(Body::CancelRequest { request: 9 });

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::ddl::message::{DraftRequest, DraftStatus};
-use crate::quorum_loss::message::{ForceRequest, InstanceFacts};
+use super::ddl::{DraftRequest, DraftStatus};
+use super::quorum_loss::{ForceRequest, InstanceFacts};
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{
     CatalogVersion, DatabaseId, GroupId, InstanceId, LogIndex, SqlError, Term, Timestamp,
@@ -19,16 +19,16 @@ use basalt_shard::txn::receipts::WriteId;
 use basalt_types::SqlType;
 use bytes::Bytes;
 
+use super::advisory::{AdvisoryRequest, ClaimReport, Registration};
 use super::cancel_request::{Signal, SignalOutcome};
-use super::stream_message::{Shipment, StreamBatch, StreamRef, StreamRequest};
-use crate::advisory::message::{AdvisoryRequest, ClaimReport, Registration};
-use crate::cold::message::ColdRequest;
-use crate::feed::message::{CopiedRows, FeedPage};
-use crate::follower::message::{FollowerRequest, QuerySnapshot, ReadIndex, SnapshotPosition};
-use crate::membership::message::{read_pair, write_pair};
-use crate::txn::fragment_message::FragmentResponse;
-use crate::txn::message::{LookupResult, ShardRequest};
-use crate::verify::message::{VerifyRequest, VerifyResponse};
+use super::cold::ColdRequest;
+use super::feed::{CopiedRows, FeedPage};
+use super::follower::{FollowerRequest, QuerySnapshot, ReadIndex, SnapshotPosition};
+use super::fragment::FragmentResponse;
+use super::membership::{read_pair, write_pair};
+use super::stream::{Shipment, StreamBatch, StreamRef, StreamRequest};
+use super::txn::{LookupResult, ShardRequest};
+use super::verify::{VerifyRequest, VerifyResponse};
 
 /// An RPC request to another instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -142,7 +142,7 @@ pub enum RequestKind {
         batch: ForwardedBatch,
     },
     /// A request about a plugin, or to one of its services.
-    Plugin(Box<crate::plugin::message::PluginRequest>),
+    Plugin(Box<super::plugin::PluginRequest>),
     /// Executes `request`, a `Statement` or `Commit` that commits writes, and logs `id`
     /// with those writes.
     Write {
@@ -210,7 +210,7 @@ impl RequestKind {
         }
     }
 
-    /// Returns whether the request is [retransmitted](super::pending_requests) until its response
+    /// Returns whether the request is [retransmitted](crate::transport::pending_requests) until its response
     /// arrives. This applies to the steps of a catalog change, which has so many round trips that
     /// it would rarely complete on a lossy link. Other requests avoid the cost of the copies.
     ///
@@ -236,7 +236,7 @@ impl RequestKind {
         }
     }
 
-    /// Returns whether no client waits for the request, so that it can be a [rider](super::riders).
+    /// Returns whether no client waits for the request, so that it can be a [rider](crate::transport::riders).
     pub fn may_ride(&self) -> bool {
         use ShardRequest::{Delivered, Release};
         matches!(self, RequestKind::Shard { request: Release { .. } | Delivered { .. }, .. })
@@ -535,7 +535,7 @@ impl Wire for StatementTemplate {
     }
 }
 
-/// One replica set's share of a [batch](crate::query::batch).
+/// One replica set's share of a [batch](crate::engine::batch).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ForwardedBatch {
     /// The different statements, without parameters. The first has the state of the session.
@@ -562,7 +562,7 @@ basalt_base::wire_struct!(BatchExecution { position, statement, parameters });
 /// One execution of a statement that another instance has forwarded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ForwardedStatement {
-    /// The sender's [handle](super::templates) for the template, or `None` if that is too large to
+    /// The sender's [handle](crate::transport::templates) for the template, or `None` if that is too large to
     /// be remembered.
     pub handle: Option<u64>,
     /// The template. It is `None` only in transit to an instance that should know the handle.
@@ -685,7 +685,7 @@ pub enum ResponseKind {
     /// The request was not executed because its boot ID is wrong or missing. Carries the
     /// recipient's boot ID.
     WrongBootId(BootId),
-    /// The recipient does not know the statement's [handle](super::templates), and has ignored the
+    /// The recipient does not know the statement's [handle](crate::transport::templates), and has ignored the
     /// request.
     UnknownHandle,
     /// A cluster description.

@@ -16,9 +16,9 @@ use basalt_shard::txn::ledger::MigrationPart;
 use basalt_types::RowWrite;
 use bytes::Bytes;
 
-use super::fragment_message::FragmentRequest;
-use crate::ddl::message::{DraftRequest, SequenceRequest};
-use crate::feed::message::FeedRequest;
+use super::ddl::{DraftRequest, SequenceRequest};
+use super::feed::FeedRequest;
+use super::fragment::FragmentRequest;
 
 /// A request to the leader of a replica set. The two-phase commit coordinator and the bucket
 /// migration modules describe the order in which these are sent.
@@ -71,7 +71,7 @@ pub enum ShardRequest {
     /// `wait`.
     AbortWaiter { transaction: TransactionId, wait: u64 },
     /// Prepares a transaction (phase one of two-phase commit). The primary participant `primary`
-    /// decides the outcome. With an `offer`, the vote may be [final](super::one_round).
+    /// decides the outcome. With an `offer`, the vote may be [final](crate::txn::one_round).
     Prepare { transaction: TransactionProgress, primary: GroupId, offer: Option<OneRoundOffer> },
     /// Checks that the transaction's read set on this replica set is unchanged. At READ COMMITTED,
     /// this covers only the current statement, whose snapshot is then released.
@@ -199,7 +199,7 @@ impl Wire for OnLockConflict {
     }
 }
 
-/// A coordinator's request for [final votes](super::one_round).
+/// A coordinator's request for [final votes](crate::txn::one_round).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OneRoundOffer {
     /// All participants, each of which has writes.
@@ -677,7 +677,7 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
         ShardRequest::Sequence(SequenceRequest {
             sequence: TableId(9),
             version: CatalogVersion(4),
-            operation: crate::ddl::message::SequenceOperation::Next { count: 20 },
+            operation: super::ddl::SequenceOperation::Next { count: 20 },
             ignores_read_only: true,
         }),
         ShardRequest::ResolveOutcome { transaction: id },

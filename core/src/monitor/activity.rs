@@ -8,12 +8,12 @@ use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState, Transactio
 use basalt_cluster::activity::{Activity, StatementWait, WaitEvent};
 use basalt_session::Interrupt;
 
-use super::wait_events::SessionWait;
+use crate::message::{RequestKind, ResponseKind};
 use crate::rebalance::migration::migration_progress;
 use crate::rpc::broadcast;
-use crate::rpc::message::{RequestKind, ResponseKind};
-use crate::rpc::pending_requests::RpcOutcome;
+use crate::state::monitor::wait_events::SessionWait;
 use crate::state::{InstanceHandle, State};
+use crate::transport::pending_requests::RpcOutcome;
 use crate::wait::{self, unless_interrupted};
 
 /// The timeout for another instance to report its activity.

@@ -7,14 +7,5 @@
 //! [`outcome_view`] expose internal state to the simulator's checks.
 
 pub(crate) mod activity;
-pub mod handover_view;
-pub mod home_load;
-pub mod index_audit;
-pub(crate) mod inspect;
-pub mod outcome_view;
 pub(crate) mod signals;
-pub mod sim_view;
-pub(crate) mod state;
-pub(crate) mod statements;
 pub(crate) mod statistics;
-pub(crate) mod wait_events;

@@ -12,11 +12,11 @@ use basalt_runtime::Mono;
 use basalt_session::{Interrupt, pid};
 
 use crate::errors::starting;
+use crate::message::{RequestKind, ResponseKind, Signal, SignalOutcome};
 use crate::replicas::Replicas;
-use crate::rpc::message::{RequestKind, ResponseKind, Signal, SignalOutcome};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::rpc::{broadcast, client};
 use crate::state::{InstanceHandle, State};
+use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;
 
 /// The timeout for a response from a session's home instance.

@@ -7,13 +7,13 @@ use basalt_base::{SqlError, SqlState};
 use basalt_cluster::activity::Activity;
 use basalt_cluster::statistics::StatementFilter;
 
-use super::state::MonitorState;
 use crate::env::Env;
+use crate::message::{RequestKind, ResponseKind};
 use crate::replicas::Replicas;
 use crate::rpc::broadcast;
-use crate::rpc::message::{RequestKind, ResponseKind};
-use crate::rpc::pending_requests::RpcOutcome;
+use crate::state::monitor::MonitorState;
 use crate::state::{InstanceHandle, State};
+use crate::transport::pending_requests::RpcOutcome;
 
 /// The number of buckets that each instance reports.
 const HOT_BUCKETS: usize = 20;

@@ -12,9 +12,9 @@ use basalt_catalog::plugins::{PluginDef, Plugins};
 use basalt_plugin_abi::protocol::{Callback, Input, Output};
 
 use super::invoke;
-use super::state::{Placed, PluginState, Service, Slot, placed};
 use crate::env::Env;
 use crate::replicas::Replicas;
+use crate::state::plugin::{Placed, PluginState, Service, Slot, placed};
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 

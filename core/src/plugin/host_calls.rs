@@ -7,11 +7,11 @@ use basalt_base::{GroupId, SqlResult};
 use basalt_plugin_abi::protocol::{Info, Reply};
 use basalt_session::audit::{LoginAttempt, LoginChannel};
 
-use super::state::{Module, Service};
 use super::values::EPOCH_OFFSET_US;
 use crate::routine::routine_context::RoutineContext;
 use crate::security::passwords;
 use crate::state::State;
+use crate::state::plugin::{Module, Service};
 use crate::wait::{self, with_timeout};
 
 /// The longest wait. A longer timeout would overflow the clock.

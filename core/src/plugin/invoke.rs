@@ -21,12 +21,12 @@ use basalt_session::runner::Caller;
 use basalt_session::settings::{LoginInfo, Settings};
 use basalt_session::{Interrupt, InterruptReason, SessionContext, session_values};
 
-use super::message::RpcRequest;
-use super::state::{Counters, Module, Service, ServicePhase};
 use super::values::{to_error, to_failure};
 use super::{host_calls, network, queries, rpc, tables};
 use crate::errors::starting;
+use crate::message::plugin::RpcRequest;
 use crate::routine::routine_context::RoutineContext;
+use crate::state::plugin::{Counters, Module, Service, ServicePhase};
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 

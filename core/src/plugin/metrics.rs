@@ -8,7 +8,7 @@ use basalt_plugin_abi::protocol::{Callback, Input, Output, Route};
 use basalt_runtime::Effect;
 
 use super::invoke;
-use super::state::{Module, Service, ServicePhase};
+use crate::state::plugin::{Module, Service, ServicePhase};
 use crate::state::{InstanceHandle, State};
 
 /// The time that all metrics callbacks together may take.

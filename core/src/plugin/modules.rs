@@ -10,9 +10,9 @@ use basalt_catalog::plugins::PluginVersion;
 use basalt_plugin_abi::protocol::{Callback, Output};
 
 use super::invoke;
-use super::loader::{LoadError, Loader};
-use super::state::Module;
 use crate::state::InstanceHandle;
+use crate::state::plugin::Module;
+use crate::state::plugin::loader::{LoadError, Loader};
 use crate::wait;
 
 /// The interval at which a task checks whether a library has been loaded.

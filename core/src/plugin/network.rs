@@ -10,10 +10,10 @@ use basalt_plugin_abi::network::{NetworkRequest, NetworkResult};
 use basalt_plugin_abi::protocol::{HttpFetch, Reply, decode};
 
 use super::host_calls::timeout;
-use super::state::{Connection, Service, ServicePhase};
 use crate::outbound::start;
 use crate::routine::routine_context::RoutineContext;
 use crate::state::State;
+use crate::state::plugin::{Connection, Service, ServicePhase};
 use crate::wait::with_timeout;
 
 /// Completes the request `number` with the encoded result `message`.

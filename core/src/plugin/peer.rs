@@ -9,12 +9,12 @@ use basalt_session::Interrupt;
 use basalt_shard::transactions::transaction_lost;
 
 use super::admission::{self, Lookup, plugin_defs};
-use super::message::{PluginRequest, Proposal, RpcRequest};
-use super::state::{Service, placed};
 use super::{modules, procedure, remote_call, rpc, supervisor};
 use crate::errors::starting;
-use crate::membership::readiness;
-use crate::rpc::message::ResponseKind;
+use crate::message::ResponseKind;
+use crate::message::plugin::{PluginRequest, Proposal, RpcRequest};
+use crate::readiness;
+use crate::state::plugin::{Service, placed};
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 

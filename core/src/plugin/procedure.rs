@@ -13,10 +13,10 @@ use basalt_types::{Datum, SqlType};
 
 use super::admission::{self, Admitted, Lookup, plugin_defs};
 use super::invoke;
-use super::state::Service;
 use super::values::{is_compatible, to_datums, to_value};
 use crate::routine::routine_context::RoutineContext;
 use crate::state::State;
+use crate::state::plugin::Service;
 
 /// Returns the name of the installed plugin whose role owns the procedure `def`.
 pub fn plugin_of<'a>(state: &'a State, def: &FunctionDef) -> Option<&'a str> {

@@ -13,9 +13,9 @@ use basalt_types::schema::ColumnIndex;
 use basalt_types::{Datum, SqlType};
 
 use super::dialect;
-use super::state::{Module, PlannedStatement};
 use super::values::{natural_type, to_datums, to_value};
 use crate::routine::routine_context::RoutineContext;
+use crate::state::plugin::{Module, PlannedStatement};
 
 /// The maximum number of plans that a module keeps.
 const STATEMENTS_MAX: usize = 1_000;

@@ -5,7 +5,7 @@
 //! transaction of its own. The catalog does not say which service registers a procedure, so the
 //! sender tries the plugin's tiers in turn.
 //!
-//! Unlike a [routed call](crate::routine::routed), the transaction may span replica sets. Its
+//! Unlike a [routed call](crate::call::routed), the transaction may span replica sets. Its
 //! result is not logged, so a lost response leaves the outcome unknown.
 
 use std::collections::BTreeSet;
@@ -19,17 +19,17 @@ use basalt_types::function_def::{FunctionBody, FunctionDef};
 use bytes::Bytes;
 
 use super::admission::Lookup;
-use super::message::{CallRequest, PluginRequest};
 use super::procedure::{self, plugin_of, service_tiers};
 use super::{invoke, rpc};
+use crate::call::routed::{decode, encode};
 use crate::errors::{outcome_unknown, starting};
-use crate::membership::readiness;
-use crate::routine::routed::{decode, encode};
+use crate::message::plugin::{CallRequest, PluginRequest};
+use crate::message::{RequestKind, ResponseKind};
+use crate::readiness;
 use crate::routine::routine_context::RoutineContext;
 use crate::rpc::client;
-use crate::rpc::message::{RequestKind, ResponseKind};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
+use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;
 
 /// The result of a call that has committed.

@@ -8,12 +8,12 @@ use basalt_cluster::RingState;
 use basalt_plugin_abi::protocol::RpcTarget;
 use bytes::Bytes;
 
-use super::message::{PluginRequest, RpcRequest};
 use crate::errors::starting;
+use crate::message::plugin::{PluginRequest, RpcRequest};
+use crate::message::{RequestKind, ResponseKind};
 use crate::rpc::client;
-use crate::rpc::message::{RequestKind, ResponseKind};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
+use crate::transport::pending_requests::RpcOutcome;
 use crate::wait::{self, with_timeout};
 
 /// The maximum size of a request or response body, in bytes.

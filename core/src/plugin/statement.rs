@@ -23,17 +23,17 @@ use basalt_session::{Call, CommandCompletion, Notice, Tag};
 use basalt_types::quote_identifier;
 
 use super::definition::{self, MIGRATION_CONTEXT, describe, installed};
-use super::message::{PluginRequest, Proposal};
 use super::migrations::{self, Migration, MigrationStatement};
-use super::state::{Module, config_json};
 use super::{invoke, modules, rpc};
 use crate::errors::{no_leader, starting};
-use crate::membership::readiness;
+use crate::message::ResponseKind;
+use crate::message::plugin::{PluginRequest, Proposal};
+use crate::readiness;
 use crate::routine::routine_context::RoutineContext;
 use crate::rpc::broadcast;
-use crate::rpc::message::ResponseKind;
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
+use crate::state::plugin::{Module, config_json};
+use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;
 
 /// The time after which a request is repeated, if its recipient is still online.

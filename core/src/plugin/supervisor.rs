@@ -16,12 +16,12 @@ use basalt_plugin_abi::protocol::Callback;
 use basalt_runtime::Mono;
 
 use super::admission::plugin_defs;
-use super::state::{
+use super::{invoke, modules, network};
+use crate::message::RequestKind;
+use crate::rpc::client;
+use crate::state::plugin::{
     Leaders, Placed, Service, ServicePhase, Slot, StartFailure, config_json, placed,
 };
-use super::{invoke, modules, network};
-use crate::rpc::client;
-use crate::rpc::message::RequestKind;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 

@@ -20,9 +20,9 @@ use basalt_types::{quote_identifier, stored_name};
 use itertools::Itertools;
 
 use super::queries;
-use super::state::{Module, OpenTable};
 use super::values::{is_compatible, to_datum, to_datums};
 use crate::routine::routine_context::RoutineContext;
+use crate::state::plugin::{Module, OpenTable};
 
 /// The maximum number of distinct handles per module.
 const TABLES_MAX: usize = 10_000;

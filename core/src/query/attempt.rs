@@ -23,9 +23,9 @@ use super::call_context::{CallContext, CallMode};
 use super::planning;
 use super::statement::Statement;
 use crate::errors::starting;
-use crate::rebalance::global_copies::check_local_global_writes;
 use crate::replicas::Replicas;
 use crate::state::State;
+use crate::txn::global_copies::check_local_global_writes;
 use crate::txn::write_admission::WriteAdmission;
 
 /// The result of a local statement, and the log index that must commit before its response is sent.

@@ -12,8 +12,8 @@ use basalt_types::Datum;
 
 use super::planning::reads_ring_only;
 use super::statement::Statement;
-use crate::analyze::state::estimate_size;
 use crate::fiber::StatementFiber;
+use crate::state::analyze::estimate_size;
 use crate::state::{InstanceHandle, State};
 use crate::txn::coordinator::validate_reads;
 

@@ -15,13 +15,13 @@ use basalt_plan::TableAccess;
 use basalt_session::{Interrupt, Transaction};
 use basalt_types::schema::TableDef;
 
-use super::coordinator;
-use super::open_transactions::resolve_deferrable;
+use crate::message::WaitingSession;
 use crate::query::distributed::fetch::RemoteExecutor;
 use crate::query::distributed::row_cache::RemoteRowCache;
 use crate::replicas::ring_view::RingView;
-use crate::rpc::message::WaitingSession;
 use crate::state::InstanceHandle;
+use crate::txn::coordinator;
+use crate::txn::open_transactions::resolve_deferrable;
 use crate::wait::{self, next_turn};
 
 /// The number of rows that are checked per turn.

@@ -6,8 +6,8 @@
 use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_shard::sequences::row_location;
 
-use super::message::{DraftRequest, SequenceOperation};
-use super::owners::Owners;
+use crate::message::ddl::{DraftRequest, SequenceOperation};
+use crate::txn::table_owners::Owners;
 
 impl Owners<'_> {
     /// Returns whether the transaction has created or altered `sequence`.

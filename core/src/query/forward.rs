@@ -15,19 +15,18 @@ use bytes::Bytes;
 
 use super::forwarded_rows::Outbox;
 use super::forwarded_session::{ResolvedStatement, resolve, template_of};
-use super::local;
 use super::planning::{needs_routine_context, specialize};
 use super::receipt_source::ReceiptSource;
 use super::side_effects::SideEffects;
 use super::statement::Statement;
+use super::{local, on_follower};
 use crate::errors::outcome_unknown;
-use crate::follower;
-use crate::follower::read_index::catch_up_with_catalog;
-use crate::rpc::message::{ForwardedStatement, RequestKind, ResponseKind};
+use crate::message::stream::Shipment;
+use crate::message::{ForwardedStatement, RequestKind, ResponseKind};
 use crate::rpc::row_codec::ResultWriter;
-use crate::rpc::stream_message::Shipment;
-use crate::rpc::streams::{BATCH_BYTES_MAX, Lifetime};
 use crate::state::InstanceHandle;
+use crate::transport::streams::{BATCH_BYTES_MAX, Lifetime};
+use crate::txn::follower_read_index::catch_up_with_catalog;
 use crate::txn::read_age::position_report;
 
 /// Builds the request that forwards a statement to the leader of `group`.
@@ -246,8 +245,7 @@ async fn run_request(
             match forwarded.follower {
                 None => local::run(instance, statement, interrupt, sink).await,
                 Some(snapshot) => {
-                    let running =
-                        follower::query::run(instance, statement, snapshot, interrupt, sink);
+                    let running = on_follower::run(instance, statement, snapshot, interrupt, sink);
                     Box::pin(running).await.map(|result| (result, None))
                 }
             }

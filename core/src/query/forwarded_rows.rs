@@ -28,15 +28,15 @@ use basalt_types::{Datum, SqlType};
 
 use super::statement::Statement;
 use super::streaming::{self, has_final_definitions};
+use crate::message::stream::{Shipment, StreamRef, StreamRequest};
+use crate::message::{RequestKind, ResponseKind};
 use crate::rpc::client;
-use crate::rpc::inflight_requests::KEEPALIVE_TIMEOUT;
-use crate::rpc::message::{RequestKind, ResponseKind};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::rpc::row_codec::ResultWriter;
-use crate::rpc::stream_message::{Shipment, StreamRef, StreamRequest};
 use crate::rpc::stream_reader::read_result;
-use crate::rpc::streams::{BATCH_BYTES_MAX, Delivery, Lifetime, Streams};
 use crate::state::InstanceHandle;
+use crate::transport::inflight_requests::KEEPALIVE_TIMEOUT;
+use crate::transport::pending_requests::RpcOutcome;
+use crate::transport::streams::{BATCH_BYTES_MAX, Delivery, Lifetime, Streams};
 use crate::wait::boxed;
 
 /// The size in bytes up to which a result is not streamed, so that its query can still be retried.

@@ -1,4 +1,4 @@
-//! The description of a statement and its session as a [template](crate::rpc::templates), and their
+//! The description of a statement and its session as a [template](crate::transport::templates), and their
 //! reconstruction on the instance to which the statement is forwarded.
 
 use std::cell::RefCell;
@@ -18,10 +18,10 @@ use bytes::Bytes;
 
 use super::planning::prepare_long;
 use crate::errors::starting;
-use crate::membership::readiness::wait_for_known_catalog;
-use crate::rpc::message::{ForwardedStatement, StatementTemplate};
-use crate::rpc::templates::{ResolvedTemplate, SentTemplates};
+use crate::message::{ForwardedStatement, StatementTemplate};
+use crate::readiness::wait_for_known_catalog;
 use crate::state::{InstanceHandle, State};
+use crate::transport::templates::{ResolvedTemplate, SentTemplates};
 use crate::wait::boxed;
 
 /// Returns the template of `call`, with its handle in `sent` if it has one.

@@ -9,8 +9,8 @@ use basalt_expr::{EvalContext, SessionValues};
 use basalt_runtime::Rng;
 use basalt_types::FormatSettings;
 
-use super::state::QueryState;
 use crate::env::Env;
+use crate::state::query::QueryState;
 
 /// The context of an internal statement, which has no session. It does not borrow the instance's
 /// state, so the statement may wait.

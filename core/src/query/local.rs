@@ -46,15 +46,16 @@ use super::statement::Statement;
 use super::streaming::{self, outlives_schema_changes};
 use crate::cold::spill;
 use crate::env::Env;
-use crate::membership::readiness::wait_for_known_catalog;
-use crate::rebalance::admission;
+use crate::memory;
+use crate::message::WaitingSession;
+use crate::readiness::wait_for_known_catalog;
 use crate::replicas::Replicas;
-use crate::rpc::message::WaitingSession;
 use crate::state::{InstanceHandle, State};
 use crate::txn::definitions::check_definitions;
 use crate::txn::lock_wait::wait_for_row;
+use crate::txn::migration_gate;
 use crate::txn::write_admission::{self, WriteDelay, has_large_in_doubt};
-use crate::{memory, wait};
+use crate::wait;
 
 /// The number of restarts after which a statement locks its tables against other writers.
 const OPTIMISTIC_ATTEMPTS: u32 = 2;
@@ -241,7 +242,7 @@ pub async fn run(
             AttemptOutcome::HeldBack => {
                 // The transactions that the handover waits for may need the locked tables.
                 exclusive = None;
-                admission::wait_for_gate(instance, interrupt).await;
+                migration_gate::wait_for_gate(instance, interrupt).await;
                 deadline = instance.borrow().env.now.mono + timeout;
             }
             // Stop retrying, because the statement's own memory may be the reason that its writes

@@ -9,16 +9,16 @@ use basalt_session::Interrupt;
 use basalt_session::follower_reads::Staleness;
 use basalt_shard::transactions::{Transactions, transaction_lost};
 
-use super::message::QuerySnapshot;
-use super::read_index::{catch_up, follower_deadline, wait_for_outcome};
-use super::state::{FollowerState, Freshness};
 use crate::cold::read::unless_disk_stalls;
 use crate::env::Env;
+use crate::message::follower::QuerySnapshot;
 use crate::query::attempt::{AttemptOutcome, StatementAttempt};
 use crate::query::statement::Statement;
 use crate::query::{local, point_query};
 use crate::replicas::Replicas;
+use crate::state::follower::{FollowerState, Freshness};
 use crate::state::{InstanceHandle, State};
+use crate::txn::follower_read_index::{catch_up, follower_deadline, wait_for_outcome};
 
 /// Returns whether `prepared` is a query that needs nothing but a snapshot of the rows. Locks and
 /// sequences exist only on the leader.

@@ -25,10 +25,10 @@ use basalt_types::{Datum, SqlType};
 use super::catalog_view::{CatalogView, StateRef, statistics_version};
 use super::long_text;
 use super::routine_check::{check_routine, new_routine};
-use crate::analyze::state::AnalyzeState;
 use crate::errors::stale_catalog;
-use crate::membership::readiness;
+use crate::readiness;
 use crate::replicas::Replicas;
+use crate::state::analyze::AnalyzeState;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, unless_interrupted};
 

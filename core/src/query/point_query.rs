@@ -15,10 +15,10 @@ use basalt_shard::reader::StoreReader;
 use basalt_types::Datum;
 
 use super::attempt::StatementResult;
-use super::state::QueryState;
 use crate::errors::starting;
 use crate::replicas::Replicas;
 use crate::state::State;
+use crate::state::query::QueryState;
 use crate::txn::reached_tables::ReachedTables;
 
 /// Returns whether a prepared transaction may change the row that `plan` finds with `params`.

@@ -8,9 +8,9 @@ use basalt_shard::txn::receipts::{Receipt, WriteId};
 
 use super::side_effects::SideEffects;
 use crate::errors::outcome_unknown;
-use crate::rpc::message::ResponseKind;
+use crate::message::ResponseKind;
+use crate::message::stream::Shipment;
 use crate::rpc::row_codec::ResultWriter;
-use crate::rpc::stream_message::Shipment;
 
 /// The maximum size of the `RETURNING` rows that are logged, in bytes.
 const LOGGED_ROWS_BYTES_MAX: usize = 4 << 10;

@@ -19,20 +19,20 @@ use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::TableDef;
 use basalt_types::sequence::SequenceValue;
 
-use super::state::QueryState;
-use crate::ddl::message::{SequenceOperation, SequenceRequest};
-use crate::ddl::owners::Owners;
 use crate::errors::{self, outcome_unknown};
 use crate::fiber::FiberConfig;
-use crate::membership::readiness::wait_for_known_catalog;
+use crate::message::ddl::{SequenceOperation, SequenceRequest};
+use crate::message::txn::ShardRequest;
+use crate::message::{RequestKind, ResponseKind, WaitingSession};
 use crate::read_only::is_worker;
+use crate::readiness::wait_for_known_catalog;
 use crate::replicas::Replicas;
 use crate::rpc::client;
-use crate::rpc::message::{RequestKind, ResponseKind, WaitingSession};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
-use crate::txn::message::ShardRequest;
+use crate::state::query::QueryState;
+use crate::transport::pending_requests::RpcOutcome;
 use crate::txn::table_admission::wait_for_tables;
+use crate::txn::table_owners::Owners;
 use crate::wait;
 
 /// How long one request waits for a locked sequence before its sender checks for an interrupt, in

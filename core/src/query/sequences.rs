@@ -16,8 +16,8 @@ use super::call_context::{CallContext, CallMode};
 use super::remote_sequences::{self, check_sequence_unchanged, local_sequence};
 use super::statement::Statement;
 use crate::fiber::{FiberConfig, StatementFiber};
+use crate::message::WaitingSession;
 use crate::read_only::is_read_only_for;
-use crate::rpc::message::WaitingSession;
 use crate::state::State;
 use crate::txn::table_admission::wait_for_tables;
 

@@ -28,10 +28,10 @@ use basalt_shard::sequences::AllocatedRange;
 use basalt_types::lock_tag::AdvisoryLock;
 
 use super::random_stream::RandomStream;
-use crate::advisory::held_locks::LockScope;
 use crate::advisory::service::{release_unheld, undo_acquire};
 use crate::errors::{not_restarted, not_retried};
 use crate::monitor::activity::collect_activity;
+use crate::state::advisory::held_locks::LockScope;
 use crate::state::{InstanceHandle, State};
 use crate::txn::reached_tables::ReachedTables;
 
@@ -46,7 +46,7 @@ pub struct SideEffects {
     /// Whether an attempt has sent locks or writes to other replica sets. Later ones may have to
     /// wait for locks, and so visit them in order.
     pub has_sent_shares: Cell<bool>,
-    /// Whether the statement belongs to a speculative [batch](super::batch), which may be undone.
+    /// Whether the statement belongs to a speculative [batch](crate::engine::batch), which may be undone.
     pub is_speculative: Cell<bool>,
     /// The values that were taken from each sequence before the statement was routed. Every attempt
     /// returns them from its first calls of `nextval`.

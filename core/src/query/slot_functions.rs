@@ -7,15 +7,15 @@ use basalt_sysviews::pg_catalog::record_text;
 use basalt_types::SqlType::{Bytea, Name, PgLsn, Text, Xid};
 use basalt_types::{Datum, lsn};
 
-use super::decoder::{CHANGES_PER_STEP, Decoder, PluginKind};
-use super::output_plugin::{invalid_option, xid};
-use super::session_slots::{
-    CREATE_COMMAND, DROP_COMMAND, SessionSlots, check_replication_role, confirm,
-};
 use crate::feed::position::Position;
 use crate::feed::reader::{FeedEvent, FeedReader};
 use crate::feed::slots::{IfActive, current_position};
 use crate::fiber::StatementFiber;
+use crate::publisher::decoder::{CHANGES_PER_STEP, Decoder, PluginKind};
+use crate::publisher::output_plugin::{invalid_option, xid};
+use crate::publisher::session_slots::{
+    CREATE_COMMAND, DROP_COMMAND, SessionSlots, check_replication_role, confirm,
+};
 use crate::query::call_context::CallContext;
 use crate::wait::{self, unless_interrupted};
 

@@ -10,12 +10,12 @@ use basalt_types::Datum;
 
 use super::call_context::CallContext;
 use crate::advisory::functions::{LockCall, lock_call_result, parse_lock_call};
-use crate::advisory::held_locks::LockScope;
 use crate::advisory::service;
-use crate::feed::{self, service::Caller};
+use crate::backup_service::{self, Caller};
 use crate::fiber::FiberConfig;
+use crate::message::Signal;
 use crate::monitor::{signals, statistics};
-use crate::rpc::message::Signal;
+use crate::state::advisory::held_locks::LockScope;
 use crate::wait;
 
 /// The cost of acquiring an advisory lock, in rows of a time slice.
@@ -171,7 +171,7 @@ impl CallContext<'_> {
         let caller = Caller { pid: context.values.backend_pid, database: context.database };
         let request = bytes::Bytes::copy_from_slice(request);
         let response =
-            fiber.wait(feed::service::execute(fiber.config.instance, caller, request))?;
+            fiber.wait(backup_service::execute(fiber.config.instance, caller, request))?;
         Ok(Datum::Bytea(response[..].into()))
     }
 

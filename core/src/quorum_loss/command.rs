@@ -11,10 +11,10 @@ use basalt_runtime::{Lane, PeerAddr};
 use super::plan::{GroupRecovery, RecoveryPlan, Survey};
 use crate::errors::starting;
 use crate::membership::shutdown::apply_in_ring;
+use crate::message::{Body, RequestKind, ResponseKind};
 use crate::rpc::client;
-use crate::rpc::message::{Body, RequestKind, ResponseKind};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
+use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;
 
 /// The time after which an instance that has not responded counts as lost. It exceeds any lease.

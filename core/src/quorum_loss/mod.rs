@@ -14,6 +14,5 @@
 //! [`survey`] collects the facts, [`plan`] decides without side effects, and [`command`] acts.
 
 pub mod command;
-pub mod message;
 pub mod plan;
 pub mod survey;

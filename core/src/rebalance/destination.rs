@@ -19,11 +19,11 @@ use basalt_storage::Store;
 
 use super::handover::{POLL_INTERVAL, apply_bucket_change, migration_error};
 use crate::memory::wait_for_memory;
+use crate::message::{ResponseKind, ShardRequest};
 use crate::replicas::Replicas;
 use crate::rpc::client;
-use crate::rpc::message::{ResponseKind, ShardRequest};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
+use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;
 
 /// How long a part waits for its predecessor or for a schema change before the source must resend

@@ -14,13 +14,13 @@ use basalt_runtime::Mono;
 use basalt_shard::transactions::transaction_lost;
 use basalt_shard::txn::ledger::{BucketChange, OwnershipState};
 
-use super::global_copies::announce;
-use super::state::MigrationState;
+use crate::message::{ResponseKind, ShardRequest};
 use crate::replicas::Replicas;
+use crate::replicas::leader::migration::MigrationState;
 use crate::rpc::client;
-use crate::rpc::message::{ResponseKind, ShardRequest};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
+use crate::transport::pending_requests::RpcOutcome;
+use crate::txn::global_copies::announce;
 use crate::wait;
 
 /// The interval for polling a condition that a migration is waiting for.

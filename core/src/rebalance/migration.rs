@@ -25,19 +25,19 @@ use basalt_cluster::parameters;
 use basalt_shard::transactions::{AlsoAffected, BucketUser, Transactions, transaction_lost};
 use basalt_shard::txn::ledger::BucketChange;
 
-use super::drain::{Drain, DrainConditions};
 use super::handover::{
     self, Handover, POLL_INTERVAL, STEP_TIMEOUT, apply_bucket_change, is_handing_over,
     migration_error, next_attempt,
 };
 use super::row_stream::RowStream;
-use super::state::Outbound;
-use super::throttle::{Lag, Throttle};
-use super::{admission, global_copies};
 use crate::env::Env;
+use crate::message::ResponseKind;
 use crate::replicas::Replicas;
-use crate::rpc::message::ResponseKind;
+use crate::replicas::leader::drain::{Drain, DrainConditions};
+use crate::replicas::leader::migration::Outbound;
+use crate::replicas::leader::throttle::{Lag, Throttle};
 use crate::state::{InstanceHandle, State};
+use crate::txn::{global_copies, migration_gate};
 use crate::wait;
 
 /// The interval at which a migration checks on the long transactions that it waits for.
@@ -240,7 +240,7 @@ async fn freeze_when_ready(
             }
         }
     };
-    wait::with_background(steps, admission::admit_lock_holders(instance, term)).await
+    wait::with_background(steps, migration_gate::admit_lock_holders(instance, term)).await
 }
 
 /// Returns how long a handover waits for transactions before it aborts them.

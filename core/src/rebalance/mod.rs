@@ -14,13 +14,8 @@
 //! | [`destination`] | receiving rows, and discarding abandoned copies |
 //! | [`global_copies`] | the copy of the global tables on each replica set |
 
-pub mod admission;
 pub mod destination;
-pub mod drain;
 pub mod founding;
-pub mod global_copies;
 pub mod handover;
 pub mod migration;
 pub mod row_stream;
-pub mod state;
-pub mod throttle;

@@ -16,12 +16,13 @@ use basalt_shard::{ShardReplica, TURN_BYTES};
 use basalt_storage::lsm::Pins;
 
 use super::handover::{STEP_TIMEOUT, migration_error};
+use crate::cold;
+use crate::message::{ResponseKind, ShardRequest};
 use crate::replication::copy_rate;
 use crate::rpc::client;
-use crate::rpc::message::{ResponseKind, ShardRequest};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
-use crate::{cold, wait};
+use crate::transport::pending_requests::RpcOutcome;
+use crate::wait;
 
 /// The number of parts that are sent concurrently.
 const PARTS_PER_ROUND: usize = 4;

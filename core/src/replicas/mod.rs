@@ -7,6 +7,7 @@
 
 pub mod bucket_map;
 pub mod catalog_clock;
+pub mod leader;
 pub mod ring;
 pub mod ring_replica;
 pub mod ring_view;
@@ -20,9 +21,9 @@ use basalt_shard::ShardReplica;
 
 use self::bucket_map::BucketMap;
 use self::catalog_clock::CatalogClock;
+use self::leader::LeaderState;
 use self::ring_replica::RingReplica;
 use crate::term_scoped::TermScoped;
-use crate::txn::leader_state::LeaderState;
 
 /// The local replicas, and the state that is derived from them.
 #[derive(Default)]

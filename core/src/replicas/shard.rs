@@ -13,10 +13,10 @@ use basalt_shard::txn::ledger::TwoPhaseRecord;
 use basalt_types::RowWrite;
 
 use super::Replicas;
+use super::leader::LeaderState;
+use super::leader::migration::{MigrationState, Outbound};
 use crate::env::Env;
 use crate::phase::Phase;
-use crate::rebalance::state::{MigrationState, Outbound};
-use crate::txn::leader_state::LeaderState;
 
 impl Replicas {
     /// Returns the replica set that this instance belongs to.

@@ -1,4 +1,4 @@
-//! An arbiter's work for its [witnesses](super::witness): starting them, passing their messages and
+//! An arbiter's work for its [witnesses](crate::state::replication::witness): starting them, passing their messages and
 //! persisting their logs. Also the leader's rule for writes that only a witness would confirm.
 
 use basalt_base::GroupId;
@@ -6,12 +6,12 @@ use basalt_cluster::topology::InstanceState;
 use basalt_consensus::group::Group;
 use basalt_consensus::raft::{HardState, Message, RecoveredLog};
 
-use super::persist::origin;
-use super::state::ReplicationState;
-use super::witness::Witness;
 use crate::env::Env;
 use crate::replicas::Replicas;
-use crate::rpc::state::RpcState;
+use crate::state::replication::ReplicationState;
+use crate::state::replication::persist::origin;
+use crate::state::replication::witness::Witness;
+use crate::transport::state::RpcState;
 
 impl ReplicationState {
     /// Passes `message` to this instance's witness in `group`, which its first message starts.

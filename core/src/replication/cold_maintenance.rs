@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use super::state::ColdState;
-use super::{compaction, flush, read, repair, spill};
-use crate::disk_space::state::DiskSpace;
+use super::cold_repair;
+use crate::cold::{compaction, flush, read, spill};
 use crate::env::Env;
-use crate::memory::state::MemoryState;
 use crate::phase::Phase;
 use crate::replicas::Replicas;
 use crate::state::InstanceHandle;
+use crate::state::cold::ColdState;
+use crate::state::disk_space::DiskSpace;
+use crate::state::memory::MemoryState;
 
 /// The interval between the checks that examine all files.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -59,7 +60,7 @@ pub fn advance(instance: &InstanceHandle) {
         check_files(instance);
         compaction::start(instance);
     }
-    repair::advance(instance);
+    cold_repair::advance(instance);
 }
 
 fn check_files(instance: &InstanceHandle) {

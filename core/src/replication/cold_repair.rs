@@ -16,14 +16,14 @@ use basalt_consensus::raft;
 use basalt_shard::ShardReplica;
 use basalt_storage::snapshot::SnapshotError;
 
-use super::message::ColdRequest;
+use crate::message::cold::ColdRequest;
+use crate::message::{RequestKind, ResponseKind};
 use crate::replicas::Replicas;
 use crate::replication::snapshot::install::{fetch, load_installed};
-use crate::replication::snapshot::state::{SnapshotFetch, StagedSnapshot};
 use crate::rpc::client::call_instance;
-use crate::rpc::message::{RequestKind, ResponseKind};
-use crate::rpc::pending_requests::RpcOutcome;
+use crate::state::replication::snapshot::{SnapshotFetch, StagedSnapshot};
 use crate::state::{InstanceHandle, State};
+use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;
 
 /// The interval between checks for damaged files, once there has been any.

@@ -6,9 +6,8 @@
 pub mod arbiter;
 pub mod catch_up;
 pub mod checkpoint;
+pub mod cold_maintenance;
+pub mod cold_repair;
 pub mod copy_rate;
 pub mod log_compaction;
-pub mod persist;
 pub mod snapshot;
-pub mod state;
-pub mod witness;

@@ -14,7 +14,7 @@ use basalt_session::statement_snapshot::{SnapshotExtent, StatementSnapshot};
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::TableRef;
 
-use crate::query::state::ProgramKey;
+use crate::state::query::ProgramKey;
 
 /// A function that a routine context has looked up.
 pub struct Routine {

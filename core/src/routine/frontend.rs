@@ -15,7 +15,7 @@ use basalt_session::{Engine, Interrupt, Notice, Role, SessionContext, SessionLim
 use basalt_types::{Datum, SqlType};
 
 use super::routine_context::RoutineContext;
-use crate::query::engine::InstanceEngine;
+use crate::engine::InstanceEngine;
 
 /// The maximum number of cursors in a session beyond which routines cannot open more.
 const CURSORS_MAX: usize = 10_000;

@@ -20,7 +20,7 @@ use basalt_types::{Datum, SqlType};
 use super::frames::{Frame, Routine};
 use super::routine_context::RoutineContext;
 use crate::query::long_text;
-use crate::query::state::{CachedProgram, ProgramKey};
+use crate::state::query::{CachedProgram, ProgramKey};
 use crate::txn::definitions;
 
 /// The maximum number of nested calls.

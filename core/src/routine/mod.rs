@@ -26,15 +26,12 @@
 //! engine as a client's, so they behave alike wherever their rows are.
 
 mod aggregate;
-mod body;
-pub mod call;
 mod domains;
 mod frames;
 mod frontend;
 mod function;
 mod own_transaction;
 mod procedural;
-pub mod routed;
 pub mod routine_context;
 mod services;
 mod snapshots;

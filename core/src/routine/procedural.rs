@@ -30,10 +30,10 @@ use basalt_types::{Datum, RowWrite};
 use bytes::Bytes;
 
 use super::routine_context::RoutineContext;
-use crate::membership::readiness::wait_for_known_catalog;
 use crate::query::call_context::{CallContext, CallMode};
 use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
+use crate::readiness::wait_for_known_catalog;
 use crate::wait;
 
 /// The interval at which a statement checks whether its temporary files have caught up.

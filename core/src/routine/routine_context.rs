@@ -34,9 +34,9 @@ use basalt_types::function_def::FunctionBody;
 use basalt_types::{Datum, SqlType};
 
 use super::frames::Frames;
+use crate::engine::InstanceEngine;
 use crate::errors::{not_retried, outcome_unknown};
 use crate::fiber::{FIBERS_MAX, yield_turn};
-use crate::query::engine::InstanceEngine;
 use crate::state::InstanceHandle;
 use crate::wait::{self, unless_interrupted};
 
@@ -57,7 +57,7 @@ pub struct RoutineContext<'a> {
     pub instance: &'a InstanceHandle,
     pub interrupt: &'a Interrupt,
     /// The role, settings and transaction of the next statement. A context that `is_remote` belongs
-    /// to a [routed statement](super::routed), which is confined to this replica set.
+    /// to a [routed statement](crate::call::routed), which is confined to this replica set.
     pub context: SessionContext,
     /// The notices of the statements that have run.
     pub notices: Vec<Notice>,

@@ -13,9 +13,9 @@ use basalt_runtime::Mono;
 use basalt_session::Interrupt;
 
 use super::client::call_instance;
-use super::message::{RequestKind, ResponseKind};
-use super::pending_requests::RpcOutcome;
+use crate::message::{RequestKind, ResponseKind};
 use crate::state::InstanceHandle;
+use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;
 
 /// The interval between polls of the online instances that have not confirmed a catalog change.

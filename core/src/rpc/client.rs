@@ -13,11 +13,11 @@ use basalt_runtime::{Completion, Lane, Mono};
 use basalt_session::Interrupt;
 use basalt_shard::transactions::transaction_lost;
 
-use super::message::{Body, RequestKind, ResponseKind, ShardRequest};
-use super::pending_requests::RpcOutcome;
-use super::relay_state::Interest;
+use crate::message::{Body, RequestKind, ResponseKind, ShardRequest};
 use crate::phase::Phase;
 use crate::state::{InstanceHandle, State};
+use crate::transport::pending_requests::RpcOutcome;
+use crate::transport::relay_state::Interest;
 use crate::wait::{self, RETRY_DELAY, pause_for, pause_for_leader, with_timeout};
 
 /// The maximum backoff between retries to a leader that reports that it is not ready yet.

@@ -10,24 +10,10 @@
 //! do not fit in a response are pulled in [streams](stream_message). A forwarded statement names
 //! its text and settings by a handle ([`templates`]).
 
-pub(crate) mod address_book;
 pub(crate) mod broadcast;
-pub mod cancel_request;
 pub(crate) mod client;
-pub(crate) mod inflight_requests;
-pub(crate) mod leader_hints;
-pub mod message;
-pub(crate) mod pending_requests;
 pub(crate) mod propose;
 pub(crate) mod relay;
-pub(crate) mod relay_state;
-pub mod request;
-pub mod riders;
 pub mod row_codec;
-pub(crate) mod state;
-pub mod stream_message;
 pub(crate) mod stream_reader;
 pub(crate) mod stream_sender;
-pub(crate) mod streams;
-pub(crate) mod templates;
-pub(crate) mod transport;

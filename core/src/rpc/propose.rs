@@ -8,10 +8,10 @@ use basalt_runtime::Mono;
 use basalt_session::Interrupt;
 
 use crate::errors::{check_ring_change_size, no_leader, outcome_unknown, starting};
+use crate::message::{RequestKind, ResponseKind};
 use crate::rpc::client;
-use crate::rpc::message::{RequestKind, ResponseKind};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
+use crate::transport::pending_requests::RpcOutcome;
 use crate::wait::{self, unless_interrupted};
 
 /// Proposes `entry` to the ring, waits until this instance has applied it, and returns its log

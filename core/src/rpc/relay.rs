@@ -32,14 +32,14 @@ use basalt_cluster::RingState;
 use basalt_cluster::topology::InstanceState;
 use basalt_runtime::{Effect, Lane, PeerAddr};
 
-use super::inflight_requests::KEEPALIVE_TIMEOUT;
-use super::message::{Body, Envelope, Hello, Msg};
-use super::relay_state::Interest;
-use super::state::RpcState;
 use crate::env::Env;
 use crate::membership::admit::DIRECT_JOIN_TIMEOUT;
+use crate::message::{Body, Envelope, Hello, Msg};
 use crate::replicas::Replicas;
 use crate::state::State;
+use crate::transport::inflight_requests::KEEPALIVE_TIMEOUT;
+use crate::transport::relay_state::Interest;
+use crate::transport::state::RpcState;
 
 /// The number of unrelated instances that are asked for a route at a time, and for how many
 /// periods.

@@ -16,12 +16,12 @@ use basalt_types::SqlType;
 use bytes::Bytes;
 
 use super::client;
-use super::message::{RequestKind, ResponseKind};
-use super::pending_requests::RpcOutcome;
 use super::row_codec::decode_rows;
-use super::stream_message::{Shipment, StreamRef, StreamRequest};
-use super::streams::{Streams, stream_lost};
+use crate::message::stream::{Shipment, StreamRef, StreamRequest};
+use crate::message::{RequestKind, ResponseKind};
 use crate::state::{InstanceHandle, State};
+use crate::transport::pending_requests::RpcOutcome;
+use crate::transport::streams::{Streams, stream_lost};
 use crate::wait::{self, next_turn, unless_interrupted};
 
 /// The number of times that a request to close streams is sent within one leader wait timeout. The

@@ -5,12 +5,12 @@ use std::task::Poll;
 
 use basalt_exec::Spool;
 
-use super::message::ResponseKind;
-use super::state::RpcState;
-use super::stream_message::{Shipment, StreamRef, StreamRequest};
-use super::streams::{Lifetime, stream_lost};
 use crate::env::Env;
+use crate::message::ResponseKind;
+use crate::message::stream::{Shipment, StreamRef, StreamRequest};
 use crate::state::{InstanceHandle, State};
+use crate::transport::state::RpcState;
+use crate::transport::streams::{Lifetime, stream_lost};
 use crate::wait::{self, INTERRUPT_POLL_INTERVAL};
 
 /// Executes a request for one of this instance's streams.

@@ -11,8 +11,6 @@
 //! and logins need no quorum.
 
 pub mod http;
-pub(crate) mod lockout;
 pub(crate) mod logins;
 pub(crate) mod passwords;
-pub(crate) mod state;
 pub(crate) mod statements;

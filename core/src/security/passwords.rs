@@ -14,13 +14,13 @@ use basalt_pgwire::scram::{self, DEFAULT_ITERATIONS, Verifier};
 use basalt_session::audit::LoginAttempt;
 use basalt_types::privilege::RoleAttribute;
 
-use super::lockout::Source;
 use super::logins::verifier_of;
-use super::state::{SecurityState, VerifiedPassword};
 use crate::env::Env;
 use crate::errors::starting;
 use crate::replicas::Replicas;
 use crate::state::InstanceHandle;
+use crate::state::security::lockout::Source;
+use crate::state::security::{SecurityState, VerifiedPassword};
 use crate::wait;
 
 /// The interval between the starts of two hashes with the default number of iterations.

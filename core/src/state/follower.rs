@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use basalt_base::InstanceId;
 use basalt_runtime::{Mono, Resolver};
 
-use super::message::ReadIndex;
+use crate::message::follower::ReadIndex;
 
 /// The maximum number of read indexes that wait to be reached. A further one replaces the newest,
 /// whose readers then wait a little longer.

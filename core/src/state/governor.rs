@@ -9,7 +9,7 @@ use basalt_cluster::governor::{ObservedGroup, ObservedInstance, RESTART_GRACE, S
 use basalt_runtime::Mono;
 use basalt_runtime::memory::MemoryUse;
 
-use crate::rpc::message::{GroupReport, Report};
+use crate::message::{GroupReport, Report};
 
 /// The governor's view of the cluster during one term of the ring leader.
 #[derive(Debug, Default)]

@@ -10,7 +10,7 @@ use basalt_cluster::replication_activity::{ReplicationActivity, SenderActivity, 
 use basalt_runtime::Resolver;
 use basalt_session::Interrupt;
 
-use crate::feed::state::Lease;
+use super::feed::Lease;
 
 /// The logical replication that an instance takes part in.
 #[derive(Default)]

@@ -11,6 +11,26 @@
 //! The signature thus shows what a function can read and change. A method of `State` is for work
 //! across several subsystems, such as a commit, which checks memory and disk space before it logs.
 
+pub mod advisory;
+pub mod analyze;
+pub mod clients;
+pub mod cold;
+pub mod ddl;
+pub mod disk_space;
+pub mod feed;
+pub mod follower;
+pub mod governor;
+pub mod logical;
+pub mod membership;
+pub mod memory;
+pub mod monitor;
+pub mod notify;
+pub mod plugin;
+pub mod query;
+pub mod replication;
+pub mod security;
+pub mod verify;
+
 use std::cell::RefCell;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -21,32 +41,32 @@ use basalt_runtime::{Lane, PeerAddr};
 use basalt_session::{Call, Outcome};
 use basalt_shard::transactions::Transactions;
 
-use crate::advisory::state::AdvisoryState;
-use crate::analyze::state::AnalyzeState;
-use crate::clients::state::Clients;
-use crate::cold::state::ColdState;
-use crate::ddl::state::DecisionState;
-use crate::disk_space::state::DiskSpace;
+use self::advisory::AdvisoryState;
+use self::analyze::AnalyzeState;
+use self::clients::Clients;
+use self::cold::ColdState;
+use self::ddl::DecisionState;
+use self::disk_space::DiskSpace;
+use self::feed::FeedState;
+use self::follower::FollowerState;
+use self::governor::GovernorState;
+use self::logical::LogicalState;
+use self::membership::MembershipState;
+use self::memory::MemoryState;
+use self::monitor::MonitorState;
+use self::notify::NotificationDelivery;
+use self::plugin::PluginState;
+use self::query::QueryState;
+use self::query::shared_resources::StatementResources;
+use self::replication::ReplicationState;
+use self::security::SecurityState;
+use self::verify::VerifyState;
 use crate::env::Env;
-use crate::feed::state::FeedState;
-use crate::follower::state::FollowerState;
-use crate::governor::state::GovernorState;
 use crate::housekeeping::Deadlines;
-use crate::logical::state::LogicalState;
-use crate::membership::state::MembershipState;
-use crate::memory::state::MemoryState;
-use crate::monitor::state::MonitorState;
-use crate::notify::state::NotificationDelivery;
-use crate::plugin::state::PluginState;
-use crate::query::shared_resources::StatementResources;
-use crate::query::state::QueryState;
+use crate::message::{Body, BootId, RequestKind, ResponseKind};
 use crate::replicas::Replicas;
-use crate::replication::state::ReplicationState;
-use crate::rpc::message::{Body, BootId, RequestKind, ResponseKind};
-use crate::rpc::state::RpcState;
-use crate::security::state::SecurityState;
 use crate::term_scoped::TermScoped;
-use crate::verify::state::VerifyState;
+use crate::transport::state::RpcState;
 
 /// A task's shared handle to the instance's [`State`].
 pub type InstanceHandle = Rc<RefCell<State>>;

@@ -21,7 +21,6 @@ use basalt_types::lsn;
 use basalt_types::replica_identity::ReplicaIdentity;
 use basalt_types::schema::{ColumnDef, TableDef};
 
-use super::state::Worker;
 use super::table_copy::within;
 use super::target_table::Target;
 use super::upstream::Upstream;
@@ -29,6 +28,7 @@ use super::worker_session::{
     self, Progress, ensure_transaction, is_transient, literal, quoted, quoted_name,
 };
 use crate::routine::routine_context::RoutineContext;
+use crate::state::logical::Worker;
 
 /// The size of the messages at which the collected changes are written, and the batch is committed
 /// at the end of the current transaction.

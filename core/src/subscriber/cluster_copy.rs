@@ -1,6 +1,6 @@
 //! The worker of a subscription to a whole Basalt cluster, which keeps this cluster a live copy.
 //!
-//! It passes the source's [stream](crate::feed::stream) to an [`Applier`], and commits at each
+//! It passes the source's [stream](crate::backup_service::stream) to an [`Applier`], and commits at each
 //! boundary between the source's transactions. Readers therefore always see a state that the source
 //! has had. Until the existing rows are copied, the cluster is closed to clients, as during a restore.
 //!
@@ -21,13 +21,13 @@ use basalt_pgwire::connection_string::ConnectionString;
 use basalt_session::pid;
 use bytes::Bytes;
 
-use super::state::Worker;
 use super::upstream::{SessionKind, Upstream};
-use crate::feed::applier::Applier;
+use crate::backup_service::applier::Applier;
+use crate::backup_service::{begin_restore, recorded_position};
 use crate::feed::position::Position;
-use crate::feed::service::{begin_restore, recorded_position};
 use crate::feed::slots::{SlotClient, with_ring};
 use crate::state::InstanceHandle;
+use crate::state::logical::Worker;
 use crate::wait::{unless_interrupted, with_timeout};
 
 /// How long the source may take to respond, which is PostgreSQL's `wal_receiver_timeout`.

@@ -34,17 +34,9 @@
 
 mod apply;
 mod cluster_copy;
-mod decoder;
-mod output_plugin;
-mod pgoutput;
-pub mod session_slots;
-mod slot_functions;
-pub mod state;
 pub mod subscription_statement;
 pub mod supervisor;
 mod table_copy;
 mod target_table;
-mod text_decoding;
 pub mod upstream;
-pub mod walsender;
 mod worker_session;

@@ -22,7 +22,7 @@ use super::upstream::{SessionKind, Upstream};
 use super::worker_session::{self, literal, quoted, quoted_name};
 use crate::ddl;
 use crate::errors::no_leader;
-use crate::membership::readiness::sync_with_ring;
+use crate::readiness::sync_with_ring;
 use crate::state::InstanceHandle;
 use crate::wait::unless_interrupted;
 

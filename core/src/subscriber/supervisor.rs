@@ -16,11 +16,11 @@ use basalt_catalog::replication::{SubscriptionDef, SubscriptionScope};
 use basalt_cluster::replication_activity::WorkerActivity;
 use basalt_session::{Interrupt, InterruptReason};
 
-use super::state::Worker;
 use super::worker_session::{self, Progress, is_transient};
 use super::{apply, cluster_copy, table_copy};
 use crate::phase::Phase;
 use crate::routine::routine_context::RoutineContext;
+use crate::state::logical::Worker;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, unless_interrupted, with_background};
 

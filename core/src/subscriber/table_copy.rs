@@ -21,11 +21,11 @@ use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::{Datum, lsn, quote_identifier, stored_name};
 use bytes::Bytes;
 
-use super::state::Worker;
 use super::target_table::Target;
 use super::upstream::Upstream;
 use super::worker_session::{self, Progress, ensure_transaction, literal, query, quoted_name};
 use crate::routine::routine_context::RoutineContext;
+use crate::state::logical::Worker;
 
 /// The input size at which a part of a copy is committed.
 const PART_BYTES: usize = 2 << 20;

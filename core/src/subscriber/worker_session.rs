@@ -23,12 +23,12 @@ use basalt_session::{Interrupt, SessionContext, pid, session_values};
 use basalt_types::schema::TableDef;
 use basalt_types::{Datum, SqlType, quote_identifier};
 
-use super::state::Worker;
 use super::upstream::{SessionKind, Upstream};
 use crate::errors::{no_leader, starting};
-use crate::membership::readiness::sync_with_ring;
+use crate::readiness::sync_with_ring;
 use crate::routine::routine_context::RoutineContext;
 use crate::state::InstanceHandle;
+use crate::state::logical::Worker;
 
 /// A worker's copy of its subscription's progress row.
 pub struct Progress {

@@ -148,7 +148,7 @@ fn a_batch_waits_for_locks_in_the_order_of_its_executions() {
 
 #[test]
 fn a_batch_whose_response_is_lost_is_applied_once() {
-    use crate::rpc::message::{Response, ResponseKind};
+    use crate::message::{Response, ResponseKind};
     for placement in ["home", "sharded"] {
         let mut world = cluster(placement);
         world.expect(1, A, &[("insert into t (n) select 0 from generate_series(1, 8)", "0 8")]);

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 
 use super::distributed::{one_account_per_set, replica_sets};
 use super::*;
-use crate::rpc::message::ShardRequest;
+use crate::message::ShardRequest;
 
 const A: ConnId = ConnId(1);
 

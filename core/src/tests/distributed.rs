@@ -12,9 +12,9 @@ use basalt_types::{Datum, SqlType};
 
 use super::rebalance::{disable_draining, has_prepared, start_migration};
 use super::*;
-use crate::rpc::message::{Lookup, LookupKind, ResponseKind, ShardRequest, WaitingSession};
-use crate::rpc::pending_requests::RpcOutcome;
-use crate::txn::leader_state::LockedTables;
+use crate::message::{Lookup, LookupKind, ResponseKind, ShardRequest, WaitingSession};
+use crate::replicas::leader::LockedTables;
+use crate::transport::pending_requests::RpcOutcome;
 
 const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);
@@ -1034,7 +1034,7 @@ fn global_snapshot_waits_for_a_schema_change_that_fences_no_table() {
 
 #[test]
 fn a_lost_boot_id_is_requested_again() {
-    use crate::rpc::message::{Response, ResponseKind};
+    use crate::message::{Response, ResponseKind};
     let mut world = replica_sets(2);
     let id = one_account_per_set(&world, 2)[1];
     world.kill(1);

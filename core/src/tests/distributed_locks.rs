@@ -6,7 +6,7 @@ use super::distributed::{accounts_in, bucket_of, move_bucket, one_account_per_se
 use super::rebalance::shard_request;
 use super::transactions::run_script;
 use super::*;
-use crate::rpc::message::ShardRequest;
+use crate::message::ShardRequest;
 
 const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);
@@ -448,7 +448,7 @@ fn table_lock_conflict_fails_on_a_follower() {
     let acquirer = LockAcquirer {
         instance,
         locker: basalt_shard::row_locks::Locker { id, statement: 1, is_distributed: false },
-        waiter: crate::rpc::message::WaitingSession { pid: 0, timeout_ms: None },
+        waiter: crate::message::WaitingSession { pid: 0, timeout_ms: None },
         interrupt: &basalt_session::Interrupt::default(),
     };
     let mut attempts = 0;

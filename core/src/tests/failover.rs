@@ -4,7 +4,7 @@
 use basalt_base::TransactionId;
 
 use super::*;
-use crate::advisory::message::AdvisoryRequest;
+use crate::message::advisory::AdvisoryRequest;
 use crate::txn::freeze;
 
 const CONN: ConnId = ConnId(7);

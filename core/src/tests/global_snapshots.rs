@@ -9,8 +9,8 @@ use basalt_session::Transaction;
 
 use super::distributed::{accounts_in, one_account_per_set, replica_sets, transfer};
 use super::*;
-use crate::rpc::message::{Lookup, LookupKind, ResponseKind, ShardRequest, WaitingSession};
-use crate::rpc::pending_requests::RpcOutcome;
+use crate::message::{Lookup, LookupKind, ResponseKind, ShardRequest, WaitingSession};
+use crate::transport::pending_requests::RpcOutcome;
 use crate::txn::freeze;
 use crate::txn::global_snapshot::{open, take};
 

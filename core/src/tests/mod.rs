@@ -123,9 +123,9 @@ use basalt_storage::model_disk::ModelDisk;
 use bytes::Bytes;
 
 use crate::identity;
+use crate::message::{self, Body, Request, RequestKind};
 use crate::phase::Phase;
 use crate::replication::snapshot::create;
-use crate::rpc::message::{self, Body, Request, RequestKind};
 use crate::state::State;
 use crate::{ColdLimits, Config, Instance, Limits, Msg, Times};
 
@@ -211,7 +211,8 @@ impl Node {
                 Err(DiskError { kind: DiskErrorKind::NoSpace, message: "no space left".into() })
             }
             DiskOp::Open { path, .. }
-                if self.fail_peer_file_open && &**path == crate::membership::peer_file::FILE =>
+                if self.fail_peer_file_open
+                    && &**path == crate::state::membership::peer_file::FILE =>
             {
                 Err(DiskError { kind: DiskErrorKind::Io, message: "injected I/O error".into() })
             }
@@ -583,7 +584,7 @@ impl World {
         }
     }
 
-    fn usage(&self, at: usize) -> crate::monitor::sim_view::HeldResources {
+    fn usage(&self, at: usize) -> crate::views::sim_view::HeldResources {
         self.nodes[at].instance.as_ref().unwrap().held_resources()
     }
 

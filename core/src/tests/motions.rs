@@ -9,7 +9,7 @@ use super::distributed::replica_sets;
 use super::golden::Session;
 use super::rebalance::start_migration;
 use super::*;
-use crate::rpc::message::{Response, ResponseKind};
+use crate::message::{Response, ResponseKind};
 
 const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);

@@ -3,7 +3,7 @@
 use super::distributed::{one_account_per_set, replica_sets};
 use super::rebalance::shard_request;
 use super::*;
-use crate::rpc::message::{Response, ResponseKind, ShardRequest};
+use crate::message::{Response, ResponseKind, ShardRequest};
 
 const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);

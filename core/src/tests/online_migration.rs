@@ -5,8 +5,8 @@ use basalt_base::BucketId;
 use super::distributed::{accounts_in, bucket_of, replica_sets, served_buckets};
 use super::rebalance::{shard_request, start_migration};
 use super::*;
+use crate::message::ShardRequest;
 use crate::rebalance::migration;
-use crate::rpc::message::ShardRequest;
 
 const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);

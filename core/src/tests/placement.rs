@@ -7,7 +7,7 @@ use super::commit_cost::requests;
 use super::distributed::{accounts_in, bucket_of, move_bucket, replica_sets};
 use super::golden::Session;
 use super::*;
-use crate::monitor::index_audit::IndexAudit;
+use crate::views::index_audit::IndexAudit;
 
 const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);

@@ -2,7 +2,7 @@
 
 use super::rebalance::{has_prepared, shard_request};
 use super::*;
-use crate::rpc::message::ShardRequest;
+use crate::message::ShardRequest;
 
 const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);

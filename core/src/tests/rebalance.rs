@@ -10,11 +10,11 @@ use basalt_types::{Datum, RowWrite};
 use super::distributed::{bucket_of, one_account_per_set, replica_sets, served_buckets};
 use super::global_tables::report_link;
 use super::*;
-use crate::monitor::sim_view::has_bucket_without_sole_owner;
+use crate::message::ShardRequest;
 use crate::rebalance::handover::is_handing_over;
 use crate::rebalance::migration::{self, handover_timeout};
-use crate::rpc::message::ShardRequest;
 use crate::txn::in_doubt::DECISIONS_PER_TURN;
+use crate::views::sim_view::has_bucket_without_sole_owner;
 use crate::wait;
 
 const A: ConnId = ConnId(1);

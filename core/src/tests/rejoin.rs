@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::identity;
-use crate::membership::peer_file::{FILE, PeerList};
+use crate::state::membership::peer_file::{FILE, PeerList};
 
 /// Corrupts the WAL of the bootstrap instance, whose only configured peer is itself, and restarts
 /// it.

@@ -4,7 +4,7 @@
 use basalt_storage::wal::Wal;
 
 use super::*;
-use crate::rpc::message::{SnapshotChunk, SnapshotPull};
+use crate::message::{SnapshotChunk, SnapshotPull};
 
 const CONN: ConnId = ConnId(7);
 

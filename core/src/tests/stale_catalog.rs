@@ -11,7 +11,7 @@ fn leader_without_catalog_transfers_leadership() {
     let instance = world.nodes[leader].instance.as_ref().unwrap().state.clone();
     let task = {
         let instance = instance.clone();
-        async move { crate::membership::readiness::transfer_to_current_replica(&instance, None).await }
+        async move { crate::readiness::transfer_to_current_replica(&instance, None).await }
     };
     instance.borrow().env.spawner.spawn(task);
     world.run(Duration::from_millis(200));

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use super::*;
-use crate::txn::leader_state::LockedTables;
+use crate::replicas::leader::LockedTables;
 
 /// Runs a script of `client: statement => expected` lines in order, and asserts that each response
 /// contains `expected`.
@@ -767,7 +767,7 @@ fn futures_of_the_engine_are_small() {
     use basalt_session::{Engine, Interrupt, LockReleaseScope};
     let world = one_replica_set_of(1);
     let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
-    let engine = crate::query::engine::InstanceEngine::new(instance);
+    let engine = crate::engine::InstanceEngine::new(instance);
     let (transaction, interrupt) = (engine.begin(), Interrupt::default());
     let sizes = [
         size_of_val(&engine.commit(&transaction, &interrupt)),

@@ -4,7 +4,7 @@ use basalt_base::format::{FormatRange, FormatVersion};
 
 use super::*;
 use crate::membership::upgrade;
-use crate::rpc::message::ResponseKind;
+use crate::message::ResponseKind;
 
 const CONN: ConnId = ConnId(7);
 const OLD: FormatRange = FormatRange::RELEASE;

@@ -7,7 +7,7 @@ use basalt_types::schema::TableRef;
 
 use super::upgrades::command;
 use super::*;
-use crate::verify::message::VerifyRequest;
+use crate::message::verify::VerifyRequest;
 
 const A: ConnId = ConnId(1);
 

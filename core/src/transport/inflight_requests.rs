@@ -14,7 +14,7 @@ use basalt_base::SqlState;
 use basalt_runtime::{Mono, PeerAddr, Resolver};
 use basalt_session::{Interrupt, InterruptReason};
 
-use super::message::ResponseKind;
+use crate::message::ResponseKind;
 
 /// The interval between keepalives.
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);

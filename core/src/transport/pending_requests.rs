@@ -26,7 +26,7 @@ use std::time::Duration;
 use basalt_base::{GroupId, InstanceId};
 use basalt_runtime::{Completion, Mono, PeerAddr, Resolver, Spawner};
 
-use super::message::{BootId, Request, RequestKind, Response, ResponseKind};
+use crate::message::{BootId, Request, RequestKind, Response, ResponseKind};
 
 /// The outcome of an RPC.
 #[derive(Debug)]

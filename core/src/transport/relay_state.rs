@@ -7,7 +7,7 @@ use basalt_base::InstanceId;
 use basalt_runtime::{Mono, PeerAddr};
 
 use super::inflight_requests::KEEPALIVE_TIMEOUT;
-use super::message::Hello;
+use crate::message::Hello;
 
 /// The age of a peer's last probe, in half periods, at which its link counts as broken.
 const BROKEN_HALF_PERIODS: u32 = 5;

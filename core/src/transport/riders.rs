@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use basalt_runtime::{Mono, PeerAddr};
 
-use super::message::Body;
+use crate::message::Body;
 
 /// The longest that a rider waits for another message.
 const DELAY_MAX: Duration = Duration::from_millis(5);

@@ -5,10 +5,10 @@ use basalt_cluster::topology::InstanceState;
 use basalt_consensus::raft;
 use basalt_runtime::{Completion, Effect, Lane, Mono, PeerAddr};
 
-use super::message::{Body, Envelope, Msg, Request, Response, ResponseKind};
 use super::relay_state::Interest;
 use super::state::{RaftBatch, RpcState};
 use crate::env::Env;
+use crate::message::{Body, Envelope, Msg, Request, Response, ResponseKind};
 use crate::replicas::Replicas;
 
 /// The size of log entries, in bytes, at which a Raft batch is full.

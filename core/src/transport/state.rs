@@ -10,12 +10,12 @@ use basalt_session::horizon::Horizon;
 
 use super::address_book::AddressBook;
 use super::inflight_requests::InflightRequests;
-use super::message::BootId;
 use super::pending_requests::{PendingRequests, RequestDedup};
 use super::relay_state::Reachability;
 use super::riders::Riders;
 use super::streams::Streams;
 use super::templates::{ReceivedTemplates, SentTemplates};
+use crate::message::BootId;
 
 /// An instance's outstanding requests and its knowledge of peers.
 pub struct RpcState {

@@ -10,7 +10,7 @@ use basalt_exec::{Flow, Spool};
 use basalt_runtime::{Completion, Mono, Resolver, Spawner};
 use bytes::Bytes;
 
-use super::stream_message::{Shipment, StreamBatch};
+use crate::message::stream::{Shipment, StreamBatch};
 
 /// The maximum size of a batch, in bytes. Only a block that ends with a large row exceeds it.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;

@@ -23,7 +23,7 @@ use basalt_plan::Prepared;
 use basalt_runtime::PeerAddr;
 use basalt_session::settings::Settings;
 
-use super::request::{ForwardedStatement, RequestKind, StatementTemplate};
+use crate::message::request::{ForwardedStatement, RequestKind, StatementTemplate};
 
 /// The size above which a template gets no handle, in bytes.
 const TEMPLATE_BYTES_MAX: usize = 16 << 10;

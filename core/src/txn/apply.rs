@@ -22,14 +22,14 @@ use bytes::Bytes;
 use super::apply_batches::batches;
 use super::commit::roll_back_in_slices;
 use super::freeze::note_delayed_writer;
+use super::global_copies::locks_all_copies;
 use super::lock_wait::{LockAcquirer, LockConflict};
-use super::message::{ApplyBatch, OnLockConflict, RowLocator, WaitingSession};
 use super::write_admission::WriteDelay;
 use crate::cold::spill::wait_until_spilled;
-use crate::query::distributed::held_writes::HeldWrites;
-use crate::rebalance::global_copies::locks_all_copies;
+use crate::message::ResponseKind;
+use crate::message::txn::{ApplyBatch, OnLockConflict, RowLocator, WaitingSession};
 use crate::replicas::Replicas;
-use crate::rpc::message::ResponseKind;
+use crate::state::query::held_writes::HeldWrites;
 use crate::state::{InstanceHandle, State};
 
 /// The cost of buffering one write, in units of scanned rows.

@@ -13,7 +13,7 @@ use basalt_plan::RowLock;
 use basalt_types::RowWrite;
 
 use super::large_commit::entry_batch_len;
-use super::message::{ApplyBatch, RowLocator};
+use crate::message::txn::{ApplyBatch, RowLocator};
 
 /// The maximum number of rows that one batch locks, apart from those that it writes.
 pub const LOCKS_MAX: usize = 1_000;

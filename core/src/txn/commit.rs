@@ -34,15 +34,15 @@ use super::large_commit::{
 use super::local_commit::commit_barrier_at;
 use super::unsent_writes::UnsentWrites;
 use super::write_admission::{self, WriteDelay};
-use super::{coordinator, deferred_fk, forwarded_write};
+use super::{coordinator, follower_client, forwarded_write};
 use crate::errors::{failed, no_leader, outcome_unknown};
-use crate::follower;
-use crate::query::shared_resources::WaitReason;
+use crate::message::{RequestKind, ResponseKind, ShardRequest};
+use crate::query::deferred_fk;
 use crate::replicas::Replicas;
 use crate::rpc::client;
-use crate::rpc::message::{RequestKind, ResponseKind, ShardRequest};
-use crate::rpc::pending_requests::RpcOutcome;
+use crate::state::query::shared_resources::WaitReason;
 use crate::state::{InstanceHandle, State};
+use crate::transport::pending_requests::RpcOutcome;
 use crate::wait::{self, unless_interrupted};
 
 /// The timeout for a session's instance to confirm that a transaction is still open.
@@ -140,7 +140,7 @@ pub async fn commit(
 /// Discards the state that this instance and any followers have of a transaction that began here and
 /// has ended.
 pub fn forget(instance: &InstanceHandle, transaction: &Transaction) {
-    follower::client::close(instance, transaction);
+    follower_client::close(instance, transaction);
     transaction.leave_shared_snapshot();
     let transactions = &mut instance.borrow_mut().transactions;
     transactions.ended(transaction.id());

@@ -58,18 +58,18 @@ use basalt_session::{Interrupt, Transaction};
 use basalt_shard::TURN_BYTES;
 use basalt_shard::transactions::{read_conflict, with_conflict_of};
 
+use super::follower_client::call_participant;
 use super::history::needs_several_entries;
-use super::message::OneRoundOffer;
 use super::one_round::{self, Votes, expects_final_vote};
 use super::read_age::publish_local_reads;
 use super::unsent_writes::UnsentWrites;
 use crate::errors::outcome_unknown;
-use crate::follower::client::call_participant;
-use crate::membership::readiness::wait_for_known_catalog;
+use crate::message::txn::OneRoundOffer;
+use crate::message::{ResponseKind, ShardRequest};
+use crate::readiness::wait_for_known_catalog;
 use crate::rpc::client::{call_shard, outcome_to_error};
-use crate::rpc::message::{ResponseKind, ShardRequest};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
+use crate::transport::pending_requests::RpcOutcome;
 use crate::wait::{self, unless_interrupted};
 
 /// The timeout for a request that delivers or queries the outcome of a prepared transaction.

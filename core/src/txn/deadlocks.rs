@@ -18,10 +18,10 @@ use std::time::Duration;
 use basalt_base::{GroupId, Term, TransactionId};
 use basalt_shard::row_locks::RowWait;
 
+use crate::message::{ResponseKind, ShardRequest};
 use crate::rpc::client::call_shard;
-use crate::rpc::message::{ResponseKind, ShardRequest};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
+use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;
 
 /// The minimum wait before a deadlock search starts, and the minimum interval between searches.

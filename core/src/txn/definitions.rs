@@ -30,8 +30,8 @@ use basalt_plan::definition_reads::{DefinitionReads, TransactionDefinitions};
 use basalt_session::{Call, Outcome, SessionContext, Transaction};
 
 use super::coordinator::validate_participants;
-use crate::membership::readiness::wait_for_known_catalog;
 use crate::query::planning::reads_ring_only;
+use crate::readiness::wait_for_known_catalog;
 use crate::replicas::Replicas;
 use crate::state::InstanceHandle;
 

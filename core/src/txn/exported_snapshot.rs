@@ -11,7 +11,7 @@ use basalt_shard::transactions::transaction_lost;
 
 use super::global_snapshot::{self, SnapshotKind, SnapshotRequest, call_expecting_done};
 use super::shared_snapshot;
-use crate::rpc::message::ShardRequest;
+use crate::message::ShardRequest;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 

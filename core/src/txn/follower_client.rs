@@ -12,15 +12,15 @@ use basalt_session::Transaction;
 use basalt_session::follower_reads::FollowerSnapshot;
 use basalt_shard::transactions::transaction_lost;
 
-use super::message::FollowerRequest;
-use super::state::FollowerState;
 use crate::env::Env;
+use crate::message::follower::FollowerRequest;
+use crate::message::{RequestKind, ResponseKind, ShardRequest};
 use crate::replicas::Replicas;
 use crate::rpc::client::{call_follower, call_shard};
-use crate::rpc::message::{RequestKind, ResponseKind, ShardRequest};
-use crate::rpc::pending_requests::RpcOutcome;
-use crate::rpc::state::RpcState;
 use crate::state::InstanceHandle;
+use crate::state::follower::FollowerState;
+use crate::transport::pending_requests::RpcOutcome;
+use crate::transport::state::RpcState;
 use crate::wait;
 
 /// Sends `request` to the replica that serves `transaction` on `group`: a follower if the running

@@ -12,15 +12,15 @@ use basalt_session::Interrupt;
 use basalt_session::follower_reads::{SessionReads, Staleness};
 use basalt_shard::transactions::transaction_lost;
 
-use super::message::ReadIndex;
-use super::state::{FollowerState, Freshness, IndexRequest};
 use crate::env::Env;
-use crate::membership::readiness::wait_for_known_catalog;
+use crate::message::follower::ReadIndex;
+use crate::message::{RequestKind, ResponseKind};
+use crate::readiness::wait_for_known_catalog;
 use crate::replicas::Replicas;
 use crate::rpc::client;
-use crate::rpc::message::{RequestKind, ResponseKind};
-use crate::rpc::pending_requests::RpcOutcome;
+use crate::state::follower::{FollowerState, Freshness, IndexRequest};
 use crate::state::{InstanceHandle, State};
+use crate::transport::pending_requests::RpcOutcome;
 use crate::txn::write_admission::wait_for_resolution;
 use crate::wait::{self, unless_interrupted};
 

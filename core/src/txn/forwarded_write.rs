@@ -21,11 +21,11 @@ use basalt_shard::txn::receipts::{WriteId, WriteOutcome};
 use bytes::Bytes;
 
 use crate::errors::outcome_unknown;
+use crate::message::{RequestKind, ResponseKind};
 use crate::replicas::Replicas;
 use crate::rpc::client;
-use crate::rpc::message::{RequestKind, ResponseKind};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
+use crate::transport::pending_requests::RpcOutcome;
 use crate::wait::{self, unless_interrupted};
 
 /// The number of entries by which a write's log position may trail the commit index. Replicas

@@ -10,10 +10,10 @@ use basalt_base::{SqlResult, TransactionId};
 use basalt_runtime::Mono;
 use basalt_shard::transactions::transaction_lost;
 
-use super::leader_state::Freeze;
-use super::message::SnapshotCoverage;
 use crate::env::Env;
+use crate::message::txn::SnapshotCoverage;
 use crate::replicas::Replicas;
+use crate::replicas::leader::Freeze;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 

@@ -28,11 +28,11 @@ use basalt_shard::transactions::{Transactions, transaction_lost};
 use basalt_shard::txn::ledger::OwnershipState;
 
 use crate::errors::no_leader;
+use crate::message::{RequestKind, ResponseKind};
 use crate::replicas::Replicas;
 use crate::rpc::client;
-use crate::rpc::message::{RequestKind, ResponseKind};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
+use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;
 
 /// The timeout for a change to the ring's list of copies, which is retried later if it fails.

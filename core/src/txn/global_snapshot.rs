@@ -65,14 +65,13 @@ use basalt_shard::transactions::transaction_lost;
 use super::freeze::{self, FREEZE_MAX};
 use super::one_round::final_vote;
 use super::write_admission::wait_for_resolution;
+use super::{follower_client, migration_gate};
 use crate::errors::no_leader;
-use crate::follower;
-use crate::rebalance::admission;
+use crate::message::{ResponseKind, ShardRequest, SnapshotCoverage};
 use crate::replicas::Replicas;
 use crate::rpc::client::{call_shard, outcome_to_error};
-use crate::rpc::message::{ResponseKind, ShardRequest, SnapshotCoverage};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
+use crate::transport::pending_requests::RpcOutcome;
 use crate::wait::{self, respond_when_committed, unless_interrupted};
 
 /// The interval at which a snapshot checks whether a replica set that has not responded is down.
@@ -141,7 +140,7 @@ pub async fn open<'a>(
         optional.remove(&group);
     }
     groups.iter().for_each(|group| transaction.record_request(*group));
-    let mut followers = follower::client::begin_copies(instance, transaction, &groups).await;
+    let mut followers = follower_client::begin_copies(instance, transaction, &groups).await;
     let request = |group| match kind {
         SnapshotKind::Strict => ShardRequest::PinBuckets { transaction: transaction.id() },
         SnapshotKind::ByStamp => {
@@ -196,7 +195,7 @@ impl OpenSnapshot<'_> {
         }
         if result.is_ok() {
             transaction.take_global_snapshot();
-            follower::client::finish_copies(instance, transaction, &followers).await;
+            follower_client::finish_copies(instance, transaction, &followers).await;
         }
         result
     }
@@ -296,7 +295,7 @@ pub async fn pin_buckets(
     if by_stamp.is_none() {
         freeze::wait_for_turn(instance).await;
     }
-    let ring_index = admission::pin_buckets(instance, id, interrupt).await?;
+    let ring_index = migration_gate::pin_buckets(instance, id, interrupt).await?;
     let state = &mut *instance.borrow_mut();
     if !state.is_shard_leader() {
         return Ok(ResponseKind::NotLeader(None));

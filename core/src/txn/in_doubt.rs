@@ -9,11 +9,11 @@ use basalt_shard::txn::Ledger;
 use basalt_shard::txn::ledger::TwoPhaseRecord;
 
 use super::coordinator::{IN_DOUBT_TIMEOUT, is_done};
-use super::leader_state::{CommitDecisions, TwoPhaseState};
+use crate::message::{ResponseKind, ShardRequest};
+use crate::replicas::leader::{CommitDecisions, TwoPhaseState};
 use crate::rpc::client::call_shard;
-use crate::rpc::message::{ResponseKind, ShardRequest};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
+use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;
 
 /// The number of scans of the prepared transactions and commit decisions per in-doubt timeout.

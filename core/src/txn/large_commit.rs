@@ -44,12 +44,13 @@ use basalt_storage::cold::{SpilledRows, SpilledVersion};
 use basalt_types::RowWrite;
 
 use super::history::HistoryScope;
-use super::leader_state::LockedTables;
 use super::write_admission::{self, WriteDelay};
-use crate::cold::{self, spill::wait_until_spilled};
+use crate::cold;
+use crate::cold::spill::wait_until_spilled;
 use crate::env::Env;
 use crate::memory::wait_for_memory;
 use crate::replicas::Replicas;
+use crate::replicas::leader::LockedTables;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, next_turn, unless_interrupted};
 

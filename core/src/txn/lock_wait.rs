@@ -20,7 +20,7 @@ use basalt_shard::transactions::transaction_lost;
 use super::deadlocks;
 use super::table_admission::{TableUse, wait_for_tables};
 use super::write_admission::wait_for_resolution;
-use crate::rpc::message::WaitingSession;
+use crate::message::WaitingSession;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, INTERRUPT_POLL_INTERVAL, yield_if_slice_spent};
 

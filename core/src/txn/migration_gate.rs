@@ -1,5 +1,5 @@
-//! The waits that an outbound migration imposes on statements: the [gate](super::drain) for new
-//! transactions, and the [throttle](super::throttle) for writers.
+//! The waits that an outbound migration imposes on statements: the [gate](crate::replicas::leader::drain) for new
+//! transactions, and the [throttle](crate::replicas::leader::throttle) for writers.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -9,8 +9,8 @@ use basalt_base::{InstanceId, LogIndex, SqlResult, Term, TransactionId};
 use basalt_session::Interrupt;
 use basalt_shard::row_locks::RowWait;
 
-use super::handover::is_handing_over;
-use super::state::Outbound;
+use crate::rebalance::handover::is_handing_over;
+use crate::replicas::leader::migration::Outbound;
 use crate::state::{InstanceHandle, State};
 use crate::txn::deadlocks;
 use crate::txn::write_admission::WriteAdmission;

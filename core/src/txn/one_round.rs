@@ -33,13 +33,13 @@ use basalt_shard::transactions::{Transactions, transaction_lost};
 use basalt_shard::txn::ledger::{FinalVote, TwoPhaseRecord};
 use basalt_types::RowWrite;
 
-use super::message::OneRoundOffer;
 use super::unsent_writes::UnsentWrites;
+use crate::message::txn::OneRoundOffer;
+use crate::message::{ResponseKind, ShardRequest};
 use crate::replicas::Replicas;
 use crate::rpc::client::{call_shard, outcome_to_error};
-use crate::rpc::message::{ResponseKind, ShardRequest};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
+use crate::transport::pending_requests::RpcOutcome;
 use crate::wait::{self, respond_when_committed};
 
 /// How long a primary waits for the other votes before it lets its caller ask again.

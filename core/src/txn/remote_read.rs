@@ -26,12 +26,12 @@ use basalt_types::{RowLayout, RowRef};
 use bytes::Bytes;
 
 use super::apply::is_row_available;
+use super::follower_read_index::wait_for_writer;
 use super::open_transactions::stored_table;
 use super::read_age::read_report;
 use crate::cold::read::{CONCURRENT_READS, load};
-use crate::follower::read_index::wait_for_writer;
+use crate::message::{Lookup, LookupKind, LookupResult, ResponseKind, WaitingSession};
 use crate::replicas::Replicas;
-use crate::rpc::message::{Lookup, LookupKind, LookupResult, ResponseKind, WaitingSession};
 use crate::state::{InstanceHandle, State};
 use crate::wait::{respond_when_committed, yield_if_slice_spent};
 

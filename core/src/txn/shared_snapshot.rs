@@ -17,9 +17,9 @@ use basalt_session::{Interrupt, SessionContext, SharedSnapshot, Transaction};
 use basalt_shard::transactions::transaction_lost;
 
 use super::global_snapshot::{self, SnapshotKind, SnapshotRequest};
-use super::waiting_readers::{Readers, WaitingReaders};
 use super::{commit, coordinator, freeze};
 use crate::state::InstanceHandle;
+use crate::state::query::waiting_readers::{Readers, WaitingReaders};
 use crate::wait::unless_interrupted;
 
 /// The shortest time between two snapshots by stamp, which bounds their messages.

@@ -13,7 +13,7 @@ use basalt_types::lock_tag::TableLockMode;
 use super::reached_tables::ReachedTables;
 use super::write_admission::WriteAdmission;
 use crate::errors::no_leader;
-use crate::rpc::message::WaitingSession;
+use crate::message::WaitingSession;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 

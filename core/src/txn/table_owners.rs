@@ -20,15 +20,15 @@ use basalt_shard::transactions::transaction_lost;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::{Distribution, TableDef};
 
-use super::message::{DraftRequest, DraftStatus, Installation};
 use crate::errors::{check_ring_change_size, no_leader, starting};
-use crate::membership::readiness;
+use crate::message::ddl::{DraftRequest, DraftStatus, Installation};
+use crate::message::{ResponseKind, ShardRequest};
+use crate::readiness;
 use crate::replicas::bucket_map::BucketMap;
 use crate::replicas::ring_view::RingView;
 use crate::rpc::client::call_shard;
-use crate::rpc::message::{ResponseKind, ShardRequest};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
+use crate::transport::pending_requests::RpcOutcome;
 use crate::txn::table_admission::lock_timeout;
 use crate::wait::{self, unless_interrupted};
 

@@ -14,15 +14,15 @@ use basalt_types::schema::TableDef;
 
 use super::global_indexes::{IndexComparison, is_unavailable};
 use super::global_tables;
-use super::message::{
+use crate::errors::starting;
+use crate::message::verify::{
     BucketDigest, DamagedFile, FileKind, Position, RangeDigest, VerifyRequest, VerifyResponse,
 };
-use crate::errors::starting;
+use crate::message::{Body, RequestKind, ResponseKind};
 use crate::rpc::client::call_instance;
-use crate::rpc::inflight_requests::KEEPALIVE_TIMEOUT;
-use crate::rpc::message::{Body, RequestKind, ResponseKind};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
+use crate::transport::inflight_requests::KEEPALIVE_TIMEOUT;
+use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;
 
 /// How long a replica may be silent while it reads. Its keepalives extend the wait.

@@ -14,13 +14,13 @@ use basalt_plan::TableAccess;
 use basalt_session::{Interrupt, Transaction};
 
 use crate::ddl::backfill::read_page;
-use crate::ddl::owners::Owners;
 use crate::ddl::validation::read_separately;
+use crate::message::{LookupResult, WaitingSession};
 use crate::query::distributed::fetch::RemoteExecutor;
 use crate::query::distributed::row_cache::RemoteRowCache;
-use crate::rpc::message::{LookupResult, WaitingSession};
 use crate::state::InstanceHandle;
 use crate::txn::coordinator::validate_participants;
+use crate::txn::table_owners::Owners;
 use crate::wait;
 
 /// The number of attempts to compare one page, and the pause between them.

@@ -15,12 +15,12 @@ use basalt_types::schema::TableDef;
 
 use super::global_indexes::{ROWS_PER_PAUSE, is_unavailable};
 use crate::ddl::backfill::read_page;
-use crate::ddl::owners::Owners;
 use crate::ddl::validation::read_separately;
 use crate::errors::starting;
-use crate::rpc::message::LookupResult;
+use crate::message::LookupResult;
 use crate::state::InstanceHandle;
 use crate::txn::coordinator::validate_participants;
+use crate::txn::table_owners::Owners;
 use crate::wait;
 
 /// The number of attempts to compare one page, and the pause between them.

@@ -16,7 +16,5 @@ pub mod coordinator;
 mod files;
 mod global_indexes;
 mod global_tables;
-pub mod message;
 pub mod replica;
 pub mod scrub;
-pub mod state;

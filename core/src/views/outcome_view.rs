@@ -4,8 +4,8 @@ use basalt_base::{GroupId, LogIndex, SqlError, SqlState, TransactionId};
 use basalt_consensus::raft::EntryKind;
 use basalt_shard::txn::ShardEntry;
 
-use super::state::MonitorState;
 use crate::instance::Instance;
+use crate::state::monitor::MonitorState;
 
 /// The number of replies that are kept until the simulator takes them.
 const REPLIES_MAX: usize = 1_000;

@@ -232,7 +232,7 @@ impl Instance {
     }
 
     /// Returns the boot ID that a request must carry for this process to execute it.
-    pub fn boot_id(&self) -> crate::rpc::message::BootId {
+    pub fn boot_id(&self) -> crate::message::BootId {
         self.state.borrow().rpc.request_dedup.boot
     }
 

@@ -15,11 +15,11 @@ use basalt_core::cluster::topology::{Endpoints, FailureDomain, InstanceSeed, Rep
 use basalt_core::cluster::{RingEntry, RingState};
 use basalt_core::consensus::raft::{MemberChange, Membership};
 use basalt_core::expr::Expr;
-use basalt_core::rpc::message::{
+use basalt_core::message::stream::{Shipment, StreamRef};
+use basalt_core::message::{
     Body, Envelope, ForwardedStatement, GroupReport, Hello, Join, JoinReply, Msg, Report, Request,
     RequestKind, Response, ResponseKind, SnapshotChunk, SnapshotPull, StatementTemplate,
 };
-use basalt_core::rpc::stream_message::{Shipment, StreamRef};
 use basalt_core::runtime::memory::MemoryUse;
 use basalt_core::runtime::{
     ConnKind, Event, Lane, Mono, Now, RecordingHeader, RecordingWriter, Wall,
@@ -146,9 +146,9 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
         (
             "damaged-files",
             response(ResponseKind::Verify(Box::new(
-                basalt_core::rpc::message::VerifyResponse::DamagedFiles(vec![
-                    basalt_core::rpc::message::DamagedFile {
-                        kind: basalt_core::rpc::message::FileKind::Cold,
+                basalt_core::message::VerifyResponse::DamagedFiles(vec![
+                    basalt_core::message::DamagedFile {
+                        kind: basalt_core::message::FileKind::Cold,
                         path: "cold/1".into(),
                     },
                 ]),

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use basalt_core::Instance;
 use basalt_core::base::GroupId;
-use basalt_core::monitor::handover_view::{FinalRows, HandoverView};
+use basalt_core::views::handover_view::{FinalRows, HandoverView};
 
 use super::disturbances::Period;
 

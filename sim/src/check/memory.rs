@@ -3,7 +3,7 @@
 //! Budgets see only the memory that is reported to them, so the check also compares the growth of
 //! the [heap](crate::heap) with the memory that the instance accounts for.
 
-use basalt_core::monitor::sim_view::MemoryView;
+use basalt_core::views::sim_view::MemoryView;
 
 /// The bytes by which the heap may grow in one turn without being accounted for.
 const TURN_BYTES_MAX: u64 = 32 << 20;

@@ -34,8 +34,8 @@ mod turn_duration;
 mod waivers;
 
 use basalt_core::Instance;
-use basalt_core::monitor::index_audit::IndexAudit;
 use basalt_core::runtime::TurnWork;
+use basalt_core::views::index_audit::IndexAudit;
 
 use crate::clock::Clock;
 use crate::node::GroupView;

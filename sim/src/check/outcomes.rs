@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_core::Instance;
 use basalt_core::base::{GroupId, LogIndex, TransactionId};
-use basalt_core::monitor::outcome_view::TwoPhaseStep;
+use basalt_core::views::outcome_view::TwoPhaseStep;
 
 use crate::node::GroupView;
 

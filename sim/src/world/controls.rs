@@ -3,7 +3,7 @@
 //! verification may report no damage except to files that a fault has corrupted.
 
 use basalt_core::Msg;
-use basalt_core::rpc::message::Body;
+use basalt_core::message::Body;
 use basalt_core::runtime::{Event, PeerAddr};
 
 use super::World;

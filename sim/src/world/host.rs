@@ -2,7 +2,7 @@
 
 use basalt_core::Msg;
 use basalt_core::base::{GroupId, InstanceId};
-use basalt_core::rpc::message::Body;
+use basalt_core::message::Body;
 use basalt_core::runtime::{Event, Mono, PeerAddr, StopReason};
 use bytes::Bytes;
 

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use basalt_core::base::{GroupId, Term};
-use basalt_core::rpc::message::{Body, RequestKind, ShardRequest};
+use basalt_core::message::{Body, RequestKind, ShardRequest};
 use basalt_core::runtime::{Event, StopReason};
 use basalt_core::storage::lsm::COLD_DIR;
 use basalt_core::storage::wal::WAL_DIR;

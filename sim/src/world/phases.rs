@@ -17,8 +17,8 @@
 use std::collections::BTreeMap;
 
 use basalt_core::base::GroupId;
-use basalt_core::monitor::sim_view::has_bucket_without_sole_owner;
 use basalt_core::storage::lsm::COLD_DIR;
+use basalt_core::views::sim_view::has_bucket_without_sole_owner;
 
 use super::host::Host;
 use super::{SAMPLE_NS, SimEvent, World};

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use basalt_core::base::format::{FormatVersion, probe};
-use basalt_core::rpc::message::Body;
+use basalt_core::message::Body;
 use basalt_core::runtime::{PeerAddr, Rng, StopReason};
 
 use super::phases::Phase;

@@ -6,7 +6,7 @@ use basalt_core::Msg;
 use basalt_core::base::codec::{Reader, Writer};
 use basalt_core::base::{GroupId, Timestamp};
 use basalt_core::consensus::raft::Message;
-use basalt_core::rpc::message::Body;
+use basalt_core::message::Body;
 use basalt_core::shard::txn::entry::ShardEntry;
 use basalt_core::types::{KeyOrder, RowRef, SqlType, memcomparable};
 use bytes::Bytes;

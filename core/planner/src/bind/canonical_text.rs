@@ -11,7 +11,7 @@ use basalt_parser::parse_expression;
 use basalt_types::stored_tree::StoredTree;
 use basalt_types::{SqlType, stored_name, text_format};
 
-use super::object_literals::StoredAs;
+use super::expr::object_literals::StoredAs;
 use super::{Binder, ExprBinder, Scope};
 
 impl Binder<'_> {

@@ -112,7 +112,7 @@ impl Binder<'_> {
     ) -> SqlResult<Vec<Expr>> {
         let has_both_forms = || {
             matches!(&*name.name, "max" | "min" | "nullif")
-                || super::function::is_built_in(&name.name)
+                || super::expr::function::is_built_in(&name.name)
                     && function::of_extensions().any(|of| {
                         of.name == name.name && Extension::of_oid(of.oid) == Some(Extension::Citext)
                     })

@@ -18,97 +18,30 @@
 //! index lies in a reserved range. A subquery that is evaluated by a `Mark` node, which appends its
 //! result to each input row, is called a *mark*. See [`subquery`].
 
-mod aggregate;
-mod alter;
-mod alter_distribution;
-mod arguments;
-mod attach_subplans;
 mod canonical_text;
-mod collation;
-mod comment;
-mod constraint;
-mod copy;
-mod create_like;
-mod create_table;
-mod create_table_as;
-mod database;
-mod ddl_dispatch;
-mod delete;
+mod ddl;
 mod dml;
-mod drop;
-mod exclusion;
 mod expr;
 mod extension;
-mod field_assign;
-mod foreign_key;
-mod from;
-mod function;
-mod gin_index;
-mod grant;
-mod group_by;
-mod hypothetical_set;
 mod implicit_casts;
-mod index_options;
-mod insert;
-mod locking;
-mod merge;
-mod modifying_cte;
 mod name_precedence;
-mod object_literals;
-mod outer_aggregate;
-mod partition;
 mod partition_recursion;
-mod policy;
-mod polymorphism;
 mod privileges;
-mod procedure;
-mod publication;
 mod query;
-mod record_functions;
-mod recursive_cte;
 mod release_0_1;
 mod resolution;
 mod resolved_tree;
-mod result_domain;
-mod routine_definition;
-mod row_comparison;
-mod row_domains;
-mod row_functions;
-mod row_query;
 mod row_security;
-mod row_values;
-mod rows_from;
 mod scope;
-mod search_and_cycle;
-mod select;
-mod sequence;
-mod set_returning;
-mod sql_defined;
-mod sql_function;
 mod statement;
-mod storage_parameters;
 mod stored_expression;
-mod subquery;
-mod subscription;
-mod system_columns;
 mod temporary_tables;
-mod trigger;
-mod truncate;
 mod type_names;
-mod updatable_view;
-mod update;
-mod user_aggregate;
-mod user_call;
-mod user_type;
-mod values;
-mod variables;
-mod view;
-mod window;
 
+pub use self::dml::merge::BoundMerge;
+pub use self::dml::procedure::BoundCall;
 pub use basalt_ast::CATALOG_SCHEMA;
-pub use merge::BoundMerge;
 pub use privileges::finish_requirements;
-pub use procedure::BoundCall;
 pub use query::BoundQuery;
 pub use release_0_1::convert_release_0_1;
 pub use scope::Scope;
@@ -132,8 +65,10 @@ use basalt_plan::{Logical, SubqueryKind, TableAccess};
 use basalt_types::schema::TableRef;
 use basalt_types::{FormatSettings, SqlType};
 
-use subquery::{OuterScope, PendingMark};
-use window::PendingWindow;
+use self::dml::foreign_key::DmlKind;
+use self::expr::subquery::{OuterScope, PendingMark};
+use self::expr::window::PendingWindow;
+use self::query::locking::LockingClause;
 
 /// The first parameter index reserved during binding for the results of uncorrelated subqueries.
 /// The statement's own parameters have lower indexes. The planner later renumbers the reserved ones
@@ -224,7 +159,7 @@ pub struct Binder<'a> {
     /// The number of `FROM` items bound so far in the whole statement.
     relation_count: usize,
     /// The modifications that the statement makes to each table, used to plan foreign key checks.
-    changes: Vec<(TableRef, foreign_key::DmlKind)>,
+    changes: Vec<(TableRef, DmlKind)>,
     /// Whether the next `WITH` clause is at the top level, where it may contain data-modifying
     /// statements.
     allows_modifying_cte: bool,
@@ -244,7 +179,7 @@ pub struct Binder<'a> {
     view_owner: Option<UserId>,
     privileges: privileges::PrivilegeState,
     /// The locking clauses that apply to the `FROM` items being bound.
-    locking_clauses: Vec<locking::LockingClause>,
+    locking_clauses: Vec<LockingClause>,
     /// The views that are being expanded, outermost first. Never contains a view twice.
     view_stack: Vec<TableId>,
     /// The OIDs of the SQL functions currently being inlined, outermost first.

@@ -14,9 +14,9 @@ use basalt_expr::{Expr, aggregate, function};
 use basalt_types::SqlType;
 use basalt_types::extension::Extension;
 
-use super::arguments::{Notation, strip_void_params};
-use super::row_functions::json_record_signature;
-use super::sql_function::call_signature;
+use super::expr::arguments::{Notation, strip_void_params};
+use super::expr::sql_function::call_signature;
+use super::query::row_functions::json_record_signature;
 use super::{Binder, CATALOG_SCHEMA, ExprBinder, type_names};
 
 /// The lowest OID of the functions that PostgreSQL's catalog does not list.

@@ -18,8 +18,8 @@ use basalt_types::schema::{ColumnIndex, TableDef, TableRef};
 use basalt_types::{Datum, SqlType};
 
 use super::Binder;
-use super::foreign_key::DmlKind;
-use super::trigger::may_change_any_column;
+use super::ddl::trigger::may_change_any_column;
+use super::dml::foreign_key::DmlKind;
 
 impl Binder<'_> {
     /// Returns all partitions below `table`, each before its own partitions.
@@ -69,7 +69,7 @@ impl Binder<'_> {
                         columns.iter().filter(|at| !table.columns[usize::from(**at)].hidden);
                     let assigned = visible.map(|at| same_column(table, *at, &leaf));
                     DmlKind::Update(
-                        assigned.chain(super::update::generated_columns(&leaf)).collect(),
+                        assigned.chain(super::dml::update::generated_columns(&leaf)).collect(),
                     )
                 }
                 other => other.clone(),

@@ -24,11 +24,10 @@ use basalt_plan::{Arbiter, Ddl, Logical, Plan, Prepared};
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnDef, ColumnIndex, RelationKind, TableDef, TableRef};
 
-use super::copy::without_position;
-use super::locking::LockingClause;
+use super::dml::copy::without_position;
+use super::dml::updatable_view::{DmlTarget, reading_role};
+use super::query::locking::LockingClause;
 use super::scope::Scope;
-use super::updatable_view::DmlTarget;
-use super::updatable_view::reading_role;
 use super::{BindContext, Binder, is_temporary};
 
 /// The function that advances the sequence of an identity column without checking privileges.
@@ -257,7 +256,7 @@ impl Binder<'_> {
             && let Relation::Table(table) = self.relation(&target.name).map_err(without_position)?
         {
             if let Some(name) = target.columns.iter().find(|name| table.column(name).is_none()) {
-                return Err(super::alter::undefined_column(&table, name));
+                return Err(super::ddl::alter::undefined_column(&table, name));
             }
             self.access.read_indirectly(table.id);
         }

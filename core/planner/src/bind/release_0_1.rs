@@ -25,7 +25,7 @@ use basalt_types::stored_tree::{Dependency, StoredTree};
 use basalt_types::user_type::TypeDef;
 use basalt_types::{FormatSettings, stored_name};
 
-use super::procedure::parse_body;
+use super::dml::procedure::parse_body;
 use super::resolution::store;
 use super::{BindContext, Binder, DEFAULT_SCHEMA};
 

@@ -40,10 +40,10 @@ use basalt_types::{SqlType, binary_format};
 
 use super::Binder;
 use super::implicit_casts::CastWriter;
+use super::query::select::column_name;
 use super::resolution::{
     Qualifier, Reference, Resolution, StarItem, column_referent, field_referent,
 };
-use super::select::column_name;
 
 /// The stored form of a string.
 enum Literal {

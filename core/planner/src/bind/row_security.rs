@@ -22,10 +22,10 @@ use basalt_plan::{Logical, RowQuery};
 use basalt_types::policy::{PUBLIC, PolicyCommand, PolicyCondition, PolicyDef};
 use basalt_types::schema::TableRef;
 
-use super::from::scope_expr;
-use super::insert::target_scope;
+use super::dml::insert::target_scope;
+use super::dml::updatable_view::DmlTarget;
+use super::query::from::scope_expr;
 use super::scope::Scope;
-use super::updatable_view::DmlTarget;
 use super::{Binder, ExprBinder};
 
 /// The parameter number of the `CteScan` that stands for the rows of a DML target until it is known

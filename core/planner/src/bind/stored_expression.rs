@@ -12,8 +12,8 @@ use basalt_parser::{ColumnOption, parse_name};
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef};
 use basalt_types::{Datum, SqlType, quote_identifier};
 
-use super::constraint::draft_scope;
-use super::object_literals::StoredAs;
+use super::ddl::constraint::draft_scope;
+use super::expr::object_literals::StoredAs;
 use super::{Binder, ExprBinder, is_temporary};
 
 /// The name of a kind of row expression in error messages.
@@ -40,7 +40,7 @@ impl Binder<'_> {
     /// Returns `body` with a record of how it was `written`, which has a copy of the arguments.
     pub(super) fn marked(&mut self, written: &Expansion<'_>, body: Expr) -> SqlResult<Expr> {
         self.charge_inlined_nodes(written.args.iter().map(Expr::node_count).sum())?;
-        super::sql_function::check_depth(written.mark(body))
+        super::expr::sql_function::check_depth(written.mark(body))
     }
 
     /// Binds an expression against the columns of `table`, a table being defined, and rejects

@@ -32,16 +32,17 @@ use super::row_cache::RemoteRowCache;
 use super::stages;
 use super::streaming::{ResultStream, is_paged};
 use crate::fiber::FiberConfig;
+use crate::message::WaitingSession;
 use crate::query::call_context::{CallContext, CallMode};
+use crate::query::deferred_fk;
 use crate::query::route::{may_take_snapshot, predicted_groups};
 use crate::query::statement::{Statement, is_read_only};
 use crate::query::streaming::closed_outcome;
-use crate::rpc::message::WaitingSession;
 use crate::state::{InstanceHandle, State};
 use crate::txn::definitions::check_definitions;
 use crate::txn::global_snapshot::{SnapshotKind, SnapshotRequest};
 use crate::txn::unsent_writes::UnsentWrites;
-use crate::txn::{commit, coordinator, deferred_fk, global_snapshot, shared_snapshot};
+use crate::txn::{commit, coordinator, global_snapshot, shared_snapshot};
 use crate::wait::{self, next_turn};
 
 /// The number of optimistic attempts before a query takes a global snapshot.

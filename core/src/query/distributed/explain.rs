@@ -15,9 +15,9 @@ use crate::env::Env;
 use crate::query::route::readers_of;
 use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
-use crate::rebalance::global_copies::needs_all_copies;
 use crate::replicas::Replicas;
 use crate::state::State;
+use crate::txn::global_copies::needs_all_copies;
 
 /// The maximum number of buckets that are listed by number rather than counted.
 const LISTED_BUCKETS_MAX: usize = 4;

@@ -18,16 +18,16 @@ use basalt_types::schema::TableDef;
 
 use super::row_cache::{ReadBatch, RemoteRowCache};
 use crate::errors;
-use crate::follower::client::call_participant;
-use crate::query::planning::refresh_catalog;
-use crate::rebalance::global_copies::locks_all_copies;
-use crate::rpc::message::{
+use crate::message::txn::{OnLockConflict, RowLocator};
+use crate::message::{
     Lookup, LookupKind, LookupResult, ResponseKind, ShardRequest, WaitingSession,
 };
-use crate::rpc::pending_requests::RpcOutcome;
+use crate::query::planning::refresh_catalog;
 use crate::state::InstanceHandle;
+use crate::transport::pending_requests::RpcOutcome;
 use crate::txn::apply_batches::batches;
-use crate::txn::message::{OnLockConflict, RowLocator};
+use crate::txn::follower_client::call_participant;
+use crate::txn::global_copies::locks_all_copies;
 use crate::wait::{self, unless_interrupted};
 
 /// The number of rows that are partitioned by owner, or freed, per turn.

@@ -14,7 +14,6 @@ pub mod coordinator;
 pub mod explain;
 pub mod fetch;
 pub mod fragment;
-pub mod held_writes;
 pub mod reader;
 pub mod row_cache;
 mod selected_rows;

@@ -24,11 +24,11 @@ use basalt_types::schema::TableRef;
 use bytes::Bytes;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use crate::rebalance::global_copies::global_copy_for;
+use crate::message::txn::RowLocator;
+use crate::message::{Lookup, LookupKind, LookupResult};
 use crate::replicas::bucket_map::BucketMap;
-use crate::rpc::message::{Lookup, LookupKind, LookupResult};
 use crate::state::State;
-use crate::txn::message::RowLocator;
+use crate::txn::global_copies::global_copy_for;
 
 /// The maximum number of reads in one request, which a leader serves in one time slice.
 const BATCH_READS_MAX: usize = SLICE_ROWS;

@@ -23,9 +23,9 @@ use bytes::Bytes;
 
 use super::fetch::{ROWS_PER_TURN, RemoteExecutor, Share};
 use super::row_cache::RemoteRowCache;
+use crate::message::txn::{ApplyBatch, OnLockConflict, ShardRequest};
 use crate::txn::apply_batches::LOCKS_MAX;
 use crate::txn::large_commit::is_large;
-use crate::txn::message::{ApplyBatch, OnLockConflict, ShardRequest};
 use crate::txn::unsent_writes::UnsentWrites;
 use crate::wait::{self, next_turn};
 

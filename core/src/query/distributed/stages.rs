@@ -24,13 +24,13 @@ use basalt_types::schema::TableDef;
 
 use super::fetch::RemoteExecutor;
 use super::row_cache::{RemoteRowCache, covers_all_buckets};
-use crate::memory::budgets::ChargedSession;
+use crate::message::fragment::{FragmentInput, FragmentRequest, FragmentResponse};
+use crate::message::stream::Shipment;
+use crate::message::{ResponseKind, ShardRequest};
 use crate::replicas::Replicas;
-use crate::rpc::message::{ResponseKind, ShardRequest};
-use crate::rpc::stream_message::Shipment;
 use crate::rpc::stream_reader::{StreamGuard, StreamReader};
-use crate::rpc::streams::{BATCH_BYTES_MAX, Lifetime};
-use crate::txn::fragment_message::{FragmentInput, FragmentRequest, FragmentResponse};
+use crate::state::memory::budgets::ChargedSession;
+use crate::transport::streams::{BATCH_BYTES_MAX, Lifetime};
 use crate::wait;
 
 /// Returns `prepared` with the motions that it needs in this cluster, or `None` if it needs none.

@@ -1,13 +1,17 @@
 //! The volatile state of a replica set's leader. None of it needs to survive a leader change.
 
+pub mod drain;
+pub mod migration;
+pub mod throttle;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
 
 use basalt_base::{TableId, TransactionId};
 use basalt_runtime::{Mono, Resolver};
 
-use super::message::SnapshotCoverage;
-use crate::rebalance::state::MigrationState;
+use self::migration::MigrationState;
+use crate::message::txn::SnapshotCoverage;
 
 /// The state of a replica set's leader for one term. It is dropped when the term ends, which wakes
 /// its waiters and releases its locks and freezes, so a reelected leader starts like any other.

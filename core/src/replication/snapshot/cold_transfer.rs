@@ -10,15 +10,15 @@ use basalt_base::{GroupId, InstanceId, LogIndex, SqlError, SqlState};
 use basalt_storage::lsm::{FileName, FileReceiver, LsmError, SortedFile};
 use basalt_storage::snapshot::SnapshotError;
 
-use super::message::ColdRequest;
-use super::read::read_error;
-use super::state::{ColdState, Files};
+use crate::cold::read::read_error;
+use crate::message::cold::ColdRequest;
+use crate::message::{RequestKind, ResponseKind};
 use crate::replicas::Replicas;
 use crate::replication::copy_rate;
 use crate::rpc::client::call_instance;
-use crate::rpc::message::{RequestKind, ResponseKind};
-use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
+use crate::state::cold::{ColdState, Files};
+use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;
 
 /// The number of files that are fetched concurrently.

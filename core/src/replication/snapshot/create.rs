@@ -13,12 +13,11 @@ use basalt_storage::snapshot::{
 };
 
 use super::file::encode_position;
-use super::progress;
 use crate::env::Env;
-use crate::memory::state::MemoryState;
 use crate::phase::Phase;
 use crate::replicas::Replicas;
-use crate::replication::state::ReplicationState;
+use crate::state::memory::MemoryState;
+use crate::state::replication::{ReplicationState, snapshot_progress};
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 
@@ -259,7 +258,13 @@ impl ReplicationState {
         };
         let limit = env.config.limits.log_before_snapshot;
         let bytes = member.node().log_bytes() as u64;
-        progress::compaction_index(&needs, member.node().first_index(), covered, bytes, limit)
+        snapshot_progress::compaction_index(
+            &needs,
+            member.node().first_index(),
+            covered,
+            bytes,
+            limit,
+        )
     }
 
     /// Returns the indexes of the snapshots that recovery or a transfer still needs, or `None` if

@@ -21,16 +21,16 @@ use basalt_storage::snapshot::chunk::decode_state_part;
 use basalt_storage::snapshot::{SnapshotError, SnapshotMeta, SnapshotWriter};
 use bytes::Bytes;
 
+use super::cold_transfer::FileSource;
 use super::file::{begin_load, load_fetched};
-use super::state::{SnapshotFetch, StagedSnapshot, UnloadedStore};
-use crate::cold::transfer::FileSource;
 use crate::env::Env;
+use crate::message::{Body, SnapshotChunk, SnapshotPull};
 use crate::replicas::Replicas;
 use crate::replication::copy_rate;
-use crate::replication::state::ReplicationState;
-use crate::rpc::message::{Body, SnapshotChunk, SnapshotPull};
-use crate::rpc::state::RpcState;
+use crate::state::replication::ReplicationState;
+use crate::state::replication::snapshot::{SnapshotFetch, StagedSnapshot, UnloadedStore};
 use crate::state::{InstanceHandle, State};
+use crate::transport::state::RpcState;
 use crate::wait;
 
 /// The timeout after which a follower requests a chunk again. It is also the maximum interval

@@ -5,9 +5,9 @@
 //! leader tracks its [`progress`]. [`log_compaction`](super::log_compaction) describes the protocol
 //! and which snapshots are retained.
 
+pub mod cold_files;
+pub mod cold_transfer;
 pub mod create;
 pub mod file;
 pub mod install;
-pub mod progress;
 pub mod send;
-pub mod state;

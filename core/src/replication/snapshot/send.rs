@@ -6,11 +6,11 @@ use basalt_storage::DiskHandle;
 use basalt_storage::snapshot::{ChunkPosition, SnapshotError, SnapshotReader};
 use bytes::Bytes;
 
-use super::state::{OpenReader, ReaderKey};
 use crate::env::Env;
+use crate::message::{Body, SnapshotChunk, SnapshotPull};
 use crate::replicas::Replicas;
-use crate::replication::state::ReplicationState;
-use crate::rpc::message::{Body, SnapshotChunk, SnapshotPull};
+use crate::state::replication::ReplicationState;
+use crate::state::replication::snapshot::{OpenReader, ReaderKey};
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 

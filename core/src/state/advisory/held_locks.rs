@@ -9,7 +9,7 @@ use basalt_base::{InstanceId, SqlError, SqlResult, SqlState};
 use basalt_runtime::Mono;
 use basalt_types::lock_tag::AdvisoryLock;
 
-use super::message::{Claim, ClaimReport, Incarnation, Registration};
+use crate::message::advisory::{Claim, ClaimReport, Incarnation, Registration};
 
 /// The maximum number of distinct locks per session. There is also a limit per instance, because
 /// one renewal message lists them all.

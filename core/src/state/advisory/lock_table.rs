@@ -12,7 +12,7 @@ use basalt_cluster::activity::AdvisoryLockStatus;
 use basalt_runtime::{Completion, Mono, Resolver, Spawner};
 use basalt_types::lock_tag::AdvisoryKey;
 
-use super::message::{Claim, ClaimReport, Incarnation, Registration};
+use crate::message::advisory::{Claim, ClaimReport, Incarnation, Registration};
 
 /// The cluster-wide advisory lock table, valid for one term of the ring leader.
 #[derive(Debug, Default)]

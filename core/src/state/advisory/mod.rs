@@ -1,7 +1,10 @@
 //! The state of the advisory lock service.
 
-use super::held_locks::AdvisoryClaims;
-use super::lock_table::AdvisoryTable;
+pub mod held_locks;
+pub mod lock_table;
+
+use self::held_locks::AdvisoryClaims;
+use self::lock_table::AdvisoryTable;
 use crate::term_scoped::TermScoped;
 
 /// An instance's own advisory locks and, on the ring leader, those of the whole cluster.

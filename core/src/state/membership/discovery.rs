@@ -24,12 +24,12 @@ use basalt_base::GroupId;
 use basalt_consensus::group::Group;
 use basalt_runtime::{Lane, PeerAddr};
 
+use super::MembershipState;
 use super::discovery_state::UnknownPeer;
-use super::state::MembershipState;
 use crate::env::Env;
+use crate::message::{Body, Hello};
 use crate::replicas::Replicas;
-use crate::rpc::message::{Body, Hello};
-use crate::rpc::state::RpcState;
+use crate::transport::state::RpcState;
 
 /// How long a group may be leaderless before a warning is logged. A normal election finishes
 /// sooner.

@@ -1,15 +1,21 @@
 //! The state of the membership subsystem.
 
+pub mod catalog_lag;
+pub mod discovery;
+pub mod discovery_state;
+pub mod peer_file;
+pub mod status_report_state;
+
 use std::collections::BTreeMap;
 
 use basalt_base::format::FormatVersion;
 use basalt_runtime::PeerAddr;
 
-use super::catalog_lag::CatalogLag;
-use super::discovery_state::Discovery;
-use super::peer_file::PeerFile;
-use super::status_report_state::ReportState;
-use crate::rpc::message::{Join, JoinReply};
+use self::catalog_lag::CatalogLag;
+use self::discovery_state::Discovery;
+use self::peer_file::PeerFile;
+use self::status_report_state::ReportState;
+use crate::message::{Join, JoinReply};
 
 /// An instance's identity, its progress in joining the cluster, and its status reports.
 #[derive(Default)]

@@ -3,7 +3,7 @@
 use basalt_base::{InstanceId, LogIndex};
 use basalt_runtime::Mono;
 
-use crate::rpc::message::GroupReport;
+use crate::message::GroupReport;
 
 /// This instance's last report to the ring leader, and the progress of its registration.
 #[derive(Debug, Default)]

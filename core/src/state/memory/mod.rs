@@ -1,8 +1,10 @@
 //! The state of memory accounting.
 
+pub mod budgets;
+
 use basalt_runtime::Mono;
 
-use super::budgets::Budgets;
+use self::budgets::Budgets;
 
 /// An instance's memory budgets and the latest measurement of its memory.
 pub struct MemoryState {

@@ -1,9 +1,12 @@
 //! The state of the monitoring subsystem.
 
+pub mod statements;
+pub mod wait_events;
+
 use basalt_base::TransactionId;
 
-use super::statements::StatementTracker;
-use super::wait_events::WaitEvents;
+use self::statements::StatementTracker;
+use self::wait_events::WaitEvents;
 
 /// The statistics of an instance's statements, and the wait events of its sessions.
 #[derive(Default)]

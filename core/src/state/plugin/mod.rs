@@ -1,5 +1,7 @@
 //! The plugins that an instance has loaded, and their running services.
 
+pub mod loader;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -14,8 +16,8 @@ use basalt_runtime::{Completion, Mono, Resolver, Spawner};
 use basalt_session::SessionContext;
 use basalt_types::SqlType;
 
-use super::loader::{Library, Loader};
-use super::message::Proposal;
+use self::loader::{Library, Loader};
+use crate::message::plugin::Proposal;
 
 /// The state of all plugins on an instance.
 #[derive(Default)]

@@ -1,7 +1,7 @@
 //! The record of the statements that are worth sending to the leader of their database.
 //!
 //! A statement that runs user code sends each of its parts to the leader that has the rows. If one
-//! replica set has the database's home, [delegating](crate::routine::routed) the statement to that
+//! replica set has the database's home, [delegating](crate::call::routed) the statement to that
 //! leader takes a single round trip instead.
 //!
 //! The plan does not show what user code will do. It may use no table, or need its session, in

@@ -1,5 +1,10 @@
 //! The state of statement execution.
 
+pub mod delegation;
+pub mod held_writes;
+pub mod shared_resources;
+pub mod waiting_readers;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -14,10 +19,10 @@ use basalt_shard::sequences::Sequences;
 use basalt_shard::write_buffer::WriteBuffer;
 use basalt_types::function_def::FunctionDef;
 
-use super::delegation::Delegation;
-use super::distributed::held_writes::HeldWrites;
-use super::shared_resources::StatementResources;
-use crate::txn::waiting_readers::WaitingReaders;
+use self::delegation::Delegation;
+use self::held_writes::HeldWrites;
+use self::shared_resources::StatementResources;
+use self::waiting_readers::WaitingReaders;
 
 /// The identity of a parsed routine body, which keeps the plans of its statements.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

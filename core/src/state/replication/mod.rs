@@ -1,13 +1,18 @@
 //! The state of the replication subsystem, apart from the replicas themselves.
 
+pub mod persist;
+pub mod snapshot;
+pub mod snapshot_progress;
+pub mod witness;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::{GroupId, InstanceId, LogIndex};
 use basalt_runtime::Mono;
 
-use super::persist::RaftPersistence;
-use super::snapshot::state::SnapshotState;
-use super::witness::Witness;
+use self::persist::RaftPersistence;
+use self::snapshot::SnapshotState;
+use self::witness::Witness;
 
 /// The write-ahead log and the snapshots of an instance's Raft groups.
 #[derive(Default)]
@@ -21,7 +26,7 @@ pub struct ReplicationState {
     /// The replica sets in which this instance, as an arbiter, is a witness.
     pub witnesses: BTreeMap<GroupId, Witness>,
     pub catch_up: CatchUpState,
-    /// The time at which the bytes copied so far conform to the [rate limit](super::copy_rate).
+    /// The time at which the bytes copied so far conform to the [rate limit](crate::replication::copy_rate).
     pub(super) copy_due_at: Mono,
 }
 

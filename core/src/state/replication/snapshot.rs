@@ -11,8 +11,8 @@ use basalt_shard::ShardSnapshotState;
 use basalt_storage::Store;
 use basalt_storage::snapshot::{ChunkPosition, SnapshotLoad, SnapshotReader};
 
-use super::progress::SnapshotTransfers;
-use crate::rpc::message::SnapshotChunk;
+use super::snapshot_progress::SnapshotTransfers;
+use crate::message::SnapshotChunk;
 
 /// The snapshot activity of this instance, by Raft group.
 #[derive(Default)]

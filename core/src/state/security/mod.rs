@@ -1,5 +1,7 @@
 //! The state of the security subsystem.
 
+pub mod lockout;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -7,7 +9,7 @@ use basalt_pgwire::scram::Fingerprint;
 use basalt_runtime::Mono;
 use basalt_session::audit::AuditLog;
 
-use super::lockout::{FailedLogins, Source};
+use self::lockout::{FailedLogins, Source};
 
 /// An instance's audit log and its memory of recent logins.
 #[derive(Default)]

@@ -28,9 +28,10 @@ use basalt_types::{SqlType, quote_identifier, stored_name};
 
 use super::constraint::draft_scope;
 use super::publication::set_replica_identity;
+use super::storage_parameters;
 use super::trigger::set_firing;
 use super::user_type::ResolvedType;
-use super::{Binder, ExprBinder, storage_parameters};
+use crate::bind::{Binder, ExprBinder};
 
 /// The state of an `ALTER TABLE` statement while its actions are being bound.
 struct AlterTableState {
@@ -486,7 +487,7 @@ impl Binder<'_> {
     }
 
     /// Returns whether `name` is an index and no other kind of relation.
-    pub(super) fn is_index(&mut self, name: &QualifiedName) -> bool {
+    pub(in crate::bind) fn is_index(&mut self, name: &QualifiedName) -> bool {
         self.find_relation(name).is_none()
             && matches!(self.existing_index(name, false), Ok(Some(_)))
     }
@@ -586,7 +587,7 @@ impl AlterTableState {
 
 /// Returns a `CREATE TABLE` request with the columns and primary key of an existing table, against
 /// which new expressions and constraints can be bound.
-pub(super) fn table_draft(table: &TableRef) -> CreateTableRequest {
+pub(in crate::bind) fn table_draft(table: &TableRef) -> CreateTableRequest {
     let has_key = table.has_primary_key();
     CreateTableRequest {
         columns: table.columns.clone(),
@@ -725,7 +726,7 @@ fn cannot_convert(error: SqlError, column: &str, ty: SqlType, has_using: bool) -
     SqlError::new(SqlState::DatatypeMismatch, message).with_hint(hint)
 }
 
-pub(super) fn undefined_column(table: &TableRef, column: &str) -> SqlError {
+pub(in crate::bind) fn undefined_column(table: &TableRef, column: &str) -> SqlError {
     let message = format!("column \"{column}\" of relation \"{}\" does not exist", table.name);
     SqlError::new(SqlState::UndefinedColumn, message)
 }

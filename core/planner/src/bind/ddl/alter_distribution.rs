@@ -11,7 +11,8 @@ use basalt_plan::Ddl;
 use basalt_types::schema::{Distribution, TableDef};
 
 use super::alter::alter_request;
-use super::{Binder, storage_parameters};
+use super::storage_parameters;
+use crate::bind::Binder;
 
 impl Binder<'_> {
     pub(super) fn alter_distribution(

@@ -11,7 +11,7 @@ use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;
 use basalt_types::object_kind::ObjectKind;
 
-use super::Binder;
+use crate::bind::Binder;
 
 impl Binder<'_> {
     pub(super) fn comment(&mut self, stmt: &CommentStmt) -> SqlResult<Ddl> {

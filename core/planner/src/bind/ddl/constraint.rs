@@ -9,10 +9,10 @@ use basalt_parser::{ColumnOption, Constraint, ConstraintKind};
 use basalt_types::exclusion::{Exclusion, ExclusionKind};
 use basalt_types::schema::{ColumnIndex, Deferral};
 
-use super::Binder;
 use super::exclusion::deferrable_key;
-use super::scope::{Scope, ScopeColumn, ScopeTable};
-use super::stored_expression::ExpressionLabel;
+use crate::bind::Binder;
+use crate::bind::scope::{Scope, ScopeColumn, ScopeTable};
+use crate::bind::stored_expression::ExpressionLabel;
 
 impl Binder<'_> {
     /// Resolves the `names` in `SET CONSTRAINTS`, or fails with 42704. Returns the qualified names
@@ -50,7 +50,7 @@ impl Binder<'_> {
 
     /// Adds a table-level primary key, unique or foreign key constraint to `table`. `CHECK`
     /// constraints are skipped and bound later by [`Binder::check_constraints`].
-    pub(super) fn constraint(
+    pub(in crate::bind) fn constraint(
         &mut self,
         constraint: &Constraint,
         table: &mut CreateTableRequest,
@@ -162,7 +162,7 @@ impl Binder<'_> {
 }
 
 /// Returns a scope that contains the columns of a table being defined, qualified by its name.
-pub(super) fn draft_scope(table: &CreateTableRequest) -> SqlResult<Scope> {
+pub(in crate::bind) fn draft_scope(table: &CreateTableRequest) -> SqlResult<Scope> {
     let column = |column: &basalt_types::schema::ColumnDef| ScopeColumn {
         name: column.name.clone(),
         ty: column.ty,

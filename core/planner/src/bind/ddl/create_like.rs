@@ -14,8 +14,8 @@ use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef};
 use basalt_types::sequence::{SequenceDef, SequenceOptions};
 
-use super::Binder;
 use super::constraint::multiple_keys;
+use crate::bind::Binder;
 
 impl Binder<'_> {
     /// Binds the `LIKE source` clause of `CREATE TABLE`: appends the source's columns to `table`,

@@ -25,13 +25,13 @@ use basalt_types::stored_tree::StoredTree;
 
 use super::alter::table_draft;
 use super::constraint::dedup_unique_constraints;
-use super::index_options;
-use super::scope::Scope;
-use super::select::{column_name, is_descending};
 use super::sequence::serial_type;
-use super::stored_expression::{check_generated, column_type_mismatch};
 use super::user_type::ResolvedType;
-use super::{Binder, ExprBinder, storage_parameters, type_names};
+use super::{index_options, storage_parameters};
+use crate::bind::query::select::{column_name, is_descending};
+use crate::bind::scope::Scope;
+use crate::bind::stored_expression::{check_generated, column_type_mismatch};
+use crate::bind::{Binder, ExprBinder, type_names};
 
 impl Binder<'_> {
     /// Binds a statement on tables or indexes, and returns the catalog request to execute.
@@ -362,7 +362,7 @@ impl Binder<'_> {
     }
 
     /// Removes a `COLLATE` clause from an index key if it names the collation of the key's column.
-    pub(super) fn without_own_collation<'k>(
+    pub(in crate::bind) fn without_own_collation<'k>(
         &mut self,
         key: &'k ast::Expr,
         table: &TableRef,
@@ -399,7 +399,7 @@ impl Binder<'_> {
         Ok(table.columns[usize::from(index)].ty)
     }
 
-    pub(super) fn existing_index(
+    pub(in crate::bind) fn existing_index(
         &mut self,
         name: &QualifiedName,
         to_drop: bool,

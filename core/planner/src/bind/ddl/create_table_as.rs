@@ -15,9 +15,9 @@ use basalt_plan::{Ddl, Populate};
 use basalt_types::quote_identifier;
 use basalt_types::schema::RelationKind;
 
-use super::Binder;
 use super::alter::alter_request;
 use super::create_table::{already_exists, check_column_count};
+use crate::bind::Binder;
 
 const TAG: &str = "CREATE TABLE AS";
 

@@ -7,7 +7,7 @@ use basalt_catalog::ddl::{DatabaseAction, DatabaseProperties, DatabaseRequest, D
 use basalt_parser::{DatabaseChange, DatabaseOptions, DatabaseStmt, RoleName};
 use basalt_plan::Ddl;
 
-use super::Binder;
+use crate::bind::Binder;
 
 impl Binder<'_> {
     pub(super) fn database_statement(&self, stmt: &DatabaseStmt) -> SqlResult<Ddl> {
@@ -37,7 +37,7 @@ impl Binder<'_> {
     }
 
     /// Fails with 0A000 if `name` is qualified with a database other than the current one.
-    pub(super) fn check_database(&self, name: &QualifiedName) -> SqlResult<()> {
+    pub(in crate::bind) fn check_database(&self, name: &QualifiedName) -> SqlResult<()> {
         let Some(database) = &name.database else { return Ok(()) };
         if database == self.context.catalog.database_name() {
             return Ok(());

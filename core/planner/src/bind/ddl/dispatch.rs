@@ -9,7 +9,7 @@ use basalt_plan::Ddl;
 
 use super::alter::alter_request;
 use super::view::AlterViewTarget;
-use super::{BindContext, Binder, ExprBinder};
+use crate::bind::{BindContext, Binder, ExprBinder};
 
 impl Binder<'_> {
     pub fn definition(&mut self, definition: &Definition) -> SqlResult<Ddl> {
@@ -134,7 +134,7 @@ impl Binder<'_> {
 
     /// Resolves a role name, `CURRENT_USER` or `SESSION_USER` to a user id, or returns `42704` if
     /// there is no such role.
-    pub(super) fn role(&self, role: &RoleName) -> SqlResult<UserId> {
+    pub(in crate::bind) fn role(&self, role: &RoleName) -> SqlResult<UserId> {
         let BindContext { catalog, user, .. } = self.context;
         let name = match role {
             RoleName::Named(name) => name,

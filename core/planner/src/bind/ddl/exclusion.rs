@@ -10,8 +10,8 @@ use basalt_types::SqlType;
 use basalt_types::exclusion::{Exclusion, ExclusionElement, ExclusionKind};
 use basalt_types::schema::{ColumnIndex, IndexMethod};
 
-use super::Binder;
-use super::select::column_name;
+use crate::bind::Binder;
+use crate::bind::query::select::column_name;
 
 impl Binder<'_> {
     /// Adds the `EXCLUDE` constraint `stmt` to `table`, which is being defined.

@@ -8,7 +8,7 @@ use basalt_types::SqlType;
 use basalt_types::extension::Extension;
 use basalt_types::inverted::{InvertedMethod, OperatorClass};
 
-use super::Binder;
+use crate::bind::Binder;
 
 /// Fails with 0A000 because the access method called `method` does not support `feature`.
 pub(super) fn lacks<T>(method: &str, feature: &str) -> SqlResult<T> {

@@ -10,7 +10,7 @@ use basalt_types::extension::Extension;
 use basalt_types::privilege::AclKind;
 use basalt_types::{SqlType, quote_identifier};
 
-use super::Binder;
+use crate::bind::Binder;
 
 impl Binder<'_> {
     /// Returns `stmt` with the names that depend on the search path replaced by OIDs.
@@ -30,7 +30,7 @@ impl Binder<'_> {
             GrantObjects::Functions(names) => {
                 let is_provided = |name: &QualifiedName| {
                     self.sql_functions(name).is_empty()
-                        && name.schema.as_deref() != Some(super::CATALOG_SCHEMA)
+                        && name.schema.as_deref() != Some(crate::bind::CATALOG_SCHEMA)
                         && self.is_extension_function_name(&name.name)
                 };
                 let own: Vec<_> =
@@ -38,7 +38,8 @@ impl Binder<'_> {
                 check_provided(grant, own.len() < names.len())?;
                 let names = &own;
                 let is_built_in = |name: &QualifiedName| {
-                    self.sql_functions(name).is_empty() && super::function::is_built_in(&name.name)
+                    self.sql_functions(name).is_empty()
+                        && crate::bind::expr::function::is_built_in(&name.name)
                 };
                 if names.iter().any(|(name, _)| is_built_in(name)) {
                     return Err(built_in_object());
@@ -66,7 +67,7 @@ impl Binder<'_> {
                 }
             };
         }
-        match self.relation(name).map_err(super::copy::without_position)? {
+        match self.relation(name).map_err(crate::bind::dml::copy::without_position)? {
             Relation::Table(table) => Ok(table.id.0),
             Relation::Virtual(_) => Err(built_in_object()),
         }

@@ -18,10 +18,10 @@ use basalt_types::partition::{BoundValue, PartitionBound, PartitionStrategy, Ran
 use basalt_types::schema::{ColumnDef, ColumnIndex, Distribution, TableDef, TableRef};
 use basalt_types::{Datum, memcomparable};
 
-use super::copy::without_position;
-use super::scope::Scope;
-use super::stored_expression::{ExpressionLabel, is_immutable, reject_user_code};
-use super::{Binder, ExprBinder};
+use crate::bind::dml::copy::without_position;
+use crate::bind::scope::Scope;
+use crate::bind::stored_expression::{ExpressionLabel, is_immutable, reject_user_code};
+use crate::bind::{Binder, ExprBinder};
 
 impl Binder<'_> {
     /// Binds `PARTITION BY`, whose key elements have the `texts`, for the new `table`.

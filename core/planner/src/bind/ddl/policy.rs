@@ -11,10 +11,10 @@ use basalt_types::policy::{PUBLIC, PolicyCommand, PolicyCondition};
 use basalt_types::schema::{RelationKind, TableRef};
 use basalt_types::stored_tree::StoredTree;
 
-use super::Binder;
-use super::copy::without_position;
-use super::object_literals::StoredAs;
-use super::row_security::policy_scope;
+use crate::bind::Binder;
+use crate::bind::dml::copy::without_position;
+use crate::bind::expr::object_literals::StoredAs;
+use crate::bind::row_security::policy_scope;
 
 impl Binder<'_> {
     pub(super) fn policy_statement(&mut self, stmt: &PolicyStmt) -> SqlResult<Ddl> {
@@ -98,7 +98,7 @@ impl Binder<'_> {
     }
 
     /// Resolves the `condition` of a policy as a filter on the rows of `table`.
-    pub(super) fn resolve_policy(
+    pub(in crate::bind) fn resolve_policy(
         &mut self,
         table: &TableRef,
         condition: basalt_ast::Expr,

@@ -18,10 +18,10 @@ use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;
 use basalt_types::schema::{ColumnIndex, TableRef};
 
-use super::copy::without_position;
-use super::foreign_key::DmlKind;
-use super::insert::target_scope;
-use super::{Binder, CATALOG_SCHEMA, ExprBinder};
+use crate::bind::dml::copy::without_position;
+use crate::bind::dml::foreign_key::DmlKind;
+use crate::bind::dml::insert::target_scope;
+use crate::bind::{Binder, CATALOG_SCHEMA, ExprBinder};
 
 impl Binder<'_> {
     pub(super) fn replication_statement(&mut self, stmt: &ReplicationStmt) -> SqlResult<Ddl> {
@@ -109,7 +109,7 @@ impl Binder<'_> {
     fn current_schema_name(&self) -> SqlResult<String> {
         let exists = |name: &&String| {
             *name != CATALOG_SCHEMA
-                && !super::is_temporary(name)
+                && !crate::bind::is_temporary(name)
                 && self.context.catalog.has_schema(name)
         };
         self.context.search_path.iter().find(exists).cloned().ok_or_else(|| {

@@ -20,8 +20,8 @@ use basalt_types::function_def::{
 use basalt_types::user_type::DomainDef;
 use basalt_types::{SqlType, stored_name};
 
-use super::Binder;
-use super::procedure::{output_columns, parse_body};
+use crate::bind::Binder;
+use crate::bind::dml::procedure::{output_columns, parse_body};
 
 impl Binder<'_> {
     pub(super) fn function_statement(&mut self, stmt: &FunctionStmt) -> SqlResult<Ddl> {
@@ -145,7 +145,7 @@ impl Binder<'_> {
     }
 
     /// Binds a `parameter` that follows the parameters `before`.
-    pub(super) fn parameter(
+    pub(in crate::bind) fn parameter(
         &mut self,
         parameter: &ParameterStmt,
         before: &[Parameter],
@@ -355,7 +355,10 @@ impl Binder<'_> {
     }
 
     /// Resolves the type of a parameter or result. For a domain, also returns its base type.
-    pub(super) fn signature_type(&mut self, type_name: &TypeName) -> SqlResult<DeclaredType> {
+    pub(in crate::bind) fn signature_type(
+        &mut self,
+        type_name: &TypeName,
+    ) -> SqlResult<DeclaredType> {
         let name = &type_name.name;
         if let Some(column) = &type_name.column {
             return self.column_type(name, column);
@@ -504,7 +507,7 @@ fn is_an_aggregate(def: &FunctionDef) -> SqlError {
     SqlError::new(SqlState::WrongObjectType, format!("\"{}\" is an aggregate function", def.name))
 }
 
-pub(super) fn invalid_definition(message: impl Into<String>) -> SqlError {
+pub(in crate::bind) fn invalid_definition(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::InvalidFunctionDefinition, message)
 }
 
@@ -539,5 +542,5 @@ fn check_pseudo_types(def: &FunctionDef) -> SqlResult<()> {
     if def.is_procedure && def.returns.domains.iter().any(Option::is_some) {
         return Err(SqlError::unsupported("a domain as an output parameter of a procedure"));
     }
-    super::polymorphism::check_result(def)
+    crate::bind::expr::polymorphism::check_result(def)
 }

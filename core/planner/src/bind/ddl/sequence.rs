@@ -16,15 +16,16 @@ use basalt_types::sequence::SequenceOptions;
 use basalt_types::{Datum, SqlType};
 
 use super::alter::alter_request;
-use super::{Binder, type_names};
+use crate::bind::{Binder, type_names};
 
 /// The functions whose first argument is a sequence.
-pub(super) const FUNCTIONS: [&str; 4] = ["nextval", "nextval_internal", "setval", "currval"];
+pub(in crate::bind) const FUNCTIONS: [&str; 4] =
+    ["nextval", "nextval_internal", "setval", "currval"];
 
 impl Binder<'_> {
     /// Returns the rows of `pg_sequences` from its `scan`, whose last column holds a sequence's OID
     /// in place of its last value.
-    pub(super) fn with_last_values(&mut self, scan: Logical) -> SqlResult<Logical> {
+    pub(in crate::bind) fn with_last_values(&mut self, scan: Logical) -> SqlResult<Logical> {
         const FUNCTION: &str = "pg_sequence_last_value";
         let columns = scan.types().into_iter().enumerate().map(|(at, ty)| Expr::column(at, ty));
         let mut exprs: Vec<Expr> = columns.collect();
@@ -153,7 +154,7 @@ impl Binder<'_> {
     ///
     /// # Errors
     /// `42809` if the named relation is not a sequence.
-    pub(super) fn sequence_arguments(
+    pub(in crate::bind) fn sequence_arguments(
         &mut self,
         function: &str,
         args: &mut [Expr],
@@ -193,7 +194,7 @@ impl Binder<'_> {
 }
 
 /// Rejects an explicit value (`428C9`) for a `GENERATED ALWAYS` identity column.
-pub(super) fn check_not_identity(column: &ColumnDef) -> SqlResult<()> {
+pub(in crate::bind) fn check_not_identity(column: &ColumnDef) -> SqlResult<()> {
     if column.identity != Some(Identity::Always) {
         return Ok(());
     }
@@ -207,7 +208,7 @@ pub(super) fn check_not_identity(column: &ColumnDef) -> SqlResult<()> {
 }
 
 /// Rejects DML on a sequence (`42809`) or directly on a view (`0A000`).
-pub(super) fn check_writable(table: &TableRef) -> SqlResult<()> {
+pub(in crate::bind) fn check_writable(table: &TableRef) -> SqlResult<()> {
     match table.kind {
         // `REFRESH` modifies a materialized view with ordinary DML. User DML is rejected later,
         // based on `Relations::changes_view`.

@@ -10,8 +10,8 @@ use basalt_pgwire::connection_string::ConnectionString;
 use basalt_pgwire::replication_command::check_slot_name;
 use basalt_types::lsn;
 
-use super::Binder;
 use super::publication::{option_bool, option_choice, option_text, unrecognized_option};
+use crate::bind::Binder;
 
 /// The options that `ALTER SUBSCRIPTION … SET` accepts.
 const SETTABLE: &[&str] =

@@ -19,10 +19,10 @@ use basalt_types::stored_tree::{Dependency, StoredTree};
 use basalt_types::trigger::TriggerCondition;
 use basalt_types::trigger::{TriggerDef, TriggerEvent, TriggerFiring, TriggerTiming};
 
-use super::foreign_key::DmlKind;
-use super::insert::target_scope;
-use super::object_literals::StoredAs;
-use super::{Binder, ExprBinder, Scope};
+use crate::bind::dml::foreign_key::DmlKind;
+use crate::bind::dml::insert::target_scope;
+use crate::bind::expr::object_literals::StoredAs;
+use crate::bind::{Binder, ExprBinder, Scope};
 
 /// The trigger function of PostgreSQL that is not implemented.
 const UNSUPPORTED_FUNCTION: &str = "suppress_redundant_updates_trigger";
@@ -60,7 +60,7 @@ impl Binder<'_> {
     }
 
     fn trigger_table(&mut self, name: &QualifiedName) -> SqlResult<TableRef> {
-        match self.relation(name).map_err(super::copy::without_position)? {
+        match self.relation(name).map_err(crate::bind::dml::copy::without_position)? {
             Relation::Table(table)
                 if table.kind == RelationKind::Table || table.view().is_some() =>
             {
@@ -87,7 +87,7 @@ impl Binder<'_> {
         check_transition_tables(&def, table)?;
         if let Some(range) = &stmt.condition {
             let text = self.source.part(range.clone()).trim();
-            let expr = parse_expression(text).map_err(super::copy::without_position)?;
+            let expr = parse_expression(text).map_err(crate::bind::dml::copy::without_position)?;
             let mut binder = self.resolver();
             let tree = binder.resolve_when(table, expr)?;
             self.adopt_requirements(&mut binder);
@@ -121,7 +121,7 @@ impl Binder<'_> {
     }
 
     /// Resolves the `WHEN` condition of a trigger of `table`.
-    pub(super) fn resolve_when(
+    pub(in crate::bind) fn resolve_when(
         &mut self,
         table: &TableRef,
         condition: basalt_ast::Expr,
@@ -141,7 +141,7 @@ impl Binder<'_> {
         let condition = self.current_expr(tree)?;
         Binder::new(self.context, self.source, Vec::new())
             .with_resolved_names(|binder| binder.trigger_condition(table, &condition))
-            .map_err(super::copy::without_position)
+            .map_err(crate::bind::dml::copy::without_position)
     }
 
     /// Binds a `WHEN` condition over the old row of `table` followed by the new one.
@@ -276,12 +276,12 @@ fn has_row_trigger(table: &TableDef, timing: TriggerTiming, event: TriggerEvent)
 }
 
 /// Returns whether an update of `table` may change columns that it does not assign.
-pub(super) fn may_change_any_column(table: &TableDef) -> bool {
+pub(in crate::bind) fn may_change_any_column(table: &TableDef) -> bool {
     has_row_trigger(table, TriggerTiming::Before, TriggerEvent::Update)
 }
 
 /// Returns whether a trigger takes the place of `action`, such as `insert into`, on `view`.
-pub(super) fn has_instead_trigger(view: &TableDef, action: &str) -> bool {
+pub(in crate::bind) fn has_instead_trigger(view: &TableDef, action: &str) -> bool {
     let mut events = TriggerEvent::ALL
         .into_iter()
         .filter(|event| action.to_uppercase().starts_with(event.keyword()));

@@ -20,15 +20,15 @@ use basalt_types::schema::ColumnDef;
 use basalt_types::user_type::{DomainDef, TypeDef};
 use basalt_types::{Datum, SqlType};
 
-use super::sql_function::check_depth;
-use super::{Binder, type_names};
+use crate::bind::expr::sql_function::check_depth;
+use crate::bind::{Binder, type_names};
 use crate::optimizer::is_volatile;
 
 /// The maximum number of expression nodes that one cast to a domain may expand to (54001).
 const DOMAIN_CAST_NODES_MAX: usize = 100_000;
 
 /// A resolved type name. For a domain, `ty` and `typmod` describe the base type.
-pub(super) struct ResolvedType {
+pub(in crate::bind) struct ResolvedType {
     pub ty: SqlType,
     pub typmod: i32,
     pub domain: Option<Arc<DomainDef>>,
@@ -39,7 +39,10 @@ impl Binder<'_> {
     ///
     /// # Errors
     /// The same as [`type_names::resolve`], and `0A000` for an array of a domain over an array.
-    pub(super) fn resolve_type(&mut self, type_name: &TypeName) -> SqlResult<ResolvedType> {
+    pub(in crate::bind) fn resolve_type(
+        &mut self,
+        type_name: &TypeName,
+    ) -> SqlResult<ResolvedType> {
         let is_array = type_name.is_array;
         let name = match (self.preferred_user_type(type_name), type_names::resolve(type_name)) {
             (Some(name), _) => name,
@@ -88,19 +91,23 @@ impl Binder<'_> {
     }
 
     /// Returns the OID of the domain that `type_name` names, or `None` for any other type.
-    pub(super) fn domain_oid(&mut self, type_name: &TypeName) -> Option<u32> {
+    pub(in crate::bind) fn domain_oid(&mut self, type_name: &TypeName) -> Option<u32> {
         Some(self.resolve_type(type_name).ok()?.domain?.type_oid())
     }
 
     /// Returns the domain, or the array of one, that has this type OID.
-    pub(super) fn domain(&self, type_oid: u32) -> Option<Arc<DomainDef>> {
+    pub(in crate::bind) fn domain(&self, type_oid: u32) -> Option<Arc<DomainDef>> {
         self.context.catalog.user_type_by_oid(type_oid)?.domain_as(type_oid)
     }
 
     /// Wraps `value` in an expression that fails at run time unless the value satisfies the
     /// constraints of `domain`. Returns `0A000` for a volatile value, which would be evaluated more
     /// than once.
-    pub(super) fn coerce_to_domain(&mut self, value: Expr, domain: &DomainDef) -> SqlResult<Expr> {
+    pub(in crate::bind) fn coerce_to_domain(
+        &mut self,
+        value: Expr,
+        domain: &DomainDef,
+    ) -> SqlResult<Expr> {
         let conditions = self.domain_conditions(&value, domain)?;
         if conditions.is_empty() {
             return Ok(value);
@@ -112,7 +119,7 @@ impl Binder<'_> {
 
     /// Returns conditions that are true if `value` satisfies the constraints of `domain`, and
     /// otherwise fail with the constraint's error.
-    pub(super) fn domain_conditions(
+    pub(in crate::bind) fn domain_conditions(
         &mut self,
         value: &Expr,
         domain: &DomainDef,
@@ -134,7 +141,7 @@ impl Binder<'_> {
     }
 
     /// Fails with 0A000 if `value` could change between its check and its use.
-    pub(super) fn check_repeatable(value: &Expr) -> SqlResult<()> {
+    pub(in crate::bind) fn check_repeatable(value: &Expr) -> SqlResult<()> {
         if is_volatile(value) {
             return Err(SqlError::unsupported("a volatile expression as a value of a domain"));
         }
@@ -156,7 +163,7 @@ impl Binder<'_> {
     }
 
     /// Returns the first schema of the search path with a user-defined type or row type `name`.
-    pub(super) fn type_schema(&self, name: &str) -> Option<&str> {
+    pub(in crate::bind) fn type_schema(&self, name: &str) -> Option<&str> {
         let catalog = self.context.catalog;
         let has_row_type = |of| matches!(of, Relation::Table(table) if table.sequence().is_none());
         self.schemas().find(|schema| {
@@ -248,7 +255,7 @@ impl Binder<'_> {
     }
 
     /// Binds `RENAME TO`, `OWNER TO` or `SET SCHEMA`.
-    pub(super) fn name_or_owner_alteration(
+    pub(in crate::bind) fn name_or_owner_alteration(
         &self,
         change: &TypeChange,
     ) -> SqlResult<TypeAlteration> {

@@ -1,6 +1,6 @@
 //! View DDL and view expansion.
 //!
-//! A view is stored as a [resolved tree](super::resolution), whose meaning does not change with the
+//! A view is stored as a [resolved tree](crate::bind::resolution), whose meaning does not change with the
 //! search path or with later DDL.
 //!
 //! A reference to a view is bound as a subquery. The view's query cannot see the names of the
@@ -17,10 +17,10 @@ use basalt_types::schema::{ColumnDef, TableRef, ViewDef};
 use basalt_types::stored_tree::StoredTree;
 
 use super::alter::alter_request;
-use super::object_literals::StoredAs;
-use super::query::{BoundQuery, as_dml};
-use super::updatable_view::{behind_barrier, reading_role};
-use super::{Binder, DEFAULT_SCHEMA, is_temporary};
+use crate::bind::dml::updatable_view::{behind_barrier, reading_role};
+use crate::bind::expr::object_literals::StoredAs;
+use crate::bind::query::{BoundQuery, as_dml};
+use crate::bind::{Binder, DEFAULT_SCHEMA, is_temporary};
 
 /// The view that an `ALTER [MATERIALIZED] VIEW` statement names.
 #[derive(Clone, Copy)]
@@ -33,7 +33,7 @@ pub(super) struct AlterViewTarget<'a> {
 impl Binder<'_> {
     /// Expands a reference to the view `relation`: binds the query stored in its
     /// definition `view`, and gives the output columns the view's column names.
-    pub(super) fn view_query(
+    pub(in crate::bind) fn view_query(
         &mut self,
         relation: &TableRef,
         view: &ViewDef,
@@ -57,7 +57,7 @@ impl Binder<'_> {
     /// Runs `bind` in the context of a view: without the enclosing scopes and CTEs, with the
     /// owner's privileges, and with the time zone and date order that were in effect when the view
     /// was created.
-    pub(super) fn within_view<T>(
+    pub(in crate::bind) fn within_view<T>(
         &mut self,
         relation: &TableRef,
         view: &ViewDef,
@@ -87,7 +87,7 @@ impl Binder<'_> {
         bound
     }
 
-    pub(super) fn create_view(&mut self, stmt: &CreateViewStmt) -> SqlResult<Ddl> {
+    pub(in crate::bind) fn create_view(&mut self, stmt: &CreateViewStmt) -> SqlResult<Ddl> {
         let on_commit = stmt.is_temporary.then_some(OnCommit::PreserveRows);
         let (schema, temporary) = self.new_table_schema(&stmt.name, on_commit)?;
         let ctes = stmt.query.with.iter().flat_map(|with| &with.ctes);

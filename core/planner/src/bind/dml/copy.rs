@@ -12,9 +12,9 @@ use basalt_types::schema::TableRef;
 use basalt_types::{SqlType, quote_identifier};
 
 use super::insert::target_scope;
-use super::trigger::has_instead_trigger;
 use super::updatable_view::DmlTarget;
-use super::{Binder, ExprBinder};
+use crate::bind::ddl::trigger::has_instead_trigger;
+use crate::bind::{Binder, ExprBinder};
 
 /// Characters that are reserved for backslash escapes, and so cannot be the delimiter in text
 /// format.
@@ -202,7 +202,7 @@ impl Binder<'_> {
     }
 }
 
-pub(super) fn without_position(mut error: SqlError) -> SqlError {
+pub(in crate::bind) fn without_position(mut error: SqlError) -> SqlError {
     error.fields.position = None;
     error
 }

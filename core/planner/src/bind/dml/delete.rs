@@ -7,12 +7,12 @@ use basalt_plan::logical::{Join, JoinKind};
 use basalt_types::policy::PolicyCommand;
 use basalt_types::privilege::Privileges;
 
-use super::Binder;
 use super::foreign_key::DmlKind;
-use super::statement::BoundDelete;
+use crate::bind::Binder;
+use crate::bind::statement::BoundDelete;
 
 impl Binder<'_> {
-    pub(super) fn delete(&mut self, delete: &Delete) -> SqlResult<BoundDelete> {
+    pub(in crate::bind) fn delete(&mut self, delete: &Delete) -> SqlResult<BoundDelete> {
         let target = self.dml_target(&delete.table, "delete from")?;
         let (mut source, mut scope) = self.target_rows(&target, delete.table.alias.as_ref())?;
         let table = target.table.clone();

@@ -11,8 +11,8 @@ use basalt_expr::{CastContext, Expr};
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableRef};
 use basalt_types::{Datum, SqlType};
 
-use super::expr::column_ref;
-use super::{Binder, ExprBinder};
+use crate::bind::expr::column_ref;
+use crate::bind::{Binder, ExprBinder};
 
 /// Returns an expression that reads the value that `column` of the target `table` has before the
 /// update. The column is looked up in the scope of `at`, and `span` locates the assignment for

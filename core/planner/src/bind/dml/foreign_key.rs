@@ -22,11 +22,11 @@ use basalt_types::schema::{
     ColumnIndex, Deferral, ForeignKeyDef, ReferentialAction, TableDef, TableRef,
 };
 
-use super::Binder;
+use crate::bind::Binder;
 
 /// The kind of modification that a statement makes to the rows of a table.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum DmlKind {
+pub(in crate::bind) enum DmlKind {
     Insert,
     /// An update that assigns to these columns.
     Update(BTreeSet<ColumnIndex>),
@@ -57,7 +57,7 @@ impl DmlKind {
 impl Binder<'_> {
     /// Adds `constraint`, which is the foreign key `key`, to `table`, which is being defined.
     /// `columns` are the referencing columns.
-    pub(super) fn foreign_key(
+    pub(in crate::bind) fn foreign_key(
         &mut self,
         constraint: &Constraint,
         key: &ForeignKey,
@@ -139,7 +139,7 @@ impl Binder<'_> {
             self.changes.push((table.clone(), change.clone()));
             // A trigger can change any column.
             let change = match change {
-                DmlKind::Update(_) if super::trigger::may_change_any_column(&table) => {
+                DmlKind::Update(_) if crate::bind::ddl::trigger::may_change_any_column(&table) => {
                     DmlKind::Update((0..table.columns.len() as ColumnIndex).collect())
                 }
                 change => change,

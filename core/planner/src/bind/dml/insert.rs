@@ -13,21 +13,21 @@ use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnDef, ColumnIndex, Deferral, IndexDef, TableRef};
 use basalt_types::{Datum, SqlType};
 
-use super::alter::table_draft;
 use super::foreign_key::DmlKind;
-use super::from::scope_columns;
-use super::privileges::arbiter_columns;
-use super::scope::{Scope, ScopeTable};
-use super::sequence::check_not_identity;
-use super::statement::{BoundConflict, BoundInsert};
-use super::system_columns::add_xmax;
 use super::updatable_view::DmlTarget;
 use super::update::generated_columns;
-use super::values::{ValuesRow, values_plan};
-use super::{Binder, ExprBinder};
+use crate::bind::ddl::alter::table_draft;
+use crate::bind::ddl::sequence::check_not_identity;
+use crate::bind::expr::system_columns::add_xmax;
+use crate::bind::privileges::arbiter_columns;
+use crate::bind::query::from::scope_columns;
+use crate::bind::query::values::{ValuesRow, values_plan};
+use crate::bind::scope::{Scope, ScopeTable};
+use crate::bind::statement::{BoundConflict, BoundInsert};
+use crate::bind::{Binder, ExprBinder};
 
 impl Binder<'_> {
-    pub(super) fn insert(&mut self, insert: &Insert) -> SqlResult<BoundInsert> {
+    pub(in crate::bind) fn insert(&mut self, insert: &Insert) -> SqlResult<BoundInsert> {
         let target = self.dml_target(&insert.table, "insert into")?;
         let (table, visible) = (target.table.clone(), target.visible.clone());
         let alias = match &insert.table.alias {
@@ -244,7 +244,7 @@ impl Binder<'_> {
             {
                 copied.push(*target);
             }
-            let value = super::query::column_expr(&bound.columns, index);
+            let value = crate::bind::query::column_expr(&bound.columns, index);
             supplied.push(self.assign(value, column)?);
         }
         let mut exprs = self.full_row(table, &targets.columns, supplied, &mut at)?;
@@ -521,7 +521,7 @@ fn find_arbiter(table: &TableRef, sorted: &[ColumnIndex], conditions: &[Expr]) -
 }
 
 /// Returns a scope with the columns of a DML target table, qualified by `name`.
-pub(super) fn target_scope(table: &TableRef, name: &str) -> SqlResult<Scope> {
+pub(in crate::bind) fn target_scope(table: &TableRef, name: &str) -> SqlResult<Scope> {
     let mut scope = Scope::default();
     let key = table.declared_key().iter().map(|c| usize::from(*c)).collect();
     let entry = ScopeTable {

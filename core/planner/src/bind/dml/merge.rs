@@ -26,7 +26,7 @@ use basalt_types::{Datum, SqlType};
 
 use super::foreign_key::DmlKind;
 use super::updatable_view::DmlTarget;
-use super::{Binder, ExprBinder};
+use crate::bind::{Binder, ExprBinder};
 
 /// A bound `MERGE` statement, whose source is still a logical plan.
 #[derive(Clone, Debug)]
@@ -74,7 +74,7 @@ impl BoundMerge {
 }
 
 impl Binder<'_> {
-    pub(super) fn merge(&mut self, merge: &ast::Merge) -> SqlResult<BoundMerge> {
+    pub(in crate::bind) fn merge(&mut self, merge: &ast::Merge) -> SqlResult<BoundMerge> {
         let target = self.dml_target(&merge.table, "merge into")?;
         if target.is_view() {
             return Err(SqlError::unsupported("MERGE into a view"));

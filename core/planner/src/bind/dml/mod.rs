@@ -1,5 +1,17 @@
 //! Binding shared by `INSERT`, `UPDATE` and `DELETE`: target tables, assignments and defaults.
 
+pub(super) mod copy;
+pub(super) mod delete;
+pub(super) mod field_assign;
+pub(super) mod foreign_key;
+pub(super) mod insert;
+pub(super) mod merge;
+pub(super) mod modifying_cte;
+pub(super) mod procedure;
+pub(super) mod row_query;
+pub(super) mod updatable_view;
+pub(super) mod update;
+
 use basalt_ast::{self as ast, Assignment, AssignmentTarget, ColumnTarget, Ident, QualifiedName};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
@@ -7,10 +19,10 @@ use basalt_parser::parse_expression;
 use basalt_plan::catalog::Relation;
 use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, TableRef};
 
-use super::field_assign::old_column_value;
+use self::field_assign::old_column_value;
+use super::ddl::sequence::check_writable;
+use super::expr::variables::is_star;
 use super::scope::Scope;
-use super::sequence::check_writable;
-use super::variables::is_star;
 use super::{Binder, ExprBinder};
 
 /// The default expression of the hidden key column of a table that has no primary key.

@@ -11,11 +11,11 @@ use basalt_ast::{Cte, Statement};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_plan::{Logical, SubqueryKind};
 
-use super::{Binder, BoundCte, BoundQuery, BoundStatement, BoundSubquery, SubqueryBody};
+use crate::bind::{Binder, BoundCte, BoundQuery, BoundStatement, BoundSubquery, SubqueryBody};
 
 /// The properties of a `WITH` clause that determine whether it may modify data.
 #[derive(Clone, Copy)]
-pub(super) struct WithClauseInfo {
+pub(in crate::bind) struct WithClauseInfo {
     pub is_top_level: bool,
     pub is_recursive: bool,
 }
@@ -26,7 +26,7 @@ impl Binder<'_> {
     ///
     /// # Errors
     /// `0A000` if the `WITH` clause is not at the top level, `42P19` if the CTE is recursive.
-    pub(super) fn modifying_cte(
+    pub(in crate::bind) fn modifying_cte(
         &mut self,
         cte: &Cte,
         name: String,

@@ -23,11 +23,11 @@ use basalt_types::function_def::{
 use basalt_types::stored_tree::StoredTree;
 use basalt_types::typmod::format_type;
 
-use super::arguments::Notation;
-use super::object_literals::StoredAs;
-use super::resolution::store;
-use super::sql_function::{SqlCall, return_type_mismatch};
-use super::{Binder, BoundStatement, ExprBinder, Scope};
+use crate::bind::expr::arguments::Notation;
+use crate::bind::expr::object_literals::StoredAs;
+use crate::bind::expr::sql_function::{SqlCall, return_type_mismatch};
+use crate::bind::resolution::store;
+use crate::bind::{Binder, BoundStatement, ExprBinder, Scope};
 
 /// A bound `CALL`.
 #[derive(Clone, Debug)]
@@ -52,7 +52,10 @@ impl Binder<'_> {
     }
 
     /// Binds `CALL`.
-    pub(super) fn call_statement(&mut self, call: &ast::Function) -> SqlResult<BoundStatement> {
+    pub(in crate::bind) fn call_statement(
+        &mut self,
+        call: &ast::Function,
+    ) -> SqlResult<BoundStatement> {
         let (name, given) = (&call.name, &call.args);
         let has_clause = call.over.is_some() || call.filter.is_some() || !given.order.is_empty();
         if has_clause || given.star || given.distinct || call.is_keyword {
@@ -104,7 +107,7 @@ impl Binder<'_> {
 
     /// Checks the statements of a new routine in SQL that is not inlined. As in PostgreSQL,
     /// statements other than queries and DML are only parsed.
-    pub(super) fn check_statements(&mut self, def: &FunctionDef) -> SqlResult<()> {
+    pub(in crate::bind) fn check_statements(&mut self, def: &FunctionDef) -> SqlResult<()> {
         let mut result = None;
         for text in body_statements(def)? {
             let Some(parsed) = parse_cached(&text)? else { continue };
@@ -126,7 +129,7 @@ impl Binder<'_> {
 
     /// Returns the tree to store for `statements`, the SQL-standard body of the new routine `def`.
     /// Unlike those in a string, the names in such a body are resolved when it is created.
-    pub(super) fn resolve_body(
+    pub(in crate::bind) fn resolve_body(
         &self,
         def: &FunctionDef,
         statements: Vec<ast::Statement>,
@@ -166,7 +169,7 @@ impl Binder<'_> {
 
     /// Resolves the procedure's `basalt.route_by`. An unqualified table is looked up in the
     /// procedure's schema first.
-    pub(super) fn route(&self, def: &FunctionDef) -> SqlResult<Option<CallRoute>> {
+    pub(in crate::bind) fn route(&self, def: &FunctionDef) -> SqlResult<Option<CallRoute>> {
         let Some(text) = &def.route_by else { return Ok(None) };
         let invalid = |detail: String| {
             let message = format!("invalid value for parameter \"{ROUTE_BY}\": \"{text}\"");
@@ -202,7 +205,7 @@ impl Binder<'_> {
 }
 
 /// Parses the statements of an SQL-standard body. Fails with `0A000` for a utility statement.
-pub(super) fn parse_body(text: &str) -> SqlResult<Vec<ast::Statement>> {
+pub(in crate::bind) fn parse_body(text: &str) -> SqlResult<Vec<ast::Statement>> {
     let mut statements = Vec::new();
     for span in split_statements(text)? {
         match parse_only(text[span.range].trim_end_matches(';'))?.map(|parsed| parsed.stmt) {
@@ -217,7 +220,7 @@ pub(super) fn parse_body(text: &str) -> SqlResult<Vec<ast::Statement>> {
 }
 
 /// Returns the result type of a procedure with `parameters`.
-pub(super) fn output_columns(parameters: &[Parameter]) -> FunctionReturn {
+pub(in crate::bind) fn output_columns(parameters: &[Parameter]) -> FunctionReturn {
     let outputs = parameters.iter().filter(|parameter| parameter.mode.is_output());
     let column = |(at, parameter): (usize, &Parameter)| match parameter.name.as_str() {
         "" => (format!("column{}", at + 1), parameter.ty),

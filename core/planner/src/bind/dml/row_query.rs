@@ -19,10 +19,10 @@ use basalt_plan::logical::CorrelatedParam;
 use basalt_plan::{Logical, RowQuery};
 use basalt_types::schema::ColumnIndex;
 
-use super::scope::Scope;
-use super::statement::{BoundConflictUpdate, BoundReturning};
 use super::updatable_view::expand_columns;
-use super::{Binder, ExprBinder, OUTER_PARAM};
+use crate::bind::scope::Scope;
+use crate::bind::statement::{BoundConflictUpdate, BoundReturning};
+use crate::bind::{Binder, ExprBinder, OUTER_PARAM};
 
 impl Binder<'_> {
     /// Binds a `RETURNING` list over the rows of `scope`. Its columns from `width` on, as far as
@@ -78,7 +78,7 @@ impl Binder<'_> {
     }
 
     /// Returns a query whose only row is the current row of `scope`.
-    pub(super) fn row_query(&mut self, scope: &Scope) -> RowQuery<Logical> {
+    pub(in crate::bind) fn row_query(&mut self, scope: &Scope) -> RowQuery<Logical> {
         let mut arguments = Vec::with_capacity(scope.columns.len());
         for (index, column) in scope.columns.iter().enumerate() {
             let param = Expr::Param { index: OUTER_PARAM + self.outer_params, ty: column.ty };

@@ -26,14 +26,14 @@ use basalt_types::schema::{
     CheckOption, ColumnDef, ColumnIndex, RelationKind, TableDef, TableRef, ViewDef,
 };
 
-use super::from::scope_expr;
-use super::partition_recursion::own_rows;
-use super::privileges::TargetRelation;
-use super::scope::Scope;
-use super::{Binder, ExprBinder};
+use crate::bind::partition_recursion::own_rows;
+use crate::bind::privileges::TargetRelation;
+use crate::bind::query::from::scope_expr;
+use crate::bind::scope::Scope;
+use crate::bind::{Binder, ExprBinder};
 
 /// The target of a DML statement: a base table, possibly reached through updatable views.
-pub(super) struct DmlTarget {
+pub(in crate::bind) struct DmlTarget {
     pub table: TableRef,
     /// The table definition used for name resolution. For a view, this is the base table's layout
     /// with the view's id, name and column names.
@@ -184,7 +184,7 @@ impl Binder<'_> {
     }
 
     fn view_target(&mut self, view: &TableRef, action: &str) -> SqlResult<DmlTarget> {
-        if super::trigger::has_instead_trigger(view, action) {
+        if crate::bind::ddl::trigger::has_instead_trigger(view, action) {
             return Ok(DmlTarget::from_table(view.clone()));
         }
         let not_updatable = |reason: &str| not_updatable(&view.name, action, reason);
@@ -285,7 +285,7 @@ impl Binder<'_> {
 
     /// Returns the relation to which DML on a view with this `query` is redirected, or `None`
     /// if the view is not automatically updatable. The result is stored as `ViewDef::base`.
-    pub(super) fn updatable_base(&self, query: &Query) -> Option<TableId> {
+    pub(in crate::bind) fn updatable_base(&self, query: &Query) -> Option<TableId> {
         let select = plain_select(innermost(query)).ok()?;
         let [from] = select.from.as_slice() else { return None };
         let TableFactor { source: TableSource::Table { name, sample: None, .. }, alias } =
@@ -408,13 +408,13 @@ impl Binder<'_> {
 }
 
 /// Returns the role as which `view` accesses its relations, or `None` for the current user.
-pub(super) fn reading_role(view: &TableDef) -> Option<UserId> {
+pub(in crate::bind) fn reading_role(view: &TableDef) -> Option<UserId> {
     let is_invoker = view.view().is_some_and(|def| def.options.security_invoker == Some(true));
     (!is_invoker).then_some(view.owner)
 }
 
 /// Returns `rows`, which are those of `view`, behind a barrier if the view asks for one.
-pub(super) fn behind_barrier(rows: Logical, view: &ViewDef) -> Logical {
+pub(in crate::bind) fn behind_barrier(rows: Logical, view: &ViewDef) -> Logical {
     match view.options.security_barrier {
         Some(true) => Logical::Barrier { input: Box::new(rows) },
         _ => rows,

@@ -10,17 +10,17 @@ use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnIndex, TableDef};
 
 use super::foreign_key::DmlKind;
-use super::statement::BoundUpdate;
-use super::{Binder, ExprBinder};
+use crate::bind::statement::BoundUpdate;
+use crate::bind::{Binder, ExprBinder};
 
 /// Returns the indexes of a table's generated columns, which every update recomputes.
-pub(super) fn generated_columns(table: &TableDef) -> impl Iterator<Item = ColumnIndex> {
+pub(in crate::bind) fn generated_columns(table: &TableDef) -> impl Iterator<Item = ColumnIndex> {
     let columns = table.columns.iter().enumerate();
     columns.filter(|(_, column)| column.generated.is_some()).map(|(at, _)| at as ColumnIndex)
 }
 
 impl Binder<'_> {
-    pub(super) fn update(&mut self, update: &Update) -> SqlResult<BoundUpdate> {
+    pub(in crate::bind) fn update(&mut self, update: &Update) -> SqlResult<BoundUpdate> {
         let target = self.dml_target(&update.table, "update")?;
         let (mut source, mut scope) = self.target_rows(&target, update.table.alias.as_ref())?;
         let (table, visible) = (target.table.clone(), &target.visible);

@@ -27,7 +27,7 @@ const JSONPATH_PARAMETERS: &[&str] = &["target", "path", "vars", "silent"];
 
 /// Removes the arguments that are statement parameters of type `void`. The JDBC driver sends
 /// `{? = call f(?)}` as `f($1, $2)` and declares `$1` as `void` to mark it as the result.
-pub(super) fn strip_void_params(mut args: Vec<Expr>) -> Vec<Expr> {
+pub(in crate::bind) fn strip_void_params(mut args: Vec<Expr>) -> Vec<Expr> {
     args.retain(|arg| !matches!(arg, Expr::Param { ty: SqlType::Void, .. }));
     args
 }
@@ -131,7 +131,7 @@ fn no_function(arguments: &Arguments, function: &str, args: &[Expr]) -> SqlError
 
 /// The way in which the arguments of a call are written.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Notation<'a> {
+pub(in crate::bind) struct Notation<'a> {
     /// The names of the trailing named arguments.
     pub names: &'a [String],
     /// Whether the last argument is marked `VARIADIC`.
@@ -140,7 +140,7 @@ pub(super) struct Notation<'a> {
 
 impl Notation<'_> {
     /// Returns the notation in which `arguments` are written.
-    pub(super) fn of(arguments: &Arguments) -> Notation<'_> {
+    pub(in crate::bind) fn of(arguments: &Arguments) -> Notation<'_> {
         Notation { names: &arguments.names, is_variadic: arguments.variadic }
     }
 }

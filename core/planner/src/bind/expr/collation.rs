@@ -9,7 +9,7 @@ use basalt_plan::Ddl;
 use basalt_types::collation::{Collation, CollationDef, DEFAULT_OID, ICU_VERSION};
 use basalt_types::{Datum, SqlType, text_format};
 
-use super::{Binder, CATALOG_SCHEMA};
+use crate::bind::{Binder, CATALOG_SCHEMA};
 
 const CREATE: &str = "CREATE COLLATION";
 const ALTER: &str = "ALTER COLLATION";
@@ -22,7 +22,7 @@ impl Binder<'_> {
     ///
     /// # Errors
     /// `42704` if there is none.
-    pub(super) fn collation(&mut self, name: &QualifiedName) -> SqlResult<Collation> {
+    pub(in crate::bind) fn collation(&mut self, name: &QualifiedName) -> SqlResult<Collation> {
         if name.schema.as_deref().is_none_or(|schema| schema == CATALOG_SCHEMA)
             && let Some(def) = CollationDef::predefined_named(&name.name)
         {
@@ -47,7 +47,7 @@ impl Binder<'_> {
     }
 
     /// Returns the type of a column, attribute or domain that is declared as `ty COLLATE name`.
-    pub(super) fn collated_type(
+    pub(in crate::bind) fn collated_type(
         &mut self,
         ty: SqlType,
         name: &QualifiedName,
@@ -55,7 +55,7 @@ impl Binder<'_> {
         ExprBuilder::collated_type(ty, self.collation(name)?)
     }
 
-    pub(super) fn collation_statement(&mut self, stmt: &CollationStmt) -> SqlResult<Ddl> {
+    pub(in crate::bind) fn collation_statement(&mut self, stmt: &CollationStmt) -> SqlResult<Ddl> {
         let (name, if_not_exists, def) = match stmt {
             CollationStmt::Create { name, if_not_exists, options } => {
                 (name, *if_not_exists, definition(options)?)

@@ -13,14 +13,12 @@ use basalt_types::extension::Extension;
 use basalt_types::{Datum, SqlType};
 
 use super::arguments::{Notation, expand_variadic, strip_void_params, to_positional};
-use super::expr::row_fields;
 use super::hypothetical_set::is_hypothetical_set;
-use super::row_functions::is_json_record_function;
 use super::subquery::PendingMark;
-use super::{
-    Binder, CATALOG_SCHEMA, ExprBinder, GROUPING_COLUMN, MARK_COLUMN, sequence, set_returning,
-    type_names,
-};
+use super::{row_fields, set_returning};
+use crate::bind::ddl::sequence;
+use crate::bind::query::row_functions::is_json_record_function;
+use crate::bind::{Binder, CATALOG_SCHEMA, ExprBinder, GROUPING_COLUMN, MARK_COLUMN, type_names};
 
 /// The name prefixes of the built-in functions that wait for another session or a timer.
 const WAITING_FUNCTIONS: [&str; 10] = [
@@ -63,7 +61,7 @@ const VARIADIC_OPERATORS: &[(&str, SqlType, &str)] = &[
 
 /// Returns whether `name` is a scalar or set-returning function of `pg_catalog`, or one of
 /// `COALESCE`, `GREATEST`, `LEAST` and `NULLIF`.
-pub(super) fn is_built_in(name: &str) -> bool {
+pub(in crate::bind) fn is_built_in(name: &str) -> bool {
     const SPECIAL_FORMS: [&str; 4] = ["coalesce", "greatest", "least", "nullif"];
     SPECIAL_FORMS.contains(&name)
         || function::named(name).next().is_some()
@@ -72,7 +70,7 @@ pub(super) fn is_built_in(name: &str) -> bool {
 }
 
 impl Binder<'_> {
-    pub(super) fn function(
+    pub(in crate::bind) fn function(
         &mut self,
         call: &ast::Function,
         at: &mut ExprBinder<'_>,
@@ -294,7 +292,7 @@ impl Binder<'_> {
     }
 
     /// Records what a call of the built-in function `name` does besides returning a value.
-    pub(super) fn record_call_effects(&mut self, name: &str) {
+    pub(in crate::bind) fn record_call_effects(&mut self, name: &str) {
         let is_in = |prefixes: &[&str]| prefixes.iter().any(|start| name.starts_with(start));
         self.access.effects.may_wait |= is_in(&WAITING_FUNCTIONS) || is_in(&SLOT_FUNCTIONS);
         self.access.effects.has_lasting_effects |=
@@ -381,7 +379,7 @@ impl Binder<'_> {
         }
     }
 
-    pub(super) fn aggregate(
+    pub(in crate::bind) fn aggregate(
         &mut self,
         call: &ast::Function,
         name: &QualifiedName,
@@ -478,7 +476,9 @@ impl Binder<'_> {
         args = self.exprs.json_aggregate_args(aggregate, args, arguments.distinct)?;
         let filter = self.aggregate_filter(call, at)?;
         let order = match (call.within_group.as_slice(), args.last()) {
-            ([key], Some(sorted)) => vec![super::select::sort_key(sorted.clone(), key)?],
+            ([key], Some(sorted)) => {
+                vec![crate::bind::query::select::sort_key(sorted.clone(), key)?]
+            }
             // Removing duplicates sorts the values in their stored form, which is not their order.
             ([], Some(_))
                 if arguments.distinct
@@ -548,7 +548,7 @@ impl Binder<'_> {
                         SqlError::new(SqlState::InvalidColumnReference, message)
                     })?;
                 }
-                keys.push(super::select::sort_key(expr, key)?);
+                keys.push(crate::bind::query::select::sort_key(expr, key)?);
             }
         }
         Ok(keys)

@@ -12,8 +12,8 @@ use basalt_expr::{CastContext, Expr};
 use basalt_plan::logical::{AggregateCall, SortKey};
 use basalt_types::{Datum, SqlType};
 
-use super::select::sort_key;
-use super::{Binder, ExprBinder};
+use crate::bind::query::select::sort_key;
+use crate::bind::{Binder, ExprBinder};
 
 /// Returns whether `name` is a hypothetical-set aggregate if it is called with `WITHIN GROUP`.
 pub(super) fn is_hypothetical_set(name: &str) -> bool {

@@ -1,5 +1,26 @@
 //! Binding of scalar expressions: column references, literals, parameters, operators and casts.
 
+pub(super) mod arguments;
+pub(super) mod collation;
+pub(super) mod function;
+pub(super) mod hypothetical_set;
+pub(super) mod object_literals;
+pub(super) mod outer_aggregate;
+pub(super) mod polymorphism;
+pub(super) mod result_domain;
+pub(super) mod row_comparison;
+pub(super) mod row_domains;
+pub(super) mod row_values;
+pub(super) mod set_returning;
+pub(super) mod sql_defined;
+pub(super) mod sql_function;
+pub(super) mod subquery;
+pub(super) mod system_columns;
+pub(super) mod user_aggregate;
+pub(super) mod user_call;
+pub(super) mod variables;
+pub(super) mod window;
+
 use basalt_ast::{
     self as ast, Access, CaseWhen, Ident, IsTest, LikeKind, Operator, Span, Star, TypeName, Value,
 };
@@ -14,12 +35,12 @@ use basalt_fiber::preemption::charge;
 use basalt_types::function_def::DomainRef;
 use basalt_types::{Datum, SqlType};
 
-use super::row_comparison::check_same_width;
+use self::row_comparison::check_same_width;
+use self::system_columns::{is_stored, is_system_column, system_column, unsupported_reference};
+use super::ddl::user_type::ResolvedType;
 use super::scope::{ColumnLookup, Scope, ambiguous, no_column};
 use super::stored_expression::column_type_mismatch;
-use super::system_columns::{is_stored, is_system_column, system_column, unsupported_reference};
-use super::user_type::ResolvedType;
-use super::{Binder, ExprBinder, set_returning, type_names};
+use super::{Binder, ExprBinder, type_names};
 
 impl Binder<'_> {
     /// Binds and type-checks an expression against the scope of `at`. String literals and untyped
@@ -658,7 +679,7 @@ impl Binder<'_> {
         // Constant folding builds the array of a list without parameters.
         if has_params
             && self.may_evaluate_once(at)
-            && let Some(array) = condition.long_list_to_array(super::user_call::is_fixed)
+            && let Some(array) = condition.long_list_to_array(user_call::is_fixed)
         {
             *array = self.evaluated_once(std::mem::replace(array, Expr::bool(true)), at)?;
         }
@@ -677,7 +698,7 @@ impl Binder<'_> {
         let low = self.operand(low, at)?;
         // The input is copied, so nested uses of BETWEEN double the size at each level.
         let nodes = input.node_count();
-        if nodes > super::sql_function::COPIED_NODES_MAX {
+        if nodes > sql_function::COPIED_NODES_MAX {
             self.charge_inlined_nodes(nodes)?;
         }
         let (above, below) = if negated { ("<", ">") } else { (">=", "<=") };

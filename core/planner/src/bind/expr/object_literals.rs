@@ -1,6 +1,6 @@
 //! Checks of the literals of OID alias types, such as `'t'::regclass`, in a new stored definition.
 //!
-//! PostgreSQL resolves such a literal once. Basalt [stores the OID](super::resolved_tree) if it
+//! PostgreSQL resolves such a literal once. Basalt [stores the OID](crate::bind::resolved_tree) if it
 //! can, and otherwise looks the name up at each use. A name may stay only if it cannot come to mean
 //! another object: that of a built-in object, or one that keeps its object from being renamed.
 
@@ -9,11 +9,11 @@ use basalt_catalog::ddl::namespaces::PUBLIC_NAMESPACE;
 use basalt_parser::parse_name;
 use basalt_types::{SqlType, array_text, stored_name};
 
-use super::{Binder, is_temporary};
+use crate::bind::{Binder, is_temporary};
 
 /// The form in which the catalog stores a definition.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum StoredAs {
+pub(in crate::bind) enum StoredAs {
     Tree,
     /// An encoded expression, as for a `CHECK` constraint.
     Expression,
@@ -25,7 +25,7 @@ impl Binder<'_> {
     /// # Errors
     /// The input error of a name that does not exist, or `0A000` for a role and for a name that
     /// would not follow a rename.
-    pub(super) fn check_object_literals(&self, form: StoredAs) -> SqlResult<()> {
+    pub(in crate::bind) fn check_object_literals(&self, form: StoredAs) -> SqlResult<()> {
         for literal in self.exprs.tracked_literals() {
             let (text, Some(ty)) = (&literal.text, literal.object_type) else { continue };
             let Some(element) = ty.element() else {
@@ -81,7 +81,7 @@ impl Binder<'_> {
 
     /// Returns the OID of the user-defined relation, type, function or schema that `name` means as
     /// input of the OID alias type `ty`. Returns `None` for any other object, including an index.
-    pub(super) fn literal_object(&self, name: &str, ty: SqlType) -> Option<u32> {
+    pub(in crate::bind) fn literal_object(&self, name: &str, ty: SqlType) -> Option<u32> {
         let catalog = self.context.catalog;
         let oid = match name.parse() {
             Ok(oid) => oid,

@@ -16,7 +16,7 @@ use basalt_expr::Expr;
 use basalt_plan::logical::AggregateCall;
 
 use super::subquery::OuterScope;
-use super::{AGGREGATE_COLUMN, Binder, ExprBinder};
+use crate::bind::{AGGREGATE_COLUMN, Binder, ExprBinder};
 
 impl ExprBinder<'_> {
     /// Adds `call` to the aggregates of this clause's query, and returns its placeholder column.

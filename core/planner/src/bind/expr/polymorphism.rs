@@ -11,7 +11,7 @@ use basalt_types::function_def::FunctionDef;
 use basalt_types::sql_type::RangeFamily;
 use basalt_types::{SqlType, stored_name};
 
-use super::Binder;
+use crate::bind::Binder;
 
 /// The types that one call gives to the polymorphic types.
 #[derive(Clone, Copy, Default)]
@@ -99,7 +99,7 @@ pub(super) fn result_sources(
 }
 
 /// Checks that the inputs of a new function determine each polymorphic type in its result.
-pub(super) fn check_result(def: &FunctionDef) -> SqlResult<()> {
+pub(in crate::bind) fn check_result(def: &FunctionDef) -> SqlResult<()> {
     let is_determined = |result: SqlType| {
         let mut inputs = def.inputs().map(|input| input.ty).filter(|ty| ty.is_polymorphic());
         inputs.any(|ty| {

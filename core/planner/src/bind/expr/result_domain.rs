@@ -19,12 +19,12 @@ use basalt_types::function_def::{FunctionDef, FunctionVolatility, ParameterMode}
 
 use super::arguments::Notation;
 use super::sql_function::SqlCall;
-use super::{Binder, ExprBinder, WINDOW_COLUMN};
+use crate::bind::{Binder, ExprBinder, WINDOW_COLUMN};
 
 impl Binder<'_> {
     /// Returns the OID of the domain of `value`, the bound form of `written` in the clause `at`, or
     /// `None` if it has a base type.
-    pub(super) fn domain_of(
+    pub(in crate::bind) fn domain_of(
         &mut self,
         written: &ast::Expr,
         value: &Expr,
@@ -104,7 +104,7 @@ impl Binder<'_> {
 
     /// Resolves a call as [`Binder::sql_call`] does. Also returns the OID of the domain that its
     /// result takes from its `arguments`, if there is one.
-    pub(super) fn call_with_domain(
+    pub(in crate::bind) fn call_with_domain(
         &mut self,
         name: &QualifiedName,
         overloads: &[Arc<FunctionDef>],

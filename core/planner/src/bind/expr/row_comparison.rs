@@ -5,7 +5,7 @@ use basalt_ast::{self as ast, Operator};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
 
-use super::{Binder, ExprBinder};
+use crate::bind::{Binder, ExprBinder};
 
 impl Binder<'_> {
     /// Binds `left op right` for two row constructors, given as their lists of fields. `op` is a

@@ -11,8 +11,8 @@ use basalt_expr::{CaseArm, CastContext, Expr};
 use basalt_types::SqlType;
 use basalt_types::user_type::DomainDef;
 
-use super::Binder;
 use super::sql_function::check_depth;
+use crate::bind::Binder;
 
 /// The names of the fields that have a domain, each with that domain.
 type FieldDomains = Vec<(String, Arc<DomainDef>)>;
@@ -32,7 +32,7 @@ impl Binder<'_> {
     /// Returns a condition that is true if `row` is NULL or its fields satisfy their domains, and that
     /// otherwise fails. The column definitions of `alias` give the domains of an anonymous row. Returns
     /// `None` if there is nothing to check.
-    pub(super) fn field_check(
+    pub(in crate::bind) fn field_check(
         &mut self,
         row: &Expr,
         alias: Option<&TableAlias>,
@@ -76,7 +76,10 @@ impl Binder<'_> {
 
     /// Checks the fields of those `operands` that may have taken their row type from the others, as
     /// the literal does in `coalesce(address, '(a,b)')`.
-    pub(super) fn check_converted_rows(&mut self, operands: Vec<&mut Expr>) -> SqlResult<()> {
+    pub(in crate::bind) fn check_converted_rows(
+        &mut self,
+        operands: Vec<&mut Expr>,
+    ) -> SqlResult<()> {
         use Expr::{Array, Cast, Constant, Param, Row};
         for operand in operands {
             if matches!(
@@ -91,7 +94,7 @@ impl Binder<'_> {
     }
 
     /// Converts `value` to `ty`, and checks the domains of its fields unless it had that type.
-    pub(super) fn coerce_checking_fields(
+    pub(in crate::bind) fn coerce_checking_fields(
         &mut self,
         value: Expr,
         ty: SqlType,
@@ -105,7 +108,7 @@ impl Binder<'_> {
     }
 
     /// Returns whether a value of `ty` has, at any depth, a field whose domain has constraints.
-    pub(super) fn has_field_domains(&mut self, ty: SqlType) -> SqlResult<bool> {
+    pub(in crate::bind) fn has_field_domains(&mut self, ty: SqlType) -> SqlResult<bool> {
         let (mut pending, mut seen) = (vec![ty], Vec::new());
         while let Some(ty) = pending.pop() {
             let ty = ty.element().unwrap_or(ty);
@@ -123,7 +126,7 @@ impl Binder<'_> {
     }
 
     /// Returns the type OID of the domain of the field `id` of the type `row`, if it has one.
-    pub(super) fn selected_domain(&mut self, row: SqlType, id: u32) -> Option<u32> {
+    pub(in crate::bind) fn selected_domain(&mut self, row: SqlType, id: u32) -> Option<u32> {
         let SqlType::Composite(ty) = row else { return None };
         let name = &ty.def().fields[ty.def().position(id)?].name;
         let domains = self.field_domains(row, None).ok()?;

@@ -5,9 +5,9 @@ use basalt_base::{SqlResult, SqlState};
 use basalt_expr::Expr;
 use basalt_expr::tree::CaseArm;
 
-use super::expr::column_ref;
-use super::scope::{Scope, ScopeTable};
-use super::{Binder, ExprBinder};
+use super::column_ref;
+use crate::bind::scope::{Scope, ScopeTable};
+use crate::bind::{Binder, ExprBinder};
 
 /// The columns that make up a whole-row reference to a table in some scope.
 struct WholeRow {
@@ -42,7 +42,7 @@ impl WholeRow {
 impl Binder<'_> {
     /// Binds the fields of a row constructor, `(a, b)` or `ROW(a, b)`. Returns `None` for any other
     /// expression.
-    pub(super) fn row_constructor(
+    pub(in crate::bind) fn row_constructor(
         &mut self,
         expr: &ast::Expr,
         at: &mut ExprBinder<'_>,

@@ -23,11 +23,11 @@ use basalt_plan::{Logical, ResultColumn};
 use basalt_types::SqlType;
 
 use super::arguments::strip_void_params;
-use super::query::apply_column_aliases;
-use super::record_functions::record_fields;
-use super::row_functions::{JsonRows, is_json_record_function};
-use super::scope::{Scope, ScopeColumn, ScopeTable};
-use super::{Binder, BoundQuery, ExprBinder, SET_COLUMN};
+use crate::bind::query::apply_column_aliases;
+use crate::bind::query::record_functions::record_fields;
+use crate::bind::query::row_functions::{JsonRows, is_json_record_function};
+use crate::bind::scope::{Scope, ScopeColumn, ScopeTable};
+use crate::bind::{Binder, BoundQuery, ExprBinder, SET_COLUMN};
 
 /// The built-in set-returning functions and their output column names. An empty list means a single
 /// column named after the function or its alias. Their implementations in the function table return
@@ -66,7 +66,7 @@ const SET_RETURNING_FUNCTIONS: &[(&str, &[&str])] = &[
     ("pg_partition_tree", &["relid", "parentrelid", "isleaf", "level"]),
 ];
 
-pub(super) fn output_names(name: &str) -> &'static [&'static str] {
+pub(in crate::bind) fn output_names(name: &str) -> &'static [&'static str] {
     SET_RETURNING_FUNCTIONS
         .iter()
         .find(|(existing, _)| *existing == name)
@@ -91,7 +91,7 @@ fn srf_not_allowed(clause: &str) -> SqlError {
 /// Rewrites `SELECT generate_series(1, 5000000)` to call the function in `FROM`, where its rows are
 /// streamed instead of collected in an array that could be too large. Returns `None` unless the
 /// query is a lone `generate_series` call with literal arguments.
-pub(super) fn series_in_from(select: &ast::Select) -> Option<ast::Select> {
+pub(in crate::bind) fn series_in_from(select: &ast::Select) -> Option<ast::Select> {
     const NAME: &str = "generate_series";
     let [SelectItem::Expr { expr: ast::Expr::Function(call), alias }] = &select.projection[..]
     else {
@@ -118,7 +118,7 @@ pub(super) fn series_in_from(select: &ast::Select) -> Option<ast::Select> {
 }
 
 /// An unbound function call in `FROM`.
-pub(super) struct TableFunction<'q> {
+pub(in crate::bind) struct TableFunction<'q> {
     /// The function's name, or an empty string for `ROWS FROM`, whose calls are `args`.
     pub name: String,
     pub args: &'q [ast::Expr],
@@ -128,7 +128,7 @@ pub(super) struct TableFunction<'q> {
 
 /// Returns the expressions of an argument list, or `0A000` if any is not a plain positional
 /// argument.
-pub(super) fn plain_arguments(args: &Arguments) -> SqlResult<&[ast::Expr]> {
+pub(in crate::bind) fn plain_arguments(args: &Arguments) -> SqlResult<&[ast::Expr]> {
     if args.star || args.variadic || !args.names.is_empty() {
         return Err(SqlError::unsupported("a named argument"));
     }
@@ -260,7 +260,7 @@ impl Binder<'_> {
     /// Binds a built-in function in `FROM`, evaluated for each row of `left`. `is_left_join` keeps
     /// left rows for which the function returns nothing. Returns the combined plan and a scope with
     /// only the function's columns.
-    pub(super) fn function_in_from(
+    pub(in crate::bind) fn function_in_from(
         &mut self,
         call: &TableFunction<'_>,
         left: Logical,

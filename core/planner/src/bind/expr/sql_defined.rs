@@ -5,7 +5,7 @@ use basalt_base::SqlResult;
 use basalt_expr::Expr;
 use basalt_parser::parse_expression;
 
-use super::{Binder, ExprBinder};
+use crate::bind::{Binder, ExprBinder};
 
 /// The functions without arguments that return a column of the session's row in `pg_stat_activity`.
 const ACTIVITY_COLUMNS: [(&str, &str); 3] = [
@@ -31,7 +31,7 @@ impl Binder<'_> {
         let value = parse_expression(&text)
             .and_then(|expr| self.with_resolved_names(|binder| binder.expr(&expr, at)));
         self.resolution = resolution;
-        value.map(Some).map_err(super::copy::without_position)
+        value.map(Some).map_err(crate::bind::dml::copy::without_position)
     }
 }
 

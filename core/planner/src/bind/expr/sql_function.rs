@@ -33,13 +33,13 @@ use basalt_types::{Datum, SqlType};
 
 use super::arguments::Notation;
 use super::function::is_built_in;
-use super::implicit_casts::Target;
 use super::polymorphism::Polymorphs;
-use super::query::{BoundQuery, as_dml};
-use super::scope::{Scope, ScopeColumn, ScopeTable};
 use super::subquery::{Correlation, OuterScope};
 use super::user_call::set_result_domains;
-use super::{Binder, ExprBinder, OUTER_PARAM, is_temporary};
+use crate::bind::implicit_casts::Target;
+use crate::bind::query::{BoundQuery, as_dml};
+use crate::bind::scope::{Scope, ScopeColumn, ScopeTable};
+use crate::bind::{Binder, ExprBinder, OUTER_PARAM, is_temporary};
 
 /// The maximum nesting depth of inlined calls.
 const CALL_DEPTH_MAX: usize = 32;
@@ -55,7 +55,7 @@ const CALL_COST_BYTES: usize = 64;
 pub(super) const COPIED_NODES_MAX: usize = 64;
 
 /// A resolved call to an SQL function, with one coerced argument per parameter.
-pub(super) struct SqlCall {
+pub(in crate::bind) struct SqlCall {
     pub def: Arc<FunctionDef>,
     pub args: Vec<Expr>,
     /// The positions of the written arguments whose common type is that of the result.
@@ -68,7 +68,7 @@ pub(super) struct SqlCall {
 }
 
 /// An unbound call in `FROM`, with the user-defined functions that match its name.
-pub(super) struct NamedCall<'q> {
+pub(in crate::bind) struct NamedCall<'q> {
     pub name: &'q QualifiedName,
     pub overloads: Vec<Arc<FunctionDef>>,
     pub arguments: &'q Arguments,
@@ -77,7 +77,7 @@ pub(super) struct NamedCall<'q> {
 
 impl Binder<'_> {
     /// Returns the built-in routines and the user-defined functions called `name`, in search path order.
-    pub(super) fn sql_functions(&self, name: &QualifiedName) -> Vec<Arc<FunctionDef>> {
+    pub(in crate::bind) fn sql_functions(&self, name: &QualifiedName) -> Vec<Arc<FunctionDef>> {
         let catalog = self.context.catalog;
         if let Some(def) = name.oid().and_then(|oid| catalog.function_by_oid(oid)) {
             self.require_usage_of(&def.schema, name.span);
@@ -124,7 +124,7 @@ impl Binder<'_> {
     }
 
     /// Resolves a call as [`Binder::sql_call`] does, but may choose a procedure.
-    pub(super) fn routine_call(
+    pub(in crate::bind) fn routine_call(
         &mut self,
         name: &QualifiedName,
         overloads: &[Arc<FunctionDef>],
@@ -217,7 +217,10 @@ impl Binder<'_> {
 
     /// Binds the stored default of a parameter in an empty scope. Subqueries and statement
     /// parameters are rejected.
-    pub(super) fn parameter_default(&mut self, default: &basalt_ast::Expr) -> SqlResult<Expr> {
+    pub(in crate::bind) fn parameter_default(
+        &mut self,
+        default: &basalt_ast::Expr,
+    ) -> SqlResult<Expr> {
         let resolution = self.resolution.take();
         let (scope, subqueries) = (Scope::default(), self.subqueries.len());
         let mut at = ExprBinder::new(&scope, "DEFAULT expressions");
@@ -311,7 +314,7 @@ impl Binder<'_> {
 
     /// Adds `count` to the number of inlined nodes, and returns `54001` if the total exceeds
     /// [`INLINED_NODES_MAX`].
-    pub(super) fn charge_inlined_nodes(&mut self, count: usize) -> SqlResult<()> {
+    pub(in crate::bind) fn charge_inlined_nodes(&mut self, count: usize) -> SqlResult<()> {
         self.inlined_nodes += count;
         if self.inlined_nodes > INLINED_NODES_MAX {
             return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded")
@@ -360,7 +363,7 @@ impl Binder<'_> {
     /// Inlines a call to an SQL function in `FROM`. Returns the plan of its rows and a scope with
     /// its columns, with `alias` applied. Any lateral references in the arguments must already be
     /// bound as correlated parameters.
-    pub(super) fn sql_call_rows(
+    pub(in crate::bind) fn sql_call_rows(
         &mut self,
         call: SqlCall,
         alias: Option<&TableAlias>,
@@ -429,7 +432,7 @@ impl Binder<'_> {
     ///
     /// Also returns the correlated parameters that represent the function's arguments. The value of
     /// each is a column whose index is the argument's position.
-    pub(super) fn function_query(
+    pub(in crate::bind) fn function_query(
         &mut self,
         def: &FunctionDef,
     ) -> SqlResult<(BoundQuery, Vec<CorrelatedParam>)> {
@@ -561,7 +564,7 @@ impl Binder<'_> {
     }
 
     /// Returns the call if a `FROM` item may call a function that is not built in, or else `None`.
-    pub(super) fn sql_function_in_from<'q>(
+    pub(in crate::bind) fn sql_function_in_from<'q>(
         &self,
         factor: &'q ast::TableFactor,
     ) -> Option<NamedCall<'q>> {
@@ -584,7 +587,7 @@ impl Binder<'_> {
 
 /// Returns the parameter type for each argument of a call of `def`, in the form of
 /// [`overload::built_in_signatures`]. Returns `None` if arguments of `types` do not fit.
-pub(super) fn call_signature(
+pub(in crate::bind) fn call_signature(
     def: &Arc<FunctionDef>,
     types: &[SqlType],
     notation: Notation<'_>,
@@ -747,7 +750,7 @@ fn too_deep() -> SqlError {
     SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded")
 }
 
-pub(super) fn check_depth(value: Expr) -> SqlResult<Expr> {
+pub(in crate::bind) fn check_depth(value: Expr) -> SqlResult<Expr> {
     if value.depth() > EXPR_DEPTH_MAX { Err(too_deep()) } else { Ok(value) }
 }
 
@@ -796,7 +799,7 @@ fn strict(value: Expr, args: &[Expr], ty: SqlType) -> Expr {
 }
 
 /// Returns the `42P13` error for a body that does not match the declared return type.
-pub(super) fn return_type_mismatch(def: &FunctionDef, detail: &str) -> SqlError {
+pub(in crate::bind) fn return_type_mismatch(def: &FunctionDef, detail: &str) -> SqlError {
     let declared = match def.returns.ty {
         Some(ty) => ty.info().sql_name,
         None => "record",

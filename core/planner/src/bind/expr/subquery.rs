@@ -1,7 +1,7 @@
 //! Binding of subqueries in expressions.
 //!
 //! An uncorrelated subquery is evaluated once. A scalar or `EXISTS` subquery runs before the
-//! statement and becomes a parameter (see [`super::SUBQUERY_PARAM`]). An `IN` subquery becomes a
+//! statement and becomes a parameter (see [`crate::bind::SUBQUERY_PARAM`]). An `IN` subquery becomes a
 //! [`Mark`](basalt_plan::logical::Mark) node that probes a hash table of its rows.
 //!
 //! If a parameter's subquery fails, the error is deferred until the parameter is read, because
@@ -10,7 +10,7 @@
 //! needs it.
 //!
 //! A correlated subquery becomes a `Mark` that is reevaluated for each input row. Its outer
-//! references are parameters (see [`super::OUTER_PARAM`]) that the node sets. A
+//! references are parameters (see [`crate::bind::OUTER_PARAM`]) that the node sets. A
 //! [guard](ExprBinder::guard_marks) skips it for rows where `CASE`, `COALESCE`, `AND` or `OR` does
 //! not need its value.
 //!
@@ -33,17 +33,17 @@ use basalt_plan::logical::{AggregateCall, CorrelatedParam, LogicalAggregate, Mar
 use basalt_plan::{Logical, SubqueryKind};
 use basalt_types::SqlType;
 
-use super::query::{BoundQuery, column_expr};
 use super::row_comparison::check_subquery_width;
-use super::scope::{ColumnLookup, Scope};
 use super::window::PendingWindow;
-use super::{
+use crate::bind::query::{BoundQuery, column_expr};
+use crate::bind::scope::{ColumnLookup, Scope};
+use crate::bind::{
     AGGREGATE_COLUMN, Binder, BoundSubquery, ExprBinder, MARK_COLUMN, OUTER_PARAM, SUBQUERY_PARAM,
     SubqueryBody, WINDOW_COLUMN,
 };
 
 /// An enclosing scope of the subquery being bound.
-pub(super) struct OuterScope {
+pub(in crate::bind) struct OuterScope {
     pub scope: Rc<Scope>,
     /// The columns of this scope that the subquery references, each with the parameter that carries
     /// it.
@@ -65,7 +65,7 @@ impl OuterScope {
 
 /// A bound subquery that is waiting to be added to the plan as a `Mark` node, which appends the
 /// subquery's result to each input row as an extra column.
-pub(super) struct PendingMark {
+pub(in crate::bind) struct PendingMark {
     pub subquery: Logical,
     pub kind: MarkKind,
     pub arguments: Vec<CorrelatedParam>,
@@ -189,7 +189,7 @@ impl Binder<'_> {
     /// Binds a subquery that returns at most one row, and returns an expression for each column.
     /// The values are NULL if there is no row. The row is packed into one record, so that the
     /// subquery is evaluated only once.
-    pub(super) fn row_subquery(
+    pub(in crate::bind) fn row_subquery(
         &mut self,
         query: &ast::Query,
         at: &mut ExprBinder<'_>,
@@ -370,7 +370,7 @@ impl Binder<'_> {
     }
 
     /// Returns the correlated parameter that carries `value`, adding one to `arguments` if necessary.
-    pub(super) fn pass_argument(
+    pub(in crate::bind) fn pass_argument(
         &mut self,
         value: Expr,
         arguments: &mut Vec<CorrelatedParam>,
@@ -471,7 +471,10 @@ impl ExprBinder<'_> {
     /// Merges identical pending subqueries, so that a subquery in `GROUP BY` matches its copy in
     /// the select list. `exprs` must include every expression outside `self` that may contain their
     /// placeholders.
-    pub(super) fn dedup_marks<'e>(&mut self, exprs: impl IntoIterator<Item = &'e mut Expr>) {
+    pub(in crate::bind) fn dedup_marks<'e>(
+        &mut self,
+        exprs: impl IntoIterator<Item = &'e mut Expr>,
+    ) {
         let mut new_indexes: Vec<usize> = Vec::with_capacity(self.marks.len());
         let mut unique: Vec<PendingMark> = Vec::with_capacity(self.marks.len());
         for mut mark in std::mem::take(&mut self.marks) {
@@ -493,7 +496,7 @@ impl ExprBinder<'_> {
     /// Restricts the pending subqueries from index `before` on to run only for rows where
     /// `condition` holds, as a `CASE` branch requires. Does nothing if the condition is volatile or
     /// reads the result of a window or set-returning function.
-    pub(super) fn guard_marks(&mut self, before: usize, condition: impl FnOnce() -> Expr) {
+    pub(in crate::bind) fn guard_marks(&mut self, before: usize, condition: impl FnOnce() -> Expr) {
         if self.marks.len() == before {
             return;
         }
@@ -519,7 +522,7 @@ impl ExprBinder<'_> {
 
     /// Fails with `0A000` if any bound subquery needs its result appended to the input row by a
     /// `Mark` node. Used for clauses whose input cannot be extended with more columns.
-    pub(super) fn reject_marks(&self) -> SqlResult<()> {
+    pub(in crate::bind) fn reject_marks(&self) -> SqlResult<()> {
         let construct = match self.marks.first().map(|mark| &mark.kind) {
             None => return Ok(()),
             Some(MarkKind::In { .. }) => "IN with a subquery",
@@ -575,7 +578,7 @@ impl PendingMark {
 
     /// Returns all expressions that are evaluated on the input row: correlated values, `IN` keys
     /// and the guard.
-    pub(super) fn exprs_mut(&mut self) -> Vec<&mut Expr> {
+    pub(in crate::bind) fn exprs_mut(&mut self) -> Vec<&mut Expr> {
         let (mut all, others) = self.parts_mut();
         all.extend(others);
         all
@@ -583,7 +586,7 @@ impl PendingMark {
 
     /// Returns the expressions evaluated on the input row in two lists: the correlated values, and
     /// the `IN` keys with the guard.
-    pub(super) fn parts_mut(&mut self) -> (Vec<&mut Expr>, Vec<&mut Expr>) {
+    pub(in crate::bind) fn parts_mut(&mut self) -> (Vec<&mut Expr>, Vec<&mut Expr>) {
         let keys = match &mut self.kind {
             MarkKind::In { keys, .. } => keys.as_mut_slice(),
             MarkKind::Scalar | MarkKind::Exists => &mut [],

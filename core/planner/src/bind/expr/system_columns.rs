@@ -13,9 +13,9 @@ use basalt_expr::{CaseArm, CompareOp, Expr, ROW_IDENTIFIER};
 use basalt_sysviews::pg_catalog;
 use basalt_types::{Datum, SqlType};
 
-use super::expr::column_ref;
-use super::scope::{Scope, ScopeColumn, ScopeTable, ambiguous};
-use super::{Binder, ExprBinder};
+use super::column_ref;
+use crate::bind::scope::{Scope, ScopeColumn, ScopeTable, ambiguous};
+use crate::bind::{Binder, ExprBinder};
 use crate::row_identifier::identified_key;
 
 const XMAX: &str = "xmax";
@@ -29,7 +29,7 @@ pub(super) fn unsupported_reference(name: &str, scope: &Scope) -> Option<SqlErro
     None
 }
 
-pub(super) fn is_stored(table: &ScopeTable, scope: &Scope) -> bool {
+pub(in crate::bind) fn is_stored(table: &ScopeTable, scope: &Scope) -> bool {
     !table.key.is_empty() && scope.columns[table.first].origin.is_some()
 }
 
@@ -165,7 +165,7 @@ impl Binder<'_> {
 }
 
 /// Adds `xmax` to `scope`, which is that of the `RETURNING` clause of an `INSERT`.
-pub(super) fn add_xmax(scope: &mut Scope) {
+pub(in crate::bind) fn add_xmax(scope: &mut Scope) {
     scope.columns.push(ScopeColumn {
         name: XMAX.to_owned(),
         ty: SqlType::Xid,

@@ -26,9 +26,9 @@ use basalt_types::function_def::{
 
 use super::arguments::Notation;
 use super::function::is_built_in;
-use super::routine_definition::invalid_definition;
 use super::sql_function::SqlCall;
-use super::{Binder, CATALOG_SCHEMA, ExprBinder};
+use crate::bind::ddl::routine_definition::invalid_definition;
+use crate::bind::{Binder, CATALOG_SCHEMA, ExprBinder};
 
 /// A function that an aggregate calls.
 struct SupportFunction {
@@ -41,7 +41,10 @@ struct SupportFunction {
 }
 
 impl Binder<'_> {
-    pub(super) fn create_aggregate(&mut self, stmt: &CreateAggregateStmt) -> SqlResult<Ddl> {
+    pub(in crate::bind) fn create_aggregate(
+        &mut self,
+        stmt: &CreateAggregateStmt,
+    ) -> SqlResult<Ddl> {
         let missing = |name| invalid_definition(format!("aggregate {name} must be specified"));
         let (state, domain) =
             self.signature_type(stmt.state.as_ref().ok_or_else(|| missing("stype"))?)?;

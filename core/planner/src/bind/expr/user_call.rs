@@ -12,14 +12,14 @@ use basalt_types::composite::{CompositeField, CompositeType};
 use basalt_types::function_def::{DomainRef, FunctionBody, FunctionDef, FunctionVolatility};
 use basalt_types::{SqlType, quote_identifier};
 
-use super::query::{BoundQuery, as_dml};
 use super::sql_function::{SqlCall, reads_outer_row};
 use super::subquery::Correlation;
-use super::{Binder, ExprBinder, Scope};
+use crate::bind::query::{BoundQuery, as_dml};
+use crate::bind::{Binder, ExprBinder, Scope};
 
 impl Binder<'_> {
     /// Returns whether the calls of `def` can be replaced with its body.
-    pub(super) fn may_inline(&self, def: &FunctionDef) -> bool {
+    pub(in crate::bind) fn may_inline(&self, def: &FunctionDef) -> bool {
         let is_plain = |ty: SqlType| !ty.is_row() && ty != SqlType::Void;
         let needs_own_snapshot =
             self.calls_volatile_functions && def.volatility == FunctionVolatility::Volatile;
@@ -47,7 +47,7 @@ impl Binder<'_> {
     }
 
     /// Returns whether `value` calls a routine that is declared `VOLATILE` and is not inlined.
-    pub(super) fn calls_volatile_routine(&self, value: &Expr) -> bool {
+    pub(in crate::bind) fn calls_volatile_routine(&self, value: &Expr) -> bool {
         value.has_call(|function| {
             let def = self.context.catalog.function_by_oid(function.oid);
             matches!(function.body, Body::User(_))
@@ -180,7 +180,7 @@ impl Binder<'_> {
 
     /// Returns the type of a function's rows in `FROM`, which `alias` must define if it is
     /// `record`.
-    pub(super) fn with_column_definitions(
+    pub(in crate::bind) fn with_column_definitions(
         &mut self,
         declared: SqlType,
         alias: Option<&TableAlias>,

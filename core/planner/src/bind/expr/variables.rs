@@ -9,8 +9,8 @@ use basalt_expr::Expr;
 use basalt_parser::{VariableConflict, Variables};
 use basalt_types::SqlType;
 
-use super::query::BoundQuery;
-use super::{Binder, ExprBinder};
+use crate::bind::query::BoundQuery;
+use crate::bind::{Binder, ExprBinder};
 
 impl Binder<'_> {
     /// Returns whether the text that is being bound is part of a routine. The text of a view or of
@@ -22,7 +22,7 @@ impl Binder<'_> {
     }
 
     /// Binds a name as a column or as a variable of the enclosing routine.
-    pub(super) fn column_or_variable(
+    pub(in crate::bind) fn column_or_variable(
         &mut self,
         parts: &[Ident],
         at: &mut ExprBinder<'_>,
@@ -71,7 +71,10 @@ impl Binder<'_> {
     }
 
     /// Returns the rows of the transition table `name`, or `None` if there is no such table.
-    pub(super) fn transition_table(&mut self, name: &str) -> SqlResult<Option<BoundQuery>> {
+    pub(in crate::bind) fn transition_table(
+        &mut self,
+        name: &str,
+    ) -> SqlResult<Option<BoundQuery>> {
         let position = |name: String| self.variables.names.iter().position(|known| *known == name);
         let (true, [Some(ty), Some(rows)]) =
             (self.sees_variables(), Variables::table_parameters(name).map(position))
@@ -83,7 +86,7 @@ impl Binder<'_> {
     }
 
     /// Returns a reference to each field of `name.*`, where `name` is a table or a composite value.
-    pub(super) fn star_fields(
+    pub(in crate::bind) fn star_fields(
         &mut self,
         star: &Star,
         at: &mut ExprBinder<'_>,
@@ -121,7 +124,7 @@ impl Binder<'_> {
 
     /// Returns `values` with each `name.*` replaced by its fields, or `None` if it has no such
     /// item.
-    pub(super) fn expand_stars(
+    pub(in crate::bind) fn expand_stars(
         &mut self,
         values: &[ast::Expr],
         at: &mut ExprBinder<'_>,
@@ -179,6 +182,6 @@ impl Binder<'_> {
 }
 
 /// Returns whether `expr` is `name.*`.
-pub(super) fn is_star(expr: &ast::Expr) -> bool {
+pub(in crate::bind) fn is_star(expr: &ast::Expr) -> bool {
     matches!(expr, ast::Expr::Star(_))
 }

@@ -23,13 +23,13 @@ use basalt_plan::logical::SortKey;
 use basalt_plan::window::{Frame, FrameBound, FrameOffset, FrameUnit, WindowCall, WindowKind};
 use basalt_types::SqlType;
 
-use super::select::sort_key;
-use super::{Binder, ExprBinder, WINDOW_COLUMN};
+use crate::bind::query::select::sort_key;
+use crate::bind::{Binder, ExprBinder, WINDOW_COLUMN};
 use crate::optimizer::is_volatile;
 
 /// A bound window function call whose `Window` node has not been added to the plan yet.
 #[derive(PartialEq)]
-pub(super) struct PendingWindow {
+pub(in crate::bind) struct PendingWindow {
     pub partition: Vec<Expr>,
     pub order: Vec<SortKey>,
     pub call: WindowCall,
@@ -65,7 +65,7 @@ fn windowing_error(message: impl Into<String>) -> SqlError {
 
 impl Binder<'_> {
     /// Validates every definition in the `WINDOW` clause, including unused ones.
-    pub(super) fn check_windows(&mut self, at: &ExprBinder<'_>) -> SqlResult<()> {
+    pub(in crate::bind) fn check_windows(&mut self, at: &ExprBinder<'_>) -> SqlResult<()> {
         for (place, NamedWindow { name, .. }) in at.named_windows.iter().enumerate() {
             let folded = name.value.clone();
             if at.named_windows[..place].iter().any(|other| other.name.value == folded) {

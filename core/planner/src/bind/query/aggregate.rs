@@ -22,7 +22,7 @@ use basalt_expr::{CaseArm, Expr};
 use basalt_types::{Datum, SqlType};
 
 use super::group_by::GroupBy;
-use super::{AGGREGATE_COLUMN, GROUPING_COLUMN, MARK_COLUMN, Scope};
+use crate::bind::{AGGREGATE_COLUMN, GROUPING_COLUMN, MARK_COLUMN, Scope};
 
 /// The grouping keys of a `SELECT`, used to rewrite its expressions over the aggregation's output.
 pub struct Grouping<'s> {

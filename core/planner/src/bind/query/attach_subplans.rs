@@ -25,9 +25,9 @@ use basalt_plan::Logical;
 use basalt_plan::logical::{AggregateCall, CorrelatedParam, Mark, ProjectSet, SetExpansion};
 use basalt_plan::window::{FrameBound, Windows};
 
-use super::subquery::PendingMark;
-use super::window::PendingWindow;
-use super::{AGGREGATE_COLUMN, Binder, ExprBinder, MARK_COLUMN, SET_COLUMN, WINDOW_COLUMN};
+use crate::bind::expr::subquery::PendingMark;
+use crate::bind::expr::window::PendingWindow;
+use crate::bind::{AGGREGATE_COLUMN, Binder, ExprBinder, MARK_COLUMN, SET_COLUMN, WINDOW_COLUMN};
 
 /// The final column indexes of the results of subqueries, window functions and set-returning
 /// functions. Expressions refer to these results by placeholder indexes until the nodes that
@@ -187,7 +187,7 @@ impl ExprBinder<'_> {
 
     /// Adds the nodes for all collected subqueries, window functions and set-returning functions on
     /// top of `input`, and replaces their placeholders in `exprs` with the resulting columns.
-    pub(super) fn attach_subplans<'e>(
+    pub(in crate::bind) fn attach_subplans<'e>(
         &mut self,
         input: Logical,
         exprs: impl IntoIterator<Item = &'e mut Expr>,

@@ -31,14 +31,14 @@ use basalt_types::extension::ExtensionDef;
 use basalt_types::stored_name;
 use basalt_types::{Datum, SqlType};
 
-use super::arguments::strip_void_params;
-use super::partition_recursion::own_rows;
-use super::query::{apply_column_aliases, table_scope};
-use super::scope::{ColumnLookup, Scope, ScopeColumn, ScopeTable, ambiguous};
-use super::set_returning::{TableFunction, plain_arguments};
-use super::sql_function::NamedCall;
-use super::subquery::OuterScope;
-use super::{Binder, BoundQuery, ExprBinder};
+use super::{apply_column_aliases, table_scope};
+use crate::bind::expr::arguments::strip_void_params;
+use crate::bind::expr::set_returning::{TableFunction, plain_arguments};
+use crate::bind::expr::sql_function::NamedCall;
+use crate::bind::expr::subquery::OuterScope;
+use crate::bind::partition_recursion::own_rows;
+use crate::bind::scope::{ColumnLookup, Scope, ScopeColumn, ScopeTable, ambiguous};
+use crate::bind::{Binder, BoundQuery, ExprBinder};
 
 /// The properties of a join that determine which side supplies a merged `USING` column.
 #[derive(Clone, Copy)]
@@ -51,7 +51,10 @@ struct UsingJoin {
 impl Binder<'_> {
     /// Binds a `FROM` list as the cross join of its items and returns the plan and its scope. An
     /// empty list yields one row with no columns.
-    pub(super) fn table_list(&mut self, from: &[TableWithJoins]) -> SqlResult<(Logical, Scope)> {
+    pub(in crate::bind) fn table_list(
+        &mut self,
+        from: &[TableWithJoins],
+    ) -> SqlResult<(Logical, Scope)> {
         // `LATERAL` in this list must not expose the `FROM` items of enclosing queries. If they are
         // visible at all, it is as ordinary outer scopes.
         let saved = std::mem::replace(&mut self.first_sibling, self.siblings.len());
@@ -227,7 +230,7 @@ impl Binder<'_> {
                 let scope = Scope::default();
                 let mut at = ExprBinder::new(&scope, "FROM");
                 if name.schema.is_none()
-                    && super::function::is_built_in(&name.name)
+                    && crate::bind::expr::function::is_built_in(&name.name)
                     && !binder.is_user_call(name, arguments, &at)?
                     && let Some(call) = function(factor)?
                 {
@@ -425,7 +428,11 @@ impl Binder<'_> {
     /// Makes `value`, a reference to a column of `scope`, show the current name of its object if it
     /// is a `regclass` or similar column of a table that the statement changes. Such a table is not
     /// read through [`Binder::with_current_names`].
-    pub(super) fn with_current_name(&mut self, value: Expr, scope: &Scope) -> SqlResult<Expr> {
+    pub(in crate::bind) fn with_current_name(
+        &mut self,
+        value: Expr,
+        scope: &Scope,
+    ) -> SqlResult<Expr> {
         let Expr::Column { index, ty, .. } = value else { return Ok(value) };
         let origin = scope.columns.get(index).and_then(|column| column.origin);
         match origin.is_some_and(|(table, _)| self.access.relations.writes.contains(&table)) {
@@ -436,7 +443,7 @@ impl Binder<'_> {
 
     /// Returns a scan of all columns of a relation and its scope, with table and column aliases
     /// applied.
-    pub(super) fn scan(
+    pub(in crate::bind) fn scan(
         &mut self,
         relation: Relation,
         alias: Option<&TableAlias>,
@@ -491,7 +498,7 @@ impl Binder<'_> {
         self.aliased(bound, &name, Some(alias))
     }
 
-    pub(super) fn aliased(
+    pub(in crate::bind) fn aliased(
         &mut self,
         mut bound: BoundQuery,
         name: &str,
@@ -886,7 +893,7 @@ fn cross_join(left: Logical, right: Logical) -> Logical {
     Logical::Join(Join::new(JoinKind::Inner, left, right, Vec::new()))
 }
 
-pub(super) fn scope_expr(scope: &Scope, index: usize) -> Expr {
+pub(in crate::bind) fn scope_expr(scope: &Scope, index: usize) -> Expr {
     let column = &scope.columns[index];
     Expr::Column { index, ty: column.ty, typmod: column.typmod }
 }
@@ -963,7 +970,7 @@ fn scope_table(relation: &Relation, alias: Option<&TableAlias>) -> ScopeTable {
 }
 
 /// Returns all columns of a relation, including hidden ones, as scope columns.
-pub(super) fn scope_columns(relation: &Relation) -> Vec<ScopeColumn> {
+pub(in crate::bind) fn scope_columns(relation: &Relation) -> Vec<ScopeColumn> {
     let mut removed = 0;
     (0..relation.width())
         .filter_map(|index| {

@@ -12,9 +12,9 @@ use basalt_ast::{self as ast, GroupItem};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
 
-use super::scope::ColumnLookup;
 use super::select::{SelectList, check_target_count};
-use super::{Binder, ExprBinder};
+use crate::bind::scope::ColumnLookup;
+use crate::bind::{Binder, ExprBinder};
 
 const SETS_MAX: usize = 4_096;
 const CUBE_MAX: usize = 12;
@@ -37,7 +37,7 @@ enum GroupByItem<'q> {
 impl Binder<'_> {
     /// Binds a `GROUP BY` clause, whose items may refer to the select list `outputs`. Returns
     /// `None` if the query has no such clause.
-    pub(super) fn group_by(
+    pub(in crate::bind) fn group_by(
         &mut self,
         select: &ast::Select,
         outputs: &SelectList,
@@ -85,11 +85,11 @@ impl Binder<'_> {
     fn add_group_key(&mut self, mut key: Expr, keys: &mut Vec<Expr>) -> SqlResult<usize> {
         self.unknown_to_text(&mut key)?;
         let has = |columns: std::ops::Range<usize>| key.columns().any(|at| columns.contains(&at));
-        if has(super::WINDOW_COLUMN..super::SET_COLUMN) {
+        if has(crate::bind::WINDOW_COLUMN..crate::bind::SET_COLUMN) {
             let message = "window functions are not allowed in GROUP BY";
             return Err(SqlError::new(SqlState::WindowingError, message));
         }
-        if has(super::AGGREGATE_COLUMN..usize::MAX) {
+        if has(crate::bind::AGGREGATE_COLUMN..usize::MAX) {
             let message = "aggregate functions are not allowed in GROUP BY";
             return Err(SqlError::new(SqlState::GroupingError, message));
         }

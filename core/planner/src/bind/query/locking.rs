@@ -23,13 +23,12 @@ use basalt_plan::logical::{Join, JoinKind, LockedTable, OwnChanges, Scan};
 use basalt_plan::partition::Routing;
 use basalt_plan::{Logical, RowLock, RowLocking, WaitPolicy};
 
-use super::Binder;
-use super::SubqueryBody;
-use super::query::QueryModifiers;
-use super::scope::Scope;
+use super::QueryModifiers;
+use crate::bind::scope::Scope;
+use crate::bind::{Binder, SubqueryBody};
 
 /// A locking clause that applies to the `FROM` items being bound.
-pub(super) struct LockingClause {
+pub(in crate::bind) struct LockingClause {
     /// The name after `OF`, or `None` if the clause applies to all items.
     pub of: Option<String>,
     pub locking: RowLocking,
@@ -54,7 +53,7 @@ impl LockingClause {
 
 impl Binder<'_> {
     /// Returns how the rows of the `FROM` item `alias` are locked, or `None` if they are not.
-    pub(super) fn locking_of(&self, alias: &str) -> Option<RowLocking> {
+    pub(in crate::bind) fn locking_of(&self, alias: &str) -> Option<RowLocking> {
         let applies = |clause: &&LockingClause| clause.of.as_ref().is_none_or(|of| of == alias);
         let clauses = self.locking_clauses.iter().filter(applies);
         clauses.map(|clause| clause.locking).reduce(RowLocking::strongest)
@@ -115,7 +114,7 @@ impl Binder<'_> {
             return Ok(());
         };
         *locking = self.locking_of(alias);
-        if locking.is_some() && !super::privileges::is_lockable(table) {
+        if locking.is_some() && !crate::bind::privileges::is_lockable(table) {
             let kind = relation_kind_name(table);
             let message = format!("cannot lock rows in {kind} \"{}\"", table.name);
             return Err(SqlError::new(SqlState::WrongObjectType, message));

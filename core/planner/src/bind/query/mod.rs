@@ -1,6 +1,19 @@
 //! Binding of queries: `WITH`, set operations, `VALUES`, and the `ORDER BY`, `LIMIT` and locking
 //! clauses that follow a query body.
 
+pub(super) mod aggregate;
+pub(super) mod attach_subplans;
+pub(super) mod from;
+pub(super) mod group_by;
+pub(super) mod locking;
+pub(super) mod record_functions;
+pub(super) mod recursive_cte;
+pub(super) mod row_functions;
+pub(super) mod rows_from;
+pub(super) mod search_and_cycle;
+pub(super) mod select;
+pub(super) mod values;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::rc::Rc;
@@ -17,9 +30,9 @@ use basalt_plan::window::{Frame, FrameBound, FrameUnit, WindowCall, WindowKind, 
 use basalt_plan::{Logical, ResultColumn, SubqueryKind};
 use basalt_types::{Datum, SqlType};
 
-use super::modifying_cte::WithClauseInfo;
+use self::values::{ValuesRow, values_plan};
+use super::dml::modifying_cte::WithClauseInfo;
 use super::scope::{Scope, ScopeColumn, ScopeTable};
-use super::values::{ValuesRow, values_plan};
 use super::{Binder, BoundCte, BoundSubquery, ExprBinder, SUBQUERY_PARAM, SubqueryBody};
 
 /// The number of relations above which a `NOT MATERIALIZED` CTE is inlined at most once.
@@ -365,7 +378,7 @@ impl Binder<'_> {
         // The domain that each column has in all rows so far.
         let mut domains: Vec<Option<u32>> = Vec::new();
         for row in &values.rows {
-            super::select::check_target_count(row.len())?;
+            select::check_target_count(row.len())?;
             let mut at = ExprBinder::new(&scope, "VALUES");
             let exprs = self.exprs(row, &mut at)?;
             for (index, (written, value)) in row.iter().zip(&exprs).enumerate() {
@@ -439,7 +452,7 @@ impl Binder<'_> {
                         expr
                     }
                 };
-                keys.push(super::select::sort_key(expr, key)?);
+                keys.push(select::sort_key(expr, key)?);
             }
             bound.plan = Logical::Sort { input: Box::new(bound.plan), keys };
         }

@@ -12,7 +12,7 @@ use basalt_types::SqlType::{
 };
 use basalt_types::composite::{CompositeField, CompositeType};
 
-use super::Binder;
+use crate::bind::Binder;
 
 type Fields = &'static [(&'static str, SqlType)];
 
@@ -42,14 +42,18 @@ const RECORD_FUNCTIONS: &[(&str, Fields)] = &[
 ];
 
 /// Returns the output columns of the function `name`, or `None` if it is not one of these.
-pub(super) fn record_fields(name: &str) -> Option<Fields> {
+pub(in crate::bind) fn record_fields(name: &str) -> Option<Fields> {
     RECORD_FUNCTIONS.iter().find(|(known, _)| *known == name).map(|(_, fields)| *fields)
 }
 
 impl Binder<'_> {
     /// Binds a call of the function `name`, after adding its default arguments and collecting its
     /// variadic ones in an array.
-    pub(super) fn record_texts(&mut self, name: &str, mut args: Vec<Expr>) -> SqlResult<Expr> {
+    pub(in crate::bind) fn record_texts(
+        &mut self,
+        name: &str,
+        mut args: Vec<Expr>,
+    ) -> SqlResult<Expr> {
         if name == CREATE_SLOT && matches!(args.len(), 2 | 3) {
             args.resize(4, Expr::bool(false));
         }
@@ -68,7 +72,7 @@ impl Binder<'_> {
     }
 
     /// Converts `text` to a record with `fields`.
-    pub(super) fn parse_record(&mut self, text: Expr, fields: Fields) -> SqlResult<Expr> {
+    pub(in crate::bind) fn parse_record(&mut self, text: Expr, fields: Fields) -> SqlResult<Expr> {
         let field = |(name, ty): &(&str, SqlType)| CompositeField {
             name: (*name).to_owned(),
             ty: *ty,
@@ -80,7 +84,7 @@ impl Binder<'_> {
 
     /// Replaces the text of a record with its `fields`, in `plan` and in the `columns` that the
     /// function has appended to it. The text is the first of those.
-    pub(super) fn expand_record(
+    pub(in crate::bind) fn expand_record(
         &mut self,
         plan: Logical,
         fields: Fields,

@@ -14,13 +14,16 @@ use basalt_plan::logical::{CteScan, RecursiveCte, WORKING_TABLE};
 use basalt_plan::{Ddl, Logical};
 use basalt_types::quote_identifier;
 
-use super::procedure::parse_body;
-use super::query::QueryModifiers;
-use super::{Binder, BoundCte, BoundQuery, BoundSubquery, SubqueryBody};
+use super::QueryModifiers;
+use crate::bind::dml::procedure::parse_body;
+use crate::bind::{Binder, BoundCte, BoundQuery, BoundSubquery, SubqueryBody};
 
 impl Binder<'_> {
     /// Binds `CREATE RECURSIVE VIEW` as a view whose query is a recursive CTE with the view's name.
-    pub(super) fn create_recursive_view(&mut self, stmt: &CreateViewStmt) -> SqlResult<Ddl> {
+    pub(in crate::bind) fn create_recursive_view(
+        &mut self,
+        stmt: &CreateViewStmt,
+    ) -> SqlResult<Ddl> {
         let columns: Vec<String> = stmt.columns.iter().map(|name| quote_identifier(name)).collect();
         let (name, columns) = (quote_identifier(&stmt.name.name), columns.join(", "));
         let text =
@@ -32,7 +35,7 @@ impl Binder<'_> {
             cte.query.clone_from(&stmt.query);
         }
         let plain = CreateViewStmt { is_recursive: false, query, ..stmt.clone() };
-        self.create_view(&plain).map_err(super::copy::without_position)
+        self.create_view(&plain).map_err(crate::bind::dml::copy::without_position)
     }
 
     /// Binds a CTE that may reference itself. Returns `None` if its body is not a `UNION`.

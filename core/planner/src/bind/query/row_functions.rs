@@ -13,19 +13,22 @@ use basalt_plan::logical::SetExpansion;
 use basalt_plan::{Logical, ResultColumn};
 use basalt_types::SqlType;
 
-use super::set_returning::TableFunction;
-use super::{Binder, ExprBinder};
+use crate::bind::expr::set_returning::TableFunction;
+use crate::bind::{Binder, ExprBinder};
 
 /// Returns whether `name` is a function that expands JSON into records, such as `json_to_record` or
 /// `jsonb_populate_recordset`.
-pub(super) fn is_json_record_function(name: &str) -> bool {
+pub(in crate::bind) fn is_json_record_function(name: &str) -> bool {
     let name = name.strip_prefix("jsonb_").or_else(|| name.strip_prefix("json_"));
     matches!(name, Some("to_record" | "to_recordset" | "populate_record" | "populate_recordset"))
 }
 
 /// Returns the parameter types of the JSON record function `name`, in the form of
 /// [`overload::built_in_signatures`]. Returns `None` unless it accepts arguments of `types`.
-pub(super) fn json_record_signature(name: &str, types: &[SqlType]) -> Option<Vec<SqlType>> {
+pub(in crate::bind) fn json_record_signature(
+    name: &str,
+    types: &[SqlType],
+) -> Option<Vec<SqlType>> {
     let json = if name.starts_with("jsonb_") { SqlType::Jsonb } else { SqlType::Json };
     let (last, base) = types.split_last()?;
     let fits = is_json_record_function(name)
@@ -35,14 +38,14 @@ pub(super) fn json_record_signature(name: &str, types: &[SqlType]) -> Option<Vec
 }
 
 /// A bound call of a function that expands JSON into records.
-pub(super) enum JsonRows {
+pub(in crate::bind) enum JsonRows {
     One(Expr),
     Set(SetExpansion),
 }
 
 impl Binder<'_> {
     /// Binds a call of the JSON record function `name`. `call` is given for one in `FROM`.
-    pub(super) fn json_rows(
+    pub(in crate::bind) fn json_rows(
         &mut self,
         name: &str,
         args: Vec<Expr>,
@@ -80,7 +83,7 @@ impl Binder<'_> {
     }
 
     /// Binds a call of the JSON record function `name` in the clause `at`.
-    pub(super) fn json_rows_in_expr(
+    pub(in crate::bind) fn json_rows_in_expr(
         &mut self,
         name: &str,
         args: Vec<Expr>,
@@ -94,7 +97,7 @@ impl Binder<'_> {
     }
 
     /// Replaces each row among `columns`, which `call` has appended to `plan`, with its fields.
-    pub(super) fn expand_row_columns(
+    pub(in crate::bind) fn expand_row_columns(
         &mut self,
         plan: Logical,
         columns: Vec<ResultColumn>,

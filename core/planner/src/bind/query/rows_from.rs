@@ -8,13 +8,13 @@ use basalt_plan::{Logical, ResultColumn};
 use basalt_types::SqlType;
 
 use super::select::column_name;
-use super::set_returning::{TableFunction, output_names};
-use super::{AGGREGATE_COLUMN, Binder, ExprBinder, SET_COLUMN, Scope};
+use crate::bind::expr::set_returning::{TableFunction, output_names};
+use crate::bind::{AGGREGATE_COLUMN, Binder, ExprBinder, SET_COLUMN, Scope};
 
 impl Binder<'_> {
     /// Binds the functions in `call` for each row of `left`, whose columns are `scope`. Returns a plan
     /// that appends their columns to those rows, and the appended columns.
-    pub(super) fn rows_from(
+    pub(in crate::bind) fn rows_from(
         &mut self,
         call: &TableFunction<'_>,
         left: Logical,

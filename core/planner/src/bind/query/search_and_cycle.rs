@@ -18,8 +18,8 @@ use basalt_expr::Expr;
 use basalt_plan::{Logical, ResultColumn};
 use basalt_types::{Datum, SqlType};
 
-use super::query::{BoundQuery, column_expr};
-use super::{Binder, ExprBinder, Scope};
+use super::{BoundQuery, column_expr};
+use crate::bind::{Binder, ExprBinder, Scope};
 
 /// The name of the first field of a breadth-first order.
 const DEPTH_FIELD: &str = "*DEPTH*";

@@ -22,11 +22,11 @@ use basalt_types::stored_tree::Dependency;
 
 use super::aggregate::Grouping;
 use super::group_by::GroupBy;
-use super::query::{BoundLimit, BoundQuery, QueryModifiers, column_expr};
-use super::scope::Scope;
-use super::set_returning::series_in_from;
-use super::window::PendingWindow;
-use super::{Binder, ExprBinder};
+use super::{BoundLimit, BoundQuery, QueryModifiers, column_expr};
+use crate::bind::expr::set_returning::series_in_from;
+use crate::bind::expr::window::PendingWindow;
+use crate::bind::scope::Scope;
+use crate::bind::{Binder, ExprBinder};
 use crate::optimizer::LateProjection;
 
 /// A bound select list.
@@ -75,7 +75,7 @@ impl DistinctClause {
 }
 
 impl Binder<'_> {
-    pub(super) fn select(
+    pub(in crate::bind) fn select(
         &mut self,
         select: &Select,
         modifiers: QueryModifiers<'_>,
@@ -166,7 +166,7 @@ impl Binder<'_> {
     /// Binds `condition` against `scope` and returns `plan` filtered by it. Subqueries that must
     /// run per row are added below the filter as mark joins. `clause` names the clause, such as
     /// `WHERE`, in error messages.
-    pub(super) fn filter(
+    pub(in crate::bind) fn filter(
         &mut self,
         plan: Logical,
         scope: &Scope,
@@ -391,7 +391,7 @@ impl Binder<'_> {
 
     /// Coerces an expression of type `unknown` to `text`, so that it can be sorted, grouped or
     /// returned.
-    pub(super) fn unknown_to_text(&mut self, expr: &mut Expr) -> SqlResult<()> {
+    pub(in crate::bind) fn unknown_to_text(&mut self, expr: &mut Expr) -> SqlResult<()> {
         if expr.ty() == SqlType::Unknown {
             let taken = std::mem::replace(expr, Expr::bool(true));
             *expr = self.exprs.coerce(taken, SqlType::Text, -1, CastContext::Implicit)?;
@@ -440,7 +440,7 @@ impl Binder<'_> {
     }
 
     /// Binds a `RETURNING` list and returns its expressions and result columns.
-    pub(super) fn returning_list(
+    pub(in crate::bind) fn returning_list(
         &mut self,
         items: &[SelectItem],
         at: &mut ExprBinder<'_>,
@@ -571,7 +571,7 @@ impl Binder<'_> {
         let mut bound = Vec::with_capacity(items.len());
         for item in items {
             // A row constructor sorts by each of its fields in turn.
-            let parts = super::expr::row_fields(item.expr.without_parens());
+            let parts = crate::bind::expr::row_fields(item.expr.without_parens());
             for part in parts.unwrap_or(std::slice::from_ref(&item.expr)) {
                 let key = match parts {
                     Some(_) => OrderItem::Expr(self.sort_expr(part, at)?),
@@ -723,7 +723,7 @@ fn group(
 
 /// Builds the sort key for an `ORDER BY` item. By default, NULLs sort last in ascending order and
 /// first in descending order.
-pub(super) fn sort_key(expr: Expr, item: &ast::OrderByExpr) -> SqlResult<SortKey> {
+pub(in crate::bind) fn sort_key(expr: Expr, item: &ast::OrderByExpr) -> SqlResult<SortKey> {
     if expr.ty().has_rows() && !memcomparable::is_orderable(expr.ty()) {
         return Err(memcomparable::not_orderable(expr.ty()));
     }
@@ -744,7 +744,7 @@ pub(super) fn sort_key(expr: Expr, item: &ast::OrderByExpr) -> SqlResult<SortKey
 }
 
 /// Returns whether a sort order is descending: `DESC` or `USING >`.
-pub(super) fn is_descending(key: &ast::OrderByExpr) -> SqlResult<bool> {
+pub(in crate::bind) fn is_descending(key: &ast::OrderByExpr) -> SqlResult<bool> {
     let operator = match &key.sort {
         None | Some(SortOrder::Asc) => return Ok(false),
         Some(SortOrder::Desc) => return Ok(true),
@@ -779,7 +779,7 @@ fn output_column(exprs: &[Expr], index: usize) -> Expr {
 }
 
 /// Returns the name that PostgreSQL gives to an output column without an alias.
-pub(super) fn column_name(expr: &ast::Expr) -> String {
+pub(in crate::bind) fn column_name(expr: &ast::Expr) -> String {
     figure_column_name(expr).map_or_else(|| "?column?".to_owned(), |(name, _)| name)
 }
 

@@ -17,10 +17,10 @@ use basalt_fiber::preemption::charge;
 use basalt_plan::Logical;
 use basalt_plan::logical::SetKind;
 
-use super::ExprBinder;
+use crate::bind::ExprBinder;
 
 /// One bound row of a `VALUES` list.
-pub(super) struct ValuesRow {
+pub(in crate::bind) struct ValuesRow {
     pub exprs: Vec<Expr>,
     /// A plan that computes the results of the subqueries and set-returning functions in this row's
     /// expressions, or `None` if none needs a plan node of its own.
@@ -44,7 +44,7 @@ impl ValuesRow {
 
 /// Returns a plan that produces the `rows` of a `VALUES` list in order. Each row has `width`
 /// columns.
-pub(super) fn values_plan(width: usize, rows: Vec<ValuesRow>) -> Logical {
+pub(in crate::bind) fn values_plan(width: usize, rows: Vec<ValuesRow>) -> Logical {
     let mut parts = Vec::new();
     for ValuesRow { exprs, marks } in rows {
         match (marks, parts.last_mut()) {
