@@ -27,6 +27,7 @@ use super::bind::{
     BindContext, Binder, BoundCall, BoundConflict, BoundStatement, BoundSubquery, OUTER_PARAM,
     Returning, SUBQUERY_PARAM, SubqueryBody, finish_requirements, is_temporary,
 };
+use crate::bind::DdlBinder;
 use crate::optimizer::{Estimator, rewrite};
 use crate::parts::{Parts, add_partitions};
 
@@ -169,7 +170,7 @@ fn plan_statement(
             return Ok(without_rows(Plan::Plugin(stmt.clone()), &mut binder.access));
         }
         Stmt::Ddl(ddl) => {
-            let change = binder.schema_change(ddl)?;
+            let change = DdlBinder(binder).schema_change(ddl)?;
             // A `TRUNCATE` can fire triggers.
             let tables = binder.changed_tables(None)?.filter(|tables| !tables.is_empty());
             let procedural = tables
@@ -180,7 +181,7 @@ fn plan_statement(
             });
         }
         Stmt::Definition(definition, options) => {
-            let change = binder.definition(definition)?;
+            let change = DdlBinder(binder).definition(definition)?;
             let params = if binder.variables.names.is_empty() {
                 Vec::new()
             } else {
@@ -206,7 +207,7 @@ fn plan_statement(
             return Ok(without_rows(Plan::Session(stmt), &mut binder.access));
         }
         Stmt::Access(stmt) => {
-            let stmt = binder.access_statement(stmt)?;
+            let stmt = DdlBinder(binder).access_statement(stmt)?;
             return Ok(without_rows(Plan::Access(stmt), &mut binder.access));
         }
         Stmt::AlterSystem(stmt) => {

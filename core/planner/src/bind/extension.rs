@@ -1,4 +1,4 @@
-//! Binding of `CREATE`, `ALTER` and `DROP EXTENSION`, and of the names that extensions provide.
+//! Binding of the names that extensions provide.
 //!
 //! The objects of an installed extension are found whether or not its schema is on the search path.
 //! The exception is the operators and functions of `citext` that also exist for `text`. PostgreSQL
@@ -6,10 +6,7 @@
 
 use basalt_ast::QualifiedName;
 use basalt_base::{SqlError, SqlResult};
-use basalt_catalog::ddl::{DdlRequest, ExtensionRequest, PLPGSQL, undefined_extension};
 use basalt_expr::{CastContext, Expr, function};
-use basalt_parser::ExtensionStmt;
-use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;
 use basalt_sysviews::virtual_table;
 use basalt_types::SqlType;
@@ -19,45 +16,8 @@ use super::Binder;
 use crate::system_relation;
 
 impl Binder<'_> {
-    pub(super) fn extension_statement(&mut self, stmt: &ExtensionStmt) -> SqlResult<Ddl> {
-        let (tag, request) = match stmt.clone() {
-            ExtensionStmt::Create { name, schema, version, if_not_exists } => {
-                let schema = match schema {
-                    Some(schema) => schema,
-                    None if self.extension_oid(&name).is_ok() => String::new(),
-                    None => self.default_creation_schema(&name)?,
-                };
-                (
-                    "CREATE EXTENSION",
-                    ExtensionRequest::Create { name, schema, version, if_not_exists },
-                )
-            }
-            ExtensionStmt::Update { name, version } => {
-                ("ALTER EXTENSION", ExtensionRequest::Update { name, version })
-            }
-            ExtensionStmt::SetSchema { name, schema } => {
-                ("ALTER EXTENSION", ExtensionRequest::SetSchema { name, schema })
-            }
-            ExtensionStmt::Drop { names, if_exists, cascade } => {
-                ("DROP EXTENSION", ExtensionRequest::Drop { names, if_exists, cascade })
-            }
-        };
-        Ok(Ddl::new(tag, DdlRequest::Extension(request)))
-    }
-
-    fn default_creation_schema(&self, name: &str) -> SqlResult<String> {
-        self.creation_schema(&QualifiedName::plain(name))
-    }
-
-    fn installed_extension(&self, extension: Extension) -> Option<&ExtensionDef> {
+    pub(super) fn installed_extension(&self, extension: Extension) -> Option<&ExtensionDef> {
         self.context.catalog.extensions().iter().find(|def| def.extension == extension)
-    }
-
-    /// Returns the OID of the installed extension `name`, or `42704` if there is none.
-    pub(super) fn extension_oid(&self, name: &str) -> SqlResult<u32> {
-        let def = Extension::from_name(name).and_then(|known| self.installed_extension(known));
-        let oid = if name == PLPGSQL.0 { Some(PLPGSQL.2) } else { def.map(|def| def.oid) };
-        oid.ok_or_else(|| undefined_extension(name))
     }
 
     /// Returns whether `name` can refer to an object of `extension`, which must be installed.

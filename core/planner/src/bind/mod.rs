@@ -16,7 +16,11 @@
 //! Aggregates, window functions, set-returning functions and correlated subqueries need plan nodes
 //! of their own. Until those nodes are built, each is represented by a *placeholder column* whose
 //! index lies in a reserved range. A subquery that is evaluated by a `Mark` node, which appends its
-//! result to each input row, is called a *mark*. See [`subquery`].
+//! result to each input row, is called a *mark*. See [`expr::subquery`].
+//!
+//! [`expr`], [`query`] and [`dml`] bind the three kinds of syntax that contain each other, and so
+//! share one [`Binder`]. [`ddl`] builds on them with a [`DdlBinder`]. The files beside these folders
+//! resolve names, check privileges, and prepare the definitions that the catalog stores.
 
 mod canonical_text;
 mod ddl;
@@ -33,11 +37,14 @@ mod resolution;
 mod resolved_tree;
 mod row_security;
 mod scope;
+mod set_constraints;
 mod statement;
 mod stored_expression;
+mod table_draft;
 mod temporary_tables;
 mod type_names;
 
+pub use self::ddl::DdlBinder;
 pub use self::dml::merge::BoundMerge;
 pub use self::dml::procedure::BoundCall;
 pub use basalt_ast::CATALOG_SCHEMA;
@@ -57,6 +64,7 @@ use basalt_ast::{NamedWindow, QualifiedName, Span};
 use basalt_base::limits::EXPR_DEPTH_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_catalog::access::Required;
+use basalt_catalog::ddl::{ObjectName, needed_by_constraint};
 use basalt_expr::{Expr, ExprBuilder, ParamTypes};
 use basalt_parser::Source;
 use basalt_plan::catalog::{Catalog, Relation};
@@ -65,7 +73,7 @@ use basalt_plan::{Logical, SubqueryKind, TableAccess};
 use basalt_types::schema::TableRef;
 use basalt_types::{FormatSettings, SqlType};
 
-use self::dml::foreign_key::DmlKind;
+use self::dml::DmlKind;
 use self::expr::subquery::{OuterScope, PendingMark};
 use self::expr::window::PendingWindow;
 use self::query::locking::LockingClause;
@@ -519,5 +527,42 @@ impl<'a> Binder<'a> {
         schema.cloned().ok_or_else(|| {
             SqlError::new(SqlState::InvalidSchemaName, "no schema has been selected to create in")
         })
+    }
+
+    /// Fails with 0A000 if `name` is qualified with a database other than the current one.
+    fn check_database(&self, name: &QualifiedName) -> SqlResult<()> {
+        let Some(database) = &name.database else { return Ok(()) };
+        if database == self.context.catalog.database_name() {
+            return Ok(());
+        }
+        let message = format!(
+            "cross-database references are not implemented: \"{database}.{}\"",
+            name.display()
+        );
+        Err(self.error_at(SqlState::FeatureNotSupported, message, name.span))
+    }
+
+    /// Returns whether `name` is an index and no other kind of relation.
+    fn is_index(&mut self, name: &QualifiedName) -> bool {
+        self.find_relation(name).is_none()
+            && matches!(self.existing_index(name, false), Ok(Some(_)))
+    }
+
+    fn existing_index(
+        &mut self,
+        name: &QualifiedName,
+        to_drop: bool,
+    ) -> SqlResult<Option<ObjectName>> {
+        let catalog = self.context.catalog;
+        self.require_schema_usage(name);
+        let found = match &name.schema {
+            Some(schema) => catalog.index(schema, &name.name),
+            None => self.schemas().find_map(|schema| catalog.index(schema, &name.name)),
+        };
+        let Some((table, id)) = found else { return Ok(None) };
+        if to_drop && table.is_constraint(id) {
+            return Err(needed_by_constraint(&name.name, &table.name));
+        }
+        Ok(Some(ObjectName { schema: table.schema.clone(), name: name.name.clone() }))
     }
 }

@@ -24,8 +24,8 @@ use basalt_plan::{Arbiter, Ddl, Logical, Plan, Prepared};
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnDef, ColumnIndex, RelationKind, TableDef, TableRef};
 
-use super::dml::copy::without_position;
 use super::dml::updatable_view::{DmlTarget, reading_role};
+use super::dml::without_position;
 use super::query::locking::LockingClause;
 use super::scope::Scope;
 use super::{BindContext, Binder, is_temporary};
@@ -256,7 +256,7 @@ impl Binder<'_> {
             && let Relation::Table(table) = self.relation(&target.name).map_err(without_position)?
         {
             if let Some(name) = target.columns.iter().find(|name| table.column(name).is_none()) {
-                return Err(super::ddl::alter::undefined_column(&table, name));
+                return Err(super::table_draft::undefined_column(&table, name));
             }
             self.access.read_indirectly(table.id);
         }

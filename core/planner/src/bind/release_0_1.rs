@@ -27,7 +27,7 @@ use basalt_types::{FormatSettings, stored_name};
 
 use super::dml::procedure::parse_body;
 use super::resolution::store;
-use super::{BindContext, Binder, DEFAULT_SCHEMA};
+use super::{BindContext, Binder, DEFAULT_SCHEMA, DdlBinder};
 
 /// Replaces the texts in `catalog`, which was decoded from format 1, with resolved trees.
 pub fn convert_release_0_1(catalog: &mut Catalog) -> SqlResult<()> {
@@ -68,8 +68,12 @@ fn resolve(database: &Catalog, kind: TreeKind<'_>, old: &StoredTree) -> SqlResul
     match (kind, stored_tree::decode(old)?) {
         (TreeKind::View, Definition::Query(query)) => resolver.resolve_query(query),
         (TreeKind::Default(ty), Definition::Expr(expr)) => resolver.resolve_default(expr, ty),
-        (TreeKind::Policy(table), Definition::Expr(expr)) => resolver.resolve_policy(table, expr),
-        (TreeKind::Trigger(table), Definition::Expr(expr)) => resolver.resolve_when(table, expr),
+        (TreeKind::Policy(table), Definition::Expr(expr)) => {
+            DdlBinder(&mut resolver).resolve_policy(table, expr)
+        }
+        (TreeKind::Trigger(table), Definition::Expr(expr)) => {
+            DdlBinder(&mut resolver).resolve_when(table, expr)
+        }
         (TreeKind::Body(def), Definition::Body(statements)) => binder.resolve_body(def, statements),
         _ => Ok(old.clone()),
     }

@@ -25,7 +25,7 @@ use basalt_types::stored_name;
 use basalt_types::stored_tree::{Dependency, StoredTree};
 use basalt_types::user_type::TypeDef;
 
-use super::dml::copy::without_position;
+use super::dml::without_position;
 use super::implicit_casts::{ExprTypes, Target, ValueType};
 use super::scope::{ColumnLookup, Scope, ScopeTable};
 use super::{Binder, ExprBinder};

@@ -22,7 +22,7 @@ use basalt_plan::{Logical, RowQuery};
 use basalt_types::policy::{PUBLIC, PolicyCommand, PolicyCondition, PolicyDef};
 use basalt_types::schema::TableRef;
 
-use super::dml::insert::target_scope;
+use super::dml::target_scope;
 use super::dml::updatable_view::DmlTarget;
 use super::query::from::scope_expr;
 use super::scope::Scope;

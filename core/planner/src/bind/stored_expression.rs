@@ -9,11 +9,11 @@ use basalt_catalog::ddl::{CreateTableRequest, IndexExpression, check_condition};
 use basalt_expr::expansion::{Expansion, ExpansionKind};
 use basalt_expr::{CastContext, Expr};
 use basalt_parser::{ColumnOption, parse_name};
-use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef};
+use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef, TableRef};
 use basalt_types::{Datum, SqlType, quote_identifier};
 
-use super::ddl::constraint::draft_scope;
 use super::expr::object_literals::StoredAs;
+use super::table_draft::draft_scope;
 use super::{Binder, ExprBinder, is_temporary};
 
 /// The name of a kind of row expression in error messages.
@@ -260,6 +260,32 @@ impl Binder<'_> {
             return Err(not_immutable("functions in index predicate must be marked IMMUTABLE"));
         }
         Ok(bound)
+    }
+
+    /// Removes a `COLLATE` clause from an index key if it names the collation of the key's column.
+    pub(super) fn without_own_collation<'k>(
+        &mut self,
+        key: &'k ast::Expr,
+        table: &TableRef,
+    ) -> SqlResult<&'k ast::Expr> {
+        let ast::Expr::Collate { expr, collation } = key.without_parens() else { return Ok(key) };
+        let ast::Expr::Identifier(column) = expr.without_parens() else { return Ok(key) };
+        let ty = self.index_column_type(table, column)?;
+        Ok(if self.collated_type(ty, collation)? == ty { expr } else { key })
+    }
+
+    /// Returns the type of a column named in `CREATE INDEX`, or `42703` if it does not exist.
+    pub(super) fn index_column_type(
+        &self,
+        table: &TableRef,
+        ident: &ast::Ident,
+    ) -> SqlResult<SqlType> {
+        let name = ident.value.clone();
+        let Some(index) = table.column(&name) else {
+            let message = format!("column \"{name}\" does not exist");
+            return Err(self.error_at(SqlState::UndefinedColumn, message, ident.span));
+        };
+        Ok(table.columns[usize::from(index)].ty)
     }
 }
 

@@ -9,9 +9,9 @@ use basalt_ast::QualifiedName;
 use basalt_base::{ConstraintId, SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::AlterTableRequest;
 use basalt_catalog::ddl::{
-    AddedColumn, ColumnTypeChange, ConstraintRequest, CreateTableRequest, DdlRequest,
-    DistributionRequest, DropOptions, IndexExpression, ObjectName, TableAlteration, add_guard,
-    dependent_generated_columns, generation_expr, split_guard,
+    AddedColumn, ColumnTypeChange, ConstraintRequest, CreateTableRequest, DdlRequest, DropOptions,
+    IndexExpression, ObjectName, TableAlteration, add_guard, dependent_generated_columns,
+    generation_expr, split_guard,
 };
 use basalt_expr::deparse::{DeparseStyle, Deparser};
 use basalt_expr::{CastContext, Expr};
@@ -26,12 +26,12 @@ use basalt_types::schema::{ColumnDef, ColumnIndex, TableRef};
 use basalt_types::stored_tree::StoredTree;
 use basalt_types::{SqlType, quote_identifier, stored_name};
 
-use super::constraint::draft_scope;
 use super::publication::set_replica_identity;
-use super::storage_parameters;
 use super::trigger::set_firing;
-use super::user_type::ResolvedType;
-use crate::bind::{Binder, ExprBinder};
+use super::{DdlBinder, storage_parameters};
+use crate::bind::ExprBinder;
+use crate::bind::expr::user_type::ResolvedType;
+use crate::bind::table_draft::{draft_scope, table_draft, undefined_column};
 
 /// The state of an `ALTER TABLE` statement while its actions are being bound.
 struct AlterTableState {
@@ -43,7 +43,7 @@ struct AlterTableState {
     notices: Vec<String>,
 }
 
-impl Binder<'_> {
+impl DdlBinder<'_, '_> {
     pub(super) fn alter_table(&mut self, alter: &AlterTable) -> SqlResult<Ddl> {
         let tag = "ALTER TABLE";
         let name = &alter.name;
@@ -379,7 +379,7 @@ impl Binder<'_> {
         let default = match &old.default {
             Some(default) if old.identity.is_none() => {
                 Some(self.with_resolved_names(|binder| {
-                    binder.converted_default(default, &old, ty, typmod)
+                    DdlBinder(binder).converted_default(default, &old, ty, typmod)
                 })?)
             }
             default => default.clone(),
@@ -393,9 +393,11 @@ impl Binder<'_> {
             typmod,
             default,
             value: (!skips_rewrite).then(|| value.to_bytes()),
-            conditions: self.with_resolved_names(|binder| binder.rebind_checks(state, at))?,
-            expressions: self
-                .with_resolved_names(|binder| binder.rebind_index_expressions(state, at))?,
+            conditions: self
+                .with_resolved_names(|binder| DdlBinder(binder).rebind_checks(state, at))?,
+            expressions: self.with_resolved_names(|binder| {
+                DdlBinder(binder).rebind_index_expressions(state, at)
+            })?,
         }))
     }
 
@@ -484,12 +486,6 @@ impl Binder<'_> {
                 .push((position, IndexExpression { value, ty: new.ty(), typmod: -1, calls }));
         }
         Ok(expressions)
-    }
-
-    /// Returns whether `name` is an index and no other kind of relation.
-    pub(in crate::bind) fn is_index(&mut self, name: &QualifiedName) -> bool {
-        self.find_relation(name).is_none()
-            && matches!(self.existing_index(name, false), Ok(Some(_)))
     }
 
     /// Binds `ALTER INDEX`. Without a new name in `rename`, it only checks the user's rights.
@@ -582,20 +578,6 @@ impl AlterTableState {
         let key = |key| ConstraintRequest::ForeignKey { key, is_validated };
         requests.extend(draft.foreign_keys.drain(..).map(key));
         self.alterations.extend(requests.into_iter().map(TableAlteration::AddConstraint));
-    }
-}
-
-/// Returns a `CREATE TABLE` request with the columns and primary key of an existing table, against
-/// which new expressions and constraints can be bound.
-pub(in crate::bind) fn table_draft(table: &TableRef) -> CreateTableRequest {
-    let has_key = table.has_primary_key();
-    CreateTableRequest {
-        columns: table.columns.clone(),
-        primary_key: if has_key { table.declared_key().to_vec() } else { Vec::new() },
-        distribution: DistributionRequest::Global,
-        engine: Some(table.engine),
-        unlogged: table.unlogged,
-        ..CreateTableRequest::new(table.schema.clone(), table.name.clone(), table.owner)
     }
 }
 
@@ -724,11 +706,6 @@ fn cannot_convert(error: SqlError, column: &str, ty: SqlType, has_using: bool) -
     };
     let message = format!("{subject} \"{column}\" cannot be cast automatically to type {ty}");
     SqlError::new(SqlState::DatatypeMismatch, message).with_hint(hint)
-}
-
-pub(in crate::bind) fn undefined_column(table: &TableRef, column: &str) -> SqlError {
-    let message = format!("column \"{column}\" of relation \"{}\" does not exist", table.name);
-    SqlError::new(SqlState::UndefinedColumn, message)
 }
 
 fn duplicate_column(table: &TableRef, column: &str) -> SqlError {

@@ -11,10 +11,9 @@ use basalt_plan::Ddl;
 use basalt_types::schema::{Distribution, TableDef};
 
 use super::alter::alter_request;
-use super::storage_parameters;
-use crate::bind::Binder;
+use super::{DdlBinder, storage_parameters};
 
-impl Binder<'_> {
+impl DdlBinder<'_, '_> {
     pub(super) fn alter_distribution(
         &mut self,
         name: &QualifiedName,

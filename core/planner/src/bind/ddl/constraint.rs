@@ -1,56 +1,23 @@
 //! Binding of table constraints: primary keys, `UNIQUE`, foreign keys and `CHECK`.
 
-use basalt_ast::{self as ast, Ident, QualifiedName};
+use basalt_ast::{self as ast, Ident};
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::ddl::CreateIndexRequest;
 use basalt_catalog::ddl::{CheckRequest, CreateTableRequest, UniqueRequest};
-use basalt_catalog::ddl::{CreateIndexRequest, named_constraints};
 use basalt_expr::Expr;
 use basalt_parser::{ColumnOption, Constraint, ConstraintKind};
 use basalt_types::exclusion::{Exclusion, ExclusionKind};
 use basalt_types::schema::{ColumnIndex, Deferral};
 
+use super::DdlBinder;
 use super::exclusion::deferrable_key;
 use crate::bind::Binder;
-use crate::bind::scope::{Scope, ScopeColumn, ScopeTable};
 use crate::bind::stored_expression::ExpressionLabel;
 
-impl Binder<'_> {
-    /// Resolves the `names` in `SET CONSTRAINTS`, or fails with 42704. Returns the qualified names
-    /// of the constraints and of their copies in partitions, which can have other names and
-    /// schemas.
-    pub fn resolve_constraints(&self, names: &[QualifiedName]) -> SqlResult<Vec<QualifiedName>> {
-        let (catalog, mut pending, mut resolved) = (self.context.catalog, Vec::new(), Vec::new());
-        for name in names {
-            self.require_schema_usage(name);
-            let find = |schema: &str| {
-                Some(catalog.constraints(schema, &name.name)).filter(|found| !found.is_empty())
-            };
-            let found = match &name.schema {
-                Some(schema) => find(schema),
-                None => self.schemas().find_map(find),
-            };
-            pending.extend(found.ok_or_else(|| {
-                let message = format!("constraint \"{}\" does not exist", name.name);
-                SqlError::new(SqlState::UndefinedObject, message)
-            })?);
-        }
-        while let Some((table, oid)) = pending.pop() {
-            if let Some((_, name)) = named_constraints(&table).find(|(known, _)| *known == oid) {
-                let schema = Some(table.schema.clone());
-                resolved.push(QualifiedName { schema, ..QualifiedName::plain(name) });
-            }
-            pending.extend(table.partitioning.partitions.iter().filter_map(|partition| {
-                let partition = catalog.table(partition.table)?;
-                let copy = partition.partitioning.copy_of(oid)?;
-                Some((partition, copy))
-            }));
-        }
-        Ok(resolved)
-    }
-
+impl DdlBinder<'_, '_> {
     /// Adds a table-level primary key, unique or foreign key constraint to `table`. `CHECK`
     /// constraints are skipped and bound later by [`Binder::check_constraints`].
-    pub(in crate::bind) fn constraint(
+    pub(super) fn constraint(
         &mut self,
         constraint: &Constraint,
         table: &mut CreateTableRequest,
@@ -136,7 +103,8 @@ impl Binder<'_> {
                 return Err(SqlError::unsupported("CHECK with NO INHERIT")
                     .with_hint("Omit NO INHERIT, which only affects table inheritance."));
             }
-            let condition = |binder: &mut Self| binder.check_condition(condition, table);
+            let condition =
+                |binder: &mut Binder<'_>| DdlBinder(binder).check_condition(condition, table);
             let (condition, calls) = self.collect_function_calls(condition)?;
             let name = name.clone();
             if name.is_some() && table.checks.iter().any(|other| other.name == name) {
@@ -159,23 +127,6 @@ impl Binder<'_> {
         let bound = self.printed(|binder| binder.row_expression(expr, table, label))?;
         self.exprs.condition("CHECK", bound).map_err(|error| self.with_position(error, expr.span()))
     }
-}
-
-/// Returns a scope that contains the columns of a table being defined, qualified by its name.
-pub(in crate::bind) fn draft_scope(table: &CreateTableRequest) -> SqlResult<Scope> {
-    let column = |column: &basalt_types::schema::ColumnDef| ScopeColumn {
-        name: column.name.clone(),
-        ty: column.ty,
-        typmod: column.typmod,
-        origin: None,
-        domain: None,
-        qualified_only: column.hidden,
-        required: None,
-    };
-    let mut scope = Scope::default();
-    let entry = ScopeTable { name: table.name.clone(), ..ScopeTable::default() };
-    scope.add(entry, table.columns.iter().map(column).collect())?;
-    Ok(scope)
 }
 
 fn set_primary_key(

@@ -14,10 +14,10 @@ use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef};
 use basalt_types::sequence::{SequenceDef, SequenceOptions};
 
+use super::DdlBinder;
 use super::constraint::multiple_keys;
-use crate::bind::Binder;
 
-impl Binder<'_> {
+impl DdlBinder<'_, '_> {
     /// Binds the `LIKE source` clause of `CREATE TABLE`: appends the source's columns to `table`,
     /// along with the defaults, constraints and indexes that its `INCLUDING` options select.
     pub(super) fn copy_like(

@@ -4,12 +4,12 @@
 //! Distribution columns are part of the [key that rows are stored under](basalt_types::stored_key),
 //! so they are always `NOT NULL`.
 
-use basalt_ast::{self as ast, QualifiedName};
+use basalt_ast::{self as ast};
 use basalt_base::limits::TABLE_COLUMNS_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::{
     ColumnSequence, CreateIndexRequest, CreateTableRequest, DdlRequest, DistributionRequest,
-    IndexKeyRequest, ObjectName, needed_by_constraint,
+    IndexKeyRequest,
 };
 use basalt_expr::CastContext;
 use basalt_parser::{
@@ -23,17 +23,18 @@ use basalt_types::inverted::InvertedIndex;
 use basalt_types::schema::{ColumnDef, ColumnIndex, IndexMethod, TableRef};
 use basalt_types::stored_tree::StoredTree;
 
-use super::alter::table_draft;
 use super::constraint::dedup_unique_constraints;
 use super::sequence::serial_type;
-use super::user_type::ResolvedType;
-use super::{index_options, storage_parameters};
-use crate::bind::query::select::{column_name, is_descending};
+use super::{DdlBinder, index_options, storage_parameters};
+use crate::bind::expr::user_type::ResolvedType;
+use crate::bind::query::is_descending;
+use crate::bind::query::select::column_name;
 use crate::bind::scope::Scope;
 use crate::bind::stored_expression::{check_generated, column_type_mismatch};
-use crate::bind::{Binder, ExprBinder, type_names};
+use crate::bind::table_draft::table_draft;
+use crate::bind::{ExprBinder, type_names};
 
-impl Binder<'_> {
+impl DdlBinder<'_, '_> {
     /// Binds a statement on tables or indexes, and returns the catalog request to execute.
     pub fn schema_change(&mut self, stmt: &DdlStmt) -> SqlResult<Ddl> {
         match &stmt.base {
@@ -361,18 +362,6 @@ impl Binder<'_> {
         Ok(Ddl::new("CREATE INDEX", DdlRequest::CreateIndex(request)))
     }
 
-    /// Removes a `COLLATE` clause from an index key if it names the collation of the key's column.
-    pub(in crate::bind) fn without_own_collation<'k>(
-        &mut self,
-        key: &'k ast::Expr,
-        table: &TableRef,
-    ) -> SqlResult<&'k ast::Expr> {
-        let ast::Expr::Collate { expr, collation } = key.without_parens() else { return Ok(key) };
-        let ast::Expr::Identifier(column) = expr.without_parens() else { return Ok(key) };
-        let ty = self.index_column_type(table, column)?;
-        Ok(if self.collated_type(ty, collation)? == ty { expr } else { key })
-    }
-
     fn index_table(&mut self, create: &CreateIndex) -> SqlResult<(String, TableRef)> {
         match self.relation(&create.table)? {
             Relation::Table(table) if create.concurrently && table.is_partitioned() => {
@@ -387,34 +376,6 @@ impl Binder<'_> {
                 format!("permission denied: \"{}\" is a system catalog", table.name),
             )),
         }
-    }
-
-    /// Returns the type of a column named in `CREATE INDEX`, or `42703` if it does not exist.
-    fn index_column_type(&self, table: &TableRef, ident: &ast::Ident) -> SqlResult<SqlType> {
-        let name = ident.value.clone();
-        let Some(index) = table.column(&name) else {
-            let message = format!("column \"{name}\" does not exist");
-            return Err(self.error_at(SqlState::UndefinedColumn, message, ident.span));
-        };
-        Ok(table.columns[usize::from(index)].ty)
-    }
-
-    pub(in crate::bind) fn existing_index(
-        &mut self,
-        name: &QualifiedName,
-        to_drop: bool,
-    ) -> SqlResult<Option<ObjectName>> {
-        let catalog = self.context.catalog;
-        self.require_schema_usage(name);
-        let found = match &name.schema {
-            Some(schema) => catalog.index(schema, &name.name),
-            None => self.schemas().find_map(|schema| catalog.index(schema, &name.name)),
-        };
-        let Some((table, id)) = found else { return Ok(None) };
-        if to_drop && table.is_constraint(id) {
-            return Err(needed_by_constraint(&name.name, &table.name));
-        }
-        Ok(Some(ObjectName { schema: table.schema.clone(), name: name.name.clone() }))
     }
 }
 

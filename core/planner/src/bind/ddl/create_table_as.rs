@@ -15,13 +15,13 @@ use basalt_plan::{Ddl, Populate};
 use basalt_types::quote_identifier;
 use basalt_types::schema::RelationKind;
 
+use super::DdlBinder;
 use super::alter::alter_request;
 use super::create_table::{already_exists, check_column_count};
-use crate::bind::Binder;
 
 const TAG: &str = "CREATE TABLE AS";
 
-impl Binder<'_> {
+impl DdlBinder<'_, '_> {
     pub(super) fn create_table_as(&mut self, stmt: &CreateTableAsStmt) -> SqlResult<Ddl> {
         self.variables = stmt.variables.clone().filter(|_| !stmt.is_view).unwrap_or_default();
         let bound = self.in_definition(|binder| binder.query(&stmt.query))?;

@@ -1,15 +1,14 @@
-//! Binding of the statements about databases, and of the database in a three-part name.
+//! Binding of the statements about databases.
 
-use basalt_ast::QualifiedName;
-use basalt_base::{SqlResult, SqlState};
+use basalt_base::SqlResult;
 use basalt_catalog::databases::DEFAULT_TEMPLATE;
 use basalt_catalog::ddl::{DatabaseAction, DatabaseProperties, DatabaseRequest, DdlRequest};
 use basalt_parser::{DatabaseChange, DatabaseOptions, DatabaseStmt, RoleName};
 use basalt_plan::Ddl;
 
-use crate::bind::Binder;
+use super::DdlBinder;
 
-impl Binder<'_> {
+impl DdlBinder<'_, '_> {
     pub(super) fn database_statement(&self, stmt: &DatabaseStmt) -> SqlResult<Ddl> {
         let (mut tag, mut notices) = ("ALTER DATABASE", Vec::new());
         let action = match &stmt.change {
@@ -34,19 +33,6 @@ impl Binder<'_> {
         };
         let request = DatabaseRequest { name: stmt.name.clone(), action };
         Ok(Ddl { notices, ..Ddl::new(tag, DdlRequest::Database(request)) })
-    }
-
-    /// Fails with 0A000 if `name` is qualified with a database other than the current one.
-    pub(in crate::bind) fn check_database(&self, name: &QualifiedName) -> SqlResult<()> {
-        let Some(database) = &name.database else { return Ok(()) };
-        if database == self.context.catalog.database_name() {
-            return Ok(());
-        }
-        let message = format!(
-            "cross-database references are not implemented: \"{database}.{}\"",
-            name.display()
-        );
-        Err(self.error_at(SqlState::FeatureNotSupported, message, name.span))
     }
 }
 

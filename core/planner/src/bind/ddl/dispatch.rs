@@ -7,11 +7,12 @@ use basalt_catalog::ddl::{DdlRequest, NamespaceAlteration, TableAlteration};
 use basalt_parser::{Definition, OnCommit, RoleName, SchemaDefinition, StatisticsStmt};
 use basalt_plan::Ddl;
 
+use super::DdlBinder;
 use super::alter::alter_request;
 use super::view::AlterViewTarget;
-use crate::bind::{BindContext, Binder, ExprBinder};
+use crate::bind::{BindContext, ExprBinder};
 
-impl Binder<'_> {
+impl DdlBinder<'_, '_> {
     pub fn definition(&mut self, definition: &Definition) -> SqlResult<Ddl> {
         match definition {
             Definition::Database(stmt) => self.database_statement(stmt),
@@ -134,7 +135,7 @@ impl Binder<'_> {
 
     /// Resolves a role name, `CURRENT_USER` or `SESSION_USER` to a user id, or returns `42704` if
     /// there is no such role.
-    pub(in crate::bind) fn role(&self, role: &RoleName) -> SqlResult<UserId> {
+    pub(super) fn role(&self, role: &RoleName) -> SqlResult<UserId> {
         let BindContext { catalog, user, .. } = self.context;
         let name = match role {
             RoleName::Named(name) => name,

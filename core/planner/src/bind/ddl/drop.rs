@@ -8,9 +8,9 @@ use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;
 use basalt_types::object_kind::ObjectKind;
 
-use crate::bind::Binder;
+use super::DdlBinder;
 
-impl Binder<'_> {
+impl DdlBinder<'_, '_> {
     pub(super) fn drop_objects(
         &mut self,
         kind: ObjectKind,

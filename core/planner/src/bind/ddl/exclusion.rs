@@ -10,10 +10,10 @@ use basalt_types::SqlType;
 use basalt_types::exclusion::{Exclusion, ExclusionElement, ExclusionKind};
 use basalt_types::schema::{ColumnIndex, IndexMethod};
 
-use crate::bind::Binder;
+use super::DdlBinder;
 use crate::bind::query::select::column_name;
 
-impl Binder<'_> {
+impl DdlBinder<'_, '_> {
     /// Adds the `EXCLUDE` constraint `stmt` to `table`, which is being defined.
     pub(super) fn exclusion_constraint(
         &mut self,

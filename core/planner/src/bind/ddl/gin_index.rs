@@ -8,7 +8,7 @@ use basalt_types::SqlType;
 use basalt_types::extension::Extension;
 use basalt_types::inverted::{InvertedMethod, OperatorClass};
 
-use crate::bind::Binder;
+use super::DdlBinder;
 
 /// Fails with 0A000 because the access method called `method` does not support `feature`.
 pub(super) fn lacks<T>(method: &str, feature: &str) -> SqlResult<T> {
@@ -36,7 +36,7 @@ pub(super) fn missing_default_class(method: &str, ty: SqlType) -> SqlError {
     )
 }
 
-impl Binder<'_> {
+impl DdlBinder<'_, '_> {
     /// Returns the access method of an inverted index, or `None` for a B-tree.
     ///
     /// # Errors

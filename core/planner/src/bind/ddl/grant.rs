@@ -10,9 +10,9 @@ use basalt_types::extension::Extension;
 use basalt_types::privilege::AclKind;
 use basalt_types::{SqlType, quote_identifier};
 
-use crate::bind::Binder;
+use super::DdlBinder;
 
-impl Binder<'_> {
+impl DdlBinder<'_, '_> {
     /// Returns `stmt` with the names that depend on the search path replaced by OIDs.
     pub fn access_statement(&mut self, stmt: &AccessStmt) -> SqlResult<AccessStmt> {
         let AccessStmt::Privileges { grant, on } = stmt else { return Ok(stmt.clone()) };
@@ -67,7 +67,7 @@ impl Binder<'_> {
                 }
             };
         }
-        match self.relation(name).map_err(crate::bind::dml::copy::without_position)? {
+        match self.relation(name).map_err(crate::bind::dml::without_position)? {
             Relation::Table(table) => Ok(table.id.0),
             Relation::Virtual(_) => Err(built_in_object()),
         }

@@ -70,7 +70,7 @@ pub(super) fn tree_class(method: TreeMethod, ty: SqlType, name: Option<&str>) ->
 
 /// Returns the storage parameters in `WITH (…)`. Fails with 22023 unless they are valid for the
 /// access method called `method`.
-pub(in crate::bind) fn parameters(
+pub(super) fn parameters(
     with: &[StorageParameter],
     method: &str,
 ) -> SqlResult<Vec<RelationOption>> {

@@ -1,27 +1,57 @@
-//! TODO
+//! Binding of the statements that change the catalog: DDL, roles and privileges. Each becomes a
+//! request to the catalog, which makes the checks that depend on other objects.
 
-pub(super) mod alter;
-pub(super) mod alter_distribution;
-pub(super) mod comment;
-pub(super) mod constraint;
-pub(super) mod create_like;
-pub(super) mod create_table;
-pub(super) mod create_table_as;
-pub(super) mod database;
-pub(super) mod dispatch;
-pub(super) mod drop;
-pub(super) mod exclusion;
-pub(super) mod gin_index;
-pub(super) mod grant;
-pub(super) mod index_options;
-pub(super) mod partition;
-pub(super) mod policy;
-pub(super) mod publication;
-pub(super) mod routine_definition;
-pub(super) mod sequence;
-pub(super) mod storage_parameters;
-pub(super) mod subscription;
-pub(super) mod trigger;
-pub(super) mod truncate;
-pub(super) mod user_type;
-pub(super) mod view;
+mod aggregate;
+mod alter;
+mod alter_distribution;
+mod collation;
+mod comment;
+mod constraint;
+mod create_like;
+mod create_table;
+mod create_table_as;
+mod database;
+mod dispatch;
+mod drop;
+mod exclusion;
+mod extension;
+mod foreign_key;
+mod gin_index;
+mod grant;
+mod index_options;
+mod partition;
+mod partition_recursion;
+mod policy;
+mod publication;
+mod routine_definition;
+mod sequence;
+mod storage_parameters;
+mod subscription;
+mod trigger;
+mod truncate;
+mod user_type;
+mod view;
+
+use std::ops::{Deref, DerefMut};
+
+use super::Binder;
+
+/// The binder of a statement that changes the catalog.
+///
+/// It dereferences to the statement's [`Binder`], which resolves the names, expressions and queries
+/// within a definition. That binder in turn knows nothing of DDL.
+pub struct DdlBinder<'b, 'a>(pub &'b mut Binder<'a>);
+
+impl<'a> Deref for DdlBinder<'_, 'a> {
+    type Target = Binder<'a>;
+
+    fn deref(&self) -> &Binder<'a> {
+        self.0
+    }
+}
+
+impl<'a> DerefMut for DdlBinder<'_, 'a> {
+    fn deref_mut(&mut self) -> &mut Binder<'a> {
+        self.0
+    }
+}

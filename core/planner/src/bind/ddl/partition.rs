@@ -18,12 +18,13 @@ use basalt_types::partition::{BoundValue, PartitionBound, PartitionStrategy, Ran
 use basalt_types::schema::{ColumnDef, ColumnIndex, Distribution, TableDef, TableRef};
 use basalt_types::{Datum, memcomparable};
 
-use crate::bind::dml::copy::without_position;
+use super::DdlBinder;
+use crate::bind::ExprBinder;
+use crate::bind::dml::without_position;
 use crate::bind::scope::Scope;
 use crate::bind::stored_expression::{ExpressionLabel, is_immutable, reject_user_code};
-use crate::bind::{Binder, ExprBinder};
 
-impl Binder<'_> {
+impl DdlBinder<'_, '_> {
     /// Binds `PARTITION BY`, whose key elements have the `texts`, for the new `table`.
     pub(super) fn partition_key(
         &mut self,

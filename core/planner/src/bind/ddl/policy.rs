@@ -11,12 +11,12 @@ use basalt_types::policy::{PUBLIC, PolicyCommand, PolicyCondition};
 use basalt_types::schema::{RelationKind, TableRef};
 use basalt_types::stored_tree::StoredTree;
 
-use crate::bind::Binder;
-use crate::bind::dml::copy::without_position;
+use super::DdlBinder;
+use crate::bind::dml::without_position;
 use crate::bind::expr::object_literals::StoredAs;
 use crate::bind::row_security::policy_scope;
 
-impl Binder<'_> {
+impl DdlBinder<'_, '_> {
     pub(super) fn policy_statement(&mut self, stmt: &PolicyStmt) -> SqlResult<Ddl> {
         let PolicyStmt { name, table, action } = stmt;
         if *action == (PolicyAction::Drop { if_exists: true })
@@ -86,7 +86,7 @@ impl Binder<'_> {
     ) -> SqlResult<PolicyCondition> {
         let expr = parse_expression(self.source.part(range).trim()).map_err(without_position)?;
         let mut binder = self.resolver();
-        let tree = binder.resolve_policy(table, expr)?;
+        let tree = DdlBinder(&mut binder).resolve_policy(table, expr)?;
         if !binder.param_types()?.is_empty() {
             return Err(SqlError::new(SqlState::UndefinedParameter, "there is no parameter $1"));
         }

@@ -7,7 +7,6 @@ use basalt_catalog::ddl::replication_request::{
     PublishedObjects, ReplicationRequest,
 };
 use basalt_catalog::ddl::{DdlRequest, ObjectName, TableAlteration, remap_columns};
-use basalt_catalog::published_tables::RowChange;
 use basalt_catalog::replication::{PublishedActions, PublishedTable};
 use basalt_expr::Expr;
 use basalt_parser::ReplicaIdentity;
@@ -18,12 +17,11 @@ use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;
 use basalt_types::schema::{ColumnIndex, TableRef};
 
-use crate::bind::dml::copy::without_position;
-use crate::bind::dml::foreign_key::DmlKind;
-use crate::bind::dml::insert::target_scope;
-use crate::bind::{Binder, CATALOG_SCHEMA, ExprBinder};
+use super::DdlBinder;
+use crate::bind::dml::{target_scope, without_position};
+use crate::bind::{CATALOG_SCHEMA, ExprBinder};
 
-impl Binder<'_> {
+impl DdlBinder<'_, '_> {
     pub(super) fn replication_statement(&mut self, stmt: &ReplicationStmt) -> SqlResult<Ddl> {
         let (tag, request) = match stmt {
             ReplicationStmt::Publication { name, action, options } => {
@@ -157,18 +155,6 @@ impl Binder<'_> {
         };
         let message = "invalid publication WHERE expression";
         Err(SqlError::new(SqlState::FeatureNotSupported, message).with_detail(detail))
-    }
-
-    /// Checks that subscribers could apply the statement's updates and deletes.
-    pub fn check_replica_identities(&self) -> SqlResult<()> {
-        self.changes.iter().try_for_each(|(table, kind)| {
-            let change = match kind {
-                DmlKind::Update(_) => RowChange::Update,
-                DmlKind::Delete => RowChange::Delete,
-                _ => return Ok(()),
-            };
-            self.context.catalog.check_replica_identity(table, change)
-        })
     }
 }
 

@@ -20,10 +20,10 @@ use basalt_types::function_def::{
 use basalt_types::user_type::DomainDef;
 use basalt_types::{SqlType, stored_name};
 
-use crate::bind::Binder;
+use super::DdlBinder;
 use crate::bind::dml::procedure::{output_columns, parse_body};
 
-impl Binder<'_> {
+impl DdlBinder<'_, '_> {
     pub(super) fn function_statement(&mut self, stmt: &FunctionStmt) -> SqlResult<Ddl> {
         match stmt {
             FunctionStmt::Create(create) => self.create_function(create),
@@ -145,7 +145,7 @@ impl Binder<'_> {
     }
 
     /// Binds a `parameter` that follows the parameters `before`.
-    pub(in crate::bind) fn parameter(
+    pub(super) fn parameter(
         &mut self,
         parameter: &ParameterStmt,
         before: &[Parameter],
@@ -270,7 +270,7 @@ impl Binder<'_> {
             || def.body == FunctionBody::Text && !is_polymorphic && def.settings.is_empty()
         {
             match self.may_inline(def) {
-                true => match self.in_definition(|binder| binder.check_function(def)) {
+                true => match self.in_definition(|binder| DdlBinder(binder).check_function(def)) {
                     // As in PostgreSQL, the fields of a row are checked only when it is returned.
                     Err(error) if error.state == SqlState::InvalidFunctionDefinition => {
                         self.check_statements(def).map_err(|_| error)?
@@ -355,10 +355,7 @@ impl Binder<'_> {
     }
 
     /// Resolves the type of a parameter or result. For a domain, also returns its base type.
-    pub(in crate::bind) fn signature_type(
-        &mut self,
-        type_name: &TypeName,
-    ) -> SqlResult<DeclaredType> {
+    pub(super) fn signature_type(&mut self, type_name: &TypeName) -> SqlResult<DeclaredType> {
         let name = &type_name.name;
         if let Some(column) = &type_name.column {
             return self.column_type(name, column);
@@ -507,7 +504,7 @@ fn is_an_aggregate(def: &FunctionDef) -> SqlError {
     SqlError::new(SqlState::WrongObjectType, format!("\"{}\" is an aggregate function", def.name))
 }
 
-pub(in crate::bind) fn invalid_definition(message: impl Into<String>) -> SqlError {
+pub(super) fn invalid_definition(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::InvalidFunctionDefinition, message)
 }
 

@@ -82,7 +82,7 @@ pub(super) fn heap_options(
 
 /// Returns the change of the heap parameters of `table` by `SET (set)` and `RESET (reset)`, or
 /// `None` if there is none. Fails like [`heap_options`].
-pub(in crate::bind) fn alteration(
+pub(super) fn alteration(
     table: &TableDef,
     set: &[StorageParameter],
     reset: &[String],
@@ -95,7 +95,7 @@ pub(in crate::bind) fn alteration(
 }
 
 /// Like [`alteration`], for one of several actions, which cannot change the distribution (`0A000`).
-pub(in crate::bind) fn action(
+pub(super) fn action(
     table: &TableDef,
     changes: Vec<ParameterChange>,
 ) -> SqlResult<Option<TableAlteration>> {

@@ -10,8 +10,8 @@ use basalt_pgwire::connection_string::ConnectionString;
 use basalt_pgwire::replication_command::check_slot_name;
 use basalt_types::lsn;
 
+use super::DdlBinder;
 use super::publication::{option_bool, option_choice, option_text, unrecognized_option};
-use crate::bind::Binder;
 
 /// The options that `ALTER SUBSCRIPTION … SET` accepts.
 const SETTABLE: &[&str] =
@@ -19,7 +19,7 @@ const SETTABLE: &[&str] =
 /// The further options of `CREATE SUBSCRIPTION`.
 const INITIAL: &[&str] = &["connect", "enabled", "create_slot", "copy_data", "two_phase"];
 
-impl Binder<'_> {
+impl DdlBinder<'_, '_> {
     /// Returns the command tag and the request, which lacks the publisher's tables.
     pub(super) fn subscription_request(
         &self,

@@ -9,10 +9,10 @@ use basalt_plan::Ddl;
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::TableRef;
 
-use crate::bind::Binder;
+use super::DdlBinder;
 
-impl Binder<'_> {
-    pub(in crate::bind) fn truncate(&mut self, truncate: &Truncate) -> SqlResult<Ddl> {
+impl DdlBinder<'_, '_> {
+    pub(super) fn truncate(&mut self, truncate: &Truncate) -> SqlResult<Ddl> {
         let mut tables: Vec<TableRef> = Vec::with_capacity(truncate.tables.len());
         for (name, is_only) in &truncate.tables {
             let table = self.target(name)?;
@@ -41,9 +41,7 @@ impl Binder<'_> {
             self.require(Requirement::Relation(table.id, Privileges::TRUNCATE));
         }
         self.changes.extend(
-            tables
-                .iter()
-                .map(|table| (table.clone(), crate::bind::dml::foreign_key::DmlKind::Truncate)),
+            tables.iter().map(|table| (table.clone(), crate::bind::dml::DmlKind::Truncate)),
         );
         let tables = children_first(tables);
         let name = |table: &TableRef| ObjectName {

@@ -11,9 +11,9 @@ use basalt_plan::copy::{
 use basalt_types::schema::TableRef;
 use basalt_types::{SqlType, quote_identifier};
 
-use super::insert::target_scope;
+use super::trigger::has_instead_trigger;
 use super::updatable_view::DmlTarget;
-use crate::bind::ddl::trigger::has_instead_trigger;
+use super::{target_scope, without_position};
 use crate::bind::{Binder, ExprBinder};
 
 /// Characters that are reserved for backslash escapes, and so cannot be the delimiter in text
@@ -200,11 +200,6 @@ impl Binder<'_> {
         options.check()?;
         Ok(options)
     }
-}
-
-pub(in crate::bind) fn without_position(mut error: SqlError) -> SqlError {
-    error.fields.position = None;
-    error
 }
 
 fn reject_server_side_copy(endpoint: CopyEndpoint, is_from: bool) -> SqlResult<()> {

@@ -7,7 +7,7 @@ use basalt_plan::logical::{Join, JoinKind};
 use basalt_types::policy::PolicyCommand;
 use basalt_types::privilege::Privileges;
 
-use super::foreign_key::DmlKind;
+use super::DmlKind;
 use crate::bind::Binder;
 use crate::bind::statement::BoundDelete;
 

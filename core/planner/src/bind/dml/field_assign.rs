@@ -11,7 +11,7 @@ use basalt_expr::{CastContext, Expr};
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableRef};
 use basalt_types::{Datum, SqlType};
 
-use crate::bind::expr::column_ref;
+use crate::bind::expr::row_values::column_ref;
 use crate::bind::{Binder, ExprBinder};
 
 /// Returns an expression that reads the value that `column` of the target `table` has before the

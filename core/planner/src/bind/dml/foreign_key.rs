@@ -1,16 +1,12 @@
-//! Foreign keys: binds their declarations, and plans the checks and referential actions that a DML
-//! statement needs.
+//! Plans the foreign key checks and referential actions that a DML statement needs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_catalog::ddl::partition_bounds::same_column;
-use basalt_catalog::ddl::{CreateTableRequest, ForeignKeyRequest, ObjectName};
 use basalt_expr::foreign_key_types::has_unique_match;
 use basalt_expr::{CompareOp, Expr};
-use basalt_parser::{Constraint, ForeignKey};
-use basalt_plan::catalog::Relation;
 use basalt_plan::foreign_key::{
     FkAction, FkConstraint, FkTable, ForeignKeyPlan, ReferencedPartitions,
 };
@@ -18,97 +14,12 @@ use basalt_plan::logical::Scan;
 use basalt_plan::partition::Routing;
 use basalt_plan::physical::Access;
 use basalt_plan::{Arbiter, Logical, Physical, RowCheckStep, layout_of, lower};
-use basalt_types::schema::{
-    ColumnIndex, Deferral, ForeignKeyDef, ReferentialAction, TableDef, TableRef,
-};
+use basalt_types::schema::{ColumnIndex, Deferral, ForeignKeyDef, ReferentialAction, TableRef};
 
+use super::DmlKind;
 use crate::bind::Binder;
 
-/// The kind of modification that a statement makes to the rows of a table.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::bind) enum DmlKind {
-    Insert,
-    /// An update that assigns to these columns.
-    Update(BTreeSet<ColumnIndex>),
-    Delete,
-    Truncate,
-}
-
-impl DmlKind {
-    /// Returns whether the modification may write new values to any of `columns`.
-    fn writes_any(&self, columns: &[ColumnIndex]) -> bool {
-        match self {
-            DmlKind::Insert => true,
-            DmlKind::Update(changed) => columns.iter().any(|column| changed.contains(column)),
-            DmlKind::Delete | DmlKind::Truncate => false,
-        }
-    }
-
-    /// Returns whether the modification may remove existing values from any of `columns`.
-    fn removes_any(&self, columns: &[ColumnIndex]) -> bool {
-        match self {
-            DmlKind::Insert | DmlKind::Truncate => false,
-            DmlKind::Update(_) => self.writes_any(columns),
-            DmlKind::Delete => true,
-        }
-    }
-}
-
 impl Binder<'_> {
-    /// Adds `constraint`, which is the foreign key `key`, to `table`, which is being defined.
-    /// `columns` are the referencing columns.
-    pub(in crate::bind) fn foreign_key(
-        &mut self,
-        constraint: &Constraint,
-        key: &ForeignKey,
-        columns: Vec<ColumnIndex>,
-        table: &mut CreateTableRequest,
-    ) -> SqlResult<()> {
-        let named = &key.table;
-        let is_self_reference = named.name == table.name
-            && named.schema.as_ref().is_none_or(|schema| *schema == table.schema);
-        // The new table shadows tables of the same name that come later in the search path.
-        let shadows = |parent: &TableDef| {
-            let is_candidate =
-                |schema: &&str| **schema == table.schema || **schema == parent.schema;
-            is_self_reference && self.schemas().find(is_candidate) == Some(&table.schema)
-        };
-        let is_shadowed =
-            |found: &Relation| matches!(found, Relation::Table(parent) if shadows(parent));
-        let references = match self.find_relation(named).filter(|found| !is_shadowed(found)) {
-            Some(Relation::Table(parent)) => {
-                ObjectName { schema: parent.schema.clone(), name: parent.name.clone() }
-            }
-            _ if is_self_reference => {
-                ObjectName { schema: table.schema.clone(), name: table.name.clone() }
-            }
-            Some(Relation::Virtual(_)) => {
-                let message = format!("referenced relation \"{}\" is not a table", named.name);
-                return Err(SqlError::new(SqlState::WrongObjectType, message));
-            }
-            None => {
-                let message = format!("relation \"{}\" does not exist", named.display());
-                let missing = SqlError::new(SqlState::UndefinedTable, message);
-                return Err(self.missing_schema(named).unwrap_or(missing));
-            }
-        };
-        self.check_same_persistence(&table.schema, &references.schema)?;
-        let delete_sets = key.delete_sets.iter().map(|name| position_in_key(name, &columns, table));
-        let delete_sets = delete_sets.collect::<SqlResult<_>>()?;
-        table.foreign_keys.push(ForeignKeyRequest {
-            name: constraint.name.clone(),
-            columns,
-            references,
-            referenced: key.referenced.clone(),
-            delete_sets,
-            on_delete: key.on_delete,
-            on_update: key.on_update,
-            match_full: key.match_full,
-            deferral: constraint.deferral,
-        });
-        Ok(())
-    }
-
     /// Plans the foreign keys affected by the statement's modifications, following referential
     /// actions transitively. Returns `None` if no foreign key is affected.
     pub fn plan_foreign_keys(&mut self) -> SqlResult<Option<Arc<ForeignKeyPlan>>> {
@@ -139,7 +50,7 @@ impl Binder<'_> {
             self.changes.push((table.clone(), change.clone()));
             // A trigger can change any column.
             let change = match change {
-                DmlKind::Update(_) if crate::bind::ddl::trigger::may_change_any_column(&table) => {
+                DmlKind::Update(_) if super::trigger::may_change_any_column(&table) => {
                     DmlKind::Update((0..table.columns.len() as ColumnIndex).collect())
                 }
                 change => change,
@@ -387,24 +298,4 @@ fn child_scan(table: &TableRef, key: &ForeignKeyDef, parent: &TableRef) -> (Phys
         Physical::Scan(found) if found.access != Access::Full => (Physical::Scan(found), true),
         _ => (scan(Vec::new()), false),
     }
-}
-
-/// Returns the position of the column `name` of `table` among the referencing `columns` of a key.
-fn position_in_key(
-    name: &str,
-    columns: &[ColumnIndex],
-    table: &CreateTableRequest,
-) -> SqlResult<u16> {
-    let Some(column) = table.columns.iter().position(|column| column.name == name) else {
-        let message =
-            format!("column \"{name}\" referenced in foreign key constraint does not exist");
-        return Err(SqlError::new(SqlState::UndefinedColumn, message));
-    };
-    let position = columns.iter().position(|known| usize::from(*known) == column);
-    position.map(|at| at as u16).ok_or_else(|| {
-        let message = format!(
-            "column \"{name}\" referenced in ON DELETE SET action must be part of foreign key"
-        );
-        SqlError::new(SqlState::InvalidColumnReference, message)
-    })
 }

@@ -5,7 +5,6 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::declared_expr;
 use basalt_catalog::index_deparse::plain_column;
 use basalt_expr::Expr;
-use basalt_plan::catalog::Relation;
 use basalt_plan::normalize::normalize;
 use basalt_plan::row_security::CheckedRow;
 use basalt_plan::{Arbiter, Logical, RowCheckStep, access_path};
@@ -13,17 +12,15 @@ use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnDef, ColumnIndex, Deferral, IndexDef, TableRef};
 use basalt_types::{Datum, SqlType};
 
-use super::foreign_key::DmlKind;
 use super::updatable_view::DmlTarget;
 use super::update::generated_columns;
-use crate::bind::ddl::alter::table_draft;
-use crate::bind::ddl::sequence::check_not_identity;
+use super::{DmlKind, check_not_identity, target_scope};
 use crate::bind::expr::system_columns::add_xmax;
 use crate::bind::privileges::arbiter_columns;
-use crate::bind::query::from::scope_columns;
 use crate::bind::query::values::{ValuesRow, values_plan};
-use crate::bind::scope::{Scope, ScopeTable};
+use crate::bind::scope::Scope;
 use crate::bind::statement::{BoundConflict, BoundInsert};
+use crate::bind::table_draft::table_draft;
 use crate::bind::{Binder, ExprBinder};
 
 impl Binder<'_> {
@@ -518,22 +515,6 @@ fn find_arbiter(table: &TableRef, sorted: &[ColumnIndex], conditions: &[Expr]) -
     exact
         .or_else(|| table.indexes.iter().position(|index| matches(index, &uncollated)))
         .map(Arbiter::Index)
-}
-
-/// Returns a scope with the columns of a DML target table, qualified by `name`.
-pub(in crate::bind) fn target_scope(table: &TableRef, name: &str) -> SqlResult<Scope> {
-    let mut scope = Scope::default();
-    let key = table.declared_key().iter().map(|c| usize::from(*c)).collect();
-    let entry = ScopeTable {
-        name: name.to_owned(),
-        schema: (name == table.name).then(|| table.schema.clone()),
-        relation: Some(table.id),
-        row_type: Some(table.id),
-        key,
-        ..ScopeTable::default()
-    };
-    scope.add(entry, scope_columns(&Relation::Table(table.clone())))?;
-    Ok(scope)
 }
 
 /// Returns the `VALUES` list of a query that has no `WITH`, `ORDER BY` or row limit, and `None` for

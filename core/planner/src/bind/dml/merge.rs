@@ -24,7 +24,7 @@ use basalt_types::privilege::Privileges;
 use basalt_types::schema::TableRef;
 use basalt_types::{Datum, SqlType};
 
-use super::foreign_key::DmlKind;
+use super::DmlKind;
 use super::updatable_view::DmlTarget;
 use crate::bind::{Binder, ExprBinder};
 

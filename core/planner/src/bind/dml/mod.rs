@@ -8,21 +8,25 @@ pub(super) mod insert;
 pub(super) mod merge;
 pub(super) mod modifying_cte;
 pub(super) mod procedure;
+mod replica_identity;
 pub(super) mod row_query;
+pub(super) mod trigger;
 pub(super) mod updatable_view;
 pub(super) mod update;
+
+use std::collections::BTreeSet;
 
 use basalt_ast::{self as ast, Assignment, AssignmentTarget, ColumnTarget, Ident, QualifiedName};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
 use basalt_parser::parse_expression;
 use basalt_plan::catalog::Relation;
-use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, TableRef};
+use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, RelationKind, TableRef};
 
 use self::field_assign::old_column_value;
-use super::ddl::sequence::check_writable;
 use super::expr::variables::is_star;
-use super::scope::Scope;
+use super::query::from::scope_columns;
+use super::scope::{Scope, ScopeTable};
 use super::{Binder, ExprBinder};
 
 /// The default expression of the hidden key column of a table that has no primary key.
@@ -254,4 +258,89 @@ fn check_updatable(column: &ColumnDef) -> SqlResult<()> {
     let message = format!("column \"{name}\" can only be updated to DEFAULT");
     Err(SqlError::new(SqlState::GeneratedAlways, message)
         .with_detail(format!("Column \"{name}\" is {reason}.")))
+}
+
+/// Rejects an explicit value (`428C9`) for a `GENERATED ALWAYS` identity column.
+pub(super) fn check_not_identity(column: &ColumnDef) -> SqlResult<()> {
+    if column.identity != Some(Identity::Always) {
+        return Ok(());
+    }
+    let name = &column.name;
+    let message = format!("cannot insert a non-DEFAULT value into column \"{name}\"");
+    Err(SqlError::new(SqlState::GeneratedAlways, message)
+        .with_detail(format!(
+            "Column \"{name}\" is an identity column defined as GENERATED ALWAYS."
+        ))
+        .with_hint("Use OVERRIDING SYSTEM VALUE to override."))
+}
+
+/// Rejects DML on a sequence (`42809`) or directly on a view (`0A000`).
+pub(super) fn check_writable(table: &TableRef) -> SqlResult<()> {
+    match table.kind {
+        // `REFRESH` modifies a materialized view with ordinary DML. User DML is rejected later,
+        // based on `Relations::changes_view`.
+        RelationKind::Table | RelationKind::MaterializedView { .. } => Ok(()),
+        RelationKind::IndexTable { .. } => {
+            Err(SqlError::internal("statement names an index table"))
+        }
+        RelationKind::Sequence(_) => {
+            let message = format!("cannot change sequence \"{}\"", table.name);
+            Err(SqlError::new(SqlState::WrongObjectType, message))
+        }
+        RelationKind::View(_) => {
+            let message = format!("changing the rows of view \"{}\"", table.name);
+            Err(SqlError::unsupported(message).with_hint("Modify the view's base tables instead."))
+        }
+    }
+}
+
+/// The kind of modification that a statement makes to the rows of a table.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum DmlKind {
+    Insert,
+    /// An update that assigns to these columns.
+    Update(BTreeSet<ColumnIndex>),
+    Delete,
+    Truncate,
+}
+
+impl DmlKind {
+    /// Returns whether the modification may write new values to any of `columns`.
+    fn writes_any(&self, columns: &[ColumnIndex]) -> bool {
+        match self {
+            DmlKind::Insert => true,
+            DmlKind::Update(changed) => columns.iter().any(|column| changed.contains(column)),
+            DmlKind::Delete | DmlKind::Truncate => false,
+        }
+    }
+
+    /// Returns whether the modification may remove existing values from any of `columns`.
+    fn removes_any(&self, columns: &[ColumnIndex]) -> bool {
+        match self {
+            DmlKind::Insert | DmlKind::Truncate => false,
+            DmlKind::Update(_) => self.writes_any(columns),
+            DmlKind::Delete => true,
+        }
+    }
+}
+
+/// Returns a scope with the columns of a DML target table, qualified by `name`.
+pub(super) fn target_scope(table: &TableRef, name: &str) -> SqlResult<Scope> {
+    let mut scope = Scope::default();
+    let key = table.declared_key().iter().map(|c| usize::from(*c)).collect();
+    let entry = ScopeTable {
+        name: name.to_owned(),
+        schema: (name == table.name).then(|| table.schema.clone()),
+        relation: Some(table.id),
+        row_type: Some(table.id),
+        key,
+        ..ScopeTable::default()
+    };
+    scope.add(entry, scope_columns(&Relation::Table(table.clone())))?;
+    Ok(scope)
+}
+
+pub(super) fn without_position(mut error: SqlError) -> SqlError {
+    error.fields.position = None;
+    error
 }

@@ -116,7 +116,7 @@ impl Binder<'_> {
             let source = Source::new(&text);
             let mut binder = Binder::new(self.context, &source, def.types());
             (binder.variables, binder.only_defines) = (variables.clone(), true);
-            match binder.statement(statement).map_err(super::copy::without_position) {
+            match binder.statement(statement).map_err(super::without_position) {
                 // A function that calls itself does not exist yet.
                 Err(error) if error.fields.undefined_function.as_ref() == Some(&def.name) => {
                     return Ok(());
@@ -256,7 +256,7 @@ fn body_statements(def: &FunctionDef) -> SqlResult<Vec<String>> {
     let mut statements = Vec::new();
     for span in split_statements(&def.query)? {
         let text = &def.query[span.range];
-        let parsed = parse_cached(text).map_err(super::copy::without_position)?;
+        let parsed = parse_cached(text).map_err(super::without_position)?;
         match parsed.as_deref().map(|parsed| &parsed.stmt) {
             Some(Stmt::Sql(_)) => statements.push(variables.declare_in(text)),
             Some(Stmt::Ddl(_) | Stmt::Definition(..) | Stmt::Access(_)) => {

@@ -184,7 +184,7 @@ impl Binder<'_> {
     }
 
     fn view_target(&mut self, view: &TableRef, action: &str) -> SqlResult<DmlTarget> {
-        if crate::bind::ddl::trigger::has_instead_trigger(view, action) {
+        if super::trigger::has_instead_trigger(view, action) {
             return Ok(DmlTarget::from_table(view.clone()));
         }
         let not_updatable = |reason: &str| not_updatable(&view.name, action, reason);

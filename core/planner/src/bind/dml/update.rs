@@ -9,7 +9,7 @@ use basalt_types::policy::PolicyCommand;
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnIndex, TableDef};
 
-use super::foreign_key::DmlKind;
+use super::DmlKind;
 use crate::bind::statement::BoundUpdate;
 use crate::bind::{Binder, ExprBinder};
 

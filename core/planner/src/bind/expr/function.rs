@@ -14,9 +14,10 @@ use basalt_types::{Datum, SqlType};
 
 use super::arguments::{Notation, expand_variadic, strip_void_params, to_positional};
 use super::hypothetical_set::is_hypothetical_set;
+use super::row_values::row_fields;
+use super::sequence::FUNCTIONS;
+use super::set_returning;
 use super::subquery::PendingMark;
-use super::{row_fields, set_returning};
-use crate::bind::ddl::sequence;
 use crate::bind::query::row_functions::is_json_record_function;
 use crate::bind::{Binder, CATALOG_SCHEMA, ExprBinder, GROUPING_COLUMN, MARK_COLUMN, type_names};
 
@@ -110,7 +111,7 @@ impl Binder<'_> {
     }
 
     /// Returns whether `name` can refer to a built-in or extension function, given its schema.
-    pub(super) fn may_be_built_in(&self, name: &QualifiedName) -> bool {
+    pub(in crate::bind) fn may_be_built_in(&self, name: &QualifiedName) -> bool {
         match name.schema.as_deref() {
             None | Some(CATALOG_SCHEMA) => true,
             Some(INFORMATION_SCHEMA) if name.name.starts_with("_pg_") => true,
@@ -269,7 +270,7 @@ impl Binder<'_> {
         if let ("set_config", [_, _, is_local]) = (name.name.as_str(), args.as_slice()) {
             self.access.effects.sets_locally |= is_local.as_constant() != Some(&Datum::Bool(false));
         }
-        if let (true, Some(arg)) = (sequence::FUNCTIONS.contains(&&*name.name), args.first()) {
+        if let (true, Some(arg)) = (FUNCTIONS.contains(&&*name.name), args.first()) {
             self.exprs.record_object_literal(arg, SqlType::Regclass);
         }
         if let Err(error) = self.sequence_arguments(&name.name, &mut args) {
@@ -477,7 +478,7 @@ impl Binder<'_> {
         let filter = self.aggregate_filter(call, at)?;
         let order = match (call.within_group.as_slice(), args.last()) {
             ([key], Some(sorted)) => {
-                vec![crate::bind::query::select::sort_key(sorted.clone(), key)?]
+                vec![crate::bind::query::sort_key(sorted.clone(), key)?]
             }
             // Removing duplicates sorts the values in their stored form, which is not their order.
             ([], Some(_))
@@ -548,7 +549,7 @@ impl Binder<'_> {
                         SqlError::new(SqlState::InvalidColumnReference, message)
                     })?;
                 }
-                keys.push(crate::bind::query::select::sort_key(expr, key)?);
+                keys.push(crate::bind::query::sort_key(expr, key)?);
             }
         }
         Ok(keys)

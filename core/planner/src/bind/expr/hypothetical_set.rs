@@ -12,7 +12,7 @@ use basalt_expr::{CastContext, Expr};
 use basalt_plan::logical::{AggregateCall, SortKey};
 use basalt_types::{Datum, SqlType};
 
-use crate::bind::query::select::sort_key;
+use crate::bind::query::sort_key;
 use crate::bind::{Binder, ExprBinder};
 
 /// Returns whether `name` is a hypothetical-set aggregate if it is called with `WITHIN GROUP`.

@@ -11,6 +11,7 @@ pub(super) mod result_domain;
 pub(super) mod row_comparison;
 pub(super) mod row_domains;
 pub(super) mod row_values;
+pub(super) mod sequence;
 pub(super) mod set_returning;
 pub(super) mod sql_defined;
 pub(super) mod sql_function;
@@ -18,6 +19,7 @@ pub(super) mod subquery;
 pub(super) mod system_columns;
 pub(super) mod user_aggregate;
 pub(super) mod user_call;
+pub(super) mod user_type;
 pub(super) mod variables;
 pub(super) mod window;
 
@@ -36,8 +38,9 @@ use basalt_types::function_def::DomainRef;
 use basalt_types::{Datum, SqlType};
 
 use self::row_comparison::check_same_width;
+use self::row_values::{column_ref, row_fields};
 use self::system_columns::{is_stored, is_system_column, system_column, unsupported_reference};
-use super::ddl::user_type::ResolvedType;
+use self::user_type::ResolvedType;
 use super::scope::{ColumnLookup, Scope, ambiguous, no_column};
 use super::stored_expression::column_type_mismatch;
 use super::{Binder, ExprBinder, type_names};
@@ -877,25 +880,6 @@ impl Binder<'_> {
     }
 }
 
-/// Returns a reference to the scope's column `index`. Outside aggregate calls, also records `span`
-/// so that later errors about the column can report its position.
-pub(super) fn column_ref(at: &mut ExprBinder<'_>, index: usize, span: Span) -> Expr {
-    if !at.in_aggregate {
-        at.column_refs.push((index, span));
-    }
-    let column = &at.scope.columns[index];
-    Expr::Column { index, ty: column.ty, typmod: column.typmod }
-}
-
 fn is_empty_array(expr: &ast::Expr) -> bool {
     matches!(expr.without_parens(), ast::Expr::Array(elements) if elements.is_empty())
-}
-
-/// Returns the fields of a row constructor with at least two fields, or `None` for any other
-/// expression.
-pub(super) fn row_fields(expr: &ast::Expr) -> Option<&[ast::Expr]> {
-    match expr {
-        ast::Expr::Row(parts, _) if parts.len() > 1 => Some(parts),
-        _ => None,
-    }
 }

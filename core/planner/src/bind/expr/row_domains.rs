@@ -23,7 +23,7 @@ impl Binder<'_> {
     ///
     /// # Errors
     /// `0A000` if such a field is volatile, because it would be evaluated more than once.
-    pub(super) fn with_field_checks(&mut self, row: Expr) -> SqlResult<Expr> {
+    pub(in crate::bind) fn with_field_checks(&mut self, row: Expr) -> SqlResult<Expr> {
         let Some(when) = self.field_check(&row, None)? else { return Ok(row) };
         let (ty, arms) = (row.ty(), vec![CaseArm { when, then: row.clone() }]);
         check_depth(Expr::Case { operand: None, arms, otherwise: Some(Box::new(row)), ty })

@@ -5,7 +5,6 @@ use basalt_base::{SqlResult, SqlState};
 use basalt_expr::Expr;
 use basalt_expr::tree::CaseArm;
 
-use super::column_ref;
 use crate::bind::scope::{Scope, ScopeTable};
 use crate::bind::{Binder, ExprBinder};
 
@@ -150,5 +149,24 @@ impl Binder<'_> {
             otherwise: None,
             ty,
         })
+    }
+}
+
+/// Returns a reference to the scope's column `index`. Outside aggregate calls, also records `span`
+/// so that later errors about the column can report its position.
+pub(in crate::bind) fn column_ref(at: &mut ExprBinder<'_>, index: usize, span: Span) -> Expr {
+    if !at.in_aggregate {
+        at.column_refs.push((index, span));
+    }
+    let column = &at.scope.columns[index];
+    Expr::Column { index, ty: column.ty, typmod: column.typmod }
+}
+
+/// Returns the fields of a row constructor with at least two fields, or `None` for any other
+/// expression.
+pub(in crate::bind) fn row_fields(expr: &ast::Expr) -> Option<&[ast::Expr]> {
+    match expr {
+        ast::Expr::Row(parts, _) if parts.len() > 1 => Some(parts),
+        _ => None,
     }
 }

@@ -73,7 +73,7 @@ pub(in crate::bind) fn output_names(name: &str) -> &'static [&'static str] {
         .map_or(&[], |(_, columns)| columns)
 }
 
-pub(super) fn returns_set(name: &str) -> bool {
+pub(in crate::bind) fn returns_set(name: &str) -> bool {
     SET_RETURNING_FUNCTIONS.iter().any(|(existing, _)| *existing == name)
         || record_fields(name).is_some()
 }
@@ -163,7 +163,7 @@ impl Binder<'_> {
     }
 
     /// Records the set that `bind` returns in the clause `at`, and returns its placeholder column.
-    pub(super) fn expansion_in_expr(
+    pub(in crate::bind) fn expansion_in_expr(
         &mut self,
         at: &mut ExprBinder<'_>,
         bind: impl FnOnce(&mut Self) -> SqlResult<SetExpansion>,

@@ -31,7 +31,7 @@ impl Binder<'_> {
         let value = parse_expression(&text)
             .and_then(|expr| self.with_resolved_names(|binder| binder.expr(&expr, at)));
         self.resolution = resolution;
-        value.map(Some).map_err(crate::bind::dml::copy::without_position)
+        value.map(Some).map_err(crate::bind::dml::without_position)
     }
 }
 

@@ -23,7 +23,7 @@ use basalt_catalog::access::Requirement;
 use basalt_catalog::ddl::built_in_routines;
 use basalt_expr::overload::{self, OverloadChoice};
 use basalt_expr::{CaseArm, CastContext, Expr};
-use basalt_parser::{Stmt, parse_cached};
+use basalt_parser::{Stmt, parse_cached, split_statements};
 use basalt_plan::logical::{CorrelatedParam, Join, JoinKind};
 use basalt_plan::{Logical, ResultColumn};
 use basalt_types::function_def::{
@@ -35,7 +35,6 @@ use super::arguments::Notation;
 use super::function::is_built_in;
 use super::polymorphism::Polymorphs;
 use super::subquery::{Correlation, OuterScope};
-use super::user_call::set_result_domains;
 use crate::bind::implicit_casts::Target;
 use crate::bind::query::{BoundQuery, as_dml};
 use crate::bind::scope::{Scope, ScopeColumn, ScopeTable};
@@ -103,7 +102,7 @@ impl Binder<'_> {
     ///
     /// # Errors
     /// `42883` if no function matches, `42725` if the call is ambiguous.
-    pub(super) fn sql_call(
+    pub(in crate::bind) fn sql_call(
         &mut self,
         name: &QualifiedName,
         overloads: &[Arc<FunctionDef>],
@@ -249,7 +248,7 @@ impl Binder<'_> {
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         if self.needs_inlining
-            && let Some(def) = super::user_call::as_sql_function(&call.def)
+            && let Some(def) = as_sql_function(&call.def)
         {
             call.def = Arc::new(def);
         }
@@ -806,4 +805,30 @@ pub(in crate::bind) fn return_type_mismatch(def: &FunctionDef, detail: &str) -> 
     };
     let message = format!("return type mismatch in function declared to return {declared}");
     SqlError::new(SqlState::InvalidFunctionDefinition, message).with_detail(detail.to_owned())
+}
+
+/// Gives the columns of `rows`, the result of `def` in `FROM`, their declared domains.
+pub(super) fn set_result_domains(rows: &mut BoundQuery, def: &FunctionDef) {
+    for (column, domain) in rows.columns.iter_mut().zip(&def.returns.domains) {
+        column.domain = domain.as_ref().map(|domain| domain.type_oid);
+    }
+}
+
+/// Returns the SQL function that is equivalent to `def`, if that is an immutable PL/pgSQL function of
+/// the form `BEGIN RETURN expression; END`.
+pub(super) fn as_sql_function(def: &FunctionDef) -> Option<FunctionDef> {
+    fn after<'t>(keyword: &str, text: &'t str) -> Option<&'t str> {
+        let (word, rest) = text.trim_start().split_at_checked(keyword.len())?;
+        let is_continued = rest.starts_with(|c: char| c.is_alphanumeric() || c == '_');
+        (word.eq_ignore_ascii_case(keyword) && !is_continued).then_some(rest)
+    }
+    if def.body != FunctionBody::Plpgsql || def.volatility != FunctionVolatility::Immutable {
+        return None;
+    }
+    let parts = split_statements(&def.query).ok()?;
+    let mut parts = parts.map(|span| def.query[span.range].trim().trim_end_matches(';'));
+    let (first, end, None) = (parts.next()?, parts.next()?, parts.next()) else { return None };
+    let value = after("return", after("begin", first)?)?;
+    after("end", end).filter(|rest| rest.trim().is_empty())?;
+    Some(FunctionDef { body: FunctionBody::Text, query: format!("SELECT {value}"), ..def.clone() })
 }

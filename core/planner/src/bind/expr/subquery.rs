@@ -1,8 +1,8 @@
 //! Binding of subqueries in expressions.
 //!
 //! An uncorrelated subquery is evaluated once. A scalar or `EXISTS` subquery runs before the
-//! statement and becomes a parameter (see [`crate::bind::SUBQUERY_PARAM`]). An `IN` subquery becomes a
-//! [`Mark`](basalt_plan::logical::Mark) node that probes a hash table of its rows.
+//! statement and becomes a parameter (see [`crate::bind::SUBQUERY_PARAM`]). An `IN` subquery
+//! becomes a [`Mark`](basalt_plan::logical::Mark) node that probes a hash table of its rows.
 //!
 //! If a parameter's subquery fails, the error is deferred until the parameter is read, because
 //! `CASE` may never read it. Side effects cannot be deferred in this way. A volatile subquery in a

@@ -13,7 +13,7 @@ use basalt_expr::{CaseArm, CompareOp, Expr, ROW_IDENTIFIER};
 use basalt_sysviews::pg_catalog;
 use basalt_types::{Datum, SqlType};
 
-use super::column_ref;
+use super::row_values::column_ref;
 use crate::bind::scope::{Scope, ScopeColumn, ScopeTable, ambiguous};
 use crate::bind::{Binder, ExprBinder};
 use crate::row_identifier::identified_key;

@@ -12,7 +12,7 @@ use basalt_types::composite::{CompositeField, CompositeType};
 use basalt_types::function_def::{DomainRef, FunctionBody, FunctionDef, FunctionVolatility};
 use basalt_types::{SqlType, quote_identifier};
 
-use super::sql_function::{SqlCall, reads_outer_row};
+use super::sql_function::{SqlCall, reads_outer_row, set_result_domains};
 use super::subquery::Correlation;
 use crate::bind::query::{BoundQuery, as_dml};
 use crate::bind::{Binder, ExprBinder, Scope};
@@ -56,7 +56,7 @@ impl Binder<'_> {
     }
 
     /// Returns the type of the result of `def`, or of each of its rows.
-    pub(super) fn result_type(&mut self, def: &FunctionDef) -> SqlResult<SqlType> {
+    pub(in crate::bind) fn result_type(&mut self, def: &FunctionDef) -> SqlResult<SqlType> {
         if let Some(row) = self.returned_row_type(def) {
             return Ok(SqlType::Composite(row));
         }
@@ -237,13 +237,6 @@ impl Binder<'_> {
     }
 }
 
-/// Gives the columns of `rows`, the result of `def` in `FROM`, their declared domains.
-pub(super) fn set_result_domains(rows: &mut BoundQuery, def: &FunctionDef) {
-    for (column, domain) in rows.columns.iter_mut().zip(&def.returns.domains) {
-        column.domain = domain.as_ref().map(|domain| domain.type_oid);
-    }
-}
-
 /// Returns whether `value` is the same for all rows of a statement.
 pub(super) fn is_fixed(value: &Expr) -> bool {
     !value.reads_columns() && !value.is_volatile() && !reads_outer_row(std::slice::from_ref(value))
@@ -253,25 +246,6 @@ pub(super) fn is_fixed(value: &Expr) -> bool {
 pub(super) fn elements_of(array: Expr, ty: SqlType) -> Logical {
     let (input, sets) = (Box::new(Logical::one_row()), vec![SetExpansion { array, ty }]);
     Logical::ProjectSet(ProjectSet { input, sets, with_ordinality: false, keeps_empty: false })
-}
-
-/// Returns the SQL function that is equivalent to `def`, if that is an immutable PL/pgSQL function of
-/// the form `BEGIN RETURN expression; END`.
-pub(super) fn as_sql_function(def: &FunctionDef) -> Option<FunctionDef> {
-    fn after<'t>(keyword: &str, text: &'t str) -> Option<&'t str> {
-        let (word, rest) = text.trim_start().split_at_checked(keyword.len())?;
-        let is_continued = rest.starts_with(|c: char| c.is_alphanumeric() || c == '_');
-        (word.eq_ignore_ascii_case(keyword) && !is_continued).then_some(rest)
-    }
-    if def.body != FunctionBody::Plpgsql || def.volatility != FunctionVolatility::Immutable {
-        return None;
-    }
-    let parts = split_statements(&def.query).ok()?;
-    let mut parts = parts.map(|span| def.query[span.range].trim().trim_end_matches(';'));
-    let (first, end, None) = (parts.next()?, parts.next()?, parts.next()) else { return None };
-    let value = after("return", after("begin", first)?)?;
-    after("end", end).filter(|rest| rest.trim().is_empty())?;
-    Some(FunctionDef { body: FunctionBody::Text, query: format!("SELECT {value}"), ..def.clone() })
 }
 
 /// Returns whether the body of `def` seems to call `def` itself.

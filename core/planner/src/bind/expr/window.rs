@@ -23,7 +23,7 @@ use basalt_plan::logical::SortKey;
 use basalt_plan::window::{Frame, FrameBound, FrameOffset, FrameUnit, WindowCall, WindowKind};
 use basalt_types::SqlType;
 
-use crate::bind::query::select::sort_key;
+use crate::bind::query::sort_key;
 use crate::bind::{Binder, ExprBinder, WINDOW_COLUMN};
 use crate::optimizer::is_volatile;
 

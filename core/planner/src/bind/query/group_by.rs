@@ -12,7 +12,7 @@ use basalt_ast::{self as ast, GroupItem};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
 
-use super::select::{SelectList, check_target_count};
+use super::{SelectList, check_target_count};
 use crate::bind::scope::ColumnLookup;
 use crate::bind::{Binder, ExprBinder};
 
@@ -21,7 +21,7 @@ const CUBE_MAX: usize = 12;
 
 /// A bound `GROUP BY` clause. The keys are expressions over the ungrouped rows.
 #[derive(Default)]
-pub(super) struct GroupBy {
+pub(in crate::bind) struct GroupBy {
     pub keys: Vec<Expr>,
     /// The grouping sets, each a list of indexes into `keys`. `None` for a plain `GROUP BY`.
     pub sets: Option<Vec<Vec<usize>>>,

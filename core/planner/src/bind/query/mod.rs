@@ -13,22 +13,26 @@ pub(super) mod rows_from;
 pub(super) mod search_and_cycle;
 pub(super) mod select;
 pub(super) mod values;
+pub(super) mod view;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::rc::Rc;
 
-use basalt_ast::{self as ast, Cte, Node, Query, SetExpr, SetOperator, TableFactor, TableSource};
+use basalt_ast::{
+    self as ast, Cte, Node, Query, SetExpr, SetOperator, SortOrder, TableFactor, TableSource,
+};
+use basalt_base::limits::TARGETS_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::access::Required;
-use basalt_expr::typecheck::check_sort_collation;
+use basalt_expr::typecheck::{check_sort_collation, sort_expression};
 use basalt_expr::window::WindowFunction;
 use basalt_expr::{CastContext, CompareOp, Expr};
 use basalt_parser::Exclusion;
 use basalt_plan::logical::{CteScan, SetKind, SortKey};
 use basalt_plan::window::{Frame, FrameBound, FrameUnit, WindowCall, WindowKind, Windows};
 use basalt_plan::{Logical, ResultColumn, SubqueryKind};
-use basalt_types::{Datum, SqlType};
+use basalt_types::{Datum, SqlType, memcomparable};
 
 use self::values::{ValuesRow, values_plan};
 use super::dml::modifying_cte::WithClauseInfo;
@@ -378,7 +382,7 @@ impl Binder<'_> {
         // The domain that each column has in all rows so far.
         let mut domains: Vec<Option<u32>> = Vec::new();
         for row in &values.rows {
-            select::check_target_count(row.len())?;
+            check_target_count(row.len())?;
             let mut at = ExprBinder::new(&scope, "VALUES");
             let exprs = self.exprs(row, &mut at)?;
             for (index, (written, value)) in row.iter().zip(&exprs).enumerate() {
@@ -452,7 +456,7 @@ impl Binder<'_> {
                         expr
                     }
                 };
-                keys.push(select::sort_key(expr, key)?);
+                keys.push(sort_key(expr, key)?);
             }
             bound.plan = Logical::Sort { input: Box::new(bound.plan), keys };
         }
@@ -928,4 +932,79 @@ fn distinct(mut required: Vec<Required>) -> Vec<Required> {
     let mut seen = BTreeSet::new();
     required.retain(|one| seen.insert(*one));
     required
+}
+
+/// A bound select list.
+#[derive(Default)]
+pub(super) struct SelectList {
+    pub exprs: Vec<Expr>,
+    pub columns: Vec<ResultColumn>,
+    /// The fields of each output that is a row constructor, keyed by output index.
+    fields: BTreeMap<usize, Vec<Expr>>,
+}
+
+impl SelectList {
+    /// Returns the expressions by which an output column is compared: the column's own, or its
+    /// fields if it is a row constructor.
+    pub fn comparison_exprs(&self, index: usize) -> Vec<Expr> {
+        let own = || vec![self.exprs[index].clone()];
+        self.fields.get(&index).cloned().unwrap_or_else(own)
+    }
+
+    fn column(&mut self, scope: &Scope, index: usize) {
+        let column = &scope.columns[index];
+        self.exprs.push(Expr::Column { index, ty: column.ty, typmod: column.typmod });
+        self.columns.push(ResultColumn {
+            name: column.name.clone(),
+            ty: column.ty,
+            typmod: column.typmod,
+            origin: column.origin,
+            domain: column.domain,
+        });
+    }
+}
+
+/// Returns `54011` if a target list has too many entries. Extra sort keys count toward the limit.
+pub(super) fn check_target_count(count: usize) -> SqlResult<()> {
+    if count <= TARGETS_MAX {
+        return Ok(());
+    }
+    let message = format!("target lists can have at most {TARGETS_MAX} entries");
+    Err(SqlError::new(SqlState::TooManyColumns, message))
+}
+
+/// Builds the sort key for an `ORDER BY` item. By default, NULLs sort last in ascending order and
+/// first in descending order.
+pub(super) fn sort_key(expr: Expr, item: &ast::OrderByExpr) -> SqlResult<SortKey> {
+    if expr.ty().has_rows() && !memcomparable::is_orderable(expr.ty()) {
+        return Err(memcomparable::not_orderable(expr.ty()));
+    }
+    let (expr, descending) = match &item.sort {
+        // These operators compare bytes, as the default collation does.
+        Some(SortOrder::Using(operator))
+            if matches!(expr.ty().uncollated(), SqlType::Text | SqlType::Varchar)
+                && ["~<~", "~>~"].contains(&&*operator.name) =>
+        {
+            (expr.with_collation(None), operator.name == "~>~")
+        }
+        _ => (expr, is_descending(item)?),
+    };
+    check_sort_collation(expr.ty())?;
+    let expr = sort_expression(expr.without_equivalent_collation().clone())?;
+    let nulls_first = item.nulls_first.unwrap_or(descending);
+    Ok(SortKey { expr, descending, nulls_first })
+}
+
+/// Returns whether a sort order is descending: `DESC` or `USING >`.
+pub(super) fn is_descending(key: &ast::OrderByExpr) -> SqlResult<bool> {
+    let operator = match &key.sort {
+        None | Some(SortOrder::Asc) => return Ok(false),
+        Some(SortOrder::Desc) => return Ok(true),
+        Some(SortOrder::Using(operator)) => operator,
+    };
+    match operator.built_in_name() {
+        Some("<") => Ok(false),
+        Some(">") => Ok(true),
+        _ => Err(SqlError::unsupported(format_args!("ORDER BY … USING {operator}"))),
+    }
 }

@@ -6,38 +6,16 @@
 //!                           term               rows of the previous iteration
 //! ```
 
-use basalt_ast::{Cte, Node, SetExpr, SetOperator, Statement};
+use basalt_ast::{Cte, Node, SetExpr, SetOperator};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::{CastContext, overload};
-use basalt_parser::CreateViewStmt;
+use basalt_plan::Logical;
 use basalt_plan::logical::{CteScan, RecursiveCte, WORKING_TABLE};
-use basalt_plan::{Ddl, Logical};
-use basalt_types::quote_identifier;
 
 use super::QueryModifiers;
-use crate::bind::dml::procedure::parse_body;
 use crate::bind::{Binder, BoundCte, BoundQuery, BoundSubquery, SubqueryBody};
 
 impl Binder<'_> {
-    /// Binds `CREATE RECURSIVE VIEW` as a view whose query is a recursive CTE with the view's name.
-    pub(in crate::bind) fn create_recursive_view(
-        &mut self,
-        stmt: &CreateViewStmt,
-    ) -> SqlResult<Ddl> {
-        let columns: Vec<String> = stmt.columns.iter().map(|name| quote_identifier(name)).collect();
-        let (name, columns) = (quote_identifier(&stmt.name.name), columns.join(", "));
-        let text =
-            format!("WITH RECURSIVE {name}({columns}) AS (SELECT) SELECT {columns} FROM {name}");
-        let Some(Statement::Query(mut query)) = parse_body(&text)?.pop() else {
-            return Err(SqlError::internal("a recursive view is not defined by a query"));
-        };
-        for cte in query.with.iter_mut().flat_map(|with| &mut with.ctes) {
-            cte.query.clone_from(&stmt.query);
-        }
-        let plain = CreateViewStmt { is_recursive: false, query, ..stmt.clone() };
-        self.create_view(&plain).map_err(crate::bind::dml::copy::without_position)
-    }
-
     /// Binds a CTE that may reference itself. Returns `None` if its body is not a `UNION`.
     ///
     /// # Errors

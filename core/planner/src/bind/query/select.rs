@@ -5,38 +5,26 @@
 //! `Project` (volatile columns), `LockRows`, `Limit`, and `Project` (drops the extra sort keys). A
 //! node is omitted if the query does not need it.
 
-use std::collections::BTreeMap;
-
 use basalt_ast::{
-    self as ast, Access, Distinct, Ident, QualifiedName, Select, SelectItem, SortOrder, Span, Star,
+    self as ast, Access, Distinct, Ident, QualifiedName, Select, SelectItem, Span, Star,
 };
-use basalt_base::limits::TARGETS_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_expr::typecheck::{check_sort_collation, sort_expression};
 use basalt_expr::{CastContext, Expr};
 use basalt_plan::logical::{AggregateCall, LogicalAggregate, SortKey};
 use basalt_plan::{Logical, ResultColumn};
 use basalt_types::SqlType;
-use basalt_types::memcomparable;
 use basalt_types::stored_tree::Dependency;
 
 use super::aggregate::Grouping;
 use super::group_by::GroupBy;
-use super::{BoundLimit, BoundQuery, QueryModifiers, column_expr};
+use super::{
+    BoundLimit, BoundQuery, QueryModifiers, SelectList, check_target_count, column_expr, sort_key,
+};
 use crate::bind::expr::set_returning::series_in_from;
 use crate::bind::expr::window::PendingWindow;
 use crate::bind::scope::Scope;
 use crate::bind::{Binder, ExprBinder};
 use crate::optimizer::LateProjection;
-
-/// A bound select list.
-#[derive(Default)]
-pub(super) struct SelectList {
-    pub exprs: Vec<Expr>,
-    pub columns: Vec<ResultColumn>,
-    /// The fields of each output that is a row constructor, keyed by output index.
-    fields: BTreeMap<usize, Vec<Expr>>,
-}
 
 /// A key of `ORDER BY` or `DISTINCT ON`: the index of an output column, or an expression over the
 /// input.
@@ -571,7 +559,7 @@ impl Binder<'_> {
         let mut bound = Vec::with_capacity(items.len());
         for item in items {
             // A row constructor sorts by each of its fields in turn.
-            let parts = crate::bind::expr::row_fields(item.expr.without_parens());
+            let parts = crate::bind::expr::row_values::row_fields(item.expr.without_parens());
             for part in parts.unwrap_or(std::slice::from_ref(&item.expr)) {
                 let key = match parts {
                     Some(_) => OrderItem::Expr(self.sort_expr(part, at)?),
@@ -651,27 +639,6 @@ impl Binder<'_> {
     }
 }
 
-impl SelectList {
-    /// Returns the expressions by which an output column is compared: the column's own, or its
-    /// fields if it is a row constructor.
-    pub fn comparison_exprs(&self, index: usize) -> Vec<Expr> {
-        let own = || vec![self.exprs[index].clone()];
-        self.fields.get(&index).cloned().unwrap_or_else(own)
-    }
-
-    fn column(&mut self, scope: &Scope, index: usize) {
-        let column = &scope.columns[index];
-        self.exprs.push(Expr::Column { index, ty: column.ty, typmod: column.typmod });
-        self.columns.push(ResultColumn {
-            name: column.name.clone(),
-            ty: column.ty,
-            typmod: column.typmod,
-            origin: column.origin,
-            domain: column.domain,
-        });
-    }
-}
-
 /// Returns `plan` under an `Aggregate` node that groups by `grouping` and computes `calls`.
 /// Rewrites `exprs`, and the subqueries, window functions and set-returning functions pending in
 /// `at`, to read that node's output. An error carries the index of the ungrouped input column that
@@ -719,51 +686,6 @@ fn group(
         sets,
         rows: None,
     }))
-}
-
-/// Builds the sort key for an `ORDER BY` item. By default, NULLs sort last in ascending order and
-/// first in descending order.
-pub(in crate::bind) fn sort_key(expr: Expr, item: &ast::OrderByExpr) -> SqlResult<SortKey> {
-    if expr.ty().has_rows() && !memcomparable::is_orderable(expr.ty()) {
-        return Err(memcomparable::not_orderable(expr.ty()));
-    }
-    let (expr, descending) = match &item.sort {
-        // These operators compare bytes, as the default collation does.
-        Some(SortOrder::Using(operator))
-            if matches!(expr.ty().uncollated(), SqlType::Text | SqlType::Varchar)
-                && ["~<~", "~>~"].contains(&&*operator.name) =>
-        {
-            (expr.with_collation(None), operator.name == "~>~")
-        }
-        _ => (expr, is_descending(item)?),
-    };
-    check_sort_collation(expr.ty())?;
-    let expr = sort_expression(expr.without_equivalent_collation().clone())?;
-    let nulls_first = item.nulls_first.unwrap_or(descending);
-    Ok(SortKey { expr, descending, nulls_first })
-}
-
-/// Returns whether a sort order is descending: `DESC` or `USING >`.
-pub(in crate::bind) fn is_descending(key: &ast::OrderByExpr) -> SqlResult<bool> {
-    let operator = match &key.sort {
-        None | Some(SortOrder::Asc) => return Ok(false),
-        Some(SortOrder::Desc) => return Ok(true),
-        Some(SortOrder::Using(operator)) => operator,
-    };
-    match operator.built_in_name() {
-        Some("<") => Ok(false),
-        Some(">") => Ok(true),
-        _ => Err(SqlError::unsupported(format_args!("ORDER BY … USING {operator}"))),
-    }
-}
-
-/// Returns `54011` if a target list has too many entries. Extra sort keys count toward the limit.
-pub(super) fn check_target_count(count: usize) -> SqlResult<()> {
-    if count <= TARGETS_MAX {
-        return Ok(());
-    }
-    let message = format!("target lists can have at most {TARGETS_MAX} entries");
-    Err(SqlError::new(SqlState::TooManyColumns, message))
 }
 
 /// Returns the index of `expr` in `exprs`, appending it if it is new.

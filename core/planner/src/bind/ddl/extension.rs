@@ -1,0 +1,49 @@
+//! Binding of `CREATE`, `ALTER` and `DROP EXTENSION`.
+
+use basalt_ast::QualifiedName;
+use basalt_base::SqlResult;
+use basalt_catalog::ddl::{DdlRequest, ExtensionRequest, PLPGSQL, undefined_extension};
+use basalt_parser::ExtensionStmt;
+use basalt_plan::Ddl;
+use basalt_types::extension::Extension;
+
+use super::DdlBinder;
+
+impl DdlBinder<'_, '_> {
+    pub(super) fn extension_statement(&mut self, stmt: &ExtensionStmt) -> SqlResult<Ddl> {
+        let (tag, request) = match stmt.clone() {
+            ExtensionStmt::Create { name, schema, version, if_not_exists } => {
+                let schema = match schema {
+                    Some(schema) => schema,
+                    None if self.extension_oid(&name).is_ok() => String::new(),
+                    None => self.default_creation_schema(&name)?,
+                };
+                (
+                    "CREATE EXTENSION",
+                    ExtensionRequest::Create { name, schema, version, if_not_exists },
+                )
+            }
+            ExtensionStmt::Update { name, version } => {
+                ("ALTER EXTENSION", ExtensionRequest::Update { name, version })
+            }
+            ExtensionStmt::SetSchema { name, schema } => {
+                ("ALTER EXTENSION", ExtensionRequest::SetSchema { name, schema })
+            }
+            ExtensionStmt::Drop { names, if_exists, cascade } => {
+                ("DROP EXTENSION", ExtensionRequest::Drop { names, if_exists, cascade })
+            }
+        };
+        Ok(Ddl::new(tag, DdlRequest::Extension(request)))
+    }
+
+    fn default_creation_schema(&self, name: &str) -> SqlResult<String> {
+        self.creation_schema(&QualifiedName::plain(name))
+    }
+
+    /// Returns the OID of the installed extension `name`, or `42704` if there is none.
+    pub(super) fn extension_oid(&self, name: &str) -> SqlResult<u32> {
+        let def = Extension::from_name(name).and_then(|known| self.installed_extension(known));
+        let oid = if name == PLPGSQL.0 { Some(PLPGSQL.2) } else { def.map(|def| def.oid) };
+        oid.ok_or_else(|| undefined_extension(name))
+    }
+}
