@@ -59,7 +59,8 @@ impl Instance {
         let state = State::new(
             Env::new(config, Rng::from_seed(seed), executor.spawner()),
             crate::dispatch::dispatch_local,
-            crate::call::execute,
+            &crate::call::Routines,
+            Rc::new(crate::backup_service::Backups::default()),
         );
         Instance {
             executor,

@@ -7,41 +7,21 @@
 //!
 //! `docs/internals/architecture.md` describes the crates and follows a statement through them.
 //!
-//! # Subsystems
+//! # Layers
 //!
-//! | module | contents |
-//! |---|---|
-//! | `clients` | admission of client connections, and their input and output |
-//! | [`security`] | limits on failed logins, the passwords of HTTP clients, and the audit log |
-//! | `query` | planning, routing, and local, forwarded or distributed execution |
-//! | `txn` | commits, lock waits, two-phase commit and global snapshots |
-//! | `follower` | reads on followers: read indexes, the choice of a replica, and fallback |
-//! | `ddl` | catalog changes, table rewrites and constraint validation |
-//! | `routine` | `CALL`, and SQL execution for procedural code |
-//! | [`plugin`] | the lifecycle of plugins, and their services |
-//! | `logical` | PostgreSQL's logical replication protocol, as a publisher and as a subscriber |
-//! | `advisory` | cluster-wide advisory locks |
-//! | `notify` | delivery of `NOTIFY` to the listeners of all instances |
-//! | `analyze` | sampled statistics of tables, for the planner |
-//! | `feed` | replication slots, the merged feed of committed changes, and the server side of backups |
-//! | `replicas` | the local Raft replicas, and the queries about metadata, leadership and buckets |
-//! | `replication` | the persistence of the replicas, their snapshots and log compaction |
-//! | `cold` | tables on disk: waiting for blocks, flushes, compaction, throttling and repair |
-//! | `rebalance` | bucket migration and the copies of global tables |
-//! | `membership` | startup, recovery, joining, status reports and shutdown |
-//! | `quorum_loss` | recovery of a group that has permanently lost its quorum |
-//! | `verify` | the comparison of replicas, and checks of their indexes and files |
-//! | `governor` | execution of the governor's steps on the ring leader |
-//! | [`rpc`] | messages, requests and relaying between instances |
-//! | [`monitor`] | status, metrics, session activity and the simulator's view |
-//! | `memory`, `disk_space` | admission control for memory and for the disk |
-//! | `instance`, `dispatch`, `turn` | the entry points, the handlers of requests and the end of a turn |
-//! | `state`, `env` | the parts of the instance's state, and the facilities that they share |
-//! | `timers`, `housekeeping`, `scheduler`, `wait`, `fiber` | timers, time slices and waits |
-//! | `identity`, `phase`, `read_only` | the instance's identity, its lifecycle and the read-only mode |
-//! | `metrics`, `outbound` | counters, and outbound network operations |
-//! | [`config`], `errors` | configuration and common errors |
-//! | [`replay`] | deterministic replay of a recording |
+//! A module uses only those that follow it in this table.
+//!
+//! | layer | modules | contents |
+//! |---|---|---|
+//! | entry points | [`replay`], [`views`], `instance`, `turn`, `dispatch`, `inspect`, `clients` | events, the end of a turn, requests from peers, status and client connections |
+//! | user code | `call`, `subscriber`, [`plugin`], `routine` | `CALL` and triggers, subscriptions, plugins, and the context in which they run SQL |
+//! | statements | `engine`, `backup_service`, `verify`, `ddl`, `follower`, `query` | the entry point of sessions, backups, the comparison of replicas, catalog changes, follower reads, and planning, routing and execution |
+//! | cluster | `quorum_loss`, `governor`, `membership`, `publisher`, `feed`, `rebalance` | recovery from a lost quorum, the governor's steps, joining and shutdown, logical replication, the change feed and bucket migration |
+//! | transactions | `txn`, `advisory`, `monitor`, `analyze` | commits, lock waits and snapshots, advisory locks, session activity and table statistics |
+//! | persistence | `replication`, `cold` | Raft snapshots, log compaction and tables on disk |
+//! | services | `notify`, `memory`, `readiness`, `rpc`, [`security`], `disk_space`, `outbound`, `fiber`, `wait` | notifications, admission control, catalog freshness, requests, logins and waiting |
+//! | state | `state`, `transport`, `read_only`, `replicas`, `env` | the data of every subsystem, links to peers, the Raft replicas, and time, randomness and effects |
+//! | foundations | `metrics`, [`message`], `housekeeping`, `identity`, `atomic_file`, `term_scoped`, `scheduler`, `timers`, `phase`, [`config`], `errors` | the messages between instances, and types that depend on no state |
 //!
 //! # Invariants
 //!
@@ -86,7 +66,7 @@ mod membership;
 mod memory;
 pub mod message;
 mod metrics;
-pub mod monitor;
+mod monitor;
 mod notify;
 mod outbound;
 mod phase;
@@ -101,7 +81,7 @@ pub mod replay;
 mod replicas;
 mod replication;
 mod routine;
-pub mod rpc;
+mod rpc;
 mod scheduler;
 pub mod security;
 mod state;

@@ -14,9 +14,10 @@
 //! rows reuse such blocks if they fit. If they do not, and the resident size reaches the limit,
 //! growth is refused as well.
 //!
-//! Sessions reserve their memory in a [hierarchy of budgets](budgets). Each measurement
-//! resizes its root to the capacity that the rows and logs leave. The instance interrupts the
-//! sessions whose memory has been revoked, either by a budget or for a write that does not fit.
+//! Sessions reserve their memory in a [hierarchy of budgets](crate::state::memory::budgets). Each
+//! measurement resizes its root to the capacity that the rows and logs leave. The instance
+//! interrupts the sessions whose memory has been revoked, either by a budget or for a write that
+//! does not fit.
 //!
 //! The block cache of cold tables counts as free memory, because it shrinks when other uses grow.
 
@@ -34,9 +35,10 @@ use basalt_session::{Interrupt, SessionHandle, StatementMemory};
 use basalt_shard::ShardReplica;
 
 use crate::env::Env;
+use crate::message::charged_session::ChargedSession;
 use crate::replicas::Replicas;
 use crate::state::clients::Clients;
-use crate::state::memory::budgets::{Budgets, ChargedSession};
+use crate::state::memory::budgets::Budgets;
 use crate::state::memory::{MemorySample, MemoryState};
 use crate::state::{InstanceHandle, State};
 use crate::wait;

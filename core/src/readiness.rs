@@ -111,7 +111,7 @@ pub async fn sync_with_ring(instance: &InstanceHandle, deadline: Mono) -> Option
 }
 
 /// Waits until this instance has applied every catalog version that it has
-/// [heard of](crate::state::membership::catalog_lag::CatalogClock).
+/// [heard of](crate::replicas::catalog_clock::CatalogClock).
 ///
 /// # Errors
 /// `57P03` if a version does not arrive within the leader wait timeout, or the error of `interrupt`.

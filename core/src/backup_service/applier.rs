@@ -21,6 +21,7 @@ use super::stream::{Message, Row, Rows};
 use crate::ddl::{self, backfill};
 use crate::feed::slots::sync_with_ring;
 use crate::message::{Lookup, LookupKind, ResponseKind, ShardRequest, WaitingSession};
+use crate::query::commit;
 use crate::query::distributed::fetch::RemoteExecutor;
 use crate::query::distributed::row_cache::RemoteRowCache;
 use crate::replicas::ring_view::RingView;
@@ -269,7 +270,7 @@ impl<'a> Applier<'a> {
         if transaction.has_draft() {
             return Box::pin(ddl::commit::commit(instance, transaction, interrupt, None)).await;
         }
-        txn::commit::commit_durably(instance, transaction, interrupt).await
+        commit::commit_durably(instance, transaction, interrupt).await
     }
 
     /// Rolls back a transaction that began at the position `expected` and has failed with `error`.

@@ -25,7 +25,9 @@ use super::applier::{Applier, convert_rows};
 use super::importer::read_message;
 use super::stream::Message;
 use crate::feed::slots::{call, sync_with_ring, with_ring};
+use crate::feed::source::as_response;
 use crate::memory::wait_for_memory;
+use crate::message::ResponseKind;
 use crate::message::feed::{FeedRequest, LoadRequest};
 use crate::state::{InstanceHandle, State};
 use crate::txn::large_commit::entry_batch_len;
@@ -79,12 +81,26 @@ pub async fn load(
     Ok(majority)
 }
 
+/// Executes `request` as the leader of this instance's replica set, and responds once its rows are
+/// committed.
+pub async fn handle_request(
+    instance: &InstanceHandle,
+    request: &LoadRequest,
+    interrupt: &Interrupt,
+) -> ResponseKind {
+    if let Err(error) = serve(instance, request, interrupt).await {
+        return as_response(Err(error));
+    }
+    let index = instance.borrow().replicas.last_uncommitted_index();
+    wait::respond_when_committed(instance, index, ResponseKind::Done).await
+}
+
 /// Appends the rows of `request` to this leader's log. The caller must wait for them to commit.
 ///
 /// # Errors
 /// `40001` if the restore has moved on, if a bucket, a table or the leader has changed, or if writes
 /// stay blocked. `53200` or `53100` if the rows do not fit. Some rows may have been written.
-pub async fn serve(
+async fn serve(
     instance: &InstanceHandle,
     request: &LoadRequest,
     interrupt: &Interrupt,

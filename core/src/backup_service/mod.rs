@@ -1,4 +1,9 @@
 //! The server side of the [protocol](basalt_backup::protocol) for backups, restores and live copies.
+//!
+//! | role | modules |
+//! |---|---|
+//! | the source, which reads the [change feed](crate::feed) | [`stream`], `producer`, `copy` |
+//! | the destination | [`applier`], `net_order`, [`loader`], `importer` |
 
 pub mod applier;
 pub mod copy;
@@ -8,16 +13,20 @@ pub mod net_order;
 pub mod producer;
 pub mod stream;
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::Duration;
 
 use basalt_backup::protocol::{
     self, Apply, Batch, CopiedBatch, Description, Load, Read, Request, RestorePoint,
 };
 use basalt_backup::restore::restore_in_progress;
-use basalt_base::{DatabaseId, GroupId, SqlError, SqlResult, SqlState, Timestamp};
+use basalt_base::{GroupId, SqlError, SqlResult, SqlState, Timestamp};
 use basalt_cluster::RingState;
 use basalt_cluster::slots::CLUSTER_PLUGIN;
 use basalt_cluster::slots::{Restore, SlotEntry};
+use basalt_runtime::Mono;
 use basalt_session::Interrupt;
 use bytes::Bytes;
 
@@ -30,44 +39,72 @@ use crate::feed::reader::{FeedReader, FeedScope};
 use crate::feed::slots::{
     IfActive, NewSlot, SlotClient, current_position, sync_with_ring, with_ring,
 };
-use crate::state::InstanceHandle;
-use crate::state::feed::ParkedStream;
+use crate::state::{BackupService, Caller, InstanceHandle, Task};
 
 /// How long a stream stays open without a request. Its slot is shown as active until then.
 const PARK_TIME: Duration = Duration::from_secs(10);
 
-/// The session that has sent a request.
-#[derive(Clone, Copy)]
-pub struct Caller {
-    pub pid: i32,
-    pub database: DatabaseId,
+/// A stream between two requests of its client.
+struct ParkedStream {
+    expires_at: Mono,
+    stream: Box<Producer>,
 }
 
-/// Executes an encoded request of a superuser, and returns the encoded response. The request runs to
-/// its end even if this future is dropped.
-pub async fn execute(
-    instance: &InstanceHandle,
+/// The instance's [`BackupService`].
+#[derive(Default)]
+pub struct Backups {
+    /// The streams of backups and of other clusters, by slot name.
+    parked: RefCell<BTreeMap<String, ParkedStream>>,
+}
+
+impl BackupService for Backups {
+    fn execute(
+        self: Rc<Self>,
+        instance: &InstanceHandle,
+        caller: Caller,
+        request: Bytes,
+    ) -> Task<'_, SqlResult<Bytes>> {
+        Box::pin(async move {
+            let request = Request::decode(request)?;
+            let spawner = instance.borrow().env.spawner.clone();
+            let ((response, resolver), instance) = (spawner.completion(), instance.clone());
+            spawner.spawn(async move {
+                let interrupt = &Interrupt::default();
+                let client = SlotClient { instance: &instance, pid: caller.pid, interrupt };
+                resolver.resolve(handle(&self, client, caller, request).await);
+            });
+            response.await.unwrap_or_else(|| Err(no_leader(GroupId::RING)))
+        })
+    }
+
+    fn close_idle_streams(&self, now: Mono) {
+        self.parked.borrow_mut().retain(|_, parked| now < parked.expires_at);
+    }
+}
+
+impl Backups {
+    fn unpark(&self, slot: &str) -> Option<Box<Producer>> {
+        self.parked.borrow_mut().remove(slot).map(|parked| parked.stream)
+    }
+
+    fn park(&self, instance: &InstanceHandle, slot: &str, stream: Box<Producer>) {
+        let expires_at = instance.borrow().env.now.mono + PARK_TIME;
+        self.parked.borrow_mut().insert(slot.to_owned(), ParkedStream { expires_at, stream });
+    }
+}
+
+async fn handle(
+    backups: &Backups,
+    client: SlotClient<'_>,
     caller: Caller,
-    request: Bytes,
+    request: Request,
 ) -> SqlResult<Bytes> {
-    let request = Request::decode(request)?;
-    let spawner = instance.borrow().env.spawner.clone();
-    let ((response, resolver), instance) = (spawner.completion(), instance.clone());
-    spawner.spawn(async move {
-        let client =
-            SlotClient { instance: &instance, pid: caller.pid, interrupt: &Interrupt::default() };
-        resolver.resolve(handle(client, caller, request).await);
-    });
-    response.await.unwrap_or_else(|| Err(no_leader(GroupId::RING)))
-}
-
-async fn handle(client: SlotClient<'_>, caller: Caller, request: Request) -> SqlResult<Bytes> {
     match request {
         Request::Describe => {
             return describe(client.instance).await.map(|of| protocol::encode(&of));
         }
         Request::Read(read) => {
-            return read_batch(client, &read).await.map(|of| protocol::encode(&of));
+            return read_batch(backups, client, &read).await.map(|of| protocol::encode(&of));
         }
         Request::Copy { task } => {
             let batch = copy(client.instance, task).await?;
@@ -91,9 +128,9 @@ async fn handle(client: SlotClient<'_>, caller: Caller, request: Request) -> Sql
                 )
                 .await?;
         }
-        Request::DropSlot { slot } => drop_slot(client, &slot).await?,
+        Request::DropSlot { slot } => drop_slot(backups, client, &slot).await?,
         Request::Confirm { slot, stamp, is_restorable } => {
-            confirm(client, &slot, stamp).await?;
+            confirm(backups, client, &slot, stamp).await?;
             if is_restorable {
                 client.propose(SlotEntry::RecordBackup { stamp }).await?;
             }
@@ -133,28 +170,18 @@ async fn check_slot(instance: &InstanceHandle, name: &str) -> SqlResult<()> {
     })?
 }
 
-async fn drop_slot(client: SlotClient<'_>, name: &str) -> SqlResult<()> {
+async fn drop_slot(backups: &Backups, client: SlotClient<'_>, name: &str) -> SqlResult<()> {
     check_slot(client.instance, name).await?;
-    unpark(client.instance, name);
+    backups.unpark(name);
     match client.drop_slot(name, IfActive::TakeOver).await {
         Err(error) if error.state == SqlState::UndefinedObject => Ok(()),
         dropped => dropped,
     }
 }
 
-fn unpark(instance: &InstanceHandle, slot: &str) -> Option<Box<Producer>> {
-    instance.borrow_mut().feed.parked.remove(slot)?.stream.downcast().ok()
-}
-
-fn park(instance: &InstanceHandle, slot: &str, stream: Box<Producer>) {
-    let state = &mut *instance.borrow_mut();
-    let expires_at = state.env.now.mono + PARK_TIME;
-    state.feed.parked.insert(slot.to_owned(), ParkedStream { expires_at, stream });
-}
-
-async fn read_batch(client: SlotClient<'_>, read: &Read) -> SqlResult<Batch> {
+async fn read_batch(backups: &Backups, client: SlotClient<'_>, read: &Read) -> SqlResult<Batch> {
     let instance = client.instance;
-    let mut producer = match unpark(instance, &read.slot).filter(|open| open.continues_with(read)) {
+    let mut producer = match backups.unpark(&read.slot).filter(|open| open.continues_with(read)) {
         Some(producer) => producer,
         None => {
             check_slot(instance, &read.slot).await?;
@@ -163,7 +190,7 @@ async fn read_batch(client: SlotClient<'_>, read: &Read) -> SqlResult<Batch> {
     };
     producer.reader.confirm(Position::after_group(read.confirmed));
     let batch = producer.next_batch(instance, &read.copier).await?;
-    park(instance, &read.slot, producer);
+    backups.park(instance, &read.slot, producer);
     Ok(batch)
 }
 
@@ -173,13 +200,16 @@ async fn copy(instance: &InstanceHandle, task: Bytes) -> SqlResult<CopiedBatch> 
     Ok(CopiedBatch { rows, task: protocol::encode(&task), is_last: !task.has_work() })
 }
 
-async fn confirm(client: SlotClient<'_>, slot: &str, stamp: Timestamp) -> SqlResult<()> {
+async fn confirm(
+    backups: &Backups,
+    client: SlotClient<'_>,
+    slot: &str,
+    stamp: Timestamp,
+) -> SqlResult<()> {
     let position = Position::after_group(stamp);
-    if let Some(open) =
-        unpark(client.instance, slot).filter(|open| open.reader.position() >= position)
-    {
+    if let Some(open) = backups.unpark(slot).filter(|open| open.reader.position() >= position) {
         open.reader.confirm(position);
-        park(client.instance, slot, open);
+        backups.park(client.instance, slot, open);
         return Ok(());
     }
     check_slot(client.instance, slot).await?;

@@ -1,14 +1,17 @@
-//! The statements that need a host: `CALL`, `DO`, and those that call functions or fire triggers.
+//! The statements that need a routine context: `CALL`, `DO`, and those that call functions or fire
+//! triggers.
 //!
 //! In a transaction block, each is one statement of the client's transaction. Otherwise it is a
 //! transaction of its own, which is repeated after a conflict.
+//!
+//! [`body`] executes a procedure once, in any language. A [`routed`] statement runs, with its user
+//! code, at the leader of its rows.
 
 pub mod body;
 pub mod routed;
 
-use std::pin::Pin;
-
 use basalt_base::{SqlError, SqlResult};
+use basalt_exec::table_rewrite::TableRewrite;
 use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_exec::{RowSink, Slice, SqlRunner};
 use basalt_expr::Expr;
@@ -18,8 +21,9 @@ use basalt_session::{
     BarrierState, Call, CommandCompletion, CommitBarrier, Engine, Notice, Outcome, Tag,
 };
 use basalt_shard::transactions::transaction_lost;
-use basalt_types::Datum;
 use basalt_types::function_def::FunctionBody;
+use basalt_types::{Datum, RowWrite};
+use bytes::Bytes;
 
 use crate::engine::InstanceEngine;
 use crate::errors::{failed, not_retried, outcome_unknown};
@@ -30,7 +34,7 @@ use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
 use crate::routine::own_transaction::must_be_serializable;
 use crate::routine::routine_context::RoutineContext;
-use crate::state::InstanceHandle;
+use crate::state::{InstanceHandle, RoutineRunner, Task};
 
 /// The result of a statement that has succeeded.
 struct Called<T> {
@@ -39,12 +43,40 @@ struct Called<T> {
     barrier: Option<CommitBarrier>,
 }
 
+/// The instance's [`RoutineRunner`].
+pub struct Routines;
+
+impl RoutineRunner for Routines {
+    fn execute<'a>(
+        &self,
+        instance: &'a InstanceHandle,
+        call: &'a Call<'a>,
+        rows: &'a mut dyn RowSink,
+    ) -> Task<'a, Outcome> {
+        execute(instance, call, rows)
+    }
+
+    fn convert_rows<'a>(
+        &self,
+        instance: &'a InstanceHandle,
+        call: &'a Call<'_>,
+        rewrite: &'a mut TableRewrite,
+        rows: &'a [Bytes],
+    ) -> Task<'a, SqlResult<Vec<RowWrite>>> {
+        let Call { prepared, context, interrupt, .. } = *call;
+        let convert = move |routine_context: &mut RoutineContext<'_>| {
+            routine_context.convert_rows(prepared, rewrite, rows)
+        };
+        Box::pin(RoutineContext::run(instance, interrupt, context.clone(), convert))
+    }
+}
+
 /// Executes a statement that runs further statements.
-pub fn execute<'a>(
+fn execute<'a>(
     instance: &'a InstanceHandle,
     call: &'a Call<'a>,
     rows: &'a mut dyn RowSink,
-) -> Pin<Box<dyn Future<Output = Outcome> + 'a>> {
+) -> Task<'a, Outcome> {
     let outcome = |called: SqlResult<Called<Tag>>| match called {
         Ok(Called { output: tag, notices, barrier }) => {
             Outcome { result: Ok(CommandCompletion { tag, notices }), barrier }

@@ -14,7 +14,7 @@
 
 use std::sync::Arc;
 
-use basalt_base::{GroupId, SqlError, SqlResult, SqlState, Wire, format, wire_struct};
+use basalt_base::{GroupId, SqlError, SqlResult, SqlState, wire_struct};
 use basalt_exec::{BoundedRows, CommandTag, SqlRunner, key_encoding};
 use basalt_parser::ForwardMode;
 use basalt_plan::{CallPlan, Plan, Prepared};
@@ -29,11 +29,13 @@ use super::body;
 use crate::errors::{no_leader, outcome_unknown};
 use crate::message::{ForwardedStatement, RequestKind, ResponseKind};
 use crate::plugin;
+use crate::query::distributed::deferred_fk;
+use crate::query::forward;
 use crate::query::forwarded_session::{ResolvedStatement, resolve};
 use crate::query::planning::specialize;
 use crate::query::side_effects::SideEffects;
-use crate::query::{deferred_fk, forward};
 use crate::routine::own_transaction::must_be_serializable;
+use crate::routine::payload::{decode, encode};
 use crate::routine::routine_context::{RoutineContext, is_fatal};
 use crate::state::query::delegation::StatementKey;
 use crate::state::{InstanceHandle, State};
@@ -422,15 +424,4 @@ fn attempt(
         ResponseKind::Failed(error) => Err(error),
         _ => Err(basalt_shard::transactions::transaction_lost()),
     }
-}
-
-/// Encodes the arguments or the result of a call.
-pub fn encode(value: &impl Wire) -> Bytes {
-    format::encode(value)
-}
-
-/// Decodes the arguments or the result of a call.
-pub fn decode<T: Wire>(bytes: Bytes) -> SqlResult<T> {
-    let decoded = format::decode(bytes, "routed call");
-    decoded.map_err(|error| SqlError::new(SqlState::ProtocolViolation, error.to_string()))
 }

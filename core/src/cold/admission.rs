@@ -114,8 +114,8 @@ impl State {
     /// would exhaust its memory: it is not applying any, or it `is_catching_up` and receives them
     /// faster than it applies them. The leader sends them again.
     ///
-    /// A [repair](crate::replication::cold_repair) cannot end without the entries up to its snapshot, so those are
-    /// accepted.
+    /// A [repair](crate::replication::cold_repair) cannot end without the entries up to its
+    /// snapshot, so those are accepted.
     pub fn refuses_entries(&self, group: GroupId, is_catching_up: bool) -> bool {
         let limit = (2 * self.env.config.limits.log_before_snapshot).max(PAUSED_LOG_BYTES_MIN);
         let repair =

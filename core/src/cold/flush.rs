@@ -194,14 +194,6 @@ fn with_store<T>(instance: &InstanceHandle, access: impl FnOnce(&mut Store) -> T
 }
 
 impl ColdState {
-    /// Returns whether a flush is running or can free memory, or one has ended within `delay`. The
-    /// allocator returns the memory of a flush only after a delay.
-    pub fn is_freeing_memory(&self, env: &Env, replicas: &Replicas, delay: Duration) -> bool {
-        self.is_flushing
-            || self.space.has_files() && env.now.mono < self.changed_at + delay
-            || replicas.cold_buffer_bytes() > self.unflushable_bytes
-    }
-
     /// Returns whether the write buffers should be flushed now.
     pub fn is_flush_due(&self, env: &Env, replicas: &Replicas) -> bool {
         let limits = env.config.limits.cold;

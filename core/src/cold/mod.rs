@@ -4,13 +4,13 @@
 //! | module | contents |
 //! |---|---|
 //! | [`read`] | waiting for the blocks that a read needs |
-//! | [`maintenance`] | starting the background work that is due |
 //! | [`flush`], [`compaction`] | the two background tasks, which run in short time slices |
 //! | [`admission`] | write throttling, the disk space reserve and the size of the cache |
 //! | [`spill`] | the task that moves the writes of a large transaction to disk |
-//! | [`snapshot_files`], [`transfer`] | the files that snapshots refer to, and sending them |
-//! | [`repair`] | replacing damaged files with the leader's |
-//! | [`state`], [`statistics`], [`message`] | shared state, statistics, and requests between replicas |
+//! | [`statistics`] | the statistics of cold tables |
+//!
+//! Snapshots refer to cold files, so [`replication`](crate::replication) starts these tasks, and
+//! retains, transfers and repairs the files.
 
 pub mod admission;
 pub mod compaction;

@@ -39,7 +39,6 @@ use crate::query::call_context::{CallContext, CallMode};
 use crate::query::distributed::coordinator;
 use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
-use crate::routine::routine_context::RoutineContext;
 use crate::state::InstanceHandle;
 use crate::txn::large_commit::entry_batch_len;
 use crate::txn::table_owners::{Owners, Placement};
@@ -324,10 +323,8 @@ pub async fn convert_page(
     rows: &[Bytes],
 ) -> SqlResult<Vec<RowWrite>> {
     let writes = if rewrite.calls_user_code() {
-        let convert = |routine_context: &mut RoutineContext<'_>| {
-            routine_context.convert_rows(call.prepared, rewrite, rows)
-        };
-        RoutineContext::run(instance, call.interrupt, call.context.clone(), convert).await
+        let routines = instance.borrow().routines;
+        routines.convert_rows(instance, call, rewrite, rows).await
     } else {
         convert_rows(instance, call, time, rewrite, rows).await
     };

@@ -26,7 +26,7 @@ use super::schema_sync::wait_for_schema;
 use crate::errors::{check_ring_change_size, no_leader, outcome_unknown};
 use crate::message::ddl::DraftRequest;
 use crate::message::{RequestKind, ResponseKind};
-use crate::query::deferred_fk;
+use crate::query::distributed::deferred_fk;
 use crate::readiness;
 use crate::replicas::ring_replica::RingReplica;
 use crate::rpc::{broadcast, client};

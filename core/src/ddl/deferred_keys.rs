@@ -18,7 +18,7 @@ use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::{ForeignKeyDef, TableDef, TableRef};
 
 use super::backfill;
-use crate::query::deferred_fk;
+use crate::query::distributed::deferred_fk;
 use crate::txn::open_transactions::resolve_deferrable;
 use crate::txn::table_owners::Owners;
 

@@ -26,6 +26,7 @@ use bytes::Bytes;
 
 use super::backfill::{RowAccess, convert_page, for_each_page};
 use crate::message::WaitingSession;
+use crate::query::commit::commit_durably;
 use crate::query::distributed::fetch::RemoteExecutor;
 use crate::query::distributed::row_cache::RemoteRowCache;
 use crate::query::distributed::shares::Shares;
@@ -125,7 +126,7 @@ impl IndexFill<'_> {
             let (batch, rest) = rows.split_at(limit.min(rows.len()));
             let transaction = &instance.borrow_mut().begin_transaction();
             let filled = match self.write_batch(transaction, batch, plan).await {
-                Ok(()) => commit::commit_durably(instance, transaction, interrupt).await,
+                Ok(()) => commit_durably(instance, transaction, interrupt).await,
                 Err(error) => {
                     commit::roll_back(instance, transaction);
                     Err(error)

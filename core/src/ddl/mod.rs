@@ -19,12 +19,12 @@
 //!
 //! | role | modules |
 //! |---|---|
-//! | the session's instance | [`statement`], [`owners`], [`backfill`], [`sequences`], [`commit`] |
+//! | the session's instance | [`statement`], [`backfill`], [`commit`] |
 //! | | [`databases`], [`deferred_keys`], [`validation`] |
 //! | | [`command`], [`concurrent_index`], `index_fill`, `yielding_lock` |
 //! | a replica set's leader | [`participant`], [`schema_sync`] |
 //! | the ring leader | [`decision`] |
-//! | shared | [`message`], [`roles_and_parameters`] |
+//! | shared | [`roles_and_parameters`] |
 
 pub mod backfill;
 pub mod command;

@@ -22,6 +22,7 @@ use basalt_base::{GroupId, SqlError, SqlResult, TransactionProgress};
 use basalt_session::Interrupt;
 use basalt_shard::transactions::{Transactions, transaction_lost};
 
+use super::shard;
 use crate::cold::read::unless_disk_stalls;
 use crate::message::follower::{FollowerRequest, SnapshotPosition};
 use crate::message::{RequestKind, ResponseKind, ShardRequest};
@@ -31,7 +32,6 @@ use crate::rpc::client;
 use crate::state::InstanceHandle;
 use crate::transport::pending_requests::RpcOutcome;
 use crate::txn::follower_read_index::{catch_up_strictly, follower_deadline};
-use crate::txn::participant;
 
 /// Executes `request` as a follower of `group`. The response is `NotLeader` if this instance is not
 /// following or cannot catch up in time.
@@ -93,7 +93,7 @@ async fn execute(
     )?;
     basalt_runtime::sometimes!("follower: serves part of a distributed query");
     instance.borrow_mut().env.collector.metrics.follower_reads += u64::from(!is_validation);
-    let response = Box::pin(participant::handle_request(instance, request, interrupt));
+    let response = Box::pin(shard::handle_request(instance, request, interrupt));
     Ok(unless_disk_stalls(instance, response).await)
 }
 

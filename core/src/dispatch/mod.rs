@@ -1,6 +1,7 @@
 //! The RPC server: dispatches requests from other instances, and from this one, to their handlers.
 
-pub mod follower;
+mod follower;
+mod shard;
 
 use std::pin::Pin;
 use std::rc::Rc;
@@ -15,10 +16,12 @@ use basalt_session::{Interrupt, InterruptReason};
 use basalt_shard::txn::receipts::Receipt;
 use bytes::Bytes;
 
-use self::follower::{handle_request, snapshot_position};
+use self::follower::snapshot_position;
 use crate::advisory::service;
+use crate::backup_service::loader;
 use crate::ddl::{self, decision};
 use crate::errors::{check_ring_change_size, outcome_unknown};
+use crate::message::feed::FeedRequest;
 use crate::message::{Body, Request, RequestKind, Response, ResponseKind, ShardRequest};
 use crate::monitor::activity::is_large_report;
 use crate::monitor::signals;
@@ -29,7 +32,7 @@ use crate::rpc::stream_sender;
 use crate::state::{InstanceHandle, State};
 use crate::transport::inflight_requests;
 use crate::txn::forwarded_write::reject_outdated_write;
-use crate::txn::{commit, follower_read_index, forwarded_write, participant};
+use crate::txn::{commit, follower_read_index, forwarded_write};
 use crate::wait::{with_background, with_timeout};
 
 /// Starts a task that executes a request from the peer `from` and sends the response.
@@ -198,7 +201,7 @@ pub async fn dispatch(
             position.map_or_else(ResponseKind::Failed, ResponseKind::SnapshotPosition)
         }
         RequestKind::Follower { group, request } => {
-            Box::pin(handle_request(instance, group, request, interrupt)).await
+            Box::pin(follower::handle_request(instance, group, request, interrupt)).await
         }
         RequestKind::WaitRingApplied { index } => wait_ring_applied(instance, index).await,
         RequestKind::Describe(_) if !is_leader_of(instance, GroupId::RING) => {
@@ -281,11 +284,14 @@ pub async fn dispatch(
             Box::pin(crate::query::remote_sequences::handle_request(instance, request, interrupt))
                 .await
         }
+        RequestKind::Shard { request: ShardRequest::Feed(FeedRequest::Load(request)), .. } => {
+            Box::pin(loader::handle_request(instance, &request, interrupt)).await
+        }
         RequestKind::Shard { request: ShardRequest::Feed(request), .. } => {
             Box::pin(crate::feed::source::handle_request(instance, request, interrupt)).await
         }
         RequestKind::Shard { request: kind, .. } => {
-            participant::handle_request(instance, kind, interrupt).await
+            shard::handle_request(instance, kind, interrupt).await
         }
         RequestKind::Stream(request) => {
             Box::pin(stream_sender::handle_request(instance, request)).await

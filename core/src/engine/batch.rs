@@ -31,7 +31,7 @@ use super::steps::{as_notices, statement_of};
 use crate::message::{BatchExecution, ForwardedBatch, RequestKind, ResponseKind};
 use crate::query::attempt::StatementResult;
 use crate::query::forwarded_session::{ResolvedStatement, decode_parameters, resolve};
-use crate::query::planning::{must_wait_for_catalog, reads_ring_only, specialize};
+use crate::query::planning::{must_wait_for_catalog, specialize};
 use crate::query::remote_sequences::check_sequence_unchanged;
 use crate::query::route::{Route, home_owner_for, must_take_global_snapshot};
 use crate::query::side_effects::SideEffects;
@@ -42,6 +42,7 @@ use crate::state::{InstanceHandle, State};
 use crate::transport::inflight_requests::KEEPALIVE_TIMEOUT;
 use crate::transport::pending_requests::RpcOutcome;
 use crate::txn::read_age::publish_local_reads;
+use crate::txn::ring_reads::reads_ring_only;
 use crate::txn::{commit, coordinator, definitions};
 use crate::wait::{self, respond_when_committed, unless_interrupted};
 

@@ -4,6 +4,11 @@
 //! A statement that reads only system tables derived from the ring can run on any instance. A
 //! statement that touches one replica set runs on its leader, against one snapshot. DDL and
 //! privilege changes go into the transaction's draft of the catalog.
+//!
+//! [`dispatch`] selects one of the [paths](crate::query) of a statement, and [`steps`] takes it. If
+//! the session's `read_preference` allows it, a query is first offered to
+//! [followers](crate::follower). Pipelined statements are forwarded as a [`batch`]. A statement
+//! whose writes do not fit in memory runs again as an [`oversized`] one.
 
 pub mod batch;
 pub mod dispatch;
@@ -48,19 +53,21 @@ use crate::notify;
 use crate::publisher::session_slots::check_replication_role;
 use crate::publisher::walsender;
 use crate::query::attempt::StatementResult;
+use crate::query::distributed::deferred_fk;
 use crate::query::planning::{
     Specialization, must_wait_for_catalog, needs_routine_context, planning_error, prepare_long,
-    reads_ring_only, refresh_catalog, specialize,
+    refresh_catalog, specialize,
 };
 use crate::query::route::Route;
 use crate::query::side_effects::SideEffects;
 use crate::query::statement::{Statement, is_read_only};
-use crate::query::{deferred_fk, local};
+use crate::query::{self, local};
 use crate::read_only::check_cluster_writable;
 use crate::replicas::ring_view::RingView;
 use crate::security::logins;
 use crate::state::{InstanceHandle, State};
 use crate::txn::definitions::finish_definition_reads;
+use crate::txn::ring_reads::reads_ring_only;
 use crate::txn::table_owners::Owners;
 use crate::txn::{commit, definitions, exported_snapshot};
 use crate::wait::{boxed, next_turn};
@@ -252,7 +259,7 @@ impl Engine for InstanceEngine {
         interrupt: &Interrupt,
         parse: impl FnOnce() -> SqlResult<T>,
     ) -> SqlResult<T> {
-        crate::query::long_text::run(&self.instance, context, sql, interrupt, parse).await
+        query::long_text::run(&self.instance, context, sql, interrupt, parse).await
     }
 
     fn refresh_catalog<'a>(
@@ -378,7 +385,7 @@ impl Engine for InstanceEngine {
     ) -> Outcome {
         self.wait_for_rollback(transaction).await;
         if !transaction.has_draft() {
-            return boxed(|| commit::commit(&self.instance, transaction, interrupt)).await;
+            return boxed(|| query::commit::commit(&self.instance, transaction, interrupt)).await;
         }
         let done =
             boxed(|| ddl::commit::commit(&self.instance, transaction, interrupt, None)).await;
@@ -649,13 +656,13 @@ async fn execute_any_size(
         }
     };
     basalt_runtime::sometimes!("statement: runs as a query and batches of writes");
-    let handler = instance.borrow().routine_handler;
+    let routines = instance.borrow().routines;
     if let Err(error) =
         check_cluster_writable(&instance.borrow().replicas, call.prepared, call.context)
     {
         return failed(error);
     }
-    handler(instance, &Call { prepared: &plan, ..*call }, rows).await
+    routines.execute(instance, &Call { prepared: &plan, ..*call }, rows).await
 }
 
 /// Executes a statement on the asynchronous path, which may wait for locks, leaders or other
@@ -667,8 +674,8 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowS
         return failed(error);
     }
     if needs_routine_context(call.prepared) {
-        let handler = instance.borrow().routine_handler;
-        return handler(instance, call, rows).await;
+        let routines = instance.borrow().routines;
+        return routines.execute(instance, call, rows).await;
     }
     let began = instance.borrow().env.now.mono;
     let (effects, remote_route) = (SideEffects::default(), Cell::new(None));
@@ -716,8 +723,8 @@ fn needs_admission(call: &Call<'_>) -> bool {
 /// Runs the statement of `call` [wherever its rows are](steps::run), records its side
 /// `effects`, and sends its result to `rows`. Afterward, an autocommit statement releases its
 /// transaction-level advisory locks. A statement in a transaction
-/// [validates](coordinator::validate_reads) the transaction's reads, and returns an error instead
-/// of its rows if that fails.
+/// [validates](crate::txn::coordinator::validate_reads) the transaction's reads, and returns an
+/// error instead of its rows if that fails.
 async fn run_and_finish(
     instance: &InstanceHandle,
     call: &Call<'_>,

@@ -22,8 +22,7 @@
 //! |---|---|
 //! | a consumer's instance | [`slots`], [`reader`], [`merge`], `change_merge`, [`position`] |
 //! | a replica set's leader | [`source`] |
-//! | backups, restores and live copies | [`service`], [`stream`], [`producer`], `copy`, [`applier`], `net_order`, `loader`, `importer` |
-//! | every instance | [`maintenance`], [`state`], [`message`] |
+//! | every instance | [`maintenance`] |
 
 mod change_merge;
 pub mod maintenance;

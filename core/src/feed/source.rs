@@ -14,7 +14,6 @@ use basalt_shard::feed::{FeedChange, FeedRetention, RecordKey};
 use basalt_shard::transactions::transaction_lost;
 use basalt_types::RowWrite;
 
-use crate::backup_service::loader;
 use crate::cold::page_scan::{PageScan, read_page};
 use crate::env::Env;
 use crate::message::ResponseKind;
@@ -57,11 +56,13 @@ pub async fn handle_request(
             let rows: u64 = sharded.map(|table| store.table_keys(table.id)).sum();
             ResponseKind::Payload(basalt_base::format::encode(&rows))
         }),
-        FeedRequest::Load(request) => match loader::serve(instance, &request, interrupt).await {
-            Ok(()) => Ok(leader.when_committed(ResponseKind::Done).await),
-            Err(error) => Err(error),
-        },
+        FeedRequest::Load(_) => Err(SqlError::internal("misrouted request")),
     };
+    as_response(response)
+}
+
+/// Returns the response to a [`FeedRequest`], which is `NotLeader` if the leader has been deposed.
+pub fn as_response(response: SqlResult<ResponseKind>) -> ResponseKind {
     response.unwrap_or_else(|error| match error == transaction_lost() {
         true => ResponseKind::NotLeader(None),
         false => ResponseKind::Failed(error),

@@ -16,11 +16,10 @@
 //!
 //! | role | modules |
 //! |---|---|
-//! | the session's instance | [`routing`], [`selection`], [`client`], [`explain`] |
-//! | the follower | [`read_index`], [`query`], [`participant`] |
+//! | the session's instance | [`routing`], [`explain`], [`selection`](crate::state::follower::selection), [`follower_client`](crate::txn::follower_client) |
+//! | the follower | [`follower_read_index`](crate::txn::follower_read_index), [`on_follower`](crate::query::on_follower), `dispatch::follower` |
 //!
 //! `docs/cluster/follower-reads.md` describes the guarantees.
 
 pub mod explain;
 pub mod routing;
-pub mod selection;

@@ -22,14 +22,12 @@ use basalt_session::follower_reads::{
 use basalt_session::{Call, SessionContext, Transaction};
 use basalt_shard::transactions::{read_conflict, transaction_lost};
 
-use super::selection::nearest_replicas;
 use crate::env::Env;
 use crate::message::follower::QuerySnapshot;
 use crate::message::{RequestKind, ResponseKind};
 use crate::query::call_context::{CallContext, CallMode};
 use crate::query::forwarded_rows::Inbox;
 use crate::query::on_follower::is_snapshot_query;
-use crate::query::planning::reads_ring_only;
 use crate::query::route::Route;
 use crate::query::statement::Statement;
 use crate::query::{forward, on_follower};
@@ -37,8 +35,10 @@ use crate::replicas::Replicas;
 use crate::rpc::client::call_follower;
 use crate::rpc::stream_reader::read_result;
 use crate::state::follower::FollowerState;
+use crate::state::follower::selection::nearest_replicas;
 use crate::state::{InstanceHandle, State};
 use crate::transport::state::RpcState;
+use crate::txn::ring_reads::reads_ring_only;
 use crate::wait::unless_interrupted;
 
 /// A follower on which to run a statement.

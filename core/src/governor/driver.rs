@@ -13,7 +13,7 @@ use basalt_cluster::topology::{Instance, ReplicasetState};
 use basalt_consensus::raft::MemberChange;
 
 use crate::membership::registration::{STEP_TIMEOUT, bootstrap_if_due, register_if_changed};
-use crate::message::{Report, RequestKind, ResponseKind, ShardRequest};
+use crate::message::{RequestKind, ResponseKind, ShardRequest};
 use crate::phase::Phase;
 use crate::rpc::client;
 use crate::state::governor::GovernorState;
@@ -38,23 +38,9 @@ impl State {
         });
     }
 
-    /// Returns the governor of the current term, if this instance is the ring leader.
-    pub fn current_governor(&self) -> Option<&GovernorState> {
-        self.governor.get(self.replicas.ring_leader_term()?)
-    }
-
     /// Returns whether this instance is the ring leader and planning is needed.
     pub fn needs_planning(&self) -> bool {
         self.current_governor().is_some_and(|governor| governor.dirty)
-    }
-
-    /// Passes a status report to the governor. Ignores it unless this instance is the ring leader.
-    pub fn record_report(&mut self, report: Report) {
-        if let Some(governor) =
-            self.replicas.ring_leader_term().and_then(|term| self.governor.get_mut(term))
-        {
-            governor.record_report(self.env.now.mono, report);
-        }
     }
 }
 

@@ -7,6 +7,7 @@ use basalt_cluster::topology::{Endpoints, FailureDomain, Instance};
 use basalt_runtime::{Lane, PeerAddr};
 
 use crate::env::Env;
+use crate::message::membership::DIRECT_JOIN_TIMEOUT;
 use crate::message::{Body, Join, JoinReply};
 use crate::replicas::Replicas;
 use crate::replicas::ring_replica::ProposalOutcome;
@@ -48,10 +49,6 @@ pub async fn handle_join(instance: InstanceHandle, from: PeerAddr, join: Join) {
     }
     instance.borrow_mut().membership.is_admitting = false;
 }
-
-/// How long a joining instance tries to reach the ring leader directly, before other members
-/// forward its request.
-pub const DIRECT_JOIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 impl MembershipState {
     /// Forwards a join request to the ring leader if redirects have not helped. The joining

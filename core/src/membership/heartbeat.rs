@@ -16,6 +16,7 @@ use crate::rebalance::migration::handover_timeout;
 use crate::replicas::Replicas;
 use crate::state::State;
 use crate::state::membership::MembershipState;
+use crate::transport::relay_state::Interest;
 use crate::transport::state::RpcState;
 
 /// The report interval of a leader whose learners are catching up. It is short because their
@@ -180,6 +181,33 @@ impl State {
         };
         self.replicas.local_groups().count() != last.len()
             || !self.replicas.local_groups().zip(last).all(same)
+    }
+
+    /// Probes the watched links when that is due, and recomputes the relay routes.
+    pub fn advance_reachability(&mut self) {
+        let (own_id, now) = (self.env.instance_id(), self.env.now.mono);
+        if now < self.rpc.reachability.next_wake() || own_id == InstanceId(0) {
+            return;
+        }
+        for id in self.rpc.permanent_peers(&self.env, &self.replicas) {
+            self.rpc.reachability.watch(id, Interest::Active, now);
+        }
+        // Otherwise a lost request could outlast the route that its retry needs.
+        for id in self.rpc.requests.recipients() {
+            self.rpc.reachability.watch(id, Interest::Active, now);
+        }
+        let instances = self.replicas.ring.as_ref().map(|ring| &ring.state.instances);
+        let is_expelled = |id: InstanceId| {
+            let known = instances.and_then(|instances| instances.get(&id));
+            known.is_some_and(|known| known.current.state == InstanceState::Expelled)
+        };
+        let exists = |id| id != own_id && !is_expelled(id);
+        self.rpc.reachability.advance(now, self.env.config.times.report, exists);
+        self.rpc.requests.abandon_followers(|id| self.rpc.reachability.is_silent(id), now);
+        self.membership.warn_if_leaderless(&self.env, &self.replicas, &self.rpc);
+        self.membership.greet_new_instances(&mut self.env, &self.replicas, &mut self.rpc);
+        self.rpc.send_hellos(&mut self.env, &self.replicas);
+        self.rpc.update_relays(&self.env, &self.replicas);
     }
 }
 

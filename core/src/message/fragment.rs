@@ -7,8 +7,8 @@ use basalt_plan::fragment::EncodedFragment;
 use basalt_session::horizon::ReadReport;
 use bytes::Bytes;
 
+use super::charged_session::ChargedSession;
 use super::stream::Shipment;
-use crate::state::memory::budgets::ChargedSession;
 
 /// A fragment, with everything that one replica set needs to run it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

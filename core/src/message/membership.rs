@@ -338,3 +338,7 @@ wire_enum!(Control {
     0 = SetWeight { replicaset, weight },
     1 = Promote { instance },
 });
+
+/// How long a joining instance tries to reach the ring leader directly, before other members
+/// forward its request.
+pub const DIRECT_JOIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);

@@ -10,9 +10,12 @@
 //! ```
 //! The receiver drops messages from other clusters. This header and the ID that starts a request are
 //! the same in all formats, so that an instance can refuse a request of a newer release.
+//!
+//! Each subsystem's requests and responses are in the module of its name.
 
 pub(crate) mod advisory;
 pub mod cancel_request;
+pub(crate) mod charged_session;
 pub(crate) mod cold;
 pub(crate) mod ddl;
 pub(crate) mod feed;
@@ -57,7 +60,8 @@ pub struct Msg {
     /// other messages.
     pub catalog: CatalogVersion,
     pub body: Body,
-    /// The earlier requests and responses that [travel with](crate::transport::riders) a request or response.
+    /// The earlier requests and responses that [travel with](crate::transport::riders) a request or
+    /// response.
     pub riders: Vec<Body>,
 }
 

@@ -210,9 +210,10 @@ impl RequestKind {
         }
     }
 
-    /// Returns whether the request is [retransmitted](crate::transport::pending_requests) until its response
-    /// arrives. This applies to the steps of a catalog change, which has so many round trips that
-    /// it would rarely complete on a lossy link. Other requests avoid the cost of the copies.
+    /// Returns whether the request is [retransmitted](crate::transport::pending_requests) until its
+    /// response arrives. This applies to the steps of a catalog change, which has so many round
+    /// trips that it would rarely complete on a lossy link. Other requests avoid the cost of the
+    /// copies.
     ///
     /// `has_draft` returns whether a transaction changes the catalog, for a step that other
     /// transactions also have.
@@ -236,7 +237,8 @@ impl RequestKind {
         }
     }
 
-    /// Returns whether no client waits for the request, so that it can be a [rider](crate::transport::riders).
+    /// Returns whether no client waits for the request, so that it can be a
+    /// [rider](crate::transport::riders).
     pub fn may_ride(&self) -> bool {
         use ShardRequest::{Delivered, Release};
         matches!(self, RequestKind::Shard { request: Release { .. } | Delivered { .. }, .. })
@@ -562,8 +564,8 @@ basalt_base::wire_struct!(BatchExecution { position, statement, parameters });
 /// One execution of a statement that another instance has forwarded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ForwardedStatement {
-    /// The sender's [handle](crate::transport::templates) for the template, or `None` if that is too large to
-    /// be remembered.
+    /// The sender's [handle](crate::transport::templates) for the template, or `None` if that is
+    /// too large to be remembered.
     pub handle: Option<u64>,
     /// The template. It is `None` only in transit to an instance that should know the handle.
     pub template: Option<Arc<StatementTemplate>>,
@@ -685,8 +687,8 @@ pub enum ResponseKind {
     /// The request was not executed because its boot ID is wrong or missing. Carries the
     /// recipient's boot ID.
     WrongBootId(BootId),
-    /// The recipient does not know the statement's [handle](crate::transport::templates), and has ignored the
-    /// request.
+    /// The recipient does not know the statement's [handle](crate::transport::templates), and has
+    /// ignored the request.
     UnknownHandle,
     /// A cluster description.
     Text(String),

@@ -9,7 +9,7 @@ use basalt_cluster::activity::{Activity, StatementWait, WaitEvent};
 use basalt_session::Interrupt;
 
 use crate::message::{RequestKind, ResponseKind};
-use crate::rebalance::migration::migration_progress;
+use crate::replicas::handovers::migration_progress;
 use crate::rpc::broadcast;
 use crate::state::monitor::wait_events::SessionWait;
 use crate::state::{InstanceHandle, State};

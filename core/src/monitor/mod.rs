@@ -1,11 +1,9 @@
-//! Monitoring: cluster status, health, metrics and session activity.
+//! Session activity and statement statistics, across the cluster.
 //!
-//! [`inspect`] serves the host's HTTP endpoints, including the [metrics](crate::metrics), and
-//! `basalt status`. [`activity`] and [`wait_events`] supply `pg_stat_activity` and `pg_locks`, and
-//! [`signals`] cancels or terminates the sessions listed there. [`statements`] and [`statistics`]
-//! supply `pg_stat_statements` and the hot buckets. [`sim_view`], [`handover_view`] and
-//! [`outcome_view`] expose internal state to the simulator's checks.
+//! [`activity`] supplies `pg_stat_activity` and `pg_locks`, and [`signals`] cancels or terminates the
+//! sessions listed there. [`statistics`] supplies `pg_stat_statements` and the hot buckets.
+//! [`inspect`](crate::inspect) reports an instance's status, health and metrics.
 
-pub(crate) mod activity;
-pub(crate) mod signals;
-pub(crate) mod statistics;
+pub mod activity;
+pub mod signals;
+pub mod statistics;

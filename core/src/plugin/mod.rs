@@ -19,9 +19,9 @@
 //! | module | contents |
 //! |---|---|
 //! | `statement`, `definition`, `migrations` | the lifecycle statements |
-//! | `message`, `peer` | the requests between instances |
+//! | `peer` | the requests between instances |
 //! | `supervisor`, `modules` | starting, configuring and stopping this instance's services |
-//! | `state`, `admission` | the running services, and the choice of one for a call |
+//! | `admission` | the choice of a running service for a call |
 //! | `invoke`, `host_calls` | running plugin code on a fiber, and its requests |
 //! | `queries`, `tables`, `dialect`, `values` | SQL and typed access for plugin code |
 //! | `network` | outbound HTTP requests, and the TCP connections of services |

@@ -20,12 +20,12 @@ use basalt_storage::{AsOf, GcPin, Store};
 use basalt_sysviews::virtual_table::SettingRow;
 
 use super::call_context::{CallContext, CallMode};
-use super::planning;
 use super::statement::Statement;
 use crate::errors::starting;
 use crate::replicas::Replicas;
 use crate::state::State;
 use crate::txn::global_copies::check_local_global_writes;
+use crate::txn::ring_reads;
 use crate::txn::write_admission::WriteAdmission;
 
 /// The result of a local statement, and the log index that must commit before its response is sent.
@@ -165,7 +165,7 @@ impl<'a> StatementAttempt<'a> {
         if prepared.access.relations.reads_sequence {
             state.show_sequences(&prepared.access.relations.reads)?;
         }
-        let reads_user_tables = !planning::reads_ring_only(prepared);
+        let reads_user_tables = !ring_reads::reads_ring_only(prepared);
         if let Some(shard) = state.replicas.shard.as_ref().filter(|_| reads_user_tables) {
             (self.term, self.departures) = (shard.leader_term(), shard.ledger.departures());
             self.read_ts = shard.clock.last();

@@ -10,12 +10,12 @@ use basalt_session::functions::SessionFunctions;
 use basalt_sysviews::pg_catalog::functions::RingFunctions;
 use basalt_types::Datum;
 
-use super::planning::reads_ring_only;
 use super::statement::Statement;
 use crate::fiber::StatementFiber;
 use crate::state::analyze::estimate_size;
 use crate::state::{InstanceHandle, State};
 use crate::txn::coordinator::validate_reads;
+use crate::txn::ring_reads::reads_ring_only;
 
 /// The way a statement is being executed, which determines the side effects that it may have. A
 /// mode that borrows the state cannot wait.

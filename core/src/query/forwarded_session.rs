@@ -1,5 +1,5 @@
-//! The description of a statement and its session as a [template](crate::transport::templates), and their
-//! reconstruction on the instance to which the statement is forwarded.
+//! The description of a statement and its session as a [template](crate::transport::templates), and
+//! their reconstruction on the instance to which the statement is forwarded.
 
 use std::cell::RefCell;
 use std::rc::Rc;

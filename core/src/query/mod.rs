@@ -1,8 +1,8 @@
 //! Statement execution: planning, routing, and running in time slices on one replica set's leader
 //! or distributed over several.
 //!
-//! [`engine`] is the entry point for sessions. After [`planning`], [`route`] predicts the replica
-//! sets that a statement needs. [`dispatch`] then selects one of four paths, and [`steps`] takes it:
+//! After [`planning`], [`route`] predicts the replica sets that a statement needs. The
+//! [engine](crate::engine) then takes one of these paths:
 //!
 //! | path | used when |
 //! |---|---|
@@ -10,13 +10,7 @@
 //! | [`local`] | this instance is the leader of the only replica set involved |
 //! | [`forward`] | another instance is that leader |
 //! | [`distributed`] | the statement accesses several replica sets |
-//!
-//! Pipelined statements are forwarded as a [`batch`].
-//!
-//! A statement whose writes do not fit in memory runs again as an [`oversized`] one.
-//!
-//! If the session's `read_preference` allows it, a query is first offered to
-//! [followers](crate::follower).
+//! | [`on_follower`] | this instance is a [follower](crate::follower) that may serve the query |
 //!
 //! A statement that must wait does so on a [fiber](crate::fiber), and continues where it stopped.
 //! It runs again only after a conflict, once its [`side_effects`] have been rolled back. A large
@@ -27,7 +21,7 @@ mod blind_update;
 mod bucket_function;
 pub mod call_context;
 pub mod catalog_view;
-pub mod deferred_fk;
+pub mod commit;
 pub mod distributed;
 pub mod draft_sequences;
 pub mod eval_context;

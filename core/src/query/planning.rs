@@ -8,7 +8,7 @@ use basalt_cluster::ring::RingState;
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::time_slice::ATTEMPT_STEPS;
 use basalt_expr::step_budget::StepBudget;
 use basalt_parser::{SessionStmt, Stmt};
@@ -30,6 +30,7 @@ use crate::readiness;
 use crate::replicas::Replicas;
 use crate::state::analyze::AnalyzeState;
 use crate::state::{InstanceHandle, State};
+use crate::txn::ring_reads::reads_ring_only;
 use crate::wait::{self, unless_interrupted};
 
 /// A catalog refresh may take the leader wait timeout divided by this number.
@@ -456,28 +457,6 @@ pub fn needs_routine_context(prepared: &Prepared) -> bool {
             prepared.plan,
             Plan::Call(_) | Plan::Plugin(_) | Plan::Session(SessionStmt::Commit { .. })
         )
-}
-
-/// Returns whether the statement accesses only system tables derived from the ring, so that any
-/// instance can execute it.
-pub fn reads_ring_only(prepared: &Prepared) -> bool {
-    let touches = &prepared.access;
-    // `SET CONSTRAINTS` must run where the transaction's deferred checks are stored.
-    !is_set_constraints(prepared)
-        && touches.relations.writes.is_empty()
-        && !touches.effects.uses_sequences
-        && touches.relations.reads.iter().all(is_virtual)
-}
-
-/// Returns whether the statement is `SET CONSTRAINTS`.
-pub fn is_set_constraints(prepared: &Prepared) -> bool {
-    matches!(prepared.plan, Plan::Session(SessionStmt::SetConstraints { .. }))
-}
-
-/// Returns whether `table` is a system table derived from the ring. As in PostgreSQL, these have
-/// IDs below the first user ID.
-fn is_virtual(table: &TableId) -> bool {
-    *table < TableId::FIRST_USER
 }
 
 /// Waits until the local catalog is as new as the ring leader's, after `cause` suggested that it is

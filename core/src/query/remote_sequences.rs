@@ -329,7 +329,7 @@ fn cache_size(replicas: &Replicas, context: &SessionContext, id: TableId) -> usi
 }
 
 /// Applies `request` to a sequence of this leader, and returns the values taken.
-/// [`State::log_sequences`] must follow in the same turn.
+/// [`State::log_sequences`](crate::state::State::log_sequences) must follow in the same turn.
 fn change_own_sequence(
     replicas: &Replicas,
     query: &QueryState,

@@ -26,12 +26,12 @@ use basalt_types::schema::TableDef;
 use bytes::Bytes;
 
 use super::call_context::{CallContext, CallMode};
-use super::planning::{is_set_constraints, reads_ring_only};
 use super::statement::{Statement, is_read_only};
 use crate::replicas::Replicas;
 use crate::replicas::bucket_map::BucketMap;
 use crate::state::State;
 use crate::txn::global_copies::{global_copy_for, needs_all_copies};
+use crate::txn::ring_reads::{is_set_constraints, reads_ring_only};
 
 /// The destination of a statement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -304,7 +304,8 @@ fn lacks_sequence_values(statement: &Statement<'_>) -> bool {
 }
 
 /// Returns whether `statement` must start on the coordinator, which keeps the transaction's
-/// [deferred checks](super::deferred_fk). Other statements go there only after a violation.
+/// [deferred checks](super::distributed::deferred_fk). Other statements go there only after a
+/// violation.
 fn needs_deferred_checks(statement: &Statement<'_>) -> bool {
     // A statement with a lasting effect could not run a second time.
     let prepared = statement.prepared;

@@ -46,7 +46,8 @@ pub struct SideEffects {
     /// Whether an attempt has sent locks or writes to other replica sets. Later ones may have to
     /// wait for locks, and so visit them in order.
     pub has_sent_shares: Cell<bool>,
-    /// Whether the statement belongs to a speculative [batch](crate::engine::batch), which may be undone.
+    /// Whether the statement belongs to a speculative [batch](crate::engine::batch), which may be
+    /// undone.
     pub is_speculative: Cell<bool>,
     /// The values that were taken from each sequence before the statement was routed. Every attempt
     /// returns them from its first calls of `nextval`.

@@ -11,10 +11,10 @@ use basalt_types::Datum;
 use super::call_context::CallContext;
 use crate::advisory::functions::{LockCall, lock_call_result, parse_lock_call};
 use crate::advisory::service;
-use crate::backup_service::{self, Caller};
 use crate::fiber::FiberConfig;
 use crate::message::Signal;
 use crate::monitor::{signals, statistics};
+use crate::state::Caller;
 use crate::state::advisory::held_locks::LockScope;
 use crate::wait;
 
@@ -170,8 +170,8 @@ impl CallContext<'_> {
         let fiber = self.begin_irreversible_call()?;
         let caller = Caller { pid: context.values.backend_pid, database: context.database };
         let request = bytes::Bytes::copy_from_slice(request);
-        let response =
-            fiber.wait(backup_service::execute(fiber.config.instance, caller, request))?;
+        let backups = fiber.config.instance.borrow().backups.clone();
+        let response = fiber.wait(backups.execute(fiber.config.instance, caller, request))?;
         Ok(Datum::Bytea(response[..].into()))
     }
 

@@ -5,7 +5,7 @@
 //! steps. The destination is registered in the ring beforehand, because it may then hold the only
 //! copy of the rows and must not be expelled.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use basalt_base::{BucketId, GroupId, LogIndex, SqlError, SqlResult, SqlState, Term};
@@ -16,6 +16,7 @@ use basalt_shard::txn::ledger::{BucketChange, OwnershipState};
 
 use crate::message::{ResponseKind, ShardRequest};
 use crate::replicas::Replicas;
+use crate::replicas::handovers::{Handover, unfinished_handovers};
 use crate::replicas::leader::migration::MigrationState;
 use crate::rpc::client;
 use crate::state::{InstanceHandle, State};
@@ -31,15 +32,6 @@ pub const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 const RESUME_INTERVAL: Duration = Duration::from_millis(200);
 /// The idle time after a migration before its destination is unregistered.
 const UNREGISTER_DELAY: Duration = Duration::from_secs(1);
-
-/// Buckets that the source has given to the replica set `to` in the attempt numbered `attempt`.
-#[derive(Clone, Debug)]
-pub struct Handover {
-    pub to: GroupId,
-    pub attempt: u64,
-    /// The buckets, in ascending order.
-    pub buckets: Vec<BucketId>,
-}
 
 pub fn migration_error(reason: &str) -> SqlError {
     let message = format!("cannot migrate buckets: {reason}");
@@ -219,25 +211,6 @@ pub fn next_attempt(replicas: &mut Replicas, term: Term) -> SqlResult<u64> {
     migration.attempts += 1;
     assert!(migration.attempts < 1 << 32, "migration attempt number overflows into the term");
     Ok(term.0 << 32 | migration.attempts)
-}
-
-/// Returns whether buckets are frozen, or given away without the bucket map showing it yet.
-pub fn is_handing_over(replicas: &Replicas) -> bool {
-    replicas.has_frozen_buckets() || !unfinished_handovers(replicas).is_empty()
-}
-
-/// Returns the handovers that this replica set has logged but not completed.
-pub fn unfinished_handovers(replicas: &Replicas) -> Vec<Handover> {
-    let mut given: BTreeMap<(GroupId, u64), Vec<BucketId>> = BTreeMap::new();
-    for (bucket, ownership) in replicas.shard.iter().flat_map(|shard| shard.ledger.ownerships()) {
-        if let OwnershipState::Given { to, attempt } = ownership.state
-            && (bucket == BucketId::GLOBAL
-                || replicas.bucket_map.owner(bucket) == replicas.own_group())
-        {
-            given.entry((to, attempt)).or_default().push(bucket);
-        }
-    }
-    given.into_iter().map(|((to, attempt), buckets)| Handover { to, attempt, buckets }).collect()
 }
 
 impl State {

@@ -26,13 +26,13 @@ use basalt_shard::transactions::{AlsoAffected, BucketUser, Transactions, transac
 use basalt_shard::txn::ledger::BucketChange;
 
 use super::handover::{
-    self, Handover, POLL_INTERVAL, STEP_TIMEOUT, apply_bucket_change, is_handing_over,
-    migration_error, next_attempt,
+    self, POLL_INTERVAL, STEP_TIMEOUT, apply_bucket_change, migration_error, next_attempt,
 };
 use super::row_stream::RowStream;
 use crate::env::Env;
 use crate::message::ResponseKind;
 use crate::replicas::Replicas;
+use crate::replicas::handovers::{Handover, is_handing_over};
 use crate::replicas::leader::drain::{Drain, DrainConditions};
 use crate::replicas::leader::migration::Outbound;
 use crate::replicas::leader::throttle::{Lag, Throttle};
@@ -398,12 +398,6 @@ fn abandon_migration(env: &mut Env, replicas: &mut Replicas, term: Term) {
     if let Some(shard) = replicas.shard.as_mut().filter(|shard| shard.leader_term() == Some(term)) {
         shard.ledger.thaw();
     }
-}
-
-/// Returns the progress of the outbound migration, if this instance drives one.
-pub fn migration_progress(replicas: &Replicas) -> Option<MigrationProgress> {
-    let Outbound { progress, drain, .. } = replicas.outbound_migration()?;
-    Some(MigrationProgress { blockers: drain.blockers().to_vec(), ..progress.clone() })
 }
 
 impl State {

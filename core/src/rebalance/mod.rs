@@ -8,11 +8,11 @@
 //! |---|---|
 //! | [`migration`] | the source's phases, from the governor's request to the freeze |
 //! | [`row_stream`] | sending rows to the destination |
-//! | [`drain`], [`admission`] | waiting for the transactions that use the buckets |
-//! | [`throttle`] | slowing down writers that outpace the copy |
 //! | [`handover`] | the change of owner in both logs and in the ring |
 //! | [`destination`] | receiving rows, and discarding abandoned copies |
-//! | [`global_copies`] | the copy of the global tables on each replica set |
+//!
+//! Transactions [wait](crate::txn::migration_gate) for a handover, and are throttled if they outpace
+//! the copy. The [global tables](crate::txn::global_copies) are copied by a migration too.
 
 pub mod destination;
 pub mod founding;

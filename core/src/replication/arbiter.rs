@@ -1,5 +1,6 @@
-//! An arbiter's work for its [witnesses](crate::state::replication::witness): starting them, passing their messages and
-//! persisting their logs. Also the leader's rule for writes that only a witness would confirm.
+//! An arbiter's work for its [witnesses](crate::state::replication::witness): starting them,
+//! passing their messages and persisting their logs. Also the leader's rule for writes that only a
+//! witness would confirm.
 
 use basalt_base::GroupId;
 use basalt_cluster::topology::InstanceState;

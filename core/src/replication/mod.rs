@@ -1,7 +1,9 @@
 //! The persistence of the instance's two Raft [replicas](crate::replicas).
 //!
-//! Both groups write to one WAL ([`persist`]). [`log_compaction`] decides when a [`snapshot`]
-//! replaces a prefix of a log, and [`catch_up`] serves lagging followers from the WAL.
+//! Both groups write to one WAL ([`persist`](crate::state::replication::persist)).
+//! [`log_compaction`] decides when a [`snapshot`] replaces a prefix of a log, and [`catch_up`]
+//! serves lagging followers from the WAL. [`cold_maintenance`] starts the background work on cold
+//! tables, and [`cold_repair`] replaces their damaged files.
 
 pub mod arbiter;
 pub mod catch_up;

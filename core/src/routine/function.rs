@@ -87,7 +87,7 @@ impl RoutineContext<'_> {
     }
 
     /// Runs a PL/pgSQL procedure or a `DO` block, and returns the values of its output parameters.
-    pub(super) fn call_procedure(
+    pub fn call_procedure(
         &mut self,
         def: &Arc<FunctionDef>,
         arguments: &[Datum],
@@ -213,7 +213,7 @@ impl RoutineContext<'_> {
     }
 
     /// Runs `body` with the role and settings that the clauses of `def` specify.
-    pub(super) fn with_clauses<T>(
+    pub fn with_clauses<T>(
         &mut self,
         def: &FunctionDef,
         body: impl FnOnce(&mut Self) -> SqlResult<T>,
@@ -261,7 +261,7 @@ impl RoutineContext<'_> {
     }
 
     /// Derives the current user, the search path and the formats from the settings.
-    pub(super) fn apply_settings(&mut self) {
+    pub fn apply_settings(&mut self) {
         let settings = self.context.settings.clone();
         let mut settings = settings.borrow_mut();
         if !settings.has_fixed_user() {

@@ -18,9 +18,6 @@
 //! | `aggregate`, `domains` | user-defined aggregates, and the domains of arguments and results |
 //! | `services` | subtransactions, cursors and messages for PL/pgSQL |
 //! | `own_transaction` | the transactions of an autocommit statement, and `COMMIT` in procedures |
-//! | [`body`] | one execution of a procedure |
-//! | [`call`] | the statements that need a routine context, as the engine sees them |
-//! | [`routed`] | both ends of a statement that runs, with its user code, at the leader of its rows |
 //!
 //! Procedural code runs at the coordinator of its transaction. Its statements go through the same
 //! engine as a client's, so they behave alike wherever their rows are.
@@ -30,7 +27,8 @@ mod domains;
 mod frames;
 mod frontend;
 mod function;
-mod own_transaction;
+pub mod own_transaction;
+pub mod payload;
 mod procedural;
 pub mod routine_context;
 mod services;

@@ -12,7 +12,7 @@ use basalt_types::function_def::FunctionBody;
 use super::routine_context::RoutineContext;
 
 /// Returns whether the autocommit statement `prepared` ignores its session's isolation level.
-pub(super) fn must_be_serializable(prepared: &Prepared) -> bool {
+pub fn must_be_serializable(prepared: &Prepared) -> bool {
     // A plugin has settings of its own.
     prepared.needs_serializable()
         || matches!(&prepared.plan, Plan::Call(plan) if plan.procedure.body == FunctionBody::Plugin)
@@ -20,7 +20,7 @@ pub(super) fn must_be_serializable(prepared: &Prepared) -> bool {
 
 impl RoutineContext<'_> {
     /// Begins a transaction with the modes that the session's settings specify.
-    pub(super) fn begin_for_session(&mut self) {
+    pub fn begin_for_session(&mut self) {
         let is_read_committed = {
             let mut settings = self.context.settings.borrow_mut();
             self.frames.settings_before = Some(settings.overrides());
@@ -43,7 +43,7 @@ impl RoutineContext<'_> {
 
     /// Updates the session after the transaction of [`RoutineContext::begin_for_session`] has
     /// ended.
-    pub(super) fn end_for_session(&mut self, is_committed: bool) {
+    pub fn end_for_session(&mut self, is_committed: bool) {
         let Some(before) = self.frames.settings_before.take() else { return };
         let version = self.context.settings.borrow().version();
         runner::end_transaction(&self.context, before, is_committed);

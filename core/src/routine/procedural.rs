@@ -49,7 +49,7 @@ struct Callbacks<'s, 'h> {
 impl RoutineContext<'_> {
     /// Runs a procedural statement in the current transaction. With `copy`, it is a batch of that
     /// `COPY`. After an error, the caller must roll the statement back.
-    pub(super) fn run_procedural(
+    pub fn run_procedural(
         &mut self,
         prepared: &Arc<Prepared>,
         params: &[Datum],
@@ -364,7 +364,7 @@ impl RoutineContext<'_> {
 
     /// Fires the deferred triggers: all of them if the transaction `is_committing`, and otherwise
     /// those that are now immediate.
-    pub(super) fn fire_deferred(&mut self, is_committing: bool) -> SqlResult<()> {
+    pub fn fire_deferred(&mut self, is_committing: bool) -> SqlResult<()> {
         let (transaction, mut from) = (self.transaction()?, 0);
         loop {
             let modes = (!is_committing).then(|| transaction.constraint_modes());

@@ -61,7 +61,7 @@ pub struct RoutineContext<'a> {
     pub context: SessionContext,
     /// The notices of the statements that have run.
     pub notices: Vec<Notice>,
-    pub(super) frames: Frames,
+    pub frames: Frames,
     engine: InstanceEngine,
     pub(super) suspender: Suspender<'a>,
     /// An address near the start of the fiber's stack.
@@ -249,7 +249,7 @@ impl RoutineContext<'_> {
 
     /// Gives all statements of this routine context the same `statement_timestamp()`, because they
     /// run on behalf of one client statement.
-    pub(super) fn share_statement_time(&mut self) {
+    pub fn share_statement_time(&mut self) {
         self.context.statement_time = Some(self.frames.statement_time);
     }
 
@@ -640,7 +640,7 @@ impl RoutineContext<'_> {
         if outputs.is_empty() { Ok(()) } else { rows.row(&outputs) }
     }
 
-    pub(super) fn is_on_own_replicaset(&self, transaction: &Transaction) -> bool {
+    pub fn is_on_own_replicaset(&self, transaction: &Transaction) -> bool {
         transaction.involves_only(self.instance.borrow().replicas.own_group())
     }
 
@@ -762,7 +762,7 @@ impl SqlRunner for RoutineContext<'_> {
 
 /// Returns whether `error` says nothing about the statement itself, so that its transaction must
 /// not continue without the statement.
-pub(super) fn is_fatal(error: &SqlError) -> bool {
+pub fn is_fatal(error: &SqlError) -> bool {
     matches!(&error.state.code()[..2], "08" | "40" | "57") && !error.fields.is_raised
 }
 

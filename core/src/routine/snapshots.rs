@@ -142,7 +142,7 @@ impl<'h> RoutineContext<'h> {
     }
 
     /// Tells the leaders of the snapshots that have ended, because `transaction` may now stay idle.
-    pub(super) fn report_released_snapshots(&mut self, transaction: &Transaction) {
+    pub fn report_released_snapshots(&mut self, transaction: &Transaction) {
         if std::mem::take(&mut self.frames.has_retained_snapshots) {
             transaction.next_attempt();
             self.engine().rollback_to_savepoint(transaction);

@@ -55,14 +55,14 @@ pub struct AnalyzeState {
     origins: BTreeMap<TableId, (SampleOrigin, u64)>,
     sample_count: u64,
     /// The sizes that came with the statistics of the tables that other instances store.
-    pub(super) sizes: BTreeMap<StoredRelation, u64>,
+    pub(crate) sizes: BTreeMap<StoredRelation, u64>,
     /// The tables whose estimates have decided between plans.
     pub wanted: BTreeSet<TableId>,
     /// The tables whose statistics this instance has asked another for, and when.
-    pub(super) asked: BTreeMap<TableId, Mono>,
+    pub(crate) asked: BTreeMap<TableId, Mono>,
     /// The tables whose statistics other instances have asked for, and whether they need new ones.
-    pub(super) requested: BTreeMap<TableId, bool>,
-    pub(super) next_check: Mono,
+    pub(crate) requested: BTreeMap<TableId, bool>,
+    pub(crate) next_check: Mono,
     /// Whether the task that refreshes statistics is running.
     pub is_refreshing: bool,
 }

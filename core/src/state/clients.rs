@@ -16,9 +16,9 @@ pub struct Clients {
     pub open: BTreeMap<ConnId, SessionHandle>,
     pub rejected: BTreeMap<ConnId, RejectedClient>,
     /// Whether the task that times out rejected connections is running.
-    pub(super) is_expiring_rejected: bool,
+    pub(crate) is_expiring_rejected: bool,
     /// A scratch list of connections with pending output, reused across turns.
-    pub(super) to_flush: Vec<ConnId>,
+    pub(crate) to_flush: Vec<ConnId>,
 }
 
 impl Clients {

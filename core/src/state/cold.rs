@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::time::Duration;
 
 use basalt_base::LogIndex;
 use basalt_runtime::{Mono, Rng, WorkMeter};
@@ -9,6 +10,8 @@ use basalt_storage::DiskHandle;
 use basalt_storage::lsm::{FileSpace, Options, SortedFile};
 
 use crate::config::ColdLimits;
+use crate::env::Env;
+use crate::replicas::Replicas;
 
 /// The number of flushes of a tree after which their runs are compacted.
 pub const RUNS_BEFORE_COMPACTION: u64 = 4;
@@ -23,7 +26,7 @@ pub struct ColdState {
     /// Whether the task that flushes tables and builds their indexes is running.
     pub is_flushing: bool,
     /// Whether the write buffers are to be flushed, whatever their size.
-    pub(super) is_flush_requested: bool,
+    pub(crate) is_flush_requested: bool,
     pub has_flush_failed: bool,
     pub flush_not_before: Mono,
     /// The number of completed rounds, each of which flushes all tables.
@@ -31,43 +34,43 @@ pub struct ColdState {
     /// The round that the next snapshot is waiting for, if any.
     pub round_before_snapshot: Option<u64>,
     /// The bytes that the last round had to leave in the write buffers.
-    pub(super) unflushable_bytes: u64,
+    pub(crate) unflushable_bytes: u64,
     pub is_compacting: bool,
-    pub(super) compaction_not_before: Mono,
+    pub(crate) compaction_not_before: Mono,
     /// The highest number of uncompacted runs in a tree.
-    pub(super) young_runs: u64,
+    pub(crate) young_runs: u64,
     /// When a flush or compaction last completed.
-    pub(super) changed_at: Mono,
+    pub(crate) changed_at: Mono,
     /// The block loads that statements have in flight, numbered in the order of their starts.
-    pub(super) pending_loads: BTreeSet<u64>,
+    pub(crate) pending_loads: BTreeSet<u64>,
     /// When the oldest of these loads became the oldest.
-    pub(super) read_progress_at: Mono,
+    pub(crate) read_progress_at: Mono,
     pub throttle: Throttle,
     /// The value of `Store::cold_growth` at the start of this turn.
-    pub(super) growth_at_turn: u64,
+    pub(crate) growth_at_turn: u64,
     /// The approximate number of rows that statements and the log processed in the last turn.
-    pub(super) foreground_rows: u64,
+    pub(crate) foreground_rows: u64,
     /// The time since which the write buffers have not been flushed, if they have rows.
-    pub(super) buffered_since: Option<Mono>,
+    pub(crate) buffered_since: Option<Mono>,
     /// Whether the task that rechecks damaged files is running.
-    pub(super) is_checking_disk: bool,
+    pub(crate) is_checking_disk: bool,
     /// The times of the next checks that examine all tables, and all files.
-    pub(super) next_table_check: Mono,
-    pub(super) next_file_check: Mono,
+    pub(crate) next_table_check: Mono,
+    pub(crate) next_file_check: Mono,
     /// The files that each of the replica set's snapshots on this disk refers to.
     pub snapshot_files: BTreeMap<LogIndex, Files>,
     /// The index and the files of a snapshot whose transfer is incomplete. The next transfer skips
     /// those that it has in common.
-    pub(super) fetched: Option<(LogIndex, Files)>,
+    pub(crate) fetched: Option<(LogIndex, Files)>,
     /// The index that the newest snapshot should exceed, if any.
-    pub(super) snapshot_wanted_after: Option<LogIndex>,
+    pub(crate) snapshot_wanted_after: Option<LogIndex>,
     /// Whether a block was still unreadable when it was last read again.
-    pub(super) is_damage_confirmed: bool,
+    pub(crate) is_damage_confirmed: bool,
     pub is_repairing: bool,
     pub repair_not_before: Mono,
-    pub(super) handover_not_before: Mono,
+    pub(crate) handover_not_before: Mono,
     /// The number of times that damaged files were replaced.
-    pub(super) repairs: u64,
+    pub(crate) repairs: u64,
 }
 
 /// A leaky bucket that paces the writes to cold tables.
@@ -124,5 +127,13 @@ impl ColdState {
             handover_not_before: Mono::default(),
             repairs: 0,
         }
+    }
+
+    /// Returns whether a flush is running or can free memory, or one has ended within `delay`. The
+    /// allocator returns the memory of a flush only after a delay.
+    pub fn is_freeing_memory(&self, env: &Env, replicas: &Replicas, delay: Duration) -> bool {
+        self.is_flushing
+            || self.space.has_files() && env.now.mono < self.changed_at + delay
+            || replicas.cold_buffer_bytes() > self.unflushable_bytes
     }
 }

@@ -7,15 +7,15 @@ use basalt_runtime::Mono;
 pub struct DiskSpace {
     /// The free bytes, or `None` if they could not be measured. They include those that a snapshot
     /// in progress has taken from the reserve.
-    pub(super) free: Option<u64>,
+    pub(crate) free: Option<u64>,
     /// The free bytes plus the total bytes written to the WAL, as last measured while no snapshot
     /// was in progress.
-    pub(super) before_snapshot: u64,
+    pub(crate) before_snapshot: u64,
     /// The start time of the last measurement, and the total bytes written to the WAL by then.
-    pub(super) started: Option<(Mono, u64)>,
-    pub(super) is_measuring: bool,
+    pub(crate) started: Option<(Mono, u64)>,
+    pub(crate) is_measuring: bool,
     /// Whether the last measurement found too little space for any table to grow.
-    pub(super) was_full: bool,
+    pub(crate) was_full: bool,
     /// When a snapshot was last in progress.
-    pub(super) snapshot_at: Mono,
+    pub(crate) snapshot_at: Mono,
 }

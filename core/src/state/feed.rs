@@ -1,6 +1,5 @@
 //! An instance's volatile state for the change feed.
 
-use std::any::Any;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -17,29 +16,20 @@ pub struct Lease {
     pub confirmed: Rc<Cell<Timestamp>>,
 }
 
-/// A stream between two requests of its client.
-pub struct ParkedStream {
-    pub expires_at: Mono,
-    /// The stream, whose type is erased because it is defined above the instance's state.
-    pub stream: Box<dyn Any>,
-}
-
 /// The leases, waiting requests and timers of the change feed on one instance.
 #[derive(Default)]
 pub struct FeedState {
     /// The leases that this instance has issued, including those that have just ended.
-    pub(super) leases: BTreeMap<TransactionId, Lease>,
-    /// The streams of backups and of other clusters, by slot name.
-    pub(super) parked: BTreeMap<String, ParkedStream>,
+    pub(crate) leases: BTreeMap<TransactionId, Lease>,
     /// The requests that wait for the replica set to apply more of its log.
-    pub(super) waiting: Vec<Resolver<()>>,
+    pub(crate) waiting: Vec<Resolver<()>>,
     /// The applied index when `waiting` was last woken.
-    pub(super) woken_at: LogIndex,
+    pub(crate) woken_at: LogIndex,
     /// The entry before which the leader proposes no further change of its segments.
-    pub(super) last_proposal: LogIndex,
+    pub(crate) last_proposal: LogIndex,
     /// Whether entries are being proposed to the ring.
-    pub(super) is_updating_slots: bool,
-    pub(super) next_slot_update: Mono,
+    pub(crate) is_updating_slots: bool,
+    pub(crate) next_slot_update: Mono,
 }
 
 impl FeedState {

@@ -17,10 +17,10 @@ use super::feed::Lease;
 pub struct LogicalState {
     /// The workers that are running or stopping, by the OID of their subscription, each with the
     /// resolver that wakes it after an interrupt.
-    pub(super) workers: BTreeMap<u32, (Rc<Worker>, Option<Resolver<()>>)>,
+    pub(crate) workers: BTreeMap<u32, (Rc<Worker>, Option<Resolver<()>>)>,
     /// The statistics of the subscriptions that this instance is responsible for, by OID. They
     /// outlast a worker.
-    pub(super) statistics: BTreeMap<u32, Rc<RefCell<WorkerActivity>>>,
+    pub(crate) statistics: BTreeMap<u32, Rc<RefCell<WorkerActivity>>>,
     /// The leases that keep temporary slots alive, by process ID and slot name.
     pub temporary_slots: BTreeMap<i32, BTreeMap<String, Lease>>,
     /// The statistics of the streams, each of which owns its entry.

@@ -10,6 +10,9 @@
 //! ```
 //! The signature thus shows what a function can read and change. A method of `State` is for work
 //! across several subsystems, such as a commit, which checks memory and disk space before it logs.
+//!
+//! Each struct is in the module that is named after its subsystem. Its `pub(crate)` fields are
+//! private to that subsystem, whose tasks are in a higher layer. The source checks enforce that.
 
 pub mod advisory;
 pub mod analyze;
@@ -35,11 +38,15 @@ use std::cell::RefCell;
 use std::pin::Pin;
 use std::rc::Rc;
 
-use basalt_base::{GroupId, Timestamp};
+use basalt_base::{DatabaseId, GroupId, SqlResult, Timestamp};
 use basalt_exec::RowSink;
-use basalt_runtime::{Lane, PeerAddr};
+use basalt_exec::table_rewrite::TableRewrite;
+use basalt_runtime::{Lane, Mono, PeerAddr};
 use basalt_session::{Call, Outcome};
-use basalt_shard::transactions::Transactions;
+use basalt_shard::ShardReplica;
+use basalt_shard::transactions::{Transactions, transaction_lost};
+use basalt_types::RowWrite;
+use bytes::Bytes;
 
 use self::advisory::AdvisoryState;
 use self::analyze::AnalyzeState;
@@ -63,7 +70,7 @@ use self::security::SecurityState;
 use self::verify::VerifyState;
 use crate::env::Env;
 use crate::housekeeping::Deadlines;
-use crate::message::{Body, BootId, RequestKind, ResponseKind};
+use crate::message::{Body, BootId, Report, RequestKind, ResponseKind};
 use crate::replicas::Replicas;
 use crate::term_scoped::TermScoped;
 use crate::transport::state::RpcState;
@@ -71,18 +78,55 @@ use crate::transport::state::RpcState;
 /// A task's shared handle to the instance's [`State`].
 pub type InstanceHandle = Rc<RefCell<State>>;
 
-/// The function that executes a request that the instance sends to itself. It is a function pointer
-/// because the RPC client is layered below the RPC server.
-pub type Handler =
-    for<'a> fn(&'a InstanceHandle, RequestKind) -> Pin<Box<dyn Future<Output = ResponseKind> + 'a>>;
+/// A future that a lower layer awaits without knowing its type.
+pub type Task<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
-/// The function that executes a statement which runs further statements, such as `CALL`. It is a
-/// function pointer because those statements go through the engine again.
-pub type RoutineHandler = for<'a> fn(
-    &'a InstanceHandle,
-    &'a Call<'a>,
-    &'a mut dyn RowSink,
-) -> Pin<Box<dyn Future<Output = Outcome> + 'a>>;
+/// The receiver of the requests that the instance sends to itself, in place of the network.
+pub type Handler = for<'a> fn(&'a InstanceHandle, RequestKind) -> Task<'a, ResponseKind>;
+
+/// The executor of user code. That code runs statements through the engine, which in turn knows
+/// nothing of procedural languages, plugins or subscriptions.
+pub trait RoutineRunner {
+    /// Executes a statement that runs further statements, such as `CALL`.
+    fn execute<'a>(
+        &self,
+        instance: &'a InstanceHandle,
+        call: &'a Call<'a>,
+        rows: &'a mut dyn RowSink,
+    ) -> Task<'a, Outcome>;
+
+    /// Converts the encoded `rows` for the schema change `call`, whose `rewrite` calls user code.
+    fn convert_rows<'a>(
+        &self,
+        instance: &'a InstanceHandle,
+        call: &'a Call<'_>,
+        rewrite: &'a mut TableRewrite,
+        rows: &'a [Bytes],
+    ) -> Task<'a, SqlResult<Vec<RowWrite>>>;
+}
+
+/// The server of backups, restores and live copies. Its requests arrive as calls of an SQL
+/// function, and it executes them with transactions and schema changes of its own.
+pub trait BackupService {
+    /// Executes an encoded request of a superuser, and returns the encoded response. The request
+    /// runs to its end even if the returned future is dropped.
+    fn execute(
+        self: Rc<Self>,
+        instance: &InstanceHandle,
+        caller: Caller,
+        request: Bytes,
+    ) -> Task<'_, SqlResult<Bytes>>;
+
+    /// Closes the streams whose clients have sent no request for too long.
+    fn close_idle_streams(&self, now: Mono);
+}
+
+/// The session that has sent a request to the [`BackupService`].
+#[derive(Clone, Copy)]
+pub struct Caller {
+    pub pid: i32,
+    pub database: DatabaseId,
+}
 
 /// All mutable state of one instance.
 pub struct State {
@@ -90,7 +134,8 @@ pub struct State {
     pub replicas: Replicas,
     pub memory: MemoryState,
     pub handler: Handler,
-    pub routine_handler: RoutineHandler,
+    pub routines: &'static dyn RoutineRunner,
+    pub backups: Rc<dyn BackupService>,
     pub deadlines: Deadlines,
     pub rpc: RpcState,
     pub notifications: NotificationDelivery,
@@ -118,7 +163,12 @@ pub struct State {
 
 impl State {
     /// Creates the state of an instance that runs in `env`.
-    pub fn new(env: Env, handler: Handler, routine_handler: RoutineHandler) -> State {
+    pub fn new(
+        env: Env,
+        handler: Handler,
+        routines: &'static dyn RoutineRunner,
+        backups: Rc<dyn BackupService>,
+    ) -> State {
         let Env { config, rng, disk, work, .. } = &env;
         let resources = StatementResources::new(rng.fork("statements"), config.limits.memory);
         let cold = ColdState::new(disk, config.limits.cold, rng.fork("cold files"), work);
@@ -131,7 +181,8 @@ impl State {
             replicas: Replicas::default(),
             notifications: NotificationDelivery::default(),
             handler,
-            routine_handler,
+            routines,
+            backups,
             deadlines: Deadlines::default(),
             rpc: RpcState::new(boot),
             membership: MembershipState::default(),
@@ -183,5 +234,28 @@ impl State {
     #[inline]
     pub fn current_stamp(&self) -> Timestamp {
         self.replicas.current_stamp(&self.env)
+    }
+
+    /// Returns the open transactions together with the local shard.
+    ///
+    /// # Errors
+    /// `40001` if there is no local shard.
+    pub fn transactions_and_shard(&mut self) -> SqlResult<(&mut Transactions, &mut ShardReplica)> {
+        let shard = self.replicas.shard.as_mut().ok_or_else(transaction_lost)?;
+        Ok((&mut self.transactions, shard))
+    }
+
+    /// Returns the governor of the current term, if this instance is the ring leader.
+    pub fn current_governor(&self) -> Option<&GovernorState> {
+        self.governor.get(self.replicas.ring_leader_term()?)
+    }
+
+    /// Passes a status report to the governor. Ignores it unless this instance is the ring leader.
+    pub fn record_report(&mut self, report: Report) {
+        if let Some(governor) =
+            self.replicas.ring_leader_term().and_then(|term| self.governor.get_mut(term))
+        {
+            governor.record_report(self.env.now.mono, report);
+        }
     }
 }

@@ -10,26 +10,26 @@ use basalt_runtime::Mono;
 #[derive(Default)]
 pub struct NotificationDelivery {
     /// The instances that may have missed a notification of this instance and have not been told.
-    pub(super) missed: BTreeSet<InstanceId>,
+    pub(crate) missed: BTreeSet<InstanceId>,
     /// The earliest time at which to send the next loss reports.
-    pub(super) next_report: Mono,
+    pub(crate) next_report: Mono,
     /// Whether this process or an earlier one of the instance may have sent a notification.
-    pub(super) may_have_sent: bool,
+    pub(crate) may_have_sent: bool,
     /// Whether this process has checked if an earlier one left notifications undelivered.
-    pub(super) has_checked_predecessor: bool,
+    pub(crate) has_checked_predecessor: bool,
     /// Whether the ring is known to list this process as a notifier, and no removal is under way.
-    pub(super) is_registered: bool,
+    pub(crate) is_registered: bool,
     /// A token that each session that has notified, and each delivery in progress, holds a copy of.
-    pub(super) permit: Rc<()>,
+    pub(crate) permit: Rc<()>,
     /// The earliest time at which to remove this instance from the ring's notifiers.
-    pub(super) next_withdrawal: Mono,
+    pub(crate) next_withdrawal: Mono,
     /// The newest instance that this process has seen in the ring.
-    pub(super) newest_peer: InstanceId,
+    pub(crate) newest_peer: InstanceId,
     /// The notifiers that are offline, each with the time at which listeners are terminated because
     /// of it. That is `Mono::NEVER` once they were.
-    pub(super) offline_notifiers: BTreeMap<InstanceId, Mono>,
+    pub(crate) offline_notifiers: BTreeMap<InstanceId, Mono>,
     /// The ring index that `newest_peer` and `offline_notifiers` reflect.
-    pub(super) observed_at: LogIndex,
+    pub(crate) observed_at: LogIndex,
     /// The start of the current timeout for finding a ring leader, if there is none.
-    pub(super) leaderless_since: Option<Mono>,
+    pub(crate) leaderless_since: Option<Mono>,
 }

@@ -12,8 +12,8 @@ pub struct VerifyState {
     pub pins: BTreeMap<TransactionId, Pin>,
     /// The scrub interval in seconds, and the number of such intervals since 1970, at the last
     /// check.
-    pub(super) period: Option<(u64, u64)>,
-    pub(super) is_scrubbing: bool,
+    pub(crate) period: Option<(u64, u64)>,
+    pub(crate) is_scrubbing: bool,
 }
 
 /// The row versions that a replica keeps between the two steps of a comparison.

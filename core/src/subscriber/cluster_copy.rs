@@ -1,8 +1,9 @@
 //! The worker of a subscription to a whole Basalt cluster, which keeps this cluster a live copy.
 //!
-//! It passes the source's [stream](crate::backup_service::stream) to an [`Applier`], and commits at each
-//! boundary between the source's transactions. Readers therefore always see a state that the source
-//! has had. Until the existing rows are copied, the cluster is closed to clients, as during a restore.
+//! It passes the source's [stream](crate::backup_service::stream) to an [`Applier`], and commits at
+//! each boundary between the source's transactions. Readers therefore always see a state that the
+//! source has had. Until the existing rows are copied, the cluster is closed to clients, as during
+//! a restore.
 //!
 //! A transaction can be too large for the memory of the copy, which may have fewer replica sets
 //! than its source. The worker then applies it in parts:

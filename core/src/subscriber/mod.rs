@@ -1,17 +1,4 @@
-//! Logical replication with PostgreSQL's protocol.
-//!
-//! Any instance can stream a replication slot to a client, from the [change feed](crate::feed):
-//!
-//! ```text
-//!   feed reader ─► decoder ─► pgoutput or test_decoding ─► walsender ─► client
-//!                                                      └─► the rows of an SQL function
-//! ```
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`walsender`], `slot_functions` | the replication commands, and their counterparts in SQL |
-//! | [`session_slots`] | the operations on slots that both use |
-//! | `decoder`, `output_plugin`, `pgoutput`, `text_decoding` | the conversion of changes to messages |
+//! Logical replication with PostgreSQL's protocol, as a subscriber.
 //!
 //! A subscription has one worker in the cluster, which copies the subscribed tables and then applies
 //! the publisher's transactions:
@@ -26,7 +13,7 @@
 //! |---|---|
 //! | [`upstream`] | a connection to a publisher |
 //! | [`subscription_statement`] | the statements that must talk to a publisher |
-//! | [`supervisor`], [`state`] | the choice of a worker's instance, restarts and statistics |
+//! | [`supervisor`] | the choice of a worker's instance, restarts and statistics |
 //! | `worker_session` | the worker's SQL session, and the progress row that fences other workers |
 //! | `table_copy`, `apply` | the initial copy, and the stream of transactions |
 //! | `cluster_copy` | the worker of a subscription to a whole Basalt cluster |

@@ -6,7 +6,7 @@ use super::distributed::{accounts_in, bucket_of, replica_sets, served_buckets};
 use super::rebalance::{shard_request, start_migration};
 use super::*;
 use crate::message::ShardRequest;
-use crate::rebalance::migration;
+use crate::replicas::handovers;
 
 const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);
@@ -354,7 +354,7 @@ fn writers_that_outpace_the_copy_are_throttled_until_it_catches_up() {
     let (deadline, mut id, mut was_throttled) = (cluster.world.now + 5_000 * MS, 1_000, false);
     while cluster.owner() == from {
         let progress =
-            cluster.world.state(from, |state| migration::migration_progress(&state.replicas));
+            cluster.world.state(from, |state| handovers::migration_progress(&state.replicas));
         assert!(cluster.world.now < deadline, "the copy never caught up: {progress:?}");
         for conn in &writers {
             if is_answered(&cluster.world, from, *conn) {

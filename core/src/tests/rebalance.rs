@@ -11,8 +11,8 @@ use super::distributed::{bucket_of, one_account_per_set, replica_sets, served_bu
 use super::global_tables::report_link;
 use super::*;
 use crate::message::ShardRequest;
-use crate::rebalance::handover::is_handing_over;
 use crate::rebalance::migration::{self, handover_timeout};
+use crate::replicas::handovers::is_handing_over;
 use crate::txn::in_doubt::DECISIONS_PER_TURN;
 use crate::views::sim_view::has_bucket_without_sole_owner;
 use crate::wait;

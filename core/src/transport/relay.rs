@@ -29,14 +29,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::{GroupId, InstanceId};
 use basalt_cluster::RingState;
-use basalt_cluster::topology::InstanceState;
 use basalt_runtime::{Effect, Lane, PeerAddr};
 
 use crate::env::Env;
-use crate::membership::admit::DIRECT_JOIN_TIMEOUT;
+use crate::message::membership::DIRECT_JOIN_TIMEOUT;
 use crate::message::{Body, Envelope, Hello, Msg};
 use crate::replicas::Replicas;
-use crate::state::State;
 use crate::transport::inflight_requests::KEEPALIVE_TIMEOUT;
 use crate::transport::relay_state::Interest;
 use crate::transport::state::RpcState;
@@ -57,7 +55,7 @@ impl RpcState {
 
     /// Returns the instances that may be needed at any time: those of this replica set, the ring
     /// leader and, for an election, the ring's voters.
-    fn permanent_peers(&self, env: &Env, replicas: &Replicas) -> Vec<InstanceId> {
+    pub fn permanent_peers(&self, env: &Env, replicas: &Replicas) -> Vec<InstanceId> {
         let Some(ring) = &replicas.ring else { return Vec::new() };
         let (leader, membership) = (ring.group.leader(), ring.group.membership());
         let needs_voters = leader.is_none() || membership.is_voter(env.instance_id());
@@ -76,7 +74,7 @@ impl RpcState {
         addresses.all().filter_map(|address| addresses.instance_at(address)).collect()
     }
 
-    fn send_hellos(&mut self, env: &mut Env, replicas: &Replicas) {
+    pub fn send_hellos(&mut self, env: &mut Env, replicas: &Replicas) {
         let (own_id, now) = (env.instance_id(), env.now.mono);
         let mut asked: BTreeMap<InstanceId, Vec<InstanceId>> = BTreeMap::new();
         for suspect in self.reachability.suspects() {
@@ -223,33 +221,4 @@ fn search_window(env: &Env, ring: &RingState) -> Vec<InstanceId> {
     let in_turn = ring.instances.range(first..).chain(ring.instances.range(..first));
     let members = in_turn.filter(|(_, instance)| instance.is_member());
     members.map(|(id, _)| *id).take(SEARCH_WIDTH as usize).collect()
-}
-
-impl State {
-    /// Probes the watched links when that is due, and recomputes the relay routes.
-    pub fn advance_reachability(&mut self) {
-        let (own_id, now) = (self.env.instance_id(), self.env.now.mono);
-        if now < self.rpc.reachability.next_wake() || own_id == InstanceId(0) {
-            return;
-        }
-        for id in self.rpc.permanent_peers(&self.env, &self.replicas) {
-            self.rpc.reachability.watch(id, Interest::Active, now);
-        }
-        // Otherwise a lost request could outlast the route that its retry needs.
-        for id in self.rpc.requests.recipients() {
-            self.rpc.reachability.watch(id, Interest::Active, now);
-        }
-        let instances = self.replicas.ring.as_ref().map(|ring| &ring.state.instances);
-        let is_expelled = |id: InstanceId| {
-            let known = instances.and_then(|instances| instances.get(&id));
-            known.is_some_and(|known| known.current.state == InstanceState::Expelled)
-        };
-        let exists = |id| id != own_id && !is_expelled(id);
-        self.rpc.reachability.advance(now, self.env.config.times.report, exists);
-        self.rpc.requests.abandon_followers(|id| self.rpc.reachability.is_silent(id), now);
-        self.membership.warn_if_leaderless(&self.env, &self.replicas, &self.rpc);
-        self.membership.greet_new_instances(&mut self.env, &self.replicas, &mut self.rpc);
-        self.rpc.send_hellos(&mut self.env, &self.replicas);
-        self.rpc.update_relays(&self.env, &self.replicas);
-    }
 }

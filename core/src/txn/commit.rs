@@ -20,8 +20,7 @@ use basalt_base::{
 };
 use basalt_consensus::group::commit_waiters::EntryOutcome;
 use basalt_session::{
-    BarrierState, CommandCompletion, FastPathResult, Interrupt, InterruptReason, Outcome, Tag,
-    Transaction,
+    CommandCompletion, FastPathResult, Interrupt, InterruptReason, Outcome, Tag, Transaction,
 };
 use basalt_shard::transactions::{IDLE_PROBE_INTERVAL, transaction_lost};
 use basalt_shard::txn::receipts::Receipt;
@@ -37,7 +36,6 @@ use super::write_admission::{self, WriteDelay};
 use super::{coordinator, follower_client, forwarded_write};
 use crate::errors::{failed, no_leader, outcome_unknown};
 use crate::message::{RequestKind, ResponseKind, ShardRequest};
-use crate::query::deferred_fk;
 use crate::replicas::Replicas;
 use crate::rpc::client;
 use crate::state::query::shared_resources::WaitReason;
@@ -104,39 +102,6 @@ pub fn try_commit(instance: &InstanceHandle, transaction: &Transaction) -> FastP
     FastPathResult::Done(state.commit_locally(progress))
 }
 
-/// Commits a transaction that has no client, and waits until that is durable.
-///
-/// # Errors
-/// `08007` if the outcome is unknown. After any other error, the transaction is rolled back.
-pub async fn commit_durably(
-    instance: &InstanceHandle,
-    transaction: &Transaction,
-    interrupt: &Interrupt,
-) -> SqlResult<()> {
-    let outcome = Box::pin(commit(instance, transaction, interrupt)).await;
-    let spawner = instance.borrow().env.spawner.clone();
-    let barrier = match &outcome.barrier {
-        Some(barrier) => barrier.resolved(&spawner).await,
-        None => BarrierState::Open,
-    };
-    match barrier {
-        BarrierState::Open => outcome.result.map(drop),
-        BarrierState::Aborted => Err(transaction_lost()),
-        _ => Err(outcome_unknown()),
-    }
-}
-
-/// Commits a transaction: locally, on a remote leader, or with two-phase commit.
-pub async fn commit(
-    instance: &InstanceHandle,
-    transaction: &Transaction,
-    interrupt: &Interrupt,
-) -> Outcome {
-    let outcome = route_commit(instance, transaction, interrupt).await;
-    forget(instance, transaction);
-    outcome
-}
-
 /// Discards the state that this instance and any followers have of a transaction that began here and
 /// has ended.
 pub fn forget(instance: &InstanceHandle, transaction: &Transaction) {
@@ -147,18 +112,13 @@ pub fn forget(instance: &InstanceHandle, transaction: &Transaction) {
     transactions.close(transaction.id());
 }
 
-async fn route_commit(
+/// Commits a transaction that has passed its deferred checks: locally, on a remote leader, or with
+/// two-phase commit. The caller must [`forget`] it afterward.
+pub async fn route_commit(
     instance: &InstanceHandle,
     transaction: &Transaction,
     interrupt: &Interrupt,
 ) -> Outcome {
-    if transaction.has_deferred_checks()
-        && let Err(error) =
-            wait::boxed(|| deferred_fk::check(instance, transaction, interrupt)).await
-    {
-        roll_back(instance, transaction);
-        return failed(error);
-    }
     let done = match committing_group(transaction) {
         _ if transaction.participant_count() > 1 && !has_only_read(transaction) => None,
         Some(group) => commit_in_one_phase(instance, transaction, group, interrupt).await,

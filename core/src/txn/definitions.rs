@@ -30,7 +30,7 @@ use basalt_plan::definition_reads::{DefinitionReads, TransactionDefinitions};
 use basalt_session::{Call, Outcome, SessionContext, Transaction};
 
 use super::coordinator::validate_participants;
-use crate::query::planning::reads_ring_only;
+use super::ring_reads::reads_ring_only;
 use crate::readiness::wait_for_known_catalog;
 use crate::replicas::Replicas;
 use crate::state::InstanceHandle;

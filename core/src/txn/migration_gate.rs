@@ -1,5 +1,6 @@
-//! The waits that an outbound migration imposes on statements: the [gate](crate::replicas::leader::drain) for new
-//! transactions, and the [throttle](crate::replicas::leader::throttle) for writers.
+//! The waits that an outbound migration imposes on statements: the
+//! [gate](crate::replicas::leader::drain) for new transactions, and the
+//! [throttle](crate::replicas::leader::throttle) for writers.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -9,7 +10,7 @@ use basalt_base::{InstanceId, LogIndex, SqlResult, Term, TransactionId};
 use basalt_session::Interrupt;
 use basalt_shard::row_locks::RowWait;
 
-use crate::rebalance::handover::is_handing_over;
+use crate::replicas::handovers::is_handing_over;
 use crate::replicas::leader::migration::Outbound;
 use crate::state::{InstanceHandle, State};
 use crate::txn::deadlocks;

@@ -3,14 +3,15 @@
 //!
 //! | role | modules |
 //! |---|---|
-//! | the session's instance | [`commit`], [`coordinator`], [`one_round`], [`global_snapshot`], [`shared_snapshot`], [`exported_snapshot`], [`deferred_fk`], [`definitions`] |
+//! | the session's instance | [`commit`], [`coordinator`], [`one_round`], [`global_snapshot`], [`shared_snapshot`], [`exported_snapshot`], [`definitions`], [`table_owners`], [`global_copies`] |
 //! | a replica set's leader | [`participant`], [`open_transactions`], [`remote_read`], [`apply`], [`local_commit`], [`large_commit`], [`history`] |
-//! | waiting | [`write_admission`], [`table_admission`], `freeze`, [`lock_wait`], [`deadlocks`] |
+//! | waiting | [`write_admission`], [`table_admission`], [`freeze`], [`migration_gate`], [`lock_wait`], [`deadlocks`] |
+//! | reads on [followers](crate::follower) | [`follower_client`], [`follower_read_index`] |
 //! | recovery | [`in_doubt`], [`forwarded_write`] |
 //!
-//! State that is valid for one leader term lives in [`leader_state`] and is dropped when the term
-//! ends. [`basalt_shard::transactions`] implements concurrency control within one replica set, and
-//! `docs/sql/transactions.md` describes the guarantees.
+//! State that is valid for one leader term lives in [`leader`](crate::replicas::leader) and is
+//! dropped when the term ends. [`basalt_shard::transactions`] implements concurrency control within
+//! one replica set, and `docs/sql/transactions.md` describes the guarantees.
 
 pub mod apply;
 pub mod apply_batches;
@@ -37,6 +38,7 @@ pub mod participant;
 pub mod reached_tables;
 pub mod read_age;
 pub mod remote_read;
+pub mod ring_reads;
 pub mod shared_snapshot;
 pub mod table_admission;
 pub mod table_owners;

@@ -126,15 +126,6 @@ fn check_deferrable(
 }
 
 impl State {
-    /// Returns the open transactions together with the local shard.
-    ///
-    /// # Errors
-    /// `40001` if there is no local shard.
-    pub fn transactions_and_shard(&mut self) -> SqlResult<(&mut Transactions, &mut ShardReplica)> {
-        let shard = self.replicas.shard.as_mut().ok_or_else(transaction_lost)?;
-        Ok((&mut self.transactions, shard))
-    }
-
     /// Starts a statement that accesses `tables` in the transaction that `progress` identifies, and
     /// returns the MVCC timestamp at which the statement reads.
     ///

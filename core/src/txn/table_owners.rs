@@ -149,7 +149,7 @@ impl Owners<'_> {
     }
 
     /// Sends one request to each of `groups`, concurrently.
-    pub(super) async fn round(
+    pub async fn round(
         &self,
         groups: &[GroupId],
         request: impl Fn(GroupId) -> DraftRequest,

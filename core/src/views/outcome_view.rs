@@ -1,14 +1,10 @@
 //! The view of two-phase commit outcomes that the simulator checks.
 
-use basalt_base::{GroupId, LogIndex, SqlError, SqlState, TransactionId};
+use basalt_base::{GroupId, LogIndex, TransactionId};
 use basalt_consensus::raft::EntryKind;
 use basalt_shard::txn::ShardEntry;
 
 use crate::instance::Instance;
-use crate::state::monitor::MonitorState;
-
-/// The number of replies that are kept until the simulator takes them.
-const REPLIES_MAX: usize = 1_000;
 
 /// The part that one entry of a replica set's log has in two-phase commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,18 +22,6 @@ pub enum TwoPhaseStep {
     Forget {
         transactions: Vec<TransactionId>,
     },
-}
-
-impl MonitorState {
-    /// Records that a commit that this instance has coordinated has succeeded or failed with
-    /// `error`, unless the outcome is unknown or this build has no probes.
-    pub fn record_commit_reply(&mut self, transaction: TransactionId, error: Option<&SqlError>) {
-        let is_unknown = error.is_some_and(|e| e.state == SqlState::TransactionResolutionUnknown);
-        let replies = &mut self.commit_replies;
-        if basalt_runtime::probe::PRESENT && !is_unknown && replies.len() < REPLIES_MAX {
-            replies.push((transaction, error.is_none()));
-        }
-    }
 }
 
 impl Instance {

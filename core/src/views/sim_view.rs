@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::instance::Instance;
 use crate::phase::Phase;
-use crate::rebalance::handover::unfinished_handovers;
+use crate::replicas::handovers::unfinished_handovers;
 use crate::replicas::ring_replica::RingReplica;
 use crate::state::State;
 

@@ -2,8 +2,9 @@
 //!
 //! The session's instance is the [`coordinator`]. It runs the top of the plan with the ordinary
 //! executor, and the rest in [`stages`]: each [`fragment`] runs on the leaders of all replica sets.
-//! A DML fragment leaves [`held_writes`] there, until they are [applied](crate::txn::apply).
-//! The coordinator sends its own locks and writes to the replica sets as [`shares`].
+//! A DML fragment leaves [`held_writes`](crate::state::query::held_writes) there, until they are
+//! [applied](crate::txn::apply). The coordinator sends its own locks and writes to the replica sets
+//! as [`shares`].
 //!
 //! The coordinator reads stored rows itself if it knows their keys or buckets. Its [`reader`] then
 //! uses a [`row_cache`], which [`fetch`] fills from the leaders. [`explain`] reports the replica
@@ -11,6 +12,7 @@
 //! it ends.
 
 pub mod coordinator;
+pub mod deferred_fk;
 pub mod explain;
 pub mod fetch;
 pub mod fragment;

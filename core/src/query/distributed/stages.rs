@@ -24,12 +24,12 @@ use basalt_types::schema::TableDef;
 
 use super::fetch::RemoteExecutor;
 use super::row_cache::{RemoteRowCache, covers_all_buckets};
+use crate::message::charged_session::ChargedSession;
 use crate::message::fragment::{FragmentInput, FragmentRequest, FragmentResponse};
 use crate::message::stream::Shipment;
 use crate::message::{ResponseKind, ShardRequest};
 use crate::replicas::Replicas;
 use crate::rpc::stream_reader::{StreamGuard, StreamReader};
-use crate::state::memory::budgets::ChargedSession;
 use crate::transport::streams::{BATCH_BYTES_MAX, Lifetime};
 use crate::wait;
 

@@ -187,12 +187,6 @@ pub async fn run_cleanup(instance: InstanceHandle, group: GroupId) {
 }
 
 impl ReplicationState {
-    /// Returns whether a snapshot of the local replica set is being written.
-    pub fn is_creating_snapshot(&self, replicas: &Replicas) -> bool {
-        let group = replicas.shard.as_ref().map(|shard| shard.group.id());
-        group.is_some_and(|id| self.snapshots.creating.contains_key(&id))
-    }
-
     /// Schedules a retry after a failed snapshot. After repeated failures under memory pressure,
     /// transfers leadership, because the uncompacted log stays in memory and another replica may
     /// have capacity.

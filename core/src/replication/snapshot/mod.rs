@@ -2,8 +2,9 @@
 //!
 //! A replica writes a snapshot [`file`](mod@file) in time slices ([`create`]). A follower that
 //! needs compacted entries pulls the leader's file in chunks ([`send`], [`install`]), while the
-//! leader tracks its [`progress`]. [`log_compaction`](super::log_compaction) describes the protocol
-//! and which snapshots are retained.
+//! leader tracks its [progress](crate::state::replication::snapshot_progress).
+//! [`log_compaction`](super::log_compaction) describes the protocol and which snapshots are
+//! retained.
 
 pub mod cold_files;
 pub mod cold_transfer;

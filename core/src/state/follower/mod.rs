@@ -1,5 +1,7 @@
 //! The state of follower reads: this replica's read indexes, and the followers that have failed.
 
+pub mod selection;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use basalt_base::InstanceId;
@@ -14,9 +16,9 @@ const PENDING_MAX: usize = 64;
 /// An instance's state as a follower that serves reads, and as a client of other followers.
 #[derive(Default)]
 pub struct FollowerState {
-    pub(super) read_indexes: ReadIndexes,
+    pub(crate) read_indexes: ReadIndexes,
     /// The followers that have failed to serve a read, each with the time until which it is avoided.
-    pub(super) suspects: BTreeMap<InstanceId, Mono>,
+    suspects: BTreeMap<InstanceId, Mono>,
 }
 
 /// A request for a read index.

@@ -24,32 +24,32 @@ pub struct MembershipState {
     pub is_expelled: bool,
     /// Whether the local catalog lags behind the schema of the replica set that this instance
     /// leads.
-    pub(super) catalog_lag: CatalogLag,
+    pub(crate) catalog_lag: CatalogLag,
     /// The highest schema version that a coordinator has asked this instance to reach.
     pub requested_schema: basalt_base::CatalogVersion,
     /// Whether this instance is coordinating a recovery from the loss of a quorum.
     pub is_recovering: bool,
     /// The ID of the recovery plan that this instance last showed to an operator, until it is used.
     pub recovery_plan: Option<String>,
-    pub(super) discovery: Discovery,
-    pub(super) peer_file: PeerFile,
-    pub(super) format_file: FormatFile,
+    discovery: Discovery,
+    pub(crate) peer_file: PeerFile,
+    pub(crate) format_file: FormatFile,
     pub reports: ReportState,
     /// Whether the instance started with no trace of a cluster in its data directory.
-    pub(super) is_new: bool,
+    pub(crate) is_new: bool,
     /// The unprocessed replies to this instance's join requests, in arrival order.
     pub join_replies: Vec<JoinReply>,
     /// The latest request of each instance that waits to be admitted by this one.
-    pub(super) waiting_joins: BTreeMap<PeerAddr, Join>,
+    pub(crate) waiting_joins: BTreeMap<PeerAddr, Join>,
     /// When each joining instance was first redirected to the ring leader.
-    pub(super) redirected_joins: BTreeMap<uuid::Uuid, basalt_runtime::Mono>,
+    pub(crate) redirected_joins: BTreeMap<uuid::Uuid, basalt_runtime::Mono>,
     /// Whether a task is working through `waiting_joins`.
-    pub(super) is_admitting: bool,
+    pub(crate) is_admitting: bool,
 }
 
 /// The state of the `format` file.
 #[derive(Debug, Default)]
 pub struct FormatFile {
-    pub(super) recorded: FormatVersion,
-    pub(super) is_writing: bool,
+    pub(crate) recorded: FormatVersion,
+    pub(crate) is_writing: bool,
 }

@@ -4,33 +4,15 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use basalt_base::{CatalogVersion, UserId, wire_struct};
+use basalt_base::{CatalogVersion, UserId};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::roles::MEMORY_LIMIT_SETTING;
 use basalt_exec::Budget;
+use basalt_session::PlanMemory;
 use basalt_session::settings::parse_memory_limit;
-use basalt_session::{PlanMemory, SessionContext};
 
 /// The number of calls of [`Budgets::refresh`] between two searches for unused budgets.
 const REFRESHES_PER_SWEEP: u32 = 1_000;
-
-/// The session to which another instance charges the memory of a request.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ChargedSession {
-    pub(super) pid: u32,
-    pub(super) user: UserId,
-    /// The name of the role whose limit applies.
-    pub(super) session_user: String,
-}
-
-wire_struct!(ChargedSession { pid, user, session_user });
-
-impl ChargedSession {
-    pub fn of(SessionContext { user, values, .. }: &SessionContext) -> ChargedSession {
-        let session_user = values.session_user.to_string();
-        ChargedSession { pid: values.backend_pid.cast_unsigned(), user: *user, session_user }
-    }
-}
 
 /// The budgets of an instance, of its roles, and of other instances' sessions that do work on it.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 pub mod statements;
 pub mod wait_events;
 
-use basalt_base::TransactionId;
+use basalt_base::{SqlError, SqlState, TransactionId};
 
 use self::statements::StatementTracker;
 use self::wait_events::WaitEvents;
@@ -11,8 +11,23 @@ use self::wait_events::WaitEvents;
 /// The statistics of an instance's statements, and the wait events of its sessions.
 #[derive(Default)]
 pub struct MonitorState {
-    pub(super) wait_events: WaitEvents,
+    pub(crate) wait_events: WaitEvents,
     pub statements: StatementTracker,
     /// The reported outcomes of two-phase commits that the simulator has yet to check.
-    pub(super) commit_replies: Vec<(TransactionId, bool)>,
+    pub commit_replies: Vec<(TransactionId, bool)>,
+}
+
+/// The number of replies that are kept until the simulator takes them.
+const REPLIES_MAX: usize = 1_000;
+
+impl MonitorState {
+    /// Records that a commit that this instance has coordinated has succeeded or failed with
+    /// `error`, unless the outcome is unknown or this build has no probes.
+    pub fn record_commit_reply(&mut self, transaction: TransactionId, error: Option<&SqlError>) {
+        let is_unknown = error.is_some_and(|e| e.state == SqlState::TransactionResolutionUnknown);
+        let replies = &mut self.commit_replies;
+        if basalt_runtime::probe::PRESENT && !is_unknown && replies.len() < REPLIES_MAX {
+            replies.push((transaction, error.is_none()));
+        }
+    }
 }

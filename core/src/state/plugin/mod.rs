@@ -24,11 +24,11 @@ use crate::message::plugin::Proposal;
 pub struct PluginState {
     pub loader: Option<Rc<dyn Loader>>,
     /// The plugins that are enabled, being changed or still running, by name.
-    pub(super) slots: BTreeMap<String, Slot>,
+    pub(crate) slots: BTreeMap<String, Slot>,
     /// Whether the instance is shutting down, so that no service may run.
     pub is_closing: bool,
     /// The last number given to a service.
-    pub(super) last_service: u32,
+    pub(crate) last_service: u32,
     pub network: NetworkState,
 }
 

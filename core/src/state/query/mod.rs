@@ -47,12 +47,12 @@ pub struct QueryState {
     pub resources: StatementResources,
     pub sequences: RefCell<Sequences>,
     /// An empty write buffer, used for statements that track reads but have no buffered writes.
-    pub(super) empty_write_buffer: WriteBuffer,
+    pub(crate) empty_write_buffer: WriteBuffer,
     /// The stacks of the statements' fibers. They are as large as the thread's own, for which the
     /// limits on nesting are chosen.
     pub stacks: Rc<StackPool>,
     /// The latest result of `clock_timestamp()`, in microseconds since 2000-01-01 UTC.
-    pub(super) clock_time: Cell<Option<i64>>,
+    pub(crate) clock_time: Cell<Option<i64>>,
     /// The parsed bodies of routines.
     pub programs: BTreeMap<ProgramKey, Rc<CachedProgram>>,
     pub held_writes: BTreeMap<TransactionId, HeldWrites>,

@@ -4,13 +4,13 @@ use basalt_base::SqlResult;
 use basalt_runtime::{Mono, Resolver};
 use basalt_session::SharedSnapshot;
 
-pub(super) type Readers = Vec<Resolver<SqlResult<SharedSnapshot>>>;
+pub(crate) type Readers = Vec<Resolver<SqlResult<SharedSnapshot>>>;
 
 /// The transactions that wait for the next snapshot of each kind. A task serves each nonempty list.
 #[derive(Default)]
 pub struct WaitingReaders {
-    pub(super) strict: Readers,
-    pub(super) by_stamp: Readers,
+    pub(crate) strict: Readers,
+    pub(crate) by_stamp: Readers,
     /// The earliest time for the next snapshot by stamp.
-    pub(super) next_by_stamp: Mono,
+    pub(crate) next_by_stamp: Mono,
 }

@@ -13,6 +13,7 @@ use basalt_runtime::Mono;
 use self::persist::RaftPersistence;
 use self::snapshot::SnapshotState;
 use self::witness::Witness;
+use crate::replicas::Replicas;
 
 /// The write-ahead log and the snapshots of an instance's Raft groups.
 #[derive(Default)]
@@ -26,8 +27,9 @@ pub struct ReplicationState {
     /// The replica sets in which this instance, as an arbiter, is a witness.
     pub witnesses: BTreeMap<GroupId, Witness>,
     pub catch_up: CatchUpState,
-    /// The time at which the bytes copied so far conform to the [rate limit](crate::replication::copy_rate).
-    pub(super) copy_due_at: Mono,
+    /// The time at which the bytes copied so far conform to the [rate
+    /// limit](crate::replication::copy_rate).
+    pub(crate) copy_due_at: Mono,
 }
 
 /// A leader's work for the followers that need its WAL.
@@ -40,4 +42,12 @@ pub struct CatchUpState {
     pub holds: BTreeMap<InstanceId, (LogIndex, Mono)>,
     /// The size of the entries that have been read for followers since the instance started.
     pub bytes_read: u64,
+}
+
+impl ReplicationState {
+    /// Returns whether a snapshot of the local replica set is being written.
+    pub fn is_creating_snapshot(&self, replicas: &Replicas) -> bool {
+        let group = replicas.shard.as_ref().map(|shard| shard.group.id());
+        group.is_some_and(|id| self.snapshots.creating.contains_key(&id))
+    }
 }

@@ -16,11 +16,11 @@ use self::lockout::{FailedLogins, Source};
 pub struct SecurityState {
     /// The host's audit log, or `None` if auditing is off.
     pub audit: Option<Rc<dyn AuditLog>>,
-    pub(super) failed_logins: FailedLogins,
+    pub(crate) failed_logins: FailedLogins,
     /// The correct passwords that need not be hashed again, by the fingerprint of the role's name.
-    pub(super) verified: BTreeMap<Fingerprint, VerifiedPassword>,
+    pub(crate) verified: BTreeMap<Fingerprint, VerifiedPassword>,
     /// The earliest time at which another password may be hashed.
-    pub(super) next_hash_at: Mono,
+    pub(crate) next_hash_at: Mono,
 }
 
 /// The fingerprint of a role's correct password, and the time at which it is forgotten.

@@ -1,0 +1,193 @@
+//! Passes each [`ShardRequest`] to the code that handles it on a replica set's leader.
+
+use basalt_base::SqlError;
+use basalt_session::Interrupt;
+
+use crate::feed::source::inherit_feed;
+use crate::message::{ResponseKind, ShardRequest};
+use crate::query::distributed::fragment;
+use crate::rebalance::{destination, migration};
+use crate::state::InstanceHandle;
+use crate::txn::participant::{prepare, record_delivery, report_decision, resolve_outcome};
+use crate::txn::remote_read::{ReadMode, read};
+use crate::txn::{apply, commit, freeze, global_snapshot, one_round};
+use crate::wait::respond_when_committed;
+
+/// Executes a transaction or bucket migration request on a replica set's leader.
+pub async fn handle_request(
+    instance: &InstanceHandle,
+    request: ShardRequest,
+    interrupt: &Interrupt,
+) -> ResponseKind {
+    let request = match request {
+        ShardRequest::Apply { transaction, batch, on_conflict, then } => {
+            let applied = apply::apply(instance, transaction, batch, on_conflict, interrupt).await;
+            match (applied, then) {
+                (Ok(_), Some(then)) => *then,
+                (applied, _) => return applied.unwrap_or_else(ResponseKind::Failed),
+            }
+        }
+        request => request,
+    };
+    if let ShardRequest::Read { transaction, .. }
+    | ShardRequest::ReadUnchecked { transaction, .. }
+    | ShardRequest::RunFragment { transaction, .. }
+    | ShardRequest::Prepare { transaction, .. }
+    | ShardRequest::Validate { transaction } = &request
+    {
+        commit::roll_back_in_slices(instance, *transaction).await;
+    }
+    let done = match request {
+        ShardRequest::Read { transaction, waiter, columns, lookups } => {
+            let mode = ReadMode::Checked(&columns);
+            return read(instance, transaction, waiter, lookups, mode, interrupt).await;
+        }
+        ShardRequest::ReadUnchecked { transaction, waiter, mode, lookups } => {
+            let mode = ReadMode::Unchecked(mode);
+            return read(instance, transaction, waiter, lookups, mode, interrupt).await;
+        }
+        ShardRequest::RunFragment { transaction, waiter, request } => {
+            return Box::pin(fragment::run(instance, transaction, waiter, &request, interrupt))
+                .await;
+        }
+        ShardRequest::ApplyHeld { transaction, waiter } => {
+            let applied = Box::pin(apply::apply_held(instance, transaction, waiter, interrupt));
+            applied.await.map(|()| None)
+        }
+        ShardRequest::RollBackTo { transaction } => {
+            commit::wait_for_rollback(instance, transaction.id).await;
+            commit::start_rollback(instance, transaction);
+            Ok(None)
+        }
+        ShardRequest::Unlock { transaction, number, mode, rows } => {
+            let rows = apply::lock_requests(&rows, mode).into_iter().map(|row| row.key).collect();
+            instance.borrow_mut().transactions.unlock(transaction, number, mode, &rows);
+            Ok(None)
+        }
+        ShardRequest::BeginGlobalWrites { transaction, ring_index } => {
+            instance.borrow_mut().begin_global_writes(transaction, ring_index).map(|()| None)
+        }
+        ShardRequest::DropGlobalTables => {
+            Box::pin(migration::drop_global_tables(instance)).await.map(|()| None)
+        }
+        ShardRequest::ListWaits => {
+            let state = instance.borrow();
+            let mut waits = state.transactions.locks.waits();
+            waits.extend(state.transactions.table_locks.long_waits(state.env.now.mono));
+            waits.extend(state.admission().handover_wait());
+            return ResponseKind::Waits(waits);
+        }
+        ShardRequest::AbortWaiter { transaction, wait } => {
+            let transactions = &mut instance.borrow_mut().transactions;
+            transactions.locks.abort_waiter(transaction, wait);
+            transactions.table_locks.abort_waiter(transaction, wait);
+            Ok(None)
+        }
+        ShardRequest::Prepare { transaction, primary, offer } => {
+            return prepare(instance, transaction, primary, offer.as_ref(), interrupt).await;
+        }
+        ShardRequest::QueryVote { transaction } => {
+            return one_round::report_vote(instance, transaction).await;
+        }
+        ShardRequest::Validate { transaction } => {
+            if let Err(error) = instance.borrow_mut().validate(transaction) {
+                return ResponseKind::Failed(error);
+            }
+            // The validation may depend on uncommitted entries, so respond only after they commit.
+            let index = instance.borrow().replicas.last_uncommitted_index();
+            let clock = ResponseKind::Stamp(instance.borrow().current_stamp());
+            return respond_when_committed(instance, index, clock).await;
+        }
+        ShardRequest::Draft(_)
+        | ShardRequest::Feed(_)
+        | ShardRequest::Sequence(_)
+        | ShardRequest::Apply { .. } => Err(SqlError::internal("misrouted request")),
+        ShardRequest::Decide { transaction, others, clock } => {
+            if !instance.borrow().is_shard_leader() {
+                return ResponseKind::NotLeader(None);
+            }
+            let decided = instance.borrow_mut().decide_prepared(transaction, others, clock);
+            let response = match decided {
+                Ok(_) => report_decision(&instance.borrow().replicas, transaction),
+                Err(error) => return ResponseKind::Failed(error),
+            };
+            let index = decided.unwrap_or_default();
+            return respond_when_committed(instance, index, response).await;
+        }
+        ShardRequest::PinBuckets { transaction } => {
+            let pinned = global_snapshot::pin_buckets(instance, transaction, None, interrupt).await;
+            return pinned.unwrap_or_else(ResponseKind::Failed);
+        }
+        ShardRequest::OpenSnapshot { transaction: progress } => {
+            let pinned =
+                global_snapshot::pin_buckets(instance, progress.id, Some(progress), interrupt);
+            return pinned.await.unwrap_or_else(ResponseKind::Failed);
+        }
+        ShardRequest::Freeze { transaction, coverage } => {
+            freeze::begin(instance, transaction, coverage).await;
+            Ok(None)
+        }
+        ShardRequest::RecallCommit { transaction, primary } => {
+            let state = instance.borrow();
+            let mut histories = state.replicas.shard.iter().map(|shard| &shard.ledger.history);
+            let has_committed = histories.any(|history| history.has_followed(primary, transaction));
+            return ResponseKind::Transactions(
+                has_committed.then_some(transaction).into_iter().collect(),
+            );
+        }
+        ShardRequest::ListCommitted { transactions, stamp } => {
+            return global_snapshot::list_committed(instance, transactions, stamp).await;
+        }
+        ShardRequest::PinSnapshot { transaction, coverage, stamp } => {
+            global_snapshot::pin_snapshot(instance, transaction, &coverage, stamp, interrupt).await
+        }
+        ShardRequest::ImportSnapshot { transaction } => {
+            instance.borrow_mut().import_snapshot(transaction).map(|()| None)
+        }
+        ShardRequest::Thaw { transaction } => {
+            let state = &mut *instance.borrow_mut();
+            freeze::thaw(&state.env, &mut state.replicas, transaction).map(|()| None)
+        }
+        ShardRequest::End { transaction, commit, is_early } => {
+            instance.borrow_mut().apply_outcome(transaction, commit, is_early)
+        }
+        ShardRequest::Release { transaction } => {
+            instance.borrow_mut().transactions.close(transaction);
+            Ok(None)
+        }
+        ShardRequest::Delivered { transaction } => {
+            let state = &mut *instance.borrow_mut();
+            record_delivery(&state.env, &mut state.replicas, transaction);
+            Ok(None)
+        }
+        ShardRequest::ResolveOutcome { transaction } => {
+            return Box::pin(resolve_outcome(instance, transaction)).await;
+        }
+        ShardRequest::MigrateBuckets { buckets, to } => {
+            return Box::pin(migration::migrate(instance, buckets, to)).await;
+        }
+        ShardRequest::IngestRows { schema, versions, arrival } => {
+            Box::pin(destination::ingest(instance, schema, &versions, arrival, interrupt))
+                .await
+                .map(|()| None)
+        }
+        ShardRequest::TakeOwnership { buckets, from, attempt, clock, retention } => {
+            let inherited = {
+                let state = &mut *instance.borrow_mut();
+                inherit_feed(&state.env, &mut state.replicas, clock, retention)
+            };
+            if inherited.is_err() {
+                return ResponseKind::NotLeader(None);
+            }
+            destination::take_ownership(instance, buckets, from, attempt).await.map(|()| None)
+        }
+        ShardRequest::InquireMigration { attempt } if instance.borrow().has_abandoned(attempt) => {
+            return ResponseKind::MigrationAbandoned;
+        }
+        ShardRequest::InquireMigration { .. } => Ok(None),
+    };
+    match done {
+        Ok(index) => respond_when_committed(instance, index, ResponseKind::Done).await,
+        Err(error) => ResponseKind::Failed(error),
+    }
+}

@@ -1,0 +1,54 @@
+//! `COMMIT` of a transaction that has not changed the catalog: the [deferred
+//! checks](super::distributed::deferred_fk), which are queries, and then the [commit
+//! protocol](crate::txn::commit).
+
+use basalt_base::SqlResult;
+use basalt_session::{BarrierState, Interrupt, Outcome, Transaction};
+use basalt_shard::transactions::transaction_lost;
+
+use super::distributed::deferred_fk;
+use crate::errors::{failed, outcome_unknown};
+use crate::state::InstanceHandle;
+use crate::txn::commit::{forget, roll_back, route_commit};
+use crate::wait;
+
+/// Commits a transaction that has no client, and waits until that is durable.
+///
+/// # Errors
+/// `08007` if the outcome is unknown. After any other error, the transaction is rolled back.
+pub async fn commit_durably(
+    instance: &InstanceHandle,
+    transaction: &Transaction,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
+    let outcome = Box::pin(commit(instance, transaction, interrupt)).await;
+    let spawner = instance.borrow().env.spawner.clone();
+    let barrier = match &outcome.barrier {
+        Some(barrier) => barrier.resolved(&spawner).await,
+        None => BarrierState::Open,
+    };
+    match barrier {
+        BarrierState::Open => outcome.result.map(drop),
+        BarrierState::Aborted => Err(transaction_lost()),
+        _ => Err(outcome_unknown()),
+    }
+}
+
+/// Runs the deferred checks of a transaction, and commits it if they pass.
+pub async fn commit(
+    instance: &InstanceHandle,
+    transaction: &Transaction,
+    interrupt: &Interrupt,
+) -> Outcome {
+    let outcome = if transaction.has_deferred_checks()
+        && let Err(error) =
+            wait::boxed(|| deferred_fk::check(instance, transaction, interrupt)).await
+    {
+        roll_back(instance, transaction);
+        failed(error)
+    } else {
+        route_commit(instance, transaction, interrupt).await
+    };
+    forget(instance, transaction);
+    outcome
+}
