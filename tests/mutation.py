@@ -18,7 +18,9 @@ from pathlib import Path
 
 MANIFEST = Path("target/mutations.json")
 SOURCES = [
-    *(f"core/src/{name}" for name in ("advisory", "cold", "ddl", "feed", "follower", "logical")),
+    *(f"core/src/{name}" for name in ("advisory", "cold", "ddl", "feed", "follower")),
+    *(f"core/src/{name}" for name in ("backup_service", "call", "engine", "publisher")),
+    *(f"core/src/{name}" for name in ("subscriber", "state", "dispatch", "replicas/leader")),
     *(f"core/src/{name}" for name in ("query", "rebalance", "replication", "routine", "txn")),
     "core/shard/src",
     "core/exec/src",

@@ -1,16 +1,16 @@
-//! Counts the methods of a type, which may be spread over many `impl` blocks.
+//! Lists the methods of a type, which may be spread over many `impl` blocks.
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
-/// Returns the number of functions in the top-level `impl` blocks of `text` for the type `name`.
+/// Returns the names of the functions in the top-level `impl` blocks of `text` for the type `name`.
 /// Trait implementations count too, so that an extension trait cannot hide methods.
 ///
 /// # Errors
 /// Fails if `text` cannot be tokenized as Rust.
-pub fn count(text: &str, name: &str) -> Result<usize, String> {
+pub fn names(text: &str, name: &str) -> Result<Vec<String>, String> {
     let tokens: TokenStream = text.parse().map_err(|error| format!("{error}"))?;
     let tokens: Vec<TokenTree> = tokens.into_iter().collect();
-    let mut count = 0;
+    let mut names = Vec::new();
     for window in tokens.windows(3) {
         if let [TokenTree::Ident(keyword), TokenTree::Ident(target), TokenTree::Group(body)] =
             window
@@ -18,11 +18,17 @@ pub fn count(text: &str, name: &str) -> Result<usize, String> {
             && target == name
             && body.delimiter() == Delimiter::Brace
         {
-            let is_fn = |token: &TokenTree| matches!(token, TokenTree::Ident(word) if word == "fn");
-            count += body.stream().into_iter().filter(is_fn).count();
+            let items: Vec<TokenTree> = body.stream().into_iter().collect();
+            for pair in items.windows(2) {
+                if let [TokenTree::Ident(keyword), TokenTree::Ident(function)] = pair
+                    && keyword == "fn"
+                {
+                    names.push(function.to_string());
+                }
+            }
         }
     }
-    Ok(count)
+    Ok(names)
 }
 
 #[cfg(test)]
@@ -30,11 +36,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn methods_are_counted_in_all_blocks_of_the_type() {
+    fn methods_are_found_in_all_blocks_of_the_type() {
         let text = "impl State { pub fn a(&self) { fn nested() {} } fn b(f: fn()) {} }\n\
                     impl RpcState { fn c(&self) {} }\n\
                     impl Extension for State { fn d(&self) {} }\n\
                     fn e(state: &State) {}";
-        assert_eq!(count(text, "State"), Ok(3));
+        assert_eq!(names(text, "State").unwrap(), ["a", "b", "d"]);
     }
 }

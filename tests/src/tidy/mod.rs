@@ -1,9 +1,10 @@
 //! Source checks for rules that the compiler cannot enforce.
 //!
 //! - `core` is deterministic: it uses no clock, thread, file, socket or hash table.
-//! - The modules of the instance and of the crates around it form layers, with listed exceptions.
-//!   Cargo enforces the layers between the crates of `core`.
-//! - The instance's `State` has a bounded number of [`methods`].
+//! - The modules of the instance and of the crates around it form layers. Only the simulator has
+//!   exceptions. Cargo enforces the layers between the crates of `core`.
+//! - The instance's `State` has a bounded number of [`methods`], and its parts follow the rules of
+//!   [`state`].
 //! - No new dependency [`cycles`] appear between the modules of `core`.
 //! - [`docstrings`] do not start in the middle of a sentence.
 
@@ -11,6 +12,7 @@ mod cycles;
 mod docstrings;
 mod methods;
 mod paths;
+mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -42,100 +44,53 @@ const LAYERED_CRATES: [LayeredCrate; 5] = [
             "atomic_file",
             "identity",
             "housekeeping",
+            "message",
             "metrics",
             "env",
             "replicas",
             "read_only",
+            "transport",
             "state",
             "wait",
             "fiber",
             "outbound",
             "disk_space",
-            "clients",
             "security",
             "rpc",
+            "readiness",
             "memory",
             "notify",
-            "replication",
             "cold",
-            "rebalance",
+            "replication",
             "analyze",
-            "membership",
-            "quorum_loss",
-            "governor",
             "monitor",
             "advisory",
             "txn",
+            "rebalance",
+            "feed",
+            "publisher",
+            "membership",
+            "governor",
+            "quorum_loss",
             "query",
             "follower",
-            "routine",
             "ddl",
             "verify",
-            "feed",
+            "backup_service",
+            "engine",
+            "routine",
             "plugin",
-            "logical",
+            "subscriber",
+            "call",
+            "clients",
+            "inspect",
             "dispatch",
             "turn",
             "instance",
+            "views",
             "replay",
         ],
-        exceptions: &[
-            // `State` contains the state of each subsystem, whose tasks borrow `State`.
-            ("state", "advisory"),
-            ("state", "analyze"),
-            ("state", "clients"),
-            ("state", "cold"),
-            ("state", "ddl"),
-            ("state", "disk_space"),
-            ("state", "feed"),
-            ("state", "follower"),
-            ("state", "governor"),
-            ("state", "logical"),
-            ("state", "membership"),
-            ("state", "memory"),
-            ("state", "monitor"),
-            ("state", "notify"),
-            ("state", "plugin"),
-            ("state", "query"),
-            ("state", "replication"),
-            ("state", "rpc"),
-            ("state", "security"),
-            ("state", "verify"),
-            // `Msg` contains the messages of each subsystem, and every effect can carry a `Msg`.
-            ("metrics", "rpc"),
-            ("env", "rpc"),
-            ("wait", "rpc"),
-            ("rpc", "advisory"),
-            ("rpc", "cold"),
-            ("rpc", "ddl"),
-            ("rpc", "feed"),
-            ("rpc", "follower"),
-            ("rpc", "membership"),
-            ("rpc", "plugin"),
-            ("rpc", "quorum_loss"),
-            ("rpc", "txn"),
-            ("rpc", "verify"),
-            ("txn", "ddl"),
-            // These modules use each other's code.
-            ("replicas", "rebalance"),
-            ("replicas", "txn"),
-            ("clients", "monitor"),
-            ("clients", "query"),
-            ("replication", "cold"),
-            ("rebalance", "txn"),
-            ("membership", "feed"),
-            ("monitor", "instance"),
-            ("txn", "feed"),
-            ("txn", "follower"),
-            ("txn", "query"),
-            ("query", "ddl"),
-            ("query", "feed"),
-            ("query", "follower"),
-            ("query", "logical"),
-            ("routine", "ddl"),
-            ("routine", "logical"),
-            ("routine", "plugin"),
-        ],
+        exceptions: &[],
     },
     LayeredCrate {
         sources: "net/src",
@@ -532,7 +487,8 @@ mod tests {
     #[test]
     fn state_has_a_bounded_number_of_methods() {
         let files = read_sources("core/src");
-        let count: usize = files.values().map(|text| methods::count(text, "State").unwrap()).sum();
+        let count: usize =
+            files.values().map(|text| methods::names(text, "State").unwrap().len()).sum();
         assert!((1..=STATE_METHODS_MAX).contains(&count), "State has {count} methods");
     }
 
@@ -575,11 +531,17 @@ mod tests {
         assert_eq!(found.keys().collect::<Vec<_>>(), FOLDERS_WITH_CYCLES, "{found:#?}");
     }
 
-    /// Checks that the files of the instance crate have no dependency cycles. That also holds
-    /// between the folders that the exceptions to its layers allow to depend on each other.
     #[test]
-    fn files_of_the_instance_have_no_cycles() {
-        assert_eq!(cycles::file_cycles(&read_sources("core/src")), [""; 0]);
+    fn instance_has_no_cycles() {
+        let files = read_sources("core/src");
+        assert_eq!(cycles::file_cycles(&files), [""; 0]);
+        assert_eq!(cycles::folder_cycles(&files), BTreeMap::new());
+    }
+
+    #[test]
+    fn state_hides_no_dependencies() {
+        let instance = &LAYERED_CRATES[0];
+        assert_eq!(state::violations(&read_sources(instance.sources), instance.layers), [""; 0]);
     }
 
     #[test]
