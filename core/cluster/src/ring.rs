@@ -56,6 +56,9 @@ pub type ApplyOutcome = SqlResult<Applied>;
 pub struct RingState {
     /// The index of the last applied entry.
     pub applied: LogIndex,
+    /// The index of the last entry that may have changed the tiers, the instances, the leaders or
+    /// the bucket map. Drivers reload their copy of these when it rises.
+    pub topology_version: LogIndex,
     /// The cluster's identity, or `None` until the bootstrap entry is applied.
     pub cluster: Option<Cluster>,
     pub tiers: BTreeMap<String, Tier>,
@@ -328,7 +331,11 @@ impl RingState {
         if self.cluster.is_none() && !matches!(entry, RingEntry::Bootstrap(..)) {
             return Err(conflict("there is no cluster yet"));
         }
-        self.apply_entry(entry)
+        let applied = self.apply_entry(entry)?;
+        if applied == Applied::Done && entry.may_change_topology() {
+            self.topology_version = index;
+        }
+        Ok(applied)
     }
 
     fn apply_entry(&mut self, entry: &RingEntry) -> ApplyOutcome {
@@ -918,6 +925,7 @@ impl RingState {
 
     fn write_fields(&self, w: &mut Writer) {
         self.applied.write(w);
+        self.topology_version.write(w);
         self.cluster.write(w);
         self.tiers.write(w);
         self.replicasets.write(w);
@@ -932,16 +940,14 @@ impl RingState {
         self.secret.write(w);
         self.migration_destinations.write(w);
         self.failing_services.write(w);
-        // This field is optional, so the fields of later formats must precede it.
-        if !self.buckets_received_at.is_empty() {
-            self.buckets_received_at.write(w);
-        }
+        self.buckets_received_at.write(w);
     }
 
     pub fn decode_snapshot(bytes: Bytes) -> CodecResult<RingState> {
         let mut r = format::open(bytes, "ring snapshot")?;
         let mut state = RingState {
             applied: Wire::read(&mut r)?,
+            topology_version: Wire::read(&mut r)?,
             cluster: Wire::read(&mut r)?,
             tiers: Wire::read(&mut r)?,
             replicasets: Wire::read(&mut r)?,
@@ -956,15 +962,9 @@ impl RingState {
             secret: Wire::read(&mut r)?,
             migration_destinations: Wire::read(&mut r)?,
             failing_services: Wire::read(&mut r)?,
-            buckets_received_at: BTreeMap::new(),
+            buckets_received_at: Wire::read(&mut r)?,
             used_names: NameFilter::default(),
         };
-        if r.remaining() > 0 {
-            state.buckets_received_at = Wire::read(&mut r)?;
-            if state.buckets_received_at.is_empty() {
-                return r.invalid("an empty list of bucket receivers must be omitted");
-            }
-        }
         r.finish()?;
         state.replicasets.values().for_each(|set| state.used_names.insert(&set.name));
         for instance in state.instances.values() {

@@ -207,6 +207,37 @@ impl RingEntry {
     pub fn decode(bytes: Bytes) -> CodecResult<RingEntry> {
         format::decode(bytes, "ring entry")
     }
+
+    /// Returns whether the entry can change the instance to which a driver should send a key.
+    pub(crate) fn may_change_topology(&self) -> bool {
+        match self {
+            RingEntry::Bootstrap(..)
+            | RingEntry::DefineTiers(_)
+            | RingEntry::AssignBuckets { .. }
+            | RingEntry::AddReplicaset(_)
+            | RingEntry::AddInstance { .. }
+            | RingEntry::UpdateInstance { .. }
+            | RingEntry::SetInstanceState { .. }
+            | RingEntry::Expel { .. }
+            | RingEntry::ExpelReplicaset { .. }
+            | RingEntry::SetReplicasetMaster { .. }
+            | RingEntry::SetReplicasetState { .. }
+            | RingEntry::SetBucketOwner { .. } => true,
+            RingEntry::SetArbiter { .. }
+            | RingEntry::RecoverCommits(_)
+            | RingEntry::SetReplicasetWeight { .. }
+            | RingEntry::Draft(_)
+            | RingEntry::Slot(_)
+            | RingEntry::SetConfig { .. }
+            | RingEntry::SetClusterVersion { .. }
+            | RingEntry::AddGlobalCopy { .. }
+            | RingEntry::RemoveGlobalCopy { .. }
+            | RingEntry::SetMigrationDestinations { .. }
+            | RingEntry::AddNotifier { .. }
+            | RingEntry::RemoveNotifier { .. }
+            | RingEntry::SetFailingServices { .. } => false,
+        }
+    }
 }
 
 /// Writes a variant's tag followed by its fields.

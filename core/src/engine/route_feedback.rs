@@ -69,7 +69,7 @@ pub fn record_remote_statement(
     if let (Ok(done), Some(ring)) = (&mut outcome.result, &replicas.ring)
         && call.context.settings.borrow().routing().sends_notices
     {
-        let version = ring.state.applied.0;
+        let version = ring.state.topology_version.0;
         let message = match route {
             Route::One(group) => {
                 let name = replicas.replica_set_name(group);

@@ -454,7 +454,7 @@ fn properties(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     add("system_catalog_version", ring.catalog.version.to_string());
     add("global_schema_version", ring.catalog.schema_version.to_string());
     add("next_schema_version", CatalogVersion(ring.catalog.version.0 + 1).to_string());
-    add("topology_version", ring.applied.0.to_string());
+    add("topology_version", ring.topology_version.0.to_string());
     rows
 }
 
