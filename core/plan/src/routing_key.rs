@@ -15,7 +15,7 @@
 //! constraints read.
 
 use basalt_base::BucketId;
-use basalt_expr::{CompareOp, Expr};
+use basalt_expr::{CompareOp, Expr, SessionUse};
 use basalt_types::SqlType;
 use basalt_types::schema::{Distribution, TableDef};
 
@@ -55,10 +55,17 @@ impl Prepared {
     /// it is safe to repeat.
     pub fn is_repeatable_query(&self) -> bool {
         let access = &self.access;
-        let has_effects =
-            access.effects.uses_sequences || access.effects.may_wait || access.effects.notifies;
+        let effects = &access.effects;
+        let has_effects = effects.uses_sequences
+            || effects.may_wait
+            || effects.notifies
+            || effects.has_lasting_effects
+            || effects.session_use > Some(SessionUse::Reads);
         matches!(self.plan, Plan::Query(_) | Plan::Point(_))
             && access.relations.writes.is_empty()
+            // The body of a function is planned only when it is called, and may write.
+            && access.relations.calls.is_empty()
+            && self.procedural.is_none()
             && !access.locks_any_rows()
             && !has_effects
     }

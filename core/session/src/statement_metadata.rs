@@ -31,13 +31,16 @@ pub(super) fn notice(sql: &str, prepared: &Prepared) -> Notice {
 }
 
 /// Fails with SQLSTATE 42999 if the plan `new` has another routing key than the plan `old` of the
-/// same statement. Other schema changes leave the driver's metadata valid, and picopyn would pass
+/// same statement, or is no longer safe to repeat. Other schema changes leave the driver's metadata valid, and picopyn would pass
 /// the error on to the application.
 pub(super) fn check_unchanged(old: &Prepared, new: &Prepared) -> SqlResult<()> {
-    if old.routing_key() == new.routing_key() {
+    let message = if old.routing_key() != new.routing_key() {
+        "the distribution key of the prepared statement has changed"
+    } else if old.is_repeatable_query() && !new.is_repeatable_query() {
+        "the prepared statement is no longer read-only"
+    } else {
         return Ok(());
-    }
-    let message = "the distribution key of the prepared statement has changed";
+    };
     Err(SqlError::new(SqlState::StatementInvalidated, message)
         .with_hint("Prepare the statement again."))
 }

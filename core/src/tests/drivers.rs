@@ -128,6 +128,9 @@ fn metadata_names_the_parameters_of_the_distribution_key() {
     session.run(world, SCHEMA);
     session
         .run(world, "create table task (id int primary key, tenant int) distributed by (tenant)");
+    let function = "create function add_item(k int) returns void language plpgsql
+                    as 'begin insert into item values (k); end'";
+    session.run(world, function);
     for (sql, key, is_read_only) in [
         ("insert into task values ($1, $2)", "[[2,20]]", false),
         ("select 1 from task where id = $1 and tenant = $2", "[[2,20]]", true),
@@ -156,6 +159,8 @@ fn metadata_names_the_parameters_of_the_distribution_key() {
         ),
         ("select 1 from item join currency on code = name where id = $1", "[[1,20]]", true),
         ("select pg_notify('c', name) from item where id = $1", "[[1,20]]", false),
+        ("select add_item($1)", "[]", false),
+        ("select set_config('application_name', $1, false)", "[]", false),
         ("select 1 from line where w = $1", "[]", true),
         ("select 1 from line where w = 1 and code = $1", "[]", true),
         ("select 1 from item where id = $1 or id = $2", "[]", true),
@@ -419,4 +424,21 @@ fn router_follows_bucket_moves_and_leader_changes_within_a_second() {
     world.run(Duration::from_millis(1));
     driver.recover(world);
     assert_eq!(admin.answer(world, "select sum(n) from counter"), driver.acknowledged.to_string());
+}
+
+#[test]
+fn schema_changes_leave_the_topology_version_alone() {
+    let world = &mut replica_sets(2);
+    world.run(Duration::from_secs(5));
+    let mut session = Session::open(world, 0, "");
+    let version = "select value from _pico_property where key = 'topology_version'";
+    let before: u64 = session.answer(world, version).parse().unwrap();
+    session.run(world, "create table t (id int primary key) distributed by (id)");
+    session.run(world, "create index on account (balance); create role r; drop table t");
+    assert_eq!(session.answer(world, version), before.to_string());
+
+    let id = one_account_per_set(world, 2)[0];
+    super::distributed::move_bucket(world, bucket_of(id), GroupId(2));
+    world.run(Duration::from_secs(1));
+    assert!(session.answer(world, version).parse::<u64>().unwrap() > before);
 }
