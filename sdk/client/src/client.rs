@@ -10,7 +10,7 @@ use tokio_postgres::Row;
 
 use crate::cluster::Cluster;
 use crate::config::Config;
-use crate::error::{Error, Failure};
+use crate::error::{Cause, Error, Failure};
 use crate::lock;
 use crate::refresh::{self, Refresher};
 use crate::retry::RetryBudget;
@@ -133,7 +133,14 @@ impl Client {
     async fn run_once(&self, request: Request<'_>) -> Result<Response, Failure> {
         let mut target = self.cluster.target(request).await?;
         target.key = self.key.clone().or(target.key);
-        self.cluster.lease(&target).await?.run_and_commit(request).await
+        let result = self.cluster.lease(&target).await?.run_and_commit(request).await;
+        result.map_err(|failure| match failure.cause {
+            // A procedure may have committed a part of its work before it failed.
+            Cause::Conflict | Cause::Unavailable if request.starts_with(&["CALL", "DO"]) => {
+                Failure::new(failure.error, Cause::Final)
+            }
+            _ => failure,
+        })
     }
 
     /// Runs `body` in a transaction, which commits if it returns `Ok` and rolls back otherwise.

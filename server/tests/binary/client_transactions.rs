@@ -29,6 +29,7 @@ fn transactions_are_retried_or_rolled_back() {
         client.execute("INSERT INTO account VALUES (1, 0), (2, 0)", &[]).await.unwrap();
         conflicts_are_retried_up_to_the_limit(client).await;
         deadlocks_are_retried(client).await;
+        procedures_are_not_repeated(client).await;
         failed_statements_prevent_the_commit(client).await;
         abandoned_transactions_roll_back(client).await;
         misuse_is_rejected(client).await;
@@ -79,6 +80,14 @@ async fn conflicts_are_retried_up_to_the_limit(client: &Client) {
         };
         assert_eq!((code, take_balances(client).await), expected);
     }
+}
+
+async fn procedures_are_not_repeated(client: &Client) {
+    let block = "DO $$ BEGIN UPDATE account SET n = n + 1; COMMIT;
+                 RAISE 'conflict' USING ERRCODE = '40001'; END $$";
+    let error = client.execute(block, &[]).await.unwrap_err();
+    assert_eq!(error.code(), Some(&SqlState::T_R_SERIALIZATION_FAILURE));
+    assert_eq!(take_balances(client).await, [1, 1]);
 }
 
 async fn deadlocks_are_retried(client: &Client) {
