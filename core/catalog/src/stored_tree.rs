@@ -375,7 +375,11 @@ impl<'a> Naming<'a> {
                 _ => None,
             });
             let Some(row) = row else { return Vec::new() };
-            row.field_ids.into_iter().zip(row.fields.into_iter().map(|field| field.name)).collect()
+            row.field_ids
+                .iter()
+                .copied()
+                .zip(row.fields.iter().map(|field| field.name.clone()))
+                .collect()
         })
     }
 

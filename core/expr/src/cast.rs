@@ -370,7 +370,7 @@ fn convert_record(
         return Err(wrong_field_count(record.fields().len(), to));
     }
     let mut values = Vec::with_capacity(record.fields().len());
-    for (at, ((from, value), field)) in record.entries().zip(&to.def().fields).enumerate() {
+    for (at, ((from, value), field)) in record.entries().zip(to.def().fields.iter()).enumerate() {
         if !value.is_null() && cast_context(from.ty, field.ty).is_none() {
             return Err(cannot_cast_field(from.ty, to, at));
         }

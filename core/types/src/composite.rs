@@ -2,13 +2,17 @@
 //! anonymously, those of queries. Their values are [records](crate::record).
 //!
 //! Like an enum type, a [`CompositeType`] is a reference to an interned definition that is never
-//! freed. Each field has an ID that never changes and is not reused. Stored values and expressions
+//! freed. Types with equal fields share them, so a table that is dropped and created again leaves
+//! only its name and OIDs behind.
+//!
+//! Each field has an ID that never changes and is not reused. Stored values and expressions
 //! refer to fields by ID, so attributes can be added, dropped and renamed without a rewrite.
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
+use std::sync::Arc;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::encode::Wire;
@@ -30,9 +34,9 @@ pub struct CompositeDef {
     /// The OID of the `pg_class` entry whose columns describe the type's fields.
     pub relation_oid: u32,
     pub name: String,
-    pub fields: Vec<CompositeField>,
+    pub fields: Arc<Vec<CompositeField>>,
     /// The ID of each field, in ascending order.
-    pub field_ids: Vec<u32>,
+    pub field_ids: Arc<Vec<u32>>,
     /// The highest ID that a field has had.
     pub last_field_id: u32,
 }
@@ -50,7 +54,8 @@ impl CompositeDef {
     pub fn anonymous(fields: Vec<CompositeField>) -> CompositeDef {
         let TypeInfo { oid, name, array_oid, .. } = *SqlType::Record.info();
         let last_field_id = fields.len() as u32;
-        let (name, field_ids) = (name.into(), (1..=last_field_id).collect());
+        let (name, fields) = (name.into(), Arc::new(fields));
+        let field_ids = Arc::new((1..=last_field_id).collect());
         CompositeDef { oid, array_oid, relation_oid: 0, name, fields, field_ids, last_field_id }
     }
 
@@ -118,21 +123,29 @@ const NESTED_FIELDS_MAX: usize = 20_000;
 /// The maximum total number of fields in a thread's anonymous types, which are never freed.
 const ANONYMOUS_FIELDS_MAX: usize = 1 << 20;
 
-/// A definition with the [addresses](SqlType::definition_address) of its field types, which can be
-/// altered and still compare equal.
-type InternKey = (CompositeDef, Vec<usize>);
+/// Fields and their IDs, with the [addresses](SqlType::definition_address) of their types, which can
+/// be altered and still compare equal.
+type SharedFields = (Arc<Vec<CompositeField>>, Arc<Vec<u32>>, Vec<usize>);
+
+/// The rest of a definition: its three OIDs, its name and its last field ID.
+type Header = ([u32; 3], String, u32);
 
 thread_local! {
-    static INTERNED: RefCell<BTreeMap<InternKey, CompositeType>> =
+    static INTERNED: RefCell<BTreeMap<SharedFields, BTreeMap<Header, CompositeType>>> =
         const { RefCell::new(BTreeMap::new()) };
     static ANONYMOUS_FIELDS: Cell<usize> = const { Cell::new(0) };
     /// The nesting depth of the type or value that is being decoded.
     static DECODED_DEPTH: Cell<usize> = const { Cell::new(0) };
 }
 
-fn intern_key(def: CompositeDef) -> InternKey {
+fn intern_key(def: &CompositeDef) -> (SharedFields, Header) {
     let addresses = def.fields.iter().map(|field| field.ty.definition_address()).collect();
-    (def, addresses)
+    let header = ([def.oid, def.array_oid, def.relation_oid], def.name.clone(), def.last_field_id);
+    ((def.fields.clone(), def.field_ids.clone(), addresses), header)
+}
+
+fn find_interned((fields, header): &(SharedFields, Header)) -> Option<CompositeType> {
+    INTERNED.with_borrow(|all| all.get(fields)?.get(header).copied())
 }
 
 /// Runs `decode` one nesting level deeper. Returns `None` instead if the input is nested more deeply
@@ -159,12 +172,17 @@ impl Drop for DecodedLevel {
 
 impl CompositeType {
     /// Interns `def` for the current thread and returns its handle.
-    pub fn intern(def: CompositeDef) -> CompositeType {
-        let key = intern_key(def);
-        if let Some(interned) = INTERNED.with_borrow(|all| all.get(&key).copied()) {
+    pub fn intern(mut def: CompositeDef) -> CompositeType {
+        let key = intern_key(&def);
+        if let Some(interned) = find_interned(&key) {
             return interned;
         }
-        let def = key.0.clone();
+        let (fields, header) = key;
+        INTERNED.with_borrow(|all| {
+            if let Some(((shared, ids, _), _)) = all.get_key_value(&fields) {
+                (def.fields, def.field_ids) = (shared.clone(), ids.clone());
+            }
+        });
         let quoted = quote_identifier(&def.name);
         let array_info = TypeInfo {
             oid: def.array_oid,
@@ -185,7 +203,7 @@ impl CompositeType {
         };
         let interned = InternedComposite { size: Size::of(&def.fields), def, info, array_info };
         let ty = CompositeType(Box::leak(Box::new(interned)));
-        INTERNED.with_borrow_mut(|all| all.insert(key, ty));
+        INTERNED.with_borrow_mut(|all| all.entry(fields).or_default().insert(header, ty));
         ty
     }
 
@@ -194,11 +212,10 @@ impl CompositeType {
     /// # Errors
     /// `54000` if rows are nested too deeply, or if too many such types exist.
     pub fn anonymous(fields: Vec<CompositeField>) -> SqlResult<CompositeType> {
-        let key = intern_key(CompositeDef::anonymous(fields));
-        if let Some(interned) = INTERNED.with_borrow(|all| all.get(&key).copied()) {
+        let def = CompositeDef::anonymous(fields);
+        if let Some(interned) = find_interned(&intern_key(&def)) {
             return Ok(interned);
         }
-        let (def, _) = key;
         def.check_size()?;
         let total = ANONYMOUS_FIELDS.get() + def.fields.len() + 1;
         if total > ANONYMOUS_FIELDS_MAX {
@@ -335,6 +352,17 @@ wire_struct!(CompositeField { name, ty, typmod });
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn types_with_equal_fields_share_them() {
+        let [first, second] = [1, 2].map(|oid| {
+            let field = CompositeField { name: "a".into(), ty: SqlType::Int4, typmod: -1 };
+            let def = CompositeDef::anonymous(vec![field]);
+            CompositeType::intern(CompositeDef { oid, relation_oid: oid, ..def })
+        });
+        assert_ne!(first, second);
+        assert!(Arc::ptr_eq(&first.def().fields, &second.def().fields));
+    }
 
     #[test]
     fn unwinding_restores_the_nesting_depth() {

@@ -146,7 +146,7 @@ impl Record {
             out.extend(leb128(own_type.len()));
             out.extend_from_slice(&own_type);
         }
-        for ((field, value), id) in self.entries().zip(&self.ty().def().field_ids) {
+        for ((field, value), id) in self.entries().zip(self.ty().def().field_ids.iter()) {
             if !value.is_null() {
                 out.extend(leb128(*id as usize));
                 let start = out.len();
@@ -204,7 +204,7 @@ impl Record {
             return mismatch(format!("wrong number of columns: {count}, expected {expected}"));
         }
         let mut values = Vec::with_capacity(expected);
-        for (number, field) in (1..).zip(&ty.def().fields) {
+        for (number, field) in (1..).zip(ty.def().fields.iter()) {
             let (oid, wanted) = (take_word(&mut bytes)?, field.ty.info());
             // Only the OIDs of built-in types are the same in every database.
             let given = SqlType::from_oid(oid).filter(|_| SqlType::from_oid(wanted.oid).is_some());
@@ -347,7 +347,8 @@ mod tests {
     fn version(field_ids: &[u32]) -> SqlType {
         let field = |id| CompositeField { name: format!("f{id}"), ty: SqlType::Text, typmod: -1 };
         let def = CompositeDef::anonymous(field_ids.iter().map(field).collect());
-        let def = CompositeDef { oid: 1, relation_oid: 2, field_ids: field_ids.to_vec(), ..def };
+        let def =
+            CompositeDef { oid: 1, relation_oid: 2, field_ids: field_ids.to_vec().into(), ..def };
         SqlType::Composite(CompositeType::intern(def))
     }
 

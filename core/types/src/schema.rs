@@ -572,15 +572,16 @@ impl TableDef {
         let field =
             |of: &ColumnDef| CompositeField { name: of.name.clone(), ty: of.ty, typmod: of.typmod };
         let visible = self.columns.iter().zip(self.column_ids()).filter(|(of, _)| !of.hidden);
-        let (fields, field_ids): (_, Vec<u32>) = visible.map(|(of, id)| (field(of), id)).unzip();
+        let (fields, field_ids): (Vec<_>, Vec<u32>) =
+            visible.map(|(of, id)| (field(of), id)).unzip();
         CompositeDef {
             oid: self.id.0,
             array_oid: self.id.0.wrapping_add(ROW_ARRAY_OID_OFFSET),
             relation_oid: self.id.0,
             name: self.name.clone(),
-            fields,
+            fields: fields.into(),
             last_field_id: field_ids.last().copied().unwrap_or(0),
-            field_ids,
+            field_ids: field_ids.into(),
         }
     }
 

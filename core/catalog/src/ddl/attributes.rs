@@ -60,15 +60,15 @@ impl Resolver<'_> {
                 }
                 AttributeChange::Drop { name, if_exists } => match position(def, name) {
                     Ok(at) => {
-                        def.fields.remove(at);
-                        field_domains.remove(&def.field_ids.remove(at));
+                        Arc::make_mut(&mut def.fields).remove(at);
+                        field_domains.remove(&Arc::make_mut(&mut def.field_ids).remove(at));
                     }
                     Err(error) if *if_exists => self.skip(SqlState::UndefinedColumn, error.message),
                     Err(error) => return Err(error),
                 },
                 AttributeChange::SetType(new) => {
                     let at = position(def, &new.field.name)?;
-                    def.fields[at] = self.checked_attribute(new)?;
+                    Arc::make_mut(&mut def.fields)[at] = self.checked_attribute(new)?;
                     field_domains.remove(&def.field_ids[at]);
                     if let Some(domain) = &new.domain {
                         self.check_not_stored(&def.name, &BTreeSet::from([def.oid]))?;
@@ -80,7 +80,7 @@ impl Resolver<'_> {
                         SqlError::new(error.state, format!("column \"{from}\" does not exist"))
                     })?;
                     check_new_attribute(def, to)?;
-                    def.fields[at].name.clone_from(to);
+                    Arc::make_mut(&mut def.fields)[at].name.clone_from(to);
                 }
             }
         }
@@ -90,9 +90,9 @@ impl Resolver<'_> {
     fn add_attribute(&self, def: &mut CompositeDef, new: &Attribute) -> SqlResult<()> {
         check_new_attribute(def, &new.field.name)?;
         check_column_count(def.fields.len() + 1)?;
-        def.fields.push(self.checked_attribute(new)?);
+        Arc::make_mut(&mut def.fields).push(self.checked_attribute(new)?);
         def.last_field_id += 1;
-        def.field_ids.push(def.last_field_id);
+        Arc::make_mut(&mut def.field_ids).push(def.last_field_id);
         Ok(())
     }
 

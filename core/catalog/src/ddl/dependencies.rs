@@ -149,7 +149,7 @@ pub(super) fn of_type_parts(def: &TypeDef, catalog: &Catalog) -> Vec<(Part, Vec<
         }
         TypeKind::Composite(row) => {
             let mut parts = Vec::new();
-            for (at, (field, id)) in row.fields.iter().zip(&row.field_ids).enumerate() {
+            for (at, (field, id)) in row.fields.iter().zip(row.field_ids.iter()).enumerate() {
                 let domain = def.field_domains.get(id).and_then(|oid| catalog.types.domain(*oid));
                 parts.push((Part::Column(at), Need::of_value(field.ty, domain.as_deref())));
             }

@@ -201,7 +201,7 @@ impl AlteredTypes {
             return Err(SqlError::new(SqlState::InvalidTableDefinition, message));
         }
         outer.push(def.oid);
-        for field in &mut def.fields {
+        for field in Arc::make_mut(&mut def.fields) {
             field.ty = self.nested_type(field.ty, outer)?;
         }
         outer.pop();
@@ -292,7 +292,7 @@ impl AlteredTypes {
                 *value = converted(value, old, new)?
             }
             (Expr::Row { fields, ty }, SqlType::Composite(row)) => {
-                let wanted = row.def().field_ids.iter().zip(&row.def().fields);
+                let wanted = row.def().field_ids.iter().zip(row.def().fields.iter());
                 let values = wanted.map(|(id, field)| match ty.def().position(*id) {
                     Some(at) => fields[at].clone(),
                     None => Expr::constant(Datum::Null, field.ty),

@@ -60,7 +60,7 @@ impl ExprBuilder {
         }
         let context = context.max(CastContext::Assignment);
         let mut coerced = Vec::with_capacity(fields.len());
-        for (at, (value, field)) in fields.into_iter().zip(&ty.def().fields).enumerate() {
+        for (at, (value, field)) in fields.into_iter().zip(ty.def().fields.iter()).enumerate() {
             if !cast::can_coerce(value.ty(), field.ty, context) {
                 return Err(cast::cannot_cast_field(value.ty(), ty, at));
             }

@@ -541,7 +541,7 @@ impl Binder<'_> {
         };
         let mut names = Vec::from_iter(scope.columns.iter().map(|of| Ident::printable(&of.name)));
         for (first, row) in std::mem::take(&mut resolution.expanded_rows) {
-            for (name, id) in names.iter_mut().skip(first).zip(&row.def().field_ids) {
+            for (name, id) in names.iter_mut().skip(first).zip(row.def().field_ids.iter()) {
                 name.referent = Some(Referent::AliasedColumn { owner: row.def().oid, id: *id });
             }
         }
@@ -587,7 +587,7 @@ impl Binder<'_> {
             }
             (ast::Expr::Row(values, _), SqlType::Composite(row)) if !row.is_anonymous() => {
                 self.record_dependency(Dependency::Shape(TableId(row.def().oid)));
-                for (value, field) in values.iter().zip(&row.def().fields) {
+                for (value, field) in values.iter().zip(row.def().fields.iter()) {
                     self.record_conversion(value, field.ty);
                 }
             }

@@ -103,7 +103,7 @@ impl Interpreter<'_> {
         let scalar = [CompositeField { name: String::new(), ty: self.result_type, typmod: -1 }];
         let expected = match self.result_type {
             SqlType::Composite(ty) => &ty.def().fields[..],
-            SqlType::Record => &given.def().fields,
+            SqlType::Record => &given.def().fields[..],
             _ => &scalar,
         };
         let message = "structure of query does not match function result type";

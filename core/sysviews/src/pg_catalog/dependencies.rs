@@ -445,7 +445,7 @@ impl Dependencies<'_> {
         if let TypeDef { kind: TypeKind::Composite(def), field_domains, .. } = def {
             let relation = Address::new(PG_CLASS, def.relation_oid);
             self.add(relation, own, 'i');
-            for (id, field) in def.field_ids.iter().zip(&def.fields) {
+            for (id, field) in def.field_ids.iter().zip(def.fields.iter()) {
                 self.add_value_type(
                     Address { column: *id as i32, ..relation },
                     field.ty,

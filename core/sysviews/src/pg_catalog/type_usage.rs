@@ -50,7 +50,7 @@ fn descriptors<'a>(view: &VirtualTableContext<'a>) -> Vec<Descriptor<'a>> {
                 add(&def.schema, &name, "DOMAIN", Some(1), (domain.ty, None))
             }
             TypeKind::Composite(row) => {
-                for (id, field) in row.field_ids.iter().zip(&row.fields) {
+                for (id, field) in row.field_ids.iter().zip(row.fields.iter()) {
                     add(
                         &def.schema,
                         &name,
@@ -135,7 +135,7 @@ pub(super) fn attributes(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let mut rows = Vec::new();
     for def in visible_types(view) {
         let TypeKind::Composite(composite) = &def.kind else { continue };
-        for (id, field) in composite.field_ids.iter().zip(&composite.fields) {
+        for (id, field) in composite.field_ids.iter().zip(composite.fields.iter()) {
             let declared = def.field_domains.get(id).copied().unwrap_or(field.ty.info().oid);
             let domain = view.ring.catalog.types.domain(declared);
             let is_nullable = domain.is_none_or(|domain| domain.nullable || domain.is_array);

@@ -49,7 +49,7 @@ impl Binder<'_> {
             return Ok(condition.map(|condition| Expr::every_element(row.clone(), condition)));
         }
         if let SqlType::Composite(ty) = row.ty() {
-            for field in &ty.def().fields {
+            for field in ty.def().fields.iter() {
                 if self.has_field_domains(field.ty)? {
                     let nested = self.exprs.field(row, &field.name)?;
                     self.charge_inlined_nodes(row.node_count())?;
@@ -157,7 +157,7 @@ impl Binder<'_> {
             domains.extend(columns.filter_map(|of| Some((of.name.clone(), of.domain.clone()?))));
         } else if let Some(def) = self.context.catalog.user_type_by_oid(row.def().oid) {
             self.access.relations.definitions.push(def.version);
-            for (field, id) in row.def().fields.iter().zip(&row.def().field_ids) {
+            for (field, id) in row.def().fields.iter().zip(row.def().field_ids.iter()) {
                 let Some(oid) = def.field_domains.get(id) else { continue };
                 let Some(domain) = self.context.catalog.user_type_by_oid(*oid) else { continue };
                 self.access.relations.definitions.push(domain.version);
