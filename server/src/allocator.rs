@@ -14,16 +14,21 @@
 //!   system. Buffers for disk reads and compression are such blocks, so we write the zeros.
 //! - jemalloc first tries to resize a block in place, which fails for a growing vector and costs
 //!   more than copying a small one.
+//!
+//! Returning pages to the operating system is slow too. An instance would
+//! stall whenever a large session ended, so a separate thread, the *reclaimer*, makes those calls.
 
 #![allow(unsafe_code, reason = "an allocator manages raw memory")]
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::os::raw::c_char;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicPtr, AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::thread::Thread;
+use std::time::Duration;
 
 use basalt_core::runtime::AllocatorMemory;
-use tikv_jemalloc_ctl::{arenas, epoch, raw, stats};
+use tikv_jemalloc_ctl::{epoch, stats};
 use tikv_jemallocator::Jemalloc;
 
 #[global_allocator]
@@ -84,10 +89,7 @@ unsafe impl GlobalAlloc for Allocator {
         if !is_huge(layout) {
             return unsafe { Jemalloc.dealloc(block, layout) };
         }
-        // The call fails only at the kernel's limit of mappings, and the block then stays counted.
-        if unsafe { libc::munmap(block.cast(), layout.size()) } == 0 {
-            MAPPED_BYTES.fetch_sub(layout.size(), Ordering::Relaxed);
-        }
+        unsafe { free_mapping(block, layout.size()) }
     }
 
     #[inline(always)]
@@ -132,53 +134,98 @@ static SETTINGS: Option<&'static c_char> = Some(unsafe {
     &*c"background_thread:true,dirty_decay_ms:1000,muzzy_decay_ms:0,oversize_threshold:0".as_ptr()
 });
 
-/// How long freed pages stay resident for reuse, as in `SETTINGS`.
-const DECAY_MS: isize = 1_000;
-/// The distance from the memory limit, in bytes, within which freed pages are returned immediately.
+/// The distance from the memory limit, in bytes, within which freed pages are not kept for reuse.
 /// A bulk write frees tens of megabytes between two measurements.
 const HEADROOM_BYTES: u64 = 64 << 20;
+/// How often freed pages are returned near the limit, and how many times after each measurement.
+const PURGE_INTERVAL: Duration = Duration::from_millis(5);
+const PURGES_PER_MEASUREMENT: u32 = 12;
 
-static BUDGET: Mutex<Budget> = Mutex::new(Budget { limit: 0, is_tight: false });
+/// The sum of the memory limits of all instances, in bytes.
+static LIMIT: AtomicU64 = AtomicU64::new(0);
+/// The thread that returns memory to the operating system, once an instance has started.
+static RECLAIMER: OnceLock<Option<Thread>> = OnceLock::new();
+/// The number of further times that the reclaimer returns jemalloc's freed pages.
+static PURGES_LEFT: AtomicU32 = AtomicU32::new(0);
+/// The list of the huge blocks that have been freed but are still mapped, and their total size.
+static FREED: AtomicPtr<FreedBlock> = AtomicPtr::new(std::ptr::null_mut());
+static FREED_BYTES: AtomicUsize = AtomicUsize::new(0);
 
-/// The memory that the process may use.
-struct Budget {
-    /// The sum of the limits of all instances, in bytes.
-    limit: u64,
-    /// Whether freed pages are returned immediately.
-    is_tight: bool,
+/// The first bytes of a block in [`FREED`].
+struct FreedBlock {
+    next: *mut FreedBlock,
+    bytes: usize,
 }
 
-impl Budget {
-    /// Adapts the allocator to `resident` bytes of memory use.
-    fn update(&mut self, resident: u64) {
-        // The gap between the thresholds keeps the setting from changing at every measurement.
-        let headroom = if self.is_tight { 2 * HEADROOM_BYTES } else { HEADROOM_BYTES };
-        let is_tight = resident + headroom > self.limit;
-        if std::mem::replace(&mut self.is_tight, is_tight) != is_tight {
-            set_decay(if is_tight { 0 } else { DECAY_MS });
+/// Frees a huge block. The reclaimer unmaps it, if there is one.
+///
+/// # Safety
+/// `block` must be a mapping of `bytes` that is not used again.
+#[cold]
+unsafe fn free_mapping(block: *mut u8, bytes: usize) {
+    MAPPED_BYTES.fetch_sub(bytes, Ordering::Relaxed);
+    FREED_BYTES.fetch_add(bytes, Ordering::Relaxed);
+    let block = block.cast::<FreedBlock>();
+    let _ = FREED.fetch_update(Ordering::Release, Ordering::Relaxed, |next| {
+        unsafe { block.write(FreedBlock { next, bytes }) };
+        Some(block)
+    });
+    match RECLAIMER.get() {
+        Some(Some(reclaimer)) => reclaimer.unpark(),
+        _ => unmap_freed(),
+    }
+}
+
+fn unmap_freed() {
+    let mut block = FREED.swap(std::ptr::null_mut(), Ordering::Acquire);
+    while !block.is_null() {
+        // SAFETY: The swap has made this thread the only owner of the listed mappings.
+        let FreedBlock { next, bytes } = unsafe { block.read() };
+        // The call fails only at the kernel's limit of mappings, and the block then stays counted.
+        if unsafe { libc::munmap(block.cast(), bytes) } == 0 {
+            FREED_BYTES.fetch_sub(bytes, Ordering::Relaxed);
         }
+        block = next;
     }
 }
 
-/// Sets how long the freed pages of all present and future arenas stay resident.
-fn set_decay(decay_ms: isize) {
-    let present = (0..arenas::narenas::read().unwrap_or(0)).map(|arena| format!("arena.{arena}"));
-    for arena in present.chain(["arenas".to_owned()]) {
-        // SAFETY: These settings have the type `ssize_t`. The call fails for an unused arena.
-        let _ = unsafe { raw::write(format!("{arena}.dirty_decay_ms\0").as_bytes(), decay_ms) };
+/// Runs the reclaimer.
+fn reclaim() {
+    loop {
+        unmap_freed();
+        let take = |left: u32| left.checked_sub(1);
+        if PURGES_LEFT.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_err() {
+            std::thread::park();
+            continue;
+        }
+        // The index 4096 is `MALLCTL_ARENAS_ALL`.
+        let (name, none) = (c"arena.4096.purge".as_ptr(), std::ptr::null_mut());
+        // SAFETY: This command has neither input nor output.
+        unsafe { tikv_jemalloc_sys::mallctl(name, none, none.cast(), none, 0) };
+        std::thread::park_timeout(PURGE_INTERVAL);
     }
 }
 
-/// Adds the memory limit of a new instance, in bytes, to that of the process.
+/// Adds the memory limit of a new instance, in bytes, to that of the process. The first call starts
+/// the reclaimer, so it must come from a thread that is not pinned to a core.
 pub fn raise_limit(bytes: u64) {
-    let mut budget = BUDGET.lock().unwrap_or_else(PoisonError::into_inner);
-    budget.limit = budget.limit.saturating_add(bytes);
+    let raised = |limit: u64| Some(limit.saturating_add(bytes));
+    let _ = LIMIT.fetch_update(Ordering::Relaxed, Ordering::Relaxed, raised);
+    RECLAIMER.get_or_init(|| {
+        let spawned = std::thread::Builder::new().name("basalt-reclaim".into()).spawn(reclaim);
+        spawned.ok().map(|handle| handle.thread().clone())
+    });
 }
 
 /// Returns the process's memory use, and keeps freed pages from taking it beyond its limit.
 pub fn measure() -> AllocatorMemory {
     let usage = memory_usage();
-    BUDGET.lock().unwrap_or_else(PoisonError::into_inner).update(usage.resident);
+    if usage.resident + HEADROOM_BYTES > LIMIT.load(Ordering::Relaxed)
+        && let Some(Some(reclaimer)) = RECLAIMER.get()
+    {
+        PURGES_LEFT.store(PURGES_PER_MEASUREMENT, Ordering::Relaxed);
+        reclaimer.unpark();
+    }
     usage
 }
 
@@ -190,7 +237,7 @@ fn memory_usage() -> AllocatorMemory {
     let bytes = |read: tikv_jemalloc_ctl::Result<usize>| (read.unwrap_or(0) + mapped) as u64;
     AllocatorMemory {
         allocated: bytes(stats::allocated::read()),
-        resident: bytes(stats::resident::read()),
+        resident: bytes(stats::resident::read()) + FREED_BYTES.load(Ordering::Relaxed) as u64,
     }
 }
 
@@ -214,15 +261,18 @@ mod tests {
             assert!(faults <= 4 * pages, "{faults} page faults for buffers of {pages} pages");
         }
 
-        // Near the limit, a freed block does not stay resident.
-        let mut budget = Budget { limit: after.resident, is_tight: false };
-        budget.update(after.resident);
+        // Near the limit, freed blocks do not stay resident, and another thread returns them.
+        raise_limit(1);
+        let blocks = vec![vec![1u8; 1 << 20]; 256];
+        let resident = memory_usage().resident;
+        drop(blocks);
+        assert!(memory_usage().resident > resident - (128 << 20), "the pages were purged inline");
         drop(block);
-        let mut blocks = vec![vec![1u8; 1 << 20]; 64];
-        let before = memory_usage();
-        blocks.clear();
-        let returned = before.resident.saturating_sub(memory_usage().resident);
-        assert!(returned >= 32 << 20, "only {returned} bytes were returned");
+        let is_returned = |_| {
+            std::thread::sleep(PURGE_INTERVAL);
+            measure().resident < resident - (256 << 20) && FREED_BYTES.load(Ordering::Relaxed) == 0
+        };
+        assert!((0..2_000).any(is_returned));
 
         // These checks follow in the same test, because their blocks would disturb the statistics.
         huge_blocks_grow_without_page_faults();
