@@ -118,9 +118,12 @@ pub fn deduplicate_names(all: impl Iterator<Item = String>) -> Vec<String> {
 fn called_function(table: &TableDef, column: ColumnIndex) -> Option<String> {
     let text = deparse_generation_expr(table, column, DeparseStyle::Definition)?;
     let text = stored_name::display(&text, |_| None);
-    let name = text.split_once('(')?.0.trim_matches('"');
-    let is_name = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-    (is_name && text.ends_with(')')).then(|| name.to_ascii_lowercase())
+    let mut parts = text.split_once('(')?.0.rsplit('.').map(|part| part.trim_matches('"'));
+    let is_name = |name: &str| {
+        !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+    };
+    let name = parts.next().filter(|name| is_name(name) && parts.all(is_name))?;
+    text.ends_with(')').then(|| name.to_ascii_lowercase())
 }
 
 /// Returns the column that the index key `key` consists of, apart from a `COLLATE` clause. Returns

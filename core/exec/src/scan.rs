@@ -16,7 +16,7 @@ use basalt_plan::inverted_search::Searchable;
 use basalt_plan::logical::{Series, SortKey};
 use basalt_plan::physical::{Access, Buckets, TableScan, VirtualScan};
 use basalt_types::datetime::{Interval, arithmetic};
-use basalt_types::inverted::{InvertedColumn, OperatorClass};
+use basalt_types::inverted::{InvertedColumn, OperatorClass, TermSearch};
 use basalt_types::schema::{ColumnIndex, IndexColumn, IndexDef, TableDef};
 use basalt_types::{Datum, KeyOrder, RowRef, SqlType, memcomparable};
 
@@ -40,6 +40,10 @@ use crate::{exchange, prefetch};
 
 /// The greatest number of rows for which a scan allocates space because of an estimate.
 const FIRST_CAPACITY_MAX: usize = 64;
+/// The size of the batches of a scan that may compute a `tsvector` for each row.
+const DOCUMENT_BATCH_ROWS: usize = 32;
+/// The number of bytes of a document whose parsing is charged as the scan of one row.
+const DOCUMENT_BYTES_PER_ROW: usize = 4;
 
 /// The operator that reads a table through its access path.
 pub struct TableScanExec<'p> {
@@ -65,6 +69,10 @@ pub struct TableScanExec<'p> {
     /// Whether each batch ends with a [marker](Merge::with_markers) for its last examined row.
     has_markers: bool,
     marker: Option<Row>,
+    /// The part of the plan's filter that an inverted index has not decided, if it has decided any.
+    residual: Option<Box<Expr>>,
+    /// Whether the scan reads a `tsvector` that rows may have to compute, which cannot yield.
+    parses_documents: bool,
 }
 
 #[expect(clippy::large_enum_variant, reason = "most scans read a range, and have one state")]
@@ -144,6 +152,8 @@ impl<'p> TableScanExec<'p> {
             progress: FilterProgress::default(),
             has_markers: false,
             marker: None,
+            residual: None,
+            parses_documents: false,
         }
     }
 
@@ -249,12 +259,15 @@ impl<'p> TableScanExec<'p> {
         }
         let bytes = rows.iter().map(|row| row.len()).sum();
         context.slice.charge_bytes(bytes);
+        if self.parses_documents {
+            context.slice.charge_rows(bytes / DOCUMENT_BYTES_PER_ROW);
+        }
         context.interleaving.inspect(|interleaving| interleaving.charge(bytes));
         if rows.len() >= BATCH_ROWS_MIN && !self.plan.filter.as_ref().is_some_and(Expr::is_volatile)
         {
             let output = vectorized::try_vectorized(context, |eval| {
                 let batch = Batch::stored(&self.plan.layout, rows.into_owned());
-                let batch = match &self.plan.filter {
+                let batch = match self.residual.as_deref().or(self.plan.filter.as_ref()) {
                     Some(filter) => vectorized::select(filter, batch, eval)?,
                     None => batch,
                 };
@@ -307,8 +320,25 @@ impl<'p> TableScanExec<'p> {
     }
 
     fn start(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
-        self.state = start(self.plan, self.order.as_ref().map(|(_, order)| order), context)?;
+        self.open(context)?;
         self.announce_reads(self.size, false, context);
+        Ok(())
+    }
+
+    /// Determines the keys or ranges to read.
+    fn open(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
+        let order = self.order.as_ref().map(|(_, order)| order);
+        self.state = start(self.plan, order, &mut self.residual, context)?;
+        if matches!(self.state, ScanState::Range { .. }) {
+            let TableScan { table, filter, columns, .. } = self.plan;
+            let is_document = |at: usize| {
+                table.columns[at].ty == SqlType::TsVector && table.is_expression(at as ColumnIndex)
+            };
+            let filter = self.residual.as_deref().or(filter.as_ref());
+            self.parses_documents = table.indexes.iter().any(|index| !index.is_tree())
+                && (columns.iter().any(|at| is_document(usize::from(*at)))
+                    || filter.is_some_and(|filter| filter.columns().any(is_document)));
+        }
         Ok(())
     }
 
@@ -341,13 +371,20 @@ impl<'p> TableScanExec<'p> {
     /// Returns a scan with the same plan and order.
     fn copy(&self, state: ScanState<'p>, size: BatchSize) -> TableScanExec<'p> {
         let order = self.order.as_ref().map(|(_, order)| (Vec::new(), *order));
-        TableScanExec { state, order, size, ..TableScanExec::new(self.plan, self.row_at_a_time) }
+        let TableScanExec { plan, row_at_a_time, parses_documents, .. } = *self;
+        TableScanExec {
+            state,
+            order,
+            size,
+            parses_documents,
+            ..TableScanExec::new(plan, row_at_a_time)
+        }
     }
 
     /// Starts an ordered scan. The ranges with one prefix follow each other in the required order.
     /// Those with different prefixes, and the rows of different replica sets, are merged.
     fn start_in_order(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
-        self.state = start(self.plan, self.order.as_ref().map(|(_, order)| order), context)?;
+        self.open(context)?;
         let (ScanState::Range { request, prefix, position, others }, Some((order, _))) =
             (&self.state, &self.order)
         else {
@@ -449,6 +486,7 @@ impl<'p> TableScanExec<'p> {
                     position.index_use = crate::IndexUse::Optional;
                 }
                 position.page_rows = page_rows;
+                let rows = if self.parses_documents { rows.min(DOCUMENT_BATCH_ROWS) } else { rows };
                 let limit = context.slice.batch_rows().min(rows);
                 let examined = context.reader.scan(request, position, limit, found)?;
                 let counted = found.counter().map_or(0, |count| *count);
@@ -473,7 +511,7 @@ impl<'p> TableScanExec<'p> {
         while self.processed < self.stored.len() {
             let row = RowRef::new(&self.plan.layout, self.stored.row(self.processed))?;
             self.processed += 1;
-            let wanted = match &self.plan.filter {
+            let wanted = match self.residual.as_deref().or(self.plan.filter.as_ref()) {
                 Some(filter) => filter.eval_condition(&row, &context.eval),
                 None => Ok(true),
             };
@@ -571,10 +609,11 @@ impl Operator for TableScanExec<'_> {
 }
 
 /// Evaluates the access path's expressions to get the keys or key ranges to scan. `order` is the
-/// order in which the consumer needs them.
+/// order in which the consumer needs them. The scan of an inverted index sets `residual`.
 fn start<'p>(
     plan: &'p TableScan,
     order: Option<&ProvidedOrder>,
+    residual: &mut Option<Box<Expr>>,
     context: &ExecContext<'_>,
 ) -> SqlResult<ScanState<'p>> {
     let table: &TableDef = &plan.table;
@@ -620,7 +659,10 @@ fn start<'p>(
             key.ranges(spans, buckets, skipped, context)?
         }
         Access::Inverted { index, conditions, buckets } => {
-            Vec::from_iter(search(table, &table.indexes[*index], conditions, buckets, context)?)
+            let found = search(table, &table.indexes[*index], conditions, buckets, context)?;
+            let (range, decided) = found.unzip();
+            *residual = decided.and_then(|decided| without(plan.filter.as_ref()?, &decided));
+            Vec::from_iter(range)
         }
     };
     let backwards = order.is_some_and(|order| order.is_reversed);
@@ -631,7 +673,8 @@ fn start<'p>(
     let Some(PrefixedRange { source, prefix, range }) = others.next() else {
         return Ok(ScanState::Keys { keys: Vec::new(), at: 0 });
     };
-    let filter = plan.filter.as_ref().filter(|_| context.reader.supports_filters());
+    let filter = residual.as_deref().or(plan.filter.as_ref());
+    let filter = filter.filter(|_| context.reader.supports_filters());
     let filter =
         filter.and_then(|filter| exchange::portable_filter(filter, context)).map(|f| f.to_bytes());
     let request = ScanRequest {
@@ -662,14 +705,15 @@ fn rejects_all_rows(plan: &TableScan, context: &ExecContext<'_>) -> bool {
 }
 
 /// Returns the scan of the inverted `index` for `conditions`, or a scan of the table if their values
-/// let the index exclude no row. Returns `None` if no row can match.
-fn search(
+/// let the index exclude no row. Also returns the conditions that hold for all rows of that scan.
+/// Returns `None` if no row can match.
+fn search<'e>(
     table: &TableDef,
     index: &IndexDef,
-    conditions: &[Expr],
+    conditions: &'e [Expr],
     buckets: &Buckets,
     context: &ExecContext<'_>,
-) -> SqlResult<Option<PrefixedRange>> {
+) -> SqlResult<Option<(PrefixedRange, Vec<&'e Expr>)>> {
     let bucket = match buckets {
         Buckets::One(values) => match crate::key_ranges::bucket_of(table, values, context)? {
             None => return Ok(None),
@@ -690,13 +734,32 @@ fn search(
     let searchable = Searchable::new(table, index, context.eval.session.current_style());
     let query = searchable.search_all(conditions).map(|search| search.query(&operand));
     let query = query.transpose()?.flatten();
-    let mut start = Writer::new();
-    query.iter().for_each(|query| query.write(&mut start));
-    Ok(Some(PrefixedRange {
-        source: ScanSource::new(query.map(|_| index.id), bucket),
-        prefix: Vec::new(),
-        range: KeyRange { start: start.into_vec(), end: None },
-    }))
+    let source = ScanSource::new(query.as_ref().map(|_| index.id), bucket);
+    let (mut start, mut decided) = (Writer::new(), Vec::new());
+    if let Some(query) = query {
+        // Testing a stored value is cheap, but a row that is older than the index would compute it.
+        let is_computed = |at: usize| table.is_expression(at as ColumnIndex);
+        for condition in conditions.iter().filter(|of| of.columns().any(is_computed)) {
+            if let Some(search) = searchable.search(condition)
+                && search.is_decided_by(&query, &operand)?
+            {
+                decided.push(condition);
+            }
+        }
+        TermSearch { query, is_exact: !decided.is_empty() }.write(&mut start);
+    }
+    let range = KeyRange { start: start.into_vec(), end: None };
+    Ok(Some((PrefixedRange { source, prefix: Vec::new(), range }, decided)))
+}
+
+/// Returns `filter` without the conjuncts in `decided`, or `None` if there are none.
+fn without(filter: &Expr, decided: &[&Expr]) -> Option<Box<Expr>> {
+    let conjuncts = match filter {
+        Expr::And(conjuncts) => &conjuncts[..],
+        filter => std::slice::from_ref(filter),
+    };
+    let rest = conjuncts.iter().filter(|conjunct| !decided.contains(conjunct));
+    (!decided.is_empty()).then(|| Box::new(Expr::and(rest.cloned())))
 }
 
 /// Returns whether `plan` finds its rows through a global index. The local index is cheaper if it has

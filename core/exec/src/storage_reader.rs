@@ -299,7 +299,8 @@ pub struct ScanRequest<'a> {
 
 impl ScanRequest<'_> {
     /// Returns the scanned index if it is inverted. Such a scan returns every row that the query
-    /// selects once, and may return other rows too.
+    /// selects once. Unless the search [is exact](basalt_types::inverted::TermSearch::is_exact), it
+    /// may return other rows too.
     pub fn inverted_index(&self) -> Option<IndexId> {
         let (ScanSource::Index(id) | ScanSource::IndexInBucket(id, _)) = self.source else {
             return None;

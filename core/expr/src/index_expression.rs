@@ -4,9 +4,9 @@
 //! Existing rows are not rewritten for a new index. They lack the column, and compute it whenever
 //! it is read, with the same result on every replica.
 //!
-//! Storage can neither run user code nor yield, so some expressions are not
-//! [computable](is_computable) there. Their index becomes valid only once every row stores them.
-//! Until then they read as NULL in the other rows.
+//! Storage cannot run user code, so an expression that calls a function which is not inlined is not
+//! [computable](is_computable) there. Its index becomes valid only once every row stores it. Until
+//! then it reads as NULL in the other rows.
 
 use std::cell::Cell;
 use std::sync::{Arc, OnceLock};
@@ -14,7 +14,7 @@ use std::sync::{Arc, OnceLock};
 use basalt_base::SqlResult;
 use basalt_types::row::ColumnGenerator;
 use basalt_types::schema::{ColumnDef, ColumnIndex, IndexDef, TableDef};
-use basalt_types::{Datum, RowLayout, RowRef, SqlType};
+use basalt_types::{Datum, RowLayout, RowRef};
 use bytes::Bytes;
 
 use crate::cast;
@@ -81,16 +81,19 @@ pub fn unfilled_column(table: &TableDef, index: &IndexDef) -> Option<ColumnIndex
 }
 
 /// Decodes an expression, unless it needs a session or user code. The body of an inlined function
-/// is part of the expression, so it needs neither.
+/// is part of the expression, so it needs neither. The binder admits only the casts that PostgreSQL
+/// declares immutable. Those that settings affect all the same use the default settings here.
 fn decode_computable(encoded: Bytes) -> Option<Expr> {
     let value = Expr::from_bytes(encoded).ok()?;
-    // A text search checks each match, and parsing a document is too slow to repeat there.
-    let mut is_computable = value.ty() != SqlType::TsVector;
+    let mut is_computable = true;
     value.walk(&mut |node| {
         is_computable &= is_immutable_operation(node)
             || matches!(
                 node,
-                Expr::Constant { .. } | Expr::Column { .. } | Expr::CaseOperand { .. }
+                Expr::Constant { .. }
+                    | Expr::Column { .. }
+                    | Expr::CaseOperand { .. }
+                    | Expr::Cast { .. }
             );
     });
     is_computable.then_some(value)

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use basalt_base::SqlError;
 use basalt_types::SqlType;
 
+use crate::expansion::ExpansionKind;
 use crate::function::{Body, Function, UserBody, Volatility};
 use crate::tree::Expr;
 
@@ -59,6 +60,26 @@ impl Expr {
     /// Returns whether the expression calls a user-defined function that is not inlined.
     pub fn calls_user_code(&self) -> bool {
         self.has_call(|function| matches!(function.body, Body::User(_)))
+    }
+
+    /// Returns the expression in a form that identifies each call of user code only by its OID and
+    /// arguments, for comparisons. [Marked](crate::expansion) bodies become such calls too if
+    /// `restores_inlined` is set. The result cannot be evaluated.
+    pub fn with_anonymous_calls(mut self, restores_inlined: bool) -> Expr {
+        self.rewrite(&mut |part| {
+            let (oid, args) = match (&*part, part.as_expansion()) {
+                (Expr::Call { function, args }, _) if matches!(function.body, Body::User(_)) => {
+                    (function.oid, args.clone())
+                }
+                (_, Some(mark)) if restores_inlined && mark.kind == ExpansionKind::Call => {
+                    (mark.oid, mark.args.to_vec())
+                }
+                _ => return,
+            };
+            let body = UserBody { row: part.ty(), is_set: false, domain: None };
+            *part = call(oid, String::new(), args, body);
+        });
+        self
     }
 
     /// Returns whether the expression calls a built-in function that changes the session or the

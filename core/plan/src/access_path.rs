@@ -86,6 +86,9 @@ struct StoredExpr {
     value: Expr,
     /// The normalized form of `value`, unless that is a column or a constant.
     normal: Option<Expr>,
+    /// The [anonymous](Expr::with_anonymous_calls) forms of a `value` with user-defined functions.
+    /// A definition inlines some of those that a query calls.
+    called: Vec<Expr>,
     column: Expr,
     /// The predicate column of the partial index outside of which `column` is NULL, if the key has
     /// a [guard](basalt_catalog::ddl::add_guard).
@@ -104,16 +107,22 @@ impl StoredExpr {
                 Some(_) => Some(table.indexes.iter().find(has_key)?.predicate()?),
                 None => None,
             };
+            let called = [false, true].into_iter().filter(|_| !column.calls.is_empty());
+            let called = called.map(|all| value.clone().with_anonymous_calls(all).fold()).collect();
             let value = Some(value.fold()).filter(|value| value.column_position().is_none())?;
             let normal =
                 Some(normalize(value.clone())).filter(|normal| !normal.children().is_empty());
             let column = Expr::Column { index, ty: column.ty, typmod: column.typmod };
-            Some(StoredExpr { value, normal, column, guard })
+            Some(StoredExpr { value, normal, called, column, guard })
         });
         stored.collect()
     }
 
     fn matches(&self, part: &Expr) -> bool {
+        if !self.called.is_empty() && part.ty() == self.value.ty() && part.calls_user_code() {
+            let part = part.clone().with_anonymous_calls(false);
+            return self.called.iter().any(|form| part.is_identical(form));
+        }
         self.normal.iter().chain([&self.value]).any(|form| part.is_identical(form))
     }
 

@@ -40,6 +40,16 @@ impl Search<'_> {
         })
     }
 
+    /// Returns whether `query` selects only rows that satisfy the condition.
+    pub fn is_decided_by(&self, query: &TermQuery, evaluate: &Evaluate<'_>) -> SqlResult<bool> {
+        let Search::Column { column, strategy: strategy @ Strategy::Matches, value } = self else {
+            return Ok(false);
+        };
+        let value = evaluate(value, *column)?;
+        Ok(strategy.is_exact(&value)
+            && column.query(*strategy, &value).is_some_and(|own| query.implies(&own)))
+    }
+
     /// Returns whether the operands are constants for which the index selects all rows, such as the
     /// pattern `'%a%'`.
     pub fn is_futile(&self) -> bool {

@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use basalt_base::TableId;
 use basalt_expr::Expr;
+use basalt_plan::access_path::substitute_index_exprs;
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_plan::logical::{CteScan, Scan, SetKind, WORKING_TABLE};
 use basalt_plan::physical::LockPhase;
@@ -84,6 +85,7 @@ impl Parts {
 
     /// Takes the parts out of the optimized `plan`, and returns the remainder.
     pub fn divide(&self, mut plan: Logical) -> Physical {
+        read_indexed_calls(&mut plan);
         self.extract(&mut plan, self.may_stop.get());
         let mut remainder = lower(plan);
         delegate_locks(&mut remainder);
@@ -235,6 +237,17 @@ fn scans_of(plan: &mut Logical) -> Vec<Scan> {
         Logical::Scan(scan) => vec![scan.clone()],
         plan => plan.inputs_mut().into_iter().flat_map(scans_of).collect(),
     }
+}
+
+/// Replaces the calls in the conditions of scans with the columns in which an index stores their
+/// results, so that those conditions stay in a part.
+fn read_indexed_calls(plan: &mut Logical) {
+    if let Logical::Scan(Scan { relation: Relation::Table(table), conditions, .. }) = plan
+        && conditions.iter().any(Expr::calls_user_code)
+    {
+        *conditions = substitute_index_exprs(table, std::mem::take(conditions));
+    }
+    plan.inputs_mut().into_iter().for_each(read_indexed_calls);
 }
 
 /// Rewrites the root of `plan` so that more of it can become a part.

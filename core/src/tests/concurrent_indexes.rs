@@ -16,8 +16,8 @@ pub(super) const FUNCTIONS: &str = "
     create or replace function in_sql(k int) returns int immutable language sql as 'select -k';
     create or replace function in_plpgsql(k int) returns int immutable language plpgsql
         as 'begin return -k; end';
-    create or replace function stored(k int) returns int immutable language sql
-        as 'select -(k::float8::text::int)'";
+    create or replace function stored(k int) returns int immutable language plpgsql
+        as 'begin k := -k; return k; end'";
 
 /// Tables in which the index on `k` is global, cold, local, replicated, and that of a partition.
 const TABLES: [&str; 5] = [
@@ -213,8 +213,8 @@ fn rows_come_to_store_an_expression_while_writers_continue() {
         ("unique index concurrently by_k on t (stored(k))", "stored(k) = -200"),
         ("index concurrently by_k on t (v) where stored(k) < -199", "stored(k) < -199 and v >= 0"),
         (
-            "index concurrently by_k on t using gin (to_tsvector('simple', k::text))",
-            "to_tsvector('simple', k::text) @@ to_tsquery('simple', '200')",
+            "index concurrently by_k on t using gin ((array[stored(k)]))",
+            "array[stored(k)] @> '{-200}'",
         ),
     ];
     for (index, condition) in indexes {

@@ -39,18 +39,56 @@ fn partial_and_expression_indexes_need_no_room_for_a_copy_of_the_table() {
         "index on t using gin ((array[k])) where k > 5",
         "index on t (in_sql(k))",
         "unique index on t (in_plpgsql(k))",
+        "index on t ((k::float8::text))",
+        "index on t using gin (to_tsvector('simple', left(v, 9)))",
     ] {
         world.expect(0, DDL, &[(&format!("create {index}"), "CREATE INDEX")]);
     }
     // Updating the rows in place needs room for a few pages of them, but not for all.
     let counted = world.state(0, |state| state.memory.counted_bytes(&state.replicas));
     set_memory(&world, 0, (counted + (4 << 20)) / 85 * 100);
-    let documents = "on t using gin (to_tsvector('simple', left(v, 9)))";
     let statements = [
-        (&*format!("create index {documents}"), "C53200"),
-        (&format!("create index concurrently {documents}"), "CREATE INDEX"),
+        ("create index on t (stored(k))", "C53200"),
+        ("create index concurrently on t (stored(k))", "CREATE INDEX"),
     ];
     world.expect(0, DDL, &statements);
+}
+
+#[test]
+fn indexes_and_generated_columns_call_any_immutable_function() {
+    let setup = format!(
+        "{FUNCTIONS};
+         create or replace function changing(k int) returns int stable language plpgsql
+             as 'begin k := -k; return k; end';
+         create table t (id int primary key, k int, g int generated always as (stored(k + 1)) stored)
+             distributed by (id);
+         insert into t select g, g from generate_series(1, 2000) g"
+    );
+    on_one_and_three_replica_sets(&setup, |world| {
+        let upsert = "insert into t values (0, 9) on conflict (stored(k)) do update set k = 5000";
+        let definition = "select pg_get_indexdef('by_call'::regclass)";
+        let statements = [
+            ("create index on t (changing(k))", "C42P17"),
+            ("create index on t (k) where changing(k) < 0", "C42P17"),
+            ("alter table t add h int generated always as (changing(k)) stored", "C42P17"),
+            ("create unique index on t (stored(k / 2))", "C23505"),
+            ("create unique index by_call on t (stored(k))", "CREATE INDEX"),
+            ("create index by_body on t (in_plpgsql(id)); analyze t", "ANALYZE"),
+            (definition, "btree (stored(k))"),
+            ("insert into t values (0, 9)", "C23505"),
+            (upsert, "INSERT 0 1"),
+            ("select id || ' has ' || g from t where stored(k) = -5000", "9 has -5001"),
+            ("explain select k from t where in_plpgsql(id) = -7", "by_body"),
+            ("select 'k' || k from t where in_plpgsql(id) = -7", "k7"),
+            ("alter function stored rename to negated", "ALTER FUNCTION"),
+            ("explain delete from t where negated(k) = -7", "by_call"),
+            ("update t set k = 0 where negated(k) = -7", "UPDATE 1"),
+            ("select id || ' has ' || g from t where negated(k) = 0", "7 has -1"),
+            (definition, "btree (negated(k))"),
+            ("drop function negated", "C2BP01"),
+        ];
+        world.expect(0, DDL, &statements);
+    });
 }
 
 #[test]

@@ -131,6 +131,48 @@ fn snapshot_finds_rows_by_their_old_terms() {
 }
 
 #[test]
+fn search_parses_old_rows_only_if_the_index_cannot_decide() {
+    let mut world = replica_sets(3);
+    let setup = "create table doc (id int primary key, body text) distributed by (id);
+        insert into doc select n, repeat('common words ', 50) || 'w' || n % 10
+        from generate_series(1, 300) n;
+        create index on doc using gin (to_tsvector('simple', body)); set enable_seqscan = off";
+    world.expect(0, A, &[(setup, "SET")]);
+    world.run(Duration::from_secs(5));
+    let search = |query: &str| {
+        format!(
+            "select 'n' || count(*) || '.' from doc where to_tsvector('simple', body) @@ '{query}'"
+        )
+    };
+    let queries = [
+        ("common & (w1 | w2)", "n60.", false),
+        ("comm:* & w1", "n30.", false),
+        ("words <-> w1", "n30.", true),
+        ("w1 <-> words", "n0.", true),
+        ("common & !w1", "n270.", true),
+        ("w1:A", "n0.", true),
+    ];
+    for (query, count, parses) in queries {
+        let meter = basalt_expr::index_expression::ExpressionMeter::start();
+        world.expect(0, A, &[(&search(query), count)]);
+        assert_eq!(meter.rows() > 0, parses, "{query}");
+    }
+
+    // The index has the entries of all versions, including the transaction's own.
+    world.connect(1, B);
+    let change = "update doc set body = 'w2 other' where id % 10 = 1";
+    let begin = "set enable_seqscan = off; begin isolation level repeatable read read only";
+    world.expect(1, B, &[(begin, "BEGIN"), (&search("w1"), "n30.")]);
+    world.expect(0, A, &[("begin", "BEGIN"), (change, "UPDATE 30")]);
+    for end in ["select", "commit"] {
+        world.query(0, A, end);
+        world.expect(0, A, &[(&search("w1"), "n0."), (&search("common & w2"), "n30.")]);
+        world.expect(1, B, &[(&search("w2"), "n30."), (&search("w1 & other"), "n0.")]);
+    }
+    world.check_stores();
+}
+
+#[test]
 fn entries_move_with_their_bucket() {
     for engine in ENGINES {
         let mut world = replica_sets(2);

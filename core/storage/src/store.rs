@@ -875,7 +875,7 @@ impl Store {
 
     /// Returns the table `id` for a read that assumes that all rows are in memory.
     #[inline]
-    fn in_memory(&self, id: TableId) -> Option<&Table> {
+    pub(crate) fn in_memory(&self, id: TableId) -> Option<&Table> {
         let table = self.tables.get(&id)?;
         assert!(table.cold.is_none(), "cold table {id} is read without its files");
         Some(table)

@@ -41,6 +41,13 @@ impl Store {
     pub fn posting_lists(&self, table: TableId, id: IndexId) -> Option<&PostingLists> {
         self.tables.get(&table)?.index(id)?.postings()
     }
+
+    /// Returns whether the row with the primary key `key` is in memory, and all its index entries
+    /// belong to one version. A candidate then needs no test.
+    pub fn has_entries_of_one_version(&self, table: TableId, bucket: BucketId, key: &[u8]) -> bool {
+        let chain = self.in_memory(table).and_then(|table| table.chain(bucket, key));
+        chain.is_some_and(|chain| chain.is_single()) && !self.has_dropped_buckets()
+    }
 }
 
 /// The result of one step of a search.
@@ -52,6 +59,8 @@ pub struct Candidates {
     pub rest: Option<Vec<u8>>,
     /// The work done, in rows.
     pub cost: usize,
+    /// Whether a prefix had too many terms, so that rows without any of them are included.
+    pub is_widened: bool,
 }
 
 /// Finds the rows from the primary key `start` on that `query` selects in `sources`, until that has
@@ -68,7 +77,8 @@ pub fn find_candidates(
     let has_files = sources.iter().any(|source| matches!(source, PostingSource::Files(_)));
     let is_scarce = basalt_runtime::buggify!("search: a prefix has too many terms");
     let terms_left = if is_scarce { 1 } else { EXPANDED_TERMS_MAX[usize::from(has_files)] };
-    let mut root = NodeBuilder { sources, terms_left }.node(query)?;
+    let mut builder = NodeBuilder { sources, terms_left, is_widened: false };
+    let mut root = builder.node(query)?;
     let (mut rows, mut target, mut seeks) = (Vec::new(), start.to_vec(), 0);
     let is_complete = loop {
         let head = match root.seek(&target, &mut seeks) {
@@ -89,7 +99,12 @@ pub fn find_candidates(
         }
     };
     let cost = (1 + rows.len() + seeks / SEEKS_PER_ROW).min(limit);
-    Ok(Candidates { rows, rest: (!is_complete).then_some(target), cost })
+    Ok(Candidates {
+        rows,
+        rest: (!is_complete).then_some(target),
+        cost,
+        is_widened: builder.is_widened,
+    })
 }
 
 /// A lower bound of the keys at which a node matches.
@@ -239,6 +254,8 @@ struct NodeBuilder<'s, 'a> {
     sources: &'s [PostingSource<'a>],
     /// The number of further terms to which prefixes may be expanded.
     terms_left: usize,
+    /// See [`Candidates::is_widened`].
+    is_widened: bool,
 }
 
 impl<'a> NodeBuilder<'_, 'a> {
@@ -273,6 +290,7 @@ impl<'a> NodeBuilder<'_, 'a> {
             let mut start = prefix.to_vec();
             while let Some(term) = source.next_term(&start)?.filter(|of| of.starts_with(prefix)) {
                 if self.terms_left == 0 {
+                    self.is_widened = true;
                     union.cursors.truncate(known);
                     self.add_term(&TermQuery::fallback_term(prefix), union);
                     return Ok(());

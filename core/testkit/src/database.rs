@@ -30,6 +30,7 @@ use basalt_planner::prepare;
 use basalt_runtime::{Executor, Rng};
 use basalt_storage::model_disk::ModelDisk;
 use basalt_storage::{DiskHandle, SpillSpace};
+use basalt_types::inverted::TermSearch;
 use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::{
     CheckDef, ColumnDef, Constraints, Distribution, IndexColumn, IndexDef, IndexMethod,
@@ -567,14 +568,20 @@ impl Reader for TestDb {
         limit: usize,
         rows: &mut dyn ScanSink<'s>,
     ) -> SqlResult<usize> {
-        if request.inverted_index().is_some() {
+        if let Some(id) = request.inverted_index() {
+            let TermSearch { query, is_exact } = TermSearch::decode(&request.range.start)?;
+            let (table, mut all) = (request.table, Vec::<Bytes>::new());
             let (source, range) = (ScanSource::AllBuckets, Default::default());
-            return self.scan(
-                &ScanRequest { source, range, ..request.clone() },
-                position,
-                limit,
-                rows,
-            );
+            let whole = ScanRequest { source, range, ..request.clone() };
+            let examined = self.scan(&whole, position, limit, &mut all)?;
+            let index = table.indexes.iter().find(|index| index.id == id).expect("it exists");
+            let (columns, layout) = (index.inverted_columns(table), layout_of(table));
+            for row in all {
+                if !is_exact || query.selects_row(&columns, RowRef::new(&layout, &row)?)? {
+                    rows.add_shared(&row);
+                }
+            }
+            return Ok(examined);
         }
         let backwards = position.backwards;
         let mut all: Box<dyn Iterator<Item = (BucketId, Vec<u8>, Bytes)>> = match request.source {

@@ -7,8 +7,10 @@ use basalt_ast::{self as ast};
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::{CreateTableRequest, IndexExpression, check_condition};
 use basalt_expr::expansion::{Expansion, ExpansionKind};
+use basalt_expr::function::Body;
 use basalt_expr::{CastContext, Expr};
 use basalt_parser::{ColumnOption, parse_name};
+use basalt_types::function_def::FunctionVolatility;
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef, TableRef};
 use basalt_types::{Datum, SqlType, quote_identifier};
 
@@ -121,8 +123,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// Like [`Binder::row_expression`], for a value that the replica sets compute. They cannot run user
-    /// code, so every call of a user-defined function must be inlined (`0A000`).
+    /// Like [`Binder::row_expression`], for a value that is stored in each row. It inlines as many
+    /// functions as possible, so that writes need not be procedural.
     fn computed_expression(
         &mut self,
         expr: &ast::Expr,
@@ -132,9 +134,16 @@ impl Binder<'_> {
         let saved = std::mem::replace(&mut self.needs_inlining, true);
         let bound = self.printed(|binder| binder.row_expression(expr, table, label));
         self.needs_inlining = saved;
-        let bound = bound?;
-        reject_user_code(&bound)?;
-        Ok(bound)
+        bound
+    }
+
+    /// Returns whether `expr` calls a routine that is neither inlined nor declared `IMMUTABLE`.
+    fn calls_mutable_routine(&self, expr: &Expr) -> bool {
+        expr.has_call(|function| {
+            let def = || self.context.catalog.function_by_oid(function.oid);
+            matches!(function.body, Body::User(_))
+                && def().is_none_or(|def| def.volatility != FunctionVolatility::Immutable)
+        })
     }
 
     /// Binds the generation expressions of `columns` and stores them in `table`. All columns must
@@ -186,7 +195,7 @@ impl Binder<'_> {
             let error = SqlError::new(SqlState::InvalidObjectDefinition, message);
             return Err(error.with_detail(detail));
         }
-        if !is_declared_immutable(&bound) {
+        if !is_declared_immutable(&bound) || self.calls_mutable_routine(&bound) {
             return Err(not_immutable("generation expression is not immutable"));
         }
         let from = bound.ty();
@@ -240,7 +249,7 @@ impl Binder<'_> {
     ) -> SqlResult<Expr> {
         let label = ExpressionLabel { singular: "index expression", plural: "index expressions" };
         let bound = self.computed_expression(expr, table, label)?;
-        if !is_immutable(&bound) {
+        if !is_immutable(&bound) || self.calls_mutable_routine(&bound) {
             return Err(not_immutable("functions in index expression must be marked IMMUTABLE"));
         }
         self.exprs.output(bound)
@@ -256,7 +265,7 @@ impl Binder<'_> {
         let bound = self.computed_expression(expr, table, label)?;
         let bound = self.exprs.condition("WHERE", bound);
         let bound = bound.map_err(|error| self.with_position(error, expr.span()))?;
-        if !is_immutable(&bound) {
+        if !is_immutable(&bound) || self.calls_mutable_routine(&bound) {
             return Err(not_immutable("functions in index predicate must be marked IMMUTABLE"));
         }
         Ok(bound)
@@ -347,7 +356,7 @@ pub(super) fn column_type_mismatch(column: &ColumnDef, kind: &str, from: SqlType
 }
 
 /// Returns whether an expression's value depends only on its input row, and not on the session or
-/// the time.
+/// the time. Calls of user code are assumed to be immutable.
 pub(super) fn is_immutable(expr: &Expr) -> bool {
     let mut is_mutable = false;
     expr.walk(&mut |part| {
@@ -357,7 +366,9 @@ pub(super) fn is_immutable(expr: &Expr) -> bool {
         // PostgreSQL declares the output of these types immutable, although settings affect it.
         let is_trusted = matches!(part, Expr::Cast { input, .. }
             if matches!(input.ty(), SqlType::Float4 | SqlType::Float8 | SqlType::Bytea | SqlType::Point));
-        is_mutable |= casts_enum || part.depends_on_session() && !is_trusted;
+        let is_routine =
+            matches!(part, Expr::Call { function, .. } if matches!(function.body, Body::User(_)));
+        is_mutable |= casts_enum || part.depends_on_session() && !is_trusted && !is_routine;
     });
     !is_mutable
 }
@@ -366,13 +377,13 @@ fn not_immutable(message: &str) -> SqlError {
     SqlError::new(SqlState::InvalidObjectDefinition, message)
 }
 
-/// Rejects user code in an expression that the replicas must be able to evaluate by themselves.
+/// Rejects user code in a partition key or bound, which every instance must be able to evaluate.
 pub(super) fn reject_user_code(expr: &Expr) -> SqlResult<()> {
     match expr.calls_user_code() {
         true => Err(SqlError::unsupported(
-            "a function that cannot be inlined, in an index or a generated column,",
+            "a function that cannot be inlined, in a partition key or bound,",
         )
-        .with_hint("Use an SQL function that consists of one expression, or a trigger.")),
+        .with_hint("Use an SQL function that consists of one expression.")),
         false => Ok(()),
     }
 }

@@ -2,21 +2,26 @@
 //!
 //! The index only proposes primary keys. Each is then looked up like any other key, which takes care
 //! of visibility and of the transaction's own writes. The start of the scan's range holds the encoded
-//! [`TermQuery`], and its position holds the primary key from which it continues.
+//! [`TermSearch`], and its position holds the primary key from which it continues.
 //!
 //! The read set gets the entries of enough terms that no row can start or stop to match without
 //! having one of them, which prevents phantoms.
 
-use basalt_base::codec::Reader as WireReader;
-use basalt_base::{BucketId, IndexId, SqlError, SqlResult, Wire};
+use std::cell::OnceCell;
+use std::sync::Arc;
+
+use basalt_base::{BucketId, IndexId, SqlError, SqlResult, Timestamp};
 use basalt_exec::storage_reader::BATCH_BYTES;
 use basalt_exec::{ScanPosition, ScanRequest, ScanSink};
+use basalt_plan::layout_of;
 use basalt_storage::Store;
 use basalt_storage::cold::{ColdError, ColdWait};
 use basalt_storage::inline_key::Key;
 use basalt_storage::term_search::{Candidates, PostingSource, find_candidates};
-use basalt_types::inverted::TermQuery;
+use basalt_types::inverted::{InvertedColumn, TermQuery, TermSearch};
 use basalt_types::memcomparable::prefix_end;
+use basalt_types::schema::ColumnIndex;
+use basalt_types::{RowLayout, RowRef};
 use bytes::Bytes;
 
 use super::StoreReader;
@@ -26,12 +31,19 @@ use crate::txn::ReadSource;
 /// The cost of a batch of a cold table, in rows. Its missing rows are read from disk concurrently.
 const COLD_BATCH_ROWS: usize = 64;
 
+/// The number of bytes of the rows that a batch tests for an exact search, beyond which it ends. A
+/// test may have to parse the row's document.
+const TESTED_BYTES_MAX: usize = 32 << 10;
+
 /// The inputs of one `scan` call.
 struct InvertedScan<'s, 'r> {
     pub reader: &'s StoreReader<'s>,
     pub shard: &'s ShardReplica,
     pub request: &'r ScanRequest<'r>,
     pub index: IndexId,
+    search: TermSearch,
+    /// The layout of the table and the columns of the index, once a row has been tested.
+    definition: OnceCell<(Arc<RowLayout>, Vec<(ColumnIndex, InvertedColumn)>)>,
 }
 
 impl StoreReader<'_> {
@@ -45,7 +57,9 @@ impl StoreReader<'_> {
         rows: &mut dyn ScanSink<'s>,
     ) -> SqlResult<usize> {
         let index = request.inverted_index().expect("the source is an inverted index");
-        InvertedScan { reader: self, shard, request, index }.run(position, limit, rows)
+        let (search, definition) = (TermSearch::decode(&request.range.start)?, OnceCell::new());
+        InvertedScan { reader: self, shard, request, index, search, definition }
+            .run(position, limit, rows)
     }
 }
 
@@ -57,38 +71,61 @@ impl<'s> InvertedScan<'s, '_> {
         limit: usize,
         rows: &mut dyn ScanSink<'s>,
     ) -> SqlResult<usize> {
-        let encoded = Bytes::copy_from_slice(&self.request.range.start);
-        let query = TermQuery::read(&mut WireReader::new(encoded, "term query"));
-        let query = query.map_err(|error| SqlError::internal(error.to_string()))?;
+        let query = &self.search.query;
         let is_cold = self.shard.store.is_cold(self.request.table.id);
         let limit = if is_cold { limit.min(COLD_BATCH_ROWS) } else { limit };
         let start = position.after.as_ref().map_or(&[][..], |(_, key)| key);
-        let found = find_candidates(&query, &self.sources()?, start, limit);
-        let Candidates { rows: mut keys, mut rest, cost } =
+        let found = find_candidates(query, &self.sources()?, start, limit);
+        let Candidates { rows: mut keys, mut rest, cost, is_widened } =
             found.map_err(|wait| self.wait(wait))?;
         let only = self.request.source.bucket().filter(|_| !self.request.table.is_global());
         keys.retain(|(bucket, _)| {
             only.is_none_or(|only| only == *bucket) && self.shard.ledger.owns(*bucket)
         });
+        let mut tested = 0;
         if !is_cold {
             let mut bytes = 0;
             for (bucket, key) in &keys {
-                if bytes >= BATCH_BYTES {
+                if bytes >= BATCH_BYTES || tested >= TESTED_BYTES_MAX {
                     rest = Some(key.as_slice().to_vec());
                     break;
                 }
-                if let Some(row) = self.row(*bucket, key) {
+                let Some(row) = self.row(*bucket, key) else { continue };
+                let is_certain =
+                    !self.search.is_exact || !is_widened && self.has_current_entries(*bucket, key);
+                if is_certain || self.selects(row, &mut tested)? {
                     rows.add(row);
                     bytes += row.len();
                 }
             }
-        } else if let Some(missing) = self.add_cold_rows(&keys, rows)? {
+        } else if let Some(missing) = self.add_cold_rows(&keys, rows, &mut tested)? {
             rest = Some(missing.as_slice().to_vec());
         }
-        self.record(&query);
+        self.record(query);
         position.done = rest.is_none();
         position.after = rest.map(|key| (BucketId(0), key));
-        Ok(cost)
+        Ok(if tested >= TESTED_BYTES_MAX { limit } else { cost })
+    }
+
+    /// Returns whether the only index entries of a row in memory are those of its visible version.
+    fn has_current_entries(&self, bucket: BucketId, key: &Key) -> bool {
+        let (table, key) = (self.request.table.id, key.as_slice());
+        self.shard.store.has_entries_of_one_version(table, bucket, key)
+            && self
+                .own_writes()
+                .is_none_or(|own| own.get(table, bucket, key, Timestamp::MAX).is_none())
+    }
+
+    /// Returns whether the query selects `row`, and adds the size of the row to `tested`.
+    fn selects(&self, row: &[u8], tested: &mut usize) -> SqlResult<bool> {
+        basalt_runtime::sometimes!("search: an exact search tests a candidate");
+        let table = self.request.table;
+        let (layout, columns) = self.definition.get_or_init(|| {
+            let index = table.indexes.iter().filter(|index| index.id == self.index);
+            (layout_of(table), index.flat_map(|index| index.inverted_columns(table)).collect())
+        });
+        *tested += row.len();
+        self.search.query.selects_row(columns, RowRef::new(layout, row)?)
     }
 
     fn wait(&self, wait: ColdWait) -> SqlError {
@@ -142,17 +179,24 @@ impl<'s> InvertedScan<'s, '_> {
     }
 
     /// Adds the rows with `keys` up to the first that is on disk, and returns the key of that one. If
-    /// it is the very first, asks to wait for all missing rows instead.
+    /// it is the very first, asks to wait for all missing rows instead. Also stops once `tested` has
+    /// reached its limit.
     fn add_cold_rows<'k>(
         &self,
         keys: &'k [(BucketId, Key)],
         rows: &mut dyn ScanSink<'s>,
+        tested: &mut usize,
     ) -> SqlResult<Option<&'k Key>> {
         for (at, (bucket, key)) in keys.iter().enumerate() {
+            if *tested >= TESTED_BYTES_MAX {
+                return Ok(Some(key));
+            }
             match self.cold_row(*bucket, key)? {
                 Ok(None) => {}
                 Ok(Some(row)) => {
-                    rows.add_shared(&row);
+                    if !self.search.is_exact || self.selects(&row, tested)? {
+                        rows.add_shared(&row);
+                    }
                     self.record_row(*bucket, key);
                 }
                 Err(_) if at > 0 => return Ok(Some(key)),

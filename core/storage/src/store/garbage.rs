@@ -221,7 +221,7 @@ impl Store {
     }
 
     /// Returns whether indexes may still have entries for dropped buckets.
-    pub(super) fn has_dropped_buckets(&self) -> bool {
+    pub(crate) fn has_dropped_buckets(&self) -> bool {
         self.pending_free.iter().any(|pending_object| {
             matches!(pending_object, PendingFree::Bucket { table: Some(_), .. })
         })

@@ -7,7 +7,7 @@
 //!
 //! An [`OperatorClass`] converts a stored value to its terms, and a search condition to a
 //! [`TermQuery`]. The query selects every row that satisfies the condition, but may select others
-//! too, so the caller must recheck the condition.
+//! too, so the caller must recheck the condition unless the query [is exact](Strategy::is_exact).
 
 mod class;
 mod query;
@@ -19,7 +19,7 @@ mod tokens;
 mod tests;
 
 pub use class::{COLUMNS_MAX, InvertedIndex, InvertedMethod, OperatorClass};
-pub use query::TermQuery;
+pub use query::{TermQuery, TermSearch};
 pub use search::Strategy;
 pub use term::split_key;
 pub use tokens::InvertedColumn;

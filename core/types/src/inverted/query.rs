@@ -2,13 +2,19 @@
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::encode::Wire;
+use basalt_base::{SqlError, SqlResult, wire_struct};
+use bytes::Bytes;
+
+use super::tokens::InvertedColumn;
+use crate::RowRef;
+use crate::schema::ColumnIndex;
 
 /// The maximum number of nodes in a query that is worth evaluating.
 const NODES_MAX: usize = 4_096;
 /// The maximum height of a query that is worth evaluating.
 pub(super) const DEPTH_MAX: usize = 32;
 /// The number of operands of a conjunction beyond which the others are left to the recheck.
-const CONJUNCTS_MAX: usize = 32;
+pub(super) const CONJUNCTS_MAX: usize = 32;
 
 /// A condition on the terms under which an inverted index lists a row.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,6 +25,24 @@ pub enum TermQuery {
     Prefix(Vec<u8>),
     /// At least this many of the operands hold. The number is never zero.
     AtLeast(usize, Vec<TermQuery>),
+}
+
+/// The request of a scan of an inverted index.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TermSearch {
+    pub query: TermQuery,
+    /// Whether the scan must return only the rows that `query` selects, instead of at least those.
+    pub is_exact: bool,
+}
+
+wire_struct!(TermSearch { query, is_exact });
+
+impl TermSearch {
+    /// Decodes the [`Wire`] form. Fails with XX000 if `encoded` is invalid.
+    pub fn decode(encoded: &[u8]) -> SqlResult<TermSearch> {
+        let search = TermSearch::read(&mut Reader::new(Bytes::copy_from_slice(encoded), "search"));
+        search.map_err(|error| SqlError::internal(error.to_string()))
+    }
 }
 
 // In the constructors, `None` stands for a condition that the index cannot narrow down.
@@ -88,6 +112,32 @@ impl TermQuery {
             TermQuery::AtLeast(count, operands) => {
                 operands.iter().filter(|operand| operand.selects(terms)).count() >= *count
             }
+        }
+    }
+
+    /// Returns whether the query selects `row` in an index on `columns`, which are given with their
+    /// positions in the row.
+    pub fn selects_row(
+        &self,
+        columns: &[(ColumnIndex, InvertedColumn)],
+        row: RowRef<'_>,
+    ) -> SqlResult<bool> {
+        let mut terms = Vec::new();
+        for (at, column) in columns {
+            column.add_terms(&row.datum(usize::from(*at))?, &mut terms);
+        }
+        Ok(self.selects(&terms))
+    }
+
+    /// Returns whether every conjunct of `other` is also one of this query.
+    pub fn implies(&self, other: &TermQuery) -> bool {
+        other.conjuncts().iter().all(|conjunct| self.conjuncts().contains(conjunct))
+    }
+
+    fn conjuncts(&self) -> &[TermQuery] {
+        match self {
+            TermQuery::AtLeast(count, operands) if *count == operands.len() => operands,
+            _ => std::slice::from_ref(self),
         }
     }
 

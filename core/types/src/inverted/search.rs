@@ -4,8 +4,8 @@ use basalt_search::query::{Node, Operator, Query};
 use basalt_search::trigram::{self, Trigram};
 
 use super::class::OperatorClass;
-use super::query::{DEPTH_MAX, TermQuery};
-use super::term::{prefix, term};
+use super::query::{CONJUNCTS_MAX, DEPTH_MAX, TermQuery};
+use super::term::{TOKEN_BYTES_MAX, prefix, term};
 use super::tokens::{InvertedColumn, key_token, trigram_token};
 use crate::Datum;
 
@@ -32,6 +32,30 @@ pub enum Strategy {
     Regex,
     /// `%`, `%>` or `%>>`, with their threshold.
     Similar(f64),
+}
+
+impl Strategy {
+    /// Returns whether the [query](InvertedColumn::query) for the right operand `value` selects only
+    /// rows that satisfy the condition. This is decided only for text searches. As in PostgreSQL,
+    /// the index has neither positions nor weights.
+    pub fn is_exact(self, value: &Datum) -> bool {
+        fn needs_only_lexemes(node: &Node<'_>) -> bool {
+            match node {
+                Node::Term(term) => term.weights == 0 && term.lexeme.len() < TOKEN_BYTES_MAX,
+                Node::Not(_) => false,
+                Node::Binary(binary) => {
+                    !matches!(binary.operator, Operator::Phrase(_))
+                        && needs_only_lexemes(&binary.left)
+                        && needs_only_lexemes(&binary.right)
+                }
+            }
+        }
+        let (Strategy::Matches, Datum::Bytea(stored)) = (self, value) else { return false };
+        // A larger query may be simplified.
+        let is_small = |root: &Node<'_>| root.node_count() < 2 * CONJUNCTS_MAX.min(DEPTH_MAX);
+        matches!(Query::decode(stored), Ok(Query(Some(root)))
+            if is_small(&root) && needs_only_lexemes(&root))
+    }
 }
 
 impl OperatorClass {

@@ -7,7 +7,7 @@
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The length in bytes beyond which the rest of a token is replaced with a hash.
-const TOKEN_BYTES_MAX: usize = 120;
+pub(super) const TOKEN_BYTES_MAX: usize = 120;
 
 /// Returns the bytes with which all terms of `column` begin whose tokens begin with `token`.
 pub(super) fn prefix(column: u8, token: &[u8]) -> Vec<u8> {

@@ -51,6 +51,8 @@ insert into item select g, 1 + g % 2, g, array[g % 3], 'w' || g % 3 || ' v' || g
     jsonb_build_object('n', g % 3) from generate_series(1, 6) g;
 insert into log select 'account', id, v, 1 from account union all select 'item', id, v, 1 from item;
 create function pi() returns float8 language sql immutable as 'select 3::float8';
+create function negated(x int) returns int language plpgsql immutable as $$ begin x := -x;
+    return x; end $$;
 create function same(x int) returns int language plpgsql stable as $$ declare y int := x;
     begin return y; end $$;
 create function others(x int) returns bigint language plpgsql stable as $$

@@ -376,7 +376,8 @@ select n from setting
 
 --: maintenance alone owner
 <<[[create index online on item [[(v) where folder is not null;;(coalesce(folder, v));;(lower(body),
-    v) where v > 3;;((v / (folder - 2))) where folder = 1]];;drop index online]]~~>>
+    v) where v > 3;;((v / (folder - 2))) where folder = 1;;using gin (to_tsvector('simple', body))]];;
+    drop index online]]~~>>
 
 --: maintenance frequent alone owner
 <<[[create unique index concurrently staged on folder [[(id, n);;((-id));;((-id), n) where
@@ -384,8 +385,8 @@ select n from setting
 
 --: maintenance !partitions frequent alone owner
 <<[[create unique index concurrently staged_item on item [[((-id));;((-id), v) where folder = 1;;
-    (id, to_tsvector('simple', body));;((id + shared.pi()))]];;drop index concurrently
-    staged_item]]~~>>
+    (id, to_tsvector('simple', body));;((id + shared.pi()));;(negated(id))]];;drop index
+    concurrently staged_item]]~~>>
 
 --: maintenance alone owner
 <<alter table item [[add constraint known check (id is not null) not valid;;validate constraint
