@@ -367,3 +367,13 @@ func TestSeedLeadsToNewAddresses(t *testing.T) {
 	})
 	expectValue(t, pool, 0, "SELECT count(*) FROM moved")
 }
+
+func TestFunctionThatWritesIsNotRepeated(t *testing.T) {
+	pool, n := connect(t)
+	createTable(t, pool, events+`;
+		CREATE OR REPLACE FUNCTION record(note text) RETURNS void LANGUAGE plpgsql
+			AS $$ BEGIN INSERT INTO t VALUES (1, note); END $$`)
+	n.loseResponseTo("<function>")
+	expectUnknown(t, errorOf(pool.Exec(ctx, "SELECT record($1)", "<function>")))
+	expectValue(t, pool, 1, count, "<function>")
+}
