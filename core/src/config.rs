@@ -44,6 +44,10 @@ pub struct Config {
     /// The formats of the release that the instance runs. Only tests set other than the default.
     #[serde(default)]
     pub formats: FormatRange,
+    /// The text of the host-based authentication rules at startup. With `None`, TCP clients need
+    /// their role's password and the admin socket is trusted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access_rules: Option<String>,
     pub limits: Limits,
     pub times: Times,
 }

@@ -120,6 +120,7 @@ impl Instance {
         match event {
             Event::Boot => {
                 state.env.collector.booted(now);
+                crate::security::access::start(&self.state, state);
                 state.env.spawner.spawn(instance_startup::boot(self.state.clone()));
             }
             Event::Tick => state.env.requested_wake = Mono::NEVER,

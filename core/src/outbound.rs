@@ -1,4 +1,5 @@
-//! The start of the network operations that the process performs for plugins and subscriptions.
+//! The start of the network operations that the process performs for plugins, subscriptions and
+//! logins.
 
 use basalt_plugin_abi::network::{NetworkRequest, NetworkResult};
 use basalt_plugin_abi::protocol::encode;

@@ -23,6 +23,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use basalt_core::base::ConnId;
+use basalt_core::plugin::abi::network::Transport;
 use basalt_core::runtime::{ConnKind, Event};
 use bytes::Bytes;
 
@@ -30,7 +31,7 @@ use crate::flow_control::FlowControl;
 use crate::greeting::read_greeting;
 use crate::inbox::{Inbox, READ_BYTES_MAX, ReactorInput, WriteBufferId, yield_once};
 use crate::metrics::add;
-use crate::platform::{Listener, Platform, TlsNegotiation, Writer, with_timeout};
+use crate::platform::{Listener, Platform, Reader, TlsNegotiation, Writer, with_timeout};
 use crate::shared_port::Greeting;
 use crate::slab::ConnSlab;
 use crate::write_buffer::WriteBuffer;
@@ -55,6 +56,7 @@ const REFUSALS_MAX: usize = 64;
 
 struct Client<W> {
     buffer: WriteBuffer<W>,
+    transport: Transport,
     /// The bytes written to the socket but not yet reported in `Event::Flushed`.
     unreported_bytes: usize,
     /// Whether the connection is in `Clients::report_pending`.
@@ -122,6 +124,7 @@ impl<P: Platform, M: 'static> Clients<P, M> {
         let buffer = WriteBuffer::new(Some(writer), flow_control.clone());
         let client = Client {
             buffer,
+            transport: reader.transport(),
             unreported_bytes: 0,
             is_report_pending: false,
             dirty: false,
@@ -158,6 +161,11 @@ impl<P: Platform, M: 'static> Clients<P, M> {
             let _ = writer.poll_write(&mut context, &[IoSlice::new(&too_many_clients())]);
             let _ = writer.poll_shutdown(&mut context);
         }
+    }
+
+    /// Returns the protection of the connection `conn`, or `None` if it has been closed.
+    pub fn transport(&mut self, conn: ConnId) -> Option<&Transport> {
+        self.slots.get_mut(conn).map(|client| &client.transport)
     }
 
     pub fn write(&mut self, conn: ConnId, bytes: Bytes) {

@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use basalt_core::base::OpId;
-use basalt_core::plugin::abi::network::ClientTls;
+use basalt_core::plugin::abi::network::{ClientTls, LdapLogin, Transport};
 use basalt_core::runtime::{DiskOp, DiskResult, Mono, Now};
 use bytes::{Buf, Bytes};
 
@@ -77,6 +77,12 @@ pub trait Platform: Clone + 'static {
         _address: &str,
         _tls: Option<ClientTls>,
     ) -> io::Result<(Self::Reader, Self::Writer)> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Returns whether an LDAP directory accepts the password of `login`, or fails if it gives no
+    /// verdict within seconds.
+    async fn check_ldap(&self, _login: LdapLogin) -> io::Result<bool> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
@@ -157,8 +163,13 @@ pub trait Reader: 'static {
         buffer: &mut [u8],
     ) -> Poll<io::Result<usize>>;
 
+    /// Returns the protection of an accepted connection.
+    fn transport(&self) -> Transport {
+        Transport::Plaintext
+    }
+
     fn is_encrypted(&self) -> bool {
-        false
+        self.transport() != Transport::Plaintext
     }
 }
 

@@ -1,5 +1,6 @@
 //! The network operations of plugins: outbound HTTP requests, and TCP connections to their ports.
-//! Subscriptions use the same operations on their connections to publishers.
+//! Subscriptions use the same operations on their connections to publishers, and logins add those
+//! for their rules and for LDAP.
 //!
 //! Nothing is accepted or read until a plugin asks for it, so the kernel's queues provide the
 //! backpressure.
@@ -13,7 +14,8 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use basalt_core::plugin::abi::network::{NetworkRequest, NetworkResult};
-use basalt_core::plugin::abi::protocol::{Reply, decode, encode};
+use basalt_core::plugin::abi::protocol::{Reply, encode};
+use tokio::sync::watch;
 
 use crate::http;
 use crate::inbox::{Inbox, ReactorInput};
@@ -36,6 +38,8 @@ pub struct PluginNetwork<P: Platform, M> {
     connections: RefCell<BTreeMap<u64, Connection<P>>>,
     connections_max: usize,
     last_connection: Cell<u64>,
+    /// The text of the host-based rules. It is `None` while a request waits for a reload.
+    access_rules: Cell<Option<watch::Receiver<String>>>,
 }
 
 struct Connection<P: Platform> {
@@ -57,6 +61,7 @@ impl<P: Platform, M: 'static> PluginNetwork<P, M> {
         inbox: Rc<Inbox<P, M>>,
         ports: BTreeMap<String, P::Listener>,
         connections_max: usize,
+        access_rules: Option<watch::Receiver<String>>,
     ) -> Rc<Self> {
         Rc::new(PluginNetwork {
             platform,
@@ -66,13 +71,14 @@ impl<P: Platform, M: 'static> PluginNetwork<P, M> {
             connections: RefCell::default(),
             connections_max,
             last_connection: Cell::new(0),
+            access_rules: Cell::new(access_rules),
         })
     }
 
-    /// Starts the encoded [`NetworkRequest`] in `message`. Its result arrives in the inbox with
+    /// Starts `request`, which is `None` if it was malformed. Its result arrives in the inbox with
     /// `number`.
-    pub fn start(self: &Rc<Self>, number: u64, message: &[u8]) {
-        let (network, request) = (self.clone(), decode(message));
+    pub fn start(self: &Rc<Self>, number: u64, request: Option<NetworkRequest>) {
+        let network = self.clone();
         self.platform.spawn(async move {
             let result: NetworkResult = match request {
                 Some(request) => network.execute(request).await.map_err(|error| error.to_string()),
@@ -121,6 +127,17 @@ impl<P: Platform, M: 'static> PluginNetwork<P, M> {
                     .for_each(Waker::wake);
                 Ok(Reply::Done)
             }
+            NetworkRequest::AwaitAccessRules => {
+                let mut rules = self.access_rules.take().ok_or(io::ErrorKind::Unsupported)?;
+                rules.changed().await.map_err(io::Error::other)?;
+                let text = rules.borrow_and_update().clone();
+                self.access_rules.set(Some(rules));
+                Ok(Reply::Bytes(text.into_bytes()))
+            }
+            NetworkRequest::CheckLdap(login) => {
+                self.platform.check_ldap(*login).await.map(Reply::Flag)
+            }
+            NetworkRequest::DescribeClient { .. } => unreachable!("the reactor has the clients"),
         }
     }
 

@@ -19,6 +19,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use basalt_core::base::{ConnId, OpId};
+use basalt_core::plugin::abi::network::{NetworkRequest, NetworkResult};
+use basalt_core::plugin::abi::protocol::{Reply, decode, encode};
 use basalt_core::runtime::{
     ConnKind, DiskResult, Effect, Effects, Event, Mono, Now, PeerAddr, PluginExchange, StopReason,
 };
@@ -77,6 +79,8 @@ pub struct Config {
     pub memory: Option<Arc<ProcessMemory>>,
     /// The cluster secrets for mutual authentication with peers, which can be reloaded.
     pub secrets: watch::Receiver<Secrets>,
+    /// The text of the host-based rules, if there are any. The machine can wait for its reloads.
+    pub access_rules: Option<watch::Receiver<String>>,
 }
 
 /// The addresses that a reactor's listeners are bound to.
@@ -145,7 +149,13 @@ async fn open_plugin_ports<P: Platform, M: 'static>(
     let share = if ports.is_empty() { 0 } else { config.connections_max / 2 };
     let connections_max = share.min(plugin_network::CONNECTIONS_MAX);
     config.connections_max -= connections_max;
-    Ok(PluginNetwork::new(platform.clone(), inbox.clone(), ports, connections_max))
+    Ok(PluginNetwork::new(
+        platform.clone(),
+        inbox.clone(),
+        ports,
+        connections_max,
+        config.access_rules.take(),
+    ))
 }
 
 impl<P: Platform> Listeners<P> {
@@ -578,13 +588,26 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
                     }
                 }
                 Effect::Plugin { exchange: PluginExchange::Outbound(number), message } => {
-                    self.plugin_network.start(number, &message);
+                    self.start_request(number, decode(&message));
                 }
                 Effect::Stop(reason) => stop = stop.or(Some(reason)),
             }
         }
         self.effects = effects;
         stop
+    }
+
+    /// Starts the machine's network `request` with `number`, which is `None` if it was malformed.
+    fn start_request(&mut self, number: u64, request: Option<NetworkRequest>) {
+        let Some(NetworkRequest::DescribeClient { connection }) = request else {
+            return self.plugin_network.start(number, request);
+        };
+        let result: NetworkResult = match self.clients.transport(ConnId(connection)) {
+            Some(transport) => Ok(Reply::Bytes(encode(transport))),
+            None => Err("the connection is closed".to_owned()),
+        };
+        let (exchange, message) = (PluginExchange::Outbound(number), encode(&result).into());
+        self.events.push(Event::Plugin { exchange, message });
     }
 }
 

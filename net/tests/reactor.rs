@@ -246,6 +246,7 @@ fn config(data_dir: &Path) -> Config {
         shares_pg_port: false,
         http_listen: Some("127.0.0.1:0".to_owned()),
         http_auth: basalt_net::HttpAuth::None,
+        access_rules: None,
         plugin_listen: Default::default(),
         admin_socket: Some(data_dir.join("admin.sock")),
         connections_max: 1000,

@@ -126,6 +126,7 @@ fn instance_options(
         spin,
         memory: None,
         secrets,
+        access_rules: None,
     };
     let instance = basalt_core::Config {
         address: address.to_string(),
@@ -141,6 +142,7 @@ fn instance_options(
         parameters: BTreeMap::new(),
         failure_domain: options.failure_domain.clone(),
         formats: supported_formats()?,
+        access_rules: None,
         limits,
         times: basalt_core::Times::production(),
     };

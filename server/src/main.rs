@@ -16,6 +16,7 @@ mod audit;
 mod backup;
 mod bench;
 mod demo;
+mod hba;
 mod instance_options;
 mod logging;
 mod membership;
@@ -39,12 +40,15 @@ use clap::CommandFactory;
 
 /// Installs a panic hook that aborts the process. After a panic, in-memory state cannot be trusted,
 /// so the server must restart and recover from disk. Unwinding would leave the other threads
-/// serving requests.
+/// serving requests. The LDAP thread is exempt, because it has no such state and its library panics
+/// on malformed responses.
 fn abort_on_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         print(panic);
-        std::process::abort();
+        if std::thread::current().name() != Some(basalt_net::tokio_platform::ldap::THREAD_NAME) {
+            std::process::abort();
+        }
     }));
 }
 

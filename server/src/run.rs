@@ -10,7 +10,7 @@ use crate::process::{Process, Signals, check_outcome, runtime};
 use crate::reload::{Reloadable, SighupListener};
 use crate::secret::SecretFile;
 use crate::settings::ServerOptions;
-use crate::{instance_options, logging, tls};
+use crate::{hba, instance_options, logging, tls};
 
 /// The exit status when a second signal interrupts shutdown: 128 + SIGINT, by shell convention.
 const INTERRUPTED: i32 = 130;
@@ -29,7 +29,14 @@ pub fn run(read_options: impl Fn() -> Result<ServerOptions>) -> Result<ExitCode>
         Reloadable::new("the cluster secret", vec![file.path.clone()], move || file.read())?;
     let mut tls = options.tls.clone().map(tls::load).transpose()?;
     let certificates = tls.as_ref().map(Reloadable::subscribe);
-    let all = instance_options::for_server(options, &secrets.subscribe())?;
+    let load_rules = |path| hba::load(path, options.tls.clone());
+    let mut rules = options.hba_file.clone().map(load_rules).transpose()?;
+    let mut all = instance_options::for_server(options, &secrets.subscribe())?;
+    for instance in &mut all {
+        let text = rules.as_ref().map(Reloadable::subscribe);
+        instance.instance.access_rules = text.as_ref().map(|text| text.borrow().clone());
+        instance.reactor.access_rules = text;
+    }
     let audit = options.audit.as_deref().map(AuditFile::open).transpose()?;
     let process = Process::start(all, certificates.as_ref(), audit.as_ref())?;
     for bound in &process.bound {
@@ -54,6 +61,7 @@ pub fn run(read_options: impl Fn() -> Result<ServerOptions>) -> Result<ExitCode>
                 }
                 secrets.refresh(force);
                 tls.iter_mut().for_each(|tls| tls.refresh(force));
+                rules.iter_mut().for_each(|rules| rules.refresh(force));
                 audit.iter().filter(|_| force).for_each(AuditFile::reopen);
             }) => match never {},
         }

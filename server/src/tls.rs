@@ -10,8 +10,9 @@ use crate::settings::TlsFiles;
 
 /// Loads the TLS configuration from `files` and returns a handle that can reload it.
 pub fn load(files: TlsFiles) -> Result<Reloadable<Tls>> {
-    let TlsFiles { certificate, key, authorities, .. } = files.clone();
-    let watched = [certificate, key].into_iter().chain(authorities).collect();
+    let TlsFiles { certificate, key, authorities, client_authorities, .. } = files.clone();
+    let watched =
+        [certificate, key].into_iter().chain(authorities).chain(client_authorities).collect();
     Reloadable::new("the TLS certificates", watched, move || read(&files))
 }
 
@@ -21,6 +22,10 @@ fn read(files: &TlsFiles) -> Result<Tls> {
         Tls::new(&read_file(&files.certificate)?, &read_file(&files.key)?, authorities.as_deref());
     let (certificate, key) = (files.certificate.display(), files.key.display());
     let mut tls = tls.with_context(|| format!("--tls-cert {certificate}, --tls-key {key}"))?;
+    if let Some(path) = &files.client_authorities {
+        tls.verify_clients(&read_file(path)?)
+            .with_context(|| format!("--tls-client-ca {}", path.display()))?;
+    }
     tls.required = files.required;
     Ok(tls)
 }

@@ -306,10 +306,16 @@ pub(crate) fn config(identity: &NodeConfig) -> Config {
         parameters: [("default_placement".into(), "sharded".into())].into(),
         failure_domain: [domain].into(),
         formats: FormatRange::trial().filter(|_| identity.is_upgraded).unwrap_or_default(),
+        access_rules: Some(ACCESS_RULES.to_owned()),
         limits: limits(identity),
         times: times(identity),
     }
 }
+
+/// Host-based rules under which a wrong match either admits the intruder or refuses a client.
+const ACCESS_RULES: &str = "hostssl all all all trust\nhost replication all all trust\n\
+    host all +pg_monitor,\"all\" all trust\nhost all all 10.0.1.0/24 trust\n\
+    host all all all scram-sha-256\nlocal all all trust";
 
 /// An audit log that only checks that no record has the superuser's password.
 #[derive(Debug)]

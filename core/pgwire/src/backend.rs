@@ -109,6 +109,11 @@ pub fn authentication_ok(out: &mut Vec<u8>) {
     append(out, &Authentication::Ok);
 }
 
+/// Appends `AuthenticationCleartextPassword`, which asks the client for its password.
+pub fn authentication_cleartext_password(out: &mut Vec<u8>) {
+    append(out, &Authentication::CleartextPassword);
+}
+
 /// Appends `AuthenticationSASL`, which asks the client to authenticate with one of `mechanisms`.
 pub fn authentication_sasl(out: &mut Vec<u8>, mechanisms: &[&str]) {
     append(out, &Authentication::SASL(mechanisms.iter().copied().map(without_nul).collect()));

@@ -12,7 +12,8 @@
 //!
 //! The session calls [`Connection::next`] until it returns [`ConnectionEvent::Wait`]. After
 //! [`ConnectionEvent::Startup`], it chooses an authentication method with [`Connection::trust`] or
-//! [`Connection::challenge`]. After an error in the extended protocol, it calls
+//! [`Connection::challenge`]. It can first ask for a password to check, with
+//! [`Connection::request_password`]. After an error in the extended protocol, it calls
 //! [`Connection::skip_to_sync`]. `Ended` is final, and any bytes received afterward are discarded.
 //!
 //! TLS is terminated before the bytes reach this state machine, so it answers `SSLRequest` with
@@ -66,6 +67,9 @@ pub enum ConnectionEvent {
     /// The startup message has arrived. The session must choose an authentication method to
     /// continue.
     Startup(Startup),
+    /// The client has sent its password in the clear. The session must [trust](Connection::trust)
+    /// the client to continue.
+    Password(String),
     /// Authentication succeeded, and `AuthenticationOk` has been written.
     Authenticated,
     /// A request to cancel a statement on another connection. This connection has ended.
@@ -84,6 +88,7 @@ pub enum ConnectionEvent {
 enum State {
     Negotiating,
     ChoosingAuth,
+    AwaitingPassword,
     Authenticating(Box<scram::Server>),
     Open,
     Ended,
@@ -168,6 +173,7 @@ impl Connection {
         let item = match &mut self.state {
             State::Open => self.next_frame(),
             State::Negotiating => self.negotiate(out),
+            State::AwaitingPassword => self.receive_password(),
             State::Authenticating(_) => self.authenticate(out),
             State::ChoosingAuth | State::Ended => return ConnectionEvent::Wait,
         };
@@ -216,6 +222,17 @@ impl Connection {
         );
         backend::authentication_sasl(out, &[scram::MECHANISM]);
         self.state = State::Authenticating(Box::new(server));
+    }
+
+    /// Asks for a password in the clear, which arrives as [`ConnectionEvent::Password`].
+    pub fn request_password(&mut self, out: &mut Vec<u8>) {
+        assert!(
+            matches!(self.state, State::ChoosingAuth),
+            "auth method chosen in state {:?}",
+            self.state
+        );
+        backend::authentication_cleartext_password(out);
+        self.state = State::AwaitingPassword;
     }
 
     /// Discards messages until the next `Sync`. The `Sync` itself is still returned.
@@ -276,6 +293,32 @@ impl Connection {
                 }
             }
         }
+    }
+
+    #[cold]
+    fn receive_password(&mut self) -> SqlResult<ConnectionEvent> {
+        let Some(frame) = self.input.frame(LOGIN_LIMIT_BYTES)? else {
+            return Ok(ConnectionEvent::Wait);
+        };
+        if frame.tag == b'X' {
+            self.end();
+            return Ok(ConnectionEvent::Terminate);
+        }
+        if frame.tag != b'p' {
+            let message = format!("expected password response, got message type {}", frame.tag);
+            return Err(protocol_violation(message));
+        }
+        let mut body = Cursor { rest: &frame.body };
+        let password = body.str()?;
+        if !body.rest.is_empty() {
+            return Err(protocol_violation("invalid password packet size"));
+        }
+        if password.is_empty() {
+            let message = "empty password returned by client";
+            return Err(SqlError::new(SqlState::InvalidPassword, message));
+        }
+        self.state = State::ChoosingAuth;
+        Ok(ConnectionEvent::Password(password.to_owned()))
     }
 
     fn authenticate(&mut self, out: &mut Vec<u8>) -> SqlResult<ConnectionEvent> {

@@ -123,7 +123,9 @@ pub use fairness::{TurnQueue, is_long_text};
 pub use handle::{FlushAction, SessionHandle};
 pub use lifecycle::SUPERUSER;
 pub use listen_notify::{Channels, Notification};
-pub use login::{Authenticator, Credentials, Role, SessionDatabase};
+pub use login::{
+    Admission, Authenticator, Credentials, DatabaseRequest, LoginMethod, Role, SessionDatabase,
+};
 pub use output_queue::{BarrierState, CommitBarrier, FlushList, outcome_unknown};
 pub use plan_memory::{PlanMemory, StatementMemory, count_tokens};
 pub use replication_client::{ReplicationClient, StreamInput};

@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use basalt_base::{SqlError, SqlResult, SqlState, UserId};
+use basalt_base::{ConnId, SqlError, SqlResult, SqlState};
 use basalt_parser::identifiers::truncate_name;
 use basalt_pgwire::{ConnectionEvent, Startup, scram};
 use basalt_runtime::ConnKind;
@@ -14,7 +14,7 @@ use super::handle::SessionHandle;
 use super::pid;
 use super::sessions::Sessions;
 use crate::audit::{LoginAttempt, LoginChannel};
-use crate::login::{Credentials, SessionDatabase};
+use crate::login::{Credentials, DatabaseRequest, LoginMethod, SessionDatabase};
 use crate::message_loop::Session;
 
 /// The name of the superuser. Every connection on the admin socket is logged in as this user.
@@ -25,18 +25,21 @@ pub(super) struct AuthenticatedClient {
     pub user: String,
     pub startup: Startup,
     pub credentials: Credentials,
+    /// The only database for which the authentication holds, or `None` if it holds for all.
+    pub admitted_database: Option<String>,
 }
 
 pub(super) async fn run<E: Engine>(
     sessions: Rc<Sessions>,
     engine: Rc<E>,
     handle: SessionHandle,
+    conn: ConnId,
     kind: ConnKind,
 ) {
     spawn_login_timeout(&sessions, &*engine, &handle);
     let mut client = ClientStream::new(sessions.clone(), handle.shared.clone());
     let address = handle.client_address();
-    let Some(login) = log_in(&mut client, &*engine, kind, address.as_deref()).await else {
+    let Some(login) = log_in(&mut client, &*engine, conn, kind, address.as_deref()).await else {
         client.flush();
         handle.shared.finish();
         return;
@@ -47,7 +50,7 @@ pub(super) async fn run<E: Engine>(
     // This comes first, because the database and the role's defaults are read from the catalog.
     let notice = Box::pin(engine.confirm_catalog()).await;
     let interrupt = &handle.shared.interrupt;
-    let opened = open_database(&*engine, kind, login.credentials.id, &login.startup, interrupt);
+    let opened = open_database(&*engine, kind, &login, interrupt);
     let database = match Box::pin(opened).await {
         Ok(database) => database,
         Err(error) => {
@@ -109,6 +112,7 @@ fn spawn_login_timeout<E: Engine>(sessions: &Sessions, engine: &E, handle: &Sess
 async fn log_in<E: Engine>(
     client: &mut ClientStream,
     engine: &E,
+    conn: ConnId,
     kind: ConnKind,
     address: Option<&str>,
 ) -> Option<AuthenticatedClient> {
@@ -130,12 +134,29 @@ async fn log_in<E: Engine>(
         ConnKind::Admin => SUPERUSER.to_owned(),
         ConnKind::Postgres => startup.user.clone(),
     };
-    let found = engine.login(&user);
     let channel = channel(kind, &startup);
     let attempt = LoginAttempt { channel, user: &user, client: address, session: None };
-    let item = match kind {
-        ConnKind::Admin => Some(client.connection.trust(&mut client.out.bytes)),
-        ConnKind::Postgres => {
+    let database = requested_database(kind, &startup);
+    let admission = Box::pin(engine.choose_method(conn, &attempt, &database)).await;
+    let admission = admission.inspect_err(|error| client.fatal(error)).ok()?;
+    let (found, admitted_database) = (engine.login(&user), admission.database);
+    let item = match admission.method {
+        LoginMethod::Trust => Some(client.connection.trust(&mut client.out.bytes)),
+        LoginMethod::Password(source) => {
+            client.connection.request_password(&mut client.out.bytes);
+            match client.next(engine).await {
+                Some(ConnectionEvent::Password(password)) => {
+                    let verdict =
+                        Box::pin(engine.check_password(&attempt, source, &password)).await;
+                    verdict.inspect_err(|error| client.fatal(error)).ok()?;
+                    Some(client.connection.trust(&mut client.out.bytes))
+                }
+                // A client that is locked out must not fill the audit log with malformed messages.
+                _ if engine.check_lockout(&attempt).is_err() => return None,
+                item => item,
+            }
+        }
+        LoginMethod::Scram => {
             challenge(client, engine, &user, found.as_ref());
             let item = client.next(engine).await;
             // Check only now, because a client can open many exchanges before its first failure. The
@@ -150,7 +171,7 @@ async fn log_in<E: Engine>(
     };
     match (item, found) {
         (Some(ConnectionEvent::Authenticated), Some(credentials)) => {
-            return Some(AuthenticatedClient { user, startup, credentials });
+            return Some(AuthenticatedClient { user, startup, credentials, admitted_database });
         }
         (Some(ConnectionEvent::Authenticated), None) => {
             let message = format!("role \"{user}\" does not exist");
@@ -193,25 +214,34 @@ fn unexpected_event<T>(client: &mut ClientStream, item: &ConnectionEvent) -> Opt
     None
 }
 
-/// Opens the database that `startup` asks for, for a session of `user`.
+fn requested_database(kind: ConnKind, startup: &Startup) -> DatabaseRequest {
+    let is_user_name = startup.database == startup.user;
+    // The admin socket ignores the user name, so that is no default for its database.
+    let is_named = kind != ConnKind::Admin || !is_user_name;
+    // Picodata's URLs name no database, and some drivers then send the user name. For any user
+    // but Picodata's `admin`, that is also how frameworks test whether their database exists.
+    let is_optional = !startup.has_database || is_user_name && startup.user == "admin";
+    DatabaseRequest { name: is_named.then(|| truncate_name(startup.database.clone())), is_optional }
+}
+
+/// Opens the database that the client of `login` asks for.
 async fn open_database<E: Engine>(
     engine: &E,
     kind: ConnKind,
-    user: UserId,
-    startup: &Startup,
+    login: &AuthenticatedClient,
     interrupt: &Interrupt,
 ) -> SqlResult<SessionDatabase> {
-    let is_user_name = startup.database == startup.user;
-    // The admin socket ignores the user name, so that is no default for its database.
-    if kind != ConnKind::Admin || !is_user_name {
-        // Picodata's URLs name no database, and some drivers then send the user name. For any user
-        // but Picodata's `admin`, that is also how frameworks test whether their database exists.
-        let may_be_unnamed = !startup.has_database || is_user_name && startup.user == "admin";
-        let name = truncate_name(startup.database.clone());
-        match engine.open_database(user, Some(&name), interrupt).await {
-            Err(error) if may_be_unnamed && error.state == SqlState::InvalidCatalogName => {}
-            opened => return opened,
+    let (user, request) = (login.credentials.id, requested_database(kind, &login.startup));
+    let database = match engine.open_database(user, request.name.as_deref(), interrupt).await {
+        Err(error) if request.is_optional && error.state == SqlState::InvalidCatalogName => {
+            engine.open_database(user, None, interrupt).await?
         }
+        opened => opened?,
+    };
+    // A database that was created or dropped during the login may have stricter rules.
+    if login.admitted_database.as_deref().is_some_and(|admitted| admitted != &*database.name) {
+        let message = "the default database changed during authentication";
+        return Err(SqlError::new(SqlState::CannotConnectNow, message).with_hint("Connect again."));
     }
-    engine.open_database(user, None, interrupt).await
+    Ok(database)
 }

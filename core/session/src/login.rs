@@ -4,15 +4,48 @@ use std::future::Future;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use basalt_base::{DatabaseId, SqlError, SqlResult, UserId};
+use basalt_base::{ConnId, DatabaseId, SqlError, SqlResult, UserId};
 use basalt_exec::Budget;
 use basalt_pgwire::scram::Verifier;
 
-use crate::audit::LoginAttempt;
+use crate::audit::{LoginAttempt, LoginChannel};
 use crate::engine::{Interrupt, Notice};
 
 /// The database operations that a client needs to log in.
 pub trait Authenticator {
+    /// The holder of a password that a client sends in the clear, such as an LDAP directory.
+    type PasswordSource;
+
+    /// Decides how the client of `attempt`, who asks for `database` on `conn`, must authenticate.
+    ///
+    /// # Errors
+    /// Fails with SQLSTATE class 28 if the host-based rules refuse the client, which has then been
+    /// recorded.
+    fn choose_method(
+        &self,
+        conn: ConnId,
+        attempt: &LoginAttempt<'_>,
+        database: &DatabaseRequest,
+    ) -> impl Future<Output = SqlResult<Admission<Self::PasswordSource>>> {
+        let _ = (conn, database);
+        std::future::ready(Ok(Admission::without_rules(attempt.channel)))
+    }
+
+    /// Checks the `password` of the user of `attempt` with `source`.
+    ///
+    /// # Errors
+    /// Fails with SQLSTATE class 28 if it is wrong or the client is locked out. The failure has
+    /// been counted and recorded.
+    fn check_password(
+        &self,
+        attempt: &LoginAttempt<'_>,
+        source: Self::PasswordSource,
+        password: &str,
+    ) -> impl Future<Output = SqlResult<()>> {
+        let _ = (attempt, source, password);
+        async { Err(SqlError::unsupported("password authentication")) }
+    }
+
     /// Returns the credentials of the user `name`, or `None` if there is no such role.
     fn login(&self, name: &str) -> Option<Credentials>;
 
@@ -78,6 +111,45 @@ pub trait Authenticator {
     /// a new session sees them. Returns a warning for the client if that cannot be confirmed.
     fn confirm_catalog(&self) -> impl Future<Output = Option<Notice>> {
         async { None }
+    }
+}
+
+/// The database that a client asks for.
+#[derive(Debug)]
+pub struct DatabaseRequest {
+    /// The name, or `None` for the default database.
+    pub name: Option<String>,
+    /// Whether the default database takes its place if it does not exist.
+    pub is_optional: bool,
+}
+
+/// The terms on which a client may log in. `S` is the [source](Authenticator::PasswordSource) of
+/// its password.
+#[derive(Debug)]
+pub struct Admission<S> {
+    pub method: LoginMethod<S>,
+    /// The only database for which `method` holds, or `None` if it holds for all.
+    pub database: Option<String>,
+}
+
+/// The exchange by which a client authenticates.
+#[derive(Debug)]
+pub enum LoginMethod<S> {
+    /// None, because the client is trusted or its certificate has identified it.
+    Trust,
+    Scram,
+    /// A password in the clear.
+    Password(S),
+}
+
+impl<S> Admission<S> {
+    /// Returns the terms for `channel` on an instance that has no host-based rules.
+    pub fn without_rules(channel: LoginChannel) -> Admission<S> {
+        let method = match channel {
+            LoginChannel::AdminSocket => LoginMethod::Trust,
+            _ => LoginMethod::Scram,
+        };
+        Admission { method, database: None }
     }
 }
 

@@ -88,7 +88,7 @@ impl<E: Engine> Session<E> {
         database: SessionDatabase,
         key: &CancelKey,
     ) -> Session<E> {
-        let AuthenticatedClient { user, startup, credentials } = login;
+        let AuthenticatedClient { user, startup, credentials, .. } = login;
         let superuser = credentials.superuser;
         let mut settings = Settings::new(&LoginInfo { user: &user, superuser });
         settings.set_ctype(database.ctype);

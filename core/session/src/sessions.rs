@@ -168,7 +168,7 @@ impl Sessions {
         let status = SessionActivity::new(remote, now);
         let shared = Rc::new(SessionShared::new(ticket, output, self.limits.input_bytes, status));
         let handle = SessionHandle { shared };
-        let task = lifecycle::run(self.clone(), engine.clone(), handle.clone(), kind);
+        let task = lifecycle::run(self.clone(), engine.clone(), handle.clone(), conn, kind);
         self.spawner.spawn(task);
         handle
     }

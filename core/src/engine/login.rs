@@ -11,6 +11,7 @@ use crate::monitor::activity::collect_from_all;
 use crate::query::planning::refresh_catalog;
 use crate::readiness::sync_with_ring;
 use crate::replicas::Replicas;
+use crate::security::access::default_database;
 use crate::state::InstanceHandle;
 use crate::wait;
 
@@ -98,11 +99,7 @@ fn find_database<'a>(
     name: Option<&str>,
 ) -> SqlResult<&'a DatabaseDef> {
     let Some(name) = name else {
-        // The admin socket must find a database, whichever of them have been dropped or closed.
-        let open = || catalog.databases.iter().filter(|def| def.allows_connections);
-        let default = open().find(|def| def.id == DatabaseId::DEFAULT);
-        let found = default.or_else(|| open().min_by_key(|def| def.is_template));
-        let found = found.or_else(|| catalog.databases.iter().next());
+        let found = default_database(catalog).and_then(|name| catalog.databases.by_name(name));
         return found.ok_or_else(|| databases::undefined(databases::DEFAULT_NAME));
     };
     match catalog.databases.require(name) {

@@ -22,7 +22,8 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use basalt_base::{
-    CatalogVersion, DatabaseId, SqlError, SqlResult, SqlState, TableId, TransactionId, UserId,
+    CatalogVersion, ConnId, DatabaseId, SqlError, SqlResult, SqlState, TableId, TransactionId,
+    UserId,
 };
 use basalt_catalog::access::Required;
 use basalt_exec::RowSink;
@@ -31,10 +32,10 @@ use basalt_plan::{Plan, Prepared};
 use basalt_runtime::{Completion, Mono};
 use basalt_session::audit::LoginAttempt;
 use basalt_session::{
-    Authenticator, BatchResult, BoundStatement, Call, Channels, CommandCompletion, CommitBarrier,
-    Credentials, Engine, FastPathResult, Interrupt, LockReleaseScope, LockWait, Notice,
-    Notification, Outcome, ReplicationCall, ReplicationClient, Role, SessionContext,
-    SessionDatabase, Transaction,
+    Admission, Authenticator, BatchResult, BoundStatement, Call, Channels, CommandCompletion,
+    CommitBarrier, Credentials, DatabaseRequest, Engine, FastPathResult, Interrupt,
+    LockReleaseScope, LockWait, Notice, Notification, Outcome, ReplicationCall, ReplicationClient,
+    Role, SessionContext, SessionDatabase, Transaction,
 };
 use basalt_types::SqlType;
 use basalt_types::function_def::FunctionVolatility;
@@ -64,7 +65,7 @@ use crate::query::statement::{Statement, is_read_only};
 use crate::query::{self, local};
 use crate::read_only::check_cluster_writable;
 use crate::replicas::ring_view::RingView;
-use crate::security::logins;
+use crate::security::{access, logins, passwords};
 use crate::state::{InstanceHandle, State};
 use crate::txn::definitions::finish_definition_reads;
 use crate::txn::ring_reads::reads_ring_only;
@@ -86,6 +87,26 @@ impl InstanceEngine {
 }
 
 impl Authenticator for InstanceEngine {
+    type PasswordSource = access::PasswordSource;
+
+    async fn choose_method(
+        &self,
+        conn: ConnId,
+        attempt: &LoginAttempt<'_>,
+        database: &DatabaseRequest,
+    ) -> SqlResult<Admission<access::PasswordSource>> {
+        access::choose_method(&self.instance, conn, attempt, database).await
+    }
+
+    async fn check_password(
+        &self,
+        attempt: &LoginAttempt<'_>,
+        source: access::PasswordSource,
+        password: &str,
+    ) -> SqlResult<()> {
+        passwords::check(&self.instance, attempt, source, password).await
+    }
+
     fn login(&self, name: &str) -> Option<Credentials> {
         let state = self.instance.borrow();
         logins::credentials(&state.replicas.ring.as_ref()?.state.catalog, name, self.wall())

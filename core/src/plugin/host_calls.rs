@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use basalt_base::{GroupId, SqlResult};
+use basalt_plugin_abi::network::Transport;
 use basalt_plugin_abi::protocol::{Info, Reply};
 use basalt_session::audit::{LoginAttempt, LoginChannel};
 
@@ -124,6 +125,7 @@ pub fn authenticate(
     match routine_context.wait(passwords::log_in(
         routine_context.instance,
         &attempt,
+        &Transport::Plaintext,
         password,
         |_, _| Ok(()),
     ))? {

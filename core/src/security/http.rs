@@ -6,6 +6,7 @@
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::roles::{READ_ALL_STATS, User};
+use basalt_plugin_abi::network::Transport;
 use basalt_plugin_abi::protocol::{HttpRequest, HttpResponse};
 use basalt_session::audit::{LoginAttempt, LoginChannel};
 
@@ -16,12 +17,15 @@ use crate::state::InstanceHandle;
 pub const GRANTED: u16 = 204;
 /// The target of an access request. The host never forwards a client's request for it.
 pub(crate) const TARGET: &str = "/";
+/// The header that an access request has if its client uses TLS.
+const TLS_HEADER: &str = "tls";
 
 /// Returns the request that checks `credentials`, in the form `user:password`, of the client at the
-/// address `peer`.
-pub fn access_request(credentials: Vec<u8>, peer: String) -> HttpRequest {
+/// address `peer`. It has none of the client's headers.
+pub fn access_request(credentials: Vec<u8>, peer: String, is_encrypted: bool) -> HttpRequest {
     let (method, target) = ("GET".to_owned(), TARGET.to_owned());
-    HttpRequest { method, target, headers: Vec::new(), body: credentials, peer }
+    let headers = Vec::from_iter(is_encrypted.then(|| (TLS_HEADER.to_owned(), String::new())));
+    HttpRequest { method, target, headers, body: credentials, peer }
 }
 
 /// Returns the response that asks a client for a name and password.
@@ -39,7 +43,10 @@ pub(crate) async fn check_access(instance: &InstanceHandle, request: &HttpReques
     let Some((user, password)) = credentials else { return challenge() };
     let client = Some(request.peer.as_str());
     let attempt = LoginAttempt { channel: LoginChannel::Http, user, client, session: None };
-    let Err(error) = passwords::log_in(instance, &attempt, password, may_monitor).await else {
+    let is_encrypted = request.headers.iter().any(|(name, _)| name == TLS_HEADER);
+    let transport = if is_encrypted { Transport::Tls } else { Transport::Plaintext };
+    let login = passwords::log_in(instance, &attempt, &transport, password, may_monitor);
+    let Err(error) = login.await else {
         return HttpResponse::text(GRANTED, "");
     };
     let status = match error.state {

@@ -23,6 +23,10 @@ const COUNTED_FAILURES: [SqlState; 4] = [
     SqlState::QueryCanceled,
 ];
 
+/// The number of refusals by the host-based rules that are recorded per second. They need no
+/// password and start no lockout, so any client could otherwise fill the logs.
+const RECORDED_REFUSALS_MAX: u32 = 10;
+
 /// Returns the credentials of the role `name`, without its password if that has expired by `now`,
 /// in microseconds since 2000-01-01 UTC.
 pub fn credentials(catalog: &Catalog, name: &str, now: i64) -> Option<Credentials> {
@@ -43,6 +47,9 @@ impl SecurityState {
         replicas: &Replicas,
         attempt: &LoginAttempt<'_>,
     ) -> SqlResult<()> {
+        if attempt.channel == LoginChannel::AdminSocket {
+            return Ok(());
+        }
         let (source, account) = (Source::of(attempt.client), account(env, replicas, attempt.user));
         let (logins, now) = (&self.failed_logins, env.now.mono);
         let Some(end) = logins.locked_until(source, account, lockout_policy(replicas), now) else {
@@ -63,7 +70,40 @@ impl SecurityState {
         attempt: &LoginAttempt<'_>,
         error: Option<&SqlError>,
     ) {
-        let outcome = AuditOutcome::of(error);
+        let is_guess = error.is_some_and(|error| COUNTED_FAILURES.contains(&error.state));
+        self.record_login(env, replicas, attempt, AuditOutcome::of(error), is_guess);
+    }
+
+    /// Logs and audits a login that the rule in `line`, or the lack of a rule, has refused. It does
+    /// not count toward a lockout, because libpq tries both with and without TLS.
+    pub(super) fn login_refused(
+        &mut self,
+        env: &Env,
+        replicas: &Replicas,
+        attempt: &LoginAttempt<'_>,
+        line: Option<usize>,
+        error: &SqlError,
+    ) {
+        let (until, count) = &mut self.recorded_refusals;
+        if env.now.mono >= *until {
+            (*until, *count) = (env.now.mono + Duration::from_secs(1), 0);
+        }
+        if *count < RECORDED_REFUSALS_MAX {
+            *count += 1;
+            tracing::info!(client = attempt.client, line, "the host-based rules refused a login");
+            self.record_login(env, replicas, attempt, AuditOutcome::Failure(error.state), false);
+        }
+    }
+
+    /// Audits a login with `outcome`, and counts it toward a lockout if it `is_guess`.
+    pub(super) fn record_login(
+        &mut self,
+        env: &Env,
+        replicas: &Replicas,
+        attempt: &LoginAttempt<'_>,
+        outcome: AuditOutcome,
+        is_guess: bool,
+    ) {
         self.audit_login(replicas, AuditEvent::Login(attempt.channel), attempt, outcome);
         if attempt.channel == LoginChannel::AdminSocket {
             return;
@@ -73,9 +113,7 @@ impl SecurityState {
         let logins = &mut self.failed_logins;
         if outcome == AuditOutcome::Success {
             logins.record_success(source, account);
-        } else if error.is_some_and(|error| COUNTED_FAILURES.contains(&error.state))
-            && logins.record_failure(source, account, policy, now)
-        {
+        } else if is_guess && logins.record_failure(source, account, policy, now) {
             let (client, seconds) = (attempt.client, policy.period.as_secs());
             tracing::warn!(client, seconds, "too many failed logins; locking the client out");
             self.audit_login(replicas, AuditEvent::Lockout(attempt.channel), attempt, outcome);

@@ -1,4 +1,5 @@
-//! Logins with a password in the clear, from HTTP clients and plugins.
+//! Logins with a password in the clear, from HTTP clients, plugins, and the clients whose rule has
+//! the method `password` or `ldap`.
 //!
 //! Unlike a SCRAM exchange, such a login makes the server hash the password, which takes
 //! milliseconds of the instance's only thread. Hashes are therefore spaced out, and a correct
@@ -11,17 +12,20 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::roles::User;
 use basalt_pgwire::scram::{self, DEFAULT_ITERATIONS, Verifier};
-use basalt_session::audit::LoginAttempt;
+use basalt_plugin_abi::network::{LdapDirectory, LdapLogin, NetworkRequest, Password, Transport};
+use basalt_plugin_abi::protocol::Reply;
+use basalt_session::audit::{AuditOutcome, LoginAttempt, LoginChannel};
 use basalt_types::privilege::RoleAttribute;
 
+use super::access::{self, PasswordSource};
 use super::logins::verifier_of;
 use crate::env::Env;
 use crate::errors::starting;
 use crate::replicas::Replicas;
-use crate::state::InstanceHandle;
 use crate::state::security::lockout::Source;
 use crate::state::security::{SecurityState, VerifiedPassword};
-use crate::wait;
+use crate::state::{InstanceHandle, State};
+use crate::{outbound, wait};
 
 /// The interval between the starts of two hashes with the default number of iterations.
 const HASH_INTERVAL: Duration = Duration::from_millis(25);
@@ -38,49 +42,112 @@ const SOURCES_MAX: usize = 64;
 /// A further condition for a role whose password is correct.
 pub type Requirement = fn(&Catalog, &User) -> SqlResult<()>;
 
-/// Checks that the user of `attempt` may log in with `password` and meets `requirement`.
+/// Checks that the user of `attempt`, an HTTP client or a plugin's client with `transport`, may log
+/// in with `password` and meets `requirement`.
 ///
 /// # Errors
-/// `28P01` for a wrong name or password, `28000` during a lockout or without `LOGIN`, `53000` if
-/// too many passwords await hashing, `57P03` without a catalog, or the error of `requirement`.
+/// Those of [`check`], `28000` if the host-based rules refuse the client or its role lacks `LOGIN`,
+/// `57P03` without a catalog, or the error of `requirement`.
 pub async fn log_in(
     instance: &InstanceHandle,
     attempt: &LoginAttempt<'_>,
+    transport: &Transport,
     password: &str,
     requirement: Requirement,
 ) -> SqlResult<()> {
+    let source = access::choose_password_source(&mut instance.borrow_mut(), attempt, transport)?;
+    check(instance, attempt, source, password).await?;
+    let State { security, env, replicas, .. } = &mut *instance.borrow_mut();
+    let result = check_role(replicas, attempt.user, requirement);
+    // A record of every request of a dashboard would drown the others.
+    let verifier = verifier_of(env, replicas, attempt.user);
+    if result.is_err() || security.remember_source(&verifier, attempt) {
+        security.login_ended(env, replicas, attempt, result.as_ref().err());
+    }
+    result
+}
+
+/// Checks the `password` of the user of `attempt` with `source`, and records a wrong one.
+///
+/// # Errors
+/// `28P01` for a wrong name or password, `28000` during a lockout or for any failure of LDAP, or
+/// `53000` if too many passwords await hashing.
+pub async fn check(
+    instance: &InstanceHandle,
+    attempt: &LoginAttempt<'_>,
+    source: PasswordSource,
+    password: &str,
+) -> SqlResult<()> {
+    if let PasswordSource::Ldap(directory) = source {
+        return check_in_directory(instance, attempt, *directory, password).await;
+    }
     let deadline = instance.borrow().env.now.mono + WAIT_MAX;
     loop {
         let pause = {
-            let state = &mut *instance.borrow_mut();
-            if let Some(result) = state
-                .security
-                .try_log_in(&state.env, &state.replicas, attempt, password, requirement)
-                .transpose()
-            {
-                return result;
+            let State { security, env, replicas, .. } = &mut *instance.borrow_mut();
+            if security.try_check(env, replicas, attempt, password)?.is_some() {
+                return Ok(());
             }
-            if state.security.next_hash_at > deadline {
+            if security.next_hash_at > deadline {
                 let message = "too many passwords are being checked";
                 return Err(SqlError::new(SqlState::InsufficientResources, message));
             }
-            state.security.next_hash_at.since(state.env.now.mono)
+            security.next_hash_at.since(env.now.mono)
         };
         wait::pause_for(instance, pause).await;
     }
 }
 
+/// Does the work of [`check`] with an LDAP `directory`, which the process contacts.
+async fn check_in_directory(
+    instance: &InstanceHandle,
+    attempt: &LoginAttempt<'_>,
+    directory: LdapDirectory,
+    password: &str,
+) -> SqlResult<()> {
+    let reply = {
+        let state = &mut *instance.borrow_mut();
+        state.security.check_lockout(&state.env, &state.replicas, attempt)?;
+        let users = &state.replicas.ring.as_ref().ok_or_else(starting)?.state.catalog.users;
+        // The directory's other accounts must not be open to guessing through this server.
+        let is_role = users.by_name(attempt.user).is_some();
+        let (user, password) = (attempt.user.to_owned(), Password(password.to_owned()));
+        let request = NetworkRequest::CheckLdap(Box::new(LdapLogin { directory, user, password }));
+        is_role.then(|| outbound::start(state, &request).1)
+    };
+    let reply = match reply {
+        Some(reply) => reply.await,
+        None => None,
+    };
+    let State { security, env, replicas, .. } = &mut *instance.borrow_mut();
+    // Parallel guesses may have started a lockout, which must hide this verdict.
+    security.check_lockout(env, replicas, attempt)?;
+    let is_guess = match reply {
+        Some(Ok(Reply::Flag(true))) => return Ok(()),
+        Some(Err(error)) => {
+            tracing::warn!(error, "could not check a password with LDAP; refusing the login");
+            false
+        }
+        _ => true,
+    };
+    let error = match attempt.channel {
+        // This error makes a browser ask for the password again.
+        LoginChannel::Http if is_guess => scram::authentication_failed(attempt.user),
+        _ => access::authentication_failed("LDAP", attempt.user),
+    };
+    security.record_login(env, replicas, attempt, AuditOutcome::Failure(error.state), is_guess);
+    Err(error)
+}
+
 impl SecurityState {
-    /// Does the work of [`log_in`], but returns `None` instead of waiting.
-    fn try_log_in(
+    /// Does the work of [`check`] with the catalog, but returns `None` instead of waiting.
+    fn try_check(
         &mut self,
         env: &Env,
         replicas: &Replicas,
         attempt: &LoginAttempt<'_>,
         password: &str,
-        requirement: Requirement,
     ) -> SqlResult<Option<()>> {
-        replicas.ring.as_ref().filter(|ring| ring.state.cluster.is_some()).ok_or_else(starting)?;
         self.check_lockout(env, replicas, attempt)?;
         let (verifier, now) = (verifier_of(env, replicas, attempt.user), env.now.mono);
         let known = self.verified.get(&verifier.fingerprint(attempt.user));
@@ -92,15 +159,12 @@ impl SecurityState {
             None if now < self.next_hash_at => return Ok(None),
             None => self.verify(env, &verifier, attempt.user, password),
         };
-        let result = match is_correct {
-            true => check_role(replicas, attempt.user, requirement),
-            false => Err(scram::authentication_failed(attempt.user)),
-        };
-        // A record of every request of a dashboard would drown the others.
-        if result.is_err() || self.remember_source(&verifier, attempt) {
-            self.login_ended(env, replicas, attempt, result.as_ref().err());
+        if is_correct {
+            return Ok(Some(()));
         }
-        result.map(Some)
+        let error = scram::authentication_failed(attempt.user);
+        self.login_ended(env, replicas, attempt, Some(&error));
+        Err(error)
     }
 
     /// Notes that the client of `attempt` has logged in with the remembered password of `verifier`.

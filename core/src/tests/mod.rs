@@ -270,6 +270,7 @@ impl World {
         let mut config = Config {
             address: address.clone(),
             pg_address: format!("i{number}:4327"),
+            access_rules: None,
             http_address: String::new(),
             peers: (1..=3).take(number).map(|k| format!("i{k}:3301")).collect(),
             cluster_name: None,

@@ -102,7 +102,7 @@ impl Guarded {
     /// in the order of the responses.
     fn http_at_once(&mut self, requests: &[(String, String)]) -> Vec<u16> {
         for (number, (peer, credentials)) in (0..).zip(requests.iter().cloned()) {
-            let message = encode(&access_request(credentials.into_bytes(), peer)).into();
+            let message = encode(&access_request(credentials.into_bytes(), peer, false)).into();
             let event = Event::Plugin { exchange: PluginExchange::Inbound(number), message };
             self.world.push(0, 0, NodeInput::Event(Box::new(event)));
         }

@@ -56,7 +56,8 @@ pub struct MemberView {
 pub struct HeldResources {
     /// The number of client connections.
     pub sessions: u64,
-    /// The number of tasks, excluding those that are only sleeping.
+    /// The number of tasks, excluding those that are only sleeping, and the one that waits for a
+    /// reload of the host-based rules.
     pub tasks: u64,
     /// The number of responses and schema changes waiting for a commit in the replica set.
     pub commit_waiters: u64,
@@ -181,7 +182,9 @@ impl Instance {
         let of_store = |count: fn(&Store) -> usize| shard.map_or(0, |s| count(&s.store) as u64);
         HeldResources {
             sessions: state.clients.count() as u64,
-            tasks: self.awake_task_count(state.env.timers.sleeping_tasks()),
+            tasks: self
+                .awake_task_count(state.env.timers.sleeping_tasks())
+                .saturating_sub(u64::from(state.env.config.access_rules.is_some())),
             commit_waiters: shard.map_or(0, |s| s.commit_waiters() as u64),
             ring_waiters: state.replicas.ring.as_ref().map_or(0, |r| r.waiter_count() as u64),
             requests: state.rpc.requests.len() as u64,

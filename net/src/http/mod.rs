@@ -146,7 +146,7 @@ impl<P: Platform, M: 'static> Port<P, M> {
             };
             is_read = true;
             let decision = self.policy.decide(&request, is_encrypted);
-            respond(&self.platform, &self.inbox, request, decision).await
+            respond(&self.platform, &self.inbox, request, decision, is_encrypted).await
         };
         let response = with_timeout(&self.platform, self.timeouts.request, responding).await;
         let mut response = to_response(match response {
@@ -168,6 +168,7 @@ async fn respond<P: Platform, M>(
     inbox: &Inbox<P, M>,
     request: HttpRequest,
     decision: Decision,
+    is_encrypted: bool,
 ) -> HttpResponse {
     let credentials = match decision {
         Decision::Serve => return route(platform, inbox, request).await,
@@ -175,7 +176,7 @@ async fn respond<P: Platform, M>(
         Decision::Check(credentials) => credentials,
     };
     let (reply, verdict) = oneshot::channel();
-    let message = encode(&access_request(credentials, request.peer.clone())).into();
+    let message = encode(&access_request(credentials, request.peer.clone(), is_encrypted)).into();
     inbox.push(ReactorInput::HttpAccess { message, reply });
     match verdict.await.ok().and_then(|message| decode::<HttpResponse>(&message)) {
         Some(verdict) if verdict.status == GRANTED => route(platform, inbox, request).await,

@@ -1,4 +1,4 @@
-//! Reads the expiry time of an X.509 certificate, which rustls does not expose.
+//! Reads the fields of an X.509 certificate that rustls does not expose.
 
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
@@ -8,6 +8,13 @@ pub fn expiry(certificate: &[u8]) -> Option<i64> {
     let certificate = Certificate::from_der(certificate).ok()?;
     let not_after = certificate.tbs_certificate().validity().not_after;
     i64::try_from(not_after.to_unix_duration().as_secs()).ok()
+}
+
+/// Returns the first common name of a DER certificate's subject, or `None` if it has none or is
+/// malformed.
+pub fn common_name(certificate: &[u8]) -> Option<String> {
+    let certificate = Certificate::from_der(certificate).ok()?;
+    certificate.tbs_certificate().subject().common_name().ok()?.map(String::from)
 }
 
 #[cfg(test)]

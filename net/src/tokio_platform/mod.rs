@@ -1,6 +1,7 @@
 //! The production [`Platform`]: a current-thread tokio runtime and disk threads for each instance.
 
 mod certificate;
+pub mod ldap;
 mod postgres_client;
 mod socket;
 mod tls;
@@ -12,7 +13,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
-use basalt_core::plugin::abi::network::ClientTls;
+use basalt_core::plugin::abi::network::{ClientTls, LdapLogin};
 use basalt_core::runtime::{Mono, Now, Wall};
 
 use crate::affinity::CpuAffinity;
@@ -121,6 +122,10 @@ impl Platform for TokioPlatform {
         tls: Option<ClientTls>,
     ) -> io::Result<(ReadHalf, WriteHalf)> {
         postgres_client::connect(address, tls).await.map(socket::halves)
+    }
+
+    async fn check_ldap(&self, login: LdapLogin) -> io::Result<bool> {
+        ldap::check(login, self.disk_cores).await
     }
 
     fn has_tls(&self) -> bool {

@@ -8,6 +8,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use basalt_core::plugin::abi::network::Transport;
 use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::tcp::ReuniteError;
@@ -108,8 +109,11 @@ impl Reader for ReadHalf {
         Poll::Ready(Ok(buffer.filled().len()))
     }
 
-    fn is_encrypted(&self) -> bool {
-        matches!(self, ReadHalf::Encrypted(_))
+    fn transport(&self) -> Transport {
+        match self {
+            ReadHalf::Tcp(_) | ReadHalf::Unix(_) => Transport::Plaintext,
+            ReadHalf::Encrypted(stream) => stream.transport(),
+        }
     }
 }
 

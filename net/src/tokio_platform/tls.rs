@@ -21,8 +21,10 @@ use std::time::Duration;
 
 use basalt_core::base::{SqlError, SqlState};
 use basalt_core::pgwire::{Severity, backend};
+use basalt_core::plugin::abi::network::Transport;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
@@ -50,6 +52,8 @@ const PEEK_DELAY_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub struct Tls {
     acceptor: TlsAcceptor,
+    /// The acceptor of the PostgreSQL port, which may ask for a client certificate.
+    client_acceptor: TlsAcceptor,
     peers: Option<PeerTls>,
     pub required: TlsRequired,
     /// The earliest expiry in the certificate chain, in Unix seconds.
@@ -89,6 +93,8 @@ pub enum TlsError {
     Key(rustls::pki_types::pem::Error),
     #[error("invalid CA file: {0}")]
     Authority(String),
+    #[error(transparent)]
+    ClientAuthority(#[from] rustls::server::VerifierBuilderError),
     #[error("invalid certificate or key: {0}")]
     Unusable(#[from] rustls::Error),
 }
@@ -112,12 +118,30 @@ impl Tls {
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
             .with_single_cert(chain, key)?;
+        let acceptor = TlsAcceptor::from(Arc::new(server));
         Ok(Tls {
-            acceptor: TlsAcceptor::from(Arc::new(server)),
+            client_acceptor: acceptor.clone(),
+            acceptor,
             peers: authorities.map(PeerTls::new).transpose()?,
             required: TlsRequired::default(),
             expiry,
         })
+    }
+
+    /// Makes the PostgreSQL port ask for client certificates. A client may send none, but the
+    /// handshake fails if it sends one that no CA in the PEM data `authorities` has signed.
+    pub fn verify_clients(&mut self, authorities: &[u8]) -> Result<(), TlsError> {
+        let roots = Arc::new(roots(authorities)?);
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots, crate::tls_provider());
+        let mut server = ServerConfig::builder_with_provider(crate::tls_provider())
+            .with_safe_default_protocol_versions()?
+            .with_client_cert_verifier(verifier.allow_unauthenticated().build()?)
+            .with_cert_resolver(self.acceptor.config().cert_resolver.clone());
+        // A resumed session would keep a certificate that has expired in the meantime.
+        server.session_storage = Arc::new(NoServerSessionStorage {});
+        server.send_tls13_tickets = 0;
+        self.client_acceptor = TlsAcceptor::from(Arc::new(server));
+        Ok(())
     }
 
     /// Performs the server side of a TLS handshake if the client requests one in the way given by
@@ -145,7 +169,11 @@ impl Tls {
             }
             return Ok(MaybeTlsStream::Plain(stream));
         }
-        let encrypted = self.acceptor.accept(stream).await?;
+        let acceptor = match negotiation {
+            TlsNegotiation::Direct => &self.acceptor,
+            TlsNegotiation::SslRequest => &self.client_acceptor,
+        };
+        let encrypted = acceptor.accept(stream).await?;
         Ok(MaybeTlsStream::Encrypted(SharedTlsStream::new(encrypted.into())))
     }
 
@@ -248,6 +276,14 @@ pub struct SharedTlsStream(Rc<RefCell<TlsStream<TcpStream>>>);
 impl SharedTlsStream {
     pub(super) fn new(stream: TlsStream<TcpStream>) -> SharedTlsStream {
         SharedTlsStream(Rc::new(RefCell::new(stream)))
+    }
+
+    /// Returns the protection of an accepted stream, whose handshake has verified any certificate.
+    pub fn transport(&self) -> Transport {
+        match self.0.borrow().get_ref().1.peer_certificates().and_then(<[_]>::first) {
+            Some(der) => Transport::Certified { common_name: certificate::common_name(der) },
+            None => Transport::Tls,
+        }
     }
 
     pub fn poll_read(

@@ -1,4 +1,4 @@
-//! The network operations that an instance's process performs for plugins and subscriptions.
+//! The network operations that a process performs for its plugins, subscriptions and logins.
 //!
 //! An instance is a state machine without sockets, so it passes these requests to the server or the
 //! simulator. They never reach a plugin, and may change between versions.
@@ -40,6 +40,75 @@ pub enum NetworkRequest {
         tls: Option<ClientTls>,
         timeout_ms: u64,
     },
+    /// Describes a client's connection. The reply is `Bytes`, an encoded [`Transport`].
+    DescribeClient {
+        connection: u64,
+    },
+    /// Waits until the host-based rules are reloaded. The reply is `Bytes`, their text.
+    AwaitAccessRules,
+    /// Asks a directory whether a password is correct. The reply is `Flag`. It always arrives,
+    /// because the operation has a timeout.
+    CheckLdap(Box<LdapLogin>),
+}
+
+/// The protection of a client's connection.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Transport {
+    Plaintext,
+    /// TLS without a client certificate.
+    Tls,
+    /// TLS with a client certificate that a trusted authority has signed.
+    Certified {
+        /// The first common name of the certificate's subject, or `None` if it has none.
+        common_name: Option<String>,
+    },
+}
+
+/// A password, which debug output omits.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Password(pub String);
+
+impl std::fmt::Debug for Password {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Password(…)")
+    }
+}
+
+/// A user's name and password, and the directory that checks them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LdapLogin {
+    pub directory: LdapDirectory,
+    pub user: String,
+    pub password: Password,
+}
+
+/// The servers of an LDAP directory, and the place of the users in it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LdapDirectory {
+    /// The names or addresses of the servers, in the order in which they are tried.
+    pub hosts: Vec<String>,
+    pub port: u16,
+    pub encryption: LdapEncryption,
+    pub lookup: LdapLookup,
+}
+
+/// The protection of a connection to an LDAP server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LdapEncryption {
+    None,
+    StartTls,
+    /// TLS from the first byte, as in `ldaps://`.
+    Tls,
+}
+
+/// The way from a user name to the distinguished name with which to bind.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LdapLookup {
+    /// The user name between `prefix` and `suffix`.
+    Simple { prefix: String, suffix: String },
+    /// The only entry under `base_dn` that matches `filter`, in which `$username` stands for the
+    /// user name. The search is anonymous if `bind_dn` is empty.
+    Search { base_dn: String, bind_dn: String, bind_password: Password, filter: String },
 }
 
 /// The TLS options of a connection to a PostgreSQL server. Files are in PEM format.

@@ -82,6 +82,7 @@ pub fn instances(
                 shares_pg_port: false,
                 http_listen: Some(http.to_string()),
                 http_auth: basalt_net::HttpAuth::Auto,
+                access_rules: None,
                 plugin_listen: member.plugin_listen.clone(),
                 admin_socket: Some(data_dir.join("admin.sock")),
                 connections_max: limits.connections,
@@ -94,6 +95,7 @@ pub fn instances(
             let instance = basalt_core::Config {
                 address: listen.to_string(),
                 pg_address: pg.to_string(),
+                access_rules: None,
                 http_address: http.to_string(),
                 peers: vec![first.to_string()],
                 cluster_name: Some("demo".to_owned()),

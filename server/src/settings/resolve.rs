@@ -35,6 +35,8 @@ pub struct ServerOptions {
     pub replicaset_name: Option<String>,
     pub cluster_secret_file: Option<PathBuf>,
     pub tls: Option<TlsFiles>,
+    /// The file of the host-based authentication rules, or `None` if there are none.
+    pub hba_file: Option<PathBuf>,
     /// The CPU cores to use, with one instance on each. If empty, one unpinned instance runs.
     pub cores: Vec<usize>,
     pub memory_bytes: u64,
@@ -57,6 +59,8 @@ pub struct TlsFiles {
     pub certificate: PathBuf,
     pub key: PathBuf,
     pub authorities: Option<PathBuf>,
+    /// The CA certificates for clients, or `None` if they are not asked for a certificate.
+    pub client_authorities: Option<PathBuf>,
     pub required: TlsRequired,
 }
 
@@ -92,6 +96,7 @@ pub fn options(values: &Values) -> Result<ServerOptions> {
         replicaset_name: text("replicaset-name")?,
         cluster_secret_file: path("cluster-secret-file")?,
         tls: tls(values)?,
+        hba_file: path("hba-file")?,
         cores: read(values, "cores", parse::cores)?.unwrap_or_default(),
         memory_bytes: read(values, "memory", memory)?.ok_or_else(|| missing("memory"))?,
         admin_sock: path("admin-sock")?,
@@ -120,16 +125,20 @@ pub fn options(values: &Values) -> Result<ServerOptions> {
 fn tls(values: &Values) -> Result<Option<TlsFiles>> {
     let path = |name| read(values, name, |text| Ok(PathBuf::from(text)));
     let required = read(values, "tls-required", tls_required)?;
+    let client_authorities = path("tls-client-ca")?;
     match (path("tls-cert")?, path("tls-key")?, path("tls-ca")?) {
         (Some(_), Some(_), None) if required.is_some_and(|required| required.peers) => {
             bail!("--tls-required for peers needs --tls-ca, so that instances connect with TLS")
         }
         (Some(certificate), Some(key), authorities) => {
             let required = required.unwrap_or_default();
-            Ok(Some(TlsFiles { certificate, key, authorities, required }))
+            Ok(Some(TlsFiles { certificate, key, authorities, client_authorities, required }))
         }
         (None, None, None) if required.is_some() => {
             bail!("--tls-required needs --tls-cert and --tls-key")
+        }
+        (None, None, None) if client_authorities.is_some() => {
+            bail!("--tls-client-ca needs --tls-cert and --tls-key")
         }
         (None, None, None) => Ok(None),
         _ => bail!("--tls-cert and --tls-key must be set together, and --tls-ca requires both"),
@@ -245,6 +254,7 @@ mod tests {
             ("log-format", "xml"),
             ("tls-cert", "alone.pem"),
             ("tls-ca", "alone.pem"),
+            ("tls-client-ca", "alone.pem"),
             ("tls-required", "clients"),
             ("http-auth", "off"),
             ("tier", ""),

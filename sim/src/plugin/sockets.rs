@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use basalt_core::plugin::abi::network::{NetworkRequest, NetworkResult};
-use basalt_core::plugin::abi::protocol::Reply;
+use basalt_core::plugin::abi::network::{NetworkRequest, NetworkResult, Transport};
+use basalt_core::plugin::abi::protocol::{Reply, encode};
 use basalt_core::runtime::Rng;
 
 /// Under faults, one of this many reads and writes breaks its connection.
@@ -60,6 +60,10 @@ impl Sockets {
         let result = match request {
             NetworkRequest::Fetch(_) => Err("not a socket operation".to_owned()),
             NetworkRequest::ConnectPostgres { .. } => Err("connection refused".to_owned()),
+            NetworkRequest::DescribeClient { .. } => {
+                Ok(Reply::Bytes(encode(&Transport::Plaintext)))
+            }
+            NetworkRequest::AwaitAccessRules | NetworkRequest::CheckLdap(_) => return events,
             NetworkRequest::Listen { .. } => Ok(Reply::Address("192.0.2.1:7000".to_owned())),
             NetworkRequest::Accept { port } => {
                 let earlier = self.accepts.insert(port.clone(), number);

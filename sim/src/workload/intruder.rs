@@ -31,7 +31,7 @@ async fn run(mut session: Session) -> Result<(), Problem> {
             0 => try_password(&mut session, node, GUESS).await?.is_ok(),
             _ => {
                 let credentials = format!("admin:{GUESS}").into_bytes();
-                let request = access_request(credentials, "10.0.1.1:1".to_owned());
+                let request = access_request(credentials, "10.0.1.1:1".to_owned(), false);
                 let response = session.http(encode(&request)).await?;
                 let response = response.and_then(|bytes| decode::<HttpResponse>(&bytes));
                 response.is_some_and(|response| response.status == GRANTED)

@@ -136,6 +136,7 @@ pub fn reactor_config(machine: &Machine, connections_max: usize) -> Config {
         shares_pg_port: false,
         http_listen: None,
         http_auth: basalt_net::HttpAuth::Auto,
+        access_rules: None,
         plugin_listen: Default::default(),
         admin_socket: Some(PathBuf::from("admin.sock")),
         connections_max,
@@ -150,6 +151,7 @@ fn instance_config(machine: &Machine, dc: usize) -> basalt_core::Config {
     basalt_core::Config {
         address: machine.peer_address(),
         pg_address: machine.pg_address(),
+        access_rules: None,
         http_address: machine.http_address(),
         peers: vec!["10.0.0.1:3301".to_owned()],
         cluster_name: None,

@@ -148,6 +148,7 @@ const LAYERED_CRATES: [LayeredCrate; 5] = [
             "reload",
             "secret",
             "tls",
+            "hba",
             "membership",
             "upgrade",
             "process",

@@ -119,6 +119,8 @@ impl FakeEngine {
 }
 
 impl Authenticator for FakeEngine {
+    type PasswordSource = ();
+
     fn login(&self, name: &str) -> Option<Credentials> {
         let mut rng = Rng::from_u64(5);
         let verifier = match name {

@@ -1,5 +1,6 @@
 //! The state of the security subsystem.
 
+pub mod hba;
 pub mod lockout;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,13 +10,18 @@ use basalt_pgwire::scram::Fingerprint;
 use basalt_runtime::Mono;
 use basalt_session::audit::AuditLog;
 
+use self::hba::Rules;
 use self::lockout::{FailedLogins, Source};
 
-/// An instance's audit log and its memory of recent logins.
+/// An instance's host-based rules, its audit log and its memory of recent logins.
 #[derive(Default)]
 pub struct SecurityState {
     /// The host's audit log, or `None` if auditing is off.
     pub audit: Option<Rc<dyn AuditLog>>,
+    /// The host-based rules, or `None` if the instance has no rule file.
+    pub(crate) rules: Option<Rules>,
+    /// The end of the current second of refused logins, and the number that were recorded in it.
+    pub(crate) recorded_refusals: (Mono, u32),
     pub(crate) failed_logins: FailedLogins,
     /// The correct passwords that need not be hashed again, by the fingerprint of the role's name.
     pub(crate) verified: BTreeMap<Fingerprint, VerifiedPassword>,
