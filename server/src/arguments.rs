@@ -150,6 +150,10 @@ pub struct BackupArguments {
     /// Start a new backup with a full copy, even if there is one to continue or resume
     #[arg(long)]
     pub full: bool,
+    /// Encrypt the backup for this age public key (age1...). If it is repeated, any of the keys can
+    /// restore it
+    #[arg(long, value_name = "KEY")]
+    pub recipient: Vec<String>,
 }
 
 #[derive(Subcommand, Debug)]
@@ -163,6 +167,8 @@ pub enum BackupCommand {
     Verify {
         #[command(flatten)]
         from: LocationArguments,
+        #[command(flatten)]
+        keys: IdentityArguments,
         /// ID of the backup to check. Defaults to all
         #[arg(long, value_name = "ID")]
         backup: Option<String>,
@@ -182,6 +188,8 @@ pub enum BackupCommand {
 pub struct RestoreArguments {
     #[command(flatten)]
     pub from: LocationArguments,
+    #[command(flatten)]
+    pub keys: IdentityArguments,
     #[command(flatten)]
     pub cluster: SessionArguments,
     /// ID of the backup. Defaults to the newest one that covers the requested time
@@ -214,6 +222,14 @@ pub struct LocationArguments {
     /// Directory, or s3://BUCKET[/PREFIX] with the settings in the AWS_ environment variables
     #[arg(long = "from", value_name = "DIR|URL")]
     pub location: String,
+}
+
+/// The option that names the keys of encrypted backups.
+#[derive(Args, Debug)]
+pub struct IdentityArguments {
+    /// File from age-keygen with the secret key of an encrypted backup. It can be repeated
+    #[arg(long, value_name = "FILE")]
+    pub identity: Vec<PathBuf>,
 }
 
 /// The options for the connections of a long job.

@@ -4,6 +4,7 @@
 //!
 //! ```text
 //!   20261227-095100-123456/start              the cluster, and whether the backup is incremental
+//!                          recipients         the public keys, if the backup is encrypted
 //!                          data-0000000001    consecutive batches of the stream
 //!                          rows-5e1f…         copied rows of one replica set, named by their hash
 //!                          data-0000000002    more batches, and the list of the rows that follow
@@ -17,6 +18,10 @@
 //!   "BASALTBK"   version u8   XXH3 u64 of the name and the rest   length u32   LZ4 block
 //! ```
 //! The checksum covers the name, so an object that was moved or renamed counts as damaged.
+//!
+//! In an encrypted backup, each `data-` and `rows-` object is wrapped in an age file. A data object
+//! then has a *summary* that needs no key: a segment with only its last boundary. That suffices to
+//! list, continue and delete backups, so the machine that makes them cannot read them.
 
 use std::collections::BTreeSet;
 
@@ -26,14 +31,16 @@ use uuid::Uuid;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128};
 
 use crate::compression;
-use crate::environment::{ObjectStore, overtaken};
+use crate::environment::{Cipher, Decrypted, ObjectStore, overtaken};
 use crate::protocol::{self, Batch, Boundary};
 
 const OBJECT_VERSION: u8 = 1;
 const MAGIC: &[u8; 8] = b"BASALTBK";
+const ENCRYPTED_MAGIC: &[u8] = b"age-encryption.org/";
 const DATA_PREFIX: &str = "data-";
 const ROWS_PREFIX: &str = "rows-";
 pub(crate) const START: &str = "start";
+pub(crate) const RECIPIENTS: &str = "recipients";
 pub(crate) const COMPLETE: &str = "complete";
 pub(crate) const CLOSED: &str = "closed";
 
@@ -70,9 +77,12 @@ pub(crate) struct Marker {
 pub struct Backup {
     pub id: String,
     pub origin: Origin,
+    /// The sorted public keys for which it is encrypted. Empty if it is not encrypted.
+    pub recipients: Vec<String>,
     /// The first stamp as of which it can restore the cluster, or `None` if it is incomplete.
     pub earliest: Option<Timestamp>,
-    /// The end of the stored stream, or `None` if there is none.
+    /// The end of the stored stream, or `None` if there is none. Its cursor is empty if the backup
+    /// is incomplete and cannot be decrypted.
     pub last: Option<Boundary>,
     pub is_closed: bool,
     /// The number of the last data object.
@@ -178,8 +188,28 @@ fn decompress<T: Wire>(name: &str, body: &Bytes) -> SqlResult<T> {
     }
 }
 
+/// Returns the object `name`, or its summary if it is encrypted for other keys.
+async fn fetch_readable(store: &mut impl ObjectStore, name: &str) -> SqlResult<Decrypted> {
+    let file = store.get(name).await?.ok_or_else(|| damaged(name, "is missing"))?;
+    match store.cipher().filter(|_| file.starts_with(ENCRYPTED_MAGIC)) {
+        Some(cipher) => cipher.decrypt(&file).ok_or_else(|| damaged(name, "cannot be decrypted")),
+        None => Ok(Decrypted::Object(file)),
+    }
+}
+
+/// Returns the object `name`, or fails with `28000` if it is encrypted for other keys.
 async fn fetch(store: &mut impl ObjectStore, name: &str) -> SqlResult<Bytes> {
-    store.get(name).await?.ok_or_else(|| damaged(name, "is missing"))
+    let Decrypted::Object(object) = fetch_readable(store, name).await? else {
+        let message = format!("backup object \"{name}\" is encrypted, and no identity matches");
+        return Err(SqlError::new(SqlState::InvalidAuthorizationSpecification, message)
+            .with_hint("Give the key file of one of the backup's recipients with --identity."));
+    };
+    Ok(object)
+}
+
+/// Returns the cipher for new objects in `store`, or `None` if they are not encrypted.
+fn encryption(store: &impl ObjectStore) -> Option<&dyn Cipher> {
+    store.cipher().filter(|cipher| !cipher.recipients().is_empty())
 }
 
 fn damaged(name: &str, problem: &str) -> SqlError {
@@ -266,9 +296,15 @@ impl Backup {
     ) -> SqlResult<(String, u64)> {
         let contents = protocol::encode_rows(&batches, batches.iter().map(Bytes::len).sum());
         drop(batches);
-        let file = format!("{ROWS_PREFIX}{:032x}", xxh3_128(&contents));
-        let object = seal(&self.name(&file), &contents);
+        // A hash would let a reader of an encrypted backup confirm a guess of the rows.
+        let number =
+            encryption(store).map_or_else(|| xxh3_128(&contents), |cipher| cipher.random());
+        let file = format!("{ROWS_PREFIX}{number:032x}");
+        let mut object = seal(&self.name(&file), &contents);
         drop(contents);
+        if let Some(cipher) = encryption(store) {
+            object = cipher.encrypt(&object, &[]);
+        }
         let bytes = object.len() as u64;
         // If the file exists, an earlier attempt has stored the same rows.
         if !store.create(&self.name(&file), object).await? {
@@ -277,7 +313,28 @@ impl Backup {
         Ok((file, bytes))
     }
 
-    /// Creates `file`, or fails with `40001` if it exists.
+    /// Creates the next data object, or fails with `40001` if it exists.
+    pub(crate) async fn append(
+        &mut self,
+        store: &mut impl ObjectStore,
+        segment: &Segment,
+    ) -> SqlResult<()> {
+        let name = self.name(&data_file(self.objects + 1));
+        let mut object = seal(&name, &protocol::encode(segment));
+        if let Some(cipher) = encryption(store) {
+            let mut summary = Segment { last: segment.last.clone(), ..Segment::default() };
+            // Until the copy is complete, the cursor has the keys of rows.
+            if let Some(last) = summary.last.as_mut().filter(|last| !last.is_consistent) {
+                last.cursor.clear();
+            }
+            object = cipher.encrypt(&object, &seal(&name, &protocol::encode(&summary)));
+        }
+        self.create(store, &name, object).await?;
+        (self.objects, self.last) = (self.objects + 1, segment.last.clone());
+        Ok(())
+    }
+
+    /// Creates `file`, which is never encrypted, or fails with `40001` if it exists.
     pub(crate) async fn write(
         &mut self,
         store: &mut impl ObjectStore,
@@ -285,9 +342,17 @@ impl Backup {
         value: &impl Wire,
     ) -> SqlResult<()> {
         let name = self.name(file);
-        let object = seal(&name, &protocol::encode(value));
+        self.create(store, &name, seal(&name, &protocol::encode(value))).await
+    }
+
+    async fn create(
+        &mut self,
+        store: &mut impl ObjectStore,
+        name: &str,
+        object: Bytes,
+    ) -> SqlResult<()> {
         self.bytes += object.len() as u64;
-        match store.create(&name, object).await? {
+        match store.create(name, object).await? {
             true => Ok(()),
             false => Err(overtaken(format!("backup object \"{name}\" already exists"))),
         }
@@ -306,13 +371,19 @@ impl Backup {
         self.bytes = files.iter().map(|(_, bytes)| bytes).sum();
         self.is_closed = has(CLOSED);
         self.origin = self.read(store, START).await?;
+        if has(RECIPIENTS) {
+            self.recipients = self.read(store, RECIPIENTS).await?;
+        }
         for file in [COMPLETE, CLOSED].into_iter().filter(|file| has(file)) {
             let marker: Marker = self.read(store, file).await?;
             self.objects = self.objects.max(marker.objects);
             self.earliest = self.earliest.or((file == COMPLETE).then_some(marker.stamp));
         }
         if self.objects > 0 {
-            self.last = self.read::<Segment>(store, &data_file(self.objects)).await?.last;
+            let name = self.name(&data_file(self.objects));
+            let (Decrypted::Object(object) | Decrypted::Summary(object)) =
+                fetch_readable(store, &name).await?;
+            self.last = decompress::<Segment>(&name, &unseal(&name, &object)?)?.last;
         }
         let has_ended = self.is_closed && self.last.as_ref().is_some_and(|last| last.is_consistent);
         if has_ended && !has(COMPLETE) {
@@ -372,8 +443,10 @@ impl Backup {
         let files = store.files(&self.id).await?.into_iter().map(|(file, _)| file);
         let rows = files.filter(|file| file.starts_with(ROWS_PREFIX));
         let data = (1..=self.objects).rev().map(data_file).chain(rows);
-        for file in
-            [COMPLETE.to_owned()].into_iter().chain(data).chain([CLOSED, START].map(Into::into))
+        for file in [COMPLETE.to_owned()]
+            .into_iter()
+            .chain(data)
+            .chain([CLOSED, RECIPIENTS, START].map(Into::into))
         {
             store.delete(&self.name(&file)).await?;
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use basalt_base::{SqlError, SqlResult, SqlState, Timestamp};
 use bytes::Bytes;
 
-use crate::archive::{self, Backup, CLOSED, COMPLETE, Marker, Origin, START, Segment};
+use crate::archive::{self, Backup, CLOSED, COMPLETE, Marker, Origin, RECIPIENTS, START, Segment};
 use crate::environment::{Failures, ObjectStore, Progress, Workers, call, overtaken};
 use crate::protocol::{Batch, Boundary, Copier, CopyAssignment, Description, Read, Request, Start};
 use crate::tasks::{StoreRows, StoredRows};
@@ -78,7 +78,22 @@ fn is_slot_gone(error: &SqlError) -> bool {
     matches!(error.state, SqlState::UndefinedObject | SqlState::ObjectNotInPrerequisiteState)
 }
 
+/// Returns the error (`22023`) for a job whose keys are not those of the `backup` to continue.
+fn other_recipients(backup: &Backup) -> SqlError {
+    let message = match backup.recipients.as_slice() {
+        [] => format!("backup {} is not encrypted", backup.id),
+        keys => format!("backup {} is encrypted for {}", backup.id, keys.join(", ")),
+    };
+    SqlError::new(SqlState::InvalidParameterValue, message)
+        .with_hint("Continue it with the same recipients, or start a new backup with --full.")
+}
+
 impl<S: Workers<O>, O: ObjectStore> Job<'_, S, O> {
+    /// Returns the public keys for which the job encrypts.
+    fn recipients(&self) -> Vec<String> {
+        self.store.cipher().map(|cipher| cipher.recipients().to_vec()).unwrap_or_default()
+    }
+
     /// Returns the finished backup, or `None` if it had to be abandoned.
     async fn attempt(&mut self) -> SqlResult<Option<Backup>> {
         let description: Description = call(self.session, &Request::Describe).await?;
@@ -89,9 +104,22 @@ impl<S: Workers<O>, O: ObjectStore> Job<'_, S, O> {
         let mut open = archive::list(self.store).await?;
         let newest = open.last().map(|backup| backup.id.clone());
         open.retain(|backup| !backup.is_closed && backup.origin == origin);
-        let is_continued = |backup: &mut Backup| {
+        let is_wanted = |backup: &Backup| {
             backup.damage.is_none()
                 && (!self.options.starts_over || backup.id >= archive::backup_id(began))
+        };
+        let recipients = self.recipients();
+        // A forgotten or mistyped key must not silently start a backup with other protection.
+        if let Some(newest) = open.last().filter(|newest| is_wanted(newest))
+            && origin.is_incremental
+            && newest.objects > 0
+            && newest.recipients != recipients
+        {
+            return Err(other_recipients(newest));
+        }
+        let is_continued = |backup: &mut Backup| {
+            let has_cursor = backup.last.as_ref().is_none_or(|last| !last.cursor.is_empty());
+            is_wanted(backup) && backup.recipients == recipients && has_cursor
         };
         let mut backup = match open.pop_if(is_continued) {
             Some(backup) => backup,
@@ -123,7 +151,12 @@ impl<S: Workers<O>, O: ObjectStore> Job<'_, S, O> {
         if newest.as_ref() == Some(&backup.id) {
             backup.id = archive::backup_id(Timestamp::from_micros(stamp.micros() + 1));
         }
-        backup.write(self.store, START, &origin).await.map(|()| backup)
+        backup.write(self.store, START, &origin).await?;
+        let recipients = self.recipients();
+        if !recipients.is_empty() {
+            backup.write(self.store, RECIPIENTS, &recipients).await?;
+        }
+        Ok(Backup { recipients, ..backup })
     }
 
     /// Extends `backup` to the stamp `began` or, in continuous mode, forever. `replaced` are the older
@@ -142,9 +175,11 @@ impl<S: Workers<O>, O: ObjectStore> Job<'_, S, O> {
         }
         self.extend(backup, began).await?;
         for mut older in replaced {
-            // Leave no time to which neither backup can restore.
-            let has_gap =
-                older.origin.is_incremental && older.earliest.is_some() && older.damage.is_none();
+            // Leave no time to which neither backup can restore, unless that would mix their keys.
+            let has_gap = older.origin.is_incremental
+                && older.earliest.is_some()
+                && older.damage.is_none()
+                && older.recipients == backup.recipients;
             if let Some(earliest) = backup.earliest.filter(|_| has_gap) {
                 let extended = self.extend(&mut older, earliest).await;
                 extended.or_else(|error| if is_slot_gone(&error) { Ok(()) } else { Err(error) })?;
@@ -183,8 +218,7 @@ impl<S: Workers<O>, O: ObjectStore> Job<'_, S, O> {
             segment.push(batch);
             self.copy_round(backup, &mut segment, assignments).await?;
             if is_reached(&segment.last) || self.is_due(backup, &segment, bytes) {
-                backup.write(self.store, &archive::data_file(backup.objects + 1), &segment).await?;
-                (backup.objects, backup.last) = (backup.objects + 1, segment.last.clone());
+                backup.append(self.store, &segment).await?;
                 (segment.batches, segment.row_files, bytes) = (Vec::new(), Vec::new(), 0);
                 self.failures.reset();
                 self.confirm(backup).await?;

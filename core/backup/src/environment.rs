@@ -37,6 +37,36 @@ pub trait ObjectStore {
 
     /// Deletes an object if it exists.
     async fn delete(&mut self, name: &str) -> SqlResult<()>;
+
+    /// Returns the keys for the objects in this store, or `None` if encryption is unavailable.
+    fn cipher(&self) -> Option<&dyn Cipher> {
+        None
+    }
+}
+
+/// The encryption of objects as age files.
+pub trait Cipher {
+    /// Returns the sorted public keys for which new objects are encrypted. If there are none, new
+    /// objects are not encrypted.
+    fn recipients(&self) -> &[String];
+
+    /// Returns a file with `object` for the recipients, and with `summary` for every reader. This
+    /// cipher can decrypt it.
+    fn encrypt(&self, object: &[u8], summary: &[u8]) -> Bytes;
+
+    /// Returns the readable contents of `file`, or `None` if it is damaged.
+    fn decrypt(&self, file: &[u8]) -> Option<Decrypted>;
+
+    /// Returns an unpredictable number.
+    fn random(&self) -> u128;
+}
+
+/// The part of an encrypted file that a [`Cipher`] can read.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Decrypted {
+    Object(Bytes),
+    /// The summary, because the cipher has no matching identity.
+    Summary(Bytes),
 }
 
 /// A store in memory, for tests.

@@ -1,10 +1,12 @@
 //! `basalt backup` and `basalt restore`, which run the jobs of `basalt-backup` on real connections
 //! and object stores.
 
+mod age;
 mod report;
 mod session;
 mod store;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -17,22 +19,21 @@ use basalt_core::base::{SqlError, SqlResult, Timestamp};
 use basalt_core::cluster::feed_position::Position;
 use basalt_core::types::lsn;
 
-use crate::arguments::{BackupArguments, BackupCommand, RestoreArguments};
+use crate::arguments::{BackupArguments, BackupCommand, LocationArguments, RestoreArguments};
 use crate::print_stdout;
 use crate::shell::text_table;
+use age::Keys;
 use session::ClusterSession;
 use store::Store;
 
 /// Runs `basalt backup` or one of its subcommands.
 pub fn run_backup(arguments: BackupArguments) -> Result<ExitCode> {
     match arguments.command {
-        Some(BackupCommand::List { from }) => list(&mut Store::open(&from.location)?),
-        Some(BackupCommand::Verify { from, backup }) => {
-            verify(&mut Store::open(&from.location)?, backup)
+        Some(BackupCommand::List { from }) => list(&mut open(&from, &[])?),
+        Some(BackupCommand::Verify { from, keys, backup }) => {
+            verify(&mut open(&from, &keys.identity)?, backup)
         }
-        Some(BackupCommand::Prune { from, keep }) => {
-            prune(&mut Store::open(&from.location)?, keep.into())
-        }
+        Some(BackupCommand::Prune { from, keep }) => prune(&mut open(&from, &[])?, keep.into()),
         None => create(&arguments),
     }
     .map(|()| ExitCode::SUCCESS)
@@ -45,7 +46,7 @@ pub fn run_restore(arguments: RestoreArguments) -> Result<ExitCode> {
         (_, Some(text)) => Some(Position(lsn::parse(text).map_err(with_hint)?).confirmed_stamp()),
         (None, None) => None,
     };
-    let mut store = Store::open(&arguments.from.location)?;
+    let mut store = open(&arguments.from, &arguments.keys.identity)?;
     let mut session = ClusterSession::open(&arguments.cluster, "basalt restore")?;
     let options = restore::Options { backup: arguments.backup, until };
     let point = complete(restore::restore(&mut session, &mut store, &options))?;
@@ -58,7 +59,13 @@ pub fn run_restore(arguments: RestoreArguments) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Opens existing backups, which are decrypted with the keys in `identity_files`.
+fn open(from: &LocationArguments, identity_files: &[PathBuf]) -> Result<Store> {
+    Store::open(&from.location, Keys::new(&[], identity_files)?)
+}
+
 fn create(arguments: &BackupArguments) -> Result<()> {
+    let keys = Keys::new(&arguments.recipient, &[])?;
     let mode = match (arguments.continuous, arguments.incremental) {
         (true, _) => Mode::Continuous(Duration::from_secs(arguments.interval.unwrap_or(1))),
         (_, true) => Mode::Incremental,
@@ -68,7 +75,7 @@ fn create(arguments: &BackupArguments) -> Result<()> {
     // Backups have all data and the password hashes, and `object_store` cannot set a file's mode.
     let others = rustix::fs::Mode::RWXO;
     rustix::process::umask(rustix::process::umask(others) | others);
-    let mut store = Store::create(arguments.to.as_deref().context("--to is required")?)?;
+    let mut store = Store::create(arguments.to.as_deref().context("--to is required")?, keys)?;
     let backup =
         complete(back_up(&mut session, &mut store, Options { mode, starts_over: arguments.full }))?;
     drop(session);
@@ -95,11 +102,23 @@ fn list(store: &mut Store) -> Result<()> {
         };
         let time = |stamp: Option<Timestamp>| stamp.map(format_stamp).unwrap_or_default();
         let size = format!("{:.1} MB", backup.bytes as f64 / f64::from(1 << 20));
+        let encrypted = if backup.recipients.is_empty() { "no" } else { "yes" };
         let (id, cluster) = (backup.id.clone(), backup.origin.cluster_name.clone());
-        vec![id, cluster, state.to_owned(), time(backup.earliest), time(backup.latest()), size]
+        vec![
+            id,
+            cluster,
+            state.to_owned(),
+            time(backup.earliest),
+            time(backup.latest()),
+            size,
+            encrypted.to_owned(),
+        ]
     };
     let rows = complete(archive::list(store))?.iter().map(row).collect();
-    print_stdout(&text_table(&["backup", "cluster", "state", "earliest", "latest", "size"], rows));
+    print_stdout(&text_table(
+        &["backup", "cluster", "state", "earliest", "latest", "size", "encrypted"],
+        rows,
+    ));
     Ok(())
 }
 

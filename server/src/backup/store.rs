@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use basalt_core::backup::environment::ObjectStore;
+use basalt_core::backup::environment::{Cipher, ObjectStore};
 use basalt_core::base::{SqlError, SqlResult, SqlState};
 use bytes::Bytes;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
@@ -17,6 +17,8 @@ use object_store::path::Path;
 use object_store::{Error, GetResultPayload, ListResult, ObjectStoreExt, PutMode, RetryConfig};
 use rustix::fs::{Advice, fadvise};
 use tokio::runtime::Runtime;
+
+use super::age::Keys;
 
 /// How long one request to S3 is repeated before the job sees an error.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -30,6 +32,7 @@ pub struct Store {
     /// The directory of the backups, or `None` for S3.
     directory: Option<PathBuf>,
     runtime: Arc<Runtime>,
+    keys: Arc<Keys>,
 }
 
 /// Returns the directory that `location` names, or `None` if it is a URL of another kind.
@@ -42,16 +45,18 @@ fn directory(location: &str) -> Option<&str> {
 impl Store {
     /// Opens `location` as [`Store::open`] does, after creating it if it is a missing directory. Only
     /// the owner can read that, because backups have all data and the password hashes.
-    pub fn create(location: &str) -> Result<Store> {
+    pub fn create(location: &str, keys: Keys) -> Result<Store> {
         if let Some(path) = directory(location) {
             let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
             created.with_context(|| format!("cannot create directory {path}"))?;
         }
-        Store::open(location)
+        Store::open(location, keys)
     }
 
     /// Opens a directory, or `s3://BUCKET[/PREFIX]` with the settings in the `AWS_` variables.
-    pub fn open(location: &str) -> Result<Store> {
+    /// Its objects are encrypted and decrypted with `keys`.
+    pub fn open(location: &str, keys: Keys) -> Result<Store> {
+        let keys = Arc::new(keys);
         let runtime = Arc::new(tokio::runtime::Builder::new_current_thread().enable_all().build()?);
         if let Some(path) = directory(location) {
             let is_directory =
@@ -61,7 +66,7 @@ impl Store {
                 .with_fsync(true)
                 .with_automatic_cleanup(true);
             let (objects, directory) = (Arc::new(files), Some(path.into()));
-            return Ok(Store { objects, prefix: Path::default(), directory, runtime });
+            return Ok(Store { objects, prefix: Path::default(), directory, runtime, keys });
         }
         // The URL is not quoted, because it may have credentials.
         let Some(path) = location.strip_prefix("s3://").filter(|path| !path.contains(['@', '?']))
@@ -80,7 +85,13 @@ impl Store {
             bail!("AWS_ENDPOINT must not contain a user name or password");
         }
         let s3 = builder.with_bucket_name(bucket).with_retry(retry).build()?;
-        Ok(Store { objects: Arc::new(s3), prefix: Path::parse(prefix)?, directory: None, runtime })
+        Ok(Store {
+            objects: Arc::new(s3),
+            prefix: Path::parse(prefix)?,
+            directory: None,
+            runtime,
+            keys,
+        })
     }
 
     fn path(&self, name: &str) -> Path {
@@ -153,6 +164,10 @@ impl ObjectStore for Store {
             Err(Error::NotFound { .. }) => Ok(()),
             deleted => deleted.map_err(failed),
         }
+    }
+
+    fn cipher(&self) -> Option<&dyn Cipher> {
+        Some(&*self.keys)
     }
 }
 
