@@ -24,13 +24,14 @@ pub fn run(read_options: impl Fn() -> Result<ServerOptions>) -> Result<ExitCode>
     let runtime = runtime()?;
     let signals = Signals::listen(&runtime)?;
     let mut sighup = runtime.block_on(async { SighupListener::listen() })?;
+    // The rules come first, so that a mistake in them leaves no new data directory.
+    let load_rules = |path| hba::load(path, options.tls.clone());
+    let mut rules = options.hba_file.clone().map(load_rules).transpose()?;
     let file = SecretFile::for_server(options, instance_options::bootstraps_cluster(options)?)?;
     let mut secrets =
         Reloadable::new("the cluster secret", vec![file.path.clone()], move || file.read())?;
     let mut tls = options.tls.clone().map(tls::load).transpose()?;
     let certificates = tls.as_ref().map(Reloadable::subscribe);
-    let load_rules = |path| hba::load(path, options.tls.clone());
-    let mut rules = options.hba_file.clone().map(load_rules).transpose()?;
     let mut all = instance_options::for_server(options, &secrets.subscribe())?;
     for instance in &mut all {
         let text = rules.as_ref().map(Reloadable::subscribe);
