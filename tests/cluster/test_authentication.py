@@ -105,6 +105,9 @@ def basalt(files):
         before = count()
         node.signal(signal.SIGHUP)
         wait_for(lambda: count() > before)
+        # An instance has the new rules once its thread has run.
+        for port in range(node.http, node.http + node.instances):
+            urllib.request.urlopen(f"http://127.0.0.1:{port}/health/live", timeout=60).close()
 
     with cluster:
         node.admin("".join(f"{statement};\n" for statement in OBJECTS))
