@@ -1,0 +1,5 @@
+//! The network between the nodes, which the nemesis can partition.
+
+mod proxy;
+
+pub use proxy::Network;
