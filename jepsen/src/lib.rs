@@ -31,6 +31,7 @@ pub mod workload;
 
 pub use invariant::{BankOptions, check_bank, check_set, check_unique_ids};
 pub use register::check_register;
+pub use rng::SeededRng;
 pub use transaction::{
     check_closed_predicate, check_list_append, check_long_fork, check_rw_register,
 };

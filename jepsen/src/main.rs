@@ -25,6 +25,8 @@ struct Arguments {
 enum Command {
     /// Start a local cluster, run a workload while injecting faults, and check the history.
     Test(test::Arguments),
+    /// Measure commit latency and failover time across three data centers in network namespaces.
+    Measure(test::measure::Arguments),
     /// Check a recorded history for anomalies and report which consistency models they rule out.
     Check(check::Arguments),
     /// Generate a history from a toy database with known isolation guarantees.
@@ -45,6 +47,7 @@ fn main() -> ExitCode {
     };
     let result = match arguments.command {
         Command::Test(arguments) => test::run(&arguments),
+        Command::Measure(arguments) => test::measure::run(&arguments).map(|()| true),
         Command::Check(arguments) => check::run(&arguments),
         Command::Generate(arguments) => generate::run(&arguments).map(|()| true),
     };

@@ -32,6 +32,8 @@ pub enum FaultKind {
     Partition,
     /// Isolates one data center from the others.
     DataCenter,
+    /// Drops a share of the packets between one data center and the others, or between all.
+    Loss,
     /// Fills a node's disk and restarts the node on the full disk.
     Disk,
     /// Expels a node or deletes its data, and starts a new node in its place.
@@ -41,11 +43,12 @@ pub enum FaultKind {
 }
 
 impl FaultKind {
-    pub const ALL: [FaultKind; 7] = [
+    pub const ALL: [FaultKind; 8] = [
         FaultKind::Kill,
         FaultKind::Pause,
         FaultKind::Partition,
         FaultKind::DataCenter,
+        FaultKind::Loss,
         FaultKind::Disk,
         FaultKind::Member,
         FaultKind::Upgrade,
@@ -57,6 +60,7 @@ impl FaultKind {
             FaultKind::Pause => "pause",
             FaultKind::Partition => "partition",
             FaultKind::DataCenter => "dc",
+            FaultKind::Loss => "loss",
             FaultKind::Disk => "disk",
             FaultKind::Member => "member",
             FaultKind::Upgrade => "upgrade",
@@ -78,6 +82,11 @@ pub enum Fault {
     Pause(BTreeSet<usize>),
     /// Blocks all traffic on these links until the fault is healed.
     Cut(BTreeSet<Link>),
+    /// Drops `percent` percent of the packets on these links until the fault is healed.
+    LosePackets {
+        links: BTreeSet<Link>,
+        percent: u8,
+    },
     FillDisk(usize),
     /// Permanently removes the node from the cluster.
     Expel(usize),
@@ -130,6 +139,8 @@ const QUIET_SHARE: u32 = 6;
 /// unresponsive node is marked Offline.
 const FAULT_MS: (usize, usize) = (1_000, 9_000);
 const PAUSE_BETWEEN_MS: (usize, usize) = (300, 4_000);
+/// The shares of packets that a loss fault can drop, from a poor link to one that TCP barely uses.
+const LOSS_PERCENTS: [u8; 4] = [2, 10, 25, 50];
 
 /// Returns the fault schedule for a run of `length` on `nodes` nodes, in time order. The schedule
 /// is empty if `kinds` is empty.
@@ -221,7 +232,16 @@ fn random_fault(rng: &mut SeededRng, kind: FaultKind, nodes: usize) -> (Fault, S
             let center = rng.below(DATA_CENTERS.min(nodes));
             let inside = (0..nodes).filter(|&node| data_center(node) == center).collect();
             let description = format!("isolate data center dc{} ({})", center + 1, names(&inside));
-            (Fault::Cut(links_between(&inside, &complement(&inside, nodes))), description)
+            (Fault::Cut(data_center_links(center, nodes)), description)
+        }
+        FaultKind::Loss => {
+            let percent = LOSS_PERCENTS[rng.below(LOSS_PERCENTS.len())];
+            let (centers, place) = match rng.below(DATA_CENTERS + 1) {
+                DATA_CENTERS => (0..DATA_CENTERS, "between all data centers".to_owned()),
+                center => (center..center + 1, format!("to and from dc{}", center + 1)),
+            };
+            let links = centers.flat_map(|center| data_center_links(center, nodes)).collect();
+            (Fault::LosePackets { links, percent }, format!("lose {percent}% of packets {place}"))
         }
         FaultKind::Disk => {
             let node = rng.below(nodes);
@@ -287,6 +307,13 @@ fn random_partition(rng: &mut SeededRng, nodes: usize) -> (BTreeSet<Link>, Strin
         3 => (links(&others, &one), format!("block traffic to {}", names(&one))),
         _ => (links_between(&one, &others), format!("isolate {}", names(&one))),
     }
+}
+
+/// Returns the links in both directions between the data center `center` and the other data centers
+/// of a cluster of `nodes` nodes.
+pub fn data_center_links(center: usize, nodes: usize) -> BTreeSet<Link> {
+    let inside = (0..nodes).filter(|&node| data_center(node) == center).collect();
+    links_between(&inside, &complement(&inside, nodes))
 }
 
 fn complement(part: &BTreeSet<usize>, nodes: usize) -> BTreeSet<usize> {

@@ -16,6 +16,12 @@ def simulator_binary():
     return pathlib.Path(os.environ.get("BASALT_SIM", ROOT / "target/release/basalt-sim")).absolute()
 
 
+def checker_binary():
+    """Returns $BASALT_JEPSEN if it is set, and otherwise the release build of `basalt-jepsen`."""
+    default = ROOT / "target/release/basalt-jepsen"
+    return pathlib.Path(os.environ.get("BASALT_JEPSEN", default)).absolute()
+
+
 def plugin_library(name, profile="debug"):
     """Returns the library of a plugin of the workspace, which `cargo test` builds in `deps`."""
     return ROOT / "target" / profile / "deps" / f"lib{name}.so"

@@ -1,6 +1,5 @@
-//! A cluster of real `basalt` processes on the loopback interface, stored in a temporary directory.
+//! A cluster of real `basalt` processes on this machine, stored in a temporary directory.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -8,7 +7,7 @@ use basalt_jepsen::nemesis::{Release, data_center};
 use tempfile::TempDir;
 
 use super::disks::{self, Disks};
-use super::network::Network;
+use super::network::{Network, NetworkKind};
 use super::node::{Executables, Node, SECRET};
 use super::session::Session;
 
@@ -26,6 +25,7 @@ pub struct ClusterConfig {
     pub has_arbiters: bool,
     /// Whether each node gets its own small file system, which the disk fault can fill.
     pub has_disks: bool,
+    pub network: NetworkKind,
 }
 
 /// A running test cluster. Dropping it kills the processes and deletes their files.
@@ -43,15 +43,13 @@ pub struct Cluster {
 impl Cluster {
     /// Starts the nodes and waits until all are online. Bucket rebalancing is initially disabled.
     pub async fn start(config: ClusterConfig) -> Result<Cluster, String> {
-        let ClusterConfig { basalt, nodes: count, replication_factor, has_arbiters, has_disks } =
-            config;
+        let ClusterConfig { basalt, nodes: count, replication_factor, has_arbiters, .. } = config;
         let folder = tempfile::Builder::new().prefix("basalt-jepsen-").tempdir();
         let folder =
             folder.map_err(|error| format!("cannot create a temporary directory: {error}"))?;
-        let ports = free_ports(3 * count)?;
-        let network = Network::start(ports.iter().step_by(3).copied().collect())?;
-        let nodes = ports.as_chunks().0.iter().zip(&network.advertised).enumerate();
-        let nodes = nodes.map(|(number, (ports, advertised))| {
+        let network = Network::start(config.network, count)?;
+        let nodes = network.hosts.iter().zip(&network.advertised).enumerate();
+        let nodes = nodes.map(|(number, (host, advertised))| {
             let mut flags = vec![
                 format!("--advertise={advertised}"),
                 format!("--init-replication-factor={replication_factor}"),
@@ -64,14 +62,14 @@ impl Cluster {
                 );
             }
             let mut node =
-                Node::new(format!("n{}", number + 1), &basalt, folder.path(), *ports, flags);
+                Node::new(format!("n{}", number + 1), &basalt, folder.path(), host.clone(), flags);
             node.accepts_clients = !is_arbiter;
             node
         });
         let nodes = nodes.collect();
         let disks = Disks::default();
         let mut cluster = Cluster { nodes, network, failures: Vec::new(), basalt, disks, folder };
-        if has_disks {
+        if config.has_disks {
             cluster.disks = disks::mount(&cluster.nodes)?;
         }
         // The first node bootstraps the cluster. It is given peers afterward, so that it never
@@ -252,22 +250,4 @@ fn log_tails(nodes: &[Node]) -> String {
         lines.into_iter().rev().map(|line| format!("{}: {line}\n", node.name)).collect::<String>()
     };
     nodes.iter().map(of_node).collect()
-}
-
-/// Returns `count` loopback addresses whose ports are currently free. They are below the ephemeral
-/// port range, so that an outgoing connection cannot take one while its node is down.
-fn free_ports(count: usize) -> Result<Vec<SocketAddr>, String> {
-    const PORTS: std::ops::Range<u16> = 10_000..32_000;
-    // Derive the starting port from the process ID, so that concurrent tests are unlikely to
-    // collide.
-    let offset = std::process::id() as usize * 997 % PORTS.len();
-    let ports: Vec<SocketAddr> = (PORTS.skip(offset).chain(PORTS))
-        .map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
-        .filter(|address| TcpListener::bind(address).is_ok())
-        .take(count)
-        .collect();
-    match ports.len() == count {
-        true => Ok(ports),
-        false => Err(format!("cannot find {count} free ports")),
-    }
 }

@@ -1,50 +1,15 @@
 //! Disk-full faults, using a small tmpfs mount per node.
 //!
-//! The mounts are in a private mount namespace, so they disappear when this process and its
-//! children exit, even after a crash.
+//! The caller must first enter a private [mount namespace](super::namespaces).
 
 use std::fs;
 use std::io::Write;
-use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 
 use super::node::Node;
 
-/// The environment variable that marks the re-executed process as already in its mount namespace.
-const NAMESPACE_MARKER: &str = "BASALT_JEPSEN_OWN_MOUNTS";
 const DISK_MIB: usize = 512;
-
-/// Re-executes this program with the same arguments in a new mount namespace. Returns `Ok` only in
-/// the re-executed process, and an error if the namespace cannot be created.
-pub fn enter_mount_namespace() -> Result<(), String> {
-    if std::env::var_os(NAMESPACE_MARKER).is_some() {
-        return Ok(());
-    }
-    let unshare = || {
-        let mut command = Command::new("unshare");
-        if !rustix::process::geteuid().is_root() {
-            command.args(["--user", "--map-root-user"]);
-        }
-        command.arg("--mount").arg("--");
-        command
-    };
-    let namespace_error = |reason: String| {
-        format!("cannot create the mount namespace that --nemesis disk requires: {reason}")
-    };
-    let tried = unshare()
-        .arg("true")
-        .output()
-        .map_err(|error| namespace_error(format!("unshare: {error}")))?;
-    if !tried.status.success() {
-        return Err(namespace_error(String::from_utf8_lossy(&tried.stderr).trim().to_owned()));
-    }
-    let program = std::env::current_exe().map_err(|error| namespace_error(error.to_string()))?;
-    let arguments = std::env::args_os().skip(1);
-    // `exec` returns only on failure.
-    let error = unshare().arg(program).args(arguments).env(NAMESPACE_MARKER, "1").exec();
-    Err(namespace_error(error.to_string()))
-}
 
 /// The mount points of a cluster. Dropping this unmounts them and discards their contents.
 #[derive(Default)]

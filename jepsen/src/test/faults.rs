@@ -49,11 +49,12 @@ pub async fn run_schedule(
 
 /// Injects a fault that is scheduled to be healed at `ends`. Waiting for its preconditions is
 /// limited to that deadline.
-async fn inject(fault: &Fault, cluster: &mut Cluster, ends: Instant) -> Result<(), String> {
+pub async fn inject(fault: &Fault, cluster: &mut Cluster, ends: Instant) -> Result<(), String> {
     match fault {
         Fault::Kill(nodes) => nodes.iter().for_each(|&node| cluster.nodes[node].kill()),
         Fault::Pause(nodes) => nodes.iter().for_each(|&node| cluster.nodes[node].pause()),
         Fault::Cut(links) => cluster.network.cut(links),
+        Fault::LosePackets { links, percent } => cluster.network.lose_packets(links, *percent),
         Fault::FillDisk(node) => {
             // A running node's WAL has enough space for a while, so restart the node to make it
             // need more.

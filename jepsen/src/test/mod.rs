@@ -16,6 +16,8 @@ mod clients;
 mod cluster;
 mod disks;
 mod faults;
+pub mod measure;
+mod namespaces;
 mod network;
 mod node;
 mod report;
@@ -23,17 +25,19 @@ mod schema_changes;
 mod session;
 
 use std::cell::Cell;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use basalt_jepsen::nemesis::{FaultKind, plan};
 use basalt_jepsen::workload::Workload;
 use clap::{Args, value_parser};
+use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::LocalSet;
 
 use clients::Run;
 use cluster::{Cluster, ClusterConfig};
+use network::NetworkKind;
 use node::Executables;
 use report::Report;
 use session::{Isolation, Placement, ReadPreference, SqlOptions};
@@ -72,10 +76,18 @@ pub struct Arguments {
     /// --nodes must be a multiple of 3.
     #[arg(long, conflicts_with = "replication_factor")]
     arbiter: bool,
-    /// Comma-separated faults to inject: kill, pause, partition, dc (isolate a data center), disk
-    /// (fill a node's disk and restart it), member (replace a node; requires a replication factor
-    /// of at least 3) or upgrade (upgrade, roll back, upgrade again and finalize, with concurrent
-    /// schema changes). By default no faults are injected.
+    /// Run each node in its own network namespace, and make partitions drop IP packets. Requires
+    /// /dev/net/tun, the programs `ip` and `unshare`, and either root or user namespaces.
+    #[arg(long)]
+    namespaces: bool,
+    /// Round-trip time between data centers with --namespaces, in milliseconds from 0 to 1000.
+    #[arg(long, value_name = "MS", default_value_t = 20, requires = "namespaces", value_parser = value_parser!(u64).range(..=1000))]
+    round_trip_ms: u64,
+    /// Comma-separated faults to inject: kill, pause, partition, dc (isolate a data center), loss
+    /// (drop packets at random; requires --namespaces), disk (fill a node's disk and restart it),
+    /// member (replace a node; requires a replication factor of at least 3) or upgrade (upgrade,
+    /// roll back, upgrade again and finalize, with concurrent schema changes). By default no faults
+    /// are injected.
     #[arg(long, value_name = "FAULT,...", value_delimiter = ',', value_parser = fault)]
     nemesis: Vec<FaultKind>,
     /// Duration of the workload in seconds, from 5 to 86400.
@@ -112,6 +124,17 @@ pub struct Arguments {
 }
 
 impl Arguments {
+    /// Returns the kind of network. Fails if it cannot inject the selected faults.
+    fn network(&self) -> Result<NetworkKind, String> {
+        if self.namespaces {
+            Ok(NetworkKind::Namespaces { round_trip: Duration::from_millis(self.round_trip_ms) })
+        } else if self.nemesis.contains(&FaultKind::Loss) {
+            Err("--nemesis loss requires --namespaces".to_owned())
+        } else {
+            Ok(NetworkKind::Loopback)
+        }
+    }
+
     fn sql_options(&self) -> SqlOptions {
         let Arguments { isolation, read_preference, global_tables, placement, .. } = *self;
         SqlOptions { isolation, read_preference, global_tables, placement }
@@ -139,13 +162,14 @@ fn fault(name: &str) -> Result<FaultKind, String> {
 /// Runs the test and prints a report for each run. Returns whether every history was valid and the
 /// cluster recovered each time.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
-    let basalt = Executables { old: find_basalt(arguments)?, new: arguments.upgrade_to.clone() };
+    let network = arguments.network()?;
+    let old = find_basalt(arguments.basalt.as_deref())?;
+    let basalt = Executables { old, new: arguments.upgrade_to.clone() };
     let replicas = replication_factor(arguments)?;
-    if arguments.nemesis.contains(&FaultKind::Disk) {
-        disks::enter_mount_namespace()?;
-    }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| format!("cannot start the runtime: {error}"))?;
+    let has_disks = arguments.nemesis.contains(&FaultKind::Disk);
+    let flags = [has_disks.then_some("--mount"), arguments.namespaces.then_some("--net")];
+    namespaces::enter(&flags.into_iter().flatten().collect::<Vec<_>>())?;
+    let runtime = runtime()?;
     let first = arguments.seed.unwrap_or_else(clock_seed);
     for seed in (0..arguments.runs).map(|run| first.wrapping_add(run.into())) {
         let plan = ClusterConfig {
@@ -153,7 +177,8 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
             nodes: arguments.nodes.into(),
             replication_factor: replicas,
             has_arbiters: arguments.arbiter,
-            has_disks: arguments.nemesis.contains(&FaultKind::Disk),
+            has_disks,
+            network,
         };
         let report = LocalSet::new().block_on(&runtime, run_once(arguments, plan, seed))?;
         let is_interrupted = report.is_interrupted;
@@ -166,6 +191,11 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         }
     }
     Ok(true)
+}
+
+fn runtime() -> Result<Runtime, String> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| format!("cannot start the runtime: {error}"))
 }
 
 /// Returns the replication factor. Fails if there are too few nodes for it, or if it is too low for
@@ -191,12 +221,13 @@ fn replication_factor(arguments: &Arguments) -> Result<u8, String> {
     Ok(replicas)
 }
 
-/// Returns the path of the `basalt` executable, or an error if that file does not exist.
-fn find_basalt(arguments: &Arguments) -> Result<PathBuf, String> {
+/// Returns the path of the `basalt` executable, which is `given` or else beside this program. Fails
+/// if that file does not exist.
+fn find_basalt(given: Option<&Path>) -> Result<PathBuf, String> {
     const NAME: &str = "basalt";
     let sibling = || std::env::current_exe().map(|path| path.with_file_name(NAME));
-    let path = match &arguments.basalt {
-        Some(path) => path.clone(),
+    let path = match given {
+        Some(path) => path.to_owned(),
         None => {
             sibling().map_err(|error| format!("cannot find {NAME}: {error}; use --basalt PATH"))?
         }
@@ -230,11 +261,11 @@ async fn run_once(
         () = signals.next() => return Err("interrupted".into()),
         cluster = prepare(cluster, arguments) => cluster?,
     };
-    eprintln!(
-        "cluster is ready; web UI: http://{}/, logs: {}",
-        cluster.nodes[0].http,
-        cluster.folder().display()
-    );
+    eprintln!("cluster is ready; logs: {}", cluster.folder().display());
+    // A browser cannot reach a node in a private network namespace.
+    if !arguments.namespaces {
+        eprintln!("web UI: http://{}/", cluster.nodes[0].http);
+    }
 
     let run = Run::new(arguments.workload, arguments.sql_options(), seed);
     let clients = arguments.clients.map_or(2 * nodes, usize::from);
@@ -278,6 +309,7 @@ async fn run_once(
         observed: run.take_observed(),
         errors,
         buckets,
+        packets: cluster.network.packets(),
         failures,
         has_disks,
         folder: cluster.stop(),
@@ -308,6 +340,9 @@ fn repeat_command(arguments: &Arguments, seed: u64) -> String {
     }
     if arguments.arbiter {
         command += " --arbiter";
+    }
+    if arguments.namespaces {
+        command += &format!(" --namespaces --round-trip-ms {}", arguments.round_trip_ms);
     }
     if let Some(replicas) = replication_factor {
         command += &format!(" --replication-factor {replicas}");

@@ -4,13 +4,17 @@
 
 use std::fs::{File, OpenOptions};
 use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use basalt_jepsen::nemesis::Release;
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
+
+use super::network::Host;
 
 /// A server process. It is killed when this is dropped, or by the kernel if the test process dies.
 pub struct Node {
@@ -25,6 +29,7 @@ pub struct Node {
     /// The directory that holds the node's data directory and admin socket.
     pub folder: PathBuf,
     log: PathBuf,
+    namespace: Option<Rc<File>>,
     executables: Executables,
     release: Release,
     flags: Vec<String>,
@@ -79,14 +84,13 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 const DATA: &str = "data";
 
 impl Node {
-    /// Creates a node without starting it. `cluster` is the cluster's
-    /// directory, and `flags` are additional options for `basalt run`. The three addresses are for
-    /// peers, PostgreSQL clients and HTTP.
+    /// Creates a node without starting it. `cluster` is the cluster's directory, and `flags` are
+    /// additional options for `basalt run`.
     pub fn new(
         name: String,
         executables: &Executables,
         cluster: &Path,
-        [listen, pg, http]: [SocketAddr; 3],
+        Host { addresses: [listen, pg, http], namespace }: Host,
         mut flags: Vec<String>,
     ) -> Node {
         let folder = cluster.join(&name);
@@ -107,6 +111,7 @@ impl Node {
             http,
             folder,
             log,
+            namespace,
             executables: executables.clone(),
             release: Release::Old,
             flags,
@@ -132,10 +137,16 @@ impl Node {
         }
         // Use a separate process group so that Ctrl-C reaches only the test process.
         command.process_group(0);
-        // SAFETY: The closure runs between fork and exec. It makes one system call and does not
-        // allocate.
+        let namespace = self.namespace.as_ref().map(|namespace| namespace.as_raw_fd());
+        // SAFETY: The closure runs between fork and exec. It only makes system calls and does not
+        // allocate. The namespace's file stays open until `spawn` has returned.
         unsafe {
-            command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?));
+            command.pre_exec(move || {
+                if namespace.is_some_and(|file| libc::setns(file, libc::CLONE_NEWNET) != 0) {
+                    return Err(std::io::Error::last_os_error());
+                }
+                Ok(set_parent_process_death_signal(Some(Signal::KILL))?)
+            });
         }
         self.process = Some(command.spawn().map_err(failed)?);
         self.state = State::Running;

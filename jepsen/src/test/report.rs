@@ -42,6 +42,8 @@ pub struct Report {
     pub errors: ErrorCounts,
     /// The final bucket count of each replica set, formatted for printing.
     pub buckets: String,
+    /// The numbers of forwarded and dropped packets, or `None` without network namespaces.
+    pub packets: Option<String>,
     /// Failures that are independent of the history, such as crashed or unresponsive nodes.
     pub failures: Vec<String>,
     /// Whether the data is on tmpfs mounts, and so cannot be kept after the run.
@@ -149,6 +151,9 @@ impl Report {
             self.buckets,
             self.repeat_command,
         );
+        if let Some(packets) = &self.packets {
+            text += &format!("packets      {packets}\n");
+        }
         let successes = SuccessTimes::from_history(&self.history);
         let ends = self.episodes.iter().skip(1).map(|next| next.begins).chain([self.length]);
         for (episode, end) in self.episodes.iter().zip(ends) {

@@ -333,9 +333,7 @@ pub async fn create_tables(
     workload: Workload,
     options: SqlOptions,
 ) -> Result<(), String> {
-    let superuser = Session::open_admin(&cluster.nodes[0].folder).await?;
-    superuser.execute(&format!("CREATE USER {USER} WITH PASSWORD '{PASSWORD}'")).await?;
-    superuser.execute(&format!("GRANT CREATE TABLE TO {USER}")).await?;
+    let superuser = create_user(cluster).await?;
     if options.isolation == Isolation::ReadCommitted {
         let setting = "default_transaction_isolation = 'read committed'";
         superuser.execute(&format!("ALTER USER {USER} SET {setting}")).await?;
@@ -365,4 +363,12 @@ pub async fn create_tables(
         superuser.execute("ALTER DATABASE basalt SET basalt.replicasets = 'all'").await?;
     }
     Ok(())
+}
+
+/// Creates the user as which [`Session::open`] connects, and returns a session of the superuser.
+pub async fn create_user(cluster: &Cluster) -> Result<Session, String> {
+    let superuser = Session::open_admin(&cluster.nodes[0].folder).await?;
+    superuser.execute(&format!("CREATE USER {USER} WITH PASSWORD '{PASSWORD}'")).await?;
+    superuser.execute(&format!("GRANT CREATE TABLE TO {USER}")).await?;
+    Ok(superuser)
 }

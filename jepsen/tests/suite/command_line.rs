@@ -113,6 +113,14 @@ fn bad_usage_exits_64() {
 }
 
 #[test]
+fn packet_loss_is_refused_without_namespaces() {
+    let child = spawn(&["test", "--workload", "set", "--nemesis", "loss"]);
+    let output = child.wait_with_output().unwrap();
+    assert_eq!(output.status.code(), Some(64));
+    assert!(String::from_utf8(output.stderr).unwrap().contains("requires --namespaces"));
+}
+
+#[test]
 fn closed_stdout_is_not_an_error() {
     for arguments in [&["generate", "-"][..], &["check", "--model", "list-append", "-"]] {
         let mut child = spawn(arguments);

@@ -27,7 +27,7 @@ const HELLO_BYTES_MAX: usize = 4096;
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// A proxy with one port per node. A background thread serves it until this is dropped.
-pub struct Network {
+pub struct Proxy {
     /// The proxy address that each node advertises to its peers.
     pub advertised: Vec<SocketAddr>,
     cuts: Option<watch::Sender<BTreeSet<Link>>>,
@@ -41,9 +41,9 @@ struct Routes {
     nodes: Vec<SocketAddr>,
 }
 
-impl Network {
+impl Proxy {
     /// Opens a proxy port for each listen address in `nodes`. The nodes need not be running yet.
-    pub fn start(nodes: Vec<SocketAddr>) -> Result<Network, String> {
+    pub fn start(nodes: Vec<SocketAddr>) -> Result<Proxy, String> {
         let failed = |error: std::io::Error| format!("cannot open a port: {error}");
         let open = |_: &SocketAddr| -> std::io::Result<(StdListener, SocketAddr)> {
             let listener = StdListener::bind(("127.0.0.1", 0))?;
@@ -61,7 +61,7 @@ impl Network {
             let routes = Rc::new(Routes { advertised: names, nodes });
             LocalSet::new().block_on(&runtime, serve(listeners, routes, receiver));
         });
-        Ok(Network { advertised, cuts: Some(cuts), thread: Some(thread) })
+        Ok(Proxy { advertised, cuts: Some(cuts), thread: Some(thread) })
     }
 
     /// Replaces the set of blocked links. Data held back on links that are no longer blocked is
@@ -73,7 +73,7 @@ impl Network {
     }
 }
 
-impl Drop for Network {
+impl Drop for Proxy {
     fn drop(&mut self) {
         self.cuts = None;
         if let Some(thread) = self.thread.take() {
