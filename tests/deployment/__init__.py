@@ -1,0 +1,1 @@
+"""The container image, the Compose file and the Helm chart, run by real engines."""
