@@ -78,6 +78,30 @@ jobs:
       - run: cargo build --locked -p basalt-server
       - run: BASALT=$PWD/target/debug/basalt tests/pytest tests/cluster/test_authentication.py --require=slapd
 
+  deployment:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          environment-name: deployment
+          create-args: >-
+            kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm etcd docker-compose
+            actionlint
+      - run: |
+          sudo apt-get update
+          sudo apt-get install --yes podman netavark aardvark-dns catatonit debootstrap \
+              debian-archive-keyring containernetworking-plugins dnsmasq-base
+      # The image is based on Debian 12, whose C library is older than the runner's.
+      - run: |
+          docker run --rm --volume "$PWD:/source" --workdir /source rust:1-bookworm sh -c \
+              'cargo build --locked --release -p basalt-server && cargo build --locked --release -p basalt-jepsen'
+      - shell: bash -el {0}
+        run: |
+          sudo env "PATH=$PATH" tests/pytest -m optional -s --require=all \
+              tests/cluster/test_data_centers.py tests/deployment
+
   mutations:
     runs-on: ubuntu-latest
     timeout-minutes: 240
