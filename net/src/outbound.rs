@@ -37,7 +37,7 @@ use crate::handshake::AuthenticatedPeer;
 use crate::inbox::{Inbox, ReactorInput, WriteBufferId};
 use crate::metrics::add;
 use crate::peer_auth::{PeerAuthError, PeerAuthenticator};
-use crate::platform::Platform;
+use crate::platform::{Platform, with_timeout};
 use crate::state_machine::Wire;
 use crate::write_buffer::WriteBuffer;
 
@@ -45,6 +45,10 @@ use crate::write_buffer::WriteBuffer;
 pub const QUEUE_BYTES_MAX: usize = 64 << 20;
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
+/// The lifetime of a connection to an instance that advertises another address than the dialed one.
+/// The dialed address may be a valid alias, so the connection is used. However, a stale DNS record
+/// may also have led to the wrong instance, and only a new connection resolves the name again.
+const ALIAS_LIFETIME: Duration = Duration::from_secs(5);
 /// Dialing an unreachable peer stops once no message has been sent to it for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -442,15 +446,19 @@ impl<P: Platform, M: Wire> Dialer<P, M> {
     ) -> bool {
         let start = self.platform.now().mono;
         let mut revoked = pin!(self.authenticator.watch_secret(authenticated.secret).revoked());
-        poll_fn(|context| {
+        let closed = poll_fn(|context| {
             let is_shut = matches!(self.flow_control.poll_may_read(context), Poll::Ready(Err(_)));
             if is_shut || revoked.as_mut().poll(context).is_ready() {
                 return Poll::Ready(());
             }
             // A peer sends nothing on its inbound connections, so any read result means the end.
             self.inbox.poll_read(reader, context, |_| ()).map(|_| ())
-        })
-        .await;
+        });
+        if authenticated.address.as_ref() == Some(&self.peer) {
+            closed.await;
+        } else {
+            with_timeout(&self.platform, ALIAS_LIFETIME, closed).await;
+        }
         self.platform.now().mono.since(start) >= BACKOFF_MAX
     }
 }
