@@ -59,6 +59,12 @@ impl InstanceThread {
         self.doorbell.request_shutdown();
     }
 
+    /// Stops the instance as if its process had been killed: it handles no further event, and its
+    /// sockets close. Disk operations that it has already submitted still complete.
+    pub fn kill(&self) {
+        self.doorbell.request_kill();
+    }
+
     /// Waits for the thread to exit.
     pub fn join(self) {
         // A panic has already been printed, and the caller notices that `on_exit` was never called.

@@ -353,9 +353,15 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
         Poll::Pending
     }
 
-    /// Runs one turn. Returns the stop reason if the machine asked to stop.
+    /// Runs one turn. Returns the stop reason if the machine asked to stop or was killed.
     fn turn(&mut self) -> Option<StopReason> {
         self.gather();
+        if self.doorbell.take_shutdown() {
+            if self.doorbell.is_killed() {
+                return Some(StopReason::Shutdown);
+            }
+            self.events.push(Event::Shutdown);
+        }
         let now = self.platform.now();
         if now.mono >= self.timer.at {
             self.timer.at = Mono::NEVER;
@@ -415,9 +421,6 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
         self.spin.last_turn_inputs += self.completions.len();
         let done = self.completions.drain(..);
         self.events.extend(done.map(|(op, result)| Event::DiskDone { op, result }));
-        if self.doorbell.take_shutdown() {
-            self.events.push(Event::Shutdown);
-        }
     }
 
     /// Gives a new client to the instance that should serve it, which is this one unless its

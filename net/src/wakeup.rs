@@ -14,6 +14,8 @@ use std::task::Waker;
 pub struct Doorbell {
     parked: AtomicBool,
     shutdown: AtomicBool,
+    /// Whether the requested shutdown is immediate. It is set before `shutdown`.
+    killed: AtomicBool,
     waker: Mutex<Option<Waker>>,
 }
 
@@ -38,6 +40,17 @@ impl Doorbell {
     pub fn request_shutdown(&self) {
         self.shutdown.store(true, Ordering::Release);
         self.ring();
+    }
+
+    /// Requests that the instance stop before its next turn, without notifying its peers or
+    /// clients.
+    pub fn request_kill(&self) {
+        self.killed.store(true, Ordering::Release);
+        self.request_shutdown();
+    }
+
+    pub(crate) fn is_killed(&self) -> bool {
+        self.killed.load(Ordering::Acquire)
     }
 
     pub(crate) fn shutdown_requested(&self) -> bool {

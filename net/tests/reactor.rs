@@ -70,6 +70,7 @@ struct Toy {
     turns: usize,
     /// Whether the machine always requests an immediate next turn.
     busy: bool,
+    ignores_shutdown: bool,
 }
 
 impl Machine for Toy {
@@ -137,6 +138,7 @@ impl Machine for Toy {
                 effects.push(Effect::Inspected { request, body });
             }
             Event::Memory(_) | Event::TurnEnded(_) | Event::Plugin { .. } => {}
+            Event::Shutdown if self.ignores_shutdown => {}
             Event::Shutdown => effects.push(Effect::Stop(StopReason::Shutdown)),
         }
     }
@@ -751,4 +753,15 @@ fn a_port_in_use_is_named_in_the_error() {
         text.starts_with(&format!("cannot listen on {address} for PostgreSQL clients: ")),
         "{text}"
     );
+}
+
+#[test]
+fn a_killed_instance_stops_without_the_consent_of_its_machine() {
+    let directory = tempfile::tempdir().unwrap();
+    let (path, make) =
+        (directory.path(), |_: &BoundAddresses| Toy { ignores_shutdown: true, ..Toy::default() });
+    let toy = start_machine(path, config(path), None, Neighbors::none(), make).unwrap();
+    toy.thread.kill();
+    assert_eq!(toy.ended.recv_timeout(TIMEOUT).unwrap().unwrap(), StopReason::Shutdown);
+    toy.thread.join();
 }
