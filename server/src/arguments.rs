@@ -270,7 +270,7 @@ pub struct PluginRunArguments {
     /// Log level: off, error, warn, info, debug or trace
     #[arg(long, value_name = "LEVEL", default_value = "warn", env = "BASALT_LOG_LEVEL")]
     pub log_level: String,
-    /// Serve until interrupted instead of opening a shell; implied if stdin is not a terminal
+    /// Serve until interrupted, instead of opening a shell or running the script on stdin
     #[arg(long, conflicts_with = "ShellArguments")]
     pub no_shell: bool,
     #[command(flatten)]
@@ -403,18 +403,32 @@ pub enum DemoTopology {
     Tiers,
 }
 
+/// A workload of `basalt demo`.
+#[derive(clap::ValueEnum, Clone, Copy, Debug)]
+pub enum DemoWorkload {
+    /// Transfers between accounts, with a check of the total and of every acknowledged transfer
+    Bank,
+}
+
 /// The arguments of `basalt demo`.
 #[derive(Args, Debug)]
 pub struct DemoArguments {
-    /// Number of instances, from 1 to 32
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=32))]
-    pub nodes: u8,
+    /// Number of instances, from 1 to 32. Defaults to 3
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=32))]
+    pub nodes: Option<u8>,
     /// Number of replicas of each row, from 1 to 9. Defaults to 3, or to --nodes if that is smaller
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=9))]
     pub replication_factor: Option<u8>,
     /// Start a predefined cluster with several data centers
     #[arg(long, value_name = "NAME", conflicts_with_all = ["nodes", "replication_factor"])]
     pub topology: Option<DemoTopology>,
+    /// Run a workload in the background and check its results, instead of loading the sample data.
+    /// The default topology is then three-dc
+    #[arg(long, value_name = "NAME")]
+    pub workload: Option<DemoWorkload>,
+    /// Maximum number of transactions per second that the workload starts
+    #[arg(long, value_name = "N", default_value_t = 1_000, requires = "workload", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    pub rate: u32,
     /// Directory in which to keep the cluster's data between runs. Defaults to a temporary
     /// directory that is deleted on exit
     #[arg(long, value_name = "DIR")]
@@ -428,7 +442,7 @@ pub struct DemoArguments {
     /// Do not load the sample data into a new cluster
     #[arg(long)]
     pub empty: bool,
-    /// Serve until interrupted instead of opening a shell; implied if stdin is not a terminal
+    /// Serve until interrupted, instead of opening a shell or running the script on stdin
     #[arg(long, conflicts_with = "ShellArguments")]
     pub no_shell: bool,
     #[command(flatten)]

@@ -112,6 +112,12 @@ impl Process {
         self.outcomes.try_recv().ok()
     }
 
+    /// Makes the instances stop at once, as if the process had been killed. [`Process::stop`] then
+    /// waits for their threads.
+    pub fn kill(&self) {
+        self.threads.iter().for_each(InstanceThread::kill);
+    }
+
     /// Shuts down the instances of `all` at the same time. Fails like [`Process::stop`].
     pub async fn stop_all(all: Vec<Process>) -> Result<()> {
         all.iter().flat_map(|process| &process.threads).for_each(InstanceThread::request_shutdown);

@@ -1,5 +1,6 @@
-//! The configuration and data directory of a demo cluster.
+//! The configuration of a demo cluster's instances, and the wait for their readiness.
 
+use std::io::Write;
 use std::net::TcpListener;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -9,11 +10,12 @@ use anyhow::{Context, Result, bail};
 use basalt_core::cluster::placement::voter_count;
 use basalt_core::plugin::abi::protocol::{HttpFetch, HttpRequest};
 use basalt_net::http::Client;
-use basalt_net::reactor;
+use basalt_net::{Secrets, reactor};
 use serde_json::Value;
 use tokio::sync::watch;
 
-use super::topology::Topology;
+use super::directory::PORTS_FILE;
+use super::topology::{Member, Topology};
 use crate::instance_options::InstanceOptions;
 use crate::secret::SecretFile;
 use crate::settings::HostPort;
@@ -25,135 +27,165 @@ const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 /// The ports that a new cluster picks from. They are below the ephemeral range, so outgoing
 /// connections cannot take them while the cluster is stopped.
 const PORTS: Range<u16> = 10_000..32_000;
-const PORTS_FILE: &str = "ports";
+/// Each instance has a port for peers, one for PostgreSQL clients and one for HTTP.
+const PORTS_PER_INSTANCE: usize = 3;
 
-/// The directory that holds the data of all instances.
-pub struct Directory {
-    pub path: PathBuf,
-    /// Deletes the directory when dropped. `None` if the user chose the directory.
-    pub temporary: Option<tempfile::TempDir>,
-    /// Whether no cluster has been started in the directory before.
-    pub is_new: bool,
+/// The topology of a cluster, with the addresses and directories of its instances.
+///
+/// Addresses are part of the cluster's state, so a restarted cluster must listen on the same ports.
+/// [`PORTS_FILE`] therefore has one line with the ports of the initial instances, and one more line
+/// for each replica set that has been added.
+pub struct Layout {
+    topology: Topology,
+    /// The number of instances without the added replica sets.
+    initial_instances: usize,
+    /// [`PORTS_PER_INSTANCE`] ports for each member of `topology`.
+    ports: Vec<u16>,
+    directory: PathBuf,
+    share_dir: PathBuf,
+    secrets: watch::Receiver<Secrets>,
 }
 
-impl Directory {
-    /// Opens or creates `path`, or creates a temporary directory if it is `None`.
-    pub fn open(path: Option<&Path>) -> Result<Directory> {
-        if let Some(path) = path {
-            std::fs::create_dir_all(path)
-                .with_context(|| format!("cannot create directory {}", path.display()))?;
-            let is_new = !path.join(PORTS_FILE).exists();
-            return Ok(Directory { path: path.to_owned(), temporary: None, is_new });
-        }
-        let temporary = tempfile::Builder::new()
-            .prefix("basalt-demo-")
-            .tempdir()
-            .context("cannot create a temporary directory")?;
-        Ok(Directory {
-            path: temporary.path().to_owned(),
-            temporary: Some(temporary),
-            is_new: true,
-        })
-    }
-}
-
-/// Returns the configurations of the instances of `topology`. Their data directories, cluster
-/// secret and list of ports are kept in `directory`, and their plugins in `share_dir`.
-pub fn instances(
-    topology: &Topology,
-    directory: &Path,
-    share_dir: &Path,
-) -> Result<Vec<InstanceOptions>> {
-    let secrets = watch::channel(SecretFile::in_directory(directory)?.read()?).1;
-    let ports = ports(topology.members.len() * 3, &directory.join(PORTS_FILE))?;
-    let address = |port: u16| HostPort { host: "127.0.0.1".to_owned(), port };
-    let first = address(ports[0]);
-    let instances =
-        ports.chunks(3).zip(&topology.members).enumerate().map(|(k, (ports, member))| {
-            let [listen, pg, http] = [0, 1, 2].map(|index| address(ports[index]));
-            let data_dir = directory.join(format!("node{}", k + 1));
-            // The instances share one process, and therefore its limit on open files.
-            let limits =
-                basalt_core::Limits { connections: 1_000, ..basalt_core::Limits::default() };
-            let reactor = reactor::Config {
-                listen: listen.to_string(),
-                advertise: None,
-                pg_listen: Some(pg.to_string()),
-                shares_pg_port: false,
-                http_listen: Some(http.to_string()),
-                http_auth: basalt_net::HttpAuth::Auto,
-                access_rules: None,
-                plugin_listen: member.plugin_listen.clone(),
-                admin_socket: Some(data_dir.join("admin.sock")),
-                connections_max: limits.connections,
-                peer_connections_max: reactor::PEER_CONNECTIONS_MAX,
-                // Busy polling would take CPU time from the other instances and from the client.
-                spin: Duration::ZERO,
-                memory: None,
-                secrets: secrets.clone(),
-            };
-            let instance = basalt_core::Config {
-                address: listen.to_string(),
-                pg_address: pg.to_string(),
-                access_rules: None,
-                http_address: http.to_string(),
-                peers: vec![first.to_string()],
-                cluster_name: Some("demo".to_owned()),
-                instance_name: Some(member.name.clone()),
-                replicaset_name: Some(member.replica_set.clone()),
-                tier: member.tier.clone(),
-                tiers: topology.tiers.clone(),
-                formats: Default::default(),
-                parameters: Default::default(),
-                replication_factor: topology.tiers[&member.tier].replication_factor.unwrap_or(1),
-                failure_domain: member
-                    .data_center
-                    .iter()
-                    .map(|dc| ("DC".to_owned(), dc.to_string()))
-                    .collect(),
-                limits,
-                times: basalt_core::Times::production(),
-            };
-            InstanceOptions {
-                number: k,
-                data_dir,
-                wal_dir: None,
-                share_dir: share_dir.to_owned(),
-                address: listen,
-                core: None,
-                record: None,
-                reactor,
-                instance,
+impl Layout {
+    /// Returns the layout of `topology` and of any replica sets that an earlier run has added. The
+    /// data directories, the cluster secret and the list of ports are kept in `directory`, and the
+    /// plugins in `share_dir`. Fails if `directory` holds a cluster of another size.
+    pub fn open(topology: Topology, directory: &Path, share_dir: &Path) -> Result<Layout> {
+        let mut layout = Layout {
+            initial_instances: topology.members.len(),
+            topology,
+            ports: Vec::new(),
+            directory: directory.to_owned(),
+            share_dir: share_dir.to_owned(),
+            secrets: watch::channel(SecretFile::in_directory(directory)?.read()?).1,
+        };
+        let file = directory.join(PORTS_FILE);
+        let Ok(text) = std::fs::read_to_string(&file) else {
+            layout.assign_ports(layout.initial_instances)?;
+            return Ok(layout);
+        };
+        for (number, line) in text.split('\n').enumerate() {
+            if number > 0 {
+                layout.topology.add_replica_set()?;
             }
-        });
-    Ok(instances.collect())
-}
-
-/// Returns the `count` ports recorded in `file`, or picks free ports and records them. Addresses
-/// are part of the cluster's state, so a restarted cluster must listen on the same ports. Fails if
-/// the file lists a different number.
-fn ports(count: usize, file: &Path) -> Result<Vec<u16>> {
-    if let Ok(text) = std::fs::read_to_string(file) {
-        let ports: Result<Vec<u16>, _> = text.split_whitespace().map(str::parse).collect();
-        let ports = ports.with_context(|| format!("{} does not list ports", file.display()))?;
-        if ports.len() != count {
-            let nodes = ports.len() / 3;
-            bail!(
-                "the existing cluster has {nodes} nodes; restart it with the same --nodes or --topology"
-            );
+            for port in line.split_whitespace() {
+                let invalid = || format!("{} does not list ports", file.display());
+                layout.ports.push(port.parse().with_context(invalid)?);
+            }
+            if layout.ports.len() != layout.topology.members.len() * PORTS_PER_INSTANCE {
+                bail!(
+                    "the existing cluster has {} nodes; restart it with the same --nodes, \
+                     --topology and --workload",
+                    layout.ports.len() / PORTS_PER_INSTANCE
+                );
+            }
         }
-        return Ok(ports);
+        Ok(layout)
     }
-    // The offset keeps clusters that start at the same time from picking the same ports.
-    let offset = std::process::id() as usize * 16 % PORTS.len();
-    let ports: Vec<u16> = (PORTS.skip(offset).chain(PORTS))
-        .filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
-        .take(count)
-        .collect();
-    let text: Vec<_> = ports.iter().map(ToString::to_string).collect();
-    std::fs::write(file, text.join(" "))
-        .with_context(|| format!("cannot write {}", file.display()))?;
-    Ok(ports)
+
+    /// Returns every instance with its configuration.
+    pub fn instances(&self) -> Vec<(Member, InstanceOptions)> {
+        let members = self.topology.members.iter().enumerate();
+        members.map(|(number, member)| (member.clone(), self.options(number))).collect()
+    }
+
+    /// Adds a replica set to the default tier, and returns its instances.
+    pub fn add_replica_set(&mut self) -> Result<Vec<(Member, InstanceOptions)>> {
+        let (mut grown, existing) = (self.topology.clone(), self.topology.members.len());
+        grown.add_replica_set()?;
+        self.assign_ports(grown.members.len() - existing)?;
+        self.topology = grown;
+        Ok(self.instances().split_off(existing))
+    }
+
+    /// Picks free ports for `instances` more instances, and records them on a new line of the file.
+    fn assign_ports(&mut self, instances: usize) -> Result<()> {
+        // The offset keeps clusters that start at the same time from picking the same ports.
+        let offset = std::process::id() as usize * 64 % PORTS.len();
+        // The ports of a stopped instance can be bound, but are not free.
+        let ports: Vec<u16> = (PORTS.skip(offset).chain(PORTS.take(offset)))
+            .filter(|port| !self.ports.contains(port))
+            .filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
+            .take(instances * PORTS_PER_INSTANCE)
+            .collect();
+        if ports.len() < instances * PORTS_PER_INSTANCE {
+            bail!("too few ports from {} to {} are free", PORTS.start, PORTS.end - 1);
+        }
+        let words: Vec<_> = ports.iter().map(ToString::to_string).collect();
+        let line = [if self.ports.is_empty() { "" } else { "\n" }, &words.join(" ")].concat();
+        let path = self.directory.join(PORTS_FILE);
+        let file = std::fs::File::options().create(true).append(true).open(&path);
+        file.and_then(|mut file| file.write_all(line.as_bytes()))
+            .with_context(|| format!("cannot write {}", path.display()))?;
+        self.ports.extend(ports);
+        Ok(())
+    }
+
+    /// Returns the peer, PostgreSQL and HTTP addresses of the instance at position `number`.
+    fn addresses(&self, number: usize) -> [HostPort; PORTS_PER_INSTANCE] {
+        let ports = &self.ports[number * PORTS_PER_INSTANCE..];
+        std::array::from_fn(|k| HostPort { host: "127.0.0.1".to_owned(), port: ports[k] })
+    }
+
+    fn options(&self, number: usize) -> InstanceOptions {
+        let (member, tiers) = (&self.topology.members[number], &self.topology.tiers);
+        let [listen, pg, http] = self.addresses(number);
+        // The first instance creates the cluster, but may be stopped when a replica set is added.
+        let peers = if number < self.initial_instances { 1 } else { self.initial_instances };
+        let data_dir = self.directory.join(format!("node{}", number + 1));
+        // The instances share one process, and therefore its limit on open files.
+        let limits = basalt_core::Limits { connections: 1_000, ..basalt_core::Limits::default() };
+        let reactor = reactor::Config {
+            listen: listen.to_string(),
+            advertise: None,
+            pg_listen: Some(pg.to_string()),
+            shares_pg_port: false,
+            http_listen: Some(http.to_string()),
+            http_auth: basalt_net::HttpAuth::Auto,
+            access_rules: None,
+            plugin_listen: member.plugin_listen.clone(),
+            admin_socket: Some(data_dir.join("admin.sock")),
+            connections_max: limits.connections,
+            peer_connections_max: reactor::PEER_CONNECTIONS_MAX,
+            // Busy polling would take CPU time from the other instances and from the client.
+            spin: Duration::ZERO,
+            memory: None,
+            secrets: self.secrets.clone(),
+        };
+        let instance = basalt_core::Config {
+            address: listen.to_string(),
+            pg_address: pg.to_string(),
+            access_rules: None,
+            http_address: http.to_string(),
+            peers: (0..peers).map(|peer| self.addresses(peer)[0].to_string()).collect(),
+            cluster_name: Some("demo".to_owned()),
+            instance_name: Some(member.name.clone()),
+            replicaset_name: Some(member.replica_set.clone()),
+            tier: member.tier.clone(),
+            tiers: tiers.clone(),
+            formats: Default::default(),
+            parameters: Default::default(),
+            replication_factor: tiers[&member.tier].replication_factor.unwrap_or(1),
+            failure_domain: member
+                .data_center
+                .iter()
+                .map(|dc| ("DC".to_owned(), dc.to_string()))
+                .collect(),
+            limits,
+            times: basalt_core::Times::production(),
+        };
+        InstanceOptions {
+            number,
+            data_dir,
+            wal_dir: None,
+            share_dir: self.share_dir.clone(),
+            address: listen,
+            core: None,
+            record: None,
+            reactor,
+            instance,
+        }
+    }
 }
 
 /// Waits until the readiness endpoint at each HTTP address reports success.
@@ -167,11 +199,20 @@ pub fn wait_for_voters(http: &[String]) -> Result<()> {
     wait_for_each(http, "/api/v1/cluster", has_all_voters)
 }
 
+/// Waits until every replica set has its share of the buckets.
+pub fn wait_until_balanced(http: &[String]) -> Result<()> {
+    wait_for_each(http, "/api/v1/cluster", |cluster| {
+        let mut sets = items(&cluster["tiers"]).flat_map(|tier| items(&tier["replicasets"]));
+        sets.all(|set| set["buckets"] == set["buckets_wanted"])
+    })
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
 /// Returns whether the Raft groups that one instance reports in `cluster` have all their voters.
 fn has_all_voters(cluster: &Value) -> bool {
-    fn items(list: &Value) -> impl Iterator<Item = &Value> {
-        list.as_array().into_iter().flatten()
-    }
     let sets_where = |flag: &'static str, value: bool| {
         let tiers = items(&cluster["tiers"]).filter(move |tier| tier[flag] == value);
         tiers.flat_map(|tier| items(&tier["replicasets"]))
@@ -216,18 +257,24 @@ mod tests {
     #[test]
     fn a_restarted_cluster_keeps_its_ports_and_its_size() {
         let directory = tempfile::tempdir().unwrap();
-        let of_size = |count| {
+        let open = |count| {
             let mut topology = Topology::default();
             topology.add_tier("default", Default::default(), count, &[]);
-            topology
+            Layout::open(topology, directory.path(), Path::new(""))
         };
-        let addresses = || {
-            let instances = instances(&of_size(3), directory.path(), Path::new("")).unwrap();
-            instances.into_iter().map(|options| options.instance.pg_address).collect::<Vec<_>>()
+        let addresses = |layout: &Layout| -> Vec<_> {
+            let instances = layout.instances().into_iter();
+            instances.map(|(member, options)| (member.name, options.instance.pg_address)).collect()
         };
-        assert_eq!(addresses(), addresses());
-        let error =
-            instances(&of_size(2), directory.path(), Path::new("")).unwrap_err().to_string();
+        let mut layout = open(3).unwrap();
+        assert_eq!(addresses(&layout), addresses(&open(3).unwrap()));
+        assert_eq!(layout.add_replica_set().unwrap()[0].0.name, "default_4_1");
+        assert_eq!(addresses(&layout), addresses(&open(3).unwrap()));
+        let error = open(4).err().unwrap().to_string();
         assert!(error.contains("has 3 nodes"), "{error}");
+
+        while layout.add_replica_set().is_ok() {}
+        let ports = std::collections::BTreeSet::from_iter(open(3).unwrap().ports);
+        assert_eq!(ports.len(), 32 * PORTS_PER_INSTANCE);
     }
 }

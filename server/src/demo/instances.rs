@@ -10,13 +10,13 @@ use basalt_net::BoundAddresses;
 use super::topology::Member;
 use crate::instance_options::InstanceOptions;
 use crate::process::{Process, check_outcome, runtime};
-use crate::shell::{ClusterControl, InstanceAction};
+use crate::shell::InstanceAction;
 
 /// The interval at which the instances are checked for failures.
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A shared handle to the instances. They communicate over TCP, so that each can restart alone.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Instances(Arc<Mutex<Vec<DemoInstance>>>);
 
 struct DemoInstance {
@@ -44,12 +44,14 @@ impl DemoInstance {
 }
 
 impl Instances {
-    /// Starts an instance for each of `members` with its `options`, and returns once all listen.
-    pub fn start(members: Vec<Member>, options: Vec<InstanceOptions>) -> Result<Instances> {
+    /// Adds and starts `instances`, and returns once all listen. If one fails to start, it and the
+    /// following ones stay stopped.
+    pub fn add(&self, instances: Vec<(Member, InstanceOptions)>) -> Result<()> {
         let new = |(member, options)| DemoInstance { member, options, process: None };
-        let mut all: Vec<_> = members.into_iter().zip(options).map(new).collect();
-        all.iter_mut().try_for_each(DemoInstance::start)?;
-        Ok(Instances(Arc::new(Mutex::new(all))))
+        let all = &mut *self.lock();
+        let existing = all.len();
+        all.extend(instances.into_iter().map(new));
+        all[existing..].iter_mut().try_for_each(DemoInstance::start)
     }
 
     /// Returns each running instance with the addresses that it listens on.
@@ -86,15 +88,14 @@ impl Instances {
     fn lock(&self) -> MutexGuard<'_, Vec<DemoInstance>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
 
-impl ClusterControl for Instances {
-    fn apply(&self, action: InstanceAction, name: &str) -> Result<Vec<PathBuf>> {
+    /// Implements [`ClusterControl::apply`](crate::shell::ClusterControl::apply).
+    pub fn apply(&self, action: InstanceAction, name: &str) -> Result<Vec<PathBuf>> {
         let all = &mut *self.lock();
         if !all.iter().any(|one| one.is_named(name)) {
             bail!("no instance or data center is named {name:?}; \\instances lists them");
         }
-        if action == InstanceAction::Stop
+        if action != InstanceAction::Start
             && !all.iter().any(|one| one.accepts_clients() && !one.is_named(name))
         {
             bail!("cannot stop {name}: the shell needs one running instance");
@@ -102,8 +103,11 @@ impl ClusterControl for Instances {
         let mut named = all.iter_mut().filter(|one| one.is_named(name));
         match action {
             InstanceAction::Start => named.try_for_each(DemoInstance::start)?,
-            InstanceAction::Stop => {
-                let running = named.filter_map(|one| one.process.take()).collect();
+            InstanceAction::Stop | InstanceAction::Kill => {
+                let running: Vec<_> = named.filter_map(|one| one.process.take()).collect();
+                if action == InstanceAction::Kill {
+                    running.iter().for_each(Process::kill);
+                }
                 runtime()?.block_on(Process::stop_all(running))?;
             }
         }

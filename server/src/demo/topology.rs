@@ -1,17 +1,20 @@
 //! The tiers, replica sets and data centers of a demo cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
 use basalt_core::cluster::tiers::{TierDefinition, TierDefinitions};
 
 use crate::arguments::{DemoArguments, DemoTopology};
 
+const DEFAULT_INSTANCES: u8 = 3;
+/// The maximum number of instances of a local cluster.
+pub const INSTANCES_MAX: usize = 32;
 const DEFAULT_REPLICATION_FACTOR: u8 = 3;
 const DATA_CENTERS: [&str; 3] = ["dc1", "dc2", "dc3"];
 
 /// The instances of a demo cluster. The first belongs to the default tier.
-#[derive(Default, Debug)]
+#[derive(Clone, Default, Debug)]
 pub struct Topology {
     pub tiers: TierDefinitions,
     pub members: Vec<Member>,
@@ -37,9 +40,11 @@ impl Topology {
         let storage =
             |factor| TierDefinition { replication_factor: Some(factor), ..Default::default() };
         let mut topology = Topology { is_built_in: true, ..Topology::default() };
-        match arguments.topology {
+        let has_size = arguments.nodes.or(arguments.replication_factor).is_some();
+        let of_workload = arguments.workload.filter(|_| !has_size).map(|_| DemoTopology::ThreeDc);
+        match arguments.topology.or(of_workload) {
             None => {
-                let nodes = arguments.nodes;
+                let nodes = arguments.nodes.unwrap_or(DEFAULT_INSTANCES);
                 let factor =
                     arguments.replication_factor.unwrap_or(nodes.min(DEFAULT_REPLICATION_FACTOR));
                 if factor > nodes {
@@ -64,6 +69,28 @@ impl Topology {
             }
         }
         Ok(topology)
+    }
+
+    /// Adds a replica set to the default tier, in the data centers of the tier's first replica set.
+    /// Fails if the cluster would have too many instances.
+    pub fn add_replica_set(&mut self) -> Result<()> {
+        let tier = self.members[0].tier.clone();
+        let factor = usize::from(self.tiers[&tier].replication_factor.unwrap_or(1));
+        if self.members.len() + factor > INSTANCES_MAX {
+            bail!("a demo can have at most {INSTANCES_MAX} instances");
+        }
+        let in_tier = self.members.iter().filter(|member| member.tier == tier);
+        let sets: BTreeSet<_> = in_tier.map(|member| &member.replica_set).collect();
+        let replica_set = format!("{tier}_{}", sets.len() + 1);
+        for k in 0..factor {
+            self.members.push(Member {
+                name: format!("{replica_set}_{}", k + 1),
+                replica_set: replica_set.clone(),
+                plugin_listen: BTreeMap::new(),
+                ..self.members[k].clone()
+            });
+        }
+        Ok(())
     }
 
     /// Adds `count` instances of a tier, assigned to `data_centers` round-robin.

@@ -69,9 +69,11 @@ fn run_cluster(arguments: PluginRunArguments) -> Result<ExitCode> {
     }
     statements.extend(topology.post_install_sql);
     let arguments = DemoArguments {
-        nodes: 0,
+        nodes: None,
         replication_factor: None,
         topology: None,
+        workload: None,
+        rate: 0,
         data_dir,
         log_level,
         share_dir: own.share_dir,

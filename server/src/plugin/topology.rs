@@ -9,12 +9,10 @@ use basalt_core::types::{quote_identifier, quote_literal};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::demo;
+use crate::demo::{self, INSTANCES_MAX};
 use crate::instance_options::plugin_ports;
 use crate::settings::HostPort;
 
-/// The largest local cluster.
-const INSTANCES_MAX: usize = 32;
 /// The data center of each member of a replica set, in a cluster with arbiters. Their number limits
 /// the replication factor.
 const DATA_CENTERS: [&str; 9] = ["dc1", "dc2", "dc3", "dc4", "dc5", "dc6", "dc7", "dc8", "dc9"];

@@ -27,8 +27,11 @@ The prompt shows * inside a transaction, and ! if the transaction has failed.
 
 pub const DEMO_HELP: &str = r"
 The demo also has these commands:
-  \stop NAME         stop an instance, or all instances of a data center
-  \start NAME        restart an instance, or all instances of a data center
+  \stop NAME         shut down an instance, or all instances of a data center
+  \kill NAME         stop them without warning, as a crash does
+  \start NAME        restart them
+  \add               add a replica set, which then receives its share of the buckets
+  \bank              check the accounts of --workload bank, and show its progress
 ";
 
 const LIST_INSTANCES: &str = r#"SELECT i.name AS "Name", i.tier AS "Tier", i.failure_domain->>'DC' AS "Data center",
@@ -59,12 +62,17 @@ pub enum Meta {
     Describe(String),
     /// Stops or starts the instance or the data center with this name.
     Control(InstanceAction, String),
+    AddReplicaSet,
+    /// Checks the accounts of the demo's workload.
+    CheckBank,
 }
 
-/// What `\stop` and `\start` do.
+/// The effect of `\stop`, `\kill` or `\start`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum InstanceAction {
+    /// A graceful shutdown, which transfers leadership first.
     Stop,
+    Kill,
     Start,
 }
 
@@ -80,6 +88,10 @@ impl Meta {
             "off" => Ok(Some(false)),
             _ => bail!("{name} expects \"on\" or \"off\""),
         };
+        let control = |action| match argument {
+            "" => bail!("{name} expects the name of an instance or a data center"),
+            _ => Ok(Meta::Control(action, argument.to_owned())),
+        };
         let command = match name {
             "\\timing" => return Ok(Meta::Timing(switch()?)),
             "\\x" => return Ok(Meta::Expanded(switch()?)),
@@ -87,8 +99,11 @@ impl Meta {
                 return Ok(Meta::Describe(argument.to_owned()));
             }
             "\\restrict" | "\\unrestrict" => return Ok(Meta::Restrict),
-            "\\stop" => return Ok(Meta::Control(InstanceAction::Stop, argument.to_owned())),
-            "\\start" => return Ok(Meta::Control(InstanceAction::Start, argument.to_owned())),
+            "\\stop" => return control(InstanceAction::Stop),
+            "\\kill" => return control(InstanceAction::Kill),
+            "\\start" => return control(InstanceAction::Start),
+            "\\add" => Meta::AddReplicaSet,
+            "\\bank" => Meta::CheckBank,
             "\\instances" => Meta::List(LIST_INSTANCES.to_owned()),
             "\\?" => Meta::Help,
             "\\q" => Meta::Quit,

@@ -5,9 +5,10 @@
 //!   or --command          └─────► meta-command ──────┘
 //! ```
 //!
-//! Each statement is sent as its own simple query. A script stops at its first error and exits with
-//! a nonzero status. The data of `COPY FROM STDIN` follows the statement and ends with the line
-//! `\.`, as in the output of pg_dump. With `--command`, the data is all of stdin instead.
+//! Each statement is sent as its own simple query. A script stops at its first error, and the exit
+//! status is that of psql with `ON_ERROR_STOP` (PostgreSQL manual, "psql", "Exit Status"). The data
+//! of `COPY FROM STDIN` follows the statement and ends with the line `\.`, as in the output of
+//! pg_dump. With `--command`, the data is all of stdin instead.
 
 mod connection;
 mod connection_settings;
@@ -43,6 +44,12 @@ pub use input::{TerminalGuard, is_foreground_terminal};
 pub use meta_commands::InstanceAction;
 use meta_commands::Meta;
 pub use transport::tls_config;
+
+/// The exit status after a script or a `--command` has lost its connection.
+const STATUS_CONNECTION_LOST: u8 = 2;
+/// The exit status after an error in a script on stdin. An error in a `--command` gives 1.
+const STATUS_SCRIPT_FAILED: u8 = 3;
+const ONLY_IN_DEMO: &str = "this command is available only in basalt demo";
 
 /// Runs `basalt sql`: connects to the given URL, prompting for a password if necessary, and runs
 /// the SQL shell. Returns the process's exit status.
@@ -92,17 +99,26 @@ pub struct Shell {
     timing: bool,
     /// Whether any statement or meta-command has failed.
     failed: bool,
+    /// Whether a script has lost its connection.
+    is_disconnected: bool,
     /// Set by SIGINT in an interactive session.
     interrupted: Arc<AtomicBool>,
     /// The instances that run in this process, if any.
     cluster: Option<Box<dyn ClusterControl>>,
 }
 
-/// A cluster whose instances a shell can stop and start.
+/// A cluster in this process, which the shell can change.
 pub trait ClusterControl: Send {
     /// Applies `action` to the instance or the data center `name`. Returns the admin sockets of the
     /// instances that then accept clients, of which there is at least one.
     fn apply(&self, action: InstanceAction, name: &str) -> Result<Vec<PathBuf>>;
+
+    /// Starts the instances of a new replica set and returns its name, before they have joined.
+    fn add_replica_set(&mut self) -> Result<String>;
+
+    /// Checks the accounts of the bank workload and returns a report. Fails if a check has failed,
+    /// if the accounts cannot be read, or if `interrupted` becomes true.
+    fn check_bank(&self, interrupted: &AtomicBool) -> Result<String>;
 }
 
 impl Shell {
@@ -120,18 +136,19 @@ impl Shell {
             expanded: false,
             timing: false,
             failed: false,
+            is_disconnected: false,
             interrupted: Arc::default(),
             cluster: None,
         }
     }
 
-    /// Enables `\stop` and `\start` for the instances of `cluster`.
+    /// Enables the meta-commands that control `cluster`.
     pub fn with_cluster(self, cluster: impl ClusterControl + 'static) -> Shell {
         Shell { cluster: Some(Box::new(cluster)), ..self }
     }
 
     /// Runs the commands, the script on stdin or an interactive session, and returns the exit
-    /// status. Fails if the input is unreadable or the connection cannot be restored.
+    /// status. Fails if the input is unreadable or an interactive session cannot reconnect.
     pub fn run(mut self) -> Result<ExitCode> {
         for notice in self.connection.login_notices() {
             print_stderr(&format::report(notice, ""));
@@ -149,7 +166,15 @@ impl Shell {
         } else {
             let _ = self.run_input(Input::Script(Box::new(std::io::stdin().lock())))?;
         }
-        Ok(if self.failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+        Ok(if self.is_disconnected {
+            STATUS_CONNECTION_LOST.into()
+        } else if !self.failed {
+            ExitCode::SUCCESS
+        } else if self.commands.is_empty() {
+            STATUS_SCRIPT_FAILED.into()
+        } else {
+            ExitCode::FAILURE
+        })
     }
 
     /// Reads statements and meta-commands from `input` and runs them until the input ends. Returns
@@ -204,6 +229,7 @@ impl Shell {
             };
             self.failed |= !succeeded;
             match input {
+                _ if self.is_disconnected => return Ok(ControlFlow::Break(())),
                 _ if succeeded || self.continue_on_error => {}
                 Input::Script(_) => return Ok(ControlFlow::Break(())),
                 // Pasted statements are a script too: the rest may depend on the failed one.
@@ -249,7 +275,11 @@ impl Shell {
         let start = Instant::now();
         let reply = match self.connection.query(sql, &mut copy_source, &self.interrupted) {
             Ok(reply) => reply,
-            Err(error) if matches!(input, Input::Script(_)) => return Err(error),
+            Err(error) if matches!(input, Input::Script(_)) => {
+                print_stderr(&format!("basalt: {}\n", format_error_chain(&error)));
+                self.is_disconnected = true;
+                return Ok(false);
+            }
             Err(error) => return self.reconnect(&error).map(|()| false),
         };
         let elapsed_ms = start.elapsed().as_secs_f64() * 1e3;
@@ -306,11 +336,10 @@ impl Shell {
 
     /// Stops or starts the instances called `name`, and leaves the session's instance if it stops.
     fn control(&mut self, action: InstanceAction, name: &str) -> Result<()> {
-        let cluster =
-            self.cluster.as_ref().context("only basalt demo can stop and start instances")?;
-        let sockets = cluster.apply(action, name)?;
+        let sockets = self.cluster.as_ref().context(ONLY_IN_DEMO)?.apply(action, name)?;
         let (verb, state) = match action {
             InstanceAction::Stop => ("Stopped", "Offline"),
+            InstanceAction::Kill => ("Killed", "Offline"),
             InstanceAction::Start => ("Started", "Online"),
         };
         print_stderr(&format!(
@@ -335,6 +364,15 @@ impl Shell {
                 print_stdout(&format!("{}{extra}", meta_commands::HELP));
             }
             Meta::Control(action, name) => self.control(action, &name)?,
+            Meta::AddReplicaSet => {
+                let name = self.cluster.as_mut().context(ONLY_IN_DEMO)?.add_replica_set()?;
+                print_stderr(&format!("Started {name}. It receives buckets once it has joined.\n"));
+            }
+            Meta::CheckBank => {
+                self.interrupted.store(false, Ordering::Relaxed);
+                let cluster = self.cluster.as_ref().context(ONLY_IN_DEMO)?;
+                print_stdout(&cluster.check_bank(&self.interrupted)?);
+            }
             Meta::Restrict => {}
             Meta::Timing(value) => set("Timing", &mut self.timing, value),
             Meta::Expanded(_) if self.format != Format::Table => {

@@ -16,7 +16,7 @@ impl Demo {
     /// Starts a demo cluster, or restarts the one in `directory`, and waits until it is ready.
     pub fn start(directory: &Path) -> Demo {
         let directory = directory.display().to_string();
-        let args = ["demo", "--empty", "--nodes", "3", "--data-dir", &directory];
+        let args = ["demo", "--no-shell", "--empty", "--data-dir", &directory];
         let mut process = Process::start(basalt(&args).stdout(Stdio::piped()));
         let greeting = process.wait_for_stdout("Ctrl-C stops");
         Demo { process, greeting }

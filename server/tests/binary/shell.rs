@@ -11,6 +11,7 @@ use crate::process::{Process, admin, basalt, on_free_ports};
 #[derive(Debug)]
 struct Output {
     success: bool,
+    status: Option<i32>,
     stdout: String,
     stderr: String,
 }
@@ -37,6 +38,7 @@ fn run(command: &mut Command, stdin: &str) -> Output {
     let text = |bytes| String::from_utf8(bytes).unwrap();
     Output {
         success: output.status.success(),
+        status: output.status.code(),
         stdout: text(output.stdout),
         stderr: text(output.stderr),
     }
@@ -67,6 +69,68 @@ DELETE 3
     let output = demo("SELECT count(*) FROM orders; SELECT 1 / 0");
     output.assert_error("division by zero");
     assert_eq!(output.stdout, " count\n-------\n     9\n(1 row)\n\n");
+}
+
+#[test]
+fn the_demo_runs_a_script_on_stdin_and_exits_like_psql() {
+    let temporary = tempfile::tempdir().unwrap();
+    let demo = |flags: &[&str], script| {
+        let mut command = basalt(&["demo", "--nodes", "1", "--csv"]);
+        let output = run(command.args(flags).env("TMPDIR", temporary.path()), script);
+        (output.status.unwrap(), output.stdout)
+    };
+    let expect = |status, stdout: &str| (status, stdout.to_owned());
+    assert_eq!(demo(&[], "SELECT count(*)\nFROM orders"), expect(0, "count\n12\n"));
+    let failing = "SELECT 1 AS a; SELECT 1 / 0; SELECT 2 AS b;";
+    assert_eq!(demo(&[], failing), expect(3, "a\n1\n"));
+    assert_eq!(demo(&["--continue-on-error"], failing), expect(3, "a\n1\nb\n2\n"));
+    assert_eq!(demo(&["-c", failing], ""), expect(1, "a\n1\n"));
+    let disconnecting = "SELECT pg_terminate_backend(pg_backend_pid()); SELECT pg_sleep(60);";
+    assert_eq!(demo(&["--continue-on-error"], disconnecting).0, 2);
+    assert_eq!(temporary.path().read_dir().unwrap().count(), 0);
+}
+
+#[test]
+fn the_bank_check_fails_if_the_accounts_are_changed() {
+    for (change, expected) in [
+        ("balance = balance + 1 WHERE id = 1", "the total is 1,000,001 instead of 1,000,000"),
+        ("transfers = transfers - 100 WHERE id = 1", "were acknowledged"),
+    ] {
+        let mut demo = basalt(&["demo", "--workload", "bank", "--rate", "50", "--nodes", "1"]);
+        let output = run(&mut demo, &format!("\\bank\nUPDATE bank_account SET {change};\n\\bank"));
+        assert!(output.stdout.contains("All checks passed"), "{output:?}");
+        output.assert_error(expected);
+        assert_eq!(output.status, Some(1));
+    }
+}
+
+#[test]
+fn the_demo_leaves_nothing_behind_if_it_or_its_parent_is_killed() {
+    // The `exit` keeps the shell from replacing itself with the demo.
+    for script in [r#"exec "$@""#, r#""$@"; exit"#] {
+        let temporary = tempfile::tempdir().unwrap();
+        let mut command = Command::new("sh");
+        command.args(["-c", script, "sh", env!("CARGO_BIN_EXE_basalt")]);
+        command.args(["demo", "--no-shell", "--nodes", "1"]).env("TMPDIR", temporary.path());
+        let mut process = Process::start(command.stdout(Stdio::piped()));
+        process.wait_for_stdout("Ctrl-C stops");
+        let has_files = || temporary.path().read_dir().unwrap().next().is_some();
+        // The cleaner is found too, because it inherits the environment.
+        let variable = format!("TMPDIR={}\0", temporary.path().display());
+        let has_processes = || {
+            std::fs::read_dir("/proc").unwrap().flatten().any(|process| {
+                let environment = std::fs::read(process.path().join("environ"));
+                String::from_utf8_lossy(&environment.unwrap_or_default()).contains(&variable)
+            })
+        };
+        assert!(has_files() && has_processes());
+        process.stop("-KILL");
+        let start = Instant::now();
+        while has_files() || has_processes() {
+            assert!(start.elapsed() < Duration::from_secs(60), "something is left after {script}");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
 }
 
 #[test]

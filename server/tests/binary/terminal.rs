@@ -92,6 +92,19 @@ impl Terminal {
         self.expect(prompt)
     }
 
+    /// Repeats `line` until its output satisfies `condition`.
+    fn repeat_until(&mut self, line: &str, condition: impl Fn(&str) -> bool) {
+        let start = Instant::now();
+        loop {
+            let output = self.enter(line, "basalt=# ");
+            if condition(&output) {
+                return;
+            }
+            assert!(start.elapsed() < TIMEOUT, "{line}: {output}");
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+
     fn echoes(&self) -> bool {
         termios::tcgetattr(&self.master).unwrap().local_modes.contains(LocalModes::ECHO)
     }
@@ -108,6 +121,8 @@ fn the_demo_opens_a_shell_and_stops_with_it() {
     let mut terminal = Terminal::start(&["demo", "--log-level", "info"], home.path());
     let welcome = terminal.expect("basalt=# ");
     assert!(welcome.contains("Cluster page:") && !welcome.contains("INFO"), "{welcome}");
+    let is_optimized = !env!("CARGO_BIN_EXE_basalt").ends_with("/debug/basalt");
+    assert_eq!(welcome.contains("cargo run --release"), !is_optimized, "{welcome}");
 
     // Every suggested query works as printed.
     let queries = welcome.split_once("Try:").unwrap().1.split_once("To watch").unwrap().0;
@@ -172,6 +187,44 @@ fn the_demo_survives_the_loss_of_a_data_center_with_an_arbiter() {
     assert!(run("SELECT sum(id) FROM t;").contains("1275"));
     terminal.enter("\\q", "Stopping the cluster.");
     assert!(terminal.process.wait());
+}
+
+#[test]
+fn the_bank_keeps_running_through_a_crash_and_the_addition_of_a_replica_set() {
+    let home = tempfile::tempdir().unwrap();
+    let arguments = ["demo", "--workload", "bank", "--rate", "100"];
+    let mut terminal = Terminal::start(&arguments, home.path());
+    terminal.expect("basalt=# ");
+    let makes_progress = |terminal: &mut Terminal| {
+        // The first report covers the time before this call.
+        terminal.enter("\\bank", "basalt=# ");
+        terminal.repeat_until("\\bank", |report| {
+            report.contains("All checks passed") && !report.contains(": 0 per second")
+        });
+    };
+    let is_true = |output: &str| output.contains("\n t\r");
+    makes_progress(&mut terminal);
+
+    assert!(terminal.enter("\\kill dc1", "basalt=# ").contains("Killed dc1"));
+    makes_progress(&mut terminal);
+    // A new replica set must not depend on the first instance, which is in dc1.
+    assert!(terminal.enter("\\add", "basalt=# ").contains("Started default_3"));
+    let has_buckets = "SELECT count(DISTINCT current_replicaset_name) = 3 FROM _pico_bucket;";
+    terminal.repeat_until(has_buckets, is_true);
+    terminal.enter("\\start dc1", "basalt=# ");
+    let all_online = "SELECT count(*) = 9 FROM _pico_instance WHERE current_state->>0 = 'Online';";
+    terminal.repeat_until(all_online, is_true);
+
+    // Balancing may have moved all leaders out of dc1.
+    let leader = "SELECT current_master_name FROM _pico_replicaset WHERE name = 'default_1';";
+    let output = terminal.enter(leader, "basalt=# ");
+    let leader = output.split_whitespace().find(|word| word.starts_with("default_1_")).unwrap();
+    assert!(terminal.enter(&format!("\\kill {leader}"), "basalt=# ").contains("Killed"));
+    makes_progress(&mut terminal);
+
+    terminal.enter("\\q", "Stopping the cluster.");
+    assert!(terminal.process.wait());
+    assert_eq!(file_names(home.path()), [".basalt_history"]);
 }
 
 #[test]
