@@ -1,16 +1,16 @@
-"""The cluster page in Chromium, at desktop and phone sizes, before and after nodes fail."""
+"""The cluster page in Chromium, at desktop and phone sizes, before and after instances fail."""
 
-import shutil
+import re
 
 import pytest
 
-from tests.harness import optional_dependencies
 from tests.harness.cluster import Cluster
+from tests.harness.demo import Demo, browser_page
 
 pytestmark = pytest.mark.needs("chromium")
 
 DESKTOP, PHONE = {"width": 1280, "height": 800}, {"width": 360, "height": 740}
-WAIT_MS = 20_000
+WAIT_MS = 60_000
 
 
 @pytest.fixture
@@ -21,14 +21,8 @@ def cluster():
 
 @pytest.fixture
 def page():
-    optional_dependencies.install("browser")
-    from playwright.sync_api import sync_playwright
-
-    offline = ["--disable-background-networking", "--disable-component-update"]
-    with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=offline)
-        yield browser.new_page(locale="en-US")
-        browser.close()
+    with browser_page() as page:
+        yield page
 
 
 def test_page_follows_the_cluster_state(page, cluster, pytestconfig):
@@ -46,15 +40,16 @@ def test_page_follows_the_cluster_state(page, cluster, pytestconfig):
 
     expect.set_options(timeout=WAIT_MS)
     serving, lost = cluster.nodes[0], cluster.nodes[5]
-    origin, external_requests, errors = f"http://127.0.0.1:{serving.http}/", [], []
+    origins = [f"http://127.0.0.1:{node.http}/" for node in cluster.nodes]
+    external_requests, errors = [], []
     page.on(
         "request",
         lambda request: (
-            request.url.startswith((origin, "data:")) or external_requests.append(request.url)
+            request.url.startswith((*origins, "data:")) or external_requests.append(request.url)
         ),
     )
     page.on("pageerror", errors.append)
-    page.goto(origin)
+    page.goto(origins[0])
     expect(page.locator("#summary")).to_contain_text("6 of 6 instances online · 2 replica sets")
     expect(page.locator(".set")).to_contain_text(["1,500 buckets"] * 2)
     expect(page.locator(".instance .tag")).to_have_text(["leader"] * 2)
@@ -63,11 +58,75 @@ def test_page_follows_the_cluster_state(page, cluster, pytestconfig):
     serving.admin('SELECT pg_sleep(0.5) AS "<b>bold</b>";')
     expect(page.locator("td code", has_text='pg_sleep($1) AS "<b>bold</b>"')).to_be_visible()
     assert_fits("healthy")
+    focused = page.get_by_role("link", name="default_1_1")
+    focused.focus()
     lost.kill()
     expect(page.locator(".instance.away")).to_have_count(1)
     expect(page.locator("#attention .risk").first).to_be_visible()
     assert page.title().startswith("⚠"), page.title()
     assert_fits("one-lost")
+    expect(focused).to_be_focused()
     serving.kill()
+    expect(page.locator("#attention")).to_contain_text("so this page reads from")
+    for node in cluster.nodes[1:5]:
+        node.kill()
     expect(page.locator("#attention")).to_contain_text("No response")
     assert not external_requests and not errors, (external_requests, errors)
+
+
+def test_page_plots_a_failover_and_bucket_moves_of_the_bank_demo(page):
+    from playwright.sync_api import expect
+
+    expect.set_options(timeout=WAIT_MS)
+    errors = []
+    page.on("pageerror", errors.append)
+    with Demo("--workload", "bank", "--rate", "100") as demo:
+        demo.enter("ALTER SYSTEM SET governor_balance_leaders_period = 0;")
+        page.goto(demo.page)
+        # The page of a leader is opened, so that the crash also affects the page's own instance.
+        leader = page.locator(".instance", has_text="leader").first
+        data_center = re.search(r"dc\d", leader.inner_text())[0]
+        page.goto(leader.get_by_role("link").get_attribute("href"))
+        events, not_zero = page.locator("#events"), re.compile("^[1-9]")
+        expect(page.locator("#throughput .figure")).to_have_text(not_zero)
+        expect(page.locator("#throughput .legend")).to_have_text("dc1dc2dc3")
+        expect(page.locator("#latency .figure")).to_have_text(re.compile(r"\d [µm]?s$"))
+        demo.enter(rf"\kill {data_center}")
+        expect(events).to_contain_text(f"Lost data center {data_center}")
+        expect(events).to_contain_text("New leader")
+        demo.enter(rf"\start {data_center}")
+        expect(events).to_contain_text("Recovered")
+        expect(page.locator("#attention")).not_to_contain_text("does not respond")
+        demo.enter(r"\add")
+        expect(page.locator("#buckets .figure")).to_have_text(not_zero)
+        expect(events).to_contain_text(re.compile(r"Moved [\d,]+ buckets to default_3"))
+        assert "All checks passed" in demo.enter(r"\bank")
+    assert not errors
+
+
+# Feeds a history with one response per second from two instances, whose periods do not coincide.
+# The second one stops after 40 s and restarts after 60 s.
+STEADY_LOAD = """() => {
+  const history = new ClusterHistory();
+  const report = (seconds, rate, us) => {
+    const fill = value => Array(Math.floor(seconds / 5)).fill(value);
+    return { statements: fill(5 * rate), mean_us: fill(us), p99_us: fill(2 * us) };
+  };
+  const instances = [1, 2].map(id => ({ id, name: `i${id}`, current_state: "Online" }));
+  const tiers = [{ bucket_count: 1, replicasets: [{ name: "set", buckets: 1, instances }] }];
+  for (let now = 12; now <= 90; now++) {
+    const load = { 1: report(now, 100, 1000) };
+    if (now < 40 || now > 60) load[2] = report(now < 40 ? now - 2 : now - 61, 300, 5000);
+    history.add({ uuid: "a", tiers, activity: { load_seconds: 5, load } }, now - 0.1, now);
+  }
+  const { times, rates, meanUs, p99Us } = history.load(() => "all");
+  return [30, 50, 80].map(time => [rates.get("all"), meanUs, p99Us]
+    .map(values => Math.round(values[times.indexOf(time)])));
+}"""
+
+
+def test_charts_add_up_all_instances_and_keep_the_load_of_a_stopped_one(page):
+    with Cluster(1, 1) as cluster:
+        page.goto(f"http://127.0.0.1:{cluster.nodes[0].http}/")
+        both, one = [400, 4_000, 10_000], [100, 1_000, 2_000]
+        assert page.evaluate(STEADY_LOAD) == [both, one, both]

@@ -78,6 +78,27 @@ pub fn path(request: &HttpRequest) -> &str {
     request.target.split(['?', '#']).next().unwrap_or_default()
 }
 
+/// Returns the CORS header that lets the cluster page of another instance read `description`, the
+/// JSON of `/api/v1/cluster`, so that the page keeps working after its own instance has stopped.
+/// Returns `None` unless the origin of `request` is the HTTP address of an instance in
+/// `description`. The header never permits credentials, so it does not affect a port that needs a
+/// password.
+pub fn cross_origin_permission(
+    request: &HttpRequest,
+    description: &str,
+) -> Option<(String, String)> {
+    let origin = header(&request.headers, "origin")?;
+    let address = origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"))?;
+    let numeric = address.strip_prefix("localhost:").map(|port| format!("127.0.0.1:{port}"));
+    // Each `http_address` in the description belongs to an instance. The search avoids parsing a
+    // large document, and cannot match inside a JSON string, in which quotes are escaped.
+    let is_listed = |address: &str| {
+        description.contains(&format!("\"http_address\":{}", serde_json::Value::from(address)))
+    };
+    (is_listed(address) || numeric.as_deref().is_some_and(is_listed))
+        .then(|| ("access-control-allow-origin".to_owned(), origin.to_owned()))
+}
+
 fn is_loopback(address: &str) -> bool {
     address.parse::<SocketAddr>().is_ok_and(|address| address.ip().to_canonical().is_loopback())
 }
@@ -145,6 +166,30 @@ mod tests {
             ("Host: localhost\r\nX-Forwarded-For: 127.0.0.1", "401"),
         ] {
             assert_eq!(decide(policy, LOCAL, "http:/api/v1/cluster", header), expected, "{header}");
+        }
+    }
+
+    #[test]
+    fn only_the_pages_of_instances_may_read_the_description_from_another_origin() {
+        let description = serde_json::json!({
+            "instances": [{ "http_address": "127.0.0.1:5327" }, { "http_address": "db2:5327" }],
+            "pg_address": "db2:4327",
+            "query": r#"SELECT "http_address":"example.com""#,
+        });
+        for (origin, expected) in [
+            ("http://127.0.0.1:5327", true),
+            ("http://localhost:5327", true),
+            ("https://db2:5327", true),
+            ("http://localhost:532", false),
+            ("http://db2:4327", false),
+            ("http://db2", false),
+            ("http://example.com", false),
+            ("null", false),
+        ] {
+            let headers = vec![("origin".to_owned(), origin.to_owned())];
+            let request = HttpRequest { headers, ..HttpRequest::default() };
+            let permission = cross_origin_permission(&request, &description.to_string());
+            assert_eq!(permission.map(|(_, value)| value).as_deref(), expected.then_some(origin));
         }
     }
 

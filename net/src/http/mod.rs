@@ -16,6 +16,7 @@ use std::cell::Cell;
 use std::convert::Infallible;
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use basalt_core::plugin::RESERVED_PATHS;
@@ -51,7 +52,18 @@ const TIMEOUTS: Timeouts =
 /// The maximum size of a request line and its headers, in bytes.
 const HEAD_BYTES_MAX: usize = 8 << 10;
 
-const PAGE: &str = include_str!("page.html");
+/// The cluster page. It is one document, so that it needs no further requests and no other paths.
+static PAGE: LazyLock<String> = LazyLock::new(|| {
+    let script = concat!(
+        include_str!("page/elements.js"),
+        include_str!("page/history.js"),
+        include_str!("page/charts.js"),
+        include_str!("page/main.js"),
+    );
+    include_str!("page/index.html")
+        .replace("/* style */", include_str!("page/style.css"))
+        .replace("/* script */", script)
+});
 
 /// The time limits of a connection. One of them applies at any moment.
 #[derive(Clone, Copy)]
@@ -198,7 +210,7 @@ async fn route<P: Platform, M>(
     }
     match path {
         _ if !is_get => method_not_allowed(),
-        "/" => page(200, "text/html; charset=utf-8", PAGE.to_owned()),
+        "/" => page(200, "text/html; charset=utf-8", PAGE.clone()),
         "/metrics" => inspect(inbox, Inspect::Metrics).await.map_or_else(stopping, |mut body| {
             inbox.counters.render(&mut body);
             render_certificate_expiry(&mut body, platform.certificate_expiry());
@@ -206,9 +218,12 @@ async fn route<P: Platform, M>(
         }),
         "/health/live" => health(inspect(inbox, Inspect::Health).await, "live"),
         "/health/ready" => health(inspect(inbox, Inspect::Health).await, "ready"),
-        "/api/v1/cluster" => inspect(inbox, Inspect::Cluster)
-            .await
-            .map_or_else(stopping, |body| page(200, "application/json", body)),
+        "/api/v1/cluster" => inspect(inbox, Inspect::Cluster).await.map_or_else(stopping, |body| {
+            let permission = access::cross_origin_permission(&request, &body);
+            let mut response = page(200, "application/json", body);
+            response.headers.extend(permission);
+            response
+        }),
         _ => not_found(),
     }
 }
