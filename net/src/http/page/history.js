@@ -119,12 +119,15 @@ class ClusterHistory {
     this.leaders = new Map();
   }
 
-  /** Records a change of `kind`, or adds it to a recent event of that kind. Returns the event. */
-  note(kind, subject) {
+  /** Records a change of `kind` at `time`, or adds it to a recent event. Returns the event. */
+  note(kind, subject, time = this.now) {
     let event = this.events.findLast(event => event.kind === kind);
     if (!event || this.now - event.extendedAt > EVENT_SECONDS) {
-      event = { number: ++this.eventCount, time: this.now, kind, subjects: new Set(), buckets: 0 };
+      event = { time, kind, subjects: new Set(), buckets: 0 };
       this.events.push(event);
+      this.events.sort((a, b) => a.time - b.time);
+      const first = ++this.eventCount - this.events.length + 1;
+      this.events.forEach((event, position) => (event.number = first + position));
     }
     event.subjects.add(subject);
     event.extendedAt = this.now;
@@ -134,6 +137,7 @@ class ClusterHistory {
   noteFailures() {
     const { cluster, now, down } = this,
       members = membersOf(cluster);
+    let start = now;
     for (const instance of members) {
       // Each sign alone is unreliable: a busy instance may report late, and a new ring leader has
       // not heard from anyone yet. An instance that has never reported may still be joining.
@@ -141,14 +145,18 @@ class ClusterHistory {
       const isKnown = this.loads.has(instance.id) || !this.buckets.length;
       if (!down.has(instance.name) && !reports && !isHealthy(instance) && isKnown) {
         down.add(instance.name);
-        if (this.buckets.length) this.note("down", instance.name);
+        // A failure is confirmed only after the election that it causes, so it is dated to the
+        // instance's last report.
+        const time = Math.max(this.loads.get(instance.id)?.requestedAt ?? now, now - EVENT_SECONDS);
+        if (this.buckets.length)
+          start = Math.min(start, this.note("down", instance.name, time).time);
       } else if (reports && isHealthy(instance) && down.delete(instance.name)) {
         this.note("up", instance.name);
       }
     }
     const isDegraded = members.some(instance => down.has(instance.name));
     const current = this.outages.find(outage => outage.end === null);
-    if (isDegraded && !current) this.outages.push({ start: now, end: null });
+    if (isDegraded && !current) this.outages.push({ start, end: null });
     if (!isDegraded && current) current.end = now;
   }
 
