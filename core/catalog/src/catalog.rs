@@ -20,12 +20,13 @@ use basalt_types::collation::Ctype;
 use basalt_types::schema::{RelationKind, TableDef, TableRef};
 
 use super::ddl::{
-    Comments, PG_COLLATION, PG_DATABASE, PG_NAMESPACE, PG_PROC, PG_PUBLICATION, PG_SUBSCRIPTION,
-    PG_TYPE, PUBLIC_SCHEMA, Relation, SchemaOp,
+    Comments, PG_COLLATION, PG_DATABASE, PG_EVENT_TRIGGER, PG_NAMESPACE, PG_PROC, PG_PUBLICATION,
+    PG_SUBSCRIPTION, PG_TYPE, PUBLIC_SCHEMA, Relation, SchemaOp,
 };
 pub use crate::access::Access;
 use crate::access::Acls;
 use crate::databases::{self, DatabaseDef, DatabaseObjects, Databases};
+use crate::event_triggers::EventTriggerDef;
 use crate::plugins::{PluginDef, Plugins};
 use crate::replication::ReplicationChange;
 use crate::roles::{ADMIN, User, Users, role_denied};
@@ -217,6 +218,11 @@ impl Catalog {
                 }
                 SchemaOp::DropDatabase(id) => self.drop_database(*id),
                 SchemaOp::ChangeReplication(change) => self.change_replication(change),
+                SchemaOp::PutEventTrigger(def) => self.put_event_trigger(def),
+                SchemaOp::DropEventTrigger(oid) => {
+                    self.event_triggers.retain(|def| def.oid != *oid);
+                    self.comments.remove(PG_EVENT_TRIGGER, *oid);
+                }
                 SchemaOp::Batch(_) => {}
             }
         }
@@ -229,6 +235,12 @@ impl Catalog {
             _ => {}
         }
         self.replication.apply(change);
+    }
+
+    fn put_event_trigger(&mut self, def: &EventTriggerDef) {
+        self.event_triggers.retain(|other| other.oid != def.oid);
+        let at = self.event_triggers.partition_point(|other| other.name < def.name);
+        self.event_triggers.insert(at, def.clone());
     }
 
     fn put_table(&mut self, table: &TableRef) {

@@ -14,6 +14,7 @@ use basalt_types::schema::TableRef;
 
 use crate::access::Acls;
 use crate::ddl::{Comment, Comments, Functions, Namespaces, PG_DATABASE, SchemaOp, Tables, Types};
+use crate::event_triggers::EventTriggerDef;
 use crate::replication::{Replication, SubscriptionDef};
 use crate::roles::ADMIN;
 
@@ -40,6 +41,8 @@ pub struct DatabaseObjects {
     pub replication: Replication,
     /// The installed extensions, in the order of their creation.
     pub extensions: Vec<ExtensionDef>,
+    /// The event triggers, in the order of their names, which is the order in which they fire.
+    pub event_triggers: Vec<EventTriggerDef>,
 }
 
 wire_struct!(DatabaseObjects {
@@ -50,7 +53,9 @@ wire_struct!(DatabaseObjects {
     comments,
     acls,
     replication,
-    extensions
+    extensions,
+    #[since(2)]
+    event_triggers,
 });
 
 /// The properties of a database, as in `pg_database`.

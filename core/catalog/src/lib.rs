@@ -9,6 +9,7 @@
 //! | [`databases`] | the databases, and the objects that each has for itself |
 //! | [`access`] | privileges, their checks, and the statements that change them |
 //! | [`ddl`] | resolution of DDL requests into the schema changes that shards apply |
+//! | [`event_triggers`] | event triggers, and the commands that fire them |
 //! | [`roles`] | roles, their attributes and memberships |
 //! | [`statistics`] | the distribution of a table's values, for the optimizer and `pg_stats` |
 //! | [`tier`] | the classes of instances in which tables are placed |
@@ -34,6 +35,7 @@ pub mod canonical_form;
 pub mod catalog;
 pub mod databases;
 pub mod ddl;
+pub mod event_triggers;
 pub mod index_deparse;
 pub mod plugins;
 pub mod published_tables;

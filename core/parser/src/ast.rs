@@ -71,6 +71,7 @@ pub struct DdlStmt {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Definition {
     Trigger(crate::trigger_ast::TriggerStmt),
+    EventTrigger(crate::event_trigger_ast::EventTriggerStmt),
     Attach(crate::partition_clauses::AttachStmt),
     Policy(crate::policy_ast::PolicyStmt),
     Database(crate::database_ast::DatabaseStmt),
@@ -470,6 +471,8 @@ pub struct CreateTableAsStmt {
     pub engine: Option<Engine>,
     pub distribution: Option<DistributedClause>,
     pub query: Box<Query>,
+    /// Whether the statement was written as `SELECT … INTO`.
+    pub is_select_into: bool,
     pub is_view: bool,
     /// False if `WITH NO DATA` was specified.
     pub with_data: bool,

@@ -16,6 +16,7 @@ mod create_table_as;
 mod database;
 mod distribution;
 mod do_block;
+mod event_trigger;
 mod extension;
 mod function;
 mod plugin;
@@ -76,6 +77,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
         collation::parse,
         extension::parse,
         statistics::parse,
+        event_trigger::parse,
         comment::parse,
         trigger::parse,
         policy::parse,

@@ -82,6 +82,7 @@ pub fn into_create_table_as(stmt: Stmt, into: IntoClause) -> SqlResult<Stmt> {
         engine: None,
         distribution: None,
         query,
+        is_select_into: true,
         is_view: false,
         with_data: true,
     };

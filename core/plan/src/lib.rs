@@ -18,6 +18,7 @@
 //! | [`row_security`] | the checks of row-level security policies |
 //! | [`procedural`] | statements that run user code, and the steps into which they are divided |
 //! | [`ddl`], [`copy`] | plans for schema changes and `COPY` |
+//! | `event_triggers` | the commands that fire event triggers |
 //! | [`definition_reads`] | the catalog lookups that a statement depends on |
 //! | `columns_read`, `row_lock` | the columns that a statement depends on, and row lock modes |
 //! | `table_access` | the summary of a statement for privilege checks, routing and locking |
@@ -50,6 +51,7 @@ pub mod ddl;
 pub mod definition_reads;
 pub mod distribute;
 mod early_stop;
+mod event_triggers;
 pub mod exclusion;
 pub mod explain;
 pub mod foreign_key;

@@ -24,6 +24,9 @@ pub struct TableAccess {
     pub forward: Option<ForwardMode>,
     /// Whether the statement was planned with `session_replication_role` set to `replica`.
     pub is_replica_session: bool,
+    /// Whether the statement is a schema change or grant for which planning has found no event
+    /// trigger. It must be planned again if a newer catalog has one.
+    pub expects_no_event_triggers: bool,
     /// Whether the statement is a piece of a [procedural](crate::procedural) one. It has no text,
     /// so it is never forwarded.
     pub is_internal: bool,

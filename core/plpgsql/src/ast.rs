@@ -61,6 +61,8 @@ pub struct Program {
     pub(crate) result: Option<Slot>,
     /// The [`TRIGGER_VARIABLES`] that the body names, or `None` if this is not a trigger function.
     pub(crate) trigger: Option<Vec<(Slot, TriggerVariable)>>,
+    /// The variables `TG_EVENT` and `TG_TAG`, or `None` if this is not an event trigger function.
+    pub(crate) event_trigger: Option<[Slot; 2]>,
     pub(crate) found: Slot,
     pub(crate) body: Block,
     pub(crate) options: Options,

@@ -7,6 +7,7 @@ use basalt_base::SqlResult;
 use basalt_exec::procedural::{DeferredTrigger, StatementEvents};
 use basalt_exec::{ConstraintModes, Memory};
 use basalt_plan::Prepared;
+use basalt_sysviews::pg_catalog::functions::CatalogChange;
 use basalt_sysviews::virtual_table::{CursorRow, SessionObjects};
 use basalt_types::schema::Deferral;
 
@@ -38,6 +39,8 @@ pub struct SessionRoutines {
     /// Whether the routines of the latest statement have committed changes.
     pub has_committed: Cell<bool>,
     pub sequence_values: RefCell<CachedValues>,
+    /// The catalog changes of the running command, or `None` unless it has event triggers.
+    pub catalog_changes: RefCell<Option<Vec<CatalogChange>>>,
 }
 
 impl SessionRoutines {

@@ -10,7 +10,7 @@
 pub mod body;
 pub mod routed;
 
-use basalt_base::{SqlError, SqlResult};
+use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::table_rewrite::TableRewrite;
 use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_exec::{RowSink, Slice, SqlRunner};
@@ -25,6 +25,7 @@ use basalt_types::function_def::FunctionBody;
 use basalt_types::{Datum, RowWrite};
 use bytes::Bytes;
 
+use crate::ddl::concurrent_index;
 use crate::engine::InstanceEngine;
 use crate::errors::{failed, not_retried, outcome_unknown};
 use crate::fiber::FiberConfig;
@@ -83,6 +84,9 @@ fn execute<'a>(
         }
         Err(error) => failed(error),
     };
+    if call.prepared.fires_event_triggers() {
+        return Box::pin(async move { outcome(run_with_event_triggers(instance, call).await) });
+    }
     if let Plan::Ddl(ddl, _) = &call.prepared.plan
         && let Some(request) = ddl.publisher_request()
     {
@@ -150,6 +154,57 @@ async fn run_procedural(
     called
 }
 
+/// Runs a schema change or grant that fires event triggers.
+async fn run_with_event_triggers(
+    instance: &InstanceHandle,
+    call: &Call<'_>,
+) -> SqlResult<Called<Tag>> {
+    let plan = &call.prepared.plan;
+    let needs_own_transactions = concurrent_index::request_of(plan).is_some()
+        || matches!(plan, Plan::Ddl(ddl, _) if ddl.publisher_request().is_some());
+    if needs_own_transactions && call.context.transaction.is_none() {
+        return with_routine_context(instance, call, |routine_context| {
+            run_between_event_triggers(routine_context, call).map(|tag| (tag, None))
+        })
+        .await;
+    }
+    run_in_routine_context(instance, call, &mut |routine_context| {
+        routine_context.run_with_event_triggers(call.prepared, call.params)
+    })
+    .await
+}
+
+/// Runs a command that cannot be part of a transaction. The event triggers before it have one
+/// transaction, and those after it another.
+fn run_between_event_triggers(
+    routine_context: &mut RoutineContext<'_>,
+    call: &Call<'_>,
+) -> SqlResult<Tag> {
+    let (command, barrier) = run_transaction(routine_context, call.prepared, &mut |context| {
+        context.start_command(call.prepared)
+    })?;
+    routine_context.wait_for_commit(barrier)?;
+    routine_context.send_notifications();
+    let change = routine_context.run_command(&command, call.params)?;
+    let ended = run_transaction(routine_context, &command, &mut |context| {
+        context.end_command(&command, &change)
+    });
+    let Err(mut error) = ended.and_then(|((), barrier)| routine_context.wait_for_commit(barrier))
+    else {
+        return Ok(Tag { command: command.plan.event_tag().unwrap_or_default(), rows: None });
+    };
+    let (instance, call) = (routine_context.instance, &Call { prepared: &command, ..*call });
+    let is_undone = error.state != SqlState::TransactionResolutionUnknown
+        && concurrent_index::request_of(&command.plan).is_some_and(|index| {
+            routine_context.block_on(concurrent_index::undo(instance, call, index, &change)).is_ok()
+        });
+    if !is_undone {
+        error.retry_reason = None;
+        error = error.with_hint("The command itself has committed before this event trigger.");
+    }
+    Err(error)
+}
+
 /// Returns the `08007` error for a statement that has committed, but whose rows `error` withholds.
 fn result_not_sent(error: &SqlError) -> SqlError {
     outcome_unknown().with_detail(format!("The result cannot be sent: {}.", error.message))
@@ -164,13 +219,24 @@ async fn run_in_routine_context<T>(
     call: &Call<'_>,
     work: Work<'_, T>,
 ) -> SqlResult<Called<T>> {
+    with_routine_context(instance, call, |routine_context| match call.context.transaction {
+        None => run_transaction(routine_context, call.prepared, work),
+        Some(_) => run_as_statement(routine_context, work).map(|output| (output, None)),
+    })
+    .await
+}
+
+/// Like [`run_in_routine_context`], for a `body` that runs its own transactions and returns the
+/// barrier of the last.
+async fn with_routine_context<T>(
+    instance: &InstanceHandle,
+    call: &Call<'_>,
+    body: impl FnOnce(&mut RoutineContext<'_>) -> SqlResult<(T, Option<CommitBarrier>)>,
+) -> SqlResult<Called<T>> {
     RoutineContext::run(instance, call.interrupt, call.context.clone(), |routine_context| {
         routine_context.share_statement_time();
         routine_context.context.values.style_changes = call.context.values.style_changes.share();
-        let done = match call.context.transaction {
-            None => run_transaction(routine_context, call.prepared, work),
-            Some(_) => run_as_statement(routine_context, work).map(|output| (output, None)),
-        };
+        let done = body(routine_context);
         let notices = std::mem::take(&mut routine_context.notices);
         match done {
             Ok((output, barrier)) => Ok(Called { output, notices, barrier }),

@@ -18,12 +18,14 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult};
-use basalt_catalog::ddl::{CreateIndexRequest, DdlRequest, IndexStage};
+use basalt_catalog::ddl::{CreateIndexRequest, DdlRequest, DropRequest, IndexStage, ObjectName};
 use basalt_expr::index_expression::unfilled_column;
 use basalt_plan::{Ddl, Plan, Prepared};
 use basalt_runtime::Mono;
 use basalt_session::{Call, Interrupt};
+use basalt_sysviews::pg_catalog::functions::CatalogChange;
 use basalt_types::lock_tag::TableLockMode;
+use basalt_types::object_kind::ObjectKind;
 
 use super::statement::{added_index, apply_and_commit};
 use super::yielding_lock::lock;
@@ -87,6 +89,30 @@ pub async fn create(
     Err(error)
 }
 
+/// Drops the index that the statement `call` has created for `request`, beginning with `change`.
+/// Does nothing if it has created none.
+pub async fn undo(
+    instance: &InstanceHandle,
+    call: &Call<'_>,
+    request: &CreateIndexRequest,
+    change: &CatalogChange,
+) -> SqlResult<()> {
+    let table = change.after.catalog.lookup(Some(&request.schema), &request.table);
+    let Some((_, name)) = table.and_then(|table| change.new_indexes(table).pop()) else {
+        return Ok(());
+    };
+    let names = vec![ObjectName { schema: request.schema.clone(), name: name.to_owned() }];
+    let drop_index =
+        DropRequest { kind: ObjectKind::Index, names, if_exists: true, cascade: false };
+    let mut statement = Prepared::clone(call.prepared);
+    let Plan::Ddl(ddl, _) = &mut statement.plan else { panic!("CREATE INDEX has a DDL plan") };
+    *ddl = Ddl::new("DROP INDEX", DdlRequest::Drop(drop_index));
+    let (prepared, interrupt) = (&Arc::new(statement), &Interrupt::default());
+    let deadline = instance.borrow().env.leader_wait_deadline();
+    let cleanup = Call { prepared, interrupt, ..*call };
+    apply_and_commit(instance, &cleanup, deadline, async |_| Ok(())).await.map(drop)
+}
+
 async fn run_stage(instance: &InstanceHandle, call: &Call<'_>, stage: IndexStage) -> SqlResult<()> {
     let validated = if let IndexStage::Validate(index) = stage { Some(index) } else { None };
     // Earlier snapshots cannot use a table whose rows have been completed. As with a rewrite, the
@@ -109,6 +135,8 @@ async fn run_stage(instance: &InstanceHandle, call: &Call<'_>, stage: IndexStage
 /// Returns a copy of `statement` that executes only `stage`.
 fn plan_stage(statement: &Prepared, stage: IndexStage) -> Arc<Prepared> {
     let mut statement = statement.clone();
+    // An event trigger that is created during the build does not apply to it.
+    statement.access.expects_no_event_triggers &= matches!(stage, IndexStage::Add { .. });
     let Plan::Ddl(ddl, _) = &mut statement.plan else { panic!("CREATE INDEX has a DDL plan") };
     ddl.request = Some(DdlRequest::ConcurrentIndex(stage));
     Arc::new(statement)

@@ -27,6 +27,7 @@ use basalt_runtime::Mono;
 use basalt_session::retry::{RetryPolicy, RetryScope};
 use basalt_session::{Call, LockWait, SessionContext, Transaction};
 use basalt_shard::transactions::transaction_lost;
+use basalt_sysviews::pg_catalog::functions::CatalogChange;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::sequence::SequenceValue;
@@ -157,6 +158,12 @@ pub(super) async fn apply(
             continue;
         }
         let catalog = owners.with_draft(|_, ring| ring.catalog.clone())?;
+        // The reservation has brought the catalog up to date, so no event trigger can be missed.
+        if call.prepared.access.expects_no_event_triggers
+            && call.prepared.event_triggers(&catalog).next().is_some()
+        {
+            return Err(SqlError::table_changed());
+        }
         let rows = match validation::is_online(transaction, &catalog, resolution.ops()) {
             true => RowAccess::Shared,
             false => RowAccess::Exclusive,
@@ -457,10 +464,7 @@ async fn execute_resolved(
             _ => {}
         }
     }
-    let statement = transaction.completed_statements() + 1;
-    let catalog: Arc<Catalog> = owners
-        .with_draft(|draft, _| draft.push(statement, resolution))?
-        .and_then(|()| owners.with_draft(|_, ring| ring.catalog.clone()))?;
+    let catalog = push(owners, call.context, resolution)?;
     transaction.next_statement();
     transaction.record_row_locks();
     owners.install(stored.keys().copied().chain(sequences.iter().map(|(id, _)| *id))).await?;
@@ -491,6 +495,24 @@ async fn execute_resolved(
         }
     }
     Ok(warnings)
+}
+
+/// Adds `resolution` to the draft as the next statement, records the change if event triggers need
+/// it, and returns the new catalog.
+fn push(
+    owners: Owners<'_>,
+    context: &SessionContext,
+    resolution: &Resolution,
+) -> SqlResult<Arc<Catalog>> {
+    let state = || owners.instance.borrow().replicas.shared_ring_for(context);
+    let changes = &mut *context.routines.catalog_changes.borrow_mut();
+    let before = changes.is_some().then(state).transpose()?;
+    let statement = owners.transaction.completed_statements() + 1;
+    owners.with_draft(|draft, _| draft.push(statement, resolution))??;
+    if let Some((changes, before)) = changes.as_mut().zip(before) {
+        changes.push(CatalogChange { before, after: state()?, ops: resolution.ops().to_vec() });
+    }
+    owners.with_draft(|_, ring| ring.catalog.clone())
 }
 
 /// Returns the tables that `ops` change and that may have rows, as they are before the change.

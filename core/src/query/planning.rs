@@ -420,7 +420,9 @@ fn plan(
     plan.query_id = basalt_parser::query_id(sql);
     plan.access.forward = parsed.forward;
     plan.access.is_replica_session = catalog.is_replica_session;
-    if !matches!(plan.plan, Plan::Ddl(..) | Plan::Access(_) | Plan::Session(_)) {
+    if matches!(plan.plan, Plan::Ddl(..) | Plan::Access(_)) {
+        plan.plan_event_triggers(&ring.catalog);
+    } else if !matches!(plan.plan, Plan::Session(_)) {
         let committed = committed?;
         plan.access.relations.definition_reads =
             DefinitionReads::new(catalog.lookups.take(), &committed);

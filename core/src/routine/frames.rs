@@ -11,6 +11,8 @@ use basalt_session::SessionContext;
 use basalt_session::runner::Caller;
 use basalt_session::settings::SettingOverrides;
 use basalt_session::statement_snapshot::{SnapshotExtent, StatementSnapshot};
+use basalt_sysviews::pg_catalog::functions::CatalogChange;
+use basalt_types::Datum;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::TableRef;
 
@@ -65,6 +67,19 @@ pub struct Frames {
     pub statement_time: i64,
     /// The size of the notices that the routine context keeps.
     pub notice_bytes: usize,
+    /// The event of the innermost event trigger that is running, if any.
+    pub event: Option<Rc<EventData>>,
+}
+
+/// The information that the function of an event trigger can ask for.
+pub enum EventData {
+    Start,
+    /// The rows of `pg_event_trigger_dropped_objects()`.
+    Drop(Vec<Vec<Datum>>),
+    End {
+        command: Arc<Prepared>,
+        change: Rc<CatalogChange>,
+    },
 }
 
 /// The properties of the innermost routine.

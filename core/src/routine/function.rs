@@ -4,7 +4,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState};
-use basalt_catalog::ddl::built_in_routines::{VECTOR_TRIGGER, VECTOR_TRIGGER_COLUMN};
+use basalt_catalog::ddl::built_in_routines::{
+    DDL_COMMANDS, DROPPED_OBJECTS, VECTOR_TRIGGER, VECTOR_TRIGGER_COLUMN,
+};
+use basalt_catalog::event_triggers::DdlEvent;
 use basalt_catalog::roles::ADMIN;
 use basalt_exec::SqlRunner;
 use basalt_exec::procedural::TriggerCall;
@@ -17,7 +20,7 @@ use basalt_session::{Engine, Role};
 use basalt_types::function_def::{FunctionDef, FunctionVolatility};
 use basalt_types::{Datum, SqlType};
 
-use super::frames::{Frame, Routine};
+use super::frames::{EventData, Frame, Routine};
 use super::routine_context::RoutineContext;
 use crate::query::long_text;
 use crate::state::query::{CachedProgram, ProgramKey};
@@ -45,9 +48,13 @@ impl RoutineContext<'_> {
         body: UserBody,
         arguments: &[Datum],
     ) -> SqlResult<Datum> {
-        // This is `pg_trigger_depth()`.
-        if function.oid == 0 {
-            return Ok(Datum::Int4(self.frames.current.triggers.cast_signed()));
+        match function.oid {
+            // This is `pg_trigger_depth()`.
+            0 => return Ok(Datum::Int4(self.frames.current.triggers.cast_signed())),
+            oid @ (DDL_COMMANDS | DROPPED_OBJECTS) => {
+                return EventData::rows(self.frames.event.as_deref(), oid, body.row);
+            }
+            _ => {}
         }
         let Routine { def, program, .. } = &*self.routine(function.oid, 0)?;
         if let Some(aggregate) = &def.aggregate {
@@ -84,6 +91,18 @@ impl RoutineContext<'_> {
         let outer = self.frames.current;
         let frame = Frame { triggers: outer.triggers + 1, owns_transaction: false, ..outer };
         self.enter(def, frame, |routine_context| program.call_trigger(routine_context, call))
+    }
+
+    /// Runs the `function` of an event trigger for a command with this `tag`.
+    pub(super) fn call_event_trigger(
+        &mut self,
+        function: u32,
+        event: DdlEvent,
+        tag: &str,
+    ) -> SqlResult<()> {
+        let Routine { def, program, .. } = &*self.routine(function, 0)?;
+        let frame = Frame { owns_transaction: false, ..self.frames.current };
+        self.enter(def, frame, |runner| program.call_event_trigger(runner, event.name(), tag))
     }
 
     /// Runs a PL/pgSQL procedure or a `DO` block, and returns the values of its output parameters.

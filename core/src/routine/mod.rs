@@ -13,6 +13,7 @@
 //! | `frames` | the routines that are running in a routine context |
 //! | `function` | one call of a function, trigger or PL/pgSQL procedure, with its role and settings |
 //! | `procedural` | statements that call functions or fire triggers, and deferred triggers |
+//! | `event_triggers` | schema changes and grants that fire event triggers |
 //! | `frontend` | a routine context's use of the [statement runner](basalt_session::runner) |
 //! | `snapshots` | the snapshot of such a statement, and its restart at READ COMMITTED |
 //! | `aggregate`, `domains` | user-defined aggregates, and the domains of arguments and results |
@@ -24,6 +25,7 @@
 
 mod aggregate;
 mod domains;
+mod event_triggers;
 mod frames;
 mod frontend;
 mod function;

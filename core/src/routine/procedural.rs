@@ -171,7 +171,7 @@ impl RoutineContext<'_> {
     }
 
     /// Records in the audit log that `prepared` has failed with `error` before it could run.
-    fn audit_failure(&self, prepared: &Arc<Prepared>, error: &SqlError) {
+    pub(super) fn audit_failure(&self, prepared: &Arc<Prepared>, error: &SqlError) {
         let call =
             Call { prepared, params: &[], context: &self.context, interrupt: self.interrupt };
         let state = &*self.instance.borrow();

@@ -341,6 +341,11 @@ impl RoutineContext<'_> {
     /// Commits the transaction of [`RoutineContext::begin`] and waits until that is durable.
     pub fn commit_durably(&mut self) -> SqlResult<()> {
         let barrier = self.commit()?;
+        self.wait_for_commit(barrier)
+    }
+
+    /// Waits until the commit that has returned `barrier` is durable.
+    pub(super) fn wait_for_commit(&mut self, barrier: Option<CommitBarrier>) -> SqlResult<()> {
         self.barriers.extend(barrier);
         self.settle()
     }
@@ -485,6 +490,9 @@ impl RoutineContext<'_> {
         }
         let version = self.context.settings.borrow().version();
         let count = match (&prepared.plan, self.context.transaction.clone()) {
+            (Plan::Ddl(..) | Plan::Access(_), Some(_)) if prepared.fires_event_triggers() => {
+                self.run_with_event_triggers(prepared, params).map(|tag| tag.rows.unwrap_or(0))
+            }
             (_, Some(_)) if prepared.procedural.is_some() => {
                 self.run_procedural(prepared, params, rows, None).map(|tag| tag.rows.unwrap_or(0))
             }
@@ -613,7 +621,7 @@ impl RoutineContext<'_> {
         if self.context.is_remote && !self.is_on_own_replicaset(transaction) {
             return Err(SqlError::bucket_not_owned());
         }
-        if matches!(prepared.plan, Plan::Ddl(..)) {
+        if matches!(prepared.plan, Plan::Ddl(..)) && prepared.procedural.is_none() {
             self.finish_ddl(prepared, params)
         } else {
             Ok(count)

@@ -19,8 +19,8 @@ use crate::state::security::SecurityState;
 /// Returns whether an execution of `prepared` is recorded.
 fn is_audited(prepared: &Prepared) -> bool {
     match &prepared.plan {
-        // A `TRUNCATE` that fires triggers runs again without them.
-        Plan::Ddl(..) if prepared.procedural.is_some() => false,
+        // A statement that fires triggers runs again without them.
+        Plan::Ddl(..) | Plan::Access(_) if prepared.procedural.is_some() => false,
         Plan::Ddl(ddl, _) => match (&ddl.request, ddl.replication()) {
             // This is one step of a plugin statement, which is recorded as a whole.
             (Some(DdlRequest::Plugin(_)), _) => false,

@@ -184,6 +184,7 @@ fn decode_any(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
         SqlType::Record | SqlType::Composite(_) => Datum::Record(Record::decode(ty, bytes)?),
         SqlType::Collated(ty) => decode(ty.base(), bytes)?,
         SqlType::Trigger
+        | SqlType::EventTrigger
         | SqlType::AnyElement
         | SqlType::AnyArray
         | SqlType::AnyNonArray

@@ -286,6 +286,10 @@ impl FunctionDef {
         self.returns.ty == Some(SqlType::Trigger)
     }
 
+    pub fn is_event_trigger(&self) -> bool {
+        self.returns.ty == Some(SqlType::EventTrigger)
+    }
+
     /// Returns the name of the routine's language.
     pub fn language(&self) -> &'static str {
         match self.body {

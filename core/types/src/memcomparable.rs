@@ -438,6 +438,7 @@ fn decode_body(ty: SqlType, input: &mut KeyReader) -> SqlResult<Datum> {
         | SqlType::Void
         | SqlType::Refcursor
         | SqlType::Trigger
+        | SqlType::EventTrigger
         | SqlType::AnyElement
         | SqlType::AnyArray
         | SqlType::AnyNonArray

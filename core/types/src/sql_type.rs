@@ -242,9 +242,10 @@ sql_types! {
     RecordArray = 178: row(2287, "_record", "record[]", -1, 'A', false, 0),
     /// The name of a cursor.
     Refcursor = 76: row(1790, "refcursor", "refcursor", -1, 'U', false, 0),
-    /// The result type of a trigger function. It and the polymorphic types that follow occur only
-    /// in the signatures of routines, and have no values.
+    /// The result type of a trigger function. It, `event_trigger` and the polymorphic types that
+    /// follow occur only in the signatures of routines, and have no values.
     Trigger = 77: row(2279, "trigger", "trigger", 4, 'P', false, 0),
+    EventTrigger = 125: row(3838, "event_trigger", "event_trigger", 4, 'P', false, 0),
     AnyElement = 78: row(2283, "anyelement", "anyelement", 4, 'P', false, 0),
     AnyArray = 79: row(2277, "anyarray", "anyarray", -1, 'P', false, 0),
     AnyNonArray = 80: row(2776, "anynonarray", "anynonarray", 4, 'P', false, 0),
@@ -495,7 +496,7 @@ impl SqlType {
 
     /// Returns whether the type of a parameter or result is determined by each call.
     pub fn is_polymorphic(self) -> bool {
-        self.is_signature_only() && self != SqlType::Trigger
+        (SqlType::AnyElement..=SqlType::AnyCompatibleArray).contains(&self)
     }
 }
 

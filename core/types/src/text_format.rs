@@ -80,6 +80,7 @@ fn parse_plain(
         SqlType::Void => Datum::text(""),
         SqlType::Refcursor => Datum::Text(checked_text(text)?),
         SqlType::Trigger
+        | SqlType::EventTrigger
         | SqlType::AnyElement
         | SqlType::AnyArray
         | SqlType::AnyNonArray

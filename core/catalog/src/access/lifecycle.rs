@@ -171,6 +171,8 @@ impl Catalog {
         let mut lines: Vec<String> = dependents.iter().map(line).collect();
         let extensions = self.extensions.iter().filter(|def| def.owner == role);
         lines.extend(extensions.map(|def| format!("owner of extension {}", def.extension.name())));
+        let triggers = self.event_triggers.iter().filter(|def| def.owner == role);
+        lines.extend(triggers.map(|def| format!("owner of event trigger {}", def.name)));
         let publications = self.replication.publications.values().filter(|def| def.owner == role);
         lines.extend(publications.map(|def| format!("owner of publication {}", def.name)));
         let subscriptions = self.replication.subscriptions.values().filter(|def| def.owner == role);

@@ -1,5 +1,5 @@
-//! The functions of `pg_catalog` that run like user-defined ones, because they execute queries or are
-//! called by triggers.
+//! The functions of `pg_catalog` that run like user-defined ones, because they execute queries, are
+//! called by triggers or describe the event of one.
 
 use std::sync::{Arc, LazyLock};
 
@@ -15,6 +15,38 @@ use crate::roles::ADMIN;
 pub const VECTOR_TRIGGER: u32 = 3752;
 /// The OID of `tsvector_update_trigger_column`, which is implemented in the same way.
 pub const VECTOR_TRIGGER_COLUMN: u32 = 3753;
+/// The OIDs of `pg_event_trigger_ddl_commands` and `pg_event_trigger_dropped_objects`, which are
+/// implemented natively too.
+pub const DDL_COMMANDS: u32 = 4568;
+pub const DROPPED_OBJECTS: u32 = 3566;
+
+const COMMAND_COLUMNS: &[(&str, SqlType)] = &[
+    ("classid", SqlType::Oid),
+    ("objid", SqlType::Oid),
+    ("objsubid", SqlType::Int4),
+    ("command_tag", SqlType::Text),
+    ("object_type", SqlType::Text),
+    ("schema_name", SqlType::Text),
+    ("object_identity", SqlType::Text),
+    ("in_extension", SqlType::Bool),
+    // In PostgreSQL, this is a parse tree that only C code can read.
+    ("command", SqlType::Text),
+];
+
+const DROPPED_COLUMNS: &[(&str, SqlType)] = &[
+    ("classid", SqlType::Oid),
+    ("objid", SqlType::Oid),
+    ("objsubid", SqlType::Int4),
+    ("original", SqlType::Bool),
+    ("normal", SqlType::Bool),
+    ("is_temporary", SqlType::Bool),
+    ("object_type", SqlType::Text),
+    ("schema_name", SqlType::Text),
+    ("object_name", SqlType::Text),
+    ("object_identity", SqlType::Text),
+    ("address_names", SqlType::TextArray),
+    ("address_args", SqlType::TextArray),
+];
 
 const STATISTICS: &str = "BEGIN RETURN QUERY SELECT * FROM pg_catalog.ts_stat($1, ''); END";
 
@@ -39,12 +71,15 @@ BEGIN
     RETURN ts_rewrite(result, 'a <9999> a', 'a <9999> a');
 END";
 
-static ROUTINES: LazyLock<[Arc<FunctionDef>; 7]> = LazyLock::new(|| {
+static ROUTINES: LazyLock<[Arc<FunctionDef>; 9]> = LazyLock::new(|| {
     use SqlType::{Int4, Int8, Oid, Text, Trigger, TsQuery};
     let value = |ty| FunctionReturn { ty: Some(ty), ..FunctionReturn::default() };
-    let columns = [("word", Text), ("ndoc", Int4), ("nentry", Int4)];
-    let columns = columns.map(|(name, ty)| (name.to_owned(), ty)).into();
-    let rows = FunctionReturn { is_set: true, columns, ..FunctionReturn::default() };
+    let set_of = |columns: &[(&str, SqlType)]| {
+        let columns = columns.iter().map(|(name, ty)| ((*name).to_owned(), *ty)).collect();
+        FunctionReturn { is_set: true, columns, ..FunctionReturn::default() }
+    };
+    let rows = set_of(&[("word", Text), ("ndoc", Int4), ("nentry", Int4)]);
+    let (commands, dropped) = (set_of(COMMAND_COLUMNS), set_of(DROPPED_COLUMNS));
     [
         routine(2878, "pg_stat_get_live_tuples", &[Oid], value(Int8), &counter("n_live_tup")),
         routine(2879, "pg_stat_get_dead_tuples", &[Oid], value(Int8), &counter("n_dead_tup")),
@@ -53,6 +88,8 @@ static ROUTINES: LazyLock<[Arc<FunctionDef>; 7]> = LazyLock::new(|| {
         routine(3690, "ts_stat", &[Text, Text], rows, STATISTICS_BY_WEIGHT),
         routine(VECTOR_TRIGGER, "tsvector_update_trigger", &[], value(Trigger), ""),
         routine(VECTOR_TRIGGER_COLUMN, "tsvector_update_trigger_column", &[], value(Trigger), ""),
+        routine(DDL_COMMANDS, "pg_event_trigger_ddl_commands", &[], commands, ""),
+        routine(DROPPED_OBJECTS, "pg_event_trigger_dropped_objects", &[], dropped, ""),
     ]
 });
 

@@ -31,6 +31,7 @@ pub const PG_PUBLICATION: u32 = 6_104;
 pub const PG_SUBSCRIPTION: u32 = 6_100;
 pub const PG_EXTENSION: u32 = 3_079;
 pub const PG_COLLATION: u32 = 3_456;
+pub const PG_EVENT_TRIGGER: u32 = 3_466;
 /// The OID of `pg_authid`. It and `pg_database` are shared catalogs, so comments on their objects
 /// appear in `pg_shdescription`.
 pub const PG_AUTHID: u32 = 1_260;

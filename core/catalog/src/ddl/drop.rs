@@ -49,6 +49,8 @@ struct DropSet<'a> {
     types: Vec<&'a Arc<TypeDef>>,
     extensions: Vec<&'a ExtensionDef>,
     schemas: Vec<NamespaceId>,
+    /// The OIDs of the event triggers.
+    event_triggers: Vec<u32>,
 }
 
 /// The dependents of one statement's objects, in the groups and the order in which they are listed.
@@ -198,6 +200,7 @@ impl<'a> Resolver<'a> {
             ops.extend(rest.map(|rest| SchemaOp::AlterTable(Arc::new(rest))));
         }
         self.add_parts_of_types(&gone, &mut found);
+        self.add_event_triggers(&gone, &mut dropped.event_triggers, &mut found.functions);
         let Dependents { types, parts, views, functions, obstacle } = found;
         let dependents =
             Vec::from_iter([named, types, parts, views, functions].into_iter().flatten());
@@ -211,7 +214,26 @@ impl<'a> Resolver<'a> {
         ops.extend(dropped.types.iter().map(|def| SchemaOp::DropType(def.oid())));
         ops.extend(dropped.functions.iter().map(|def| SchemaOp::DropFunction(def.oid)));
         ops.extend(dropped.extensions.iter().map(|def| SchemaOp::DropExtension(def.oid)));
+        ops.extend(dropped.event_triggers.into_iter().map(SchemaOp::DropEventTrigger));
         Ok(ops)
+    }
+
+    /// Adds the remaining event triggers whose functions are `dropped` to `triggers`, and lists
+    /// them in `dependents`.
+    fn add_event_triggers(
+        &self,
+        dropped: &BTreeSet<TableId>,
+        triggers: &mut Vec<u32>,
+        dependents: &mut Vec<Dependent>,
+    ) {
+        for def in &self.catalog.event_triggers {
+            let function = TableId(def.function);
+            if dropped.contains(&function) && !triggers.contains(&def.oid) {
+                let object = format!("event trigger {}", def.name);
+                dependents.push(Dependent { object, depends_on: self.describe_source(function) });
+                triggers.push(def.oid);
+            }
+        }
     }
 
     /// Returns the remaining relations that may depend on an object in `dropped`, in ID order. The
@@ -494,6 +516,8 @@ impl<'a> Resolver<'a> {
                 is_dropped(def.owner, &def.schema, describe_extension(def.extension))
             }),
         );
+        let triggers = catalog.event_triggers.iter().filter(|def| roles.contains(&def.owner));
+        gone.event_triggers.extend(triggers.map(|def| def.oid));
         let mut ops = self.drop_with_dependents(gone, SEVERAL_OBJECTS, cascade, named)?;
         self.remove_roles_from_policies(roles, &mut ops);
         ops.extend(self.drop_owned_publications(roles));
@@ -582,7 +606,8 @@ impl<'a> Resolver<'a> {
         }));
         let named = named.collect();
         let schemas = dropped.iter().map(|schema| schema.id).collect();
-        let gone = DropSet { relations, functions, types, extensions, schemas };
+        let gone =
+            DropSet { relations, functions, types, extensions, schemas, ..DropSet::default() };
         let mut ops = self.drop_with_dependents(gone, &description, request.cascade, named)?;
         ops.extend(dropped.iter().map(|namespace| SchemaOp::DropNamespace(namespace.id)));
         Ok(ops)

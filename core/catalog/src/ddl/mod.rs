@@ -18,6 +18,7 @@ mod dependencies;
 mod distribution;
 mod domains;
 mod drop;
+mod event_triggers;
 mod exclusions;
 mod extensions;
 mod foreign_keys;
@@ -67,14 +68,15 @@ use basalt_types::user_type::TypeDef;
 use bytes::Bytes;
 
 use crate::databases::DatabaseDef;
+use crate::event_triggers::EventTriggerDef;
 use crate::plugins::PluginChange;
 use crate::replication::ReplicationChange;
 pub use attributes::{Attribute, AttributeChange};
 pub use collations::CollationRequest;
 pub use comments::{
     Comment, CommentRequest, CommentTarget, Comments, PG_AUTHID, PG_CLASS, PG_COLLATION,
-    PG_CONSTRAINT, PG_DATABASE, PG_EXTENSION, PG_NAMESPACE, PG_PROC, PG_PUBLICATION,
-    PG_SUBSCRIPTION, PG_TYPE,
+    PG_CONSTRAINT, PG_DATABASE, PG_EVENT_TRIGGER, PG_EXTENSION, PG_NAMESPACE, PG_PROC,
+    PG_PUBLICATION, PG_SUBSCRIPTION, PG_TYPE,
 };
 pub use concurrent_indexes::IndexStage;
 pub use constraints::{
@@ -85,6 +87,7 @@ pub use databases::{DatabaseAction, DatabaseProperties, DatabaseRequest, NewData
 pub use definitions::TreeKind;
 pub use drop::needed_by_constraint;
 pub(crate) use drop::{describe_policy, describe_relation, format_dependents, qualified_name};
+pub use event_triggers::{EventTriggerChange, EventTriggerRequest};
 pub use extensions::{ExtensionRequest, PLPGSQL, undefined_extension};
 pub use foreign_keys::check_truncated;
 pub use functions::{Functions, bound_objects};
@@ -159,6 +162,10 @@ pub enum SchemaOp {
     DropDatabase(DatabaseId),
     /// Stores or removes a publication or subscription.
     ChangeReplication(ReplicationChange),
+    /// Creates or updates an event trigger.
+    PutEventTrigger(EventTriggerDef),
+    /// Drops the event trigger with this OID.
+    DropEventTrigger(u32),
 }
 
 /// The members of a [`SchemaOp::Batch`].
@@ -311,5 +318,9 @@ wire_enum!(SchemaOp {
     110 = PutExtension(def),
     111 = DropExtension(oid),
     190 = ChangeReplication(change),
+    #[since(2)]
+    200 = PutEventTrigger(def),
+    #[since(2)]
+    201 = DropEventTrigger(oid),
 });
 wire_struct!(BackfillSpec { table, copy, columns, sequences, converted });

@@ -138,6 +138,9 @@ impl Resolver<'_> {
             self.check_may_give_database(owner)?;
             ops.push(SchemaOp::AlterDatabase(DatabaseDef { owner, ..def.clone() }));
         }
+        for def in catalog.event_triggers.iter().filter(|def| from.contains(&def.owner)) {
+            ops.push(self.give_event_trigger(def.clone(), owner)?);
+        }
         ops.extend(self.reassign_replication(from, owner)?);
         Ok(SchemaOp::batch(ops))
     }

@@ -159,6 +159,7 @@ pub enum DdlRequest {
     Plugin(PluginChange),
     Database(super::DatabaseRequest),
     Replication(Box<ReplicationRequest>),
+    EventTrigger(super::EventTriggerRequest),
 }
 
 /// A schema-qualified object name.
@@ -799,6 +800,10 @@ impl Wire for DdlRequest {
                 w.u8(190);
                 request.write(w);
             }
+            DdlRequest::EventTrigger(request) => {
+                w.u8(200);
+                request.write(w);
+            }
             DdlRequest::Comment(request) => {
                 w.u8(15);
                 request.write(w);
@@ -851,6 +856,7 @@ impl Wire for DdlRequest {
             50 => DdlRequest::Plugin(Wire::read(r)?),
             90 => DdlRequest::Database(Wire::read(r)?),
             190 => DdlRequest::Replication(Wire::read(r)?),
+            200 => DdlRequest::EventTrigger(Wire::read(r)?),
             15 => DdlRequest::Comment(Wire::read(r)?),
             18 => DdlRequest::CreateFunction { def: Wire::read(r)?, or_replace: Wire::read(r)? },
             19 => DdlRequest::DropFunctions { oids: Wire::read(r)?, cascade: Wire::read(r)? },

@@ -104,6 +104,7 @@ impl Resolver<'_> {
             DdlRequest::Comment(request) => self.comment(request),
             DdlRequest::Database(request) => self.change_database(request),
             DdlRequest::Replication(request) => self.change_replication(request),
+            DdlRequest::EventTrigger(request) => self.change_event_trigger(request),
             DdlRequest::Plugin(change) => {
                 self.catalog.check(self.requester, Access::Administer)?;
                 let change = change.resolve(&self.catalog.plugins, self.version.0)?;

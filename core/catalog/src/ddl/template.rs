@@ -129,6 +129,7 @@ impl Copier {
             comments,
             acls: _,
             extensions: _,
+            event_triggers: _,
             replication,
         } = &mut copy;
         for oid in std::mem::take(&mut replication.subscriptions).into_keys() {

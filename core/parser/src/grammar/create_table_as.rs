@@ -46,6 +46,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
         engine,
         distribution,
         query,
+        is_select_into: false,
         is_view: false,
         with_data,
     };

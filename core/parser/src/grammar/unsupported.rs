@@ -30,7 +30,6 @@ const OBJECTS: &[&str] = &[
     "ACCESS METHOD",
     "CAST",
     "CONVERSION",
-    "EVENT TRIGGER",
     "FOREIGN DATA WRAPPER",
     "FOREIGN TABLE",
     "LANGUAGE",

@@ -161,6 +161,7 @@ fn create_materialized_view(cursor: &mut Cursor<'_>) -> SqlResult<Definition> {
         engine,
         distribution: None,
         query,
+        is_select_into: false,
         is_view: true,
         with_data: with_data(cursor),
     }))

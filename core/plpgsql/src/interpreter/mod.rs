@@ -134,6 +134,27 @@ impl Program {
             interpreter.trigger_result(call.row_type)
         })
     }
+
+    /// Runs the function of an event trigger for the `event` of a command with this `tag`.
+    ///
+    /// # Errors
+    /// As [`Program::call_function`].
+    pub fn call_event_trigger(
+        &self,
+        sql_runner: &mut dyn RoutineRunner,
+        event: &str,
+        tag: &str,
+    ) -> SqlResult<()> {
+        let Some(slots) = self.event_trigger else {
+            return Err(SqlError::internal("the function does not return event_trigger"));
+        };
+        Interpreter::run(self, sql_runner, SqlType::Void, |interpreter| {
+            for (slot, text) in slots.into_iter().zip([event, tag]) {
+                interpreter.values[slot] = Value::Plain(SqlType::Text, Datum::text(text));
+            }
+            interpreter.run_body()
+        })
+    }
 }
 
 impl<'a> Interpreter<'a> {

@@ -200,7 +200,9 @@ impl Parser<'_> {
             (mismatch, "function returning set")
         } else if def.is_procedure && !def.schema.is_empty() {
             (SqlState::SyntaxError, "a procedure")
-        } else if def.is_procedure || def.returns.ty == Some(SqlType::Void) {
+        } else if def.is_procedure
+            || matches!(def.returns.ty, Some(SqlType::Void | SqlType::EventTrigger))
+        {
             (mismatch, "function returning void")
         } else if !self.outputs.is_empty() {
             (mismatch, "function with OUT parameters")

@@ -130,12 +130,24 @@ impl<'a> Parser<'a> {
         let is_polymorphic = def.returns.ty.is_some_and(SqlType::is_polymorphic);
         let result = is_polymorphic.then(|| self.declare("$0", SqlType::Unknown));
         let trigger = self.trigger_variables()?;
+        let event_trigger = self.event_trigger_variables()?;
         let found = self.declare(if is_sql { "" } else { "found" }, SqlType::Bool);
         let body = if is_sql { self.sql_body()? } else { self.body()? };
         let name = if is_sql || def.oid == 0 { def.name.clone() } else { def.signature() };
         let Parser { variables, outputs, options, .. } = self;
         let name = name.into();
-        Ok(Program { name, variables, inputs, outputs, result, trigger, found, body, options })
+        Ok(Program {
+            name,
+            variables,
+            inputs,
+            outputs,
+            result,
+            trigger,
+            event_trigger,
+            found,
+            body,
+            options,
+        })
     }
 
     /// Declares the routine's parameters, and returns those that receive arguments.
@@ -185,6 +197,17 @@ impl<'a> Parser<'a> {
             }
         }
         Ok(Some(declared))
+    }
+
+    fn event_trigger_variables(&mut self) -> SqlResult<Option<[Slot; 2]>> {
+        if !self.def.is_event_trigger() {
+            return Ok(None);
+        }
+        if !self.def.parameters.is_empty() {
+            let message = "event trigger functions cannot have declared arguments";
+            return Err(SqlError::new(SqlState::InvalidFunctionDefinition, message));
+        }
+        Ok(Some(["tg_event", "tg_tag"].map(|name| self.declare(name, SqlType::Text))))
     }
 
     fn body(&mut self) -> SqlResult<Block> {

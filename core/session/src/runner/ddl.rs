@@ -22,6 +22,10 @@ pub async fn finish_ddl(
     tag: Tag,
 ) -> SqlResult<Tag> {
     let Plan::Ddl(Ddl { revoke, populate, .. }, _) = &prepared.plan else { return Ok(tag) };
+    // The routine context has completed the statement before its last event triggers.
+    if prepared.fires_event_triggers() {
+        return Ok(tag);
+    }
     let context = frontend.context();
     context.routines.temporary.borrow_mut().register(prepared, context.transaction.is_some());
     if let Some(revoke) = revoke {

@@ -20,7 +20,7 @@ use crate::engine::{Call, Engine, LockWait, Notice, Tag};
 use crate::listen_notify::ChannelAction;
 use crate::portal::no_statement;
 use crate::settings::{NO_ROLE, SESSION_AUTHORIZATION, Settings, is_transaction_mode};
-use crate::temporary_tables::drop_schema;
+use crate::temporary_tables::{drop_schema, plan_without_triggers};
 
 /// Runs the utility statement `stmt`, whose [described](super::describe) plan is `prepared`. It
 /// must not begin or end a transaction or savepoint, which only a client's transaction block can
@@ -260,7 +260,8 @@ async fn discard_temporary(frontend: &mut impl Frontend) -> SqlResult<()> {
         return Ok(());
     };
     let context = &SessionContext { transaction: own.transaction.clone(), ..own.internal() };
-    let prepared = &frontend.engine().prepare(context, &sql, &[])?;
+    let prepared =
+        &plan_without_triggers(&sql, &mut |sql| frontend.engine().prepare(context, sql, &[]))?;
     frontend
         .wait(async |engine, _, interrupt| {
             let call = Call { prepared, params: &[], context, interrupt };

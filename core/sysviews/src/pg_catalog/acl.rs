@@ -154,6 +154,17 @@ fn parse_item(users: &Users, item: &str) -> SqlResult<AclItem> {
     Ok(AclItem { grantee: id(&item[..at])?, grantor: id(grantor)?, privileges, grantable })
 }
 
+/// Returns the plural noun and the value of `defaclobjtype` for default privileges of this `kind`.
+pub(super) fn default_acl_objects(kind: AclKind) -> (&'static str, char) {
+    match kind {
+        AclKind::Sequence => ("sequences", 'S'),
+        AclKind::Function => ("functions", 'f'),
+        AclKind::Type => ("types", 'T'),
+        AclKind::Schema => ("schemas", 'n'),
+        _ => ("tables", 'r'),
+    }
+}
+
 /// Iterates over the default privileges of the database, each with its OID in `pg_default_acl`.
 pub(super) fn default_acls(catalog: &Catalog) -> impl Iterator<Item = (u32, DefaultAcl, &Acl)> {
     let stored = catalog.acls.iter().filter_map(|(object, acl)| match object {

@@ -7,14 +7,15 @@ use basalt_base::{NamespaceId, TableId, UserId};
 use basalt_catalog::access::AclObject;
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::{
-    PG_AUTHID, PG_CLASS, PG_EXTENSION, PG_NAMESPACE, bound_objects, check_condition,
-    generation_expr, literal_objects,
+    PG_AUTHID, PG_CLASS, PG_EVENT_TRIGGER, PG_EXTENSION, PG_NAMESPACE, bound_objects,
+    check_condition, generation_expr, literal_objects,
 };
 use basalt_catalog::index_deparse::{generation_inputs, plain_column};
 use basalt_catalog::replication::PublicationDef;
 use basalt_catalog::roles::{ADMIN, PUBLIC};
 use basalt_catalog::stored_tree::column_names;
 use basalt_expr::Expr;
+use basalt_fiber::preemption::charge;
 use basalt_types::composite::ROW_ARRAY_OID_OFFSET;
 use basalt_types::extension::Extension;
 use basalt_types::function_def::{FunctionBody, FunctionDef};
@@ -32,47 +33,50 @@ use super::types_and_functions::{PLPGSQL, all_parameters, result_oid};
 use super::{IndexInfo, schema_oid, visible_indexes};
 use crate::virtual_table::{VirtualTableContext, letter, user_relations};
 
-const PG_DEFAULT_ACL: u32 = 826;
+pub(super) const PG_DEFAULT_ACL: u32 = 826;
 const PG_DATABASE: u32 = 1262;
 const PG_LANGUAGE: u32 = 2612;
 const PG_OPCLASS: u32 = 2616;
-const PG_PUBLICATION: u32 = 6104;
-const PG_PUBLICATION_REL: u32 = 6106;
-const PG_PUBLICATION_NAMESPACE: u32 = 6237;
-const PG_TYPE: u32 = 1247;
-const PG_PROC: u32 = 1255;
-const PG_COLLATION: u32 = 3456;
-const PG_ATTRDEF: u32 = 2604;
-const PG_CONSTRAINT: u32 = 2606;
-const PG_REWRITE: u32 = 2618;
-const PG_TRIGGER: u32 = 2620;
-const PG_POLICY: u32 = 3256;
+pub(super) const PG_PUBLICATION: u32 = 6104;
+pub(super) const PG_PUBLICATION_REL: u32 = 6106;
+pub(super) const PG_PUBLICATION_NAMESPACE: u32 = 6237;
+pub(super) const PG_TYPE: u32 = 1247;
+pub(super) const PG_PROC: u32 = 1255;
+pub(super) const PG_COLLATION: u32 = 3456;
+pub(super) const PG_ATTRDEF: u32 = 2604;
+pub(super) const PG_CONSTRAINT: u32 = 2606;
+pub(super) const PG_REWRITE: u32 = 2618;
+pub(super) const PG_TRIGGER: u32 = 2620;
+pub(super) const PG_POLICY: u32 = 3256;
+
+/// The evaluation steps for finding one dependency.
+const EDGE_STEPS: usize = 20;
 
 /// An object, as `pg_depend` identifies it.
-#[derive(Clone, Copy)]
-struct Address {
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Address {
     /// The OID of the system catalog that lists the object.
-    class: u32,
-    oid: u32,
+    pub class: u32,
+    pub oid: u32,
     /// The one-based column number, or 0 for the whole object.
-    column: i32,
+    pub column: i32,
 }
 
 impl Address {
-    fn new(class: u32, oid: u32) -> Address {
+    pub fn new(class: u32, oid: u32) -> Address {
         Address { class, oid, column: 0 }
     }
 
-    fn column(table: &TableDef, position: u16) -> Address {
+    pub fn column(table: &TableDef, position: u16) -> Address {
         Address { class: PG_CLASS, oid: table.id.0, column: table.attnum(position).into() }
     }
 
-    fn of_type(def: &TypeDef) -> Address {
+    pub fn of_type(def: &TypeDef) -> Address {
         Address::new(if def.collation().is_some() { PG_COLLATION } else { PG_TYPE }, def.oid())
     }
 
     /// Returns the values of `classid`, `objid` and `objsubid`.
-    fn columns(self) -> [Datum; 3] {
+    pub fn columns(self) -> [Datum; 3] {
         [Datum::Oid(self.class), Datum::Oid(self.oid), Datum::Int4(self.column)]
     }
 }
@@ -80,11 +84,14 @@ impl Address {
 /// Returns the rows of `pg_depend`.
 pub(super) fn dependencies(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let catalog = &view.ring.catalog;
-    let mut all = Dependencies { catalog, rows: Vec::new() };
+    let mut all = Dependencies::new(catalog);
     user_relations(view).for_each(|relation| all.add_relation(relation));
     catalog.types.with_collations().for_each(|def| all.add_type(def));
     catalog.functions.iter().for_each(|function| all.add_function(function));
     publications(view).for_each(|publication| all.add_publication(publication));
+    for def in &catalog.event_triggers {
+        all.add(Address::new(PG_EVENT_TRIGGER, def.oid), Address::new(PG_PROC, def.function), 'n');
+    }
     for (oid, scope, _) in default_acls(catalog) {
         if let Some(schema) = scope.schema {
             all.add(Address::new(PG_DEFAULT_ACL, oid), Address::new(PG_NAMESPACE, schema.0), 'a');
@@ -97,7 +104,10 @@ pub(super) fn dependencies(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     }
     let plpgsql = Address::new(PG_EXTENSION, basalt_catalog::ddl::PLPGSQL.2);
     all.add(Address::new(PG_LANGUAGE, PLPGSQL), plpgsql, 'e');
-    all.rows
+    let row = |Edge { dependent, referenced, kind }: Edge| {
+        [&dependent.columns()[..], &referenced.columns(), &[letter(kind)]].concat()
+    };
+    all.edges.into_iter().map(row).collect()
 }
 
 /// Returns the rows of `pg_shdepend` for the databases, and for the objects of the current one.
@@ -142,6 +152,9 @@ pub(super) fn shared_dependencies(view: &VirtualTableContext<'_>) -> Vec<Vec<Dat
         }
     }
     publications(view).for_each(|def| add(Address::new(PG_PUBLICATION, def.oid), def.owner, 'o'));
+    for def in &catalog.event_triggers {
+        add(Address::new(PG_EVENT_TRIGGER, def.oid), def.owner, 'o');
+    }
     for (at, owner, object) in objects {
         if at.column == 0 {
             add(at, owner, 'o');
@@ -153,15 +166,29 @@ pub(super) fn shared_dependencies(view: &VirtualTableContext<'_>) -> Vec<Vec<Dat
     rows
 }
 
-struct Dependencies<'a> {
-    catalog: &'a Catalog,
-    rows: Vec<Vec<Datum>>,
+/// A row of `pg_depend`.
+#[derive(Clone, Copy)]
+pub(super) struct Edge {
+    pub dependent: Address,
+    pub referenced: Address,
+    /// The value of `deptype`.
+    pub kind: char,
 }
 
-impl Dependencies<'_> {
-    /// Adds a row. `kind` is its `deptype`.
+/// The dependencies of some of the objects in a catalog.
+pub(super) struct Dependencies<'a> {
+    catalog: &'a Catalog,
+    pub edges: Vec<Edge>,
+}
+
+impl<'a> Dependencies<'a> {
+    pub fn new(catalog: &'a Catalog) -> Dependencies<'a> {
+        Dependencies { catalog, edges: Vec::new() }
+    }
+
     fn add(&mut self, dependent: Address, referenced: Address, kind: char) {
-        self.rows.push([&dependent.columns()[..], &referenced.columns(), &[letter(kind)]].concat());
+        charge(EDGE_STEPS);
+        self.edges.push(Edge { dependent, referenced, kind });
     }
 
     /// Adds a normal dependency on each of the user-defined objects `oids`.
@@ -253,7 +280,7 @@ impl Dependencies<'_> {
         }
     }
 
-    fn add_relation(&mut self, relation: &TableDef) {
+    pub fn add_relation(&mut self, relation: &TableDef) {
         let own = Address::new(PG_CLASS, relation.id.0);
         self.add_schema(own, &relation.schema);
         if let Some(sequence) = relation.sequence() {
@@ -389,7 +416,7 @@ impl Dependencies<'_> {
         self.add_checks(&table.constraints.checks);
     }
 
-    fn add_publication(&mut self, publication: &PublicationDef) {
+    pub fn add_publication(&mut self, publication: &PublicationDef) {
         let whole = Address::new(PG_PUBLICATION, publication.oid);
         for (id, published) in &publication.tables {
             let (own, table) =
@@ -428,7 +455,7 @@ impl Dependencies<'_> {
         }
     }
 
-    fn add_type(&mut self, def: &TypeDef) {
+    pub fn add_type(&mut self, def: &TypeDef) {
         let own = Address::of_type(def);
         self.add_schema(own, &def.schema);
         if def.collation().is_none() {
@@ -455,7 +482,7 @@ impl Dependencies<'_> {
         }
     }
 
-    fn add_function(&mut self, function: &FunctionDef) {
+    pub fn add_function(&mut self, function: &FunctionDef) {
         let own = Address::new(PG_PROC, function.oid);
         self.add_schema(own, &function.schema);
         if function.body == FunctionBody::Plpgsql {

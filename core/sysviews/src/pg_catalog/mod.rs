@@ -96,7 +96,7 @@ pub(super) fn tables() -> impl Iterator<Item = &'static VirtualTable> {
         .chain([&rebalance_progress::TABLE, &cold_storage::TABLE, &column_stats::TABLE])
         .chain(&cumulative_stats::TABLES)
         .chain(&sequences::TABLES)
-        .chain([&triggers::TABLE])
+        .chain([&triggers::TABLE, &triggers::EVENT_TRIGGERS])
         .chain(&partitions::TABLES)
         .chain(&policies::TABLES)
         .chain(&publications::TABLES)

@@ -207,13 +207,7 @@ fn ranges(_: &VirtualTableContext<'_>) -> Vec<SparseRow> {
 fn default_acls(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let users = &view.ring.catalog.users;
     let row = |(oid, scope, acl): (u32, DefaultAcl, &Acl)| {
-        let kind = match scope.kind {
-            AclKind::Sequence => 'S',
-            AclKind::Function => 'f',
-            AclKind::Type => 'T',
-            AclKind::Schema => 'n',
-            _ => 'r',
-        };
+        let (_, kind) = super::acl::default_acl_objects(scope.kind);
         vec![
             ("oid", Datum::Oid(oid)),
             ("defaclrole", Datum::Oid(scope.creator.0)),

@@ -1,10 +1,11 @@
-//! `pg_trigger` and `information_schema.triggers`. Foreign keys have no triggers.
+//! `pg_trigger`, `pg_event_trigger` and `information_schema.triggers`. Foreign keys have no triggers.
 
 use basalt_ast::{Expr, NodeMut, Visit};
 use basalt_catalog::canonical_form::Style;
 use basalt_catalog::catalog::Catalog;
+use basalt_catalog::event_triggers::EventTriggerDef;
 use basalt_catalog::stored_tree;
-use basalt_types::SqlType::{Bool, Bytea, Char, Int2, Int2Vector, Name, Oid, Text};
+use basalt_types::SqlType::{Bool, Bytea, Char, Int2, Int2Vector, Name, Oid, Text, TextArray};
 use basalt_types::schema::{Deferral, TableDef};
 use basalt_types::trigger::{TriggerDef, TriggerEvent, TriggerFiring, TriggerTiming};
 use basalt_types::{Datum, stored_name};
@@ -127,12 +128,7 @@ fn trigger_row(catalog: &Catalog, table: &TableDef, trigger: &TriggerDef) -> Vec
         text(trigger.name.as_str()),
         Datum::Oid(trigger.function),
         small(type_bits(trigger)),
-        letter(match trigger.firing {
-            TriggerFiring::Origin => 'O',
-            TriggerFiring::Disabled => 'D',
-            TriggerFiring::Replica => 'R',
-            TriggerFiring::Always => 'A',
-        }),
+        firing_letter(trigger.firing),
         Datum::Bool(false),
         Datum::Oid(0),
         Datum::Oid(0),
@@ -186,4 +182,41 @@ pub(super) fn information_schema_rows(view: &VirtualTableContext<'_>) -> Vec<Vec
         }
     }
     rows
+}
+
+pub(super) static EVENT_TRIGGERS: VirtualTable = table(
+    basalt_catalog::ddl::PG_EVENT_TRIGGER,
+    "pg_event_trigger",
+    &[
+        ("oid", Oid),
+        ("evtname", Name),
+        ("evtevent", Name),
+        ("evtowner", Oid),
+        ("evtfoid", Oid),
+        ("evtenabled", Char),
+        ("evttags", TextArray),
+    ],
+    |view| view.ring.catalog.event_triggers.iter().map(event_trigger_row).collect(),
+);
+
+fn event_trigger_row(def: &EventTriggerDef) -> Vec<Datum> {
+    let tags = def.tags.iter().map(|tag| text(tag.as_str()));
+    vec![
+        Datum::Oid(def.oid),
+        text(def.name.as_str()),
+        text(def.event.name()),
+        Datum::Oid(def.owner.0),
+        Datum::Oid(def.function),
+        firing_letter(def.firing),
+        if def.tags.is_empty() { Datum::Null } else { array(tags) },
+    ]
+}
+
+fn firing_letter(firing: TriggerFiring) -> Datum {
+    letter(match firing {
+        TriggerFiring::Origin => 'O',
+        TriggerFiring::Disabled => 'D',
+        TriggerFiring::Replica => 'R',
+        TriggerFiring::Always => 'A',
+    })
 }

@@ -19,8 +19,6 @@ use super::DdlBinder;
 use super::alter::alter_request;
 use super::create_table::{already_exists, check_column_count};
 
-const TAG: &str = "CREATE TABLE AS";
-
 impl DdlBinder<'_, '_> {
     pub(super) fn create_table_as(&mut self, stmt: &CreateTableAsStmt) -> SqlResult<Ddl> {
         self.variables = stmt.variables.clone().filter(|_| !stmt.is_view).unwrap_or_default();
@@ -37,7 +35,11 @@ impl DdlBinder<'_, '_> {
             binder.resolve_query(stmt.query.clone())?
         };
         let query = self.current_query(&tree)?;
-        let tag = if stmt.is_view { "CREATE MATERIALIZED VIEW" } else { TAG };
+        let tag = match stmt {
+            CreateTableAsStmt { is_view: true, .. } => "CREATE MATERIALIZED VIEW",
+            CreateTableAsStmt { is_select_into: true, .. } => "SELECT INTO",
+            _ => "CREATE TABLE AS",
+        };
         let (schema, temporary) = self.new_table_schema(&stmt.name, stmt.temporary)?;
         let name = &stmt.name.name;
         if self.context.catalog.relation(&schema, name).is_some() {

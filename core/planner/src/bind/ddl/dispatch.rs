@@ -59,6 +59,7 @@ impl DdlBinder<'_, '_> {
             }
             Definition::Statistics(stmt) => self.statistics_statement(stmt),
             Definition::Trigger(stmt) => self.trigger_statement(stmt),
+            Definition::EventTrigger(stmt) => self.event_trigger_statement(stmt),
             Definition::Attach(stmt) => self.attach_statement(stmt),
             Definition::Policy(stmt) => self.policy_statement(stmt),
             Definition::Replication(stmt) => self.replication_statement(stmt),

@@ -13,6 +13,7 @@ mod create_table_as;
 mod database;
 mod dispatch;
 mod drop;
+mod event_trigger;
 mod exclusion;
 mod extension;
 mod foreign_key;

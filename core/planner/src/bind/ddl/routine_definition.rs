@@ -361,9 +361,6 @@ impl DdlBinder<'_, '_> {
             return self.column_type(name, column);
         }
         if !type_name.is_array {
-            if name.name == "event_trigger" && self.find_type(name).is_none() {
-                return Err(SqlError::unsupported("an event trigger function"));
-            }
             let is_pseudo = |ty: &SqlType| ty.is_signature_only() && ty.info().name == name.name;
             if let Some(ty) = SqlType::ALL.into_iter().find(is_pseudo) {
                 return Ok((ty, None));
@@ -521,14 +518,16 @@ fn alter_tag(kind: RoutineKind) -> &'static str {
 fn check_pseudo_types(def: &FunctionDef) -> SqlResult<()> {
     let is_sql = def.body != FunctionBody::Plpgsql;
     let language = if is_sql { "SQL" } else { "PL/pgSQL" };
-    if def.is_trigger() && is_sql {
-        return Err(invalid_definition("SQL functions cannot return type trigger"));
+    if let (Some(ty @ (SqlType::Trigger | SqlType::EventTrigger)), true) = (def.returns.ty, is_sql)
+    {
+        let message = format!("SQL functions cannot return type {}", ty.info().sql_name);
+        return Err(SqlError::new(SqlState::InvalidFunctionDefinition, message));
     }
     if let Some(ty) = def
         .parameters
         .iter()
         .map(|of| of.ty)
-        .find(|ty| matches!(ty, SqlType::Trigger | SqlType::Void))
+        .find(|ty| matches!(ty, SqlType::Trigger | SqlType::EventTrigger | SqlType::Void))
     {
         let message = format!("{language} functions cannot accept type {}", ty.info().sql_name);
         return Err(SqlError::new(SqlState::FeatureNotSupported, message));

@@ -61,7 +61,7 @@ impl Binder<'_> {
             return Ok(SqlType::Composite(row));
         }
         match (def.returns.ty, def.returns.columns.as_slice()) {
-            (Some(SqlType::Trigger), _) => {
+            (Some(SqlType::Trigger | SqlType::EventTrigger), _) => {
                 let message = "trigger functions can only be called as triggers";
                 Err(SqlError::new(SqlState::FeatureNotSupported, message))
             }

@@ -2,26 +2,36 @@
 //! manual, "Object Information and Addressing Functions"). An object that does not exist gives NULL.
 
 use basalt_base::{SqlError, SqlResult, TableId, UserId};
-use basalt_types::schema::{RelationKind, TableDef};
+use basalt_catalog::access::DefaultAcl;
+use basalt_types::schema::{RelationKind, TableDef, TableRef};
+use basalt_types::user_type::TypeKind;
 use basalt_types::{Datum, SqlType, quote_identifier};
 
 use super::{RingFunctions, text_or_null};
+use crate::pg_catalog::acl::{default_acl_objects, default_acls};
+use crate::pg_catalog::dependencies::Address;
 use crate::pg_catalog::relations::{default_oid, rule_oid};
 use crate::pg_catalog::types_and_functions::PLPGSQL;
-use crate::pg_catalog::{operator_classes, schemas, triggers, visible_indexes};
+use crate::pg_catalog::{operator_classes, schemas, visible_indexes};
 use crate::virtual_table;
 
 /// The ways to name one object.
 #[derive(Default)]
-struct Identity {
+pub(super) struct Identity {
     /// The result of `pg_describe_object`.
     description: String,
-    kind: &'static str,
-    schema: Option<String>,
+    pub kind: &'static str,
+    /// The schema of the object, or of the relation that it belongs to.
+    pub schema: Option<String>,
+    /// Whether the object has no schema of its own, because it is a trigger, for example.
+    pub is_attached: bool,
     /// The name, if it identifies the object within its schema.
-    name: Option<String>,
+    pub name: Option<String>,
     /// The text that identifies the object under any search path.
-    qualified: String,
+    pub qualified: String,
+    /// The names and arguments by which `pg_get_object_address` finds the object in PostgreSQL.
+    pub address: Vec<String>,
+    pub arguments: Vec<String>,
 }
 
 fn qualify(schema: &str, name: &str) -> String {
@@ -31,23 +41,30 @@ fn qualify(schema: &str, name: &str) -> String {
 impl Identity {
     /// Returns the identity of an object that is in no schema.
     fn global(kind: &'static str, name: &str) -> Identity {
-        let (description, qualified) = (format!("{kind} {name}"), quote_identifier(name));
-        Identity { description, kind, schema: None, name: Some(qualified.clone()), qualified }
+        Identity {
+            description: format!("{kind} {name}"),
+            kind,
+            name: Some(name.to_owned()),
+            qualified: quote_identifier(name),
+            address: vec![name.to_owned()],
+            ..Identity::default()
+        }
     }
 
     /// Returns the identity of an object in `schema`, which the search path shows as `shown`.
     fn in_schema(kind: &'static str, schema: &str, name: &str, shown: &str) -> Identity {
         Identity {
             description: format!("{kind} {shown}"),
-            kind,
-            schema: Some(quote_identifier(schema)),
-            name: Some(quote_identifier(name)),
+            schema: Some(schema.to_owned()),
             qualified: qualify(schema, name),
+            address: vec![schema.to_owned(), name.to_owned()],
+            ..Identity::global(kind, name)
         }
     }
 
     /// Returns the identity of the constraint, trigger, policy or rule `name` of this relation.
-    fn member(self, kind: &'static str, name: &str) -> Identity {
+    fn member(mut self, kind: &'static str, name: &str) -> Identity {
+        self.address.push(name.to_owned());
         Identity {
             description: format!(
                 "{} {name} on {}",
@@ -55,10 +72,31 @@ impl Identity {
                 self.description
             ),
             kind,
-            schema: self.schema.filter(|_| kind == "table constraint"),
+            is_attached: kind != "table constraint",
             name: None,
             qualified: format!("{} on {}", quote_identifier(name), self.qualified),
+            ..self
         }
+    }
+
+    /// Returns the identity of this table's or schema's entry in `publication`.
+    fn published(self, kind: &'static str, publication: &str) -> Identity {
+        Identity {
+            description: format!(
+                "publication of {} in publication {publication}",
+                self.description
+            ),
+            kind,
+            qualified: format!("{} in publication {publication}", self.qualified),
+            address: self.address,
+            arguments: vec![publication.to_owned()],
+            ..Identity::default()
+        }
+    }
+
+    /// Returns the schema in the object's own row of the catalog, if it has one.
+    pub fn own_schema(&self) -> Option<&str> {
+        self.schema.as_deref().filter(|_| !self.is_attached)
     }
 }
 
@@ -73,20 +111,27 @@ impl RingFunctions<'_> {
         let field: fn(Identity) -> Option<String> = match function {
             "pg_describe_object" => |of| Some(of.description),
             "pg_identify_object_type" => |of| Some(of.kind.to_owned()),
-            "pg_identify_object_schema" => |of| of.schema,
-            "pg_identify_object_name" => |of| of.name,
+            "pg_identify_object_schema" => |of| of.own_schema().map(quote_identifier),
+            "pg_identify_object_name" => |of| of.name.as_deref().map(quote_identifier),
             "pg_identify_object_identity" => |of| Some(of.qualified),
             _ => return None,
         };
-        Some(self.identify(*class, *oid, *column).map(|found| {
+        let address = Address { class: *class, oid: *oid, column: *column };
+        Some(self.identify(address, None).map(|found| {
             let value = text_or_null(found.and_then(field));
             if function == "pg_describe_object" { value } else { virtual_table::array([value]) }
         }))
     }
 
-    fn identify(&self, class: u32, oid: u32, column: i32) -> SqlResult<Option<Identity>> {
+    /// Returns the identity of the object at `address`, or `None` if it does not exist. A part of a
+    /// relation is looked for in `owner` first.
+    pub(super) fn identify(
+        &self,
+        Address { class, oid, column }: Address,
+        owner: Option<&TableRef>,
+    ) -> SqlResult<Option<Identity>> {
         let catalog = &self.ring.catalog;
-        let mut tables = catalog.tables.iter();
+        let mut tables = owner.into_iter().chain(catalog.tables.iter());
         Ok(match virtual_table::by_oid(class).map_or("", |table| table.name) {
             "" if class == 0 && oid == 0 => None,
             "pg_class" if column == 0 => self.relation_identity(oid),
@@ -101,15 +146,14 @@ impl RingFunctions<'_> {
             }
             "pg_constraint" => tables
                 .find_map(|table| {
-                    let name = constraint_name(table, oid)?;
+                    let (_, name) = constraints_of(table).find(|(known, _)| *known == oid)?;
                     Some(self.relation_identity(table.id.0)?.member("table constraint", name))
                 })
                 .or_else(|| self.domain_constraint_identity(oid)),
-            "pg_trigger" => {
-                triggers::all(catalog).find(|(_, of)| of.oid == oid).and_then(|(table, trigger)| {
-                    Some(self.relation_identity(table.id.0)?.member("trigger", &trigger.name))
-                })
-            }
+            "pg_trigger" => tables.find_map(|table| {
+                let trigger = table.constraints.triggers.iter().find(|of| of.oid == oid)?;
+                Some(self.relation_identity(table.id.0)?.member("trigger", &trigger.name))
+            }),
             "pg_policy" => tables.find_map(|table| {
                 let policy = table.security.policies.iter().find(|of| of.oid == oid)?;
                 Some(self.relation_identity(table.id.0)?.member("policy", &policy.name))
@@ -140,12 +184,75 @@ impl RingFunctions<'_> {
                 name.map(|name| Identity::global("extension", name))
             }
             "pg_attrdef" => tables.find_map(|table| self.default_identity(table, oid)),
+            listing => return self.identify_other(listing, class, oid),
+        })
+    }
+
+    /// Continues [`RingFunctions::identify`] for the catalog `class`, whose name is `listing`.
+    fn identify_other(&self, listing: &str, class: u32, oid: u32) -> SqlResult<Option<Identity>> {
+        let catalog = &self.ring.catalog;
+        let mut publications = catalog.replication.publications.values();
+        Ok(match listing {
+            "pg_collation" if oid >= TableId::FIRST_USER.0 => {
+                catalog.types.by_oid(oid).map(|def| {
+                    let (schema, name) = (&def.schema, def.name());
+                    let is_visible = self.collation_is_visible(oid);
+                    let shown =
+                        if is_visible { quote_identifier(name) } else { qualify(schema, name) };
+                    Identity::in_schema("collation", schema, name, &shown)
+                })
+            }
+            "pg_event_trigger" => {
+                let found = catalog.event_triggers.iter().find(|def| def.oid == oid);
+                found.map(|def| Identity::global("event trigger", &def.name))
+            }
+            "pg_subscription" => {
+                let found = catalog.replication.subscriptions.get(&oid);
+                found.map(|def| Identity::global("subscription", &def.name))
+            }
+            "pg_publication" => {
+                let found = catalog.replication.publications.get(&oid);
+                found.map(|def| Identity::global("publication", &def.name))
+            }
+            "pg_publication_rel" => publications.find_map(|def| {
+                let (table, _) = def.tables.iter().find(|(_, entry)| entry.oid == oid)?;
+                Some(self.relation_identity(table.0)?.published("publication relation", &def.name))
+            }),
+            "pg_publication_namespace" => publications.find_map(|def| {
+                let (schema, _) = def.schemas.iter().find(|(_, entry)| **entry == oid)?;
+                let schema = Identity::global("schema", &catalog.namespaces.by_id(*schema)?.name);
+                Some(schema.published("publication namespace", &def.name))
+            }),
+            "pg_default_acl" => {
+                let found = default_acls(catalog).find(|(known, ..)| *known == oid);
+                found.map(|(_, scope, _)| self.default_acl_identity(scope))
+            }
             _ => {
                 return Err(SqlError::unsupported(format_args!(
                     "describing an object of the catalog with OID {class}"
                 )));
             }
         })
+    }
+
+    fn default_acl_identity(&self, scope: DefaultAcl) -> Identity {
+        let catalog = &self.ring.catalog;
+        let role = catalog.users.name(scope.creator);
+        let schema = scope.schema.and_then(|id| catalog.namespaces.by_id(id));
+        let schema = schema.map(|schema| schema.name.as_str());
+        let place = schema.map(|name| format!(" in schema {}", quote_identifier(name)));
+        let (place, noun) = (place.unwrap_or_default(), scope.kind.noun());
+        let (objects, letter) = default_acl_objects(scope.kind);
+        Identity {
+            description: format!(
+                "default privileges on new {noun}s belonging to role {role}{place}"
+            ),
+            kind: "default acl",
+            qualified: format!("for role {}{place} on {objects}", quote_identifier(role)),
+            address: [role].into_iter().chain(schema).map(str::to_owned).collect(),
+            arguments: vec![letter.to_string()],
+            ..Identity::default()
+        }
     }
 
     fn relation_identity(&self, oid: u32) -> Option<Identity> {
@@ -166,13 +273,26 @@ impl RingFunctions<'_> {
     }
 
     fn column_identity(&self, oid: u32, number: i32) -> Option<Identity> {
-        let (table, relation) =
-            (self.ring.catalog.by_id(TableId(oid))?, self.relation_identity(oid)?);
-        let column = table.columns.get(table.position_of_attnum(number)?)?;
+        let (catalog, mut relation) = (&self.ring.catalog, self.relation_identity(oid)?);
+        let name = match catalog.by_id(TableId(oid)) {
+            Some(table) => &table.columns.get(table.position_of_attnum(number)?)?.name,
+            None => catalog.types.iter().find_map(|def| match &def.kind {
+                TypeKind::Composite(row) if row.relation_oid == oid => {
+                    Some(&row.fields[row.position(u32::try_from(number).ok()?)?].name)
+                }
+                _ => None,
+            })?,
+        };
+        relation.address.push(name.clone());
         Some(Identity {
-            description: format!("column {} of {}", column.name, relation.description),
-            kind: if table.view().is_some() { "view column" } else { "table column" },
-            qualified: format!("{}.{}", relation.qualified, quote_identifier(&column.name)),
+            description: format!("column {name} of {}", relation.description),
+            kind: match relation.kind {
+                "view" => "view column",
+                "materialized view" => "materialized view column",
+                "composite type" => "composite type column",
+                _ => "table column",
+            },
+            qualified: format!("{}.{}", relation.qualified, quote_identifier(name)),
             ..relation
         })
     }
@@ -184,8 +304,10 @@ impl RingFunctions<'_> {
         Some(Identity {
             description,
             kind: "default value",
+            is_attached: true,
+            name: None,
             qualified: format!("for {}", column.qualified),
-            ..Identity::default()
+            ..column
         })
     }
 
@@ -198,39 +320,59 @@ impl RingFunctions<'_> {
         let name = if is_array { format!("_{name}") } else { name.to_owned() };
         let identity = Identity::in_schema("type", schema, &name, &self.type_display_name(oid)?);
         let qualified = RingFunctions::for_names(self.ring, &[]).type_display_name(oid)?;
-        Some(Identity { qualified, ..identity })
+        Some(Identity { address: vec![qualified.clone()], qualified, ..identity })
+    }
+
+    /// Returns the name of a type with its schema, unless the SQL standard has keywords for it.
+    fn qualified_type(&self, oid: u32) -> Option<String> {
+        use SqlType::{Bit, Char, Interval, Numeric};
+        let Some(ty) = SqlType::from_oid(oid).filter(|ty| ty.extension().is_none()) else {
+            return RingFunctions::for_names(self.ring, &[]).type_name(oid);
+        };
+        let base = ty.element().filter(|_| !ty.is_vector()).unwrap_or(ty);
+        let has_keywords = matches!(base, Bit | Interval | Numeric)
+            || base != Char && base.info().name != base.info().sql_name;
+        Some(format!("{}{}", if has_keywords { "" } else { "pg_catalog." }, ty.info().sql_name))
     }
 
     fn function_identity(&self, oid: u32) -> Option<Identity> {
         let def = self.ring.catalog.functions.by_oid(oid)?;
+        let arguments = def.inputs().map(|input| self.qualified_type(input.type_oid()));
+        let arguments: Vec<String> = arguments.collect::<Option<_>>()?;
+        let kind = if def.aggregate.is_some() { "aggregate" } else { def.noun() };
+        let named = Identity::in_schema(kind, &def.schema, &def.name, "");
         Some(Identity {
             description: format!("function {}", self.function_signature(oid)?),
-            kind: def.noun(),
-            schema: Some(quote_identifier(&def.schema)),
             name: None,
-            qualified: RingFunctions::for_names(self.ring, &[]).function_signature(oid)?,
+            qualified: format!("{}({})", named.qualified, arguments.join(",")),
+            arguments,
+            ..named
         })
     }
 
     fn domain_constraint_identity(&self, oid: u32) -> Option<Identity> {
         self.ring.catalog.types.iter().find_map(|def| {
             let name = &def.domain()?.checks.iter().find(|check| check.id.0 == oid)?.name;
-            let member = self.type_identity(def.oid())?.member("table constraint", name);
+            let mut member = self.type_identity(def.oid())?.member("table constraint", name);
+            let arguments = member.address.split_off(1);
             Some(Identity {
                 description: format!("constraint {name}"),
                 kind: "domain constraint",
+                arguments,
                 ..member
             })
         })
     }
 }
 
-fn constraint_name(table: &TableDef, oid: u32) -> Option<&str> {
+/// Iterates over the OIDs and names of the constraints of `table`.
+pub(super) fn constraints_of(table: &TableDef) -> impl Iterator<Item = (u32, &str)> {
     let keys = visible_indexes(table)
         .into_iter()
         .filter(|index| index.is_constraint)
         .map(|index| (index.oid, index.name));
     let checks = table.constraints.checks.iter().map(|check| (check.id.0, check.name.as_str()));
     let references = table.constraints.foreign_keys.iter().map(|key| (key.id.0, key.name.as_str()));
-    keys.chain(checks).chain(references).find(|(known, _)| *known == oid).map(|(_, name)| name)
+    let triggers = table.constraints.triggers.iter().filter(|def| def.constraint.is_some());
+    keys.chain(checks).chain(references).chain(triggers.map(|def| (def.oid, def.name.as_str())))
 }

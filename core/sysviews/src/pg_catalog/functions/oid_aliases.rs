@@ -17,13 +17,12 @@ use crate::pg_catalog::types_and_functions::SIGNATURE_TYPES;
 use crate::pg_catalog::{operators, schema_oid, schemas};
 
 /// The pseudo-types that tools name in catalog queries, although Basalt has no values of them.
-const PSEUDO_TYPES: [(u32, &str); 6] = [
+const PSEUDO_TYPES: [(u32, &str); 5] = [
     (2275, "cstring"),
     (2276, "\"any\""),
     (2280, "language_handler"),
     (2281, "internal"),
     (3115, "fdw_handler"),
-    (3838, "event_trigger"),
 ];
 
 impl RingFunctions<'_> {
