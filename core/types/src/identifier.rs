@@ -17,6 +17,49 @@ pub fn quote_literal(s: &str) -> String {
     format!("'{quoted}'")
 }
 
+/// Splits a dotted SQL name into its identifiers, folding unquoted ones to lowercase. Returns
+/// `None` if its syntax is invalid.
+pub fn split_name(text: &str) -> Option<Vec<String>> {
+    let mut parts = Vec::new();
+    let mut rest = text.trim();
+    loop {
+        let (part, after) = match rest.strip_prefix('"') {
+            Some(quoted) => quoted_part(quoted)?,
+            None => {
+                let end = rest.find('.').unwrap_or(rest.len());
+                (rest[..end].trim().to_ascii_lowercase(), &rest[end..])
+            }
+        };
+        if part.is_empty() || part.contains('"') && !rest.starts_with('"') {
+            return None;
+        }
+        parts.push(part);
+        let after = after.trim_start();
+        if after.is_empty() {
+            return Some(parts);
+        }
+        rest = after.strip_prefix('.')?.trim_start();
+    }
+}
+
+/// Parses a quoted identifier that starts after its opening quote. Returns the unescaped identifier
+/// and the text after the closing quote.
+fn quoted_part(text: &str) -> Option<(String, &str)> {
+    let mut part = String::new();
+    let mut rest = text;
+    loop {
+        let (before, after) = rest.split_once('"')?;
+        part.push_str(before);
+        match after.strip_prefix('"') {
+            Some(more) => {
+                part.push('"');
+                rest = more;
+            }
+            None => return Some((part, after)),
+        }
+    }
+}
+
 /// The keywords that must be quoted as identifiers, in sorted order: all except the non-reserved
 /// ones in appendix C of the PostgreSQL manual.
 #[rustfmt::skip]

@@ -12,7 +12,6 @@ use super::constraints::{
     set_deferral,
 };
 use super::drop::describe_relation;
-use super::named_literals::check_not_in_literals;
 use super::readers::TablePart;
 use super::relation_names::NameAllocator;
 use super::resolve::{
@@ -24,12 +23,6 @@ use super::{
     AddedColumn, AlterSequenceRequest, AlterTableRequest, ColumnSequence, ColumnTypeChange,
     DropOptions, IndexExpression, Resolver, SchemaOp, TableAlteration, check_name,
 };
-use crate::catalog::Catalog;
-
-/// Fails with 0A000 if a stored literal refers to `table` by its name.
-fn check_name_may_change(catalog: &Catalog, table: &TableDef) -> SqlResult<()> {
-    check_not_in_literals(catalog, SqlType::Regclass, Some(&table.schema), &table.name)
-}
 
 impl Resolver<'_> {
     pub(super) fn alter_table(
@@ -79,7 +72,6 @@ impl Resolver<'_> {
         let table = &mut builder.table;
         match alteration {
             TableAlteration::RenameTo(to) => {
-                check_name_may_change(self.catalog, table)?;
                 self.check_create_in(&table.schema)?;
                 check_relation_name(to)?;
                 table.name = NameAllocator::new(&self.catalog.tables, &table.schema).claim(to)?;
@@ -163,7 +155,6 @@ impl Resolver<'_> {
                 self.update_owned_sequences(builder);
             }
             TableAlteration::SetSchema(to) => {
-                check_name_may_change(self.catalog, table)?;
                 self.move_to_schema(table, to)?;
                 self.update_owned_sequences(builder);
             }

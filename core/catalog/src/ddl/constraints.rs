@@ -10,11 +10,9 @@ use std::collections::BTreeSet;
 use basalt_base::{ConstraintId, IndexId, SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
 use basalt_expr::expansion::ExpansionKind;
-use basalt_types::SqlType;
 use basalt_types::exclusion::{Exclusion, ExclusionKind};
 use basalt_types::schema::{CheckDef, ColumnDef, ColumnIndex, Deferral, IndexDef, TableDef};
 
-use super::named_literals::check_not_in_literals;
 use super::relation_names::{NameAllocator, choose_name};
 use super::resolve::{check_index_count, set_key_include};
 use super::table_builder::TableBuilder;
@@ -249,9 +247,6 @@ impl Resolver<'_> {
         to: &str,
     ) -> SqlResult<()> {
         let mut names = NameAllocator::new(&self.catalog.tables, &table.schema);
-        if table.primary_key_name == from || table.indexes.iter().any(|index| index.name == from) {
-            check_not_in_literals(self.catalog, SqlType::Regclass, Some(&table.schema), from)?;
-        }
         if table.has_primary_key() && table.primary_key_name == from {
             table.primary_key_name = names.claim(to)?;
             return Ok(());

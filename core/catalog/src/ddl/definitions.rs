@@ -54,6 +54,18 @@ pub(super) fn trees_of(table: &TableDef) -> impl Iterator<Item = &StoredTree> {
         .chain(table.columns.iter().flat_map(|column| &column.default))
 }
 
+/// Like [`trees_of`], for changing the trees.
+pub(super) fn trees_of_mut(table: &mut TableDef) -> impl Iterator<Item = &mut StoredTree> {
+    let policies = table.security.policies.iter_mut();
+    let policies =
+        policies.flat_map(|policy| policy.using.iter_mut().chain(&mut policy.with_check));
+    let triggers = table.constraints.triggers.iter_mut().flat_map(|trigger| &mut trigger.condition);
+    (table.kind.query_mut().map(|view| &mut view.query).into_iter())
+        .chain(policies.map(|condition| &mut condition.tree))
+        .chain(triggers.map(|condition| &mut condition.tree))
+        .chain(table.columns.iter_mut().flat_map(|column| &mut column.default))
+}
+
 /// Returns the first object in `tables`, or else the first function or domain in `catalog`, that
 /// has a tree that `is_wanted` accepts.
 pub(super) fn find_owner<'a>(

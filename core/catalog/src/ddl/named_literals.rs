@@ -1,56 +1,286 @@
 //! The `regclass` literals that keep a name instead of an OID.
 //!
-//! They name an index, or the table whose `CREATE TABLE` statement contains them. A `CHECK`
-//! constraint from release 0.1 can also name a schema in a `regnamespace` literal. Such a name is
-//! looked up at each use, so its object must not be renamed.
+//! They name an index, a temporary table, or the table whose `CREATE TABLE` statement contains
+//! them. A `CHECK` constraint from release 0.1 can also name a schema in a `regnamespace` literal.
+//! Such a name is looked up at each use, so a change that renames or moves its object also rewrites
+//! the literal.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use basalt_ast::{self as ast, NodeMut, Value, Visit};
 use basalt_base::{SqlError, SqlResult};
 use basalt_expr::Expr;
+use basalt_types::function_def::FunctionDef;
+use basalt_types::identifier::split_name;
 use basalt_types::schema::{CheckDef, TableDef};
 use basalt_types::stored_tree::{Dependency, StoredTree};
-use basalt_types::{Datum, SqlType};
+use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
+use basalt_types::{Datum, SqlType, quote_identifier};
 
 use super::constraints::check_condition;
-use super::definitions::{TreeOwner, find_owner, trees_of};
+use super::definitions::{trees_of, trees_of_mut};
+use super::namespaces::TEMPORARY_PREFIX;
+use super::type_dependents::object_oid;
+use super::{ObjectName, PUBLIC_SCHEMA, Resolver, SchemaOp};
 use crate::catalog::Catalog;
+use crate::stored_tree;
+
+/// The types of the literals that can keep a name.
+const LITERAL_TYPES: [SqlType; 3] = [SqlType::Regclass, SqlType::Regtype, SqlType::Regnamespace];
 
 /// Returns the dependency of a tree that has the `literal` of type `regclass`.
 pub fn dependency_on_name(literal: &str) -> Dependency {
     Dependency::RelationName(fold_name(literal))
 }
 
-/// Fails with 0A000 if a stored tree or a `CHECK` constraint has a literal of the OID alias type
-/// `ty` that seems to name the relation or schema `name`. `schema` is that of a relation.
-pub(super) fn check_not_in_literals(
-    catalog: &Catalog,
-    ty: SqlType,
-    schema: Option<&str>,
-    name: &str,
-) -> SqlResult<()> {
-    let qualified = schema.map_or_else(|| name.to_owned(), |schema| format!("{schema}.{name}"));
-    let names = [name, &qualified].map(fold_name);
-    let tables = || names.iter().flat_map(|name| catalog.tables.with_literal(name));
-    let has_name = |tree: &StoredTree| {
-        ty == SqlType::Regclass && names.iter().any(|name| tree.needs(&dependency_on_name(name)))
-    };
-    let mut found = find_owner(catalog, tables(), &has_name);
-    for table in tables() {
-        for check in &table.constraints.checks {
-            if names_in_check(check, ty).iter().any(|name| names.contains(name)) {
-                let object = format!("constraint \"{}\" on table {}", check.name, table.name);
-                found = Some(TreeOwner::new("constraint", object));
+impl Resolver<'_> {
+    /// Adds to `op` the updates of the literals that name an object that it renames or moves.
+    ///
+    /// # Errors
+    /// `0A000` if a literal without a schema could mean that object or another one.
+    pub(super) fn with_renamed_literals(&self, op: SchemaOp) -> SqlResult<SchemaOp> {
+        let (catalog, version) = (self.catalog, self.version);
+        let renames = Renames::by(&op, catalog);
+        if renames.relations.is_empty() && renames.schemas.is_empty() {
+            return Ok(op);
+        }
+        // Each definition that may have such a literal, and whether `op` changes it anyway.
+        let mut ops = Vec::from_iter(op.ops().iter().map(|op| (op.clone(), true)));
+        let mut listed: BTreeSet<u32> = op.ops().iter().filter_map(object_oid).collect();
+        let types = catalog.types.iter().filter(|def| def.domain().is_some()).cloned();
+        let functions = catalog.functions.iter().filter(|def| def.trees().next().is_some());
+        let functions = functions.cloned().map(SchemaOp::PutFunction);
+        let others = types.map(SchemaOp::PutType).chain(functions);
+        let is_new = |op: &SchemaOp| object_oid(op).is_some_and(|oid| listed.insert(oid));
+        ops.extend(others.filter(is_new).map(|op| (op, false)));
+        let mut domains = BTreeMap::new();
+        for (op, is_changed) in &mut ops {
+            if let SchemaOp::PutType(def) = op
+                && let Some(domain) = renames.in_domain(def)?
+            {
+                domains.insert(domain.oid, domain.clone());
+                let kind = TypeKind::Domain(domain);
+                (*def, *is_changed) =
+                    (Arc::new(TypeDef { kind, version, ..TypeDef::clone(def) }), true);
+            } else if let SchemaOp::PutFunction(def) = op
+                && let Some(new) = renames.in_function(def)?
+            {
+                (*def, *is_changed) = (Arc::new(FunctionDef { version, ..new }), true);
             }
         }
+        let names = renames.old_names();
+        let tables = names.iter().flat_map(|name| catalog.tables.with_literal(name));
+        let tables =
+            tables.chain(catalog.tables.referrers(Vec::from_iter(domains.keys().copied())));
+        let tables = tables.filter(|table| listed.insert(table.id.0));
+        ops.extend(tables.map(|table| (SchemaOp::AlterTable(table.clone()), false)));
+        for (op, is_changed) in &mut ops {
+            let Some(old) = op.new_definition() else { continue };
+            let new = Arc::new(renames.in_table(old, &domains)?);
+            *is_changed |= new != *old;
+            op.change_definitions(&|table| *table = new.clone());
+        }
+        let changed = ops.into_iter().filter_map(|(op, is_changed)| is_changed.then_some(op));
+        Ok(SchemaOp::batch(changed.collect()).unwrap_or(op))
     }
-    let Some(owner) = found else { return Ok(()) };
-    let operation = format!("renaming \"{name}\" while {} names it", owner.description);
-    Err(SqlError::unsupported(operation).with_hint(owner.hint()))
 }
 
-/// Returns the names, in lowercase and without quotes, that [`check_not_in_literals`] can find in
-/// `table`.
+/// The new names that one schema change gives to objects, by their old names.
+struct Renames<'a> {
+    /// The catalog before the change.
+    catalog: &'a Catalog,
+    relations: BTreeMap<ObjectName, ObjectName>,
+    schemas: BTreeMap<String, String>,
+}
+
+impl<'a> Renames<'a> {
+    fn by(op: &SchemaOp, catalog: &'a Catalog) -> Renames<'a> {
+        let mut renames = Renames { catalog, relations: BTreeMap::new(), schemas: BTreeMap::new() };
+        for op in op.ops() {
+            if let SchemaOp::PutNamespace(new) = op
+                && let Some(old) = catalog.namespaces.by_id(new.id)
+                && old.name != new.name
+            {
+                renames.schemas.insert(old.name.clone(), new.name.clone());
+            }
+            let Some(new) = op.new_definition() else { continue };
+            let Some(old) = catalog.tables.get(new.id) else { continue };
+            let new_names: BTreeMap<u32, &String> = relation_names(new).collect();
+            for (oid, name) in relation_names(old) {
+                let is_changed = |to: &&&String| **to != name || new.schema != old.schema;
+                if let Some(to) = new_names.get(&oid).filter(is_changed) {
+                    renames.relations.insert(
+                        ObjectName { schema: old.schema.clone(), name: name.clone() },
+                        ObjectName { schema: new.schema.clone(), name: (*to).clone() },
+                    );
+                }
+            }
+        }
+        renames
+    }
+
+    /// Returns the old names in the forms that [`names_in_literals`] returns.
+    fn old_names(&self) -> BTreeSet<String> {
+        let qualified = self.relations.keys().map(|old| format!("{}.{}", old.schema, old.name));
+        let plain = self.relations.keys().map(|old| &old.name).chain(self.schemas.keys());
+        qualified.chain(plain.cloned()).map(|name| fold_name(&name)).collect()
+    }
+
+    /// Returns the new text for a `literal` of type `ty` in a definition that is in `schema`, or
+    /// `None` if it stays the same.
+    fn literal(&self, literal: &str, ty: SqlType, schema: &str) -> SqlResult<Option<String>> {
+        let parts = split_name(literal).unwrap_or_default();
+        let Some((name, qualifiers)) = parts.split_last() else { return Ok(None) };
+        if ty == SqlType::Regnamespace {
+            return Ok(self.schemas.get(name).map(|to| quote_identifier(to)));
+        }
+        let is_type = |of: &SqlType| [of.info().name, of.info().sql_name].contains(&name.as_str());
+        if ty == SqlType::Regtype && qualifiers.is_empty() && SqlType::ALL.iter().any(is_type) {
+            return Ok(None);
+        }
+        let old_schema = match qualifiers.last() {
+            Some(alias) if alias == "pg_temp" && schema.starts_with(TEMPORARY_PREFIX) => {
+                Some(schema)
+            }
+            Some(qualifier) => Some(qualifier.as_str()),
+            None => self.schema_of(name, schema)?,
+        };
+        let old = old_schema.map(|schema| ObjectName { schema: schema.into(), name: name.clone() });
+        let Some((old, new)) = old.and_then(|old| self.relations.get_key_value(&old)) else {
+            return Ok(None);
+        };
+        // Without its schema, the new name must find the object wherever the old one did.
+        let is_unique = self.catalog.tables.owners_of_name(&new.name).next().is_none();
+        let name = quote_identifier(&new.name);
+        Ok(Some(match qualifiers.is_empty() && old.schema == new.schema && is_unique {
+            true => name,
+            false => format!("{}.{name}", quote_identifier(&new.schema)),
+        }))
+    }
+
+    /// Returns the schema of the relation that a definition in `own` means by the unqualified
+    /// `name`, or `None` if no such relation is renamed.
+    fn schema_of<'s>(&'s self, name: &str, own: &'s str) -> SqlResult<Option<&'s str>> {
+        let tables = &self.catalog.tables;
+        let has_name = |schema: &&str| tables.relation(schema, name).is_some();
+        if let Some(schema) = [own, PUBLIC_SCHEMA].into_iter().find(has_name) {
+            return Ok(Some(schema));
+        }
+        let Some(old) = self.relations.keys().find(|old| old.name == name) else { return Ok(None) };
+        if tables.owners_of_name(name).count() > 1 {
+            let feature = format!("renaming \"{name}\" while a literal names it ambiguously");
+            return Err(SqlError::unsupported(feature).with_hint(format!(
+                "Add a schema to the regclass literal in the definition in schema {own}."
+            )));
+        }
+        Ok(Some(&old.schema))
+    }
+
+    /// Rewrites the literals in `table`, and gives its columns the rewritten `domains`.
+    fn in_table(
+        &self,
+        table: &TableDef,
+        domains: &BTreeMap<u32, Arc<DomainDef>>,
+    ) -> SqlResult<TableDef> {
+        let schema = self.catalog.tables.get(table.id).map_or(&table.schema, |old| &old.schema);
+        let mut new = table.clone();
+        trees_of_mut(&mut new).try_for_each(|tree| self.in_tree(tree, schema))?;
+        self.in_checks(&mut new.constraints.checks, schema)?;
+        for copy in new.columns.iter_mut().flat_map(|column| &mut column.domain) {
+            if let Some(domain) = domains.get(&copy.oid) {
+                let copy = Arc::make_mut(copy);
+                (copy.default, copy.checks) = (domain.default.clone(), domain.checks.clone());
+            }
+        }
+        Ok(new)
+    }
+
+    /// Returns the rewritten domain of `def`, or `None` if there is nothing to rewrite.
+    fn in_domain(&self, def: &TypeDef) -> SqlResult<Option<Arc<DomainDef>>> {
+        let Some(domain) = def.domain() else { return Ok(None) };
+        let schema = self.catalog.types.by_oid(domain.oid).map_or(&def.schema, |old| &old.schema);
+        let mut new = DomainDef::clone(domain);
+        new.default.iter_mut().try_for_each(|tree| self.in_tree(tree, schema))?;
+        self.in_checks(&mut new.checks, schema)?;
+        Ok((new != **domain).then(|| Arc::new(new)))
+    }
+
+    /// Like [`Renames::in_domain`], for a function.
+    fn in_function(&self, def: &FunctionDef) -> SqlResult<Option<FunctionDef>> {
+        let schema = self.catalog.functions.by_oid(def.oid).map_or(&def.schema, |old| &old.schema);
+        let mut new = def.clone();
+        let defaults = new.parameters.iter_mut().flat_map(|parameter| &mut parameter.default);
+        defaults.chain(&mut new.tree).try_for_each(|tree| self.in_tree(tree, schema))?;
+        Ok((new != *def).then_some(new))
+    }
+
+    fn in_tree(&self, tree: &mut StoredTree, schema: &str) -> SqlResult<()> {
+        if !tree.dependencies.iter().any(|of| matches!(of, Dependency::RelationName(_))) {
+            return Ok(());
+        }
+        // A definition of release 0.1 that could not be converted is never evaluated.
+        let Ok(mut definition) = stored_tree::decode(tree) else { return Ok(()) };
+        let (mut dependencies, mut result) = (tree.dependencies.clone(), Ok(()));
+        definition.visit(&mut |node| {
+            let NodeMut::Expr(ast::Expr::Cast { expr, data_type }) = node else { return };
+            let ast::Expr::Value(Value::String(text), _) = &mut **expr else { return };
+            if data_type.is_array || !data_type.name.is_plain("regclass") {
+                return;
+            }
+            match self.literal(text, SqlType::Regclass, schema) {
+                Ok(Some(new)) => {
+                    let old = dependency_on_name(text);
+                    dependencies.retain(|dependency| *dependency != old);
+                    dependencies.push(dependency_on_name(&new));
+                    *text = new;
+                }
+                Ok(None) => {}
+                Err(error) => result = Err(error),
+            }
+        });
+        *tree = stored_tree::encode(&definition, dependencies);
+        result
+    }
+
+    fn in_checks(&self, checks: &mut [CheckDef], schema: &str) -> SqlResult<()> {
+        for check in checks {
+            let (mut condition, mut is_changed) = (check_condition(check)?, Ok(false));
+            condition.rewrite(&mut |node| {
+                let Some((text, ty)) = named_literal(node) else { return };
+                match (self.literal(text, ty, schema), node, &mut is_changed) {
+                    (Ok(Some(new)), Expr::Call { args, .. }, Ok(is_changed)) => {
+                        (args[0], *is_changed) =
+                            (Expr::constant(Datum::text(new), SqlType::Text), true);
+                    }
+                    (Err(error), _, result) => *result = Err(error),
+                    _ => {}
+                }
+            });
+            if is_changed? {
+                check.condition = condition.to_bytes();
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Iterates over the OIDs and names of `table` and its indexes.
+fn relation_names(table: &TableDef) -> impl Iterator<Item = (u32, &String)> {
+    let key = table.has_primary_key().then_some((table.primary_key_id.0, &table.primary_key_name));
+    let indexes = table.declared_indexes().iter().map(|index| (index.id.0, &index.name));
+    [(table.id.0, &table.name)].into_iter().chain(key).chain(indexes)
+}
+
+/// Returns the text and type of `node` if it is a literal of one of the [`LITERAL_TYPES`].
+fn named_literal(node: &Expr) -> Option<(&str, SqlType)> {
+    let Expr::Call { function, args } = node else { return None };
+    let [Expr::Constant { value: Datum::Text(literal), .. }] = &args[..] else { return None };
+    let is_input = |ty: &SqlType| function.name.strip_suffix("in") == Some(ty.info().name);
+    Some((literal, LITERAL_TYPES.into_iter().find(is_input)?))
+}
+
+/// Returns the names, in lowercase and without quotes, that the literals of `table` have kept.
 pub(super) fn names_in_literals(table: &TableDef) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for dependency in trees_of(table).flat_map(|tree| &tree.dependencies) {
@@ -58,23 +288,9 @@ pub(super) fn names_in_literals(table: &TableDef) -> BTreeSet<String> {
             names.insert(name.clone());
         }
     }
-    for ty in [SqlType::Regclass, SqlType::Regnamespace] {
-        names.extend(table.constraints.checks.iter().flat_map(|check| names_in_check(check, ty)));
+    for condition in table.constraints.checks.iter().flat_map(check_condition) {
+        condition.walk(&mut |node| names.extend(named_literal(node).map(|(of, _)| fold_name(of))));
     }
-    names
-}
-
-fn names_in_check(check: &CheckDef, ty: SqlType) -> Vec<String> {
-    let mut names = Vec::new();
-    let Ok(condition) = check_condition(check) else { return names };
-    condition.walk(&mut |node| {
-        if let Expr::Call { function, args } = node
-            && let [Expr::Constant { value: Datum::Text(literal), .. }] = &args[..]
-            && function.name.strip_suffix("in") == Some(ty.info().name)
-        {
-            names.push(fold_name(literal));
-        }
-    });
     names
 }
 

@@ -5,7 +5,6 @@
 //! objects can be created in them. `public` exists in every new database and is otherwise an
 //! ordinary namespace.
 
-use basalt_types::SqlType;
 use basalt_types::extension::ExtensionDef;
 use basalt_types::function_def::FunctionDef;
 use std::collections::BTreeMap;
@@ -16,7 +15,6 @@ use basalt_base::{NamespaceId, SqlError, SqlResult, SqlState, UserId, Wire, wire
 use basalt_types::schema::TableDef;
 use basalt_types::user_type::TypeDef;
 
-use super::named_literals::check_not_in_literals;
 use super::{NamespaceAlteration, PUBLIC_SCHEMA, Resolver, SchemaOp, check_name};
 use crate::catalog::Access;
 use crate::roles::{ADMIN, DATABASE_OWNER};
@@ -167,7 +165,6 @@ impl Resolver<'_> {
             NamespaceAlteration::RenameTo(to) => {
                 catalog.check(self.requester, Access::CreateNamespace)?;
                 catalog.namespaces.check_new_name(to)?;
-                check_not_in_literals(catalog, SqlType::Regnamespace, None, name)?;
                 changed.name.clone_from(to);
                 tables.extend(catalog.tables.in_schema(name).map(|table| {
                     let table = TableDef::clone(table);

@@ -25,7 +25,6 @@ use basalt_types::{SqlType, memcomparable};
 use super::concurrent_indexes::IndexBuild;
 use super::foreign_keys::check_truncated;
 use super::guarded_keys::guarded_key;
-use super::named_literals::check_not_in_literals;
 use super::relation_names::{NameAllocator, duplicate_relation};
 use super::table_builder::TableBuilder;
 use super::{
@@ -70,7 +69,8 @@ impl Resolver<'_> {
         let Some(op) = self.resolve_request(request)? else { return Ok(None) };
         super::references::check_references(self.catalog, op.ops())?;
         let op = self.with_partitions(request, op)?;
-        let mut op = self.with_type_dependents(op)?;
+        let op = self.with_type_dependents(op)?;
+        let mut op = self.with_renamed_literals(op)?;
         // Replica sets recognize a definition by its version, so every change needs a new one.
         op.change_definitions(&|table| Arc::make_mut(table).version = self.version);
         self.catalog.check_names(&op)?;
@@ -485,7 +485,6 @@ impl Resolver<'_> {
             self.index(name, relation.ok_or_else(|| undefined_relation(name))?)?;
         self.check_index_owner(&table, name)?;
         self.check_create_in(schema)?;
-        check_not_in_literals(self.catalog, SqlType::Regclass, Some(schema), name)?;
         let to = NameAllocator::new(&self.catalog.tables, schema).claim(to)?;
         if index == table.primary_key_id {
             table.primary_key_name.clone_from(&to);

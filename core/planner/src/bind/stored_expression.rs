@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use basalt_ast::{self as ast};
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
-use basalt_catalog::ddl::{CreateTableRequest, IndexExpression, check_condition};
+use basalt_catalog::ddl::{CreateTableRequest, IndexExpression};
 use basalt_expr::expansion::{Expansion, ExpansionKind};
 use basalt_expr::function::Body;
 use basalt_expr::{CastContext, Expr};
-use basalt_parser::{ColumnOption, parse_name};
+use basalt_parser::ColumnOption;
 use basalt_types::function_def::FunctionVolatility;
-use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef, TableRef};
+use basalt_types::schema::{ColumnDef, ColumnIndex, TableRef};
 use basalt_types::{Datum, SqlType, quote_identifier};
 
 use super::expr::object_literals::StoredAs;
@@ -98,29 +98,6 @@ impl Binder<'_> {
             _ => oid.to_string(),
         }
         .into();
-    }
-
-    /// Fails with 0A000 if a `CHECK` constraint of `table` refers to it by name, which a rename
-    /// would not update. The table had no OID yet when its `CREATE TABLE` was bound.
-    pub(super) fn check_not_named_in_checks(&self, table: &TableDef) -> SqlResult<()> {
-        for check in &table.constraints.checks {
-            let mut is_named = false;
-            check_condition(check)?.rewrite(&mut |node| {
-                is_named |= object_input(node).is_some_and(|(ty, name)| {
-                    matches!(ty, SqlType::Regclass | SqlType::Regtype)
-                        && parse_name(name).is_ok_and(|name| {
-                            name.name == table.name
-                                && name.schema.is_none_or(|schema| schema == table.schema)
-                        })
-                });
-            });
-            if is_named {
-                let feature = format!("renaming a table that constraint \"{}\" names", check.name);
-                return Err(SqlError::unsupported(feature)
-                    .with_hint("Drop the constraint first, and recreate it afterward."));
-            }
-        }
-        Ok(())
     }
 
     /// Like [`Binder::row_expression`], for a value that is stored in each row. It inlines as many

@@ -194,7 +194,6 @@ impl DdlBinder<'_, '_> {
             let message = format!("relation \"{to}\" already exists");
             return Err(SqlError::new(SqlState::DuplicateTable, message));
         }
-        self.check_not_named_in_checks(table)?;
         Ok(TableAlteration::RenameTo(to))
     }
 

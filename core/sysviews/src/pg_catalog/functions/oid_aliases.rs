@@ -10,7 +10,7 @@ use basalt_catalog::ddl::namespaces;
 use basalt_catalog::ddl::namespaces::PG_CATALOG;
 use basalt_types::composite::ROW_ARRAY_OID_OFFSET;
 use basalt_types::function_def::FunctionDef;
-use basalt_types::{Datum, SqlType, quote_identifier, stored_name};
+use basalt_types::{Datum, SqlType, identifier, quote_identifier, stored_name};
 
 use super::RingFunctions;
 use crate::pg_catalog::types_and_functions::SIGNATURE_TYPES;
@@ -376,44 +376,7 @@ fn in_pg_catalog(parts: &[String]) -> Option<&str> {
 /// Splits a dotted SQL name into its identifiers, folding unquoted ones to lowercase. Fails with
 /// 42602 on invalid syntax.
 pub(super) fn split_qualified_name(text: &str) -> SqlResult<Vec<String>> {
-    let mut parts = Vec::new();
-    let mut rest = text.trim();
-    loop {
-        let (part, after) = match rest.strip_prefix('"') {
-            Some(quoted) => quoted_part(quoted).ok_or_else(|| invalid_name(text))?,
-            None => {
-                let end = rest.find('.').unwrap_or(rest.len());
-                (rest[..end].trim().to_ascii_lowercase(), &rest[end..])
-            }
-        };
-        if part.is_empty() || part.contains('"') && !rest.starts_with('"') {
-            return Err(invalid_name(text));
-        }
-        parts.push(part);
-        let after = after.trim_start();
-        if after.is_empty() {
-            return Ok(parts);
-        }
-        rest = after.strip_prefix('.').ok_or_else(|| invalid_name(text))?.trim_start();
-    }
-}
-
-/// Parses a quoted identifier that starts after its opening quote. Returns the unescaped identifier
-/// and the text after the closing quote.
-fn quoted_part(text: &str) -> Option<(String, &str)> {
-    let mut part = String::new();
-    let mut rest = text;
-    loop {
-        let (before, after) = rest.split_once('"')?;
-        part.push_str(before);
-        match after.strip_prefix('"') {
-            Some(more) => {
-                part.push('"');
-                rest = more;
-            }
-            None => return Some((part, after)),
-        }
-    }
+    identifier::split_name(text).ok_or_else(|| invalid_name(text))
 }
 
 fn invalid_name(text: &str) -> SqlError {
