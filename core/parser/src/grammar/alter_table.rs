@@ -7,7 +7,7 @@ use sqlparser::tokenizer::Token;
 
 use crate::ast::ParameterChange;
 use crate::lower::{deferral_of, parameter_text};
-use crate::table_ast::{AlterTable, TableAction};
+use crate::table_ast::{AlterTable, StorageParameter, TableAction};
 use crate::token_cursor::Cursor;
 
 /// Parses the statement up to Basalt's own clauses, or returns `None` for any other statement.
@@ -126,7 +126,13 @@ pub(super) fn parameters(cursor: &mut Cursor<'_>) -> SqlResult<Option<Vec<Parame
     if !has_list || !cursor.consume_keyword("SET") && !cursor.consume_keyword("RESET") {
         return Ok(None);
     }
-    cursor.advance();
+    let parameters = parameter_list(cursor)?.into_iter();
+    Ok(Some(parameters.map(|(name, value)| (name, is_set.then_some(value))).collect()))
+}
+
+/// Parses `(name [= value], …)`. A parameter without a value is `true`.
+pub(super) fn parameter_list(cursor: &mut Cursor<'_>) -> SqlResult<Vec<StorageParameter>> {
+    cursor.expect_token(&Token::LParen)?;
     let parameters = cursor.list(|cursor| {
         let mut name = cursor.name()?;
         if name == "toast" && cursor.consume_token(&Token::Period) {
@@ -139,9 +145,9 @@ pub(super) fn parameters(cursor: &mut Cursor<'_>) -> SqlResult<Option<Vec<Parame
         } else {
             parameter_text(&cursor.with_sqlparser(Parser::parse_expr)?)
         };
-        Ok((name, is_set.then_some(value)))
+        Ok((name, value))
     })?;
-    cursor.expect_token(&Token::RParen).map(|()| Some(parameters))
+    cursor.expect_token(&Token::RParen).map(|()| parameters)
 }
 
 /// Parses a constraint's optional `[NOT] DEFERRABLE` and `INITIALLY` clauses, in any order.

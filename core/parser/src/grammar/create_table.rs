@@ -2,10 +2,10 @@
 //! but accepts `LIKE` only as the sole element, and without most options.
 
 use basalt_base::{SqlError, SqlResult};
-use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
+use super::alter_table::parameter_list;
 use crate::ddl_options::on_commit;
 use crate::table_ast::{CreateTable, LikeClause, LikeOptions};
 use crate::token_cursor::Cursor;
@@ -44,8 +44,9 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<CreateTable>> {
     if cursor.peek_keywords(&["INHERITS"]) {
         return Err(SqlError::unsupported("INHERITS"));
     }
-    let mut options = cursor.with_sqlparser(|parser| parser.parse_options(Keyword::WITH))?;
-    create.parameters = cursor.lowering().storage_parameters(&mut options)?;
+    if cursor.consume_keyword("WITH") {
+        create.parameters = parameter_list(cursor)?;
+    }
     create.on_commit = on_commit(cursor);
     if cursor.peek_keywords(&["AS"]) {
         return Err(SqlError::unsupported("CREATE TABLE AS with column types or table options"));

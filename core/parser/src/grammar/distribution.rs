@@ -7,9 +7,9 @@
 //! ```
 
 use basalt_base::SqlResult;
-use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::Token;
 
+use super::alter_table::parameter_list;
 use super::schema::{alter_table_prefix, alter_table_prefix_length};
 use crate::ast::{Definition, DistributionChange};
 use crate::ddl_options::distributed;
@@ -37,8 +37,8 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     }
     let (name, if_exists) = alter_table_prefix(cursor)?;
     let change = if is_set {
-        let mut options = cursor.with_sqlparser(|parser| parser.parse_options(Keyword::SET))?;
-        DistributionChange::Set(cursor.lowering().storage_parameters(&mut options)?)
+        cursor.expect_keyword("SET")?;
+        DistributionChange::Set(parameter_list(cursor)?)
     } else if is_reset {
         cursor.expect_keyword("RESET")?;
         cursor.expect_token(&Token::LParen)?;

@@ -14,8 +14,8 @@ use crate::identifiers::fold;
 use crate::sentinels::{self, is_only, is_sentinel, sentinel_name};
 use crate::table_ast::{
     ColumnAction, ColumnDef, ColumnOption, Constraint, ConstraintKind, CreateIndex,
-    ExcludeConstraint, ForeignKey, IndexColumn, Key, NewColumnType, ReplicaIdentity,
-    StorageParameter, TableAction, TableStmt, TriggerSelection, Truncate,
+    ExcludeConstraint, ForeignKey, IndexColumn, Key, NewColumnType, ReplicaIdentity, TableAction,
+    TableStmt, TriggerSelection, Truncate,
 };
 
 const INDEX_NAME: &str = "an index name before the key columns";
@@ -35,16 +35,6 @@ impl Lowering<'_> {
                 TableStmt::Drop { kind, names, if_exists: *if_exists, cascade: *cascade }
             }
             _ => unreachable!("the statement is not DDL"),
-        })
-    }
-
-    pub fn storage_parameters(
-        &mut self,
-        options: &mut Vec<sql::SqlOption>,
-    ) -> SqlResult<Vec<StorageParameter>> {
-        self.list(options, |_, option| match option {
-            sql::SqlOption::KeyValue { key, value } => Ok((fold(key), parameter_text(value))),
-            other => Err(SqlError::unsupported(format_args!("storage parameter {other}"))),
         })
     }
 
