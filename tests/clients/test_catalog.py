@@ -35,7 +35,7 @@ INTENDED = {
     ],
     "The types and indexes have no support functions in C.": [
         r"pg_type\.typ(analyze|modin|modout): .*",
-        r"pg_type\.typ(input|output|receive|send): (any\w+|trigger|regoperator|regoper)",
+        r"pg_type\.typ(input|output|receive|send): (any\w+|\w*trigger|regoperator|regoper)",
         r'pg_type\.typ(input|output|receive|send): (cstring|internal|"any")',
         r"pg_cast\.cast(func|method): .*",
         r"pg_type\.(typsubscript|typelem): (hstore|name|point)",
@@ -121,6 +121,29 @@ def test_catalogs_match_postgresql():
     ]
     assert not unintended, "\n".join(unintended)
     assert [of.pattern for of in patterns if not any(map(of.fullmatch, differences))] == []
+
+
+def test_event_trigger_notifies_of_committed_schema_changes():
+    """PostgREST and PostGraphile reload their copies of the schema on such a notification."""
+    with Cluster(1) as cluster:
+        cluster.nodes[0].admin(f"ALTER ROLE {USER} SUPERUSER;\n")
+        script = """
+            CREATE FUNCTION announce() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN
+                NOTIFY reload;
+                PERFORM pg_notify('changed', json_agg(object_identity)::text)
+                    FROM pg_event_trigger_ddl_commands();
+            END $$;
+            CREATE EVENT TRIGGER announce ON ddl_command_end EXECUTE FUNCTION announce();
+            LISTEN reload; LISTEN changed;
+            BEGIN; CREATE TABLE undone (a int); ROLLBACK;
+            CREATE TABLE t (a int);
+            CREATE INDEX CONCURRENTLY ON t (a);
+            SELECT;"""
+        output = run("psql", "-X", "-v", "ON_ERROR_STOP=1", cluster.nodes[0].url(), input=script)
+    received = re.findall(r'notification "(\w+)"(?: with payload "(.*)")? received', output)
+    changed = [payload for channel, payload in received if channel == "changed"]
+    assert changed == ['["public.t"]', '["public.t_a_idx"]']
+    assert received.count(("reload", "")) == 2
 
 
 def test_dump_restores_into_both_servers():

@@ -35,6 +35,7 @@ NAMES = {
     "pg_database": "datname",
     "pg_default_acl": "defaclobjtype",
     "pg_enum": "enumlabel",
+    "pg_event_trigger": "evtname",
     "pg_extension": "extname",
     "pg_language": "lanname",
     "pg_namespace": "nspname",

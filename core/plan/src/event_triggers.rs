@@ -59,6 +59,13 @@ impl Prepared {
         }
     }
 
+    /// Returns a copy of the plan of a schema change or grant that ignores all event triggers.
+    pub fn without_event_triggers(&self) -> Prepared {
+        let mut plain = Prepared { procedural: None, ..self.clone() };
+        plain.access.expects_no_event_triggers = false;
+        plain
+    }
+
     /// Returns whether the statement was planned with event triggers.
     #[inline]
     pub fn fires_event_triggers(&self) -> bool {

@@ -7,7 +7,7 @@ use basalt_base::SqlResult;
 use basalt_exec::procedural::{DeferredTrigger, StatementEvents};
 use basalt_exec::{ConstraintModes, Memory};
 use basalt_plan::Prepared;
-use basalt_sysviews::pg_catalog::functions::CatalogChange;
+use basalt_sysviews::pg_catalog::CatalogChange;
 use basalt_sysviews::virtual_table::{CursorRow, SessionObjects};
 use basalt_types::schema::Deferral;
 

@@ -23,7 +23,7 @@ use basalt_expr::index_expression::unfilled_column;
 use basalt_plan::{Ddl, Plan, Prepared};
 use basalt_runtime::Mono;
 use basalt_session::{Call, Interrupt};
-use basalt_sysviews::pg_catalog::functions::CatalogChange;
+use basalt_sysviews::pg_catalog::CatalogChange;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::object_kind::ObjectKind;
 

@@ -27,7 +27,7 @@ use basalt_runtime::Mono;
 use basalt_session::retry::{RetryPolicy, RetryScope};
 use basalt_session::{Call, LockWait, SessionContext, Transaction};
 use basalt_shard::transactions::transaction_lost;
-use basalt_sysviews::pg_catalog::functions::CatalogChange;
+use basalt_sysviews::pg_catalog::CatalogChange;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::sequence::SequenceValue;

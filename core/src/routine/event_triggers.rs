@@ -16,7 +16,7 @@ use basalt_catalog::event_triggers::DdlEvent;
 use basalt_exec::{NullSink, SqlRunner};
 use basalt_plan::{Ddl, Plan, Populate, Prepared};
 use basalt_session::{Engine, Tag, runner};
-use basalt_sysviews::pg_catalog::functions::CatalogChange;
+use basalt_sysviews::pg_catalog::CatalogChange;
 use basalt_types::record::Record;
 use basalt_types::{Datum, SqlType};
 
@@ -45,11 +45,7 @@ impl RoutineContext<'_> {
 
     /// Fires `ddl_command_start`, and returns a current plan of the command without its triggers.
     pub fn start_command(&mut self, prepared: &Arc<Prepared>) -> SqlResult<Arc<Prepared>> {
-        let without_triggers = |plan: &Prepared| {
-            let mut plain = Prepared { procedural: None, ..plan.clone() };
-            plain.access.expects_no_event_triggers = false;
-            Arc::new(plain)
-        };
+        let without_triggers = |plan: &Prepared| Arc::new(plan.without_event_triggers());
         let functions = self.event_functions(prepared, DdlEvent::CommandStart)?;
         if functions.is_empty() {
             return Ok(without_triggers(prepared));

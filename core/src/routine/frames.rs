@@ -11,7 +11,7 @@ use basalt_session::SessionContext;
 use basalt_session::runner::Caller;
 use basalt_session::settings::SettingOverrides;
 use basalt_session::statement_snapshot::{SnapshotExtent, StatementSnapshot};
-use basalt_sysviews::pg_catalog::functions::CatalogChange;
+use basalt_sysviews::pg_catalog::CatalogChange;
 use basalt_types::Datum;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::TableRef;

@@ -345,7 +345,7 @@ impl RoutineContext<'_> {
     }
 
     /// Waits until the commit that has returned `barrier` is durable.
-    pub(super) fn wait_for_commit(&mut self, barrier: Option<CommitBarrier>) -> SqlResult<()> {
+    pub fn wait_for_commit(&mut self, barrier: Option<CommitBarrier>) -> SqlResult<()> {
         self.barriers.extend(barrier);
         self.settle()
     }

@@ -158,7 +158,11 @@ pub fn report(
     let plan = Plan::Ddl(Ddl::new("ALTER SUBSCRIPTION", request), Default::default());
     let template = routine_context.prepare("ALTER SUBSCRIPTION s ENABLE", &[])?;
     routine_context
-        .execute(&Arc::new(Prepared { plan, ..Prepared::clone(&template) }), &[], &mut NullSink)
+        .execute(
+            &Arc::new(Prepared { plan, ..template.without_event_triggers() }),
+            &[],
+            &mut NullSink,
+        )
         .map(drop)
 }
 

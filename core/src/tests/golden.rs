@@ -331,6 +331,21 @@ pub(super) fn check_on_one_and_three_sets(name: &str, script: &str) {
     }
 }
 
+/// The order of the notices is that in which the triggers fire, so it is compared too.
+#[test]
+fn event_triggers_script() {
+    for mut session in [Session::new(), Session::in_world(distributed::replica_sets(3))] {
+        let script = include_str!("scripts/event_triggers.txt");
+        golden::check("event_triggers.txt", script, |statement| session.run(statement));
+    }
+}
+
+#[test]
+fn renamed_literals_script() {
+    let script = include_str!("scripts/renamed_literals.txt");
+    check_on_one_and_three_sets("renamed_literals.txt", script);
+}
+
 #[test]
 fn publications_script() {
     check_on_one_and_three_sets("publications.txt", include_str!("scripts/publications.txt"));

@@ -140,3 +140,20 @@ fn follower_catches_up_with_ring_leader_whose_disk_hangs() {
     assert_eq!(world.usage(leader).serving, 0);
     assert!(world.is_ready(follower, CONN) && !world.received(follower, CONN, "may be stale"));
 }
+
+#[test]
+fn schema_change_fires_an_event_trigger_that_its_instance_has_not_seen() {
+    let (mut world, stale, ring_leader) = cluster_with_stale_catalogs(3, 1);
+    world.connect(stale, CONN);
+    let create = "create function never() returns event_trigger language plpgsql as \
+                  $$ begin raise 'refused'; end $$; \
+                  create event trigger never on ddl_command_start execute function never()";
+    world.query(ring_leader, CONN, create);
+    world.run(Duration::from_secs(3));
+    assert!(world.received(ring_leader, CONN, "CREATE EVENT TRIGGER"));
+    world.query(stale, CONN, "create table unwatched (a int)");
+    world.run(Duration::from_millis(100));
+    world.nodes[stale].drops_raft = |_, _| false;
+    world.run(Duration::from_secs(3));
+    assert!(world.received(stale, CONN, "refused"), "{:?}", world.response(stale, CONN));
+}

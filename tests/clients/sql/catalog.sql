@@ -147,3 +147,10 @@ COMMENT ON AGGREGATE shop.first(anyelement) IS 'aggregate';
 COMMENT ON TRIGGER changed ON shop.customer IS 'trigger';
 COMMENT ON POLICY own ON shop.purchase IS 'policy';
 COMMENT ON ROLE clerk IS 'role';
+
+CREATE FUNCTION shop.watch() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END';
+CREATE EVENT TRIGGER watch ON ddl_command_end WHEN TAG IN ('ALTER TABLE', 'create rule')
+    EXECUTE FUNCTION shop.watch();
+CREATE EVENT TRIGGER watch_drops ON sql_drop EXECUTE FUNCTION shop.watch();
+ALTER EVENT TRIGGER watch_drops ENABLE ALWAYS;
+COMMENT ON EVENT TRIGGER watch IS 'Does nothing';

@@ -226,7 +226,9 @@ impl<'a> Resolver<'a> {
         triggers: &mut Vec<u32>,
         dependents: &mut Vec<Dependent>,
     ) {
-        for def in &self.catalog.event_triggers {
+        let mut all = Vec::from_iter(&self.catalog.event_triggers);
+        all.sort_by_key(|def| def.oid);
+        for def in all {
             let function = TableId(def.function);
             if dropped.contains(&function) && !triggers.contains(&def.oid) {
                 let object = format!("event trigger {}", def.name);

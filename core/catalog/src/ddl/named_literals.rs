@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use basalt_ast::{self as ast, NodeMut, Value, Visit};
-use basalt_base::{SqlError, SqlResult};
+use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_expr::Expr;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::identifier::split_name;
@@ -86,11 +86,11 @@ impl Resolver<'_> {
     }
 }
 
-/// The new names that one schema change gives to objects, by their old names.
+/// The new literals for the objects that one schema change renames, by their old names.
 struct Renames<'a> {
     /// The catalog before the change.
     catalog: &'a Catalog,
-    relations: BTreeMap<ObjectName, ObjectName>,
+    relations: BTreeMap<ObjectName, String>,
     schemas: BTreeMap<String, String>,
 }
 
@@ -102,7 +102,7 @@ impl<'a> Renames<'a> {
                 && let Some(old) = catalog.namespaces.by_id(new.id)
                 && old.name != new.name
             {
-                renames.schemas.insert(old.name.clone(), new.name.clone());
+                renames.schemas.insert(old.name.clone(), new.id.0.to_string());
             }
             let Some(new) = op.new_definition() else { continue };
             let Some(old) = catalog.tables.get(new.id) else { continue };
@@ -110,10 +110,16 @@ impl<'a> Renames<'a> {
             for (oid, name) in relation_names(old) {
                 let is_changed = |to: &&&String| **to != name || new.schema != old.schema;
                 if let Some(to) = new_names.get(&oid).filter(is_changed) {
-                    renames.relations.insert(
-                        ObjectName { schema: old.schema.clone(), name: name.clone() },
-                        ObjectName { schema: new.schema.clone(), name: (*to).clone() },
-                    );
+                    // Only a permanent table can have dependents, which an OID requires.
+                    let literal = match oid == new.id.0 && !new.schema.starts_with(TEMPORARY_PREFIX)
+                    {
+                        true => oid.to_string(),
+                        false => {
+                            format!("{}.{}", quote_identifier(&new.schema), quote_identifier(to))
+                        }
+                    };
+                    let name = ObjectName { schema: old.schema.clone(), name: name.clone() };
+                    renames.relations.insert(name, literal);
                 }
             }
         }
@@ -133,7 +139,7 @@ impl<'a> Renames<'a> {
         let parts = split_name(literal).unwrap_or_default();
         let Some((name, qualifiers)) = parts.split_last() else { return Ok(None) };
         if ty == SqlType::Regnamespace {
-            return Ok(self.schemas.get(name).map(|to| quote_identifier(to)));
+            return Ok(self.schemas.get(name).cloned());
         }
         let is_type = |of: &SqlType| [of.info().name, of.info().sql_name].contains(&name.as_str());
         if ty == SqlType::Regtype && qualifiers.is_empty() && SqlType::ALL.iter().any(is_type) {
@@ -147,16 +153,7 @@ impl<'a> Renames<'a> {
             None => self.schema_of(name, schema)?,
         };
         let old = old_schema.map(|schema| ObjectName { schema: schema.into(), name: name.clone() });
-        let Some((old, new)) = old.and_then(|old| self.relations.get_key_value(&old)) else {
-            return Ok(None);
-        };
-        // Without its schema, the new name must find the object wherever the old one did.
-        let is_unique = self.catalog.tables.owners_of_name(&new.name).next().is_none();
-        let name = quote_identifier(&new.name);
-        Ok(Some(match qualifiers.is_empty() && old.schema == new.schema && is_unique {
-            true => name,
-            false => format!("{}.{name}", quote_identifier(&new.schema)),
-        }))
+        Ok(old.and_then(|old| self.relations.get(&old)).cloned())
     }
 
     /// Returns the schema of the relation that a definition in `own` means by the unqualified
@@ -232,7 +229,8 @@ impl<'a> Renames<'a> {
                 Ok(Some(new)) => {
                     let old = dependency_on_name(text);
                     dependencies.retain(|dependency| *dependency != old);
-                    dependencies.push(dependency_on_name(&new));
+                    let object = new.parse().map(|oid| Dependency::Object(TableId(oid)));
+                    dependencies.push(object.unwrap_or_else(|_| dependency_on_name(&new)));
                     *text = new;
                 }
                 Ok(None) => {}
@@ -272,12 +270,13 @@ fn relation_names(table: &TableDef) -> impl Iterator<Item = (u32, &String)> {
     [(table.id.0, &table.name)].into_iter().chain(key).chain(indexes)
 }
 
-/// Returns the text and type of `node` if it is a literal of one of the [`LITERAL_TYPES`].
+/// Returns the text and type of `node` if it is a name of one of the [`LITERAL_TYPES`].
 fn named_literal(node: &Expr) -> Option<(&str, SqlType)> {
     let Expr::Call { function, args } = node else { return None };
     let [Expr::Constant { value: Datum::Text(literal), .. }] = &args[..] else { return None };
     let is_input = |ty: &SqlType| function.name.strip_suffix("in") == Some(ty.info().name);
-    Some((literal, LITERAL_TYPES.into_iter().find(is_input)?))
+    let ty = LITERAL_TYPES.into_iter().find(is_input)?;
+    node.object_literal().is_none().then_some((literal, ty))
 }
 
 /// Returns the names, in lowercase and without quotes, that the literals of `table` have kept.

@@ -7,13 +7,10 @@
 //! the other OID alias types, [`function_deparse`] the function descriptions, and [`privileges`] the
 //! privilege inquiry functions.
 
-mod catalog_change;
-mod ddl_commands;
-mod dropped_objects;
 mod function_deparse;
 mod function_names;
 mod index_properties;
-mod object_identity;
+pub(super) mod object_identity;
 mod oid_aliases;
 mod partitions;
 mod pretty;
@@ -40,8 +37,6 @@ use super::deparse::{constraint_definition, index_definition, view_definition};
 use super::{PUBLIC_COMMENT, acl, schema_oid};
 use crate::system_tables::bucket_ranges;
 use crate::virtual_table;
-
-pub use catalog_change::CatalogChange;
 
 /// Evaluates catalog functions for one session, using its user and search path.
 #[derive(Clone, Copy)]

@@ -20,6 +20,7 @@
 //! - `statement_stats`: `pg_stat_statements`, lock waits and hot buckets
 //! - [`publications`], [`subscriptions`], [`replication_slots`]: the catalogs and statistics of logical replication
 //! - `column_stats`: `pg_stats`
+//! - `catalog_change`: the rows of the functions of event triggers
 //! - [`acl`]: the text form of access control lists
 //! - [`privilege_views`]: the rows of the `information_schema` views of privileges and roles
 //! - `type_usage`: the `information_schema` views that list where types and columns are used
@@ -29,6 +30,7 @@
 //! - [`functions`]: system information functions such as `pg_table_is_visible()`
 
 mod acl;
+mod catalog_change;
 mod cold_storage;
 mod collations;
 mod column_stats;
@@ -71,6 +73,7 @@ use basalt_types::{Datum, SqlType};
 
 use super::virtual_table::{VirtualColumn, VirtualTable, VirtualTableContext};
 
+pub use catalog_change::CatalogChange;
 pub use publications::record_text;
 pub(crate) use statement_stats::EXTENSION_TABLES;
 

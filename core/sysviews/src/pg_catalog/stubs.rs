@@ -13,7 +13,6 @@ use basalt_catalog::ddl::PG_AUTHID;
 use basalt_catalog::ddl::namespaces::PG_CATALOG;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::index_options::{TreeClass, TreeMethod};
-use basalt_types::privilege::AclKind;
 use basalt_types::schema::TableDef;
 use basalt_types::sql_type::{RANGE_FAMILIES, RangeFamily};
 use basalt_types::user_type::TypeDef;

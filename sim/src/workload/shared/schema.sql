@@ -199,3 +199,12 @@ alter table item enable row level security;
 create policy own on item using ([[id;;<<same(id)~~id>>]] % 3 <> 0) with check (true);
 <<alter table account enable row level security~~>>;
 <<create policy everyone on account using ([[true;;same(id) > 0]])~~>>
+
+--: triggers maintenance
+-- The entries of a schema change of this workload cancel out only if it is atomic.
+<<create function watch() returns event_trigger language plpgsql security definer as $$ begin
+    if current_schema = 'shared' then perform pg_event_trigger_ddl_commands(); insert into log
+    values ('account', 1, (tg_event = 'ddl_command_end')::int * 2 - 1, 0); end if; end $$;
+    create event trigger opening on ddl_command_start when tag in ('alter table', 'drop index')
+    execute function watch(); create event trigger closing on ddl_command_end
+    when tag in ('alter table', 'drop index') execute function watch()~~>>

@@ -17,7 +17,7 @@ use crate::virtual_table;
 
 /// The ways to name one object.
 #[derive(Default)]
-pub(super) struct Identity {
+pub(in crate::pg_catalog) struct Identity {
     /// The result of `pg_describe_object`.
     description: String,
     pub kind: &'static str,
@@ -125,7 +125,7 @@ impl RingFunctions<'_> {
 
     /// Returns the identity of the object at `address`, or `None` if it does not exist. A part of a
     /// relation is looked for in `owner` first.
-    pub(super) fn identify(
+    pub(in crate::pg_catalog) fn identify(
         &self,
         Address { class, oid, column }: Address,
         owner: Option<&TableRef>,
@@ -366,7 +366,7 @@ impl RingFunctions<'_> {
 }
 
 /// Iterates over the OIDs and names of the constraints of `table`.
-pub(super) fn constraints_of(table: &TableDef) -> impl Iterator<Item = (u32, &str)> {
+pub(in crate::pg_catalog) fn constraints_of(table: &TableDef) -> impl Iterator<Item = (u32, &str)> {
     let keys = visible_indexes(table)
         .into_iter()
         .filter(|index| index.is_constraint)

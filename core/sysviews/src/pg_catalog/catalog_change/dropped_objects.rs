@@ -20,14 +20,14 @@ use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::TableRef;
 use basalt_types::user_type::TypeKind;
 
-use super::catalog_change::{CatalogChange, TEMPORARY_SCHEMA, event_identity};
-use super::object_identity::Identity;
+use super::{CatalogChange, TEMPORARY_SCHEMA, event_identity};
 use crate::pg_catalog::acl::default_acls;
 use crate::pg_catalog::dependencies::{
     Address, Dependencies, Edge, PG_ATTRDEF, PG_COLLATION, PG_CONSTRAINT, PG_DEFAULT_ACL,
     PG_POLICY, PG_PROC, PG_PUBLICATION, PG_PUBLICATION_NAMESPACE, PG_PUBLICATION_REL, PG_REWRITE,
     PG_TRIGGER, PG_TYPE,
 };
+use crate::pg_catalog::functions::object_identity::Identity;
 use crate::virtual_table::{array, text, text_or_null};
 
 /// The objects that a schema change can drop, in one catalog.
@@ -125,7 +125,9 @@ impl CatalogChange {
                 continue;
             }
             let is_original = self.is_original(request, address, &identity);
-            let flags = [is_original, normal.contains(&address)];
+            // PostgreSQL sets both flags for a subscription.
+            let flags =
+                [is_original, normal.contains(&address) || address.class == PG_SUBSCRIPTION];
             let rows = if is_original { &mut originals } else { &mut others };
             rows.push(dropped_row(address, flags, &identity));
         }

@@ -20,13 +20,13 @@ use basalt_types::privilege::AclKind;
 use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::user_type::TypeKind;
 
-use super::catalog_change::{CatalogChange, event_identity};
-use super::object_identity::constraints_of;
+use super::{CatalogChange, event_identity};
 use crate::pg_catalog::acl::default_acl_objects;
 use crate::pg_catalog::dependencies::{
     Address, PG_COLLATION, PG_CONSTRAINT, PG_POLICY, PG_PROC, PG_PUBLICATION,
     PG_PUBLICATION_NAMESPACE, PG_PUBLICATION_REL, PG_TRIGGER,
 };
+use crate::pg_catalog::functions::object_identity::constraints_of;
 use crate::pg_catalog::visible_indexes;
 use crate::virtual_table::{text, text_or_null};
 

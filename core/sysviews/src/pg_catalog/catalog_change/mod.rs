@@ -1,6 +1,9 @@
 //! The effect of one command on the catalog, from which the functions of event triggers compute
 //! their rows (PostgreSQL manual, "Event Trigger Functions").
 
+mod ddl_commands;
+mod dropped_objects;
+
 use std::rc::Rc;
 
 use basalt_base::{SqlError, SqlResult};
@@ -10,12 +13,12 @@ use basalt_cluster::ring::RingState;
 use basalt_fiber::preemption::charge;
 use basalt_types::schema::TableRef;
 
-use super::RingFunctions;
-use super::object_identity::Identity;
-use crate::pg_catalog::dependencies::Address;
+use super::dependencies::Address;
+use super::functions::RingFunctions;
+use super::functions::object_identity::Identity;
 
 /// The name under which event triggers see a temporary schema.
-pub(super) const TEMPORARY_SCHEMA: &str = "pg_temp";
+const TEMPORARY_SCHEMA: &str = "pg_temp";
 /// The evaluation steps for naming one object.
 const IDENTITY_STEPS: usize = 2_000;
 
@@ -30,7 +33,7 @@ pub struct CatalogChange {
 
 /// Returns the identity of the object at `address` in `ring`, as event triggers see it. `owner` is
 /// the relation that has the object, if that is known.
-pub(super) fn event_identity(
+fn event_identity(
     ring: &RingState,
     address: Address,
     owner: Option<&TableRef>,
