@@ -149,7 +149,7 @@ fn snapshot_keeps_plugins_and_their_failing_services() {
     let encoded = state.encode_snapshot();
     let plugins = "010170020305010176090000010173016401017401016b0131010166000101760101660168";
     assert!(hex(&encoded).contains(plugins), "{}", hex(&encoded));
-    assert!(hex(&encoded).ends_with("01010170010173"), "{}", hex(&encoded));
+    assert!(hex(&encoded).ends_with("0101017001017300"), "{}", hex(&encoded));
     assert_eq!(RingState::decode_snapshot(encoded), Ok(state));
 }
 
