@@ -78,6 +78,11 @@ impl TableRewrite {
         })
     }
 
+    /// Returns the new definition of the table.
+    pub fn table(&self) -> &TableDef {
+        &self.into
+    }
+
     /// Returns whether a new value or a constraint calls a user-defined function that is not inlined.
     pub fn calls_user_code(&self) -> bool {
         self.columns

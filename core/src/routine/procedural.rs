@@ -220,8 +220,27 @@ impl RoutineContext<'_> {
     }
 
     /// Converts the encoded `rows` for the schema change `prepared`. Its functions can compute values, but
-    /// cannot run statements, because the transaction is in the middle of one.
+    /// cannot run statements, because the transaction is in the middle of one. As in PostgreSQL,
+    /// those of `CREATE INDEX` run as the owner of the table, who may have written them.
     pub fn convert_rows(
+        &mut self,
+        prepared: &Arc<Prepared>,
+        rewrite: &mut TableRewrite,
+        rows: &[Bytes],
+    ) -> SqlResult<Vec<RowWrite>> {
+        let owner = rewrite.table().owner;
+        let builds_index = matches!(&prepared.plan, Plan::Ddl(ddl, _) if ddl.tag == "CREATE INDEX");
+        if !builds_index || self.context.user == owner {
+            return self.convert_as_current_user(prepared, rewrite, rows);
+        }
+        let definer = definer(owner);
+        let caller = self.apply_clauses(&definer)?;
+        let writes = self.convert_as_current_user(prepared, rewrite, rows);
+        self.restore_caller(&definer, caller);
+        writes
+    }
+
+    fn convert_as_current_user(
         &mut self,
         prepared: &Arc<Prepared>,
         rewrite: &mut TableRewrite,
@@ -555,11 +574,7 @@ impl ProceduralRunner for Callbacks<'_, '_> {
         if self.routine_context.borrow().context.user == owner {
             return body();
         }
-        let definer = FunctionDef {
-            owner,
-            is_security_definer: true,
-            ..FunctionDef::inline_block(String::new())
-        };
+        let definer = definer(owner);
         let caller = self.routine_context.borrow_mut().apply_clauses(&definer)?;
         let result = body();
         self.routine_context.borrow_mut().restore_caller(&definer, caller);
@@ -577,6 +592,11 @@ impl ProceduralRunner for Callbacks<'_, '_> {
         let routine_context = self.routine_context.borrow();
         routine_context.wait(wait::pause_for(routine_context.instance, DISK_POLL_INTERVAL))
     }
+}
+
+/// Returns an empty routine whose clauses make `owner` the current user.
+fn definer(owner: UserId) -> FunctionDef {
+    FunctionDef { owner, is_security_definer: true, ..FunctionDef::inline_block(String::new()) }
 }
 
 fn no_rows<T>() -> SqlResult<T> {

@@ -92,6 +92,22 @@ fn indexes_and_generated_columns_call_any_immutable_function() {
 }
 
 #[test]
+fn index_build_calls_functions_as_the_owner_of_the_table() {
+    let setup = "create role maker; create table t (id int primary key); insert into t values (1);
+        alter table t owner to maker;
+        create function who(k int) returns int immutable language plpgsql
+            as $$begin raise 'called by %', current_user; end$$";
+    on_one_and_three_replica_sets(setup, |world| {
+        let statements = [
+            ("create index on t (who(id))", "called by maker"),
+            ("create index concurrently on t (who(id))", "called by maker"),
+            ("select 'restored ' || (current_user = session_user)", "restored true"),
+        ];
+        world.expect(0, DDL, &statements);
+    });
+}
+
+#[test]
 fn rows_that_are_older_than_an_index_compute_its_expressions() {
     let setup = "create table t (id int primary key, k int, v text) distributed by (id);
                  insert into t select g, g, 'Name ' || g from generate_series(1, 2000) g";
