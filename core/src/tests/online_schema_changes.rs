@@ -108,6 +108,22 @@ fn index_build_calls_functions_as_the_owner_of_the_table() {
 }
 
 #[test]
+fn stored_expressions_call_sql_functions_that_would_become_subqueries() {
+    let setup = "create function twice(k int) returns int immutable language sql
+            as 'select sum(x)::int from unnest(array[k, k]) x';
+        create table t (id int primary key, k int, g int generated always as (twice(k)) stored);
+        create unique index on t (twice(k + 1))";
+    on_one_and_three_replica_sets(setup, |world| {
+        let statements = [
+            ("insert into t values (1, 4)", "INSERT 0 1"),
+            ("insert into t values (2, 4)", "C23505"),
+            ("select 'g' || g from t where twice(k + 1) = 10", "g8"),
+        ];
+        world.expect(0, DDL, &statements);
+    });
+}
+
+#[test]
 fn rows_that_are_older_than_an_index_compute_its_expressions() {
     let setup = "create table t (id int primary key, k int, v text) distributed by (id);
                  insert into t select g, g, 'Name ' || g from generate_series(1, 2000) g";

@@ -258,10 +258,18 @@ impl Binder<'_> {
         let Some(ty) = call.def.returns.ty.filter(|ty| is_collectible(ty) && may_inline) else {
             return self.user_call_value(call, at);
         };
+        let subqueries = self.subqueries.len();
+        let (mut bound, arguments) = self.per_row_function_query(&call.def)?;
+        let value = single_value(&bound.plan).filter(|_| !call.def.returns.is_set);
+        let value = value.filter(|value| can_substitute(value, &arguments, &call.args));
+        let needs_subquery = value.is_none() || self.subqueries.len() > subqueries;
+        if self.needs_inlining && needs_subquery && !call.def.returns.is_set {
+            // A stored expression cannot have a subquery.
+            self.subqueries.truncate(subqueries);
+            return self.user_call_value(call, at);
+        }
         let SqlCall { def, args, .. } = call;
-        let (mut bound, arguments) = self.per_row_function_query(&def)?;
-        let value = single_value(&bound.plan).filter(|_| !def.returns.is_set);
-        if let Some(mut value) = value.filter(|value| can_substitute(value, &arguments, &args)) {
+        if let Some(mut value) = value {
             self.charge_substituted_size(&value, &arguments, &args)?;
             value.rewrite(&mut |part| substitute_argument(part, &arguments, &args));
             if !def.is_strict {
