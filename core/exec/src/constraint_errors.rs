@@ -5,7 +5,9 @@
 
 use basalt_base::error::QuotedValues;
 use basalt_base::{SqlError, SqlState};
+use basalt_catalog::ddl::generation_expr;
 use basalt_catalog::index_deparse;
+use basalt_expr::Expr;
 use basalt_expr::deparse::DeparseStyle;
 use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::{Datum, text_format};
@@ -248,13 +250,28 @@ fn key(table: &TableDef, columns: &[ColumnIndex], row: &[Datum]) -> String {
         .map(|column| match table.is_expression(*column) {
             true => {
                 let key = index_deparse::deparse_key(table, *column, DeparseStyle::Pretty);
-                basalt_types::stored_name::display(&key, |_| None)
+                basalt_types::stored_name::display(&key, |oid| routine_name(table, *column, oid))
             }
             false => table.columns[usize::from(*column)].name.clone(),
         })
         .collect();
     let values: Vec<String> = positions().map(|at| value(table, at, row)).collect();
     format!("({})=({})", names.join(", "), values.join(", "))
+}
+
+/// Returns the quoted name, without its schema, of the routine `oid` if `column` calls it.
+fn routine_name(table: &TableDef, column: ColumnIndex, oid: u32) -> Option<String> {
+    let value = generation_expr(&table.columns[usize::from(column)]).ok()??;
+    let mut name = None;
+    value.walk(&mut |part| {
+        if let Expr::Call { function, .. } = part
+            && function.oid == oid
+        {
+            let separator = if function.name.starts_with('"') { "\"." } else { "." };
+            name = function.name.split_once(separator).map(|(_, name)| name.to_owned());
+        }
+    });
+    name
 }
 
 fn quoted_key(

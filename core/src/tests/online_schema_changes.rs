@@ -76,6 +76,7 @@ fn indexes_and_generated_columns_call_any_immutable_function() {
             ("create index by_body on t (in_plpgsql(id)); analyze t", "ANALYZE"),
             (definition, "btree (stored(k))"),
             ("insert into t values (0, 9)", "C23505"),
+            ("insert into t values (0, 9)", "Key (stored(k))=(-9) already exists"),
             (upsert, "INSERT 0 1"),
             ("select id || ' has ' || g from t where stored(k) = -5000", "9 has -5001"),
             ("explain select k from t where in_plpgsql(id) = -7", "by_body"),
