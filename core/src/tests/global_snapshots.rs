@@ -516,6 +516,10 @@ fn a_snapshot_by_stamp_has_a_commit_that_a_participant_applies_late() {
     world.deliver_delayed();
     world.run(Duration::from_millis(100));
     assert!(world.received(1, B, "n7n"), "{:?}", world.response(1, B));
+    // The rows of the late commit do not make the reader a writer of their table.
+    world.expect(1, B, &[(&read(b), "n7n")]);
+    let lock = "begin; lock table account in share mode nowait";
+    world.expect(0, A, &[(lock, "LOCK TABLE"), ("commit", "COMMIT")]);
     // An importer cannot keep the late commit once it writes, which matters only for its table.
     world.expect(1, B, &[("select '<' || pg_export_snapshot() || '>'", "SELECT 1")]);
     let (response, _) = world.response(1, B).unwrap();

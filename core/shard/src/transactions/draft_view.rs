@@ -141,7 +141,9 @@ impl Transactions {
             // An installed definition also creates a table in the write buffer.
             let is_only_installed =
                 open.draft.contains(table) && open.writes.table_keys(table) == 0;
-            let held = if open.writes.table(table).is_some() && !is_only_installed
+            // On a shared snapshot, the buffer has only the rows of other transactions.
+            let has_written = open.snapshot_holder.is_none() && open.writes.table(table).is_some();
+            let held = if has_written && !is_only_installed
                 || open.table_uses.contains(table, TableLockMode::RowExclusive)
             {
                 TableLockMode::RowExclusive
