@@ -16,6 +16,7 @@ use basalt_exec::{
 };
 use basalt_expr::context::NoRow;
 use basalt_expr::function::{Body, Function, Volatility};
+use basalt_expr::index_expression::is_computable;
 use basalt_expr::regex::RegexCache;
 use basalt_expr::{CatalogFunctions, EvalContext, Expr};
 use basalt_plan::catalog::VirtualTable;
@@ -24,7 +25,7 @@ use basalt_plan::{Physical, Plan, Prepared, TableAccess};
 use basalt_session::routines::{CopyEvents, DeferredTriggers};
 use basalt_session::{Call, Engine, Tag};
 use basalt_types::function_def::FunctionDef;
-use basalt_types::schema::{TableDef, TableRef};
+use basalt_types::schema::{ColumnDef, TableDef, TableRef};
 use basalt_types::trigger::TriggerEvent;
 use basalt_types::{Datum, RowWrite};
 use bytes::Bytes;
@@ -221,16 +222,18 @@ impl RoutineContext<'_> {
 
     /// Converts the encoded `rows` for the schema change `prepared`. Its functions can compute values, but
     /// cannot run statements, because the transaction is in the middle of one. As in PostgreSQL,
-    /// those of `CREATE INDEX` run as the owner of the table, who may have written them.
+    /// those of an index run as the owner of the table, who may have written them.
     pub fn convert_rows(
         &mut self,
         prepared: &Arc<Prepared>,
         rewrite: &mut TableRewrite,
         rows: &[Bytes],
     ) -> SqlResult<Vec<RowWrite>> {
-        let owner = rewrite.table().owner;
-        let builds_index = matches!(&prepared.plan, Plan::Ddl(ddl, _) if ddl.tag == "CREATE INDEX");
-        if !builds_index || self.context.user == owner {
+        let TableDef { owner, columns, .. } = rewrite.table();
+        let calls_routine =
+            |of: &ColumnDef| of.hidden && !of.calls.is_empty() && !is_computable(of);
+        let (owner, computes_index) = (*owner, columns.iter().any(calls_routine));
+        if !computes_index || self.context.user == owner {
             return self.convert_as_current_user(prepared, rewrite, rows);
         }
         let definer = definer(owner);

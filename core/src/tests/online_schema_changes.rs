@@ -102,6 +102,11 @@ fn index_build_calls_functions_as_the_owner_of_the_table() {
         let statements = [
             ("create index on t (who(id))", "called by maker"),
             ("create index concurrently on t (who(id))", "called by maker"),
+            (
+                "delete from t; create index on t (who(id)) where id > 1; insert into t values (1)",
+                "INSERT",
+            ),
+            ("alter table t alter id type int using id + 1", "called by maker"),
             ("select 'restored ' || (current_user = session_user)", "restored true"),
         ];
         world.expect(0, DDL, &statements);
