@@ -42,9 +42,12 @@ struct InvertedScan<'s, 'r> {
     pub request: &'r ScanRequest<'r>,
     pub index: IndexId,
     search: TermSearch,
-    /// The layout of the table and the columns of the index, once a row has been tested.
-    definition: OnceCell<(Arc<RowLayout>, Vec<(ColumnIndex, InvertedColumn)>)>,
+    /// It is built when the first row is tested.
+    definition: OnceCell<IndexDefinition>,
 }
+
+/// The layout of a table, and the columns of its index with their positions.
+type IndexDefinition = (Arc<RowLayout>, Vec<(ColumnIndex, InvertedColumn)>);
 
 impl StoreReader<'_> {
     /// Continues a scan whose source is an inverted index.
