@@ -71,6 +71,8 @@ struct HeldMessages {
     number: u64,
     /// The WAL position that must be synced for the `Ready` to be durable.
     ticket: u64,
+    /// The time of the `Ready`, to the nearest tick.
+    since: Mono,
     messages: Vec<Message>,
 }
 
@@ -89,6 +91,8 @@ pub struct Group {
     no_votes_before: Mono,
     /// Responses waiting for durability, ordered by `Ready` number and by WAL ticket.
     held: VecDeque<HeldMessages>,
+    /// The number of the last `Ready` with a new term or a snapshot, and the term at that time.
+    last_barrier: (u64, Option<Term>),
     /// The latest event time passed to this group.
     now: Mono,
     /// Whether an immediate campaign is deferred until log replay has nearly finished. Applies to
@@ -129,6 +133,10 @@ const STALLED_TIMEOUTS: u64 = 16;
 /// The number of election timeouts after which a leader with a witness transfers leadership if its
 /// disk stalls. It is lower, because only one replica stores the entries that commit meanwhile.
 const STALLED_TIMEOUTS_WITH_WITNESS: u64 = 2;
+
+/// The number of election timeouts for which a follower answers heartbeats while its disk stalls. It
+/// is limited, because each answer lets the leader send more entries, which wait in memory.
+const SLOW_DISK_TIMEOUTS: u32 = 16;
 
 /// A member forgets its leader after this many election timeouts without contact.
 const SILENT_TIMEOUTS: usize = 3;
@@ -177,6 +185,7 @@ impl Group {
             next_read_index: now,
             no_votes_before,
             held: VecDeque::new(),
+            last_barrier: (0, None),
             now,
             last_contact: BTreeMap::new(),
             leader_since: None,
@@ -666,6 +675,9 @@ impl Group {
             return None;
         }
         let mut ready = self.node.ready();
+        if ready.snapshot.is_some() || self.last_barrier.1 != Some(self.node.term()) {
+            self.last_barrier = (ready.number, Some(self.node.term()));
+        }
         if self.read_index_reaches_followers() {
             ready.messages.retain(|message| !message.is_bare_heartbeat());
             self.thin_learner_heartbeats(&mut ready.messages);
@@ -778,7 +790,7 @@ impl Group {
                 last.ticket
             );
         }
-        self.held.push_back(HeldMessages { number, ticket, messages });
+        self.held.push_back(HeldMessages { number, ticket, since: self.ticked_until, messages });
     }
 
     /// Records that the WAL is durable up to `ticket`, and returns the responses that may now be
@@ -797,6 +809,23 @@ impl Group {
         if let Some(number) = number {
             self.node.persisted(number);
         }
+        if self.answers_heartbeats_early() {
+            for held in &mut self.held {
+                out.extend(held.messages.extract_if(.., |message| message.is_heartbeat_response()));
+            }
+        }
         out
+    }
+
+    /// Returns whether responses to heartbeats may overtake the entries that a slow disk has yet to
+    /// sync. They acknowledge only the term and the snapshot. Without them, a pause of the
+    /// followers' disks would make the leader of every group step down.
+    fn answers_heartbeats_early(&self) -> bool {
+        self.held.front().is_some_and(|oldest| {
+            let waited = self.ticked_until.max(oldest.since).since(oldest.since);
+            let tolerated = self.times.election_timeout() * SLOW_DISK_TIMEOUTS;
+            oldest.number > self.last_barrier.0
+                && (self.times.heartbeat()..tolerated).contains(&waited)
+        })
     }
 }

@@ -90,11 +90,10 @@ impl TestCluster {
                 let sent = ready.messages.iter().map(Message::entry_bytes).sum();
                 self.max_burst_bytes = self.max_burst_bytes.max(sent);
                 messages.extend(ready.messages.iter().cloned());
-                group.hold(ready.number, 0, ready.persisted_messages.clone());
+                group.hold(ready.number, 1, ready.persisted_messages.clone());
             }
-            if !self.all_disks_stalled && self.stalled_disk != Some(*id) {
-                messages.extend(group.durable(0));
-            }
+            let has_synced = !self.all_disks_stalled && self.stalled_disk != Some(*id);
+            messages.extend(group.durable(u64::from(has_synced)));
             let Some(ready) = ready else { continue };
             let normal = ready.committed.iter().filter(|e| e.kind == EntryKind::Normal);
             let data = normal.map(|e| e.data.clone());
@@ -149,6 +148,26 @@ fn leader_is_stalled_until_its_disk_recovers() {
     lone.all_disks_stalled = false;
     lone.run(5);
     assert!(lone.leaders() == [leader] && !lone.members[&leader].is_stalled());
+}
+
+#[test]
+fn short_pause_of_all_disks_causes_no_election() {
+    let (mut cluster, leader) = TestCluster::with_leader(7);
+    let term = cluster.members[&leader].term();
+    let committed = cluster.members[&leader].committed();
+    cluster.all_disks_stalled = true;
+    cluster.members.get_mut(&leader).unwrap().propose(Bytes::from_static(b"x")).unwrap();
+    cluster.run(150);
+    assert_eq!(cluster.leaders(), [leader]);
+    assert_eq!(cluster.members[&leader].committed(), committed, "nothing is durable");
+    cluster.all_disks_stalled = false;
+    cluster.run(5);
+    assert_eq!(cluster.committed[&leader], [&b"x"[..]]);
+    assert_eq!(cluster.members[&leader].term(), term);
+
+    cluster.all_disks_stalled = true;
+    cluster.run(300);
+    assert_eq!(cluster.leaders(), [], "followers with a failed disk become silent");
 }
 
 #[test]

@@ -81,6 +81,10 @@ impl Message {
         self.0.get_msg_type() == MessageType::MsgHeartbeat && self.0.context.is_empty()
     }
 
+    pub fn is_heartbeat_response(&self) -> bool {
+        self.0.get_msg_type() == MessageType::MsgHeartbeatResponse
+    }
+
     /// Returns whether this is a heartbeat of a read-index round.
     pub fn is_read_index_heartbeat(&self) -> bool {
         self.0.get_msg_type() == MessageType::MsgHeartbeat && !self.0.context.is_empty()
