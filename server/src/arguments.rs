@@ -42,7 +42,8 @@ pub enum Command {
     Promote(PromoteArguments),
     /// Set the weight that determines a replica set's share of the buckets
     SetWeight(SetWeightArguments),
-    /// Recover a cluster after a replica set or the ring has permanently lost its quorum
+    /// Recover a cluster after a replica set or the ring (the Raft group for metadata) has
+    /// permanently lost its quorum
     Recover(RecoverArguments),
     /// Compare the rows of all replicas, and check their indexes and files
     Verify(ClusterArguments),
