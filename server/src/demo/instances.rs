@@ -1,6 +1,6 @@
 //! The running instances of a demo cluster, which its shell can stop and start.
 
-use std::path::PathBuf;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use basalt_net::BoundAddresses;
 use super::topology::Member;
 use crate::instance_options::InstanceOptions;
 use crate::process::{Process, check_outcome, runtime};
-use crate::shell::InstanceAction;
+use crate::shell::{Availability, InstanceAction};
 
 /// The interval at which the instances are checked for failures.
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
@@ -90,14 +90,16 @@ impl Instances {
     }
 
     /// Implements [`ClusterControl::apply`](crate::shell::ClusterControl::apply).
-    pub fn apply(&self, action: InstanceAction, name: &str) -> Result<Vec<PathBuf>> {
+    pub fn apply(&self, action: InstanceAction, name: &str) -> Result<Availability> {
         let all = &mut *self.lock();
         if !all.iter().any(|one| one.is_named(name)) {
             bail!("no instance or data center is named {name:?}; \\instances lists them");
         }
-        if action != InstanceAction::Start
-            && !all.iter().any(|one| one.accepts_clients() && !one.is_named(name))
-        {
+        let starts = action == InstanceAction::Start;
+        if all.iter().filter(|one| one.is_named(name)).all(|one| one.process.is_some() == starts) {
+            bail!("{name} is already {}", if starts { "running" } else { "stopped" });
+        }
+        if !starts && !all.iter().any(|one| one.accepts_clients() && !one.is_named(name)) {
             bail!("cannot stop {name}: the shell needs one running instance");
         }
         let mut named = all.iter_mut().filter(|one| one.is_named(name));
@@ -112,6 +114,30 @@ impl Instances {
             }
         }
         let open = all.iter().filter(|one| one.accepts_clients());
-        Ok(open.filter_map(|one| one.options.reactor.admin_socket.clone()).collect())
+        Ok(Availability {
+            sockets: open.filter_map(|one| one.options.reactor.admin_socket.clone()).collect(),
+            sets_without_majority: sets_without_majority(all),
+        })
     }
+}
+
+/// Returns the names of the replica sets of which at most half of the members are running. In a
+/// cluster with arbiters, a set of two replicas has a witness as its third member.
+fn sets_without_majority(all: &[DemoInstance]) -> Vec<String> {
+    // Each list says whether the members are running.
+    let (mut sets, mut arbiters) = (BTreeMap::<&str, Vec<bool>>::new(), Vec::new());
+    for DemoInstance { member, process, .. } in all {
+        if member.is_arbiter {
+            arbiters.push(process.is_some());
+        } else {
+            sets.entry(&member.replica_set).or_default().push(process.is_some());
+        }
+    }
+    sets.retain(|_, members| {
+        if members.len() == 2 && !arbiters.is_empty() {
+            members.push(arbiters.contains(&true));
+        }
+        2 * members.iter().filter(|is_running| **is_running).count() <= members.len()
+    });
+    sets.into_keys().map(str::to_owned).collect()
 }

@@ -30,7 +30,7 @@ use crate::arguments::{DemoArguments, DemoWorkload};
 use crate::process::{Signals, runtime};
 use crate::settings::LogFormat;
 use crate::shell::{
-    self, ClusterControl, Connection, InstanceAction, Shell, Target, TerminalGuard,
+    self, Availability, ClusterControl, Connection, InstanceAction, Shell, Target, TerminalGuard,
 };
 use crate::{logging, print_stderr, print_stdout, secret};
 use bank::Bank;
@@ -240,7 +240,7 @@ struct Control {
 }
 
 impl ClusterControl for Control {
-    fn apply(&self, action: InstanceAction, name: &str) -> Result<Vec<PathBuf>> {
+    fn apply(&self, action: InstanceAction, name: &str) -> Result<Availability> {
         self.instances.apply(action, name)
     }
 

@@ -107,11 +107,19 @@ pub struct Shell {
     cluster: Option<Box<dyn ClusterControl>>,
 }
 
+/// The state of a [`ClusterControl`] after instances have been stopped or started.
+pub struct Availability {
+    /// The admin sockets of the instances that accept clients. There is at least one.
+    pub sockets: Vec<PathBuf>,
+    /// The names of the replica sets of which at most half of the members are running.
+    pub sets_without_majority: Vec<String>,
+}
+
 /// A cluster in this process, which the shell can change.
 pub trait ClusterControl: Send {
-    /// Applies `action` to the instance or the data center `name`. Returns the admin sockets of the
-    /// instances that then accept clients, of which there is at least one.
-    fn apply(&self, action: InstanceAction, name: &str) -> Result<Vec<PathBuf>>;
+    /// Applies `action` to the instance or the data center `name`. Fails if the name is unknown,
+    /// if the action would change nothing, or if no instance would be left for the shell.
+    fn apply(&self, action: InstanceAction, name: &str) -> Result<Availability>;
 
     /// Starts the instances of a new replica set and returns its name, before they have joined.
     fn add_replica_set(&mut self) -> Result<String>;
@@ -336,15 +344,26 @@ impl Shell {
 
     /// Stops or starts the instances called `name`, and leaves the session's instance if it stops.
     fn control(&mut self, action: InstanceAction, name: &str) -> Result<()> {
-        let sockets = self.cluster.as_ref().context(ONLY_IN_DEMO)?.apply(action, name)?;
+        let Availability { sockets, sets_without_majority } =
+            self.cluster.as_ref().context(ONLY_IN_DEMO)?.apply(action, name)?;
         let (verb, state) = match action {
             InstanceAction::Stop => ("Stopped", "Offline"),
             InstanceAction::Kill => ("Killed", "Offline"),
             InstanceAction::Start => ("Started", "Online"),
         };
-        print_stderr(&format!(
-            "{verb} {name}. \\instances will show it as {state} in a few seconds.\n"
-        ));
+        if sets_without_majority.is_empty() {
+            print_stderr(&format!(
+                "{verb} {name}. \\instances will show it as {state} in a few seconds.\n"
+            ));
+        } else {
+            // The ring records the states of the instances, and may have lost its quorum too.
+            print_stderr(&format!(
+                "{verb} {name}. No majority is running in {}.\n\
+                 Until you \\start more instances, statements can fail and \\instances can be \
+                 out of date.\n",
+                sets_without_majority.join(", ")
+            ));
+        }
         let mut targets = sockets.iter().map(|socket| Target::admin(socket));
         if !targets.clone().any(|target| target.address == self.connection.target().address) {
             self.connection = Connection::open(targets.next().context("no instance is running")?)?;

@@ -91,6 +91,24 @@ fn the_demo_runs_a_script_on_stdin_and_exits_like_psql() {
 }
 
 #[test]
+fn the_demo_reports_redundant_commands_and_the_loss_of_a_majority() {
+    let mut demo = basalt(&["demo", "--topology", "arbiter", "--empty", "--continue-on-error"]);
+    let script = r"\start dc1
+        \kill dc2
+        \stop dc2
+        \kill dc3
+        \start dc2";
+    let expected = r"dc1 is already running
+Killed dc2. \instances will show it as Offline in a few seconds.
+dc2 is already stopped
+Killed dc3. No majority is running in default_1, default_2.
+Until you \start more instances, statements can fail and \instances can be out of date.
+Started dc2. \instances will show it as Online in a few seconds.
+";
+    assert_eq!(run(&mut demo, script).stderr, expected);
+}
+
+#[test]
 fn the_bank_check_fails_if_the_accounts_are_changed() {
     for (change, expected) in [
         ("balance = balance + 1 WHERE id = 1", "the total is 1,000,001 instead of 1,000,000"),
