@@ -95,7 +95,8 @@ def test_postgresql_with_downtime(migration):
     migration.old.execute(f"{APPLICATION}; CREATE TABLE unsupported (document xml)")
     with pytest.raises(RuntimeError, match="xml"):
         migration.run(*steps("Preparing"))
-    migration.old.execute("DROP TABLE unsupported")
+    # Nothing refers to the large object, so it must not stop the copy.
+    migration.old.execute("DROP TABLE unsupported; SELECT lo_create(0)")
     migration.run(*steps("Preparing"), *steps("With downtime"))
     migration.check_application()
     migration.new.execute("UPDATE shop.payer SET name = 'other' WHERE id = 2")
