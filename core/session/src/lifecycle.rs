@@ -149,7 +149,15 @@ async fn log_in<E: Engine>(
                     let verdict =
                         Box::pin(engine.check_password(&attempt, source, &password)).await;
                     verdict.inspect_err(|error| client.fatal(error)).ok()?;
-                    Some(client.connection.trust(&mut client.out.bytes))
+                    // The password was checked by name, and the name may have passed to another
+                    // role while the client took its time.
+                    if engine.login(&user).map(|role| role.id) == found.as_ref().map(|role| role.id)
+                    {
+                        Some(client.connection.trust(&mut client.out.bytes))
+                    } else {
+                        client.fatal(&changed_during_authentication("the role"));
+                        None
+                    }
                 }
                 // A client that is locked out must not fill the audit log with malformed messages.
                 _ if engine.check_lockout(&attempt).is_err() => return None,
@@ -240,8 +248,13 @@ async fn open_database<E: Engine>(
     };
     // A database that was created or dropped during the login may have stricter rules.
     if login.admitted_database.as_deref().is_some_and(|admitted| admitted != &*database.name) {
-        let message = "the default database changed during authentication";
-        return Err(SqlError::new(SqlState::CannotConnectNow, message).with_hint("Connect again."));
+        return Err(changed_during_authentication("the default database"));
     }
     Ok(database)
+}
+
+/// Returns the error (`57P03`) for a login whose `subject` is no longer the one that was checked.
+fn changed_during_authentication(subject: &str) -> SqlError {
+    let message = format!("{subject} changed during authentication");
+    SqlError::new(SqlState::CannotConnectNow, message).with_hint("Connect again.")
 }
