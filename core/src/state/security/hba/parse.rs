@@ -15,8 +15,11 @@ use super::tokens::{self, Token};
 const FILE_BYTES_MAX: usize = 256 << 10;
 const SEARCH_OPTIONS: [&str; 5] =
     ["ldapbasedn", "ldapbinddn", "ldapbindpasswd", "ldapsearchattribute", "ldapsearchfilter"];
-const OTHER_LDAP_OPTIONS: [&str; 6] =
-    ["ldapserver", "ldapport", "ldapscheme", "ldaptls", "ldapprefix", "ldapsuffix"];
+#[rustfmt::skip]
+const OTHER_OPTIONS: [&str; 8] = [
+    "ldapserver", "ldapport", "ldapscheme", "ldaptls", "ldapprefix", "ldapsuffix", "clientcert",
+    "clientname",
+];
 
 /// The first mistake in a rule file. It never quotes a password.
 #[derive(Debug, thiserror::Error)]
@@ -167,16 +170,16 @@ fn prefix_mask(address: IpAddr, length: &str) -> Option<IpAddr> {
 
 fn options(fields: Fields) -> Result<Options, String> {
     let mut options = Options::new();
+    let known = || SEARCH_OPTIONS.into_iter().chain(OTHER_OPTIONS);
     for token in fields.flatten() {
         let Some((name, value)) = token.text.split_once('=') else {
             return Err("authentication option not in name=value format".to_owned());
         };
-        let is_ldap = SEARCH_OPTIONS.contains(&name) || OTHER_LDAP_OPTIONS.contains(&name);
         match name {
             "map" | "ldapurl" => {
                 return Err(format!("authentication option \"{name}\" is not supported"));
             }
-            _ if is_ldap || matches!(name, "clientcert" | "clientname") => {}
+            _ if known().any(|option| option == name) => {}
             // The name may be the rest of a password that lacks its quotes.
             _ if options.contains_key("ldapbindpasswd") => {
                 return Err("unrecognized authentication option after ldapbindpasswd".to_owned());
@@ -187,6 +190,11 @@ fn options(fields: Fields) -> Result<Options, String> {
                      spaces needs double quotes"
                 ));
             }
+        }
+        // A continued line is joined without a space. The swallowed option would have no effect,
+        // and a password would be logged as part of a host name, for example.
+        if let Some(next) = known().find(|option| value.contains(&format!("{option}="))) {
+            return Err(format!("missing space between the options \"{name}\" and \"{next}\""));
         }
         options.insert(name.to_owned(), value.to_owned());
     }
@@ -238,7 +246,7 @@ fn certificate(
         Some("verify-ca") => {
             Err("clientcert only accepts \"verify-full\" when using \"cert\" authentication".into())
         }
-        Some(other) => Err(format!("invalid value for clientcert: \"{other}\"")),
+        Some(other) => Err(format!("invalid value for clientcert: {}", quote(other))),
     }
 }
 
@@ -251,13 +259,13 @@ fn directory(options: &Options) -> Result<LdapDirectory, String> {
         ("ldaps", "1") => return Err("cannot use ldaptls=1 together with ldapscheme=ldaps".into()),
         // PostgreSQL takes a value such as `true` for 0, and then sends passwords in the clear.
         ("ldap" | "ldaps", other) => {
-            return Err(format!("ldaptls must be 0 or 1, not \"{other}\""));
+            return Err(format!("ldaptls must be 0 or 1, not {}", quote(other)));
         }
-        (other, _) => return Err(format!("invalid ldapscheme value: \"{other}\"")),
+        (other, _) => return Err(format!("invalid ldapscheme value: {}", quote(other))),
     };
     let port = match get("ldapport") {
         Some(text) => (text.parse().ok().filter(|port| *port != 0))
-            .ok_or_else(|| format!("invalid LDAP port number: \"{text}\""))?,
+            .ok_or_else(|| format!("invalid LDAP port number: {}", quote(text)))?,
         None if encryption == LdapEncryption::Tls => 636,
         None => 389,
     };
@@ -268,7 +276,8 @@ fn directory(options: &Options) -> Result<LdapDirectory, String> {
             "authentication method \"ldap\" requires argument \"ldapserver\" to be set".into()
         );
     }
-    if hosts.iter().any(|host| host.contains([':', '/']) && host.parse::<Ipv6Addr>().is_err()) {
+    if hosts.iter().any(|host| host.contains([':', '/', '=']) && host.parse::<Ipv6Addr>().is_err())
+    {
         return Err("ldapserver takes only host names; use ldapport and ldapscheme".to_owned());
     }
     Ok(LdapDirectory { hosts, port, encryption, lookup: lookup(options)? })
