@@ -33,6 +33,11 @@ fn read(path: &Path, tls: Option<&TlsFiles>) -> Result<String> {
             bail!("line {line}: invalid ldapsearchfilter or ldapsearchattribute");
         }
     }
+    // The start of a rule can be valid and weaker, such as one that lacks its `clientcert`. A file
+    // that was cut off between two rules only admits fewer clients.
+    if !text.ends_with('\n') || text.lines().next_back().is_some_and(|line| line.ends_with('\\')) {
+        bail!("the file is incomplete: its last line must end with a newline and not be continued");
+    }
     if rules.iter().all(|rule| rule.connection != ConnectionType::Local) {
         tracing::warn!("the host-based rules have no local entry; the admin socket is unusable");
     }
