@@ -58,12 +58,13 @@ impl Target {
         }
     }
 
-    /// Returns the settings for the superuser on an admin socket, which needs no password.
+    /// Returns the settings for the superuser on an admin socket, which needs a password only if a
+    /// host-based rule says so.
     pub fn admin(socket: &Path) -> Target {
         Target {
             address: Address::AdminSocket(socket.to_owned()),
             user: "admin".to_owned(),
-            password: None,
+            password: std::env::var("PGPASSWORD").ok(),
             // The server chooses, because the default database may have been renamed or dropped.
             database: String::new(),
             parameters: Vec::new(),
