@@ -259,6 +259,24 @@ def test_rules_see_the_database_that_is_opened(basalt):
     )
 
 
+def test_password_of_a_new_role_does_not_open_the_previous_holder_of_its_name(basalt):
+    basalt.load(f"{LOCAL}host all all all password\n")
+    basalt.node.admin("CREATE USER reused SUPERUSER;\n")
+    replace = f"ALTER USER reused RENAME TO previous; CREATE USER reused PASSWORD '{PASSWORD}';\n"
+    assert exchange(basalt, "reused", PASSWORD, lambda: basalt.node.admin(replace)) == "57P03"
+    assert exchange(basalt, "reused", PASSWORD) == "ok"
+
+
+def test_commands_can_send_a_password_to_the_admin_socket(basalt):
+    basalt.load(LOCAL)
+    basalt.node.admin(f"ALTER USER admin PASSWORD '{PASSWORD}';\n")
+    basalt.load("local all all scram-sha-256\n")
+    command = [server_binary(), "admin", next(basalt.node.directory.rglob("admin.sock"))]
+    assert "42" in run(*command, "-c", "SELECT 6 * 7", env={"PGPASSWORD": PASSWORD})
+    with pytest.raises(RuntimeError, match="password authentication failed"):
+        run(*command, "-c", "SELECT 1", env={"PGPASSWORD": "Wrong-word1"})
+
+
 def test_every_instance_of_a_shared_port_applies_the_rules(basalt):
     basalt.load(f"{LOCAL}hostssl all all all cert\n")
     instances = set()
@@ -296,12 +314,30 @@ def test_http_and_the_admin_socket_obey_the_rules(basalt):
     assert http_status(basalt, "https") == 403
 
 
+@pytest.mark.parametrize("end", ["", " \\\n"], ids=["newline", "continuation"])
+def test_rule_that_is_cut_off_before_its_options_is_not_applied(basalt, end):
+    basalt.load(f"{LOCAL}hostssl all all all trust clientcert=verify-full\n")
+    basalt.load(f"{LOCAL}hostssl all all all trust{end}")
+    assert basalt.attempt(**TLS) == NO_CERTIFICATE
+    assert "the file is incomplete" in basalt.log.read_text().rpartition("reloaded the host")[2]
+
+
+@pytest.mark.parametrize("option", ["ldapserver=a", "ldaptls=1", "ldapport=1", "ldapscheme=ldap"])
+@pytest.mark.parametrize("name", ["ldapbindpasswd", "ldapbindpassword"])
+def test_password_that_is_joined_to_the_previous_option_is_not_logged(basalt, option, name):
+    basalt.load(f"{LOCAL}host all all all trust\n")
+    basalt.load(f"host all all all ldap ldapserver=a ldapbasedn=b {option}\\\n{name}=Joined1\n")
+    assert basalt.attempt() == "ok"
+    assert "Joined1" not in basalt.log.read_text()
+
+
 def test_wrong_file_changes_nothing(basalt, tmp_path):
     basalt.load(f"{LOCAL}host all ann all trust\n")
     with basalt.connect() as db:
         for text, message in [
             ("host all all all trust\nlocal all all peer\n", "hba.conf: line 2"),
             ("", "contains no entries"),
+            ("host all all all ldap ldapserver=a ldapprefix=b\\\nldaptls=1\n", "missing space"),
         ]:
             basalt.load(text)
             assert message in basalt.log.read_text()
