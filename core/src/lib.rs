@@ -119,5 +119,5 @@ pub use crate::backup_service::stream::Message as StreamMessage;
 pub use crate::message::Msg;
 pub use crate::message::membership::Control;
 pub use config::{ColdLimits, Config, Limits, Times};
-pub use identity::FILE as IDENTITY_FILE;
+pub use identity::{FILE as IDENTITY_FILE, is_from_release_0_1};
 pub use instance::Instance;

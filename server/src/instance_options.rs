@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use basalt_core::base::format::FormatRange;
+use basalt_core::base::format::{FormatMismatch, FormatRange};
 use basalt_net::{Secrets, reactor};
 use tokio::sync::watch;
 
@@ -45,15 +45,12 @@ pub struct InstanceOptions {
 /// is shared by all of them.
 ///
 /// # Errors
-/// Fails if a port would exceed 65535. Also fails if the data directory has the single-instance
-/// layout and several instances are requested, or the reverse, because the existing data would not
-/// be found.
+/// Fails if a port would exceed 65535.
 pub fn for_server(
     options: &ServerOptions,
     secrets: &watch::Receiver<Secrets>,
 ) -> Result<Vec<InstanceOptions>> {
     let count = options.cores.len().max(1);
-    check_directory_layout(&options.data_dir, count)?;
     let spin = if count < available_cores() { SPIN } else { Duration::ZERO };
     (0..count).map(|k| instance_options(options, k, count, spin, secrets.clone())).collect()
 }
@@ -182,6 +179,21 @@ fn own_address(options: &ServerOptions, count: usize, peer: &HostPort) -> Result
     Ok(None)
 }
 
+/// Checks the data directory before anything, such as the copy of the cluster secret, is written.
+///
+/// # Errors
+/// Fails if release 0.1 has written it. Also fails if it has the single-instance layout and several
+/// instances are requested, or the reverse, because the existing data would not be found.
+pub fn check_data_directory(options: &ServerOptions) -> Result<()> {
+    let numbered = (0..INSTANCE_DIRS_MAX).map(|k| options.data_dir.join(k.to_string()));
+    let identity = (std::iter::once(options.data_dir.clone()).chain(numbered))
+        .find_map(|directory| std::fs::read(directory.join(basalt_core::IDENTITY_FILE)).ok());
+    if identity.is_some_and(|bytes| basalt_core::is_from_release_0_1(bytes.into())) {
+        return Err(FormatMismatch::Retired.into());
+    }
+    check_directory_layout(&options.data_dir, options.cores.len().max(1))
+}
+
 fn check_directory_layout(data_dir: &Path, count: usize) -> Result<()> {
     let dir_name = data_dir.display();
     if holds_instance(data_dir) {
@@ -242,6 +254,7 @@ mod tests {
 
     fn for_server(options: &ServerOptions) -> Result<Vec<InstanceOptions>> {
         let secrets = Secrets::parse(&Secrets::new_file([0; 32]))?;
+        check_data_directory(options)?;
         super::for_server(options, &watch::channel(secrets).1)
     }
 

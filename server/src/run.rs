@@ -27,6 +27,7 @@ pub fn run(read_options: impl Fn() -> Result<ServerOptions>) -> Result<ExitCode>
     // The rules come first, so that a mistake in them leaves no new data directory.
     let load_rules = |path| hba::load(path, options.tls.clone());
     let mut rules = options.hba_file.clone().map(load_rules).transpose()?;
+    instance_options::check_data_directory(options)?;
     let file = SecretFile::for_server(options, instance_options::bootstraps_cluster(options)?)?;
     let mut secrets =
         Reloadable::new("the cluster secret", vec![file.path.clone()], move || file.read())?;

@@ -232,7 +232,7 @@ def test_incremental_backup_is_restored(version, tmp_path):
         assert history_answers(target.live()) == expected
 
 
-def test_data_directory_of_release_0_1_is_refused_unchanged(releases):
+def test_data_directory_of_release_0_1_is_refused_unchanged(releases, tmp_path):
     files, _ = releases[0]
 
     def contents():
@@ -240,7 +240,9 @@ def test_data_directory_of_release_0_1_is_refused_unchanged(releases):
 
     before, cluster = contents(), Cluster(1)
     node = cluster.nodes[0]
-    node.directory, node.secret = files / "i1", files / "cluster.secret"
+    # A new cluster's secret must not replace the copy with which the old instance can restart.
+    node.directory, node.secret = files / "i1", tmp_path / "cluster.secret"
+    node.secret.write_text("a" * 64)
     try:
         node.start()
         assert node.process.wait(20) != 0
