@@ -106,6 +106,26 @@ impl Store {
         }
     }
 
+    /// Removes the folder of the deleted object `name` if only unfinished files are left in it. A
+    /// killed command leaves them as `NAME#NUMBER`, which `object_store` neither lists nor deletes.
+    fn remove_unfinished(&self, name: &str) -> std::io::Result<()> {
+        let Some((directory, (folder, _))) = self.directory.as_ref().zip(name.rsplit_once('/'))
+        else {
+            return Ok(());
+        };
+        let (folder, mut unfinished) = (directory.join(folder), Vec::new());
+        for entry in std::fs::read_dir(&folder)? {
+            let entry = entry?;
+            let file = entry.file_name().into_string().unwrap_or_default();
+            if file.split_once('#').is_none_or(|(_, number)| number.parse::<u64>().is_err()) {
+                return Ok(());
+            }
+            unfinished.push(entry.path());
+        }
+        unfinished.iter().try_for_each(std::fs::remove_file)?;
+        std::fs::remove_dir(folder)
+    }
+
     fn list(&self, folder: &str) -> SqlResult<ListResult> {
         self.runtime
             .block_on(self.objects.list_with_delimiter(Some(&self.path(folder))))
@@ -161,9 +181,12 @@ impl ObjectStore for Store {
 
     async fn delete(&mut self, name: &str) -> SqlResult<()> {
         match self.runtime.block_on(self.objects.delete(&self.path(name))) {
-            Err(Error::NotFound { .. }) => Ok(()),
-            deleted => deleted.map_err(failed),
+            Err(Error::NotFound { .. }) => {}
+            deleted => deleted.map_err(failed)?,
         }
+        // This fails if the folder is gone or another job has just written to it.
+        let _ = self.remove_unfinished(name);
+        Ok(())
     }
 
     fn cipher(&self) -> Option<&dyn Cipher> {
