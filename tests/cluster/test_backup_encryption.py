@@ -115,3 +115,33 @@ def test_continuous_backup_is_encrypted_and_an_interrupted_copy_starts_over(tmp_
         assert not any(SECRET.encode() in file for file in contents(location).values())
         basalt("restore", "--from", location, "--identity", tmp_path / "key", *sockets(target))
         assert target.live().value("SELECT text FROM note WHERE id = -1") == SECRET
+
+
+def test_truncated_backup_is_replaced_and_never_by_an_unencrypted_one(tmp_path):
+    recipient, location = new_key(tmp_path / "key"), tmp_path / "backups"
+    with empty_cluster() as source:
+        backup = ["backup", "--to", location, "--incremental", *sockets(source)]
+        source.live().admin(TABLE)
+        basalt(*backup, "--recipient", recipient)
+        last = max(location.glob("*/data-*"))
+        intact = last.read_bytes()
+        for length in (0, -1):
+            last.write_bytes(intact[:length])
+            with pytest.raises(RuntimeError, match="is encrypted for"):
+                basalt(*backup)
+            assert "damaged" in basalt("backup", "list", "--from", location)
+        basalt(*backup, "--recipient", recipient)
+
+    # A command that is killed while it writes an object leaves such a file.
+    (last.parent / "rows-0#1").write_bytes(b"unfinished")
+    basalt("backup", "prune", "--from", location, "--keep", "1")
+    assert not last.parent.exists()
+    assert "intact" in basalt("backup", "verify", "--from", location, f"--identity={tmp_path}/key")
+
+
+def test_key_in_place_of_its_path_is_not_printed(tmp_path):
+    new_key(tmp_path / "key")
+    key = (tmp_path / "key").read_text().splitlines()[-1]
+    with pytest.raises(RuntimeError, match="--identity") as error:
+        basalt("backup", "verify", "--from", tmp_path, "--identity", key)
+    assert key not in str(error.value)

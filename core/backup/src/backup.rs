@@ -104,22 +104,27 @@ impl<S: Workers<O>, O: ObjectStore> Job<'_, S, O> {
         let mut open = archive::list(self.store).await?;
         let newest = open.last().map(|backup| backup.id.clone());
         open.retain(|backup| !backup.is_closed && backup.origin == origin);
-        let is_wanted = |backup: &Backup| {
-            backup.damage.is_none()
-                && (!self.options.starts_over || backup.id >= archive::backup_id(began))
+        let is_wanted =
+            |backup: &Backup| !self.options.starts_over || backup.id >= archive::backup_id(began);
+        // The list of recipients is written after `start`, and may be the object that is damaged.
+        let has_known_keys = |backup: &Backup| {
+            !backup.recipients.is_empty() || backup.objects > 0 && backup.damage.is_none()
         };
         let recipients = self.recipients();
         // A forgotten or mistyped key must not silently start a backup with other protection.
         if let Some(newest) = open.last().filter(|newest| is_wanted(newest))
             && origin.is_incremental
-            && newest.objects > 0
+            && has_known_keys(newest)
             && newest.recipients != recipients
         {
             return Err(other_recipients(newest));
         }
         let is_continued = |backup: &mut Backup| {
             let has_cursor = backup.last.as_ref().is_none_or(|last| !last.cursor.is_empty());
-            is_wanted(backup) && backup.recipients == recipients && has_cursor
+            is_wanted(backup)
+                && backup.damage.is_none()
+                && backup.recipients == recipients
+                && has_cursor
         };
         let mut backup = match open.pop_if(is_continued) {
             Some(backup) => backup,

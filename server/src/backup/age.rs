@@ -3,9 +3,9 @@
 //! ```text
 //!   age-encryption.org/v1
 //!   -> X25519 …            the random key of this file, wrapped for one recipient
-//!   -> basalt-summary      the object's summary, which other programs ignore
+//!   -> basalt-summary …    the payload's hash and the summary, which other programs ignore
 //!   --- MAC
-//!   nonce, and the object in ChaCha20-Poly1305 chunks
+//!   the payload: a nonce, and the object in ChaCha20-Poly1305 chunks
 //! ```
 //!
 //! `age-core` provides the stanzas and the key wrapping, `x25519-dalek` the key agreement, and
@@ -23,7 +23,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 use bytes::Bytes;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, MAX_TAG_LEN, Nonce, UnboundKey};
-use ring::hmac;
+use ring::{digest, hmac};
 use x25519_dalek::{PublicKey, SharedSecret, StaticSecret};
 
 const VERSION_LINE: &[u8] = b"age-encryption.org/v1\n";
@@ -78,6 +78,10 @@ impl Keys {
         }
         let mut identities = vec![own];
         for path in identity_files {
+            ensure!(
+                !path.to_string_lossy().contains("AGE-SECRET-KEY-1"),
+                "--identity takes the path of a key file, not the key itself"
+            );
             let read = std::fs::read_to_string(path).map_err(Into::into).and_then(parse_identities);
             identities.extend(read.with_context(|| format!("--identity {}", path.display()))?);
         }
@@ -109,22 +113,10 @@ impl Cipher for Keys {
         assert!(!object.is_empty(), "an object has a header");
         let random = fresh_seed();
         let (file_key, nonce) = random.split_at(FILE_KEY_BYTES);
-        let mut file = VERSION_LINE.to_vec();
-        for recipient in &self.recipients {
-            let ephemeral = StaticSecret::from(fresh_seed());
-            let share = PublicKey::from(&ephemeral);
-            let key = wrapping_key(&share, recipient, &ephemeral.diffie_hellman(recipient));
-            let share = BASE64.encode(share.as_bytes());
-            append_stanza(&mut file, X25519_TAG, &[&share], &aead_encrypt(&key, file_key));
-        }
-        append_stanza(&mut file, SUMMARY_TAG, &[], summary);
-        file.extend_from_slice(MAC_TAG);
-        let mac = BASE64.encode(hmac::sign(&header_key(file_key), &file));
-        file.extend_from_slice(format!(" {mac}\n").as_bytes());
-
         let (key, chunks) = (payload_key(file_key, nonce), object.chunks(CHUNK_BYTES));
         let count = chunks.len();
-        file.reserve_exact(nonce.len() + object.len() + count * MAX_TAG_LEN);
+        // The spare room usually lets the header be inserted without a second buffer.
+        let mut file = Vec::with_capacity(object.len() + count * MAX_TAG_LEN + CHUNK_BYTES);
         file.extend_from_slice(nonce);
         for (number, chunk) in chunks.enumerate() {
             let (start, nonce) = (file.len(), chunk_nonce(number, count));
@@ -132,6 +124,22 @@ impl Cipher for Keys {
             let tag = key.seal_in_place_separate_tag(nonce, Aad::empty(), &mut file[start..]);
             file.extend_from_slice(tag.expect("a chunk is within the cipher's limit").as_ref());
         }
+
+        let mut header = VERSION_LINE.to_vec();
+        for recipient in &self.recipients {
+            let ephemeral = StaticSecret::from(fresh_seed());
+            let share = PublicKey::from(&ephemeral);
+            let key = wrapping_key(&share, recipient, &ephemeral.diffie_hellman(recipient));
+            let share = BASE64.encode(share.as_bytes());
+            append_stanza(&mut header, X25519_TAG, &[&share], &aead_encrypt(&key, file_key));
+        }
+        // Without the hash, a command that has no key would continue a truncated backup.
+        let hash = (!summary.is_empty()).then(|| payload_hash(&file));
+        append_stanza(&mut header, SUMMARY_TAG, hash.as_deref().as_slice(), summary);
+        header.extend_from_slice(MAC_TAG);
+        let mac = BASE64.encode(hmac::sign(&header_key(file_key), &header));
+        header.extend_from_slice(format!(" {mac}\n").as_bytes());
+        file.splice(0..0, header);
         file.into()
     }
 
@@ -139,9 +147,9 @@ impl Cipher for Keys {
         let file = File::parse(file)?;
         let Some(file_key) = self.unwrap_file_key(&file) else {
             let summary = file.stanzas.into_iter().find(|stanza| stanza.tag == SUMMARY_TAG);
-            return Some(Decrypted::Summary(
-                summary.map(|found| found.body.into()).unwrap_or_default(),
-            ));
+            let (hashes, body) = summary.map(|found| (found.args, found.body)).unwrap_or_default();
+            let is_intact = hashes.first().is_none_or(|hash| *hash == payload_hash(file.payload));
+            return is_intact.then(|| Decrypted::Summary(body.into()));
         };
         hmac::verify(&header_key(&file_key), file.header, &file.mac).ok()?;
         let (nonce, payload) = file.payload.split_at_checked(NONCE_BYTES)?;
@@ -208,6 +216,10 @@ fn append_stanza(header: &mut Vec<u8>, tag: &str, arguments: &[&str], body: &[u8
 fn wrapping_key(share: &PublicKey, recipient: &PublicKey, secret: &SharedSecret) -> [u8; 32] {
     let salt = [share.to_bytes(), recipient.to_bytes()].concat();
     hkdf(&salt, b"age-encryption.org/v1/X25519", secret.as_bytes())
+}
+
+fn payload_hash(payload: &[u8]) -> String {
+    BASE64.encode(digest::digest(&digest::SHA256, payload))
 }
 
 fn header_key(file_key: &[u8]) -> hmac::Key {
