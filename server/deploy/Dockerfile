@@ -24,6 +24,8 @@ USER 10001:10001
 WORKDIR /var/lib/basalt
 VOLUME /var/lib/basalt
 EXPOSE 3301 4327 5327
-HEALTHCHECK --start-period=10m CMD ["curl", "-fsS", "http://127.0.0.1:5327/health/ready"]
+# Docker passes the proxy settings of its client to every container.
+HEALTHCHECK --start-period=10m \
+    CMD ["curl", "-fsS", "--noproxy", "*", "http://127.0.0.1:5327/health/ready"]
 ENTRYPOINT ["basalt"]
 CMD ["run"]

@@ -23,7 +23,7 @@ x-instance: &instance
   # The server gives its instance 30 seconds to transfer leadership and stop.
   stop_grace_period: 45s
   healthcheck:
-    test: [CMD, curl, -fsS, "http://127.0.0.1:5327/health/ready"]
+    test: [CMD, curl, -fsS, --noproxy, "*", "http://127.0.0.1:5327/health/ready"]
     interval: 2s
     start_period: 10m
 

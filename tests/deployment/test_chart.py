@@ -1,9 +1,14 @@
-"""The checks of the Helm chart's values, and of the workflows. They need no cluster."""
+"""The checks of the Helm chart's values, and of the workflows. They need no Kubernetes."""
+
+import json
+import os
+import re
 
 import pytest
 
 from tests.deployment.image import DEPLOY
-from tests.harness.paths import ROOT
+from tests.harness.cluster import Cluster
+from tests.harness.paths import ROOT, server_binary
 from tests.harness.process import run
 
 pytestmark = pytest.mark.optional
@@ -55,6 +60,29 @@ def test_empty_values_of_a_tier_override_the_defaults():
     text = render(f"{defaults},{definition},tiers.default.priorityClassName=").replace("\\", "")
     assert '{"bucket_count":0,"can_vote":false,"replication_factor":3}' in text
     assert "priorityClassName" not in text
+
+
+@pytest.mark.needs("helm", "curl")
+@pytest.mark.parametrize("proxy", ["", "http://127.0.0.1:1"])
+def test_backup_logs_in_with_the_password_that_the_first_pod_sets(tmp_path, proxy):
+    # A Secret that is made from a file usually ends with a newline.
+    password = "It's a $(word); \\1\n"
+    (tmp_path / "admin-password").write_text(password)
+    (tmp_path / "basalt").symlink_to(server_binary().resolve())
+    env = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "PGPASSWORD": password}
+    with Cluster(1) as cluster:
+        node = cluster.live()
+        (tmp_path / "data").symlink_to(node.directory)
+        script = (DEPLOY / "helm/scripts/run.sh").read_text().partition("\n}\n")[0]
+        script = script.replace(":5327", f":{node.http}").replace("/etc/basalt/secret/", "")
+        run("timeout", "20", "sh", "-c", f"{script}\n}}\nset_initial_password", cwd=tmp_path,
+            env=env | {"http_proxy": proxy, "no_proxy": "", "NO_PROXY": ""})  # fmt: skip
+
+        text = render("backup.enabled=true,backup.url=s3://b/p")
+        command = re.search(r"- name: backup\n +command: (.*)", text)
+        entry_point = json.loads(command[1]) if command else []
+        url = f"postgres://admin@127.0.0.1:{node.pg}/postgres"
+        run(*entry_point, "basalt", "backup", "--to", tmp_path / "to", "--connect", url, env=env)
 
 
 @pytest.mark.needs("actionlint")

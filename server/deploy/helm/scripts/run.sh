@@ -2,7 +2,7 @@
 set -eu
 
 set_initial_password() {
-  until curl --fail --silent --output /dev/null http://127.0.0.1:5327/health/ready; do
+  until curl --fail --silent --noproxy '*' --output /dev/null http://127.0.0.1:5327/health/ready; do
     sleep 1
   done
   is_unset=$(basalt admin data/admin.sock --csv \

@@ -22,10 +22,13 @@ spec:
         spec:
           {{- include "basalt.pod" . | nindent 10 }}
           restartPolicy: Never
-          # Old backups are deleted only after the new one is complete.
+          # Old backups are deleted only after the new one is complete. The shell removes a final
+          # newline from the password, as the script that sets the password does.
           initContainers:
             - name: backup
+              command: ["sh", "-c", "PGPASSWORD=`printf %s \"$PGPASSWORD\"` exec \"$@\"", "-"]
               args:
+                - basalt
                 - backup
                 - {{ printf "--to=%s" $location | quote }}
                 {{- range include "basalt.seeds" . | splitList " " }}
