@@ -363,6 +363,12 @@ pub trait Engine: Authenticator + 'static {
         async { Ok(Vec::new()) }
     }
 
+    /// Names a kind of resource that session `pid` holds beyond its transactions, if there is one.
+    fn session_resource(&self, pid: i32) -> Option<&'static str> {
+        let _ = pid;
+        None
+    }
+
     /// Releases the advisory locks of session `pid` that `end` selects. The end of the session also
     /// drops its temporary replication slots.
     fn release_locks(&self, pid: i32, end: LockReleaseScope) -> impl Future<Output = ()> {

@@ -10,8 +10,9 @@ use basalt_expr::function::{Function, named};
 use basalt_parser::SetScope;
 use basalt_types::Datum;
 
-use super::settings::{NO_ROLE, SESSION_AUTHORIZATION};
+use super::settings::{NO_ROLE, SESSION_AUTHORIZATION, Settings};
 use crate::context::SessionContext;
+use crate::session_state::{self, SESSION_STATE};
 use crate::{exported_snapshot, listen_notify};
 
 /// A function provider that layers the session's functions over the catalog's.
@@ -53,6 +54,24 @@ impl SessionFunctions<'_> {
             Err(error) => Err(error),
             Ok(_) => Err(role_denied(role)),
         }
+    }
+
+    /// Checks the new `value` of the setting `name` against the catalog if it names the session
+    /// user or the role, and marks a role of `session_user` as allowed in `settings`.
+    fn allow_identity(
+        &self,
+        settings: &mut Settings,
+        session_user: &str,
+        name: &str,
+        value: &str,
+    ) -> SqlResult<()> {
+        if name.eq_ignore_ascii_case("role") && self.has_role(session_user, value)? {
+            settings.allow_role(value);
+        } else if name.eq_ignore_ascii_case(SESSION_AUTHORIZATION) {
+            // A superuser is a member of every role, so this only checks that the role exists.
+            self.has_role(ADMIN_NAME, value)?;
+        }
+        Ok(())
     }
 }
 
@@ -122,29 +141,38 @@ fn set_config(
         Datum::Bool(true) => (SetScope::Local, context.transaction.is_some()),
         _ => (SetScope::Session, true),
     };
-    let mut settings = context.settings.borrow_mut();
-    let mut trial = settings.clone();
+    if let (SESSION_STATE, Datum::Text(state), SetScope::Session) = (&**name, value, scope) {
+        let (settings, sequences) = session_state::decode(context, state, |trial, name, value| {
+            let session_user = trial.session_user().to_owned();
+            functions.allow_identity(trial, &session_user, name, value)?;
+            trial.set_text(scope, name, value)
+        })?;
+        replace_settings(context, settings)?;
+        context.sequences.replace(sequences);
+        return Ok(Datum::text(""));
+    }
+    let mut trial = context.settings.borrow().clone();
     match value {
         Datum::Text(value) => {
-            let session_user = &context.values.session_user;
-            if name.eq_ignore_ascii_case("role") && functions.has_role(session_user, value)? {
-                trial.allow_role(value);
-            } else if name.eq_ignore_ascii_case(SESSION_AUTHORIZATION) {
-                // A superuser is a member of every role, so this only checks that the role exists.
-                functions.has_role(ADMIN_NAME, value)?;
-            }
+            functions.allow_identity(&mut trial, &context.values.session_user, name, value)?;
             trial.set_text(scope, name, value)?;
         }
         _ => trial.reset(scope, name)?,
     }
     let shown = Datum::text(&*trial.show(name)?.1);
     if takes_effect {
-        if trial.text_style() != context.values.current_style() {
-            context.values.style_changes.select(trial.text_style())?;
-        }
-        *settings = trial;
+        replace_settings(context, trial)?;
     }
     Ok(shown)
+}
+
+/// Makes `settings` those of the session, also for the rest of the running statement.
+fn replace_settings(context: &SessionContext, settings: Settings) -> SqlResult<()> {
+    if settings.text_style() != context.values.current_style() {
+        context.values.style_changes.select(settings.text_style())?;
+    }
+    context.settings.replace(settings);
+    Ok(())
 }
 
 #[cfg(test)]
@@ -152,7 +180,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::settings::{LoginInfo, Settings};
+    use crate::settings::LoginInfo;
     use basalt_base::UserId;
     use basalt_expr::SessionValues;
 

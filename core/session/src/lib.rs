@@ -29,7 +29,7 @@
 //! | `planning`, `execution`, [`result_rows`], `spooled_rows` | planning, execution, and the encoding and buffering of results |
 //! | `streamed_rows`, `producer` | the rows that leave a running query, and the queries that wait for a fetch |
 //! | `replication`, `replication_client` | the commands of the replication protocol |
-//! | `statement_metadata` | the routing metadata for shard-aware drivers |
+//! | `statement_metadata`, `session_state` | the routing metadata and the session state for shard-aware drivers |
 //! | `statement_timing` | the reporting of statements for statistics and the slow statement log |
 //! | `transaction_block` | transaction blocks and savepoints |
 //! | [`follower_reads`] | the followers that a session and its transactions use |
@@ -99,6 +99,7 @@ pub mod routines;
 pub mod runner;
 pub mod sequences;
 pub mod session_changes;
+mod session_state;
 pub mod sessions;
 pub mod settings;
 mod simple_query;

@@ -35,6 +35,7 @@ use crate::portal::{Portals, Statements};
 use crate::producer::Producer;
 use crate::result_rows::ResultFormats;
 use crate::runner::{self, Caller};
+use crate::session_state::{REPORT, SESSION_STATE, StateReport};
 use crate::temporary_tables::TempTables;
 use crate::transaction::Transaction;
 use crate::transaction_block::TransactionBlock;
@@ -50,7 +51,11 @@ pub(super) struct Session<E> {
     /// The value of the settings' change counter when they were last applied to `context`.
     pub(super) applied_settings_version: u64,
     /// The value of the settings' change counter when they were last reported to the client.
+    /// With a `state_report`, it is `u64::MAX`, which no counter equals, so that other sessions
+    /// need no second test before each `ReadyForQuery`.
     reported_settings_version: u64,
+    /// The last report of the session's state, if the client has asked for reports.
+    pub(super) state_report: Option<Box<StateReport>>,
     pub(super) portals: Portals,
     /// The query that is suspended between two fetches, if any.
     pub(super) producer: Option<Box<Producer>>,
@@ -130,6 +135,7 @@ impl<E: Engine> Session<E> {
             settings,
             applied_settings_version: 0,
             reported_settings_version: 0,
+            state_report: None,
             portals: Portals::default(),
             producer: None,
             batch: BatchState::default(),
@@ -157,6 +163,10 @@ impl<E: Engine> Session<E> {
             }
         }
         for (name, value) in std::mem::take(&mut self.startup_settings) {
+            if name == SESSION_STATE && value == REPORT {
+                self.state_report = Some(Box::default());
+                continue;
+            }
             let allowed = self.settings.borrow().check_privilege(&name);
             match allowed.and_then(|()| self.set_startup(&name, &value)) {
                 Ok(None) => {}
@@ -347,8 +357,12 @@ impl<E: Engine> Session<E> {
             return;
         }
         if self.reported_settings_version != self.settings.borrow().version() {
-            self.apply_role();
-            self.report_settings();
+            if self.state_report.is_some() {
+                self.report_state();
+            } else {
+                self.apply_role();
+                self.report_settings();
+            }
         }
         let status = self.transaction_status();
         self.client.shared.status.set_state(backend_state(status), self.engine.wall());
@@ -356,9 +370,10 @@ impl<E: Engine> Session<E> {
         self.client.idle_limit = self.idle_limit();
     }
 
-    fn report_settings(&mut self) {
+    pub(super) fn report_settings(&mut self) {
         let mut settings = self.settings.borrow_mut();
-        self.reported_settings_version = settings.version();
+        self.reported_settings_version =
+            if self.state_report.is_some() { u64::MAX } else { settings.version() };
         self.client.encoding = settings.client_encoding();
         self.client.min_notice_level = settings.min_notice_level();
         for (name, value) in settings.take_unreported() {

@@ -27,6 +27,9 @@ type Statement = Option<Arc<Prepared>>;
 pub struct Statements {
     unnamed: Option<Statement>,
     named: Rc<BTreeMap<String, NamedStatement>>,
+    /// Whether `PREPARE` has created a statement since the last `DEALLOCATE ALL`. A driver knows
+    /// only the statements that it has created with `Parse`.
+    pub(crate) has_used_prepare: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -109,6 +112,7 @@ impl Statements {
     /// Removes all statements except the unnamed one.
     pub fn remove_named(&mut self) {
         self.named = Rc::default();
+        self.has_used_prepare = false;
     }
 }
 

@@ -29,6 +29,11 @@ impl SessionSequences {
         self.values.get(&sequence).copied()
     }
 
+    /// Iterates over the sequences and their current values, in the order of their IDs.
+    pub fn values(&self) -> impl Iterator<Item = (TableId, i64)> {
+        self.values.iter().map(|(sequence, value)| (*sequence, *value))
+    }
+
     /// Returns `lastval`. Fails with SQLSTATE 55000 before the first `nextval`.
     pub fn last_value(&self) -> SqlResult<i64> {
         self.last.and_then(|last| self.current_value(last)).ok_or_else(|| {

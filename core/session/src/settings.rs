@@ -22,6 +22,7 @@ mod replicas;
 mod routines;
 mod system_view;
 mod tracking;
+mod transfer;
 mod value;
 
 use std::borrow::Cow;

@@ -540,6 +540,15 @@ impl Engine for InstanceEngine {
         boxed(|| crate::replication::checkpoint::execute(&self.instance, interrupt)).await
     }
 
+    fn session_resource(&self, pid: i32) -> Option<&'static str> {
+        let state = self.instance.borrow();
+        if state.advisory.claims.has_session_locks(pid) {
+            return Some("advisory locks");
+        }
+        let slots = state.logical.temporary_slots.get(&pid);
+        slots.is_some_and(|slots| !slots.is_empty()).then_some("temporary replication slots")
+    }
+
     fn release_locks(&self, pid: i32, end: LockReleaseScope) -> impl Future<Output = ()> {
         if end == LockReleaseScope::Session {
             self.instance.borrow_mut().logical.temporary_slots.remove(&pid);

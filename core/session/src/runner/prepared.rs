@@ -77,8 +77,10 @@ pub(super) async fn prepare(
     frontend.settle().await?;
     let memory = frontend.engine().reserve_statement(frontend.context(), &planned)?;
     let (limit, now) = (frontend.statements_max(), frontend.engine().wall());
-    let statements = &frontend.context().routines.statements;
-    statements.borrow_mut().insert(name, Some(planned), Some(memory), limit, now)
+    let mut statements = frontend.context().routines.statements.borrow_mut();
+    statements.insert(name, Some(planned), Some(memory), limit, now)?;
+    statements.has_used_prepare = true;
+    Ok(())
 }
 
 /// Executes `EXECUTE name (arguments)`. `explain` is a leading `EXPLAIN` with its options.

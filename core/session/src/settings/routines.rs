@@ -19,7 +19,7 @@ pub struct CallerSettings {
 
 impl SettingOverrides {
     /// Returns the values that apply after the transaction.
-    fn lasting(&self) -> &Rc<SettingValues> {
+    pub(super) fn lasting(&self) -> &Rc<SettingValues> {
         self.after_transaction.as_ref().unwrap_or(&self.current)
     }
 

@@ -73,6 +73,12 @@ impl AdvisoryClaims {
         self.sessions.is_empty() && self.pending.is_empty()
     }
 
+    /// Returns whether session `pid` holds a lock that outlasts its transaction.
+    pub fn has_session_locks(&self, pid: i32) -> bool {
+        let locks = self.sessions.get(&pid);
+        locks.is_some_and(|locks| locks.values().any(|held| held.session_holds > 0))
+    }
+
     pub fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
