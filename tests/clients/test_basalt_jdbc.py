@@ -11,7 +11,7 @@ import xml.etree.ElementTree as xml
 import pytest
 
 from tests.harness import drivers
-from tests.harness.cluster import PASSWORD, USER
+from tests.harness.cluster import PASSWORD, USER, Cluster
 from tests.harness.optional_dependencies import install_application
 from tests.harness.paths import ROOT
 from tests.harness.process import run
@@ -64,7 +64,9 @@ def workloads(java):
 
 def test_junit(cluster, jars):
     env = {"BASALT_JDBC_URL": jdbc_url(cluster), "MAVEN_OPTS": JVM_OPTIONS}
-    run(*MAVEN, "surefire:test", env=env, timeout=1200)
+    with Cluster(1) as other:
+        env["BASALT_JDBC_OTHER_PORT"] = str(other.live().pg)
+        run(*MAVEN, "surefire:test", env=env, timeout=1200)
     reports = [xml.parse(path).getroot() for path in PROJECT.glob("target/surefire-reports/*.xml")]
     assert reports and all(report.get("skipped") == "0" for report in reports)
 

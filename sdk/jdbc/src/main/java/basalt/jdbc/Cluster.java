@@ -60,11 +60,6 @@ final class Cluster {
   /** The descriptions by statement text and by the settings that determine what its names mean. */
   final Map<List<String>, Description> descriptions = new ConcurrentHashMap<>();
 
-  /** The words that are known to name nothing that changes a session. */
-  final Set<String> harmlessWords = ConcurrentHashMap.newKeySet();
-
-  final String readPreference;
-
   private final Map<String, String> key;
   private final Properties properties = new Properties();
   private final List<String> seeds = new ArrayList<>();
@@ -94,11 +89,10 @@ final class Cluster {
       Collections.shuffle(seeds);
     }
     String preference = key.get(BasaltDriver.READ_PREFERENCE);
-    readPreference = preference == null ? "leader" : preference;
     properties.setProperty(
         "options",
         key.getOrDefault("options", "")
-            + " -c routing_notices=on"
+            + " -c routing_notices=on -c session_state=report"
             + (preference == null ? "" : " -c read_preference=" + preference));
     // Without a limit, a hung instance would block the statement that first needs it.
     if (DriverManager.getLoginTimeout() == 0) {
@@ -140,15 +134,15 @@ final class Cluster {
   /** Returns the analysis of a prepared statement's text. */
   Sql analyze(String text) {
     if (text.length() > MAX_CACHED_SQL_LENGTH) {
-      return new Sql(text, false);
+      return new Sql(text);
     }
     trimCaches();
-    return statements.computeIfAbsent(text, absent -> new Sql(text, false));
+    return statements.computeIfAbsent(text, Sql::new);
   }
 
   /** Empties each cache that is full. */
   void trimCaches() {
-    for (var cache : List.of(statements.keySet(), descriptions.keySet(), harmlessWords)) {
+    for (var cache : List.of(statements.keySet(), descriptions.keySet())) {
       if (cache.size() > MAX_CACHE_ENTRIES) {
         cache.clear();
       }
@@ -158,7 +152,6 @@ final class Cluster {
   /** Discards everything that depends on the schema. */
   void forgetSchema() {
     descriptions.clear();
-    harmlessWords.clear();
   }
 
   /**
@@ -187,15 +180,38 @@ final class Cluster {
       if (raw == null) {
         throw new SQLException("The address \"" + address + "\" is not valid.", "08001");
       }
+      var session = new Session(address, (BaseConnection) raw);
+      if (!seeds.contains(address)) {
+        checkMembership(session);
+      }
       outages.computeIfPresent(
           address, (same, last) -> new Outage(last.failedAt, last.failedAt, 0));
       isPasswordRejected = false;
-      return new Session(address, (BaseConnection) raw);
+      return session;
     } catch (SQLException e) {
       if ("28P01".equals(e.getSQLState())) {
         isPasswordRejected = true;
       }
       reportFailure(address, e.getMessage());
+      throw e;
+    }
+  }
+
+  /**
+   * Closes a new session and fails if it belongs to another cluster. An advertised address can lead
+   * there if it is a loopback or private address, or has been reused.
+   */
+  private void checkMembership(Session session) throws SQLException {
+    try {
+      int timeoutMs = session.raw.getNetworkTimeout();
+      session.raw.setNetworkTimeout(Runnable::run, (int) SECONDS.toMillis(LOGIN_TIMEOUT_SECONDS));
+      if (!topology.includes(session)) {
+        throw new SQLException(
+            "The instance at " + session.address + " belongs to another cluster.", "08001");
+      }
+      session.raw.setNetworkTimeout(Runnable::run, timeoutMs);
+    } catch (SQLException e) {
+      session.close();
       throw e;
     }
   }

@@ -8,21 +8,20 @@ import java.sql.Connection;
 import java.sql.DatabaseMetaData;
 import java.sql.ResultSet;
 import java.sql.SQLException;
-import java.sql.SQLFeatureNotSupportedException;
 import java.sql.SQLWarning;
 import java.sql.Statement;
 import java.sql.Wrapper;
 import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.HashMap;
-import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Properties;
-import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.locks.ReentrantLock;
 import org.postgresql.PGConnection;
+import org.postgresql.PGNotification;
+import org.postgresql.core.QueryExecutorBase;
 import org.postgresql.core.TransactionState;
 import org.postgresql.jdbc.PgConnection;
 import org.postgresql.jdbc.PreferQueryMode;
@@ -36,8 +35,9 @@ import org.postgresql.jdbc.PreferQueryMode;
  *
  * <pre>
  *   kept by PgJDBC, such as autocommit     the calls are repeated on the new session
- *   settings of the server                 the values are copied to the new session
- *   other, such as a temporary table       the connection is pinned, and never moves again
+ *   settings and sequence values           the new session takes over the reported state
+ *   other, such as a temporary table       the server reports it, and the connection stays
+ *   PgJDBC's objects in the application    the connection is pinned, and never moves again
  * </pre>
  *
  * <p>If the current session breaks and no state is lost with it, the connection moves. Otherwise it
@@ -47,7 +47,9 @@ final class RoutedConnection extends Handler {
   /** The time for which a session can be unused before it is tested again. */
   private static final long TRUSTED_IDLE_NS = SECONDS.toNanos(5);
 
-  private static final int MAX_TRACKED_NAMES = 4096;
+  /** The length of the longest statement that is worth parsing twice, and keeping in the cache. */
+  private static final int MAX_DESCRIBED_LENGTH = 64 << 10;
+
   private static final Call CREATE_STATEMENT;
 
   static {
@@ -79,20 +81,6 @@ final class RoutedConnection extends Handler {
 
   /** The last call for each piece of the state that PgJDBC keeps. */
   private final Map<String, Call> clientState = new HashMap<>();
-
-  /** The names of the settings that the application may have changed. */
-  private final Set<String> settingNames = new HashSet<>();
-
-  /** Their values, or null if they may have changed since they were read. */
-  private Map<String, String> settings = Map.of();
-
-  /** The words of executed statements that are not yet known to be harmless. */
-  private final Set<String> uncheckedWords = new HashSet<>();
-
-  /** The last session that may have used a sequence, and whether there was another before it. */
-  private Session sequenceUser;
-
-  private boolean hasSeveralSequenceUsers;
 
   private long commits;
 
@@ -129,14 +117,18 @@ final class RoutedConnection extends Handler {
         sessions.put(address, session);
         return session;
       } catch (SQLException e) {
-        // Other errors, such as a wrong password, would be the same on every instance.
-        if (!String.valueOf(e.getSQLState()).matches("(08|53|57)...")) {
+        if (!isInstanceFailure(e)) {
           throw e;
         }
         failure = e;
       }
     }
     throw failure;
+  }
+
+  /** Returns false for an error that every instance would report, such as a wrong password. */
+  private static boolean isInstanceFailure(SQLException error) {
+    return String.valueOf(error.getSQLState()).matches("(08|53|57)...");
   }
 
   Session current() {
@@ -214,9 +206,6 @@ final class RoutedConnection extends Handler {
         clientState.put(call.name().equals("addDataType") ? "type " + args[0] : call.name(), call);
         return null;
       }
-      case "setSchema" -> changeSettings(Set.of("search_path"));
-      case "setClientInfo" -> changeSettings(Set.of("application_name"));
-      case "setTransactionIsolation" -> changeSettings(Set.of("default_transaction_isolation"));
       case "getCopyAPI",
               "getLargeObjectAPI",
               "getFastpathAPI",
@@ -337,68 +326,27 @@ final class RoutedConnection extends Handler {
     return false;
   }
 
-  private void changeSettings(Set<String> names) {
-    if (!isPinned) {
-      settingNames.addAll(names);
-      settings = null;
-    }
-  }
-
-  /** Pins the connection if {@code sql}, which is about to be routed, needs that. */
-  void admit(Sql sql) throws SQLException {
-    if (sql.readsSequenceState() && sequenceUser != null) {
-      if (!hasSeveralSequenceUsers && canMove()) {
-        moveTo(List.of(sequenceUser.address));
-      }
-      if (hasSeveralSequenceUsers || sequenceUser != current) {
-        throw new SQLFeatureNotSupportedException(
-            "currval and lastval are not available after a connection has moved between instances."
-                + " Use RETURNING or getGeneratedKeys() instead.",
-            "0A000");
-      }
-    }
-    if (sql.localState != null) {
-      pin("\"" + sql.localState + "\"");
-    }
+  /** Returns whether the connection must keep its session, at least for now. */
+  private boolean isTied() {
+    return isPinned || current.state().isPinned();
   }
 
   /** Records the effects of {@code sql}, which is about to run on the current session. */
-  void record(Sql sql, boolean isReadOnly) {
-    // A pinned connection may create temporary tables all the time.
-    if (sql.changesSchema && !isPinned) {
+  void record(Sql sql) {
+    // A connection that has a temporary table may create more of them all the time.
+    if (sql.changesSchema && !isTied()) {
       cluster.forgetSchema();
     }
-    if (!isReadOnly) {
-      hasSeveralSequenceUsers |= sequenceUser != null && sequenceUser != current;
-      sequenceUser = current;
+    if (sql.readsBackendPid) {
+      pin("pg_backend_pid");
     }
-    if (sql.resets) {
-      // PgJDBC sets these after it has connected, so new sessions lack their default values.
-      changeSettings(Set.of("application_name", "extra_float_digits"));
-    }
-    if (!sql.settings.isEmpty()) {
-      changeSettings(sql.settings);
-    }
-    if (!isPinned && !cluster.harmlessWords.containsAll(sql.words)) {
-      uncheckedWords.addAll(sql.words);
-    }
-    if (uncheckedWords.size() + settingNames.size() > MAX_TRACKED_NAMES) {
-      pin("too many distinct names");
-    }
-  }
-
-  private Map<String, String> settings() throws SQLException {
-    if (settings == null) {
-      settings = current.readSettings(settingNames);
-    }
-    return settings;
   }
 
   // Routing.
 
   /** Returns whether the connection is between transactions, and has no state that ties it. */
   boolean canMove() {
-    return !isPinned && !isClosed && current.isIdle();
+    return !isClosed && current.isIdle() && !isTied();
   }
 
   /** Leaves the current session if its instance has failed. Requires {@link #canMove}. */
@@ -413,8 +361,8 @@ final class RoutedConnection extends Handler {
 
   /** Returns the key under which the description of {@code sql} is cached. */
   List<String> descriptionKey(Sql sql) {
-    return List.of(
-        sql.text, settings.getOrDefault("search_path", ""), settings.getOrDefault("role", ""));
+    SessionState state = current.state();
+    return List.of(sql.text, state.searchPath(), state.users().get(0), state.users().get(1));
   }
 
   /**
@@ -422,6 +370,9 @@ final class RoutedConnection extends Handler {
    * Requires {@link #canMove}. Returns the description of the query, or null if there is none.
    */
   Description route(Sql sql, Map<Integer, Call> parameters) throws SQLException {
+    if (sql.text.length() > MAX_DESCRIBED_LENGTH) {
+      return null;
+    }
     Description description;
     try {
       description = describe(sql, parameters);
@@ -434,8 +385,7 @@ final class RoutedConnection extends Handler {
     }
     boolean isReadOnly =
         current.raw.getAutoCommit() ? description.isReadOnly() : current.raw.isReadOnly();
-    String preference =
-        isReadOnly ? settings.getOrDefault("read_preference", cluster.readPreference) : "leader";
+    String preference = isReadOnly ? current.state().readPreference() : "leader";
     List<String> addresses =
         cluster.choose(cluster.topology().owner(description, parameters), preference);
     if (!addresses.contains(current.address)) {
@@ -446,7 +396,6 @@ final class RoutedConnection extends Handler {
   }
 
   private Description describe(Sql sql, Map<Integer, Call> parameters) throws SQLException {
-    settings();
     Description description = cluster.descriptions.get(descriptionKey(sql));
     if (description == null) {
       try {
@@ -489,16 +438,16 @@ final class RoutedConnection extends Handler {
    */
   private boolean moveTo(List<String> addresses) {
     for (String address : addresses) {
-      if (isPinned || isClosed || address.equals(current.address) && !current.isClosed()) {
+      if (isTied() || isClosed || address.equals(current.address) && !current.isClosed()) {
         return false;
       }
       Session next = null;
       try {
-        settings();
         next = sessionAt(address);
-        return moveTo(next);
+        moveTo(next);
+        return true;
       } catch (SQLException e) {
-        if (settings == null || next != null && !next.isClosed()) {
+        if (next != null && !next.isClosed() && !isInstanceFailure(e)) {
           return pin("state that could not be copied: SQLSTATE " + e.getSQLState());
         } else if (next != null) {
           cluster.reportFailure(address, e.getMessage());
@@ -508,21 +457,18 @@ final class RoutedConnection extends Handler {
     return false;
   }
 
-  private boolean moveTo(Session next) throws SQLException {
-    if (!uncheckedWords.isEmpty()) {
-      if (next.mayChangeSession(uncheckedWords)) {
-        return pin("a routine that can change its session");
-      }
-      cluster.trimCaches();
-      cluster.harmlessWords.addAll(uncheckedWords);
-      uncheckedWords.clear();
-    }
-    next.writeSettings(settings);
+  private void moveTo(Session next) throws SQLException {
+    // These calls come first, because some of them change settings.
     for (Call call : clientState.values()) {
       call.on(next.raw);
     }
+    next.takeOver(current.state());
     Session previous = current;
     current = next;
+    // Notifications from before an UNLISTEN may not have been collected yet.
+    for (PGNotification notification : previous.raw.getQueryExecutor().getNotifications()) {
+      ((QueryExecutorBase) next.raw.getQueryExecutor()).addNotification(notification);
+    }
     if (!previous.isClosed()) {
       SQLWarning warnings = previous.raw.getWarnings();
       if (warnings != null) {
@@ -532,7 +478,6 @@ final class RoutedConnection extends Handler {
       // The metadata of an earlier result can still run queries, which must not open a transaction.
       previous.raw.setAutoCommit(true);
     }
-    return true;
   }
 
   /** Returns a working session on an instance, which is opened if necessary. */

@@ -106,7 +106,7 @@ final class RoutedStatement extends Handler {
     switch (call.name()) {
       case "addBatch" -> {
         if (prepared == null) {
-          textBatch.add(new Sql((String) call.args()[0], false));
+          textBatch.add(new Sql((String) call.args()[0]));
         } else {
           parameterBatch.add(Map.copyOf(parameters));
         }
@@ -196,10 +196,8 @@ final class RoutedStatement extends Handler {
     List<Sql> texts =
         prepared != null
             ? List.of(prepared)
-            : isBatch ? textBatch : List.of(new Sql((String) call.args()[0], false));
-    for (Sql sql : texts) {
-      connection.admit(sql);
-    }
+            : isBatch ? textBatch : List.of(new Sql((String) call.args()[0]));
+    SQLException lostRead = null;
     try {
       for (int attempt = 1; ; attempt++) {
         // A batch is not split, because PgJDBC runs it as one transaction.
@@ -207,17 +205,28 @@ final class RoutedStatement extends Handler {
             new Execution(
                 texts, isBatch && !parameterBatch.isEmpty() ? parameterBatch.get(0) : parameters);
         try {
-          return execution.run(call);
+          return execution.run(call, lostRead);
         } catch (SQLException e) {
-          if (execution.isSent && execution.mayCommit && session.isClosed()) {
+          if (!execution.isSent) {
+            throw e;
+          }
+          boolean isLost = session.isClosed() && !isTimeout(e);
+          // A session that idle_session_timeout has ended never read the statement. Neither this
+          // nor
+          // a refusal proves anything about a batch, which PgJDBC can commit in parts.
+          boolean isUnread = isLost && "57P05".equals(e.getSQLState()) && !isBatch;
+          boolean isDeclined = "57P03".equals(e.getSQLState()) && session.isIdle() && !isBatch;
+          if (execution.mayCommit && session.isClosed() && !isUnread) {
             throw RoutedConnection.outcomeUnknown(e);
           }
-          // An unavailable instance has done nothing, but PgJDBC can commit a batch in parts.
-          boolean isDeclined = "57P03".equals(e.getSQLState()) && session.isIdle() && !isBatch;
-          boolean isLost = session.isClosed() && !isTimeout(e);
-          boolean isRetried = execution.isSent && execution.isRepeatable && (isDeclined || isLost);
+          boolean isRetried = isUnread || execution.isRepeatable && (isDeclined || isLost);
           if (!isRetried || attempt == MAX_ATTEMPTS || isCanceled || !connection.recover()) {
             throw e;
+          }
+          if (isLost && !isUnread && connection.current().raw.getAutoCommit()) {
+            // Only its description says that the statement was a read, and that may be outdated.
+            execution.forgetDescription();
+            lostRead = e;
           }
         }
       }
@@ -239,6 +248,7 @@ final class RoutedStatement extends Handler {
     private final List<Sql> texts;
     private final Map<Integer, Call> keyParameters;
     private Description description;
+    private List<String> cacheKey;
 
     /** Whether the statement was handed to a working session. */
     boolean isSent;
@@ -254,7 +264,14 @@ final class RoutedStatement extends Handler {
       this.keyParameters = keyParameters;
     }
 
-    Object run(Call call) throws SQLException {
+    void forgetDescription() {
+      if (description != null) {
+        connection.cluster.descriptions.remove(cacheKey, description);
+      }
+    }
+
+    /** {@code lostRead} is the error of an earlier attempt that passed for a read, or null. */
+    Object run(Call call, SQLException lostRead) throws SQLException {
       if (connection.canMove()) {
         connection.avoidFailedInstance();
       }
@@ -271,13 +288,16 @@ final class RoutedStatement extends Handler {
         throw new SQLException("The statement was canceled before it was sent.", "57014");
       }
       boolean isReadOnly = description != null && description.isReadOnly();
-      List<String> cacheKey = description == null ? null : connection.descriptionKey(prepared);
+      cacheKey = description == null ? null : connection.descriptionKey(prepared);
       isRepeatable = session.isIdle();
       mayCommit = session.isIdle() && session.raw.getAutoCommit() && !isReadOnly;
       for (Sql sql : texts) {
         isRepeatable &= sql.isQuery;
         mayCommit |= sql.mayCommit;
-        connection.record(sql, isReadOnly);
+        connection.record(sql);
+      }
+      if (mayCommit && lostRead != null) {
+        throw RoutedConnection.outcomeUnknown(lostRead);
       }
       if (mayCommit) {
         connection.countCommit();
@@ -291,7 +311,7 @@ final class RoutedStatement extends Handler {
         connection.cluster.reportVersion(session.address, version);
         // A schema change may have given the statement another key.
         if (description != null && description.isWorthRenewing(sentAt)) {
-          connection.cluster.descriptions.remove(cacheKey, description);
+          forgetDescription();
         }
       }
       return result;

@@ -5,13 +5,7 @@ import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.util.ArrayList;
 import java.util.Collection;
-import java.util.HashMap;
-import java.util.HashSet;
 import java.util.List;
-import java.util.Map;
-import java.util.Objects;
-import java.util.Set;
-import java.util.StringJoiner;
 import org.postgresql.core.BaseConnection;
 import org.postgresql.core.BaseStatement;
 import org.postgresql.core.QueryExecutor;
@@ -23,29 +17,8 @@ import org.postgresql.core.TransactionState;
  */
 final class Session {
   private static final int PING_TIMEOUT_SECONDS = 5;
-
-  /** The code that can run when a statement names a routine, view or table, by that name. */
-  private static final String DEFINITIONS =
-      """
-      SELECT body FROM (
-        SELECT proname, concat(prosrc, ' ', pg_get_function_sqlbody(oid))
-          FROM pg_catalog.pg_proc WHERE pronamespace <> 'pg_catalog'::regnamespace
-        UNION ALL
-        SELECT relname, pg_get_viewdef(oid)
-          FROM pg_catalog.pg_class WHERE relkind = 'v' AND lower(relname) IN (%1$s)
-        UNION ALL
-        SELECT relname, body FROM pg_catalog.pg_class JOIN (
-          SELECT tgrelid, tgfoid::regproc::text FROM pg_catalog.pg_trigger WHERE NOT tgisinternal
-          UNION ALL SELECT adrelid, pg_get_expr(adbin, adrelid) FROM pg_catalog.pg_attrdef
-          UNION ALL SELECT polrelid, concat(pg_get_expr(polqual, polrelid), ' ',
-                           pg_get_expr(polwithcheck, polrelid)) FROM pg_catalog.pg_policy
-          UNION ALL SELECT inhparent, inhrelid::regclass::text FROM pg_catalog.pg_inherits
-          UNION ALL SELECT confrelid, conrelid::regclass::text FROM pg_catalog.pg_constraint
-                     WHERE contype = 'f' AND (confdeltype NOT IN ('a', 'r')
-                                              OR confupdtype NOT IN ('a', 'r'))
-        ) part (relation, body) ON relation = oid
-      ) definition (name, body) WHERE lower(name) IN (%1$s)
-      """;
+  private static final String TAKE_OVER =
+      "SELECT pg_catalog.set_config('" + SessionState.PARAMETER + "', ?, false)";
 
   final String address;
   final BaseConnection raw;
@@ -53,8 +26,10 @@ final class Session {
   /** The {@link System#nanoTime} at which the session was last known to work. */
   long usedAt = System.nanoTime();
 
-  /** The values of the settings that the application has changed, as last read or written. */
-  private Map<String, String> settings = Map.of();
+  private SessionState state = SessionState.parse("");
+
+  /** Whether the driver has changed a setting for itself, so that reports must be ignored. */
+  private boolean isDescribing;
 
   Session(String address, BaseConnection raw) {
     this.address = address;
@@ -114,9 +89,11 @@ final class Session {
 
   /** Asks for the key of a statement, given the types of its parameters, without executing it. */
   Description describe(String sql, Collection<Call> parameters) throws SQLException {
-    query("SET pico_query_metadata = on");
+    state();
+    isDescribing = true;
     // Only Parse causes a notice. The space makes this a text that PgJDBC has not yet prepared.
     try (PreparedStatement statement = raw.prepareStatement(" " + sql)) {
+      query("SET pico_query_metadata = on");
       for (Call setter : parameters) {
         setter.on(statement);
       }
@@ -129,71 +106,42 @@ final class Session {
     } finally {
       try {
         query("RESET pico_query_metadata");
+        isDescribing = false;
       } catch (SQLException e) {
         abort();
       }
     }
   }
 
-  /** Returns the values of those of the settings {@code names} that exist. */
-  Map<String, String> readSettings(Set<String> names) throws SQLException {
-    var values = new HashMap<String, String>();
-    String sql = "SELECT name, current_setting(name, true) FROM unnest(ARRAY[%s]) name";
-    for (String[] row : query(sql.formatted(literals(names)))) {
-      if (row[1] != null) {
-        values.put(row[0], row[1]);
+  /** Returns the state after the last transaction, which remains known if the session breaks. */
+  SessionState state() {
+    String text = raw.getQueryExecutor().getParameterStatus(SessionState.PARAMETER);
+    if (text != null && !isDescribing && !text.equals(state.text())) {
+      state = SessionState.parse(text);
+      if (state.isPinned()) {
+        BasaltDriver.LOG.fine(() -> "the session on " + address + " reports " + text);
       }
     }
-    settings = values;
-    return values;
+    return state;
   }
 
-  /**
-   * Changes those of the session's settings that are not known to have the {@code wanted} value.
-   */
-  void writeSettings(Map<String, String> wanted) throws SQLException {
-    var changes = new StringJoiner(", ", "SELECT ", "").setEmptyValue("");
-    for (var setting : wanted.entrySet()) {
-      if (!setting.getValue().equals(settings.get(setting.getKey()))) {
-        String arguments = literals(List.of(setting.getKey(), setting.getValue()));
-        changes.add("pg_catalog.set_config(" + arguments + ", false)");
-      }
+  /** Gives the session the state of another one, unless it has that state already. */
+  void takeOver(SessionState wanted) throws SQLException {
+    SessionState before = state();
+    if (before.text().equals(wanted.text())) {
+      return;
     }
-    if (changes.length() > 0) {
-      // PgJDBC discards its prepared statements after SET search_path, but not after set_config.
-      boolean hasNewPath = !Objects.equals(wanted.get("search_path"), settings.get("search_path"));
-      query(changes + (hasNewPath ? "; DEALLOCATE ALL" : ""));
+    try (var statement = raw.prepareStatement(TAKE_OVER)) {
+      statement.setFetchSize(0);
+      statement.setString(1, wanted.text());
+      ((BaseStatement) statement).executeWithFlags(QueryExecutor.QUERY_SUPPRESS_BEGIN);
     }
-    settings = wanted;
-  }
-
-  /**
-   * Returns whether a statement with the given words can change its session indirectly, through any
-   * chain of routines, views, triggers, defaults and policies.
-   */
-  boolean mayChangeSession(Set<String> words) throws SQLException {
-    var seen = new HashSet<>(words);
-    for (Set<String> names = words; !names.isEmpty(); ) {
-      var next = new HashSet<String>();
-      for (String[] row : query(DEFINITIONS.formatted(literals(names)))) {
-        var body = new Sql(String.valueOf(row[0]), true);
-        if (body.localState != null || body.resets || !body.settings.isEmpty()) {
-          return true;
-        }
-        next.addAll(body.words);
-      }
-      next.removeAll(seen);
-      seen.addAll(next);
-      names = next;
+    if (!state().text().equals(wanted.text())) {
+      throw new SQLException("The session has not taken over the state.", "55000");
     }
-    return false;
-  }
-
-  private String literals(Collection<String> values) throws SQLException {
-    var list = new StringJoiner(", ");
-    for (String value : values) {
-      list.add("'" + raw.escapeLiteral(value) + "'");
+    // PgJDBC discards its prepared statements after SET search_path, but not after set_config.
+    if (!before.searchPath().equals(wanted.searchPath())) {
+      query("DEALLOCATE ALL");
     }
-    return list.toString();
   }
 }

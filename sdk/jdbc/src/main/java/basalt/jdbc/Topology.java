@@ -58,6 +58,11 @@ final class Topology {
     return isStale ? parse(session.query(QUERY)) : this;
   }
 
+  /** Returns whether {@code session} is in the cluster that this topology describes. */
+  boolean includes(Session session) throws SQLException {
+    return parse(session.query(VERSION_QUERY)).cluster.equals(cluster);
+  }
+
   private static Topology parse(List<String[]> rows) {
     var topology = new Topology();
     var replicaSets = new HashMap<String, List<Instance>>();

@@ -21,7 +21,8 @@ import org.junit.rules.Timeout;
 
 /**
  * The base of the tests that need three replica sets of three. They are skipped unless the variable
- * BASALT_JDBC_URL has a URL with a user and a password.
+ * BASALT_JDBC_URL has a URL with a user and a password. BASALT_JDBC_OTHER_PORT is the port of
+ * another cluster with the same user.
  */
 public abstract class ClusterFixture {
   static final String URL = System.getenv("BASALT_JDBC_URL");
@@ -63,6 +64,7 @@ public abstract class ClusterFixture {
   @After
   public void checkForLeaks() throws Exception {
     FaultySockets.isRefusing = false;
+    FaultySockets.portMap = port -> port;
     if (plain != null) {
       plain.close();
       await(

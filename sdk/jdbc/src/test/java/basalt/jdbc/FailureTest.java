@@ -106,6 +106,57 @@ public class FailureTest extends ClusterFixture {
   }
 
   @Test
+  public void aReadThatHasBecomeAWriteIsNotRepeated() throws Exception {
+    String query = "SELECT v FROM shown WHERE id = ? AND v <> ?";
+    run(
+        plain,
+        """
+        CREATE FUNCTION append() RETURNS text LANGUAGE plpgsql
+            AS $$BEGIN UPDATE item SET v = v || '!' WHERE id = 2; RETURN ''; END$$;
+        CREATE VIEW shown AS SELECT id, v FROM item
+        """);
+    try (var connection = connect("")) {
+      assertEquals("old", run(connection, query, 1, ""));
+      run(plain, "CREATE OR REPLACE VIEW shown AS SELECT 1 AS id, (SELECT append()) AS v");
+      run(plain, query, 1, "x");
+      String once = run(plain, READ, 2);
+      resetRows();
+      LOSE_RESPONSE_TO.set(MARK);
+      assertEquals("08007", state(() -> run(connection, query, 1, MARK)));
+      assertEquals(once, run(plain, READ, 2));
+    } finally {
+      run(plain, "DROP VIEW shown; DROP FUNCTION append");
+    }
+  }
+
+  @Test
+  public void aWriteToASessionThatTimedOutWhileUnusedRunsElsewhere() throws Exception {
+    try (var connection = connect("&ApplicationName=idle&options=-c%20idle_session_timeout=1s")) {
+      run(connection, READ, keys[1]);
+      run(connection, APPEND, "", keys[0]);
+      String sessions = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'idle'";
+      // Only the session for the second key stays in use.
+      await(() -> run(connection, READ, keys[1]) != null && run(plain, sessions).equals("1"));
+      assertEquals("1", run(connection, APPEND, "!", keys[0]));
+    }
+    assertEquals("old!", run(plain, READ, keys[0]));
+  }
+
+  @Test
+  public void anAdvertisedAddressOfAnotherClusterIsNotUsed() throws Exception {
+    int other = Integer.parseInt(System.getenv("BASALT_JDBC_OTHER_PORT"));
+    FaultySockets.portMap = port -> URL.contains(":" + port + "/") ? port : other;
+    try (var first = connect("")) {
+      for (int key : keys) {
+        assertEquals("1", run(first, APPEND, "!", key));
+        try (var second = connect("")) {
+          assertEquals("3", run(second, "SELECT count(*) FROM _pico_replicaset"));
+        }
+      }
+    }
+  }
+
+  @Test
   public void aDeclinedStatementRunsElsewhere() throws Exception {
     run(
         plain,
@@ -135,7 +186,7 @@ public class FailureTest extends ClusterFixture {
         assertEquals("08003", state(() -> run(connection, READ, 1)));
       }
     }
-    for (String sql : List.of("LISTEN news", "SET app.a = 1")) {
+    for (String sql : List.of("LISTEN news", "SELECT pg_advisory_lock(7)")) {
       try (var connection = connect("")) {
         run(connection, sql);
         for (Socket socket : FaultySockets.OPEN) {

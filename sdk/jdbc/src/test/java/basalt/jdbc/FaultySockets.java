@@ -8,13 +8,16 @@ import java.io.IOException;
 import java.io.InputStream;
 import java.io.OutputStream;
 import java.net.InetAddress;
+import java.net.InetSocketAddress;
 import java.net.Socket;
+import java.net.SocketAddress;
 import java.util.Queue;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.IntUnaryOperator;
 import javax.net.SocketFactory;
 
 /** A socket factory that tracks its sockets, and can lose the response to a chosen request. */
@@ -29,6 +32,9 @@ public final class FaultySockets extends SocketFactory {
   /** Whether new connections are refused. */
   static volatile boolean isRefusing;
 
+  /** The port that a new connection reaches, given the one that it has dialed. */
+  static volatile IntUnaryOperator portMap = IntUnaryOperator.identity();
+
   @Override
   public Socket createSocket() throws IOException {
     ATTEMPTS.incrementAndGet();
@@ -38,6 +44,13 @@ public final class FaultySockets extends SocketFactory {
     Socket socket =
         new Socket() {
           private boolean isDoomed;
+
+          @Override
+          public void connect(SocketAddress endpoint, int timeout) throws IOException {
+            var dialed = (InetSocketAddress) endpoint;
+            int port = portMap.applyAsInt(dialed.getPort());
+            super.connect(new InetSocketAddress(dialed.getAddress(), port), timeout);
+          }
 
           @Override
           public OutputStream getOutputStream() throws IOException {

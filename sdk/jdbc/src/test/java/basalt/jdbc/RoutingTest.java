@@ -200,6 +200,14 @@ public class RoutingTest extends ClusterFixture {
   }
 
   @Test
+  public void longStatementsAreNotKept() throws Exception {
+    try (var connection = connect("")) {
+      assertEquals("old", run(connection, READ + " --" + "x".repeat(100_000), 1));
+      assertEquals(0, connection.unwrap(RoutedConnection.class).cluster.descriptions.size());
+    }
+  }
+
+  @Test
   public void threadsCanConnectAtOnceAndShareAConnection() throws Exception {
     var threads = Executors.newFixedThreadPool(6);
     try (var shared = connect("&ApplicationName=shared")) {

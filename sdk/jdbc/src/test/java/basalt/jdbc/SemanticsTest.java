@@ -181,7 +181,8 @@ public class SemanticsTest extends ClusterFixture {
           {"LISTEN news", "SELECT pg_listening_channels()"},
           {"PREPARE p AS SELECT 1", "EXECUTE p"},
           {"DECLARE c CURSOR WITH HOLD FOR SELECT generate_series(1, 9)", "FETCH c"},
-          {"DO $$BEGIN SET app.a = 1; END$$", "SHOW app.a"}
+          {"DO $$BEGIN EXECUTE 'LIS' || 'TEN news'; END$$", "SELECT pg_listening_channels()"},
+          {"SELECT set_config('app.large', repeat('x', 99999), false)", "SHOW app.large"}
         }) {
       compare(
           1,
@@ -196,7 +197,7 @@ public class SemanticsTest extends ClusterFixture {
   }
 
   @Test
-  public void routinesThatChangeTheSessionPinTheConnection() throws Exception {
+  public void settingsOfRoutinesFollowTheConnection() throws Exception {
     run(
         plain,
         """
@@ -208,8 +209,7 @@ public class SemanticsTest extends ClusterFixture {
             AS $$BEGIN PERFORM login(); RETURN NULL; END$$;
         CREATE TABLE visit (id int) DISTRIBUTED BY (id);
         CREATE TRIGGER visited AFTER INSERT ON visit FOR EACH ROW EXECUTE FUNCTION on_visit();
-        CREATE FUNCTION harmless() RETURNS int LANGUAGE plpgsql
-            AS $$BEGIN UPDATE item SET v = 'new' WHERE id = 1; RETURN 1; END$$
+        CREATE TABLE checked (id int CHECK (login() <> ''));
         """);
     try {
       for (String sql :
@@ -217,9 +217,10 @@ public class SemanticsTest extends ClusterFixture {
               "SELECT login()",
               "TABLE logins",
               "INSERT INTO visit VALUES (1)",
-              "SELECT harmless()")) {
+              "INSERT INTO checked VALUES (1)",
+              "DO $$BEGIN EXECUTE 'SET app.user = ann'; END$$")) {
         compare(
-            sql.contains("harmless") ? 3 : 1,
+            3,
             "",
             connection -> {
               run(connection, sql);
@@ -230,31 +231,80 @@ public class SemanticsTest extends ClusterFixture {
     } finally {
       run(
           plain,
-          "DROP VIEW logins; DROP TABLE visit; DROP FUNCTION on_visit, login, inner_login,"
-              + " harmless");
+          "DROP VIEW logins; DROP TABLE visit, checked; DROP FUNCTION on_visit, login,"
+              + " inner_login");
     }
   }
 
   @Test
-  public void sequenceStateIsRightOrAnError() throws Exception {
-    String insert =
-        "INSERT INTO item VALUES (?, nextval('counter')) ON CONFLICT (id) DO UPDATE SET v ="
-            + " excluded.v";
-    run(plain, "CREATE SEQUENCE counter");
-    try (var first = connect("");
-        var second = connect("")) {
-      run(first, insert, keys[0]);
-      run(first, READ, keys[1]);
-      assertEquals(run(plain, READ, keys[0]), run(first, "SELECT currval('counter')"));
-      run(first, insert, keys[2]);
-      assertEquals(run(plain, READ, keys[2]), run(first, "SELECT lastval()"));
-
-      run(second, insert, keys[0]);
-      run(second, insert, keys[1]);
-      run(second, READ, keys[0]);
-      assertEquals("0A000", state(() -> run(second, "SELECT lastval()")));
+  public void aRoutineCanBeginToChangeItsSession() throws Exception {
+    String define = "CREATE OR REPLACE FUNCTION enter() RETURNS text LANGUAGE sql AS $$SELECT %s$$";
+    try {
+      compare(
+          3,
+          "",
+          connection -> {
+            for (String body : List.of("''", "set_config('app.user', 'ann', false)")) {
+              run(plain, define.formatted(body));
+              run(connection, "SELECT enter()");
+              everywhere(
+                  connection, same -> see(run(same, "SELECT current_setting('app.user', true)")));
+            }
+          });
     } finally {
-      run(plain, "DROP SEQUENCE counter");
+      run(plain, "DROP FUNCTION enter");
+    }
+  }
+
+  @Test
+  public void routingResumesWhenLocalStateEnds() throws Exception {
+    compare(
+        3,
+        "",
+        connection -> {
+          run(connection, READ, keys[2]);
+          run(connection, "SELECT pg_advisory_lock(7); LISTEN news; NOTIFY news");
+          run(connection, READ, keys[1]);
+          see(run(connection, "SELECT pg_advisory_unlock(7); UNLISTEN news"));
+          hop(connection, keys[0]);
+          see(connection.unwrap(PGConnection.class).getNotifications(60_000).length);
+          run(connection, "CREATE TEMP TABLE scratch (a int)");
+          run(connection, "DISCARD ALL");
+          everywhere(connection, same -> {});
+        });
+  }
+
+  @Test
+  public void sequenceValuesFollowTheConnection() throws Exception {
+    String update = "UPDATE item SET v = nextval('counter') WHERE id = ?";
+    run(
+        plain,
+        """
+        CREATE SEQUENCE counter;
+        CREATE FUNCTION latest() RETURNS bigint LANGUAGE plpgsql AS 'BEGIN RETURN lastval(); END'
+        """);
+    try (var connection = connect("")) {
+      for (String query : List.of("SELECT latest()", "SELECT currval('counter')")) {
+        for (int key : keys) {
+          run(connection, update, key);
+          String value = run(plain, READ, key);
+          everywhere(connection, same -> assertEquals(value, run(same, query)));
+        }
+      }
+      assertEquals(3, visited.size());
+    } finally {
+      run(plain, "DROP FUNCTION latest; DROP SEQUENCE counter");
+    }
+  }
+
+  @Test
+  public void newDefaultsOfTheRoleDoNotReachAnOpenConnection() throws Exception {
+    try (var connection = connect("")) {
+      String query = "SELECT current_setting('lock_timeout')";
+      run(plain, "ALTER ROLE CURRENT_USER SET lock_timeout = '77s'");
+      everywhere(connection, same -> assertEquals("0", run(same, query)));
+    } finally {
+      run(plain, "ALTER ROLE CURRENT_USER RESET ALL");
     }
   }
 
