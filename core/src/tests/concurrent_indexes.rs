@@ -292,6 +292,23 @@ fn stored_expressions_are_checked_and_no_index_relies_on_missing_ones() {
 }
 
 #[test]
+fn a_plain_statement_does_not_accept_the_index_that_its_failed_attempt_has_left() {
+    for_each_table(&TABLES[..1], |world| {
+        let create = "create index if not exists by_k on t (stored(k))";
+        world.expect(0, DDL, &[(FUNCTIONS, "CREATE FUNCTION")]);
+        leave_invalid(world, DDL, create);
+        let statements = [
+            (create, "C55000"),
+            ("drop index by_k", "DROP INDEX"),
+            (create, "CREATE INDEX"),
+            (create, "already exists, skipping"),
+            (STATE, "is true"),
+        ];
+        world.expect(0, DDL, &statements);
+    });
+}
+
+#[test]
 fn the_rows_of_a_decoded_table_are_not_updated_for_an_index() {
     for decode in [
         "create publication p for table t",

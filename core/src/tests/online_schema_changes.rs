@@ -48,8 +48,10 @@ fn partial_and_expression_indexes_need_no_room_for_a_copy_of_the_table() {
     let counted = world.state(0, |state| state.memory.counted_bytes(&state.replicas));
     set_memory(&world, 0, (counted + (4 << 20)) / 85 * 100);
     let statements = [
-        ("create index on t (stored(k))", "C53200"),
-        ("create index concurrently on t (stored(k))", "CREATE INDEX"),
+        ("begin; create index on t (stored(k))", "C53200"),
+        ("rollback", "ROLLBACK"),
+        ("create index by_call on t (stored(k))", "CREATE INDEX"),
+        ("select 'is ' || indisvalid from pg_index where indexrelid = 'by_call'::regclass", "is t"),
     ];
     world.expect(0, DDL, &statements);
 }

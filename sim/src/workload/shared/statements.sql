@@ -376,8 +376,8 @@ select n from setting
 
 --: maintenance alone owner
 <<[[create index online on item [[(v) where folder is not null;;(coalesce(folder, v));;(lower(body),
-    v) where v > 3;;((v / (folder - 2))) where folder = 1;;using gin (to_tsvector('simple', body))]];;
-    drop index online]]~~>>
+    v) where v > 3;;((v / (folder - 2))) where folder = 1;;using gin (to_tsvector('simple', body));;
+    (negated(v))]];;drop index online]]~~>>
 
 --: maintenance frequent alone owner
 <<[[create unique index concurrently staged on folder [[(id, n);;((-id));;((-id), n) where
