@@ -74,6 +74,22 @@ def test_page_follows_the_cluster_state(page, cluster, pytestconfig):
     assert not external_requests and not errors, (external_requests, errors)
 
 
+def test_page_shows_the_loss_of_a_majority(page):
+    from playwright.sync_api import expect
+
+    expect.set_options(timeout=WAIT_MS)
+    with Cluster(3) as cluster:
+        cluster.nodes[0].admin("CREATE TABLE t (a int PRIMARY KEY); INSERT INTO t VALUES (1);")
+        page.goto(f"http://127.0.0.1:{cluster.nodes[0].http}/")
+        expect(page.locator("#summary")).to_contain_text("3 of 3 instances online")
+        for node in cluster.nodes[1:]:
+            node.kill()
+        expect(page.locator("#attention")).to_contain_text("the ring has no leader")
+        expect(page.locator("#summary")).to_contain_text("1 of 3 instances online")
+        expect(page.locator(".summary .row", has_text="Memory")).to_contain_text("unknown")
+        expect(page.locator("tr", has_text="home on")).to_contain_text("unknown")
+
+
 def test_page_plots_a_failover_and_bucket_moves_of_the_bank_demo(page):
     from playwright.sync_api import expect
 

@@ -59,7 +59,11 @@ function showResources(members, activity) {
     make("h2", {}, "Data centers"),
     showDataCenters(members),
     make("h2", {}, "Resources"),
-    div("row", span("", "Memory"), span("dim", `${bytes(held)} of ${bytes(limit)}`)),
+    div(
+      "row",
+      span("", "Memory"),
+      span("dim", limit ? `${bytes(held)} of ${bytes(limit)}` : "unknown"),
+    ),
     bar(held, limit),
     activity &&
       div(
@@ -279,7 +283,8 @@ function showReplication({ slots, last_backup_seconds: backup }) {
   ];
 }
 
-const showActivity = activity => [
+/** Returns the sections about `activity`. Row counts need a leader in every replica set. */
+const showActivity = (activity, hasRowCounts) => [
   showTable(
     "Long-running sessions",
     ["Process ID", "State", "Duration", "Blocking"],
@@ -320,7 +325,11 @@ const showActivity = activity => [
   showTable(
     "Tables",
     ["Table", "Placement", "Rows"],
-    activity.tables.map(({ table, placement, rows }) => [table, placement, whole.format(rows)]),
+    activity.tables.map(({ table, placement, rows }) => [
+      table,
+      placement,
+      hasRowCounts ? whole.format(rows) : "unknown",
+    ]),
     "The largest tables. Query _pico_table for the full list.",
   ),
   // Waits come and go, so this table is last, where it does not move the others.
@@ -382,6 +391,7 @@ function show(history, source) {
   const tiers = cluster.tiers
     .filter(tier => tier.replicasets.length)
     .sort((a, b) => rank(a) - rank(b));
+  const hasLeaders = storageSetsOf(cluster).every(set => set.leader !== null);
   byId("main").classList.remove("old");
   update(
     byId("main"),
@@ -394,7 +404,7 @@ function show(history, source) {
     showColdStorage(members, activity),
     showPlugins(cluster),
     showReplication(cluster),
-    activity && showActivity(activity),
+    activity && showActivity(activity, hasLeaders),
   );
   update(
     byId("footer"),
