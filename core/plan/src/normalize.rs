@@ -5,6 +5,7 @@
 //! | `NOT (a > 1 AND b IS NULL)` | `a <= 1 OR b IS NOT NULL` |
 //! | `(a = 1) = true`, `CASE WHEN true THEN a = 1 END`, `a = coalesce(1, a)` | `a = 1` |
 //! | `lower(name::text) = 'x'`, if `name` is a `varchar` | `lower(name) = 'x'` |
+//! | `code = $1`, if `code` is a `char(n)` and `$1` a `varchar` | `code = $1::bpchar` |
 //! | `name LIKE 'a!_%' ESCAPE '!'` | `name LIKE 'a\_%'` |
 //!
 //! Every rule preserves the type and the value of its expression, even if that is NULL.
@@ -21,6 +22,7 @@ pub fn normalize(mut expr: Expr) -> Expr {
     let mut has_changed = false;
     expr.rewrite(&mut |part| {
         remove_text_casts(part);
+        add_bpchar_casts(part);
         if let Some(simpler) = simplified(part) {
             (*part, has_changed) = (simpler, true);
         }
@@ -107,6 +109,34 @@ fn negation(mut expr: Expr) -> Expr {
 
 fn is_text(ty: SqlType) -> bool {
     matches!(ty.uncollated(), SqlType::Text | SqlType::Varchar)
+}
+
+/// Casts the fixed `varchar` values that `expr` compares with a `char(n)` value, so that they have
+/// the type of its key. Such a comparison ignores trailing spaces with or without the cast.
+fn add_bpchar_casts(expr: &mut Expr) {
+    if !matches!(
+        expr,
+        Expr::Compare { .. }
+            | Expr::InList { .. }
+            | Expr::AnyArray { op: OperatorAction::Compare(_), .. }
+    ) {
+        return;
+    }
+    let operands = expr.children_mut();
+    if !operands.iter().any(|operand| operand.ty() == SqlType::Bpchar) {
+        return;
+    }
+    for operand in operands {
+        let ty = match operand.ty() {
+            SqlType::Varchar => Some(SqlType::Bpchar),
+            ty if ty.element() == Some(SqlType::Varchar) => SqlType::Bpchar.array(),
+            _ => None,
+        };
+        if let Some(ty) = ty.filter(|_| operand.is_row_independent()) {
+            let input = Box::new(take(operand));
+            *operand = Expr::Cast { input, ty, typmod: -1, explicit: false }.fold();
+        }
+    }
 }
 
 /// Removes the casts between `varchar` and `text` from the operands that `expr` treats as `text`.
