@@ -1,22 +1,27 @@
-//! The `regclass` literals that keep a name instead of an OID.
+//! The names that stored definitions keep, and that a rename must therefore rewrite.
 //!
-//! They name an index, a temporary table, or the table whose `CREATE TABLE` statement contains
-//! them. A `CHECK` constraint from release 0.1 can also name a schema in a `regnamespace` literal.
-//! Such a name is looked up at each use, so a change that renames or moves its object also rewrites
-//! the literal.
+//! A `regclass` literal keeps a name instead of an OID if it names an index, a temporary table, or
+//! the table whose `CREATE TABLE` statement contains it. A `CHECK` constraint from release 0.1 can
+//! also name a schema in a `regnamespace` literal. Such a name is looked up at each use.
+//!
+//! A bound expression calls a function by its OID, but has its name too, because replica sets and
+//! plans print the expression without a catalog.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use basalt_ast::{self as ast, NodeMut, Value, Visit};
 use basalt_base::{SqlError, SqlResult, TableId};
-use basalt_expr::Expr;
+use basalt_expr::expansion::ExpansionKind;
+use basalt_expr::function::Body;
+use basalt_expr::{Expr, user_function};
 use basalt_types::function_def::FunctionDef;
 use basalt_types::identifier::split_name;
 use basalt_types::schema::{CheckDef, TableDef};
 use basalt_types::stored_tree::{Dependency, StoredTree};
 use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
 use basalt_types::{Datum, SqlType, quote_identifier};
+use bytes::Bytes;
 
 use super::constraints::check_condition;
 use super::definitions::{trees_of, trees_of_mut};
@@ -35,14 +40,18 @@ pub fn dependency_on_name(literal: &str) -> Dependency {
 }
 
 impl Resolver<'_> {
-    /// Adds to `op` the updates of the literals that name an object that it renames or moves.
+    /// Adds to `op` the updates of the literals and calls that name an object that it renames or
+    /// moves.
     ///
     /// # Errors
     /// `0A000` if a literal without a schema could mean that object or another one.
     pub(super) fn with_renamed_literals(&self, op: SchemaOp) -> SqlResult<SchemaOp> {
         let (catalog, version) = (self.catalog, self.version);
         let renames = Renames::by(&op, catalog);
-        if renames.relations.is_empty() && renames.schemas.is_empty() {
+        if renames.relations.is_empty()
+            && renames.schemas.is_empty()
+            && renames.functions.is_empty()
+        {
             return Ok(op);
         }
         // Each definition that may have such a literal, and whether `op` changes it anyway.
@@ -71,8 +80,8 @@ impl Resolver<'_> {
         }
         let names = renames.old_names();
         let tables = names.iter().flat_map(|name| catalog.tables.with_literal(name));
-        let tables =
-            tables.chain(catalog.tables.referrers(Vec::from_iter(domains.keys().copied())));
+        let used = Vec::from_iter(domains.keys().chain(renames.functions.keys()).copied());
+        let tables = tables.chain(catalog.tables.referrers(used));
         let tables = tables.filter(|table| listed.insert(table.id.0));
         ops.extend(tables.map(|table| (SchemaOp::AlterTable(table.clone()), false)));
         for (op, is_changed) in &mut ops {
@@ -92,17 +101,30 @@ struct Renames<'a> {
     catalog: &'a Catalog,
     relations: BTreeMap<ObjectName, String>,
     schemas: BTreeMap<String, String>,
+    /// The new definitions of the renamed or moved functions, by OID.
+    functions: BTreeMap<u32, Arc<FunctionDef>>,
 }
 
 impl<'a> Renames<'a> {
     fn by(op: &SchemaOp, catalog: &'a Catalog) -> Renames<'a> {
-        let mut renames = Renames { catalog, relations: BTreeMap::new(), schemas: BTreeMap::new() };
+        let mut renames = Renames {
+            catalog,
+            relations: BTreeMap::new(),
+            schemas: BTreeMap::new(),
+            functions: BTreeMap::new(),
+        };
         for op in op.ops() {
             if let SchemaOp::PutNamespace(new) = op
                 && let Some(old) = catalog.namespaces.by_id(new.id)
                 && old.name != new.name
             {
                 renames.schemas.insert(old.name.clone(), new.id.0.to_string());
+            }
+            if let SchemaOp::PutFunction(new) = op
+                && let Some(old) = catalog.functions.by_oid(new.oid)
+                && (old.name != new.name || old.schema != new.schema)
+            {
+                renames.functions.insert(new.oid, new.clone());
             }
             let Some(new) = op.new_definition() else { continue };
             let Some(old) = catalog.tables.get(new.id) else { continue };
@@ -174,7 +196,7 @@ impl<'a> Renames<'a> {
         Ok(Some(&old.schema))
     }
 
-    /// Rewrites the literals in `table`, and gives its columns the rewritten `domains`.
+    /// Rewrites the literals and calls in `table`, and gives its columns the rewritten `domains`.
     fn in_table(
         &self,
         table: &TableDef,
@@ -184,6 +206,8 @@ impl<'a> Renames<'a> {
         let mut new = table.clone();
         trees_of_mut(&mut new).try_for_each(|tree| self.in_tree(tree, schema))?;
         self.in_checks(&mut new.constraints.checks, schema)?;
+        let generated = new.columns.iter_mut().flat_map(|column| &mut column.generated);
+        generated.chain(&mut new.partitioning.constraint).for_each(|value| self.in_calls(value));
         for copy in new.columns.iter_mut().flat_map(|column| &mut column.domain) {
             if let Some(domain) = domains.get(&copy.oid) {
                 let copy = Arc::make_mut(copy);
@@ -258,8 +282,45 @@ impl<'a> Renames<'a> {
             if is_changed? {
                 check.condition = condition.to_bytes();
             }
+            self.in_calls(&mut check.condition);
         }
         Ok(())
+    }
+
+    /// Gives the calls in the bound expression `encoded` the new names of their functions.
+    fn in_calls(&self, encoded: &mut Bytes) {
+        if self.functions.is_empty() {
+            return;
+        }
+        let Ok(mut value) = Expr::from_bytes(encoded.clone()) else { return };
+        let mut is_changed = false;
+        value.rewrite(&mut |node| {
+            if let Some(renamed) = self.renamed_call(node) {
+                (*node, is_changed) = (renamed, true);
+            }
+        });
+        if is_changed {
+            *encoded = value.to_bytes();
+        }
+    }
+
+    /// Returns `node` with the new name if it is a call, inlined or not, of a renamed function.
+    fn renamed_call(&self, node: &Expr) -> Option<Expr> {
+        match node {
+            Expr::Call { function, args } => {
+                let Body::User(body) = function.body else { return None };
+                let def = self.functions.get(&function.oid)?;
+                let name =
+                    format!("{}.{}", quote_identifier(&def.schema), quote_identifier(&def.name));
+                Some(user_function::call(def.oid, name, args.clone(), body))
+            }
+            Expr::Case { arms, .. } => {
+                let mut mark = node.as_expansion().filter(|of| of.kind == ExpansionKind::Call)?;
+                mark.name = &self.functions.get(&mark.oid)?.name;
+                Some(mark.mark(arms[0].then.clone()))
+            }
+            _ => None,
+        }
     }
 }
 
