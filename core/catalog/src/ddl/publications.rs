@@ -73,10 +73,23 @@ impl Resolver<'_> {
                     self.require_superuser("add or set schemas")?;
                 }
                 check_lists_objects(&def, objects)?;
+                let (mut old_tables, mut old_schemas) = Default::default();
                 if matches!(change, PublicationChange::Set(_)) {
-                    (def.tables, def.schemas) = Default::default();
+                    std::mem::swap(&mut def.tables, &mut old_tables);
+                    std::mem::swap(&mut def.schemas, &mut old_schemas);
                 }
                 self.add_objects(&mut def, objects)?;
+                // An entry that `SET` repeats is neither dropped nor added, so it keeps its OID.
+                for (id, old) in old_tables {
+                    if let Some(new) = def.tables.get_mut(&id)
+                        && (&new.columns, &new.filter) == (&old.columns, &old.filter)
+                    {
+                        new.oid = old.oid;
+                    }
+                }
+                for (id, oid) in old_schemas {
+                    def.schemas.entry(id).and_modify(|new| *new = oid);
+                }
             }
             PublicationChange::Remove(objects) => {
                 check_lists_objects(&def, objects)?;
