@@ -4,6 +4,7 @@
 use basalt_base::{CatalogVersion, TableId, UserId};
 use basalt_catalog::ddl::replication_request::{ReplicationRequest, SubscriptionRequest};
 use basalt_catalog::ddl::{CreateTableRequest, DdlRequest};
+use basalt_parser::LikeOptions;
 pub use basalt_parser::OnCommit;
 
 /// The plan of one DDL statement.
@@ -22,6 +23,8 @@ pub struct Ddl {
     pub temporary: Option<OnCommit>,
     /// The statement that revokes privileges afterward, for `DROP OWNED`.
     pub revoke: Option<String>,
+    /// The source and the options of each `LIKE` clause of `CREATE TABLE`, for event triggers.
+    pub likes: Vec<(TableId, LikeOptions)>,
 }
 
 /// The SQL statements that populate a table from a query.
@@ -77,7 +80,15 @@ impl Ddl {
 
     /// Creates a no-op plan that sends `notices` to the client.
     pub fn no_op(tag: &'static str, notices: Vec<String>) -> Ddl {
-        Ddl { tag, request: None, notices, populate: None, temporary: None, revoke: None }
+        Ddl {
+            tag,
+            request: None,
+            notices,
+            populate: None,
+            temporary: None,
+            revoke: None,
+            likes: Vec::new(),
+        }
     }
 
     /// Returns a warning for each option that is accepted but has no effect.

@@ -510,7 +510,8 @@ fn push(
     let statement = owners.transaction.completed_statements() + 1;
     owners.with_draft(|draft, _| draft.push(statement, resolution))??;
     if let Some((changes, before)) = changes.as_mut().zip(before) {
-        changes.push(CatalogChange { before, after: state()?, ops: resolution.ops().to_vec() });
+        let ops = resolution.ops().to_vec();
+        changes.push(CatalogChange { before, after: state()?, ops, revocation: None });
     }
     owners.with_draft(|_, ring| ring.catalog.clone())
 }

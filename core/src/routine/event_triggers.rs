@@ -35,11 +35,21 @@ impl RoutineContext<'_> {
         params: &[Datum],
     ) -> SqlResult<Tag> {
         let command = self.start_command(prepared)?;
-        let change = self.run_command(&command, params)?;
+        let mut change = self.run_command(&command, params)?;
         let name = runner::write_command(&command.plan).unwrap_or_default();
-        let tag = self.with_runner(&mut NullSink, async |frontend| {
-            runner::finish_ddl(frontend, &command, params, Tag { command: name, rows: None }).await
-        })?;
+        let finish = |context: &mut Self| {
+            context.with_runner(&mut NullSink, async |frontend| {
+                let tag = Tag { command: name, rows: None };
+                runner::finish_ddl(frontend, &command, params, tag).await
+            })
+        };
+        let tag = if matches!(command.plan, Plan::Ddl(Ddl { revoke: Some(_), .. }, _)) {
+            let (tag, revocation) = self.record_change(finish)?;
+            Rc::make_mut(&mut change).revocation = revocation;
+            tag
+        } else {
+            finish(self)?
+        };
         self.end_command(&command, &change).map(|()| tag)
     }
 
@@ -71,16 +81,25 @@ impl RoutineContext<'_> {
         params: &[Datum],
     ) -> SqlResult<Rc<CatalogChange>> {
         self.take_snapshots()?;
-        self.context.routines.catalog_changes.replace(Some(Vec::new()));
-        let done = self.run_in_engine(command, params, &mut NullSink);
-        let changes = self.context.routines.catalog_changes.take().unwrap_or_default();
-        done?;
-        // Any later change only completes the first, as when it marks a new index as valid.
-        if let Some(change) = changes.into_iter().next() {
-            return Ok(Rc::new(change));
+        let run = |context: &mut Self| context.run_in_engine(command, params, &mut NullSink);
+        if let (_, Some(change)) = self.record_change(run)? {
+            return Ok(change);
         }
         let state = self.instance.borrow().replicas.shared_ring_for(&self.context)?;
-        Ok(Rc::new(CatalogChange { before: state.clone(), after: state, ops: Vec::new() }))
+        let (before, after) = (state.clone(), state);
+        Ok(Rc::new(CatalogChange { before, after, ops: Vec::new(), revocation: None }))
+    }
+
+    /// Returns the result of `run`, and its catalog change if it has made one.
+    fn record_change<T>(
+        &mut self,
+        run: impl FnOnce(&mut Self) -> SqlResult<T>,
+    ) -> SqlResult<(T, Option<Rc<CatalogChange>>)> {
+        self.context.routines.catalog_changes.replace(Some(Vec::new()));
+        let done = run(self);
+        let changes = self.context.routines.catalog_changes.take().unwrap_or_default();
+        // Any later change only completes the first, as when it marks a new index as valid.
+        Ok((done?, changes.into_iter().next().map(Rc::new)))
     }
 
     /// Fires `sql_drop` if the `command` has dropped objects, and then `ddl_command_end`.
@@ -90,13 +109,14 @@ impl RoutineContext<'_> {
         change: &Rc<CatalogChange>,
     ) -> SqlResult<()> {
         let functions = self.event_functions(command, DdlEvent::SqlDrop)?;
-        if let Plan::Ddl(Ddl { request: Some(request), .. }, _) = &command.plan
-            && !functions.is_empty()
-        {
-            let rows = change.dropped_objects(request)?;
-            if !rows.is_empty() {
-                self.fire(command, &functions, DdlEvent::SqlDrop, EventData::Drop(rows))?;
-            }
+        let rows = match &command.plan {
+            _ if functions.is_empty() => Ok(Vec::new()),
+            Plan::Ddl(Ddl { request: Some(request), .. }, _) => change.dropped_objects(request),
+            Plan::Access(_) => change.dropped_default_privileges(),
+            _ => Ok(Vec::new()),
+        };
+        if !rows.as_ref().is_ok_and(Vec::is_empty) {
+            self.fire(command, &functions, DdlEvent::SqlDrop, EventData::Drop(rows))?;
         }
         let functions = self.event_functions(command, DdlEvent::CommandEnd)?;
         let data = EventData::End { command: command.clone(), change: change.clone() };
@@ -135,7 +155,8 @@ impl EventData {
     /// its OID and the type of its rows, during `event`. Returns the rows as an array.
     ///
     /// # Errors
-    /// `39P03` if there is no event, or if it is the wrong one.
+    /// `39P03` if there is no event, or if it is the wrong one. `0A000` for the dropped objects of
+    /// a command that has dropped an extension.
     pub(super) fn rows(event: Option<&EventData>, function: u32, ty: SqlType) -> SqlResult<Datum> {
         let rows = match (function, event) {
             (DDL_COMMANDS, Some(EventData::End { command, change })) => commands(command, change)?,
@@ -145,7 +166,7 @@ impl EventData {
                                trigger function";
                 return Err(SqlError::new(PROTOCOL_VIOLATED, message));
             }
-            (_, Some(EventData::Drop(rows))) => rows.clone(),
+            (_, Some(EventData::Drop(rows))) => rows.clone()?,
             _ => {
                 let message = "pg_event_trigger_dropped_objects() can only be called in a \
                                sql_drop event trigger function";
@@ -168,7 +189,9 @@ fn commands(command: &Prepared, change: &CatalogChange) -> SqlResult<Vec<Vec<Dat
         Plan::Ddl(Ddl { populate: Some(Populate { refreshed: Some((view, _)), .. }), .. }, _) => {
             Ok(vec![change.refresh_command(tag, *view)?])
         }
-        Plan::Ddl(Ddl { request: Some(request), .. }, _) => change.schema_commands(tag, request),
+        Plan::Ddl(Ddl { request: Some(request), likes, .. }, _) => {
+            change.schema_commands(tag, request, likes)
+        }
         _ => Ok(Vec::new()),
     }
 }

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use basalt_base::{CatalogVersion, TransactionId};
+use basalt_base::{CatalogVersion, SqlResult, TransactionId};
 use basalt_exec::procedural::PendingWrites;
 use basalt_plan::Prepared;
 use basalt_plpgsql::{Program, Trace};
@@ -74,8 +74,8 @@ pub struct Frames {
 /// The information that the function of an event trigger can ask for.
 pub enum EventData {
     Start,
-    /// The rows of `pg_event_trigger_dropped_objects()`.
-    Drop(Vec<Vec<Datum>>),
+    /// The result of `pg_event_trigger_dropped_objects()`. An error is raised only by a call.
+    Drop(SqlResult<Vec<Vec<Datum>>>),
     End {
         command: Arc<Prepared>,
         change: Rc<CatalogChange>,

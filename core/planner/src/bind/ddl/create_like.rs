@@ -1,7 +1,7 @@
 //! Binding of the `LIKE` clause of `CREATE TABLE`, which copies the columns of another relation and
 //! the properties selected by `INCLUDING`.
 
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::access::Requirement;
 use basalt_catalog::ddl::{
     CheckRequest, ColumnSequence, CreateIndexRequest, CreateTableRequest, IndexExpression,
@@ -20,11 +20,12 @@ use super::constraint::multiple_keys;
 impl DdlBinder<'_, '_> {
     /// Binds the `LIKE source` clause of `CREATE TABLE`: appends the source's columns to `table`,
     /// along with the defaults, constraints and indexes that its `INCLUDING` options select.
+    /// Returns the ID of the source.
     pub(super) fn copy_like(
         &mut self,
         like: &LikeClause,
         table: &mut CreateTableRequest,
-    ) -> SqlResult<()> {
+    ) -> SqlResult<TableId> {
         let Relation::Table(source) = self.relation(&like.name)? else {
             return Err(SqlError::unsupported("LIKE with a system catalog"));
         };
@@ -74,7 +75,7 @@ impl DdlBinder<'_, '_> {
             }
             copy_indexes(&source, remap, table)?;
         }
-        Ok(())
+        Ok(source.id)
     }
 
     fn copy_column(

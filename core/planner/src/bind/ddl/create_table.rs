@@ -68,7 +68,7 @@ impl DdlBinder<'_, '_> {
             unlogged: create.unlogged,
             ..CreateTableRequest::new(schema, name.name, self.context.user)
         };
-        let mut likes = create.likes.iter().peekable();
+        let (mut clauses, mut likes) = (create.likes.iter().peekable(), Vec::new());
         let parent =
             stmt.partitioning.of.as_ref().map(|(parent, _)| self.partitioned_table(parent));
         let parent = parent.transpose().map_err(|error| SqlError {
@@ -79,13 +79,13 @@ impl DdlBinder<'_, '_> {
             self.inherit_columns(parent, &create.columns, &mut table)?;
         }
         for (at, column) in create.columns.iter().enumerate().filter(|_| parent.is_none()) {
-            while let Some(like) = likes.next_if(|like| like.position == at) {
-                self.copy_like(like, &mut table)?;
+            while let Some(like) = clauses.next_if(|like| like.position == at) {
+                likes.push((self.copy_like(like, &mut table)?, like.including));
             }
             self.table_column_def(column, &mut table)?;
         }
-        for like in likes {
-            self.copy_like(like, &mut table)?;
+        for like in clauses {
+            likes.push((self.copy_like(like, &mut table)?, like.including));
         }
         check_column_count(table.columns.len())?;
         for constraint in &create.constraints {
@@ -112,7 +112,7 @@ impl DdlBinder<'_, '_> {
             super::partition::inherit_distribution(parent, is_specified, &mut table);
             table.partition_of = Some(self.partition_place(parent, bound)?);
         }
-        Ok(Ddl { temporary, ..Ddl::new("CREATE TABLE", DdlRequest::CreateTable(table)) })
+        Ok(Ddl { temporary, likes, ..Ddl::new("CREATE TABLE", DdlRequest::CreateTable(table)) })
     }
 
     pub(super) fn table_column_def(

@@ -1,10 +1,12 @@
 //! The rows of `pg_event_trigger_ddl_commands()`.
 //!
 //! A command has a row for the object that it creates or alters. PostgreSQL runs some parts of
-//! `CREATE TABLE` and `ALTER TABLE` as commands of their own, and triggers rely on their rows, for
-//! example to grant privileges on the sequence of a `serial` column. Those rows are derived here.
+//! `CREATE TABLE`, `ALTER TABLE` and `DROP OWNED` as commands of their own, and triggers rely on
+//! their rows, for example to grant privileges on the sequence of a `serial` column. Those rows are
+//! derived here.
 
-use basalt_base::{IndexId, SqlResult, TableId};
+use basalt_base::{IndexId, SqlResult, TableId, UserId};
+use basalt_catalog::access::AclObject;
 use basalt_catalog::ddl::replication_request::{
     Description, PublicationChange, ReplicationRequest, SubscriptionChange,
 };
@@ -14,10 +16,12 @@ use basalt_catalog::ddl::{
     PG_EXTENSION, PG_NAMESPACE, PG_SUBSCRIPTION, PolicyChange, Relation, SchemaOp, TableAlteration,
     TriggerChange, TypeAlteration,
 };
-use basalt_parser::{AccessStmt, GrantObjects, RoutineKind};
+use basalt_catalog::index_deparse::deparse_key;
+use basalt_expr::deparse::DeparseStyle;
+use basalt_parser::{AccessStmt, GrantObjects, LikeOptions, RoutineKind};
 use basalt_types::Datum;
 use basalt_types::privilege::AclKind;
-use basalt_types::schema::{TableDef, TableRef};
+use basalt_types::schema::{ColumnDef, TableDef, TableRef};
 use basalt_types::user_type::TypeKind;
 
 use super::{CatalogChange, event_identity};
@@ -27,7 +31,7 @@ use crate::pg_catalog::dependencies::{
     PG_PUBLICATION_NAMESPACE, PG_PUBLICATION_REL, PG_TRIGGER,
 };
 use crate::pg_catalog::functions::object_identity::constraints_of;
-use crate::pg_catalog::visible_indexes;
+use crate::pg_catalog::{IndexInfo, visible_indexes};
 use crate::virtual_table::{text, text_or_null};
 
 /// The tag of a command, and its object.
@@ -37,16 +41,43 @@ fn relation(id: TableId) -> Address {
     Address::new(PG_CLASS, id.0)
 }
 
+fn grant_row(tag: &str, kind: Option<&str>) -> Vec<Datum> {
+    let (null, described) = (|| Datum::Null, [text(tag), text_or_null(kind)]);
+    let rest = [null(), null(), Datum::Bool(false), null()];
+    [&[null(), null(), null()][..], &described, &rest].concat()
+}
+
+/// Returns the properties that `index` of `table` shares with a copy in another table.
+fn index_shape(table: &TableDef, index: &IndexInfo<'_>) -> ([bool; 3], Vec<String>) {
+    let columns = index.columns.iter().map(|key| key.column).chain(index.predicate);
+    let keys = columns.map(|column| deparse_key(table, column, DeparseStyle::Plan));
+    let flags = [index.primary, index.unique, index.is_constraint];
+    (flags, keys.chain([index.method_name.to_owned()]).collect())
+}
+
+/// Returns whether PostgreSQL needs an `ALTER TABLE` to copy the options `including` of `source`.
+fn copies_expressions(source: &TableDef, including: LikeOptions) -> bool {
+    let is_copied = |column: &ColumnDef| {
+        including.defaults && column.default.is_some() && column.identity.is_none()
+            || including.generated && column.generated.is_some()
+    };
+    source.columns.iter().filter(|column| !column.hidden).any(is_copied)
+        || including.constraints && !source.constraints.checks.is_empty()
+}
+
 impl CatalogChange {
     /// Returns the rows for the command with this `tag`, whose `request` has made the change.
+    /// `likes` has the source and the options of each of its `LIKE` clauses.
     pub fn schema_commands(
         &self,
         tag: &'static str,
         request: &DdlRequest,
+        likes: &[(TableId, LikeOptions)],
     ) -> SqlResult<Vec<Vec<Datum>>> {
         let own = |objects: Vec<Address>| objects.into_iter().map(|of| (tag, of)).collect();
         let commands: Option<Vec<Command>> = match request {
-            DdlRequest::CreateTable(request) => self.create_table(tag, request),
+            DdlRequest::CreateTable(request) => self.create_table(tag, request, likes),
+            DdlRequest::DropOwned { roles, .. } => return Ok(self.revocations(roles)),
             DdlRequest::AlterTable(request) => self.alter_table(tag, request),
             DdlRequest::CreateView(view) => self.after_table(&view.schema, &view.name).map(|def| {
                 // PostgreSQL also reports the `ALTER TABLE` with which it replaces a view.
@@ -76,9 +107,30 @@ impl CatalogChange {
             }
             _ => None,
         };
-        let (null, described) = (|| Datum::Null, [text(stmt.tag()), text_or_null(kind)]);
-        let rest = [null(), null(), Datum::Bool(false), null()];
-        [&[null(), null(), null()][..], &described, &rest].concat()
+        grant_row(stmt.tag(), kind.as_deref())
+    }
+
+    /// Returns the rows of `DROP OWNED BY roles`: a `REVOKE` for each object or column on which one
+    /// of them has privileges without owning it.
+    fn revocations(&self, roles: &[UserId]) -> Vec<Vec<Datum>> {
+        let (catalog, mut rows) = (&self.before.catalog, Vec::new());
+        for role in roles {
+            for (object, acl) in catalog.acls.iter() {
+                let kind = match object {
+                    AclObject::Relation(_) | AclObject::Column(..) => "TABLE",
+                    AclObject::Function(_) => "ROUTINE",
+                    AclObject::Type(_) => "TYPE",
+                    AclObject::Schema(_) => "SCHEMA",
+                    AclObject::Database(_) | AclObject::Role(_) | AclObject::Default(_) => continue,
+                };
+                if acl.items.iter().any(|item| [item.grantee, item.grantor].contains(role))
+                    && catalog.securable(object).is_some_and(|object| object.owner != *role)
+                {
+                    rows.push(grant_row("REVOKE", Some(kind)));
+                }
+            }
+        }
+        rows
     }
 
     fn granted_kind(&self, on: &GrantObjects) -> &'static str {
@@ -162,18 +214,55 @@ impl CatalogChange {
         &self,
         tag: &'static str,
         request: &CreateTableRequest,
+        likes: &[(TableId, LikeOptions)],
     ) -> Option<Vec<Command>> {
         let table = self.after_table(&request.schema, &request.name);
         let (table, sequences) = (table.filter(|_| !self.ops.is_empty())?, self.sequences(true));
         let mut commands = Vec::from_iter(sequences.iter().map(|of| ("CREATE SEQUENCE", *of)));
         commands.push((tag, relation(table.id)));
-        let indexes = self.new_indexes(table).into_iter();
-        commands.extend(indexes.map(|(id, _)| ("CREATE INDEX", Address::new(PG_CLASS, id.0))));
+        commands.extend(self.indexes_and_copies(table, likes));
         if !request.foreign_keys.is_empty() {
             commands.push(("ALTER TABLE", relation(table.id)));
         }
-        commands.extend(sequences.iter().map(|of| ("ALTER SEQUENCE", *of)));
+        for (position, column) in (0..).zip(&request.columns) {
+            let owned = request.sequences.iter().zip(&sequences);
+            let owned = owned.filter(|(sequence, _)| sequence.column == position);
+            commands.extend(owned.map(|(_, address)| ("ALTER SEQUENCE", *address)));
+            if column.comment.is_some() && !likes.is_empty() {
+                commands.push(("COMMENT", Address::column(table, position)));
+            }
+        }
         Some(commands)
+    }
+
+    /// Returns the commands that create the indexes that the new `table` declares, followed by the
+    /// commands of each of its `likes`.
+    fn indexes_and_copies(
+        &self,
+        table: &TableDef,
+        likes: &[(TableId, LikeOptions)],
+    ) -> Vec<Command> {
+        let create = |index: &IndexInfo<'_>| ("CREATE INDEX", Address::new(PG_CLASS, index.oid));
+        let (mut declared, new) = (visible_indexes(table), self.new_indexes(table));
+        declared.retain(|index| new.iter().any(|(id, _)| id.0 == index.oid));
+        declared.sort_by_key(|index| !index.primary);
+        let mut declared = Vec::from_iter(declared.iter().map(|of| (index_shape(table, of), of)));
+        let mut copies = Vec::new();
+        for (source, including) in likes {
+            let Some(source) = self.before.catalog.tables.get(*source) else { continue };
+            if copies_expressions(source, *including) {
+                copies.push(("ALTER TABLE", relation(table.id)));
+            }
+            let mut originals =
+                if including.indexes { visible_indexes(source) } else { Vec::new() };
+            originals.sort_by_key(|index| index.oid);
+            for original in originals {
+                let wanted = index_shape(source, &original);
+                let position = declared.iter().rposition(|(shape, _)| *shape == wanted);
+                copies.extend(position.map(|position| create(declared.remove(position).1)));
+            }
+        }
+        declared.into_iter().map(|(_, index)| create(index)).chain(copies).collect()
     }
 
     fn alter_table(&self, tag: &'static str, request: &AlterTableRequest) -> Option<Vec<Command>> {
@@ -189,17 +278,24 @@ impl CatalogChange {
             _ => relation(id),
         };
         let created = self.sequences(true);
-        let mut commands = Vec::from_iter(created.iter().map(|of| ("CREATE SEQUENCE", *of)));
+        let mut commands = Vec::new();
         if alterations.iter().any(|action| matches!(action, AlterIdentity { .. } | SetType(_))) {
             commands.extend(self.sequences(false).into_iter().map(|of| ("ALTER SEQUENCE", of)));
         }
-        // A new sequence is linked to its column as soon as that exists.
+        let mut creations = created.iter().map(|of| ("CREATE SEQUENCE", *of));
         let links = created.iter().map(|of| ("ALTER SEQUENCE", *of));
-        if alterations.iter().any(|action| matches!(action, AddColumn(_))) {
-            commands.extend([(tag, object)].into_iter().chain(links));
-        } else {
-            commands.extend(links.chain([(tag, object)]));
+        if !alterations.iter().any(|action| matches!(action, AddColumn(_))) {
+            commands.extend(creations.chain(links).chain([(tag, object)]));
+            return Some(commands);
         }
+        for (position, action) in alterations.iter().enumerate() {
+            if matches!(action, AddColumn(added) if added.sequence.is_some()) {
+                // The creation of a sequence ends the command that has the earlier actions.
+                commands.extend((position > 0).then_some((tag, object)));
+                commands.extend(creations.next());
+            }
+        }
+        commands.extend([(tag, object)].into_iter().chain(links));
         Some(commands)
     }
 

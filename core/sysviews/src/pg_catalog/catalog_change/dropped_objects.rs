@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use basalt_base::{NamespaceId, SqlResult, TableId, UserId};
+use basalt_base::{NamespaceId, SqlError, SqlResult, TableId, UserId};
+use basalt_catalog::access::DefaultAcl;
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::replication_request::ReplicationRequest;
 use basalt_catalog::ddl::{
-    CollationRequest, DdlRequest, DomainAlteration, DropRequest, ExtensionRequest, PG_CLASS,
+    AlterTableRequest, CollationRequest, DdlRequest, DomainAlteration, DropRequest, PG_CLASS,
     PG_EXTENSION, PG_NAMESPACE, PG_SUBSCRIPTION, PolicyChange, SchemaOp, TableAlteration,
     TriggerChange, TypeAlteration,
 };
@@ -27,7 +28,7 @@ use crate::pg_catalog::dependencies::{
     PG_POLICY, PG_PROC, PG_PUBLICATION, PG_PUBLICATION_NAMESPACE, PG_PUBLICATION_REL, PG_REWRITE,
     PG_TRIGGER, PG_TYPE,
 };
-use crate::pg_catalog::functions::object_identity::Identity;
+use crate::pg_catalog::functions::object_identity::{Identity, constraints_of};
 use crate::virtual_table::{array, text, text_or_null};
 
 /// The objects that a schema change can drop, in one catalog.
@@ -101,6 +102,9 @@ impl<'a> Candidates<'a> {
 impl CatalogChange {
     /// Returns the rows for the command whose `request` has made the change, beginning with the
     /// objects that it names.
+    ///
+    /// # Errors
+    /// `0A000` if it has dropped an extension, whose members differ from those in PostgreSQL.
     pub fn dropped_objects(&self, request: &DdlRequest) -> SqlResult<Vec<Vec<Datum>>> {
         let Candidates { mut objects, dependencies } =
             Candidates::new(&self.before.catalog, &self.ops);
@@ -111,6 +115,11 @@ impl CatalogChange {
             !remaining.contains_key(key) && (address.column == 0 || has_relation())
         });
         let mut dropped: BTreeMap<Address, Option<&TableRef>> = objects.into_values().collect();
+        if dropped.keys().any(|address| address.class == PG_EXTENSION) {
+            let feature = "listing the dropped objects of an extension";
+            return Err(SqlError::unsupported(feature)
+                .with_hint("Disable the sql_drop event trigger while you drop the extension."));
+        }
         dropped.extend(self.dropped_schemas_and_acls(request).into_iter().map(|of| (of, None)));
         let normal = self.normal_dependents(&dependencies.edges, |of| dropped.contains_key(&of));
         let (mut originals, mut others) = (Vec::new(), Vec::new());
@@ -138,6 +147,33 @@ impl CatalogChange {
         Ok(originals)
     }
 
+    /// Returns the rows for the `ALTER DEFAULT PRIVILEGES` that has made the change.
+    pub fn dropped_default_privileges(&self) -> SqlResult<Vec<Vec<Datum>>> {
+        let revoked = self.revoked_default_acls();
+        let acls = default_acls(&self.before.catalog);
+        let rows = acls.filter(|(_, scope, _)| revoked.contains(scope)).map(|(oid, ..)| {
+            let address = Address::new(PG_DEFAULT_ACL, oid);
+            Ok(dropped_row(address, [true, false], &event_identity(&self.before, address, None)?))
+        });
+        rows.collect()
+    }
+
+    /// Returns the entries of default privileges that the change has removed.
+    fn revoked_default_acls(&self) -> BTreeSet<DefaultAcl> {
+        let [before, after] = [&self.before, &self.after].map(|state| {
+            BTreeSet::from_iter(default_acls(&state.catalog).map(|(_, scope, _)| scope))
+        });
+        &before - &after
+    }
+
+    /// Returns a test for the entries of default privileges that `DROP OWNED BY roles` removes:
+    /// those of one of the roles, and those that grant nothing to any other role.
+    fn owned_default_acls(&self, roles: &[UserId]) -> impl Fn(&DefaultAcl) -> bool + use<> {
+        let revoked = self.revocation.as_ref().map(|change| change.revoked_default_acls());
+        let (revoked, roles) = (revoked.unwrap_or_default(), roles.to_vec());
+        move |scope| roles.contains(&scope.creator) || revoked.contains(scope)
+    }
+
     /// Returns the dropped schemas and default privileges.
     fn dropped_schemas_and_acls(&self, request: &DdlRequest) -> Vec<Address> {
         let schemas = BTreeSet::from_iter(self.ops.iter().filter_map(|op| match op {
@@ -146,8 +182,9 @@ impl CatalogChange {
         }));
         let roles =
             if let DdlRequest::DropOwned { roles, .. } = request { &roles[..] } else { &[] };
+        let is_owned = self.owned_default_acls(roles);
         let acls = default_acls(&self.before.catalog).filter(|(_, scope, _)| {
-            roles.contains(&scope.creator) || scope.schema.is_some_and(|id| schemas.contains(&id))
+            is_owned(scope) || scope.schema.is_some_and(|id| schemas.contains(&id))
         });
         let acls = acls.map(|(oid, ..)| Address::new(PG_DEFAULT_ACL, oid));
         schemas.iter().map(|id| Address::new(PG_NAMESPACE, id.0)).chain(acls).collect()
@@ -159,12 +196,8 @@ impl CatalogChange {
         edges: &[Edge],
         is_listed: impl Fn(Address) -> bool,
     ) -> BTreeSet<Address> {
-        let is_dropped = |object: Address| {
-            let extension = self.before.catalog.extension_of(object.oid);
-            is_listed(object)
-                || is_listed(Address { column: 0, ..object })
-                || extension.is_some_and(|def| is_listed(Address::new(PG_EXTENSION, def.oid)))
-        };
+        let is_dropped =
+            |object: Address| is_listed(object) || is_listed(Address { column: 0, ..object });
         let internal = edges.iter().filter(|edge| edge.kind == 'i');
         let owners = BTreeMap::from_iter(internal.map(|edge| (edge.dependent, edge.referenced)));
         let mut normal = BTreeSet::new();
@@ -187,7 +220,6 @@ impl CatalogChange {
             DdlRequest::Collation(CollationRequest::Drop { oids, .. }) => {
                 class == PG_COLLATION && oids.contains(&oid)
             }
-            DdlRequest::Extension(ExtensionRequest::Drop { .. }) => class == PG_EXTENSION,
             DdlRequest::Trigger { table, change: TriggerChange::Drop { .. } } => {
                 class == PG_TRIGGER && identity.address.get(1) == Some(&table.name)
             }
@@ -209,7 +241,9 @@ impl CatalogChange {
                         column != 0 && name == Some(of)
                     }
                     TableAlteration::DropConstraint { name: of, .. } => {
-                        class == PG_CONSTRAINT && name == Some(of)
+                        class == PG_CONSTRAINT
+                            && name == Some(of)
+                            && self.is_dropped_directly(request, oid)
                     }
                     TableAlteration::SetDefault { column: of, default: None }
                     | TableAlteration::DropExpression { column: of, .. } => {
@@ -220,6 +254,16 @@ impl CatalogChange {
             }
             _ => false,
         }
+    }
+
+    /// Returns whether `request` drops the constraint `oid` itself. That is so for the copy of a
+    /// `CHECK` constraint in a partition, whereas the copy of a key goes with its original.
+    fn is_dropped_directly(&self, request: &AlterTableRequest, oid: u32) -> bool {
+        let tables = &self.before.catalog.tables;
+        let changed = self.ops.iter().filter_map(|op| tables.get(op.relation()?));
+        let named = tables.by_name(&request.schema, &request.name);
+        named.is_some_and(|table| constraints_of(table).any(|(known, _)| known == oid))
+            || changed.flat_map(|table| &table.constraints.checks).any(|check| check.id.0 == oid)
     }
 
     fn is_named_by(&self, request: &DropRequest, address: Address) -> bool {
@@ -249,11 +293,10 @@ impl CatalogChange {
             }
             PG_PROC => catalog.functions.by_oid(oid).map(|def| def.owner),
             PG_NAMESPACE => catalog.namespaces.by_id(NamespaceId(oid)).map(|def| def.owner),
-            PG_EXTENSION => catalog.extensions.iter().find(|of| of.oid == oid).map(|def| def.owner),
             PG_PUBLICATION => catalog.replication.publications.get(&oid).map(|def| def.owner),
             PG_DEFAULT_ACL => {
                 let found = default_acls(catalog).find(|(known, ..)| *known == oid);
-                found.map(|(_, scope, _)| scope.creator)
+                return found.is_some_and(|(_, scope, _)| self.owned_default_acls(roles)(&scope));
             }
             // A policy is dropped with the last of its roles.
             PG_POLICY => {

@@ -24,11 +24,13 @@ const IDENTITY_STEPS: usize = 2_000;
 
 /// The states of a transaction's catalog directly before and after one command. They differ only by
 /// `ops`, and not by the changes of other transactions.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct CatalogChange {
     pub before: Rc<RingState>,
     pub after: Rc<RingState>,
     pub ops: Vec<SchemaOp>,
+    /// The change with which `DROP OWNED` has then revoked privileges, if there were any.
+    pub revocation: Option<Rc<CatalogChange>>,
 }
 
 /// Returns the identity of the object at `address` in `ring`, as event triggers see it. `owner` is
