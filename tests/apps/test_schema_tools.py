@@ -197,7 +197,11 @@ def test_postgres_fdw(database, reference):
         CREATE TABLE item (id bigint PRIMARY KEY, n int, at timestamptz);
         CREATE TABLE tag (name text PRIMARY KEY, at timestamptz);
         INSERT INTO item SELECT g, 0 FROM generate_series(1, 100) g;
-        INSERT INTO tag VALUES ('a'), ('b')""")
+        CREATE TABLE link (item bigint, tag text, n int, PRIMARY KEY (item, tag));
+        CREATE TABLE note (n int);
+        INSERT INTO tag SELECT 't' || g FROM generate_series(1, 250) g;
+        INSERT INTO link SELECT g, 't' || g, 0 FROM generate_series(1, 10) g;
+        INSERT INTO note VALUES (1), (1), (2)""")
     reference.rows(f"""
         CREATE EXTENSION postgres_fdw;
         CREATE SERVER basalt FOREIGN DATA WRAPPER postgres_fdw OPTIONS (
@@ -210,7 +214,13 @@ def test_postgres_fdw(database, reference):
     reference.rows("UPDATE item SET at = now(), n = id WHERE id % 10 = 0")
     reference.rows("DELETE FROM item WHERE id > 50 + random()")
     assert database.rows("SELECT count(*), count(at), sum(n) FROM item") == [(50, 5, 150)]
-    # The identifier of a row with any other key does not fit the wrapper's type.
-    with pytest.raises(Exception, match="invalid input syntax for type tid"):
-        reference.rows("UPDATE tag SET at = now()")
-    assert database.value("SELECT count(at) FROM tag") == 0
+    # A row with any other key has a temporary identifier. The wrapper fetches 100 rows at a time.
+    reference.rows("UPDATE tag SET at = now(), name = name || 'x'")
+    assert database.value("SELECT count(at) FROM tag WHERE name LIKE 't%x'") == 250
+    reference.rows("DELETE FROM tag WHERE name <> 't7x' AND random() < 2")
+    assert database.rows("SELECT name FROM tag") == [("t7x",)]
+    reference.rows("""
+        UPDATE link SET n = item.n + 0 * random() FROM item WHERE item.id = link.item""")
+    assert database.rows("SELECT tag, n FROM link WHERE n > 0") == [("t10", 10)]
+    reference.rows("DELETE FROM note WHERE n < 1.5 + 0 * random()")
+    assert database.rows("SELECT n FROM note") == [(2,)]

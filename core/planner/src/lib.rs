@@ -34,7 +34,7 @@ pub mod cache;
 mod optimizer;
 mod parts;
 mod prepare;
-mod row_identifier;
+pub mod row_identifier;
 mod system_relation;
 
 pub use bind::BindContext;

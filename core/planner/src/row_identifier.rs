@@ -1,7 +1,48 @@
-//! The conditions on a primary key that follow from an equality on `ctid`.
+//! The conditions on a primary key that follow from an equality on `ctid`, and the form of the
+//! handles that a session gives to postgres_fdw in place of long identifiers.
 
+use basalt_base::{SqlError, SqlResult};
 use basalt_expr::{Expr, ROW_IDENTIFIER, function};
 use basalt_types::{Datum, SqlType};
+
+/// The offsets of handles. The identifier of a row has an offset of at most `0x8000`, and
+/// PostgreSQL gives the highest offsets special meanings.
+const HANDLE_OFFSETS: std::ops::Range<u16> = 0xA000..0xE000;
+
+/// The bytes of a `tid` that has PostgreSQL's form: a block number and an offset.
+pub type RowHandle = [u8; 6];
+
+/// Returns the handle for 46 of the bits of `number`.
+pub fn handle_from(number: u64) -> RowHandle {
+    let offset = HANDLE_OFFSETS.start + (number >> 32) as u16 % HANDLE_OFFSETS.len() as u16;
+    let ([a, b, c, d], [e, f]) = ((number as u32).to_be_bytes(), offset.to_be_bytes());
+    [a, b, c, d, e, f]
+}
+
+/// Returns the `tid` `value` as a handle, or `None` if it does not have the form of one.
+pub fn as_handle(value: &Datum) -> Option<RowHandle> {
+    let Datum::Bytea(bytes) = value else { return None };
+    let handle = RowHandle::try_from(&bytes[..]).ok()?;
+    HANDLE_OFFSETS.contains(&u16::from_be_bytes([handle[4], handle[5]])).then_some(handle)
+}
+
+/// Fails with `0A000` if `value` is a constant that is or contains a handle. Plans are shared among
+/// sessions, so the constant could not be resolved, and would silently match no row.
+pub(crate) fn reject_constant_handle(value: &Expr) -> SqlResult<()> {
+    let Expr::Constant { value, ty: SqlType::Tid | SqlType::TidArray, .. } = value else {
+        return Ok(());
+    };
+    let values = if let Datum::Array(elements) = value {
+        &elements[..]
+    } else {
+        std::slice::from_ref(value)
+    };
+    if values.iter().any(|value| as_handle(value).is_some()) {
+        return Err(SqlError::unsupported("a temporary row identifier in a constant")
+            .with_hint("Select the row by its primary key."));
+    }
+    Ok(())
+}
 
 /// Returns the key columns from which `ctid` is computed, each with an expression for its value in
 /// the row that `identifier` names. There are none if `ctid` is any other expression.

@@ -262,6 +262,7 @@ impl<E: Engine> Session<E> {
         let mut params = Vec::with_capacity(types.len());
         fill_parameters(&mut params, values, formats, types, &context, self.client.encoding)
             .ok()?;
+        crate::row_handles::resolve(&self.context, types, &mut params).ok()?;
         Some(BoundStatement { prepared, params })
     }
 }

@@ -1,6 +1,7 @@
 //! The statement runner's view of a client, and the parts of utility statements that concern the
 //! portals of the extended protocol.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use basalt_base::{SqlResult, UserId};
@@ -10,12 +11,13 @@ use basalt_plan::{Plan, Prepared, ResultColumn};
 use basalt_types::{Datum, SqlType};
 
 use crate::context::SessionContext;
-use crate::cursors::{BINARY, CursorRows, duplicate};
+use crate::cursors::{BINARY, CursorRows, ValueRows, duplicate};
 use crate::engine::{Engine, Interrupt, LockReleaseScope, Notice, Tag};
 use crate::execution::{self, RowDestination};
 use crate::message_loop::{Session, execution};
 use crate::producer::{Owner, Query};
 use crate::result_rows::{ResultEncoding, ResultFormats, RowWriter};
+use crate::row_handles;
 use crate::runner::{self, Caller, Frontend};
 
 /// A client's session, with the result formats of its current statement.
@@ -154,6 +156,10 @@ impl<E: Engine> Frontend for ClientFrontend<'_, E> {
     }
 
     fn send_rows(&mut self, columns: &[ResultColumn], rows: &[Vec<Datum>]) -> SqlResult<()> {
+        let mut rows = Cow::Borrowed(rows);
+        if row_handles::uses_handles(self.context(), columns) {
+            row_handles::shorten(self.context(), columns, rows.to_mut(), || self.memory())?;
+        }
         let Session { client, context, .. } = &mut *self.session;
         let encoding = ResultEncoding {
             formats: self.formats,
@@ -232,6 +238,13 @@ impl<E: Engine> Frontend for ClientFrontend<'_, E> {
         prepared: &Arc<Prepared>,
         params: &[Datum],
     ) -> SqlResult<CursorRows> {
+        let columns = prepared.columns.as_deref().unwrap_or_default();
+        if prepared.access.locks_any_rows() && row_handles::uses_handles(self.context(), columns) {
+            // Spooled rows are in binary format, which a long row identifier does not have.
+            let mut rows = ValueRows::new(self.memory());
+            self.collect(prepared, params, &mut rows).await?;
+            return Ok(CursorRows::Values(rows));
+        }
         if !self.session.may_suspend(prepared) {
             return self.materialize(prepared, params).await;
         }

@@ -27,7 +27,7 @@ use crate::producer::{Owner, Query};
 use crate::result_rows::{ResultFormats, may_have_text};
 use crate::retry::{RetryPolicy, RetryScope};
 use crate::transaction_block::in_failed_block;
-use crate::{query_text, statement_metadata};
+use crate::{query_text, row_handles, statement_metadata};
 
 /// The size of the name and parameters of a named portal, in bytes, above which they are reserved.
 const UNCOUNTED_PORTAL_BYTES: usize = 256;
@@ -98,6 +98,9 @@ impl<E: Engine> Session<E> {
                 fill_parameters(&mut portal.params, parameters, formats, types, &context, encoding)
             }
         };
+        if filled.is_ok() {
+            filled = row_handles::resolve(&self.context, types, &mut portal.params);
+        }
         if is_charged && filled.is_ok() {
             let memory = Box::new(Memory::new(usize::MAX, &self.context.memory));
             let bytes = portal.params.iter().map(Datum::memory_bytes).sum::<usize>();

@@ -96,6 +96,7 @@ mod replication_client;
 pub mod result_rows;
 pub mod retry;
 pub mod routines;
+mod row_handles;
 pub mod runner;
 pub mod sequences;
 pub mod session_changes;

@@ -22,6 +22,7 @@ use crate::context::SessionContext;
 use crate::follower_reads::TransactionFollowers;
 use crate::horizon::{Horizon, ReadReport};
 use crate::routines::DeferredTriggers;
+use crate::row_handles::RowHandles;
 use crate::settings::Settings;
 use crate::statement_snapshot::{SnapshotExtent, SnapshotSlots, StatementSnapshot};
 
@@ -131,6 +132,8 @@ pub struct Transaction {
     pub deferred_triggers: RefCell<DeferredTriggers>,
     /// The audit records that await the commit, each with the number of its statement.
     pub audit_records: RefCell<Vec<(u64, PendingRecord)>>,
+    /// The temporary row identifiers that the client has fetched, once there are any.
+    pub(crate) row_handles: RefCell<Option<Box<RowHandles>>>,
 }
 
 /// The state that the procedures running in a transaction share.
@@ -225,6 +228,7 @@ impl Transaction {
             lasting_calls: Cell::new(0),
             deferred_triggers: RefCell::default(),
             audit_records: RefCell::default(),
+            row_handles: RefCell::default(),
             unlocked_sequences: RefCell::default(),
         }
     }

@@ -90,9 +90,14 @@ impl Session {
                 client::extended_query(&mut message, text, &params);
             }
         }
-        match self.exchange(message) {
+        self.reply_to(message)
+    }
+
+    /// Sends the messages of one statement, and returns its result in the script format.
+    pub(super) fn reply_to(&mut self, messages: BytesMut) -> String {
+        match self.exchange(messages.clone()) {
             ClientEvent::Reply(reply) => format_reply(&reply),
-            other => panic!("{statement}: {other:?}"),
+            other => panic!("{messages:?}: {other:?}"),
         }
     }
 }

@@ -81,6 +81,7 @@ mod rejected_ddl;
 mod rejoin;
 mod replication_connections;
 mod routines;
+mod row_handles;
 mod row_locking;
 mod search;
 mod security;

@@ -530,6 +530,7 @@ impl Binder<'_> {
         // A cast keeps the collation, unless it is to a domain that has its own.
         let ty = ty.with_collation(ty.collation().or(input.ty().collation()));
         let mut value = self.coerce_checking_fields(input, ty, typmod, CastContext::Explicit)?;
+        crate::row_identifier::reject_constant_handle(&value)?;
         // The result has the cast's type modifier: `c::varchar` has no length limit even if `c` is
         // a `varchar(5)`.
         if typmod != value.typmod() {
