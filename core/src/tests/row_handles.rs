@@ -61,3 +61,15 @@ fn postgres_fdw_changes_rows_by_temporary_identifiers() {
         assert_eq!(session.run("select name from tag order by n"), "name\na\nz\nSELECT 2");
     }
 }
+
+/// A statement that fires triggers sends the filter of its scan to the other replica sets.
+#[test]
+fn remote_scan_is_filtered_by_a_long_identifier() {
+    let mut session = Session::in_world(replica_sets(3));
+    session.run("create table day (k date primary key); insert into day values ('2020-01-01')");
+    session.run("create function f() returns trigger language plpgsql as 'begin return old; end'");
+    session.run("create trigger t before delete on day for each row execute function f()");
+    assert_eq!(session.run("select ctid from day"), "ctid\n(x0c891c0000)\nSELECT 1");
+    let delete = "delete from day where ctid = $1";
+    assert_eq!(run_with(&mut session, delete, "(x0c891c0000)"), "DELETE 1");
+}
