@@ -311,15 +311,7 @@ pub fn portable_filter(filter: &Expr, context: &ExecContext<'_>) -> Option<Expr>
     let mut filter = filter.clone();
     inline_session_values(&mut filter, context).ok()?;
     let mut is_portable = true;
-    filter.walk(&mut |part| {
-        is_portable &= match part {
-            // A long row identifier has no binary format.
-            Expr::Constant { value, ty: ty @ (SqlType::Tid | SqlType::TidArray) } => {
-                survives_encoding(value, *ty)
-            }
-            _ => !part.depends_on_session(),
-        };
-    });
+    filter.walk(&mut |part| is_portable &= !part.depends_on_session());
     is_portable.then_some(filter)
 }
 

@@ -313,7 +313,7 @@ fn is_sent_as_stored(ty: SqlType) -> bool {
 pub fn may_have_text(ty: SqlType) -> bool {
     let ty = ty.element().unwrap_or(ty);
     matches!(ty.info().category, 'C' | 'E' | 'S')
-        || ty.is_stored_raw()
+        || (ty.is_stored_raw() && ty != SqlType::Tid)
         || matches!(
             ty,
             SqlType::Json | SqlType::Jsonb | SqlType::Jsonpath | SqlType::Record | SqlType::Unknown

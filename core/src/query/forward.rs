@@ -48,10 +48,8 @@ pub fn encode_parameters(call: &Call<'_>) -> SqlResult<Vec<Option<Bytes>>> {
         if value.is_null() {
             return Ok(None);
         }
-        // A long row identifier has no binary format. That of a short one is its bytes too.
-        let ty = if *ty == SqlType::Tid { SqlType::Bytea } else { *ty };
         let mut out = Vec::new();
-        binary_format::encode(ty, value, &mut out).map(|()| Some(out.into()))
+        binary_format::encode(*ty, value, &mut out).map(|()| Some(out.into()))
     };
     call.prepared.params.iter().zip(call.params).map(encode).collect()
 }

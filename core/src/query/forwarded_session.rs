@@ -137,9 +137,7 @@ pub async fn resolve(
 /// Decodes the binary `values` of parameters that have these `types`. `None` is NULL.
 pub fn decode_parameters(types: &[SqlType], values: &[Option<Bytes>]) -> SqlResult<Vec<Datum>> {
     let decode = |(ty, value): (&SqlType, &Option<Bytes>)| {
-        // A row identifier is sent as its bytes, because a long one has no binary format.
-        let ty = if *ty == SqlType::Tid { SqlType::Bytea } else { *ty };
-        value.as_ref().map_or(Ok(Datum::Null), |bytes| binary_format::decode(ty, bytes))
+        value.as_ref().map_or(Ok(Datum::Null), |bytes| binary_format::decode(*ty, bytes))
     };
     types.iter().zip(values).map(decode).collect()
 }

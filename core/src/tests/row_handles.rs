@@ -73,3 +73,22 @@ fn remote_scan_is_filtered_by_a_long_identifier() {
     let delete = "delete from day where ctid = $1";
     assert_eq!(run_with(&mut session, delete, "(x0c891c0000)"), "DELETE 1");
 }
+
+#[test]
+fn long_identifiers_can_be_constants_and_parameters_but_not_stored() {
+    let mut session = Session::in_world(replica_sets(3));
+    session.run("create table tag (k text primary key); insert into tag values ('a'), ('b')");
+    let create = "create table seen (k text, id tid check (id <> '(x0a0162)'))";
+    assert_eq!(session.run(create), "CREATE TABLE");
+    assert_eq!(session.run("insert into seen values ('a', '(1,1)')"), "INSERT 0 1");
+    for store in [
+        "insert into seen values ('a', '(x0a0161)')",
+        "insert into seen select k, ctid from tag where k = 'a'",
+        "update seen set id = '(x0a0161)'",
+        "alter table seen add first tid default '(x0a0161)'",
+    ] {
+        assert!(session.run(store).contains("0A000"), "{store}");
+    }
+    let delete = "delete from tag where ctid = any ($1)";
+    assert_eq!(run_with(&mut session, delete, "{(x0a0161),(x0a0162)}"), "DELETE 2");
+}

@@ -107,6 +107,14 @@ pub fn send(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
     Ok(())
 }
 
+/// Appends the bytes that a column of type `ty` stores for a non-NULL value.
+///
+/// Errors: as [`encode`], and 0A000 for a long `tid`, because such a column has a fixed width.
+#[inline]
+pub fn encode_column(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
+    if ty == SqlType::Tid { send(ty, value, out) } else { encode(ty, value, out) }
+}
+
 /// Validates a value of type `ty` that was decoded from a client's binary input, and returns it in
 /// canonical form. Checks the syntax of JSON and `jsonpath` values and the length of a `name`,
 /// which [`decode`] does not.

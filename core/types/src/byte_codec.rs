@@ -17,11 +17,19 @@ pub struct ByteCodec {
     pub format: fn(&[u8]) -> SqlResult<String>,
     /// Validates and decodes the binary format.
     pub receive: fn(&[u8]) -> SqlResult<Vec<u8>>,
-    /// Appends the binary format. Fails only for bytes that this codec did not produce.
+    /// Appends the binary format. Fails for bytes that this codec did not produce. It may fail for
+    /// others only if the type [is stored raw](SqlType::is_stored_raw).
     pub send: fn(&[u8], &mut Vec<u8>) -> SqlResult<()>,
 }
 
 impl SqlType {
+    /// Returns whether rows and messages hold the bytes of a value as they are, and not in the binary
+    /// format, which would be slow to convert or, for a long `tid`, does not exist.
+    #[inline]
+    pub fn is_stored_raw(self) -> bool {
+        matches!(self, SqlType::TsVector | SqlType::TsQuery | SqlType::Hstore | SqlType::Tid)
+    }
+
     /// Returns the codec of a type whose values are byte strings, or `None` for `bytea` itself and
     /// for all other types.
     pub fn byte_codec(self) -> Option<&'static ByteCodec> {

@@ -263,7 +263,7 @@ impl RowLayout {
             _ => {}
         }
         let end = out.len();
-        binary_format::encode(self.types[column], value, out)?;
+        binary_format::encode_column(self.types[column], value, out)?;
         let written = out.len() - end;
         assert_eq!(written, width, "bytes of fixed-width column {column}");
         out.copy_within(end.., slot);

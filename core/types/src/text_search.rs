@@ -47,13 +47,6 @@ pub(crate) static HSTORE: ByteCodec = ByteCodec {
 };
 
 impl SqlType {
-    /// Returns whether rows store the bytes of a value as they are, and not in the binary format, which
-    /// would be slow to convert.
-    #[inline]
-    pub fn is_stored_raw(self) -> bool {
-        matches!(self, SqlType::TsVector | SqlType::TsQuery | SqlType::Hstore)
-    }
-
     /// Returns whether this is `regconfig` or `regdictionary`. Unlike the OID alias types, these name
     /// only built-in objects, so they need no catalog.
     #[inline]

@@ -77,7 +77,7 @@ impl ColumnValueSource {
             Some(Datum::Null) => ColumnValueSource::Null,
             Some(constant) => {
                 let mut bytes = Vec::new();
-                binary_format::encode(column.ty, constant, &mut bytes)?;
+                binary_format::encode_column(column.ty, constant, &mut bytes)?;
                 ColumnValueSource::Constant(expression, bytes.into())
             }
             None => ColumnValueSource::Computed(expression),

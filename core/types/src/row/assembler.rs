@@ -46,7 +46,7 @@ impl RowAssembler {
         let start = self.bytes.len();
         if !value.is_null() {
             check_readable(value)?;
-            binary_format::encode(ty, value, &mut self.bytes)?;
+            binary_format::encode_column(ty, value, &mut self.bytes)?;
         }
         self.values.push((!value.is_null()).then_some((start, self.bytes.len())));
         Ok(())
