@@ -417,6 +417,19 @@ impl Join {
         let (left, right) = (Box::new(left), Box::new(right));
         Join { kind, left, right, on, arguments: Vec::new(), rows: None, fallback: None }
     }
+
+    /// Follows the output `column` down a chain of joins on the left side, in linear time. Returns
+    /// the last join, and the column's position on its right side, or `None` if it is on the left.
+    pub fn source_of(&self, column: usize) -> (&Join, Option<usize>) {
+        let (mut join, mut left_width) = (self, self.left.width());
+        while let Logical::Join(below) = &*join.left
+            && column < left_width
+        {
+            left_width -= if below.kind.is_left_only() { 0 } else { below.right.width() };
+            join = below;
+        }
+        (join, column.checked_sub(left_width))
+    }
 }
 
 impl Logical {

@@ -479,10 +479,10 @@ impl<'a> Estimator<'a> {
             }
             Logical::Project { input, exprs } => of_expr(input, &exprs[at]),
             Logical::Mark(mark) if at < mark.input.width() => self.column(&mark.input, at),
-            Logical::Join(join) => match (at.checked_sub(join.left.width()), join.kind) {
-                (None, _) => self.column(&join.left, at),
-                (Some(at), JoinKind::Inner) => self.column(&join.right, at),
-                (Some(at), _) => self.column(&join.right, at).padded(),
+            Logical::Join(join) => match join.source_of(at) {
+                (join, None) => self.column(&join.left, at),
+                (join, Some(at)) if join.kind == JoinKind::Inner => self.column(&join.right, at),
+                (join, Some(at)) => self.column(&join.right, at).padded(),
             },
             Logical::Aggregate(group) if at < group.keys.len() => {
                 of_expr(&group.input, &group.keys[at])

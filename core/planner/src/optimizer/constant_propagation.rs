@@ -136,10 +136,10 @@ fn restrictions(plan: &Logical, column: usize) -> Vec<Expr> {
         Logical::Aggregate(group) if column < group.keys.len() => {
             restrictions_of_value(&group.input, &group.keys[column])
         }
-        Logical::Join(join) => match column.checked_sub(join.left.width()) {
-            None => restrictions(&join.left, column),
-            Some(column) if join.arguments.is_empty() => restrictions(&join.right, column),
-            Some(_) => Vec::new(),
+        Logical::Join(join) => match join.source_of(column) {
+            (join, None) => restrictions(&join.left, column),
+            (join, Some(column)) if join.arguments.is_empty() => restrictions(&join.right, column),
+            (_, Some(_)) => Vec::new(),
         },
         Logical::Mark(mark) if column < mark.input.width() => restrictions(&mark.input, column),
         Logical::Window { input, .. }
