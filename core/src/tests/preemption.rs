@@ -216,6 +216,21 @@ fn a_long_text_is_planned_in_slices() {
 }
 
 #[test]
+fn a_short_text_over_many_columns_is_planned_in_slices() {
+    let mut world = distributed::replica_sets(1);
+    world.connect(0, LONG);
+    let columns: Vec<String> = (0..1_000).map(|n| format!("c{n} int")).collect();
+    let create = format!("create table wide (id int primary key, {})", columns.join(", "));
+    let from = |count: usize| (0..count).map(|n| format!("wide w{n}")).collect::<Vec<_>>();
+    let too_wide = format!("select 1 from {}", from(33).join(" cross join "));
+    world.expect(0, LONG, &[(&create, "CREATE TABLE"), (&too_wide, "C54000")]);
+    world.turn_time = MS;
+    let subqueries = ["(select 1)"; 50].join(", ");
+    let query = format!("select {subqueries} from {}", from(10).join(" cross join "));
+    expect_in_slices(&mut world, &query, "SELECT 0");
+}
+
+#[test]
 fn costly_work_outside_queries_runs_in_slices() {
     let mut world = distributed::replica_sets(1);
     world.connect(0, LONG);

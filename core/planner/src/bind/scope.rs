@@ -4,7 +4,12 @@
 use basalt_ast::{Ident, Span};
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::access::Required;
+use basalt_fiber::preemption::charge;
 use basalt_types::SqlType;
+
+/// The maximum number of columns in a `FROM` clause, which is PostgreSQL's limit for a join. Many
+/// steps of planning take time in proportion to it.
+const COLUMNS_MAX: usize = 32_767;
 
 /// A column in scope. Its index in [`Scope::columns`] is its index in the input row.
 #[derive(Clone, Debug, PartialEq)]
@@ -92,9 +97,14 @@ impl Scope {
     }
 
     /// Appends the tables and columns of `other`, as for the right side of a join. Returns `42712`
-    /// for a duplicate table name.
+    /// for a duplicate table name, and `54000` for too many columns.
     pub fn append(&mut self, other: Scope) -> SqlResult<()> {
         let shift = self.columns.len();
+        if shift + other.columns.len() > COLUMNS_MAX {
+            let message = format!("joins can have at most {COLUMNS_MAX} columns");
+            return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
+        }
+        charge(100 * other.columns.len() + 10 * self.tables.len() * other.tables.len());
         for mut table in other.tables {
             if let Some(error) = self.duplicate_name_error(&table) {
                 return Err(error);
@@ -125,6 +135,7 @@ impl Scope {
 
     /// Looks up an unqualified column name.
     pub fn column(&self, name: &str) -> ColumnLookup {
+        charge(self.columns.len());
         let mut matches =
             self.columns.iter().enumerate().filter(|(_, c)| !c.qualified_only && c.name == name);
         match (matches.next(), matches.next()) {

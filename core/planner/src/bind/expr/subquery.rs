@@ -29,6 +29,7 @@ use basalt_ast::{self as ast};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::aggregate::resolve_aggregate;
 use basalt_expr::{CompareOp, Expr};
+use basalt_fiber::preemption::charge;
 use basalt_plan::logical::{AggregateCall, CorrelatedParam, LogicalAggregate, MarkKind};
 use basalt_plan::{Logical, SubqueryKind};
 use basalt_types::SqlType;
@@ -55,6 +56,7 @@ pub(in crate::bind) struct OuterScope {
 
 impl OuterScope {
     pub fn new(scope: &Scope) -> OuterScope {
+        charge(40 * scope.columns.len() + 100 * scope.tables.len());
         OuterScope { scope: Rc::new(scope.clone()), arguments: Vec::new(), aggregates: None }
     }
 

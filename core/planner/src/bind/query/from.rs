@@ -597,8 +597,11 @@ impl Binder<'_> {
         left_scope: Scope,
         join: &ast::Join,
     ) -> SqlResult<(Logical, Scope)> {
-        let ((mut right, mut right_scope), mut arguments) =
-            self.with_preceding_scope(&left_scope, |binder| binder.factor(&join.relation))?;
+        let ((mut right, mut right_scope), mut arguments) = match join.relation.source {
+            // A plain table cannot refer to the left side, whose scope is costly to copy.
+            TableSource::Table { sample: None, .. } => (self.factor(&join.relation)?, Vec::new()),
+            _ => self.with_preceding_scope(&left_scope, |binder| binder.factor(&join.relation))?,
+        };
         let (kind, flipped) = match join.kind {
             JoinType::Inner => (JoinKind::Inner, false),
             JoinType::Left => (JoinKind::Left, false),
