@@ -47,7 +47,9 @@ COSTLY = [
     "SELECT " + ", ".join(f"repeat('x', {8_000_000 + n} + k)" for n in range(200)) + " FROM blob",
     "SELECT jsonb_array_length(('[' || repeat('[1],', 1000000) || '1]')::jsonb)",
     "SELECT crypt('secret', gen_salt('bf', 12))",
-    "SELECT 1 FROM load " + " ".join(f"JOIN load a{n} ON a{n}.id = load.k" for n in range(200)),
+    "SELECT 1 FROM load " + " ".join(f"JOIN load a{n} ON a{n}.id = load.k" for n in range(499)),
+    "SELECT 1 FROM load WHERE "
+    + " AND ".join(f"EXISTS (SELECT FROM load x WHERE x.id = load.k + {n})" for n in range(450)),
 ]
 
 

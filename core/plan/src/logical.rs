@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use basalt_expr::Expr;
 use basalt_expr::aggregate::Aggregate;
+use basalt_fiber::preemption::charge;
 use basalt_types::schema::TableRef;
 use basalt_types::{KeyOrder, SqlType};
 
@@ -427,6 +428,7 @@ impl Join {
         {
             left_width -= if below.kind.is_left_only() { 0 } else { below.right.width() };
             join = below;
+            charge(5);
         }
         (join, column.checked_sub(left_width))
     }
@@ -550,7 +552,10 @@ impl Logical {
     }
 
     /// Returns the child nodes, left before right.
+    ///
+    /// This and [`Logical::exprs_mut`] charge their caller, so that every pass over a plan yields.
     pub fn inputs_mut(&mut self) -> Vec<&mut Logical> {
+        charge(20);
         match self {
             Logical::Scan(_)
             | Logical::Series(_)
@@ -575,7 +580,7 @@ impl Logical {
 
     /// Returns the expressions of this node, excluding those of its children.
     pub fn exprs_mut(&mut self) -> Vec<&mut Expr> {
-        match self {
+        let exprs: Vec<&mut Expr> = match self {
             Logical::Scan(scan) => scan.conditions.iter_mut().collect(),
             Logical::Series(series) => {
                 vec![&mut series.start, &mut series.stop, &mut series.step]
@@ -605,7 +610,9 @@ impl Logical {
             | Logical::Barrier { .. }
             | Logical::LockRows { .. }
             | Logical::SetOperation { .. } => Vec::new(),
-        }
+        };
+        charge(20 * exprs.len());
+        exprs
     }
 
     /// Calls `change` on every expression of the tree.

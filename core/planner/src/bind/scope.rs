@@ -135,7 +135,7 @@ impl Scope {
 
     /// Looks up an unqualified column name.
     pub fn column(&self, name: &str) -> ColumnLookup {
-        charge(self.columns.len());
+        charge(2 * self.columns.len());
         let mut matches =
             self.columns.iter().enumerate().filter(|(_, c)| !c.qualified_only && c.name == name);
         match (matches.next(), matches.next()) {

@@ -17,6 +17,7 @@
 
 use basalt_expr::operator::OperatorAction;
 use basalt_expr::{CompareOp, Expr};
+use basalt_fiber::preemption::charge;
 use basalt_plan::Logical;
 use basalt_plan::catalog::Relation;
 use basalt_plan::logical::{Join, JoinKind, Scan};
@@ -95,6 +96,7 @@ fn equated_columns(on: &Expr, width: usize) -> Option<(usize, usize)> {
 
 /// Returns the column that `condition` restricts, or `None` if it is not a restriction.
 fn restricted_column(condition: &Expr) -> Option<usize> {
+    charge(20);
     let is_fixed = |value: &Expr| value.is_row_independent() && !value.is_volatile();
     let fits =
         |column: &Expr, value: &Expr| is_fixed(value) && is_key_compatible(column.ty(), value.ty());

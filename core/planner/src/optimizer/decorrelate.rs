@@ -26,6 +26,7 @@ use std::collections::BTreeSet;
 use basalt_expr::aggregate::Accumulator;
 use basalt_expr::tree::{CaseArm, Truth};
 use basalt_expr::{CompareOp, Expr};
+use basalt_fiber::preemption::charge;
 use basalt_plan::access_path::{CostedPath, PathChooser, substitute_index_exprs};
 use basalt_plan::catalog::Relation;
 use basalt_plan::cost::Estimate;
@@ -110,6 +111,8 @@ fn decorrelate_marks(
             * estimator.selectivity(&early, &|at| estimator.column(&plan, at));
     }
     while let Some(mut mark) = marks.pop() {
+        // Each rewrite copies the input.
+        plan.rewrite_exprs(&mut |_| charge(20));
         mark.input = Box::new(plan);
         *mark.subquery =
             decorrelate(std::mem::replace(&mut *mark.subquery, Logical::one_row()), estimator);

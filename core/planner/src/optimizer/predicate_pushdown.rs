@@ -13,6 +13,7 @@
 
 use basalt_expr::Expr;
 use basalt_expr::operator::OperatorAction;
+use basalt_fiber::preemption::charge;
 use basalt_plan::Logical;
 use basalt_plan::logical::{Join, JoinKind, LogicalAggregate, Mark, SetKind};
 use basalt_plan::window::Windows;
@@ -133,10 +134,9 @@ fn push_barrier(input: Logical, conditions: Vec<Expr>) -> Logical {
 fn push_join(join: Join, conditions: Vec<Expr>) -> Logical {
     let Join { kind, left, right, on, arguments, rows, fallback } = join;
     let left_width = left.width();
-    let width = left_width + right.width();
     let (mut to_left, mut to_right, mut retained, mut above) = (vec![], vec![], vec![], vec![]);
     for condition in conditions {
-        let side = side_of(&condition, left_width, width);
+        let side = side_of(&condition, left_width);
         match (kind, side) {
             _ if is_volatile(&condition) => above.push(condition),
             (JoinKind::Inner | JoinKind::Left, Side::Left) => to_left.push(condition),
@@ -148,7 +148,7 @@ fn push_join(join: Join, conditions: Vec<Expr>) -> Logical {
         }
     }
     for condition in on {
-        let side = side_of(&condition, left_width, width);
+        let side = side_of(&condition, left_width);
         match (kind, side) {
             _ if is_volatile(&condition) => retained.push(condition),
             (JoinKind::Inner | JoinKind::Semi, Side::Left) => to_left.push(condition),
@@ -159,7 +159,7 @@ fn push_join(join: Join, conditions: Vec<Expr>) -> Logical {
     }
     if kind == JoinKind::Inner {
         for condition in &retained {
-            let on = |side| move |part: &Expr| side_of(part, left_width, width) == side;
+            let on = |side| move |part: &Expr| side_of(part, left_width) == side;
             to_left.extend(implied_restriction(condition, on(Side::Left)));
             to_right.extend(implied_restriction(condition, on(Side::Right)));
         }
@@ -251,11 +251,11 @@ enum Side {
     Both,
 }
 
-fn side_of(condition: &Expr, left_width: usize, width: usize) -> Side {
-    let mut needed = vec![false; width];
-    mark_columns(condition, &mut needed);
-    let (left, right) = needed.split_at(left_width);
-    match (left.contains(&true), right.contains(&true)) {
+fn side_of(condition: &Expr, left_width: usize) -> Side {
+    charge(50);
+    let mut is_read = [false; 2];
+    condition.columns().for_each(|column| is_read[usize::from(column >= left_width)] = true);
+    match (is_read[0], is_read[1]) {
         (false, false) => Side::Neither,
         (true, false) => Side::Left,
         (false, true) => Side::Right,

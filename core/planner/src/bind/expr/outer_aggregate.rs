@@ -13,6 +13,7 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
+use basalt_fiber::preemption::charge;
 use basalt_plan::logical::AggregateCall;
 
 use super::subquery::OuterScope;
@@ -100,6 +101,7 @@ impl Binder<'_> {
 /// Returns whether two aggregate calls can share one result. They must be nonvolatile and encode to
 /// the same bytes, because constants such as 1.0 and 1.00 compare equal but print differently.
 fn is_same_call(a: &AggregateCall, b: &AggregateCall) -> bool {
+    charge(10);
     let exprs = |call: &AggregateCall| {
         let order = call.order.iter().map(|key| key.expr.clone());
         call.args.iter().chain(&call.filter).cloned().chain(order).collect::<Vec<Expr>>()

@@ -4,6 +4,7 @@ use basalt_ast::{self as ast, QualifiedName, Span, Star};
 use basalt_base::{SqlResult, SqlState};
 use basalt_expr::Expr;
 use basalt_expr::tree::CaseArm;
+use basalt_fiber::preemption::retain;
 
 use crate::bind::scope::{Scope, ScopeTable};
 use crate::bind::{Binder, ExprBinder};
@@ -122,6 +123,7 @@ impl Binder<'_> {
             return Ok(values.swap_remove(0));
         }
         self.has_whole_row = true;
+        retain(4 * size_of_val(values.as_slice()));
         let witnesses = values.split_off(row.fields.len());
         let relation = row.table.row_type.and_then(|id| self.context.catalog.table(id));
         let named = relation.map(|table| (table.row_type(), table.version)).filter(|(ty, _)| {

@@ -22,6 +22,7 @@ use basalt_ast::{
 use basalt_base::limits::RELATIONS_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::{CastContext, Expr, overload};
+use basalt_fiber::preemption::charge;
 use basalt_parser::{Stmt, parse_cached};
 use basalt_plan::catalog::Relation;
 use basalt_plan::logical::{CorrelatedParam, Join, JoinKind, Scan, Series};
@@ -612,6 +613,7 @@ impl Binder<'_> {
             reject_lateral_references(&arguments, &left_scope)?;
         }
         let left_width = left_scope.columns.len();
+        charge(15 * left_width);
         // The number of subquery result columns inserted before the right side's columns.
         let mut inserted = 0;
         let mut scope = left_scope;
@@ -908,7 +910,11 @@ fn has_names(ty: SqlType) -> bool {
 
 fn shared_names(left: &Scope, right: &Scope) -> Vec<String> {
     let names = left.star.iter().map(|at| left.columns[*at].name.clone());
-    names.filter(|name| right.star.iter().any(|at| right.columns[*at].name == *name)).collect()
+    let is_shared = |name: &String| {
+        charge(2 * right.star.len());
+        right.star.iter().any(|at| right.columns[*at].name == *name)
+    };
+    names.filter(is_shared).collect()
 }
 
 /// Returns the (left, right) scope indexes of each `USING` column.

@@ -13,6 +13,7 @@
 use std::collections::BTreeMap;
 
 use basalt_expr::{CompareOp, Expr};
+use basalt_fiber::preemption::charge;
 use basalt_types::SqlType;
 
 /// The size of the largest class whose implied equalities are added.
@@ -92,6 +93,7 @@ impl Classes {
     pub fn form(written: &[[Member; 2]], owners: &[usize]) -> (Classes, Vec<Expr>) {
         let mut classes: Vec<Vec<Member>> = Vec::new();
         for pair in written {
+            charge(written.len());
             let joined = classes.extract_if(.., |class| pair.iter().any(|of| class.contains(of)));
             let mut members: Vec<_> = joined.flatten().chain(*pair).collect();
             members.sort_by_key(|(column, _)| *column);
@@ -105,13 +107,17 @@ impl Classes {
         });
         // A column that is compared as two different types is in two classes.
         let columns: Vec<usize> = classes.iter().flatten().map(|(column, _)| *column).collect();
-        let is_unique = |column: usize| columns.iter().filter(|of| **of == column).count() == 1;
+        let is_unique = |column: usize| {
+            charge(columns.len() / 2);
+            columns.iter().filter(|of| **of == column).count() == 1
+        };
         classes.retain(|class| class.iter().all(|(column, _)| is_unique(*column)));
         classes.truncate(ClassSet::BITS as usize);
         let mut implied = Vec::new();
         for class in &classes {
             let pairs = (1..class.len()).flat_map(|b| (0..b).map(move |a| [class[a], class[b]]));
             for [a, b] in pairs {
+                charge(2 * written.len());
                 if !written.contains(&[a, b]) && !written.contains(&[b, a]) {
                     let [left, right] = [a, b].map(|(at, ty)| Box::new(Expr::column(at, ty)));
                     implied.push(Expr::Compare { op: CompareOp::Eq, left, right });
