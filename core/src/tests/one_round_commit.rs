@@ -81,6 +81,61 @@ fn the_coordinator_gets_a_lost_vote_from_the_primary() {
 }
 
 #[test]
+fn a_paused_coordinator_does_not_take_a_forgotten_commit_for_an_abort() {
+    let mut world = replica_sets(3);
+    world.connect(1, B);
+    let id = one_account_per_set(&world, 3)[0];
+    let update = format!("update account set balance = 7 where id = {id}");
+    world.expect(1, B, &[("begin", "BEGIN"), (UPDATED, "<0>"), (&update, "UPDATE 1")]);
+    let has_decision = |state: &State| {
+        let ledger = &state.replicas.shard.as_ref().unwrap().ledger;
+        ledger.has_transactions() && !ledger.has_prepared()
+    };
+    world.query(1, B, "commit");
+    while !world.state(0, has_decision) {
+        assert!(!world.is_ready(1, B), "the commit should need a decision");
+        world.step();
+    }
+    world.nodes[0].drops_outgoing = |body| matches!(body, Body::Response(_));
+    world.run(Duration::from_millis(50));
+    let peer = PeerAddr::new(world.nodes[0].config.address.as_str());
+    let link = vec![Event::LinkDown { peer: peer.clone() }, Event::LinkUp { peer }];
+    world.push(1, 0, NodeInput::Events(link));
+    world.nodes[0].drops_outgoing = |_| false;
+    // The coordinator repeats its request, which is delayed for as long as it pauses.
+    let is_repeated = |(_, event): &(usize, Event<Msg>)| {
+        let Event::Peer { msg, .. } = event else { return false };
+        matches!(msg.body, Body::Request(Request { boot: Some(_), .. }))
+            && matches!(shard_request(&msg.body), Some(ShardRequest::Decide { .. }))
+    };
+    while !world.delayed.iter().any(is_repeated) {
+        assert!(!world.is_ready(1, B), "{:?}", world.response(1, B));
+        world.deliver_delayed();
+        world.nodes[1].delay_requests_to = Some(0);
+        world.step();
+    }
+    let paused = world.nodes[1].instance.take();
+    world.run(Duration::from_secs(30));
+    assert!(!world.state(0, has_decision));
+    world.deliver_delayed();
+    // The answer must be the first event after the pause, or the request would time out.
+    let is_answer = |input: &NodeInput| {
+        let NodeInput::Event(event) = input else { return false };
+        let Event::Peer { msg, .. } = &**event else { return false };
+        matches!(msg.body, Body::Response(Response { kind: ResponseKind::Failed(_), .. }))
+    };
+    let deadline = world.now + 1_000 * MS;
+    while !is_answer(&world.inputs[&world.queue.peek().unwrap().0.1].2) {
+        assert!(world.now < deadline, "the primary should answer that it has no decision");
+        world.step();
+    }
+    world.nodes[1].instance = paused;
+    world.run(Duration::from_secs(10));
+    assert!(world.received(1, B, "08007"), "{:?}", world.response(1, B));
+    world.expect(0, A, &[(UPDATED, "<1>")]);
+}
+
+#[test]
 fn a_participant_that_has_reported_no_vote_refuses_a_late_prepare() {
     let (mut world, _) = with_open_transaction();
     world.nodes[0].delay_requests_to = Some(2);

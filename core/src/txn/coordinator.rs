@@ -181,7 +181,8 @@ async fn prepare_and_decide(
     ask_primary(instance, transaction, primary, request, phase_deadline()).await
 }
 
-/// Sends `request`, to which `primary` responds with its decision, and broadcasts that.
+/// Sends `request`, to which `primary` responds with its decision, and broadcasts that. The primary
+/// must be certain to remember a commit until `deadline`.
 async fn ask_primary(
     instance: &InstanceHandle,
     transaction: &Transaction,
@@ -196,7 +197,11 @@ async fn ask_primary(
                 broadcast_outcome(instance, transaction, Some(decision));
                 return Ok(());
             }
-            RpcOutcome::Response(ResponseKind::Failed(error)) => {
+            // After a pause of this instance, an answer can overtake the request's timeout. A primary
+            // that has forgotten a commit in the meantime reports an abort.
+            RpcOutcome::Response(ResponseKind::Failed(error))
+                if instance.borrow().env.now.mono <= deadline =>
+            {
                 broadcast_outcome(instance, transaction, None);
                 return Err(error);
             }
