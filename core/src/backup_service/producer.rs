@@ -14,6 +14,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use basalt_backup::protocol::{self, Batch, Boundary, Copier, CopyAssignment, Read, Start};
 use basalt_base::format;
@@ -35,6 +36,9 @@ use crate::wait;
 
 /// The maximum number of lanes whose rows one batch has.
 const BATCH_LANES_MAX: usize = 8;
+/// The time after which a batch ends at the next commit. A backlog can take many round trips to
+/// fill a batch, and a consumer that times out or loses its connection requests all of it again.
+const FILL_TIME: Duration = Duration::from_secs(1);
 
 /// Everything that is needed to continue a stream on any instance.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -221,7 +225,7 @@ impl Producer {
 
     /// Writes the messages of one batch, and returns whether it has caught up with the feed.
     async fn fill(&mut self, instance: &InstanceHandle) -> SqlResult<bool> {
-        let limit = batch_bytes();
+        let (limit, deadline) = (batch_bytes(), instance.borrow().env.now.mono + FILL_TIME);
         if let Some(stamp) = self.open_group {
             self.send(&Message::Transaction(stamp));
         }
@@ -244,7 +248,7 @@ impl Producer {
                 FeedEvent::Truncate(..) => return Err(SqlError::internal("unexpected feed event")),
                 FeedEvent::Commit(_) => {
                     self.cursor.stamp = self.open_group.take().unwrap_or(self.cursor.stamp);
-                    if has_schema_change {
+                    if has_schema_change || instance.borrow().env.now.mono >= deadline {
                         return Ok(false);
                     }
                 }

@@ -325,6 +325,31 @@ fn late_load_does_not_undo_later_transactions() {
     assert_eq!(target.dump(), source.dump());
 }
 
+/// A consumer that times out asks for the same batch again, so a backlog that takes many round trips
+/// must arrive in several batches even if it fits in one.
+#[test]
+fn slow_feed_ends_a_batch_before_it_is_full() {
+    let (mut source, slot) = (Cluster::new(replica_sets(2)), "slow".to_owned());
+    source.run("create table wide (id int primary key, filler text) distributed globally");
+    let create = BackupRequest::CreateSlot { slot: slot.clone() };
+    run_blocking(source.execute(create.encode())).unwrap();
+    for id in 0..100 {
+        source.run(&format!("insert into wide values ({id}, repeat('x', 8000))"));
+    }
+    source.world.latency = 30 * MS;
+    let (from, copier) = (protocol::Start::Changes, protocol::Copier::Source);
+    let mut read = protocol::Read { slot, from, part: 0, confirmed: Timestamp(0), copier };
+    let mut sizes = Vec::new();
+    while sizes.iter().sum::<usize>() < 800_000 {
+        assert!(sizes.len() < 20, "the stream lacks rows: {sizes:?}");
+        let response = run_blocking(source.execute(BackupRequest::Read(read.clone()).encode()));
+        let batch: protocol::Batch = protocol::decode(response.unwrap()).unwrap();
+        sizes.push(batch.changes.len());
+        read.from = protocol::Start::After(batch.end.expect("no transaction is split").cursor);
+    }
+    assert!(sizes.iter().all(|size| *size < 800_000), "{sizes:?}");
+}
+
 /// A cluster in which a session on another instance also executes each `Apply`, as if the job had
 /// lost its connection and repeated the request.
 struct RepeatingCluster(Cluster);
