@@ -17,7 +17,7 @@ use basalt_core::{ColdLimits, Config, Control, Instance, Limits, Msg, Times};
 use crate::faults::steps::{ProtocolStep, RpcMessage};
 use crate::node::{
     CORRUPT_BLOCKS, GOVERNOR_STEPS, MIGRATIONS, NodeConfig, PREPARED, RING_WAITERS, SCHEMA_LAG,
-    SNAPSHOTS, SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS,
+    SNAPSHOTS, SNAPSHOTS_READ, SUPERSEDED, SURPLUS_BYTES, UNOWNED_ROWS,
 };
 use crate::plan::{Limit, NodeTier};
 use crate::plugin::SimLoader;
@@ -222,7 +222,7 @@ impl Basalt {
             ("statement memory bytes", usage.statement_bytes, 0),
             ("uncommitted write bytes", usage.uncommitted_bytes, 0),
             ("MVCC garbage collection pins", usage.gc_pins, 0),
-            ("superseded rows", usage.superseded, 0),
+            (SUPERSEDED, usage.superseded, 0),
             ("dropped tables and indexes not freed", usage.pending_free, 0),
             (SURPLUS_BYTES, self.instance.surplus_bytes(), 0),
             (SCHEMA_LAG, usage.schema_lag, allowed_requests),

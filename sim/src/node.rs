@@ -61,6 +61,8 @@ pub const PREPARED: &str = "prepared transactions";
 /// The name of the resource that counts bucket migrations in either direction. A partitioned member
 /// never learns that they finished.
 pub const MIGRATIONS: &str = "unfinished bucket migrations";
+/// The name of the resource that counts old row versions and deleted rows.
+pub const SUPERSEDED: &str = "superseded rows";
 /// The name of the resource that counts the rows that a migration has staged or left behind.
 pub const UNOWNED_ROWS: &str = "rows in buckets that are not served";
 /// The name of the resource that counts bytes not used by the newest row versions, including write

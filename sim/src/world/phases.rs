@@ -28,7 +28,7 @@ use crate::faults::FaultKind;
 use crate::feature::Feature;
 use crate::node::{
     CORRUPT_BLOCKS, FILES, GOVERNOR_STEPS, GroupView, MIGRATIONS, ORPHANS, PREPARED, RING_WAITERS,
-    SCHEMA_LAG, SNAPSHOTS, SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS,
+    SCHEMA_LAG, SNAPSHOTS, SNAPSHOTS_READ, SUPERSEDED, SURPLUS_BYTES, UNOWNED_ROWS,
 };
 use crate::plan::{ClientPlan, Fault, Plan};
 use crate::workload::operations::Role;
@@ -548,6 +548,8 @@ impl World<'_> {
                 // The snapshot of each group waits until the WAL has space for its mark.
                 let snapshots = resources.iter_mut().filter(|(name, ..)| *name == SNAPSHOTS);
                 snapshots.for_each(|(.., bound)| *bound += u64::from(is_full) * GROUPS_SHARED);
+                // A former leader can undo its writes until they are in its own WAL.
+                resources.retain(|(name, ..)| *name != SUPERSEDED || !is_full);
                 // A lost instance may have seen an operation start in one log without seeing it
                 // finish.
                 resources.retain(|(name, ..)| {
