@@ -341,7 +341,7 @@ pub fn convert(
 
 /// Returns the 42846 error for a row of `count` fields that is cast to a type with another number.
 pub(crate) fn wrong_field_count(count: usize, to: CompositeType) -> SqlError {
-    let few = if count < to.def().fields.len() { "few" } else { "many" };
+    let few = if count < to.shape().fields.len() { "few" } else { "many" };
     cannot_cast(SqlType::Record, SqlType::Composite(to))
         .with_detail(format!("Input has too {few} columns."))
 }
@@ -349,7 +349,7 @@ pub(crate) fn wrong_field_count(count: usize, to: CompositeType) -> SqlError {
 /// Returns the 42846 error for a row whose field at the zero-based position `at` has the type
 /// `from`, which cannot be cast to the type of that field in `to`.
 pub(crate) fn cannot_cast_field(from: SqlType, to: CompositeType, at: usize) -> SqlError {
-    let (from, wanted) = (from.info().sql_name, to.def().fields[at].ty.info().sql_name);
+    let (from, wanted) = (from.info().sql_name, to.shape().fields[at].ty.info().sql_name);
     cannot_cast(SqlType::Record, SqlType::Composite(to))
         .with_detail(format!("Cannot cast type {from} to {wanted} in column {}.", at + 1))
 }
@@ -366,11 +366,11 @@ fn convert_record(
     if record.ty() == to {
         return Ok(Datum::Record(Record::new(to, record.fields_as(to))));
     }
-    if record.fields().len() != to.def().fields.len() {
+    if record.fields().len() != to.shape().fields.len() {
         return Err(wrong_field_count(record.fields().len(), to));
     }
     let mut values = Vec::with_capacity(record.fields().len());
-    for (at, ((from, value), field)) in record.entries().zip(to.def().fields.iter()).enumerate() {
+    for (at, ((from, value), field)) in record.entries().zip(to.shape().fields.iter()).enumerate() {
         if !value.is_null() && cast_context(from.ty, field.ty).is_none() {
             return Err(cannot_cast_field(from.ty, to, at));
         }

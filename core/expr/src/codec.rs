@@ -406,7 +406,7 @@ fn decode(r: &mut Reader, depth: usize) -> CodecResult<Expr> {
         }
         ROW => {
             let ty = CompositeType::read(r)?;
-            Expr::Row { fields: decode_operands(r, ty.def().fields.len(), depth)?, ty }
+            Expr::Row { fields: decode_operands(r, ty.shape().fields.len(), depth)?, ty }
         }
         FIELD => {
             let (id, ty, typmod) = (r.u32()?, read_type(r)?, r.i32()?);

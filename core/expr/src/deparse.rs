@@ -491,8 +491,8 @@ fn compared(operand: &Expr) -> &Expr {
 
 /// Returns the quoted name of the field `id` of the composite type `row`.
 fn field_name(row: SqlType, id: u32) -> String {
-    let def = if let SqlType::Composite(ty) = row { Some(ty.def()) } else { None };
-    let field = def.and_then(|def| def.fields.get(def.position(id)?));
+    let shape = if let SqlType::Composite(ty) = row { Some(ty.shape()) } else { None };
+    let field = shape.and_then(|shape| shape.fields.get(shape.position(id)?));
     field.map_or_else(|| format!("f{id}"), |field| quote_identifier(&field.name))
 }
 

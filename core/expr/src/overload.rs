@@ -116,7 +116,7 @@ fn check_comparable(a: CompositeType, b: CompositeType) -> SqlResult<()> {
     let mismatch = |message: String| Err(SqlError::new(SqlState::DatatypeMismatch, message));
     // A row constructor is cast to a named type, so its literals can have any type.
     let is_cast = a.is_anonymous() != b.is_anonymous();
-    let (a, b) = (&a.def().fields[..], &b.def().fields[..]);
+    let (a, b) = (&a.shape().fields[..], &b.shape().fields[..]);
     for (number, (a, b)) in (1..).zip(a.iter().zip(b)).filter(|_| !is_cast) {
         if !is_similar_field(a, b) {
             let (a, b) = (a.ty.info().sql_name, b.ty.info().sql_name);
@@ -145,7 +145,7 @@ fn common_row_type(a: SqlType, b: SqlType) -> Option<SqlType> {
         _ if is_anonymous(a) != is_anonymous(b) => Some(if is_anonymous(a) { b } else { a }),
         _ if !is_anonymous(a) => None,
         (SqlType::Composite(first), SqlType::Composite(second)) => {
-            let (first, second) = (&first.def().fields[..], &second.def().fields[..]);
+            let (first, second) = (&first.shape().fields[..], &second.shape().fields[..]);
             let is_same = |(a, b): (&CompositeField, &CompositeField)| {
                 a.name == b.name && !a.ty.is_row() && is_similar_field(a, b)
             };

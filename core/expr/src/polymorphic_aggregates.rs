@@ -7,13 +7,14 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+use basalt_types::sql_type::DefinitionId;
 use basalt_types::{SqlType, memcomparable};
 
 use crate::aggregate::Aggregate;
 
 thread_local! {
-    /// The copies, by the aggregate's OID and the address of the argument type's definition.
-    static INTERNED: RefCell<BTreeMap<(u32, usize), &'static Aggregate>> =
+    /// The copies, by the aggregate's OID and the argument type's definition.
+    static INTERNED: RefCell<BTreeMap<(u32, DefinitionId), &'static Aggregate>> =
         const { RefCell::new(BTreeMap::new()) };
 }
 
@@ -31,7 +32,7 @@ impl Aggregate {
     /// Returns a copy of this entry whose polymorphic argument has the type `input`, and whose strings
     /// have its collation. Returns `None` if the argument does not accept that type.
     pub fn specialize(&self, input: SqlType) -> Option<&'static Aggregate> {
-        let key = (self.oid, input.definition_address());
+        let key = (self.oid, input.definition_id());
         if let Some(known) = INTERNED.with_borrow(|all| all.get(&key).copied()) {
             return Some(known);
         }

@@ -13,14 +13,15 @@ use std::collections::BTreeMap;
 
 use basalt_base::SqlError;
 use basalt_types::SqlType;
+use basalt_types::sql_type::DefinitionId;
 
 use crate::expansion::ExpansionKind;
 use crate::function::{Body, Function, UserBody, Volatility};
 use crate::tree::Expr;
 
-/// The properties that distinguish interned functions. The addresses are those of the definitions
-/// of composite types, which can change while the type stays equal.
-type Key = (u32, String, Vec<SqlType>, UserBody, Vec<usize>);
+/// The properties that distinguish interned functions. They include the definitions of the types,
+/// which can change while the types stay equal.
+type Key = (u32, String, Vec<SqlType>, UserBody, Vec<DefinitionId>);
 
 thread_local! {
     static INTERNED: RefCell<BTreeMap<Key, &'static Function>> =
@@ -31,8 +32,8 @@ thread_local! {
 /// cannot be mistaken for a built-in function.
 pub fn call(oid: u32, name: String, args: Vec<Expr>, body: UserBody) -> Expr {
     let types: Vec<SqlType> = args.iter().map(Expr::ty).collect();
-    let addresses = types.iter().chain([&body.row]).map(|ty| ty.definition_address());
-    let key = (oid, name, types.clone(), body, addresses.collect());
+    let definitions = types.iter().chain([&body.row]).map(|ty| ty.definition_id());
+    let key = (oid, name, types.clone(), body, definitions.collect());
     let function = INTERNED.with_borrow_mut(|all| {
         *all.entry(key).or_insert_with_key(|(_, name, ..)| {
             Box::leak(Box::new(Function {

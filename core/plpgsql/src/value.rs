@@ -43,7 +43,7 @@ impl Value {
 
     /// Returns a row of NULLs, as opposed to a NULL row.
     pub fn nulls(ty: CompositeType) -> Value {
-        Value::Row(ty, vec![Datum::Null; ty.def().fields.len()])
+        Value::Row(ty, vec![Datum::Null; ty.shape().fields.len()])
     }
 
     pub fn ty(&self) -> SqlType {
@@ -77,13 +77,13 @@ impl Value {
     /// Returns the position of the field `name` in a value that has a composite type.
     pub fn position_of(&self, name: &str) -> Option<(CompositeType, usize)> {
         let SqlType::Composite(ty) = self.ty() else { return None };
-        Some((ty, ty.def().fields.iter().position(|field| field.name == name)?))
+        Some((ty, ty.shape().fields.iter().position(|field| field.name == name)?))
     }
 
     /// Returns the field `name` of an expanded row. All fields of a NULL row are NULL.
     pub fn field(&self, name: &str) -> Option<Value> {
         let (ty, at) = self.position_of(name)?;
         let datum = if let Value::Row(_, fields) = self { fields[at].clone() } else { Datum::Null };
-        Some(Value::Plain(ty.def().fields[at].ty, datum))
+        Some(Value::Plain(ty.shape().fields[at].ty, datum))
     }
 }

@@ -56,7 +56,7 @@ impl RoutineContext<'_> {
             } else if let Datum::Record(row) = value {
                 let mut fields = row.fields().to_vec();
                 for (at, (field, value)) in
-                    row.ty().def().fields.iter().zip(&mut fields).enumerate()
+                    row.ty().shape().fields.iter().zip(&mut fields).enumerate()
                 {
                     if let Some(domain) = def.returns.domain(at) {
                         self.convert_to_domain(domain, field.ty, value)?;
@@ -72,18 +72,18 @@ impl RoutineContext<'_> {
     /// accepts their base types. A NULL may stand for the missing row of an outer join.
     pub(super) fn check_field_domains(&mut self, ty: SqlType, rows: &[Datum]) -> SqlResult<()> {
         let SqlType::Composite(row) = ty else { return Ok(()) };
-        for id in row.def().field_ids.iter().filter(|_| !row.is_anonymous()) {
+        for id in row.shape().field_ids.iter().filter(|_| !row.is_anonymous()) {
             let domain = self
                 .instance
                 .borrow()
                 .replicas
                 .ring_for(&self.context)?
                 .catalog
-                .field_domain(row.def(), *id);
+                .field_domain(row, *id);
             let Some(domain) = domain.filter(|domain| domain.has_constraints()) else { continue };
             for value in rows {
                 if let Datum::Record(record) = value
-                    && let Some(at) = record.ty().def().position(*id)
+                    && let Some(at) = record.ty().shape().position(*id)
                     && !record.fields()[at].is_null()
                 {
                     self.check_domain(domain.type_oid(), domain.ty, &record.fields()[at])?;

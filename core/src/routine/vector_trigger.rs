@@ -58,7 +58,7 @@ fn column(
     fits: impl Fn(SqlType) -> bool,
     wanted: &str,
 ) -> SqlResult<usize> {
-    let fields = &call.row_type.def().fields[..];
+    let fields = &call.row_type.shape().fields[..];
     let Some(at) = fields.iter().position(|field| field.name == name) else {
         let message = format!("{role} \"{name}\" does not exist");
         return Err(SqlError::new(SqlState::UndefinedColumn, message));

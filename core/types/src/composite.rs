@@ -1,9 +1,10 @@
 //! Composite types. Besides user-defined types, they describe the rows of relations and,
 //! anonymously, those of queries. Their values are [records](crate::record).
 //!
-//! Like an enum type, a [`CompositeType`] is a reference to an interned definition that is never
-//! freed. Types with equal fields share them, so a table that is dropped and created again leaves
-//! only its name and OIDs behind.
+//! Types are copied for every expression and value, so they have no reference counts. Instead, a
+//! [`CompositeType`] is an OID and a reference to an interned [`CompositeShape`], which is never
+//! freed. A shape has no OID, so a table that is dropped and created again, as temporary tables are,
+//! leaves nothing behind. Shapes that differ only in their names share their fields.
 //!
 //! Each field has an ID that never changes and is not reused. Stored values and expressions
 //! refer to fields by ID, so attributes can be added, dropped and renamed without a rewrite.
@@ -20,7 +21,7 @@ use basalt_base::{SqlError, SqlResult, SqlState, wire_struct};
 use basalt_fiber::preemption::{Charging, retain};
 
 use super::quote_identifier;
-use crate::sql_type::{SqlType, TypeInfo};
+use crate::sql_type::{DefinitionId, SqlType, TypeInfo};
 
 /// The difference between the OID of a relation, which its row type shares, and the OID of the
 /// array type of its row type.
@@ -52,7 +53,7 @@ pub struct CompositeField {
 impl CompositeDef {
     /// Creates the definition of an anonymous type. Its fields have the IDs 1, 2 and so on.
     pub fn anonymous(fields: Vec<CompositeField>) -> CompositeDef {
-        let TypeInfo { oid, name, array_oid, .. } = *SqlType::Record.info();
+        let TypeInfo { oid, name, array_oid, .. } = SqlType::Record.info();
         let last_field_id = fields.len() as u32;
         let (name, fields) = (name.into(), Arc::new(fields));
         let field_ids = Arc::new((1..=last_field_id).collect());
@@ -62,12 +63,7 @@ impl CompositeDef {
     /// Returns the position of the field with this ID, or `None` if there is none.
     #[inline]
     pub fn position(&self, id: u32) -> Option<usize> {
-        // The ID gives the position unless an earlier field has been dropped.
-        let guess = (id as usize).wrapping_sub(1);
-        if self.field_ids.get(guess) == Some(&id) {
-            return Some(guess);
-        }
-        self.field_ids.binary_search(&id).ok()
+        position(&self.field_ids, id)
     }
 
     /// Checks that the type is small enough to be embedded in table definitions and plans.
@@ -84,16 +80,63 @@ impl CompositeDef {
     }
 }
 
+#[inline]
+fn position(field_ids: &[u32], id: u32) -> Option<usize> {
+    // The ID gives the position unless an earlier field has been dropped.
+    let guess = (id as usize).wrapping_sub(1);
+    if field_ids.get(guess) == Some(&id) {
+        return Some(guess);
+    }
+    field_ids.binary_search(&id).ok()
+}
+
 /// A handle to an interned composite type. Equality, ordering and hashing use only the OID,
 /// except that anonymous types are told apart by their fields.
 #[derive(Clone, Copy)]
-pub struct CompositeType(&'static InternedComposite);
+#[repr(Rust, packed(4))]
+pub struct CompositeType {
+    shape: &'static CompositeShape,
+    oid: u32,
+}
 
-struct InternedComposite {
-    def: CompositeDef,
-    info: TypeInfo,
-    array_info: TypeInfo,
+// The handle is packed so that it leaves room for the tag of a type.
+const _: () = assert!(size_of::<SqlType>() <= 16);
+
+/// The parts of a [`CompositeDef`] that do not depend on its OID.
+pub struct CompositeShape {
+    pub name: &'static str,
+    pub fields: Arc<Vec<CompositeField>>,
+    /// The ID of each field, in ascending order.
+    pub field_ids: Arc<Vec<u32>>,
+    last_field_id: u32,
+    related: RelatedOids,
+    sql_name: &'static str,
+    array_name: &'static str,
+    array_sql_name: &'static str,
     size: Size,
+}
+
+impl CompositeShape {
+    /// Returns the position of the field with this ID, or `None` if there is none.
+    #[inline]
+    pub fn position(&self, id: u32) -> Option<usize> {
+        position(&self.field_ids, id)
+    }
+}
+
+/// The OIDs that belong to a composite type, as wrapping offsets from its own.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct RelatedOids {
+    array: u32,
+    /// `None` for an anonymous type.
+    relation: Option<u32>,
+}
+
+impl RelatedOids {
+    fn of(def: &CompositeDef) -> RelatedOids {
+        let relation = (def.relation_oid != 0).then(|| def.relation_oid.wrapping_sub(def.oid));
+        RelatedOids { array: def.array_oid.wrapping_sub(def.oid), relation }
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -109,8 +152,8 @@ impl Size {
         let mut size = Size { depth: 1, fields: fields.len() };
         for field in fields {
             if let SqlType::Composite(ty) | SqlType::CompositeArray(ty) = field.ty {
-                size.depth = size.depth.max(ty.0.size.depth + 1);
-                size.fields = size.fields.saturating_add(ty.0.size.fields);
+                size.depth = size.depth.max(ty.shape.size.depth + 1);
+                size.fields = size.fields.saturating_add(ty.shape.size.fields);
             }
         }
         size
@@ -123,15 +166,15 @@ const NESTED_FIELDS_MAX: usize = 20_000;
 /// The maximum total number of fields in a thread's anonymous types, which are never freed.
 const ANONYMOUS_FIELDS_MAX: usize = 1 << 20;
 
-/// Fields and their IDs, with the [addresses](SqlType::definition_address) of their types, which can
+/// Fields and their IDs, with the [definitions](SqlType::definition_id) of their types, which can
 /// be altered and still compare equal.
-type SharedFields = (Arc<Vec<CompositeField>>, Arc<Vec<u32>>, Vec<usize>);
+type SharedFields = (Arc<Vec<CompositeField>>, Arc<Vec<u32>>, Vec<DefinitionId>);
 
-/// The rest of a definition: its three OIDs, its name and its last field ID.
-type Header = ([u32; 3], String, u32);
+/// The rest of a shape: its related OIDs, its name and its last field ID.
+type Header = (RelatedOids, String, u32);
 
 thread_local! {
-    static INTERNED: RefCell<BTreeMap<SharedFields, BTreeMap<Header, CompositeType>>> =
+    static INTERNED: RefCell<BTreeMap<SharedFields, BTreeMap<Header, &'static CompositeShape>>> =
         const { RefCell::new(BTreeMap::new()) };
     static ANONYMOUS_FIELDS: Cell<usize> = const { Cell::new(0) };
     /// The nesting depth of the type or value that is being decoded.
@@ -139,12 +182,12 @@ thread_local! {
 }
 
 fn intern_key(def: &CompositeDef) -> (SharedFields, Header) {
-    let addresses = def.fields.iter().map(|field| field.ty.definition_address()).collect();
-    let header = ([def.oid, def.array_oid, def.relation_oid], def.name.clone(), def.last_field_id);
-    ((def.fields.clone(), def.field_ids.clone(), addresses), header)
+    let definitions = def.fields.iter().map(|field| field.ty.definition_id()).collect();
+    let header = (RelatedOids::of(def), def.name.clone(), def.last_field_id);
+    ((def.fields.clone(), def.field_ids.clone(), definitions), header)
 }
 
-fn find_interned((fields, header): &(SharedFields, Header)) -> Option<CompositeType> {
+fn find_interned((fields, header): &(SharedFields, Header)) -> Option<&'static CompositeShape> {
     INTERNED.with_borrow(|all| all.get(fields)?.get(header).copied())
 }
 
@@ -171,40 +214,31 @@ impl Drop for DecodedLevel {
 }
 
 impl CompositeType {
-    /// Interns `def` for the current thread and returns its handle.
-    pub fn intern(mut def: CompositeDef) -> CompositeType {
-        let key = intern_key(&def);
-        if let Some(interned) = find_interned(&key) {
-            return interned;
+    /// Interns the shape of `def` for the current thread, and returns the type.
+    pub fn intern(def: CompositeDef) -> CompositeType {
+        let (oid, key) = (def.oid, intern_key(&def));
+        if let Some(shape) = find_interned(&key) {
+            return CompositeType { shape, oid };
         }
-        let (fields, header) = key;
-        INTERNED.with_borrow(|all| {
-            if let Some(((shared, ids, _), _)) = all.get_key_value(&fields) {
-                (def.fields, def.field_ids) = (shared.clone(), ids.clone());
-            }
+        let (shared, header) = key;
+        let (fields, field_ids) = INTERNED.with_borrow(|all| {
+            let (fields, ids, _) = all.get_key_value(&shared).map_or(&shared, |(known, _)| known);
+            (fields.clone(), ids.clone())
         });
         let quoted = quote_identifier(&def.name);
-        let array_info = TypeInfo {
-            oid: def.array_oid,
-            name: format!("_{}", def.name).leak(),
-            sql_name: format!("{quoted}[]").leak(),
-            len: -1,
-            category: 'A',
-            preferred: false,
-            array_oid: 0,
-        };
-        let info = TypeInfo {
-            oid: def.oid,
-            name: def.name.clone().leak(),
+        let shape = &*Box::leak(Box::new(CompositeShape {
+            array_name: format!("_{}", def.name).leak(),
+            array_sql_name: format!("{quoted}[]").leak(),
+            name: def.name.leak(),
             sql_name: quoted.leak(),
-            category: 'C',
-            array_oid: def.array_oid,
-            ..array_info
-        };
-        let interned = InternedComposite { size: Size::of(&def.fields), def, info, array_info };
-        let ty = CompositeType(Box::leak(Box::new(interned)));
-        INTERNED.with_borrow_mut(|all| all.entry(fields).or_default().insert(header, ty));
-        ty
+            size: Size::of(&fields),
+            fields,
+            field_ids,
+            last_field_id: def.last_field_id,
+            related: header.0,
+        }));
+        INTERNED.with_borrow_mut(|all| all.entry(shared).or_default().insert(header, shape));
+        CompositeType { shape, oid }
     }
 
     /// Returns the type of a row with `fields`, which clients see as `record`.
@@ -213,8 +247,8 @@ impl CompositeType {
     /// `54000` if rows are nested too deeply, or if too many such types exist.
     pub fn anonymous(fields: Vec<CompositeField>) -> SqlResult<CompositeType> {
         let def = CompositeDef::anonymous(fields);
-        if let Some(interned) = find_interned(&intern_key(&def)) {
-            return Ok(interned);
+        if let Some(shape) = find_interned(&intern_key(&def)) {
+            return Ok(CompositeType { shape, oid: def.oid });
         }
         def.check_size()?;
         let total = ANONYMOUS_FIELDS.get() + def.fields.len() + 1;
@@ -226,37 +260,74 @@ impl CompositeType {
     }
 
     pub fn is_anonymous(self) -> bool {
-        self.def().relation_oid == 0
+        self.shape.related.relation.is_none()
     }
 
     /// Returns whether this is the row type of a table or view.
     pub fn is_row_type(self) -> bool {
-        self.def().relation_oid == self.def().oid
+        self.shape.related.relation == Some(0)
     }
 
     /// Returns whether two types also have the same definition, which changes when a type is
     /// altered.
     #[inline]
     pub fn is_identical(self, other: CompositeType) -> bool {
-        std::ptr::eq(self.0, other.0)
+        std::ptr::eq(self.shape, other.shape) && self.oid == other.oid
     }
 
     /// Returns the properties by which types are compared.
     fn identity(self) -> (u32, &'static [CompositeField]) {
-        (self.def().oid, if self.is_anonymous() { &self.def().fields } else { &[] })
+        (self.oid, if self.is_anonymous() { &self.shape.fields } else { &[] })
     }
 
     #[inline]
-    pub fn def(self) -> &'static CompositeDef {
-        &self.0.def
+    pub fn shape(self) -> &'static CompositeShape {
+        self.shape
     }
 
-    pub fn info(self) -> &'static TypeInfo {
-        &self.0.info
+    #[inline]
+    pub fn oid(self) -> u32 {
+        self.oid
     }
 
-    pub fn array_info(self) -> &'static TypeInfo {
-        &self.0.array_info
+    /// Returns the OID of the `pg_class` entry that describes the fields, or 0 if it is anonymous.
+    pub fn relation_oid(self) -> u32 {
+        self.shape.related.relation.map_or(0, |offset| self.oid.wrapping_add(offset))
+    }
+
+    fn array_oid(self) -> u32 {
+        self.oid.wrapping_add(self.shape.related.array)
+    }
+
+    /// Returns the definition from which the type was interned.
+    pub fn to_def(self) -> CompositeDef {
+        CompositeDef {
+            oid: self.oid,
+            array_oid: self.array_oid(),
+            relation_oid: self.relation_oid(),
+            name: self.shape.name.into(),
+            fields: self.shape.fields.clone(),
+            field_ids: self.shape.field_ids.clone(),
+            last_field_id: self.shape.last_field_id,
+        }
+    }
+
+    pub fn info(self) -> TypeInfo {
+        let (name, sql_name) = (self.shape.name, self.shape.sql_name);
+        let (oid, array_oid) = (self.oid, self.array_oid());
+        TypeInfo { oid, name, sql_name, category: 'C', array_oid, ..self.array_info() }
+    }
+
+    pub fn array_info(self) -> TypeInfo {
+        TypeInfo {
+            oid: self.array_oid(),
+            name: self.shape.array_name,
+            sql_name: self.shape.array_sql_name,
+            len: -1,
+            category: 'A',
+            preferred: false,
+            array_oid: 0,
+        }
     }
 }
 
@@ -265,7 +336,7 @@ impl SqlType {
     pub fn contains(self, is_wanted: &dyn Fn(SqlType) -> bool) -> bool {
         is_wanted(self)
             || matches!(self, SqlType::Composite(ty) | SqlType::CompositeArray(ty)
-                if ty.def().fields.iter().any(|field| field.ty.contains(is_wanted)))
+                if ty.shape().fields.iter().any(|field| field.ty.contains(is_wanted)))
     }
 }
 
@@ -318,19 +389,19 @@ impl Ord for CompositeType {
 
 impl Hash for CompositeType {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.def().oid.hash(state);
+        self.oid().hash(state);
     }
 }
 
 impl std::fmt::Debug for CompositeType {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}#{}", self.def().name, self.def().oid)
+        write!(f, "{}#{}", self.shape.name, self.oid())
     }
 }
 
 impl Wire for CompositeType {
     fn write(&self, w: &mut Writer) {
-        self.def().write(w);
+        self.to_def().write(w);
     }
     fn read(r: &mut Reader) -> CodecResult<Self> {
         let Some(def) = decode_nested(|| CompositeDef::read(r)).transpose()? else {
@@ -353,15 +424,38 @@ wire_struct!(CompositeField { name, ty, typmod });
 mod tests {
     use super::*;
 
+    fn row_type(oid: u32, name: &str, ty: SqlType) -> CompositeDef {
+        let def =
+            CompositeDef::anonymous(vec![CompositeField { name: "a".into(), ty, typmod: -1 }]);
+        let array_oid = oid + ROW_ARRAY_OID_OFFSET;
+        CompositeDef { oid, array_oid, relation_oid: oid, name: name.into(), ..def }
+    }
+
+    #[test]
+    fn table_that_is_created_again_reuses_its_shape() {
+        let defs = [1, 2].map(|oid| row_type(oid, "t", SqlType::Int4));
+        let [first, second] = defs.clone().map(CompositeType::intern);
+        assert!(std::ptr::eq(first.shape(), second.shape()));
+        assert!(first != second && !first.is_identical(second));
+        assert_eq!([first.to_def(), second.to_def()], defs);
+        assert_eq!((second.info().oid, second.array_info().oid), (2, defs[1].array_oid));
+    }
+
     #[test]
     fn types_with_equal_fields_share_them() {
-        let [first, second] = [1, 2].map(|oid| {
-            let field = CompositeField { name: "a".into(), ty: SqlType::Int4, typmod: -1 };
-            let def = CompositeDef::anonymous(vec![field]);
-            CompositeType::intern(CompositeDef { oid, relation_oid: oid, ..def })
-        });
-        assert_ne!(first, second);
-        assert!(Arc::ptr_eq(&first.def().fields, &second.def().fields));
+        let [first, second] =
+            ["t", "u"].map(|name| CompositeType::intern(row_type(1, name, SqlType::Int4)));
+        assert!(Arc::ptr_eq(&first.shape().fields, &second.shape().fields));
+    }
+
+    #[test]
+    fn fields_of_different_types_with_one_shape_are_not_shared() {
+        for oid in [1, 2] {
+            let inner =
+                SqlType::Composite(CompositeType::intern(row_type(oid, "t", SqlType::Int4)));
+            let outer = CompositeType::intern(row_type(3, "u", inner));
+            assert_eq!(outer.shape().fields[0].ty.info().oid, oid);
+        }
     }
 
     #[test]

@@ -290,7 +290,7 @@ fn encode_dimensions(dimensions: &ArrayDims, out: &mut Vec<u8>) {
 /// Returns the error (42883) for a type without a sort order.
 pub fn not_orderable(ty: SqlType) -> SqlError {
     if let SqlType::Composite(row) | SqlType::CompositeArray(row) = ty
-        && let Some(field) = row.def().fields.iter().find(|field| !is_orderable(field.ty))
+        && let Some(field) = row.shape().fields.iter().find(|field| !is_orderable(field.ty))
     {
         return not_orderable(field.ty);
     }
@@ -499,7 +499,7 @@ fn encode_record(record: &Record, out: &mut Vec<u8>) -> SqlResult<()> {
 fn decode_record(ty: CompositeType, input: &mut KeyReader) -> SqlResult<Datum> {
     let mut values = Vec::new();
     loop {
-        let value = match (input.byte()?, ty.def().fields.get(values.len())) {
+        let value = match (input.byte()?, ty.shape().fields.get(values.len())) {
             (RECORD_END, _) => return Ok(Datum::Record(Record::new(ty, values))),
             (NULL_FIELD, Some(_)) => Datum::Null,
             (FIELD, Some(field)) => decode_body(field.ty, input)?,
@@ -694,7 +694,7 @@ mod tests {
             SqlType::Composite(row) => {
                 let field = |field: &CompositeField| prop::option::of(values(field.ty));
                 let or_null = |value: Option<Datum>| value.unwrap_or(Datum::Null);
-                let fields: Vec<_> = row.def().fields.iter().map(field).collect();
+                let fields: Vec<_> = row.shape().fields.iter().map(field).collect();
                 let record = move |fields: Vec<Option<Datum>>| {
                     Datum::Record(Record::new(row, fields.into_iter().map(or_null).collect()))
                 };

@@ -47,7 +47,7 @@ impl Record {
 
     /// Creates a value of type `ty`. Missing `fields` are NULL, and extra ones are dropped.
     pub fn new(ty: CompositeType, mut fields: Vec<Datum>) -> Record {
-        fields.resize(ty.def().fields.len(), Datum::Null);
+        fields.resize(ty.shape().fields.len(), Datum::Null);
         let depth = 1 + fields.iter().map(Datum::row_depth).max().unwrap_or(0);
         let total =
             |size: fn(&Datum) -> usize| fields.iter().map(size).fold(0, usize::saturating_add);
@@ -70,23 +70,23 @@ impl Record {
 
     /// Returns each field's definition and value.
     pub fn entries(&self) -> impl Iterator<Item = (&'static CompositeField, &Datum)> {
-        self.ty().def().fields.iter().zip(self.fields())
+        self.ty().shape().fields.iter().zip(self.fields())
     }
 
     /// Returns the field with this ID, or NULL if the value's type does not have it.
     #[inline]
     pub fn field(&self, id: u32) -> Datum {
-        self.ty().def().position(id).map_or(Datum::Null, |at| self.0.fields[at].clone())
+        self.ty().shape().position(id).map_or(Datum::Null, |at| self.0.fields[at].clone())
     }
 
     /// Returns the fields for `ty`, which is another version of the value's own type or has fields
     /// of the same types.
     pub fn fields_as(&self, ty: CompositeType) -> Vec<Datum> {
         if ty == self.ty() {
-            return ty.def().field_ids.iter().map(|id| self.field(*id)).collect();
+            return ty.shape().field_ids.iter().map(|id| self.field(*id)).collect();
         }
         let mut fields = self.0.fields.clone();
-        fields.resize(ty.def().fields.len(), Datum::Null);
+        fields.resize(ty.shape().fields.len(), Datum::Null);
         fields
     }
 
@@ -116,7 +116,7 @@ impl Record {
     /// # Errors
     /// `22P02` for a malformed literal, or the input error of a field's type.
     pub fn parse(ty: CompositeType, text: &str, context: &TextContext<'_>) -> SqlResult<Record> {
-        let fields = &ty.def().fields;
+        let fields = &ty.shape().fields;
         let parse = |(field, text): (&CompositeField, Option<String>)| match text {
             None => Ok(Datum::Null),
             Some(text) => text_format::parse_in(field.ty, field.typmod, &text, context),
@@ -146,7 +146,7 @@ impl Record {
             out.extend(leb128(own_type.len()));
             out.extend_from_slice(&own_type);
         }
-        for ((field, value), id) in self.entries().zip(self.ty().def().field_ids.iter()) {
+        for ((field, value), id) in self.entries().zip(self.ty().shape().field_ids.iter()) {
             if !value.is_null() {
                 out.extend(leb128(*id as usize));
                 let start = out.len();
@@ -168,11 +168,11 @@ impl Record {
                 own_type.map_err(|_| wrong_length())?
             }
         };
-        let mut fields = vec![Datum::Null; ty.def().fields.len()];
+        let mut fields = vec![Datum::Null; ty.shape().fields.len()];
         while !bytes.is_empty() {
             let (id, value) = (take_leb128(&mut bytes)?, take_sized(&mut bytes)?);
-            if let Some(at) = ty.def().position(id) {
-                let decode = || binary_format::decode(ty.def().fields[at].ty, value);
+            if let Some(at) = ty.shape().position(id) {
+                let decode = || binary_format::decode(ty.shape().fields[at].ty, value);
                 fields[at] = decode_nested(decode).ok_or_else(wrong_length)??;
             }
         }
@@ -199,12 +199,12 @@ impl Record {
     /// Decodes and validates PostgreSQL's binary format.
     pub(crate) fn receive(ty: CompositeType, mut bytes: &[u8]) -> SqlResult<Record> {
         let mismatch = |message| Err(SqlError::new(SqlState::DatatypeMismatch, message));
-        let (count, expected) = (take_word(&mut bytes)?, ty.def().fields.len());
+        let (count, expected) = (take_word(&mut bytes)?, ty.shape().fields.len());
         if count as usize != expected {
             return mismatch(format!("wrong number of columns: {count}, expected {expected}"));
         }
         let mut values = Vec::with_capacity(expected);
-        for (number, field) in (1..).zip(ty.def().fields.iter()) {
+        for (number, field) in (1..).zip(ty.shape().fields.iter()) {
             let (oid, wanted) = (take_word(&mut bytes)?, field.ty.info());
             // Only the OIDs of built-in types are the same in every database.
             let given = SqlType::from_oid(oid).filter(|_| SqlType::from_oid(wanted.oid).is_some());

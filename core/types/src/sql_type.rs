@@ -12,7 +12,7 @@ use super::composite::CompositeType;
 use super::enum_type::EnumType;
 
 /// The `pg_type` properties of a type.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TypeInfo {
     pub oid: u32,
     /// The internal name (`typname`), such as `int4`.
@@ -29,6 +29,16 @@ pub struct TypeInfo {
     pub preferred: bool,
     /// The OID of the corresponding array type (`typarray`), or 0 if there is none.
     pub array_oid: u32,
+}
+
+/// The identity of a type together with its definition. Equal types differ in it if one has been
+/// altered. It varies between runs, so its order must not be observable.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DefinitionId {
+    tag: u8,
+    oid: u32,
+    /// The address of the interned definition, or 0 for a built-in type.
+    address: usize,
 }
 
 const fn row(
@@ -76,14 +86,14 @@ macro_rules! sql_types {
 
             /// Returns the type's `pg_type` properties.
             #[inline]
-            pub fn info(self) -> &'static TypeInfo {
+            pub fn info(self) -> TypeInfo {
                 match self {
-                    $(SqlType::$name => &TYPES[Position::$name as usize],)*
-                    SqlType::Enum(ty) => ty.info(),
-                    SqlType::EnumArray(ty) => ty.array_info(),
+                    $(SqlType::$name => TYPES[Position::$name as usize],)*
+                    SqlType::Enum(ty) => *ty.info(),
+                    SqlType::EnumArray(ty) => *ty.array_info(),
                     SqlType::Composite(ty) => ty.info(),
                     SqlType::CompositeArray(ty) => ty.array_info(),
-                    SqlType::Collated(ty) => ty.info(),
+                    SqlType::Collated(ty) => *ty.info(),
                 }
             }
 
@@ -470,17 +480,24 @@ impl SqlType {
         match self {
             SqlType::Enum(ty) | SqlType::EnumArray(ty) => Some(ty.def().oid),
             SqlType::Composite(ty) | SqlType::CompositeArray(ty) if !ty.is_anonymous() => {
-                Some(ty.def().oid)
+                Some(ty.oid())
             }
             SqlType::Collated(ty) => Some(ty.collation().def().oid),
             _ => None,
         }
     }
 
-    /// Returns a number that identifies the type together with its definition. Equal types differ
-    /// in it if one has been altered. It varies between runs, so it must not determine any order.
-    pub fn definition_address(self) -> usize {
-        std::ptr::from_ref(self.info()).addr()
+    /// Returns the identity of the type together with its definition.
+    pub fn definition_id(self) -> DefinitionId {
+        let address = match self {
+            SqlType::Enum(ty) | SqlType::EnumArray(ty) => std::ptr::from_ref(ty.info()).addr(),
+            SqlType::Composite(ty) | SqlType::CompositeArray(ty) => {
+                std::ptr::from_ref(ty.shape()).addr()
+            }
+            SqlType::Collated(ty) => std::ptr::from_ref(ty.info()).addr(),
+            _ => 0,
+        };
+        DefinitionId { tag: self.tag(), oid: self.info().oid, address }
     }
 
     /// Returns whether this is an enum type or an array of one.

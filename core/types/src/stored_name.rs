@@ -47,8 +47,8 @@ pub fn type_name(ty: SqlType, typmod: i32) -> String {
     match ty {
         SqlType::Enum(of) => reference(of.def().oid, &of.def().name),
         SqlType::EnumArray(of) => reference(of.def().oid, &of.def().name) + "[]",
-        SqlType::Composite(of) if !of.is_anonymous() => reference(of.def().oid, &of.def().name),
-        SqlType::CompositeArray(of) => reference(of.def().oid, &of.def().name) + "[]",
+        SqlType::Composite(of) if !of.is_anonymous() => reference(of.oid(), of.shape().name),
+        SqlType::CompositeArray(of) => reference(of.oid(), of.shape().name) + "[]",
         ty if ty.extension().is_some() => match ty.element() {
             Some(element) => type_name(element, -1) + "[]",
             None => reference(ty.info().oid, ty.info().name),

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use basalt_base::{ConstraintId, SqlError, SqlResult, SqlState, TableId};
-use basalt_types::composite::CompositeDef;
+use basalt_types::composite::CompositeType;
 use basalt_types::schema::{CheckDef, TableDef};
 use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
 
@@ -18,10 +18,10 @@ use crate::catalog::Catalog;
 
 impl Catalog {
     /// Returns the domain of the field `id` of `row`, a composite type or a relation's row type.
-    pub fn field_domain(&self, row: &CompositeDef, id: u32) -> Option<Arc<DomainDef>> {
-        match self.by_id(TableId(row.oid)) {
+    pub fn field_domain(&self, row: CompositeType, id: u32) -> Option<Arc<DomainDef>> {
+        match self.by_id(TableId(row.oid())) {
             Some(table) => table.columns[table.position_of_attnum(id as i32)?].domain.clone(),
-            None => self.types.domain(*self.types.by_oid(row.oid)?.field_domains.get(&id)?),
+            None => self.types.domain(*self.types.by_oid(row.oid())?.field_domains.get(&id)?),
         }
     }
 

@@ -184,7 +184,7 @@ impl References {
 
     fn add_field_types(&mut self, ty: SqlType) {
         let (SqlType::Composite(row) | SqlType::CompositeArray(row)) = ty else { return };
-        for field in row.def().fields.iter() {
+        for field in row.shape().fields.iter() {
             if field.ty.definition_oid().is_none_or(|oid| self.field_types.insert(oid)) {
                 self.add_field_types(field.ty);
             }

@@ -193,7 +193,7 @@ impl AlteredTypes {
         let mut def = match (ty.definition_oid().and_then(|oid| self.0.get(&oid)), ty) {
             (Some(TypeKind::Composite(def)), _) => def.clone(),
             (Some(kind), _) => return Ok(with_definition(ty, kind.ty())),
-            (None, SqlType::Composite(row) | SqlType::CompositeArray(row)) => row.def().clone(),
+            (None, SqlType::Composite(row) | SqlType::CompositeArray(row)) => row.to_def(),
             (None, _) => return Ok(ty),
         };
         if def.relation_oid != 0 && outer.contains(&def.oid) {
@@ -213,7 +213,7 @@ impl AlteredTypes {
         let ty = self.ty(def.ty())?;
         match (&mut def.kind, ty) {
             (TypeKind::Domain(domain), _) => self.update_domain(domain)?,
-            (TypeKind::Composite(def), SqlType::Composite(row)) => def.clone_from(row.def()),
+            (TypeKind::Composite(def), SqlType::Composite(row)) => *def = row.to_def(),
             _ => {}
         }
         Ok(())
@@ -292,8 +292,8 @@ impl AlteredTypes {
                 *value = converted(value, old, new)?
             }
             (Expr::Row { fields, ty }, SqlType::Composite(row)) => {
-                let wanted = row.def().field_ids.iter().zip(row.def().fields.iter());
-                let values = wanted.map(|(id, field)| match ty.def().position(*id) {
+                let wanted = row.shape().field_ids.iter().zip(row.shape().fields.iter());
+                let values = wanted.map(|(id, field)| match ty.shape().position(*id) {
                     Some(at) => fields[at].clone(),
                     None => Expr::constant(Datum::Null, field.ty),
                 });

@@ -45,7 +45,7 @@ pub(super) fn collect(
     let ty = row_type(name)?;
     let records = rows.enumerate().map(|(at, fields)| {
         check_element_count(at + 1)?;
-        context.budget.charge(STEPS_PER_FIELD * ty.def().fields.len() as u64)?;
+        context.budget.charge(STEPS_PER_FIELD * ty.shape().fields.len() as u64)?;
         let record = Datum::Record(Record::new(ty, fields?));
         retain(record.memory_bytes());
         Ok(record)

@@ -55,12 +55,12 @@ impl ExprBuilder {
         if ty == from {
             return Ok(Expr::Row { fields, ty });
         }
-        if fields.len() != ty.def().fields.len() {
+        if fields.len() != ty.shape().fields.len() {
             return Err(cast::wrong_field_count(fields.len(), ty));
         }
         let context = context.max(CastContext::Assignment);
         let mut coerced = Vec::with_capacity(fields.len());
-        for (at, (value, field)) in fields.into_iter().zip(ty.def().fields.iter()).enumerate() {
+        for (at, (value, field)) in fields.into_iter().zip(ty.shape().fields.iter()).enumerate() {
             if !cast::can_coerce(value.ty(), field.ty, context) {
                 return Err(cast::cannot_cast_field(value.ty(), ty, at));
             }
@@ -95,7 +95,7 @@ impl ExprBuilder {
         if let Expr::Row { fields, .. } = row {
             return self.output(fields[at].clone());
         }
-        let (field, id) = (&ty.def().fields[at], ty.def().field_ids[at]);
+        let (field, id) = (&ty.shape().fields[at], ty.shape().field_ids[at]);
         Ok(Expr::Field { input: Box::new(row.clone()), id, ty: field.ty, typmod: field.typmod })
     }
 
@@ -106,7 +106,7 @@ impl ExprBuilder {
     pub fn field(&mut self, row: &Expr, name: &str) -> SqlResult<Expr> {
         let type_name = row.ty().info().sql_name;
         if let SqlType::Composite(ty) = row.ty()
-            && let Some(at) = ty.def().fields.iter().position(|field| field.name == name)
+            && let Some(at) = ty.shape().fields.iter().position(|field| field.name == name)
         {
             return self.field_at(row, ty, at);
         }
@@ -127,13 +127,13 @@ impl ExprBuilder {
     /// any other type, and fails with 54001 if the expansion grows too large.
     pub fn fields(&mut self, row: &Expr) -> SqlResult<Vec<(String, Expr)>> {
         let SqlType::Composite(ty) = row.ty() else { return Ok(Vec::new()) };
-        let copies = if matches!(row, Expr::Row { .. }) { 1 } else { ty.def().fields.len() };
+        let copies = if matches!(row, Expr::Row { .. }) { 1 } else { ty.shape().fields.len() };
         self.copied_nodes += row.node_count().saturating_mul(copies);
         if self.copied_nodes > COPIED_NODES_MAX {
             return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded")
                 .with_detail("A row is evaluated once for each of its fields."));
         }
-        let names = ty.def().fields.iter().map(|field| field.name.clone()).enumerate();
+        let names = ty.shape().fields.iter().map(|field| field.name.clone()).enumerate();
         names.map(|(at, name)| Ok((name, self.field_at(row, ty, at)?))).collect()
     }
 

@@ -105,7 +105,7 @@ impl ExprBuilder {
     pub(super) fn with_null_fields(&mut self, row: Expr) -> SqlResult<Expr> {
         match row.ty() {
             SqlType::Composite(ty) if !ty.is_anonymous() => {
-                let fields = ty.def().fields.iter().map(|field| Expr::null(field.ty)).collect();
+                let fields = ty.shape().fields.iter().map(|field| Expr::null(field.ty)).collect();
                 self.coalesce(vec![row, Expr::Row { fields, ty }])
             }
             _ => Ok(row),

@@ -154,8 +154,8 @@ pub(super) fn column_referent(table: &TableDef, name: &str) -> Option<Referent> 
 /// type.
 pub(super) fn field_referent(ty: SqlType, name: &str) -> Option<Referent> {
     let SqlType::Composite(row) = ty else { return None };
-    let at = row.def().fields.iter().position(|field| field.name == name)?;
-    let (owner, id) = (row.def().oid, row.def().field_ids[at]);
+    let at = row.shape().fields.iter().position(|field| field.name == name)?;
+    let (owner, id) = (row.oid(), row.shape().field_ids[at]);
     (!row.is_anonymous()).then_some(Referent::Column { owner, id })
 }
 
@@ -496,7 +496,7 @@ impl Binder<'_> {
         let (Some(resolution), SqlType::Composite(row)) = (self.resolution_at(span), ty) else {
             return;
         };
-        let fields = row.def().fields.iter().map(|field| Ident {
+        let fields = row.shape().fields.iter().map(|field| Ident {
             referent: field_referent(ty, &field.name),
             ..Ident::printable(&field.name)
         });
@@ -541,8 +541,8 @@ impl Binder<'_> {
         };
         let mut names = Vec::from_iter(scope.columns.iter().map(|of| Ident::printable(&of.name)));
         for (first, row) in std::mem::take(&mut resolution.expanded_rows) {
-            for (name, id) in names.iter_mut().skip(first).zip(row.def().field_ids.iter()) {
-                name.referent = Some(Referent::AliasedColumn { owner: row.def().oid, id: *id });
+            for (name, id) in names.iter_mut().skip(first).zip(row.shape().field_ids.iter()) {
+                name.referent = Some(Referent::AliasedColumn { owner: row.oid(), id: *id });
             }
         }
         let key = Node::Table(factor).span().start;
@@ -586,8 +586,8 @@ impl Binder<'_> {
                 }
             }
             (ast::Expr::Row(values, _), SqlType::Composite(row)) if !row.is_anonymous() => {
-                self.record_dependency(Dependency::Shape(TableId(row.def().oid)));
-                for (value, field) in values.iter().zip(row.def().fields.iter()) {
+                self.record_dependency(Dependency::Shape(TableId(row.oid())));
+                for (value, field) in values.iter().zip(row.shape().fields.iter()) {
                     self.record_conversion(value, field.ty);
                 }
             }

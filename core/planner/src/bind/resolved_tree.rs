@@ -154,8 +154,8 @@ fn stored_value(
 /// Adds the fields of `ty`, at any depth, to `dependencies`.
 fn add_fields(ty: SqlType, dependencies: &mut Vec<Dependency>) {
     let (SqlType::Composite(row) | SqlType::CompositeArray(row)) = ty else { return };
-    for (field, id) in row.def().fields.iter().zip(row.def().field_ids.iter()) {
-        dependencies.push(Dependency::Field { owner: TableId(row.def().oid), id: *id });
+    for (field, id) in row.shape().fields.iter().zip(row.shape().field_ids.iter()) {
+        dependencies.push(Dependency::Field { owner: TableId(row.oid()), id: *id });
         add_fields(field.ty, dependencies);
     }
 }

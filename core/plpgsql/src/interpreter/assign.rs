@@ -38,7 +38,7 @@ impl Interpreter<'_> {
             }
             TypeSpec::Column(table, name) => match self.column_type(table)?.ty {
                 SqlType::Composite(row) => {
-                    let at = row.def().fields.iter().position(|field| field.name == *name);
+                    let at = row.shape().fields.iter().position(|field| field.name == *name);
                     let missing = || {
                         SqlError::new(
                             SqlState::UndefinedColumn,
@@ -71,7 +71,7 @@ impl Interpreter<'_> {
 
     /// Returns the type of the field `at` of `row`, with its domain.
     fn field_type(&mut self, row: CompositeType, at: usize) -> SqlResult<Type> {
-        let CompositeField { ty, typmod, .. } = &row.def().fields[at];
+        let CompositeField { ty, typmod, .. } = &row.shape().fields[at];
         let domain = match self.sql_runner.field_domain(row, at) {
             Some(domain) => Some(self.sql_runner.prepare(&format!("SELECT $1::{domain}"), &[*ty])?),
             None => None,
@@ -138,9 +138,9 @@ impl Interpreter<'_> {
         let Value::Row(from, fields) = row.expanded()? else {
             return Ok(Value::null(SqlType::Composite(to)));
         };
-        let mut given = from.def().fields.iter().zip(fields);
-        let mut converted = Vec::with_capacity(to.def().fields.len());
-        for (at, field) in to.def().fields.iter().enumerate() {
+        let mut given = from.shape().fields.iter().zip(fields);
+        let mut converted = Vec::with_capacity(to.shape().fields.len());
+        for (at, field) in to.shape().fields.iter().enumerate() {
             let value = given.next().map(|(of, datum)| Value::Plain(of.ty, datum));
             let value = value.unwrap_or(Value::null(field.ty));
             let ty = self.field_type(to, at)?;
@@ -233,7 +233,7 @@ impl Interpreter<'_> {
             };
             return self.assign_variable(*slot, value);
         }
-        let mut columns = ty.def().fields.iter().zip(row.into_iter().flatten());
+        let mut columns = ty.shape().fields.iter().zip(row.into_iter().flatten());
         for target in targets {
             let column = columns.next().map(|(field, datum)| Value::Plain(field.ty, datum));
             self.assign(target, column.unwrap_or(Value::null(SqlType::Text)))?;
@@ -262,7 +262,7 @@ impl Interpreter<'_> {
         let part = self.replace_part(part, &path[1..], value)?;
         let mut fields = match whole {
             Value::Row(_, fields) => fields,
-            Value::Plain(..) => vec![Datum::Null; row.def().fields.len()],
+            Value::Plain(..) => vec![Datum::Null; row.shape().fields.len()],
         };
         let ty = self.field_type(row, at)?;
         fields[at] = self.cast(part, &ty)?.to_datum();

@@ -206,7 +206,7 @@ impl<'a> Interpreter<'a> {
         let program = self.program;
         self.collation = call.types.iter().find_map(|ty| ty.collation());
         let output_type = |at: usize| match (program.outputs.len(), call.result) {
-            (2.., SqlType::Composite(row)) => row.def().fields.get(at).map(|field| field.ty),
+            (2.., SqlType::Composite(row)) => row.shape().fields.get(at).map(|field| field.ty),
             (_, SqlType::Void) => None,
             (_, ty) => (at == 0).then_some(ty),
         };

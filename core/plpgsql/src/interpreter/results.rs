@@ -69,7 +69,7 @@ impl Interpreter<'_> {
             (SqlType::Composite(given), SqlType::Composite(expected))
                 if !given.is_identical(expected) =>
             {
-                check_fields(&given.def().fields, &expected.def().fields, mismatch)?;
+                check_fields(&given.shape().fields, &expected.shape().fields, mismatch)?;
             }
             (given, expected) if expected.is_row() && !given.is_row() => {
                 let message =
@@ -102,12 +102,12 @@ impl Interpreter<'_> {
         let given = plan.row_type()?;
         let scalar = [CompositeField { name: String::new(), ty: self.result_type, typmod: -1 }];
         let expected = match self.result_type {
-            SqlType::Composite(ty) => &ty.def().fields[..],
-            SqlType::Record => &given.def().fields[..],
+            SqlType::Composite(ty) => &ty.shape().fields[..],
+            SqlType::Record => &given.shape().fields[..],
             _ => &scalar,
         };
         let message = "structure of query does not match function result type";
-        check_fields(&given.def().fields, expected, message)?;
+        check_fields(&given.shape().fields, expected, message)?;
         let has_nested_rows = expected.iter().any(|field| field.ty.is_row());
         self.row_count = buffer.rows.len() as u64;
         self.set_found(self.row_count > 0);
@@ -130,7 +130,7 @@ impl Interpreter<'_> {
         let given = plan.row_type()?;
         for mut row in buffer.rows {
             self.sql_runner.charge()?;
-            let value = match given.def().fields.as_slice() {
+            let value = match given.shape().fields.as_slice() {
                 [only] if only.ty.is_row() || !self.result_type.is_row() => {
                     Value::Plain(only.ty, row.swap_remove(0))
                 }

@@ -289,7 +289,7 @@ fn types(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             name: ty.info().name.to_owned(),
             len: ty.info().len,
             relation: match ty {
-                SqlType::Composite(ty) => ty.def().relation_oid,
+                SqlType::Composite(ty) => ty.relation_oid(),
                 _ => 0,
             },
             by_value: is_by_value(ty),

@@ -322,7 +322,7 @@ impl SqlType {
         let key = (std::ptr::from_ref(collation.0).addr(), base);
         SqlType::Collated(INTERNED_TYPES.with_borrow_mut(|all| {
             *all.entry(key).or_insert_with(|| {
-                let info = base.info().clone();
+                let info = base.info();
                 CollatedType(Box::leak(Box::new(InternedType { base, collation, info })))
             })
         }))

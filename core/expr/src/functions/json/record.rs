@@ -76,14 +76,14 @@ fn populate(
     // An empty object of two bytes becomes a row of any width.
     context
         .budget
-        .charge_retained(step_budget::value_steps(base) + (ty.def().fields.len() * 24) as u64)?;
+        .charge_retained(step_budget::value_steps(base) + (ty.shape().fields.len() * 24) as u64)?;
     let members = members.into_iter().map(|(key, value)| Ok((unescape(key)?, value)));
     let members = members.collect::<SqlResult<BTreeMap<String, &str>>>()?;
     let mut values = match base {
         Datum::Record(base) => base.fields_as(ty),
-        _ => vec![Datum::Null; ty.def().fields.len()],
+        _ => vec![Datum::Null; ty.shape().fields.len()],
     };
-    for (field, value) in ty.def().fields.iter().zip(&mut values) {
+    for (field, value) in ty.shape().fields.iter().zip(&mut values) {
         if let Some(json) = members.get(&field.name) {
             *value = FieldConverter { field, context }.convert(field.ty, value, json)?;
         }

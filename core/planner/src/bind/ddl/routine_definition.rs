@@ -340,8 +340,8 @@ impl DdlBinder<'_, '_> {
                 if row.is_row_type() && !parameters.iter().any(|of| of.mode.is_output()) =>
             {
                 let columns =
-                    row.def().fields.iter().map(|field| (field.name.clone(), field.ty)).collect();
-                let relation = Some(stored_name::reference(row.def().oid, &row.def().name));
+                    row.shape().fields.iter().map(|field| (field.name.clone(), field.ty)).collect();
+                let relation = Some(stored_name::reference(row.oid(), row.shape().name));
                 FunctionReturn { is_set, columns, relation, ..FunctionReturn::default() }
             }
             ty => FunctionReturn {

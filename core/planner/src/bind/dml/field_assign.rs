@@ -229,7 +229,7 @@ impl Binder<'_> {
         let value = self.coerce_part(new_value, expected, typmod, |ty| {
             format!("subfield \"{name}\" is of type {ty}")
         })?;
-        let id = row.def().field_ids[at];
+        let id = row.shape().field_ids[at];
         fields[at].1 = match self.selected_domain(ty, id).and_then(|oid| self.domain(oid)) {
             Some(domain) => self.coerce_to_domain(value, &domain)?,
             None => value,

@@ -295,7 +295,7 @@ fn returned_types(statement: &BoundStatement) -> Option<Vec<SqlType>> {
 fn check_result(def: &FunctionDef, given: Option<&[SqlType]>) -> SqlResult<()> {
     let expected: Vec<SqlType> = match def.returns.ty {
         Some(SqlType::Void) => return Ok(()),
-        Some(SqlType::Composite(row)) => row.def().fields.iter().map(|field| field.ty).collect(),
+        Some(SqlType::Composite(row)) => row.shape().fields.iter().map(|field| field.ty).collect(),
         Some(ty) => vec![ty],
         None if def.returns.columns.is_empty() => return Ok(()),
         None => def.returns.columns.iter().map(|(_, ty)| *ty).collect(),

@@ -146,7 +146,7 @@ impl Binder<'_> {
             let message = "could not determine polymorphic type because input has type unknown";
             *ty = match *ty {
                 SqlType::Composite(row) => {
-                    self.table_row_type(row.def().oid).map_or(*ty, SqlType::Composite)
+                    self.table_row_type(row.oid()).map_or(*ty, SqlType::Composite)
                 }
                 ty => polymorphs
                     .resolve(ty)
@@ -158,7 +158,7 @@ impl Binder<'_> {
         }
         if let Some(row) = self.returned_row_type(&def) {
             def.returns.columns =
-                row.def().fields.iter().map(|field| (field.name.clone(), field.ty)).collect();
+                row.shape().fields.iter().map(|field| (field.name.clone(), field.ty)).collect();
         }
         Ok(Arc::new(def))
     }

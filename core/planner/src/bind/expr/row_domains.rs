@@ -49,7 +49,7 @@ impl Binder<'_> {
             return Ok(condition.map(|condition| Expr::every_element(row.clone(), condition)));
         }
         if let SqlType::Composite(ty) = row.ty() {
-            for field in ty.def().fields.iter() {
+            for field in ty.shape().fields.iter() {
                 if self.has_field_domains(field.ty)? {
                     let nested = self.exprs.field(row, &field.name)?;
                     self.charge_inlined_nodes(row.node_count())?;
@@ -120,7 +120,7 @@ impl Binder<'_> {
                 return Ok(true);
             }
             seen.push(ty);
-            pending.extend(row.def().fields.iter().map(|field| field.ty));
+            pending.extend(row.shape().fields.iter().map(|field| field.ty));
         }
         Ok(false)
     }
@@ -128,7 +128,7 @@ impl Binder<'_> {
     /// Returns the type OID of the domain of the field `id` of the type `row`, if it has one.
     pub(in crate::bind) fn selected_domain(&mut self, row: SqlType, id: u32) -> Option<u32> {
         let SqlType::Composite(ty) = row else { return None };
-        let name = &ty.def().fields[ty.def().position(id)?].name;
+        let name = &ty.shape().fields[ty.shape().position(id)?].name;
         let domains = self.field_domains(row, None).ok()?;
         let (_, domain) = domains.iter().find(|(field, _)| field == name)?;
         // The fields of a NULL row have not been checked.
@@ -151,13 +151,13 @@ impl Binder<'_> {
                     self.resolve_type(ty)?.domain.map(|of| (column.name.value.clone(), of)),
                 );
             }
-        } else if let Some(table) = self.context.catalog.table(TableId(row.def().oid)) {
+        } else if let Some(table) = self.context.catalog.table(TableId(row.oid())) {
             self.access.relations.definitions.push(table.version);
             let columns = table.columns.iter().filter(|column| !column.hidden);
             domains.extend(columns.filter_map(|of| Some((of.name.clone(), of.domain.clone()?))));
-        } else if let Some(def) = self.context.catalog.user_type_by_oid(row.def().oid) {
+        } else if let Some(def) = self.context.catalog.user_type_by_oid(row.oid()) {
             self.access.relations.definitions.push(def.version);
-            for (field, id) in row.def().fields.iter().zip(row.def().field_ids.iter()) {
+            for (field, id) in row.shape().fields.iter().zip(row.shape().field_ids.iter()) {
                 let Some(oid) = def.field_domains.get(id) else { continue };
                 let Some(domain) = self.context.catalog.user_type_by_oid(*oid) else { continue };
                 self.access.relations.definitions.push(domain.version);
