@@ -64,6 +64,11 @@ impl State {
             && advances(&shard.group)
         {
             shard.group.advance(now);
+            // While statements wait for a schema change that this disk cannot sync, the replica set
+            // logs nothing, so only the ring's replica can show the stall.
+            if let Some(ring) = &self.replicas.ring {
+                shard.group.transfer_if_disk_stalled(ring.group.disk_stall());
+            }
             // Handle role changes now, before any statement runs in this turn.
             shard.handle_role_change(until);
             self.replicas.leader.set_term(shard.leader_term(), |_| LeaderState::default());

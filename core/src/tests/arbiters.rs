@@ -272,3 +272,20 @@ fn witness_follows_changes_of_the_replication_factor() {
     world.run(Duration::from_secs(2));
     assert_eq!(world.voters(0, SET), [1, 3, 4]);
 }
+
+#[test]
+fn leader_is_replaced_if_its_disk_stalls_on_an_entry_of_the_ring() {
+    let mut world = two_replicas_and_a_witness();
+    world.run(Duration::from_secs(1));
+    assert_eq!((world.leaders(SET), world.leaders(GroupId::RING)), (vec![0], vec![0]));
+    let last_index = |world: &World| {
+        world.state(0, |state| state.replicas.shard.as_ref().unwrap().group.last_index())
+    };
+    let before = last_index(&world);
+    world.nodes[0].write_time = 10_000 * MS;
+    world.query(1, CONN, "CREATE VIEW v AS SELECT 1");
+    world.run(Duration::from_millis(200));
+    assert_eq!(last_index(&world), before, "the replica set has nothing to sync");
+    world.run(Duration::from_millis(600));
+    assert_eq!(world.leaders(SET), [1]);
+}

@@ -109,6 +109,9 @@ pub struct Group {
     /// committed and locally durable, and the number of ticks for which that index has not advanced
     /// although later entries exist.
     apply_stall: (LogIndex, u64),
+    /// The end of the durable log, and the time since which it has stayed there although later
+    /// entries are committed.
+    durable_lag: (LogIndex, Mono),
     /// The time before which the leader leaves the learners out of its read-index rounds.
     next_learner_heartbeat: Mono,
     /// The messages held back from the witness, if this member has led in the given term with one.
@@ -192,6 +195,7 @@ impl Group {
             lead_transferee: None,
             lease_gaps: LeaseGaps::default(),
             apply_stall: (LogIndex(0), 0),
+            durable_lag: (LogIndex(0), now),
             next_learner_heartbeat: now,
             witness_gate: None,
             allows_degraded_writes: true,
@@ -403,7 +407,11 @@ impl Group {
             self.node.step_down();
         }
         self.step_down_without_lease(now);
-        self.transfer_if_disk_stalled();
+        self.track_disk();
+        if self.node.appliable() < self.committed() {
+            let ticks = u32::try_from(self.apply_stall.1).unwrap_or(u32::MAX);
+            self.transfer_if_disk_stalled(self.times.tick * ticks);
+        }
         self.lead_transferee = self.lead_transferee.filter(|(_, until)| now < *until);
         if self.is_leader() && now >= self.next_read_index {
             // Align to multiples of the period, so that all groups on an instance send their rounds
@@ -440,22 +448,41 @@ impl Group {
         self.lease_gaps.update((lapsed.as_nanos() / self.times.tick.as_nanos()) as u64)
     }
 
-    /// Transfers leadership if the followers commit entries that the leader's own disk fails to
-    /// persist. Such a leader cannot apply them, so no schema or membership change would ever
-    /// finish. Callers that wait for an entry to be applied on this member still have to wait for
-    /// its disk.
-    fn transfer_if_disk_stalled(&mut self) {
+    /// Restarts the measurements of a stall if the log has made progress or has no work.
+    fn track_disk(&mut self) {
         let appliable = self.node.appliable();
         let waits = self.is_leader() && appliable < self.last_index();
         if !waits || appliable != self.apply_stall.0 {
             self.apply_stall = (appliable, 0);
         }
+        let durable = self.node.durable_index();
+        if durable >= self.committed() || durable != self.durable_lag.0 {
+            self.durable_lag = (durable, self.now);
+        }
+    }
+
+    /// Returns how long this member's disk has synced none of the entries that the other members
+    /// have committed, as of the last [`Group::advance`].
+    pub fn disk_stall(&self) -> Duration {
+        let (durable, since) = self.durable_lag;
+        let lags = durable == self.node.durable_index() && durable < self.committed();
+        if lags { self.now.since(since) } else { Duration::ZERO }
+    }
+
+    /// Transfers leadership if this instance's disk has been stalled for too long. `stall` is how
+    /// long it has failed to sync entries that other instances have committed, in this group or in
+    /// another that shares the WAL.
+    ///
+    /// Such a leader cannot apply these entries, so no schema or membership change would ever
+    /// finish. Callers that wait for an entry to be applied on this member still have to wait for
+    /// its disk.
+    pub fn transfer_if_disk_stalled(&mut self, stall: Duration) {
         let may_try = self.lead_transferee.is_none() && !self.node.is_transferring();
         let has_witness = self.witness_gate.is_some();
         let timeouts = if has_witness { STALLED_TIMEOUTS_WITH_WITNESS } else { STALLED_TIMEOUTS };
-        if may_try
-            && self.apply_stall.1 > timeouts * self.times.election_ticks as u64
-            && appliable < self.committed()
+        if stall > self.times.election_timeout() * timeouts as u32
+            && self.is_leader()
+            && may_try
             && self.has_quorum_without_self()
             && let Some(successor) = self.successor()
         {
