@@ -13,7 +13,7 @@
 //!
 //! | layer | modules | contents |
 //! |---|---|---|
-//! | entry points | [`replay`], [`views`], `instance`, `turn`, `dispatch`, `inspect`, `clients` | events, the end of a turn, requests from peers, status and client connections |
+//! | entry points | `internals`, [`replay`], [`views`], `instance`, `turn`, `dispatch`, `inspect`, `clients` | events, the end of a turn, requests from peers, status and client connections |
 //! | user code | `call`, `subscriber`, [`plugin`], `routine` | `CALL` and triggers, subscriptions, plugins, and the context in which they run SQL |
 //! | statements | `engine`, `backup_service`, `verify`, `ddl`, `follower`, `query` | the entry point of sessions, backups, the comparison of replicas, catalog changes, follower reads, and planning, routing and execution |
 //! | cluster | `quorum_loss`, `governor`, `membership`, `publisher`, `feed`, `rebalance` | recovery from a lost quorum, the governor's steps, joining and shutdown, logical replication, the change feed and bucket migration |
@@ -62,6 +62,8 @@ mod housekeeping;
 mod identity;
 mod inspect;
 mod instance;
+#[cfg(feature = "testing")]
+pub mod internals;
 mod membership;
 mod memory;
 pub mod message;
@@ -87,8 +89,6 @@ pub mod security;
 mod state;
 mod subscriber;
 mod term_scoped;
-#[cfg(test)]
-mod tests;
 mod timers;
 mod transport;
 mod turn;

@@ -79,7 +79,7 @@ impl RoutineContext<'_> {
                 .replicas
                 .ring_for(&self.context)?
                 .catalog
-                .field_domain(row, *id);
+                .field_domain(row.oid(), *id);
             let Some(domain) = domain.filter(|domain| domain.has_constraints()) else { continue };
             for value in rows {
                 if let Datum::Record(record) = value

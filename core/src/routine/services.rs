@@ -65,7 +65,7 @@ impl RoutineRunner for RoutineContext<'_> {
     fn field_domain(&self, row: CompositeType, at: usize) -> Option<String> {
         let state = self.instance.borrow();
         let ring = state.replicas.ring_for(&self.context).ok()?;
-        let domain = ring.catalog.field_domain(row, row.shape().field_ids[at])?;
+        let domain = ring.catalog.field_domain(row.oid(), row.shape().field_ids[at])?;
         domain.has_constraints().then(|| DomainRef::new(&domain).type_name())
     }
 

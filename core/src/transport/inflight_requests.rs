@@ -76,7 +76,7 @@ impl InflightRequests {
     }
 
     /// Returns the number of requests being executed.
-    pub fn len(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.running.len()
     }
 

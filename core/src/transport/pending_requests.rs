@@ -374,7 +374,7 @@ impl PendingRequests {
     }
 
     /// Returns the number of pending requests.
-    pub fn len(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.waiting.len()
     }
 

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use basalt_base::{ConstraintId, SqlError, SqlResult, SqlState, TableId};
-use basalt_types::composite::CompositeType;
 use basalt_types::schema::{CheckDef, TableDef};
 use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
 
@@ -17,11 +16,11 @@ use super::{CheckRequest, DomainAlteration, Resolver, SchemaOp, check_name};
 use crate::catalog::Catalog;
 
 impl Catalog {
-    /// Returns the domain of the field `id` of `row`, a composite type or a relation's row type.
-    pub fn field_domain(&self, row: CompositeType, id: u32) -> Option<Arc<DomainDef>> {
-        match self.by_id(TableId(row.oid())) {
+    /// Returns the domain of the field `id` of the composite type or row type `type_oid`.
+    pub fn field_domain(&self, type_oid: u32, id: u32) -> Option<Arc<DomainDef>> {
+        match self.by_id(TableId(type_oid)) {
             Some(table) => table.columns[table.position_of_attnum(id as i32)?].domain.clone(),
-            None => self.types.domain(*self.types.by_oid(row.oid())?.field_domains.get(&id)?),
+            None => self.types.domain(*self.types.by_oid(type_oid)?.field_domains.get(&id)?),
         }
     }
 

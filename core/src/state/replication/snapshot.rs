@@ -55,7 +55,7 @@ pub struct SnapshotState {
 }
 
 impl SnapshotState {
-    #[cfg(test)]
+    #[cfg(feature = "testing")]
     pub fn next_poll_time(&self) -> Mono {
         self.next_poll
     }

@@ -591,7 +591,7 @@ fn attributes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 relation: def.relation_oid,
                 name: &field.name,
                 ty: field.ty,
-                domain: view.ring.catalog.field_domain(def, id).as_deref(),
+                domain: view.ring.catalog.field_domain(def.oid, id).as_deref(),
                 typmod: field.typmod,
                 number: id as usize,
                 not_null: false,

@@ -1,0 +1,212 @@
+//! Tests of the memory limit. A leader at its limit rejects writes that need more memory before it
+//! logs them. Every replica applies logged entries regardless of its own limit.
+
+use super::*;
+
+const CONN: ConnId = ConnId(7);
+const HEADROOM_BYTES: u64 = 1 << 20;
+
+pub(super) fn set_memory(world: &World, at: usize, bytes: u64) {
+    let instance = world.nodes[at].instance.as_ref().unwrap().state().clone();
+    instance.borrow_mut().env.config.limits.memory = bytes;
+}
+
+/// Returns three instances with table `t`, and the leader's index. The leader has
+/// [`HEADROOM_BYTES`] of free memory and the followers have none.
+fn three_near_memory_limit() -> (World, usize) {
+    let mut world = three_instances();
+    let leader = world.leaders(GroupId(1))[0];
+    world.connect(leader, CONN);
+    assert!(world.returns(leader, CONN, "create table t (id int primary key, v text)", "CREATE"));
+    let used = world.state(leader, |state| state.memory.counted_bytes(&state.replicas));
+    for at in 0..3 {
+        set_memory(&world, at, if at == leader { used + HEADROOM_BYTES } else { 1 });
+    }
+    (world, leader)
+}
+
+/// Inserts 50 kB rows until one fails with SQLSTATE 53200. Returns the number inserted.
+fn fill(world: &mut World, at: usize) -> usize {
+    let insert = |id: usize| format!("insert into t values ({id}, repeat('x', 50000))");
+    let inserted = (0..100).take_while(|id| world.returns(at, CONN, &insert(*id), "INSERT 0 1"));
+    let rows = inserted.count();
+    assert!(world.received(at, CONN, "C53200"), "{:?}", world.response(at, CONN));
+    rows
+}
+
+#[test]
+fn memory_limit_rejects_growth_until_rows_are_deleted() {
+    let (mut world, leader) = three_near_memory_limit();
+    let rows = fill(&mut world, leader);
+    assert!((10..22).contains(&rows), "{rows} rows of 50 kB in 85 % of 1 MiB");
+    let update = "update t set v = repeat('y', 50000)";
+    assert!(world.returns(leader, CONN, update, "C53200"));
+    assert!(world.returns(leader, CONN, "select id from t", &format!("SELECT {rows}")));
+    let half = rows / 2;
+    let delete = format!("delete from t where id < {half}");
+    assert!(world.returns(leader, CONN, &delete, &format!("DELETE {half}")));
+    let insert = "insert into t values (1000, repeat('z', 50000))";
+    assert!(
+        world.returns(leader, CONN, insert, "INSERT 0 1"),
+        "{:?}",
+        world.response(leader, CONN)
+    );
+    assert!(world.returns(
+        leader,
+        CONN,
+        "select id from t",
+        &format!("SELECT {}", rows - half + 1)
+    ));
+}
+
+#[test]
+fn followers_apply_entries_beyond_their_memory_limit() {
+    let (mut world, leader) = three_near_memory_limit();
+    let follower = (leader + 1) % 3;
+    world.connect(follower, CONN);
+    let rows = fill(&mut world, follower);
+    assert!(rows > 9, "only the leader's memory limit applies");
+    assert!(world.returns(follower, CONN, "delete from t where id = 0", "DELETE 1"));
+    world.run(Duration::from_secs(1));
+    for at in 0..3 {
+        assert_eq!(world.nodes[at].stopped, None);
+    }
+    world.check_stores();
+    let applied = |at| world.state(at, |s| s.replicas.shard.as_ref().unwrap().applied);
+    assert!((0..3).all(|at| applied(at) == applied(leader)));
+}
+
+/// Checks that a leader that is out of both memory and disk space rejects writes promptly and
+/// transfers leadership. It cannot free the memory of its Raft log, because it cannot write a
+/// snapshot.
+#[test]
+fn leader_with_full_memory_and_disk_fails_fast_and_transfers_leadership() {
+    let (mut world, leader) = three_near_memory_limit();
+    (0..3).filter(|at| *at != leader).for_each(|at| set_memory(&world, at, 1 << 30));
+    world.nodes[leader].fail_snapshot_create = true;
+    fill(&mut world, leader);
+    let insert = "insert into t values (1000, repeat('z', 50000))";
+    let refusals = (0..20).take_while(|_| world.returns(leader, CONN, insert, "C53200")).count();
+    assert!((1..10).contains(&refusals), "{refusals}");
+    assert!(world.received(leader, CONN, "INSERT 0 1"), "{:?}", world.response(leader, CONN));
+    assert_ne!(world.leaders(GroupId(1)), [leader]);
+}
+
+#[test]
+fn an_idle_transaction_that_retains_large_rows_fails_instead_of_the_writer() {
+    // The second update exceeds one log entry.
+    [2, 8].into_iter().for_each(update_beside_an_idle_transaction);
+}
+
+fn update_beside_an_idle_transaction(rows: usize) {
+    const IDLE: ConnId = ConnId(8);
+    let mut world = one_replica_set_of(1);
+    world.connect(0, CONN);
+    world.connect(0, IDLE);
+    let create = "create table t (id int primary key, k int, v text)";
+    let insert =
+        format!("insert into t select g, 0, repeat('x', 100000) from generate_series(1, {rows}) g");
+    world.expect(0, CONN, &[(create, "CREATE"), (&insert, "INSERT")]);
+    set_memory(
+        &world,
+        0,
+        world.state(0, |state| state.memory.counted_bytes(&state.replicas)) + (64 << 20),
+    );
+    let (begin, read) = ("begin isolation level serializable", "select sum(k) from t");
+    world.expect(0, IDLE, &[(begin, "BEGIN"), (read, "SELECT 1")]);
+    for _ in 0..800 / rows {
+        world.expect(0, CONN, &[("update t set k = k + 1", "UPDATE")]);
+        world.run(Duration::from_millis(50));
+    }
+    world.expect(0, IDLE, &[(read, "C40001")]);
+}
+
+/// Returns a `PREPARE` statement whose plan is its own, and is charged about 100 kB.
+pub(super) fn prepare_large(number: usize) -> String {
+    format!("prepare p{number} as select {number}, '{}'", "x".repeat(50_000))
+}
+
+#[test]
+fn a_session_that_leaks_prepared_statements_fails_before_others_cannot_write() {
+    const LEAKING: ConnId = ConnId(8);
+    let mut world = one_replica_set_of(1);
+    world.connect(0, CONN);
+    world.connect(0, LEAKING);
+    world.expect(0, CONN, &[("create table t (id int primary key)", "CREATE")]);
+    (0..100).for_each(|number| world.expect(0, LEAKING, &[(&prepare_large(number), "PREPARE")]));
+    set_memory(&world, 0, 100 << 20);
+    let measured = basalt_runtime::AllocatorMemory { allocated: 78 << 20, resident: 78 << 20 };
+    world.nodes[0].instance.as_ref().unwrap().state().borrow_mut().record_memory_sample(measured);
+    let prepare = "prepare another as select 1";
+    world.expect(0, LEAKING, &[(prepare, "C53200")]);
+    world.expect(0, CONN, &[(prepare, "PREPARE"), ("insert into t values (1)", "INSERT 0 1")]);
+    world.expect(0, LEAKING, &[("deallocate all", "DEALLOCATE"), (prepare, "PREPARE")]);
+}
+
+/// Returns one instance with `bytes` of memory, a quarter of which a statement may use.
+fn instance_with(bytes: usize) -> World {
+    let mut world = distributed::replica_sets(1);
+    world.connect(0, CONN);
+    set_memory(&world, 0, bytes as u64);
+    let instance = world.nodes[0].instance.as_ref().unwrap().state().clone();
+    instance.borrow_mut().env.config.limits.statement_memory = bytes / 4;
+    world
+}
+
+#[test]
+fn a_statement_whose_syntax_tree_would_not_fit_is_refused() {
+    let mut world = instance_with(32 << 20);
+    let rows = |count| (0..count).map(|id| format!("({id},1,2)")).collect::<Vec<_>>().join(",");
+    let insert = |count| format!("insert into t values {}", rows(count));
+    let built = "do $$ begin execute 'insert into t values (0,1,2)' || repeat(',(0,1,2)', 20000); \
+                 end $$";
+    world.expect(0, CONN, &[("create table t (a int, b int, c int)", "CREATE TABLE")]);
+    for sql in [&insert(20_000), &format!("select 1; {}", insert(20_000)), built] {
+        assert!(world.returns(0, CONN, sql, "Planning the statement needs"), "{}", &sql[..30]);
+    }
+    assert!(world.returns(0, CONN, &insert(6_000), "INSERT 0 6000"));
+    let text = format!("select length('{}')", "a b ".repeat(100_000));
+    assert!(world.returns(0, CONN, &text, "400000"));
+}
+
+#[test]
+fn the_variables_of_a_call_stack_count_toward_the_memory_of_a_statement() {
+    let mut world = instance_with(32 << 20);
+    let nest = |next: &str| {
+        format!(
+            "create or replace function f(n int, s text) returns text language plpgsql as $$ begin
+                if n = 0 then return 'length ' || length(s); end if;
+                return f(n - 1, {next});
+            end $$; select f(40, repeat('x', 500000))"
+        )
+    };
+    let replace = "do $$ declare s text := repeat('x', 500000); begin
+        for i in 1..40 loop s := s || 'x'; end loop; end $$";
+    world.expect(0, CONN, &[(&nest("s || 'x'"), "C53200"), (&nest("s"), "length 500000")]);
+    world.expect(0, CONN, &[(replace, "DO")]);
+    assert_eq!(world.state(0, |state| state.memory.budgets.statement_bytes()), 0);
+}
+
+#[test]
+fn an_index_that_does_not_fit_fails_and_leaves_room_for_writes() {
+    // In the second case, the sample has only the short values.
+    for short_rows in [0, 2_000] {
+        let mut world = instance_with(1 << 30);
+        let rows = format!(
+            "create table t (id int primary key, v text) distributed globally;
+            insert into t select g, g || repeat(md5(g::text), case when g > {short_rows} then 60 else 0 end)
+            from generate_series(1, 4000) g"
+        );
+        world.expect(0, CONN, &[(&rows, "INSERT 0 4000")]);
+        set_memory(
+            &world,
+            0,
+            (world.state(0, |state| state.memory.counted_bytes(&state.replicas)) + (2 << 20)) / 85
+                * 100,
+        );
+        let insert = "insert into t values (0, '')";
+        world.expect(0, CONN, &[("create index on t (v)", "C53200"), (insert, "INSERT 0 1")]);
+        world.expect(0, CONN, &[("create index on t (id desc)", "CREATE INDEX")]);
+        world.check_stores();
+    }
+}

@@ -1,0 +1,162 @@
+//! Tests of rolling upgrades, in which the trial format stands for that of the next release.
+
+use basalt_base::format::{FormatRange, FormatVersion};
+
+use super::*;
+use basalt_core::internals::membership::upgrade;
+use basalt_core::message::ResponseKind;
+
+const CONN: ConnId = ConnId(7);
+const OLD: FormatRange = FormatRange::RELEASE;
+const NEW: FormatRange = FormatRange { oldest: FormatVersion(2), newest: FormatVersion(3) };
+
+fn restart_with(world: &mut World, at: usize, formats: FormatRange) {
+    world.kill(at);
+    world.nodes[at].config.formats = formats;
+    world.start(at);
+    world.run(Duration::from_secs(3));
+}
+
+/// Delivers `body` from an operator's command to node `at`, and returns the reply.
+pub(super) fn command(world: &mut World, at: usize, body: Body) -> Body {
+    let msg = Msg::new(world.state(at, |state| state.env.cluster_tag()), body);
+    let event = Event::Peer { from: PeerAddr::new("operator"), msg };
+    world.push(at, 0, NodeInput::Event(Box::new(event)));
+    for _ in 0..30 {
+        world.run(Duration::from_secs(1));
+        if !world.operator_replies.is_empty() {
+            break;
+        }
+    }
+    world.operator_replies.pop().expect("a reply")
+}
+
+fn finalize(world: &mut World) -> Result<String, String> {
+    match command(world, 0, Body::FinalizeUpgrade { request: 1 }) {
+        Body::CommandReply { outcome, .. } => outcome.map_err(|error| error.message),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Returns the formats of the ring and of the replica set on node `at`.
+fn formats(world: &World, at: usize) -> (u8, u8) {
+    world.state(at, |s| {
+        (s.replicas.cluster_format().0, s.replicas.shard.as_ref().unwrap().applied_format().0)
+    })
+}
+
+fn refusal(world: &World, at: usize) -> &str {
+    match &world.nodes[at].stopped {
+        Some(StopReason::IncompatibleRelease(text) | StopReason::Rejected(text)) => text,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Returns three instances that run the new release, and have a table with one row.
+fn upgraded_instances() -> World {
+    let mut world = three_instances();
+    world.connect(0, CONN);
+    assert!(world.returns(0, CONN, "create table t as select 'kept' as v", "SELECT 1"));
+    (0..3).for_each(|at| restart_with(&mut world, at, NEW));
+    world
+}
+
+#[test]
+fn upgrade_is_reversible_until_the_operator_finalizes_it() {
+    let mut world = upgraded_instances();
+    assert_eq!([0, 1, 2].map(|at| formats(&world, at)), [(2, 2); 3]);
+    restart_with(&mut world, 2, OLD);
+    assert_eq!(world.state(2, State::not_ready_reason), None);
+    world.kill(2);
+    world.run(Duration::from_secs(10));
+    assert!(finalize(&mut world).unwrap_err().ends_with("support format 3: default_1_3"));
+    restart_with(&mut world, 2, NEW);
+    assert_eq!(
+        finalize(&mut world).unwrap(),
+        "the upgrade is finalized: the cluster uses format 3"
+    );
+    assert_eq!([0, 1, 2].map(|at| formats(&world, at)), [(3, 3); 3]);
+    assert_eq!(finalize(&mut world).unwrap(), "no upgrade is pending: the cluster uses format 3");
+}
+
+#[test]
+fn release_that_is_too_old_or_too_new_leaves_the_data_directory_unchanged() {
+    let mut world = upgraded_instances();
+    let skipping = FormatRange { oldest: FormatVersion(3), newest: FormatVersion(4) };
+    for (formats, complaint) in [(skipping, "too new"), (OLD, "too old")] {
+        world.kill(2);
+        let before = format!("{:?}", world.nodes[2].disk);
+        restart_with(&mut world, 2, formats);
+        assert!(refusal(&world, 2).contains(complaint), "{}", refusal(&world, 2));
+        assert!(before == format!("{:?}", world.nodes[2].disk), "the disk has changed");
+        restart_with(&mut world, 2, NEW);
+        finalize(&mut world).unwrap();
+    }
+    let joiner = world.add(3);
+    world.run(Duration::from_secs(2));
+    assert!(refusal(&world, joiner).contains("too old"));
+}
+
+#[test]
+fn old_release_that_missed_the_finalization_stops_and_loses_nothing() {
+    for has_lost_file in [false, true] {
+        let mut world = upgraded_instances();
+        if has_lost_file {
+            finalize(&mut world).unwrap();
+            world.kill(2);
+            world.nodes[2].disk(0, DiskOp::Remove { path: upgrade::FILE.into() }).unwrap();
+        } else {
+            world.kill(2);
+            world.run(Duration::from_secs(3));
+            finalize(&mut world).unwrap();
+        }
+        restart_with(&mut world, 2, OLD);
+        assert!(refusal(&world, 2).contains("too old"));
+        restart_with(&mut world, 2, NEW);
+        assert_eq!(
+            (formats(&world, 2), world.state(2, |state| state.env.instance_id()).0),
+            ((3, 3), 3)
+        );
+        world.connect(2, CONN);
+        assert!(world.returns(2, CONN, "select v from t", "kept"));
+    }
+}
+
+#[test]
+fn unknown_request_gets_an_error() {
+    let mut world = three_instances();
+    let reply = command(&mut world, 0, Body::Unsupported { request: Some(9) });
+    let Body::Response(response) = reply else { panic!("{reply:?}") };
+    assert_eq!(response.id, 9);
+    assert!(matches!(response.kind, ResponseKind::Failed(error) if error.state.code() == "0A000"));
+}
+
+#[test]
+fn sender_coordinates_a_statement_that_the_leader_plans_differently() {
+    for as_planned_by_leader in ["select 'misread'::text", "newer syntax"] {
+        let mut world = three_instances();
+        let leader = world.leaders(GroupId(1))[0];
+        let sender = (leader + 1) % 3;
+        world.connect(sender, CONN);
+        assert!(world.returns(sender, CONN, "create table t as select 4242 as v", "SELECT 1"));
+        assert!(world.returns(sender, CONN, "select v + 1 from t", "4243"));
+        world.nodes[sender].delay_requests_to = Some(leader);
+        world.query(sender, CONN, "select v from t");
+        world.run(Duration::from_millis(20));
+        let mut changed = 0;
+        for (_, event) in &mut world.delayed {
+            if let Event::Peer { msg: Msg { body: Body::Request(request), .. }, .. } = event
+                && let RequestKind::Statement { statement, .. } = &mut request.kind
+            {
+                let template = std::sync::Arc::make_mut(statement.template.as_mut().unwrap());
+                template.sql = format!("{as_planned_by_leader} from t");
+                changed += 1;
+            }
+        }
+        assert_eq!(changed, 1);
+        world.nodes[sender].delay_requests_to = None;
+        world.deliver_delayed();
+        world.run(Duration::from_secs(1));
+        assert!(world.received(sender, CONN, "4242"), "{:?}", world.response(sender, CONN));
+    }
+}
