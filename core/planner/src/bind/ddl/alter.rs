@@ -325,7 +325,10 @@ impl DdlBinder<'_, '_> {
         let def = state.draft.columns[at].clone();
         Ok(match action {
             ColumnAction::DropIdentity { if_exists } => {
-                state.draft.columns[at].identity = None;
+                // The default of an identity column calls its sequence, which is dropped too.
+                if state.draft.columns[at].identity.take().is_some() {
+                    state.draft.columns[at].default = None;
+                }
                 TableAlteration::DropIdentity { column, if_exists }
             }
             ColumnAction::SetDefault(value) => {
@@ -335,6 +338,8 @@ impl DdlBinder<'_, '_> {
             }
             ColumnAction::DropDefault => {
                 reject_generated_or_identity(&state.table.name, &def)?;
+                // A type change in the same statement stores the default that the draft has.
+                state.draft.columns[at].default = None;
                 TableAlteration::SetDefault { column, default: None }
             }
             ColumnAction::SetNotNull => TableAlteration::SetNotNull { column },
@@ -400,8 +405,8 @@ impl DdlBinder<'_, '_> {
         }))
     }
 
-    /// Returns the SQL text to store as a column's default after its type changes to `ty` and
-    /// `typmod`. `old` is the column before the change, and `text` is its current default.
+    /// Returns the tree to store as a column's default after its type changes to `ty` and `typmod`.
+    /// `old` is the column before the change, and `default` is its current default.
     ///
     /// # Errors
     /// `42804` if there is no assignment cast from the old type to the new one.
@@ -447,7 +452,7 @@ impl DdlBinder<'_, '_> {
             condition.walk(&mut |part| {
                 reads |= matches!(part, Expr::Column { index, .. } if *index == column);
             });
-            if reads {
+            if reads && !drops_constraint(&state.alterations, &def.name) {
                 let text =
                     Deparser { column: &names, style: DeparseStyle::Definition }.text(&condition);
                 let parsed = parse_expression(&text)?;
@@ -621,6 +626,13 @@ fn action_pass(action: &TableAction) -> u8 {
         TableAction::AddConstraint { .. } => 4,
         _ => 5,
     }
+}
+
+/// Returns whether one of `alterations` drops the constraint called `constraint`.
+fn drops_constraint(alterations: &[TableAlteration], constraint: &str) -> bool {
+    alterations.iter().any(|alteration| {
+        matches!(alteration, TableAlteration::DropConstraint { name, .. } if name == constraint)
+    })
 }
 
 /// Returns whether an alteration refers to columns by index, which makes it valid only for the
