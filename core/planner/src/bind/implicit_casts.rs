@@ -23,7 +23,7 @@ use basalt_expr::operator::{LikeForm, OperatorAction, like_name};
 use basalt_expr::{CastContext, cast, overload};
 use basalt_fiber::preemption::charge;
 use basalt_parser::parse_expression;
-use basalt_types::extension::ExtensionSet;
+use basalt_types::extension::{Extension, ExtensionDef, ExtensionSet};
 use basalt_types::function_def::DomainRef;
 use basalt_types::{SqlType, stored_name, text_format};
 
@@ -156,6 +156,35 @@ impl CastWriter {
         if has_name(to) && !self.object_literals.contains(&token) {
             normalize_literal(expr, to.uncollated());
             self.wrap(expr, stored_name::type_name(to.uncollated(), -1));
+        }
+    }
+
+    /// Replaces the schema in `OPERATOR(schema.name)` by a reference to the extension that provides
+    /// the operator. The operand types decide, because several `extensions` can share a schema.
+    pub fn resolve_operator_schema(&self, expr: &mut Expr, extensions: &[ExtensionDef]) {
+        let (op, left, right) = match expr {
+            Expr::BinaryOp { left, op, right } if op.schema.is_some() => {
+                (op, self.type_of(left), self.type_of(right))
+            }
+            Expr::Quantified { left, op, right, .. } if op.schema.is_some() => {
+                (op, self.type_of(left), self.type_of(right).and_then(|ty| ty.element()))
+            }
+            _ => return,
+        };
+        let Some(left) = left else { return };
+        let right = right.unwrap_or(SqlType::Unknown);
+        let found = overload::resolve_operator(&op.name, Some(left), right, self.installed);
+        let Ok(operator) = found else { return };
+        let provider = match operator.action {
+            OperatorAction::Call(function) => Extension::of_oid(function.oid),
+            _ => None,
+        };
+        let provider = provider.or(operator.left.and_then(|ty| ty.extension()));
+        let def = extensions.iter().find(|def| Some(def.extension) == provider);
+        if let Some(def) = def
+            && op.schema.as_deref() == Some(def.schema.as_str())
+        {
+            op.schema = Some(format!("${}", def.extension.first_oid()).into());
         }
     }
 

@@ -84,7 +84,10 @@ impl Binder<'_> {
         let mut rewriter = Rewriter::new(definition, resolution, literals, extensions);
         definition.visit(&mut |mut node| {
             match &mut node {
-                NodeMut::Expr(expr) => casts.expr(expr),
+                NodeMut::Expr(expr) => {
+                    casts.resolve_operator_schema(expr, extensions);
+                    casts.expr(expr);
+                }
                 NodeMut::Query(query) if types_outputs => casts.outputs(&mut query.body),
                 NodeMut::Statement(Statement::Call(call)) => casts.function(call, None),
                 NodeMut::Table(table) => {
@@ -278,6 +281,8 @@ impl<'a> Rewriter<'a> {
                 }
             }
             NodeMut::Operator(operator) => {
+                // An operator still has the name of its schema only if its operand types were not
+                // recorded, as in `ORDER BY … USING`.
                 let is_in_schema =
                     |def: &&ExtensionDef| operator.schema.as_deref() == Some(&def.schema);
                 if let Some(def) = self.extensions.iter().find(is_in_schema) {
