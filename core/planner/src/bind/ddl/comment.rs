@@ -36,6 +36,12 @@ impl DdlBinder<'_, '_> {
             CommentOn::Column(column) => {
                 let mut name = QualifiedName::plain(&column.table);
                 name.schema.clone_from(&column.schema);
+                if self.find_relation(&name).is_none()
+                    && self.find_type(&name).is_some_and(|def| def.relation_oid().is_some())
+                {
+                    let feature = "a comment on an attribute of a composite type";
+                    return Err(SqlError::unsupported(feature));
+                }
                 CommentTarget::Column {
                     table: self.comment_target(ObjectKind::Table, &name)?,
                     column: column.column.clone(),
