@@ -250,12 +250,27 @@ impl ModelDisk {
                 return Ok(DiskOk::Names(names.into_iter().map(str::to_owned).collect()));
             }
             DiskOp::MakeDir { .. } => {}
-            DiskOp::SyncDir { .. } => {
-                self.unsynced_names.clear();
-                self.durable_names = self.names.clone();
-            }
+            DiskOp::SyncDir { dir } => self.sync_dir(&dir),
         }
         Ok(DiskOk::Done)
+    }
+
+    /// Makes the changes of names durable up to the last one in `dir`, as a journal does.
+    fn sync_dir(&mut self, dir: &str) {
+        let is_inside = |path: &str| path.rsplit_once('/').map_or("", |(parent, _)| parent) == dir;
+        let last = self.unsynced_names.iter().rposition(|change| match change {
+            NameChange::Link(path, _) | NameChange::Remove(path) => is_inside(path),
+            NameChange::Rename(from, to) => is_inside(from) || is_inside(to),
+        });
+        let count = last.map_or(0, |last| last + 1);
+        if count == self.unsynced_names.len() {
+            self.unsynced_names.clear();
+            self.durable_names = self.names.clone();
+            return;
+        }
+        for change in self.unsynced_names.drain(..count) {
+            apply_name(&mut self.durable_names, change);
+        }
     }
 }
 

@@ -382,6 +382,51 @@ fn released_segments_are_recycled() {
     assert!(recycled.count() > 5);
 }
 
+/// Returns the disk of a process that was killed right after it renamed a segment to recycle it.
+fn killed_while_recycling() -> ModelDisk {
+    let mut disk = ModelDisk::default();
+    let (mut wal, _) = recover_on(&mut disk, OWNER).unwrap();
+    let handle = DiskHandle::new(Executor::new().spawner());
+    for index in 1..100 {
+        wal.append(&[entry(1, index, &[7; 700])]);
+        if index % 10 == 0 {
+            wal.append(&[mark(GroupId(1), index, 1)]);
+            wal.release(GroupId(1), LogIndex(index));
+        }
+        wal.flush(&handle);
+        let mut pending = VecDeque::from(handle.take_ops());
+        while let Some((id, op)) = pending.pop_front() {
+            let is_rename = matches!(op, DiskOp::Rename { .. });
+            let result = disk.run(op).unwrap();
+            if is_rename {
+                disk.close_all();
+                return disk;
+            }
+            wal.disk_done(id, &result, &handle);
+            wal.flush(&handle);
+            pending.extend(handle.take_ops());
+        }
+    }
+    panic!("no segment was recycled");
+}
+
+#[test]
+fn power_loss_during_recovery_does_not_damage_a_recycled_segment() {
+    for ops in 0.. {
+        for seed in 0..8 {
+            let (mut disk, mut executor) = (killed_while_recycling(), Executor::new());
+            let handle = DiskHandle::new(executor.spawner());
+            let task = recover(handle.clone(), OWNER, SMALL, SALT);
+            disk.ops_left = Some(ops);
+            if disk.block_on(&mut executor, &handle, task).is_some() {
+                return;
+            }
+            disk.crash(&mut Rng::from_u64(seed));
+            recover_on(&mut disk, OWNER).expect("a crash alone never damages the log");
+        }
+    }
+}
+
 #[test]
 fn the_log_stays_small_while_groups_release() {
     let mut disk = ModelDisk::default();

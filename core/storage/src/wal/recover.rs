@@ -65,10 +65,12 @@ pub async fn recover(
     if replay.lacks_entries() {
         replay = Replay::read(&disk, owner, EntryRetention::All).await?;
     }
+    // Sync the names first, because a patch erases the start of a recycled segment. If its rename
+    // were then lost, the oldest segment would appear to be corrupt.
+    disk.sync_dir(WAL_DIR).await?;
     for patch in replay.patches() {
         patch.write(&disk).await?;
     }
-    disk.sync_dir(WAL_DIR).await?;
     if let Some(last) = &mut replay.tracker.current {
         (last.file, _) = disk.open(&segment_path(last.seq), OpenMode::Existing).await?;
     }
