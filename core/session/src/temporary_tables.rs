@@ -142,7 +142,9 @@ impl<E: Engine> Session<E> {
                     pid::belongs_to(*pid, instance) && self.client.sessions.by_pid(*pid).is_none()
                 };
                 if pid.filter(is_orphaned).is_some() {
-                    self.run_internal(&drop_schema(name)).await?;
+                    // Another role can make the schema impossible to drop, for example with a
+                    // column whose domain calls a function in it. That must not fail this session.
+                    let _ = self.run_internal(&drop_schema(name)).await;
                 }
             }
         }

@@ -40,6 +40,22 @@ fn temporary_tables_are_per_session_and_dropped_on_disconnect() {
 }
 
 #[test]
+fn orphaned_schema_that_cannot_be_dropped_does_not_block_other_sessions() {
+    let mut world = world();
+    for (sql, tag) in [
+        ("create temp table t (n int)", "CREATE TABLE"),
+        ("create function total() returns int return (select max(n) from t)", "CREATE FUNCTION"),
+        ("create domain counted as int default total()", "CREATE DOMAIN"),
+        ("create table kept (n counted)", "CREATE TABLE"),
+    ] {
+        assert!(world.returns(0, ANN, sql, tag), "{:?}", world.response(0, ANN));
+    }
+    world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: ANN })));
+    world.run(Duration::from_secs(2));
+    assert!(world.returns(0, BOB, "create temp table other (n int)", "CREATE TABLE"));
+}
+
+#[test]
 fn orphaned_temporary_tables_are_dropped_when_instance_next_creates_one() {
     let mut world = world();
     let at = (world.leaders(GroupId(1))[0] + 1) % 3;
