@@ -12,12 +12,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use basalt_base::{NamespaceId, SqlError, SqlResult, SqlState, TableId, UserId};
+use basalt_base::{IndexId, NamespaceId, SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_types::extension::{Extension, ExtensionDef};
 use basalt_types::function_def::FunctionDef;
 use basalt_types::object_kind::ObjectKind;
 use basalt_types::policy::PolicyDef;
 use basalt_types::schema::{RelationKind, TableDef, TableRef};
+use basalt_types::stored_tree::Dependency;
 use basalt_types::trigger::TriggerDef;
 use basalt_types::user_type::{TypeDef, TypeKind};
 
@@ -25,7 +26,10 @@ use super::constraints::drop_indexes;
 use super::dependencies::{self, Need, Part};
 use super::namespaces::{self, Namespace, TEMPORARY_PREFIX};
 use super::readers::TablePart;
-use super::{DropRequest, ObjectName, PUBLIC_SCHEMA, Relation, Resolver, SchemaOp};
+use super::{
+    DdlRequest, DropRequest, ObjectName, PUBLIC_SCHEMA, Relation, Resolver, SchemaOp,
+    TableAlteration,
+};
 use crate::catalog::{Access, relation_kind_name};
 
 /// The maximum number of dependent objects listed in a message. The rest are only counted.
@@ -216,6 +220,115 @@ impl<'a> Resolver<'a> {
         ops.extend(dropped.extensions.iter().map(|def| SchemaOp::DropExtension(def.oid)));
         ops.extend(dropped.event_triggers.into_iter().map(SchemaOp::DropEventTrigger));
         Ok(ops)
+    }
+
+    /// Adds to `op`, the change for `request`, the removal of the objects that need a sequence,
+    /// view or key that an `ALTER TABLE` drops. `op` must include the changes of partitions, whose
+    /// defaults use the sequences of their parent.
+    ///
+    /// # Errors
+    /// `2BP01` if there are such objects and `CASCADE` is missing, or `0A000` if one of them is a
+    /// type, a function or a column.
+    pub(super) fn with_indirect_dependents(
+        &mut self,
+        request: &DdlRequest,
+        op: SchemaOp,
+    ) -> SqlResult<SchemaOp> {
+        let Some((description, cascade)) = self.describe_dropped_parts(request) else {
+            return Ok(op);
+        };
+        let mut ops = op.ops().to_vec();
+        let mut gone = BTreeSet::new();
+        for change in &ops {
+            if let SchemaOp::DropTable(id) = change {
+                gone.insert(*id);
+            }
+        }
+        let (listed, mut found) = (gone.clone(), Dependents::default());
+        self.add_users_of_lost_keys(&ops, &mut gone, &mut found.functions);
+        self.add_views(&mut gone, &mut found.views);
+        self.add_types(&mut gone, &mut found.types);
+        self.add_functions(&mut gone, &mut found.functions);
+        let refusal = |object: &str| {
+            SqlError::unsupported(format_args!("dropping {description} together with {object}"))
+                .with_hint(format!("Drop {object} first."))
+        };
+        let undroppable = found.types.first().or(found.functions.first());
+        found.obstacle = undroppable.map(|dependent| refusal(&dependent.object));
+        for table in self.possible_dependents(&gone) {
+            let at = ops.iter().rposition(|change| change.relation() == Some(table.id));
+            let current = at.and_then(|at| ops[at].new_definition()).unwrap_or(table).clone();
+            let Some(rest) = self.without_lost_parts(&current, &gone, &mut found)? else {
+                continue;
+            };
+            // The links from a partition to the constraints of its parent are already final.
+            if rest.is_partition() && rest.constraints != current.constraints {
+                let object = format!("a constraint or trigger of {}", describe_relation(&rest));
+                found.obstacle = Some(refusal(&object));
+            }
+            let rest = Arc::new(rest);
+            match at {
+                Some(at) => ops[at].change_definitions(&|table| *table = rest.clone()),
+                None => ops.push(SchemaOp::AlterTable(rest)),
+            }
+        }
+        self.add_parts_of_types(&gone, &mut found);
+        let Dependents { types, parts, views, functions, obstacle } = found;
+        let dependents = Vec::from_iter([types, parts, views, functions].into_iter().flatten());
+        if !cascade && !dependents.is_empty() {
+            return Err(dependent_objects_error(&description, &dependents));
+        }
+        obstacle.map_or(Ok(()), Err)?;
+        self.notices.extend(cascade_notice(&dependents));
+        ops.extend(gone.difference(&listed).copied().map(SchemaOp::DropTable));
+        Ok(SchemaOp::batch(ops).unwrap_or(op))
+    }
+
+    /// Describes the columns, constraints and identities that `request` drops, and returns whether
+    /// all of those actions have `CASCADE`. Returns `None` if it drops none.
+    fn describe_dropped_parts(&self, request: &DdlRequest) -> Option<(String, bool)> {
+        let DdlRequest::AlterTable(request) = request else { return None };
+        let table = self.catalog.tables.by_name(&request.schema, &request.name)?;
+        let relation = describe_relation(table);
+        let parts = request.alterations.iter().filter_map(|action| match action {
+            TableAlteration::DropColumn { column, cascade, .. } => {
+                Some((format!("column {column} of {relation}"), *cascade))
+            }
+            TableAlteration::DropConstraint { name, cascade, .. } => {
+                Some((format!("constraint {name} on {relation}"), *cascade))
+            }
+            TableAlteration::DropIdentity { column, .. } => {
+                Some((format!("the sequence of column {column} of {relation}"), false))
+            }
+            _ => None,
+        });
+        parts.reduce(|first, second| (SEVERAL_OBJECTS.to_owned(), first.1 && second.1))
+    }
+
+    /// Adds the functions whose `ON CONFLICT ON CONSTRAINT` names a key that `ops` remove to
+    /// `dropped`, and lists them in `dependents`.
+    fn add_users_of_lost_keys(
+        &self,
+        ops: &[SchemaOp],
+        dropped: &mut BTreeSet<TableId>,
+        dependents: &mut Vec<Dependent>,
+    ) {
+        for def in self.catalog.functions.iter() {
+            for dependency in def.trees().flat_map(|tree| &tree.dependencies) {
+                let Dependency::Constraint { table, id } = dependency else { continue };
+                let mut changed = ops.iter().filter_map(SchemaOp::new_definition);
+                if let Some(new) = changed.rfind(|new| new.id == *table)
+                    && key_name(new, *id).is_none()
+                    && let Some(old) = self.catalog.tables.get(*table)
+                    && let Some(name) = key_name(old, *id)
+                    && dropped.insert(TableId(def.oid))
+                {
+                    let object = format!("function {}", def.signature());
+                    let depends_on = format!("constraint {name} on {}", describe_relation(old));
+                    dependents.push(Dependent { object, depends_on });
+                }
+            }
+        }
     }
 
     /// Adds the remaining event triggers whose functions are `dropped` to `triggers`, and lists
@@ -673,6 +786,14 @@ fn remove_part(table: &mut TableDef, part: Part) -> bool {
         Part::Policy(oid) => table.security.policies.retain(|policy| policy.oid != oid),
     }
     true
+}
+
+/// Returns the name of the primary key or index `id` of `table`, or `None` if it has no such one.
+fn key_name(table: &TableDef, id: IndexId) -> Option<&str> {
+    if table.has_primary_key() && table.primary_key_id == id {
+        return Some(table.primary_key_name.as_str());
+    }
+    table.indexes.iter().find(|index| index.id == id).map(|index| index.name.as_str())
 }
 
 fn describe_column(table: &TableDef, position: usize) -> String {

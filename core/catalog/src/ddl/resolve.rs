@@ -69,6 +69,7 @@ impl Resolver<'_> {
         let Some(op) = self.resolve_request(request)? else { return Ok(None) };
         super::references::check_references(self.catalog, op.ops())?;
         let op = self.with_partitions(request, op)?;
+        let op = self.with_indirect_dependents(request, op)?;
         let op = self.with_type_dependents(op)?;
         let mut op = self.with_renamed_literals(op)?;
         // Replica sets recognize a definition by its version, so every change needs a new one.
