@@ -57,6 +57,9 @@ impl Resolver<'_> {
             ConstraintRequest::PrimaryKey { name, columns, include } => {
                 set_key_include(&mut builder.table, include)?;
                 self.set_primary_key(builder, columns, name.as_deref())?;
+                if let Some(name) = name {
+                    check_key_name(&builder.table, name)?;
+                }
                 // OIDs order the indexes by age, which decides the one that a foreign key uses.
                 builder.table.primary_key_id = IndexId(self.allocate_oid());
                 Ok(())
@@ -248,12 +251,16 @@ impl Resolver<'_> {
     ) -> SqlResult<()> {
         let mut names = NameAllocator::new(&self.catalog.tables, &table.schema);
         if table.has_primary_key() && table.primary_key_name == from {
-            table.primary_key_name = names.claim(to)?;
+            let name = names.claim(to)?;
+            check_key_name(table, &name)?;
+            table.primary_key_name = name;
             return Ok(());
         }
-        let mut indexes = table.indexes.iter_mut().filter(|index| index.is_constraint);
-        if let Some(index) = indexes.find(|index| index.name == from) {
-            index.name = names.claim(to)?;
+        let is_named = |index: &IndexDef| index.is_constraint && index.name == from;
+        if let Some(position) = table.indexes.iter().position(is_named) {
+            let name = names.claim(to)?;
+            check_key_name(table, &name)?;
+            table.indexes[position].name = name;
             return Ok(());
         }
         if let Some(position) =
@@ -401,6 +408,18 @@ pub(super) fn check_constraint_name(table: &TableDef, name: &str) -> SqlResult<S
         return Err(SqlError::new(SqlState::DuplicateObject, message));
     }
     Ok(name.to_owned())
+}
+
+/// Fails with 42710 if `name`, which the index of a constraint is about to get, is that of a
+/// `CHECK` constraint or foreign key of `table`. Those have no index that would occupy the name.
+pub(super) fn check_key_name(table: &TableDef, name: &str) -> SqlResult<()> {
+    let constraints = &table.constraints;
+    if constraints.checks.iter().any(|check| check.name == name)
+        || constraints.foreign_keys.iter().any(|key| key.name == name)
+    {
+        check_constraint_name(table, name)?;
+    }
+    Ok(())
 }
 
 /// Returns the 42704 error for a constraint that does not exist.

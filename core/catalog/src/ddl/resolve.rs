@@ -487,6 +487,9 @@ impl Resolver<'_> {
         self.check_index_owner(&table, name)?;
         self.check_create_in(schema)?;
         let to = NameAllocator::new(&self.catalog.tables, schema).claim(to)?;
+        if table.is_constraint(index) {
+            super::constraints::check_key_name(&table, &to)?;
+        }
         if index == table.primary_key_id {
             table.primary_key_name.clone_from(&to);
         }
