@@ -16,7 +16,7 @@ use super::readers::TablePart;
 use super::relation_names::NameAllocator;
 use super::resolve::{
     HIDDEN_KEY_COLUMN, add_hidden_key, check_column, check_key, check_relation_name,
-    hidden_key_value, undefined_column, undefined_table_column,
+    check_table_column_name, hidden_key_value, undefined_column, undefined_table_column,
 };
 use super::table_builder::{ColumnValueSource, TableBuilder};
 use super::{
@@ -181,6 +181,7 @@ impl Resolver<'_> {
     fn add_column(&mut self, builder: &mut TableBuilder, added: &AddedColumn) -> SqlResult<bool> {
         let AddedColumn { column, value, sequence, if_not_exists } = added;
         check_column(column)?;
+        check_table_column_name(&column.name)?;
         if builder.table.column(&column.name).is_some() {
             let error = duplicate_column(&column.name, &builder.table);
             if !if_not_exists {
@@ -651,6 +652,9 @@ fn set_populated(table: &mut TableDef, to: bool) -> SqlResult<bool> {
 fn rename_column(table: &mut TableDef, from: &str, to: &str) -> SqlResult<()> {
     check_name(to)?;
     let position = table.column(from).ok_or_else(|| undefined_column(from))?;
+    if table.view().is_none() {
+        check_table_column_name(to)?;
+    }
     if table.column(to).is_some() {
         return Err(duplicate_column(to, table));
     }

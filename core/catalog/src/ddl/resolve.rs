@@ -156,6 +156,7 @@ impl Resolver<'_> {
         self.check_table_count(1)?;
         self.check_owner(request.owner)?;
         check_columns(&request.columns)?;
+        request.columns.iter().try_for_each(|column| check_table_column_name(&column.name))?;
         let mut names = NameAllocator::new(&catalog.tables, &request.schema);
         names.claim(&request.name)?;
         let id = TableId(self.allocate_oid());
@@ -688,6 +689,16 @@ pub(super) fn check_columns(columns: &[ColumnDef]) -> SqlResult<()> {
                 format!("column \"{}\" specified more than once", column.name),
             ));
         }
+    }
+    Ok(())
+}
+
+/// Fails with 42701 if `name` is that of a system column. PostgreSQL allows such names only in
+/// views and composite types, so it could not restore a dump of the table.
+pub(super) fn check_table_column_name(name: &str) -> SqlResult<()> {
+    if matches!(name, "tableoid" | "ctid" | "xmin" | "xmax" | "cmin" | "cmax") {
+        let message = format!("column name \"{name}\" conflicts with a system column name");
+        return Err(SqlError::new(SqlState::DuplicateColumn, message));
     }
     Ok(())
 }
