@@ -29,6 +29,8 @@ const DEPTH_FIELD: &str = "*DEPTH*";
 pub(super) struct Traversal {
     /// The names of the added columns: the order, the cycle mark and the path, if there are such.
     added: Vec<String>,
+    /// The names of the query's own columns, which also name the fields of the added rows.
+    names: Vec<String>,
     search: Option<Search>,
     cycle: Option<Cycle>,
 }
@@ -100,6 +102,7 @@ impl Binder<'_> {
     /// Binds the `SEARCH` and `CYCLE` clauses of `cte`, whose non-recursive term is `first`.
     pub(super) fn traversal(&mut self, cte: &Cte, first: &BoundQuery) -> SqlResult<Traversal> {
         let (mut traversal, mut added) = (Traversal::default(), Vec::new());
+        traversal.names.extend(first.columns.iter().map(|column| column.name.clone()));
         if let Some(search) = &cte.search {
             let columns = self.traversal_columns("search", &search.columns, first)?;
             traversal.search = Some(Search { is_depth_first: search.is_depth_first, columns });
@@ -165,11 +168,11 @@ impl Binder<'_> {
         let mut values = Vec::new();
         if let Some(Search { is_depth_first, columns }) = &traversal.search {
             let depth = (!is_depth_first).then(|| Expr::constant(Datum::Int8(0), SqlType::Int8));
-            let row = self.traversal_row(depth, columns, first)?;
+            let row = self.traversal_row(traversal, depth, columns, first)?;
             values.push(if *is_depth_first { self.exprs.array(vec![row])? } else { row });
         }
         if let Some(Cycle { columns, values: [_, off] }) = &traversal.cycle {
-            let row = self.traversal_row(None, columns, first)?;
+            let row = self.traversal_row(traversal, None, columns, first)?;
             values.extend([off.clone(), self.exprs.array(vec![row])?]);
         }
         let own = first.columns.len();
@@ -198,18 +201,18 @@ impl Binder<'_> {
         if let Some(Search { is_depth_first, columns }) = &traversal.search {
             let previous = column_expr(&next.columns, own);
             values.push(if *is_depth_first {
-                let row = self.traversal_row(None, columns, next)?;
+                let row = self.traversal_row(traversal, None, columns, next)?;
                 self.extended_path(previous, row)?
             } else {
                 let depth = self.exprs.field(&previous, DEPTH_FIELD)?;
                 let depth =
                     self.exprs.binary("+", depth, Expr::constant(Datum::Int8(1), SqlType::Int8))?;
-                self.traversal_row(Some(depth), columns, next)?
+                self.traversal_row(traversal, Some(depth), columns, next)?
             });
         }
         if let Some(Cycle { columns, values: [on, off] }) = &traversal.cycle {
             let [mark, path] = [width - 2, width - 1].map(|at| column_expr(&next.columns, at));
-            let row = self.traversal_row(None, columns, next)?;
+            let row = self.traversal_row(traversal, None, columns, next)?;
             let is_visited = self.exprs.any_array(row.clone(), "=", path.clone(), false)?;
             values.push(self.exprs.case(
                 None,
@@ -228,13 +231,14 @@ impl Binder<'_> {
     /// Returns a row of the `columns` of `term`, which follow the `depth` if there is one.
     fn traversal_row(
         &mut self,
+        traversal: &Traversal,
         depth: Option<Expr>,
         columns: &[usize],
         term: &BoundQuery,
     ) -> SqlResult<Expr> {
         let names = depth.iter().map(|_| DEPTH_FIELD.to_owned());
         let names: Vec<String> =
-            names.chain((1..=columns.len()).map(|at| format!("f{at}"))).collect();
+            names.chain(columns.iter().map(|at| traversal.names[*at].clone())).collect();
         let values =
             depth.into_iter().chain(columns.iter().map(|at| column_expr(&term.columns, *at)));
         self.exprs.named_record(names.into_iter().zip(values).collect())
