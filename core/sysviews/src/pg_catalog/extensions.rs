@@ -20,7 +20,7 @@ const PG_PROC: u32 = 1255;
 const PG_CLASS: u32 = 1259;
 const PG_OPFAMILY: u32 = 2753;
 const PG_OPCLASS: u32 = 2616;
-const PG_TS_DICT: u32 = 3600;
+pub(super) const PG_TS_DICT: u32 = 3600;
 const SIMPLE_TEMPLATE: u32 = 3727;
 const SNOWBALL_TEMPLATE: u32 = 13_150;
 

@@ -612,6 +612,26 @@ fn functions(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     built_in.chain(routines).chain(own).collect()
 }
 
+/// Returns the OIDs of the argument types of the built-in function or aggregate `oid`.
+pub(super) fn built_in_argument_oids(oid: u32) -> Option<Vec<u32>> {
+    if let Some(function) = function::by_oid(oid) {
+        return Some(function.args.iter().map(argument_oid).collect());
+    }
+    if let Some(aggregate) = AGGREGATES.iter().find(|aggregate| aggregate.oid == oid) {
+        return Some(aggregate.args.iter().map(argument_oid).collect());
+    }
+    io_functions_of_types().find(|io| io.oid == oid).map(|io| io.argument_oids)
+}
+
+/// Returns the OID that `pg_proc` lists for an argument type of a built-in function.
+fn argument_oid(ty: &SqlType) -> u32 {
+    match *ty {
+        function::ANY => ANY_OID,
+        function::ANY_ARRAY => ANY_ARRAY,
+        ty => ty.info().oid,
+    }
+}
+
 /// Returns whether `f` only takes as separate arguments the array that another function of its name
 /// takes. PostgreSQL has one entry for both forms.
 fn is_spread_form(f: &Function) -> bool {
@@ -822,11 +842,6 @@ fn function_row(f: &FunctionRow<'_>) -> Vec<Datum> {
 
 /// Returns the `pg_proc` row of a built-in function that statements can call.
 fn builtin_function_row(f: &'static Function) -> Vec<Datum> {
-    let oid = |ty: &SqlType| match *ty {
-        function::ANY => ANY_OID,
-        function::ANY_ARRAY => ANY_ARRAY,
-        ty => ty.info().oid,
-    };
     function_row(&FunctionRow {
         oid: f.oid,
         name: f.name,
@@ -836,8 +851,8 @@ fn builtin_function_row(f: &'static Function) -> Vec<Datum> {
             Volatility::Stable => 's',
             Volatility::Volatile => 'v',
         },
-        variadic: if f.variadic { f.args.last().map_or(0, oid) } else { 0 },
+        variadic: if f.variadic { f.args.last().map_or(0, argument_oid) } else { 0 },
         result: if f.result == function::SAME_ARRAY { ANY_ARRAY } else { f.result.info().oid },
-        args: f.args.iter().map(oid).collect(),
+        args: f.args.iter().map(argument_oid).collect(),
     })
 }

@@ -64,7 +64,7 @@ fn arguments(oid: u32) -> Option<String> {
     Some(formatted.collect::<Vec<_>>().join(", "))
 }
 
-fn aggregate(oid: u32) -> Option<&'static Aggregate> {
+pub(super) fn aggregate(oid: u32) -> Option<&'static Aggregate> {
     AGGREGATES.iter().find(|aggregate| aggregate.oid == oid)
 }
 

@@ -5,12 +5,13 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::namespaces::PG_CATALOG;
+use basalt_expr::aggregate::AGGREGATES;
 use basalt_expr::function;
 use basalt_types::extension::Extension;
 use basalt_types::{SqlType, quote_identifier};
 
 use super::RingFunctions;
-use super::function_deparse::{argument_name, function_name};
+use super::function_deparse::{aggregate, argument_name, function_name};
 use super::oid_aliases::split_qualified_name;
 use crate::pg_catalog::types_and_functions::io_functions_of_types;
 
@@ -91,7 +92,10 @@ impl RingFunctions<'_> {
             _ => return Ok(Vec::new()),
         };
         let of_types = io_functions_of_types().filter(|of| of.name == *name).map(|of| of.oid);
-        let built_in: Vec<u32> = function::named(name).map(|of| of.oid).chain(of_types).collect();
+        let provided = function::of_extensions().filter(|function| function.name == *name);
+        let functions = function::named(name).chain(provided).map(|function| function.oid);
+        let aggregates = AGGREGATES.iter().filter(|def| def.name == *name).map(|def| def.oid);
+        let built_in: Vec<u32> = functions.chain(aggregates).chain(of_types).collect();
         let mut found: Vec<Overload> = Vec::new();
         for schema in schemas {
             let is_in_schema = |oid: &u32| self.built_in_schema(*oid) == Some(schema);
@@ -107,7 +111,7 @@ impl RingFunctions<'_> {
     }
 
     /// Returns the schema of a built-in function, or `None` if its extension is not installed.
-    fn built_in_schema(&self, oid: u32) -> Option<&str> {
+    pub(super) fn built_in_schema(&self, oid: u32) -> Option<&str> {
         match Extension::of_oid(oid) {
             Some(extension) => Some(&self.ring.catalog.extension(extension)?.schema),
             None => Some(PG_CATALOG),
@@ -118,16 +122,22 @@ impl RingFunctions<'_> {
         let name = |ty: &SqlType| self.type_name(ty.info().oid);
         let names: Vec<String> = if let Some(def) = self.ring.catalog.functions.by_oid(oid) {
             def.inputs().map(|input| self.type_name(input.type_oid())).collect::<Option<_>>()?
-        } else if let Some(function) = function::by_oid(oid) {
+        } else if let Some(types) = declared_arguments(oid) {
             let name = |ty: &SqlType| {
                 ty.extension().and_then(|_| name(ty)).unwrap_or(argument_name(*ty).to_owned())
             };
-            function.args.iter().map(name).collect()
+            types.iter().map(name).collect()
         } else {
             return Some(io_functions_of_types().find(|of| of.oid == oid)?.arguments);
         };
         Some(names.join(","))
     }
+}
+
+/// Returns the argument types of the built-in function or aggregate `oid`. Returns `None` for
+/// a function that statements cannot call.
+fn declared_arguments(oid: u32) -> Option<&'static [SqlType]> {
+    function::by_oid(oid).map(|function| function.args).or_else(|| Some(aggregate(oid)?.args))
 }
 
 fn undefined(text: &str) -> SqlError {

@@ -7,11 +7,13 @@ use basalt_types::schema::{RelationKind, TableDef, TableRef};
 use basalt_types::user_type::TypeKind;
 use basalt_types::{Datum, SqlType, quote_identifier};
 
+use super::function_deparse::{aggregate, function_name};
 use super::{RingFunctions, text_or_null};
 use crate::pg_catalog::acl::{default_acl_objects, default_acls};
 use crate::pg_catalog::dependencies::Address;
+use crate::pg_catalog::extensions::PG_TS_DICT;
 use crate::pg_catalog::relations::{default_oid, rule_oid};
-use crate::pg_catalog::types_and_functions::PLPGSQL;
+use crate::pg_catalog::types_and_functions::{PLPGSQL, built_in_argument_oids};
 use crate::pg_catalog::{operator_classes, schemas, visible_indexes};
 use crate::virtual_table;
 
@@ -227,6 +229,15 @@ impl RingFunctions<'_> {
                 let found = default_acls(catalog).find(|(known, ..)| *known == oid);
                 found.map(|(_, scope, _)| self.default_acl_identity(scope))
             }
+            // The only dictionary of an extension is `unaccent`, which has the extension's name.
+            _ if class == PG_TS_DICT && catalog.extension_of(oid).is_some() => {
+                catalog.extension_of(oid).map(|def| {
+                    let (schema, name) = (def.schema.as_str(), def.extension.name());
+                    let is_visible = self.effective_search_path().any(|listed| listed == schema);
+                    let shown = if is_visible { name.to_owned() } else { qualify(schema, name) };
+                    Identity::in_schema("text search dictionary", schema, name, &shown)
+                })
+            }
             _ => {
                 return Err(SqlError::unsupported(format_args!(
                     "describing an object of the catalog with OID {class}"
@@ -336,11 +347,17 @@ impl RingFunctions<'_> {
     }
 
     fn function_identity(&self, oid: u32) -> Option<Identity> {
-        let def = self.ring.catalog.functions.by_oid(oid)?;
-        let arguments = def.inputs().map(|input| self.qualified_type(input.type_oid()));
+        let (named, types) = if let Some(def) = self.ring.catalog.functions.by_oid(oid) {
+            let kind = if def.aggregate.is_some() { "aggregate" } else { def.noun() };
+            let types = Vec::from_iter(def.inputs().map(|input| input.type_oid()));
+            (Identity::in_schema(kind, &def.schema, &def.name, ""), types)
+        } else {
+            let kind = if aggregate(oid).is_some() { "aggregate" } else { "function" };
+            let (schema, name) = (self.built_in_schema(oid)?, function_name(oid)?);
+            (Identity::in_schema(kind, schema, &name, ""), built_in_argument_oids(oid)?)
+        };
+        let arguments = types.into_iter().map(|ty| self.qualified_type(ty));
         let arguments: Vec<String> = arguments.collect::<Option<_>>()?;
-        let kind = if def.aggregate.is_some() { "aggregate" } else { def.noun() };
-        let named = Identity::in_schema(kind, &def.schema, &def.name, "");
         Some(Identity {
             description: format!("function {}", self.function_signature(oid)?),
             name: None,
