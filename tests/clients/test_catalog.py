@@ -36,7 +36,7 @@ INTENDED = {
     "The types and indexes have no support functions in C.": [
         r"pg_type\.typ(analyze|modin|modout): .*",
         r"pg_type\.typ(input|output|receive|send): (any\w+|\w*trigger|regoperator|regoper)",
-        r'pg_type\.typ(input|output|receive|send): (cstring|internal|"any")',
+        r'pg_type\.typ(input|output|receive|send): (cstring|internal|language_handler|"any")',
         r"pg_cast\.cast(func|method): .*",
         r"pg_type\.(typsubscript|typelem): (hstore|name|point)",
         r"pg_range\.rng(canonical|subdiff): .*",

@@ -29,7 +29,7 @@ use super::constraints::check_columns;
 use super::operator_classes::operator_class;
 use super::publications::publications;
 use super::relations::{default_oid, rule_oid};
-use super::types_and_functions::{PLPGSQL, all_parameters, result_oid};
+use super::types_and_functions::{PLPGSQL, PLPGSQL_HANDLERS, all_parameters, result_oid};
 use super::{IndexInfo, schema_oid, visible_indexes};
 use crate::virtual_table::{VirtualTableContext, letter, user_relations};
 
@@ -104,6 +104,9 @@ pub(super) fn dependencies(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     }
     let plpgsql = Address::new(PG_EXTENSION, basalt_catalog::ddl::PLPGSQL.2);
     all.add(Address::new(PG_LANGUAGE, PLPGSQL), plpgsql, 'e');
+    for handler in PLPGSQL_HANDLERS {
+        all.add(Address::new(PG_PROC, handler), plpgsql, 'e');
+    }
     let row = |Edge { dependent, referenced, kind }: Edge| {
         [&dependent.columns()[..], &referenced.columns(), &[letter(kind)]].concat()
     };

@@ -19,7 +19,7 @@ use basalt_types::privilege::RoleAttribute::{
 use basalt_types::{Datum, datetime};
 
 use super::acl::stored_acl;
-use super::types_and_functions::PLPGSQL;
+use super::types_and_functions::{PLPGSQL, PLPGSQL_HANDLERS};
 use super::{HEAP, SchemaInfo, schemas, table};
 use crate::virtual_table::{VirtualTable, VirtualTableContext, array, letter, text, text_or_null};
 
@@ -273,16 +273,18 @@ fn access_methods(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 }
 
 fn languages(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
-    let row = |oid, name: &str| {
+    let row = |oid: u32, name: &str| {
+        // psql's `\dL` lists only the languages that have a call handler.
+        let [call, inline, validator] = if oid == PLPGSQL { PLPGSQL_HANDLERS } else { [0; 3] };
         vec![
             Datum::Oid(oid),
             text(name),
             Datum::Oid(ADMIN.0),
             Datum::Bool(oid == PLPGSQL),
             Datum::Bool(matches!(name, "sql" | "plpgsql")),
-            Datum::Oid(0),
-            Datum::Oid(0),
-            Datum::Oid(0),
+            Datum::Oid(call),
+            Datum::Oid(inline),
+            Datum::Oid(validator),
             Datum::Null,
         ]
     };

@@ -161,11 +161,16 @@ const ENUM_IO: IoFunctionOids =
 const ANY_ENUM: u32 = 3500;
 const CSTRING: u32 = 2275;
 const INTERNAL_TYPE: u32 = 2281;
+const LANGUAGE_HANDLER: u32 = 2280;
 const ANY_OID: u32 = 2276;
 const ANY_ARRAY: u32 = 2277;
 /// The OID, name, length and alignment of the pseudo-types that only built-in functions have.
-pub(super) const SIGNATURE_TYPES: [(u32, &str, i16, char); 3] =
-    [(CSTRING, "cstring", -2, 'c'), (ANY_OID, "any", 4, 'i'), (INTERNAL_TYPE, "internal", 8, 'd')];
+pub(super) const SIGNATURE_TYPES: [(u32, &str, i16, char); 4] = [
+    (CSTRING, "cstring", -2, 'c'),
+    (ANY_OID, "any", 4, 'i'),
+    (LANGUAGE_HANDLER, "language_handler", 4, 'i'),
+    (INTERNAL_TYPE, "internal", 8, 'd'),
+];
 /// The OID of the `internal` language, which all built-in functions report.
 const INTERNAL: u32 = 12;
 
@@ -522,7 +527,8 @@ pub struct IoFunction {
     pub returns: u32,
 }
 
-/// Returns the input, output, receive, send and subscripting functions of all built-in types.
+/// Returns the input, output, receive, send and subscripting functions of all built-in types, and
+/// the handlers of `plpgsql`. They are listed because other catalogs refer to them.
 pub fn io_functions_of_types() -> impl Iterator<Item = IoFunction> {
     let types = SqlType::ALL.into_iter().filter(|ty| !is_array(*ty));
     let own = types.flat_map(|ty| io_functions(&io(ty), ty.info().sql_name, ty.info().oid));
@@ -543,10 +549,28 @@ pub fn io_functions_of_types() -> impl Iterator<Item = IoFunction> {
             argument_oids: vec![INTERNAL_TYPE],
             returns: INTERNAL_TYPE,
         });
-    let own = own.chain([input, receive]).chain(handlers);
+    let own = own.chain([input, receive]).chain(handlers).chain(plpgsql_handlers());
     // Types can share their functions, as all range types do.
     let mut seen = std::collections::BTreeSet::new();
     own.chain(io_functions(&ARRAY_IO, "anyarray", ANY_ARRAY)).filter(move |f| seen.insert(f.oid))
+}
+
+/// Returns the functions that `pg_language` lists for `plpgsql`. Statements cannot call them.
+fn plpgsql_handlers() -> [IoFunction; 3] {
+    let handler = |oid, suffix: &str, arguments: &str, argument_oids, returns| IoFunction {
+        oid,
+        name: format!("plpgsql_{suffix}"),
+        arguments: arguments.to_owned(),
+        argument_oids,
+        returns,
+    };
+    let [call, inline, validator] = PLPGSQL_HANDLERS;
+    let void = SqlType::Void.info().oid;
+    [
+        handler(call, "call_handler", "", Vec::new(), LANGUAGE_HANDLER),
+        handler(inline, "inline_handler", "internal", vec![INTERNAL_TYPE], void),
+        handler(validator, "validator", "oid", vec![Oid.info().oid], void),
+    ]
 }
 
 fn io_functions(io: &IoFunctionOids, type_name: &str, ty: u32) -> [IoFunction; 4] {
@@ -799,6 +823,8 @@ fn describe_parameters(def: &FunctionDef, row: &mut [Datum]) {
 const PLUGIN: u32 = 15;
 /// The OID of the language `plpgsql`.
 pub(super) const PLPGSQL: u32 = 13_567;
+/// The OIDs of the call handler, the inline handler and the validator of `plpgsql`.
+pub(super) const PLPGSQL_HANDLERS: [u32; 3] = [13_564, 13_565, 13_566];
 
 /// The fields of a `pg_proc` row that vary between functions.
 struct FunctionRow<'n> {

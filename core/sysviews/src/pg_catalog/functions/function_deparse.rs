@@ -78,7 +78,11 @@ fn result(oid: u32) -> Option<String> {
         None => {
             let returns =
                 types_and_functions::io_functions_of_types().find(|f| f.oid == oid)?.returns;
-            SqlType::from_oid(returns).map_or("cstring", |ty| ty.info().sql_name)
+            match types_and_functions::SIGNATURE_TYPES.iter().find(|(known, ..)| *known == returns)
+            {
+                Some((_, name, ..)) => *name,
+                None => SqlType::from_oid(returns).map_or("cstring", |ty| ty.info().sql_name),
+            }
         }
     };
     Some(name.to_owned())
