@@ -92,8 +92,54 @@ fn has_collate_clause(table: &TableDef, column: ColumnIndex) -> bool {
 }
 
 /// Returns the names that `pg_attribute` shows for the columns of an index, given as positions in
+/// `table`. An expression without a name is called `expr`. Repeated names get a numeric suffix.
+pub fn attribute_names(table: &TableDef, columns: &[ColumnIndex]) -> Vec<String> {
+    deduplicate_names(columns.iter().map(|column| {
+        let def = &table.columns[usize::from(*column)];
+        if !table.is_expression(*column) {
+            return def.name.clone();
+        }
+        let key = declared_expr(def).ok().flatten();
+        let name = key.and_then(|key| expression_name(table, &key));
+        name.map_or_else(|| "expr".to_owned(), |(name, _)| name)
+    }))
+}
+
+/// Derives a name from an index expression, like PostgreSQL's `FigureIndexColname`. The flag is
+/// false for a weak name, such as a cast's type, which an enclosing expression overrides.
+fn expression_name(table: &TableDef, expr: &Expr) -> Option<(String, bool)> {
+    let strong = |name: &str| Some((name.to_owned(), true));
+    let inherited =
+        |input: &Expr| expression_name(table, input).filter(|(_, is_strong)| *is_strong);
+    match expr {
+        Expr::Column { index, .. } => strong(&table.columns.get(*index)?.name),
+        Expr::Field { input, id, .. } => {
+            let SqlType::Composite(row) = input.ty() else { return None };
+            strong(&row.shape().fields.get(row.shape().position(*id)?)?.name)
+        }
+        Expr::Collate { input, .. }
+        | Expr::Subscript { array: input, .. }
+        | Expr::Cast { input, explicit: false, .. } => expression_name(table, input),
+        Expr::Cast { input, ty, .. } => {
+            let name = ty.element().unwrap_or(*ty).uncollated().info().name;
+            inherited(input).or_else(|| Some((name.to_owned(), false)))
+        }
+        Expr::Case { otherwise, .. } if expr.as_expansion().is_none() => {
+            otherwise.as_deref().and_then(inherited).or_else(|| Some(("case".to_owned(), false)))
+        }
+        Expr::Array { .. } => strong("array"),
+        Expr::Row { .. } => strong("row"),
+        _ => match expr.as_expansion() {
+            Some(mark) if mark.kind == ExpansionKind::DomainCast => inherited(mark.args.first()?),
+            _ => strong(&name_of_call(&deparse_expr(table, expr, DeparseStyle::Definition))?),
+        },
+    }
+}
+
+/// Returns the parts of the name of a partition's index on `columns`, which are positions in
 /// `table`. A plain column keeps its name, a function call is named after the function, and any
-/// other expression is named `expr`. Repeated names get a numeric suffix.
+/// other expression is named `expr`. Repeated names get a numeric suffix. Unlike
+/// [`attribute_names`], the result is stored, so all instances must compute the same one.
 pub fn column_names(table: &TableDef, columns: impl Iterator<Item = ColumnIndex>) -> Vec<String> {
     deduplicate_names(columns.map(|column| match plain_column(table, column) {
         Some(own) => table.columns[usize::from(own)].name.clone(),
@@ -116,8 +162,12 @@ pub fn deduplicate_names(all: impl Iterator<Item = String>) -> Vec<String> {
 /// `lower(a)`. Returns `None` if the column is not generated or its expression is not a function
 /// call.
 fn called_function(table: &TableDef, column: ColumnIndex) -> Option<String> {
-    let text = deparse_generation_expr(table, column, DeparseStyle::Definition)?;
-    let text = stored_name::display(&text, |_| None);
+    name_of_call(&deparse_generation_expr(table, column, DeparseStyle::Definition)?)
+}
+
+/// Returns the name of the function if the deparsed expression `text` is a function call.
+fn name_of_call(text: &str) -> Option<String> {
+    let text = stored_name::display(text, |_| None);
     let mut parts = text.split_once('(')?.0.rsplit('.').map(|part| part.trim_matches('"'));
     let is_name = |name: &str| {
         !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')

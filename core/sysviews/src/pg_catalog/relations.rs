@@ -564,7 +564,7 @@ fn attributes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         for index in visible_indexes(table) {
             let keys = index.columns.iter().map(|key| key.column);
             let columns: Vec<_> = keys.chain(index.include.iter().copied()).collect();
-            let names = index_deparse::column_names(table, columns.iter().copied());
+            let names = index_deparse::attribute_names(table, &columns);
             rows.extend(columns.iter().zip(&names).enumerate().map(|(k, (column, name))| {
                 let c = &table.columns[usize::from(*column)];
                 attribute(&AttributeRow {
