@@ -80,6 +80,9 @@ fn alter_view(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
         ViewChange::SetOptions { options: options(cursor, false)?, is_reset: false }
     } else if !is_materialized && cursor.consume_keyword("RESET") {
         ViewChange::SetOptions { options: options(cursor, true)?, is_reset: true }
+    } else if !is_materialized && cursor.peek_keywords(&["ALTER"]) {
+        return Err(SqlError::unsupported("setting or dropping the default of a view column")
+            .with_hint("Set the default on the column of the underlying table."));
     } else {
         let command = if is_materialized { "ALTER MATERIALIZED VIEW" } else { "ALTER VIEW" };
         return Err(cursor.unsupported_clause(command));
