@@ -26,6 +26,7 @@ use super::constraints::drop_indexes;
 use super::dependencies::{self, Need, Part};
 use super::namespaces::{self, Namespace, TEMPORARY_PREFIX};
 use super::readers::TablePart;
+use super::triggers::mentions_column;
 use super::{
     DdlRequest, DropRequest, ObjectName, PUBLIC_SCHEMA, Relation, Resolver, SchemaOp,
     TableAlteration,
@@ -462,12 +463,15 @@ impl<'a> Resolver<'a> {
         found: &mut Dependents,
     ) -> SqlResult<Option<TableDef>> {
         let parts = dependencies::of_table(table);
-        // A column of a dropped type stands for all other uses of that type in its table.
+        // A column of a dropped type stands for its uses in defaults, checks and indexes.
         let columns = parts.iter().filter(|(part, _)| matches!(part, Part::Column(_)));
         let column_types = Vec::from_iter(columns.flat_map(|(_, needs)| needs).map(|of| of.oid()));
         let (mut changed, fresh) = (None, || TableDef { version: self.version, ..table.clone() });
         for (part, mut needs) in parts {
-            if !matches!(part, Part::Column(_) | Part::Policy(_) | Part::ForeignKey(_)) {
+            if !matches!(
+                part,
+                Part::Column(_) | Part::Policy(_) | Part::ForeignKey(_) | Part::Trigger(_)
+            ) {
                 needs.retain(|need| !column_types.contains(&need.oid()));
             }
             let Some(depends_on) = self.describe_lost(needs, dropped) else { continue };
@@ -480,14 +484,38 @@ impl<'a> Resolver<'a> {
                     .with_hint(format!("You can drop {column} instead.")));
             }
             let object = describe_part(table, part).expect("the part is one of the table");
-            let is_removed = remove_part(changed.get_or_insert_with(fresh), part);
+            let rest = changed.get_or_insert_with(fresh);
+            let is_removed = remove_part(rest, part);
             found.add_part(part, Dependent { object, depends_on }, is_removed);
+            if let Part::Column(at) = part {
+                self.remove_triggers_of_column(rest, at, found);
+            }
         }
         if table.constraints.referenced_by.iter().any(|child| dropped.contains(child)) {
             let children = &mut changed.get_or_insert_with(fresh).constraints.referenced_by;
             children.retain(|child| !dropped.contains(child));
         }
         Ok(changed)
+    }
+
+    /// Removes the triggers that mention the column at `position` from `table`, and lists them in
+    /// `found`.
+    fn remove_triggers_of_column(
+        &self,
+        table: &mut TableDef,
+        position: usize,
+        found: &mut Dependents,
+    ) {
+        let (column, mut lost) = (&table.columns[position].name, BTreeMap::new());
+        for trigger in &table.constraints.triggers {
+            if mentions_column(self.catalog, trigger, column) {
+                lost.insert(trigger.oid, describe_trigger(table, trigger));
+            }
+        }
+        for (oid, object) in lost {
+            let (part, depends_on) = (Part::Trigger(oid), describe_column(table, position));
+            found.add_part(part, Dependent { object, depends_on }, remove_part(table, part));
+        }
     }
 
     /// Describes the first of `needs` that is `dropped`, if there is one.

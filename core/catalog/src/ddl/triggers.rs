@@ -193,7 +193,8 @@ pub(super) fn enable_all(
     )
 }
 
-fn mentions_column(catalog: &Catalog, def: &TriggerDef, column: &str) -> bool {
+/// Returns whether the `UPDATE OF` list or the condition of the trigger `def` has `column`.
+pub(super) fn mentions_column(catalog: &Catalog, def: &TriggerDef, column: &str) -> bool {
     def.columns.iter().any(|name| name == column)
         || def.condition.iter().any(|when| column_names(&when.tree, catalog).contains(&column))
 }
