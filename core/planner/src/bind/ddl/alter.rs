@@ -24,14 +24,15 @@ use basalt_plan::{Ddl, RowCheckStep};
 use basalt_types::index_options::RelationOption;
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableRef};
 use basalt_types::stored_tree::StoredTree;
+use basalt_types::typmod::format_type;
 use basalt_types::{SqlType, quote_identifier, stored_name};
 
 use super::publication::set_replica_identity;
 use super::trigger::set_firing;
 use super::{DdlBinder, storage_parameters};
-use crate::bind::ExprBinder;
 use crate::bind::expr::user_type::ResolvedType;
 use crate::bind::table_draft::{draft_scope, table_draft, undefined_column};
+use crate::bind::{CATALOG_SCHEMA, ExprBinder};
 
 /// The state of an `ALTER TABLE` statement while its actions are being bound.
 struct AlterTableState {
@@ -379,7 +380,11 @@ impl DdlBinder<'_, '_> {
             }
         };
         let value = self.coerce_checking_fields(input, ty, typmod, CastContext::Assignment);
-        let value = value.map_err(|error| cannot_convert(error, &old.name, ty, using.is_some()))?;
+        let value = value.map_err(|error| {
+            let qualifier = self.type_qualifier(&data_type.name);
+            let target = TargetType { qualifier, ty, typmod };
+            cannot_convert(error, &old.name, &target, using.is_some())
+        })?;
         let default = match &old.default {
             Some(default) if old.identity.is_none() => {
                 Some(self.with_resolved_names(|binder| {
@@ -403,6 +408,19 @@ impl DdlBinder<'_, '_> {
                 DdlBinder(binder).rebind_index_expressions(state, at)
             })?,
         }))
+    }
+
+    /// Returns the schema of the type `name` followed by a period, or an empty string if the search
+    /// path finds the type without it.
+    fn type_qualifier(&self, name: &QualifiedName) -> String {
+        match name.schema.as_deref() {
+            Some(schema)
+                if schema != CATALOG_SCHEMA && self.type_schema(&name.name) != Some(schema) =>
+            {
+                format!("{}.", quote_identifier(schema))
+            }
+            _ => String::new(),
+        }
     }
 
     /// Returns the tree to store as a column's default after its type changes to `ty` and `typmod`.
@@ -697,24 +715,34 @@ fn reject_generated_or_identity(table: &str, column: &ColumnDef) -> SqlResult<()
     Err(error.with_hint("Use ALTER TABLE ... ALTER COLUMN ... DROP IDENTITY instead."))
 }
 
-/// Replaces a failure to coerce `column` to its new type `ty` in `ALTER COLUMN … TYPE` with
+/// The new type of a column, as an error message names it.
+struct TargetType {
+    /// The schema and a period, or empty if the name needs no schema.
+    qualifier: String,
+    ty: SqlType,
+    typmod: i32,
+}
+
+/// Replaces a failure to coerce `column` to its `target` type in `ALTER COLUMN … TYPE` with
 /// PostgreSQL's `42804` "cannot be cast automatically". `has_using` selects the wording for a
 /// statement with a `USING` clause. Other errors are returned unchanged.
-fn cannot_convert(error: SqlError, column: &str, ty: SqlType, has_using: bool) -> SqlError {
+fn cannot_convert(error: SqlError, column: &str, target: &TargetType, has_using: bool) -> SqlError {
     if error.state != SqlState::CannotCoerce {
         return error;
     }
-    let ty = ty.info().sql_name;
+    let TargetType { qualifier, ty, typmod } = target;
     let (subject, hint) = match has_using {
         true => (
             "result of USING clause for column",
             "You might need to add an explicit cast.".to_owned(),
         ),
         false => {
-            let column = quote_identifier(column);
-            ("column", format!("You might need to specify \"USING {column}::{ty}\"."))
+            // Without its modifier, a cast to `bit(5)` would keep only one bit.
+            let (column, ty) = (quote_identifier(column), format_type(*ty, *typmod));
+            ("column", format!("You might need to specify \"USING {column}::{qualifier}{ty}\"."))
         }
     };
+    let ty = format!("{qualifier}{}", ty.info().sql_name);
     let message = format!("{subject} \"{column}\" cannot be cast automatically to type {ty}");
     SqlError::new(SqlState::DatatypeMismatch, message).with_hint(hint)
 }
