@@ -562,6 +562,10 @@ impl Settings {
             return match value {
                 Some(value) => Ok((name, Cow::Borrowed(value))),
                 None if self.overrides.custom_names.contains(&key) => Ok((name, Cow::Borrowed(""))),
+                // These always exist, and are empty unless the role or the database has a value.
+                None if [MEMORY_LIMIT_SETTING, REPLICASETS_SETTING].contains(&key.as_str()) => {
+                    Ok((name, Cow::Borrowed("")))
+                }
                 None => Err(unknown(name)),
             };
         }
