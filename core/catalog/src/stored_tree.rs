@@ -357,7 +357,9 @@ impl<'a> Naming<'a> {
             is_incomplete: false,
         };
         if has_unqualified {
-            owners.extend(tree.dependencies.iter().filter_map(|of| Some(of.oid()?.0)));
+            owners.extend(
+                tree.dependencies.iter().filter_map(|dependency| Some(dependency.oid()?.0)),
+            );
             for owner in owners {
                 let columns = naming.columns(owner).to_vec();
                 naming.column_names.extend(columns.into_iter().map(|(_, name)| name));
@@ -397,7 +399,8 @@ impl<'a> Naming<'a> {
             NodeMut::Query(query) => {
                 let locked = query.locks.iter_mut().filter_map(|lock| lock.of.as_mut());
                 for name in locked {
-                    if let Some((_, new)) = self.displaced_alias.as_ref().filter(|of| of.0 == *name)
+                    if let Some((_, new)) =
+                        self.displaced_alias.as_ref().filter(|(old, _)| *old == *name)
                     {
                         name.clone_from(new);
                     }

@@ -351,7 +351,7 @@ impl Binder<'_> {
         }
         if let Some(resolution) = &mut self.resolution {
             resolution.has_unqualified_name |= reference.qualifier.is_none();
-            let target = reference.qualifier.as_ref().filter(|of| is_hidden && of.is_target);
+            let target = reference.qualifier.as_ref().filter(|table| is_hidden && table.is_target);
             resolution.hidden_targets.extend(target.map(|target| target.name.clone()));
         }
         // As in PostgreSQL, a policy qualifies its own columns only in subqueries.
@@ -441,9 +441,8 @@ impl Binder<'_> {
     /// Records that `name` selects a field of a value of type `ty`.
     pub(super) fn record_field(&mut self, name: &Ident, ty: SqlType) {
         if let Some(resolution) = self.resolution_at(name.span) {
-            resolution
-                .fields
-                .extend(field_referent(ty, &name.value).map(|of| (name.span.start, of)));
+            let field = field_referent(ty, &name.value);
+            resolution.fields.extend(field.map(|referent| (name.span.start, referent)));
         }
     }
 
@@ -454,7 +453,8 @@ impl Binder<'_> {
         }
         let references = Vec::from_iter(columns.iter().map(|at| self.column_reference(scope, *at)));
         let first_column = |at: usize| scope.table_at(at).map(|table| table.first);
-        let unnamed = columns.iter().zip(&references).filter(|(_, of)| of.qualifier.is_none());
+        let unnamed =
+            columns.iter().zip(&references).filter(|(_, column)| column.qualifier.is_none());
         let starred = Vec::from_iter(unnamed.filter_map(|(at, _)| first_column(*at)));
         let (mut items, mut listed) = (Vec::with_capacity(columns.len()), BTreeSet::new());
         let mut yielded: Vec<usize> = Vec::with_capacity(columns.len());
@@ -481,7 +481,9 @@ impl Binder<'_> {
 
     /// Records the columns in `scope` of the join whose alias is at `span`.
     pub(super) fn record_join_columns(&mut self, span: Span, scope: &Scope) {
-        let Some(earlier) = self.resolution_at(span).map(|of| of.dependencies.len()) else {
+        let Some(earlier) =
+            self.resolution_at(span).map(|resolution| resolution.dependencies.len())
+        else {
             return;
         };
         self.record_star_expansion(span, scope, &scope.star);
@@ -539,7 +541,8 @@ impl Binder<'_> {
         else {
             return;
         };
-        let mut names = Vec::from_iter(scope.columns.iter().map(|of| Ident::printable(&of.name)));
+        let mut names =
+            Vec::from_iter(scope.columns.iter().map(|column| Ident::printable(&column.name)));
         for (first, row) in std::mem::take(&mut resolution.expanded_rows) {
             for (name, id) in names.iter_mut().skip(first).zip(row.shape().field_ids.iter()) {
                 name.referent = Some(Referent::AliasedColumn { owner: row.oid(), id: *id });
