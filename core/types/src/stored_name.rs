@@ -19,6 +19,7 @@ use std::ops::Range;
 
 use basalt_base::TableId;
 
+use super::array::ArrayDims;
 use super::collation::CollationDef;
 use super::quoted_tokens::quoted_tokens;
 use super::{SqlType, array_text, quote_identifier, typmod};
@@ -133,6 +134,8 @@ pub struct ObjectLiteral {
     /// The type of each item.
     pub ty: SqlType,
     is_array: bool,
+    /// The first and last subscript of an array that does not start at 1.
+    bounds: Option<(i32, i32)>,
     /// The names or OIDs, with `None` for NULL.
     items: Vec<Option<String>>,
 }
@@ -141,12 +144,13 @@ impl ObjectLiteral {
     /// Splits `value`, the input of type `ty`. Returns `None` if it is not such a literal.
     pub fn new(value: &str, ty: SqlType) -> Option<ObjectLiteral> {
         let (is_array, ty) = (ty.element().is_some(), ty.element().unwrap_or(ty));
-        let items = match is_array {
+        let (dims, items) = match is_array {
             _ if !LITERAL_TYPES.contains(&ty) => return None,
-            true => array_text::split(value).ok().filter(|(dims, _)| dims.len() == 1)?.1,
-            false => vec![Some(value.to_owned())],
+            true => array_text::split(value).ok().filter(|(dims, _)| dims.len() == 1)?,
+            false => (ArrayDims::default(), vec![Some(value.to_owned())]),
         };
-        Some(ObjectLiteral { ty, is_array, items })
+        let bounds = dims.bounds(0).filter(|(first, _)| *first != 1);
+        Some(ObjectLiteral { ty, is_array, bounds, items })
     }
 
     /// Parses the quoted `token` if the `following` text starts with its cast.
@@ -161,6 +165,9 @@ impl ObjectLiteral {
     /// Returns `None` if it is for all items.
     pub fn replace(self, new: impl Fn(&str) -> Option<String>) -> Option<String> {
         let (mut value, mut has_changed) = (Vec::new(), false);
+        if let Some((first, last)) = self.bounds {
+            value = format!("[{first}:{last}]=").into_bytes();
+        }
         for (at, item) in self.items.into_iter().enumerate() {
             let replaced = item.as_deref().and_then(&new);
             has_changed |= replaced.is_some();
