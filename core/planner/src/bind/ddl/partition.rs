@@ -226,7 +226,7 @@ impl DdlBinder<'_, '_> {
         reject_user_code(&value)?;
         let key = &partition_keys(parent)?[at];
         let converted = self.exprs.coerce(value, key.ty(), key.typmod(), CastContext::Assignment);
-        converted.map(Expr::fold).map_err(|error| {
+        let value = converted.map(Expr::fold).map_err(|error| {
             if error.state != SqlState::CannotCoerce {
                 return without_position(error);
             }
@@ -235,7 +235,14 @@ impl DdlBinder<'_, '_> {
             let message =
                 format!("specified value cannot be cast to type {ty} for column \"{column}\"");
             SqlError::new(SqlState::DatatypeMismatch, message)
-        })
+        })?;
+        let column = &parent.columns[usize::from(parent.partition_columns()[at])];
+        let Some(domain) = column.domain.as_deref().filter(|of| of.has_constraints()) else {
+            return Ok(value);
+        };
+        let checked = self.coerce_to_domain(value, domain)?;
+        reject_user_code(&checked)?;
+        Ok(checked.fold())
     }
 
     pub(super) fn attach_statement(&mut self, stmt: &AttachStmt) -> SqlResult<Ddl> {
