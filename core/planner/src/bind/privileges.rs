@@ -515,16 +515,19 @@ pub fn finish_requirements(mut prepared: Prepared) -> Prepared {
         }
         _ => false,
     };
-    // Firing a trigger needs no privilege on its functions, so creating it does.
-    let is_trigger = matches!(
-        &prepared.plan,
-        Plan::Ddl(Ddl { request: Some(DdlRequest::Trigger { .. }), .. }, _)
-    );
+    // The creator of a trigger or an aggregate needs the privilege on the functions that it calls.
+    let checks_calls = match &prepared.plan {
+        Plan::Ddl(Ddl { request: Some(DdlRequest::Trigger { .. }), .. }, _) => true,
+        Plan::Ddl(Ddl { request: Some(DdlRequest::CreateFunction { def, .. }), .. }, _) => {
+            def.aggregate.is_some()
+        }
+        _ => false,
+    };
     let mut seen = BTreeSet::new();
     prepared.access.relations.required.retain(|required| {
         let is_for_evaluation = match required.requirement {
             Requirement::AnyColumn(..) | Requirement::Column(..) => true,
-            Requirement::Execute(_) => !is_trigger,
+            Requirement::Execute(_) => !checks_calls,
             _ => false,
         };
         !(only_stores && is_for_evaluation) && seen.insert(*required)
