@@ -1,6 +1,6 @@
 //! The DDL of user-defined types: enums, composite types and domains.
 
-use basalt_ast::{QualifiedName, TypeName};
+use basalt_ast::{self as ast, QualifiedName, TypeName};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::{
     Attribute, AttributeChange, CheckRequest, CreateDomainRequest, CreateTableRequest, DdlRequest,
@@ -13,10 +13,11 @@ use basalt_plan::Ddl;
 use basalt_types::composite::CompositeField;
 use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::ColumnDef;
+use basalt_types::stored_tree::StoredTree;
 
 use super::DdlBinder;
 use crate::bind::expr::user_type::ResolvedType;
-use crate::bind::{Binder, type_names};
+use crate::bind::{Binder, is_temporary, type_names};
 
 impl DdlBinder<'_, '_> {
     /// Returns the schema-qualified name of a user-defined type, or `42704` if it does not exist.
@@ -153,7 +154,7 @@ impl DdlBinder<'_, '_> {
             match option {
                 ColumnOption::NotNull => draft.columns[0].nullable = false,
                 ColumnOption::Default(expr) => {
-                    let default = self.default_tree(expr, &draft.columns[0])?;
+                    let default = self.domain_default(expr, &draft.columns[0])?;
                     draft.columns[0].default = Some(default);
                 }
                 _ => {}
@@ -190,6 +191,17 @@ impl DdlBinder<'_, '_> {
         ))
     }
 
+    /// Binds the default of a domain. Fails with 0A000 if it needs a temporary relation. The end of
+    /// the session could not drop the domain with the relation if a column has that domain.
+    fn domain_default(&mut self, expr: &ast::Expr, value: &ColumnDef) -> SqlResult<StoredTree> {
+        let tree = self.default_tree(expr, value)?;
+        let catalog = self.context.catalog;
+        if tree.objects().filter_map(|id| catalog.table(id)).any(|of| is_temporary(&of.schema)) {
+            return Err(SqlError::unsupported("a temporary relation in the default of a domain"));
+        }
+        Ok(tree)
+    }
+
     fn domain_alteration(
         &mut self,
         name: &ObjectName,
@@ -204,7 +216,7 @@ impl DdlBinder<'_, '_> {
         let value = ColumnDef::plain("value", domain.ty, domain.typmod);
         Ok(match change {
             DomainChange::SetDefault(default) => {
-                let tree = default.map(|default| self.default_tree(&default, &value));
+                let tree = default.map(|default| self.domain_default(&default, &value));
                 DomainAlteration::SetDefault(tree.transpose()?)
             }
             DomainChange::SetNullable(nullable) => DomainAlteration::SetNullable(nullable),
