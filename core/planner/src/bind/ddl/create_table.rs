@@ -82,7 +82,8 @@ impl DdlBinder<'_, '_> {
             while let Some(like) = clauses.next_if(|like| like.position == at) {
                 likes.push((self.copy_like(like, &mut table)?, like.including));
             }
-            self.table_column_def(column, &mut table)?;
+            self.table_column_def(column, &mut table)
+                .map_err(|error| explain_own_sequence(error, create))?;
         }
         for like in clauses {
             likes.push((self.copy_like(like, &mut table)?, like.including));
@@ -377,6 +378,22 @@ impl DdlBinder<'_, '_> {
             )),
         }
     }
+}
+
+/// Replaces `error` with `0A000` if the relation that it misses is the sequence of a column of
+/// `create`. PostgreSQL creates such a sequence before it binds the defaults.
+fn explain_own_sequence(error: SqlError, create: &CreateTable) -> SqlError {
+    let is_identity = |option: &ColumnOption| matches!(option, ColumnOption::Identity { .. });
+    let is_missed = |column: &basalt_parser::ColumnDef| {
+        let end = format!("{}_{}_seq\" does not exist", create.name.name, column.name.value);
+        (serial_type(&column.data_type).is_some() || column.options.iter().any(is_identity))
+            && error.message.strip_suffix(&end).is_some_and(|start| start.ends_with(['"', '.']))
+    };
+    if error.state != SqlState::UndefinedTable || !create.columns.iter().any(is_missed) {
+        return error;
+    }
+    SqlError::unsupported("a default that names a sequence of the table being created")
+        .with_hint("Set the default with ALTER TABLE afterward.")
 }
 
 /// Returns `54011` if `count` exceeds the maximum number of columns in a table.
