@@ -144,9 +144,14 @@ impl Binder<'_> {
         (trial.aggregates, trial.allows_marks) = (Some(Vec::new()), true);
         trial.named_windows = at.named_windows;
         let subqueries = self.subqueries.len();
+        let passed = Vec::from_iter(self.outer.iter().map(|outer| outer.arguments.len()));
         let args = arguments.exprs.iter().map(|arg| self.expr(arg, &mut trial));
         let args = strip_void_params(args.collect::<SqlResult<_>>()?);
         self.subqueries.truncate(subqueries);
+        // An enclosing query would have to group by the columns that only the trial has read.
+        for (outer, count) in self.outer.iter_mut().zip(passed) {
+            outer.arguments.truncate(count);
+        }
         // The work doubles with each level of nested calls.
         self.charge_inlined_nodes(TRIAL_NODES + args.iter().map(Expr::node_count).sum::<usize>())?;
         Ok(args)
