@@ -214,6 +214,10 @@ impl Binder<'_> {
                     if let Some(error) = unsupported_reference(&name, at.scope) {
                         return Err(self.with_position(error, span));
                     }
+                    let has_table = |of: &Scope| of.tables.iter().any(|table| is_stored(table, of));
+                    if let Some(value) = self.outer_xmax(&name, has_table) {
+                        return Ok(value);
+                    }
                 }
                 Err(self.with_position(error, span))
             }
@@ -271,6 +275,10 @@ impl Binder<'_> {
                 && let Some(value) = self.outer_row_identifier(schema.as_deref(), &table_name)
             {
                 return value;
+            }
+            let has_table = |of: &Scope| of.table(schema.as_deref(), &table_name).is_some();
+            if let Some(value) = self.outer_xmax(&name.value, has_table) {
+                return Ok(value);
             }
             let [row @ .., _] = parts else {
                 return Err(SqlError::internal("qualified name has too few parts"));

@@ -116,6 +116,20 @@ impl Binder<'_> {
         self.row_identifier(&scope, first, |binder, index| binder.correlated_param(level, index))
     }
 
+    /// Binds `name` if it is the `xmax` of an enclosing `INSERT … RETURNING`. The name belongs to the
+    /// innermost enclosing scope that `has_table` accepts.
+    pub(super) fn outer_xmax(
+        &mut self,
+        name: &str,
+        has_table: impl Fn(&Scope) -> bool,
+    ) -> Option<Expr> {
+        let level = self.outer.iter().rposition(|outer| name == XMAX && has_table(&outer.scope))?;
+        let scope = self.outer[level].scope.clone();
+        let index = xmax_position(&scope)?;
+        self.require_system_column(&scope, 0);
+        Some(self.correlated_param(level, index))
+    }
+
     /// Binds the `ctid` of the table that starts at the column `first` of `scope`, or returns
     /// `None` if it is not a stored table. `column` returns a reference to a column of the scope.
     fn row_identifier(
