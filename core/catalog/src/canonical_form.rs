@@ -16,7 +16,7 @@ use basalt_ast::{
     Visit, Window,
 };
 use basalt_expr::operator::{LikeForm, like_name};
-use basalt_types::{SqlType, text_format};
+use basalt_types::{SqlType, stored_name, text_format};
 
 /// The depth of a definition up to which it gets PostgreSQL's parentheses. A deeper one keeps its
 /// own, so that its text stays within the limits of the parser.
@@ -156,7 +156,15 @@ impl Style {
     fn order(self, keys: &mut [OrderByExpr]) {
         for key in keys {
             self.key(&mut key.expr);
-            key.sort.take_if(|sort| *sort == SortOrder::Asc);
+            // The keywords, unlike the operators, do not depend on the search path.
+            key.sort = match key.sort.take() {
+                Some(SortOrder::Asc) => None,
+                Some(SortOrder::Using(op)) if op.built_in_name() == Some("<") => None,
+                Some(SortOrder::Using(op)) if op.built_in_name() == Some(">") => {
+                    Some(SortOrder::Desc)
+                }
+                other => other,
+            };
             match key.sort {
                 None => _ = key.nulls_first.take_if(|is_first| !*is_first),
                 Some(SortOrder::Desc) => _ = key.nulls_first.take_if(|is_first| *is_first),
@@ -536,8 +544,9 @@ fn expansion(expr: &mut Expr) -> Option<Expr> {
     })
 }
 
-/// Like [`expansion`], for the predicates that PostgreSQL's parser replaces with operators.
-fn predicate_expansion(expr: &mut Expr) -> Option<Expr> {
+/// Returns the operators by which PostgreSQL's parser replaces the predicate `expr`, or `None` if
+/// it stays as it is. The result has taken the operands of `expr`.
+pub fn predicate_expansion(expr: &mut Expr) -> Option<Expr> {
     let not = |operand: Expr| Expr::Not(Box::new(operand));
     Some(match expr {
         Expr::Between { expr, low, high, negated } if !has_between(expr) => {
@@ -730,7 +739,8 @@ fn cast(expr: Expr, data_type: TypeName) -> Expr {
     Expr::Cast { expr: Box::new(expr), data_type: Box::new(data_type) }
 }
 
-fn binary(left: Expr, op: &'static str, right: Expr) -> Expr {
+/// Returns `left op right`, for an operator without a schema.
+pub fn binary(left: Expr, op: &'static str, right: Expr) -> Expr {
     Expr::BinaryOp { left: Box::new(left), op: Operator::new(op), right: Box::new(right) }
 }
 
@@ -792,6 +802,37 @@ fn class(expr: &Expr) -> Option<Class> {
         | Expr::Collate { .. } => Class::Loose,
         _ => return None,
     })
+}
+
+/// Puts the operands of `node` in parentheses wherever one of two adjacent operators is a
+/// [reference](stored_name). Such an operator is shown with or without its schema, and the two
+/// forms differ in precedence. It is a visitor of [`Visit::visit`].
+pub fn enclose_operands(node: NodeMut<'_>) {
+    let NodeMut::Expr(parent) = node else { return };
+    if matches!(class(parent), None | Some(Class::And | Class::Or | Class::Not)) {
+        return;
+    }
+    let (outer, mut is_first) = (referenced_operator(parent).cloned(), true);
+    parent.visit_children(&mut |child| {
+        let NodeMut::Expr(operand) = child else { return false };
+        // An implicit cast is absent from the text that is run.
+        if matches!(operand, Expr::ImplicitCast { .. }) {
+            return true;
+        }
+        // A chain of one operator associates to the left in both forms.
+        let is_safe = std::mem::take(&mut is_first) || outer.is_none();
+        if class(operand).is_some() && !(is_safe && referenced_operator(operand) == outer.as_ref())
+        {
+            parenthesize(operand);
+        }
+        false
+    });
+}
+
+/// Returns the operator of `expr` if it is a reference to that of an extension.
+fn referenced_operator(expr: &Expr) -> Option<&Operator> {
+    let (Expr::BinaryOp { op, .. } | Expr::Quantified { op, .. }) = expr else { return None };
+    op.schema.as_deref().and_then(stored_name::qualifier_oid).map(|_| op)
 }
 
 /// Returns whether an operator of the class `own` needs no parentheses as an operand of `parent`.

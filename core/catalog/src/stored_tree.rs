@@ -19,8 +19,9 @@
 //!   SELECT t.b AS a FROM public.t AS t (k) JOIN public.s USING (k)
 //! ```
 //!
-//! PostgreSQL's `ruleutils.c` solves the same problem in the same way. Functions and types stay
-//! [references](basalt_types::stored_name), whose display depends on the search path.
+//! PostgreSQL's `ruleutils.c` solves the same problem in the same way. Functions, types and the
+//! operators of extensions stay [references](basalt_types::stored_name), whose display depends on
+//! the search path.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -46,8 +47,6 @@ use crate::unique_aliases::{self, unused_name};
 pub trait Objects {
     fn relation(&self, id: TableId) -> Option<TableRef>;
     fn user_type(&self, oid: u32) -> Option<Arc<TypeDef>>;
-    /// Returns the schema of the installed extension that has the member `oid`.
-    fn extension_schema(&self, oid: u32) -> Option<String>;
 }
 
 impl Objects for Catalog {
@@ -57,10 +56,6 @@ impl Objects for Catalog {
 
     fn user_type(&self, oid: u32) -> Option<Arc<TypeDef>> {
         self.types.by_oid(oid).cloned()
-    }
-
-    fn extension_schema(&self, oid: u32) -> Option<String> {
-        self.extension_of(oid).map(|def| def.schema.clone())
     }
 }
 
@@ -404,12 +399,6 @@ impl<'a> Naming<'a> {
                     {
                         name.clone_from(new);
                     }
-                }
-            }
-            NodeMut::Operator(operator) => {
-                let member = operator.schema.as_deref().and_then(stored_name::qualifier_oid);
-                if let Some(schema) = member.and_then(|oid| self.objects.extension_schema(oid)) {
-                    operator.schema = Some(schema.into());
                 }
             }
             _ => {}

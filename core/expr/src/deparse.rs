@@ -9,7 +9,8 @@
 //!   price > 0::numeric AND state <> 'sold'::text
 //! ```
 //!
-//! Except in plans, a user-defined type appears as a [reference by OID](stored_name).
+//! Except in plans, a user-defined type or an operator of an extension appears as a
+//! [reference by OID](stored_name).
 
 use basalt_base::TableId;
 use basalt_types::collation::Collation;
@@ -19,6 +20,7 @@ use basalt_types::{Datum, SqlType, quote_identifier, stored_name, text_format, t
 use super::expansion::{Expansion, ExpansionKind};
 use super::function::{ANY, Body, Function};
 use super::functions::BOOL_OUTPUT;
+use super::functions::extensions::{FOLD, FOLD_ARRAY, FOLDING_FUNCTIONS, hstore};
 use super::functions::{json, point, record};
 use super::operator::{self, LikeForm};
 use super::tree::{CompareOp, Expr, Truth};
@@ -75,6 +77,11 @@ impl Deparser<'_> {
     /// Returns the SQL text of `expr` as an operand of `parent`, parenthesized if necessary.
     fn operand(&self, expr: &Expr, parent: Option<&Expr>) -> String {
         if let Expr::Collate { input, explicit: false, .. } = expr {
+            return self.operand(input, parent);
+        }
+        if self.style != DeparseStyle::Plan
+            && let Some(input) = parent.and_then(|call| folded_argument(expr, call))
+        {
             return self.operand(input, parent);
         }
         let text = self.bare(expr);
@@ -134,18 +141,29 @@ impl Deparser<'_> {
             Expr::Call { function, args } if matches!(function.body, Body::User(_)) => {
                 format!("{}({})", self.function_name(function), self.list(args, expr))
             }
+            // The type checker adds the third argument.
+            Expr::Call { function, args }
+                if function.oid == hstore::POPULATE_RECORD && self.style != DeparseStyle::Plan =>
+            {
+                format!("{}({})", self.function_name(function), self.list(&args[..2], expr))
+            }
             Expr::Call { function, args } if takes_any_types(function) => {
                 format!("{}({})", function.name, self.untyped_arguments(function, args))
             }
             Expr::Call { function, args } => match (operator_name(function), args.as_slice()) {
-                (Some(op), [left, right]) => infix(left, op, right),
+                (Some(op), [left, right]) => {
+                    infix(left, &self.operator(op, Extension::of_oid(function.listed_oid())), right)
+                }
                 (Some(op), [operand]) => format!("{op} {}", sub(operand)),
                 (_, args) => self.special_call(function.name, args, expr).unwrap_or_else(|| {
                     let args: Vec<String> = args.iter().map(text).collect();
                     format!("{}({})", self.function_name(function), args.join(", "))
                 }),
             },
-            Expr::Compare { op, left, right } => infix(compared(left), op.name(), compared(right)),
+            Expr::Compare { op, left, right } => {
+                let op = self.operator(op.name(), left.ty().operator_extension());
+                infix(compared(left), &op, compared(right))
+            }
             Expr::Cast { input, ty, typmod, .. } => {
                 let (text, name) = (sub(input), self.type_name(*ty, *typmod));
                 self.with_modifier(input, *ty, *typmod).unwrap_or_else(|| self.cast(&text, &name))
@@ -183,13 +201,14 @@ impl Deparser<'_> {
             Expr::Least { args, .. } => format!("LEAST({})", self.list(args, expr)),
             Expr::NullIf { left, right } => format!("NULLIF({}, {})", sub(left), sub(right)),
             Expr::InList { input, list, negated } => {
-                self.in_list(&text(input), expr, list, *negated)
+                self.in_list(&text(input), input.ty(), expr, list, *negated)
             }
             Expr::Like { input, pattern, escape, negated, case_insensitive } => {
                 let op = operator::like_name(LikeForm {
                     negated: *negated,
                     case_insensitive: *case_insensitive,
                 });
+                let op = self.operator(op, input.ty().operator_extension());
                 let pattern = match escape {
                     Some(escape) => format!("like_escape({}, {})", sub(pattern), sub(escape)),
                     None => sub(pattern),
@@ -198,7 +217,8 @@ impl Deparser<'_> {
             }
             Expr::AnyArray { left, op, array, all } => {
                 let word = if *all { "ALL" } else { "ANY" };
-                format!("{} {} {word} ({})", text(left), op.name(), sub(array))
+                let op = self.operator(op.name(), op.extension(left.ty()));
+                format!("{} {op} {word} ({})", text(left), sub(array))
             }
             Expr::Array { elements, .. } => format!("ARRAY[{}]", self.list(elements, expr)),
             Expr::Subscript { array, subscript, .. } => {
@@ -300,6 +320,14 @@ impl Deparser<'_> {
         } else {
             quote_identifier(function.name)
         }
+    }
+
+    /// Returns the operator `name`, which belongs to `extension` or is built in.
+    fn operator(&self, name: &str, extension: Option<Extension>) -> String {
+        stored_name::extension_operator(
+            name,
+            extension.filter(|_| self.style != DeparseStyle::Plan),
+        )
     }
 
     fn object_name(&self, oid: u32, name: &str) -> String {
@@ -409,18 +437,23 @@ impl Deparser<'_> {
 
     /// Returns the SQL text of `input [NOT] IN (list)` as an ANY or ALL comparison with an array,
     /// or as a plain comparison for a single element. `input` is the already deparsed left operand,
-    /// and `expr` is the whole IN expression.
-    fn in_list(&self, input: &str, expr: &Expr, list: &[Expr], negated: bool) -> String {
+    /// `ty` is its type, and `expr` is the whole IN expression.
+    fn in_list(
+        &self,
+        input: &str,
+        ty: SqlType,
+        expr: &Expr,
+        list: &[Expr],
+        negated: bool,
+    ) -> String {
         let op = if negated { CompareOp::Ne } else { CompareOp::Eq }.name();
+        let op = self.operator(op, ty.operator_extension());
         if let [one] = list {
             return format!("{input} {op} {}", self.operand(one, Some(expr)));
         }
         let word = if negated { "ALL" } else { "ANY" };
         // Values compared with a `varchar` have that type too, and their array is cast as a whole.
-        let is_varchar = expr
-            .children()
-            .first()
-            .is_some_and(|input| input.ty().uncollated() == SqlType::Varchar);
+        let is_varchar = ty.uncollated() == SqlType::Varchar;
         let texts = list.iter().map(|value| match value {
             Expr::Constant { value, ty: SqlType::Text } if is_varchar => Some(value),
             _ => None,
@@ -467,7 +500,23 @@ impl Deparser<'_> {
 fn operator_name(function: &Function) -> Option<&'static str> {
     match arrays::COMPARISONS.iter().find(|(_, name)| *name == function.name) {
         Some((operator, _)) => Some(operator),
+        // The parser does not accept a prefix operator with a schema.
+        None if function.args.len() == 1 && Extension::of_oid(function.oid).is_some() => None,
         None => operator::name_of(function),
+    }
+}
+
+/// Returns the `citext` value or array that was written as an argument of `call`, if `argument` is
+/// its implicit conversion to lowercase. PostgreSQL has no function for that conversion.
+fn folded_argument<'e>(argument: &'e Expr, call: &Expr) -> Option<&'e Expr> {
+    match (argument, call) {
+        (Expr::Call { function: inner, args }, Expr::Call { function: outer, .. })
+            if [FOLD, FOLD_ARRAY].contains(&inner.oid)
+                && FOLDING_FUNCTIONS.contains(&outer.name) =>
+        {
+            args.first()
+        }
+        _ => None,
     }
 }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use basalt_types::SqlType;
-use basalt_types::extension::ExtensionSet;
+use basalt_types::extension::{Extension, ExtensionSet};
 use basalt_types::sql_type::RANGE_FAMILIES;
 
 use super::function::{self, Function};
@@ -37,6 +37,15 @@ impl OperatorAction {
             OperatorAction::Like { negated, case_insensitive } => {
                 like_name(LikeForm { negated: *negated, case_insensitive: *case_insensitive })
             }
+        }
+    }
+
+    /// Returns the extension that provides the operator whose left operand has the type `left`, or
+    /// `None` if it is built in.
+    pub fn extension(&self, left: SqlType) -> Option<Extension> {
+        match self {
+            OperatorAction::Call(function) => Extension::of_oid(function.listed_oid()),
+            OperatorAction::Compare(_) | OperatorAction::Like { .. } => left.operator_extension(),
         }
     }
 }

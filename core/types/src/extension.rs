@@ -123,6 +123,12 @@ impl SqlType {
     pub fn extension(self) -> Option<Extension> {
         Extension::of_oid(self.info().oid)
     }
+
+    /// Returns the extension that provides the type's comparison operators, if any. Those of an
+    /// array type are built in.
+    pub fn operator_extension(self) -> Option<Extension> {
+        self.extension().filter(|_| self.element().is_none())
+    }
 }
 
 /// An extension that is installed in a database.

@@ -10,7 +10,8 @@
 //!   shown     shop.next_code('new'::shop.state)           if shop is not on the search path
 //! ```
 //!
-//! Only the OID identifies the object. The name may be one that it had earlier.
+//! Only the OID identifies the object. The name may be one that it had earlier. An operator
+//! has an OID of its extension, as in `OPERATOR("$11000".=)`.
 //!
 //! A literal of an OID alias type has the OID in place of the name, and always a cast:
 //! `'16390'::regclass`, `'{16390,16395}'::regclass[]`, or `'16388[]'::regtype` for an array type.
@@ -21,6 +22,7 @@ use basalt_base::TableId;
 
 use super::array::ArrayDims;
 use super::collation::CollationDef;
+use super::extension::Extension;
 use super::quoted_tokens::quoted_tokens;
 use super::{SqlType, array_text, quote_identifier, typmod};
 
@@ -58,11 +60,16 @@ pub fn type_name(ty: SqlType, typmod: i32) -> String {
     }
 }
 
-/// Returns the operator `name` for values of `ty`, in a form that any search path finds.
+/// Returns the comparison operator `name` for values of `ty`, in a form that any search path finds.
 pub fn operator(name: &str, ty: SqlType) -> String {
-    match ty {
-        SqlType::Citext => format!("OPERATOR({}.{name})", qualifier(ty.info().oid)),
-        _ => name.to_owned(),
+    extension_operator(name, ty.operator_extension())
+}
+
+/// Returns the operator `name`, as a reference if it belongs to an `extension`.
+pub fn extension_operator(name: &str, extension: Option<Extension>) -> String {
+    match extension {
+        Some(extension) => format!("OPERATOR({}.{name})", qualifier(extension.first_oid())),
+        None => name.to_owned(),
     }
 }
 
@@ -88,7 +95,10 @@ pub fn referenced_oids(text: &str) -> impl Iterator<Item = u32> {
 }
 
 /// Replaces each reference in `text` with `name(oid)`, or with its stored name if that is `None`.
+/// A reference to an operator becomes its plain name.
 pub fn display(text: &str, name: impl Fn(u32) -> Option<String>) -> String {
+    let plain = with_operator_schemas(text, |_| None);
+    let text = plain.as_str();
     let (mut result, mut from) = (String::with_capacity(text.len()), 0);
     for found in references(text) {
         let Some(before) = text.get(from..found.start) else { continue };
@@ -97,6 +107,42 @@ pub fn display(text: &str, name: impl Fn(u32) -> Option<String>) -> String {
         from = found.name.end;
     }
     result + &text[from..]
+}
+
+/// Qualifies each operator that `text` refers to with `schema(oid)`, or replaces the reference with
+/// the operator's plain name if that is `None`.
+pub fn with_operator_schemas(text: &str, schema: impl Fn(u32) -> Option<String>) -> String {
+    let (mut result, mut from) = (String::with_capacity(text.len()), 0);
+    for Range { start, .. } in quoted_tokens(text) {
+        let before = text.get(from..start).and_then(|before| before.strip_suffix("OPERATOR("));
+        let Some(before) = before else { continue };
+        let Some((oid, name, following)) = split_operator(&text[start..]) else { continue };
+        result.push_str(before);
+        from = text.len() - following.len();
+        match schema(oid) {
+            Some(schema) => result += &format!("OPERATOR({}.{name})", quote_identifier(&schema)),
+            // PostgreSQL prints an unqualified `= ANY (subquery)` as `IN (subquery)`.
+            None if name == "=" && starts_with_any_subquery(following) => {
+                result.push_str("IN");
+                from += " ANY".len();
+            }
+            None => result.push_str(name),
+        }
+    }
+    result + &text[from..]
+}
+
+/// Splits `text` into the OID, the operator's name and the rest, if it starts like `"$11000".=)`.
+fn split_operator(text: &str) -> Option<(u32, &str, &str)> {
+    let (digits, rest) = text.strip_prefix(PREFIX)?.split_once('"')?;
+    let (name, following) = rest.strip_prefix('.')?.split_once(')')?;
+    let is_symbol = !name.is_empty() && name.chars().all(|c| "+-*/<>=~!@#%^&|`?".contains(c));
+    is_symbol.then_some((digits.parse().ok()?, name, following))
+}
+
+fn starts_with_any_subquery(text: &str) -> bool {
+    let operand = text.strip_prefix(" ANY (").unwrap_or_default().trim_start();
+    operand.starts_with("SELECT ") || operand.starts_with("WITH ")
 }
 
 /// Returns `text` with `new(oid)` in place of the OID of each reference, and of each literal such as
@@ -280,6 +326,15 @@ mod tests {
             assert_eq!(display(&shown, |_| Some("g".into())), format!("{text}, g('t'::regclass)"));
             assert_eq!(with_oids(&stored, |_| 8), format!("{text}, \"$8\".f('8'::regclass)"));
         }
+    }
+
+    #[test]
+    fn operators_are_shown_with_or_without_a_schema() {
+        let equals = operator("=", SqlType::Citext);
+        let text = format!("a {equals} '{equals}' OR a {equals} ANY (SELECT b)");
+        assert_eq!(display(&text, |_| None), format!("a = '{equals}' OR a IN (SELECT b)"));
+        let shown = format!("a OPERATOR(s.=) '{equals}' OR a OPERATOR(s.=) ANY (SELECT b)");
+        assert_eq!(with_operator_schemas(&text, |_| Some("s".into())), shown);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use basalt_types::{Datum, Record, SqlType};
 use super::{CastContext, ExprBuilder};
 use crate::cast;
 use crate::function::{self, Function};
-use crate::functions::extensions::{FOLD, FOLD_ARRAY, hstore};
+use crate::functions::extensions::{FOLD, FOLD_ARRAY, FOLDING_FUNCTIONS, hstore};
 use crate::operator::{Operator, OperatorAction};
 use crate::overload;
 use crate::tree::{CompareOp, Expr};
@@ -35,8 +35,7 @@ pub(super) fn with_folded_elements(name: &str, args: Vec<Expr>) -> SqlResult<Vec
         "array_remove" | "array_replace" => {
             Err(SqlError::unsupported(format_args!("{name}() for citext")))
         }
-        "array_position" | "array_positions" | "arraycontained" | "arraycontains"
-        | "arrayoverlap" | "width_bucket" => args.into_iter().map(fold).collect(),
+        _ if FOLDING_FUNCTIONS.contains(&name) => args.into_iter().map(fold).collect(),
         _ => Ok(args),
     }
 }

@@ -4,16 +4,43 @@
 //! The exception is the operators and functions of `citext` that also exist for `text`. PostgreSQL
 //! silently uses the latter if it does not find the former.
 
-use basalt_ast::QualifiedName;
+use basalt_ast::{self as ast, Operator, QualifiedName};
 use basalt_base::{SqlError, SqlResult};
-use basalt_expr::{CastContext, Expr, function};
+use basalt_expr::aggregate::{is_aggregate, resolve_aggregate};
+use basalt_expr::{CastContext, Expr, function, overload};
 use basalt_plan::catalog::Relation;
 use basalt_sysviews::virtual_table;
 use basalt_types::SqlType;
-use basalt_types::extension::{Extension, ExtensionDef};
+use basalt_types::extension::{Extension, ExtensionDef, ExtensionSet};
 
-use super::Binder;
+use super::{Binder, ExprBinder};
 use crate::system_relation;
+
+/// Returns whether `citext` overloads the built-in function or aggregate `name`.
+fn has_citext_variant(name: &str) -> bool {
+    matches!(name, "max" | "min")
+        || super::expr::function::is_built_in(name)
+            && function::of_extensions()
+                .any(|of| of.name == name && Extension::of_oid(of.oid) == Some(Extension::Citext))
+}
+
+/// Returns the OID of the function or aggregate of `citext` that `name` means for arguments of the
+/// `types`, if it means one.
+pub(super) fn citext_variant(
+    name: &str,
+    types: &[SqlType],
+    installed: ExtensionSet,
+) -> Option<u32> {
+    if !types.contains(&SqlType::Citext) {
+        return None;
+    }
+    let oid = if is_aggregate(name) {
+        resolve_aggregate(name, types).ok()?.oid
+    } else {
+        overload::resolve_function(name, types, installed).ok()?.oid
+    };
+    (Extension::of_oid(oid) == Some(Extension::Citext)).then_some(oid)
+}
 
 impl Binder<'_> {
     pub(super) fn installed_extension(&self, extension: Extension) -> Option<&ExtensionDef> {
@@ -63,6 +90,43 @@ impl Binder<'_> {
         self.exprs.binary(name, left, right)
     }
 
+    /// Builds `left name right`, where the operator `name` has the schema of `op`.
+    pub(super) fn binary_in_schema(
+        &mut self,
+        op: &Operator,
+        name: &str,
+        left: Expr,
+        right: Expr,
+    ) -> SqlResult<Expr> {
+        match op.built_in_name() {
+            Some(_) => self.visible_binary(name, left, right),
+            None => self.exprs.binary(name, left, right),
+        }
+    }
+
+    /// Returns a reference to the `citext` function that `call` means, if its name has the
+    /// extension's schema and a user-defined function in that schema has the same name.
+    pub(super) fn overloaded_citext_function(
+        &mut self,
+        call: &ast::Function,
+        at: &ExprBinder<'_>,
+    ) -> SqlResult<Option<QualifiedName>> {
+        let name = &call.name;
+        if name.schema.is_none()
+            || !self.is_in_extension(name, Extension::Citext)
+            || !has_citext_variant(&name.name)
+            || self.sql_functions(name).is_empty()
+        {
+            return Ok(None);
+        }
+        let types = Vec::from_iter(self.trial_arguments(&call.args, at)?.iter().map(Expr::ty));
+        let oid = citext_variant(&name.name, &types, self.exprs.installed);
+        Ok(oid.map(|oid| QualifiedName {
+            span: name.span,
+            ..QualifiedName::resolved(oid, &name.name)
+        }))
+    }
+
     /// Applies [`Binder::visible_operand`] to `args` if the built-in function or aggregate `name`
     /// has forms for both `text` and `citext`, or is `NULLIF`.
     pub(super) fn visible_arguments(
@@ -70,13 +134,7 @@ impl Binder<'_> {
         name: &QualifiedName,
         args: Vec<Expr>,
     ) -> SqlResult<Vec<Expr>> {
-        let has_both_forms = || {
-            matches!(&*name.name, "max" | "min" | "nullif")
-                || super::expr::function::is_built_in(&name.name)
-                    && function::of_extensions().any(|of| {
-                        of.name == name.name && Extension::of_oid(of.oid) == Some(Extension::Citext)
-                    })
-        };
+        let has_both_forms = || name.name == "nullif" || has_citext_variant(&name.name);
         let has_citext = args.iter().any(|arg| arg.ty() == SqlType::Citext);
         if name.schema.is_some() || !has_citext || !has_both_forms() {
             return Ok(args);
@@ -87,7 +145,7 @@ impl Binder<'_> {
     fn is_citext_hidden(&self) -> SqlResult<bool> {
         let Some(def) = self.installed_extension(Extension::Citext) else { return Ok(false) };
         let is_definition = self.context.definition.is_some();
-        // A dump has an empty search path, and may not qualify the operators in its definitions.
+        // A dump has an empty search path, and cannot qualify operators such as that of `NULLIF`.
         // The statement that fills a materialized view has a stored query too.
         let is_stored = is_definition && !self.context.checks_function_bodies
             || self.has_resolved_names()

@@ -15,15 +15,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_ast::{
-    Arguments, Expr, Function, LikeKind, Node, NodeMut, QualifiedName, SelectItem, SetExpr, Span,
-    TypeName, Value, Visit,
+    Arguments, Expr, Function, LikeKind, Node, NodeMut, QualifiedName, Query, SelectItem, SetExpr,
+    Span, TypeName, Value, Visit,
 };
 use basalt_expr::aggregate::{is_aggregate, resolve_aggregate};
 use basalt_expr::operator::{LikeForm, OperatorAction, like_name};
 use basalt_expr::{CastContext, cast, overload};
 use basalt_fiber::preemption::charge;
 use basalt_parser::parse_expression;
-use basalt_types::extension::{Extension, ExtensionDef, ExtensionSet};
+use basalt_types::extension::ExtensionSet;
 use basalt_types::function_def::DomainRef;
 use basalt_types::{SqlType, stored_name, text_format};
 
@@ -69,6 +69,8 @@ pub(super) struct ExprTypes {
     values: BTreeMap<ExprKey, ValueType>,
     /// The position of the argument that each sort key of a `DISTINCT` aggregate equals.
     sort_keys: BTreeMap<ExprKey, usize>,
+    /// The type of the first column of each subquery, by the range of its token numbers.
+    subqueries: BTreeMap<(u32, u32), SqlType>,
     /// The target of each written argument of a user-defined routine, by the token of its name.
     pub calls: BTreeMap<u32, Vec<Target>>,
 }
@@ -76,6 +78,11 @@ pub(super) struct ExprTypes {
 impl ExprTypes {
     pub fn insert(&mut self, expr: &Expr, ty: ValueType) {
         self.values.extend(key(expr).map(|key| (key, ty)));
+    }
+
+    pub fn insert_subquery(&mut self, query: &Query, ty: SqlType) {
+        let span = Node::Query(query).span();
+        self.subqueries.insert((span.start, span.end), ty);
     }
 
     pub fn insert_sort_key(&mut self, expr: &Expr, position: usize) {
@@ -87,7 +94,7 @@ impl ExprTypes {
 /// of its descendants has been changed.
 pub(super) struct CastWriter {
     types: ExprTypes,
-    installed: ExtensionSet,
+    pub installed: ExtensionSet,
     /// The tokens of the literals of OID alias types that are stored with their own cast.
     object_literals: BTreeSet<u32>,
     /// The tokens of the column names that cannot be mistaken for the name of an output column.
@@ -113,8 +120,13 @@ impl CastWriter {
         self.types.values.get(&key(expr)?).copied()
     }
 
-    fn type_of(&self, expr: &Expr) -> Option<SqlType> {
+    pub fn type_of(&self, expr: &Expr) -> Option<SqlType> {
         self.value_type(expr).map(|value| value.ty)
+    }
+
+    pub fn first_column_type(&self, subquery: &Query) -> Option<SqlType> {
+        let span = Node::Query(subquery).span();
+        self.types.subqueries.get(&(span.start, span.end)).copied()
     }
 
     /// Returns the tree for the stored `text` of a type's name, without token numbers.
@@ -140,7 +152,7 @@ impl CastWriter {
     }
 
     /// Marks the conversion of `expr` to the base type `to`, unless it has that type.
-    fn convert(&mut self, expr: &mut Expr, to: SqlType) {
+    pub fn convert(&mut self, expr: &mut Expr, to: SqlType) {
         let (Some(from), to) = (self.value_type(expr), to.uncollated()) else { return };
         let is_implicit = cast::can_coerce(from.ty, to, CastContext::Implicit);
         if from.ty == SqlType::Unknown {
@@ -156,35 +168,6 @@ impl CastWriter {
         if has_name(to) && !self.object_literals.contains(&token) {
             normalize_literal(expr, to.uncollated());
             self.wrap(expr, stored_name::type_name(to.uncollated(), -1));
-        }
-    }
-
-    /// Replaces the schema in `OPERATOR(schema.name)` by a reference to the extension that provides
-    /// the operator. The operand types decide, because several `extensions` can share a schema.
-    pub fn resolve_operator_schema(&self, expr: &mut Expr, extensions: &[ExtensionDef]) {
-        let (op, left, right) = match expr {
-            Expr::BinaryOp { left, op, right } if op.schema.is_some() => {
-                (op, self.type_of(left), self.type_of(right))
-            }
-            Expr::Quantified { left, op, right, .. } if op.schema.is_some() => {
-                (op, self.type_of(left), self.type_of(right).and_then(|ty| ty.element()))
-            }
-            _ => return,
-        };
-        let Some(left) = left else { return };
-        let right = right.unwrap_or(SqlType::Unknown);
-        let found = overload::resolve_operator(&op.name, Some(left), right, self.installed);
-        let Ok(operator) = found else { return };
-        let provider = match operator.action {
-            OperatorAction::Call(function) => Extension::of_oid(function.oid),
-            _ => None,
-        };
-        let provider = provider.or(operator.left.and_then(|ty| ty.extension()));
-        let def = extensions.iter().find(|def| Some(def.extension) == provider);
-        if let Some(def) = def
-            && op.schema.as_deref() == Some(def.schema.as_str())
-        {
-            op.schema = Some(format!("${}", def.extension.first_oid()).into());
         }
     }
 
@@ -298,15 +281,7 @@ impl CastWriter {
             return self.binary(input, "=", only);
         }
         // An item that reads a column is compared by its own operator.
-        let mut is_constant = true;
-        for item in list.iter() {
-            Node::Expr(item).walk(&mut |node| {
-                use Expr::{CompoundIdentifier, Identifier, Star, Subquery};
-                let Node::Expr(part) = node else { return };
-                is_constant &=
-                    !matches!(part, Identifier(_) | CompoundIdentifier(_) | Star(_) | Subquery(_));
-            });
-        }
+        let is_constant = !list.iter().any(reads_column);
         let types = [&*input].into_iter().chain(list.iter()).map(|item| self.type_of(item));
         let common = types.collect::<Option<Vec<SqlType>>>().filter(|_| is_constant);
         let common = common.and_then(|types| overload::common_type("IN", &types).ok());
@@ -486,13 +461,7 @@ impl CastWriter {
             && has_name(*ty)
         {
             let mut elements = arguments.exprs.split_off(first);
-            for element in &mut elements {
-                // Nothing else gives the elements of the new array their type.
-                if let Expr::ImplicitCast { expr, data_type } = element {
-                    *element =
-                        Expr::Cast { expr: Box::new(expr.take()), data_type: data_type.clone() };
-                }
-            }
+            make_casts_explicit(&mut elements);
             arguments.exprs.push(Expr::Array(elements));
             arguments.variadic = true;
         }
@@ -573,6 +542,27 @@ impl CastWriter {
             SetExpr::Values(_) | SetExpr::Dml(_) => false,
         }
     }
+}
+
+/// Makes the implicit casts of `elements` explicit, because nothing else gives a new array of them
+/// its type.
+pub(super) fn make_casts_explicit(elements: &mut [Expr]) {
+    for element in elements {
+        if let Expr::ImplicitCast { expr, data_type } = element {
+            *element = Expr::Cast { expr: Box::new(expr.take()), data_type: data_type.clone() };
+        }
+    }
+}
+
+/// Returns whether `expr` contains a name or a subquery.
+pub(super) fn reads_column(expr: &Expr) -> bool {
+    let mut is_found = false;
+    Node::Expr(expr).walk(&mut |node| {
+        use Expr::{CompoundIdentifier, Identifier, Star, Subquery};
+        let Node::Expr(part) = node else { return };
+        is_found |= matches!(part, Identifier(_) | CompoundIdentifier(_) | Star(_) | Subquery(_));
+    });
+    is_found
 }
 
 /// Returns whether a value can be cast to `ty` in SQL text.

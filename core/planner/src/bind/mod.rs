@@ -27,6 +27,7 @@ mod ddl;
 mod dml;
 mod expr;
 mod extension;
+mod extension_references;
 mod implicit_casts;
 mod name_precedence;
 mod partition_recursion;

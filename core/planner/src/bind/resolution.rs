@@ -18,7 +18,6 @@ use basalt_expr::{CastContext, Expr};
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_types::SqlType;
 use basalt_types::composite::CompositeType;
-use basalt_types::extension::Extension;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::stored_name;
@@ -123,12 +122,6 @@ impl Objects for CatalogObjects<'_> {
 
     fn user_type(&self, oid: u32) -> Option<Arc<TypeDef>> {
         self.0.user_type_by_oid(oid)
-    }
-
-    fn extension_schema(&self, oid: u32) -> Option<String> {
-        let mut installed = self.0.extensions().iter();
-        let def = installed.find(|def| Some(def.extension) == Extension::of_oid(oid))?;
-        Some(def.schema.clone())
     }
 }
 
@@ -410,6 +403,13 @@ impl Binder<'_> {
         };
         if let Some(resolution) = &mut self.resolution {
             resolution.types.insert(expr, ty);
+        }
+    }
+
+    /// Records that the first column of the subquery `query` has the type `ty`.
+    pub(super) fn record_subquery_type(&mut self, query: &ast::Query, ty: SqlType) {
+        if let Some(resolution) = &mut self.resolution {
+            resolution.types.insert_subquery(query, ty.uncollated());
         }
     }
 

@@ -13,6 +13,7 @@
 //! | a string that is an enum or composite value | that value |
 //! | `GROUP BY name`, for an output column | `GROUP BY 1` |
 //! | an argument or operand of another type | its [implicit cast](super::implicit_casts) |
+//! | an operator of an extension | a [reference](super::extension_references) |
 //! | a date or time, such as `'01/02/2020'` or `'today'` | `'2020-02-01'` |
 //!
 //! [`basalt_catalog::stored_tree`] converts the result back to plain SQL.
@@ -26,13 +27,14 @@ use basalt_ast::{
     TableSource, TableWithJoins, TargetTable, Value, Visit,
 };
 use basalt_base::{IndexId, SqlError, SqlResult, TableId};
+use basalt_catalog::canonical_form::enclose_operands;
 use basalt_catalog::ddl::dependency_on_name;
 use basalt_catalog::stored_tree::constant;
 use basalt_catalog::unique_aliases::unused_name;
 use basalt_expr::typecheck::tracked_literals::TrackedLiteral;
 use basalt_parser::parse_name;
 use basalt_plan::catalog::Relation;
-use basalt_types::extension::{Extension, ExtensionDef};
+use basalt_types::extension::Extension;
 use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::stored_name::{self, ObjectLiteral};
 use basalt_types::stored_tree::Dependency;
@@ -68,7 +70,6 @@ impl Binder<'_> {
             };
             literals.extend(stored.map(|stored| (tracked.positions.start, stored)));
         }
-        let extensions = self.context.catalog.extensions();
         let objects = literals.iter().filter(|(_, of)| matches!(of, Literal::Objects(..)));
         let objects = objects.map(|(token, _)| *token).collect();
         let types = std::mem::take(&mut resolution.types);
@@ -81,17 +82,15 @@ impl Binder<'_> {
         let mut casts = CastWriter::new(types, self.exprs.installed, objects, columns);
         // The output of a statement in a body gets its types from the table or the routine.
         let types_outputs = !matches!(definition, Definition::Body(_));
-        let mut rewriter = Rewriter::new(definition, resolution, literals, extensions);
+        let mut rewriter = Rewriter::new(definition, resolution, literals);
         definition.visit(&mut |mut node| {
             match &mut node {
-                NodeMut::Expr(expr) => {
-                    casts.resolve_operator_schema(expr, extensions);
-                    casts.expr(expr);
-                }
+                NodeMut::Expr(expr) => casts.expr_with_references(expr),
                 NodeMut::Query(query) if types_outputs => casts.outputs(&mut query.body),
                 NodeMut::Statement(Statement::Call(call)) => casts.function(call, None),
                 NodeMut::Table(table) => {
                     if let TableSource::Function { name, args, .. } = &mut table.source {
+                        casts.qualify_function(name, args);
                         casts.arguments(name, args);
                     }
                 }
@@ -99,6 +98,7 @@ impl Binder<'_> {
             }
             rewriter.rewrite(node);
         });
+        definition.visit(&mut enclose_operands);
         if rewriter.has_inexact_star {
             let feature = "storing the columns of JOIN USING over duplicate column names";
             return Err(SqlError::unsupported(feature).with_hint("Give the columns unique names."));
@@ -165,10 +165,9 @@ fn add_fields(ty: SqlType, dependencies: &mut Vec<Dependency>) {
 
 /// The state of rewriting one definition. The nodes that it creates have no token numbers, so the
 /// traversal does not rewrite them again.
-struct Rewriter<'a> {
+struct Rewriter {
     resolution: Resolution,
     literals: BTreeMap<u32, Literal>,
-    extensions: &'a [ExtensionDef],
     /// Whether the columns of all `FROM` items keep their present names, because some name is not
     /// qualified with the alias of a relation.
     fixes_names: bool,
@@ -182,13 +181,12 @@ struct Rewriter<'a> {
     has_inexact_star: bool,
 }
 
-impl<'a> Rewriter<'a> {
+impl Rewriter {
     fn new(
         definition: &mut Definition,
         resolution: Resolution,
         literals: BTreeMap<u32, Literal>,
-        extensions: &'a [ExtensionDef],
-    ) -> Rewriter<'a> {
+    ) -> Rewriter {
         let (mut names, mut aliases, mut relations) =
             (BTreeSet::new(), BTreeSet::new(), Vec::new());
         let mut fixes_names = resolution.has_unqualified_name;
@@ -234,7 +232,6 @@ impl<'a> Rewriter<'a> {
             displaced_aliases: displaced_aliases.collect(),
             resolution,
             literals,
-            extensions,
             fixes_names,
             relation_aliases,
             dependencies: Vec::new(),
@@ -280,15 +277,6 @@ impl<'a> Rewriter<'a> {
                     (star.qualifier, star.is_parenthesized) = (vec![self.alias(table)], false);
                 }
             }
-            NodeMut::Operator(operator) => {
-                // An operator still has the name of its schema only if its operand types were not
-                // recorded, as in `ORDER BY … USING`.
-                let is_in_schema =
-                    |def: &&ExtensionDef| operator.schema.as_deref() == Some(&def.schema);
-                if let Some(def) = self.extensions.iter().find(is_in_schema) {
-                    operator.schema = Some(format!("${}", def.extension.first_oid()).into());
-                }
-            }
             NodeMut::Name(name) => {
                 // A database can be renamed or copied.
                 name.database = None;
@@ -305,7 +293,7 @@ impl<'a> Rewriter<'a> {
                     ident.quote_as_needed();
                 }
             }
-            NodeMut::Span(_) => {}
+            NodeMut::Operator(_) | NodeMut::Span(_) => {}
         }
     }
 

@@ -7,10 +7,10 @@ use basalt_cluster::ring::RingState;
 use basalt_expr::Expr;
 use basalt_expr::deparse::{DeparseStyle, Deparser};
 use basalt_types::index_options::RelationOption;
-use basalt_types::quote_identifier;
 use basalt_types::schema::{
     CheckDef, ColumnIndex, Deferral, ForeignKeyDef, IndexColumn, ReferentialAction, TableDef,
 };
+use basalt_types::{quote_identifier, stored_name};
 
 use super::{IndexInfo, visible_indexes};
 
@@ -214,11 +214,10 @@ fn key_constraint(table: &TableDef, index: &IndexInfo<'_>, style: DeparseStyle) 
 fn exclusion_constraint(table: &TableDef, index: &IndexInfo<'_>, style: DeparseStyle) -> String {
     let name = |column| index_deparse::deparse_key(table, column, style);
     let operators = index.exclusion.iter().flat_map(|exclusion| &exclusion.elements);
-    let elements = index
-        .columns
-        .iter()
-        .zip(operators)
-        .map(|(key, of)| format!("{} WITH {}", name(key.column), of.operator));
+    let elements = index.columns.iter().zip(operators).map(|(key, of)| {
+        let ty = table.columns[usize::from(key.column)].ty;
+        format!("{} WITH {}", name(key.column), stored_name::operator(&of.operator, ty))
+    });
     let method = index.method_name;
     let mut text = format!("EXCLUDE USING {method} ({})", elements.collect::<Vec<_>>().join(", "));
     text += &include_clause(table, index, style);

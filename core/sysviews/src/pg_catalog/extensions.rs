@@ -53,6 +53,7 @@ pub(super) fn members() -> impl Iterator<Item = (u32, u32)> {
 pub(super) fn member_name(oid: u32) -> Option<String> {
     let name = SqlType::from_oid(oid).map(|ty| ty.info().sql_name);
     let name = name.or_else(|| function::by_oid(oid).map(|found| found.name));
+    let name = name.or_else(|| Some(AGGREGATES.iter().find(|of| of.oid == oid)?.name));
     let name = name.or_else(|| Some(virtual_table::of_extensions().find(|of| of.oid == oid)?.name));
     name.map(str::to_owned).or_else(|| operator_classes::inverted_name(oid))
 }

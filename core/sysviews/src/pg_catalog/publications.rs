@@ -10,6 +10,7 @@ use basalt_types::SqlType::{Bool, Int2Vector, Name, NameArray, Oid, Text};
 use basalt_types::schema::TableDef;
 use basalt_types::{Datum, SqlType, composite, text_format};
 
+use super::functions::stored_text::display_text;
 use super::table;
 use crate::virtual_table::{VirtualTable, VirtualTableContext, array, text, text_or_null};
 
@@ -113,7 +114,7 @@ fn covered_table_rows(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 [&def.name, &table.schema, &table.name].map(|name| text(name.as_str())).to_vec();
             row.extend([
                 array(columns.map(|(_, column)| text(column.name.as_str()))),
-                filter_text(table, entry),
+                text_or_null(stored_filter(table, entry).map(|filter| display_text(view, &filter))),
             ]);
             rows.push(row);
         }
@@ -129,10 +130,13 @@ fn covered_tables<'a>(
     covered.filter(|of| of.published_as.id == of.table.id).map(|of| (of.table, of.entry))
 }
 
+/// Returns the row filter of `entry` as stored text, or `None` if it has none.
+fn stored_filter(table: &TableDef, entry: &PublishedTable) -> Option<String> {
+    entry.condition(table).map(|all| deparse_expr(table, &all, DeparseStyle::Definition))
+}
+
 fn filter_text(table: &TableDef, entry: &PublishedTable) -> Datum {
-    text_or_null(
-        entry.condition(table).map(|all| deparse_expr(table, &all, DeparseStyle::Definition)),
-    )
+    text_or_null(stored_filter(table, entry))
 }
 
 fn column_numbers(table: &TableDef, entry: &PublishedTable) -> Datum {

@@ -20,6 +20,15 @@ const INT4: SqlType = SqlType::Int4;
 pub const FOLD: u32 = 11_012;
 /// The OID of the form of [`FOLD`] for arrays.
 pub const FOLD_ARRAY: u32 = 11_013;
+/// The array functions to whose `citext` arguments the type checker applies [`FOLD`].
+pub const FOLDING_FUNCTIONS: [&str; 6] = [
+    "array_position",
+    "array_positions",
+    "arraycontained",
+    "arraycontains",
+    "arrayoverlap",
+    "width_bucket",
+];
 
 pub static OPERATORS: TypeOperators =
     &[("~*", 11_010), ("~", 11_010), ("!~*", 11_011), ("!~", 11_011)];

@@ -15,7 +15,7 @@ use super::text_search::inspection::{dictionary, lexize};
 use crate::function::{Function, row};
 use crate::operator::TypeOperators;
 
-pub(crate) use citext::{FOLD, FOLD_ARRAY};
+pub(crate) use citext::{FOLD, FOLD_ARRAY, FOLDING_FUNCTIONS};
 
 const TEXT: SqlType = SqlType::Text;
 

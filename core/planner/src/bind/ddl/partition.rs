@@ -16,7 +16,7 @@ use basalt_parser::{
 use basalt_plan::Ddl;
 use basalt_types::partition::{BoundValue, PartitionBound, PartitionStrategy, RangeLimit};
 use basalt_types::schema::{ColumnDef, ColumnIndex, Distribution, TableDef, TableRef};
-use basalt_types::{Datum, memcomparable};
+use basalt_types::{Datum, memcomparable, stored_name};
 
 use super::DdlBinder;
 use crate::bind::ExprBinder;
@@ -231,6 +231,7 @@ impl DdlBinder<'_, '_> {
                 return without_position(error);
             }
             let column = deparse_key(parent, parent.partition_columns()[at], DeparseStyle::Pretty);
+            let column = stored_name::display(&column, |_| None);
             let ty = key.ty().info().sql_name;
             let message =
                 format!("specified value cannot be cast to type {ty} for column \"{column}\"");

@@ -76,7 +76,8 @@ impl Binder<'_> {
         call: &ast::Function,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let name = &call.name;
+        let variant = self.overloaded_citext_function(call, at)?;
+        let name = variant.as_ref().unwrap_or(&call.name);
         let aggregate = self.user_aggregate_value(call, name, at);
         if let Some(value) = aggregate.map_err(|error| self.with_position(error, name.span))? {
             return Ok(value);

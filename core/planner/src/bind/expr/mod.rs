@@ -117,7 +117,7 @@ impl Binder<'_> {
             }
             E::Exists(query) => self.exists(query, at),
             E::InSubquery { expr, subquery, negated } => {
-                self.in_subquery(expr, subquery, *negated, at)
+                self.in_subquery(expr, &Operator::new("="), subquery, *negated, at)
             }
             _ => self.predicate(expr, at),
         }
@@ -456,10 +456,7 @@ impl Binder<'_> {
     ) -> SqlResult<Expr> {
         let bound = self.expr(right, at)?;
         let right_is_text = matches!(bound, Expr::Constant { ty: SqlType::Unknown, .. });
-        let mut value = match op.built_in_name() {
-            Some(name) => self.visible_binary(name, left, bound),
-            None => self.exprs.binary(&op.name, left, bound),
-        };
+        let mut value = self.binary_in_schema(op, &op.name, left, bound);
         if op.name == "#=" {
             value = value.and_then(|row| self.with_field_checks(row));
         }
@@ -843,9 +840,8 @@ impl Binder<'_> {
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let bound = match right {
-            ast::Expr::Subquery(query) => match (op.built_in_name(), all) {
-                (Some("="), false) => return self.in_subquery(left, query, false, at),
-                (Some("<>"), true) => return self.in_subquery(left, query, true, at),
+            ast::Expr::Subquery(query) => match (&*op.name, all) {
+                ("=", false) | ("<>", true) => return self.in_subquery(left, op, query, all, at),
                 _ => match self.row_constructor(left, at)? {
                     Some(fields) => return self.quantified_row(fields, op, query, all, at),
                     None => (self.expr(left, at)?, self.quantified_subquery(query, at)?),
@@ -858,7 +854,21 @@ impl Binder<'_> {
         } else {
             (self.visible_operand(bound.0)?, self.visible_elements(bound.1)?)
         };
-        let condition = self.exprs.any_array(value, &op.name, array, all);
+        // With a schema, this is how `IN` is stored and dumped. It must match the same partial
+        // indexes as the list that was written.
+        let is_list = op.built_in_name().is_none()
+            && matches!((&*op.name, all), ("=", false) | ("<>", true))
+            && value.ty().operator_extension().is_some();
+        let condition = match array {
+            Expr::Array { elements, .. }
+                if is_list
+                    && elements.len() > 1
+                    && elements.iter().all(|item| item.ty() == value.ty()) =>
+            {
+                self.exprs.in_list(value, elements, all)
+            }
+            array => self.exprs.any_array(value, &op.name, array, all),
+        };
         condition.map_err(|error| match error.state {
             SqlState::UndefinedFunction
             | SqlState::AmbiguousFunction

@@ -81,23 +81,23 @@ impl Binder<'_> {
         right: Vec<Expr>,
     ) -> SqlResult<Expr> {
         let mut pairs = left.into_iter().zip(right);
-        let (strict, or_equal) = match op.built_in_name() {
-            Some("=" | "<>") => {
-                let equal = pairs.map(|(l, r)| self.visible_binary("=", l, r));
+        let (strict, or_equal) = match &*op.name {
+            "=" | "<>" => {
+                let equal = pairs.map(|(l, r)| self.binary_in_schema(op, "=", l, r));
                 let all = Expr::and(equal.collect::<SqlResult<Vec<Expr>>>()?);
                 return if op.name == "=" { Ok(all) } else { self.exprs.not(all) };
             }
-            Some("<" | "<=") => ("<", "<="),
-            Some(">" | ">=") => (">", ">="),
+            "<" | "<=" => ("<", "<="),
+            ">" | ">=" => (">", ">="),
             _ => return Err(SqlError::unsupported(format_args!("operator {op} of rows"))),
         };
         let (l, r) = pairs
             .next_back()
             .ok_or_else(|| SqlError::unsupported("comparing rows without fields"))?;
-        let mut result = self.visible_binary(&op.name, l, r)?;
+        let mut result = self.binary_in_schema(op, &op.name, l, r)?;
         for (l, r) in pairs.rev() {
-            let bound = self.visible_binary(or_equal, l.clone(), r.clone())?;
-            let differs = self.visible_binary(strict, l, r)?;
+            let bound = self.binary_in_schema(op, or_equal, l.clone(), r.clone())?;
+            let differs = self.binary_in_schema(op, strict, l, r)?;
             result = Expr::and([bound, Expr::or([differs, result])]);
         }
         Ok(result)

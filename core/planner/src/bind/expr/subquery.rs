@@ -25,7 +25,7 @@
 
 use std::rc::Rc;
 
-use basalt_ast::{self as ast};
+use basalt_ast::{self as ast, Operator};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::aggregate::resolve_aggregate;
 use basalt_expr::{CompareOp, Expr};
@@ -167,6 +167,9 @@ impl Binder<'_> {
         let is_correlated = self.outermost <= self.outer.len();
         self.outermost = self.outermost.min(saved);
         let (bound, mut arguments) = (bound?, outer.arguments);
+        if let Some(column) = bound.columns.first() {
+            self.record_subquery_type(query, column.ty);
+        }
         for (param, call) in outer.aggregates.into_iter().flatten() {
             arguments.push(CorrelatedParam { param, value: at.add_aggregate(call)? });
         }
@@ -393,10 +396,11 @@ impl Binder<'_> {
     }
 
     /// Binds `key IN (query)`, or `key NOT IN (query)` if `negated` is set, and returns a boolean
-    /// expression. `key` may be a row constructor.
+    /// expression. `key` may be a row constructor. `op` gives the schema of the operator `=`.
     pub(super) fn in_subquery(
         &mut self,
         key: &ast::Expr,
+        op: &Operator,
         query: &ast::Query,
         negated: bool,
         at: &mut ExprBinder<'_>,
@@ -410,7 +414,7 @@ impl Binder<'_> {
         let (mut lefts, mut rights) = (Vec::new(), Vec::new());
         for (index, (key, column)) in keys.into_iter().zip(&bound.columns).enumerate() {
             let other = Expr::Column { index, ty: column.ty, typmod: column.typmod };
-            match self.visible_binary("=", key, other)? {
+            match self.binary_in_schema(op, "=", key, other)? {
                 Expr::Compare { op: CompareOp::Eq, left, right } => {
                     lefts.push(*left);
                     rights.push(*right);

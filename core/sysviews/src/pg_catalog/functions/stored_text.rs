@@ -32,6 +32,8 @@ impl RingFunctions<'_> {
             SqlType::Regproc => self.function_display_name(oid),
             _ => self.function_signature(oid),
         });
+        let text =
+            stored_name::with_operator_schemas(&text, |oid| self.hidden_schema(oid).cloned());
         stored_name::display(&text, |oid| self.object_display_name(oid))
     }
 
@@ -46,10 +48,21 @@ impl RingFunctions<'_> {
     /// Returns the name of the object `oid` of an installed extension, qualified unless the extension's
     /// schema is on the search path.
     pub(super) fn member_display_name(&self, oid: u32) -> Option<String> {
-        let schema = &self.ring.catalog.extension_of(oid)?.schema;
+        self.ring.catalog.extension_of(oid)?;
         let name = crate::pg_catalog::extensions::member_name(oid)?;
-        let is_visible = self.effective_search_path().any(|listed| listed == schema);
-        Some(if is_visible { name } else { format!("{}.{name}", quote_identifier(schema)) })
+        Some(match self.hidden_schema(oid) {
+            Some(schema) => format!("{}.{name}", quote_identifier(schema)),
+            None => name,
+        })
+    }
+
+    /// Returns the schema of the extension that has the member `oid`, or `None` if that schema is
+    /// searched.
+    fn hidden_schema(&self, oid: u32) -> Option<&String> {
+        let schema = &self.ring.catalog.extension_of(oid)?.schema;
+        let is_visible = schema == basalt_ast::CATALOG_SCHEMA
+            || self.effective_search_path().any(|listed| listed == schema);
+        (!is_visible).then_some(schema)
     }
 
     fn object_display_name(&self, oid: u32) -> Option<String> {
