@@ -4,7 +4,8 @@
 //! The cache is bounded by the number of entries and by the total length of their texts. Text
 //! length is a proxy for plan size: a plan is at most about a hundred times as large as its text,
 //! because constants are folded only if they barely grow. Eviction is LRU. Plans for an older
-//! catalog version are never looked up again and age out the same way.
+//! catalog version are never looked up again, and keep the definitions of that version alive, so
+//! new plans replace them even if the cache is not full.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,6 +18,10 @@ use basalt_types::{FormatSettings, SqlType};
 /// The number of plans of one statement, which keeps it from evicting all others. It suffices for
 /// the generic plan and every combination of six optional filters.
 const VARIANTS_MAX: usize = 65;
+
+/// The number of outdated plans that a new one evicts. With two, they drain faster than plans are
+/// added, and no turn frees the whole cache.
+const OUTDATED_PER_INSERT: usize = 2;
 
 /// A statement text with all the context that affects its plan.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -110,6 +115,13 @@ impl PlanCache {
         if !key.class.is_empty() {
             self.make_room_for_variant(&key);
         }
+        for _ in 0..OUTDATED_PER_INSERT {
+            // Outdated plans get no hits, so they are the least recently used.
+            let oldest = self.lru.values().next();
+            if oldest.is_some_and(|oldest| oldest.catalog_version < key.catalog_version) {
+                self.evict_oldest();
+            }
+        }
         let key = Arc::new(key);
         self.clock += 1;
         self.text_bytes += key.text.len();
@@ -119,10 +131,14 @@ impl PlanCache {
             self.text_bytes -= key.text.len();
         }
         while self.entries.len() > self.limits.entries || self.text_bytes > self.limits.text_bytes {
-            let Some((_, oldest)) = self.lru.pop_first() else { break };
-            self.entries.remove(&oldest);
-            self.text_bytes -= oldest.text.len();
+            self.evict_oldest();
         }
+    }
+
+    fn evict_oldest(&mut self) {
+        let (_, oldest) = self.lru.pop_first().expect("every entry is in the LRU index");
+        self.entries.remove(&oldest);
+        self.text_bytes -= oldest.text.len();
     }
 
     /// Evicts the least recently used plan of the statement of `key` if it has too many.
@@ -210,6 +226,18 @@ mod tests {
         }
         assert!(cache.get(&key("a")).is_some());
         assert_eq!((cache.len(), cache.text_bytes), (VARIANTS_MAX + 1, VARIANTS_MAX + 1));
+    }
+
+    #[test]
+    fn new_plans_replace_those_of_older_catalogs() {
+        let mut cache = PlanCache::new(CacheLimits::default());
+        for text in ["a", "b", "c"] {
+            cache.insert(key(text), plan());
+        }
+        for version in 2..5 {
+            cache.insert(CacheKey { catalog_version: CatalogVersion(version), ..key("a") }, plan());
+        }
+        assert_eq!((cache.len(), cache.text_bytes), (1, 1));
     }
 
     #[test]
