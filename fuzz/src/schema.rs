@@ -77,6 +77,7 @@ fn table(id: u32, name: &str, columns: Vec<ColumnDef>) -> TableDef {
         indexes: Vec::new(),
         constraints: Constraints::default(),
         version: CatalogVersion(1),
+        type_pins: Default::default(),
     }
 }
 
@@ -114,7 +115,7 @@ fn everything() -> TableRef {
     let mut columns = vec![column("id", SqlType::Int4, -1)];
     for ty in SqlType::ALL {
         if memcomparable::is_orderable(ty) || ty == SqlType::Json {
-            columns.push(column(&format!("c_{}", ty.info().name), ty, -1));
+            columns.push(column(&format!("c_{}", ty.name()), ty, -1));
         }
     }
     Arc::new(table(16_500, "everything", columns))

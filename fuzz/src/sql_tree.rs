@@ -52,9 +52,7 @@ fn tables() -> [Table; 2] {
         rows: Vec::new(),
     };
     let is_stored = |name: &&str| {
-        SqlType::ALL
-            .into_iter()
-            .any(|ty| ty.info().name == *name && memcomparable::is_orderable(ty))
+        SqlType::ALL.into_iter().any(|ty| ty.name() == *name && memcomparable::is_orderable(ty))
     };
     let types = TYPES.iter().map(|ty| ty.name).filter(is_stored);
     [

@@ -51,7 +51,8 @@ impl Reader {
 }
 
 /// Implements [`Wire`] for a struct by encoding the listed fields in order. A field marked
-/// `#[since(n)]` has its `Default` value in formats before `n`.
+/// `#[since(n)]` has its `Default` value in formats before `n`. A suffix `derive field by method`
+/// names a field that is not encoded, and the method that fills it after decoding.
 #[macro_export]
 macro_rules! wire_struct {
     (@write $w:ident, $value:expr) => { $crate::encode::Wire::write($value, $w) };
@@ -60,7 +61,10 @@ macro_rules! wire_struct {
     };
     (@read $r:ident) => { $crate::encode::Wire::read($r)? };
     (@read $r:ident, $since:literal) => { $r.field_since($crate::codec::FormatVersion($since))? };
-    ($name:ident { $($(#[since($since:literal)])? $field:ident),* $(,)? }) => {
+    (
+        $name:ident { $($(#[since($since:literal)])? $field:ident),* $(,)? }
+        $(derive $derived:ident by $fill:ident)?
+    ) => {
         impl $crate::encode::Wire for $name {
             fn write(&self, w: &mut $crate::codec::Writer) {
                 $($crate::encode::wire_struct!(@write w, &self.$field $(, $since)?);)*
@@ -68,7 +72,10 @@ macro_rules! wire_struct {
             fn read(
                 r: &mut $crate::codec::Reader,
             ) -> $crate::codec::CodecResult<Self> {
-                Ok($name { $($field: $crate::encode::wire_struct!(@read r $(, $since)?),)* })
+                Ok($name {
+                    $($field: $crate::encode::wire_struct!(@read r $(, $since)?),)*
+                    $($derived: Default::default(),)?
+                }$(.$fill())?)
             }
         }
     };

@@ -121,8 +121,8 @@ fn expression_name(table: &TableDef, expr: &Expr) -> Option<(String, bool)> {
         | Expr::Subscript { array: input, .. }
         | Expr::Cast { input, explicit: false, .. } => expression_name(table, input),
         Expr::Cast { input, ty, .. } => {
-            let name = ty.element().unwrap_or(*ty).uncollated().info().name;
-            inherited(input).or_else(|| Some((name.to_owned(), false)))
+            let name = ty.element().unwrap_or(*ty).uncollated().name();
+            inherited(input).or_else(|| Some((name.into_owned(), false)))
         }
         Expr::Case { otherwise, .. } if expr.as_expansion().is_none() => {
             otherwise.as_deref().and_then(inherited).or_else(|| Some(("case".to_owned(), false)))

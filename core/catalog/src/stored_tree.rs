@@ -271,7 +271,7 @@ pub(crate) fn with_oids(tree: &StoredTree, new: &dyn Fn(u32) -> u32) -> SqlResul
             value.type_oid = new(value.type_oid);
         }
         NodeMut::Expr(Expr::Cast { expr, data_type }) => {
-            let is_named = |ty: &SqlType| data_type.name.is_plain(ty.info().name);
+            let is_named = |ty: &SqlType| data_type.name.is_plain(&ty.name());
             let ty = [SqlType::Regclass, SqlType::Regtype].into_iter().find(is_named);
             let ty = ty.and_then(|ty| if data_type.is_array { ty.array() } else { Some(ty) });
             if let (Expr::Value(Value::String(text), _), Some(ty)) = (&mut **expr, ty)

@@ -137,7 +137,7 @@ fn exclusion_query(table: &TableDef, index: &IndexDef) -> (String, Vec<ColumnInd
 fn comparison_cast(child: SqlType, parent: SqlType) -> String {
     let compared =
         comparison_type(child, parent).filter(|ty| ty.uncollated() != child.uncollated());
-    let cast = compared.map_or_else(String::new, |ty| format!("::pg_catalog.{}", ty.info().name));
+    let cast = compared.map_or_else(String::new, |ty| format!("::pg_catalog.{}", ty.name()));
     // Different collations would conflict. They are deterministic, so any such one will do.
     let is_same = child.collation() == parent.collation();
     if is_same { cast } else { cast + " COLLATE pg_catalog.\"default\"" }

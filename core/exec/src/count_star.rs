@@ -50,7 +50,7 @@ impl<'p> CountExec<'p> {
     fn result(&self) -> SqlResult<Row> {
         let mut row = Vec::with_capacity(self.plan.calls.len());
         for call in &self.plan.calls {
-            let mut accumulator = Accumulator::new(call.aggregate);
+            let mut accumulator = Accumulator::new(&call.aggregate);
             accumulator.add_sum(0, 0, self.count as i64)?;
             match self.plan.phase {
                 AggregatePhase::Partial => row.extend(accumulator.state()?),

@@ -15,11 +15,13 @@
 //!
 //! See the PostgreSQL manual, "Aggregate Functions".
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
 use basalt_types::{Array, Datum, Numeric, SqlType, compare, json, numeric, range};
 
+use super::Entry;
 use super::cast::{CastContext, can_coerce, float_overflow};
 use super::function::ANY;
 use crate::functions::{bit_string, money};
@@ -72,7 +74,7 @@ pub struct Aggregate {
     pub oid: u32,
     pub name: &'static str,
     /// The argument types. Empty for `count(*)`; [`ANY`] accepts every type.
-    pub args: &'static [SqlType],
+    pub args: Cow<'static, [SqlType]>,
     pub result: SqlType,
     /// The argument type for which the entry was [specialized](Aggregate::specialize), if it was.
     pub input: Option<SqlType>,
@@ -92,7 +94,7 @@ const fn row(
     result: SqlType,
     kind: AggKind,
 ) -> Aggregate {
-    Aggregate { oid, name, args, result, input: None, kind }
+    Aggregate { oid, name, args: Cow::Borrowed(args), result, input: None, kind }
 }
 
 const BOOL: SqlType = SqlType::Bool;
@@ -311,7 +313,7 @@ pub fn signatures(name: &str, given: &[SqlType]) -> Vec<(u32, Vec<SqlType>)> {
 /// `count(*)`.
 ///
 /// Errors: the same as [`overload::resolve_function`].
-pub fn resolve_aggregate(name: &str, args: &[SqlType]) -> SqlResult<&'static Aggregate> {
+pub fn resolve_aggregate(name: &str, args: &[SqlType]) -> SqlResult<Entry<Aggregate>> {
     if args.last() == Some(&SqlType::Unknown) {
         match name {
             "json_agg" | "jsonb_agg" | "mode" | "percentile_disc" => {
@@ -328,7 +330,7 @@ pub fn resolve_aggregate(name: &str, args: &[SqlType]) -> SqlResult<&'static Agg
             (ANY, given) => given,
             (expected_type, _) => expected_type,
         });
-        (a, expected_type.collect())
+        (a.clone(), expected_type.collect())
     });
     match overload::choose_overload(with_types.collect(), args, args) {
         OverloadChoice::One(aggregate) => Ok(aggregate),
@@ -345,7 +347,7 @@ impl Aggregate {
         args: Vec<SqlType>,
         result: SqlType,
     ) -> Aggregate {
-        Aggregate { args: args.leak(), result, input: Some(input), ..*self }
+        Aggregate { args: args.into(), result, input: Some(input), ..*self }
     }
 
     /// Returns the type to which the argument at index `position` is coerced when its actual type
@@ -489,7 +491,7 @@ impl Aggregate {
 /// The executor implements DISTINCT, ORDER BY and FILTER, and adds only the rows that pass them.
 #[derive(Clone, Debug)]
 pub struct Accumulator {
-    aggregate: &'static Aggregate,
+    aggregate: Entry<Aggregate>,
     /// The number of rows for `count(*)`, and otherwise the number of accumulated values.
     count: i64,
     /// The sum of integer inputs. It cannot overflow: 2^63 values of magnitude 2^63 fit.
@@ -511,9 +513,9 @@ pub struct Accumulator {
 }
 
 impl Accumulator {
-    pub fn new(aggregate: &'static Aggregate) -> Accumulator {
+    pub fn new(aggregate: &Entry<Aggregate>) -> Accumulator {
         Accumulator {
-            aggregate,
+            aggregate: aggregate.clone(),
             count: 0,
             integers: 0,
             value: Datum::Null,
@@ -977,7 +979,7 @@ impl Accumulator {
     }
 
     fn finish_json(self) -> SqlResult<Datum> {
-        let aggregate = self.aggregate;
+        let aggregate = self.aggregate.clone();
         let Datum::Text(parts) = self.joined()? else { return Ok(Datum::Null) };
         let whole = match aggregate.kind {
             // The first element must not start on a new line.
@@ -1051,7 +1053,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     fn ty(name: &str) -> SqlType {
-        SqlType::ALL.into_iter().find(|t| t.info().name == name).unwrap()
+        SqlType::ALL.into_iter().find(|t| t.name() == name).unwrap()
     }
 
     /// Aggregates `rows`, given as text, and returns the result or the error message. With `split`,
@@ -1080,12 +1082,12 @@ mod tests {
             }
             Ok(())
         };
-        let mut whole = Accumulator::new(aggregate);
+        let mut whole = Accumulator::new(&aggregate);
         let result = match split {
             None => add(&mut whole, rows),
             Some(position) => {
                 [&rows[..position], &rows[position..]].into_iter().try_for_each(|part| {
-                    let mut shard = Accumulator::new(aggregate);
+                    let mut shard = Accumulator::new(&aggregate);
                     add(&mut shard, part)?;
                     let state = shard.state()?;
                     assert_eq!(state.len(), aggregate.state_types().len());
@@ -1097,7 +1099,7 @@ mod tests {
             Ok(Datum::Null) => "NULL".to_owned(),
             Ok(value) => {
                 let result = aggregate.result;
-                format!("{} {}", result.info().name, text_format::to_string(result, &value))
+                format!("{} {}", result.name(), text_format::to_string(result, &value))
             }
             Err(error) => error.message,
         }
@@ -1160,7 +1162,7 @@ mod tests {
 
     #[test]
     fn rows_are_counted_without_arguments() {
-        let mut count = Accumulator::new(resolve_aggregate("count", &[]).unwrap());
+        let mut count = Accumulator::new(&resolve_aggregate("count", &[]).unwrap());
         count.add(&[]).unwrap();
         count.add(&[]).unwrap();
         assert_eq!(count.finish().unwrap(), Datum::Int8(2));

@@ -223,7 +223,7 @@ pub fn depends_on_session(from: SqlType, to: SqlType) -> bool {
 
 /// Returns the 42846 error for a cast that does not exist.
 pub fn cannot_cast(from: SqlType, to: SqlType) -> SqlError {
-    let (from, to) = (from.info().sql_name, to.info().sql_name);
+    let (from, to) = (from.sql_name(), to.sql_name());
     SqlError::new(SqlState::CannotCoerce, format!("cannot cast type {from} to {to}"))
 }
 
@@ -349,7 +349,7 @@ pub(crate) fn wrong_field_count(count: usize, to: CompositeType) -> SqlError {
 /// Returns the 42846 error for a row whose field at the zero-based position `at` has the type
 /// `from`, which cannot be cast to the type of that field in `to`.
 pub(crate) fn cannot_cast_field(from: SqlType, to: CompositeType, at: usize) -> SqlError {
-    let (from, wanted) = (from.info().sql_name, to.shape().fields[at].ty.info().sql_name);
+    let (from, wanted) = (from.sql_name(), to.shape().fields[at].ty.sql_name());
     cannot_cast(SqlType::Record, SqlType::Composite(to))
         .with_detail(format!("Cannot cast type {from} to {wanted} in column {}.", at + 1))
 }
@@ -406,7 +406,7 @@ fn bits_to_integer(bytes: &[u8], to: SqlType) -> SqlResult<Datum> {
     match (to, bits.len()) {
         (SqlType::Int4, ..=32) => Ok(Datum::Int4(number as i32)),
         (SqlType::Int8, ..=64) => Ok(Datum::Int8(number)),
-        _ => Err(numeric::out_of_range(to.info().sql_name)),
+        _ => Err(numeric::out_of_range(&to.sql_name())),
     }
 }
 
@@ -512,7 +512,7 @@ fn convert_jsonb(text: &str, to: SqlType) -> SqlResult<Datum> {
         (Some(b'{'), _) => "object",
         _ => "numeric",
     };
-    let message = format!("cannot cast jsonb {kind} to type {}", to.info().sql_name);
+    let message = format!("cannot cast jsonb {kind} to type {}", to.sql_name());
     Err(SqlError::new(SqlState::InvalidParameterValue, message))
 }
 
@@ -553,7 +553,7 @@ fn convert_number(value: &Datum, to: SqlType) -> SqlResult<Option<Datum>> {
 }
 
 fn narrow<T: TryFrom<i64>>(value: i64, ty: SqlType) -> SqlResult<T> {
-    T::try_from(value).map_err(|_| numeric::out_of_range(ty.info().sql_name))
+    T::try_from(value).map_err(|_| numeric::out_of_range(&ty.sql_name()))
 }
 
 fn convert_integer(value: i64, to: SqlType) -> SqlResult<Option<Datum>> {
@@ -586,7 +586,7 @@ fn float_to_integer(value: f64, ty: SqlType) -> SqlResult<i64> {
     let rounded = value.round_ties_even();
     // -2^63 is exact as a double, 2^63 is the first double out of range.
     if !(-9_223_372_036_854_775_808.0..9_223_372_036_854_775_808.0).contains(&rounded) {
-        return Err(numeric::out_of_range(ty.info().sql_name));
+        return Err(numeric::out_of_range(&ty.sql_name()));
     }
     Ok(rounded as i64)
 }
@@ -625,11 +625,11 @@ pub fn float_underflow() -> SqlError {
 }
 
 fn convert_numeric(value: &Numeric, to: SqlType) -> SqlResult<Option<Datum>> {
-    let name = to.info().sql_name;
+    let name = to.sql_name();
     Ok(Some(match to {
-        SqlType::Int2 => Datum::Int2(narrow(value.to_i64(name)?, to)?),
-        SqlType::Int4 => Datum::Int4(narrow(value.to_i64(name)?, to)?),
-        SqlType::Int8 => Datum::Int8(value.to_i64(name)?),
+        SqlType::Int2 => Datum::Int2(narrow(value.to_i64(&name)?, to)?),
+        SqlType::Int4 => Datum::Int4(narrow(value.to_i64(&name)?, to)?),
+        SqlType::Int8 => Datum::Int8(value.to_i64(&name)?),
         SqlType::Float4 => Datum::Float4(value.to_f32()?),
         SqlType::Float8 => Datum::Float8(value.to_f64()?),
         SqlType::Numeric => Datum::Numeric(value.clone()),

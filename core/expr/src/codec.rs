@@ -167,7 +167,7 @@ impl Expr {
                 w.u32(function.oid);
                 w.varint(args.len() as u64);
                 if let Body::User(UserBody { row, is_set, .. }) = function.body {
-                    w.str(function.name);
+                    w.str(&function.name);
                     write_type(w, row);
                     w.bool(is_set);
                 }
@@ -329,7 +329,7 @@ fn decode(r: &mut Reader, depth: usize) -> CodecResult<Expr> {
             if !accepts_argument_count(function, args.len()) {
                 return invalid("wrong number of function arguments");
             }
-            Expr::Call { function, args }
+            Expr::Call { function: function.into(), args }
         }
         USER_CALL => {
             let (oid, count, name) = (r.u32()?, r.varint_as()?, r.string()?);

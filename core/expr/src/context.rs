@@ -120,7 +120,7 @@ impl SessionValues {
 pub trait CatalogFunctions {
     /// Evaluates `function`. The arguments have its declared types and may be NULL unless the
     /// function is strict.
-    fn call(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum>;
+    fn call(&self, function: &Function, args: &[Datum]) -> SqlResult<Datum>;
 
     /// Announces that `nextval(sequence)` is about to be called `calls` more times, so that the
     /// values of a remote sequence can be fetched together.

@@ -46,7 +46,7 @@ const VALUE_FUNCTIONS: [&str; 10] = [
 /// Returns whether the function `name` implements a cast to `result`, an OID alias type.
 fn is_oid_alias_cast(name: &str, result: SqlType) -> bool {
     result.element().unwrap_or(result).is_oid_alias()
-        && matches!(name.strip_prefix(result.info().name), Some("in" | "out"))
+        && matches!(name.strip_prefix(&*result.name()), Some("in" | "out"))
 }
 
 /// A converter from expressions to SQL text.
@@ -155,7 +155,7 @@ impl Deparser<'_> {
                     infix(left, &self.operator(op, Extension::of_oid(function.listed_oid())), right)
                 }
                 (Some(op), [operand]) => format!("{op} {}", sub(operand)),
-                (_, args) => self.special_call(function.name, args, expr).unwrap_or_else(|| {
+                (_, args) => self.special_call(&function.name, args, expr).unwrap_or_else(|| {
                     let args: Vec<String> = args.iter().map(text).collect();
                     format!("{}({})", self.function_name(function), args.join(", "))
                 }),
@@ -310,15 +310,15 @@ impl Deparser<'_> {
 
     fn function_name(&self, function: &Function) -> String {
         if self.style == DeparseStyle::Plan {
-            function.name.to_owned()
+            function.name.to_string()
         } else if matches!(function.body, Body::User(_)) && function.oid < TableId::FIRST_USER.0 {
             function.name.trim_start_matches("pg_catalog.").to_owned()
         } else if matches!(function.body, Body::User(_))
             || Extension::of_oid(function.oid).is_some()
         {
-            stored_name::reference(function.oid, function.name)
+            stored_name::reference(function.oid, &function.name)
         } else {
-            quote_identifier(function.name)
+            quote_identifier(&function.name)
         }
     }
 
@@ -367,7 +367,7 @@ impl Deparser<'_> {
     fn with_modifier(&self, input: &Expr, ty: SqlType, typmod: i32) -> Option<String> {
         match input {
             _ if typmod < 0 || input.ty() != ty || self.style == DeparseStyle::Plan => None,
-            Expr::Call { function, .. } if VALUE_FUNCTIONS.contains(&function.name) => {
+            Expr::Call { function, .. } if VALUE_FUNCTIONS.contains(&&*function.name) => {
                 Some(format!("{}({typmod})", function.name.to_ascii_uppercase()))
             }
             // The fields of an interval would change how its literal is read.
@@ -512,7 +512,7 @@ fn folded_argument<'e>(argument: &'e Expr, call: &Expr) -> Option<&'e Expr> {
     match (argument, call) {
         (Expr::Call { function: inner, args }, Expr::Call { function: outer, .. })
             if [FOLD, FOLD_ARRAY].contains(&inner.oid)
-                && FOLDING_FUNCTIONS.contains(&outer.name) =>
+                && FOLDING_FUNCTIONS.contains(&&*outer.name) =>
         {
             args.first()
         }
@@ -541,7 +541,7 @@ fn compared(operand: &Expr) -> &Expr {
 /// Returns the quoted name of the field `id` of the composite type `row`.
 fn field_name(row: SqlType, id: u32) -> String {
     let shape = if let SqlType::Composite(ty) = row { Some(ty.shape()) } else { None };
-    let field = shape.and_then(|shape| shape.fields.get(shape.position(id)?));
+    let field = shape.as_ref().and_then(|shape| shape.fields.get(shape.position(id)?));
     field.map_or_else(|| format!("f{id}"), |field| quote_identifier(&field.name))
 }
 

@@ -333,7 +333,7 @@ fn compare_values(ty: SqlType, a: &Datum, b: &Datum, context: &EvalContext) -> S
 }
 
 fn call(
-    function: &'static Function,
+    function: &Function,
     args: &[Expr],
     row: &dyn ColumnSource,
     context: &EvalContext,
@@ -387,11 +387,7 @@ fn convert_for_comparison(
 /// Calls `function` with arguments of its declared types, charging the step budget. Returns NULL if
 /// the function is strict and an argument is NULL. Fails if the result exceeds the maximum value
 /// size.
-pub fn apply(
-    function: &'static Function,
-    args: &[Datum],
-    context: &EvalContext,
-) -> SqlResult<Datum> {
+pub fn apply(function: &Function, args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     if function.strict && args.iter().any(Datum::is_null) {
         return Ok(Datum::Null);
     }
@@ -409,7 +405,7 @@ pub fn apply(
     };
     // A batch of a backup can contain the whole catalog, and has a limit of its own.
     if let Err(error) = step_budget::check_size(&value)
-        && !matches!((function.body, function.name), (Body::Catalog, "basalt_replicate"))
+        && !matches!((function.body, &*function.name), (Body::Catalog, "basalt_replicate"))
     {
         return Err(error);
     }

@@ -7,6 +7,7 @@
 
 use basalt_types::{Datum, SqlType};
 
+use crate::Entry;
 use crate::function::{ANY, Function, row};
 use crate::tree::{CaseArm, Expr};
 
@@ -41,7 +42,8 @@ impl Expansion<'_> {
         let oid = Expr::constant(Datum::Oid(self.oid), SqlType::Oid);
         let name = Expr::constant(Datum::text(self.name), SqlType::Text);
         let args = [&[oid, name], self.args].concat();
-        let (when, ty) = (Expr::Call { function: &ROWS[self.kind as usize], args }, body.ty());
+        let function = Entry::Listed(&ROWS[self.kind as usize]);
+        let (when, ty) = (Expr::Call { function, args }, body.ty());
         Expr::Case { operand: None, arms: vec![CaseArm { when, then: body }], otherwise: None, ty }
     }
 }

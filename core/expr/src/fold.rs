@@ -160,11 +160,11 @@ fn inline_similar_substring(expr: &mut Expr) {
     else {
         return;
     };
-    let mut pattern = Expr::Call { function: translate, args: args.split_off(1) };
+    let mut pattern = Expr::Call { function: translate.into(), args: args.split_off(1) };
     // The error can be ignored, because execution raises it again.
     let _ = fold_node(&mut pattern);
     args.push(pattern);
-    *function = substring;
+    *function = substring.into();
 }
 
 /// Reduces nested [`Expr::Collate`] nodes to at most one, which is implicit. The difference matters

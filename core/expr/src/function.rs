@@ -3,6 +3,7 @@
 //! The entries are declared next to their implementations, in [`super::functions`]. As in
 //! PostgreSQL, operators are implemented by functions in the same table: `1 + 2` is `int4pl(1, 2)`.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
@@ -63,13 +64,14 @@ pub const ANY_ARRAY: SqlType = SqlType::Void;
 pub const SAME_ARRAY: SqlType = SqlType::Unknown;
 
 /// One overload of a built-in function: the equivalent of a row in `pg_proc`.
+#[derive(Clone)]
 pub struct Function {
     /// The function's OID in `pg_proc`, which also identifies it in serialized plans.
     pub oid: u32,
-    pub name: &'static str,
+    pub name: Cow<'static, str>,
     /// The argument types, which may include [`ANY`], [`ANY_ARRAY`] and the polymorphic range types.
     /// For a variadic function, the last one occurs one or more times.
-    pub args: &'static [SqlType],
+    pub args: Cow<'static, [SqlType]>,
     pub result: SqlType,
     /// Whether any NULL argument makes the result NULL without calling the body.
     pub strict: bool,
@@ -91,8 +93,8 @@ pub(super) const fn row(
 ) -> Function {
     Function {
         oid,
-        name,
-        args,
+        name: Cow::Borrowed(name),
+        args: Cow::Borrowed(args),
         result,
         strict: true,
         variadic: false,
@@ -114,8 +116,8 @@ impl Function {
     ) -> Function {
         Function {
             oid,
-            name,
-            args,
+            name: Cow::Borrowed(name),
+            args: Cow::Borrowed(args),
             result,
             strict: true,
             variadic: false,
@@ -161,7 +163,14 @@ impl Function {
 impl PartialEq for Function {
     fn eq(&self, other: &Function) -> bool {
         match (self.body, other.body) {
-            (Body::User(_), _) | (_, Body::User(_)) => std::ptr::eq(self, other),
+            (Body::User(body), Body::User(other_body)) => {
+                let definitions = |of: &Function| -> Vec<_> {
+                    of.args.iter().chain([&of.result]).map(|ty| ty.definition_id()).collect()
+                };
+                (self.oid, &self.name, body) == (other.oid, &other.name, other_body)
+                    && definitions(self) == definitions(other)
+            }
+            (Body::User(_), _) | (_, Body::User(_)) => false,
             _ => self.oid == other.oid,
         }
     }
@@ -189,7 +198,7 @@ type NameIndex = BTreeMap<&'static str, Vec<&'static Function>>;
 
 fn index_by_name(functions: impl Iterator<Item = &'static Function>) -> NameIndex {
     let mut index = NameIndex::new();
-    functions.for_each(|function| index.entry(function.name).or_default().push(function));
+    functions.for_each(|function| index.entry(&function.name).or_default().push(function));
     index
 }
 
@@ -224,7 +233,7 @@ mod tests {
         for f in all() {
             assert!(oids.insert(f.oid), "{f:?} has a duplicate OID");
             assert!(f.oid < basalt_base::TableId::FIRST_USER.0, "{f:?} has a user object's OID");
-            assert!(signatures.insert((f.name, f.args)), "{f:?} {:?} is declared twice", f.args);
+            assert!(signatures.insert((&f.name, &f.args)), "{f:?} {:?} is declared twice", f.args);
             assert!(!f.variadic || !f.args.is_empty(), "{f:?}");
         }
     }

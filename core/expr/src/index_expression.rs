@@ -12,6 +12,7 @@ use std::cell::Cell;
 use std::sync::{Arc, OnceLock};
 
 use basalt_base::SqlResult;
+use basalt_types::interned::TypePins;
 use basalt_types::row::ColumnGenerator;
 use basalt_types::schema::{ColumnDef, ColumnIndex, IndexDef, TableDef};
 use basalt_types::{Datum, RowLayout, RowRef};
@@ -121,7 +122,7 @@ pub fn is_always_computable(column: &ColumnDef) -> bool {
             | Expr::Collate { .. }
             | Expr::AnyArray { op: OperatorAction::Compare(_), .. } => true,
             Expr::Cast { input, ty, typmod: -1, .. } => cast::is_relabel(input.ty(), *ty),
-            Expr::Call { function, .. } => TOTAL_FUNCTIONS.contains(&function.name),
+            Expr::Call { function, .. } => TOTAL_FUNCTIONS.contains(&&*function.name),
             _ => false,
         };
     });
@@ -129,18 +130,22 @@ pub fn is_always_computable(column: &ColumnDef) -> bool {
 }
 
 /// An expression that is decoded when a row first lacks its value, and is `None` if it is not
-/// computable.
+/// computable. A replica may evaluate it after the catalog has lost the types that it mentions.
 #[derive(Debug)]
 struct IndexExpression {
     encoded: Bytes,
-    decoded: OnceLock<Option<Expr>>,
+    decoded: OnceLock<Option<(Expr, TypePins)>>,
 }
 
 impl ColumnGenerator for IndexExpression {
     fn generate(&self, row: RowRef<'_>) -> SqlResult<Datum> {
         basalt_runtime::sometimes!("row: an index expression is computed on read");
-        let decode = || decode_computable(self.encoded.clone()).map(Expr::fold);
-        let Some(value) = self.decoded.get_or_init(decode) else { return Ok(Datum::Null) };
+        let decode = || {
+            let (value, mut pins) = (decode_computable(self.encoded.clone())?, TypePins::default());
+            value.walk(&mut |part| pins.pin_type(part.ty()));
+            Some((value.fold(), pins))
+        };
+        let Some((value, _)) = self.decoded.get_or_init(decode) else { return Ok(Datum::Null) };
         with_detached_context(STEPS_MAX, |context| {
             let result = value.eval(&row, context);
             GENERATED_STEPS.set(GENERATED_STEPS.get().wrapping_add(context.budget.spent()));

@@ -19,7 +19,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`tree`] | [`Expr`], its type, and tree traversal |
+//! | [`tree`], `table_entry` | [`Expr`], its type, tree traversal, and the functions that it calls |
 //! | [`typecheck`], [`overload`] | type checking with [`ExprBuilder`], and overload resolution |
 //! | [`function`], `functions`, [`operator`], [`cast`] | `pg_proc`, `pg_operator` and `pg_cast` |
 //! | [`foreign_key_types`] | the type in which a foreign key compares two columns |
@@ -66,6 +66,7 @@ mod session_use;
 mod statistical_aggregates;
 pub mod step_budget;
 mod style_changes;
+mod table_entry;
 pub mod tree;
 pub mod typecheck;
 pub mod user_function;
@@ -84,5 +85,6 @@ pub use functions::system_columns::ROW_IDENTIFIER;
 pub use operator::Operator;
 pub use session_use::SessionUse;
 pub use style_changes::StyleChanges;
+pub use table_entry::Entry;
 pub use tree::{CaseArm, CompareOp, Expr};
 pub use typecheck::{ExprBuilder, ParamTypes};

@@ -33,7 +33,7 @@ impl OperatorAction {
     pub fn name(&self) -> &'static str {
         match self {
             OperatorAction::Compare(op) => op.name(),
-            OperatorAction::Call(function) => name_of(function).unwrap_or(function.name),
+            OperatorAction::Call(function) => name_of(function).unwrap_or(&function.name),
             OperatorAction::Like { negated, case_insensitive } => {
                 like_name(LikeForm { negated: *negated, case_insensitive: *case_insensitive })
             }

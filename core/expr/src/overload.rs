@@ -119,7 +119,7 @@ fn check_comparable(a: CompositeType, b: CompositeType) -> SqlResult<()> {
     let (a, b) = (&a.shape().fields[..], &b.shape().fields[..]);
     for (number, (a, b)) in (1..).zip(a.iter().zip(b)).filter(|_| !is_cast) {
         if !is_similar_field(a, b) {
-            let (a, b) = (a.ty.info().sql_name, b.ty.info().sql_name);
+            let (a, b) = (a.ty.sql_name(), b.ty.sql_name());
             return mismatch(format!(
                 "cannot compare dissimilar column types {a} and {b} at record column {number}"
             ));
@@ -165,9 +165,9 @@ fn is_unsupported_operator(name: &str, left: SqlType, right: SqlType) -> bool {
 }
 
 fn operator_text(name: &str, left: Option<SqlType>, right: SqlType) -> String {
-    let right = right.info().sql_name;
+    let right = right.sql_name();
     match left {
-        Some(left) => format!("{} {name} {right}", left.info().sql_name),
+        Some(left) => format!("{} {name} {right}", left.sql_name()),
         None => format!("{name} {right}"),
     }
 }
@@ -247,7 +247,7 @@ pub fn generic_signature(
 /// Returns the parameter types of `function` for a call with the `given` types, expanding a
 /// variadic parameter and resolving polymorphic ones. Returns `None` if the call cannot match.
 fn expanded_arguments(function: &Function, given: &[SqlType]) -> Option<Vec<SqlType>> {
-    let declared = function.args;
+    let declared = &*function.args;
     let fits = if function.variadic {
         given.len() >= declared.len()
     } else {
@@ -273,7 +273,7 @@ fn expanded_arguments(function: &Function, given: &[SqlType]) -> Option<Vec<SqlT
 }
 
 fn signature(name: &str, args: &[SqlType]) -> String {
-    let types: Vec<&str> = args.iter().map(|t| t.info().sql_name).collect();
+    let types: Vec<_> = args.iter().map(|t| t.sql_name()).collect();
     format!("{name}({})", types.join(", "))
 }
 
@@ -437,7 +437,7 @@ pub fn common_type(construct: &str, types: &[SqlType]) -> SqlResult<SqlType> {
             continue;
         }
         if next.info().category != chosen.info().category {
-            let (chosen, next) = (chosen.info().sql_name, next.info().sql_name);
+            let (chosen, next) = (chosen.sql_name(), next.sql_name());
             return Err(SqlError::new(
                 SqlState::DatatypeMismatch,
                 format!("{construct} types {chosen} and {next} cannot be matched"),
@@ -525,7 +525,7 @@ mod tests {
             args,
             ExtensionSet::default(),
         ) {
-            Ok(f) => format!("{} {}", signature(f.name, f.args), f.result.info().name),
+            Ok(f) => format!("{} {}", signature(&f.name, &f.args), f.result.name()),
             Err(error) => error.message,
         };
         for (name, args, expected) in [
@@ -556,7 +556,7 @@ mod tests {
     #[test]
     fn common_types() {
         let common = |types: &[SqlType]| match common_type("CASE", types) {
-            Ok(ty) => ty.info().name.to_owned(),
+            Ok(ty) => ty.name().into_owned(),
             Err(error) => error.message,
         };
         assert_eq!(common(&[Int4, Unknown]), "int4");

@@ -1,41 +1,30 @@
 //! The specialization of aggregates for an argument type.
 //!
 //! Plans and accumulators need the actual types of an aggregate's arguments, state and result. A call
-//! of a polymorphic aggregate, or of any aggregate over strings with a collation, therefore uses an
-//! interned copy of the table entry that has these types.
+//! of a polymorphic aggregate, or of any aggregate over strings with a collation, therefore uses a
+//! copy of the table entry that has these types.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use basalt_types::sql_type::DefinitionId;
 use basalt_types::{SqlType, memcomparable};
 
+use crate::Entry;
 use crate::aggregate::Aggregate;
-
-thread_local! {
-    /// The copies, by the aggregate's OID and the argument type's definition.
-    static INTERNED: RefCell<BTreeMap<(u32, DefinitionId), &'static Aggregate>> =
-        const { RefCell::new(BTreeMap::new()) };
-}
 
 impl Aggregate {
     /// Returns the version of this entry for a call with arguments of the types `given`, or `None`
     /// if they do not match its polymorphic argument.
-    pub(crate) fn for_arguments(&'static self, given: &[SqlType]) -> Option<&'static Aggregate> {
+    pub(crate) fn for_arguments(&'static self, given: &[SqlType]) -> Option<Entry<Aggregate>> {
         let mut pairs = self.args.iter().zip(given);
         let input = pairs.find(|(declared, given)| {
             declared.is_polymorphic() || declared.is_collatable() && given.collation().is_some()
         });
-        input.map_or(Some(self), |(_, input)| self.specialize(*input))
+        input.map_or(Some(self.into()), |(_, input)| self.specialize(*input))
     }
 
     /// Returns a copy of this entry whose polymorphic argument has the type `input`, and whose strings
     /// have its collation. Returns `None` if the argument does not accept that type.
-    pub fn specialize(&self, input: SqlType) -> Option<&'static Aggregate> {
-        let key = (self.oid, input.definition_id());
-        if let Some(known) = INTERNED.with_borrow(|all| all.get(&key).copied()) {
-            return Some(known);
-        }
+    pub fn specialize(&self, input: SqlType) -> Option<Entry<Aggregate>> {
         let args = self.args.iter().map(|declared| self.argument_for(*declared, input));
         let args = args.collect::<Option<Vec<SqlType>>>()?;
         let last = *args.last()?;
@@ -45,9 +34,7 @@ impl Aggregate {
             declared if declared.is_polymorphic() => last,
             declared => declared.collated_like(input),
         };
-        let copy: &'static Aggregate = Box::leak(Box::new(self.with_types(input, args, result)));
-        INTERNED.with_borrow_mut(|all| all.insert(key, copy));
-        Some(copy)
+        Some(Entry::Made(Arc::new(self.with_types(input, args, result))))
     }
 
     fn argument_for(&self, declared: SqlType, input: SqlType) -> Option<SqlType> {

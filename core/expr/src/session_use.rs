@@ -46,6 +46,6 @@ impl SessionUse {
 impl Expr {
     /// Returns whether the expression calls a built-in function that has a [`SessionUse`].
     pub fn uses_session(&self) -> bool {
-        self.has_call(|function| SessionUse::of(function.name).is_some())
+        self.has_call(|function| SessionUse::of(&function.name).is_some())
     }
 }

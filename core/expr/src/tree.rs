@@ -10,6 +10,7 @@ use basalt_fiber::preemption::charge;
 use basalt_types::composite::CompositeType;
 use basalt_types::{Datum, SqlType};
 
+use super::Entry;
 use super::function::{Function, SAME_ARRAY};
 use super::operator::OperatorAction;
 
@@ -117,7 +118,7 @@ pub enum Expr {
     },
     /// A call of a function, or of an operator other than a comparison.
     Call {
-        function: &'static Function,
+        function: Entry<Function>,
         args: Vec<Expr>,
     },
     /// A comparison, which is NULL if either operand is NULL. The operand types are comparable but
@@ -554,7 +555,7 @@ impl Expr {
         let Expr::Call { function, args } = self else { return None };
         let [Expr::Constant { value: Datum::Text(oid), .. }] = &args[..] else { return None };
         let is_input = matches!(
-            function.name,
+            &*function.name,
             "regclassin" | "regnamespacein" | "regtypein" | "regprocin" | "regprocedurein"
         );
         oid.parse().ok().filter(|_| is_input)

@@ -74,7 +74,7 @@ impl ParamTypes {
         }
         if *slot != ty {
             let message = format!("inconsistent types deduced for parameter ${}", index + 1);
-            let (first, second) = (slot.info().sql_name, ty.info().sql_name);
+            let (first, second) = (slot.sql_name(), ty.sql_name());
             return Err(SqlError::new(SqlState::AmbiguousParameter, message)
                 .with_detail(format!("{first} versus {second}")));
         }
@@ -179,7 +179,9 @@ impl ExprBuilder {
             OperatorAction::Compare(op) => {
                 Expr::Compare { op, left: Box::new(left), right: Box::new(right) }
             }
-            OperatorAction::Call(function) => Expr::Call { function, args: vec![left, right] },
+            OperatorAction::Call(function) => {
+                Expr::Call { function: function.into(), args: vec![left, right] }
+            }
             OperatorAction::Like { negated, case_insensitive } => Expr::Like {
                 input: Box::new(left),
                 pattern: Box::new(right),
@@ -262,7 +264,9 @@ impl ExprBuilder {
         let operator = self.operator(name, None, operand.ty())?;
         let operand = self.coerce_argument(operand, operator.right)?;
         match operator.action {
-            OperatorAction::Call(function) => Ok(Expr::Call { function, args: vec![operand] }),
+            OperatorAction::Call(function) => {
+                Ok(Expr::Call { function: function.into(), args: vec![operand] })
+            }
             action => Err(SqlError::internal(format!("prefix operator {name} is {action:?}"))),
         }
     }
@@ -302,7 +306,7 @@ impl ExprBuilder {
                 let oid = Expr::constant(Datum::Oid(info.oid), SqlType::Oid);
                 return self.object(oid, SqlType::Regtype);
             }
-            let value = Datum::Object { oid: info.oid, name: info.sql_name.into() };
+            let value = Datum::Object { oid: info.oid, name: arg.ty().sql_name().into() };
             return Ok(Expr::constant(value, SqlType::Regtype));
         }
         if let ("enum_range", [from, to]) = (name, &mut args[..]) {
@@ -335,7 +339,7 @@ impl ExprBuilder {
         // A type name applied to an untyped literal is a cast, even if a function has that name.
         let is_cast = matches!(args[..], [Expr::Constant { ty: SqlType::Unknown, .. }]);
         let function = match overload::resolve_function(name, &types, self.installed) {
-            Ok(function) if is_cast && function.result.info().name == name => {
+            Ok(function) if is_cast && function.result.name() == name => {
                 return self.coerce(args[0].clone(), function.result, -1, CastContext::Explicit);
             }
             Ok(function) => self.note_use(function),
@@ -375,7 +379,7 @@ impl ExprBuilder {
         mut args: Vec<Expr>,
         error: SqlError,
     ) -> SqlResult<Expr> {
-        let ty = SqlType::ALL.into_iter().find(|t| t.info().name == name && t.element().is_none());
+        let ty = SqlType::ALL.into_iter().find(|t| t.name() == name && t.element().is_none());
         match (ty.filter(|ty| self.installed.provides(ty.info().oid)), args.len()) {
             (Some(ty), 1) if cast::can_coerce(args[0].ty(), ty, CastContext::Explicit) => {
                 ty.check_format(self.cluster_format)?;
@@ -397,7 +401,7 @@ impl ExprBuilder {
             Ok(call) => return Ok(call),
             Err(args) => args,
         };
-        let declared = function.args;
+        let declared = &*function.args;
         let family = args.iter().find_map(|arg| arg.ty().range_family());
         let mut converted = Vec::with_capacity(args.len());
         for (k, arg) in args.into_iter().enumerate() {
@@ -411,10 +415,10 @@ impl ExprBuilder {
                 }
                 Some(function::ANY_ARRAY) => arg,
                 Some(target) => self.coerce_argument(arg, target)?,
-                None => return Err(overload::no_function(function.name, &[])),
+                None => return Err(overload::no_function(&function.name, &[])),
             });
         }
-        Ok(Expr::Call { function, args: converted })
+        Ok(Expr::Call { function: function.into(), args: converted })
     }
 
     /// Casts an array to `text[]` if its elements cannot be formatted without their type. For
@@ -439,7 +443,7 @@ impl ExprBuilder {
             let Some(function) = function::by_oid(BOOL_OUTPUT) else {
                 return Err(SqlError::internal("the output function of boolean is missing"));
             };
-            return Ok(Expr::Call { function, args: vec![expr] });
+            return Ok(Expr::Call { function: function.into(), args: vec![expr] });
         }
         self.coerce(expr, SqlType::Text, -1, CastContext::Assignment)
     }
@@ -538,11 +542,11 @@ impl ExprBuilder {
         let (function, from) = if is_name { ("in", SqlType::Text) } else { ("out", SqlType::Oid) };
         let from = ty.element().and(from.array()).unwrap_or(from);
         let arg = self.coerce(expr, from, -1, CastContext::Explicit)?;
-        let function = format!("{}{function}", ty.info().name);
+        let function = format!("{}{function}", ty.name());
         let Some(function) = function::named(&function).next() else {
             return Err(SqlError::internal(format!("function {function} is missing")));
         };
-        Ok(Expr::Call { function, args: vec![arg] })
+        Ok(Expr::Call { function: function.into(), args: vec![arg] })
     }
 
     /// Prepares `expr` as a result column by coercing an untyped value to `text`.
@@ -562,7 +566,7 @@ impl ExprBuilder {
             SqlType::Bool => Ok(expr),
             SqlType::Unknown => self.coerce(expr, SqlType::Bool, -1, CastContext::Implicit),
             ty => {
-                let ty = ty.info().sql_name;
+                let ty = ty.sql_name();
                 Err(mismatch(format!(
                     "argument of {construct} must be type boolean, not type {ty}"
                 )))
@@ -579,7 +583,7 @@ impl ExprBuilder {
         for slot in exprs {
             let from = slot.ty();
             if !cast::can_coerce(from, common, CastContext::Implicit) {
-                let (from, to) = (from.info().sql_name, common.info().sql_name);
+                let (from, to) = (from.sql_name(), common.sql_name());
                 let message = format!("{construct} could not convert type {from} to {to}");
                 return Err(SqlError::new(SqlState::CannotCoerce, message));
             }
@@ -764,7 +768,7 @@ impl ExprBuilder {
         if let OperatorAction::Call(function) = operator.action {
             return match escape {
                 Some(_) => Err(SqlError::unsupported("LIKE with ESCAPE for bytea")),
-                None => Ok(Expr::Call { function, args: vec![input, pattern] }),
+                None => Ok(Expr::Call { function: function.into(), args: vec![input, pattern] }),
             };
         }
         let escape = escape.map(|e| self.coerce_argument(e, SqlType::Text)).transpose()?;
@@ -850,7 +854,7 @@ impl ExprBuilder {
             return self.name_subscript(array, subscript);
         }
         let Some(ty) = array.ty().element() else {
-            let ty = array.ty().info().sql_name;
+            let ty = array.ty().sql_name();
             return Err(mismatch(format!(
                 "cannot subscript type {ty} because it does not support subscripting"
             )));
@@ -891,9 +895,7 @@ impl ExprBuilder {
 }
 
 fn array_type_of(element: SqlType) -> SqlResult<SqlType> {
-    element
-        .array()
-        .ok_or_else(|| SqlError::unsupported(format!("type {}[]", element.info().sql_name)))
+    element.array().ok_or_else(|| SqlError::unsupported(format!("type {}[]", element.sql_name())))
 }
 
 #[cfg(test)]
@@ -908,7 +910,7 @@ mod tests {
 
     /// Returns the constant `'text'::ty`.
     fn value(ty: &str, text: &str) -> Expr {
-        let ty = SqlType::ALL.into_iter().find(|t| t.info().name == ty).unwrap();
+        let ty = SqlType::ALL.into_iter().find(|t| t.name() == ty).unwrap();
         if text == "NULL" {
             return Expr::null(ty);
         }
@@ -922,7 +924,7 @@ mod tests {
         let result = expr.and_then(|e| {
             let value = test_context(&[], |context| e.eval(&NoRow, context))?;
             let ty = e.ty();
-            let name = ty.info().name;
+            let name = ty.name();
             Ok(match value {
                 Datum::Null => format!("{name} NULL"),
                 value => format!("{name} {}", text_format::to_string(ty, &value)),

@@ -1,6 +1,6 @@
 //! Calls of user-defined functions.
 //!
-//! A call that is not inlined is an [`Expr::Call`] of an interned [`Function`], which has the OID
+//! A call that is not inlined is an [`Expr::Call`] of its own [`Function`], which has the OID
 //! of the definition and the types of this call. It always counts as volatile, whatever its
 //! definition says: it runs statements, so it may wait, and must not be moved, repeated or sent to
 //! another instance.
@@ -8,53 +8,37 @@
 //! An inlined call is replaced by the function's body. A stored expression can
 //! [mark](crate::expansion) the body with the call, so that the catalog shows what was written.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use basalt_base::SqlError;
+use basalt_base::format::FormatVersion;
 use basalt_types::SqlType;
-use basalt_types::sql_type::DefinitionId;
 
+use crate::Entry;
 use crate::expansion::ExpansionKind;
 use crate::function::{Body, Function, UserBody, Volatility};
 use crate::tree::Expr;
 
-/// The properties that distinguish interned functions. They include the definitions of the types,
-/// which can change while the types stay equal.
-type Key = (u32, String, Vec<SqlType>, UserBody, Vec<DefinitionId>);
-
-thread_local! {
-    static INTERNED: RefCell<BTreeMap<Key, &'static Function>> =
-        const { RefCell::new(BTreeMap::new()) };
-}
-
 /// Returns a call of the function `oid` with `args`. Its `name` must be qualified, so that it
 /// cannot be mistaken for a built-in function.
 pub fn call(oid: u32, name: String, args: Vec<Expr>, body: UserBody) -> Expr {
-    let types: Vec<SqlType> = args.iter().map(Expr::ty).collect();
-    let definitions = types.iter().chain([&body.row]).map(|ty| ty.definition_id());
-    let key = (oid, name, types.clone(), body, definitions.collect());
-    let function = INTERNED.with_borrow_mut(|all| {
-        *all.entry(key).or_insert_with_key(|(_, name, ..)| {
-            Box::leak(Box::new(Function {
-                oid,
-                name: name.clone().leak(),
-                args: types.leak(),
-                result: if body.is_set { SqlType::TextArray } else { body.row },
-                strict: false,
-                variadic: false,
-                volatility: Volatility::Volatile,
-                body: Body::User(body),
-                format: basalt_base::format::FormatVersion::BASE,
-            }))
-        })
-    });
-    Expr::Call { function, args }
+    let function = Function {
+        oid,
+        name: name.into(),
+        args: args.iter().map(Expr::ty).collect(),
+        result: if body.is_set { SqlType::TextArray } else { body.row },
+        strict: false,
+        variadic: false,
+        volatility: Volatility::Volatile,
+        body: Body::User(body),
+        format: FormatVersion::BASE,
+    };
+    Expr::Call { function: Entry::Made(Arc::new(function)), args }
 }
 
 /// Returns the error for a call of `function` outside a statement that can run user code.
 pub fn not_procedural(function: &Function) -> SqlError {
-    let name = function.name;
+    let name = &function.name;
     SqlError::unsupported(format_args!("calling {name}() in this context"))
 }
 

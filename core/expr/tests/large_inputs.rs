@@ -282,9 +282,9 @@ fn every_function_and_cast_reaches_preemption_points() {
     let (mut samples, mut findings) = (Samples::default(), Findings::default());
     for function in function::all().chain(function::of_extensions()) {
         if matches!(function.body, Body::Native(_)) {
-            for args in samples.arguments(function.args) {
+            for args in samples.arguments(&function.args) {
                 findings
-                    .check(function.name, &args, &|context| eval::apply(function, &args, context));
+                    .check(&function.name, &args, &|context| eval::apply(function, &args, context));
             }
         }
     }
@@ -300,7 +300,7 @@ fn every_function_and_cast_reaches_preemption_points() {
         for (from, ty, value) in casts {
             let input = Box::new(Expr::constant(value.clone(), from));
             let cast = Expr::Cast { input, ty, typmod: -1, explicit: true };
-            let name = format!("{}::{}", from.info().name, ty.info().name);
+            let name = format!("{}::{}", from.name(), ty.name());
             findings.check(&name, &[value], &|context| cast.eval(&NoRow, context));
         }
     }
@@ -483,7 +483,7 @@ fn no_function_or_cast_builds_a_result_far_beyond_the_size_limit() {
         if matches!(function.body, Body::Native(_)) && can_grow(function.result) {
             let apply =
                 |args: &[Datum], context: &EvalContext<'_>| eval::apply(function, args, context);
-            let excess = find_excess(function.args, &apply);
+            let excess = find_excess(&function.args, &apply);
             problems.extend(excess.map(|args| format!("{}({args:?})", function.name)));
         }
     }
@@ -496,7 +496,7 @@ fn no_function_or_cast_builds_a_result_far_beyond_the_size_limit() {
                 Expr::Cast { input, ty, typmod: -1, explicit: true }.eval(&NoRow, context)
             };
             let excess = find_excess(&[from], &convert);
-            problems.extend(excess.map(|args| format!("{args:?}::{}", ty.info().name)));
+            problems.extend(excess.map(|args| format!("{args:?}::{}", ty.name())));
         }
     }
     assert!(problems.is_empty(), "{problems:#?}");

@@ -113,7 +113,7 @@ impl<'a> Searchable<'a> {
         let [similar, word, strict_word] =
             limits.map(|limit| limit.filter(|_| function.oid == function.listed_oid()));
         let (contains, contained) = (Some(Strategy::Contains), Some(Strategy::ContainedBy));
-        match function.name {
+        match &*function.name {
             "ts_match_vq" | "ts_match_qv" => [Some(Strategy::Matches); 2],
             "arraycontains" | "jsonb_contains" | "hs_contains" => [contains, contained],
             "arraycontained" | "jsonb_contained" | "hs_contained" => [contained, contains],

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use basalt_expr::Entry;
 use basalt_expr::Expr;
 use basalt_expr::aggregate::Aggregate;
 use basalt_fiber::preemption::charge;
@@ -379,7 +380,7 @@ impl LogicalAggregate {
 /// A call of an aggregate function.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AggregateCall {
-    pub aggregate: &'static Aggregate,
+    pub aggregate: Entry<Aggregate>,
     pub args: Vec<Expr>,
     pub distinct: bool,
     pub filter: Option<Expr>,

@@ -74,7 +74,7 @@ fn simplified(expr: &mut Expr) -> Option<Expr> {
                     take(pattern),
                     Expr::constant(Datum::Text(character.clone()), SqlType::Text),
                 ];
-                **pattern = Expr::Call { function, args }.fold();
+                **pattern = Expr::Call { function: function.into(), args }.fold();
             }
             *escape = None;
             None
@@ -152,7 +152,8 @@ fn remove_text_casts(expr: &mut Expr) {
     };
     match expr {
         Expr::Call { function, args } => {
-            let texts = args.iter_mut().zip(function.args).filter(|(_, ty)| **ty == SqlType::Text);
+            let texts =
+                args.iter_mut().zip(&*function.args).filter(|(_, ty)| **ty == SqlType::Text);
             texts.for_each(|(arg, _)| remove(arg));
         }
         Expr::Compare { .. } | Expr::InList { .. } | Expr::AnyArray { .. } | Expr::Like { .. } => {

@@ -187,7 +187,7 @@ impl<'c> Restriction<'c> {
             }
             Expr::Call { function, args } => {
                 let [input @ Expr::Column { .. }, pattern] = &args[..] else { return None };
-                (input, Restriction::Pattern(PatternSyntax::of_function(function.name)?, pattern))
+                (input, Restriction::Pattern(PatternSyntax::of_function(&function.name)?, pattern))
             }
             Expr::Column { .. } => (condition, Restriction::Compare(CompareOp::Eq, &TRUE)),
             Expr::IsTruth { input, truth: Truth::True, negated: false } => {

@@ -9,6 +9,7 @@
 //!   1  3  30                                          ┘
 //! ```
 
+use basalt_expr::Entry;
 use basalt_expr::aggregate::Aggregate;
 use basalt_expr::window::WindowFunction;
 use basalt_expr::{CompareOp, Expr};
@@ -39,10 +40,10 @@ pub struct WindowCall {
     pub ty: SqlType,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum WindowKind {
     Function(WindowFunction),
-    Aggregate(&'static Aggregate),
+    Aggregate(Entry<Aggregate>),
 }
 
 /// A window frame clause, which selects the rows of the partition that a call sees for each row.
@@ -135,7 +136,7 @@ impl WindowCall {
         {
             return None;
         }
-        match (self.kind, &self.frame.end) {
+        match (&self.kind, &self.frame.end) {
             (WindowKind::Function(RowNumber | Rank | DenseRank), _) => Some(0),
             (WindowKind::Function(Lag | Lead), _) => self.args.get(1).map_or(Some(1), distance),
             (WindowKind::Function(PercentRank | CumeDist | Ntile), _)

@@ -51,7 +51,7 @@ pub fn identified_key<'e>(
     identifier: &'e Expr,
 ) -> impl Iterator<Item = (&'e Expr, Expr)> {
     let key = match ctid {
-        Expr::Call { function, args } if *function == ROW_IDENTIFIER => &args[..],
+        Expr::Call { function, args } if **function == *ROW_IDENTIFIER => &args[..],
         _ => &[],
     };
     (0..).zip(key).filter_map(move |(position, column)| {
@@ -62,6 +62,6 @@ pub fn identified_key<'e>(
             _ => return None,
         };
         let args = vec![identifier.clone(), Expr::constant(Datum::Int4(position), SqlType::Int4)];
-        Some((column, Expr::Call { function: function::named(name).next()?, args }))
+        Some((column, Expr::Call { function: function::named(name).next()?.into(), args }))
     })
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use basalt_base::SqlResult;
 use basalt_plan::Prepared;
-use basalt_types::composite::CompositeType;
+use basalt_types::composite::{CompositeType, KeptShape};
 use basalt_types::{Datum, Record, SqlType};
 
 /// The declared type of a variable, field or result.
@@ -28,8 +28,9 @@ impl From<SqlType> for Type {
 pub enum Value {
     /// A scalar, an array, a NULL of any type, or a row.
     Plain(SqlType, Datum),
-    /// A row whose fields can be assigned.
-    Row(CompositeType, Vec<Datum>),
+    /// A row whose fields can be assigned. It keeps the definition of its type, which the routine
+    /// may drop.
+    Row(CompositeType, Vec<Datum>, KeptShape),
 }
 
 impl Value {
@@ -41,15 +42,20 @@ impl Value {
         Value::Plain(ty, Datum::Null)
     }
 
+    #[inline]
+    pub fn row(ty: CompositeType, fields: Vec<Datum>) -> Value {
+        Value::Row(ty, fields, ty.keep())
+    }
+
     /// Returns a row of NULLs, as opposed to a NULL row.
     pub fn nulls(ty: CompositeType) -> Value {
-        Value::Row(ty, vec![Datum::Null; ty.shape().fields.len()])
+        Value::row(ty, vec![Datum::Null; ty.shape().fields.len()])
     }
 
     pub fn ty(&self) -> SqlType {
         match self {
             Value::Plain(ty, _) => *ty,
-            Value::Row(ty, _) => SqlType::Composite(*ty),
+            Value::Row(ty, ..) => SqlType::Composite(*ty),
         }
     }
 
@@ -61,7 +67,7 @@ impl Value {
     pub fn to_datum(&self) -> Datum {
         match self {
             Value::Plain(_, datum) => datum.clone(),
-            Value::Row(ty, fields) => Datum::Record(Record::new(*ty, fields.clone())),
+            Value::Row(ty, fields, _) => Datum::Record(Record::new(*ty, fields.clone())),
         }
     }
 
@@ -71,7 +77,7 @@ impl Value {
         let Value::Plain(declared, Datum::Record(record)) = &self else { return Ok(self) };
         record.check_depth()?;
         let ty = if let SqlType::Composite(ty) = declared { *ty } else { record.ty() };
-        Ok(Value::Row(ty, record.fields_as(ty)))
+        Ok(Value::row(ty, record.fields_as(ty)))
     }
 
     /// Returns the position of the field `name` in a value that has a composite type.
@@ -82,8 +88,11 @@ impl Value {
 
     /// Returns the field `name` of an expanded row. All fields of a NULL row are NULL.
     pub fn field(&self, name: &str) -> Option<Value> {
+        if let Value::Row(_, fields, shape) = self {
+            let at = shape.fields.iter().position(|field| field.name == name)?;
+            return Some(Value::Plain(shape.fields[at].ty, fields[at].clone()));
+        }
         let (ty, at) = self.position_of(name)?;
-        let datum = if let Value::Row(_, fields) = self { fields[at].clone() } else { Datum::Null };
-        Some(Value::Plain(ty.shape().fields[at].ty, datum))
+        Some(Value::null(ty.shape().fields[at].ty))
     }
 }

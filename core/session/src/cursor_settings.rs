@@ -91,7 +91,7 @@ impl OpeningSettings {
                 }
             }
             _ if self.requested.is_some() => false,
-            Expr::Call { function, .. } => match function.name {
+            Expr::Call { function, .. } => match &*function.name {
                 "current_user" | "current_role" => is_changed("role"),
                 _ if matches!(function.body, Body::User(_)) => has_other_custom || has_other_format,
                 name if FORMAT_INDEPENDENT.contains(&name) => false,
@@ -112,7 +112,7 @@ impl OpeningSettings {
                 }
                 _ => true,
             };
-            match function.name {
+            match &*function.name {
                 "currval" | "lastval" => is_changed(),
                 "nextval" => self.requested.is_none() && is_changed(),
                 _ => false,

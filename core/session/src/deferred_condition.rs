@@ -24,7 +24,7 @@ pub(crate) struct FilteredRows {
 
 /// Returns whether `expr` calls `nextval`.
 pub(crate) fn advances_sequence(expr: &Expr) -> bool {
-    expr.has_call(|function| SessionUse::of(function.name) == Some(SessionUse::AdvancesSequence))
+    expr.has_call(|function| SessionUse::of(&function.name) == Some(SessionUse::AdvancesSequence))
 }
 
 impl FilteredRows {

@@ -390,7 +390,7 @@ impl EagerWork {
         let plan = streamed_plan(query)?;
         let (engine, context) = (frontend.engine(), frontend.context());
         let changes =
-            |function: &Function| SessionUse::of(function.name) == Some(SessionUse::Changes);
+            |function: &Function| SessionUse::of(&function.name) == Some(SessionUse::Changes);
         let is_effect = context.routines.side_effects.get() != effects_before
             && calls_per_row(query, &volatile_routines(engine, context))
             || query.access.effects.session_use == Some(SessionUse::Changes)
@@ -453,7 +453,7 @@ pub(crate) fn deferred_functions(
     let defers_reads = context.transaction.is_some()
         && context.settings.borrow().read_preference() == ReadPreference::Leader;
     let is_volatile = volatile_routines(engine, context);
-    move |function| match SessionUse::of(function.name) {
+    move |function| match SessionUse::of(&function.name) {
         Some(SessionUse::Reads) => defers_reads,
         Some(_) => true,
         None => is_volatile(function),

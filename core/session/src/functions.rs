@@ -24,8 +24,8 @@ pub struct SessionFunctions<'a> {
 }
 
 impl CatalogFunctions for SessionFunctions<'_> {
-    fn call(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum> {
-        match (call(self, function.name, args), self.catalog) {
+    fn call(&self, function: &Function, args: &[Datum]) -> SqlResult<Datum> {
+        match (call(self, &function.name, args), self.catalog) {
             (Some(result), _) => result,
             (None, Some(catalog)) => catalog.call(function, args),
             (None, None) => Err(SqlError::unsupported(format_args!("{}()", function.name))),

@@ -464,7 +464,7 @@ fn type_message(catalog: &Catalog, oid: u32, column: &ColumnDef) -> Message {
         None if base.oid < FIRST_NAMED_TYPE => "",
         None => "public",
     };
-    Message::Type { oid, schema: schema.to_owned(), name: base.name.to_owned() }
+    Message::Type { oid, schema: schema.to_owned(), name: column.ty.name().into_owned() }
 }
 
 fn check_protocol(version: u32) -> SqlResult<()> {

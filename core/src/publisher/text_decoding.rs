@@ -77,7 +77,8 @@ impl TextDecoding {
         for (at, column) in (0_u16..).zip(&table.columns).filter(|(_, column)| !column.hidden) {
             let value = row.datum(usize::from(at))?;
             if key.is_none_or(|key| key.contains(&at) && !value.is_null()) {
-                let ty = column.domain.as_ref().map_or(column.ty.info().sql_name, |of| &of.name);
+                let ty =
+                    column.domain.as_ref().map_or(column.ty.sql_name(), |of| (&of.name).into());
                 let (name, value) =
                     (quote_identifier(&column.name), self.literal(column.ty, &value));
                 text += &format!(" {name}[{ty}]:{value}");
@@ -88,7 +89,7 @@ impl TextDecoding {
 
     fn literal(&self, ty: SqlType, value: &Datum) -> String {
         let text = text_format::to_string_in(ty, value, &self.style);
-        match (value, ty.info().name) {
+        match (value, &*ty.name()) {
             (Datum::Null, _) => "null".to_owned(),
             (Datum::Bool(value), _) => value.to_string(),
             (_, "int2" | "int4" | "int8" | "oid" | "float4" | "float8" | "numeric") => text,

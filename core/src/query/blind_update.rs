@@ -66,7 +66,7 @@ fn is_adjustment(value: &Expr, column: ColumnIndex) -> bool {
     match value {
         Expr::Column { index, .. } => *index == usize::from(column),
         _ if !value.reads_columns() => true,
-        Expr::Call { function, args } => adds(function.name) && args.iter().all(is_operand),
+        Expr::Call { function, args } => adds(&function.name) && args.iter().all(is_operand),
         Expr::Cast { input, ty, .. } => is_number(*ty) && is_operand(input),
         Expr::Coalesce { args, .. } => args.iter().all(is_operand),
         _ => false,

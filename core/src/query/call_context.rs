@@ -117,11 +117,7 @@ impl<'a> CallContext<'a> {
     }
 
     /// Evaluates a function that accesses only the session or the catalog.
-    pub fn call_session_function(
-        &self,
-        function: &'static Function,
-        args: &[Datum],
-    ) -> SqlResult<Datum> {
+    pub fn call_session_function(&self, function: &Function, args: &[Datum]) -> SqlResult<Datum> {
         let context = self.statement.context;
         self.with_state(|state| {
             let table_bytes = |table| estimate_size(&state.replicas, &state.analyze, table, None);

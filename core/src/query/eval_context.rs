@@ -46,11 +46,11 @@ impl CallContext<'_> {
         result
     }
 
-    fn call_volatile(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum> {
+    fn call_volatile(&self, function: &Function, args: &[Datum]) -> SqlResult<Datum> {
         if let CallMode::Local(fiber) | CallMode::Distributed(fiber, _) = self.mode {
             fiber.possible_wait()?;
         }
-        match function.name {
+        match &*function.name {
             "set_config" => self.set_config(function, args),
             "pg_notify" => self.notify(function, args),
             name => self
@@ -61,7 +61,7 @@ impl CallContext<'_> {
         }
     }
 
-    fn set_config(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum> {
+    fn set_config(&self, function: &Function, args: &[Datum]) -> SqlResult<Datum> {
         self.begin_reversible_call()?;
         let context = self.statement.context;
         let mut effects = self.statement.side_effects.current();
@@ -73,7 +73,7 @@ impl CallContext<'_> {
         Ok(value)
     }
 
-    fn notify(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum> {
+    fn notify(&self, function: &Function, args: &[Datum]) -> SqlResult<Datum> {
         self.begin_reversible_call()?;
         let context = self.statement.context;
         let action_count = || context.channels.statement_actions.borrow().count();
@@ -121,8 +121,8 @@ impl CallContext<'_> {
 }
 
 impl CatalogFunctions for CallContext<'_> {
-    fn call(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum> {
-        match function.name {
+    fn call(&self, function: &Function, args: &[Datum]) -> SqlResult<Datum> {
+        match &*function.name {
             // Only a volatile function may wait, because others run while rows are borrowed.
             _ if function.volatility == Volatility::Volatile => self.call_volatile(function, args),
             "bucket_id" => self

@@ -81,9 +81,9 @@ impl RoutineContext<'_> {
     fn support_call(&mut self, oid: u32, types: &[SqlType]) -> SqlResult<SupportCall> {
         let (name, is_strict) = match function::by_oid(oid) {
             Some(built_in) if Extension::of_oid(oid).is_none() => {
-                (format!("pg_catalog.{}", quote_identifier(built_in.name)), built_in.strict)
+                (format!("pg_catalog.{}", quote_identifier(&built_in.name)), built_in.strict)
             }
-            Some(provided) => (stored_name::reference(oid, provided.name), provided.strict),
+            Some(provided) => (stored_name::reference(oid, &provided.name), provided.strict),
             None => {
                 let def = self.find_function(oid)?;
                 (stored_name::reference(oid, &def.name), def.is_strict)

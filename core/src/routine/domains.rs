@@ -55,9 +55,7 @@ impl RoutineContext<'_> {
                 self.convert_to_domain(domain, body.row, value)?;
             } else if let Datum::Record(row) = value {
                 let mut fields = row.fields().to_vec();
-                for (at, (field, value)) in
-                    row.ty().shape().fields.iter().zip(&mut fields).enumerate()
-                {
+                for (at, (field, value)) in row.shape().fields.iter().zip(&mut fields).enumerate() {
                     if let Some(domain) = def.returns.domain(at) {
                         self.convert_to_domain(domain, field.ty, value)?;
                     }
@@ -83,7 +81,7 @@ impl RoutineContext<'_> {
             let Some(domain) = domain.filter(|domain| domain.has_constraints()) else { continue };
             for value in rows {
                 if let Datum::Record(record) = value
-                    && let Some(at) = record.ty().shape().position(*id)
+                    && let Some(at) = record.shape().position(*id)
                     && !record.fields()[at].is_null()
                 {
                     self.check_domain(domain.type_oid(), domain.ty, &record.fields()[at])?;

@@ -70,13 +70,13 @@ impl RoutineContext<'_> {
         }
         let Routine { def, program, .. } = &*self.routine(function.oid, 0)?;
         if let Some(aggregate) = &def.aggregate {
-            return self.call_aggregate(aggregate, function.args, arguments);
+            return self.call_aggregate(aggregate, &function.args, arguments);
         }
-        let arguments = &*self.arguments_in_domains(def, function.args, arguments)?;
+        let arguments = &*self.arguments_in_domains(def, &function.args, arguments)?;
         if def.is_strict && arguments.iter().any(Datum::is_null) {
             return Ok(if body.is_set { Datum::Array(Vec::new().into()) } else { Datum::Null });
         }
-        let call = FunctionCall { arguments, types: function.args, result: body.row };
+        let call = FunctionCall { arguments, types: &function.args, result: body.row };
         let frame = Frame { owns_transaction: false, ..self.frames.current };
         match self
             .enter(def, frame, |routine_context| program.call_function(routine_context, &call))?

@@ -449,16 +449,17 @@ impl Callbacks<'_, '_> {
     }
 
     /// Calls a built-in function that has side effects, as an internal statement.
-    fn call_volatile(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum> {
+    fn call_volatile(&self, function: &Function, args: &[Datum]) -> SqlResult<Datum> {
         let whole = &self.prepared.access.effects;
         let mut access = TableAccess { effects: whole.of_calls(), ..TableAccess::default() };
         access.effects.is_volatile = true;
         access.effects.exports_snapshot = whole.exports_snapshot;
         let args = args
             .iter()
-            .zip(function.args)
+            .zip(&*function.args)
             .map(|(value, ty)| Expr::constant(value.clone(), *ty))
             .collect();
+        let function = basalt_expr::function::by_oid(function.oid).expect("it is built in").into();
         let plan =
             Plan::Query(Physical::Values { rows: vec![vec![Expr::Call { function, args }]] });
         let mut rows: Vec<Vec<Datum>> = Vec::new();
@@ -468,7 +469,7 @@ impl Callbacks<'_, '_> {
 }
 
 impl CatalogFunctions for Callbacks<'_, '_> {
-    fn call(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum> {
+    fn call(&self, function: &Function, args: &[Datum]) -> SqlResult<Datum> {
         match function.body {
             Body::User(body) => {
                 self.routine_context.borrow_mut().call_function(function, body, args)

@@ -88,7 +88,7 @@ impl Parameters {
         self.types.push(if is_name { SqlType::Text } else { column.def.ty });
         self.values.push(value);
         match is_name {
-            true => format!("${}::{}", self.values.len(), column.def.ty.info().sql_name),
+            true => format!("${}::{}", self.values.len(), column.def.ty.sql_name()),
             false => format!("${}", self.values.len()),
         }
     }

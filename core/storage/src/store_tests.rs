@@ -74,6 +74,7 @@ pub fn table(id: u32, indexed: bool) -> TableRef {
         security: Default::default(),
         partitioning: Default::default(),
         version: CatalogVersion(1),
+        type_pins: Default::default(),
     })
 }
 

@@ -3,6 +3,8 @@
 //!
 //! Structured values are JSON. No table contains a password, verifier or other secret.
 
+use std::borrow::Cow;
+
 use basalt_base::{CatalogVersion, GroupId, IndexId, InstanceId, UserId};
 use basalt_catalog::access::AclObject;
 use basalt_catalog::ddl::namespaces::PG_CATALOG;
@@ -373,15 +375,16 @@ fn format(table: &TableDef) -> Value {
 
 /// Returns Picodata's name for a type, from which drivers choose the encoding of a distribution
 /// key. A type that drivers cannot hash keeps its SQL name, which they reject.
-fn field_type(ty: SqlType) -> &'static str {
-    match ty.hashed_as() {
+fn field_type(ty: SqlType) -> Cow<'static, str> {
+    let name = match ty.hashed_as() {
         Some(Int8) => "integer",
         Some(Text) => "string",
         Some(Float8) => "double",
         Some(SqlType::Numeric) => "decimal",
         Some(TimestampTz) => "datetime",
-        _ => ty.info().sql_name,
-    }
+        _ => return ty.sql_name(),
+    };
+    name.into()
 }
 
 fn indexes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {

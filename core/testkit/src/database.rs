@@ -526,6 +526,7 @@ impl TestDb {
             partitioning: Default::default(),
             version: CatalogVersion(self.version),
             columns,
+            type_pins: Default::default(),
         };
         table.extend_stored_key();
         table
@@ -648,8 +649,8 @@ impl Reader for TestDb {
 }
 
 impl CatalogFunctions for TestDb {
-    fn call(&self, function: &'static Function, _: &[Datum]) -> SqlResult<Datum> {
-        match function.name {
+    fn call(&self, function: &Function, _: &[Datum]) -> SqlResult<Datum> {
+        match &*function.name {
             "current_schema" => {
                 Ok(self.search_path.first().map_or(Datum::Null, |s| Datum::text(s.as_str())))
             }

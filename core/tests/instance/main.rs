@@ -108,6 +108,7 @@ mod transaction_ids;
 mod transactional_ddl;
 mod transactions;
 mod trigger_effects;
+mod type_lifetimes;
 mod upgrades;
 mod verify;
 

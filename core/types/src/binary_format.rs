@@ -204,7 +204,7 @@ fn decode_any(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
         SqlType::Jsonb | SqlType::Jsonpath => match bytes.split_first() {
             Some((&JSONB_VERSION, text)) => Datum::text(decode_text(text)?),
             Some((version, _)) => {
-                let message = format!("unsupported {} version number {version}", ty.info().name);
+                let message = format!("unsupported {} version number {version}", ty.name());
                 return Err(SqlError::new(SqlState::InternalError, message));
             }
             None => return Err(too_short()),
@@ -342,7 +342,7 @@ pub fn encode(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
             }
             (Some(_), Datum::Ranges(v)) => range_format::encode(other, v, out)?,
             _ => {
-                let name = ty.info().name;
+                let name = ty.name();
                 return Err(SqlError::internal(format!("{value:?} is not a value of type {name}")));
             }
         },

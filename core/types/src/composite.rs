@@ -1,10 +1,7 @@
 //! Composite types. Besides user-defined types, they describe the rows of relations and,
 //! anonymously, those of queries. Their values are [records](crate::record).
 //!
-//! Types are copied for every expression and value, so they have no reference counts. Instead, a
-//! [`CompositeType`] is an OID and a reference to an interned [`CompositeShape`], which is never
-//! freed. A shape has no OID, so a table that is dropped and created again, as temporary tables are,
-//! leaves nothing behind. Shapes that differ only in their names share their fields.
+//! A [`CompositeType`] is a handle to an [interned](crate::interned) [`CompositeShape`].
 //!
 //! Each field has an ID that never changes and is not reused. Stored values and expressions
 //! refer to fields by ID, so attributes can be added, dropped and renamed without a rewrite.
@@ -13,6 +10,7 @@ use std::cell::{Cell, RefCell};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
+use std::ops::Deref;
 use std::sync::Arc;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
@@ -20,7 +18,7 @@ use basalt_base::encode::Wire;
 use basalt_base::{SqlError, SqlResult, SqlState, wire_struct};
 use basalt_fiber::preemption::{Charging, retain};
 
-use super::quote_identifier;
+use crate::interned::{DROPPED_NAME, Definition, Handle};
 use crate::sql_type::{DefinitionId, SqlType, TypeInfo};
 
 /// The difference between the OID of a relation, which its row type shares, and the OID of the
@@ -53,9 +51,9 @@ pub struct CompositeField {
 impl CompositeDef {
     /// Creates the definition of an anonymous type. Its fields have the IDs 1, 2 and so on.
     pub fn anonymous(fields: Vec<CompositeField>) -> CompositeDef {
-        let TypeInfo { oid, name, array_oid, .. } = SqlType::Record.info();
+        let TypeInfo { oid, array_oid, .. } = SqlType::Record.info();
         let last_field_id = fields.len() as u32;
-        let (name, fields) = (name.into(), Arc::new(fields));
+        let (name, fields) = (SqlType::Record.name().into(), Arc::new(fields));
         let field_ids = Arc::new((1..=last_field_id).collect());
         CompositeDef { oid, array_oid, relation_oid: 0, name, fields, field_ids, last_field_id }
     }
@@ -63,7 +61,12 @@ impl CompositeDef {
     /// Returns the position of the field with this ID, or `None` if there is none.
     #[inline]
     pub fn position(&self, id: u32) -> Option<usize> {
-        position(&self.field_ids, id)
+        // The ID gives the position unless an earlier field has been dropped.
+        let guess = (id as usize).wrapping_sub(1);
+        if self.field_ids.get(guess) == Some(&id) {
+            return Some(guess);
+        }
+        self.field_ids.binary_search(&id).ok()
     }
 
     /// Checks that the type is small enough to be embedded in table definitions and plans.
@@ -80,62 +83,53 @@ impl CompositeDef {
     }
 }
 
-#[inline]
-fn position(field_ids: &[u32], id: u32) -> Option<usize> {
-    // The ID gives the position unless an earlier field has been dropped.
-    let guess = (id as usize).wrapping_sub(1);
-    if field_ids.get(guess) == Some(&id) {
-        return Some(guess);
-    }
-    field_ids.binary_search(&id).ok()
-}
-
 /// A handle to an interned composite type. Equality, ordering and hashing use only the OID,
 /// except that anonymous types are told apart by their fields.
 #[derive(Clone, Copy)]
-#[repr(Rust, packed(4))]
 pub struct CompositeType {
-    shape: &'static CompositeShape,
-    oid: u32,
+    handle: Handle,
+    is_anonymous: bool,
 }
 
-// The handle is packed so that it leaves room for the tag of a type.
 const _: () = assert!(size_of::<SqlType>() <= 16);
 
-/// The parts of a [`CompositeDef`] that do not depend on its OID.
+/// An interned [`CompositeDef`].
 pub struct CompositeShape {
-    pub name: &'static str,
-    pub fields: Arc<Vec<CompositeField>>,
-    /// The ID of each field, in ascending order.
-    pub field_ids: Arc<Vec<u32>>,
-    last_field_id: u32,
-    related: RelatedOids,
-    sql_name: &'static str,
-    array_name: &'static str,
-    array_sql_name: &'static str,
+    def: CompositeDef,
     size: Size,
 }
 
-impl CompositeShape {
-    /// Returns the position of the field with this ID, or `None` if there is none.
+impl Deref for CompositeShape {
+    type Target = CompositeDef;
+
     #[inline]
-    pub fn position(&self, id: u32) -> Option<usize> {
-        position(&self.field_ids, id)
+    fn deref(&self) -> &CompositeDef {
+        &self.def
     }
 }
 
-/// The OIDs that belong to a composite type, as wrapping offsets from its own.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct RelatedOids {
-    array: u32,
-    /// `None` for an anonymous type.
-    relation: Option<u32>,
+/// A definition that a value keeps from being freed. It is no part of the value, so all are equal.
+#[derive(Clone)]
+pub struct KeptShape(Arc<CompositeShape>);
+
+impl Deref for KeptShape {
+    type Target = CompositeShape;
+
+    #[inline]
+    fn deref(&self) -> &CompositeShape {
+        &self.0
+    }
 }
 
-impl RelatedOids {
-    fn of(def: &CompositeDef) -> RelatedOids {
-        let relation = (def.relation_oid != 0).then(|| def.relation_oid.wrapping_sub(def.oid));
-        RelatedOids { array: def.array_oid.wrapping_sub(def.oid), relation }
+impl PartialEq for KeptShape {
+    fn eq(&self, _: &KeptShape) -> bool {
+        true
+    }
+}
+
+impl std::fmt::Debug for KeptShape {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("..")
     }
 }
 
@@ -152,8 +146,9 @@ impl Size {
         let mut size = Size { depth: 1, fields: fields.len() };
         for field in fields {
             if let SqlType::Composite(ty) | SqlType::CompositeArray(ty) = field.ty {
-                size.depth = size.depth.max(ty.shape.size.depth + 1);
-                size.fields = size.fields.saturating_add(ty.shape.size.fields);
+                let inner = ty.shape().size;
+                size.depth = size.depth.max(inner.depth + 1);
+                size.fields = size.fields.saturating_add(inner.fields);
             }
         }
         size
@@ -166,29 +161,38 @@ const NESTED_FIELDS_MAX: usize = 20_000;
 /// The maximum total number of fields in a thread's anonymous types, which are never freed.
 const ANONYMOUS_FIELDS_MAX: usize = 1 << 20;
 
-/// Fields and their IDs, with the [definitions](SqlType::definition_id) of their types, which can
-/// be altered and still compare equal.
-type SharedFields = (Arc<Vec<CompositeField>>, Arc<Vec<u32>>, Vec<DefinitionId>);
-
-/// The rest of a shape: its related OIDs, its name and its last field ID.
-type Header = (RelatedOids, String, u32);
+/// A definition with the [definitions](SqlType::definition_id) of its fields' types, which can be
+/// altered and still compare equal.
+type AnonymousKey = (CompositeDef, Vec<DefinitionId>);
 
 thread_local! {
-    static INTERNED: RefCell<BTreeMap<SharedFields, BTreeMap<Header, &'static CompositeShape>>> =
+    /// An index of the anonymous types, which all have the same OID.
+    static ANONYMOUS: RefCell<BTreeMap<AnonymousKey, Handle>> =
         const { RefCell::new(BTreeMap::new()) };
     static ANONYMOUS_FIELDS: Cell<usize> = const { Cell::new(0) };
     /// The nesting depth of the type or value that is being decoded.
     static DECODED_DEPTH: Cell<usize> = const { Cell::new(0) };
 }
 
-fn intern_key(def: &CompositeDef) -> (SharedFields, Header) {
-    let definitions = def.fields.iter().map(|field| field.ty.definition_id()).collect();
-    let header = (RelatedOids::of(def), def.name.clone(), def.last_field_id);
-    ((def.fields.clone(), def.field_ids.clone(), definitions), header)
+fn field_definitions(def: &CompositeDef) -> impl Iterator<Item = DefinitionId> {
+    def.fields.iter().map(|field| field.ty.definition_id())
 }
 
-fn find_interned((fields, header): &(SharedFields, Header)) -> Option<&'static CompositeShape> {
-    INTERNED.with_borrow(|all| all.get(fields)?.get(header).copied())
+fn anonymous_key(def: &CompositeDef) -> AnonymousKey {
+    (def.clone(), field_definitions(def).collect())
+}
+
+fn find_interned(def: &CompositeDef) -> Option<CompositeType> {
+    let is_anonymous = def.relation_oid == 0;
+    let handle = if is_anonymous {
+        ANONYMOUS.with_borrow(|all| all.get(&anonymous_key(def)).copied())
+    } else {
+        Handle::find(def.oid, |known| {
+            matches!(known, Definition::Composite(known)
+                if known.def == *def && field_definitions(known).eq(field_definitions(def)))
+        })
+    };
+    Some(CompositeType { handle: handle?, is_anonymous })
 }
 
 /// Runs `decode` one nesting level deeper. Returns `None` instead if the input is nested more deeply
@@ -214,31 +218,18 @@ impl Drop for DecodedLevel {
 }
 
 impl CompositeType {
-    /// Interns the shape of `def` for the current thread, and returns the type.
+    /// Interns `def` for the current thread, and returns the type.
     pub fn intern(def: CompositeDef) -> CompositeType {
-        let (oid, key) = (def.oid, intern_key(&def));
-        if let Some(shape) = find_interned(&key) {
-            return CompositeType { shape, oid };
+        if let Some(known) = find_interned(&def) {
+            return known;
         }
-        let (shared, header) = key;
-        let (fields, field_ids) = INTERNED.with_borrow(|all| {
-            let (fields, ids, _) = all.get_key_value(&shared).map_or(&shared, |(known, _)| known);
-            (fields.clone(), ids.clone())
-        });
-        let quoted = quote_identifier(&def.name);
-        let shape = &*Box::leak(Box::new(CompositeShape {
-            array_name: format!("_{}", def.name).leak(),
-            array_sql_name: format!("{quoted}[]").leak(),
-            name: def.name.leak(),
-            sql_name: quoted.leak(),
-            size: Size::of(&fields),
-            fields,
-            field_ids,
-            last_field_id: def.last_field_id,
-            related: header.0,
-        }));
-        INTERNED.with_borrow_mut(|all| all.entry(shared).or_default().insert(header, shape));
-        CompositeType { shape, oid }
+        let key = (def.relation_oid == 0).then(|| anonymous_key(&def));
+        let (is_anonymous, size) = (key.is_some(), Size::of(&def.fields));
+        let handle = Handle::add(Definition::Composite(Arc::new(CompositeShape { def, size })));
+        if let Some(key) = key {
+            ANONYMOUS.with_borrow_mut(|all| all.insert(key, handle));
+        }
+        CompositeType { handle, is_anonymous }
     }
 
     /// Returns the type of a row with `fields`, which clients see as `record`.
@@ -247,8 +238,8 @@ impl CompositeType {
     /// `54000` if rows are nested too deeply, or if too many such types exist.
     pub fn anonymous(fields: Vec<CompositeField>) -> SqlResult<CompositeType> {
         let def = CompositeDef::anonymous(fields);
-        if let Some(shape) = find_interned(&intern_key(&def)) {
-            return Ok(CompositeType { shape, oid: def.oid });
+        if let Some(known) = find_interned(&def) {
+            return Ok(known);
         }
         def.check_size()?;
         let total = ANONYMOUS_FIELDS.get() + def.fields.len() + 1;
@@ -259,75 +250,85 @@ impl CompositeType {
         Ok(CompositeType::intern(def))
     }
 
+    #[inline]
     pub fn is_anonymous(self) -> bool {
-        self.shape.related.relation.is_none()
+        self.is_anonymous
     }
 
     /// Returns whether this is the row type of a table or view.
     pub fn is_row_type(self) -> bool {
-        self.shape.related.relation == Some(0)
+        self.relation_oid() == self.oid()
     }
 
     /// Returns whether two types also have the same definition, which changes when a type is
     /// altered.
     #[inline]
     pub fn is_identical(self, other: CompositeType) -> bool {
-        std::ptr::eq(self.shape, other.shape) && self.oid == other.oid
+        self.handle == other.handle
     }
 
-    /// Returns the properties by which types are compared.
-    fn identity(self) -> (u32, &'static [CompositeField]) {
-        (self.oid, if self.is_anonymous() { &self.shape.fields } else { &[] })
+    /// Returns the definition. That of a type that has been dropped may have no fields.
+    #[inline]
+    pub fn shape(self) -> Arc<CompositeShape> {
+        self.find_shape().unwrap_or_else(|| self.dropped_shape())
+    }
+
+    /// Keeps the definition from being freed while the result exists.
+    #[inline]
+    pub fn keep(self) -> KeptShape {
+        KeptShape(self.shape())
+    }
+
+    /// Returns the definition with which to make a value.
+    ///
+    /// # Errors
+    /// `42704` if the type has been dropped and its definition freed.
+    pub fn try_shape(self) -> SqlResult<Arc<CompositeShape>> {
+        self.find_shape().ok_or_else(|| self.handle.dropped_error())
     }
 
     #[inline]
-    pub fn shape(self) -> &'static CompositeShape {
-        self.shape
+    fn find_shape(self) -> Option<Arc<CompositeShape>> {
+        self.handle.with(|definition| match definition? {
+            Definition::Composite(shape) => Some(shape.clone()),
+            Definition::Enum(_) => None,
+        })
+    }
+
+    #[cold]
+    fn dropped_shape(self) -> Arc<CompositeShape> {
+        let (oid, name) = (self.oid(), DROPPED_NAME.into());
+        let empty = CompositeDef::anonymous(Vec::new());
+        let def = CompositeDef { oid, array_oid: oid, relation_oid: oid, name, ..empty };
+        Arc::new(CompositeShape { def, size: Size::of(&[]) })
     }
 
     #[inline]
     pub fn oid(self) -> u32 {
-        self.oid
+        self.handle.oid
+    }
+
+    pub(crate) fn slot(self) -> u32 {
+        self.handle.slot
     }
 
     /// Returns the OID of the `pg_class` entry that describes the fields, or 0 if it is anonymous.
     pub fn relation_oid(self) -> u32 {
-        self.shape.related.relation.map_or(0, |offset| self.oid.wrapping_add(offset))
-    }
-
-    fn array_oid(self) -> u32 {
-        self.oid.wrapping_add(self.shape.related.array)
+        self.shape().relation_oid
     }
 
     /// Returns the definition from which the type was interned.
     pub fn to_def(self) -> CompositeDef {
-        CompositeDef {
-            oid: self.oid,
-            array_oid: self.array_oid(),
-            relation_oid: self.relation_oid(),
-            name: self.shape.name.into(),
-            fields: self.shape.fields.clone(),
-            field_ids: self.shape.field_ids.clone(),
-            last_field_id: self.shape.last_field_id,
-        }
+        self.shape().def.clone()
     }
 
     pub fn info(self) -> TypeInfo {
-        let (name, sql_name) = (self.shape.name, self.shape.sql_name);
-        let (oid, array_oid) = (self.oid, self.array_oid());
-        TypeInfo { oid, name, sql_name, category: 'C', array_oid, ..self.array_info() }
+        let array = self.array_info();
+        TypeInfo { oid: self.oid(), category: 'C', array_oid: array.oid, ..array }
     }
 
     pub fn array_info(self) -> TypeInfo {
-        TypeInfo {
-            oid: self.array_oid(),
-            name: self.shape.array_name,
-            sql_name: self.shape.array_sql_name,
-            len: -1,
-            category: 'A',
-            preferred: false,
-            array_oid: 0,
-        }
+        TypeInfo::of_array(self.shape().array_oid)
     }
 }
 
@@ -369,7 +370,7 @@ pub fn write_field(field: &str, out: &mut String) {
 
 impl PartialEq for CompositeType {
     fn eq(&self, other: &CompositeType) -> bool {
-        self.is_identical(*other) || self.identity() == other.identity()
+        self.is_identical(*other) || self.cmp(other).is_eq()
     }
 }
 
@@ -383,7 +384,8 @@ impl PartialOrd for CompositeType {
 
 impl Ord for CompositeType {
     fn cmp(&self, other: &CompositeType) -> Ordering {
-        self.identity().cmp(&other.identity())
+        let fields = |ty: &CompositeType| ty.is_anonymous.then(|| ty.shape().fields.clone());
+        self.oid().cmp(&other.oid()).then_with(|| fields(self).cmp(&fields(other)))
     }
 }
 
@@ -395,13 +397,13 @@ impl Hash for CompositeType {
 
 impl std::fmt::Debug for CompositeType {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}#{}", self.shape.name, self.oid())
+        write!(f, "{}#{}", self.shape().name, self.oid())
     }
 }
 
 impl Wire for CompositeType {
     fn write(&self, w: &mut Writer) {
-        self.to_def().write(w);
+        self.shape().def.write(w);
     }
     fn read(r: &mut Reader) -> CodecResult<Self> {
         let Some(def) = decode_nested(|| CompositeDef::read(r)).transpose()? else {
@@ -432,29 +434,20 @@ mod tests {
     }
 
     #[test]
-    fn table_that_is_created_again_reuses_its_shape() {
-        let defs = [1, 2].map(|oid| row_type(oid, "t", SqlType::Int4));
-        let [first, second] = defs.clone().map(CompositeType::intern);
-        assert!(std::ptr::eq(first.shape(), second.shape()));
-        assert!(first != second && !first.is_identical(second));
-        assert_eq!([first.to_def(), second.to_def()], defs);
-        assert_eq!((second.info().oid, second.array_info().oid), (2, defs[1].array_oid));
+    fn equal_definitions_are_interned_once() {
+        let defs = [1, 1, 2].map(|oid| row_type(oid, "t", SqlType::Int4));
+        let [first, again, other] = defs.clone().map(CompositeType::intern);
+        assert!(first.is_identical(again) && first != other && !first.is_identical(other));
+        assert_eq!([first, again, other].map(CompositeType::to_def), defs);
+        assert_eq!((other.info().oid, other.array_info().oid), (2, defs[2].array_oid));
     }
 
     #[test]
-    fn types_with_equal_fields_share_them() {
-        let [first, second] =
-            ["t", "u"].map(|name| CompositeType::intern(row_type(1, name, SqlType::Int4)));
-        assert!(Arc::ptr_eq(&first.shape().fields, &second.shape().fields));
-    }
-
-    #[test]
-    fn fields_of_different_types_with_one_shape_are_not_shared() {
-        for oid in [1, 2] {
-            let inner =
-                SqlType::Composite(CompositeType::intern(row_type(oid, "t", SqlType::Int4)));
+    fn altering_the_type_of_a_field_gives_another_definition() {
+        for name in ["t", "renamed"] {
+            let inner = SqlType::Composite(CompositeType::intern(row_type(1, name, SqlType::Int4)));
             let outer = CompositeType::intern(row_type(3, "u", inner));
-            assert_eq!(outer.shape().fields[0].ty.info().oid, oid);
+            assert_eq!(outer.shape().fields[0].ty.name(), name);
         }
     }
 

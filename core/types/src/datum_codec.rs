@@ -167,7 +167,7 @@ impl Wire for Datum {
             tag @ (20 | 23) => Datum::Array(array(r, tag == 23)?),
             21 => {
                 let ty = CompositeType::read(r)?;
-                let fields = ty.shape().fields.iter().map(|_| Datum::read(r));
+                let fields = (0..ty.shape().fields.len()).map(|_| Datum::read(r));
                 Datum::Record(Record::new(ty, fields.collect::<CodecResult<_>>()?))
             }
             22 => range::to_datum(r.list(|r| Ok(Bounds { lower: bound(r)?, upper: bound(r)? }))?),

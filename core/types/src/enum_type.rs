@@ -1,9 +1,7 @@
 //! User-defined enum types.
 //!
-//! Types are copied and compared frequently, so an [`EnumType`] is a reference to an interned
-//! definition. The definition is complete, so values can be parsed and formatted without the
-//! catalog. Interned definitions are never freed: each thread keeps one for every distinct
-//! definition that `CREATE TYPE` and `ALTER TYPE` have produced.
+//! An [`EnumType`] is a handle to an [interned](crate::interned) definition. The definition is
+//! complete, so values can be parsed and formatted without the catalog.
 //!
 //! ```text
 //!   CREATE TYPE mood AS ENUM ('sad', 'ok')             sad 0x10000                  ok 0x20000
@@ -13,9 +11,7 @@
 //! the position and the label. Rows and keys store only the position, so a label can be renamed
 //! without rewriting data.
 
-use std::cell::RefCell;
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
@@ -23,8 +19,9 @@ use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::encode::Wire;
 use basalt_base::{SqlError, SqlResult, SqlState, wire_struct};
 
-use super::{Datum, quote_identifier};
+use crate::interned::{DROPPED_NAME, Definition, Handle};
 use crate::sql_type::TypeInfo;
+use crate::{Datum, SqlType};
 
 /// The gap between the positions of appended labels, which leaves space for later insertions.
 const SPACING: u32 = 1 << 16;
@@ -83,72 +80,62 @@ impl EnumDef {
 
 /// A handle to an interned enum type. Equality, ordering and hashing use only the OID.
 #[derive(Clone, Copy)]
-pub struct EnumType(&'static InternedEnum);
-
-struct InternedEnum {
-    def: EnumDef,
-    info: TypeInfo,
-    array_info: TypeInfo,
-}
-
-thread_local! {
-    static INTERNED: RefCell<BTreeMap<EnumDef, EnumType>> = const { RefCell::new(BTreeMap::new()) };
-}
+pub struct EnumType(Handle);
 
 impl EnumType {
-    /// Returns a copyable handle to the enum type `def`. Each distinct definition is allocated once
-    /// per thread and never freed.
+    /// Interns `def` for the current thread, and returns the type.
     pub fn intern(def: EnumDef) -> EnumType {
-        if let Some(known) = INTERNED.with_borrow(|all| all.get(&def).copied()) {
-            return known;
-        }
-        let leak = |text: String| -> &'static str { Box::leak(text.into_boxed_str()) };
-        let quoted = quote_identifier(&def.name);
-        let info = TypeInfo {
-            oid: def.oid,
-            name: leak(def.name.clone()),
-            sql_name: leak(quoted.clone()),
-            len: 4,
-            category: 'E',
-            preferred: false,
-            array_oid: def.array_oid,
-        };
-        let array_info = TypeInfo {
-            oid: def.array_oid,
-            name: leak(format!("_{}", def.name)),
-            sql_name: leak(format!("{quoted}[]")),
-            len: -1,
-            category: 'A',
-            preferred: false,
-            array_oid: 0,
-        };
-        let ty = EnumType(Box::leak(Box::new(InternedEnum { def: def.clone(), info, array_info })));
-        INTERNED.with_borrow_mut(|all| all.insert(def, ty));
-        ty
+        let is_same =
+            |known: &Definition| matches!(known, Definition::Enum(known) if **known == def);
+        let known = Handle::find(def.oid, is_same);
+        EnumType(known.unwrap_or_else(|| Handle::add(Definition::Enum(Arc::new(def)))))
     }
 
-    pub fn def(self) -> &'static EnumDef {
-        &self.0.def
+    #[inline]
+    pub fn oid(self) -> u32 {
+        self.0.oid
     }
 
-    pub fn info(self) -> &'static TypeInfo {
-        &self.0.info
+    pub(crate) fn slot(self) -> u32 {
+        self.0.slot
     }
 
-    pub fn array_info(self) -> &'static TypeInfo {
-        &self.0.array_info
+    /// Returns the definition. That of a type that has been dropped may have no labels.
+    pub fn def(self) -> Arc<EnumDef> {
+        self.read(Arc::clone).unwrap_or_else(|_| {
+            let (oid, name) = (self.oid(), DROPPED_NAME.into());
+            Arc::new(EnumDef { oid, array_oid: oid, name, labels: Vec::new() })
+        })
+    }
+
+    #[inline]
+    fn read<T>(self, read: impl FnOnce(&Arc<EnumDef>) -> T) -> SqlResult<T> {
+        self.0.with(|definition| match definition {
+            Some(Definition::Enum(def)) => Ok(read(def)),
+            _ => Err(self.0.dropped_error()),
+        })
+    }
+
+    pub fn info(self) -> TypeInfo {
+        let array_oid = self.read(|def| def.array_oid).unwrap_or(self.oid());
+        TypeInfo { oid: self.oid(), len: 4, category: 'E', preferred: false, array_oid }
+    }
+
+    pub fn array_info(self) -> TypeInfo {
+        TypeInfo::of_array(self.info().array_oid)
     }
 
     /// Returns all values in sort order.
     pub fn values(self) -> impl Iterator<Item = Datum> {
-        self.def().labels.iter().map(value)
+        let def = self.def();
+        (0..def.labels.len()).map(move |at| value(&def.labels[at]))
     }
 
     /// Returns the value with the given label. Errors: 22P02 if there is no such label.
     pub fn value_by_label(self, label: &str) -> SqlResult<Datum> {
-        let found = self.def().labels.iter().find(|known| &*known.name == label);
-        found.map(value).ok_or_else(|| {
-            let name = self.info().sql_name;
+        let found = self.read(|def| def.labels.iter().find(|of| &*of.name == label).map(value))?;
+        found.ok_or_else(|| {
+            let name = SqlType::Enum(self).sql_name();
             let message = format!("invalid input value for enum {name}: \"{label}\"");
             SqlError::new(SqlState::InvalidTextRepresentation, message)
         })
@@ -156,14 +143,15 @@ impl EnumType {
 
     /// Returns the value stored as `position`. Errors: XX001 if no label has that position.
     pub fn value_by_position(self, position: u32) -> SqlResult<Datum> {
-        let labels = &self.def().labels;
-        match labels.binary_search_by_key(&position, |label| label.position) {
-            Ok(at) => Ok(value(&labels[at])),
-            Err(_) => {
-                let message = format!("enum {} has no value at {position}", self.info().sql_name);
-                Err(SqlError::new(SqlState::DataCorrupted, message))
-            }
-        }
+        let found = self.read(|def| {
+            let at = def.labels.binary_search_by_key(&position, |label| label.position).ok()?;
+            Some(value(&def.labels[at]))
+        })?;
+        found.ok_or_else(|| {
+            let name = SqlType::Enum(self).sql_name();
+            let message = format!("enum {name} has no value at {position}");
+            SqlError::new(SqlState::DataCorrupted, message)
+        })
     }
 }
 
@@ -173,7 +161,7 @@ fn value(label: &EnumLabel) -> Datum {
 
 impl PartialEq for EnumType {
     fn eq(&self, other: &EnumType) -> bool {
-        self.def().oid == other.def().oid
+        self.oid() == other.oid()
     }
 }
 
@@ -187,19 +175,19 @@ impl PartialOrd for EnumType {
 
 impl Ord for EnumType {
     fn cmp(&self, other: &EnumType) -> Ordering {
-        self.def().oid.cmp(&other.def().oid)
+        self.oid().cmp(&other.oid())
     }
 }
 
 impl Hash for EnumType {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.def().oid.hash(state);
+        self.oid().hash(state);
     }
 }
 
 impl std::fmt::Debug for EnumType {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}#{}", self.def().name, self.def().oid)
+        write!(f, "{}#{}", self.def().name, self.oid())
     }
 }
 
@@ -250,9 +238,9 @@ mod tests {
     #[test]
     fn equal_definitions_are_interned_once() {
         let (a, b) = (EnumType::intern(mood(&["sad"])), EnumType::intern(mood(&["sad"])));
-        assert!(std::ptr::eq(a.0, b.0));
+        assert!(a.0 == b.0);
         let more = EnumType::intern(mood(&["sad", "ok"]));
-        assert!(a == more && !std::ptr::eq(a.0, more.0));
+        assert!(a == more && a.0 != more.0);
         assert!(a.value_by_label("ok").is_err() && more.value_by_label("ok").is_ok());
     }
 }

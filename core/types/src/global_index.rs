@@ -123,9 +123,10 @@ impl GlobalIndex {
             security: Default::default(),
             partitioning: Default::default(),
             version: source.version,
+            type_pins: Default::default(),
         };
         let layout = RowLayout::new(&table.columns, table.version.0 as u16);
-        GlobalIndex { source, table: Arc::new(table), layout }
+        GlobalIndex { source, table: Arc::new(table.with_pinned_types()), layout }
     }
 
     /// Returns the ID of the unique index.

@@ -253,9 +253,9 @@ fn class_input(ty: SqlType) -> u32 {
         SqlType::Enum(_) => SqlType::AnyEnum,
         SqlType::Composite(_) => SqlType::Record,
         array if array.element().is_some() && !array.is_vector() => SqlType::AnyArray,
-        ty if ty.info().name.ends_with("multirange") => return ANY_MULTIRANGE,
+        ty if ty.name().ends_with("multirange") => return ANY_MULTIRANGE,
         ty if ty.subtype().is_some() => return ANY_RANGE,
-        ty if ty.info().name.starts_with("reg") => SqlType::Oid,
+        ty if ty.name().starts_with("reg") => SqlType::Oid,
         ty => ty,
     };
     input.info().oid

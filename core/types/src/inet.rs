@@ -99,7 +99,7 @@ impl Inet {
     /// `22P02` for invalid syntax, or for a `cidr` with host bits set.
     pub fn parse(ty: SqlType, text: &str) -> SqlResult<Inet> {
         let invalid = || {
-            let message = format!("invalid input syntax for type {}: \"{text}\"", ty.info().name);
+            let message = format!("invalid input syntax for type {}: \"{text}\"", ty.name());
             SqlError::new(SqlState::InvalidTextRepresentation, message)
         };
         let (address, bits) = match text.trim().split_once('/') {
@@ -142,7 +142,7 @@ impl Inet {
     /// `22P03` for malformed input, or for a `cidr` with host bits set.
     pub fn receive(ty: SqlType, bytes: &[u8]) -> SqlResult<Inet> {
         let invalid = || {
-            let message = format!("invalid address in external \"{}\" value", ty.info().name);
+            let message = format!("invalid address in external \"{}\" value", ty.name());
             SqlError::new(SqlState::InvalidBinaryRepresentation, message)
         };
         let (header, address) = bytes.split_first_chunk::<4>().ok_or_else(invalid)?;

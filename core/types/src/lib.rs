@@ -11,6 +11,7 @@
 //! | [`array`], [`array_text`], [`range`], [`range_format`], [`json`] | arrays, ranges and JSON |
 //! | [`text_search`], [`extension`] | the types and settings of text search, and the extensions |
 //! | [`user_type`], [`enum_type`], [`composite`], [`record`] | user-defined types and row values |
+//! | [`interned`] | the lifetimes of the definitions to which those types refer |
 //! | [`collation`] | the sort order of strings |
 //! | [`text_format`], [`binary_format`], [`format_settings`] | input and output formats |
 //! | [`compare`], [`memcomparable`] | value ordering and order-preserving keys |
@@ -63,6 +64,7 @@ pub mod global_index;
 pub mod identifier;
 pub mod index_options;
 pub mod inet;
+pub mod interned;
 pub mod inverted;
 pub mod json;
 pub mod key_decoder;

@@ -273,7 +273,7 @@ fn encode_body(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
         }
         _ if !is_orderable(ty) => return Err(not_orderable(ty)),
         _ => {
-            let name = ty.info().name;
+            let name = ty.name();
             return Err(SqlError::internal(format!("{value:?} is not a value of type {name}")));
         }
     }
@@ -302,8 +302,7 @@ pub fn not_orderable(ty: SqlType) -> SqlError {
     {
         return not_orderable(field.ty);
     }
-    let message =
-        format!("could not identify a comparison function for type {}", ty.info().sql_name);
+    let message = format!("could not identify a comparison function for type {}", ty.sql_name());
     SqlError::new(SqlState::UndefinedFunction, message)
 }
 

@@ -21,7 +21,9 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use bytes::Bytes;
 
 use crate::byte_codec::{take, take_word, too_short, wrong_length};
-use crate::composite::{CompositeField, CompositeType, DEPTH_MAX, decode_nested, write_field};
+use crate::composite::{
+    CompositeField, CompositeShape, CompositeType, DEPTH_MAX, KeptShape, decode_nested, write_field,
+};
 use crate::datum::Allocation;
 use crate::{Datum, FormatSettings, SqlType, TextContext, binary_format, text_format, typmod};
 
@@ -32,6 +34,7 @@ pub struct Record(Arc<RecordData>);
 #[derive(Debug, PartialEq)]
 struct RecordData {
     ty: CompositeType,
+    shape: KeptShape,
     /// One value per field of `ty`.
     fields: Vec<Datum>,
     // Rows can share nested rows, so computing these on demand could take exponential time.
@@ -47,7 +50,8 @@ impl Record {
 
     /// Creates a value of type `ty`. Missing `fields` are NULL, and extra ones are dropped.
     pub fn new(ty: CompositeType, mut fields: Vec<Datum>) -> Record {
-        fields.resize(ty.shape().fields.len(), Datum::Null);
+        let shape = ty.keep();
+        fields.resize(shape.fields.len(), Datum::Null);
         let depth = 1 + fields.iter().map(Datum::row_depth).max().unwrap_or(0);
         let total =
             |size: fn(&Datum) -> usize| fields.iter().map(size).fold(0, usize::saturating_add);
@@ -55,12 +59,18 @@ impl Record {
         let quotes = if depth > 1 { total(Datum::quotes) } else { 0 };
         let data_bytes = total(Datum::nested_bytes).saturating_add(quotes);
         let memory_bytes = total(Datum::memory_bytes).saturating_add(size_of::<RecordData>());
-        Record(Arc::new(RecordData { ty, fields, depth, data_bytes, memory_bytes }))
+        Record(Arc::new(RecordData { ty, shape, fields, depth, data_bytes, memory_bytes }))
     }
 
     #[inline]
     pub fn ty(&self) -> CompositeType {
         self.0.ty
+    }
+
+    /// Returns the definition of the value's type.
+    #[inline]
+    pub fn shape(&self) -> &CompositeShape {
+        &self.0.shape
     }
 
     #[inline]
@@ -69,14 +79,14 @@ impl Record {
     }
 
     /// Returns each field's definition and value.
-    pub fn entries(&self) -> impl Iterator<Item = (&'static CompositeField, &Datum)> {
-        self.ty().shape().fields.iter().zip(self.fields())
+    pub fn entries(&self) -> impl Iterator<Item = (&CompositeField, &Datum)> {
+        self.shape().fields.iter().zip(self.fields())
     }
 
     /// Returns the field with this ID, or NULL if the value's type does not have it.
     #[inline]
     pub fn field(&self, id: u32) -> Datum {
-        self.ty().shape().position(id).map_or(Datum::Null, |at| self.0.fields[at].clone())
+        self.shape().position(id).map_or(Datum::Null, |at| self.0.fields[at].clone())
     }
 
     /// Returns the fields for `ty`, which is another version of the value's own type or has fields
@@ -116,7 +126,7 @@ impl Record {
     /// # Errors
     /// `22P02` for a malformed literal, or the input error of a field's type.
     pub fn parse(ty: CompositeType, text: &str, context: &TextContext<'_>) -> SqlResult<Record> {
-        let fields = &ty.shape().fields;
+        let fields = &ty.try_shape()?.fields;
         let parse = |(field, text): (&CompositeField, Option<String>)| match text {
             None => Ok(Datum::Null),
             Some(text) => text_format::parse_in(field.ty, field.typmod, &text, context),
@@ -146,7 +156,7 @@ impl Record {
             out.extend(leb128(own_type.len()));
             out.extend_from_slice(&own_type);
         }
-        for ((field, value), id) in self.entries().zip(self.ty().shape().field_ids.iter()) {
+        for ((field, value), id) in self.entries().zip(self.shape().field_ids.iter()) {
             if !value.is_null() {
                 out.extend(leb128(*id as usize));
                 let start = out.len();
@@ -168,11 +178,12 @@ impl Record {
                 own_type.map_err(|_| wrong_length())?
             }
         };
-        let mut fields = vec![Datum::Null; ty.shape().fields.len()];
+        let shape = ty.try_shape()?;
+        let mut fields = vec![Datum::Null; shape.fields.len()];
         while !bytes.is_empty() {
             let (id, value) = (take_leb128(&mut bytes)?, take_sized(&mut bytes)?);
-            if let Some(at) = ty.shape().position(id) {
-                let decode = || binary_format::decode(ty.shape().fields[at].ty, value);
+            if let Some(at) = shape.position(id) {
+                let decode = || binary_format::decode(shape.fields[at].ty, value);
                 fields[at] = decode_nested(decode).ok_or_else(wrong_length)??;
             }
         }
@@ -199,12 +210,13 @@ impl Record {
     /// Decodes and validates PostgreSQL's binary format.
     pub(crate) fn receive(ty: CompositeType, mut bytes: &[u8]) -> SqlResult<Record> {
         let mismatch = |message| Err(SqlError::new(SqlState::DatatypeMismatch, message));
-        let (count, expected) = (take_word(&mut bytes)?, ty.shape().fields.len());
+        let shape = ty.try_shape()?;
+        let (count, expected) = (take_word(&mut bytes)?, shape.fields.len());
         if count as usize != expected {
             return mismatch(format!("wrong number of columns: {count}, expected {expected}"));
         }
         let mut values = Vec::with_capacity(expected);
-        for (number, field) in (1..).zip(ty.shape().fields.iter()) {
+        for (number, field) in (1..).zip(shape.fields.iter()) {
             let (oid, wanted) = (take_word(&mut bytes)?, field.ty.info());
             // Only the OIDs of built-in types are the same in every database.
             let given = SqlType::from_oid(oid).filter(|_| SqlType::from_oid(wanted.oid).is_some());
@@ -212,9 +224,9 @@ impl Record {
                 return mismatch(format!(
                     "binary data has type {oid} ({}) instead of expected {} ({}) in record column \
                      {number}",
-                    given.info().sql_name,
+                    given.sql_name(),
                     wanted.oid,
-                    wanted.sql_name
+                    field.ty.sql_name()
                 ));
             }
             values.push(match take_word(&mut bytes)? {

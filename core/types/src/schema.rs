@@ -13,6 +13,7 @@ use crate::exclusion::{Exclusion, ExclusionKind};
 use crate::format_settings::DateOrder;
 use crate::global_index::GlobalIndex;
 use crate::index_options::IndexOptions;
+use crate::interned::TypePins;
 use crate::inverted::{InvertedColumn, InvertedIndex};
 use crate::memcomparable::KeyOrder;
 use crate::partition::Partitioning;
@@ -529,6 +530,8 @@ pub struct TableDef {
     pub partitioning: Partitioning,
     /// The catalog version in which the table was last modified.
     pub version: CatalogVersion,
+    /// The row type and the types of the columns. See [`TableDef::pin_types`].
+    pub type_pins: TypePins,
 }
 
 /// A table definition shared by the catalog, plans and storage.
@@ -559,7 +562,29 @@ impl TableDef {
             partitioning: Default::default(),
             security: Default::default(),
             version: CatalogVersion(0),
+            type_pins: TypePins::default(),
         }
+    }
+
+    /// Makes `table` [pin](crate::interned) its row type and the types of its columns. Decoding
+    /// does so too. The definition is copied only if it is shared and lacks a pin.
+    pub fn pin_types(table: &mut TableRef) {
+        let pins = &table.type_pins;
+        let is_pinned = |column: &ColumnDef| pins.missing_for(column.ty).is_empty();
+        if !(pins.covers(table.id.0) && table.columns.iter().all(is_pinned)) {
+            Arc::make_mut(table).type_pins = table.needed_pins();
+        }
+    }
+
+    pub(crate) fn with_pinned_types(self) -> TableDef {
+        TableDef { type_pins: self.needed_pins(), ..self }
+    }
+
+    fn needed_pins(&self) -> TypePins {
+        let mut pins = TypePins::default();
+        pins.pin(self.id.0);
+        self.columns.iter().for_each(|column| pins.pin_type(column.ty));
+        pins
     }
 
     /// Returns the composite type of the visible columns. It has the OID of the relation.

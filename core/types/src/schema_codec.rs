@@ -312,7 +312,7 @@ wire_struct!(TableDef {
     security,
     partitioning,
     version,
-});
+} derive type_pins by with_pinned_types);
 
 #[cfg(test)]
 mod tests {
@@ -411,6 +411,7 @@ mod tests {
             security: Default::default(),
             partitioning: Default::default(),
             version: CatalogVersion(7),
+            type_pins: Default::default(),
         };
         let mut w = Writer::new();
         table.write(&mut w);

@@ -146,7 +146,7 @@ impl SequenceOptions {
                 .unwrap_or(if increment > 0 { 1 } else { type_min });
         for (word, value) in [("MAXVALUE", max), ("MINVALUE", min)] {
             if !(type_min..=type_max).contains(&value) {
-                let ty = ty.info().sql_name;
+                let ty = ty.sql_name();
                 let message =
                     format!("{word} ({value}) is out of range for sequence data type {ty}");
                 return Err(invalid(message));

@@ -1,8 +1,10 @@
 //! SQL types and their `pg_type` properties.
 //!
-//! [`SqlType::info`] is the single source of a type's OID, length, category and name. To add a
+//! [`SqlType::info`] is the single source of a type's OID, length and category. To add a
 //! built-in type, add a row to the `sql_types!` table. User-defined types are represented by
 //! [`EnumType`] and [`CompositeType`], and strings with a collation by [`CollatedType`].
+
+use std::borrow::Cow;
 
 use basalt_base::SqlResult;
 use basalt_base::codec::{CodecResult, FormatVersion, Reader, Writer};
@@ -11,15 +13,12 @@ use basalt_base::encode::Wire;
 use super::collation::CollatedType;
 use super::composite::CompositeType;
 use super::enum_type::EnumType;
+use super::quote_identifier;
 
 /// The `pg_type` properties of a type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TypeInfo {
     pub oid: u32,
-    /// The internal name (`typname`), such as `int4`.
-    pub name: &'static str,
-    /// The SQL name that `format_type` prints, such as `integer`.
-    pub sql_name: &'static str,
     /// The size in bytes (`typlen`): -1 for variable length, -2 for a C string.
     pub len: i16,
     /// The `typcategory`: N numeric, S string, D date/time, T interval, B boolean, U user-defined,
@@ -32,13 +31,26 @@ pub struct TypeInfo {
     pub array_oid: u32,
 }
 
+impl TypeInfo {
+    pub(crate) fn of_array(oid: u32) -> TypeInfo {
+        TypeInfo { oid, len: -1, category: 'A', preferred: false, array_oid: 0 }
+    }
+}
+
+/// The properties and names of a built-in type.
+struct BuiltIn {
+    info: TypeInfo,
+    name: &'static str,
+    sql_name: &'static str,
+}
+
 /// The identity of a type together with its definition. Equal types differ in it if one has been
 /// altered. It varies between runs, so its order must not be observable.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DefinitionId {
     tag: u8,
     oid: u32,
-    /// The address of the interned definition, or 0 for a built-in type.
+    /// The slot or address of the interned definition, or 0 for a built-in type.
     address: usize,
 }
 
@@ -50,8 +62,8 @@ const fn row(
     category: char,
     preferred: bool,
     array_oid: u32,
-) -> TypeInfo {
-    TypeInfo { oid, name, sql_name, len, category, preferred, array_oid }
+) -> BuiltIn {
+    BuiltIn { info: TypeInfo { oid, len, category, preferred, array_oid }, name, sql_name }
 }
 
 /// Declares [`SqlType`] from a table with one line per type: the variant, its encoding tag and its
@@ -74,7 +86,7 @@ macro_rules! sql_types {
             Collated(CollatedType),
         }
 
-        static TYPES: [TypeInfo; [$($tag),*].len()] = [$($info),*];
+        static TYPES: [BuiltIn; [$($tag),*].len()] = [$($info),*];
 
         /// The index of each built-in type in `TYPES`. Tags may have gaps, so they are not indexes.
         enum Position {
@@ -89,12 +101,20 @@ macro_rules! sql_types {
             #[inline]
             pub fn info(self) -> TypeInfo {
                 match self {
-                    $(SqlType::$name => TYPES[Position::$name as usize],)*
-                    SqlType::Enum(ty) => *ty.info(),
-                    SqlType::EnumArray(ty) => *ty.array_info(),
+                    $(SqlType::$name => TYPES[Position::$name as usize].info,)*
+                    SqlType::Enum(ty) => ty.info(),
+                    SqlType::EnumArray(ty) => ty.array_info(),
                     SqlType::Composite(ty) => ty.info(),
                     SqlType::CompositeArray(ty) => ty.array_info(),
                     SqlType::Collated(ty) => *ty.info(),
+                }
+            }
+
+            fn built_in(self) -> Option<&'static BuiltIn> {
+                match self {
+                    $(SqlType::$name => Some(&TYPES[Position::$name as usize]),)*
+                    SqlType::Collated(ty) => ty.base().built_in(),
+                    _ => None,
                 }
             }
 
@@ -355,7 +375,7 @@ impl SqlType {
 
     /// Fails with `0A000` if this type is newer than `cluster_format`.
     pub fn check_format(self, cluster_format: FormatVersion) -> SqlResult<()> {
-        cluster_format.check_feature(self.since(), format_args!("type {}", self.info().sql_name))
+        cluster_format.check_feature(self.since(), format_args!("type {}", self.sql_name()))
     }
 
     /// Returns the element type of an array or vector type, or `None` for other types.
@@ -501,10 +521,38 @@ impl SqlType {
         self.is_row() || matches!(self, SqlType::RecordArray | SqlType::CompositeArray(_))
     }
 
+    /// Returns the internal name (`typname`), such as `int4`.
+    pub fn name(self) -> Cow<'static, str> {
+        match (self.built_in(), self) {
+            (Some(built_in), _) => built_in.name.into(),
+            (None, SqlType::Enum(_) | SqlType::Composite(_)) => self.defined_name().into(),
+            (None, _) => format!("_{}", self.defined_name()).into(),
+        }
+    }
+
+    /// Returns the SQL name that `format_type` prints, such as `integer`.
+    pub fn sql_name(self) -> Cow<'static, str> {
+        let quoted = || quote_identifier(&self.defined_name());
+        match (self.built_in(), self) {
+            (Some(built_in), _) => built_in.sql_name.into(),
+            (None, SqlType::Enum(_) | SqlType::Composite(_)) => quoted().into(),
+            (None, _) => (quoted() + "[]").into(),
+        }
+    }
+
+    /// Returns the name of a user-defined type, or of the elements of an array of one.
+    fn defined_name(self) -> String {
+        match self {
+            SqlType::Enum(ty) | SqlType::EnumArray(ty) => ty.def().name.clone(),
+            SqlType::Composite(ty) | SqlType::CompositeArray(ty) => ty.shape().name.clone(),
+            _ => unreachable!("{self:?} is built in"),
+        }
+    }
+
     /// Returns the OID of the enum, composite type or collation whose definition this type embeds.
     pub fn definition_oid(self) -> Option<u32> {
         match self {
-            SqlType::Enum(ty) | SqlType::EnumArray(ty) => Some(ty.def().oid),
+            SqlType::Enum(ty) | SqlType::EnumArray(ty) => Some(ty.oid()),
             SqlType::Composite(ty) | SqlType::CompositeArray(ty) if !ty.is_anonymous() => {
                 Some(ty.oid())
             }
@@ -516,10 +564,8 @@ impl SqlType {
     /// Returns the identity of the type together with its definition.
     pub fn definition_id(self) -> DefinitionId {
         let address = match self {
-            SqlType::Enum(ty) | SqlType::EnumArray(ty) => std::ptr::from_ref(ty.info()).addr(),
-            SqlType::Composite(ty) | SqlType::CompositeArray(ty) => {
-                std::ptr::from_ref(ty.shape()).addr()
-            }
+            SqlType::Enum(ty) | SqlType::EnumArray(ty) => ty.slot() as usize,
+            SqlType::Composite(ty) | SqlType::CompositeArray(ty) => ty.slot() as usize,
             SqlType::Collated(ty) => std::ptr::from_ref(ty.info()).addr(),
             _ => 0,
         };

@@ -48,13 +48,13 @@ pub fn qualifier_oid(schema: &str) -> Option<u32> {
 /// belongs to an extension.
 pub fn type_name(ty: SqlType, typmod: i32) -> String {
     match ty {
-        SqlType::Enum(of) => reference(of.def().oid, &of.def().name),
-        SqlType::EnumArray(of) => reference(of.def().oid, &of.def().name) + "[]",
-        SqlType::Composite(of) if !of.is_anonymous() => reference(of.oid(), of.shape().name),
-        SqlType::CompositeArray(of) => reference(of.oid(), of.shape().name) + "[]",
+        SqlType::Enum(of) => reference(of.oid(), &of.def().name),
+        SqlType::EnumArray(of) => reference(of.oid(), &of.def().name) + "[]",
+        SqlType::Composite(of) if !of.is_anonymous() => reference(of.oid(), &of.shape().name),
+        SqlType::CompositeArray(of) => reference(of.oid(), &of.shape().name) + "[]",
         ty if ty.extension().is_some() => match ty.element() {
             Some(element) => type_name(element, -1) + "[]",
-            None => reference(ty.info().oid, ty.info().name),
+            None => reference(ty.info().oid, &ty.name()),
         },
         ty => typmod::format_type(ty, typmod),
     }
@@ -202,8 +202,8 @@ impl ObjectLiteral {
     /// Parses the quoted `token` if the `following` text starts with its cast.
     fn parse(token: &str, following: &str) -> Option<ObjectLiteral> {
         let cast = following.strip_prefix("::")?;
-        let ty = LITERAL_TYPES.into_iter().find(|ty| cast.starts_with(ty.info().name))?;
-        let ty = if cast[ty.info().name.len()..].starts_with("[]") { ty.array()? } else { ty };
+        let ty = LITERAL_TYPES.into_iter().find(|ty| cast.starts_with(&*ty.name()))?;
+        let ty = if cast[ty.name().len()..].starts_with("[]") { ty.array()? } else { ty };
         ObjectLiteral::new(&token.strip_prefix('\'')?.strip_suffix('\'')?.replace("''", "'"), ty)
     }
 

@@ -201,7 +201,7 @@ fn is_integer_syntax(body: &str) -> bool {
 }
 
 fn value_out_of_range(ty: SqlType, text: &str) -> SqlError {
-    let name = ty.info().sql_name;
+    let name = ty.sql_name();
     SqlError::new(
         SqlState::NumericValueOutOfRange,
         format!("value \"{text}\" is out of range for type {name}"),
@@ -223,7 +223,7 @@ fn parse_integer<T: std::str::FromStr>(text: &str, ty: SqlType) -> SqlResult<T> 
     if end > 0 && format!("-{}", &digits[..end]).parse::<T>().is_err() {
         return Err(value_out_of_range(ty, text));
     }
-    Err(invalid_syntax(ty.info().sql_name, text))
+    Err(invalid_syntax(&ty.sql_name(), text))
 }
 
 /// Returns the value of `text` if `ty` is `integer` or `bigint` and `text` is a valid value that
@@ -478,7 +478,7 @@ fn write_array(ty: SqlType, array: &Array, style: &FormatSettings, out: &mut Vec
 
 /// Returns the error for input of a type that has no values.
 pub fn no_values(ty: SqlType) -> SqlError {
-    let message = format!("cannot accept a value of type {}", ty.info().name);
+    let message = format!("cannot accept a value of type {}", ty.name());
     SqlError::new(SqlState::FeatureNotSupported, message)
 }
 
@@ -503,7 +503,7 @@ mod tests {
             ("timestamptz", [p]) => (SqlType::TimestampTz, *p),
             ("int4[]", _) => (SqlType::Int4Array, -1),
             ("text[]", _) => (SqlType::TextArray, -1),
-            (other, _) => (SqlType::ALL.into_iter().find(|t| t.info().name == other).unwrap(), -1),
+            (other, _) => (SqlType::ALL.into_iter().find(|t| t.name() == other).unwrap(), -1),
         };
         (ty, typmod)
     }

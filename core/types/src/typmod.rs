@@ -72,7 +72,7 @@ fn fit_text(ty: SqlType, typmod: i32, text: Arc<str>, explicit: bool) -> SqlResu
     if !explicit && excess.bytes().any(|b| b != b' ') {
         return Err(SqlError::new(
             SqlState::StringDataRightTruncation,
-            format!("value too long for type {}({length})", ty.info().sql_name),
+            format!("value too long for type {}({length})", ty.sql_name()),
         ));
     }
     Ok(prefix.into())
@@ -81,7 +81,7 @@ fn fit_text(ty: SqlType, typmod: i32, text: Arc<str>, explicit: bool) -> SqlResu
 /// Formats a type and its modifier like PostgreSQL's `format_type`, for example
 /// `character varying(3)`.
 pub fn format_type(ty: SqlType, typmod: i32) -> String {
-    let (ty, name) = (ty.uncollated(), ty.info().sql_name);
+    let (ty, name) = (ty.uncollated(), ty.sql_name());
     if let Some(element) = ty.element().filter(|_| typmod >= 0) {
         return format!("{}[]", format_type(element, typmod));
     }
@@ -92,7 +92,7 @@ pub fn format_type(ty: SqlType, typmod: i32) -> String {
             SqlType::BpcharArray => "bpchar[]",
             SqlType::Bit => "\"bit\"",
             SqlType::BitArray => "\"bit\"[]",
-            _ => name,
+            _ => &name,
         }
         .to_owned();
     }
@@ -101,14 +101,14 @@ pub fn format_type(ty: SqlType, typmod: i32) -> String {
         SqlType::Bit | SqlType::Varbit => format!("{name}({typmod})"),
         SqlType::Numeric => match numeric::typmod_parts(typmod) {
             Some((precision, scale)) => format!("numeric({precision},{scale})"),
-            None => name.to_owned(),
+            None => name.into_owned(),
         },
         SqlType::Timestamp => format!("timestamp({typmod}) without time zone"),
         SqlType::TimestampTz => format!("timestamp({typmod}) with time zone"),
         SqlType::Time => format!("time({typmod}) without time zone"),
         SqlType::TimeTz => format!("time({typmod}) with time zone"),
         SqlType::Interval => format!("interval{}", interval_fields::suffix(typmod)),
-        _ => name.to_owned(),
+        _ => name.into_owned(),
     }
 }
 

@@ -13,6 +13,7 @@ use super::collation::{Collation, CollationDef};
 use super::composite::{CompositeDef, CompositeType};
 use super::enum_type::{EnumDef, EnumType};
 use super::schema::CheckDef;
+use crate::interned::TypePins;
 use crate::sql_type::SqlType;
 use crate::stored_tree::StoredTree;
 
@@ -27,6 +28,8 @@ pub struct TypeDef {
     /// The [type OID](DomainDef::type_oid) of each attribute that has a domain, by field ID. The
     /// fields of a composite type have only base types.
     pub field_domains: BTreeMap<u32, u32>,
+    /// The type itself. See [`TypeDef::with_pinned_type`].
+    pub type_pins: TypePins,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,7 +70,16 @@ impl DomainDef {
 
 impl TypeDef {
     pub fn new(schema: String, owner: UserId, version: CatalogVersion, kind: TypeKind) -> TypeDef {
-        TypeDef { schema, owner, version, kind, field_domains: BTreeMap::new() }
+        let (field_domains, type_pins) = Default::default();
+        TypeDef { schema, owner, version, kind, field_domains, type_pins }.with_pinned_type()
+    }
+
+    /// Makes the definition [pin](crate::interned) its own OID. A new or decoded one does so
+    /// already.
+    pub fn with_pinned_type(self) -> TypeDef {
+        let mut type_pins = TypePins::default();
+        type_pins.pin(self.oid());
+        TypeDef { type_pins, ..self }
     }
 
     /// Returns this domain, or its array type if `type_oid` is that type's OID. Returns `None` for
@@ -202,7 +214,7 @@ wire_struct!(TypeDef {
     kind,
     #[since(2)]
     field_domains
-});
+} derive type_pins by with_pinned_type);
 wire_struct!(DomainDef {
     oid,
     array_oid,

@@ -99,9 +99,9 @@ impl Codec {
 }
 
 fn builtins() -> BTreeSet<String> {
-    let types = SqlType::ALL.into_iter().map(|ty| {
-        format!("type {} {} {}", ty.info().oid, ty.info().name, hex(&format::encode(&ty)))
-    });
+    let types = SqlType::ALL
+        .into_iter()
+        .map(|ty| format!("type {} {} {}", ty.info().oid, ty.name(), hex(&format::encode(&ty))));
     let functions = function::all().chain(function::of_extensions());
     let functions = functions.map(|f| format!("function {} {}", f.oid, f.name));
     let aggregates =

@@ -528,7 +528,7 @@ impl<'a> Resolver<'a> {
             Need::Object(oid) => self.describe_source(oid),
             Need::Type(ty) => match ty.collation() {
                 Some(collation) => format!("collation {}", collation.def().name),
-                None => format!("type {}", ty.info().sql_name),
+                None => format!("type {}", ty.sql_name()),
             },
             Need::Domain { oid, is_array } => {
                 self.describe_source(oid) + if is_array { "[]" } else { "" }

@@ -337,8 +337,8 @@ pub(super) fn check_types(key: &str, own: &ColumnDef, parent_column: &ColumnDef)
         "Key columns \"{}\" and \"{}\" are of incompatible types: {} and {}.",
         own.name,
         parent_column.name,
-        own.ty.info().sql_name,
-        parent_column.ty.info().sql_name
+        own.ty.sql_name(),
+        parent_column.ty.sql_name()
     )))
 }
 

@@ -163,7 +163,7 @@ impl<'a> Renames<'a> {
         if ty == SqlType::Regnamespace {
             return Ok(self.schemas.get(name).cloned());
         }
-        let is_type = |of: &SqlType| [of.info().name, of.info().sql_name].contains(&name.as_str());
+        let is_type = |of: &SqlType| [of.name(), of.sql_name()].contains(&name.into());
         if ty == SqlType::Regtype && qualifiers.is_empty() && SqlType::ALL.iter().any(is_type) {
             return Ok(None);
         }
@@ -335,7 +335,7 @@ fn relation_names(table: &TableDef) -> impl Iterator<Item = (u32, &String)> {
 fn named_literal(node: &Expr) -> Option<(&str, SqlType)> {
     let Expr::Call { function, args } = node else { return None };
     let [Expr::Constant { value: Datum::Text(literal), .. }] = &args[..] else { return None };
-    let is_input = |ty: &SqlType| function.name.strip_suffix("in") == Some(ty.info().name);
+    let is_input = |ty: &SqlType| function.name.strip_suffix("in") == Some(&*ty.name());
     let ty = LITERAL_TYPES.into_iter().find(is_input)?;
     node.object_literal().is_none().then_some((literal, ty))
 }

@@ -98,7 +98,7 @@ pub fn hash_condition(
     let table = Expr::constant(Datum::Oid(parent.id.0), SqlType::Oid);
     let key = key.iter().cloned().map(without_padding);
     let args = [table, number(modulus), number(remainder)].into_iter().chain(key).collect();
-    Ok(Expr::Call { function, args })
+    Ok(Expr::Call { function: function.into(), args })
 }
 
 /// Casts a `char(n)` to `text`, so that equal values have equal hashes.

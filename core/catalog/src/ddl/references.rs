@@ -4,6 +4,7 @@
 //! dependent's request must therefore fail when it is resolved again.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use basalt_base::codec::Writer;
 use basalt_base::{NamespaceId, SqlError, SqlResult, SqlState, TableId, Wire};
@@ -131,7 +132,7 @@ struct References {
     /// The OIDs of the types and collations that the composite types contain, at any depth.
     field_types: BTreeSet<u32>,
     /// The definitions of enums that the expressions and signatures embed.
-    enums: BTreeSet<&'static EnumDef>,
+    enums: BTreeSet<Arc<EnumDef>>,
     trees: BTreeSet<StoredTree>,
 }
 

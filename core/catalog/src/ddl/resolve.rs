@@ -74,6 +74,7 @@ impl Resolver<'_> {
         let mut op = self.with_renamed_literals(op)?;
         // Replica sets recognize a definition by its version, so every change needs a new one.
         op.change_definitions(&|table| Arc::make_mut(table).version = self.version);
+        op.change_definitions(&TableDef::pin_types);
         self.catalog.check_names(&op)?;
         let mut tables = op.ops().iter().filter_map(SchemaOp::new_definition);
         tables.try_for_each(|table| super::extensions::check_operator_classes(table))?;
@@ -206,6 +207,7 @@ impl Resolver<'_> {
             security: Default::default(),
             partitioning: Default::default(),
             version: self.version,
+            type_pins: Default::default(),
         };
         set_key_include(&mut table, &request.key_include)?;
         super::distribution::complete_stored_key(&mut table)?;
@@ -710,11 +712,11 @@ pub(super) fn check_column(column: &ColumnDef) -> SqlResult<()> {
     {
         return Err(SqlError::new(
             SqlState::InvalidTableDefinition,
-            format!("column \"{}\" has pseudo-type {}", column.name, column.ty.info().sql_name),
+            format!("column \"{}\" has pseudo-type {}", column.name, column.ty.sql_name()),
         ));
     }
     if column.ty.collation().is_some_and(|collation| collation.is_indeterminate()) {
-        let (name, ty) = (&column.name, column.ty.info().sql_name);
+        let (name, ty) = (&column.name, column.ty.sql_name());
         let message =
             format!("no collation was derived for column \"{name}\" with collatable type {ty}");
         return Err(SqlError::new(SqlState::IndeterminateCollation, message)
@@ -758,7 +760,7 @@ pub(super) fn check_key(positions: &[ColumnIndex], columns: &[ColumnDef]) -> Sql
                 SqlState::UndefinedObject,
                 format!(
                     "data type {} has no default operator class for access method \"btree\"",
-                    ty.info().sql_name
+                    ty.sql_name()
                 ),
             ));
         }
@@ -789,7 +791,7 @@ pub fn hidden_key_value() -> SqlResult<Expr> {
     let function = function::named("gen_random_uuid").next();
     let function = function
         .ok_or_else(|| SqlError::internal("built-in function gen_random_uuid() is missing"))?;
-    Ok(Expr::Call { function, args: Vec::new() })
+    Ok(Expr::Call { function: function.into(), args: Vec::new() })
 }
 
 /// Appends the hidden key column and returns its position. It comes last so that declared columns

@@ -246,7 +246,8 @@ impl Tables {
 
     /// Adds a table or replaces its definition. Panics if one of its names is used by another
     /// relation.
-    pub fn put(&mut self, table: TableRef) {
+    pub fn put(&mut self, mut table: TableRef) {
+        TableDef::pin_types(&mut table);
         self.remove(table.id);
         let taken = self.by_name.entry(table.schema.clone()).or_default();
         for (name, relation) in names(&table) {

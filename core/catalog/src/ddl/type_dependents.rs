@@ -292,7 +292,8 @@ impl AlteredTypes {
                 *value = converted(value, old, new)?
             }
             (Expr::Row { fields, ty }, SqlType::Composite(row)) => {
-                let wanted = row.shape().field_ids.iter().zip(row.shape().fields.iter());
+                let shape = row.shape();
+                let wanted = shape.field_ids.iter().zip(shape.fields.iter());
                 let values = wanted.map(|(id, field)| match ty.shape().position(*id) {
                     Some(at) => fields[at].clone(),
                     None => Expr::constant(Datum::Null, field.ty),

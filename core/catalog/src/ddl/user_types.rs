@@ -75,7 +75,10 @@ impl Types {
         self.insert(def);
     }
 
-    fn insert(&mut self, def: Arc<TypeDef>) {
+    fn insert(&mut self, mut def: Arc<TypeDef>) {
+        if !def.type_pins.covers(def.oid()) {
+            def = Arc::new(Arc::unwrap_or_clone(def).with_pinned_type());
+        }
         let all = if def.collation().is_some() { &mut self.collations } else { &mut self.types };
         all.insert((def.schema.clone(), def.name().to_owned()), def);
     }
@@ -246,7 +249,7 @@ impl Resolver<'_> {
                 table.row_type_def().check_size()?;
                 SqlType::Composite(table.row_type())
             }
-            None => self.current_def(oid, ty.element().unwrap_or(ty).info().name)?.ty(),
+            None => self.current_def(oid, &ty.element().unwrap_or(ty).name())?.ty(),
         };
         Ok(with_definition(ty, current))
     }

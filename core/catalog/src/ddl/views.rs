@@ -77,6 +77,7 @@ impl Resolver<'_> {
             security: Default::default(),
             partitioning: Default::default(),
             version: self.version,
+            type_pins: Default::default(),
         };
         let temp_schema = temp_schema.map(SchemaOp::PutNamespace).into_iter();
         Ok(SchemaOp::batch(temp_schema.chain([SchemaOp::CreateTable(Arc::new(view))]).collect()))
@@ -147,7 +148,7 @@ fn check_replaceable(planned: &TableDef, columns: &[ColumnDef]) -> SqlResult<()>
         if (old.ty, old.typmod, domain(old)) != (new.ty, new.typmod, domain(new)) {
             let [from, to] = [old, new].map(|column| match &column.domain {
                 Some(domain) => domain.name.clone(),
-                None => column.ty.info().sql_name.to_owned(),
+                None => column.ty.sql_name().into_owned(),
             });
             return invalid(format!(
                 "cannot change data type of view column \"{name}\" from {from} to {to}"

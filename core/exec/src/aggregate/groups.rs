@@ -206,7 +206,7 @@ pub fn is_ordered(call: &AggregateCall) -> bool {
 impl AggregateState {
     fn new(call: &AggregateCall) -> AggregateState {
         AggregateState {
-            accumulator: Accumulator::new(call.aggregate),
+            accumulator: Accumulator::new(&call.aggregate),
             seen: call.distinct.then(Box::default),
             ordered: is_ordered(call).then(Vec::new),
             reserved_bytes: 0,

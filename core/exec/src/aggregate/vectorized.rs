@@ -99,10 +99,10 @@ impl BatchValues {
         for (at, (call, arguments)) in plan.calls.iter().zip(&self.calls).enumerate() {
             let rows = GroupedRows::new(&numbers, groups.by_id.len(), arguments);
             let is_done = match has_few_groups {
-                true => add_per_group(call.aggregate, at, &rows, groups, context)?,
+                true => add_per_group(&call.aggregate, at, &rows, groups, context)?,
                 false => {
                     call.aggregate.accepts_sums()
-                        && add_to_sums(call.aggregate, at, &rows, groups, context)?
+                        && add_to_sums(&call.aggregate, at, &rows, groups, context)?
                 }
             };
             if !is_done {

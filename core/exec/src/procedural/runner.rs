@@ -136,7 +136,7 @@ impl ProceduralContext for Runner<'_> {
 }
 
 impl CatalogFunctions for Runner<'_> {
-    fn call(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum> {
+    fn call(&self, function: &Function, args: &[Datum]) -> SqlResult<Datum> {
         self.functions().call(function, args)
     }
 

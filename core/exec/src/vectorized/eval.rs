@@ -403,10 +403,10 @@ enum Arithmetic {
 /// Returns the arithmetic operation that `function` implements, or `None` if it has no vectorized
 /// kernel.
 fn arithmetic(function: &Function) -> Option<Arithmetic> {
-    let [left, right] = function.args else { return None };
+    let [left, right] = &*function.args else { return None };
     let is_supported = is_integer(*left) && is_integer(*right)
         || left == right && matches!(left, SqlType::Float8 | SqlType::Numeric);
-    match function.name {
+    match &*function.name {
         _ if !is_supported => None,
         "float8pl" | "numeric_add" => Some(Arithmetic::Add),
         "float8mi" | "numeric_sub" => Some(Arithmetic::Subtract),

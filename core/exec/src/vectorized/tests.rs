@@ -73,7 +73,7 @@ fn expr() -> impl Strategy<Value = Expr> {
         let function = function::named(name).next().expect("a function of this name");
         let at = |ty: &SqlType| TYPES.iter().rposition(|known| known == ty).expect("a column");
         let args = function.args.iter().map(|ty| column(at(ty))).collect();
-        Expr::Call { function, args }
+        Expr::Call { function: function.into(), args }
     });
     let ops = prop::sample::select(CompareOp::ALL.to_vec());
     let pairs = prop::sample::select(vec![
@@ -119,7 +119,8 @@ fn expr() -> impl Strategy<Value = Expr> {
     });
     // The quotient fails for a zero, unless a condition keeps that row from it.
     let function = function::named("int4div").next().expect("a function of this name");
-    let quotient = move || Expr::Call { function, args: vec![column(0), column(0)] };
+    let quotient =
+        move || Expr::Call { function: function.into(), args: vec![column(0), column(0)] };
     let case = (condition.clone(), condition.clone(), any::<bool>());
     let case = case.prop_map(move |(first, second, has_else)| Expr::Case {
         operand: None,

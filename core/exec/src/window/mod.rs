@@ -256,7 +256,7 @@ impl CallContext<'_> {
     ) -> Poll<SqlResult<Datum>> {
         match self.call.kind {
             WindowKind::Function(function) => Poll::Ready(self.function(function, context)),
-            WindowKind::Aggregate(aggregate) => {
+            WindowKind::Aggregate(ref aggregate) => {
                 let frame = self.frame(context)?;
                 let moving = moving.get_or_insert_with(|| MovingAggregate::new(aggregate, &frame));
                 moving.value(self.call, frame, &self.partition.rows, context)

@@ -7,6 +7,7 @@
 use std::task::{Poll, ready};
 
 use basalt_base::SqlResult;
+use basalt_expr::Entry;
 use basalt_expr::Expr;
 use basalt_expr::aggregate::{Accumulator, Aggregate};
 use basalt_plan::window::WindowCall;
@@ -18,7 +19,7 @@ use crate::operator::{Row, eval_exprs};
 
 /// The accumulator of a window aggregate, with the frame that it currently covers.
 pub struct MovingAggregate {
-    aggregate: &'static Aggregate,
+    aggregate: Entry<Aggregate>,
     accumulator: Accumulator,
     /// The bytes reserved for the accumulator.
     bytes: usize,
@@ -30,9 +31,9 @@ pub struct MovingAggregate {
 }
 
 impl MovingAggregate {
-    pub fn new(aggregate: &'static Aggregate, frame: &FrameRows) -> MovingAggregate {
+    pub fn new(aggregate: &Entry<Aggregate>, frame: &FrameRows) -> MovingAggregate {
         MovingAggregate {
-            aggregate,
+            aggregate: aggregate.clone(),
             accumulator: Accumulator::new(aggregate),
             bytes: 0,
             frame: frame.clone(),
@@ -55,7 +56,7 @@ impl MovingAggregate {
             self.value = None;
             if !ready!(self.slide_to(call, &frame, rows, context))? {
                 context.memory.release(self.bytes);
-                *self = MovingAggregate::new(self.aggregate, &frame);
+                *self = MovingAggregate::new(&self.aggregate, &frame);
             }
         }
         while let Some(row) = self.frame.nth(self.processed) {

@@ -45,13 +45,13 @@ static VERSIONS: LazyLock<BTreeMap<u32, (NativeBody, Function)>> = LazyLock::new
         let listed = all.find(|listed| listed.oid == *oid).expect("the OID is listed");
         let Body::Native(ordinary) = listed.body else { unreachable!("{listed:?} is not native") };
         let body = Body::Native(*body);
-        (*oid, (ordinary, Function { oid: oid + ASCII_OID_OFFSET, body, ..*listed }))
+        (*oid, (ordinary, Function { oid: oid + ASCII_OID_OFFSET, body, ..listed.clone() }))
     };
     BODIES.iter().map(version).collect()
 });
 
 fn call<const OID: u32>(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
-    let (ordinary, _) = VERSIONS[&OID];
+    let (ordinary, _) = &VERSIONS[&OID];
     ordinary(args, &EvalContext { regex_cache: context.regex_cache.ascii(), ..*context })
 }
 

@@ -114,7 +114,6 @@ fn format_type(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     let modifier = given.and_then(|m| i32::try_from(m).ok()).unwrap_or(-1);
     // With a NULL type modifier, PostgreSQL shows `bpchar` as `character`, and `bit` unquoted.
     let plain = given.is_none();
-    let shown =
-        if plain { ty.info().sql_name.to_owned() } else { typmod::format_type(ty, modifier) };
+    let shown = if plain { ty.sql_name().into_owned() } else { typmod::format_type(ty, modifier) };
     Ok(Datum::text(shown))
 }

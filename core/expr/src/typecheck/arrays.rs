@@ -117,7 +117,7 @@ impl ExprBuilder {
         }
         let Some(ty) = value.ty().array() else {
             let message =
-                format!("could not find array type for data type {}", value.ty().info().sql_name);
+                format!("could not find array type for data type {}", value.ty().sql_name());
             return Err(SqlError::new(SqlState::UndefinedObject, message));
         };
         let mut converted = vec![Expr::Array { elements: vec![value], ty }];
@@ -132,7 +132,7 @@ impl ExprBuilder {
         let args = super::extensions::with_folded_elements(name, args)?;
         let mut named = function::named(name).filter(|function| function.args.len() == args.len());
         match named.next() {
-            Some(function) => Ok(Expr::Call { function, args }),
+            Some(function) => Ok(Expr::Call { function: function.into(), args }),
             None => Err(SqlError::internal(format!("function {name} is missing"))),
         }
     }

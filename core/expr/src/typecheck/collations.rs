@@ -12,6 +12,7 @@ use basalt_types::collation::{Collation, Ctype};
 use basalt_types::{Datum, SqlType, quote_identifier};
 
 use super::ExprBuilder;
+use crate::Entry;
 use crate::functions::c_locale;
 use crate::functions::collated_case::CaseRules;
 use crate::functions::regexp;
@@ -107,7 +108,7 @@ impl ExprBuilder {
         if matches!(ty, SqlType::Citext | SqlType::CitextArray) {
             return Err(SqlError::unsupported("a collation for citext"));
         }
-        let message = format!("collations are not supported by type {}", ty.info().sql_name);
+        let message = format!("collations are not supported by type {}", ty.sql_name());
         Err(SqlError::new(SqlState::DatatypeMismatch, message))
     }
 
@@ -172,7 +173,7 @@ impl OperationLocale {
         }
         if self.database == Ctype::Ascii
             && let Expr::AnyArray { op: OperatorAction::Call(function), .. }
-            | Expr::Call { function, .. } = operation
+            | Expr::Call { function: Entry::Listed(function), .. } = operation
         {
             *function = c_locale::version_of(function.oid).unwrap_or(function);
         }
@@ -193,7 +194,8 @@ fn restrict_to_ascii(operation: &mut Expr) {
             let text = std::mem::replace(&mut **input, Expr::bool(true));
             **input = text.with_collation(Some(Collation::c()));
         }
-        Expr::AnyArray { op: OperatorAction::Call(function), .. } | Expr::Call { function, .. } => {
+        Expr::AnyArray { op: OperatorAction::Call(function), .. }
+        | Expr::Call { function: Entry::Listed(function), .. } => {
             let version = CaseRules::Ascii.version_of(function);
             *function = version.or_else(|| regexp::ascii_version(function)).unwrap_or(function);
         }
@@ -249,8 +251,9 @@ pub(super) fn apply(mut expr: Expr, collation: Option<Collation>) -> SqlResult<E
                 relabel(input);
             }
         }
-        Expr::AnyArray { op: OperatorAction::Call(function), .. } | Expr::Call { function, .. } => {
-            let name = function.name;
+        Expr::AnyArray { op: OperatorAction::Call(function), .. }
+        | Expr::Call { function: Entry::Listed(function), .. } => {
+            let name = &*function.name;
             if let Some(collated) = CaseRules::of(collation).version_of(function) {
                 check_determinate(Some(collation), &format!("{name}() function"))?;
                 *function = collated;

@@ -18,7 +18,7 @@ fn call(oid: u32, args: Vec<Expr>) -> SqlResult<Expr> {
     let function = function::by_oid(oid);
     let function =
         function.ok_or_else(|| SqlError::internal(format!("function {oid} is missing")))?;
-    Ok(Expr::Call { function, args })
+    Ok(Expr::Call { function: function.into(), args })
 }
 
 impl ExprBuilder {
@@ -104,7 +104,7 @@ impl ExprBuilder {
     /// # Errors
     /// 42703 if there is no such field, 42809 if `row` is not a row.
     pub fn field(&mut self, row: &Expr, name: &str) -> SqlResult<Expr> {
-        let type_name = row.ty().info().sql_name;
+        let type_name = row.ty().sql_name();
         if let SqlType::Composite(ty) = row.ty()
             && let Some(at) = ty.shape().fields.iter().position(|field| field.name == name)
         {
@@ -133,7 +133,8 @@ impl ExprBuilder {
             return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded")
                 .with_detail("A row is evaluated once for each of its fields."));
         }
-        let names = ty.shape().fields.iter().map(|field| field.name.clone()).enumerate();
+        let shape = ty.shape();
+        let names = shape.fields.iter().map(|field| field.name.clone()).enumerate();
         names.map(|(at, name)| Ok((name, self.field_at(row, ty, at)?))).collect()
     }
 

@@ -14,7 +14,7 @@ use crate::tree::{CompareOp, Expr};
 
 fn call(oid: u32, args: Vec<Expr>) -> SqlResult<Expr> {
     match function::by_oid(oid) {
-        Some(function) => Ok(Expr::Call { function, args }),
+        Some(function) => Ok(Expr::Call { function: function.into(), args }),
         None => Err(SqlError::internal(format!("function {oid} is missing"))),
     }
 }

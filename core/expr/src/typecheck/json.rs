@@ -27,7 +27,7 @@ pub(crate) fn untyped_argument_error() -> SqlError {
 
 fn call(oid: u32, args: Vec<Expr>) -> SqlResult<Expr> {
     match function::by_oid(oid) {
-        Some(function) => Ok(Expr::Call { function, args }),
+        Some(function) => Ok(Expr::Call { function: function.into(), args }),
         None => Err(SqlError::internal(format!("function {oid} is missing"))),
     }
 }
@@ -52,7 +52,7 @@ impl ExprBuilder {
             let lines =
                 self.coerce(args.swap_remove(1), SqlType::Bool, -1, CastContext::Implicit)?;
             let json = self.call_with_type_oid(ARRAY_TO_JSON, args.swap_remove(0))?;
-            return Ok(Ok(Expr::Call { function, args: vec![json, lines] }));
+            return Ok(Ok(Expr::Call { function: function.into(), args: vec![json, lines] }));
         }
         let is_object = BUILD_OBJECT.contains(&oid);
         if !is_object && !BUILD_ARRAY.contains(&oid) {
@@ -66,7 +66,7 @@ impl ExprBuilder {
                 self.call_with_type_oid(TO_VALUE, arg)?
             });
         }
-        Ok(Ok(Expr::Call { function, args: parts }))
+        Ok(Ok(Expr::Call { function: function.into(), args: parts }))
     }
 
     /// Builds `value[subscript]` for `jsonb`. An integer subscript selects an array element or an
@@ -83,7 +83,7 @@ impl ExprBuilder {
         let ty = subscript.ty();
         let is_integer = matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8);
         if ty != SqlType::Unknown && !is_integer && ty.info().category != 'S' {
-            let message = format!("subscript type {} is not supported", ty.info().sql_name);
+            let message = format!("subscript type {} is not supported", ty.sql_name());
             return Err(SqlError::new(SqlState::DatatypeMismatch, message)
                 .with_hint("jsonb subscript must be coercible to either integer or text."));
         }

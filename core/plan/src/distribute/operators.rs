@@ -190,6 +190,7 @@ fn limit_demand(limit: Option<&Expr>, offset: Option<&Expr>, mobility: Mobility)
     let capped =
         |count: &Expr| Expr::Least { args: vec![count.clone(), cap.clone()], ty: SqlType::Int8 };
     let function = function::by_oid(INT8_ADD).expect("bigint addition is built in");
-    let sum = Expr::Call { function, args: vec![capped(limit), capped(offset)] }.fold();
+    let sum =
+        Expr::Call { function: function.into(), args: vec![capped(limit), capped(offset)] }.fold();
     if Mobility::of_expr(&sum) == Mobility::Anywhere { Demand::First(sum) } else { Demand::Unknown }
 }

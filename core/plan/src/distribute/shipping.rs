@@ -50,13 +50,13 @@ impl Mobility {
 
 fn of_tree(expr: &Expr) -> Mobility {
     let own = match expr {
-        Expr::Call { function, .. } if RANDOM_FUNCTIONS.contains(&function.name) => {
+        Expr::Call { function, .. } if RANDOM_FUNCTIONS.contains(&&*function.name) => {
             Mobility::OncePerRow
         }
         Expr::Call { .. } if expr.is_volatile_call() => return Mobility::CoordinatorOnly,
         Expr::Call { function, .. }
             if matches!(function.body, Body::Catalog)
-                || TYPE_NAME_FUNCTIONS.contains(&function.name) =>
+                || TYPE_NAME_FUNCTIONS.contains(&&*function.name) =>
         {
             return if is_closed(expr) { Mobility::Anywhere } else { Mobility::CoordinatorOnly };
         }

@@ -589,7 +589,7 @@ fn describe<'p>(plan: &'p Physical, children: Vec<Node<'p>>) -> Node<'p> {
         Physical::Window { windows, .. } => {
             let added = windows.calls.iter().map(|call| {
                 let args = format_exprs(&call.args, &below).join(", ");
-                let name = match call.kind {
+                let name = match &call.kind {
                     WindowKind::Aggregate(aggregate) => aggregate.name,
                     WindowKind::Function(function) => function.name(),
                 };

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{BucketId, CatalogVersion, TableId, Wire};
+use basalt_expr::Entry;
 use basalt_expr::window::WindowFunction;
 use basalt_expr::{Aggregate, Expr, aggregate};
 use basalt_parser::Exclusion;
@@ -218,16 +219,18 @@ impl Code for TableRef {
     }
 }
 
-impl Code for &'static Aggregate {
+impl Code for Entry<Aggregate> {
     fn put(&self, e: &mut Encoder<'_>) {
         e.w.u32(self.oid);
         Wire::write(&self.input, &mut e.w);
     }
-    fn get(d: &mut Decoder<'_>) -> CodecResult<&'static Aggregate> {
+    fn get(d: &mut Decoder<'_>) -> CodecResult<Entry<Aggregate>> {
         let oid = d.r.u32()?;
         let found = match <Option<SqlType> as Wire>::read(&mut d.r)? {
             Some(input) => aggregate::by_oid(oid).and_then(|entry| entry.specialize(input)),
-            None => aggregate::by_oid(oid).filter(|entry| !entry.result.is_polymorphic()),
+            None => aggregate::by_oid(oid)
+                .filter(|entry| !entry.result.is_polymorphic())
+                .map(Entry::Listed),
         };
         found.map_or_else(|| d.r.unknown_tag(oid), Ok)
     }

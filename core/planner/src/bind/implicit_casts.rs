@@ -490,7 +490,7 @@ impl CastWriter {
         }
         let function = overload::resolve_function(name, types, self.installed).ok()?;
         // A function with the name of its result type is a cast.
-        (function.result.info().name != name || types.len() > 1).then(|| function.args.to_vec())
+        (function.result.name() != name || types.len() > 1).then(|| function.args.to_vec())
     }
 
     /// Marks the types of the literals that are output columns of `body`.

@@ -498,7 +498,8 @@ impl Binder<'_> {
         let (Some(resolution), SqlType::Composite(row)) = (self.resolution_at(span), ty) else {
             return;
         };
-        let fields = row.shape().fields.iter().map(|field| Ident {
+        let shape = row.shape();
+        let fields = shape.fields.iter().map(|field| Ident {
             referent: field_referent(ty, &field.name),
             ..Ident::printable(&field.name)
         });

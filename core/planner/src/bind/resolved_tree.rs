@@ -548,8 +548,8 @@ impl Rewriter {
             (Literal::Value(value), None) => Some(Expr::Value(value.clone(), Span::EMPTY)),
             (Literal::Value(_), Some(_)) => None,
             (Literal::Objects(text, ty), _) => {
-                let name = ty.element().unwrap_or(*ty).info().name;
-                let mut stored = constant(text, name);
+                let name = ty.element().unwrap_or(*ty).name();
+                let mut stored = constant(text, &name);
                 if let Expr::Cast { data_type, .. } = &mut stored {
                     data_type.is_array = ty.element().is_some();
                 }

@@ -293,7 +293,7 @@ fn is_declared_immutable(expr: &Expr) -> bool {
 fn object_input(node: &mut Expr) -> Option<(SqlType, &mut Arc<str>)> {
     let Expr::Call { function, args } = node else { return None };
     let [Expr::Constant { value: Datum::Text(text), .. }] = &mut args[..] else { return None };
-    let is_input = function.name.strip_suffix("in") == Some(function.result.info().name);
+    let is_input = function.name.strip_suffix("in") == Some(&*function.result.name());
     (is_input && function.result.is_oid_alias()).then_some((function.result, text))
 }
 
@@ -325,8 +325,8 @@ pub(super) fn column_type_mismatch(column: &ColumnDef, kind: &str, from: SqlType
     let message = format!(
         "column \"{}\" is of type {} but {kind} is of type {}",
         column.name,
-        column.ty.info().sql_name,
-        from.info().sql_name
+        column.ty.sql_name(),
+        from.sql_name()
     );
     SqlError::new(SqlState::DatatypeMismatch, message)
         .with_hint("You will need to rewrite or cast the expression.")

@@ -28,7 +28,7 @@ pub fn resolve(ty: &TypeName) -> SqlResult<(SqlType, i32)> {
     let element = if element.is_vector() { element } else { element.element().unwrap_or(element) };
     match element.array() {
         Some(array) => Ok((array, typmod)),
-        None => Err(SqlError::unsupported(format_args!("type {}[]", element.info().sql_name))),
+        None => Err(SqlError::unsupported(format_args!("type {}[]", element.sql_name()))),
     }
 }
 
@@ -177,16 +177,14 @@ fn modifier(ty: SqlType, modifiers: &[String], fields: Option<&str>) -> SqlResul
     use SqlType::{
         Bit, Bpchar, Interval, Numeric, Time, TimeTz, Timestamp, TimestampTz, Varbit, Varchar,
     };
-    let unsupported = || SqlError::unsupported(format_args!("type {}", ty.info().name));
+    let unsupported = || SqlError::unsupported(format_args!("type {}", ty.name()));
     let number = |text: &String| text.parse::<u64>().map_err(|_| unsupported());
     match (ty, modifiers) {
         (Interval, [] | [_]) => Ok(interval(fields, modifiers.first().map(number).transpose()?)?.1),
         (_, []) => Ok(NO_TYPMOD),
         (Bpchar, [length]) => characters("char", number(length)?),
         (Varchar, [length]) => characters("varchar", number(length)?),
-        (Bit | Varbit, [length]) => {
-            checked_length(ty.info().name, number(length)?, BITS_MAX as u64)
-        }
+        (Bit | Varbit, [length]) => checked_length(&ty.name(), number(length)?, BITS_MAX as u64),
         // As in PostgreSQL, a precision beyond microseconds is reduced.
         (Time | TimeTz | Timestamp | TimestampTz, [digits]) => Ok(number(digits)?.min(6) as i32),
         (Numeric, [precision]) => numeric(number(precision)?, 0),

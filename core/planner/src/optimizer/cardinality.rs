@@ -507,7 +507,7 @@ fn is_decidable(expr: &Expr) -> bool {
     let is_cheap = match expr {
         Expr::Constant { .. } | Expr::Param { .. } => return true,
         Expr::Call { function, .. } => {
-            matches!(function.name, "cardinality" | "array_length" | "length")
+            matches!(&*function.name, "cardinality" | "array_length" | "length")
         }
         Expr::AnyArray { op: OperatorAction::Compare(_), left, array, .. } => {
             array.ty().element().is_some_and(|element| is_key_compatible(left.ty(), element))

@@ -425,7 +425,7 @@ fn aggregate_as_left_join(mark: &Mark, wanted: f64, estimator: &Estimator<'_>) -
     for (at, call) in calls.iter().enumerate() {
         let ty = call.aggregate.result;
         let column = Expr::column(first_call + at, ty);
-        results.push(match Accumulator::new(call.aggregate).finish().ok()? {
+        results.push(match Accumulator::new(&call.aggregate).finish().ok()? {
             Datum::Null => column,
             empty_result => {
                 Expr::Coalesce { args: vec![column, Expr::constant(empty_result, ty)], ty }
@@ -539,7 +539,7 @@ fn can_fail(expr: &Expr) -> bool {
             // Arithmetic on constants and parameters alone does not depend on the rows that are
             // read.
             let is_arithmetic = ["pl", "mi", "mul"].iter().any(|end| function.name.ends_with(end));
-            !(SAFE.contains(&function.name) || is_arithmetic && !expr.reads_columns())
+            !(SAFE.contains(&&*function.name) || is_arithmetic && !expr.reads_columns())
         }
         Expr::Cast { input, ty, typmod, .. } => !matches!(
             (input.ty(), *ty, *typmod),

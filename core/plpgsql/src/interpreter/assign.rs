@@ -109,7 +109,7 @@ impl Interpreter<'_> {
         if to.element().unwrap_or(to).is_oid_alias() {
             // A cast to a type such as `regclass` needs the catalog, so it runs as a query.
             let prepared =
-                self.sql_runner.prepare(&format!("SELECT $1::{}", to.info().sql_name), &[from])?;
+                self.sql_runner.prepare(&format!("SELECT $1::{}", to.sql_name()), &[from])?;
             return self.evaluate_prepared(&prepared, &[datum]);
         }
         let context = self.sql_runner.text_context();
@@ -127,26 +127,27 @@ impl Interpreter<'_> {
     /// Converts a row field by field. Surplus fields are dropped, and missing ones become NULL.
     fn cast_row(&mut self, value: Value, to: CompositeType) -> SqlResult<Value> {
         match value.expanded()? {
-            Value::Row(from, fields) if !from.is_identical(to) => {
-                self.cast_fields(Value::Row(from, fields), to)
+            Value::Row(from, fields, _) if !from.is_identical(to) => {
+                self.cast_fields(Value::row(from, fields), to)
             }
             same => Ok(same),
         }
     }
 
     fn cast_fields(&mut self, row: Value, to: CompositeType) -> SqlResult<Value> {
-        let Value::Row(from, fields) = row.expanded()? else {
+        let Value::Row(from, fields, _) = row.expanded()? else {
             return Ok(Value::null(SqlType::Composite(to)));
         };
-        let mut given = from.shape().fields.iter().zip(fields);
-        let mut converted = Vec::with_capacity(to.shape().fields.len());
-        for (at, field) in to.shape().fields.iter().enumerate() {
+        let (from_shape, to_shape) = (from.shape(), to.try_shape()?);
+        let mut given = from_shape.fields.iter().zip(fields);
+        let mut converted = Vec::with_capacity(to_shape.fields.len());
+        for (at, field) in to_shape.fields.iter().enumerate() {
             let value = given.next().map(|(of, datum)| Value::Plain(of.ty, datum));
             let value = value.unwrap_or(Value::null(field.ty));
             let ty = self.field_type(to, at)?;
             converted.push(self.cast(value, &ty)?.to_datum());
         }
-        Ok(Value::Row(to, converted))
+        Ok(Value::row(to, converted))
     }
 
     /// Returns the text of `value` as the client would see it, or `None` for NULL.
@@ -177,7 +178,9 @@ impl Interpreter<'_> {
         self.values[slot] = value;
         match &self.values[slot] {
             Value::Plain(_, datum) => self.charge_memory(datum),
-            Value::Row(_, fields) => fields.iter().try_for_each(|field| self.charge_memory(field)),
+            Value::Row(_, fields, _) => {
+                fields.iter().try_for_each(|field| self.charge_memory(field))
+            }
         }
     }
 
@@ -202,7 +205,7 @@ impl Interpreter<'_> {
             if let (Value::Row(..), [_]) = (current, path.as_slice()) {
                 let ty = self.field_type(row, at)?;
                 let datum = self.cast(value, &ty)?.to_datum();
-                if let Value::Row(_, fields) = &mut self.values[*slot] {
+                if let Value::Row(_, fields, _) = &mut self.values[*slot] {
                     fields[at] = datum.clone();
                 }
                 return self.charge_memory(&datum);
@@ -227,13 +230,14 @@ impl Interpreter<'_> {
         {
             // A missing row is not converted, so its NULLs do not violate domains.
             let value = match (row, self.types[*slot].ty) {
-                (Some(row), _) => Value::Row(ty, row),
+                (Some(row), _) => Value::row(ty, row),
                 (None, SqlType::Composite(own)) => Value::nulls(own),
                 (None, _) => Value::nulls(ty),
             };
             return self.assign_variable(*slot, value);
         }
-        let mut columns = ty.shape().fields.iter().zip(row.into_iter().flatten());
+        let shape = ty.shape();
+        let mut columns = shape.fields.iter().zip(row.into_iter().flatten());
         for target in targets {
             let column = columns.next().map(|(field, datum)| Value::Plain(field.ty, datum));
             self.assign(target, column.unwrap_or(Value::null(SqlType::Text)))?;
@@ -253,7 +257,7 @@ impl Interpreter<'_> {
         };
         let whole = whole.expanded()?;
         let (Some((row, at)), Some(part)) = (whole.position_of(name), whole.field(name)) else {
-            let ty = whole.ty().info().sql_name;
+            let ty = whole.ty().sql_name();
             let message = format!(
                 "cannot assign to field \"{name}\" because there is no such column in data type {ty}"
             );
@@ -261,12 +265,12 @@ impl Interpreter<'_> {
         };
         let part = self.replace_part(part, &path[1..], value)?;
         let mut fields = match whole {
-            Value::Row(_, fields) => fields,
-            Value::Plain(..) => vec![Datum::Null; row.shape().fields.len()],
+            Value::Row(_, fields, _) => fields,
+            Value::Plain(..) => vec![Datum::Null; row.try_shape()?.fields.len()],
         };
         let ty = self.field_type(row, at)?;
         fields[at] = self.cast(part, &ty)?.to_datum();
-        Ok(Value::Row(row, fields))
+        Ok(Value::row(row, fields))
     }
 
     fn replace_elements(
@@ -285,7 +289,7 @@ impl Interpreter<'_> {
             return self.replace_hstore_value(whole.to_datum(), key, value);
         }
         let Some(element) = ty.element() else {
-            let ty = ty.info().sql_name;
+            let ty = ty.sql_name();
             let message =
                 format!("cannot subscript type {ty} because it does not support subscripting");
             return Err(SqlError::new(SqlState::DatatypeMismatch, message));

@@ -293,7 +293,7 @@ impl Interpreter<'_> {
         loop {
             let fetched = self.sql_runner.fetch_cursor(name, Fetch::Forward(1))?;
             let Some(row) = fetched.row else { return Ok(()) };
-            self.set_value(record, Value::Row(fetched.query.row_type()?, row))?;
+            self.set_value(record, Value::row(fetched.query.row_type()?, row))?;
             if !self.iterate(iteration)? {
                 return Ok(());
             }
@@ -338,7 +338,7 @@ impl Interpreter<'_> {
         }
         let (Value::Plain(_, Datum::Array(array)), Some(element)) = (value, value.ty().element())
         else {
-            let ty = value.ty().info().sql_name;
+            let ty = value.ty().sql_name();
             return mismatch(format!("FOREACH expression must yield an array, not type {ty}"));
         };
         let dimensions = array.lengths().len();

@@ -233,7 +233,7 @@ impl<'a> Interpreter<'a> {
         for &(slot, variable) in variables {
             let row = |fields: Option<Vec<Datum>>| {
                 let null = || Value::null(SqlType::Composite(row_type));
-                fields.map_or_else(null, |fields| Value::Row(row_type, fields))
+                fields.map_or_else(null, |fields| Value::row(row_type, fields))
             };
             let scalar = |datum| Value::Plain(self.types[slot].ty, datum);
             let text = |text: &str| scalar(Datum::text(text));

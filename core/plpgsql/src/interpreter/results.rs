@@ -41,7 +41,7 @@ impl Interpreter<'_> {
         self.result_type = SqlType::Composite(row_type);
         let message = "returned row structure does not match the structure of the triggering table";
         match self.checked_result(value, message)? {
-            Value::Row(_, fields) => Ok(Some(fields)),
+            Value::Row(_, fields, _) => Ok(Some(fields)),
             Value::Plain(..) => Ok(None),
         }
     }
@@ -51,7 +51,7 @@ impl Interpreter<'_> {
         match (self.program.outputs.as_slice(), self.result_type) {
             ([only], _) => self.values[*only].clone(),
             (all @ [_, ..], SqlType::Composite(ty)) => {
-                Value::Row(ty, all.iter().map(|slot| self.values[*slot].to_datum()).collect())
+                Value::row(ty, all.iter().map(|slot| self.values[*slot].to_datum()).collect())
             }
             (_, ty) => Value::null(ty),
         }
@@ -101,11 +101,12 @@ impl Interpreter<'_> {
         let (plan, buffer) = self.buffer(query)?;
         let given = plan.row_type()?;
         let scalar = [CompositeField { name: String::new(), ty: self.result_type, typmod: -1 }];
-        let expected = match self.result_type {
-            SqlType::Composite(ty) => &ty.shape().fields[..],
-            SqlType::Record => &given.shape().fields[..],
-            _ => &scalar,
+        let shape = match self.result_type {
+            SqlType::Composite(ty) => Some(ty.shape()),
+            SqlType::Record => Some(given.shape()),
+            _ => None,
         };
+        let expected = shape.as_ref().map_or(&scalar[..], |shape| &shape.fields);
         let message = "structure of query does not match function result type";
         check_fields(&given.shape().fields, expected, message)?;
         let has_nested_rows = expected.iter().any(|field| field.ty.is_row());
@@ -116,7 +117,7 @@ impl Interpreter<'_> {
             // Fields are read by ID, so a row must have the declared type and not that of the query.
             let datum = match self.result_type {
                 SqlType::Composite(ty) if !has_nested_rows => Datum::Record(Record::new(ty, row)),
-                ty if ty.is_row() => self.convert_result(Value::Row(given, row), message)?,
+                ty if ty.is_row() => self.convert_result(Value::row(given, row), message)?,
                 _ => row.swap_remove(0),
             };
             self.add_to_set(datum)?;
@@ -134,7 +135,7 @@ impl Interpreter<'_> {
                 [only] if only.ty.is_row() || !self.result_type.is_row() => {
                     Value::Plain(only.ty, row.swap_remove(0))
                 }
-                _ => Value::Row(given, row),
+                _ => Value::row(given, row),
             };
             if !self.program.options.returns_set {
                 self.returned = Some(value);

@@ -570,7 +570,7 @@ impl CopyLoader<'_> {
             let first = row * columns.len() + 1;
             let params =
                 columns.iter().zip(first..).map(|(column, number)| match column.named_type {
-                    Some(ty) => format!("${number}::{}", ty.info().sql_name),
+                    Some(ty) => format!("${number}::{}", ty.sql_name()),
                     None => format!("${number}"),
                 });
             let params: Vec<String> = params.collect();

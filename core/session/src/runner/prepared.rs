@@ -138,7 +138,7 @@ async fn parameter_value(
     // Planning the bare argument finds its type, or fails if the invalid cast is inside it.
     let argument = frontend.plan(&format!("SELECT ({text})"), &[]).await?;
     let Some([column]) = argument.columns.as_deref() else { return Err(error) };
-    let (from, expected) = (column.ty.info().sql_name, ty.info().sql_name);
+    let (from, expected) = (column.ty.sql_name(), ty.sql_name());
     let message = format!(
         "parameter ${number} of type {from} cannot be coerced to the expected type {expected}"
     );

@@ -51,8 +51,8 @@ pub(super) fn members() -> impl Iterator<Item = (u32, u32)> {
 
 /// Returns the unqualified name of the type, function, view or operator class `oid` of an extension.
 pub(super) fn member_name(oid: u32) -> Option<String> {
-    let name = SqlType::from_oid(oid).map(|ty| ty.info().sql_name);
-    let name = name.or_else(|| function::by_oid(oid).map(|found| found.name));
+    let type_name = SqlType::from_oid(oid).map(SqlType::sql_name);
+    let name = type_name.as_deref().or_else(|| function::by_oid(oid).map(|found| &*found.name));
     let name = name.or_else(|| Some(AGGREGATES.iter().find(|of| of.oid == oid)?.name));
     let name = name.or_else(|| Some(virtual_table::of_extensions().find(|of| of.oid == oid)?.name));
     name.map(str::to_owned).or_else(|| operator_classes::inverted_name(oid))

@@ -57,14 +57,14 @@ pub struct RingFunctions<'a> {
 }
 
 impl CatalogFunctions for RingFunctions<'_> {
-    fn call(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum> {
+    fn call(&self, function: &Function, args: &[Datum]) -> SqlResult<Datum> {
         // Arguments of OID alias types, such as `regclass`, are reduced to their OID.
         let oid = |arg: &Datum| match arg {
             Datum::Object { oid, .. } => Datum::Oid(*oid),
             other => other.clone(),
         };
         let args: Vec<Datum> = args.iter().map(oid).collect();
-        match self.evaluate(function.name, &args) {
+        match self.evaluate(&function.name, &args) {
             Some(result) => result,
             None if matches!(function.body, basalt_expr::function::Body::User(_)) => {
                 Err(basalt_expr::user_function::not_procedural(function))

@@ -2,6 +2,7 @@
 //!
 //! Each view shows only the objects that the current user owns or has a privilege on.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use basalt_base::{NamespaceId, TableId};
@@ -315,7 +316,7 @@ fn sequences(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     own.map(|(relation, s)| {
         let [precision, radix, scale] = numeric_sizes(s.ty, -1);
         let mut row = full_name(view, relation, &relation.name).to_vec();
-        row.extend([text(s.ty.info().sql_name), precision, radix, scale]);
+        row.extend([text(s.ty.sql_name()), precision, radix, scale]);
         row.extend([s.start, s.min, s.max, s.increment].map(|n| text(n.to_string())));
         row.push(yes_or_no(s.cycle));
         row
@@ -460,12 +461,12 @@ pub(super) fn type_schema<'a>(view: &VirtualTableContext<'a>, ty: SqlType) -> Op
 }
 
 /// Returns the `data_type` of a type that is not a domain.
-pub(super) fn data_type(ty: SqlType) -> &'static str {
+pub(super) fn data_type(ty: SqlType) -> Cow<'static, str> {
     match ty.info().category {
-        'A' => "ARRAY",
-        'C' | 'E' => "USER-DEFINED",
-        _ if ty.extension().is_some() => "USER-DEFINED",
-        _ => ty.info().sql_name,
+        'A' => "ARRAY".into(),
+        'C' | 'E' => "USER-DEFINED".into(),
+        _ if ty.extension().is_some() => "USER-DEFINED".into(),
+        _ => ty.sql_name(),
     }
 }
 
@@ -505,7 +506,6 @@ fn identity<'a>(
 }
 
 fn column(view: &VirtualTableContext<'_>, c: &ColumnRow<'_>) -> Vec<Datum> {
-    let info = c.ty.info();
     let (length, octets) = character_lengths(c.ty, c.typmod);
     let [precision, radix, scale] = numeric_sizes(c.ty, c.typmod);
     let mut row = vec![
@@ -527,7 +527,7 @@ fn column(view: &VirtualTableContext<'_>, c: &ColumnRow<'_>) -> Vec<Datum> {
     ];
     row.resize(19, Datum::Null);
     row.extend(collation_names(view, c.ty));
-    let mut udt = [view.database(), c.type_schema.unwrap_or(PG_CATALOG), info.name].map(text);
+    let mut udt = [view.database(), c.type_schema.unwrap_or(PG_CATALOG), &c.ty.name()].map(text);
     match c.domain.and_then(|oid| view.ring.catalog.types.by_oid(oid)) {
         Some(def) if c.domain == Some(def.oid()) => {
             row.extend([view.database(), &def.schema, def.name()].map(text))

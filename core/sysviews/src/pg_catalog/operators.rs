@@ -64,8 +64,8 @@ pub(super) fn signature(oid: u32) -> Option<String> {
     Some(format!(
         "{}({},{})",
         of.name,
-        of.left.map_or("NONE", |ty| ty.info().sql_name),
-        of.right.info().sql_name
+        of.left.map_or("NONE".into(), SqlType::sql_name),
+        of.right.sql_name()
     ))
 }
 
@@ -91,7 +91,7 @@ pub(super) fn operators(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             Datum::Oid(0),
             Datum::Oid(0),
             match of.action {
-                OperatorAction::Call(called) => function(called.oid, called.name),
+                OperatorAction::Call(called) => function(called.oid, &called.name),
                 _ => function(0, "-"),
             },
             function(0, "-"),
@@ -181,7 +181,7 @@ fn named_function(view: &VirtualTableContext<'_>, oid: Option<u32>) -> Datum {
         if let Some(def) = catalog.functions.by_oid(oid) {
             return Some(qualified(&def.schema, &def.name));
         }
-        let name = basalt_expr::function::by_oid(oid)?.name;
+        let name = &*basalt_expr::function::by_oid(oid)?.name;
         Some(
             catalog
                 .extension_of(oid)

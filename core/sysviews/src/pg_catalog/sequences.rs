@@ -108,7 +108,7 @@ fn sequence_view(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             text(relation.schema.as_str()),
             text(relation.name.as_str()),
             text(users.get(relation.owner).map_or("", |u| u.name.as_str())),
-            text(s.ty.info().sql_name),
+            text(s.ty.sql_name()),
             Datum::Int8(s.start),
             Datum::Int8(s.min),
             Datum::Int8(s.max),

@@ -131,7 +131,7 @@ fn prepared_statements(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             text(item.name.as_str()),
             Datum::Text(item.text.clone()),
             Datum::Timestamp(item.prepared_at),
-            array(item.parameters.iter().map(|ty| text(ty.info().sql_name))),
+            array(item.parameters.iter().map(|ty| text(ty.sql_name()))),
             Datum::Bool(false),
             // Plan counts are not tracked.
             Datum::Null,

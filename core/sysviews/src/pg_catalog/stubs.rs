@@ -56,7 +56,7 @@ fn relation(paragraph: &'static str) -> VirtualTable {
     let (schema, name) = split_pair(full_name, '.');
     let column = |column: &'static str| -> VirtualColumn {
         let (name, ty) = split_pair(column.trim(), ' ');
-        let found = SqlType::ALL.into_iter().find(|known| known.info().name == ty);
+        let found = SqlType::ALL.into_iter().find(|known| known.name() == ty);
         (name, found.unwrap_or_else(|| panic!("stubs.txt: unknown type {ty}")))
     };
     let columns: Vec<VirtualColumn> = columns.split(',').map(column).collect();
@@ -309,7 +309,7 @@ pub(super) fn type_names(view: &VirtualTableContext<'_>, ty: SqlType) -> SparseR
         ("data_type", text(data_type(ty))),
         ("udt_catalog", text(view.database())),
         ("udt_schema", text(type_schema(view, ty).unwrap_or(PG_CATALOG))),
-        ("udt_name", text(ty.info().name)),
+        ("udt_name", text(ty.name())),
     ]
 }
 
@@ -364,7 +364,7 @@ fn domains(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
         let mut row = type_names(view, domain.ty);
         // A domain over an array reports the array type's name, whereas a column reports `ARRAY`.
         if domain.ty.element().is_some() {
-            row[0].1 = text(domain.ty.info().sql_name);
+            row[0].1 = text(domain.ty.sql_name());
         }
         row.extend(type_modifiers(view, domain.ty, domain.typmod));
         row.extend([

@@ -89,7 +89,7 @@ fn columns<'a>(
 /// Returns the catalog, the schema and the name of a type, and the same for its user.
 fn usage_row(view: &VirtualTableContext<'_>, ty: SqlType, schema: &str, name: &str) -> Vec<Datum> {
     let (database, type_schema) = (view.database(), type_schema(view, ty).unwrap_or(PG_CATALOG));
-    [database, type_schema, ty.info().name, database, schema, name].map(text).into()
+    [database, type_schema, &ty.name(), database, schema, name].map(text).into()
 }
 
 /// Returns whether the user owns the type `ty`. The built-in types belong to the superusers.

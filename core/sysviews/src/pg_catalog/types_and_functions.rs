@@ -283,7 +283,7 @@ fn types(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         (SqlType::Composite(table.row_type()), schema_oid(catalog, &table.schema), table.owner.0)
     });
     let is_listed =
-        |ty: SqlType| !is_array(ty) && selects(ty.info().oid, ty.info().array_oid, ty.info().name);
+        |ty: SqlType| !is_array(ty) && selects(ty.info().oid, ty.info().array_oid, &ty.name());
     for (ty, schema, owner) in
         built_in.chain(user_types).chain(row_types).filter(|(ty, ..)| is_listed(*ty))
     {
@@ -293,7 +293,7 @@ fn types(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             oid: ty.info().oid,
             schema,
             owner,
-            name: ty.info().name.to_owned(),
+            name: ty.name().into_owned(),
             len: ty.info().len,
             relation: match ty {
                 SqlType::Composite(ty) => ty.relation_oid(),
@@ -533,7 +533,7 @@ pub struct IoFunction {
 /// the handlers of `plpgsql`. They are listed because other catalogs refer to them.
 pub fn io_functions_of_types() -> impl Iterator<Item = IoFunction> {
     let types = SqlType::ALL.into_iter().filter(|ty| !is_array(*ty));
-    let own = types.flat_map(|ty| io_functions(&io(ty), ty.info().sql_name, ty.info().oid));
+    let own = types.flat_map(|ty| io_functions(&io(ty), &ty.sql_name(), ty.info().oid));
     let own = own.chain(io_functions(&ENUM_IO, "anyenum", ANY_ENUM));
     // A domain has the output and send functions of its base type.
     let domain = IoFunctionOids {
@@ -872,7 +872,7 @@ fn function_row(f: &FunctionRow<'_>) -> Vec<Datum> {
 fn builtin_function_row(f: &'static Function) -> Vec<Datum> {
     function_row(&FunctionRow {
         oid: f.oid,
-        name: f.name,
+        name: &f.name,
         is_strict: f.strict,
         volatility: match f.volatility {
             Volatility::Immutable => 'i',

@@ -118,7 +118,7 @@ impl OperatorClass {
             OperatorClass::Trigrams => format!("{}_trgm_ops", method.name()),
             OperatorClass::Hstore => format!("{}_hstore_ops", method.name()),
             OperatorClass::Scalar => {
-                let ty = if matches!(ty, SqlType::Enum(_)) { "enum" } else { ty.info().name };
+                let ty = if matches!(ty, SqlType::Enum(_)) { "enum".into() } else { ty.name() };
                 format!("{}{ty}_ops", if method == InvertedMethod::Gist { "gist_" } else { "" })
             }
         }
@@ -126,7 +126,7 @@ impl OperatorClass {
 
     /// Returns the error (42804) for a column of a type `ty` that the class does not accept.
     pub fn mismatch(self, ty: SqlType, method: InvertedMethod) -> SqlError {
-        let (class, ty) = (self.name(ty, method), ty.info().sql_name);
+        let (class, ty) = (self.name(ty, method), ty.sql_name());
         let message = format!("operator class \"{class}\" does not accept data type {ty}");
         SqlError::new(SqlState::DatatypeMismatch, message)
     }

@@ -203,7 +203,7 @@ fn populate_record(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
         _ => nulls,
     };
     let mut values = base.fields_as(nulls.ty());
-    for (field, value) in nulls.ty().shape().fields.iter().zip(&mut values) {
+    for (field, value) in nulls.shape().fields.iter().zip(&mut values) {
         *value = match find(&changes, &field.name) {
             None => continue,
             Some((_, None)) => Datum::Null,

@@ -4,6 +4,7 @@
 //! automatically, and a structural error (an accessor that does not apply to the item) yields no
 //! items. In strict mode it is an error. An error inside a predicate makes the predicate unknown.
 
+use std::borrow::Cow;
 use std::cell::{Cell, OnceCell};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -105,11 +106,11 @@ impl Value<'_> {
     }
 
     /// Returns the result of `.type()`.
-    fn kind(&self) -> &str {
+    fn kind(&self) -> Cow<'_, str> {
         match self {
-            Value::Borrowed(json) => json.kind(),
-            Value::Owned(json) => json.kind(),
-            Value::DateTime(value) => value.ty.info().sql_name,
+            Value::Borrowed(json) => json.kind().into(),
+            Value::Owned(json) => json.kind().into(),
+            Value::DateTime(value) => value.ty.sql_name(),
         }
     }
 
@@ -711,7 +712,7 @@ impl<'v> PathEvaluator<'v> {
         };
         let result = match method {
             Method::KeyValue => return self.members(rest, &value, results),
-            Method::Type => Value::Owned(Json::String(value.kind().to_owned())),
+            Method::Type => Value::Owned(Json::String(value.kind().into_owned())),
             Method::Size => match elements_of(&value) {
                 Some(elements) => number_item(&Numeric::from(elements.len() as i64)),
                 None if self.is_lax => number_item(&Numeric::from(1)),

@@ -102,7 +102,7 @@ impl DateTime {
                 return Ok((arithmetic::from_local(self.local, context.zone())?, 0));
             }
             (None, Some(_), None) => {
-                let (from, to) = (self.ty.info().name, other.ty.info().name);
+                let (from, to) = (self.ty.name(), other.ty.name());
                 let message =
                     format!("cannot convert value from {from} to {to} without time zone usage");
                 return Err(SqlError::new(SqlState::FeatureNotSupported, message)

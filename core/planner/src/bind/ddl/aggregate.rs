@@ -102,7 +102,7 @@ impl DdlBinder<'_, '_> {
     ) -> SqlResult<SupportFunction> {
         let function = self.support_function(name, types)?;
         if function.sample_result != sample(types[0]) {
-            let (name, ty) = (name.display(), types[0].info().sql_name);
+            let (name, ty) = (name.display(), types[0].sql_name());
             let message = format!("return type of {kind} function {name} is not {ty}");
             return Err(SqlError::new(SqlState::DatatypeMismatch, message));
         }

@@ -438,7 +438,7 @@ impl DdlBinder<'_, '_> {
         let value = self.column_default(old)?;
         let converted = self.exprs.coerce(value, ty, typmod, CastContext::Assignment);
         if converted.is_err() {
-            let (name, ty) = (&old.name, ty.info().sql_name);
+            let (name, ty) = (&old.name, ty.sql_name());
             let message =
                 format!("default for column \"{name}\" cannot be cast automatically to type {ty}");
             return Err(SqlError::new(SqlState::DatatypeMismatch, message));
@@ -742,7 +742,7 @@ fn cannot_convert(error: SqlError, column: &str, target: &TargetType, has_using:
             ("column", format!("You might need to specify \"USING {column}::{qualifier}{ty}\"."))
         }
     };
-    let ty = format!("{qualifier}{}", ty.info().sql_name);
+    let ty = format!("{qualifier}{}", ty.sql_name());
     let message = format!("{subject} \"{column}\" cannot be cast automatically to type {ty}");
     SqlError::new(SqlState::DatatypeMismatch, message).with_hint(hint)
 }

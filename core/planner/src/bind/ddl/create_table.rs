@@ -422,7 +422,7 @@ fn not_orderable(ty: SqlType) -> SqlError {
     if ty.has_rows() {
         return basalt_types::memcomparable::not_orderable(ty);
     }
-    let name = ty.info().name;
+    let name = ty.name();
     SqlError::new(
         SqlState::UndefinedObject,
         format!("data type {name} has no default operator class for access method \"btree\""),

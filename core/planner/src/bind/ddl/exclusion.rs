@@ -85,11 +85,11 @@ impl DdlBinder<'_, '_> {
 }
 
 fn check_operator(operator: &str, ty: SqlType, kind: ExclusionKind) -> SqlResult<()> {
-    let signature = format!("operator {operator}({0},{0})", ty.info().sql_name);
+    let signature = format!("operator {operator}({0},{0})", ty.sql_name());
     let (message, detail) = match (operator, kind) {
         ("=", _) | ("&&" | "<>" | "-|-", ExclusionKind::Gist) => return Ok(()),
         ("&&" | "<>" | "-|-", _) => (
-            format!("{signature} is not a member of operator family \"{}_ops\"", ty.info().name),
+            format!("{signature} is not a member of operator family \"{}_ops\"", ty.name()),
             "The exclusion operator must be related to the index operator class for the constraint.",
         ),
         _ => (

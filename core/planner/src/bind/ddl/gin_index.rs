@@ -18,7 +18,7 @@ pub(super) fn lacks<T>(method: &str, feature: &str) -> SqlResult<T> {
 
 /// Returns the error for a key of type `ty` that names no operator class and has no default one.
 fn no_default_class(method: InvertedMethod, ty: SqlType) -> SqlError {
-    let name = ty.info().sql_name;
+    let name = ty.sql_name();
     if method == InvertedMethod::Gist && (ty.subtype().is_some() || ty == SqlType::Point) {
         return SqlError::unsupported(format_args!("a GiST index on type {name}"));
     }
@@ -28,7 +28,7 @@ fn no_default_class(method: InvertedMethod, ty: SqlType) -> SqlError {
 /// Returns the 42704 error for a type without a default operator class for the method called
 /// `method`.
 pub(super) fn missing_default_class(method: &str, ty: SqlType) -> SqlError {
-    let name = ty.info().sql_name;
+    let name = ty.sql_name();
     let message =
         format!("data type {name} has no default operator class for access method \"{method}\"");
     SqlError::new(SqlState::UndefinedObject, message).with_hint(

@@ -56,8 +56,7 @@ impl DdlBinder<'_, '_> {
     /// Returns the OID of the type or relation `name`.
     fn granted_object(&mut self, kind: AclKind, name: &QualifiedName) -> SqlResult<u32> {
         if kind == AclKind::Type {
-            let is_named =
-                |ty: &SqlType| [ty.info().name, ty.info().sql_name].contains(&&*name.name);
+            let is_named = |ty: &SqlType| ty.name() == *name.name || ty.sql_name() == *name.name;
             return match self.find_type(name) {
                 Some(def) => Ok(def.oid()),
                 None if SqlType::ALL.iter().any(is_named) => Err(built_in_object()),

@@ -52,7 +52,7 @@ pub(super) fn tree_class(method: TreeMethod, ty: SqlType, name: Option<&str>) ->
         class @ Some(_) if class == default => Ok(0),
         Some(class) if class.accepts(ty) => Ok(class.oid),
         Some(_) => {
-            let ty = ty.info().sql_name;
+            let ty = ty.sql_name();
             let message = format!("operator class \"{name}\" does not accept data type {ty}");
             Err(SqlError::new(SqlState::DatatypeMismatch, message))
         }

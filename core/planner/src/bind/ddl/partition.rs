@@ -232,7 +232,7 @@ impl DdlBinder<'_, '_> {
             }
             let column = deparse_key(parent, parent.partition_columns()[at], DeparseStyle::Pretty);
             let column = stored_name::display(&column, |_| None);
-            let ty = key.ty().info().sql_name;
+            let ty = key.ty().sql_name();
             let message =
                 format!("specified value cannot be cast to type {ty} for column \"{column}\"");
             SqlError::new(SqlState::DatatypeMismatch, message)
@@ -342,7 +342,7 @@ fn check_key_expression(
     }
     let (ty, is_hashed) = (value.ty(), strategy == PartitionStrategy::Hash);
     if !memcomparable::is_orderable(ty) {
-        let (name, method) = (ty.info().sql_name, if is_hashed { "hash" } else { "btree" });
+        let (name, method) = (ty.sql_name(), if is_hashed { "hash" } else { "btree" });
         let message = format!(
             "data type {name} has no default operator class for access method \"{method}\""
         );
@@ -351,7 +351,7 @@ fn check_key_expression(
     if is_hashed && !is_partition_hashable(ty) {
         return Err(SqlError::unsupported(format_args!(
             "hash partitioning by type {}",
-            ty.info().sql_name
+            ty.sql_name()
         )));
     }
     Ok(())

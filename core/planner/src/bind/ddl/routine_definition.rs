@@ -330,7 +330,7 @@ impl DdlBinder<'_, '_> {
             _ => (SqlType::Record, outputs.columns),
         };
         if declared.is_some_and(|declared| declared != ty) {
-            let ty = ty.info().sql_name;
+            let ty = ty.sql_name();
             return Err(invalid_definition(format!(
                 "function result type must be {ty} because of OUT parameters"
             )));
@@ -341,7 +341,7 @@ impl DdlBinder<'_, '_> {
             {
                 let columns =
                     row.shape().fields.iter().map(|field| (field.name.clone(), field.ty)).collect();
-                let relation = Some(stored_name::reference(row.oid(), row.shape().name));
+                let relation = Some(stored_name::reference(row.oid(), &row.shape().name));
                 FunctionReturn { is_set, columns, relation, ..FunctionReturn::default() }
             }
             ty => FunctionReturn {
@@ -361,7 +361,7 @@ impl DdlBinder<'_, '_> {
             return self.column_type(name, column);
         }
         if !type_name.is_array {
-            let is_pseudo = |ty: &SqlType| ty.is_signature_only() && ty.info().name == name.name;
+            let is_pseudo = |ty: &SqlType| ty.is_signature_only() && ty.name() == name.name;
             if let Some(ty) = SqlType::ALL.into_iter().find(is_pseudo) {
                 return Ok((ty, None));
             }
@@ -425,7 +425,7 @@ impl DdlBinder<'_, '_> {
                     false => def.parameters.iter().map(Parameter::type_oid).eq(oids()),
                 });
                 let types = expected.iter().map(|(ty, of)| {
-                    of.as_ref().map_or(ty.info().sql_name.to_owned(), DomainRef::display_name)
+                    of.as_ref().map_or(ty.sql_name().into_owned(), DomainRef::display_name)
                 });
                 let types: Vec<String> = types.collect();
                 display_name = format!("{}({})", name.name, types.join(","));
@@ -520,7 +520,7 @@ fn check_pseudo_types(def: &FunctionDef) -> SqlResult<()> {
     let language = if is_sql { "SQL" } else { "PL/pgSQL" };
     if let (Some(ty @ (SqlType::Trigger | SqlType::EventTrigger)), true) = (def.returns.ty, is_sql)
     {
-        let message = format!("SQL functions cannot return type {}", ty.info().sql_name);
+        let message = format!("SQL functions cannot return type {}", ty.sql_name());
         return Err(SqlError::new(SqlState::InvalidFunctionDefinition, message));
     }
     if let Some(ty) = def
@@ -529,7 +529,7 @@ fn check_pseudo_types(def: &FunctionDef) -> SqlResult<()> {
         .map(|of| of.ty)
         .find(|ty| matches!(ty, SqlType::Trigger | SqlType::EventTrigger | SqlType::Void))
     {
-        let message = format!("{language} functions cannot accept type {}", ty.info().sql_name);
+        let message = format!("{language} functions cannot accept type {}", ty.sql_name());
         return Err(SqlError::new(SqlState::FeatureNotSupported, message));
     }
     if def.is_procedure && def.signature_types().any(SqlType::is_polymorphic) {

@@ -137,8 +137,7 @@ impl DdlBinder<'_, '_> {
             return Err(SqlError::unsupported("a domain over a domain"));
         }
         if ty.has_rows() && ty.definition_oid().is_none() {
-            let message =
-                format!("\"{}\" is not a valid base type for a domain", ty.info().sql_name);
+            let message = format!("\"{}\" is not a valid base type for a domain", ty.sql_name());
             return Err(SqlError::new(SqlState::DatatypeMismatch, message));
         }
         for option in options {

@@ -149,7 +149,7 @@ impl Binder<'_> {
             return self.exprs.call("hstore_set", vec![current, key, value]);
         }
         let Some(element) = current.ty().element().filter(|_| !current.ty().is_vector()) else {
-            let ty = current.ty().info().sql_name;
+            let ty = current.ty().sql_name();
             let message =
                 format!("cannot subscript type {ty} because it does not support subscripting");
             return Err(mismatch(message));
@@ -214,7 +214,7 @@ impl Binder<'_> {
     ) -> SqlResult<Expr> {
         let ty = current.ty();
         let prefix = format!("cannot assign to field \"{name}\" of column \"{}\"", column.name);
-        let type_name = ty.info().sql_name;
+        let type_name = ty.sql_name();
         let SqlType::Composite(row) = ty else {
             let reason = format!("because its type {type_name} is not a composite type");
             return Err(mismatch(format!("{prefix} {reason}")));
@@ -247,11 +247,11 @@ impl Binder<'_> {
         typmod: i32,
         describe: impl Fn(&str) -> String,
     ) -> SqlResult<Expr> {
-        let from = new_value.ty().info().sql_name;
+        let from = new_value.ty().sql_name();
         let value = self.coerce_checking_fields(new_value, ty, typmod, CastContext::Assignment);
         value.map_err(|error| match error.state {
             SqlState::CannotCoerce => {
-                let expected = describe(ty.info().sql_name);
+                let expected = describe(&ty.sql_name());
                 mismatch(format!("{expected} but expression is of type {from}"))
                     .with_hint("You will need to rewrite or cast the expression.")
             }

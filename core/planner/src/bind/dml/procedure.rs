@@ -308,7 +308,7 @@ fn check_result(def: &FunctionDef, given: Option<&[SqlType]>) -> SqlResult<()> {
         Some(_) if def.returns.ty == Some(SqlType::Record) => return Ok(()),
         Some(given) if given.len() == expected.len() => {
             match given.iter().zip(&expected).find(|pair| !is_assignable(pair)) {
-                Some((from, _)) => format!("Actual return type is {}.", from.info().sql_name),
+                Some((from, _)) => format!("Actual return type is {}.", from.sql_name()),
                 None => return Ok(()),
             }
         }

@@ -117,10 +117,10 @@ fn no_function(arguments: &Arguments, function: &str, args: &[Expr]) -> SqlError
     }
     let positional = args.len() - arguments.names.len();
     let names = std::iter::repeat_n(None, positional).chain(arguments.names.iter().map(Some));
-    let types = args.iter().map(|arg| arg.ty().info().sql_name);
+    let types = args.iter().map(|arg| arg.ty().sql_name());
     let signature: Vec<String> = names
         .zip(types)
-        .map(|(name, ty)| name.map_or_else(|| ty.to_owned(), |name| format!("{name} => {ty}")))
+        .map(|(name, ty)| name.map_or_else(|| ty.to_string(), |name| format!("{name} => {ty}")))
         .collect();
     let message = format!("function {function}({}) does not exist", signature.join(", "));
     SqlError::new(SqlState::UndefinedFunction, message).with_undefined_function(function).with_hint(

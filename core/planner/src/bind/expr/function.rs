@@ -466,7 +466,7 @@ impl Binder<'_> {
             let domain = self.domain_of(&key.expr, sorted, at);
             at.call_domains.extend(domain.map(|domain| (name.span, domain)));
         }
-        for (arg, ty) in args.iter_mut().zip(aggregate.args) {
+        for (arg, ty) in args.iter_mut().zip(&*aggregate.args) {
             // An `Unknown` parameter in an aggregate's signature accepts any type.
             let ty = match *ty {
                 SqlType::Unknown if arg.ty() == SqlType::Unknown => SqlType::Text,
@@ -476,7 +476,7 @@ impl Binder<'_> {
             let taken = std::mem::replace(arg, Expr::bool(true));
             *arg = self.exprs.coerce(taken, ty, -1, CastContext::Implicit)?;
         }
-        args = self.exprs.json_aggregate_args(aggregate, args, arguments.distinct)?;
+        args = self.exprs.json_aggregate_args(&aggregate, args, arguments.distinct)?;
         let filter = self.aggregate_filter(call, at)?;
         let order = match (call.within_group.as_slice(), args.last()) {
             ([key], Some(sorted)) => {

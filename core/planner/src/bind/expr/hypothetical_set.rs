@@ -77,7 +77,7 @@ impl Binder<'_> {
         let keys = keys.collect::<SqlResult<Vec<Expr>>>()?;
         if values.len() != keys.len() || arguments.distinct {
             let types: Vec<SqlType> = values.iter().chain(&keys).map(Expr::ty).collect();
-            let types: Vec<&str> = types.iter().map(|ty| ty.info().sql_name).collect();
+            let types: Vec<_> = types.iter().map(|ty| ty.sql_name()).collect();
             let message = format!("function {name}({}) does not exist", types.join(", "));
             return Err(SqlError::new(SqlState::UndefinedFunction, message));
         }

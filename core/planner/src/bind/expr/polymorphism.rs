@@ -118,7 +118,7 @@ pub(in crate::bind) fn check_result(def: &FunctionDef) -> SqlResult<()> {
     Err(SqlError::new(SqlState::InvalidFunctionDefinition, "cannot determine result data type")
         .with_detail(format!(
             "A result of type {} requires an input of a related polymorphic type.",
-            ty.info().name
+            ty.name()
         )))
 }
 

@@ -127,7 +127,8 @@ impl Binder<'_> {
         let witnesses = values.split_off(row.fields.len());
         let relation = row.table.row_type.and_then(|id| self.context.catalog.table(id));
         let named = relation.map(|table| (table.row_type(), table.version)).filter(|(ty, _)| {
-            let types = ty.shape().fields.iter().map(|field| field.ty);
+            let shape = ty.shape();
+            let types = shape.fields.iter().map(|field| field.ty);
             types.eq(values.iter().map(Expr::ty)) && ty.to_def().check_size().is_ok()
         });
         let record = match named {

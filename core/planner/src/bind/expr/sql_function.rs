@@ -530,7 +530,7 @@ impl Binder<'_> {
         for (index, (column, (name, ty))) in columns.iter_mut().zip(declared).enumerate() {
             let value = Expr::Column { index, ty: column.ty, typmod: column.typmod };
             is_same &= column.ty == *ty;
-            let actual = column.ty.info().sql_name;
+            let actual = column.ty.sql_name();
             let value = self.exprs.coerce(value, *ty, -1, CastContext::Assignment);
             exprs.push(value.map_err(|_| match def.returns.ty {
                 Some(_) => return_type_mismatch(def, &format!("Actual return type is {actual}.")),
@@ -538,7 +538,7 @@ impl Binder<'_> {
                     def,
                     &format!(
                         "Final statement returns {actual} instead of {} at column {}.",
-                        ty.info().sql_name,
+                        ty.sql_name(),
                         index + 1
                     ),
                 ),
@@ -808,8 +808,8 @@ fn strict(value: Expr, args: &[Expr], ty: SqlType) -> Expr {
 /// Returns the `42P13` error for a body that does not match the declared return type.
 pub(in crate::bind) fn return_type_mismatch(def: &FunctionDef, detail: &str) -> SqlError {
     let declared = match def.returns.ty {
-        Some(ty) => ty.info().sql_name,
-        None => "record",
+        Some(ty) => ty.sql_name(),
+        None => "record".into(),
     };
     let message = format!("return type mismatch in function declared to return {declared}");
     SqlError::new(SqlState::InvalidFunctionDefinition, message).with_detail(detail.to_owned())

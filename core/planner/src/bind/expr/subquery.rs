@@ -279,7 +279,7 @@ impl Binder<'_> {
         let call =
             AggregateCall { aggregate, args, distinct: false, filter: None, order: Vec::new() };
         let no_rows = Expr::literal("{}");
-        let collected = Expr::column(0, aggregate.result);
+        let collected = Expr::column(0, call.aggregate.result);
         let array = self.exprs.coalesce(vec![collected, no_rows])?;
         let ty = array.ty();
         column.ty = ty;

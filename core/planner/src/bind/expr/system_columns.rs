@@ -150,7 +150,7 @@ impl Binder<'_> {
         }
         self.require_system_column(scope, first);
         let args = entry.key.iter().map(|index| column(self, *index)).collect();
-        Some(Ok(Expr::Call { function: ROW_IDENTIFIER, args }))
+        Some(Ok(Expr::Call { function: ROW_IDENTIFIER.into(), args }))
     }
 
     /// Adds to `condition`, if it is `ctid = value`, the conditions on the primary key that follow
@@ -159,7 +159,7 @@ impl Binder<'_> {
         let Expr::Compare { op: CompareOp::Eq, left, right } = &condition else {
             return Ok(condition);
         };
-        let (ctid, value) = if matches!(**left, Expr::Call { function, .. } if function == ROW_IDENTIFIER)
+        let (ctid, value) = if matches!(&**left, Expr::Call { function, .. } if **function == *ROW_IDENTIFIER)
         {
             (left, right)
         } else {

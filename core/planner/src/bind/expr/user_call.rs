@@ -128,7 +128,7 @@ impl Binder<'_> {
         }
         self.calls_user_code = true;
         let body = UserBody { row: function.result, is_set: false, domain: None };
-        let call = user_function::call(function.oid, function.name.into(), args.clone(), body);
+        let call = user_function::call(function.oid, function.name.to_string(), args.clone(), body);
         if args.is_empty() && self.may_evaluate_once(at) {
             self.evaluated_once(call, at)
         } else {

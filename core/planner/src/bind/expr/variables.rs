@@ -105,7 +105,7 @@ impl Binder<'_> {
             None => {
                 let row = self.column_or_variable(parts, at)?;
                 if !matches!(row.ty(), SqlType::Composite(_)) {
-                    let message = format!("type {} is not composite", row.ty().info().sql_name);
+                    let message = format!("type {} is not composite", row.ty().sql_name());
                     return Err(SqlError::new(SqlState::WrongObjectType, message));
                 }
                 self.exprs.fields(&row)?.into_iter().map(|(name, _)| name).collect()

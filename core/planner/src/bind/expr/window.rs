@@ -402,7 +402,7 @@ fn offset_type(key: SqlType, given: SqlType) -> SqlResult<SqlType> {
         let message = format!("RANGE with offset PRECEDING/FOLLOWING {reason}");
         SqlError::new(SqlState::FeatureNotSupported, message)
     };
-    let (key_name, given_name) = (key.info().sql_name, given.info().sql_name);
+    let (key_name, given_name) = (key.sql_name(), given.sql_name());
     let candidates: &[SqlType] = match key {
         SqlType::Int2 | SqlType::Int4 => &[SqlType::Int2, SqlType::Int4, SqlType::Int8],
         SqlType::Int8 => &[SqlType::Int8],

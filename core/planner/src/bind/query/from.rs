@@ -557,7 +557,7 @@ impl Binder<'_> {
                 SqlType::Unknown | SqlType::Int2 | SqlType::Int4 | SqlType::Int8
             );
             if !known {
-                let type_name = bound.ty().info().sql_name;
+                let type_name = bound.ty().sql_name();
                 return Err(SqlError::unsupported(format_args!(
                     "generate_series over {type_name}"
                 )));

@@ -521,10 +521,8 @@ impl Binder<'_> {
             if error.state != SqlState::CannotCoerce {
                 return error;
             }
-            let message = format!(
-                "argument of {clause} must be type bigint, not type {}",
-                from.info().sql_name
-            );
+            let message =
+                format!("argument of {clause} must be type bigint, not type {}", from.sql_name());
             SqlError::new(SqlState::DatatypeMismatch, message)
         })
     }

@@ -156,7 +156,7 @@ impl Binder<'_> {
                 ));
             }
             if overall != column.ty {
-                let (ty, overall) = (column.ty.info().sql_name, overall.info().sql_name);
+                let (ty, overall) = (column.ty.sql_name(), overall.sql_name());
                 let message = format!(
                     "recursive query \"{name}\" column {} has type {ty} in non-recursive term but type {overall} overall",
                     at + 1

@@ -536,7 +536,7 @@ impl Binder<'_> {
         if !matches!(row.ty(), SqlType::Composite(_)) {
             let message = match row.ty() {
                 SqlType::Record => "record type has not been registered".to_owned(),
-                ty => format!("type {} is not composite", ty.info().sql_name),
+                ty => format!("type {} is not composite", ty.sql_name()),
             };
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }

@@ -1,6 +1,8 @@
 //! `pg_get_functiondef` and the related functions that describe a function. They return NULL for an
 //! unknown OID.
 
+use std::borrow::Cow;
+
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::stored_tree;
 use basalt_expr::aggregate::{AGGREGATES, Aggregate};
@@ -70,22 +72,22 @@ pub(super) fn aggregate(oid: u32) -> Option<&'static Aggregate> {
 
 fn result(oid: u32) -> Option<String> {
     if let Some(of) = aggregate(oid) {
-        return Some(argument_name(of.result).to_owned());
+        return Some(argument_name(of.result).into_owned());
     }
     let name = match function::by_oid(oid) {
         Some(function) if function.result == SAME_ARRAY => argument_name(ANY_ARRAY),
-        Some(function) => function.result.info().sql_name,
+        Some(function) => function.result.sql_name(),
         None => {
             let returns =
                 types_and_functions::io_functions_of_types().find(|f| f.oid == oid)?.returns;
             match types_and_functions::SIGNATURE_TYPES.iter().find(|(known, ..)| *known == returns)
             {
-                Some((_, name, ..)) => *name,
-                None => SqlType::from_oid(returns).map_or("cstring", |ty| ty.info().sql_name),
+                Some((_, name, ..)) => (*name).into(),
+                None => SqlType::from_oid(returns).map_or("cstring".into(), SqlType::sql_name),
             }
         }
     };
-    Some(name.to_owned())
+    Some(name.into_owned())
 }
 
 /// Returns the `CREATE FUNCTION` statement of the built-in function `oid`, as PostgreSQL prints it
@@ -115,7 +117,7 @@ fn properties(function: &Function) -> &'static str {
 /// function.
 pub(super) fn function_name(oid: u32) -> Option<String> {
     let callable = function::by_oid(oid)
-        .map(|f| f.name)
+        .map(|f| &*f.name)
         .or(aggregate(oid).map(|of| of.name))
         .map(str::to_owned);
     callable.or_else(|| {
@@ -123,10 +125,10 @@ pub(super) fn function_name(oid: u32) -> Option<String> {
     })
 }
 
-pub(super) fn argument_name(ty: SqlType) -> &'static str {
+pub(super) fn argument_name(ty: SqlType) -> Cow<'static, str> {
     match ty {
-        ANY => "\"any\"",
-        ANY_ARRAY => "anyarray",
-        ty => ty.info().sql_name,
+        ANY => "\"any\"".into(),
+        ANY_ARRAY => "anyarray".into(),
+        ty => ty.sql_name(),
     }
 }

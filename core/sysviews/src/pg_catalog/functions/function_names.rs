@@ -124,7 +124,7 @@ impl RingFunctions<'_> {
             def.inputs().map(|input| self.type_name(input.type_oid())).collect::<Option<_>>()?
         } else if let Some(types) = declared_arguments(oid) {
             let name = |ty: &SqlType| {
-                ty.extension().and_then(|_| name(ty)).unwrap_or(argument_name(*ty).to_owned())
+                ty.extension().and_then(|_| name(ty)).unwrap_or(argument_name(*ty).into_owned())
             };
             types.iter().map(name).collect()
         } else {
@@ -137,7 +137,7 @@ impl RingFunctions<'_> {
 /// Returns the argument types of the built-in function or aggregate `oid`. Returns `None` for
 /// a function that statements cannot call.
 fn declared_arguments(oid: u32) -> Option<&'static [SqlType]> {
-    function::by_oid(oid).map(|function| function.args).or_else(|| Some(aggregate(oid)?.args))
+    function::by_oid(oid).map(|function| &*function.args).or_else(|| Some(&aggregate(oid)?.args))
 }
 
 fn undefined(text: &str) -> SqlError {

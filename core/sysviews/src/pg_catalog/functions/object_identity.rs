@@ -323,9 +323,9 @@ impl RingFunctions<'_> {
     }
 
     fn type_identity(&self, oid: u32) -> Option<Identity> {
-        if let Some(ty) = SqlType::from_oid(oid).map(SqlType::info) {
-            let identity = Identity::in_schema("type", "pg_catalog", ty.name, ty.sql_name);
-            return Some(Identity { qualified: ty.sql_name.to_owned(), ..identity });
+        if let Some(ty) = SqlType::from_oid(oid) {
+            let identity = Identity::in_schema("type", "pg_catalog", &ty.name(), &ty.sql_name());
+            return Some(Identity { qualified: ty.sql_name().into_owned(), ..identity });
         }
         let (schema, name, is_array) = self.user_type_parts(oid)?;
         let name = if is_array { format!("_{name}") } else { name.to_owned() };
@@ -342,8 +342,8 @@ impl RingFunctions<'_> {
         };
         let base = ty.element().filter(|_| !ty.is_vector()).unwrap_or(ty);
         let has_keywords = matches!(base, Bit | Interval | Numeric)
-            || base != Char && base.info().name != base.info().sql_name;
-        Some(format!("{}{}", if has_keywords { "" } else { "pg_catalog." }, ty.info().sql_name))
+            || base != Char && base.name() != base.sql_name();
+        Some(format!("{}{}", if has_keywords { "" } else { "pg_catalog." }, ty.sql_name()))
     }
 
     fn function_identity(&self, oid: u32) -> Option<Identity> {

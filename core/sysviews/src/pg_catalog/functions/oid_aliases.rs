@@ -67,7 +67,7 @@ impl RingFunctions<'_> {
 
     /// Returns `value`, of the OID alias type `ty`, with the current name of its object.
     pub fn with_current_name(&self, ty: SqlType, value: &Datum) -> Datum {
-        match (value, ty.info().name.strip_prefix("reg")) {
+        match (value, ty.name().strip_prefix("reg")) {
             (Datum::Object { oid, .. }, Some(kind)) => self.oid_alias_value(kind, Some(*oid)),
             _ => value.clone(),
         }
@@ -75,7 +75,7 @@ impl RingFunctions<'_> {
 
     /// Returns the OID that `name` has as input of the OID alias type `ty`, or the input's error.
     pub fn object_oid(&self, ty: SqlType, name: &str) -> SqlResult<u32> {
-        self.find(ty.info().name.trim_start_matches("reg"), name)
+        self.find(ty.name().trim_start_matches("reg"), name)
     }
 
     /// Resolves a name as the input function of the type `reg<kind>` does.
@@ -211,7 +211,7 @@ impl RingFunctions<'_> {
     /// Returns the text of a `regtype`, or `None` if there is no such type.
     pub(super) fn type_name(&self, oid: u32) -> Option<String> {
         if let Some(ty) = SqlType::from_oid(oid) {
-            return self.member_display_name(oid).or(Some(ty.info().sql_name.to_owned()));
+            return self.member_display_name(oid).or(Some(ty.sql_name().into_owned()));
         }
         let pseudo_type = PSEUDO_TYPES.iter().find(|(known, _)| *known == oid);
         pseudo_type.map(|(_, name)| (*name).to_owned()).or_else(|| self.type_display_name(oid))
@@ -224,7 +224,7 @@ impl RingFunctions<'_> {
         let has_array = |ty: &SqlType| oid != 0 && ty.info().array_oid == oid;
         if let Some(element) = SqlType::ALL.into_iter().find(has_array) {
             let provided = self.member_display_name(element.info().oid);
-            return Some(format!("{}[]", provided.as_deref().unwrap_or(element.info().sql_name)));
+            return Some(format!("{}[]", provided.as_deref().unwrap_or(&element.sql_name())));
         }
         if let Some((_, name, ..)) = SIGNATURE_TYPES.iter().find(|(known, ..)| *known == oid) {
             return Some(quote_identifier(name));
@@ -255,7 +255,7 @@ impl RingFunctions<'_> {
         let Some((schema, name, _)) = self.user_type_parts(oid) else {
             return SqlType::from_oid(oid).map_or(Datum::Null, |_| Datum::Bool(true));
         };
-        let hides = |ty: &SqlType| ty.info().name == name && ty.extension().is_none();
+        let hides = |ty: &SqlType| ty.name() == name && ty.extension().is_none();
         let is_hidden =
             SqlType::ALL.iter().any(hides) || self.in_schema(PG_CATALOG, name).is_some();
         Datum::Bool(!is_hidden && self.type_schema(name) == Some(schema))
@@ -266,7 +266,7 @@ impl RingFunctions<'_> {
         let element = text.trim().strip_suffix("[]");
         let parts = split_qualified_name(element.unwrap_or(text)).ok()?;
         let (name, schema) = parts.split_last()?;
-        let ty = SqlType::ALL.into_iter().find(|ty| ty.info().name == name)?;
+        let ty = SqlType::ALL.into_iter().find(|ty| ty.name() == *name)?;
         let def = self.ring.catalog.extension(ty.extension()?)?;
         let oid = if element.is_some() { ty.info().array_oid } else { ty.info().oid };
         schema.last().is_none_or(|schema| *schema == def.schema).then_some(oid)
@@ -335,9 +335,8 @@ fn find_type(text: &str) -> SqlResult<u32> {
     {
         return Ok(*oid);
     }
-    let spelled = SqlType::ALL
-        .into_iter()
-        .find(|ty| ty.info().sql_name == folded && ty.extension().is_none());
+    let spelled =
+        SqlType::ALL.into_iter().find(|ty| ty.sql_name() == folded && ty.extension().is_none());
     let found = spelled.or_else(|| {
         let parts = split_qualified_name(&base).ok()?;
         let name = in_pg_catalog(&parts)?;
@@ -352,7 +351,7 @@ fn find_type(text: &str) -> SqlResult<u32> {
         ];
         let alias = long.into_iter().find(|(alias, _)| *alias == name).map(|(_, ty)| ty);
         alias.or_else(|| {
-            SqlType::ALL.into_iter().find(|ty| ty.info().name == name && ty.extension().is_none())
+            SqlType::ALL.into_iter().find(|ty| ty.name() == name && ty.extension().is_none())
         })
     });
     let oid = match (found, is_array) {
