@@ -98,22 +98,3 @@ pub async fn write(disk: &DiskHandle, name: &str, data: Bytes) -> Result<(), Dis
     disk.run(DiskOp::Rename { from: new.into(), to: name.into() }).await?;
     disk.sync_dir(ROOT_DIR).await
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn corruption_and_truncation_are_detected() {
-        let frame = FileFraming { description: "a file", magic: *b"BSLTEST\0", version: 1 };
-        let bytes = frame.encode(|w| w.str("test payload"));
-        let decode = |bytes: Bytes| frame.decode(bytes, Reader::string);
-        assert_eq!(decode(bytes.clone()).unwrap(), "test payload");
-        for at in 0..bytes.len() {
-            let mut damaged = bytes.to_vec();
-            damaged[at] ^= 1;
-            assert!(decode(damaged.into()).is_err(), "byte {at} flipped");
-            assert!(decode(bytes.slice(..at)).is_err(), "cut at {at}");
-        }
-    }
-}

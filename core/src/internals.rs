@@ -3,10 +3,27 @@
 //! Those tests are a separate target, because unit tests would compile the whole crate once more.
 
 use crate::Instance;
-pub use crate::message::advisory::AdvisoryRequest;
+pub use crate::atomic_file::FileFraming;
+pub use crate::backup_service::applier::Converter;
+pub use crate::backup_service::importer::has_outdated_keys;
+pub use crate::backup_service::stream::{Row, Rows, Shape};
+pub use crate::errors::outcome_unknown;
+pub use crate::message::advisory::{
+    AdvisoryRequest, Claim, ClaimReport, Incarnation, Registration,
+};
+pub use crate::message::ddl::{DraftRequest, SequenceOperation, SequenceRequest};
+pub use crate::message::feed::FeedRequest;
+pub use crate::message::fragment::FragmentResponse;
+pub use crate::message::txn::{ApplyBatch, OnLockConflict, OneRoundOffer};
 pub use crate::message::verify::VerifyRequest;
+pub use crate::metrics::MetricsCollector;
+pub use crate::plugin::dialect::translate;
+pub use crate::plugin::http::match_path;
+pub use crate::plugin::migrations::{Migration, MigrationStatement};
+pub use crate::routine::transaction_ids::snapshot_of;
 pub use crate::security::logins::salt_secret;
 use crate::state::InstanceHandle;
+pub use crate::timers::{SWEEP_MIN_TIMERS, Timers};
 
 impl Instance {
     /// Returns the state that the instance's tasks share.

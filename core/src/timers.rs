@@ -31,7 +31,7 @@ pub struct Timers {
 }
 
 /// The number of timers below which abandoned ones are not swept.
-const SWEEP_MIN_TIMERS: usize = 64;
+pub const SWEEP_MIN_TIMERS: usize = 64;
 
 impl Timers {
     /// Returns a completion that resolves at `at`, or in the next turn if that time has passed. The
@@ -75,6 +75,12 @@ impl Timers {
         }
     }
 
+    /// Returns the number of timers, including abandoned ones that have not been swept.
+    #[cfg(feature = "testing")]
+    pub fn count(&self) -> usize {
+        self.queue.len()
+    }
+
     /// Returns the number of tasks that are waiting only for sleep timers.
     pub fn sleeping_tasks(&self) -> usize {
         let sleepers = self.queue.values().filter(|timer| timer.kind == TimerKind::Sleep);
@@ -84,38 +90,5 @@ impl Timers {
     /// Returns the time at which [`Timers::fire`] must be called next.
     pub fn next_wake(&self) -> Mono {
         self.queue.first_key_value().map_or(Mono::NEVER, |((at, _), _)| *at)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::wait;
-    use basalt_runtime::Executor;
-
-    #[test]
-    fn abandoned_timers_are_removed() {
-        let (mut timers, mut executor) = (Timers::default(), Executor::new());
-        let spawner = executor.spawner();
-        let slept = [1, 2].map(|at| timers.sleep_until(&spawner, Mono(at << 40)));
-        spawner.spawn(async move { drop(wait::join(slept).await) });
-        executor.run_until_stalled();
-        let mut waited: Vec<_> =
-            (0..100).map(|at| timers.deadline(&spawner, Mono((2 << 40) + at))).collect();
-        for at in 0..10_000 {
-            drop(timers.deadline(&spawner, Mono((3 << 40) + at)));
-            assert!(timers.queue.len() <= SWEEP_MIN_TIMERS + 2 * 102, "{}", timers.queue.len());
-        }
-        assert_eq!(
-            timers.sleeping_tasks(),
-            1,
-            "one task sleeps on two timers, and deadlines do not count"
-        );
-        drop(executor);
-        assert_eq!(timers.sleeping_tasks(), 0);
-        waited.truncate(1);
-        timers.clear_abandoned();
-        timers.fire(Mono(4 << 40));
-        assert_eq!(timers.next_wake(), Mono::NEVER);
     }
 }

@@ -335,16 +335,20 @@ pub(super) async fn convert_rows(
 }
 
 /// Turns the source's rows of one table into writes of this cluster.
-struct Converter<'a> {
-    table: &'a TableDef,
-    layout: &'a RowLayout,
-    source: &'a Rows,
+pub struct Converter<'a> {
+    /// The table in this cluster that receives the rows.
+    pub table: &'a TableDef,
+    /// The layout of the encoded rows.
+    pub layout: &'a RowLayout,
+    /// The message that contains the rows.
+    pub source: &'a Rows,
     /// Whether the source has encoded the keys as this release does.
-    keeps_keys: bool,
+    pub keeps_keys: bool,
 }
 
 impl Converter<'_> {
-    fn convert(&self, row: &Row, arena: &mut ByteArena) -> SqlResult<RowWrite> {
+    /// Returns the write for `row`, with the key and bucket that it has in this cluster.
+    pub fn convert(&self, row: &Row, arena: &mut ByteArena) -> SqlResult<RowWrite> {
         let key = if self.keeps_keys {
             row.key.clone()
         } else {
@@ -386,41 +390,5 @@ impl Converter<'_> {
         key_encoding::bucket(self.table, |column| {
             &key[columns.iter().position(|at| *at == column).expect("the column is in the key")]
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use basalt_testkit::database::TestDb;
-
-    use super::super::importer::has_outdated_keys;
-    use super::super::stream::Shape;
-    use super::*;
-
-    #[test]
-    fn array_keys_of_release_0_1_are_encoded_again() {
-        let mut db = TestDb::new();
-        db.run("create table tagged (tags int[] primary key)");
-        let table = db.tables.last().unwrap();
-        let (layout, values) = (&layout_of(table), [Datum::Array(vec![Datum::Int4(1)].into())]);
-        let key = key_encoding::primary_key(table, &values).unwrap();
-        let bucket = key_encoding::bucket(table, |_| &values[0]).unwrap();
-        let mut encoded = Vec::new();
-        layout.encode(&values, &mut encoded).unwrap();
-
-        // The old key lacks the final byte, and so has another hash.
-        let buckets = table.buckets();
-        let row = Row {
-            bucket: buckets.id(buckets.number(bucket).unwrap() % buckets.count() + 1),
-            key: Bytes::copy_from_slice(&key[..key.len() - 1]),
-            is_delete: false,
-            values: encoded.into(),
-        };
-        let shape = Shape::of(table);
-        let source = &Rows { table: table.id, shape, buckets, is_fill: false, rows: Vec::new() };
-        let keeps_keys = !has_outdated_keys(FormatVersion::RELEASE_0_1, table);
-        let converter = Converter { table, layout, source, keeps_keys };
-        let write = converter.convert(&row, &mut ByteArena::default()).unwrap();
-        assert_eq!((write.bucket, &write.key[..]), (bucket, &key[..]));
     }
 }

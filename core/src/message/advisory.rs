@@ -103,30 +103,3 @@ impl Wire for AdvisoryRequest {
         })
     }
 }
-
-/// Returns an example of every request variant.
-#[cfg(test)]
-pub fn examples() -> Vec<AdvisoryRequest> {
-    let ClaimReport { incarnation, held, .. } = claims();
-    let claim = held[0];
-    vec![
-        AdvisoryRequest::Acquire { of: incarnation, claim, waits: true },
-        AdvisoryRequest::Release { of: incarnation, number: 300, claims: vec![2, 1] },
-        AdvisoryRequest::Renew(claims()),
-        AdvisoryRequest::CollectClaims { term: 300 },
-    ]
-}
-
-#[cfg(test)]
-pub fn claims() -> ClaimReport {
-    let key =
-        basalt_types::lock_tag::AdvisoryKey::from_pair(basalt_base::DatabaseId::DEFAULT, -1, 2);
-    let lock = AdvisoryLock { key, is_shared: true };
-    let incarnation = Incarnation { instance: InstanceId(2), number: 1 << 60 };
-    ClaimReport {
-        incarnation,
-        number: 300,
-        held: vec![Claim { number: 2, pid: 5, lock }],
-        pending: vec![7],
-    }
-}

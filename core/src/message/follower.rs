@@ -85,32 +85,3 @@ wire_enum!(FollowerRequest {
     3 = FinishCopy { transaction },
     4 = Close { transaction },
 });
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use basalt_base::InstanceId;
-    use basalt_session::Transaction;
-
-    fn round_trip<T: Wire + PartialEq + std::fmt::Debug>(value: &T) {
-        let mut w = Writer::new();
-        value.write(&mut w);
-        let mut r = Reader::new(w.into_bytes(), "test");
-        assert_eq!(T::read(&mut r).unwrap(), *value);
-        r.finish().unwrap();
-    }
-
-    #[test]
-    fn messages_round_trip() {
-        let id = TransactionId { instance: InstanceId(2), number: 1 << 60 };
-        let transaction = Transaction::begin(id, -5).progress(basalt_base::GroupId(1));
-        let request = ShardRequest::Validate { transaction };
-        round_trip(&FollowerRequest::Execute { transaction, opened_by: Some(300), request });
-        round_trip(&FollowerRequest::BeginCopy { transaction });
-        round_trip(&FollowerRequest::FinishCopy { transaction });
-        round_trip(&FollowerRequest::Close { transaction: id });
-        round_trip(&QuerySnapshot::Transaction { opened_by: 300 });
-        round_trip(&SnapshotPosition { at: Timestamp(1 << 62), term: Term(300) });
-        round_trip(&ReadIndex { index: LogIndex(9), term: Term(3), catalog: CatalogVersion(7) });
-    }
-}

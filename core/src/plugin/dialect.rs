@@ -29,19 +29,3 @@ pub fn translate(sql: &str, is_postgresql: bool, has_params: bool) -> String {
     }
     translated
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_code_is_translated() {
-        let sql = "SELECT '?', \"int\", ?::int /* ? é */ LIMIT?";
-        assert_eq!(
-            translate(sql, false, true),
-            "SELECT '?', \"int\",  $1 ::BIGINT /* ? é */ LIMIT $2 "
-        );
-        assert_eq!(translate(sql, true, false), sql);
-        assert_eq!(translate("SELECT doc ? $1", true, true), "SELECT doc ? $1");
-    }
-}

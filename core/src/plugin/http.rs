@@ -135,7 +135,7 @@ fn find(state: &State, method: &str, path: &str) -> Lookup<Parameters> {
 }
 
 /// Returns the parameters of `pattern` in `path`, still percent-encoded, if it matches.
-fn match_path(pattern: &str, path: &str) -> Option<Parameters> {
+pub fn match_path(pattern: &str, path: &str) -> Option<Parameters> {
     let (mut segments, mut parameters) = (path.split('/'), Vec::new());
     for expected in pattern.split('/') {
         if let Some(name) = expected.strip_prefix('*') {
@@ -151,19 +151,4 @@ fn match_path(pattern: &str, path: &str) -> Option<Parameters> {
         }
     }
     segments.next().is_none().then_some(parameters)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn paths_match_by_segment() {
-        let found = |pattern, path| match_path(pattern, path).map(|found| format!("{found:?}"));
-        assert_eq!(found("/a/:id", "/a/7").as_deref(), Some(r#"[("id", "7")]"#));
-        assert_eq!(found("/a/*rest", "/a/b/c").as_deref(), Some(r#"[("rest", "b/c")]"#));
-        for path in ["/a", "/a/", "/a/7/8", "/b/7", "a/7"] {
-            assert_eq!(found("/a/:id", path), None, "{path}");
-        }
-    }
 }

@@ -187,26 +187,3 @@ pub fn check_not_adopted(sql: &str, catalog: &Catalog, context: &SessionContext)
     let message = format!("\"{}\" already exists and does not belong to the plugin", name.name);
     Err(SqlError::new(state, message))
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn markers_count_only_as_whole_lines() {
-        let text = "-- A comment.\n-- pico.UP\r\nSELECT ';\n-- pico.DOWN\n'; -- pico.DOWN\n\nSELECT @_plugin_config.k::int;\n  -- pico.DOWN \nSELECT 3";
-        let migration = Migration::parse("f", text).unwrap();
-        let lines =
-            |section: &[MigrationStatement]| section.iter().map(|s| s.line).collect::<Vec<_>>();
-        assert_eq!((lines(&migration.up), lines(&migration.down)), (vec![3, 7], vec![9]));
-        let context = [("k".to_owned(), "5".to_owned())].into();
-        assert_eq!(migration.up[1].to_sql(&context, false).unwrap(), "SELECT 5::BIGINT");
-        assert_eq!(
-            migration.up[1].to_sql(&BTreeMap::new(), true).unwrap_err().state,
-            SqlState::UndefinedObject
-        );
-        assert!(Migration::parse("f", "\u{feff}-- pico.UP\n").is_ok());
-        assert!(Migration::parse("f", "SELECT 1;\n-- pico.UP\n").is_err());
-        assert!(Migration::parse("f", "-- pico.DOWN\nSELECT 1").is_err());
-    }
-}

@@ -33,12 +33,12 @@
 
 mod admission;
 mod definition;
-mod dialect;
+pub(crate) mod dialect;
 mod host_calls;
 pub(crate) mod http;
 mod invoke;
 pub(crate) mod metrics;
-mod migrations;
+pub(crate) mod migrations;
 mod modules;
 mod network;
 pub(crate) mod peer;

@@ -114,7 +114,7 @@ pub async fn complete(
 }
 
 /// Groups the sorted `buckets` into inclusive ranges of consecutive numbers.
-fn contiguous_ranges(buckets: &[BucketId]) -> Vec<(u16, u16)> {
+pub fn contiguous_ranges(buckets: &[BucketId]) -> Vec<(u16, u16)> {
     let mut runs: Vec<(u16, u16)> = Vec::new();
     for bucket in buckets {
         match runs.last_mut() {
@@ -224,16 +224,5 @@ impl State {
         let is_running =
             self.replicas.outbound_migration().is_some_and(|out| out.attempt == attempt);
         self.replicas.knows_all_handovers(&self.env) && !is_running && !is_given
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn consecutive_buckets_form_ranges() {
-        let buckets = [3, 4, 5, 9, 11, 12].map(BucketId);
-        assert_eq!(contiguous_ranges(&buckets), [(3, 5), (9, 9), (11, 12)]);
     }
 }

@@ -36,5 +36,5 @@ mod procedural;
 pub mod routine_context;
 mod services;
 mod snapshots;
-mod transaction_ids;
+pub mod transaction_ids;
 mod vector_trigger;

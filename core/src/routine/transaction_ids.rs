@@ -289,7 +289,7 @@ impl RoutineContext<'_> {
 
 /// Returns the snapshot of a transaction with the ID `own`, or `None` if `ids` is empty. `ids` has
 /// the unfinished IDs in ascending order, followed by the first ID that has had no row.
-fn snapshot_of(ids: &[i64], own: Option<i64>) -> Option<TransactionSnapshot> {
+pub fn snapshot_of(ids: &[i64], own: Option<i64>) -> Option<TransactionSnapshot> {
     // As in PostgreSQL, `xmax` follows the highest finished ID, and the list omits `own`.
     let last_gap = ids.windows(2).rposition(|pair| pair[0].saturating_add(1) < pair[1]);
     let (running, after_finished) = ids.split_at(last_gap.map_or(0, |at| at + 1));
@@ -437,24 +437,4 @@ fn abandoned() -> SqlError {
     let message = "could not commit because the transaction's ID has been marked as finished";
     SqlError::new(SqlState::SerializationFailure, message)
         .with_detail("This can happen when the instance loses contact with the cluster.")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn snapshot_ends_after_the_highest_finished_id() {
-        let shown = |ids: &[i64], own| {
-            snapshot_of(ids, own).map(|found| (found.xmin, found.xmax, found.running))
-        };
-        assert_eq!(shown(&[], None), None);
-        assert_eq!(shown(&[9], None), Some((9, 9, vec![])));
-        assert_eq!(shown(&[7, 8, 9], Some(7)), Some((7, 7, vec![])));
-        assert_eq!(shown(&[1, 2, 4, 7, 8, 9], None), Some((1, 7, vec![1, 2, 4])));
-        assert_eq!(shown(&[1, 4, 9], Some(1)), Some((1, 9, vec![4])));
-        let (invalid, next) = (1 << 32, (1 << 32) + 1);
-        assert_eq!(shown(&[invalid, invalid + 1], None), Some((next, next, vec![])));
-        assert_eq!(shown(&[invalid, invalid + 5], None), Some((next, next + 4, vec![])));
-    }
 }

@@ -125,31 +125,3 @@ pub fn retryable_if_disconnected(response: ResponseKind, interrupt: &Interrupt) 
         response => response,
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn keepalives_are_sent_only_for_long_requests() {
-        let at = |ms| Mono(0) + Duration::from_millis(ms);
-        let (a, b) = (PeerAddr::new("a:1"), PeerAddr::new("b:1"));
-        let mut inflight = InflightRequests::default();
-        assert_eq!(inflight.next_wake(), Mono::NEVER);
-        let waker = || basalt_runtime::Spawner::default().completion().1;
-        let long = inflight.begin(&a, 1, at(0), waker());
-        let short = inflight.begin(&b, 7, at(900), waker());
-        assert_eq!(inflight.next_wake(), at(1000));
-        assert_eq!(inflight.due_keepalives(at(999)), []);
-        assert_eq!(inflight.due_keepalives(at(1000)), [(a.clone(), 1)]);
-        assert_eq!(inflight.due_keepalives(at(1500)), []);
-        inflight.link_down(&a);
-        assert!(long.reason().is_some() && short.reason().is_none());
-        inflight.cancel(&b, 7);
-        assert_eq!(short.reason(), Some(InterruptReason::Cancelled));
-        inflight.end(&a, 1);
-        assert_eq!(inflight.due_keepalives(at(2100)), [(b.clone(), 7)]);
-        inflight.end(&b, 7);
-        assert_eq!(inflight.next_wake(), Mono::NEVER);
-    }
-}

@@ -104,7 +104,7 @@ pub struct RequestDedup {
 const RESPONSES_MAX: usize = 64;
 
 /// The number of request IDs remembered per sender.
-const DEDUP_WINDOW: usize = 16_384;
+pub const DEDUP_WINDOW: usize = 16_384;
 
 impl RequestDedup {
     pub fn new(boot: BootId) -> RequestDedup {
@@ -382,23 +382,5 @@ impl PendingRequests {
         if let Some(pending) = self.waiting.remove(&id) {
             pending.resolver.resolve(outcome);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn duplicate_requests_are_detected() {
-        let mut dedup = RequestDedup::new(BootId(1));
-        let (a, b) = (PeerAddr::new("a:1"), PeerAddr::new("b:1"));
-        assert!(dedup.is_new(&a, 7));
-        assert!(dedup.is_new(&b, 7));
-        assert!(!dedup.is_new(&a, 7));
-        for id in 8..8 + DEDUP_WINDOW as u64 {
-            assert!(dedup.is_new(&a, id));
-        }
-        assert_eq!(dedup.seen[&a].0.len(), DEDUP_WINDOW, "state per sender is bounded");
     }
 }

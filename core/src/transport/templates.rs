@@ -26,15 +26,15 @@ use basalt_session::settings::Settings;
 use crate::message::request::{ForwardedStatement, RequestKind, StatementTemplate};
 
 /// The size above which a template gets no handle, in bytes.
-const TEMPLATE_BYTES_MAX: usize = 16 << 10;
+pub const TEMPLATE_BYTES_MAX: usize = 16 << 10;
 /// The total size of the templates that have handles, in bytes.
-const SENT_BYTES_MAX: usize = 1 << 20;
+pub const SENT_BYTES_MAX: usize = 1 << 20;
 /// The total size of the templates that are remembered for all senders, in bytes.
-const RECEIVED_BYTES_MAX: usize = 4 << 20;
+pub const RECEIVED_BYTES_MAX: usize = 4 << 20;
 /// The size that is charged for a template besides its strings, in bytes. It covers the session.
-const OVERHEAD_BYTES: usize = 1 << 10;
+pub const OVERHEAD_BYTES: usize = 1 << 10;
 /// The number of templates with one query ID, which are searched one after another.
-const VARIANTS_MAX: usize = 16;
+pub const VARIANTS_MAX: usize = 16;
 
 fn size_of_template(template: &StatementTemplate) -> usize {
     let settings = template.settings.iter().flat_map(|(name, value)| [name, value]);
@@ -98,6 +98,12 @@ impl SentTemplates {
         let entry = SentTemplate { template, query_id, recipients: BTreeSet::new() };
         self.entries.insert(self.next_handle, entry);
         Some(self.next_handle)
+    }
+
+    /// Returns the number of templates that have handles.
+    #[cfg(feature = "testing")]
+    pub fn count(&self) -> usize {
+        self.entries.len()
     }
 
     fn remove(&mut self, handle: u64) {
@@ -171,6 +177,12 @@ impl ReceivedTemplates {
         statement.template.is_some()
     }
 
+    /// Returns the number of remembered templates.
+    #[cfg(feature = "testing")]
+    pub fn count(&self) -> usize {
+        self.entries.len()
+    }
+
     fn insert(&mut self, sender: &PeerAddr, handle: u64, template: &Arc<StatementTemplate>) {
         let bytes = size_of_template(template);
         if bytes > TEMPLATE_BYTES_MAX {
@@ -195,54 +207,5 @@ impl ReceivedTemplates {
     ) -> Option<&mut Option<ResolvedTemplate>> {
         let known = self.entries.get_mut(&statement.handle?)?;
         Arc::ptr_eq(&known.template, statement.template.as_ref()?).then_some(&mut known.resolved)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use basalt_base::GroupId;
-
-    use super::*;
-
-    fn template(sql: String) -> Arc<StatementTemplate> {
-        Arc::new(StatementTemplate { sql, ..StatementTemplate::default() })
-    }
-
-    fn request(handle: Option<u64>, template: Option<Arc<StatementTemplate>>) -> RequestKind {
-        let statement = ForwardedStatement { handle, template, ..ForwardedStatement::default() };
-        RequestKind::Statement { group: GroupId(1), statement }
-    }
-
-    #[test]
-    fn a_handle_is_valid_only_for_its_sender_and_recipient() {
-        let (mut sent, mut received) = (SentTemplates::new(0), ReceivedTemplates::default());
-        let (sender, other) = (PeerAddr::new("a:1"), PeerAddr::new("b:1"));
-        let select = template("SELECT 1".into());
-        let complete = request(sent.insert(5, select.clone()), Some(select));
-        let (mut first, mut second) = (complete.clone(), complete.clone());
-        assert!(sent.abbreviate(InstanceId(2), &mut first).is_none());
-        assert_eq!(sent.abbreviate(InstanceId(2), &mut second).as_deref(), Some(&complete));
-        assert!(sent.abbreviate(InstanceId(3), &mut complete.clone()).is_none());
-        assert!(!received.complete(&sender, &mut second));
-        assert!(received.complete(&sender, &mut first));
-        assert!(!received.complete(&other, &mut second));
-        assert!(received.complete(&sender, &mut second));
-        assert_eq!(second, complete);
-    }
-
-    #[test]
-    fn both_tables_are_bounded() {
-        let (mut sent, mut received) = (SentTemplates::new(0), ReceivedTemplates::default());
-        assert_eq!(sent.insert(1, template("x".repeat(TEMPLATE_BYTES_MAX))), None);
-        for number in 0..10_000 {
-            let template = template(format!("SELECT {number}"));
-            let handle = sent.insert(number * (number % 2), template.clone());
-            received.complete(&PeerAddr::new("a:1"), &mut request(handle, Some(template)));
-        }
-        assert!(sent.entries.len() <= SENT_BYTES_MAX / OVERHEAD_BYTES);
-        assert_eq!(sent.by_query[&0].len(), VARIANTS_MAX);
-        assert_eq!(sent.by_query.values().flatten().count(), sent.entries.len());
-        assert!(received.entries.len() <= RECEIVED_BYTES_MAX / OVERHEAD_BYTES);
-        assert!(sent.find(9_999, |template| template.sql == "SELECT 9999").is_some());
     }
 }

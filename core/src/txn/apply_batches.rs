@@ -43,30 +43,3 @@ pub fn batches(
         (!batch.locks.is_empty() || !batch.writes.is_empty()).then_some(batch)
     })
 }
-
-#[cfg(test)]
-mod tests {
-    use basalt_base::{BucketId, TableId};
-    use bytes::Bytes;
-
-    use super::*;
-
-    #[test]
-    fn locks_precede_the_writes_and_share_a_batch_with_the_first_of_them() {
-        let (table, bucket, key) = (TableId(9), BucketId(1), Bytes::from_static(b"k"));
-        let shapes = |locks: usize, writes: usize| -> Vec<_> {
-            let locks = vec![(table, (bucket, key.clone())); locks];
-            let writes = vec![RowWrite { table, bucket, key: key.clone(), row: None }; writes];
-            batches(locks, RowLock::KeyShare, writes, Vec::new(), 10)
-                .map(|batch| (batch.locks.len(), batch.writes.len(), batch.part, batch.is_last))
-                .collect()
-        };
-        assert_eq!(shapes(0, 0), []);
-        assert_eq!(shapes(2, 0), [(2, 0, 0, false)]);
-        assert_eq!(shapes(LOCKS_MAX, 10), [(LOCKS_MAX, 10, 0, true)]);
-        assert_eq!(
-            shapes(LOCKS_MAX + 1, 11),
-            [(LOCKS_MAX, 0, 0, false), (1, 10, 0, false), (0, 1, 1, true)]
-        );
-    }
-}

@@ -165,14 +165,14 @@ fn waits_for(waits: &ClusterWaits) -> WaitsFor {
 
 /// Returns a transaction's victim rank. The highest rank in a cycle is aborted. It is a hash of the
 /// ID, so all detectors agree and no instance's clients always lose.
-fn rank(id: &TransactionId) -> u64 {
+pub fn rank(id: &TransactionId) -> u64 {
     (id.number ^ id.instance.0).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
 /// Returns a minimal set of transactions whose abort breaks all cycles. A transaction that is only
 /// queued for a row can be on a cycle through later waiters, but aborting it would unblock none of
 /// them.
-fn victims(mut waits: WaitsFor) -> BTreeSet<TransactionId> {
+pub fn victims(mut waits: WaitsFor) -> BTreeSet<TransactionId> {
     prune_acyclic(&mut waits);
     let mut victims = one_of_each_cycle(waits.clone());
     for candidate in victims.clone() {
@@ -234,48 +234,4 @@ fn is_on_cycle(waits: &WaitsFor, id: TransactionId) -> bool {
         }
     }
     false
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use basalt_base::InstanceId;
-
-    #[test]
-    fn one_victim_is_chosen_per_cycle() {
-        let id = |number: &u64| TransactionId { instance: InstanceId(1), number: *number };
-        let victims = |waits: &[(u64, &[u64])]| -> Vec<u64> {
-            let waits =
-                waits.iter().map(|(waiter, other)| (id(waiter), other.iter().map(id).collect()));
-            super::victims(waits.collect()).into_iter().map(|id| id.number).collect()
-        };
-        assert!(victims(&[(1, &[2]), (2, &[3]), (4, &[3, 2])]).is_empty());
-        // Transaction 9 waits for a cycle but is not on it.
-        let cycle = victims(&[(9, &[1]), (1, &[2]), (2, &[3]), (3, &[1])]);
-        assert!(matches!(cycle[..], [1..=3]), "{cycle:?}");
-        let two = victims(&[(1, &[2]), (2, &[1]), (3, &[4]), (4, &[3, 1])]);
-        assert!(matches!(two[..], [1 | 2, 3 | 4]), "{two:?}");
-        let overlapping = victims(&[(1, &[2, 3]), (2, &[1]), (3, &[1])]);
-        assert!(matches!(overlapping[..], [1] | [2, 3]), "{overlapping:?}");
-        // A third transaction holds no locks and is queued for 1's row ahead of 2.
-        for queued in 3..20 {
-            let chosen = victims(&[(1, &[2]), (queued, &[1]), (2, &[1, queued])]);
-            assert!(matches!(chosen[..], [1 | 2]), "{chosen:?}");
-        }
-    }
-
-    #[test]
-    fn victims_are_spread_over_instances() {
-        let ids = |number| {
-            [1, 2].map(|other| TransactionId {
-                instance: InstanceId(other),
-                number: number + other * 1_000,
-            })
-        };
-        let lost = (0..100).filter(|number| {
-            let [a, b] = ids(*number);
-            rank(&a) > rank(&b)
-        });
-        assert!((25..75).contains(&lost.count()));
-    }
 }

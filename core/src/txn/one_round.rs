@@ -84,7 +84,8 @@ pub async fn prepare(
     count_votes(wait::join(offer.writers.iter().map(prepare)).await)
 }
 
-fn count_votes(votes: Vec<(GroupId, RpcOutcome)>) -> Votes {
+/// Combines the writers' responses to a prepare request into one result.
+pub fn count_votes(votes: Vec<(GroupId, RpcOutcome)>) -> Votes {
     assert!(!votes.is_empty(), "a transaction without votes would count as committed");
     let (mut stamp, mut readers) = (Timestamp(0), Vec::new());
     let (mut is_final, mut is_complete) = (true, true);
@@ -220,32 +221,4 @@ pub fn expects_final_vote(
         writes.extend(transactions.writes_of(id).into_iter().flat_map(|of| of.newest_writes()));
         !depends_on_other_rows(transactions, id, &writes)
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::errors::outcome_unknown;
-
-    #[test]
-    fn a_lost_vote_leaves_the_outcome_open_only_if_the_others_are_final() {
-        use RpcOutcome::{NotExecuted, Response, Unknown};
-        let vote = |timestamp| Response(ResponseKind::FinalVote(Timestamp(timestamp)));
-        let prepared =
-            |has_read| Response(ResponseKind::Prepared { has_read, clock: Timestamp(1) });
-        let failed = |error| Response(ResponseKind::Failed(error));
-        let refused = || Votes::Refused(transaction_lost());
-        for (votes, expected) in [
-            ([vote(7), vote(5)], Votes::Final(Timestamp(7))),
-            ([vote(7), prepared(true)], Votes::Conditional(vec![GroupId(2)])),
-            ([vote(7), prepared(false)], Votes::Conditional(Vec::new())),
-            ([vote(7), Unknown], Votes::Incomplete),
-            ([vote(7), failed(outcome_unknown())], Votes::Incomplete),
-            ([Unknown, prepared(false)], refused()),
-            ([Unknown, failed(transaction_lost())], refused()),
-            ([Unknown, NotExecuted], refused()),
-        ] {
-            assert_eq!(count_votes((1..).map(GroupId).zip(votes).collect()), expected);
-        }
-    }
 }

@@ -3,6 +3,8 @@
 //! [`World`] delivers every message after 1 ms and completes every disk operation, unless a test
 //! injects a specific fault. The simulator in `sim` injects faults at random instead. These
 //! scripted scenarios are the first check of a change to the instance.
+//!
+//! [`units`] has the unit tests of the crate.
 
 #![allow(clippy::unwrap_used, reason = "a panic in a test helper should fail the test")]
 
@@ -108,6 +110,7 @@ mod transaction_ids;
 mod transactional_ddl;
 mod transactions;
 mod trigger_effects;
+mod units;
 mod upgrades;
 mod verify;
 

@@ -7,12 +7,14 @@
 //!   [`state`].
 //! - No new dependency [`cycles`] appear between the modules of `core`.
 //! - [`docstrings`] do not start in the middle of a sentence.
+//! - The instance crate contains no [`unit_tests`], because they would never run.
 
 mod cycles;
 mod docstrings;
 mod methods;
 mod paths;
 mod state;
+mod unit_tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -538,6 +540,14 @@ mod tests {
         let files = read_sources("core/src");
         assert_eq!(cycles::file_cycles(&files), [""; 0]);
         assert_eq!(cycles::folder_cycles(&files), BTreeMap::new());
+    }
+
+    #[test]
+    fn instance_has_no_unit_tests() {
+        for (name, text) in read_sources("core/src") {
+            let lines = unit_tests::attribute_lines(&text).unwrap();
+            assert_eq!(lines, [0; 0], "move the tests of {name} to core/tests/instance/units");
+        }
     }
 
     #[test]

@@ -27,7 +27,7 @@ struct Access {
     is_call: bool,
 }
 
-/// A source file without its tests.
+/// A source file and the fields and methods that it uses.
 struct File<'a> {
     name: &'a str,
     text: &'a str,
@@ -50,7 +50,6 @@ impl File<'_> {
 pub fn violations(sources: &BTreeMap<String, String>, layers: &[&str]) -> Vec<String> {
     let mut files = Vec::new();
     for (name, text) in sources.iter().filter(|(name, _)| !is_test_code(name)) {
-        let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
         let mut accesses = Vec::new();
         collect_accesses(text.parse().unwrap(), &mut accesses);
         files.push(File { name, text, accesses });

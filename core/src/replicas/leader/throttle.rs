@@ -9,8 +9,9 @@ use std::time::Duration;
 use basalt_runtime::Mono;
 
 /// The interval at which the backlog is compared with its previous size.
-const PERIOD: Duration = Duration::from_millis(3 * CYCLE_MS);
-const CYCLE_MS: u64 = 100;
+pub const PERIOD: Duration = Duration::from_millis(3 * CYCLE_MS);
+/// The length of the cycle in which writes are paused once.
+pub const CYCLE_MS: u64 = 100;
 /// The time for which writes wait in each cycle, by level.
 const PAUSES_MS: [u64; 4] = [0, 50, 75, 90];
 
@@ -51,25 +52,5 @@ impl Throttle {
     /// Returns whether writes must wait at `now`.
     pub fn delays_writes(&self, now: Mono) -> bool {
         now.0 / 1_000_000 % CYCLE_MS < PAUSES_MS[self.level]
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn writers_wait_only_while_the_backlog_shrinks_too_slowly_and_never_for_a_whole_cycle() {
-        let paused_ms = |backlogs: &[u64]| {
-            let mut throttle = Throttle::default();
-            for (period, backlog) in (0..).zip(backlogs) {
-                let lag = Lag { pending: *backlog, sent: 150 * u64::from(period) };
-                throttle.update(Mono::default() + period * PERIOD, Some(lag));
-            }
-            (0..CYCLE_MS).filter(|ms| throttle.delays_writes(Mono(ms * 1_000_000))).count()
-        };
-        assert_eq!(paused_ms(&[900, 800, 700]), 0);
-        assert_eq!(paused_ms(&[900, 850, 700]), 50);
-        assert_eq!(paused_ms(&[1, 2, 3, 4, 5, 6]), 90);
     }
 }

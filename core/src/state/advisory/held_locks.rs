@@ -73,6 +73,12 @@ impl AdvisoryClaims {
         self.sessions.is_empty() && self.pending.is_empty()
     }
 
+    /// Returns the number of locks that count toward the limit of the instance.
+    #[cfg(feature = "testing")]
+    pub fn lock_count(&self) -> usize {
+        self.count
+    }
+
     /// Returns whether session `pid` holds a lock that outlasts its transaction.
     pub fn has_session_locks(&self, pid: i32) -> bool {
         let locks = self.sessions.get(&pid);
@@ -271,35 +277,5 @@ impl AdvisoryClaims {
             held: claims.collect(),
             pending: self.pending.iter().copied().collect(),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn acknowledgment_extends_lease_only_under_current_registration() {
-        let at = |seconds: u64| Mono(seconds * 1_000_000_000);
-        let of = |term, number| Registration { term, number };
-        let mut claims = AdvisoryClaims::default();
-        assert!(claims.record_ack(of(3, 1), at(1)));
-        assert_eq!(claims.lease_start, at(1));
-        // Once the next leader has collected claims, it may regrant whatever the old leader grants
-        // afterward.
-        claims.registration = claims.registration.max(of(4, 0));
-        assert!(!claims.record_ack(of(3, 1), at(2)));
-        assert_eq!(claims.lease_start, at(1));
-        assert!(claims.record_ack(of(4, 1), at(3)));
-        assert_eq!(claims.lease_start, at(3));
-        // A new registration does not extend the lease on locks that were already held.
-        let key =
-            basalt_types::lock_tag::AdvisoryKey::from_bigint(basalt_base::DatabaseId::DEFAULT, 1);
-        let lock = AdvisoryLock { key, is_shared: false };
-        let claim = claims.request(1, lock, at(3)).unwrap();
-        claims.resolve(claim, Some(LockScope::Session));
-        assert!(claims.record_ack(of(4, 2), at(5)));
-        assert_eq!(claims.lease_start, at(3));
-        assert_eq!((claims.end_session(1), claims.count), (vec![claim.number], 0));
     }
 }

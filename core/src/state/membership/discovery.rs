@@ -44,19 +44,21 @@ const UNKNOWN_PEERS_MAX: usize = 64;
 const GREETING_PERIOD: Duration = Duration::from_secs(2);
 
 /// A voter of a leaderless group, as shown in diagnostics.
-struct Voter {
+pub struct Voter {
     /// The voter's name and address, if known.
-    name: String,
-    is_reachable: bool,
+    pub name: String,
+    /// Whether this instance reaches the voter.
+    pub is_reachable: bool,
 }
 
 /// A diagnosis of why a Raft group has no leader, from one member's point of view.
 pub struct LeaderlessDiagnosis {
     /// The group's display name: `the ring` or `replica set N`.
-    group: String,
-    voters: Vec<Voter>,
+    pub group: String,
+    /// The group's voters.
+    pub voters: Vec<Voter>,
     /// Each `--peer` address, with a description of its status.
-    peers: Vec<(String, String)>,
+    pub peers: Vec<(String, String)>,
 }
 
 impl std::fmt::Display for LeaderlessDiagnosis {
@@ -227,39 +229,5 @@ impl MembershipState {
             let unknown_peer = cluster.map_or(UnknownPeer::NotJoined, UnknownPeer::OtherCluster);
             unknown_peers.insert(from, unknown_peer);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn render_diagnosis(reachable: &[bool], peers: &[(&str, &str)]) -> String {
-        let voter = |(k, reachable): (usize, &bool)| Voter {
-            name: format!("i{} at h{}:1", k + 1, k + 1),
-            is_reachable: *reachable,
-        };
-        let owned = |(address, status): &(&str, &str)| (address.to_string(), status.to_string());
-        let diagnosis = LeaderlessDiagnosis {
-            group: "the ring".into(),
-            voters: reachable.iter().enumerate().map(voter).collect(),
-            peers: peers.iter().map(owned).collect(),
-        };
-        diagnosis.to_string()
-    }
-
-    #[test]
-    fn diagnosis_lists_missing_voters_peers_and_remedy() {
-        assert_eq!(
-            render_diagnosis(&[true, false, false], &[("x:1", "does not answer")]),
-            "the ring has no leader: this instance reaches 1 of 3 voters and 2 are needed; missing: i2 at h2:1, \
-             i3 at h3:1; --peer x:1 does not answer; start the missing instances, and if their addresses have \
-             changed, restart one side with --peer HOST:PORT of the other; if their data is lost, run `basalt recover`"
-        );
-        assert_eq!(
-            render_diagnosis(&[true, true, false], &[]),
-            "the ring has no leader: this instance reaches 2 of 3 voters; missing: i3 at h3:1; an election is \
-             under way"
-        );
     }
 }

@@ -30,7 +30,7 @@ use basalt_session::settings::ClusterLogThreshold;
 use basalt_session::{CommitBarrier, FinishedStatement};
 
 /// The maximum total size of the texts of all entries.
-const TEXT_BYTES_MAX: usize = 4 << 20;
+pub const TEXT_BYTES_MAX: usize = 4 << 20;
 /// The maximum number of executions that wait for a commit. Older ones are measured without it.
 const HELD_MAX: usize = 100_000;
 /// The usage of one call, which equals that of this many microseconds of execution.
@@ -150,6 +150,12 @@ impl StatementTracker {
         }
     }
 
+    /// Returns the number of entries and the total size of their texts in bytes.
+    #[cfg(feature = "testing")]
+    pub fn size(&self) -> (usize, usize) {
+        (self.entries.len(), self.text_bytes)
+    }
+
     /// Returns whether some statements are measured until the end of this turn.
     pub fn has_released(&self) -> bool {
         !self.released.is_empty()
@@ -232,68 +238,4 @@ fn log_slow(execution: &Execution, us: u64, ring: &RingState) {
         statement = &**text,
         "slow statement"
     );
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use basalt_base::{DatabaseId, UserId};
-
-    const MS: u64 = 1_000_000;
-
-    fn statement(query_id: i64, text: &str) -> FinishedStatement<'_> {
-        FinishedStatement {
-            key: StatementKey { query_id, user: UserId(1), database: DatabaseId::DEFAULT },
-            text,
-            pid: 1,
-            began: Mono(0),
-            result: Ok(1),
-            barrier: None,
-            is_tracked: true,
-            log_threshold: None,
-        }
-    }
-
-    fn total_us(tracker: &mut StatementTracker, query_id: i64) -> Option<u64> {
-        let report = tracker.report(&RingState::new(), Mono(0), STATEMENTS_MAX);
-        report.statements.get(&statement(query_id, "").key).map(|of| of.totals.total_us)
-    }
-
-    #[test]
-    fn statement_lasts_until_the_end_of_the_turn_that_releases_its_reply() {
-        let (mut tracker, ring) = (StatementTracker::default(), RingState::new());
-        let (barrier, log_threshold) = (CommitBarrier::new(), Some(Duration::from_millis(5)));
-        tracker.record(FinishedStatement { log_threshold, ..statement(1, "select") });
-        let write = FinishedStatement { log_threshold, ..statement(2, "update") };
-        tracker.record(FinishedStatement { barrier: Some(barrier.clone()), ..write });
-        tracker.end_turn(Mono(0));
-        tracker.turn_ended = Mono(MS);
-        tracker.measure_released(&ring);
-        assert_eq!((total_us(&mut tracker, 1), total_us(&mut tracker, 2)), (Some(1_000), None));
-        barrier.open();
-        tracker.end_turn(Mono(5 * MS));
-        tracker.measure_released(&ring);
-        assert_eq!((total_us(&mut tracker, 2), tracker.slow_statements), (Some(5_000), 1));
-    }
-
-    #[test]
-    fn eviction_keeps_the_limits_and_spares_frequent_and_slow_statements() {
-        for (text, count) in [("a".to_owned(), 3 * STATEMENTS_MAX), ("a".repeat(4_000), 3_000)] {
-            let mut tracker = StatementTracker::default();
-            tracker.record(statement(-1, "slow"));
-            tracker.end_turn(Mono(100 * MS));
-            tracker.measure_released(&RingState::new());
-            for query_id in 0..count as i64 {
-                tracker.record(statement(query_id, &text));
-                tracker.record(statement(-2, "frequent"));
-                assert!(tracker.entries.len() <= STATEMENTS_MAX);
-                assert!(tracker.text_bytes <= TEXT_BYTES_MAX);
-            }
-            assert_eq!(total_us(&mut tracker, -1), Some(100_000));
-            assert_eq!(tracker.entries[&statement(-2, "").key].totals.borrow().calls, count as u64);
-            assert!(tracker.evictions > 0 && total_us(&mut tracker, 0).is_none());
-            tracker.reset(StatementFilter::default(), 7);
-            assert_eq!((tracker.text_bytes, tracker.evictions, tracker.reset_at), (0, 0, 7));
-        }
-    }
 }

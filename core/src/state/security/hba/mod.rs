@@ -13,8 +13,6 @@
 
 mod parse;
 mod rules;
-#[cfg(test)]
-mod tests;
 mod tokens;
 
 pub use parse::{ParseError, parse};

@@ -1,10 +1,10 @@
-//! Tests of the parsing and matching of rules.
+//! Tests of the parsing and matching of host-based authentication rules.
 
 use core::net::{IpAddr, Ipv4Addr};
 
 use proptest::prelude::*;
 
-use super::*;
+use basalt_core::internals::state::security::hba::*;
 
 /// Returns the line of `text` that matches a plaintext login of `user`, a member of `staff`.
 fn line(text: &str, address: Option<&str>, user: &str, database: &str) -> Option<usize> {

@@ -1,0 +1,187 @@
+//! Tests of keepalives, duplicate detection, relays and statement handles.
+
+mod inflight_requests {
+    use std::time::Duration;
+
+    use basalt_runtime::{Mono, PeerAddr};
+    use basalt_session::InterruptReason;
+
+    use basalt_core::internals::transport::inflight_requests::InflightRequests;
+
+    #[test]
+    fn keepalives_are_sent_only_for_long_requests() {
+        let at = |ms| Mono(0) + Duration::from_millis(ms);
+        let (a, b) = (PeerAddr::new("a:1"), PeerAddr::new("b:1"));
+        let mut inflight = InflightRequests::default();
+        assert_eq!(inflight.next_wake(), Mono::NEVER);
+        let waker = || basalt_runtime::Spawner::default().completion().1;
+        let long = inflight.begin(&a, 1, at(0), waker());
+        let short = inflight.begin(&b, 7, at(900), waker());
+        assert_eq!(inflight.next_wake(), at(1000));
+        assert_eq!(inflight.due_keepalives(at(999)), []);
+        assert_eq!(inflight.due_keepalives(at(1000)), [(a.clone(), 1)]);
+        assert_eq!(inflight.due_keepalives(at(1500)), []);
+        inflight.link_down(&a);
+        assert!(long.reason().is_some() && short.reason().is_none());
+        inflight.cancel(&b, 7);
+        assert_eq!(short.reason(), Some(InterruptReason::Cancelled));
+        inflight.end(&a, 1);
+        assert_eq!(inflight.due_keepalives(at(2100)), [(b.clone(), 7)]);
+        inflight.end(&b, 7);
+        assert_eq!(inflight.next_wake(), Mono::NEVER);
+    }
+}
+
+mod pending_requests {
+    use basalt_runtime::PeerAddr;
+
+    use basalt_core::internals::transport::pending_requests::{DEDUP_WINDOW, RequestDedup};
+    use basalt_core::message::BootId;
+
+    #[test]
+    fn duplicate_requests_are_detected() {
+        let mut dedup = RequestDedup::new(BootId(1));
+        let (a, b) = (PeerAddr::new("a:1"), PeerAddr::new("b:1"));
+        assert!(dedup.is_new(&a, 7));
+        assert!(dedup.is_new(&b, 7));
+        assert!(!dedup.is_new(&a, 7));
+        for id in 8..8 + DEDUP_WINDOW as u64 {
+            assert!(dedup.is_new(&a, id));
+        }
+        assert!((8..8 + DEDUP_WINDOW as u64).all(|id| !dedup.is_new(&a, id)));
+        assert!(dedup.is_new(&a, 7), "state per sender is bounded");
+    }
+}
+
+mod relay_state {
+    use std::time::Duration;
+
+    use basalt_base::InstanceId;
+    use basalt_runtime::Mono;
+
+    use basalt_core::internals::transport::inflight_requests::KEEPALIVE_TIMEOUT;
+    use basalt_core::internals::transport::relay_state::{Interest, Reachability};
+    use basalt_core::message::Hello;
+
+    const PERIOD: Duration = Duration::from_millis(250);
+    const TARGET: InstanceId = InstanceId(2);
+    const RELAY: InstanceId = InstanceId(3);
+
+    /// Runs the periods `periods`, in each of which the probes `received` arrive.
+    fn run(reach: &mut Reachability, periods: std::ops::Range<u32>, received: &[Hello]) {
+        for now in periods.map(|period| Mono(0) + PERIOD * period) {
+            received.iter().for_each(|hello| reach.record_hello(now, hello.clone()));
+            reach.advance(now, PERIOD, |_| true);
+        }
+    }
+
+    fn hello(from: InstanceId, hears_recipient: bool) -> Hello {
+        let reached = vec![(TARGET, "target:1".to_owned())];
+        Hello { from, hears_recipient, reached, is_watching: true, ..Hello::default() }
+    }
+
+    #[test]
+    fn route_lasts_until_a_retry_even_with_a_short_period() {
+        let (mut reach, retry_at) = (Reachability::default(), Mono(0) + KEEPALIVE_TIMEOUT);
+        reach.watch(TARGET, Interest::Active, Mono(0));
+        reach.record_hello(retry_at, hello(RELAY, true));
+        reach.advance(retry_at, Duration::from_millis(50), |_| true);
+        assert_eq!(reach.route_to(TARGET), Some(RELAY));
+    }
+
+    #[test]
+    fn broken_link_is_relayed_until_it_heals() {
+        let mut reach = Reachability::default();
+        reach.watch(TARGET, Interest::Active, Mono(0));
+        run(&mut reach, 0..2, &[hello(RELAY, true)]);
+        assert_eq!(reach.routes().count(), 0, "the first probe may still be on its way");
+        run(&mut reach, 2..9, &[hello(RELAY, true), hello(TARGET, false)]);
+        assert_eq!(Vec::from_iter(reach.routes()), [(TARGET, RELAY)]);
+        run(&mut reach, 9..10, &[hello(RELAY, true), hello(TARGET, true)]);
+        assert_eq!(reach.routes().count(), 0);
+    }
+
+    #[test]
+    fn peer_that_stops_watching_is_no_suspect() {
+        let mut reach = Reachability::default();
+        run(&mut reach, 0..4, &[hello(TARGET, true)]);
+        run(&mut reach, 4..8, &[]);
+        assert!(!reach.hears(TARGET) && reach.suspects().is_empty());
+    }
+
+    #[test]
+    fn unused_peer_is_forgotten_and_no_longer_counts_as_silent() {
+        let mut reach = Reachability::default();
+        reach.watch(TARGET, Interest::Active, Mono(0));
+        run(&mut reach, 0..7, &[hello(RELAY, false)]);
+        assert!(reach.is_silent(TARGET), "the relay does not hear this instance");
+        run(&mut reach, 7..42, &[]);
+        assert!(!reach.is_silent(TARGET) && reach.hellos(InstanceId(1), |_| None).is_empty());
+    }
+}
+
+mod templates {
+    use std::cell::Cell;
+    use std::sync::Arc;
+
+    use basalt_base::{GroupId, InstanceId};
+    use basalt_runtime::PeerAddr;
+
+    use basalt_core::internals::transport::templates::{
+        OVERHEAD_BYTES, RECEIVED_BYTES_MAX, ReceivedTemplates, SENT_BYTES_MAX, SentTemplates,
+        TEMPLATE_BYTES_MAX, VARIANTS_MAX,
+    };
+    use basalt_core::message::{ForwardedStatement, RequestKind, StatementTemplate};
+
+    fn template(sql: String) -> Arc<StatementTemplate> {
+        Arc::new(StatementTemplate { sql, ..StatementTemplate::default() })
+    }
+
+    fn request(handle: Option<u64>, template: Option<Arc<StatementTemplate>>) -> RequestKind {
+        let statement = ForwardedStatement { handle, template, ..ForwardedStatement::default() };
+        RequestKind::Statement { group: GroupId(1), statement }
+    }
+
+    /// Returns the number of templates that a search for `query_id` examines.
+    fn variant_count(sent: &SentTemplates, query_id: i64) -> usize {
+        let count = Cell::new(0);
+        sent.find(query_id, |_| {
+            count.set(count.get() + 1);
+            false
+        });
+        count.get()
+    }
+
+    #[test]
+    fn a_handle_is_valid_only_for_its_sender_and_recipient() {
+        let (mut sent, mut received) = (SentTemplates::new(0), ReceivedTemplates::default());
+        let (sender, other) = (PeerAddr::new("a:1"), PeerAddr::new("b:1"));
+        let select = template("SELECT 1".into());
+        let complete = request(sent.insert(5, select.clone()), Some(select));
+        let (mut first, mut second) = (complete.clone(), complete.clone());
+        assert!(sent.abbreviate(InstanceId(2), &mut first).is_none());
+        assert_eq!(sent.abbreviate(InstanceId(2), &mut second).as_deref(), Some(&complete));
+        assert!(sent.abbreviate(InstanceId(3), &mut complete.clone()).is_none());
+        assert!(!received.complete(&sender, &mut second));
+        assert!(received.complete(&sender, &mut first));
+        assert!(!received.complete(&other, &mut second));
+        assert!(received.complete(&sender, &mut second));
+        assert_eq!(second, complete);
+    }
+
+    #[test]
+    fn both_tables_are_bounded() {
+        let (mut sent, mut received) = (SentTemplates::new(0), ReceivedTemplates::default());
+        assert_eq!(sent.insert(1, template("x".repeat(TEMPLATE_BYTES_MAX))), None);
+        for number in 0..10_000 {
+            let template = template(format!("SELECT {number}"));
+            let handle = sent.insert(number * (number % 2), template.clone());
+            received.complete(&PeerAddr::new("a:1"), &mut request(handle, Some(template)));
+        }
+        assert!(sent.count() <= SENT_BYTES_MAX / OVERHEAD_BYTES);
+        assert_eq!(variant_count(&sent, 0), VARIANTS_MAX);
+        assert_eq!((0..10_000).map(|id| variant_count(&sent, id)).sum::<usize>(), sent.count());
+        assert!(received.count() <= RECEIVED_BYTES_MAX / OVERHEAD_BYTES);
+        assert!(sent.find(9_999, |template| template.sql == "SELECT 9999").is_some());
+    }
+}
