@@ -10,8 +10,10 @@ def under_callgrind(binary, directory):
     core, script = min(os.sched_getaffinity(0)), directory / "counted"
     options = f"-q --tool=callgrind --instr-atstart=no --callgrind-out-file={directory}/counts"
     # Timers make the server read the allocator's statistics and sample its tables, so these would
-    # count as often as the run is slow.
-    options += " --toggle-collect=_rjem_mallctl --toggle-collect=*refresh::analyze_locally*"
+    # count as often as the run is slow. The second pattern matches the task of automatic ANALYZE,
+    # which is polled through a pointer and therefore never inlined.
+    options += " --toggle-collect=_rjem_mallctl"
+    options += " --toggle-collect=basalt_core::analyze::refresh::advance::*"
     options += " --collect-atstart=yes"
     script.write_text(
         "#!/bin/sh -f\n"
