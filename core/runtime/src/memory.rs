@@ -11,12 +11,13 @@ use basalt_base::{SqlError, SqlResult, SqlState, wire_struct};
 #[inline]
 pub const fn allocation_bytes(len: usize) -> u64 {
     let len = len as u64;
-    match len {
-        0 => 0,
-        1..=8 => 8,
-        9..=128 => len.next_multiple_of(16),
-        _ => len.next_multiple_of(len.next_power_of_two() / 8),
-    }
+    // The distance between classes is a power of two, so a mask rounds up without a division.
+    let distance = match len {
+        0..=8 => 8,
+        9..=128 => 16,
+        _ => 1 << ((len - 1).ilog2() - 2),
+    };
+    (len + distance - 1) & !(distance - 1)
 }
 
 /// The purpose of a memory request, which determines its admission threshold.

@@ -48,11 +48,13 @@ impl<T: Default> SparseBuckets<T> {
     }
 
     /// Returns the tree of a bucket, creating an empty one if necessary.
+    #[inline(always)]
     pub fn get_or_insert(&mut self, bucket: BucketId) -> &mut T {
         let slot = self.slot(bucket).unwrap_or_else(|| self.insert(bucket));
         &mut self.trees[slot].1
     }
 
+    #[cold]
     fn insert(&mut self, bucket: BucketId) -> usize {
         let slot = self.trees.len();
         assert!(slot < usize::from(NO_SLOT), "{slot} buckets are in use");

@@ -104,7 +104,7 @@ impl ChangeRecorder {
     }
 
     /// Records a write to `key` if its bucket is tracked. `row_bytes` returns the size of the row.
-    #[inline]
+    #[inline(always)]
     pub fn record(
         &self,
         table: TableId,

@@ -287,7 +287,9 @@ impl Table {
     #[inline(always)]
     pub fn bytes(&self) -> u64 {
         let directory = self.directory.as_ref().map_or(0, |directory| directory.entries.bytes());
-        self.row_bytes + directory + self.all_indexes().map(SecondaryIndex::bytes).sum::<u64>()
+        let indexes: u64 = self.indexes.iter().map(SecondaryIndex::bytes).sum();
+        let backfill = self.backfill().map_or(0, |backfill| backfill.index().bytes());
+        self.row_bytes + directory + indexes + backfill
     }
 
     pub(crate) fn directory(&self) -> Option<&KeyDirectory> {
@@ -782,7 +784,9 @@ impl Table {
         if tree.len() < keys {
             self.unlist_key(bucket, key);
         }
-        taken.iter().for_each(|version| self.unindex_version(bucket, key.into(), version.get()));
+        for version in &taken {
+            self.unindex_version(bucket, key.into(), version.get());
+        }
     }
 
     /// Detaches a bucket's tree in constant time. Its rows stay counted and indexed until

@@ -193,11 +193,14 @@ impl Varints {
 
     #[inline(always)]
     fn varint(&mut self, mut value: u64) {
+        let mut at = usize::from(self.len);
         while value >= 0x80 {
-            self.byte(value as u8 | 0x80);
+            self.bytes[at] = value as u8 | 0x80;
             value >>= 7;
+            at += 1;
         }
-        self.byte(value as u8);
+        self.bytes[at] = value as u8;
+        self.len = at as u8 + 1;
     }
 
     #[inline]

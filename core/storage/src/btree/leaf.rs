@@ -190,6 +190,16 @@ impl Leaf {
         self.entry_header(key[self.prefix_len()..].into(), record).len() + row + SLOT + later
     }
 
+    /// Returns whether [`Leaf::size_with`] is at most [`LEAF_BYTES`]. Encodes the entry's header
+    /// only if the leaf is nearly full or its prefix must shrink.
+    #[inline(always)]
+    pub fn has_room_to_insert(&self, key: &[u8], record: Record<'_>) -> bool {
+        let row = record.version.row.map_or(0, <[u8]>::len);
+        self.size() + ENTRY_OVERHEAD_MAX + key.len() + row <= LEAF_BYTES
+            && key.starts_with(self.prefix())
+            || self.size_with(key, record) <= LEAF_BYTES
+    }
+
     /// Returns whether the entry at position `at`, whose key is `key`, can be replaced with
     /// `record` without a split.
     #[inline(always)]
@@ -203,6 +213,7 @@ impl Leaf {
 
     /// Binary-searches for `key`. Returns `Ok` with its position, or `Err` with the insertion
     /// point.
+    #[inline(always)]
     pub fn find(&self, key: &[u8]) -> Result<usize, usize> {
         self.find_among(self.candidates(key))
     }

@@ -153,7 +153,7 @@ impl PackedTree {
         let fresh = Record { version, has_older: false };
         let Some((leaf, found)) = self.leaf_mut(location) else { return self.insert(key, fresh) };
         match found {
-            Err(at) if leaf.size_with(key, fresh) <= LEAF_BYTES => {
+            Err(at) if leaf.has_room_to_insert(key, fresh) => {
                 let before = leaf.heap_bytes();
                 leaf.insert(at, key, fresh);
                 let after = leaf.heap_bytes();
