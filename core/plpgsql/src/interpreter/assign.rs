@@ -173,6 +173,7 @@ impl Interpreter<'_> {
     }
 
     /// Stores `value` in a variable as it is, and charges its memory.
+    #[inline(always)]
     pub(super) fn set_value(&mut self, slot: Slot, value: Value) -> SqlResult<()> {
         self.values[slot] = value;
         match &self.values[slot] {

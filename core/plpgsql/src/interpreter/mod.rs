@@ -67,6 +67,8 @@ struct Interpreter<'a> {
     types: Vec<Type>,
     /// The value of each variable. Rows are expanded.
     values: Vec<Value>,
+    /// An empty vector whose allocation the parameters of the next statement reuse.
+    spare_params: Vec<Datum>,
     result_type: SqlType,
     /// The collation of the arguments, which variables have unless they declare another. `None` is the
     /// default.
@@ -187,6 +189,7 @@ impl<'a> Interpreter<'a> {
             trace,
             types: known.clone().map(Type::from).collect(),
             values: known.map(Value::null).collect(),
+            spare_params: Vec::new(),
             result_type,
             collation: None,
             returned: None,
@@ -277,6 +280,9 @@ impl<'a> Interpreter<'a> {
     }
 
     fn set_found(&mut self, found: bool) {
-        self.values[self.program.found] = Value::Plain(SqlType::Bool, Datum::Bool(found));
+        match &mut self.values[self.program.found] {
+            Value::Plain(SqlType::Bool, Datum::Bool(value)) => *value = found,
+            value => *value = Value::Plain(SqlType::Bool, Datum::Bool(found)),
+        }
     }
 }

@@ -20,6 +20,8 @@ use crate::value::Value;
 
 /// The number of uses after which a plan is requested again, because its tables may have grown.
 const USES_MAX: u32 = 256;
+/// The number of parameters for which a statement reserves space, so that later ones can reuse it.
+const PARAMS_RESERVED: usize = 8;
 
 /// A statement that is ready to run.
 pub struct Bound {
@@ -75,7 +77,10 @@ impl Interpreter<'_> {
     #[inline(always)]
     pub(super) fn bind(&mut self, sql: &Sql, rows_needed: Option<u64>) -> SqlResult<Bound> {
         let cached = sql.plan.borrow().clone();
-        let (mut params, mut is_same) = (Vec::with_capacity(sql.references.len()), true);
+        let (mut params, mut is_same) = (std::mem::take(&mut self.spare_params), true);
+        if params.capacity() < sql.references.len() {
+            params = Vec::with_capacity(sql.references.len().max(PARAMS_RESERVED));
+        }
         let planned = cached.as_ref().map_or(&[][..], |plan| &plan.types);
         for (at, reference) in sql.references.iter().enumerate() {
             let ty = match (&self.values[reference.slot], &reference.field) {
@@ -111,6 +116,13 @@ impl Interpreter<'_> {
         };
         params.truncate(plan.prepared.params.len());
         Ok(Bound { plan, params })
+    }
+
+    /// Keeps the allocation of a finished statement's `params` for the next statement.
+    #[inline(always)]
+    pub(super) fn recycle(&mut self, mut params: Vec<Datum>) {
+        params.clear();
+        self.spare_params = params;
     }
 
     /// Returns the transition tables that `text` may mention, and appends their parameters.
@@ -276,7 +288,9 @@ impl Interpreter<'_> {
             return Err(SqlError::new(SqlState::SyntaxError, message));
         };
         if plan.is_expression {
-            return Ok(Value::Plain(column.ty, self.sql_runner.evaluate(&plan.prepared, params)?));
+            let value = Value::Plain(column.ty, self.sql_runner.evaluate(&plan.prepared, params)?);
+            self.recycle(bound.params);
+            return Ok(value);
         }
         let mut first = FirstRow::default();
         self.quoting(sql.kind, &sql.source, |this| this.execute(&bound, &mut first))?;
@@ -356,6 +370,7 @@ impl Interpreter<'_> {
 }
 
 /// Returns whether two types are equal, including the fields of composite types.
+#[inline(always)]
 fn is_identical(a: Option<SqlType>, b: Option<SqlType>) -> bool {
     match (a, b) {
         (Some(SqlType::Composite(a)), Some(SqlType::Composite(b))) => a.is_identical(b),

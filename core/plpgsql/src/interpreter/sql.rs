@@ -64,6 +64,7 @@ impl Interpreter<'_> {
         self.quoting(sql.kind, &sql.source, |this| {
             let bound = this.bind(sql, rows_needed)?;
             let count = this.execute(&bound, rows)?;
+            this.recycle(bound.params);
             Ok(Executed { plan: Some(bound.plan), count, using: Vec::new() })
         })
     }
