@@ -69,6 +69,7 @@ impl<E: Engine> Session<E> {
 
     /// Returns the schemas to search when `user` is the current user.
     pub(super) fn search_path_for(&self, user: &str) -> Arc<[String]> {
-        self.settings.borrow().expanded_search_path(user, self.temporary().schema()).into()
+        let path = self.settings.borrow().expanded_search_path(user, self.temporary().schema());
+        self.client.sessions.share_search_path(path)
     }
 }

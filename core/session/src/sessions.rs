@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_base::{ConnId, DatabaseId, InstanceId, SqlState};
@@ -74,6 +75,8 @@ pub struct Sessions {
     pub(super) counters: RefCell<SessionCounters>,
     /// The counters of each database that has had a session, which its sessions update.
     pub(super) databases: RefCell<BTreeMap<DatabaseId, Rc<Cell<ActivityCounters>>>>,
+    /// The latest result of [`Sessions::share_search_path`].
+    last_search_path: RefCell<Arc<[String]>>,
 }
 
 /// Cumulative statistics over all sessions.
@@ -121,7 +124,18 @@ impl Sessions {
             next_number: Cell::new(1 + first),
             counters: RefCell::default(),
             databases: RefCell::default(),
+            last_search_path: RefCell::default(),
         })
+    }
+
+    /// Returns `path` in the same allocation as the previous result if they are equal. Most
+    /// sessions have the same search path, so revalidating a plan usually compares only pointers.
+    pub(super) fn share_search_path(&self, path: Vec<String>) -> Arc<[String]> {
+        let mut last = self.last_search_path.borrow_mut();
+        if **last != *path {
+            *last = path.into();
+        }
+        last.clone()
     }
 
     /// Counts an error that the instance sent in place of a reply.

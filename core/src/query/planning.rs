@@ -417,6 +417,7 @@ fn plan(
     let mut plan = prepare(&parsed.stmt, &parsed.source(sql), bind, types.to_vec())?;
     ring.catalog.check_statement(context.user, &plan.access.relations.required)?;
     plan.text = sql.clone();
+    plan.search_path = context.search_path.clone();
     plan.query_id = basalt_parser::query_id(sql);
     plan.access.forward = parsed.forward;
     plan.access.is_replica_session = catalog.is_replica_session;

@@ -42,7 +42,8 @@ pub fn is_current(prepared: &Prepared, version: CatalogVersion, context: &Sessio
         _ => {
             prepared.catalog_version == version
                 && prepared.style == context.values.style
-                && prepared.search_path == context.search_path
+                && (Arc::ptr_eq(&prepared.search_path, &context.search_path)
+                    || prepared.search_path == context.search_path)
                 && prepared.access.is_replica_session
                     == context.settings.borrow().is_replica_session()
         }
