@@ -347,8 +347,11 @@ fn call(
             apply(function, &values, context)
         }
         more => {
-            let values = more.iter().map(|a| a.eval(row, context));
-            apply(function, &values.collect::<SqlResult<Vec<Datum>>>()?, context)
+            let mut values = Vec::with_capacity(more.len());
+            for arg in more {
+                values.push(arg.eval(row, context)?);
+            }
+            apply(function, &values, context)
         }
     }
 }

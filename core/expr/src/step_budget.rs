@@ -124,7 +124,7 @@ impl StepBudget {
 
     /// Charges for `value`, which an operation has returned, and accounts for its memory while
     /// it is in use. Fails as [`StepBudget::charge`] does.
-    #[inline]
+    #[inline(always)]
     pub fn charge_result(&self, value: &Datum) -> SqlResult<()> {
         let steps = value_steps(value);
         // An element of an array counts as one step, but takes many bytes.

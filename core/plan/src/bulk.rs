@@ -25,12 +25,13 @@ pub fn preserves_keys(
     table: &TableDef,
     columns: impl Iterator<Item = ColumnIndex> + Clone,
 ) -> bool {
-    let unique = table.indexes.iter().filter(|index| index.unique);
-    let keys = unique.flat_map(|index| index.columns.iter().map(|indexed| indexed.column));
-    keys.chain(table.primary_key.iter().copied()).all(|key| {
+    let is_preserved = |key: ColumnIndex| {
         table.columns[usize::from(key)].generated.is_none()
             && columns.clone().all(|column| column != key)
-    })
+    };
+    let mut unique = table.indexes.iter().filter(|index| index.unique);
+    table.primary_key.iter().all(|key| is_preserved(*key))
+        && unique.all(|index| index.columns.iter().all(|indexed| is_preserved(indexed.column)))
 }
 
 impl Prepared {

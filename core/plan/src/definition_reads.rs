@@ -190,6 +190,7 @@ impl DefinitionReads {
     }
 
     /// Returns whether all results already held in the `earlier` catalog.
+    #[inline(always)]
     pub fn held_in(&self, earlier: &Catalog) -> bool {
         self.valid_at == Some(earlier.version)
             || self.results().all(|(key, found)| key.resolve(earlier).is_preserved_by(found))

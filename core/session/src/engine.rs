@@ -8,6 +8,7 @@
 
 use std::cell::Cell;
 use std::future::Future;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -217,7 +218,7 @@ pub trait Engine: Authenticator + 'static {
     }
 
     /// Starts a multi-statement transaction. No replica set learns of it until its first statement.
-    fn begin(&self) -> Transaction;
+    fn begin(&self) -> Rc<Transaction>;
 
     /// Commits a transaction if that needs no waiting. The outcome's commit barrier opens once the
     /// commit is durable.

@@ -80,7 +80,7 @@ pub(super) struct Session<E> {
     /// Whether the client may send replication commands.
     pub(super) is_replication: bool,
     /// The transaction that keeps the snapshot which `CREATE_REPLICATION_SLOT` has exported.
-    pub(super) slot_snapshot: Option<Transaction>,
+    pub(super) slot_snapshot: Option<Rc<Transaction>>,
     /// The time at which the running `COPY`, if any, reaches `statement_timeout`.
     pub(super) copy_deadline: Option<Mono>,
 }

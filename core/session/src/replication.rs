@@ -32,7 +32,7 @@ impl<E: Engine> Session<E> {
         };
         self.slot_snapshot = (action == SnapshotAction::Export).then(|| self.engine.begin());
         let used = self.context.transaction.as_deref().filter(|_| action == SnapshotAction::Use);
-        let exported = self.slot_snapshot.as_ref();
+        let exported = self.slot_snapshot.as_deref();
         let (shared, sessions) = (self.client.shared.clone(), self.client.sessions.clone());
         let call = ReplicationCall {
             command: &command,

@@ -35,7 +35,7 @@ pub struct SessionRoutines {
     pub side_effects: Cell<u64>,
     pub temporary: RefCell<TempTables>,
     /// The state of a `COPY FROM` that fires triggers, between its `INSERT` statements.
-    pub copy: RefCell<Option<CopyEvents>>,
+    pub copy: RefCell<Option<Box<CopyEvents>>>,
     /// Whether the routines of the latest statement have committed changes.
     pub has_committed: Cell<bool>,
     pub sequence_values: RefCell<CachedValues>,

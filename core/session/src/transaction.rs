@@ -492,7 +492,7 @@ impl Transaction {
     /// Records a successful statement that ran only on `group`. `wrote` is whether it may have
     /// modified rows, and `report` is as for [`Transaction::record_read`].
     pub fn advance(&self, group: GroupId, wrote: bool, report: Option<ReadReport>) {
-        self.record_read(group, report);
+        self.update_consistency(group, report);
         self.last_report.set(report);
         self.record_execution(group, wrote);
         self.next_statement();
@@ -540,13 +540,19 @@ impl Transaction {
     /// `report` shows that they are within the [horizon](crate::horizon).
     #[inline(always)]
     pub fn record_read(&self, group: GroupId, report: Option<ReadReport>) {
+        self.update_consistency(group, report);
+        self.record_participant(group);
+    }
+
+    /// Like [`Transaction::record_read`], but does not add `group` as a participant.
+    #[inline(always)]
+    fn update_consistency(&self, group: GroupId, report: Option<ReadReport>) {
         if self.reads.get() == ReadConsistency::Consistent
             && !report.is_some_and(|report| self.horizon.borrow().covers(group, &report))
         {
             self.reads.set(ReadConsistency::Unverified);
         }
         self.first_read.update(|first| first.or(Some(self.attempt.get())));
-        self.record_participant(group);
     }
 
     /// Returns whether the client may have seen rows. `LOCK TABLE` does not count.

@@ -110,7 +110,7 @@ impl<E: Engine> Session<E> {
     }
 
     fn start_block(&mut self, state: BlockState) {
-        let transaction = Rc::new(self.engine.begin());
+        let transaction = self.engine.begin();
         transaction.allow_followers(&self.context);
         self.context.transaction = Some(transaction.clone());
         self.client.shared.status.set_transaction(Some(transaction.clone()));

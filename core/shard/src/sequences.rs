@@ -295,14 +295,21 @@ impl Sequences {
     ///
     /// # Errors
     /// Fails if this instance is no longer the leader. The unlogged values must then be discarded.
+    #[inline(always)]
     pub fn log(
         &mut self,
         shard: &mut ShardReplica,
         now: Now,
     ) -> Result<Option<LogIndex>, LeadershipLost> {
-        if self.unlogged.is_empty() {
-            return Ok(None);
-        }
+        if self.unlogged.is_empty() { Ok(None) } else { self.append_unlogged(shard, now).map(Some) }
+    }
+
+    /// Appends the pending records as one log entry, and returns its index.
+    fn append_unlogged(
+        &mut self,
+        shard: &mut ShardReplica,
+        now: Now,
+    ) -> Result<LogIndex, LeadershipLost> {
         let unlogged = std::mem::take(&mut self.unlogged);
         if !shard.may_serve(now) {
             self.open.clear();
@@ -327,7 +334,7 @@ impl Sequences {
                 open.logged = logged;
             }
         }
-        Ok(Some(logged))
+        Ok(logged)
     }
 
     /// Logs the exact last value of the locally owned sequences among `tables`, so that a statement

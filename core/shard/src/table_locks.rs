@@ -118,7 +118,7 @@ impl TableLocks {
 
     /// Releases the locks of the statements that, according to `progress`, were rolled back.
     #[inline(always)]
-    pub fn release_rolled_back(&mut self, progress: TransactionProgress) {
+    pub fn release_rolled_back(&mut self, progress: &TransactionProgress) {
         self.release_if(|lock| {
             lock.request.transaction == progress.id
                 && lock.statement > progress.completed_statements

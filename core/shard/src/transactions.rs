@@ -420,7 +420,9 @@ impl OpenTransaction {
         if self.is_read_committed {
             return self.continue_read_committed(shard, locks, *progress);
         }
-        self.merge_latest_reads(*progress);
+        if self.latest.attempt != progress.attempt {
+            self.merge_latest_reads(progress);
+        }
         if progress.snapshot_holder.is_none() && self.snapshot_holder.is_some() {
             self.leave_shared_snapshot(shard, progress.has_global_snapshot);
         }
@@ -429,10 +431,7 @@ impl OpenTransaction {
 
     /// Merges the previous attempt's reads into the read set, or discards them if `progress` shows
     /// that the attempt was retried.
-    fn merge_latest_reads(&mut self, progress: TransactionProgress) {
-        if self.latest.attempt == progress.attempt {
-            return;
-        }
+    fn merge_latest_reads(&mut self, progress: &TransactionProgress) {
         let next = LatestReads { attempt: progress.attempt, ..LatestReads::default() };
         let before = std::mem::replace(&mut self.latest, next);
         let (first, end) = progress.void_attempts;

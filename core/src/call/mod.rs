@@ -143,8 +143,12 @@ async fn run_procedural(
     }
     let mut statement = |routine_context: &mut RoutineContext<'_>| {
         rows.restart();
-        let tag =
-            routine_context.run_procedural(call.prepared, call.params, rows, copy.as_mut())?;
+        let tag = routine_context.run_procedural(
+            call.prepared,
+            call.params,
+            rows,
+            copy.as_deref_mut(),
+        )?;
         let returned = tag.rows.filter(|_| call.prepared.columns.is_some());
         routed::review(routine_context, call, returned.unwrap_or(0));
         Ok(tag)

@@ -78,6 +78,7 @@ impl ColdState {
     }
 
     /// Returns whether writes to any of `tables` must wait because it is cold.
+    #[inline(always)]
     pub fn is_write_delayed(
         &self,
         replicas: &Replicas,

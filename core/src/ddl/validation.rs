@@ -57,7 +57,7 @@ pub async fn read_separately<T>(
     instance: &InstanceHandle,
     read: impl AsyncFnOnce(&Rc<Transaction>) -> SqlResult<T>,
 ) -> SqlResult<T> {
-    let transaction = Rc::new(instance.borrow_mut().begin_transaction());
+    let transaction = instance.borrow_mut().begin_transaction();
     let result = read(&transaction).await;
     coordinator::roll_back(instance, &transaction);
     commit::forget(instance, &transaction);

@@ -122,7 +122,7 @@ impl Attempts {
 }
 
 /// Returns the step that follows `outcome`, which has been [recorded](Attempts::record).
-#[inline]
+#[inline(always)]
 pub fn next_step(attempts: &Attempts, outcome: Outcome) -> Step {
     let leave =
         |group| if attempts.is_unforwardable { Step::Distribute } else { Step::Forward(group) };

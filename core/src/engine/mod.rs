@@ -18,6 +18,7 @@ pub mod route_feedback;
 pub mod steps;
 
 use std::cell::Cell;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -135,7 +136,7 @@ impl Authenticator for InstanceEngine {
         login::admit(&self.instance, user, database)
     }
 
-    fn role_budget(&self, user: UserId) -> Option<std::rc::Rc<basalt_exec::Budget>> {
+    fn role_budget(&self, user: UserId) -> Option<Rc<basalt_exec::Budget>> {
         let state = self.instance.borrow();
         Some(state.memory.budgets.role(&state.replicas.ring.as_ref()?.state.catalog, user))
     }
@@ -225,6 +226,7 @@ impl Engine for InstanceEngine {
         !self.instance.borrow().replicas.leads_own_group()
     }
 
+    #[inline(always)]
     fn catalog_version(&self, context: &SessionContext) -> CatalogVersion {
         let state = self.instance.borrow();
         let ring = RingView::new(state.replicas.ring.as_ref(), context.transaction.as_deref());
@@ -388,7 +390,7 @@ impl Engine for InstanceEngine {
         Some(state.monitor.statements.log_threshold.clone())
     }
 
-    fn begin(&self) -> Transaction {
+    fn begin(&self) -> Rc<Transaction> {
         self.instance.borrow_mut().begin_transaction()
     }
 

@@ -464,6 +464,7 @@ impl State {
 
     /// Admits `attempt` to the partitions that it has reached since the last call. Returns the
     /// outcome that ends the attempt if it may not use them yet.
+    #[inline(always)]
     pub fn admit_reached_tables(
         &mut self,
         attempt: &mut StatementAttempt<'_>,

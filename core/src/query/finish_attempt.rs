@@ -75,6 +75,7 @@ impl WriteAdmission<'_> {
 
 /// Returns a prepared transaction whose outcome could change the rows that the statement has read.
 /// If `has_more_slices` is set, also considers the rows that it may still read.
+#[inline(always)]
 pub fn in_doubt_conflict(
     replicas: &Replicas,
     transactions: &Transactions,
@@ -224,21 +225,22 @@ impl State {
         Some(AttemptOutcome::Outdated)
     }
 
-    /// Records the reads of `attempt` and the writes in `result` in the statement's explicit
-    /// transaction, if it has one. Returns the statement's result, or an error if they could not be
-    /// recorded.
+    /// Records the reads of `attempt` and its `writes` in the statement's explicit transaction, if
+    /// it has one. `writes` is `None` if the statement failed.
+    ///
+    /// # Errors
+    /// Fails if the reads and writes could not be recorded.
     #[inline(always)]
     pub fn record_in_transaction(
         &mut self,
         attempt: &mut StatementAttempt<'_>,
-        result: SqlResult<ExecOutcome>,
-    ) -> SqlResult<ExecOutcome> {
+        writes: Option<&[RowWrite]>,
+    ) -> SqlResult<()> {
         let (Some(progress), Some(transaction)) =
             (&attempt.transaction, &attempt.statement.context.transaction)
         else {
-            return result;
+            return Ok(());
         };
-        let writes = result.as_ref().ok().map(|outcome| &outcome.writes[..]);
         // The reads of a transaction's only participant are never validated.
         let report = writes.filter(|_| progress.has_other_participants).and_then(|writes| {
             let revealed = revealed_by(attempt, writes);
@@ -260,11 +262,15 @@ impl State {
             Ok((transactions, shard)) => transactions.record(shard, progress, reads, writes),
             Err(error) => Err(error),
         };
-        // A failed statement still counts as a read, because its error may depend on rows.
-        let outcome = result.inspect_err(|_| transaction.record_response(group))?;
-        recorded?;
-        transaction.advance(group, !outcome.writes.is_empty(), report);
-        Ok(outcome)
+        match writes {
+            Some(writes) if recorded.is_ok() => {
+                transaction.advance(group, !writes.is_empty(), report)
+            }
+            Some(_) => {}
+            // A failed statement still counts as a read, because its error may depend on rows.
+            None => transaction.record_response(group),
+        }
+        recorded
     }
 
     /// Validates a statement's writes, and then commits them or buffers them in its transaction. If
@@ -334,7 +340,8 @@ impl State {
             let wait = wait.and_then(|observed| {
                 revealed_index(&self.replicas, &mut self.transactions, attempt, &outcome, observed)
             });
-            let tag = self.record_in_transaction(attempt, Ok(outcome)).map(|outcome| outcome.tag);
+            let tag =
+                self.record_in_transaction(attempt, Some(&outcome.writes)).map(|()| outcome.tag);
             return AttemptOutcome::Finished((tag, wait));
         }
         if let Err(error) =

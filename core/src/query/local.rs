@@ -94,6 +94,7 @@ pub fn try_run(
 
 /// Returns whether `statement` is expected to wait or to outlast a time slice, so that the work of
 /// [`try_attempt`] would be lost.
+#[inline(always)]
 pub fn needs_fiber(statement: Statement<'_>) -> bool {
     let access = &statement.prepared.access;
     access.effects.may_wait || access.is_long || statement.reads_activity()
@@ -619,8 +620,10 @@ impl State {
                 if let Some(end) = self.lock_result_rows(attempt, wait) {
                     return Poll::Ready(end);
                 }
-                let result = self.record_in_transaction(attempt, result);
-                Poll::Ready(AttemptOutcome::Finished((result.map(|outcome| outcome.tag), wait)))
+                let writes = result.as_ref().ok().map(|outcome| &outcome.writes[..]);
+                let recorded = self.record_in_transaction(attempt, writes);
+                let tag = result.and_then(|outcome| recorded.map(|()| outcome.tag));
+                Poll::Ready(AttemptOutcome::Finished((tag, wait)))
             }
         }
     }

@@ -35,6 +35,7 @@ impl Statement<'_> {
     }
 
     /// Returns whether the statement may leave foreign key checks to the end of a running `COPY`.
+    #[inline(always)]
     pub fn defers_keys_to_copy(&self) -> bool {
         self.context.transaction.as_ref().is_some_and(|own| own.defers_keys_to_copy(self.prepared))
     }

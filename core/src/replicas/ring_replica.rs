@@ -106,11 +106,18 @@ impl RingReplica {
     }
 
     /// Like [`RingReplica::in_database`], but fails with `3D000` if `database` does not exist.
+    #[inline(always)]
     pub fn in_existing_database(&self, database: DatabaseId) -> SqlResult<Rc<RingState>> {
         if let Some((_, view)) = self.last_view.borrow().as_ref().filter(|(id, _)| *id == database)
         {
             return Ok(view.clone());
         }
+        self.switch_database(database)
+    }
+
+    /// Returns the view of `database`, and remembers it as the last one if the database exists.
+    #[inline(never)]
+    fn switch_database(&self, database: DatabaseId) -> SqlResult<Rc<RingState>> {
         let view = self.in_database(database);
         view.catalog.database()?;
         self.last_view.replace(Some((database, view.clone())));

@@ -125,7 +125,7 @@ impl RoutineContext<'_> {
             }
             let tag = statement.run(events, rows)?;
             if *is_last {
-                statement.finish(std::mem::take(events))?;
+                statement.finish(events)?;
             }
             Ok(tag.into())
         });
@@ -353,10 +353,13 @@ impl RoutineContext<'_> {
     }
 
     /// Writes the pending changes that `statement` could see, or all of them for `None`.
+    #[inline(always)]
     pub(super) fn write_pending(&mut self, statement: Option<&Prepared>) -> SqlResult<()> {
-        if self.frames.pending.is_empty() {
-            return Ok(());
-        }
+        if self.frames.pending.is_empty() { Ok(()) } else { self.write_visible_pending(statement) }
+    }
+
+    /// Performs [`RoutineContext::write_pending`] when some changes are pending.
+    fn write_visible_pending(&mut self, statement: Option<&Prepared>) -> SqlResult<()> {
         self.take_snapshots()?;
         let statement = statement
             .filter(|of| !matches!(of.plan, Plan::Ddl(..) | Plan::Call(_) | Plan::Session(_)));

@@ -291,7 +291,7 @@ impl RoutineContext<'_> {
         assert!(self.context.transaction.is_none(), "a transaction is already in progress");
         let transaction = self.engine.begin();
         transaction.enter_statement(is_read_committed);
-        self.context.transaction = Some(Rc::new(transaction));
+        self.context.transaction = Some(transaction);
         self.notifications_before = self.context.channels.statement_actions.borrow().count();
     }
 
@@ -594,13 +594,15 @@ impl RoutineContext<'_> {
             self.take_snapshots()?;
         }
         let done = transaction.completed_statements();
-        self.run_in_transaction(transaction, prepared, params, rows).inspect_err(|error| {
+        let result = self.run_in_transaction(transaction, prepared, params, rows);
+        if let Err(error) = &result {
             transaction.roll_back_to(done);
             match is_fatal(error) {
                 true => self.doomed = Some(error.clone()),
                 false => self.engine.rollback_to_savepoint(transaction),
             }
-        })
+        }
+        result
     }
 
     /// Runs a statement in `transaction`, followed by the statements that implement the rest of it.

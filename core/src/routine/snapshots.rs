@@ -155,12 +155,15 @@ impl<'h> RoutineContext<'h> {
         if self.frames.scopes.last().is_none_or(|scope| scope.snapshot.is_some()) {
             return Ok(());
         }
-        // The pending writes are those of outer statements, which the new snapshots must include.
         let first = self.frames.scopes.partition_point(|scope| scope.snapshot.is_some());
-        let new = self.frames.scopes.split_off(first);
-        let written = self.write_pending(None);
-        self.frames.scopes.extend(new);
-        let transaction = written.and_then(|()| self.transaction())?;
+        // The pending writes are those of outer statements, which the new snapshots must include.
+        if !self.frames.pending.is_empty() {
+            let new = self.frames.scopes.split_off(first);
+            let written = self.write_pending(None);
+            self.frames.scopes.extend(new);
+            written?;
+        }
+        let transaction = self.transaction()?;
         for scope in &mut self.frames.scopes[first..] {
             let snapshot = scope.snapshot.insert(transaction.new_snapshot(scope.extent));
             scope.started_after = snapshot.command_id;

@@ -106,6 +106,7 @@ pub fn needs_all_copies(replicas: &Replicas, access: &TableAccess) -> bool {
 ///
 /// # Errors
 /// [`SqlError::bucket_not_owned`] if it needs all copies and there are others.
+#[inline(always)]
 pub fn check_local_global_writes(
     replicas: &Replicas,
     transactions: &mut Transactions,

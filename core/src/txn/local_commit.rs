@@ -71,6 +71,7 @@ impl State {
 
     /// Appends the sequence advances that have not been logged yet to the replica set's log.
     /// Returns the index of the new entry, or `None` if no entry was appended.
+    #[inline(always)]
     pub fn log_sequences(&mut self) -> Result<Option<LogIndex>, LeadershipLost> {
         let Some(shard) = &mut self.replicas.shard else { return Ok(None) };
         self.query.sequences.get_mut().log(shard, self.env.now)

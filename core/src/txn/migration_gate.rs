@@ -49,7 +49,7 @@ impl WriteAdmission<'_> {
     }
 
     /// Returns whether the transaction `id` must wait before it starts to use this replica set.
-    #[inline]
+    #[inline(always)]
     pub fn holds_back(&self, id: TransactionId) -> bool {
         self.holds_back_pin(id) && !self.transactions.contains(id)
     }

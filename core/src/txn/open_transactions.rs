@@ -177,8 +177,8 @@ impl State {
     /// been overwritten.
     #[inline(always)]
     pub fn may_write(&mut self, id: TransactionId) -> bool {
-        let parts = self.transactions_and_shard();
-        parts.is_ok_and(|(transactions, shard)| transactions.may_write(shard, id))
+        let Ok((transactions, shard)) = self.transactions_and_shard() else { return false };
+        transactions.may_write(shard, id)
     }
 
     /// Aborts the open transactions of the sessions on the instance at `peer`.

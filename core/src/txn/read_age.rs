@@ -1,6 +1,8 @@
 //! An instance's part in the [horizon](basalt_session::horizon): reporting the age of the rows that
 //! it has read, and remembering the positions of other leaders.
 
+use std::rc::Rc;
+
 use basalt_base::{GroupId, Timestamp, TransactionProgress};
 use basalt_session::Transaction;
 use basalt_session::horizon::{Horizon, LeaderPosition, ReadReport};
@@ -58,9 +60,9 @@ fn leader_position(replicas: &Replicas) -> Option<LeaderPosition> {
 
 impl State {
     /// Begins a transaction that this instance coordinates.
-    pub fn begin_transaction(&mut self) -> Transaction {
+    pub fn begin_transaction(&mut self) -> Rc<Transaction> {
         let id = self.transactions.begin(self.env.instance_id());
-        let transaction = Transaction::begin(id, self.env.now.wall.since_2000());
+        let transaction = Rc::new(Transaction::begin(id, self.env.now.wall.since_2000()));
         transaction.set_horizon(self.horizon());
         transaction
     }

@@ -122,10 +122,10 @@ impl WriteAdmission<'_> {
         if writes.iter().any(|table| self.replicas.is_table_locked(*table)) {
             return Some(WriteDelay::LargeTransaction);
         }
-        if writes.iter().any(|table| self.replicas.is_table_held(*table)) {
+        if self.has_drafts() && writes.iter().any(|table| self.replicas.is_table_held(*table)) {
             return Some(WriteDelay::SchemaChange);
         }
-        if writes.iter().any(|table| self.is_frozen(*table)) {
+        if self.has_freeze() && writes.iter().any(|table| self.is_frozen(*table)) {
             return Some(WriteDelay::GlobalSnapshot);
         }
         if self.is_log_full() {
@@ -142,6 +142,11 @@ impl WriteAdmission<'_> {
             exclusive.any(|tables| writes.iter().any(|table| tables.contains(table)));
         let exclusive = is_locked_by_other.then_some(WriteDelay::ExclusiveStatement);
         exclusive.or_else(|| self.is_throttled().then_some(WriteDelay::Migration))
+    }
+
+    /// Returns whether any schema change has state on this replica set, and so may hold tables.
+    fn has_drafts(&self) -> bool {
+        self.replicas.shard.as_ref().is_some_and(|shard| !shard.drafts().is_empty())
     }
 
     /// Returns whether the uncommitted part of the log exceeds the backpressure limit.
@@ -163,10 +168,10 @@ impl WriteAdmission<'_> {
     }
 
     /// Returns whether a global snapshot currently blocks commits to any table.
+    #[inline(always)]
     pub fn has_freeze(&self) -> bool {
-        self.replicas
-            .current_leader_state()
-            .is_some_and(|leader| leader.freezes.active(self.env.now.mono).next().is_some())
+        let Some(leader) = self.replicas.current_leader_state() else { return false };
+        leader.freezes.has_active(self.env.now.mono)
     }
 
     /// Returns whether a global snapshot is being taken that cannot wait for `decider` to settle
@@ -199,8 +204,9 @@ impl WriteAdmission<'_> {
     /// has locked, or that a schema change holds.
     pub fn is_commit_locked_out(&self, id: TransactionId) -> bool {
         let writes = self.transactions.writes_of(id);
+        let has_drafts = self.has_drafts();
         let is_blocked = |table: TableId| {
-            self.replicas.is_table_locked(table) || self.replicas.is_table_held(table)
+            self.replicas.is_table_locked(table) || has_drafts && self.replicas.is_table_held(table)
         };
         writes.is_some_and(|writes| writes.tables().any(|table| is_blocked(table.id)))
     }
@@ -211,7 +217,7 @@ impl WriteAdmission<'_> {
         let writes = self.transactions.writes_of(id);
         let is_frozen =
             |writes: &WriteBuffer| writes.tables().any(|table| self.is_frozen(table.id));
-        self.is_commit_locked_out(id) || writes.is_some_and(is_frozen)
+        self.is_commit_locked_out(id) || self.has_freeze() && writes.is_some_and(is_frozen)
     }
 }
 

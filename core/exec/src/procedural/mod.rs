@@ -74,9 +74,12 @@ impl ProceduralStatement<'_> {
     ///
     /// # Errors
     /// As [`ProceduralStatement::run`].
-    pub fn finish(self, events: StatementEvents) -> SqlResult<()> {
-        if events.is_empty() || self.prepared.foreign_keys.is_none() && !events.triggers.has_work()
-        {
+    pub fn finish(self, events: &mut StatementEvents) -> SqlResult<()> {
+        if events.is_empty() {
+            return Ok(());
+        }
+        let events = std::mem::take(events);
+        if self.prepared.foreign_keys.is_none() && !events.triggers.has_work() {
             return Ok(());
         }
         let mut writes = StatementWrites::new(self.prepared, ConstraintModes::default());

@@ -17,7 +17,7 @@ use basalt_plan::{
     Arbiter, OnConflict, Physical, Plan, Prepared, RowLock, RowLocking, Update, WaitPolicy,
 };
 use basalt_types::row::assembler::RowAssembler;
-use basalt_types::schema::TableDef;
+use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::{Datum, RowRef, RowWrite};
 use bytes::Bytes;
 
@@ -65,6 +65,7 @@ struct Lookup<'p> {
 }
 
 impl<'p> Lookup<'p> {
+    #[inline(always)]
     fn of(source: &'p Physical) -> Option<Lookup<'p>> {
         source.as_lookup().map(|(scan, key)| Lookup { scan, key })
     }
@@ -464,11 +465,12 @@ impl<'p> PointStatement<'p> {
             return Ok(ExecOutcome::without_writes(CommandTag::Update(0)));
         };
         let (rules, old) = (self.rules, RowRef::new(self.rules.layout, stored)?);
-        let mut values = Vec::with_capacity(plan.assignments.len());
-        for (column, value) in &plan.assignments {
-            values.push((usize::from(*column), value.eval(&old, &context.eval)?));
-        }
-        if let Some(write) = self.encode_update(location, old, &values, context)? {
+        // A single assignment needs no heap allocation.
+        let values: &mut [(usize, Datum)] = match &plan.assignments[..] {
+            [(column, value)] => &mut [(usize::from(*column), value.eval(&old, &context.eval)?)],
+            assignments => &mut eval_assignments(assignments, &old, &context.eval)?,
+        };
+        if let Some(write) = self.encode_update(location, old, values, context)? {
             if let (Some(_), Some(new)) = (self.returning, &write.row) {
                 let new = RowRef::new(rules.layout, new)?;
                 self.send_returning(&new, &write, RowLock::NoKeyUpdate, context, sink)?;
@@ -477,7 +479,9 @@ impl<'p> PointStatement<'p> {
         }
         let mut new = old.project(&lookup.scan.columns)?;
         let old = self.foreign_keys.map(|_| new.clone());
-        values.into_iter().for_each(|(column, value)| new[column] = value);
+        for (column, value) in values {
+            std::mem::swap(&mut new[*column], value);
+        }
         rules.complete_row(&mut new, context)?;
         let write = self.encode(location, context, |out| rules.layout.encode(&new, out))?;
         self.send_returning(&new, &write, RowLock::NoKeyUpdate, context, sink)?;
@@ -579,6 +583,19 @@ impl<'p> PointStatement<'p> {
 
 fn outcome(tag: CommandTag, writes: Vec<RowWrite>) -> ExecOutcome {
     ExecOutcome { tag, writes, orders: Vec::new(), locks: Default::default() }
+}
+
+/// Returns the position and the new value of each assigned column of the `old` row.
+fn eval_assignments(
+    assignments: &[(ColumnIndex, Expr)],
+    old: &RowRef<'_>,
+    context: &EvalContext<'_>,
+) -> SqlResult<Vec<(usize, Datum)>> {
+    let mut values = Vec::with_capacity(assignments.len());
+    for (column, value) in assignments {
+        values.push((usize::from(*column), value.eval(old, context)?));
+    }
+    Ok(values)
 }
 
 /// Returns the expressions of the projection at the top of `plan`, if any, and the plan beneath it.

@@ -134,7 +134,10 @@ impl<E: Engine> Session<E> {
         let ending = format!("INSERT INTO {} SELECT WHERE false", copy.target);
         let ending =
             self.plan(&ending, &[]).await.ok().filter(|ending| ending.procedural.is_some());
-        self.context.routines.copy.replace(ending.as_ref().map(|_| CopyEvents::default()));
+        self.context
+            .routines
+            .copy
+            .replace(ending.as_ref().map(|_| Box::new(CopyEvents::default())));
         let format = wire_format(&copy.format);
         let (direction, columns) = (CopyDirection::In, copy.columns.len());
         backend::copy_response(&mut self.client.out.bytes, direction, format, columns)?;

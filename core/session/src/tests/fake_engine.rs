@@ -217,10 +217,10 @@ impl Engine for FakeEngine {
         }
     }
 
-    fn begin(&self) -> Transaction {
+    fn begin(&self) -> Rc<Transaction> {
         *self.before.borrow_mut() = Some(self.db.borrow().clone());
         let id = TransactionId { instance: InstanceId(1), number: 1 };
-        Transaction::begin(id, 0)
+        Rc::new(Transaction::begin(id, 0))
     }
 
     fn try_commit(&self, _: &Transaction) -> FastPathResult {

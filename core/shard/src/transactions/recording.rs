@@ -82,7 +82,7 @@ impl Transactions {
 
     /// Records the `orders` of the first of `writes`, which the statement of `progress` is about to
     /// buffer. Their memory is reserved together with that of the writes.
-    #[inline]
+    #[inline(always)]
     pub fn record_orders(
         &mut self,
         progress: &TransactionProgress,

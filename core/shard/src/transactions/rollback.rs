@@ -78,7 +78,7 @@ impl Transactions {
             // Release by `completed_statements`, because a retained statement after
             // `last_statement` may have locked rows on this leader without writing any.
             self.locks.release_above(progress.id, progress.completed_statements);
-            self.table_locks.release_rolled_back(progress);
+            self.table_locks.release_rolled_back(&progress);
             open.table_uses.roll_back(progress);
             if open.is_read_committed {
                 let had_global_snapshot = open.has_global_snapshot();
@@ -122,6 +122,7 @@ impl Transactions {
     }
 
     /// Returns whether [`Transactions::continue_rollback`] has work to do.
+    #[inline(always)]
     pub fn has_unfinished_rollback(&self, id: TransactionId) -> bool {
         self.open.get(&id).is_some_and(|open| open.rollback_target.is_some())
     }

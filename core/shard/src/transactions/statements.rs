@@ -40,6 +40,7 @@ impl OpenTransaction {
 
     /// Checks that the snapshot has all rows of the transaction's tables, of which the newest has
     /// the generation `newest_table`.
+    #[inline(always)]
     fn check_tables(&self, shard: &ShardReplica, newest_table: u64) -> SqlResult<()> {
         // For a pinned snapshot, it does not matter whether this replica set has had later writes.
         // Another one may have had some that precede the table change and are not in the snapshot.
@@ -143,7 +144,7 @@ impl Transactions {
             open.table_uses.roll_back(*progress);
         }
         open.attempt = progress.attempt;
-        self.table_locks.release_rolled_back(*progress);
+        self.table_locks.release_rolled_back(progress);
         (open.last_contact, open.unanswered) = (now, 0);
         open.is_read_committed = progress.is_read_committed;
         open.continue_at(shard, &self.locks, progress)?;

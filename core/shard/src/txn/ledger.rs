@@ -697,7 +697,7 @@ impl Ledger {
     pub fn changed_since(&self, changes: u64, is_used: impl Fn(BucketId) -> bool) -> bool {
         let count = (self.changes - changes) as usize;
         count > self.changed.len()
-            || self.changed.iter().rev().take(count).any(|bucket| is_used(*bucket))
+            || count > 0 && self.changed.iter().rev().take(count).any(|bucket| is_used(*bucket))
     }
 
     // Undo

@@ -111,6 +111,12 @@ impl CommitFreezes {
         let is_active = move |freeze: &&Freeze| freeze.until > now;
         self.by_transaction.values().filter(is_active).map(|freeze| &freeze.coverage)
     }
+
+    /// Returns whether any freeze is [active](Self::active).
+    #[inline(always)]
+    pub fn has_active(&self, now: Mono) -> bool {
+        !self.by_transaction.is_empty() && self.active(now).next().is_some()
+    }
 }
 
 /// A temporary block on the commits that a global snapshot covers.
