@@ -53,6 +53,7 @@ fn run_world<'a>(plan: &'a Plan, recorder: Option<Recorder<'a>>, sought: &[Check
     let planted = plan.canaries.iter().filter_map(|name| Canary::by_name(name)).collect();
     let buggify = plan.has(Feature::Buggify).then(|| Rng::from_u64(plan.seed).fork("buggify"));
     probe::begin_run(planted, buggify);
+    basalt_core::types::interned::reset();
     // The replay command is needed only if a panic aborts the process.
     let by_seed =
         if cfg!(panic = "abort") { crate::failure_report::seed_command(plan) } else { None };

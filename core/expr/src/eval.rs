@@ -143,6 +143,7 @@ impl Expr {
                 Ok(element(&array, &at))
             }
             Expr::Row { fields, ty } => {
+                let _kept = ty.try_shape()?;
                 let values = fields.iter().map(|field| field.eval(row, context));
                 let record = Datum::Record(Record::new(*ty, values.collect::<SqlResult<_>>()?));
                 step_budget::check_size(&record)?;

@@ -39,6 +39,7 @@ pub fn prepare(
     context: BindContext<'_>,
     params: Vec<SqlType>,
 ) -> SqlResult<Prepared> {
+    params.iter().try_for_each(|ty| ty.check_defined())?;
     let plan = |reasons: ProceduralReasons| prepare_with(stmt, source, context, &params, &reasons);
     let mut prepared = plan(ProceduralReasons::default())?;
     let lazy_ctes = prepared.partly_read_locking_ctes();

@@ -52,6 +52,8 @@ const BLOCK_VALUES: u64 = 32;
 #[derive(Debug, Default)]
 pub struct Sequences {
     open: BTreeMap<TableId, CachedSequence>,
+    /// The length of `open` at which dropped sequences are removed from it.
+    prune_at: usize,
     /// Sequences whose state must be logged before any of their new values reaches a client.
     unlogged: BTreeMap<TableId, PendingRecord>,
     /// The number of times that any sequence has been read or changed.
@@ -180,6 +182,11 @@ pub struct SequenceRef<'a> {
 }
 
 impl Sequences {
+    /// Returns the number of sequences whose state is cached.
+    pub fn cached_count(&self) -> usize {
+        self.open.len()
+    }
+
     /// Returns the cached state of a sequence, reloading it from the store if it is missing or
     /// stale.
     fn open(&mut self, sequence: SequenceRef<'_>) -> SqlResult<&mut CachedSequence> {
@@ -210,6 +217,10 @@ impl Sequences {
                 last_use: 0,
                 previous_use: 0,
             };
+            if self.open.len() >= self.prune_at {
+                self.open.retain(|id, _| shard.store.generation(*id).is_some());
+                self.prune_at = 2 * self.open.len() + 16;
+            }
             self.open.insert(table.id, open);
         }
         let open = self.open.get_mut(&table.id).expect("the sequence was cached above");

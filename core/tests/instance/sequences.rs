@@ -134,3 +134,17 @@ fn a_cache_stops_at_the_limit_of_its_sequence() {
     expect_keys(&mut world, at, CONN, 1..=3);
     world.expect(at, CONN, &[("insert into t (n) values (0)", "2200H")]);
 }
+
+#[test]
+fn dropped_sequences_leave_the_cache_of_their_leader() {
+    let mut world = three_instances();
+    world.connect(0, CONN);
+    for _ in 0..50 {
+        assert!(world.returns(0, CONN, "create sequence s", "CREATE SEQUENCE"));
+        assert_eq!(nextval(&mut world, 0, CONN), "1");
+        assert!(world.returns(0, CONN, "drop sequence s", "DROP SEQUENCE"));
+    }
+    let states = world.nodes.iter().map(|node| node.instance.as_ref().unwrap().state().borrow());
+    let cached: usize = states.map(|state| state.query.sequences.borrow().cached_count()).sum();
+    assert!((1..25).contains(&cached), "{cached} sequences are cached");
+}

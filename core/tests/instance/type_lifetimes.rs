@@ -13,7 +13,7 @@ const CHURN: &str = "create procedure churn() language plpgsql as $$ begin
     for n in 1..150 loop
         execute format('create type e%s as enum (''v%1$s'')', n);
         execute format('create view t%s as select ''v%1$s''::e%1$s as c%1$s', n);
-        execute format('select to_json(t), array_agg(t) over () from t%s t', n);
+        execute format('select to_json(t), row(t.*, 1), array_agg(t) over () from t%s t', n);
         execute format('drop type e%s cascade', n);
     end loop; end $$";
 
@@ -75,14 +75,20 @@ fn types_in_use_survive_the_freeing_of_others() {
 fn value_of_a_variable_outlives_its_table() {
     let mut world = world();
     let block = "do $$ declare r record; begin
-        create view v as select 1 as a, 'x'::text as b;
         execute 'select v from v' into r;
         r := r.v;
-        drop view v;
-        call churn(); call churn();
+        drop view v; commit;
+        call churn(); commit; call churn(); commit; call churn();
         raise exception 'found % in %', r.b, r;
         end $$";
-    expect(&mut world, ANN, &[(block, "found x in (1,x)")]);
+    expect(
+        &mut world,
+        ANN,
+        &[
+            ("create view v as select 1 as a, 'x'::text as b", "CREATE VIEW"),
+            (block, "found x in (1,x)"),
+        ],
+    );
 }
 
 #[test]

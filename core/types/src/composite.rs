@@ -15,10 +15,10 @@ use std::sync::Arc;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::encode::Wire;
-use basalt_base::{SqlError, SqlResult, SqlState, wire_struct};
+use basalt_base::{SqlError, SqlResult, SqlState, TableId, wire_struct};
 use basalt_fiber::preemption::{Charging, retain};
 
-use crate::interned::{DROPPED_NAME, Definition, Handle};
+use crate::interned::{DROPPED_NAME, Definition, Handle, count_of};
 use crate::sql_type::{DefinitionId, SqlType, TypeInfo};
 
 /// The difference between the OID of a relation, which its row type shares, and the OID of the
@@ -158,15 +158,18 @@ impl Size {
 /// The maximum nesting depth of composite types.
 pub const DEPTH_MAX: usize = 16;
 const NESTED_FIELDS_MAX: usize = 20_000;
-/// The maximum total number of fields in a thread's anonymous types, which are never freed.
+/// The number of definitions of one owner above which anonymous types get none, because an owner's
+/// definitions are searched linearly.
+const OWNED_ANONYMOUS_MAX: usize = 64;
+/// The maximum total number of fields in a thread's anonymous types that have no owner.
 const ANONYMOUS_FIELDS_MAX: usize = 1 << 20;
 
-/// A definition with the [definitions](SqlType::definition_id) of its fields' types, which can be
-/// altered and still compare equal.
+/// A definition whose fields' types are replaced by their [definitions](SqlType::definition_id),
+/// because a type can be altered and still compare equal.
 type AnonymousKey = (CompositeDef, Vec<DefinitionId>);
 
 thread_local! {
-    /// An index of the anonymous types, which all have the same OID.
+    /// An index of the anonymous types that have no owner, and are never freed.
     static ANONYMOUS: RefCell<BTreeMap<AnonymousKey, Handle>> =
         const { RefCell::new(BTreeMap::new()) };
     static ANONYMOUS_FIELDS: Cell<usize> = const { Cell::new(0) };
@@ -179,20 +182,44 @@ fn field_definitions(def: &CompositeDef) -> impl Iterator<Item = DefinitionId> {
 }
 
 fn anonymous_key(def: &CompositeDef) -> AnonymousKey {
-    (def.clone(), field_definitions(def).collect())
+    let untyped = |field: &CompositeField| CompositeField { ty: SqlType::Unknown, ..field.clone() };
+    let fields = Arc::new(def.fields.iter().map(untyped).collect());
+    (CompositeDef { fields, ..def.clone() }, field_definitions(def).collect())
+}
+
+/// Returns the OID with whose definitions `def` may be freed. For an anonymous type, that is the
+/// newest user-defined type among its fields, because no valid plan needs it afterwards.
+fn owner_of(def: &CompositeDef) -> Option<u32> {
+    if def.relation_oid != 0 {
+        return Some(def.oid);
+    }
+    let owners = def.fields.iter().filter_map(|field| Some(field.ty.handle()?.owner));
+    owners.max().filter(|oid| *oid >= TableId::FIRST_USER.0)
 }
 
 fn find_interned(def: &CompositeDef) -> Option<CompositeType> {
     let is_anonymous = def.relation_oid == 0;
-    let handle = if is_anonymous {
-        ANONYMOUS.with_borrow(|all| all.get(&anonymous_key(def)).copied())
-    } else {
-        Handle::find(def.oid, |known| {
-            matches!(known, Definition::Composite(known)
-                if known.def == *def && field_definitions(known).eq(field_definitions(def)))
-        })
+    let is_same = |known: &Definition| {
+        matches!(known, Definition::Composite(known)
+            if known.def == *def && field_definitions(known).eq(field_definitions(def)))
     };
+    let mut handle = owner_of(def).and_then(|owner| Handle::find(owner, is_same));
+    if is_anonymous && handle.is_none() {
+        handle = ANONYMOUS.with_borrow(|all| all.get(&anonymous_key(def)).copied());
+    }
     Some(CompositeType { handle: handle?, is_anonymous })
+}
+
+/// Returns the owner for a new definition, or `None` if it must be kept for good.
+fn owner_with_room(def: &CompositeDef) -> Option<u32> {
+    let has_room = |owner: &u32| def.relation_oid != 0 || count_of(*owner) < OWNED_ANONYMOUS_MAX;
+    owner_of(def).filter(has_room)
+}
+
+/// Implements [`reset`](crate::interned::reset) for the anonymous types.
+pub(crate) fn forget_anonymous() {
+    ANONYMOUS.take();
+    ANONYMOUS_FIELDS.set(0);
 }
 
 /// Runs `decode` one nesting level deeper. Returns `None` instead if the input is nested more deeply
@@ -223,9 +250,10 @@ impl CompositeType {
         if let Some(known) = find_interned(&def) {
             return known;
         }
-        let key = (def.relation_oid == 0).then(|| anonymous_key(&def));
-        let (is_anonymous, size) = (key.is_some(), Size::of(&def.fields));
-        let handle = Handle::add(Definition::Composite(Arc::new(CompositeShape { def, size })));
+        let (owner, is_anonymous) = (owner_with_room(&def), def.relation_oid == 0);
+        let key = owner.is_none().then(|| anonymous_key(&def));
+        let shape = CompositeShape { size: Size::of(&def.fields), def };
+        let handle = Handle::add(owner.unwrap_or(0), Definition::Composite(Arc::new(shape)));
         if let Some(key) = key {
             ANONYMOUS.with_borrow_mut(|all| all.insert(key, handle));
         }
@@ -242,7 +270,8 @@ impl CompositeType {
             return Ok(known);
         }
         def.check_size()?;
-        let total = ANONYMOUS_FIELDS.get() + def.fields.len() + 1;
+        let kept = if owner_with_room(&def).is_some() { 0 } else { def.fields.len() + 1 };
+        let total = ANONYMOUS_FIELDS.get() + kept;
         if total > ANONYMOUS_FIELDS_MAX {
             return Err(SqlError::new(SqlState::ProgramLimitExceeded, "too many record types"));
         }
@@ -289,7 +318,7 @@ impl CompositeType {
 
     #[inline]
     fn find_shape(self) -> Option<Arc<CompositeShape>> {
-        self.handle.with(|definition| match definition? {
+        self.handle.with(!self.is_anonymous, |definition| match definition? {
             Definition::Composite(shape) => Some(shape.clone()),
             Definition::Enum(_) => None,
         })
@@ -297,7 +326,7 @@ impl CompositeType {
 
     #[cold]
     fn dropped_shape(self) -> Arc<CompositeShape> {
-        let (oid, name) = (self.oid(), DROPPED_NAME.into());
+        let (oid, name) = (self.handle.owner, DROPPED_NAME.into());
         let empty = CompositeDef::anonymous(Vec::new());
         let def = CompositeDef { oid, array_oid: oid, relation_oid: oid, name, ..empty };
         Arc::new(CompositeShape { def, size: Size::of(&[]) })
@@ -305,11 +334,11 @@ impl CompositeType {
 
     #[inline]
     pub fn oid(self) -> u32 {
-        self.handle.oid
+        if self.is_anonymous { SqlType::Record.info().oid } else { self.handle.owner }
     }
 
-    pub(crate) fn slot(self) -> u32 {
-        self.handle.slot
+    pub(crate) fn handle(self) -> Handle {
+        self.handle
     }
 
     /// Returns the OID of the `pg_class` entry that describes the fields, or 0 if it is anonymous.
@@ -411,6 +440,9 @@ impl Wire for CompositeType {
         };
         if def.field_ids.len() != def.fields.len() || !def.field_ids.is_sorted_by(|a, b| a < b) {
             return r.invalid("invalid field IDs in composite type");
+        }
+        if def.array_oid == def.oid && def.name == DROPPED_NAME {
+            return Ok(CompositeType { handle: Handle::dropped(def.oid), is_anonymous: false });
         }
         // The row type of a table is identified by that table.
         let (oid, relation_oid) = (r.relocate(def.oid), r.relocate(def.relation_oid));

@@ -88,36 +88,36 @@ impl EnumType {
         let is_same =
             |known: &Definition| matches!(known, Definition::Enum(known) if **known == def);
         let known = Handle::find(def.oid, is_same);
-        EnumType(known.unwrap_or_else(|| Handle::add(Definition::Enum(Arc::new(def)))))
+        EnumType(known.unwrap_or_else(|| Handle::add(def.oid, Definition::Enum(Arc::new(def)))))
     }
 
     #[inline]
     pub fn oid(self) -> u32 {
-        self.0.oid
+        self.0.owner
     }
 
-    pub(crate) fn slot(self) -> u32 {
-        self.0.slot
+    pub(crate) fn handle(self) -> Handle {
+        self.0
     }
 
     /// Returns the definition. That of a type that has been dropped may have no labels.
     pub fn def(self) -> Arc<EnumDef> {
-        self.read(Arc::clone).unwrap_or_else(|_| {
+        self.with_def(Arc::clone).unwrap_or_else(|_| {
             let (oid, name) = (self.oid(), DROPPED_NAME.into());
             Arc::new(EnumDef { oid, array_oid: oid, name, labels: Vec::new() })
         })
     }
 
     #[inline]
-    fn read<T>(self, read: impl FnOnce(&Arc<EnumDef>) -> T) -> SqlResult<T> {
-        self.0.with(|definition| match definition {
+    pub(crate) fn with_def<T>(self, read: impl FnOnce(&Arc<EnumDef>) -> T) -> SqlResult<T> {
+        self.0.with(true, |definition| match definition {
             Some(Definition::Enum(def)) => Ok(read(def)),
             _ => Err(self.0.dropped_error()),
         })
     }
 
     pub fn info(self) -> TypeInfo {
-        let array_oid = self.read(|def| def.array_oid).unwrap_or(self.oid());
+        let array_oid = self.with_def(|def| def.array_oid).unwrap_or(self.oid());
         TypeInfo { oid: self.oid(), len: 4, category: 'E', preferred: false, array_oid }
     }
 
@@ -133,7 +133,8 @@ impl EnumType {
 
     /// Returns the value with the given label. Errors: 22P02 if there is no such label.
     pub fn value_by_label(self, label: &str) -> SqlResult<Datum> {
-        let found = self.read(|def| def.labels.iter().find(|of| &*of.name == label).map(value))?;
+        let found =
+            self.with_def(|def| def.labels.iter().find(|of| &*of.name == label).map(value))?;
         found.ok_or_else(|| {
             let name = SqlType::Enum(self).sql_name();
             let message = format!("invalid input value for enum {name}: \"{label}\"");
@@ -143,7 +144,7 @@ impl EnumType {
 
     /// Returns the value stored as `position`. Errors: XX001 if no label has that position.
     pub fn value_by_position(self, position: u32) -> SqlResult<Datum> {
-        let found = self.read(|def| {
+        let found = self.with_def(|def| {
             let at = def.labels.binary_search_by_key(&position, |label| label.position).ok()?;
             Some(value(&def.labels[at]))
         })?;
@@ -199,6 +200,9 @@ impl Wire for EnumType {
         let def = EnumDef::read(r)?;
         if !def.labels.is_sorted_by(|a, b| a.position < b.position) {
             return r.invalid("enum labels are out of order");
+        }
+        if def.array_oid == def.oid && def.name == DROPPED_NAME {
+            return Ok(EnumType(Handle::dropped(def.oid)));
         }
         Ok(EnumType::intern(def))
     }

@@ -10,8 +10,10 @@
 //!   decode rows long after the catalog has moved on.
 //! - A [`Record`](crate::Record) keeps its own definition.
 //!
-//! An OID that has never been pinned is never freed. That applies to anonymous row types and to
-//! the row types of system views.
+//! The OID with which a definition is freed is its *owner*: the type's own, or for an anonymous row
+//! type that of a field's type. An OID that has never been pinned is never freed. That applies to
+//! the row types of system views, and to anonymous row types whose fields are all built in. The
+//! earlier versions of an altered type are freed when it is dropped.
 //!
 //! A handle can outlive its definition only if the type has been dropped, for example as the
 //! parameter type of a prepared statement. It keeps its OID, and an attempt to read a value of the
@@ -44,11 +46,8 @@ pub(crate) enum Definition {
 }
 
 impl Definition {
-    fn oid(&self) -> u32 {
-        match self {
-            Definition::Enum(def) => def.oid,
-            Definition::Composite(shape) => shape.oid,
-        }
+    fn is_anonymous(&self) -> bool {
+        matches!(self, Definition::Composite(shape) if shape.relation_oid == 0)
     }
 
     fn is_shared(&self) -> bool {
@@ -62,36 +61,46 @@ impl Definition {
 /// A reference to a [`Definition`] that does not keep it alive.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Handle {
-    pub(crate) oid: u32,
+    pub(crate) owner: u32,
     pub(crate) slot: u32,
 }
 
 impl Handle {
-    /// Returns the definition of `oid` that satisfies `is_wanted`, if it has been interned.
-    pub(crate) fn find(oid: u32, is_wanted: impl Fn(&Definition) -> bool) -> Option<Handle> {
-        let slot = TABLE.with_borrow(|table| {
-            let mut slots = table.objects.get(&oid)?.slots.iter().rev().copied();
-            slots.find(|slot| table.slots[*slot as usize].as_ref().is_some_and(&is_wanted))
-        })?;
-        TABLE.with_borrow_mut(|table| table.object_in_use(oid).unpinned_since = None);
-        Some(Handle { oid, slot })
+    /// Returns the definition of `owner` that satisfies `is_wanted`, if it has been interned.
+    pub(crate) fn find(owner: u32, is_wanted: impl Fn(&Definition) -> bool) -> Option<Handle> {
+        let slot = TABLE.with_borrow(|table| table.find(owner, is_wanted).map(|(slot, _)| slot))?;
+        TABLE
+            .with_borrow_mut(|table| table.objects.entry(owner).or_default().unpinned_since = None);
+        Some(Handle { owner, slot })
     }
 
     /// Adds a definition to the table.
-    pub(crate) fn add(definition: Definition) -> Handle {
-        TABLE.with_borrow_mut(|table| table.add(definition))
+    pub(crate) fn add(owner: u32, definition: Definition) -> Handle {
+        TABLE.with_borrow_mut(|table| table.add(owner, definition))
     }
 
-    /// Calls `read` with the definition, or with `None` if it has been freed. `read` must not
-    /// intern anything, and must not yield.
+    /// Returns a handle for a type whose definition has been freed.
+    pub(crate) fn dropped(owner: u32) -> Handle {
+        Handle { owner, slot: u32::MAX }
+    }
+
+    /// Calls `read` with the definition, or with `None` if it has been freed. A type that
+    /// `is_named` may have been interned again since, and then has its newest definition. `read`
+    /// must not intern anything, and must not yield.
     #[inline]
-    pub(crate) fn with<T>(self, read: impl FnOnce(Option<&Definition>) -> T) -> T {
-        TABLE.with_borrow(|table| read(table.get(self)))
+    pub(crate) fn with<T>(self, is_named: bool, read: impl FnOnce(Option<&Definition>) -> T) -> T {
+        TABLE.with_borrow(|table| {
+            read(match table.slots.get(self.slot as usize) {
+                Some(Some((owner, definition))) if *owner == self.owner => Some(definition),
+                _ if is_named => table.newest(self.owner),
+                _ => None,
+            })
+        })
     }
 
     /// Returns the error for a value of a type whose definition has been freed.
     pub(crate) fn dropped_error(self) -> SqlError {
-        let message = format!("type with OID {} does not exist", self.oid);
+        let message = format!("type with OID {} does not exist", self.owner);
         SqlError::new(SqlState::UndefinedObject, message)
     }
 }
@@ -100,7 +109,8 @@ impl Handle {
 pub(crate) const DROPPED_NAME: &str = "???";
 
 struct Table {
-    slots: Vec<Option<Definition>>,
+    /// The definitions, each with its owner.
+    slots: Vec<Option<(u32, Definition)>>,
     free_slots: Vec<u32>,
     /// The types and relations that are pinned or have definitions, by OID.
     objects: BTreeMap<u32, Object>,
@@ -112,9 +122,9 @@ struct Table {
 
 #[derive(Default)]
 struct Object {
-    /// The slots of all its versions, oldest first.
+    /// The slots of the definitions that it owns, oldest first.
     slots: Vec<u32>,
-    /// `None` if the object has been used without a pin, and must be kept until it has had one.
+    /// `None` if the object has never been pinned, and must be kept until it has been.
     pin: Option<Weak<u32>>,
     /// The value of `additions` when the object was first found without a pin.
     unpinned_since: Option<u64>,
@@ -126,37 +136,34 @@ impl Table {
         Table { slots: Vec::new(), free_slots: Vec::new(), objects, additions: 0, cursor: 0 }
     }
 
-    #[inline]
-    fn get(&self, handle: Handle) -> Option<&Definition> {
-        match self.slots.get(handle.slot as usize) {
-            Some(Some(definition)) if definition.oid() == handle.oid => Some(definition),
-            _ => self.newest(handle.oid),
-        }
+    /// Returns the newest definition of `owner` that satisfies `is_wanted`, with its slot.
+    fn find(
+        &self,
+        owner: u32,
+        is_wanted: impl Fn(&Definition) -> bool,
+    ) -> Option<(u32, &Definition)> {
+        self.objects.get(&owner)?.slots.iter().rev().find_map(|slot| {
+            let (_, definition) = self.slots[*slot as usize].as_ref()?;
+            is_wanted(definition).then_some((*slot, definition))
+        })
     }
 
-    /// Returns the newest definition of `oid`, which may have been interned again after a handle
-    /// lost its own.
     #[cold]
     fn newest(&self, oid: u32) -> Option<&Definition> {
-        self.slots[*self.objects.get(&oid)?.slots.last()? as usize].as_ref()
+        self.find(oid, |definition| !definition.is_anonymous()).map(|(_, definition)| definition)
     }
 
-    fn object_in_use(&mut self, oid: u32) -> &mut Object {
-        let object = self.objects.entry(oid).or_default();
-        object.pin.take_if(|pin| pin.strong_count() == 0);
-        object
-    }
-
-    fn add(&mut self, definition: Definition) -> Handle {
+    fn add(&mut self, owner: u32, definition: Definition) -> Handle {
         self.free_some();
-        let oid = definition.oid();
         let slot = self.free_slots.pop().unwrap_or_else(|| {
             self.slots.push(None);
             u32::try_from(self.slots.len() - 1).expect("memory runs out long before the slots")
         });
-        self.slots[slot as usize] = Some(definition);
-        self.object_in_use(oid).slots.push(slot);
-        Handle { oid, slot }
+        self.slots[slot as usize] = Some((owner, definition));
+        let object = self.objects.entry(owner).or_default();
+        object.slots.push(slot);
+        object.unpinned_since = None;
+        Handle { owner, slot }
     }
 
     fn pin(&mut self, oid: u32) -> Arc<u32> {
@@ -178,8 +185,9 @@ impl Table {
                 continue;
             };
             self.cursor = oid.wrapping_add(1);
-            let is_shared =
-                |slot: &u32| self.slots[*slot as usize].as_ref().is_some_and(Definition::is_shared);
+            let is_shared = |slot: &u32| {
+                self.slots[*slot as usize].as_ref().is_some_and(|(_, of)| of.is_shared())
+            };
             if object.pin.as_ref().is_none_or(|pin| pin.strong_count() > 0)
                 || object.slots.iter().any(is_shared)
             {
@@ -201,6 +209,18 @@ impl Table {
 /// Returns the number of definitions that the current thread holds.
 pub fn count() -> usize {
     TABLE.with_borrow(|table| table.slots.len() - table.free_slots.len())
+}
+
+/// Returns the number of definitions that `owner` has.
+pub(crate) fn count_of(owner: u32) -> usize {
+    TABLE.with_borrow(|table| table.objects.get(&owner).map_or(0, |object| object.slots.len()))
+}
+
+/// Forgets all definitions of the current thread, which must have no type or pin left. A simulation
+/// begins with this, so that earlier runs do not determine when definitions are freed.
+pub fn reset() {
+    TABLE.set(Table::new());
+    crate::composite::forget_anonymous();
 }
 
 /// A set of OIDs whose interned definitions are kept while the set or a copy of it exists. It is
@@ -311,6 +331,28 @@ mod tests {
         assert_eq!((ty.info().oid, &*SqlType::Enum(ty).name()), (OID, DROPPED_NAME));
         mood(OID);
         assert!(ty.value_by_label("ok").is_ok(), "the handle finds the type again");
+    }
+
+    #[test]
+    fn anonymous_type_is_freed_with_the_type_of_a_field() {
+        let row_of = |ty| {
+            let fields = vec![CompositeField { name: "a".into(), ty, typmod: -1 }];
+            SqlType::Composite(CompositeType::anonymous(fields).unwrap())
+        };
+        let pins = pinned(OID);
+        let (plain, nested) = (row_of(SqlType::Int4), row_of(row_of(SqlType::Enum(mood(OID)))));
+        create_and_drop_many_types();
+        assert!(nested.check_defined().is_ok() && nested.info().oid == plain.info().oid);
+        drop(pins);
+        create_and_drop_many_types();
+        assert!(plain.check_defined().is_ok() && nested.check_defined().is_err());
+        let mut w = Writer::new();
+        nested.write(&mut w);
+        let decoded = SqlType::read(&mut Reader::new(w.into_bytes(), "type")).unwrap();
+        assert!(
+            decoded.check_defined().is_err(),
+            "another instance must not see a row of no fields"
+        );
     }
 
     #[test]

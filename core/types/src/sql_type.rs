@@ -13,6 +13,7 @@ use basalt_base::encode::Wire;
 use super::collation::CollatedType;
 use super::composite::CompositeType;
 use super::enum_type::EnumType;
+use super::interned::Handle;
 use super::quote_identifier;
 
 /// The `pg_type` properties of a type.
@@ -563,13 +564,34 @@ impl SqlType {
 
     /// Returns the identity of the type together with its definition.
     pub fn definition_id(self) -> DefinitionId {
-        let address = match self {
-            SqlType::Enum(ty) | SqlType::EnumArray(ty) => ty.slot() as usize,
-            SqlType::Composite(ty) | SqlType::CompositeArray(ty) => ty.slot() as usize,
-            SqlType::Collated(ty) => std::ptr::from_ref(ty.info()).addr(),
-            _ => 0,
+        let (oid, address) = match (self.handle(), self) {
+            (Some(handle), _) => (handle.owner, handle.slot as usize),
+            (None, SqlType::Collated(ty)) => (0, std::ptr::from_ref(ty.info()).addr()),
+            (None, _) => (0, 0),
         };
-        DefinitionId { tag: self.tag(), oid: self.info().oid, address }
+        DefinitionId { tag: self.tag(), oid, address }
+    }
+
+    pub(crate) fn handle(self) -> Option<Handle> {
+        match self {
+            SqlType::Enum(ty) | SqlType::EnumArray(ty) => Some(ty.handle()),
+            SqlType::Composite(ty) | SqlType::CompositeArray(ty) => Some(ty.handle()),
+            _ => None,
+        }
+    }
+
+    /// Checks that the definitions of the type and of its fields have not been freed.
+    ///
+    /// # Errors
+    /// `42704`, which is possible only for a type that has been dropped.
+    pub fn check_defined(self) -> SqlResult<()> {
+        match self {
+            SqlType::Enum(ty) | SqlType::EnumArray(ty) => ty.with_def(|_| ()),
+            SqlType::Composite(ty) | SqlType::CompositeArray(ty) => {
+                ty.try_shape()?.fields.iter().try_for_each(|field| field.ty.check_defined())
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns whether this is an enum type or an array of one.
