@@ -12,7 +12,7 @@
 
 use std::collections::BTreeSet;
 
-use basalt_core::base::GroupId;
+use basalt_core::base::{CatalogVersion, GroupId};
 
 use crate::faults::{FaultArea, FaultKind};
 use crate::plan::Fault;
@@ -59,6 +59,8 @@ pub struct Disturbances {
     pub migrations: Vec<Period>,
     /// The first time at which a fault may have corrupted a file of a cold table, if any.
     pub cold_damage_ns: Option<u64>,
+    /// Each version of the catalog, with the time at which it was first seen, in order.
+    catalog_versions: Vec<(CatalogVersion, u64)>,
     /// The periods in which each fault was active, with the leader that it targeted.
     active_faults: Vec<(Period, Fault, Option<u16>)>,
     /// The periods in which each instance was not steady.
@@ -187,6 +189,18 @@ impl Disturbances {
             self.recent_instances.clear();
             self.forgotten_ns = now_ns;
         }
+    }
+
+    /// Records that an instance has the catalog `version` at `now_ns`.
+    pub fn record_catalog(&mut self, now_ns: u64, version: CatalogVersion) {
+        if self.catalog_versions.last().is_none_or(|(newest, _)| *newest < version) {
+            self.catalog_versions.push((version, now_ns));
+        }
+    }
+
+    /// Returns whether a change of the catalog was committed `during` a period.
+    pub fn has_catalog_changed(&self, during: Period) -> bool {
+        self.catalog_versions.iter().any(|(_, ns)| (during.from_ns..=during.until_ns).contains(ns))
     }
 
     /// Records that a bucket changes its owner or has none at `now_ns`.

@@ -373,11 +373,12 @@ impl ErrorCauses {
         let is_flushed = self.has_cold_tables
             && (error.contains("flushed") || error.contains("snapshot too old"));
         // A snapshot that was taken while any schema change was committing cannot outlive a
-        // conflict.
+        // conflict. The workers of subscriptions change the catalog without any client's request.
         let has_lost_snapshot = || {
             overlaps_write
                 && named_row(error).is_some()
-                && self.concurrent(request, GRACE_NS, faults).any(is_ddl)
+                && (self.concurrent(request, GRACE_NS, faults).any(is_ddl)
+                    || self.disturbances.has_catalog_changed(during))
         };
         let is_unfounded = match named_row(error) {
             Some(_) => !overlaps_write,
@@ -578,6 +579,20 @@ mod tests {
         assert!(!accepts(&calm, &[change(), failed(11, Op::BankRead, "57P03")]));
         assert!(!accepts(&calm, &[change(), failed(20, Op::BankRead, "40001")]));
         assert!(!accepts(&calm, &[failed(9, Op::BankRead, "40001"), change()]));
+    }
+
+    #[test]
+    fn reader_can_lose_its_snapshot_only_while_the_catalog_changes() {
+        let error = "40001 Key (id)=(1) of relation \"lists\" was changed";
+        let operations = [done(5, block(Step::Append(1))), failed(5, block(Step::ReadAll), error)];
+        let changed_at = |ns| {
+            let mut causes = ErrorCauses::default();
+            causes.disturbances.record_catalog(ns, basalt_core::base::CatalogVersion(2));
+            causes
+        };
+        assert!(accepts(&changed_at(5 * SECOND_NS + 1), &operations));
+        assert!(!accepts(&changed_at(4 * SECOND_NS), &operations));
+        assert!(!accepts(&changed_at(5 * SECOND_NS + 1), &operations[1..]), "nobody has written");
     }
 
     #[test]
