@@ -424,3 +424,26 @@ def test_server_cursor(connection):
         assert [n for (n,) in cursor] == list(range(1, 101))
         cursor.scroll(10, mode="absolute")
         assert cursor.fetchmany(2) == [(11,), (12,)]
+
+
+@pytest.mark.parametrize("binary", [False, True])
+def test_parameter_declared_with_a_user_defined_type(connection, binary):
+    connection.execute("CREATE TYPE shade AS ENUM ('dark'); CREATE TYPE spot AS (x int)")
+    connection.execute("CREATE TABLE spots (x int)")
+    # The binary format of a row has the number of fields, and each one's type, length and value.
+    row = b"".join(word.to_bytes(4, "big") for word in (1, 23, 4, 7)) if binary else b"(7)"
+
+    def to_json(type_name, value, is_binary=binary):
+        oid = connection.execute("SELECT %s::regtype::oid", (type_name,)).fetchone()[0]
+        query = b"SELECT to_json($1)"
+        result = connection.pgconn.exec_params(query, [value], [oid], [int(is_binary)])
+        return result.error_field(psycopg.pq.DiagnosticField.SQLSTATE) or result.get_value(0, 0)
+
+    try:
+        assert to_json("shade", b"dark") == b'"dark"'
+        assert to_json("shade", b"light") == b"22P02"
+        assert to_json("shade[]", b"{dark}", False) == b'["dark"]'
+        assert to_json("spot", row) == to_json("spots", row) == b'{"x":7}'
+        assert to_json("spots[]", b"{(7)}", False) == b'[{"x":7}]'
+    finally:
+        connection.execute("DROP TYPE shade, spot; DROP TABLE spots")

@@ -29,7 +29,7 @@ use basalt_types::Datum;
 
 use crate::engine::{BatchResult, BoundStatement, CommandCompletion, Engine, InterruptReason};
 use crate::execution::{self, Execution, RowDestination, complete};
-use crate::extended_query::{check_counts, fill_parameters, parameter_type};
+use crate::extended_query::{check_counts, fill_parameters};
 use crate::message_loop::{Session, execution};
 use crate::portal::Portal;
 use crate::result_rows::ResultFormats;
@@ -223,7 +223,7 @@ impl<E: Engine> Session<E> {
                         let declared = known.declared_params.iter().copied().map(Ok);
                         let range = query_text::only_statement(sql).ok().flatten();
                         range.is_some_and(|range| sql[range] == *known.text)
-                            && types.iter().map(parameter_type).eq(declared)
+                            && types.iter().map(|oid| self.parameter_type(oid)).eq(declared)
                     })
                 }
                 Ok(Message::Bind(bind)) if bound.is_none() => {

@@ -105,6 +105,11 @@ pub trait Engine: Authenticator + 'static {
     /// Returns the catalog version that the statements of `context` are currently prepared against.
     fn catalog_version(&self, context: &SessionContext) -> CatalogVersion;
 
+    /// Returns the enum, composite type or row type with this OID, or the array of one.
+    fn user_type(&self, _context: &SessionContext, _oid: u32) -> Option<SqlType> {
+        None
+    }
+
     /// Plans one statement. `types` holds the declared types of its leading parameters, with
     /// `Unknown` for unspecified ones. Implementations should cache plans, because this is called
     /// again whenever a plan becomes stale.

@@ -36,7 +36,8 @@ impl<E: Engine> Session<E> {
     pub(super) async fn parse(&mut self, name: &str, sql: &str, types: Oids<'_>) -> SqlResult<()> {
         self.client.shared.status.begin_query(sql, self.engine.wall());
         self.yield_if_needed(sql.len()).await?;
-        let types: Vec<SqlType> = types.iter().map(parameter_type).collect::<SqlResult<_>>()?;
+        let types: Vec<SqlType> =
+            types.iter().map(|oid| self.parameter_type(oid)).collect::<SqlResult<_>>()?;
         if name.is_empty() {
             self.statements().remove("");
         }
@@ -72,6 +73,20 @@ impl<E: Engine> Session<E> {
         }
         backend::parse_complete(&mut self.client.out.bytes);
         Ok(())
+    }
+
+    /// Returns the type for a parameter OID that the client has declared. A domain, or a type that
+    /// this instance does not know yet, is inferred from the parameter's context instead.
+    pub(super) fn parameter_type(&self, oid: u32) -> SqlResult<SqlType> {
+        if oid == 0 {
+            return Ok(SqlType::Unknown);
+        }
+        if oid >= TableId::FIRST_USER.0 {
+            return Ok(self.engine.user_type(&self.context, oid).unwrap_or(SqlType::Unknown));
+        }
+        SqlType::from_oid(oid).ok_or_else(|| {
+            SqlError::unsupported(format_args!("a parameter of the type with OID {oid}"))
+        })
     }
 
     pub(super) async fn bind(&mut self, bind: &Bind<'_>) -> SqlResult<()> {
@@ -467,17 +482,6 @@ impl<E: Engine> Session<E> {
         self.client.begin_preamble();
         backend::close_complete(&mut self.client.out.bytes);
     }
-}
-
-/// Returns the type for a parameter OID declared by the client. User-defined types are treated as
-/// unknown and inferred from the parameter's context.
-pub(super) fn parameter_type(oid: u32) -> SqlResult<SqlType> {
-    if oid == 0 || oid >= TableId::FIRST_USER.0 {
-        return Ok(SqlType::Unknown);
-    }
-    SqlType::from_oid(oid).ok_or_else(|| {
-        SqlError::unsupported(format_args!("a parameter of the type with OID {oid}"))
-    })
 }
 
 /// Fails with SQLSTATE 08P01 if the number of parameters or result formats in `Bind` does not match

@@ -39,6 +39,7 @@ use basalt_session::{
     Role, SessionContext, SessionDatabase, Transaction,
 };
 use basalt_types::SqlType;
+use basalt_types::composite::ROW_ARRAY_OID_OFFSET;
 use basalt_types::function_def::FunctionVolatility;
 use basalt_types::lock_tag::TableLockMode;
 
@@ -231,6 +232,22 @@ impl Engine for InstanceEngine {
         let state = self.instance.borrow();
         let ring = RingView::new(state.replicas.ring.as_ref(), context.transaction.as_deref());
         ring.map_or(CatalogVersion(0), |ring| ring.catalog.version)
+    }
+
+    fn user_type(&self, context: &SessionContext, oid: u32) -> Option<SqlType> {
+        let state = self.instance.borrow();
+        let ring =
+            RingView::new(state.replicas.ring.as_ref(), context.transaction.as_deref()).ok()?;
+        let objects = ring.catalog.databases.objects(context.database);
+        let element = match objects.types.by_oid(oid) {
+            Some(def) if def.domain().is_some() || def.collation().is_some() => return None,
+            Some(def) => def.ty(),
+            None => {
+                let relation = oid.checked_sub(ROW_ARRAY_OID_OFFSET).unwrap_or(oid);
+                SqlType::Composite(objects.tables.get(basalt_base::TableId(relation))?.row_type())
+            }
+        };
+        if element.info().oid == oid { Some(element) } else { element.array() }
     }
 
     fn with_canonical_literals(
