@@ -210,7 +210,7 @@ fn find_interned(def: &CompositeDef) -> Option<CompositeType> {
     Some(CompositeType { handle: handle?, is_anonymous })
 }
 
-/// Returns the owner for a new definition, or `None` if it must be kept for good.
+/// Returns the owner for a new definition, or `None` if it is never to be freed.
 fn owner_with_room(def: &CompositeDef) -> Option<u32> {
     let has_room = |owner: &u32| def.relation_oid != 0 || count_of(*owner) < OWNED_ANONYMOUS_MAX;
     owner_of(def).filter(has_room)
