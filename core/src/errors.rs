@@ -3,12 +3,9 @@
 use basalt_base::limits::FORWARDED_BYTES_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_session::Outcome;
+pub use basalt_session::retry::not_retried;
+pub use basalt_session::starting;
 pub use basalt_shard::transactions::no_leader;
-
-/// Returns the `57P03` error for an instance that has no catalog yet.
-pub fn starting() -> SqlError {
-    SqlError::new(SqlState::CannotConnectNow, "the instance is starting up")
-}
 
 /// Returns the `08007` error for a request that was sent but may or may not have been executed.
 pub fn outcome_unknown() -> SqlError {
@@ -28,17 +25,6 @@ pub fn not_restarted() -> SqlError {
     SqlError::new(SqlState::SerializationFailure, message)
         .with_detail("The leader, a table's definition or the owner of a bucket has changed.")
         .with_hint("Retry the transaction.")
-}
-
-/// Returns the `40001` error for a statement that would have to run again, but has or may have had
-/// an effect that cannot be undone.
-pub fn not_retried() -> SqlError {
-    SqlError::new(SqlState::SerializationFailure, "could not retry a statement with side effects")
-        .with_detail(
-            "The statement changed no rows, but its calls of setval, advisory lock or signal \
-             functions may have taken effect.",
-        )
-        .with_hint("Call such functions in a statement of their own.")
 }
 
 /// Fails with `54000` if an `encoded` change of the ring does not fit in a message. Such an entry

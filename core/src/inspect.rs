@@ -126,7 +126,7 @@ impl State {
                 let is_restoring = ring.is_some_and(|ring| ring.state.slots.restore.is_some());
                 match self
                     .not_ready_reason()
-                    .or_else(|| self.plugins.awaited_plugin(&self.env, &self.replicas))
+                    .or_else(|| self.plugins.awaited_service(&ring?.state.catalog.plugins))
                     .or_else(|| is_restoring.then(|| "the restore to finish".to_owned()))
                 {
                     None => serde_json::json!({ "live": live, "ready": true }),
@@ -221,7 +221,7 @@ impl State {
             slow_statements: self.monitor.statements.slow_statements,
             lock_waiters: self.monitor.wait_events.lock_waiters() as u64,
             errors: sessions.errors,
-            failing_subscriptions: self.logical.failing_subscriptions() as u64,
+            failing_subscriptions: self.logical.subscriptions.borrow().failing_count() as u64,
             transactions: self.transactions.count() as u64,
             locked_rows: self.transactions.locks.count() as u64,
             rows_examined: self.replicas.shard.as_ref().map_or(0, |shard| shard.load.examined()),

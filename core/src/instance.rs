@@ -16,15 +16,17 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use basalt_base::SqlError;
+use basalt_plugin_abi::protocol::{decode, encode};
 use basalt_runtime::{
-    DiskError, Effect, Effects, Event, Executor, Inspect, Lane, Mono, Now, PeerAddr, Rng,
-    StopReason, TurnWork,
+    DiskError, Effect, Effects, Event, Executor, Inspect, Lane, Mono, Now, PeerAddr,
+    PluginExchange, Rng, StopReason, TurnWork,
 };
 use basalt_session::audit::AuditLog;
 use basalt_storage::wal::{Wal, WalEvent};
 use uuid::Uuid;
 
 use crate::config::Config;
+use crate::engine::{plugins, subscriptions};
 use crate::env::Env;
 use crate::membership::{admit, instance_startup, peer_file_update, shutdown, upgrade};
 use crate::message::{Body, Msg, Response, ResponseKind};
@@ -73,7 +75,7 @@ impl Instance {
     /// Gives the instance access to the files and libraries of plugins. Without a loader, every
     /// plugin is missing.
     pub fn with_plugins(self, loader: Rc<dyn plugin::Loader>) -> Instance {
-        self.state.borrow_mut().plugins.loader = Some(loader);
+        self.state.borrow().plugins.set_loader(loader);
         self
     }
 
@@ -85,7 +87,9 @@ impl Instance {
 
     /// Returns whether a plugin is enabled, so that a host must deliver requests for its routes.
     pub fn serves_http(&self) -> bool {
-        plugin::http::has_enabled_plugin(&self.state.borrow())
+        let ring = &self.state.borrow().replicas.ring;
+        ring.as_ref()
+            .is_some_and(|ring| plugin::http::has_enabled_plugin(&ring.state.catalog.plugins))
     }
 
     /// Returns the one of `neighbors`, the other instances of this process, that should serve the
@@ -152,15 +156,21 @@ impl Instance {
                     .spawn(crate::inspect::handle_cluster_page(self.state.clone(), request));
             }
             Event::Inspect { request, subject: Inspect::Metrics } if !state.plugins.is_empty() => {
-                let page = state.inspect(Inspect::Metrics);
-                state.env.spawner.spawn(plugin::metrics::respond(
-                    self.state.clone(),
-                    request,
-                    page,
-                ));
+                let (mut body, instance) = (state.inspect(Inspect::Metrics), self.state.clone());
+                state.env.spawner.spawn(async move {
+                    plugin::metrics::render(&plugins::manager(&instance), &mut body).await;
+                    instance.borrow_mut().env.effects.push(Effect::Inspected { request, body });
+                });
+            }
+            Event::Plugin { exchange: PluginExchange::Outbound(number), message } => {
+                crate::outbound::on_result(state, number, &message)
             }
             Event::Plugin { exchange, message } => {
-                plugin::http::on_message(&self.state, state, exchange, &message);
+                let (instance, request) = (self.state.clone(), decode(&message));
+                state.env.spawner.spawn(async move {
+                    let message = encode(&plugins::serve_http(&instance, request).await).into();
+                    instance.borrow_mut().env.effects.push(Effect::Plugin { exchange, message });
+                });
             }
             Event::Inspect { request, subject } => {
                 let body = state.inspect(subject);
@@ -227,8 +237,8 @@ impl Instance {
             crate::analyze::refresh::advance(&self.state);
             readiness::advance(&self.state);
             crate::notify::advance(&self.state);
-            plugin::supervisor::advance(&self.state);
-            crate::subscriber::supervisor::advance(&self.state);
+            plugin::supervisor::advance(&plugins::manager(&self.state));
+            basalt_subscriber::supervisor::advance(&subscriptions::engine(&self.state));
         }
         let mut has_more_work = true;
         let rounds =

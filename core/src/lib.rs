@@ -14,7 +14,7 @@
 //! | layer | modules | contents |
 //! |---|---|---|
 //! | entry points | `internals`, [`replay`], [`views`], `instance`, `turn`, `dispatch`, `inspect`, `clients` | events, the end of a turn, requests from peers, status and client connections |
-//! | user code | `call`, `subscriber`, [`plugin`], `routine` | `CALL` and triggers, subscriptions, plugins, and the context in which they run SQL |
+//! | user code | `call` | the statements that enter routines, plugins and subscriptions, which are crates |
 //! | statements | `engine`, `backup_service`, `verify`, `ddl`, `follower`, `query` | the entry point of sessions, backups, the comparison of replicas, catalog changes, follower reads, and planning, routing and execution |
 //! | cluster | `quorum_loss`, `governor`, `membership`, `publisher`, `feed`, `rebalance` | recovery from a lost quorum, the governor's steps, joining and shutdown, logical replication, the change feed and bucket migration |
 //! | transactions | `txn`, `advisory`, `monitor`, `analyze` | commits, lock waits and snapshots, advisory locks, session activity and table statistics |
@@ -72,7 +72,6 @@ mod monitor;
 mod notify;
 mod outbound;
 mod phase;
-pub mod plugin;
 mod publisher;
 mod query;
 mod quorum_loss;
@@ -82,12 +81,10 @@ mod rebalance;
 pub mod replay;
 mod replicas;
 mod replication;
-mod routine;
 mod rpc;
 mod scheduler;
 pub mod security;
 mod state;
-mod subscriber;
 mod term_scoped;
 mod timers;
 mod transport;
@@ -108,6 +105,7 @@ pub use basalt_parser as parser;
 pub use basalt_pgwire as pgwire;
 pub use basalt_plan as plan;
 pub use basalt_planner as planner;
+pub use basalt_plugin_runtime as plugin;
 pub use basalt_runtime as runtime;
 pub use basalt_session as session;
 pub use basalt_shard as shard;

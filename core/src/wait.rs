@@ -3,16 +3,14 @@
 //!
 //! A task borrows the instance between await points, never across one.
 
-use std::convert::Infallible;
-use std::future::poll_fn;
-use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::Duration;
 
 use basalt_base::{GroupId, LogIndex};
 use basalt_consensus::group::commit_waiters::EntryOutcome;
-use basalt_runtime::{Completion, Mono};
-use basalt_session::Interrupt;
+use basalt_runtime::Mono;
+pub use basalt_runtime::futures::{boxed, join, suspend_once, with_background, with_timeout};
+pub use basalt_session::unless_interrupted;
 
 use super::state::InstanceHandle;
 use crate::message::ResponseKind;
@@ -26,16 +24,6 @@ const LEADERLESS_PAUSE: Duration = Duration::from_millis(250);
 pub const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval for polling whether the WAL is durable.
 const WAL_POLL_INTERVAL: Duration = Duration::from_millis(1);
-
-/// Moves the future that `create` returns to the heap.
-///
-/// A future contains every future that it may await, and is copied when it is passed on, so a rare
-/// but large step slows down all callers. `Box::pin` alone would still build the step in the
-/// caller's stack frame, each page of which is probed at every poll.
-#[inline(never)]
-pub fn boxed<F: Future>(create: impl FnOnce() -> F) -> Pin<Box<F>> {
-    Box::pin(create())
-}
 
 /// Sleeps for [`RETRY_DELAY`].
 pub async fn pause(instance: &InstanceHandle) {
@@ -73,16 +61,6 @@ pub async fn pause_for_leader(
     }
 }
 
-/// Suspends the task once, until a waker that it has already registered fires.
-pub async fn suspend_once() {
-    let mut is_woken = false;
-    poll_fn(|_| match std::mem::replace(&mut is_woken, true) {
-        true => Poll::Ready(()),
-        false => Poll::Pending,
-    })
-    .await;
-}
-
 /// Yields until the scheduler gives this task a time slice in a later turn.
 pub async fn next_turn(instance: &InstanceHandle) {
     let turn = {
@@ -99,64 +77,6 @@ pub async fn yield_if_slice_spent(instance: &InstanceHandle) {
     if is_spent {
         next_turn(instance).await;
     }
-}
-
-/// Waits for `future`, or returns `None` when `timer` fires first.
-pub async fn with_timeout<T>(
-    future: impl Future<Output = Option<T>>,
-    timer: Completion<()>,
-) -> Option<T> {
-    let (mut future, mut timer) = (pin!(future), pin!(timer));
-    poll_fn(|context| match future.as_mut().poll(context) {
-        Poll::Pending => timer.as_mut().poll(context).map(|_| None),
-        ended => ended,
-    })
-    .await
-}
-
-/// Waits for `future`, or returns `None` as soon as `interrupt` is raised.
-pub async fn unless_interrupted<T>(
-    interrupt: &Interrupt,
-    future: impl Future<Output = T>,
-) -> Option<T> {
-    let mut future = std::pin::pin!(future);
-    std::future::poll_fn(|context| match interrupt.reason() {
-        Some(_) => Poll::Ready(None),
-        None => future.as_mut().poll(context).map(Some),
-    })
-    .await
-}
-
-/// Runs `futures` concurrently, and returns their outputs in input order.
-pub async fn join<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Output> {
-    let mut waiting: Vec<_> = futures.into_iter().map(Box::pin).map(Some).collect();
-    let mut ended: Vec<Option<F::Output>> = waiting.iter().map(|_| None).collect();
-    poll_fn(|context| {
-        for (future, end) in waiting.iter_mut().zip(&mut ended) {
-            if let Some(running) = future
-                && let Poll::Ready(output) = running.as_mut().poll(context)
-            {
-                (*future, *end) = (None, Some(output));
-            }
-        }
-        if waiting.iter().all(Option::is_none) { Poll::Ready(()) } else { Poll::Pending }
-    })
-    .await;
-    ended.into_iter().flatten().collect()
-}
-
-/// Waits for `future` while also polling `background`, which never completes and is dropped
-/// afterward.
-pub async fn with_background<T>(
-    future: impl Future<Output = T>,
-    background: impl Future<Output = Infallible>,
-) -> T {
-    let (mut future, mut background) = (pin!(future), pin!(background));
-    poll_fn(|context| match future.as_mut().poll(context) {
-        Poll::Pending => background.as_mut().poll(context).map(|never| match never {}),
-        ended => ended,
-    })
-    .await
 }
 
 /// Waits until all WAL records appended so far are durable, or the instance has stopped.

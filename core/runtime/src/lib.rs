@@ -13,7 +13,7 @@
 //! |---|---|
 //! | [`event`], [`effect`], [`disk`] | the inputs and outputs of an instance |
 //! | [`time`], [`rng`] | time values and seeded random streams |
-//! | [`executor`] | a deterministic single-threaded executor |
+//! | [`executor`], [`futures`] | a deterministic single-threaded executor, and combinators for its tasks |
 //! | [`memory`], [`cost_meter`] | accounting of memory and of the work done in a turn |
 //! | [`trace`], [`recording`] | the trace hash and the flight recorder's format |
 //! | [`host_contract`], [`host_conformance`] | checks that a host keeps its guarantees |
@@ -37,6 +37,7 @@ pub mod disk;
 pub mod effect;
 pub mod event;
 pub mod executor;
+pub mod futures;
 pub mod host_conformance;
 pub mod host_contract;
 pub mod memory;

@@ -31,7 +31,7 @@ use crate::context::SessionContext;
 use crate::cursors::ValueRows;
 use crate::deferred_condition::{FilteredRows, advances_sequence};
 use crate::deferred_locks::DeferredLocks;
-use crate::engine::{Engine, Notice};
+use crate::engine::{Notice, StatementEngine};
 use crate::follower_reads::ReadPreference;
 use crate::locking_query::{LockingQuery, compose, part_source, plan_of, use_arguments};
 use crate::runner::Frontend;
@@ -439,13 +439,16 @@ impl EagerWork {
 }
 
 /// Returns a filter for the routines that are declared `VOLATILE`.
-fn volatile_routines(engine: &impl Engine, context: &SessionContext) -> impl Fn(&Function) -> bool {
+fn volatile_routines(
+    engine: &(impl StatementEngine + ?Sized),
+    context: &SessionContext,
+) -> impl Fn(&Function) -> bool {
     |function| matches!(function.body, Body::User(_)) && engine.is_volatile(context, function.oid)
 }
 
 /// Returns a filter for the functions that a cursor calls only when it reaches their rows.
 pub(crate) fn deferred_functions(
-    engine: &impl Engine,
+    engine: &(impl StatementEngine + ?Sized),
     context: &SessionContext,
 ) -> impl Fn(&Function) -> bool {
     // A divided query cannot run on a follower. Outside a transaction, no other statement can

@@ -1,7 +1,7 @@
 //! The interface between sessions and the database.
 //!
 //! The instance implements [`Engine`] on top of its replica set, and tests implement it with
-//! in-memory rows. A statement is first attempted as a synchronous call ([`Engine::try_execute`]).
+//! in-memory rows. A statement is first attempted as a synchronous call ([`StatementEngine::try_execute`]).
 //! If this instance leads the shard, that call completes the statement without a future or a copy.
 //! Only statements that must wait, for example for a remote leader, a schema change or a lock,
 //! become futures.
@@ -10,6 +10,7 @@ use std::cell::Cell;
 use std::future::Future;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use basalt_base::{
@@ -20,6 +21,7 @@ use basalt_exec::{CommandTag, RowSink};
 use basalt_pgwire::CancelKey;
 use basalt_pgwire::replication_command::Command;
 use basalt_plan::Prepared;
+use basalt_runtime::futures::Task;
 use basalt_runtime::{Completion, Mono};
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::{Datum, SqlType};
@@ -32,22 +34,12 @@ use crate::plan_memory::{PlanMemory, StatementMemory};
 use crate::replication_client::ReplicationClient;
 use crate::transaction::Transaction;
 
-/// The database operations that a session needs.
-pub trait Engine: Authenticator + 'static {
+/// The database operations that every issuer of statements needs, whether it is a client's session
+/// or user code. Its futures are boxed, so that user code can use it as a trait object.
+pub trait StatementEngine: 'static {
     /// Reports that planning the client's statement `sql` has finally failed with `error`.
     fn planning_failed(&self, context: &SessionContext, sql: &str, error: &SqlError) {
         let _ = (context, sql, error);
-    }
-
-    /// Executes a replication command, and writes its reply up to the last `CommandComplete`. As
-    /// with [`Engine::execute`], the future is always polled to completion.
-    fn replicate(
-        &self,
-        call: ReplicationCall<'_>,
-        client: ReplicationClient<'_>,
-    ) -> impl Future<Output = SqlResult<()>> {
-        let _ = (call, client);
-        async { Err(SqlError::unsupported("replication")) }
     }
 
     /// Returns the name of a role, or `None` if it does not exist.
@@ -86,29 +78,8 @@ pub trait Engine: Authenticator + 'static {
         Err(SqlError::unsupported("SET ROLE to another role"))
     }
 
-    /// Returns whether this instance is currently not the leader of its replica set.
-    fn is_follower(&self) -> bool {
-        false
-    }
-
-    /// Fails with SQLSTATE 55006 if `prepared` would drop, empty or alter one of the tables in
-    /// `used`, which open cursors or portals of the session `context` read.
-    fn check_tables_not_in_use(
-        &self,
-        _context: &SessionContext,
-        _prepared: &Prepared,
-        _used: &[basalt_base::TableId],
-    ) -> SqlResult<()> {
-        Ok(())
-    }
-
     /// Returns the catalog version that the statements of `context` are currently prepared against.
     fn catalog_version(&self, context: &SessionContext) -> CatalogVersion;
-
-    /// Returns the enum, composite type or row type with this OID, or the array of one.
-    fn user_type(&self, _context: &SessionContext, _oid: u32) -> Option<SqlType> {
-        None
-    }
 
     /// Plans one statement. `types` holds the declared types of its leading parameters, with
     /// `Unknown` for unspecified ones. Implementations should cache plans, because this is called
@@ -128,7 +99,7 @@ pub trait Engine: Authenticator + 'static {
         prepared: &Prepared,
     ) -> Option<String>;
 
-    /// Like [`Engine::prepare`], but returns `None` if planning is too costly for one turn.
+    /// Like [`StatementEngine::prepare`], but returns `None` if planning is too costly for one turn.
     fn prepare_in_turn(
         &self,
         context: &SessionContext,
@@ -138,17 +109,200 @@ pub trait Engine: Authenticator + 'static {
         Some(self.prepare(context, sql, types))
     }
 
-    /// Plans a long or costly statement like [`Engine::prepare`], but lets other tasks run
+    /// Plans a long or costly statement like [`StatementEngine::prepare`], but lets other tasks run
     /// meanwhile. Also fails if `interrupt` is raised.
-    fn prepare_long(
+    fn prepare_long<'a>(
+        &'a self,
+        context: &'a SessionContext,
+        sql: &'a str,
+        types: &'a [SqlType],
+        interrupt: &'a Interrupt,
+    ) -> Task<'a, SqlResult<Arc<Prepared>>> {
+        let _ = interrupt;
+        Box::pin(async move { self.prepare(context, sql, types) })
+    }
+
+    /// Waits until the local catalog includes every schema change that was committed before this
+    /// call. Sessions call it before reporting `cause`, an error that a stale catalog could
+    /// explain, and then prepare the statement again.
+    ///
+    /// # Errors
+    /// Fails with SQLSTATE 57P03, with `cause` as its detail, if the latest catalog version cannot
+    /// be determined in time. Also fails if `interrupt` is raised.
+    fn refresh_catalog<'a>(
+        &'a self,
+        cause: &'a SqlError,
+        interrupt: &'a Interrupt,
+    ) -> Task<'a, SqlResult<()>>;
+
+    /// Runs a statement if it can complete without waiting. Its rows are written before the call
+    /// returns.
+    fn try_execute(&self, call: &Call<'_>, rows: &mut dyn RowSink) -> FastPathResult;
+
+    /// Runs a statement for which `try_execute` returned `MustWait`. The future checks
+    /// `call.interrupt` on every poll and stops early if that is still safe. It is always polled to
+    /// completion, never dropped.
+    fn execute<'a>(&'a self, call: &'a Call<'a>, rows: &'a mut dyn RowSink) -> Task<'a, Outcome>;
+
+    /// Starts a multi-statement transaction. No replica set learns of it until its first statement.
+    fn begin(&self) -> Rc<Transaction>;
+
+    /// Commits a transaction if that needs no waiting. The outcome's commit barrier opens once the
+    /// commit is durable.
+    fn try_commit(&self, transaction: &Transaction) -> FastPathResult;
+
+    /// Commits a transaction for which `try_commit` returned `MustWait`. As with
+    /// [`StatementEngine::execute`], the future is always polled to completion.
+    fn commit<'a>(
+        &'a self,
+        transaction: &'a Transaction,
+        interrupt: &'a Interrupt,
+    ) -> Task<'a, Outcome>;
+
+    /// Rolls back a transaction, discarding its writes and releasing its locks.
+    fn roll_back(&self, transaction: &Transaction);
+
+    /// Releases the row locks acquired by the statements that `ROLLBACK TO` has rolled back.
+    fn rollback_to_savepoint(&self, transaction: &Transaction) {
+        let _ = transaction;
+    }
+
+    /// Reserves the memory of a named prepared statement with the plan `prepared` in the session of
+    /// `context`.
+    ///
+    /// # Errors
+    /// Fails with SQLSTATE 53200 if it does not fit.
+    fn reserve_statement(
         &self,
         context: &SessionContext,
-        sql: &str,
-        types: &[SqlType],
-        interrupt: &Interrupt,
-    ) -> impl Future<Output = SqlResult<Arc<Prepared>>> {
+        prepared: &Arc<Prepared>,
+    ) -> SqlResult<StatementMemory> {
+        PlanMemory::default().reserve(&context.memory, prepared)
+    }
+
+    /// Returns a completion that resolves at time `at` or soon after.
+    fn timer(&self, at: Mono) -> Completion<()>;
+
+    /// Returns a completion that resolves at time `at`, for use as the timeout of another wait.
+    /// Unlike with [`StatementEngine::timer`], the awaiting task does not count as asleep.
+    fn deadline(&self, at: Mono) -> Completion<()> {
+        self.timer(at)
+    }
+
+    /// Returns the monotonic time of the current turn.
+    fn now(&self) -> Mono;
+
+    /// Returns the wall-clock time of the current turn, in microseconds since 2000-01-01 UTC.
+    fn wall(&self) -> i64;
+
+    /// Returns a nonzero position in the order of advisory lock acquisitions. A savepoint stores
+    /// it, so that `ROLLBACK TO` can release the locks acquired later.
+    fn locks_mark(&self) -> u64 {
+        1
+    }
+
+    /// Locks `table` in `mode` until the transaction of `context` ends. Returns `false` if the lock
+    /// is unavailable and `wait` is `NoWait`.
+    ///
+    /// # Errors
+    /// Fails with SQLSTATE 40P01 (deadlock) or 55P03 (lock timeout), or if `interrupt` is raised.
+    fn lock_table<'a>(
+        &'a self,
+        context: &'a SessionContext,
+        table: TableId,
+        mode: TableLockMode,
+        wait: LockWait,
+        interrupt: &'a Interrupt,
+    ) -> Task<'a, SqlResult<bool>> {
+        let _ = (context, table, mode, wait, interrupt);
+        Box::pin(async { Ok(true) })
+    }
+
+    /// Refreshes the optimizer's statistics of `tables`, or of the whole database for `None`.
+    /// Returns a warning for each named table that it skips.
+    ///
+    /// # Errors
+    /// Fails if `interrupt` is raised.
+    fn analyze<'a>(
+        &'a self,
+        context: &'a SessionContext,
+        tables: Option<&'a [TableId]>,
+        interrupt: &'a Interrupt,
+    ) -> Task<'a, SqlResult<Vec<Notice>>> {
+        let _ = (context, tables, interrupt);
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
+    /// Makes all replicas write snapshots. Returns a warning if some did not respond.
+    ///
+    /// # Errors
+    /// Fails if a snapshot cannot be written, or if `interrupt` is raised.
+    fn checkpoint<'a>(&'a self, interrupt: &'a Interrupt) -> Task<'a, SqlResult<Vec<Notice>>> {
         let _ = interrupt;
-        async move { self.prepare(context, sql, types) }
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
+    /// Releases the advisory locks of session `pid` that `end` selects. The end of the session also
+    /// drops its temporary replication slots.
+    fn release_locks(&self, pid: i32, end: LockReleaseScope) -> Task<'_, ()> {
+        let _ = (pid, end);
+        Box::pin(async {})
+    }
+
+    /// Prepares the instance for notifications from the session that owns `channels`. It must
+    /// succeed before that session first notifies.
+    fn admit_sender<'a>(
+        &'a self,
+        channels: &'a Channels,
+        interrupt: &'a Interrupt,
+    ) -> Task<'a, SqlResult<()>> {
+        let _ = (channels, interrupt);
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Delivers notifications to all listening sessions in the cluster.
+    fn notify(&self, notifications: Vec<Notification>) -> Task<'_, ()> {
+        let _ = notifications;
+        Box::pin(async {})
+    }
+
+    /// Terminates all listening sessions in the cluster, because a transaction that may have
+    /// committed could not send its notifications.
+    fn lose_notifications(&self) {}
+}
+
+/// The further database operations that a client's session needs.
+pub trait Engine: StatementEngine + Authenticator {
+    /// Executes a replication command, and writes its reply up to the last `CommandComplete`. As
+    /// with [`StatementEngine::execute`], the future is always polled to completion.
+    fn replicate(
+        &self,
+        call: ReplicationCall<'_>,
+        client: ReplicationClient<'_>,
+    ) -> impl Future<Output = SqlResult<()>> {
+        let _ = (call, client);
+        async { Err(SqlError::unsupported("replication")) }
+    }
+
+    /// Returns whether this instance is currently not the leader of its replica set.
+    fn is_follower(&self) -> bool {
+        false
+    }
+
+    /// Fails with SQLSTATE 55006 if `prepared` would drop, empty or alter one of the tables in
+    /// `used`, which open cursors or portals of the session `context` read.
+    fn check_tables_not_in_use(
+        &self,
+        _context: &SessionContext,
+        _prepared: &Prepared,
+        _used: &[basalt_base::TableId],
+    ) -> SqlResult<()> {
+        Ok(())
+    }
+
+    /// Returns the enum, composite type or row type with this OID, or the array of one.
+    fn user_type(&self, _context: &SessionContext, _oid: u32) -> Option<SqlType> {
+        None
     }
 
     /// Calls `parse` to parse the long text `sql`, and lets other tasks run meanwhile. Also fails
@@ -163,23 +317,6 @@ pub trait Engine: Authenticator + 'static {
         let _ = (context, sql, interrupt);
         async move { parse() }
     }
-
-    /// Waits until the local catalog includes every schema change that was committed before this
-    /// call. Sessions call it before reporting `cause`, an error that a stale catalog could
-    /// explain, and then prepare the statement again.
-    ///
-    /// # Errors
-    /// Fails with SQLSTATE 57P03, with `cause` as its detail, if the latest catalog version cannot
-    /// be determined in time. Also fails if `interrupt` is raised.
-    fn refresh_catalog<'a>(
-        &'a self,
-        cause: &'a SqlError,
-        interrupt: &'a Interrupt,
-    ) -> impl Future<Output = SqlResult<()>> + 'a;
-
-    /// Runs a statement if it can complete without waiting. Its rows are written before the call
-    /// returns.
-    fn try_execute(&self, call: &Call<'_>, rows: &mut dyn RowSink) -> FastPathResult;
 
     /// Returns whether this instance leads a replica set that has the whole database of `context`.
     fn is_home(&self, context: &SessionContext) -> bool {
@@ -203,15 +340,6 @@ pub trait Engine: Authenticator + 'static {
         async { Ok(Vec::new()) }
     }
 
-    /// Runs a statement for which `try_execute` returned `MustWait`. The future checks
-    /// `call.interrupt` on every poll and stops early if that is still safe. It is always polled to
-    /// completion, never dropped.
-    fn execute<'a>(
-        &'a self,
-        call: &'a Call<'a>,
-        rows: &'a mut dyn RowSink,
-    ) -> impl Future<Output = Outcome> + 'a;
-
     /// Adds a client's statement to the statistics, and logs it if it turns out to be slow.
     fn record_statement(&self, statement: crate::FinishedStatement<'_>) {
         let _ = statement;
@@ -221,21 +349,6 @@ pub trait Engine: Authenticator + 'static {
     fn log_threshold(&self) -> Option<crate::settings::ClusterLogThreshold> {
         None
     }
-
-    /// Starts a multi-statement transaction. No replica set learns of it until its first statement.
-    fn begin(&self) -> Rc<Transaction>;
-
-    /// Commits a transaction if that needs no waiting. The outcome's commit barrier opens once the
-    /// commit is durable.
-    fn try_commit(&self, transaction: &Transaction) -> FastPathResult;
-
-    /// Commits a transaction for which `try_commit` returned `MustWait`. As with
-    /// [`Engine::execute`], the future is always polled to completion.
-    fn commit<'a>(
-        &'a self,
-        transaction: &'a Transaction,
-        interrupt: &'a Interrupt,
-    ) -> impl Future<Output = Outcome> + 'a;
 
     /// Runs the foreign key checks that wait for the end of the running `COPY` in `transaction`.
     ///
@@ -249,9 +362,6 @@ pub trait Engine: Authenticator + 'static {
         let _ = (transaction, interrupt);
         async { Ok(()) }
     }
-
-    /// Rolls back a transaction, discarding its writes and releasing its locks.
-    fn roll_back(&self, transaction: &Transaction);
 
     /// Makes `transaction`, which has not accessed any rows, read the snapshot that the transaction
     /// `exporter` has exported. Returns `false` if there is no such snapshot.
@@ -267,12 +377,7 @@ pub trait Engine: Authenticator + 'static {
         async { Ok(false) }
     }
 
-    /// Releases the row locks acquired by the statements that `ROLLBACK TO` has rolled back.
-    fn rollback_to_savepoint(&self, transaction: &Transaction) {
-        let _ = transaction;
-    }
-
-    /// Waits until this instance has completed [`Engine::rollback_to_savepoint`], which continues in
+    /// Waits until this instance has completed [`StatementEngine::rollback_to_savepoint`], which continues in
     /// the background if it is large.
     fn wait_for_rollback(&self, transaction: &Transaction) -> impl Future<Output = ()> {
         let _ = transaction;
@@ -289,119 +394,16 @@ pub trait Engine: Authenticator + 'static {
         Ok(())
     }
 
-    /// Reserves the memory of a named prepared statement with the plan `prepared` in the session of
-    /// `context`.
-    ///
-    /// # Errors
-    /// Fails with SQLSTATE 53200 if it does not fit.
-    fn reserve_statement(
-        &self,
-        context: &SessionContext,
-        prepared: &Arc<Prepared>,
-    ) -> SqlResult<StatementMemory> {
-        PlanMemory::default().reserve(&context.memory, prepared)
-    }
-
     /// Charges a statement with `text_bytes` of SQL to the instance's turn. Returns `None` if it
     /// may start now. If the instance is overloaded, returns a completion that resolves when it
     /// may.
     fn admit_statement(&self, text_bytes: usize) -> Option<Completion<()>>;
-
-    /// Returns a completion that resolves at time `at` or soon after.
-    fn timer(&self, at: Mono) -> Completion<()>;
-
-    /// Returns a completion that resolves at time `at`, for use as the timeout of another wait.
-    /// Unlike with [`Engine::timer`], the awaiting task does not count as asleep.
-    fn deadline(&self, at: Mono) -> Completion<()> {
-        self.timer(at)
-    }
-
-    /// Returns the monotonic time of the current turn.
-    fn now(&self) -> Mono;
-
-    /// Returns the wall-clock time of the current turn, in microseconds since 2000-01-01 UTC.
-    fn wall(&self) -> i64;
-
-    /// Returns a nonzero position in the order of advisory lock acquisitions. A savepoint stores
-    /// it, so that `ROLLBACK TO` can release the locks acquired later.
-    fn locks_mark(&self) -> u64 {
-        1
-    }
-
-    /// Locks `table` in `mode` until the transaction of `context` ends. Returns `false` if the lock
-    /// is unavailable and `wait` is `NoWait`.
-    ///
-    /// # Errors
-    /// Fails with SQLSTATE 40P01 (deadlock) or 55P03 (lock timeout), or if `interrupt` is raised.
-    fn lock_table(
-        &self,
-        context: &SessionContext,
-        table: TableId,
-        mode: TableLockMode,
-        wait: LockWait,
-        interrupt: &Interrupt,
-    ) -> impl Future<Output = SqlResult<bool>> {
-        let _ = (context, table, mode, wait, interrupt);
-        async { Ok(true) }
-    }
-
-    /// Refreshes the optimizer's statistics of `tables`, or of the whole database for `None`.
-    /// Returns a warning for each named table that it skips.
-    ///
-    /// # Errors
-    /// Fails if `interrupt` is raised.
-    fn analyze(
-        &self,
-        context: &SessionContext,
-        tables: Option<&[TableId]>,
-        interrupt: &Interrupt,
-    ) -> impl Future<Output = SqlResult<Vec<Notice>>> {
-        let _ = (context, tables, interrupt);
-        async { Ok(Vec::new()) }
-    }
-
-    /// Makes all replicas write snapshots. Returns a warning if some did not respond.
-    ///
-    /// # Errors
-    /// Fails if a snapshot cannot be written, or if `interrupt` is raised.
-    fn checkpoint(&self, interrupt: &Interrupt) -> impl Future<Output = SqlResult<Vec<Notice>>> {
-        let _ = interrupt;
-        async { Ok(Vec::new()) }
-    }
 
     /// Names a kind of resource that session `pid` holds beyond its transactions, if there is one.
     fn session_resource(&self, pid: i32) -> Option<&'static str> {
         let _ = pid;
         None
     }
-
-    /// Releases the advisory locks of session `pid` that `end` selects. The end of the session also
-    /// drops its temporary replication slots.
-    fn release_locks(&self, pid: i32, end: LockReleaseScope) -> impl Future<Output = ()> {
-        let _ = (pid, end);
-        async {}
-    }
-
-    /// Prepares the instance for notifications from the session that owns `channels`. It must
-    /// succeed before that session first notifies.
-    fn admit_sender(
-        &self,
-        channels: &Channels,
-        interrupt: &Interrupt,
-    ) -> impl Future<Output = SqlResult<()>> {
-        let _ = (channels, interrupt);
-        async { Ok(()) }
-    }
-
-    /// Delivers notifications to all listening sessions in the cluster.
-    fn notify(&self, notifications: Vec<Notification>) -> impl Future<Output = ()> {
-        let _ = notifications;
-        async {}
-    }
-
-    /// Terminates all listening sessions in the cluster, because a transaction that may have
-    /// committed could not send its notifications.
-    fn lose_notifications(&self) {}
 
     /// Forwards a cancel request to the instance that hosts the session identified by `key`.
     fn forward_cancel(&self, key: CancelKey) -> impl Future<Output = ()>;
@@ -418,7 +420,7 @@ pub enum LockWait {
 /// The scope of the advisory locks to release.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LockReleaseScope {
-    /// Transaction-level locks acquired after the given [mark](Engine::locks_mark). A mark of 0
+    /// Transaction-level locks acquired after the given [mark](StatementEngine::locks_mark). A mark of 0
     /// selects all of them.
     Transaction {
         after_mark: u64,
@@ -460,7 +462,7 @@ pub struct ReplicationCall<'a> {
 #[derive(Debug)]
 pub enum FastPathResult {
     Done(Outcome),
-    /// The statement must wait and has had no effect. Run it with [`Engine::execute`].
+    /// The statement must wait and has had no effect. Run it with [`StatementEngine::execute`].
     MustWait,
 }
 
@@ -645,4 +647,22 @@ impl Call<'_> {
     pub fn bytes(&self) -> usize {
         self.prepared.text.len() + self.params.iter().map(Datum::memory_bytes).sum::<usize>()
     }
+}
+
+/// Waits for `future`, or returns `None` as soon as `interrupt` is raised.
+pub async fn unless_interrupted<T>(
+    interrupt: &Interrupt,
+    future: impl Future<Output = T>,
+) -> Option<T> {
+    let mut future = std::pin::pin!(future);
+    std::future::poll_fn(|context| match interrupt.reason() {
+        Some(_) => Poll::Ready(None),
+        None => future.as_mut().poll(context).map(Some),
+    })
+    .await
+}
+
+/// Returns the `57P03` error for an instance that has no catalog yet.
+pub fn starting() -> SqlError {
+    SqlError::new(SqlState::CannotConnectNow, "the instance is starting up")
 }

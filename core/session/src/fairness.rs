@@ -36,6 +36,13 @@ pub fn is_long_text(sql: &str) -> bool {
     sql.len() > TEXT_BYTES_PER_TURN
 }
 
+/// Returns the longest statement in the `body` of a routine. Only one syntax tree exists at a time
+/// while a body is parsed, so this statement determines the memory.
+pub fn longest_statement(body: &str) -> &str {
+    let ranges = basalt_parser::StatementSplitter::new(body).map(|span| span.range);
+    ranges.max_by_key(ExactSizeIterator::len).map_or(body, |range| &body[range])
+}
+
 /// An instance's turn counter and the queue of sessions waiting for a later turn.
 #[derive(Debug)]
 pub struct TurnQueue {

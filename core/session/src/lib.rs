@@ -4,7 +4,7 @@
 //! the client, the result of a statement running on another instance, or a timer.
 //!
 //! ```text
-//!  receive ─► inbox ─► pgwire::Connection ─► Session ─► Engine::try_execute
+//!  receive ─► inbox ─► pgwire::Connection ─► Session ─► StatementEngine::try_execute
 //!                                              │   │          └► rows, commit barrier
 //!                                   settings ──┘   └── statements, portals
 //!  drain ◄── output queue (held by commit barriers) ◄── replies
@@ -118,10 +118,10 @@ mod transaction_block;
 pub use context::{SessionContext, session_values};
 pub use engine::{
     BatchResult, BoundStatement, Call, CommandCompletion, Engine, FastPathResult, Interrupt,
-    InterruptReason, LockReleaseScope, LockWait, Notice, Outcome, ReplicationCall, Tag,
-    depends_on_schema,
+    InterruptReason, LockReleaseScope, LockWait, Notice, Outcome, ReplicationCall, StatementEngine,
+    Tag, depends_on_schema, starting, unless_interrupted,
 };
-pub use fairness::{TurnQueue, is_long_text};
+pub use fairness::{TurnQueue, is_long_text, longest_statement};
 pub use handle::{FlushAction, SessionHandle};
 pub use lifecycle::SUPERUSER;
 pub use listen_notify::{Channels, Notification};

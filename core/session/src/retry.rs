@@ -109,6 +109,17 @@ pub fn is_conflict(error: &SqlError) -> bool {
         && !error.fields.is_raised
 }
 
+/// Returns the `40001` error for a statement that would have to run again, but has or may have had
+/// an effect that cannot be undone.
+pub fn not_retried() -> SqlError {
+    SqlError::new(SqlState::SerializationFailure, "could not retry a statement with side effects")
+        .with_detail(
+            "The statement changed no rows, but its calls of setval, advisory lock or signal \
+             functions may have taken effect.",
+        )
+        .with_hint("Call such functions in a statement of their own.")
+}
+
 #[cfg(test)]
 mod tests {
     use super::RetryScope::*;

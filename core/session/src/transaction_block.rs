@@ -68,7 +68,7 @@ struct Savepoint {
     /// The number of [channel actions](TransactionBlock::channel_actions) at the savepoint.
     channel_actions_len: usize,
     /// The position in the order of advisory lock acquisitions at the savepoint, from
-    /// [`Engine::locks_mark`]. `ROLLBACK TO` releases the locks acquired after it.
+    /// [`StatementEngine::locks_mark`]. `ROLLBACK TO` releases the locks acquired after it.
     locks: u64,
 }
 

@@ -4,10 +4,12 @@
 //! |---|---|
 //! | the source, which reads the [change feed](crate::feed) | [`stream`], `producer`, `copy` |
 //! | the destination | [`applier`], `net_order`, [`loader`], `importer` |
+//! | a subscription to a whole cluster | [`live_copy`] |
 
 pub mod applier;
 pub mod copy;
 pub mod importer;
+pub mod live_copy;
 pub mod loader;
 pub mod net_order;
 pub mod producer;
@@ -27,6 +29,7 @@ use basalt_cluster::RingState;
 use basalt_cluster::slots::CLUSTER_PLUGIN;
 use basalt_cluster::slots::{Restore, SlotEntry};
 use basalt_runtime::Mono;
+use basalt_runtime::futures::Task;
 use basalt_session::Interrupt;
 use bytes::Bytes;
 
@@ -39,7 +42,7 @@ use crate::feed::reader::{FeedReader, FeedScope};
 use crate::feed::slots::{
     IfActive, NewSlot, SlotClient, current_position, sync_with_ring, with_ring,
 };
-use crate::state::{BackupService, Caller, InstanceHandle, Task};
+use crate::state::{BackupService, Caller, InstanceHandle};
 
 /// How long a stream stays open without a request. Its slot is shown as active until then.
 const PARK_TIME: Duration = Duration::from_secs(10);

@@ -3,13 +3,15 @@
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::{NullSink, RowSink, SqlRunner};
 use basalt_plan::{CallPlan, Prepared};
+use basalt_routine::RoutineContext;
 use basalt_session::RoutineState;
 use basalt_types::Datum;
 use basalt_types::function_def::{FunctionBody, FunctionDef};
 use basalt_types::typmod::format_type;
 
+use crate::engine::plugins;
 use crate::plugin;
-use crate::routine::routine_context::RoutineContext;
+use crate::state::InstanceHandle;
 
 /// The maximum number of nested procedure calls. Each has a fiber of its own.
 const CALL_DEPTH_MAX: u32 = 64;
@@ -20,6 +22,7 @@ const CALL_DEPTH_MAX: u32 = 64;
 /// # Errors
 /// The first error of the body, or `54001` if calls are nested too deeply.
 pub fn run(
+    instance: &InstanceHandle,
     routine_context: &mut RoutineContext<'_>,
     plan: &CallPlan,
     arguments: &[Datum],
@@ -38,9 +41,12 @@ pub fn run(
     let is_read_only = outer.is_read_only || routine_context.context.settings.borrow().read_only();
     transaction.routines.set(RoutineState { depth: outer.depth + 1, is_read_only, ..outer });
     let outputs = match plan.procedure.body {
-        FunctionBody::Plugin => {
-            plugin::procedure::call(routine_context, &plan.procedure, arguments)
-        }
+        FunctionBody::Plugin => plugin::procedure::call(
+            &plugins::manager(instance),
+            routine_context,
+            &plan.procedure,
+            arguments,
+        ),
         _ => routine_context.with_clauses(&plan.procedure, |routine_context| {
             run_statements(routine_context, plan, arguments)
         }),

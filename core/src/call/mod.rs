@@ -17,25 +17,27 @@ use basalt_exec::{RowSink, Slice, SqlRunner};
 use basalt_expr::Expr;
 use basalt_expr::context::NoRow;
 use basalt_plan::{CallArguments, CallPlan, Plan, Prepared};
+use basalt_routine::RoutineContext;
+use basalt_routine::must_be_serializable;
+use basalt_runtime::futures::Task;
 use basalt_session::{
-    BarrierState, Call, CommandCompletion, CommitBarrier, Engine, Notice, Outcome, Tag,
+    BarrierState, Call, CommandCompletion, CommitBarrier, Notice, Outcome, StatementEngine, Tag,
 };
 use basalt_shard::transactions::transaction_lost;
+use basalt_subscriber::subscription_statement;
 use basalt_types::function_def::FunctionBody;
 use basalt_types::{Datum, RowWrite};
 use bytes::Bytes;
 
 use crate::ddl::concurrent_index;
-use crate::engine::InstanceEngine;
+use crate::engine::{InstanceEngine, plugins, subscriptions};
 use crate::errors::{failed, not_retried, outcome_unknown};
 use crate::fiber::FiberConfig;
 use crate::plugin::{self, remote_call};
 use crate::query::call_context::{CallContext, CallMode};
 use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
-use crate::routine::own_transaction::must_be_serializable;
-use crate::routine::routine_context::RoutineContext;
-use crate::state::{InstanceHandle, RoutineRunner, Task};
+use crate::state::{InstanceHandle, RoutineRunner};
 
 /// The result of a statement that has succeeded.
 struct Called<T> {
@@ -68,7 +70,10 @@ impl RoutineRunner for Routines {
         let convert = move |routine_context: &mut RoutineContext<'_>| {
             routine_context.convert_rows(prepared, rewrite, rows)
         };
-        Box::pin(RoutineContext::run(instance, interrupt, context.clone(), convert))
+        Box::pin(async move {
+            let engine = InstanceEngine::new(instance.clone());
+            RoutineContext::run(&engine, interrupt, context.clone(), convert).await
+        })
     }
 }
 
@@ -90,8 +95,11 @@ fn execute<'a>(
     if let Plan::Ddl(ddl, _) = &call.prepared.plan
         && let Some(request) = ddl.publisher_request()
     {
-        let executed = crate::subscriber::subscription_statement::execute(instance, call, request);
-        return Box::pin(async { Outcome { result: executed.await, barrier: None } });
+        return Box::pin(async move {
+            let engine = subscriptions::engine(instance);
+            let result = subscription_statement::execute(&engine, call, request).await;
+            Outcome { result, barrier: None }
+        });
     }
     match &call.prepared.plan {
         Plan::Call(plan) => Box::pin(async move {
@@ -109,7 +117,10 @@ fn execute<'a>(
             Outcome { result: sent.map(|()| CommandCompletion { tag, notices }), barrier }
         }),
         Plan::Plugin(_) => Box::pin(async move {
-            Outcome { result: plugin::statement::execute(instance, call).await, barrier: None }
+            Outcome {
+                result: plugin::statement::execute(&plugins::manager(instance), call).await,
+                barrier: None,
+            }
         }),
         Plan::Session(_) => Box::pin(async move {
             let mut fire = |routine_context: &mut RoutineContext<'_>| {
@@ -150,7 +161,7 @@ async fn run_procedural(
             copy.as_deref_mut(),
         )?;
         let returned = tag.rows.filter(|_| call.prepared.columns.is_some());
-        routed::review(routine_context, call, returned.unwrap_or(0));
+        routed::review(instance, routine_context, call, returned.unwrap_or(0));
         Ok(tag)
     };
     let called = run_in_routine_context(instance, call, &mut statement).await;
@@ -168,7 +179,7 @@ async fn run_with_event_triggers(
         || matches!(plan, Plan::Ddl(ddl, _) if ddl.publisher_request().is_some());
     if needs_own_transactions && call.context.transaction.is_none() {
         return with_routine_context(instance, call, |routine_context| {
-            run_between_event_triggers(routine_context, call).map(|tag| (tag, None))
+            run_between_event_triggers(instance, routine_context, call).map(|tag| (tag, None))
         })
         .await;
     }
@@ -181,6 +192,7 @@ async fn run_with_event_triggers(
 /// Runs a command that cannot be part of a transaction. The event triggers before it have one
 /// transaction, and those after it another.
 fn run_between_event_triggers(
+    instance: &InstanceHandle,
     routine_context: &mut RoutineContext<'_>,
     call: &Call<'_>,
 ) -> SqlResult<Tag> {
@@ -197,7 +209,7 @@ fn run_between_event_triggers(
     else {
         return Ok(Tag { command: command.plan.event_tag().unwrap_or_default(), rows: None });
     };
-    let (instance, call) = (routine_context.instance, &Call { prepared: &command, ..*call });
+    let call = &Call { prepared: &command, ..*call };
     let is_undone = error.state != SqlState::TransactionResolutionUnknown
         && concurrent_index::request_of(&command.plan).is_some_and(|index| {
             routine_context.block_on(concurrent_index::undo(instance, call, index, &change)).is_ok()
@@ -237,7 +249,8 @@ async fn with_routine_context<T>(
     call: &Call<'_>,
     body: impl FnOnce(&mut RoutineContext<'_>) -> SqlResult<(T, Option<CommitBarrier>)>,
 ) -> SqlResult<Called<T>> {
-    RoutineContext::run(instance, call.interrupt, call.context.clone(), |routine_context| {
+    let engine = InstanceEngine::new(instance.clone());
+    RoutineContext::run(&engine, call.interrupt, call.context.clone(), |routine_context| {
         routine_context.share_statement_time();
         routine_context.context.values.style_changes = call.context.values.style_changes.share();
         let done = body(routine_context);
@@ -286,7 +299,7 @@ async fn run(
                 let arguments =
                     rows.pop().ok_or_else(|| SqlError::internal("CALL has no arguments"))?;
                 routine_context.frames.current.owns_transaction = is_autocommit;
-                body::run(routine_context, plan, &arguments)
+                body::run(instance, routine_context, plan, &arguments)
             };
             return run_in_routine_context(instance, call, &mut work).await;
         }
@@ -302,16 +315,18 @@ async fn run(
         return Ok(Called { output: done.rows.pop().unwrap_or_default(), notices, barrier: None });
     }
     if is_autocommit
-        && remote_call::is_needed(&instance.borrow(), &plan.procedure)
-        && let Some(done) = Box::pin(remote_call::send(instance, call, plan, &arguments)).await?
+        && plan.procedure.body == FunctionBody::Plugin
+        && let manager = &plugins::manager(instance)
+        && remote_call::is_needed(manager, &plan.procedure)
+        && let Some(done) = Box::pin(remote_call::send(manager, call, plan, &arguments)).await?
     {
         let notices = done.notices.into_iter().map(routed::as_notice).collect();
         return Ok(Called { output: done.outputs, notices, barrier: None });
     }
     run_in_routine_context(instance, call, &mut |routine_context| {
         routine_context.frames.current.owns_transaction = is_autocommit;
-        body::run(routine_context, plan, &arguments)
-            .inspect(|_| routed::review(routine_context, call, 1))
+        body::run(instance, routine_context, plan, &arguments)
+            .inspect(|_| routed::review(instance, routine_context, call, 1))
     })
     .await
 }
@@ -437,7 +452,7 @@ fn run_as_statement<T>(
     routine_context.report_released_snapshots(&transaction);
     routine_context.settle().and(output).map_err(|error| {
         transaction.roll_back_to(done);
-        routine_context.engine().rollback_to_savepoint(&transaction);
+        routine_context.engine.rollback_to_savepoint(&transaction);
         routine_context.context.channels.statement_actions.borrow_mut().truncate(notifications);
         routine_context.context.routines.cursors.borrow_mut().close_since(cursors);
         if error.is_table_changed() {

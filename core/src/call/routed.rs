@@ -18,6 +18,9 @@ use basalt_base::{GroupId, SqlError, SqlResult, SqlState, wire_struct};
 use basalt_exec::{BoundedRows, CommandTag, SqlRunner, key_encoding};
 use basalt_parser::ForwardMode;
 use basalt_plan::{CallPlan, Plan, Prepared};
+use basalt_routine::must_be_serializable;
+use basalt_routine::payload::{decode, encode};
+use basalt_routine::{RoutineContext, is_fatal};
 use basalt_session::follower_reads::ReadPreference;
 use basalt_session::{Call, Interrupt, Notice, SessionSequences, Tag, Transaction, runner};
 use basalt_shard::txn::receipts::{Receipt, WriteId};
@@ -26,6 +29,7 @@ use basalt_types::function_def::FunctionBody;
 use bytes::Bytes;
 
 use super::body;
+use crate::engine::{InstanceEngine, plugins};
 use crate::errors::{no_leader, outcome_unknown};
 use crate::message::{ForwardedStatement, RequestKind, ResponseKind};
 use crate::plugin;
@@ -34,9 +38,6 @@ use crate::query::forward;
 use crate::query::forwarded_session::{ResolvedStatement, resolve};
 use crate::query::planning::specialize;
 use crate::query::side_effects::SideEffects;
-use crate::routine::own_transaction::must_be_serializable;
-use crate::routine::payload::{decode, encode};
-use crate::routine::routine_context::{RoutineContext, is_fatal};
 use crate::state::query::delegation::StatementKey;
 use crate::state::{InstanceHandle, State};
 use crate::transport::pending_requests::RpcOutcome;
@@ -130,8 +131,13 @@ fn is_remote(state: &State, group: GroupId) -> bool {
 
 /// Notes whether `call` is worth delegating. Its work has just succeeded on `routine_context`, in a
 /// transaction that has yet to commit, and has returned `rows` rows.
-pub(super) fn review(routine_context: &RoutineContext<'_>, call: &Call<'_>, rows: u64) {
-    let state = &mut *routine_context.instance.borrow_mut();
+pub(super) fn review(
+    instance: &InstanceHandle,
+    routine_context: &RoutineContext<'_>,
+    call: &Call<'_>,
+    rows: u64,
+) {
+    let state = &mut *instance.borrow_mut();
     let Some((owner, key)) = remote_home(state, call).zip(delegation_key(call)) else { return };
     // The owner has its own copy of the global tables that were read on this replica set.
     let has_used_owner = |own: &Transaction| {
@@ -188,7 +194,8 @@ fn remote_owner(state: &State, plan: &CallPlan, arguments: &[Datum]) -> Option<G
     };
     let bucket = key_encoding::bucket(&route.table, value);
     let owner = state.replicas.bucket_map.owner(bucket.ok()?);
-    (is_remote(state, owner) && plugin::procedure::may_run_in(state, &plan.procedure, owner))
+    let ring = &state.replicas.ring.as_ref()?.state;
+    (is_remote(state, owner) && plugin::procedure::may_run_in(ring, &plan.procedure, owner))
         .then_some(owner)
 }
 
@@ -271,7 +278,11 @@ pub async fn serve(
         let can_run = match &prepared.plan {
             Plan::Call(plan) => {
                 plan.procedure.inputs().count() == arguments.len()
-                    && plugin::procedure::is_procedural(&instance.borrow(), &plan.procedure)
+                    && (plan.procedure.body != FunctionBody::Plugin
+                        || plugin::procedure::is_available(
+                            &plugins::manager(instance),
+                            &plan.procedure,
+                        ))
             }
             _ => prepared.procedural.is_some() && command_of(&prepared).is_some(),
         };
@@ -279,11 +290,12 @@ pub async fn serve(
             return Err(SqlError::bucket_not_owned());
         }
         let values = if prepared.procedural.is_some() { &params } else { &arguments };
-        RoutineContext::run(instance, interrupt, context, |routine_context| {
+        let engine = InstanceEngine::new(instance.clone());
+        RoutineContext::run(&engine, interrupt, context, |routine_context| {
             routine_context.share_statement_time();
             let mut retries = routine_context.retry_policy();
             loop {
-                let error = match attempt(routine_context, &prepared, values, id) {
+                let error = match attempt(instance, routine_context, &prepared, values, id) {
                     Ok(response) => return Ok(response),
                     Err(error) => routine_context.abort(error),
                 };
@@ -337,6 +349,7 @@ fn failure(
 /// Runs a routed statement once, and commits it with its receipt. `values` are the arguments of a
 /// `CALL`, and the parameters of any other statement.
 fn attempt(
+    instance: &InstanceHandle,
     routine_context: &mut RoutineContext<'_>,
     prepared: &Arc<Prepared>,
     values: &[Datum],
@@ -350,7 +363,9 @@ fn attempt(
     let count = match &prepared.plan {
         Plan::Call(plan) => {
             routine_context.frames.current.owns_transaction = true;
-            body::run(routine_context, plan, values).map(|row| outputs = Some(row)).map(|()| 0)
+            body::run(instance, routine_context, plan, values)
+                .map(|row| outputs = Some(row))
+                .map(|()| 0)
         }
         _ => {
             basalt_runtime::sometimes!("routine: a statement is delegated to its leader");
@@ -378,7 +393,7 @@ fn attempt(
     if transaction.has_deferred_checks() {
         routine_context.settle()?;
         let checked = routine_context.block_on(deferred_fk::check(
-            routine_context.instance,
+            instance,
             &transaction,
             routine_context.interrupt,
         ));
@@ -401,8 +416,7 @@ fn attempt(
             outcome_unknown().with_detail("The statement committed, but its result was lost."),
         ),
     };
-    let (instance, group) =
-        (routine_context.instance, routine_context.instance.borrow().replicas.own_group());
+    let group = instance.borrow().replicas.own_group();
     let receipt = Some(Receipt { id, response: logged.encode() });
     let catalog = validate_definitions(&instance.borrow().replicas, &transaction)?;
     let request = commit::CommitRequest { progress: transaction.progress(group), catalog, receipt };

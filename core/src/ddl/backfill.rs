@@ -323,8 +323,8 @@ pub async fn convert_page(
     rows: &[Bytes],
 ) -> SqlResult<Vec<RowWrite>> {
     let writes = if rewrite.calls_user_code() {
-        let routines = instance.borrow().routines;
-        routines.convert_rows(instance, call, rewrite, rows).await
+        let user_code = instance.borrow().user_code;
+        user_code.convert_rows(instance, call, rewrite, rows).await
     } else {
         convert_rows(instance, call, time, rewrite, rows).await
     };

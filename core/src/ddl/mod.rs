@@ -38,6 +38,5 @@ pub mod participant;
 pub mod roles_and_parameters;
 pub mod schema_sync;
 pub mod statement;
-pub mod tables_in_use;
 pub mod validation;
 mod yielding_lock;

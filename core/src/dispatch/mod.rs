@@ -174,7 +174,7 @@ pub async fn dispatch(
             _ => not_leader(instance, group),
         },
         RequestKind::Plugin(request) => {
-            Box::pin(crate::plugin::peer::handle(instance, *request, interrupt)).await
+            Box::pin(crate::engine::plugins::handle(instance, *request, interrupt)).await
         }
         RequestKind::Ring { entry } => propose_ring_entry(instance, entry).await,
         RequestKind::CommitDraft(_) if !is_leader_of(instance, GroupId::RING) => {
@@ -226,7 +226,7 @@ pub async fn dispatch(
         }
         RequestKind::IsOpen { transaction } => commit::is_open(instance, transaction),
         RequestKind::HeldTransactionIds { database, ids } => {
-            let held = instance.borrow().transaction_ids.held_among(database, ids);
+            let held = instance.borrow().routines.held_among(database, ids);
             ResponseKind::Payload(basalt_base::format::encode(&held))
         }
         RequestKind::RecoveryFacts => {

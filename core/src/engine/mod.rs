@@ -14,8 +14,11 @@ pub mod batch;
 pub mod dispatch;
 pub mod login;
 pub mod oversized;
+pub mod plugins;
 pub mod route_feedback;
+mod routines;
 pub mod steps;
+pub mod subscriptions;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -30,13 +33,15 @@ use basalt_catalog::access::Required;
 use basalt_exec::RowSink;
 use basalt_pgwire::CancelKey;
 use basalt_plan::{Plan, Prepared};
+use basalt_runtime::futures::Task;
 use basalt_runtime::{Completion, Mono};
 use basalt_session::audit::LoginAttempt;
+use basalt_session::runner;
 use basalt_session::{
     Admission, Authenticator, BatchResult, BoundStatement, Call, Channels, CommandCompletion,
     CommitBarrier, Credentials, DatabaseRequest, Engine, FastPathResult, Interrupt,
     LockReleaseScope, LockWait, Notice, Notification, Outcome, ReplicationCall, ReplicationClient,
-    Role, SessionContext, SessionDatabase, Transaction,
+    Role, SessionContext, SessionDatabase, StatementEngine, Transaction,
 };
 use basalt_types::SqlType;
 use basalt_types::composite::ROW_ARRAY_OID_OFFSET;
@@ -79,7 +84,7 @@ use crate::wait::{boxed, next_turn};
 ///
 /// Its large futures are [`boxed`], because a session's future for each message would contain them.
 pub struct InstanceEngine {
-    instance: InstanceHandle,
+    pub instance: InstanceHandle,
 }
 
 impl InstanceEngine {
@@ -158,18 +163,10 @@ impl Authenticator for InstanceEngine {
     }
 }
 
-impl Engine for InstanceEngine {
+impl StatementEngine for InstanceEngine {
     fn planning_failed(&self, context: &SessionContext, sql: &str, error: &SqlError) {
         let state = &*self.instance.borrow();
         state.security.audit_rejection(&state.clients, context, sql, error);
-    }
-
-    async fn replicate(
-        &self,
-        call: ReplicationCall<'_>,
-        client: ReplicationClient<'_>,
-    ) -> SqlResult<()> {
-        boxed(|| walsender::execute(&self.instance, call, client)).await
     }
 
     fn role_name(&self, context: &SessionContext, id: UserId) -> Option<String> {
@@ -209,45 +206,11 @@ impl Engine for InstanceEngine {
         Ok(Role { id: role.id, superuser: role.is_superuser() })
     }
 
-    fn check_tables_not_in_use(
-        &self,
-        context: &SessionContext,
-        prepared: &Prepared,
-        used: &[TableId],
-    ) -> SqlResult<()> {
-        if used.is_empty() {
-            return Ok(());
-        }
-        let state = self.instance.borrow();
-        let ring = state.replicas.ring_for(context)?;
-        ddl::tables_in_use::check(prepared, used.iter().filter_map(|id| ring.catalog.by_id(*id)))
-    }
-
-    fn is_follower(&self) -> bool {
-        !self.instance.borrow().replicas.leads_own_group()
-    }
-
     #[inline(always)]
     fn catalog_version(&self, context: &SessionContext) -> CatalogVersion {
         let state = self.instance.borrow();
         let ring = RingView::new(state.replicas.ring.as_ref(), context.transaction.as_deref());
         ring.map_or(CatalogVersion(0), |ring| ring.catalog.version)
-    }
-
-    fn user_type(&self, context: &SessionContext, oid: u32) -> Option<SqlType> {
-        let state = self.instance.borrow();
-        let ring =
-            RingView::new(state.replicas.ring.as_ref(), context.transaction.as_deref()).ok()?;
-        let objects = ring.catalog.databases.objects(context.database);
-        let element = match objects.types.by_oid(oid) {
-            Some(def) if def.domain().is_some() || def.collation().is_some() => return None,
-            Some(def) => def.ty(),
-            None => {
-                let relation = oid.checked_sub(ROW_ARRAY_OID_OFFSET).unwrap_or(oid);
-                SqlType::Composite(objects.tables.get(basalt_base::TableId(relation))?.row_type())
-            }
-        };
-        if element.info().oid == oid { Some(element) } else { element.array() }
     }
 
     fn with_canonical_literals(
@@ -280,33 +243,26 @@ impl Engine for InstanceEngine {
         Some(state.finish_planning(context, prepared))
     }
 
-    async fn prepare_long(
-        &self,
-        context: &SessionContext,
-        sql: &str,
-        types: &[SqlType],
-        interrupt: &Interrupt,
-    ) -> SqlResult<Arc<Prepared>> {
-        let prepared = boxed(|| prepare_long(&self.instance, context, sql, types, interrupt)).await;
-        interrupt.check()?;
-        prepared.map_err(|error| planning_error(&self.instance.borrow().replicas, error))
-    }
-
-    async fn parse_long<T>(
-        &self,
-        context: &SessionContext,
-        sql: &str,
-        interrupt: &Interrupt,
-        parse: impl FnOnce() -> SqlResult<T>,
-    ) -> SqlResult<T> {
-        query::long_text::run(&self.instance, context, sql, interrupt, parse).await
+    fn prepare_long<'a>(
+        &'a self,
+        context: &'a SessionContext,
+        sql: &'a str,
+        types: &'a [SqlType],
+        interrupt: &'a Interrupt,
+    ) -> Task<'a, SqlResult<Arc<Prepared>>> {
+        boxed(move || async move {
+            let prepared =
+                boxed(|| prepare_long(&self.instance, context, sql, types, interrupt)).await;
+            interrupt.check()?;
+            prepared.map_err(|error| planning_error(&self.instance.borrow().replicas, error))
+        })
     }
 
     fn refresh_catalog<'a>(
         &'a self,
         doubt: &'a SqlError,
         interrupt: &'a Interrupt,
-    ) -> impl Future<Output = SqlResult<()>> + 'a {
+    ) -> Task<'a, SqlResult<()>> {
         boxed(|| refresh_catalog(&self.instance, doubt, interrupt))
     }
 
@@ -352,11 +308,7 @@ impl Engine for InstanceEngine {
         result
     }
 
-    fn execute<'a>(
-        &'a self,
-        call: &'a Call<'a>,
-        rows: &'a mut dyn RowSink,
-    ) -> impl Future<Output = Outcome> + 'a {
+    fn execute<'a>(&'a self, call: &'a Call<'a>, rows: &'a mut dyn RowSink) -> Task<'a, Outcome> {
         boxed(move || async move {
             if let Some(transaction) = &call.context.transaction {
                 self.wait_for_rollback(transaction).await;
@@ -383,6 +335,211 @@ impl Engine for InstanceEngine {
         })
     }
 
+    fn begin(&self) -> Rc<Transaction> {
+        self.instance.borrow_mut().begin_transaction()
+    }
+
+    fn try_commit(&self, transaction: &Transaction) -> FastPathResult {
+        if transaction.has_draft() {
+            return FastPathResult::MustWait;
+        }
+        commit::try_commit(&self.instance, transaction)
+    }
+
+    fn commit<'a>(
+        &'a self,
+        transaction: &'a Transaction,
+        interrupt: &'a Interrupt,
+    ) -> Task<'a, Outcome> {
+        boxed(move || async move {
+            self.wait_for_rollback(transaction).await;
+            if !transaction.has_draft() {
+                return boxed(|| query::commit::commit(&self.instance, transaction, interrupt))
+                    .await;
+            }
+            let done =
+                boxed(|| ddl::commit::commit(&self.instance, transaction, interrupt, None)).await;
+            Outcome { result: done.and_then(|()| commit::committed()), barrier: None }
+        })
+    }
+
+    fn roll_back(&self, transaction: &Transaction) {
+        match transaction.has_draft() {
+            true => ddl::commit::roll_back(&self.instance, transaction),
+            false => commit::roll_back(&self.instance, transaction),
+        }
+    }
+
+    fn rollback_to_savepoint(&self, transaction: &Transaction) {
+        commit::rollback_to_savepoint(&self.instance, transaction);
+    }
+
+    fn reserve_statement(
+        &self,
+        context: &SessionContext,
+        prepared: &Arc<Prepared>,
+    ) -> SqlResult<basalt_session::StatementMemory> {
+        let state = &*self.instance.borrow();
+        state.memory.reserve_statement(&state.env, &state.replicas, &context.memory, prepared)
+    }
+
+    fn timer(&self, at: Mono) -> Completion<()> {
+        self.instance.borrow_mut().env.sleep_until(at)
+    }
+
+    fn deadline(&self, at: Mono) -> Completion<()> {
+        self.instance.borrow_mut().env.deadline(at)
+    }
+
+    fn now(&self) -> Mono {
+        self.instance.borrow().env.now.mono
+    }
+
+    fn wall(&self) -> i64 {
+        self.instance.borrow().env.now.wall.since_2000()
+    }
+
+    fn locks_mark(&self) -> u64 {
+        self.instance.borrow_mut().advisory.claims.mark()
+    }
+
+    fn lock_table<'a>(
+        &'a self,
+        context: &'a SessionContext,
+        table: TableId,
+        mode: TableLockMode,
+        wait: LockWait,
+        interrupt: &'a Interrupt,
+    ) -> Task<'a, SqlResult<bool>> {
+        boxed(move || async move {
+            let instance = &self.instance;
+            context.reads.ticket.set(None);
+            let Some(transaction) = &context.transaction else { return Ok(true) };
+            self.wait_for_rollback(transaction).await;
+            if instance.borrow().has_unsent_releases() {
+                next_turn(instance).await;
+            }
+            let table = {
+                let state = instance.borrow();
+                // Other transactions cannot see a table that is not in the committed catalog.
+                RingView::new(state.replicas.ring.as_ref(), None)?.catalog.by_id(table).cloned()
+            };
+            let Some(table) = table.filter(|table| table.has_rows()) else { return Ok(true) };
+            let owners = Owners { instance, transaction, interrupt };
+            let earlier = transaction.participants();
+            let locked =
+                boxed(|| owners.lock(context.values.backend_pid, &table, mode, wait)).await;
+            if locked != Ok(true) {
+                transaction.roll_back_to(transaction.completed_statements());
+                commit::rollback_to_savepoint(instance, transaction);
+            } else if let Some(owner) =
+                instance.borrow().replicas.bucket_map.sole_owner_of(table.buckets())
+                && transaction.has_participant(owner)
+            {
+                // The whole tier has the lock, but only the owner of the home has rows. More
+                // participants would require validation and a two-phase commit, either of which can
+                // fail a reader at the home, because it has no global snapshot.
+                transaction.retain_participants(|group| {
+                    group == owner || earlier.iter().any(|(known, _)| *known == group)
+                });
+            }
+            locked
+        })
+    }
+
+    fn analyze<'a>(
+        &'a self,
+        context: &'a SessionContext,
+        tables: Option<&'a [TableId]>,
+        interrupt: &'a Interrupt,
+    ) -> Task<'a, SqlResult<Vec<Notice>>> {
+        boxed(|| crate::analyze::refresh::analyze(&self.instance, context, tables, interrupt))
+    }
+
+    fn checkpoint<'a>(&'a self, interrupt: &'a Interrupt) -> Task<'a, SqlResult<Vec<Notice>>> {
+        boxed(|| crate::replication::checkpoint::execute(&self.instance, interrupt))
+    }
+
+    fn release_locks(&self, pid: i32, end: LockReleaseScope) -> Task<'_, ()> {
+        if end == LockReleaseScope::Session {
+            self.instance.borrow_mut().logical.temporary_slots.remove(&pid);
+        }
+        Box::pin(service::release_on_end(&self.instance, pid, end))
+    }
+
+    fn admit_sender<'a>(
+        &'a self,
+        channels: &'a Channels,
+        interrupt: &'a Interrupt,
+    ) -> Task<'a, SqlResult<()>> {
+        boxed(|| notify::admit_sender(&self.instance, channels, interrupt))
+    }
+
+    fn notify(&self, all: Vec<Notification>) -> Task<'_, ()> {
+        boxed(|| notify::notify(&self.instance, all))
+    }
+
+    fn lose_notifications(&self) {
+        self.instance.borrow_mut().lose_notifications();
+    }
+}
+
+impl Engine for InstanceEngine {
+    async fn replicate(
+        &self,
+        call: ReplicationCall<'_>,
+        client: ReplicationClient<'_>,
+    ) -> SqlResult<()> {
+        boxed(|| walsender::execute(&self.instance, call, client)).await
+    }
+
+    fn check_tables_not_in_use(
+        &self,
+        context: &SessionContext,
+        prepared: &Prepared,
+        used: &[TableId],
+    ) -> SqlResult<()> {
+        if used.is_empty() {
+            return Ok(());
+        }
+        let state = self.instance.borrow();
+        let ring = state.replicas.ring_for(context)?;
+        runner::check_tables_not_in_use(
+            prepared,
+            used.iter().filter_map(|id| ring.catalog.by_id(*id)),
+        )
+    }
+
+    fn is_follower(&self) -> bool {
+        !self.instance.borrow().replicas.leads_own_group()
+    }
+
+    fn user_type(&self, context: &SessionContext, oid: u32) -> Option<SqlType> {
+        let state = self.instance.borrow();
+        let ring =
+            RingView::new(state.replicas.ring.as_ref(), context.transaction.as_deref()).ok()?;
+        let objects = ring.catalog.databases.objects(context.database);
+        let element = match objects.types.by_oid(oid) {
+            Some(def) if def.domain().is_some() || def.collation().is_some() => return None,
+            Some(def) => def.ty(),
+            None => {
+                let relation = oid.checked_sub(ROW_ARRAY_OID_OFFSET).unwrap_or(oid);
+                SqlType::Composite(objects.tables.get(basalt_base::TableId(relation))?.row_type())
+            }
+        };
+        if element.info().oid == oid { Some(element) } else { element.array() }
+    }
+
+    async fn parse_long<T>(
+        &self,
+        context: &SessionContext,
+        sql: &str,
+        interrupt: &Interrupt,
+        parse: impl FnOnce() -> SqlResult<T>,
+    ) -> SqlResult<T> {
+        query::long_text::run(&self.instance, context, sql, interrupt, parse).await
+    }
+
     fn is_home(&self, context: &SessionContext) -> bool {
         let state = self.instance.borrow();
         state.replicas.sole_owner(context.database).is_some_and(|owner| state.serves_group(owner))
@@ -407,31 +564,6 @@ impl Engine for InstanceEngine {
         Some(state.monitor.statements.log_threshold.clone())
     }
 
-    fn begin(&self) -> Rc<Transaction> {
-        self.instance.borrow_mut().begin_transaction()
-    }
-
-    fn try_commit(&self, transaction: &Transaction) -> FastPathResult {
-        if transaction.has_draft() {
-            return FastPathResult::MustWait;
-        }
-        commit::try_commit(&self.instance, transaction)
-    }
-
-    async fn commit<'a>(
-        &'a self,
-        transaction: &'a Transaction,
-        interrupt: &'a Interrupt,
-    ) -> Outcome {
-        self.wait_for_rollback(transaction).await;
-        if !transaction.has_draft() {
-            return boxed(|| query::commit::commit(&self.instance, transaction, interrupt)).await;
-        }
-        let done =
-            boxed(|| ddl::commit::commit(&self.instance, transaction, interrupt, None)).await;
-        Outcome { result: done.and_then(|()| commit::committed()), barrier: None }
-    }
-
     async fn check_copied_keys(
         &self,
         transaction: &Transaction,
@@ -440,23 +572,12 @@ impl Engine for InstanceEngine {
         boxed(|| deferred_fk::check_copied(&self.instance, transaction, interrupt)).await
     }
 
-    fn roll_back(&self, transaction: &Transaction) {
-        match transaction.has_draft() {
-            true => ddl::commit::roll_back(&self.instance, transaction),
-            false => commit::roll_back(&self.instance, transaction),
-        }
-    }
-
     async fn import_snapshot(
         &self,
         transaction: &Transaction,
         exporter: TransactionId,
     ) -> SqlResult<bool> {
         boxed(|| exported_snapshot::import(&self.instance, transaction, exporter)).await
-    }
-
-    fn rollback_to_savepoint(&self, transaction: &Transaction) {
-        commit::rollback_to_savepoint(&self.instance, transaction);
     }
 
     async fn wait_for_rollback(&self, transaction: &Transaction) {
@@ -471,92 +592,9 @@ impl Engine for InstanceEngine {
         state.memory.admit_text(&state.env, &state.replicas, sql)
     }
 
-    fn reserve_statement(
-        &self,
-        context: &SessionContext,
-        prepared: &Arc<Prepared>,
-    ) -> SqlResult<basalt_session::StatementMemory> {
-        let state = &*self.instance.borrow();
-        state.memory.reserve_statement(&state.env, &state.replicas, &context.memory, prepared)
-    }
-
     fn admit_statement(&self, text_bytes: usize) -> Option<Completion<()>> {
         let env = &mut self.instance.borrow_mut().env;
         env.scheduler.admit(&env.spawner, text_bytes)
-    }
-
-    fn timer(&self, at: Mono) -> Completion<()> {
-        self.instance.borrow_mut().env.sleep_until(at)
-    }
-
-    fn deadline(&self, at: Mono) -> Completion<()> {
-        self.instance.borrow_mut().env.deadline(at)
-    }
-
-    fn now(&self) -> Mono {
-        self.instance.borrow().env.now.mono
-    }
-
-    fn wall(&self) -> i64 {
-        self.instance.borrow().env.now.wall.since_2000()
-    }
-
-    fn locks_mark(&self) -> u64 {
-        self.instance.borrow_mut().advisory.claims.mark()
-    }
-
-    async fn lock_table(
-        &self,
-        context: &SessionContext,
-        table: TableId,
-        mode: TableLockMode,
-        wait: LockWait,
-        interrupt: &Interrupt,
-    ) -> SqlResult<bool> {
-        let instance = &self.instance;
-        context.reads.ticket.set(None);
-        let Some(transaction) = &context.transaction else { return Ok(true) };
-        self.wait_for_rollback(transaction).await;
-        if instance.borrow().has_unsent_releases() {
-            next_turn(instance).await;
-        }
-        let table = {
-            let state = instance.borrow();
-            // Other transactions cannot see a table that is not in the committed catalog.
-            RingView::new(state.replicas.ring.as_ref(), None)?.catalog.by_id(table).cloned()
-        };
-        let Some(table) = table.filter(|table| table.has_rows()) else { return Ok(true) };
-        let owners = Owners { instance, transaction, interrupt };
-        let earlier = transaction.participants();
-        let locked = boxed(|| owners.lock(context.values.backend_pid, &table, mode, wait)).await;
-        if locked != Ok(true) {
-            transaction.roll_back_to(transaction.completed_statements());
-            commit::rollback_to_savepoint(instance, transaction);
-        } else if let Some(owner) =
-            instance.borrow().replicas.bucket_map.sole_owner_of(table.buckets())
-            && transaction.has_participant(owner)
-        {
-            // The whole tier has the lock, but only the owner of the home has rows. More
-            // participants would require validation and a two-phase commit, either of which can
-            // fail a reader at the home, because it has no global snapshot.
-            transaction.retain_participants(|group| {
-                group == owner || earlier.iter().any(|(known, _)| *known == group)
-            });
-        }
-        locked
-    }
-
-    async fn analyze(
-        &self,
-        context: &SessionContext,
-        tables: Option<&[TableId]>,
-        interrupt: &Interrupt,
-    ) -> SqlResult<Vec<Notice>> {
-        boxed(|| crate::analyze::refresh::analyze(&self.instance, context, tables, interrupt)).await
-    }
-
-    async fn checkpoint(&self, interrupt: &Interrupt) -> SqlResult<Vec<Notice>> {
-        boxed(|| crate::replication::checkpoint::execute(&self.instance, interrupt)).await
     }
 
     fn session_resource(&self, pid: i32) -> Option<&'static str> {
@@ -566,25 +604,6 @@ impl Engine for InstanceEngine {
         }
         let slots = state.logical.temporary_slots.get(&pid);
         slots.is_some_and(|slots| !slots.is_empty()).then_some("temporary replication slots")
-    }
-
-    fn release_locks(&self, pid: i32, end: LockReleaseScope) -> impl Future<Output = ()> {
-        if end == LockReleaseScope::Session {
-            self.instance.borrow_mut().logical.temporary_slots.remove(&pid);
-        }
-        service::release_on_end(&self.instance, pid, end)
-    }
-
-    async fn admit_sender(&self, channels: &Channels, interrupt: &Interrupt) -> SqlResult<()> {
-        boxed(|| notify::admit_sender(&self.instance, channels, interrupt)).await
-    }
-
-    fn notify(&self, all: Vec<Notification>) -> impl Future<Output = ()> {
-        boxed(|| notify::notify(&self.instance, all))
-    }
-
-    fn lose_notifications(&self) {
-        self.instance.borrow_mut().lose_notifications();
     }
 
     fn forward_cancel(&self, key: CancelKey) -> impl Future<Output = ()> {
@@ -705,13 +724,13 @@ async fn execute_any_size(
         }
     };
     basalt_runtime::sometimes!("statement: runs as a query and batches of writes");
-    let routines = instance.borrow().routines;
+    let user_code = instance.borrow().user_code;
     if let Err(error) =
         check_cluster_writable(&instance.borrow().replicas, call.prepared, call.context)
     {
         return failed(error);
     }
-    routines.execute(instance, &Call { prepared: &plan, ..*call }, rows).await
+    user_code.execute(instance, &Call { prepared: &plan, ..*call }, rows).await
 }
 
 /// Executes a statement on the asynchronous path, which may wait for locks, leaders or other
@@ -723,8 +742,8 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowS
         return failed(error);
     }
     if needs_routine_context(call.prepared) {
-        let routines = instance.borrow().routines;
-        return routines.execute(instance, call, rows).await;
+        let user_code = instance.borrow().user_code;
+        return user_code.execute(instance, call, rows).await;
     }
     let began = instance.borrow().env.now.mono;
     let (effects, remote_route) = (SideEffects::default(), Cell::new(None));

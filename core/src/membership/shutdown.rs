@@ -69,7 +69,9 @@ pub async fn shut_down(instance: InstanceHandle) {
             let late = now >= began + SHUTDOWN_TIMEOUT;
             let idle = state.clients.count() == 0 && state.rpc.inflight.is_idle();
             // Services stop last, because the requests in progress may need them.
-            state.plugins.is_closing |= is_drained && idle;
+            if is_drained && idle {
+                state.plugins.close();
+            }
             if (is_drained && idle && state.plugins.is_empty()) || late {
                 break;
             }

@@ -22,7 +22,6 @@ pub(crate) mod feed;
 pub(crate) mod follower;
 pub(crate) mod fragment;
 pub(crate) mod membership;
-pub mod plugin;
 pub(crate) mod quorum_loss;
 pub mod request;
 pub mod stream;

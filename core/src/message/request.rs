@@ -147,7 +147,7 @@ pub enum RequestKind {
         batch: ForwardedBatch,
     },
     /// A request about a plugin, or to one of its services.
-    Plugin(Box<super::plugin::PluginRequest>),
+    Plugin(Box<basalt_plugin_runtime::PluginRequest>),
     /// Executes `request`, a `Statement` or `Commit` that commits writes, and logs `id`
     /// with those writes.
     Write {

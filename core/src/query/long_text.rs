@@ -57,13 +57,6 @@ pub async fn run<T>(
     output?
 }
 
-/// Returns the longest statement in the `body` of a routine. Only one syntax tree exists at a time
-/// while a body is parsed, so this statement determines the memory.
-pub fn longest_statement(body: &str) -> &str {
-    let ranges = basalt_parser::StatementSplitter::new(body).map(|span| span.range);
-    ranges.max_by_key(ExactSizeIterator::len).map_or(body, |range| &body[range])
-}
-
 /// Joins the queue, and returns the ticket once no earlier one is left.
 async fn wait_in_queue(instance: &InstanceHandle) -> Rc<Ticket> {
     let own = Rc::new(Ticket::default());

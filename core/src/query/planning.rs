@@ -263,7 +263,7 @@ impl State {
         checked.map_err(|error| planning_error(&self.replicas, error))
     }
 
-    /// Implements [`basalt_session::Engine::with_canonical_literals`].
+    /// Implements [`basalt_session::StatementEngine::with_canonical_literals`].
     pub fn with_canonical_literals(
         &self,
         context: &SessionContext,
@@ -376,7 +376,7 @@ pub async fn prepare_long(
         long_text::run(
             instance,
             context,
-            long_text::longest_statement(&def.query),
+            basalt_session::longest_statement(&def.query),
             interrupt,
             check,
         )

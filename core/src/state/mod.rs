@@ -28,20 +28,21 @@ pub mod membership;
 pub mod memory;
 pub mod monitor;
 pub mod notify;
-pub mod plugin;
+pub mod outbound;
 pub mod query;
 pub mod replication;
 pub mod security;
-pub mod transaction_ids;
 pub mod verify;
 
 use std::cell::RefCell;
-use std::pin::Pin;
 use std::rc::Rc;
 
 use basalt_base::{DatabaseId, GroupId, SqlResult, Timestamp};
 use basalt_exec::RowSink;
 use basalt_exec::table_rewrite::TableRewrite;
+use basalt_plugin_runtime::PluginState;
+use basalt_routine::Routines;
+use basalt_runtime::futures::Task;
 use basalt_runtime::{Lane, Mono, PeerAddr};
 use basalt_session::{Call, Outcome};
 use basalt_shard::ShardReplica;
@@ -63,12 +64,11 @@ use self::membership::MembershipState;
 use self::memory::MemoryState;
 use self::monitor::MonitorState;
 use self::notify::NotificationDelivery;
-use self::plugin::PluginState;
+use self::outbound::OutboundRequests;
 use self::query::QueryState;
 use self::query::shared_resources::StatementResources;
 use self::replication::ReplicationState;
 use self::security::SecurityState;
-use self::transaction_ids::TransactionIds;
 use self::verify::VerifyState;
 use crate::env::Env;
 use crate::housekeeping::Deadlines;
@@ -79,9 +79,6 @@ use crate::transport::state::RpcState;
 
 /// A task's shared handle to the instance's [`State`].
 pub type InstanceHandle = Rc<RefCell<State>>;
-
-/// A future that a lower layer awaits without knowing its type.
-pub type Task<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 /// The receiver of the requests that the instance sends to itself, in place of the network.
 pub type Handler = for<'a> fn(&'a InstanceHandle, RequestKind) -> Task<'a, ResponseKind>;
@@ -136,7 +133,7 @@ pub struct State {
     pub replicas: Replicas,
     pub memory: MemoryState,
     pub handler: Handler,
-    pub routines: &'static dyn RoutineRunner,
+    pub user_code: &'static dyn RoutineRunner,
     pub backups: Rc<dyn BackupService>,
     pub deadlines: Deadlines,
     pub rpc: RpcState,
@@ -152,10 +149,11 @@ pub struct State {
     pub advisory: AdvisoryState,
     pub monitor: MonitorState,
     pub verify: VerifyState,
-    pub plugins: PluginState,
+    pub outbound: OutboundRequests,
+    pub plugins: Rc<PluginState>,
     pub logical: LogicalState,
     pub transactions: Transactions,
-    pub transaction_ids: TransactionIds,
+    pub routines: Rc<Routines>,
     pub clients: Clients,
     pub security: SecurityState,
     /// The governor of the term in which this instance leads the ring.
@@ -169,7 +167,7 @@ impl State {
     pub fn new(
         env: Env,
         handler: Handler,
-        routines: &'static dyn RoutineRunner,
+        user_code: &'static dyn RoutineRunner,
         backups: Rc<dyn BackupService>,
     ) -> State {
         let Env { config, rng, disk, work, .. } = &env;
@@ -180,11 +178,12 @@ impl State {
             .with_entry_rows(config.limits.entry_rows);
         State {
             memory: MemoryState::new(config.limits.working_memory),
+            plugins: Rc::new(PluginState::new(config.tier.clone())),
             env,
             replicas: Replicas::default(),
             notifications: NotificationDelivery::default(),
             handler,
-            routines,
+            user_code,
             backups,
             deadlines: Deadlines::default(),
             rpc: RpcState::new(boot),
@@ -199,10 +198,10 @@ impl State {
             advisory: AdvisoryState::default(),
             monitor: MonitorState::default(),
             verify: VerifyState::default(),
-            plugins: PluginState::default(),
+            outbound: OutboundRequests::default(),
             logical: LogicalState::default(),
             transactions,
-            transaction_ids: TransactionIds::default(),
+            routines: Rc::default(),
             clients: Clients::default(),
             security: SecurityState::default(),
             governor: TermScoped::default(),

@@ -764,7 +764,7 @@ fn truncate_and_alter_table_are_transactional() {
 /// A session's future for each protocol message contains several copies of these futures.
 #[test]
 fn futures_of_the_engine_are_small() {
-    use basalt_session::{Engine, Interrupt, LockReleaseScope};
+    use basalt_session::{Engine, Interrupt, LockReleaseScope, StatementEngine};
     let world = one_replica_set_of(1);
     let instance = world.nodes[0].instance.as_ref().unwrap().state().clone();
     let engine = basalt_core::internals::engine::InstanceEngine::new(instance);

@@ -14,8 +14,8 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use super::{is_test_code, methods, module_of};
 
 /// The files that belong to a subsystem although their paths do not contain its name.
-const FURTHER_OWNERS: [(&str, &str); 3] =
-    [("logical", "subscriber/"), ("membership", "readiness.rs"), ("monitor", "inspect.rs")];
+const FURTHER_OWNERS: [(&str, &str); 2] =
+    [("membership", "readiness.rs"), ("monitor", "inspect.rs")];
 
 /// The names that precede a method of `State` itself, as in `instance.borrow().method()`.
 const STATE_RECEIVERS: [&str; 3] = ["state", "borrow", "borrow_mut"];

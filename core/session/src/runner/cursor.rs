@@ -13,7 +13,7 @@ use crate::cursors::{
     Cursor, CursorDefinition, CursorRows, LoopBatch, ValueRows, duplicate, no_cursor,
 };
 use crate::deferred_rows::{DeferredRows, Demand, EagerWork};
-use crate::engine::{Engine, Tag};
+use crate::engine::{StatementEngine, Tag};
 use crate::portal::cannot_run;
 
 /// The number of rows sent before yielding to other sessions.

@@ -10,7 +10,7 @@ use basalt_types::{Datum, SqlType};
 
 use super::frontend::Frontend;
 use crate::context::SessionContext;
-use crate::engine::{Engine, Tag};
+use crate::engine::{StatementEngine, Tag};
 
 /// Completes the schema change `prepared`, which the engine has applied with the result `tag`.
 /// Registers a temporary table, and runs the statements that revoke privileges or fill a table.

@@ -10,13 +10,13 @@ use basalt_types::{Datum, SqlType};
 use super::checks::Caller;
 use crate::context::SessionContext;
 use crate::cursors::{CursorRows, ValueRows};
-use crate::engine::{Engine, Interrupt, Notice, Tag};
+use crate::engine::{Interrupt, Notice, StatementEngine, Tag};
 
 /// The services that the runner needs from the caller of one statement.
 // An instance has one thread, so no future needs a `Send` bound.
 #[allow(async_fn_in_trait)]
 pub trait Frontend {
-    type Engine: Engine;
+    type Engine: StatementEngine + ?Sized;
 
     fn caller(&self) -> Caller;
 

@@ -8,7 +8,7 @@ use basalt_plan::{Plan, Prepared};
 
 use super::checks::check_populated;
 use crate::context::SessionContext;
-use crate::engine::{Engine, depends_on_schema};
+use crate::engine::{StatementEngine, depends_on_schema};
 use crate::settings::SettingOverrides;
 
 /// Returns the error that `planned` is or will cause, if a stale catalog could explain it. The
@@ -54,7 +54,7 @@ pub fn is_current(prepared: &Prepared, version: CatalogVersion, context: &Sessio
 /// the values that the current user may not read from the error in `result`.
 #[inline(always)]
 pub fn record_result<T>(
-    engine: &impl Engine,
+    engine: &(impl StatementEngine + ?Sized),
     context: &SessionContext,
     prepared: &Prepared,
     result: &mut SqlResult<T>,

@@ -17,6 +17,7 @@ mod ddl;
 mod frontend;
 mod lifecycle;
 mod prepared;
+mod tables_in_use;
 mod utility;
 
 pub use checks::{
@@ -28,5 +29,6 @@ pub use ddl::finish_ddl;
 pub use frontend::Frontend;
 pub use lifecycle::{catalog_doubt, end_transaction, is_current, record_result};
 pub use prepared::{check_same_shape, describe, text_to_replan};
+pub use tables_in_use::check_tables_not_in_use;
 pub(crate) use utility::check_identity_setting;
 pub use utility::run_utility;

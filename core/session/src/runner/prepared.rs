@@ -14,7 +14,7 @@ use basalt_types::{Datum, SqlType};
 use super::checks::{Caller, check_changes_view};
 use super::frontend::Frontend;
 use crate::context::SessionContext;
-use crate::engine::{Engine, Tag};
+use crate::engine::{StatementEngine, Tag};
 
 /// Returns `prepared`, with its result columns and parameters filled in if it is a utility
 /// statement. They depend on the session, so the engine's cached plan lacks them.
@@ -22,7 +22,7 @@ use crate::engine::{Engine, Tag};
 /// # Errors
 /// Fails if the statement names a setting, prepared statement or cursor that does not exist.
 pub fn describe(
-    engine: &impl Engine,
+    engine: &(impl StatementEngine + ?Sized),
     context: &SessionContext,
     prepared: Arc<Prepared>,
 ) -> SqlResult<Arc<Prepared>> {
@@ -172,7 +172,7 @@ pub(super) fn text_range<'p>(prepared: &'p Prepared, range: &Range<usize>) -> &'
 /// literals keep their values when `DateStyle`, `IntervalStyle` or `TimeZone` changes. The values
 /// are written into the text, because another instance may plan it too.
 pub fn text_to_replan(
-    engine: &impl Engine,
+    engine: &(impl StatementEngine + ?Sized),
     context: &SessionContext,
     prepared: &Prepared,
 ) -> Arc<str> {

@@ -16,7 +16,7 @@ use super::cursor::{close_all, close_cursor, declare, fetch_rows};
 use super::frontend::Frontend;
 use super::prepared::{execute_named, prepare, text_range};
 use crate::context::SessionContext;
-use crate::engine::{Call, Engine, LockWait, Notice, Tag};
+use crate::engine::{Call, LockWait, Notice, StatementEngine, Tag};
 use crate::listen_notify::ChannelAction;
 use crate::portal::no_statement;
 use crate::settings::{NO_ROLE, SESSION_AUTHORIZATION, Settings, is_transaction_mode};
@@ -209,7 +209,7 @@ fn set(
 /// Fails with SQLSTATE 22023 if the role does not exist, or 42501 if the session user may not
 /// `SET ROLE` to it.
 pub(crate) fn check_identity_setting(
-    engine: &impl Engine,
+    engine: &(impl StatementEngine + ?Sized),
     context: &SessionContext,
     session_user: UserId,
     name: &str,

@@ -18,6 +18,7 @@ use basalt_plan::catalog::Catalog;
 use basalt_plan::{Plan, Prepared};
 use basalt_planner::bind::BindContext;
 use basalt_planner::prepare;
+use basalt_runtime::futures::{Task, boxed};
 use basalt_runtime::{Completion, Mono, Resolver, Rng, Spawner};
 use basalt_testkit::database::TestDb;
 use basalt_types::SqlType;
@@ -26,7 +27,7 @@ use crate::functions::SessionFunctions;
 use crate::login::Authenticator;
 use crate::{
     Call, CommandCompletion, CommitBarrier, Credentials, Engine, FastPathResult, Interrupt,
-    Outcome, SessionContext, Tag, Transaction,
+    Outcome, SessionContext, StatementEngine, Tag, Transaction,
 };
 
 pub struct FakeEngine {
@@ -151,13 +152,9 @@ impl Authenticator for FakeEngine {
     }
 }
 
-impl Engine for FakeEngine {
-    fn refresh_catalog<'a>(
-        &'a self,
-        _: &'a SqlError,
-        _: &'a Interrupt,
-    ) -> impl Future<Output = SqlResult<()>> + 'a {
-        std::future::ready(Ok(()))
+impl StatementEngine for FakeEngine {
+    fn refresh_catalog<'a>(&'a self, _: &'a SqlError, _: &'a Interrupt) -> Task<'a, SqlResult<()>> {
+        Box::pin(async { Ok(()) })
     }
 
     fn catalog_version(&self, _: &SessionContext) -> CatalogVersion {
@@ -195,26 +192,28 @@ impl Engine for FakeEngine {
         FastPathResult::Done(self.run(call, rows))
     }
 
-    async fn execute<'a>(&'a self, call: &'a Call<'a>, rows: &'a mut dyn RowSink) -> Outcome {
-        let (released, resolver) = self.spawner.completion::<()>();
-        self.waiting.borrow_mut().push(resolver);
-        let mut released = std::pin::pin!(released);
-        let waited = std::future::poll_fn(|context| {
-            if let Err(error) = call.interrupt.check() {
-                return std::task::Poll::Ready(Err(error));
+    fn execute<'a>(&'a self, call: &'a Call<'a>, rows: &'a mut dyn RowSink) -> Task<'a, Outcome> {
+        boxed(move || async move {
+            let (released, resolver) = self.spawner.completion::<()>();
+            self.waiting.borrow_mut().push(resolver);
+            let mut released = std::pin::pin!(released);
+            let waited = std::future::poll_fn(|context| {
+                if let Err(error) = call.interrupt.check() {
+                    return std::task::Poll::Ready(Err(error));
+                }
+                released.as_mut().poll(context).map(|_| Ok(()))
+            })
+            .await;
+            match waited {
+                Ok(()) => self.run(call, rows),
+                // Simulate a write that was sent to another instance, whose outcome is then unknown.
+                Err(_) if !call.prepared.access.relations.writes.is_empty() => {
+                    let unknown = SqlError::new(SqlState::TransactionResolutionUnknown, "unknown");
+                    Outcome { result: Err(unknown), barrier: None }
+                }
+                Err(error) => Outcome { result: Err(error), barrier: None },
             }
-            released.as_mut().poll(context).map(|_| Ok(()))
         })
-        .await;
-        match waited {
-            Ok(()) => self.run(call, rows),
-            // Simulate a write that was sent to another instance, whose outcome is then unknown.
-            Err(_) if !call.prepared.access.relations.writes.is_empty() => {
-                let unknown = SqlError::new(SqlState::TransactionResolutionUnknown, "unknown");
-                Outcome { result: Err(unknown), barrier: None }
-            }
-            Err(error) => Outcome { result: Err(error), barrier: None },
-        }
     }
 
     fn begin(&self) -> Rc<Transaction> {
@@ -230,8 +229,10 @@ impl Engine for FakeEngine {
         FastPathResult::Done(Outcome { result, barrier: self.barrier.borrow().clone() })
     }
 
-    async fn commit<'a>(&'a self, _: &'a Transaction, _: &'a Interrupt) -> Outcome {
-        Outcome { result: Err(SqlError::internal("commits never wait")), barrier: None }
+    fn commit<'a>(&'a self, _: &'a Transaction, _: &'a Interrupt) -> Task<'a, Outcome> {
+        boxed(move || async move {
+            Outcome { result: Err(SqlError::internal("commits never wait")), barrier: None }
+        })
     }
 
     /// Rolls back the whole transaction. Savepoints are not supported.
@@ -239,10 +240,6 @@ impl Engine for FakeEngine {
         if let Some(before) = self.before.borrow_mut().take() {
             *self.db.borrow_mut() = before;
         }
-    }
-
-    fn admit_statement(&self, _: usize) -> Option<Completion<()>> {
-        None
     }
 
     fn timer(&self, at: Mono) -> Completion<()> {
@@ -257,6 +254,12 @@ impl Engine for FakeEngine {
 
     fn wall(&self) -> i64 {
         self.now.get().0 as i64 / 1_000
+    }
+}
+
+impl Engine for FakeEngine {
+    fn admit_statement(&self, _: usize) -> Option<Completion<()>> {
+        None
     }
 
     async fn forward_cancel(&self, _: CancelKey) {}

@@ -8,39 +8,17 @@ pub mod waiting_readers;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::Arc;
 
+use basalt_base::TransactionId;
 use basalt_base::limits::STACK_BYTES;
-use basalt_base::{DatabaseId, TransactionId};
 use basalt_fiber::StackPool;
-use basalt_plan::definition_reads::DefinitionReads;
-use basalt_plpgsql::Program;
 use basalt_shard::sequences::Sequences;
 use basalt_shard::write_buffer::WriteBuffer;
-use basalt_types::function_def::FunctionDef;
 
 use self::delegation::Delegation;
 use self::held_writes::HeldWrites;
 use self::shared_resources::StatementResources;
 use self::waiting_readers::WaitingReaders;
-
-/// The identity of a parsed routine body, which keeps the plans of its statements.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ProgramKey {
-    pub database: DatabaseId,
-    /// The OID of the routine, which is the same in the copies of a template.
-    pub routine: u32,
-    /// The OID of the table for a trigger.
-    pub variant: u32,
-}
-
-/// A parsed routine body.
-pub struct CachedProgram {
-    pub def: Arc<FunctionDef>,
-    pub program: Rc<Program>,
-    /// The lookup that has found `def` in the committed catalog. It is empty if there was none.
-    pub reads: DefinitionReads,
-}
 
 /// The state that all statements of an instance share.
 pub struct QueryState {
@@ -53,8 +31,6 @@ pub struct QueryState {
     pub stacks: Rc<StackPool>,
     /// The latest result of `clock_timestamp()`, in microseconds since 2000-01-01 UTC.
     pub(crate) clock_time: Cell<Option<i64>>,
-    /// The parsed bodies of routines.
-    pub programs: BTreeMap<ProgramKey, Rc<CachedProgram>>,
     pub held_writes: BTreeMap<TransactionId, HeldWrites>,
     pub delegation: Delegation,
     pub snapshot_readers: WaitingReaders,
@@ -68,7 +44,6 @@ impl QueryState {
             empty_write_buffer: WriteBuffer::default(),
             stacks: StackPool::new(STACK_BYTES),
             clock_time: Cell::default(),
-            programs: BTreeMap::new(),
             held_writes: BTreeMap::new(),
             delegation: Delegation::default(),
             snapshot_readers: WaitingReaders::default(),

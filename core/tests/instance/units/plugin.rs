@@ -1,7 +1,7 @@
 //! Tests of the SQL dialect, HTTP routes and migrations of plugins.
 
 mod dialect {
-    use basalt_core::internals::translate;
+    use basalt_plugin_runtime::dialect::translate;
 
     #[test]
     fn only_code_is_translated() {
@@ -16,7 +16,7 @@ mod dialect {
 }
 
 mod http {
-    use basalt_core::internals::match_path;
+    use basalt_plugin_runtime::http::match_path;
 
     #[test]
     fn paths_match_by_segment() {
@@ -34,7 +34,7 @@ mod migrations {
 
     use basalt_base::SqlState;
 
-    use basalt_core::internals::{Migration, MigrationStatement};
+    use basalt_plugin_runtime::migrations::{Migration, MigrationStatement};
 
     #[test]
     fn markers_count_only_as_whole_lines() {

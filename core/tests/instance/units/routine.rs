@@ -1,6 +1,6 @@
 //! Tests of the snapshots that are built from transaction IDs.
 
-use basalt_core::internals::snapshot_of;
+use basalt_routine::snapshot_of;
 
 #[test]
 fn snapshot_ends_after_the_highest_finished_id() {

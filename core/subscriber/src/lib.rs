@@ -1,0 +1,45 @@
+//! Logical replication with PostgreSQL's protocol, as a subscriber.
+//!
+//! A subscription has one worker in the cluster, which copies the subscribed tables and then applies
+//! the publisher's transactions:
+//!
+//! ```text
+//!   publisher ─► upstream ─► pgoutput ─► a batch of transactions ─► a few statements per table
+//!       ▲                                                         + the progress row ─► COMMIT
+//!       └──────────────────────── confirm the position ◄─────────────────────────────────┘
+//! ```
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`upstream`] | a connection to a publisher |
+//! | [`subscription_statement`] | the statements that must talk to a publisher |
+//! | [`supervisor`] | the choice of a worker's instance, restarts and statistics |
+//! | `worker_session` | the worker's SQL session, and the progress row that fences other workers |
+//! | `table_copy`, `apply` | the initial copy, and the stream of transactions |
+//! | [`cluster_source`] | the requests of a subscription to a whole Basalt cluster |
+//! | `target_table` | the statements that apply changes to one table |
+//! | `engine`, `state` | the services of the instance, and the workers that it runs |
+//!
+//! # Invariants
+//!
+//! - Applied changes commit together with the position from which to resume.
+//! - A position is confirmed to the publisher only after it is durable.
+//!
+//! # Boundaries
+//!
+//! This crate reaches its instance only through a [routine context](basalt_routine::RoutineContext)
+//! and [`SubscriberEngine`]. It must not know about Raft or the messages between instances.
+
+mod apply;
+pub mod cluster_source;
+mod engine;
+mod state;
+pub mod subscription_statement;
+pub mod supervisor;
+mod table_copy;
+mod target_table;
+pub mod upstream;
+mod worker_session;
+
+pub use engine::SubscriberEngine;
+pub use state::{Subscriptions, Worker};
