@@ -273,6 +273,7 @@ impl Binder<'_> {
             for expr in clauses.partition {
                 let mut key = self.expr(expr, at)?;
                 self.unknown_to_text(&mut key)?;
+                crate::bind::query::check_orderable(key.ty())?;
                 if !partition.contains(&key) {
                     partition.push(key);
                 }

@@ -971,14 +971,15 @@ pub(super) fn check_target_count(count: usize) -> SqlResult<()> {
     Err(SqlError::new(SqlState::TooManyColumns, message))
 }
 
+/// Returns `42883` if values of `ty` can be neither sorted nor grouped.
+pub(super) fn check_orderable(ty: SqlType) -> SqlResult<()> {
+    if memcomparable::is_orderable(ty) { Ok(()) } else { Err(memcomparable::not_orderable(ty)) }
+}
+
 /// Builds the sort key for an `ORDER BY` item. By default, NULLs sort last in ascending order and
 /// first in descending order.
 pub(super) fn sort_key(expr: Expr, item: &ast::OrderByExpr) -> SqlResult<SortKey> {
-    let element = expr.ty().element().unwrap_or(expr.ty());
-    let is_snapshot = matches!(element, SqlType::PgSnapshot | SqlType::TxidSnapshot);
-    if is_snapshot || (expr.ty().has_rows() && !memcomparable::is_orderable(expr.ty())) {
-        return Err(memcomparable::not_orderable(expr.ty()));
-    }
+    check_orderable(expr.ty())?;
     let (expr, descending) = match &item.sort {
         // These operators compare bytes, as the default collation does.
         Some(SortOrder::Using(operator))
