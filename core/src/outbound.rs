@@ -1,5 +1,4 @@
-//! The network operations that the process performs for plugins, subscriptions and
-//! logins.
+//! The network operations that the process performs for plugins, subscriptions and logins.
 
 use basalt_plugin_abi::network::{NetworkRequest, NetworkResult};
 use basalt_plugin_abi::protocol::{decode, encode};

@@ -434,7 +434,7 @@ pub struct DemoArguments {
     /// directory that is deleted on exit
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Log level: off, error, warn, info, debug, trace, or a filter such as info,basalt_core=debug
+    /// Log level: off, error, warn, info, debug, trace, or a filter such as info,basalt=debug
     #[arg(long, value_name = "LEVEL", default_value = "warn", env = "BASALT_LOG_LEVEL")]
     pub log_level: String,
     /// Directory that holds the files of plugins

@@ -17,7 +17,7 @@ use basalt_types::Datum;
 
 use crate::message::{PluginRequest, PluginResponse};
 
-/// The services that plugins need from their instance besides those of all user code.
+/// The operations that plugins need from their instance besides those of all user code.
 pub trait PluginEngine: RoutineEngine {
     // The cluster.
 
@@ -80,8 +80,8 @@ pub trait PluginEngine: RoutineEngine {
     /// Returns the memory limit of one statement, in bytes.
     fn statement_memory_limit(&self) -> usize;
 
-    /// Executes `prepared` outside any transaction, if it is a primary key lookup whose result this
-    /// instance has, and is committed. Otherwise returns `false`, and the caller must discard any row
+    /// Executes `prepared` outside any transaction, if it is a primary key lookup whose row is
+    /// local and committed. Otherwise returns `false`, and the caller must discard any row
     /// that `sink` has received.
     fn try_committed_point(
         &self,

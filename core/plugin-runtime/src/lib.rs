@@ -19,7 +19,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `statement`, `definition`, `migrations` | the lifecycle statements |
-//! | `engine`, `manager`, `state`, `loader` | the instance's services, and the plugins that it has loaded |
+//! | `engine`, `manager`, `state`, `loader` | the instance, and its loaded plugins |
 //! | `message`, `peer` | the requests between instances |
 //! | `supervisor`, `modules` | starting, configuring and stopping this instance's services |
 //! | `admission` | the choice of a running service for a call |
@@ -32,13 +32,14 @@
 //! # Invariants
 //!
 //! - Libraries and files come from a [`Loader`], which the host provides. They are inputs of the
-//!   state machine like its configuration, and a plugin must be deterministic for the instance to be.
+//!   state machine like its configuration, and a plugin must be deterministic for the instance to
+//!   be.
 //! - The lifecycle callbacks of one plugin never overlap.
 //!
 //! # Boundaries
 //!
 //! This crate reaches its instance only through a [routine context](basalt_routine::RoutineContext)
-//! and [`PluginEngine`]. It must not know about Raft, or how its requests travel.
+//! and [`PluginEngine`]. It must not know how log entries are replicated or how requests travel.
 
 mod admission;
 mod definition;

@@ -12,9 +12,9 @@ use crate::engine::PluginEngine;
 use crate::state::PluginState;
 
 /// The delay before a request is repeated.
-const RETRY_DELAY: Duration = Duration::from_millis(20);
+const REQUEST_RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// The plugins of an instance, together with its services.
+/// A handle to an instance's plugin state and engine.
 #[derive(Clone)]
 pub struct PluginManager {
     pub(crate) engine: Rc<dyn PluginEngine>,
@@ -45,8 +45,8 @@ impl PluginManager {
         wait::pause_for(self.routine_engine(), time).await;
     }
 
-    /// Sleeps for [`RETRY_DELAY`].
+    /// Sleeps for [`REQUEST_RETRY_DELAY`].
     pub(crate) async fn pause(&self) {
-        self.pause_for(RETRY_DELAY).await;
+        self.pause_for(REQUEST_RETRY_DELAY).await;
     }
 }

@@ -80,7 +80,7 @@ impl Migration {
     }
 
     /// Returns the journal entry for this file.
-    pub fn entry(&self) -> AppliedMigration {
+    pub(crate) fn entry(&self) -> AppliedMigration {
         AppliedMigration { file: self.file.clone(), hash: self.hash.clone() }
     }
 
@@ -88,7 +88,7 @@ impl Migration {
     ///
     /// # Errors
     /// `55000` if it is not.
-    pub fn check_unchanged(&self, applied: &AppliedMigration) -> SqlResult<()> {
+    pub(crate) fn check_unchanged(&self, applied: &AppliedMigration) -> SqlResult<()> {
         if self.entry() == *applied {
             return Ok(());
         }
@@ -156,7 +156,11 @@ impl MigrationStatement {
 ///
 /// # Errors
 /// `42P07` for such a relation or index, or `42P06` for such a schema.
-pub fn check_not_adopted(sql: &str, catalog: &Catalog, context: &SessionContext) -> SqlResult<()> {
+pub(crate) fn check_not_adopted(
+    sql: &str,
+    catalog: &Catalog,
+    context: &SessionContext,
+) -> SqlResult<()> {
     let is_blank =
         |word: &&str| word.trim().is_empty() || word.starts_with("--") || word.starts_with("/*");
     let words: Vec<&str> = lexemes(sql).filter(|word| !is_blank(word)).collect();

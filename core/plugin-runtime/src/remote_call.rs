@@ -5,8 +5,8 @@
 //! transaction of its own. The catalog does not say which service registers a procedure, so the
 //! sender tries the plugin's tiers in turn.
 //!
-//! Unlike a routed call, the transaction may span replica sets. Its
-//! result is not logged, so a lost response leaves the outcome unknown.
+//! Unlike a routed call, the transaction may span replica sets. Its result is not logged, so a lost
+//! response leaves the outcome unknown.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -194,7 +194,7 @@ impl PluginState {
         self.loader.replace(Some(loader));
     }
 
-    /// Has all services stopped, because the instance is shutting down.
+    /// Makes the supervisor stop all services, because the instance is shutting down.
     pub fn close(&self) {
         self.is_closing.set(true);
     }

@@ -2,8 +2,7 @@
 //!
 //! Opening a table checks the plugin's types once. Each operation is then an ordinary statement
 //! whose plan stays with the handle, so constraints and privileges apply as usual, and a read of a
-//! local row takes the point query path. Plans are made again after a
-//! change of the catalog.
+//! local row takes the point query path. Plans are made again after a change of the catalog.
 
 use std::cell::RefCell;
 use std::rc::Rc;

@@ -63,8 +63,8 @@ pub trait RoutineEngine: StatementEngine {
     /// it has that version.
     fn catalog_wait<'a>(&'a self, interrupt: &'a Interrupt) -> Option<Task<'a, SqlResult<()>>>;
 
-    /// Adds `reads` to the definitions that the transaction of `context` depends on. Fails if one of
-    /// the definitions that it has read has changed.
+    /// Adds `reads` to the definitions that the transaction of `context` depends on. Fails if one
+    /// of the definitions that it has read has changed.
     fn read_definitions(&self, context: &SessionContext, reads: &DefinitionReads) -> SqlResult<()>;
 
     fn instance_id(&self) -> InstanceId;
@@ -151,8 +151,8 @@ pub trait RoutineEngine: StatementEngine {
         wait: &dyn Fn() -> SqlResult<()>,
     ) -> SqlResult<Option<Reservation>>;
 
-    /// Calls `parse` once to parse the long text `sql` in time slices. Also fails if memory is short
-    /// or `interrupt` is raised.
+    /// Calls `parse` once to parse the long text `sql` in time slices. Also fails if memory is
+    /// short or `interrupt` is raised.
     fn parse_in_slices<'a>(
         &'a self,
         context: &'a SessionContext,

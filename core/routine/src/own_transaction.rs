@@ -91,7 +91,10 @@ impl RoutineContext<'_> {
     pub(crate) fn release_locks_since(&self, mark: u64) {
         if !self.context.is_remote {
             let scope = LockReleaseScope::Transaction { after_mark: mark };
-            self.block_on(self.engine.release_locks(self.context.values.backend_pid, scope));
+            if let Some(release) = self.engine.release_locks(self.context.values.backend_pid, scope)
+            {
+                self.block_on(release);
+            }
         }
     }
 }

@@ -378,8 +378,7 @@ impl RoutineContext<'_> {
     }
 
     /// Fires the deferred triggers: all of them if the transaction `is_committing`, and otherwise
-    /// those that are now immediate. A commit then finishes its
-    /// [tracked ID](crate::transaction_ids).
+    /// those that are now immediate. A commit then finishes its tracked transaction ID.
     pub fn fire_deferred(&mut self, is_committing: bool) -> SqlResult<()> {
         let (transaction, mut from) = (self.transaction()?, 0);
         loop {

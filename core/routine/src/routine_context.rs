@@ -1,5 +1,5 @@
-//! The implementation of [`SqlRunner`]: statements, transactions and retries for
-//! synchronous code on a fiber.
+//! The implementation of [`SqlRunner`]: statements, transactions and retries for synchronous code
+//! on a fiber.
 //!
 //! A leader executes speculatively, so a statement may return rows that never commit. A session
 //! holds its reply behind a commit barrier. Procedural code has no reply to hold, so the routine
@@ -417,7 +417,10 @@ impl RoutineContext<'_> {
             match state {
                 BarrierState::Open => {}
                 BarrierState::Aborted => return Err(transaction_lost()),
-                _ => return Err(outcome_unknown()),
+                _ => {
+                    basalt_runtime::sometimes!("serve: outcome unknown");
+                    return Err(outcome_unknown());
+                }
             }
         }
         Ok(())

@@ -98,7 +98,11 @@ impl<E: Engine> Session<E> {
             {
                 if *target == DiscardTarget::All {
                     let pid = self.context.values.backend_pid;
-                    self.engine.release_locks(pid, LockReleaseScope::Discarded).await;
+                    if let Some(release) =
+                        self.engine.release_locks(pid, LockReleaseScope::Discarded)
+                    {
+                        release.await;
+                    }
                     self.drop_temp_schema().await;
                 }
                 // No rollback can restore the temporary schema, so it leaves the search path.

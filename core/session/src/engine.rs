@@ -1,10 +1,10 @@
 //! The interface between sessions and the database.
 //!
 //! The instance implements [`Engine`] on top of its replica set, and tests implement it with
-//! in-memory rows. A statement is first attempted as a synchronous call ([`StatementEngine::try_execute`]).
-//! If this instance leads the shard, that call completes the statement without a future or a copy.
-//! Only statements that must wait, for example for a remote leader, a schema change or a lock,
-//! become futures.
+//! in-memory rows. A statement is first attempted as a synchronous call
+//! ([`StatementEngine::try_execute`]). If this instance leads the shard, that call completes the
+//! statement without a future or a copy. Only statements that must wait, for example for a remote
+//! leader, a schema change or a lock, become futures.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -99,7 +99,8 @@ pub trait StatementEngine: 'static {
         prepared: &Prepared,
     ) -> Option<String>;
 
-    /// Like [`StatementEngine::prepare`], but returns `None` if planning is too costly for one turn.
+    /// Like [`StatementEngine::prepare`], but returns `None` if planning is too costly for one
+    /// turn.
     fn prepare_in_turn(
         &self,
         context: &SessionContext,
@@ -243,10 +244,12 @@ pub trait StatementEngine: 'static {
     }
 
     /// Releases the advisory locks of session `pid` that `end` selects. The end of the session also
-    /// drops its temporary replication slots.
-    fn release_locks(&self, pid: i32, end: LockReleaseScope) -> Task<'_, ()> {
+    /// drops its temporary replication slots. Returns `None` if there is nothing to wait for, which
+    /// saves an allocation after most transactions.
+    #[must_use]
+    fn release_locks(&self, pid: i32, end: LockReleaseScope) -> Option<Task<'_, ()>> {
         let _ = (pid, end);
-        Box::pin(async {})
+        None
     }
 
     /// Prepares the instance for notifications from the session that owns `channels`. It must
@@ -325,8 +328,8 @@ pub trait Engine: StatementEngine + Authenticator {
     }
 
     /// Runs some of the first `statements` as consecutive statements of the transaction of
-    /// `context`, if that saves round trips. Returns their results, of which only the last can be an
-    /// error. The caller must run the others.
+    /// `context`, if that saves round trips. Returns their results, of which only the last can be
+    /// an error. The caller must run the others.
     ///
     /// # Errors
     /// `40001`, or the error of `interrupt`. None of the statements has had an effect then.
@@ -377,8 +380,8 @@ pub trait Engine: StatementEngine + Authenticator {
         async { Ok(false) }
     }
 
-    /// Waits until this instance has completed [`StatementEngine::rollback_to_savepoint`], which continues in
-    /// the background if it is large.
+    /// Waits until this instance has completed [`StatementEngine::rollback_to_savepoint`], which
+    /// continues in the background if it is large.
     fn wait_for_rollback(&self, transaction: &Transaction) -> impl Future<Output = ()> {
         let _ = transaction;
         async {}
@@ -420,8 +423,8 @@ pub enum LockWait {
 /// The scope of the advisory locks to release.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LockReleaseScope {
-    /// Transaction-level locks acquired after the given [mark](StatementEngine::locks_mark). A mark of 0
-    /// selects all of them.
+    /// Transaction-level locks acquired after the given [mark](StatementEngine::locks_mark). A mark
+    /// of 0 selects all of them.
     Transaction {
         after_mark: u64,
     },

@@ -4,7 +4,7 @@
 //! the client, the result of a statement running on another instance, or a timer.
 //!
 //! ```text
-//!  receive ─► inbox ─► pgwire::Connection ─► Session ─► StatementEngine::try_execute
+//!  receive ─► inbox ─► pgwire::Connection ─► Session ─► Engine::try_execute
 //!                                              │   │          └► rows, commit barrier
 //!                                   settings ──┘   └── statements, portals
 //!  drain ◄── output queue (held by commit barriers) ◄── replies

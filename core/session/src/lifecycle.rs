@@ -88,7 +88,11 @@ pub(super) async fn run<E: Engine>(
     session.flush();
     sessions.unregister(key.pid);
     handle.shared.finish();
-    session.engine.release_locks(key.pid.cast_signed(), LockReleaseScope::Session).await;
+    if let Some(release) =
+        session.engine.release_locks(key.pid.cast_signed(), LockReleaseScope::Session)
+    {
+        release.await;
+    }
     if handle.shared.ending() != Some(InterruptReason::Shutdown) {
         session.drop_temp_schema().await;
     }

@@ -154,7 +154,7 @@ impl Channels {
         !self.listens.borrow().is_empty()
     }
 
-    /// Returns whether [`StatementEngine::admit_sender`] has admitted the session.
+    /// Returns whether the engine has [admitted](crate::StatementEngine::admit_sender) the session.
     pub fn may_notify(&self) -> bool {
         self.permit.borrow().is_some()
     }

@@ -68,7 +68,8 @@ struct Savepoint {
     /// The number of [channel actions](TransactionBlock::channel_actions) at the savepoint.
     channel_actions_len: usize,
     /// The position in the order of advisory lock acquisitions at the savepoint, from
-    /// [`StatementEngine::locks_mark`]. `ROLLBACK TO` releases the locks acquired after it.
+    /// [`locks_mark`](crate::StatementEngine::locks_mark). `ROLLBACK TO` releases the locks
+    /// acquired after it.
     locks: u64,
 }
 
@@ -232,12 +233,12 @@ impl<E: Engine> Session<E> {
             }
             Some(_) => return,
         };
-        self.engine
-            .release_locks(
-                self.context.values.backend_pid,
-                LockReleaseScope::Transaction { after_mark: since_savepoint },
-            )
-            .await;
+        if let Some(release) = self.engine.release_locks(
+            self.context.values.backend_pid,
+            LockReleaseScope::Transaction { after_mark: since_savepoint },
+        ) {
+            release.await;
+        }
     }
 
     /// Fails with SQLSTATE 25P02 if the block has failed and `sql` is not allowed in a failed
@@ -400,9 +401,12 @@ impl<E: Engine> Session<E> {
                 self.settings.borrow_mut().rollback_to_savepoint(settings);
                 self.cursors().roll_back(at + 1);
                 let pid = self.context.values.backend_pid;
-                self.engine
+                if let Some(release) = self
+                    .engine
                     .release_locks(pid, LockReleaseScope::Transaction { after_mark: locks_mark })
-                    .await;
+                {
+                    release.await;
+                }
                 Ok(tag("ROLLBACK"))
             }
             SessionStmt::SetSnapshot { id } => self.import_snapshot(id).await.map(|()| tag("SET")),

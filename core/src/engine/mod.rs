@@ -9,6 +9,9 @@
 //! the session's `read_preference` allows it, a query is first offered to
 //! [followers](crate::follower). Pipelined statements are forwarded as a [`batch`]. A statement
 //! whose writes do not fit in memory runs again as an [`oversized`] one.
+//!
+//! `routines`, [`plugins`] and [`subscriptions`] implement the traits of the crates that run user
+//! code.
 
 pub mod batch;
 pub mod dispatch;
@@ -84,7 +87,7 @@ use crate::wait::{boxed, next_turn};
 ///
 /// Its large futures are [`boxed`], because a session's future for each message would contain them.
 pub struct InstanceEngine {
-    pub instance: InstanceHandle,
+    instance: InstanceHandle,
 }
 
 impl InstanceEngine {
@@ -251,8 +254,7 @@ impl StatementEngine for InstanceEngine {
         interrupt: &'a Interrupt,
     ) -> Task<'a, SqlResult<Arc<Prepared>>> {
         boxed(move || async move {
-            let prepared =
-                boxed(|| prepare_long(&self.instance, context, sql, types, interrupt)).await;
+            let prepared = prepare_long(&self.instance, context, sql, types, interrupt).await;
             interrupt.check()?;
             prepared.map_err(|error| planning_error(&self.instance.borrow().replicas, error))
         })
@@ -354,8 +356,7 @@ impl StatementEngine for InstanceEngine {
         boxed(move || async move {
             self.wait_for_rollback(transaction).await;
             if !transaction.has_draft() {
-                return boxed(|| query::commit::commit(&self.instance, transaction, interrupt))
-                    .await;
+                return query::commit::commit(&self.instance, transaction, interrupt).await;
             }
             let done =
                 boxed(|| ddl::commit::commit(&self.instance, transaction, interrupt, None)).await;
@@ -427,8 +428,7 @@ impl StatementEngine for InstanceEngine {
             let Some(table) = table.filter(|table| table.has_rows()) else { return Ok(true) };
             let owners = Owners { instance, transaction, interrupt };
             let earlier = transaction.participants();
-            let locked =
-                boxed(|| owners.lock(context.values.backend_pid, &table, mode, wait)).await;
+            let locked = owners.lock(context.values.backend_pid, &table, mode, wait).await;
             if locked != Ok(true) {
                 transaction.roll_back_to(transaction.completed_statements());
                 commit::rollback_to_savepoint(instance, transaction);
@@ -460,11 +460,15 @@ impl StatementEngine for InstanceEngine {
         boxed(|| crate::replication::checkpoint::execute(&self.instance, interrupt))
     }
 
-    fn release_locks(&self, pid: i32, end: LockReleaseScope) -> Task<'_, ()> {
+    fn release_locks(&self, pid: i32, end: LockReleaseScope) -> Option<Task<'_, ()>> {
+        let state = &mut *self.instance.borrow_mut();
         if end == LockReleaseScope::Session {
-            self.instance.borrow_mut().logical.temporary_slots.remove(&pid);
+            state.logical.temporary_slots.remove(&pid);
         }
-        Box::pin(service::release_on_end(&self.instance, pid, end))
+        if state.advisory.claims.is_empty() {
+            return None;
+        }
+        Some(boxed(|| service::release_on_end(&self.instance, pid, end)))
     }
 
     fn admit_sender<'a>(

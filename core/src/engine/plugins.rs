@@ -104,7 +104,7 @@ impl PluginEngine for InstanceEngine {
     }
 
     fn ring_applied(&self) -> LogIndex {
-        self.instance.borrow().replicas.ring.as_ref().map_or(LogIndex(0), |ring| ring.applied)
+        self.instance.borrow().replicas.seen_ring_index()
     }
 
     fn wait_ring_applied(&self, index: LogIndex, deadline: Mono) -> Task<'_, bool> {

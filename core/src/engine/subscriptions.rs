@@ -1,7 +1,7 @@
 //! The instance's implementation of [`SubscriberEngine`], and the placement of workers.
 //!
-//! A subscription's worker runs on the leader of the replica set that owns a bucket derived from its
-//! OID.
+//! A subscription's worker runs on the leader of the replica set that owns a bucket derived from
+//! its OID.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -42,12 +42,14 @@ impl SubscriberEngine for InstanceEngine {
         };
         let catalog = &ring.state.catalog;
         let is_assigned = |def: &&Arc<SubscriptionDef>| {
-            // The progress table of a copy of a cluster is created by its worker, in the default tier.
+            // The progress table of a copy of a cluster is created by its worker, in the default
+            // tier.
             let default =
                 || ring.state.tiers.values().find(|tier| tier.is_default).map(|tier| tier.buckets);
             let buckets = catalog.by_id(def.progress).map(|table| table.buckets()).or_else(default);
             buckets.filter(|buckets| !buckets.is_empty()).is_some_and(|buckets| {
-                // The multiplier spreads consecutive OIDs over the ranges of different replica sets.
+                // The multiplier spreads consecutive OIDs over the ranges of different replica
+                // sets.
                 let number = def.oid.wrapping_mul(2_654_435_761) % u32::from(buckets.count());
                 state.replicas.bucket_map.owner(buckets.id(number as u16))
                     == state.replicas.own_group()

@@ -13,7 +13,7 @@
 //! |---|---|
 //! | [`upstream`] | a connection to a publisher |
 //! | [`subscription_statement`] | the statements that must talk to a publisher |
-//! | [`supervisor`] | the choice of a worker's instance, restarts and statistics |
+//! | [`supervisor`] | the start, stop and restart of workers, and their statistics |
 //! | `worker_session` | the worker's SQL session, and the progress row that fences other workers |
 //! | `table_copy`, `apply` | the initial copy, and the stream of transactions |
 //! | [`cluster_source`] | the requests of a subscription to a whole Basalt cluster |

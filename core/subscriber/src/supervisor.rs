@@ -2,7 +2,7 @@
 //!
 //! The instance decides [which workers](SubscriberEngine::assigned_subscriptions) it runs. During a
 //! failover or a bucket move, two instances may briefly both run one. That is safe, because each
-//! worker [fences](crate::worker_session) its predecessors.
+//! worker fences its predecessors.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -206,7 +206,8 @@ impl StatementEngine for FakeEngine {
             .await;
             match waited {
                 Ok(()) => self.run(call, rows),
-                // Simulate a write that was sent to another instance, whose outcome is then unknown.
+                // Simulate a write that was sent to another instance, whose outcome is then
+                // unknown.
                 Err(_) if !call.prepared.access.relations.writes.is_empty() => {
                     let unknown = SqlError::new(SqlState::TransactionResolutionUnknown, "unknown");
                     Outcome { result: Err(unknown), barrier: None }
