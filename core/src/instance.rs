@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use basalt_base::SqlError;
 use basalt_plugin_abi::protocol::{decode, encode};
+use basalt_plugin_runtime as plugin;
 use basalt_runtime::{
     DiskError, Effect, Effects, Event, Executor, Inspect, Lane, Mono, Now, PeerAddr,
     PluginExchange, Rng, StopReason, TurnWork,
@@ -31,7 +32,6 @@ use crate::env::Env;
 use crate::membership::{admit, instance_startup, peer_file_update, shutdown, upgrade};
 use crate::message::{Body, Msg, Response, ResponseKind};
 use crate::phase::Phase;
-use crate::plugin;
 use crate::readiness;
 use crate::rebalance::{destination, founding, handover};
 use crate::replication::log_compaction;

@@ -12,13 +12,13 @@ use std::rc::Rc;
 use std::task::Poll;
 
 use basalt_plugin_abi::manifest::Manifest;
+use basalt_plugin_runtime::{LoadError, Loader, Loading};
 use basalt_runtime::{
     BadRecording, Effects, Event, Now, RecordTooLarge, RecordingHeader, RecordingItem,
     RecordingReader, RecordingWriter, Trace,
 };
 
 use super::{Config, Instance, Msg};
-use crate::plugin::{LoadError, Loader, Loading};
 
 impl Config {
     /// Starts a recording of an instance created from this configuration and `seed`.

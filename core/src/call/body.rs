@@ -3,6 +3,7 @@
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::{NullSink, RowSink, SqlRunner};
 use basalt_plan::{CallPlan, Prepared};
+use basalt_plugin_runtime as plugin;
 use basalt_routine::RoutineContext;
 use basalt_session::RoutineState;
 use basalt_types::Datum;
@@ -10,7 +11,6 @@ use basalt_types::function_def::{FunctionBody, FunctionDef};
 use basalt_types::typmod::format_type;
 
 use crate::engine::plugins;
-use crate::plugin;
 use crate::state::InstanceHandle;
 
 /// The maximum number of nested procedure calls. Each has a fiber of its own.

@@ -22,7 +22,7 @@ pub struct LogicalState {
 impl LogicalState {
     /// Returns this instance's part of the statistics views.
     pub fn activity(&self, feed_bytes: u64) -> ReplicationActivity {
-        let workers = self.subscriptions.borrow().activity();
+        let workers = self.subscriptions.borrow().worker_statistics();
         let senders = self.senders.iter().filter_map(|sender| Some(sender.upgrade()?.get()));
         ReplicationActivity { workers, senders: senders.collect(), feed_bytes }
     }

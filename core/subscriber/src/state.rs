@@ -34,7 +34,7 @@ pub struct Worker {
 
 impl Subscriptions {
     /// Returns the statistics of each subscription.
-    pub fn activity(&self) -> Vec<WorkerActivity> {
+    pub fn worker_statistics(&self) -> Vec<WorkerActivity> {
         self.statistics.values().map(|activity| activity.borrow().clone()).collect()
     }
 
