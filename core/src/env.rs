@@ -9,6 +9,7 @@ use std::rc::Rc;
 use basalt_base::InstanceId;
 use basalt_base::format::FormatMismatch;
 use basalt_exec::{Budget, Memory, Slice, SpoolSpace};
+use basalt_fiber::garbage::GarbageQueue;
 use basalt_runtime::{
     Completion, Effect, Effects, Mono, Now, Rng, Spawner, StopReason, WorkKind, WorkMeter,
 };
@@ -39,6 +40,8 @@ pub struct Env {
     pub timers: Timers,
     pub spawner: Spawner,
     pub scheduler: SliceScheduler,
+    /// The trees that are being freed in time slices.
+    pub garbage: GarbageQueue,
     pub disk: DiskHandle,
     /// The temporary files to which statements spill.
     pub temporary: SpillSpace,
@@ -64,6 +67,7 @@ impl Env {
             timers: Timers::default(),
             spawner,
             scheduler: SliceScheduler::default(),
+            garbage: GarbageQueue::default(),
             disk,
             work: WorkMeter::default(),
             collector: MetricsCollector::default(),

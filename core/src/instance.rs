@@ -16,6 +16,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use basalt_base::SqlError;
+use basalt_fiber::garbage;
 use basalt_plugin_abi::protocol::{decode, encode};
 use basalt_plugin_runtime as plugin;
 use basalt_runtime::{
@@ -216,6 +217,9 @@ impl Instance {
             let is_due = state.advance_time();
             state.housekeeping_due(is_due)
         };
+        let defers_all = basalt_runtime::buggify!("turn: every list is freed later");
+        let allowance = if defers_all { 0 } else { garbage::SLICE_ITEMS };
+        let _garbage = self.state.borrow().env.garbage.enter(allowance);
         instance_startup::stop_if_entries_lost(&self.state);
         crate::replication::cold_maintenance::advance(&self.state);
         if runs_housekeeping {

@@ -18,6 +18,7 @@ use std::rc::{Rc, Weak};
 
 use basalt_base::TableId;
 use basalt_exec::time_slice::{SLICE_ROWS, TURN_STEPS};
+use basalt_fiber::garbage;
 use basalt_runtime::cost_meter::TURN_NS_MAX;
 use basalt_runtime::{Completion, Resolver, Spawner, WorkKind};
 
@@ -164,4 +165,6 @@ const _: () = {
     let (row, overhead) = (STEPS_PER_ROW, STEPS_PER_OVERHEAD_ROW);
     let filling_steps = TURN_ROWS as u64 * row * overhead / (row + overhead);
     assert!((filling_steps + TURN_STEPS) * WorkKind::Evaluate.unit_ns() <= TURN_NS_MAX);
+    // A turn that frees garbage must have room for tasks too.
+    assert!(garbage::SLICE_ITEMS as u64 * garbage::ITEM_STEPS <= filling_steps * 3 / 4);
 };

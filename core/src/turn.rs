@@ -45,6 +45,9 @@ impl State {
             self.rpc.advance(&mut self.env, &self.replicas);
         }
         self.env.scheduler.begin_turn();
+        if !self.env.garbage.is_empty() {
+            self.env.charge_steps(self.env.garbage.free_slice());
+        }
         self.clients.begin_turn();
         self.memory.budgets.plans.release_dropped();
         let until = now + self.env.config.times.leader_wait_timeout;
@@ -258,6 +261,7 @@ impl State {
         if has_background_work
             || self.transactions.locks.is_releasing()
             || self.env.scheduler.has_waiters()
+            || !self.env.garbage.is_empty()
             || self.clients.has_pending_work()
         {
             return self.env.now.mono;

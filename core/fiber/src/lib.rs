@@ -19,10 +19,12 @@
 //!
 //! Futures are polled with a waker that does nothing, as the deterministic executor polls them: it
 //! wakes the task that was running when a completion was polled. This crate exists to isolate the
-//! `unsafe` code of fibers and of their [`preemption`], and must not know about the database.
+//! `unsafe` code of fibers and of their [`preemption`], and must not know about the database. The
+//! destructors of large trees cannot be preempted, and use a queue of [`garbage`] instead.
 
 #![allow(unsafe_code, reason = "a fiber borrows from the stack of its creator")]
 
+pub mod garbage;
 pub mod preemption;
 
 use std::cell::{Cell, RefCell};

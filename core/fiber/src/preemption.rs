@@ -111,6 +111,11 @@ pub fn has_scheduler() -> bool {
     with_current(|hooks| hooks.scheduler.is_some())
 }
 
+/// Returns whether the caller runs inside [`metered`].
+pub(crate) fn is_metered() -> bool {
+    with_current(|hooks| hooks.meter.is_some())
+}
+
 /// Lets other tasks run, by calling the [`Scheduler`] with `usage`. Returns `None` if there is no
 /// scheduler, or if it cannot suspend the caller.
 ///

@@ -1,10 +1,12 @@
 //! The AST of a parsed statement. Queries, DML statements, expressions and type names are in
 //! [`basalt_ast`].
 
+use std::mem;
 use std::ops::Range;
 use std::time::Duration;
 
-use basalt_ast::{Expr, Ident, Query, Span, Statement, TypeName};
+use basalt_ast::{Expr, Ident, NodeMut, Query, SetExpr, Span, Statement, TypeName, Values, Visit};
+use basalt_fiber::garbage::List;
 use basalt_types::function_def::{FunctionBody, FunctionVolatility, ParallelSafety, ParameterMode};
 use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::{Engine, Identity};
@@ -31,6 +33,38 @@ impl ParsedStatement {
     /// AST refer to.
     pub fn source<'a>(&self, text: &'a str) -> Source<'a> {
         Source::new(text.get(self.range.clone()).unwrap_or(""))
+    }
+
+    /// Returns the statement without its location and options.
+    pub fn into_stmt(mut self) -> Stmt {
+        mem::replace(&mut self.stmt, Stmt::Do(String::new()))
+    }
+}
+
+/// The length up to which a list is freed together with the tree that contains it.
+const SHORT_LIST_MAX: usize = 64;
+
+impl Drop for ParsedStatement {
+    /// Frees the long lists of a long statement in time slices. A short statement may be in the
+    /// cache, which must not influence the work of a turn.
+    fn drop(&mut self) {
+        if self.range.len() > crate::cache::CACHED_TEXT_BYTES_MAX
+            && let Stmt::Sql(statement) | Stmt::InRoutine(statement, _) = &mut self.stmt
+        {
+            statement.visit(&mut |node| match node {
+                NodeMut::Query(Query { body: SetExpr::Values(Values { rows, .. }), .. })
+                    if rows.len() > SHORT_LIST_MAX =>
+                {
+                    drop(List::from_iter(mem::take(rows).into_iter().map(List::from)));
+                }
+                NodeMut::Expr(Expr::InList { list, .. } | Expr::Array(list))
+                    if list.len() > SHORT_LIST_MAX =>
+                {
+                    drop(List::from(mem::take(list)));
+                }
+                _ => {}
+            });
+        }
     }
 }
 

@@ -4,19 +4,21 @@
 //! statement that is replanned after a schema change or on a newly started instance.
 //!
 //! The cache outlives an instance, so its contents must not decide where a statement yields. A hit
-//! and a miss therefore both [`charge`] the steps of parsing, in one piece.
+//! and a miss therefore both [`charge`] the steps of parsing, in one piece, and neither leaves
+//! [`garbage`] for a later turn.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use basalt_base::SqlResult;
+use basalt_fiber::garbage;
 use basalt_fiber::preemption::{Usage, charge, metered};
 
 use super::{ParsedStatement, parse_only};
 
 /// The longest text to cache, in bytes. Longer statements rarely repeat.
-const TEXT_BYTES_MAX: usize = 2_048;
+pub const CACHED_TEXT_BYTES_MAX: usize = 2_048;
 /// The maximum total size of the cached texts, in bytes. An AST can be a hundred times larger than
 /// its text.
 const TOTAL_BYTES_MAX: usize = 32 << 10;
@@ -50,7 +52,7 @@ thread_local! {
 /// recently. Returns `None` if there is no statement, and fails with `42601` if there are several.
 pub fn parse_cached(text: &str) -> SqlResult<Option<Rc<ParsedStatement>>> {
     let parse = || Ok(parse_only(text)?.map(Rc::new));
-    if text.len() > TEXT_BYTES_MAX {
+    if text.len() > CACHED_TEXT_BYTES_MAX {
         return parse();
     }
     if let Some((parsed, steps)) = PARSE_CACHE.with_borrow(|cache| cache.texts.get(text).cloned()) {
@@ -62,7 +64,7 @@ pub fn parse_cached(text: &str) -> SqlResult<Option<Rc<ParsedStatement>>> {
         steps.set(steps.get() + more.steps as usize);
         if steps.get() > STEPS_MAX { Err(()) } else { Ok(()) }
     };
-    let attempt = metered(count, parse);
+    let attempt = garbage::immediately(|| metered(count, parse));
     if let Ok(Ok(Some(parsed))) = &attempt {
         PARSE_CACHE.with_borrow_mut(|cache| cache.insert(text, parsed.clone(), steps.get()));
     }
@@ -101,7 +103,7 @@ mod tests {
         assert!(parse_cached("SELEC").is_err());
         assert!(parse_cached(" ").unwrap().is_none());
 
-        let long = format!("SELECT '{}'", "x".repeat(TEXT_BYTES_MAX));
+        let long = format!("SELECT '{}'", "x".repeat(CACHED_TEXT_BYTES_MAX));
         assert!(!Rc::ptr_eq(&read(&long), &read(&long)));
         let others = TOTAL_BYTES_MAX / 1_000 + 1;
         for k in 0..others {

@@ -100,6 +100,7 @@ pub use variables::{VariableConflict, Variables};
 
 use basalt_ast::{Expr, QualifiedName, Query, Span};
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::garbage::List;
 use basalt_fiber::preemption::{Charging, charge};
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
@@ -197,6 +198,7 @@ fn parse_statement_text(text: &str, has_semicolon: bool) -> SqlResult<(Stmt, Opt
     let (tokens, overriding) = insert_overriding::extract(tokens);
     let (tokens, conflict_targets) = conflict_target::extract(tokens, &source)?;
     let (tokens, into) = select_into::extract(tokens, &source)?;
+    let tokens = List::from(tokens);
     let mut cursor = Cursor::new(bounded_parser(&tokens)?, &tokens, &source);
     let explain_error = |error| grammar::unsupported::clause(error, &tokens, &source);
     let inserts = InsertClauses { overriding, conflict_targets };

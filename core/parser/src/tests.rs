@@ -219,7 +219,7 @@ fn nested_joins_do_not_overflow_the_stack() {
 /// Returns the tree of the query or DML statement `text`, after checking that its printed form
 /// parses to an equal tree.
 fn round_trip(text: &str) -> SqlResult<Box<basalt_ast::Statement>> {
-    let tree = |text: &str| match parse_only(text)?.map(|parsed| parsed.stmt) {
+    let tree = |text: &str| match parse_only(text)?.map(|parsed| parsed.into_stmt()) {
         Some(Stmt::Sql(statement)) => Ok(statement),
         _ => Err(SqlError::internal("not a query or DML statement")),
     };

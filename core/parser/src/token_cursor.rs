@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use basalt_ast::{Expr, Ident, QualifiedName, Query, Span, TypeName};
 use basalt_base::{SqlError, SqlResult};
+use basalt_fiber::garbage::List;
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
@@ -19,6 +20,14 @@ pub struct Cursor<'a> {
     parser: Parser<'a>,
     tokens: &'a [TokenWithSpan],
     source: &'a Source<'a>,
+}
+
+impl Drop for Cursor<'_> {
+    /// Frees the parser's copy of the tokens in time slices.
+    fn drop(&mut self) {
+        let parser = std::mem::replace(&mut self.parser, Parser::new(&crate::DIALECT));
+        drop(List::from(parser.into_tokens()));
+    }
 }
 
 impl<'a> Cursor<'a> {

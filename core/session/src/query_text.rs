@@ -36,7 +36,7 @@ pub(super) fn only_statement(sql: &str) -> SqlResult<Option<Range<usize>>> {
         // Planning reports its syntax errors, without blocking the instance.
         return basalt_parser::split_only(sql);
     }
-    Ok(basalt_parser::parse_only(sql)?.map(|parsed| parsed.range))
+    Ok(basalt_parser::parse_only(sql)?.map(|parsed| parsed.range.clone()))
 }
 
 /// Returns the range of the statement if `sql` clearly has at most one. Returns `None` if a

@@ -80,6 +80,32 @@ fn a_costly_expression_yields_wherever_it_is_evaluated() {
 }
 
 #[test]
+fn large_trees_are_freed_in_slices_however_their_statement_ends() {
+    let mut world = distributed::replica_sets(1);
+    world.connect(0, LONG);
+    world.turn_time = MS;
+    let document = |end| format!("select ('[' || repeat('[1],', 200000) || '{end}')::jsonb -> 7");
+    let rows = vec![format!("({}1)", "1,".repeat(99)); 1_200].join(",");
+    let has_garbage = |world: &World| world.state(0, |state| !state.env.garbage.is_empty());
+    for (sql, expected) in [
+        (document("1]"), "[1]"),
+        (document("1"), "22P02"),
+        (format!("values {rows}; syntax error"), "42601"),
+        (format!("set statement_timeout = 8; {}", document("1]")), "57014"),
+    ] {
+        world.query(0, LONG, &sql);
+        let (mut turns, end) = (0, world.now + 1_000 * MS);
+        while !world.is_ready(0, LONG) || has_garbage(&world) {
+            assert!(world.now < end, "{expected}: the garbage remains");
+            world.step();
+            turns += usize::from(has_garbage(&world));
+        }
+        assert!(world.received(0, LONG, expected), "{:?}", world.response(0, LONG));
+        assert!(turns > 1, "{expected}: the tree was freed in {turns} further turns");
+    }
+}
+
+#[test]
 fn the_sort_of_an_ordered_aggregate_yields_within_ten_milliseconds() {
     on_one_and_three_replica_sets(|world| {
         let sql = "select 'n' || cardinality(array_agg(g order by g * 7919 % 10007))

@@ -35,7 +35,7 @@ fn generator<'a>(grammars: &'a Grammars, tables: &'a [Table], seed: u64) -> Gene
 
 /// Returns the tree of `text`, or `None` if it is not a query or DML statement.
 fn tree(text: &str) -> Option<Definition> {
-    match parse_only(text).ok()??.stmt {
+    match parse_only(text).ok()??.into_stmt() {
         Stmt::Sql(statement) => Some(Definition::Body(vec![*statement])),
         _ => None,
     }

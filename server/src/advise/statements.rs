@@ -46,7 +46,8 @@ impl Workload {
 }
 
 fn analyze(tables: &[Table], text: &str) -> Analysis<Statement> {
-    let Some(Stmt::Sql(statement)) = parse_only(text).ok().flatten().map(|parsed| parsed.stmt)
+    let Some(Stmt::Sql(statement)) =
+        parse_only(text).ok().flatten().map(|parsed| parsed.into_stmt())
     else {
         return Err(Skipped::Unknown);
     };

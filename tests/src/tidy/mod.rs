@@ -295,7 +295,7 @@ const BANNED_CALLS: [&[&str]; 6] = [
 
 /// The files of `core` that have thread-local state. That state outlives a simulated instance, so
 /// it must affect neither results nor the steps that a computation charges.
-const THREAD_LOCAL_STATE: [&str; 9] = [
+const THREAD_LOCAL_STATE: [&str; 10] = [
     // Probes, which the simulator or a test resets before use.
     "core/base/src/codec.rs",
     "core/base/src/format.rs",
@@ -307,6 +307,8 @@ const THREAD_LOCAL_STATE: [&str; 9] = [
     // Each metered computation starts from zero steps.
     "core/expr/src/index_expression.rs",
     "core/fiber/src/preemption.rs",
+    // Each turn sets its own allowance and queue.
+    "core/fiber/src/garbage.rs",
     // A hit charges the same steps as a miss.
     "core/parser/src/cache.rs",
 ];

@@ -14,7 +14,7 @@ fn printed_statements_parse_to_the_same_tree() {
         "recursion" "refused" "schema" "select" "sets" "spellings" "statistics" "subquery" "times"
         "values" "window" "with" "with_change"
     );
-    let tree = |text: &str| match parse_only(text).ok()??.stmt {
+    let tree = |text: &str| match parse_only(text).ok()??.into_stmt() {
         Stmt::Sql(statement) => Some(statement),
         _ => None,
     };

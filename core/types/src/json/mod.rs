@@ -19,6 +19,7 @@ use std::fmt::Write as _;
 pub use parse::{check, parse, parse_canonical, unescape};
 
 use basalt_base::SqlResult;
+use basalt_fiber::garbage::List;
 use basalt_fiber::preemption::{Charging, charge, retain};
 
 /// The maximum nesting depth of arrays and objects (error 54001). Bounds the recursion of JSON
@@ -38,10 +39,10 @@ pub enum Json {
     /// The number's text: as written for `json`, normalized for `jsonb`.
     Number(String),
     String(String),
-    Array(Vec<Json>),
+    Array(List<Json>),
     /// The members of an object. For `jsonb`, they are in the order given by
     /// [`Json::canonical_object`].
-    Object(Vec<(String, Json)>),
+    Object(List<(String, Json)>),
 }
 
 /// Converts JSON text to canonical `jsonb` text.
@@ -55,19 +56,20 @@ pub fn canonical(text: &str) -> SqlResult<String> {
 impl Json {
     /// Builds a `jsonb` object. Keys are sorted by length and then bytewise, and the last value of
     /// a duplicate key wins.
-    pub fn canonical_object(mut fields: Vec<(String, Json)>) -> Json {
+    pub fn canonical_object(mut fields: List<(String, Json)>) -> Json {
         fields.sort_by(|(a, _), (b, _)| {
             charge(10);
             (a.len(), a).cmp(&(b.len(), b))
         });
-        let mut unique: Vec<(String, Json)> = Vec::with_capacity(fields.len());
-        for field in fields.into_iter().charging(10) {
-            match unique.last_mut() {
-                Some(last) if last.0 == field.0 => *last = field,
-                _ => unique.push(field),
+        fields.dedup_by(|later, kept| {
+            charge(10);
+            let is_duplicate = later.0 == kept.0;
+            if is_duplicate {
+                std::mem::swap(later, kept);
             }
-        }
-        Json::Object(unique)
+            is_duplicate
+        });
+        Json::Object(fields)
     }
 
     pub fn is_scalar(&self) -> bool {

@@ -1,6 +1,7 @@
 //! A JSON parser whose error messages match PostgreSQL's `jsonapi.c`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::garbage::List;
 use basalt_fiber::preemption::{charge, retain};
 
 use super::{JSON_DEPTH_MAX, JSON_NODES_MAX, Json, NODE_BYTES};
@@ -249,7 +250,7 @@ impl<'t> Parser<'t> {
     }
 
     fn array(&mut self, depth: usize) -> SqlResult<Json> {
-        let mut elements = Vec::new();
+        let mut elements = List::default();
         let mut token = self.next()?;
         if token.kind == TokenKind::Punctuation(b']') {
             return Ok(Json::Array(elements));
@@ -269,7 +270,7 @@ impl<'t> Parser<'t> {
     }
 
     fn object(&mut self, depth: usize) -> SqlResult<Json> {
-        let mut fields = Vec::new();
+        let mut fields = List::default();
         let mut token = self.next()?;
         if token.kind != TokenKind::Punctuation(b'}') {
             let mut expected = "string or \"}\"";

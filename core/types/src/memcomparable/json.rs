@@ -14,6 +14,7 @@
 //! elements.
 
 use basalt_base::{SqlError, SqlResult};
+use basalt_fiber::garbage::List;
 
 use super::{KeyReader, corrupt, decode_numeric, encode_bytes, encode_numeric};
 use crate::json::{self, Json};
@@ -79,7 +80,7 @@ fn count(parts: usize) -> SqlResult<[u8; 4]> {
 
 pub(super) fn decode(input: &mut KeyReader) -> SqlResult<Datum> {
     let value = match input.byte()? {
-        EMPTY_ARRAY => Json::Array(Vec::new()),
+        EMPTY_ARRAY => Json::Array(List::default()),
         tag => decode_value(tag, 0, input)?,
     };
     Ok(Datum::text(value.to_string()))
@@ -102,7 +103,7 @@ fn decode_value(tag: u8, depth: usize, input: &mut KeyReader) -> SqlResult<Json>
         },
         STRING => Json::String(text(input)?),
         ARRAY => {
-            let mut elements = Vec::new();
+            let mut elements = List::default();
             for _ in 0..u32::from_be_bytes(input.take()?) {
                 let tag = input.byte()?;
                 elements.push(decode_value(tag, depth + 1, input)?);
@@ -110,7 +111,7 @@ fn decode_value(tag: u8, depth: usize, input: &mut KeyReader) -> SqlResult<Json>
             Json::Array(elements)
         }
         OBJECT => {
-            let mut fields = Vec::new();
+            let mut fields = List::default();
             for _ in 0..u32::from_be_bytes(input.take()?) {
                 let key = text(input)?;
                 let tag = input.byte()?;

@@ -68,7 +68,7 @@ fn contains(container: &str, contained: &str, context: &EvalContext) -> SqlResul
         // As a special case at the top level only, an array contains a scalar that is one of its
         // elements.
         (Json::Array(_), scalar) if scalar.is_scalar() => {
-            deep_contains(&container, &Json::Array(vec![contained.clone()]), context)?
+            deep_contains(&container, &Json::Array(vec![contained.clone()].into()), context)?
         }
         _ => deep_contains(&container, &contained, context)?,
     };

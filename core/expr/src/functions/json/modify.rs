@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::garbage::List;
 use basalt_fiber::preemption::{Charging, charge};
 use basalt_types::Datum;
 use basalt_types::array::check_element_count;
@@ -41,8 +42,8 @@ pub(super) static ROWS: &[Function] = &[
         edit_at_path(a, &PathEdit::Insert { value: jsonb(a, 2)?, after: false }, SET_IN_SCALAR_MESSAGE)
     }),
     row(16_202, "jsonb_set_element", &[JSONB, TEXTS, JSONB, BOOL], JSONB, |a, _| set_element(a)).non_strict(),
-    row(3262, "jsonb_strip_nulls", &[JSONB], JSONB, |a, _| Ok(Datum::text(strip_nulls(jsonb(a, 0)?).to_string()))),
-    row(3261, "json_strip_nulls", &[JSON], JSON, |a, _| Ok(Datum::text(strip_nulls(parse(text(a, 0)?)?).to_compact()))),
+    row(3262, "jsonb_strip_nulls", &[JSONB], JSONB, |a, _| Ok(Datum::text(strip_nulls(&mut jsonb(a, 0)?).to_string()))),
+    row(3261, "json_strip_nulls", &[JSON], JSON, |a, _| Ok(Datum::text(strip_nulls(&mut parse(text(a, 0)?)?).to_compact()))),
     row(3306, "jsonb_pretty", &[JSONB], TEXT, |a, _| Ok(Datum::text(jsonb(a, 0)?.to_pretty()))),
 ];
 
@@ -66,16 +67,16 @@ fn text_array_arg(args: &[Datum], at: usize) -> SqlResult<&[Datum]> {
 fn concat(left: Json, right: Json) -> SqlResult<Datum> {
     let parts = |value| match value {
         Json::Array(elements) => elements,
-        other => vec![other],
+        other => vec![other].into(),
     };
     let joined = match (left, right) {
-        (Json::Object(mut fields), Json::Object(more)) => {
-            fields.extend(more);
+        (Json::Object(mut fields), Json::Object(mut more)) => {
+            fields.append(&mut more);
             Json::canonical_object(fields)
         }
         (left, right) => {
             let mut elements = parts(left);
-            elements.extend(parts(right));
+            elements.append(&mut parts(right));
             Json::Array(elements)
         }
     };
@@ -118,15 +119,14 @@ fn delete_element(value: Json, at: i64) -> SqlResult<Datum> {
     }
 }
 
-fn strip_nulls(value: Json) -> Json {
+fn strip_nulls(value: &mut Json) -> &Json {
+    charge(10);
     match value {
-        Json::Object(fields) => {
-            let retained = fields.into_iter().filter(|(_, value)| *value != Json::Null);
-            Json::Object(retained.map(|(key, value)| (key, strip_nulls(value))).collect())
-        }
-        Json::Array(elements) => Json::Array(elements.into_iter().map(strip_nulls).collect()),
-        scalar => scalar,
+        Json::Object(fields) => fields.retain_mut(|(_, value)| *strip_nulls(value) != Json::Null),
+        Json::Array(elements) => elements.iter_mut().for_each(|element| _ = strip_nulls(element)),
+        _ => {}
     }
+    value
 }
 
 /// Implements `jsonb_set_lax`: like `jsonb_set`, but `null_value_treatment` decides how to handle a
@@ -188,8 +188,8 @@ fn set_element(args: &[Datum]) -> SqlResult<Datum> {
     }
     let path: Vec<&str> = (0..path.len()).map(|at| text(path, at)).collect::<SqlResult<_>>()?;
     let mut value = match &args[0] {
-        Datum::Null if args[3] == Datum::Bool(true) => Json::Array(Vec::new()),
-        Datum::Null => Json::Object(Vec::new()),
+        Datum::Null if args[3] == Datum::Bool(true) => Json::Array(List::default()),
+        Datum::Null => Json::Object(List::default()),
         _ => jsonb(args, 0)?,
     };
     let new = if args[2].is_null() { Json::Null } else { jsonb(args, 2)? };
@@ -241,13 +241,13 @@ fn assign(value: &mut Json, path: &[&str], level: usize, new: Json) -> SqlResult
 fn wrap_in_path(path: &[&str], value: Json) -> SqlResult<Json> {
     path.iter().rev().try_fold(value, |value, step| {
         let Some(index) = extract::index(step) else {
-            return Ok(Json::Object(vec![((*step).to_owned(), value)]));
+            return Ok(Json::Object(vec![((*step).to_owned(), value)].into()));
         };
         let gap = usize::try_from(index).unwrap_or(0);
         check_element_count(gap)?;
         let mut elements = vec![Json::Null; gap];
         elements.push(value);
-        Ok(Json::Array(elements))
+        Ok(Json::Array(elements.into()))
     })
 }
 

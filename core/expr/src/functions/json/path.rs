@@ -10,6 +10,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_fiber::garbage::List;
 use basalt_fiber::preemption::Charging;
 use basalt_types::array::check_element_count;
 use basalt_types::json::path::{
@@ -180,7 +181,11 @@ fn with_path<T>(
 ) -> SqlResult<Option<T>> {
     let root = parse_canonical(text(args, 0)?)?;
     let path = path::parse(text(args, 1)?)?;
-    let vars = if args.len() > 2 { parse_canonical(text(args, 2)?)? } else { Json::Object(vec![]) };
+    let vars = if args.len() > 2 {
+        parse_canonical(text(args, 2)?)?
+    } else {
+        Json::Object(List::default())
+    };
     if !matches!(vars, Json::Object(_)) {
         let detail = "Jsonpath parameters should be encoded as key-value pairs of \"vars\" object.";
         return Err(invalid_parameter("\"vars\" argument is not an object").with_detail(detail));
@@ -213,7 +218,7 @@ fn suppress_data_errors<T>(result: SqlResult<T>) -> SqlResult<Option<T>> {
     }
 }
 
-fn query_items(args: &[Datum], mode: Mode, context: &EvalContext) -> SqlResult<Vec<Json>> {
+fn query_items(args: &[Datum], mode: Mode, context: &EvalContext) -> SqlResult<List<Json>> {
     let results = with_path(args, mode, context, |evaluator, path| {
         let mut items = Vec::new();
         let outcome = evaluator.eval_node(&path.root, Some(&mut items));
@@ -587,11 +592,11 @@ impl<'v> PathEvaluator<'v> {
             // A short path can ask for any number of copies of a large value.
             self.copied_bytes.update(|bytes| bytes + key.len() + value.to_string().len());
             check_length(self.copied_bytes.get())?;
-            let member = Json::Object(vec![
+            let member = Json::Object(List::from(vec![
                 ("id".to_owned(), Json::Number(id.to_string())),
                 ("key".to_owned(), Json::String(key.clone())),
                 ("value".to_owned(), value.clone()),
-            ]);
+            ]));
             let mut found = Vec::new();
             let sink = results.is_some().then_some(&mut found);
             let outcome = self.apply_steps(rest, Value::Borrowed(&member), sink);

@@ -68,10 +68,10 @@ impl JsonFilter {
                 ));
             }
             Json::Array(flags) => flags,
-            flag => vec![flag],
+            flag => vec![flag].into(),
         };
         let mut filter = JsonFilter::default();
-        for flag in flags {
+        for flag in &flags {
             let Json::String(flag) = flag else {
                 return Err(invalid_parameter("flag array element is not a string").with_hint(HINT));
             };

@@ -208,7 +208,7 @@ impl Binder<'_> {
 pub(in crate::bind) fn parse_body(text: &str) -> SqlResult<Vec<ast::Statement>> {
     let mut statements = Vec::new();
     for span in split_statements(text)? {
-        match parse_only(text[span.range].trim_end_matches(';'))?.map(|parsed| parsed.stmt) {
+        match parse_only(text[span.range].trim_end_matches(';'))?.map(|parsed| parsed.into_stmt()) {
             Some(Stmt::Sql(statement)) => statements.push(*statement),
             Some(_) => {
                 return Err(SqlError::unsupported("a utility statement in an unquoted body"));
