@@ -11,7 +11,7 @@ use basalt_cluster::parameters::READ_ONLY;
 use basalt_plan::{Ddl, Plan, Prepared};
 use basalt_session::{Call, CommandCompletion, Notice, SessionContext, Tag, write_command};
 
-use super::statement::{apply, apply_and_commit};
+use super::statement::{apply, apply_and_commit, timeout_option, wait_deadline};
 use super::{commit, concurrent_index, roles_and_parameters};
 use crate::errors::starting;
 use crate::read_only::is_read_only_for;
@@ -77,28 +77,19 @@ async fn fence_writes(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<(
 pub async fn execute(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<CommandCompletion> {
     let concurrent = concurrent_index::instead_of_rewrite(&instance.borrow().replicas, call)?;
     let call = &Call { prepared: concurrent.as_ref().unwrap_or(call.prepared), ..*call };
-    let timeout = match &call.prepared.plan {
-        Plan::Ddl(_, options) => options.timeout,
-        _ => None,
-    };
-    let deadline = {
-        let state = instance.borrow();
-        timeout.map_or(state.env.leader_wait_deadline(), |timeout| state.env.now.mono + timeout)
-    };
+    let requested_end = timeout_option(call).map(|_| wait_deadline(instance, call));
     let mut messages = match &call.context.transaction {
         Some(transaction) => {
             let done = transaction.completed_statements();
-            let applied = apply(instance, call, transaction, deadline).await;
+            let applied = apply(instance, call, transaction).await;
             applied.inspect_err(|_| {
                 transaction.roll_back_to(done);
                 txn::commit::rollback_to_savepoint(instance, transaction);
             })?
         }
         None => match concurrent_index::request_of(&call.prepared.plan) {
-            Some(index) => {
-                Box::pin(concurrent_index::create(instance, call, index, deadline)).await?
-            }
-            None => apply_and_commit(instance, call, deadline, async |_| Ok(())).await?,
+            Some(index) => Box::pin(concurrent_index::create(instance, call, index)).await?,
+            None => apply_and_commit(instance, call, async |_| Ok(())).await?,
         },
     };
     let Plan::Ddl(ddl, options) = &call.prepared.plan else {
@@ -115,6 +106,7 @@ pub async fn execute(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<Co
     messages.splice(0..0, skipped);
     let mut warnings = ddl.warnings();
     if call.context.transaction.is_none() {
+        let deadline = requested_end.unwrap_or_else(|| wait_deadline(instance, call));
         warnings.extend(
             broadcast::wait_applied_option(instance, call.interrupt, options.wait, deadline).await,
         );

@@ -27,7 +27,6 @@ use basalt_catalog::ddl::{
 use basalt_cluster::draft::Change;
 use basalt_expr::index_expression::unfilled_column;
 use basalt_plan::{Ddl, Plan, Prepared};
-use basalt_runtime::Mono;
 use basalt_session::{Call, Interrupt};
 use basalt_sysviews::pg_catalog::CatalogChange;
 use basalt_types::lock_tag::TableLockMode;
@@ -98,8 +97,7 @@ pub fn instead_of_rewrite(
     Ok(Some(Arc::new(statement)))
 }
 
-/// Creates the index of `request`, outside a transaction block, and returns the notices. `deadline`
-/// limits the first wait for the ring leader.
+/// Creates the index of `request`, outside a transaction block, and returns the notices.
 ///
 /// # Errors
 /// Those of `CREATE INDEX`. The error has a hint if the invalid index could not be dropped.
@@ -107,7 +105,6 @@ pub async fn create(
     instance: &InstanceHandle,
     call: &Call<'_>,
     request: &CreateIndexRequest,
-    deadline: Mono,
 ) -> SqlResult<Vec<SqlError>> {
     let invalid = Cell::new(None);
     // No transaction that has written without enforcing the index may commit after it is added.
@@ -129,8 +126,7 @@ pub async fn create(
     };
     let add = IndexStage::Add { request: Box::new(request.clone()), may_update_rows };
     let prepared = &plan_stage(call.prepared, add);
-    let notices =
-        apply_and_commit(instance, &Call { prepared, ..*call }, deadline, exclude_writers).await?;
+    let notices = apply_and_commit(instance, &Call { prepared, ..*call }, exclude_writers).await?;
     let Some(index) = invalid.get() else { return Ok(notices) };
     basalt_runtime::sometimes!("schema: an index is validated while writers continue");
     let Err(mut error) = run_stage(instance, call, IndexStage::Validate(index)).await else {
@@ -165,9 +161,8 @@ pub async fn undo(
     let Plan::Ddl(ddl, _) = &mut statement.plan else { panic!("CREATE INDEX has a DDL plan") };
     *ddl = Ddl::new("DROP INDEX", DdlRequest::Drop(drop_index));
     let (prepared, interrupt) = (&Arc::new(statement), &Interrupt::default());
-    let deadline = instance.borrow().env.leader_wait_deadline();
     let cleanup = Call { prepared, interrupt, ..*call };
-    apply_and_commit(instance, &cleanup, deadline, async |_| Ok(())).await.map(drop)
+    apply_and_commit(instance, &cleanup, async |_| Ok(())).await.map(drop)
 }
 
 async fn run_stage(instance: &InstanceHandle, call: &Call<'_>, stage: IndexStage) -> SqlResult<()> {
@@ -185,8 +180,7 @@ async fn run_stage(instance: &InstanceHandle, call: &Call<'_>, stage: IndexStage
         lock(owners, call, &table, TableLockMode::Redefine).await
     };
     let prepared = &plan_stage(call.prepared, stage);
-    let deadline = instance.borrow().env.leader_wait_deadline();
-    apply_and_commit(instance, &Call { prepared, ..*call }, deadline, exclude_users).await.map(drop)
+    apply_and_commit(instance, &Call { prepared, ..*call }, exclude_users).await.map(drop)
 }
 
 /// Returns a copy of `statement` that executes only `stage`.

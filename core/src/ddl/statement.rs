@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use basalt_base::{
     CatalogVersion, DatabaseId, GroupId, IndexId, SqlError, SqlResult, SqlState, TableId,
@@ -69,12 +70,23 @@ pub async fn prepare_for(owners: Owners<'_>, prepared: &Prepared) -> SqlResult<(
     Ok(())
 }
 
+/// Returns the value of the `TIMEOUT` option of the statement of `call`, if it has one.
+pub(super) fn timeout_option(call: &Call<'_>) -> Option<Duration> {
+    if let Plan::Ddl(_, options) = &call.prepared.plan { options.timeout } else { None }
+}
+
+/// Returns the deadline of a wait for other instances that the statement of `call` starts now. Each
+/// wait needs its own, because the locks and the work on rows between them can take any time.
+pub(super) fn wait_deadline(instance: &InstanceHandle, call: &Call<'_>) -> Mono {
+    let env = &instance.borrow().env;
+    timeout_option(call).map_or(env.leader_wait_deadline(), |timeout| env.now.mono + timeout)
+}
+
 /// Runs the statement of `call` in a transaction of its own, and returns its notices. Each attempt
 /// that has a draft ends with `before_commit`.
 pub(super) async fn apply_and_commit(
     instance: &InstanceHandle,
     call: &Call<'_>,
-    deadline: Mono,
     before_commit: impl AsyncFn(Owners<'_>) -> SqlResult<()>,
 ) -> SqlResult<Vec<SqlError>> {
     let wait = if let Plan::Ddl(_, options) = &call.prepared.plan { options.wait } else { None };
@@ -87,8 +99,7 @@ pub(super) async fn apply_and_commit(
         };
         let context =
             SessionContext { transaction: Some(transaction.clone()), ..call.context.clone() };
-        let mut applied =
-            apply(instance, &Call { context: &context, ..*call }, &transaction, deadline).await;
+        let mut applied = apply(instance, &Call { context: &context, ..*call }, &transaction).await;
         if applied.is_ok() && transaction.has_draft() {
             let owners = Owners { instance, transaction: &transaction, interrupt: call.interrupt };
             applied = before_commit(owners).await.and(applied);
@@ -112,12 +123,10 @@ pub(super) async fn apply_and_commit(
 }
 
 /// Applies the statement of `call` to the draft of `transaction`, and returns its notices.
-/// `deadline` limits the wait for the ring leader.
 pub(super) async fn apply(
     instance: &InstanceHandle,
     call: &Call<'_>,
     transaction: &Transaction,
-    deadline: Mono,
 ) -> SqlResult<Vec<SqlError>> {
     let owners = Owners { instance, transaction, interrupt: call.interrupt };
     if let Plan::Ddl(Ddl { request: None, populate, .. }, _) = &call.prepared.plan {
@@ -130,6 +139,7 @@ pub(super) async fn apply(
     let mut vacated = None;
     // Each wait lets the catalog change, so resolve the statement again until nothing is missing.
     loop {
+        let deadline = wait_deadline(instance, call);
         let resolved = instance.borrow_mut().resolve_change(call, transaction);
         let resolution = match resolved {
             Ok(resolution) if resolution.effect.is_some() => resolution,
@@ -268,9 +278,9 @@ async fn apply_without_session(
     change: Change,
 ) -> SqlResult<()> {
     let Owners { instance, transaction, .. } = owners;
-    let (mut held, deadline) = (BTreeMap::new(), instance.borrow().env.leader_wait_deadline());
+    let (mut held, deadline) = (BTreeMap::new(), || instance.borrow().env.leader_wait_deadline());
     if !transaction.has_draft() {
-        reserve(owners, database, 0, deadline).await?;
+        reserve(owners, database, 0, deadline()).await?;
     }
     let resolution = loop {
         wait::next_turn(instance).await;
@@ -288,7 +298,7 @@ async fn apply_without_session(
         }
         locks.retain(|(table, mode)| held.get(&table.id) < Some(mode));
         match shortage {
-            Some(count) => reserve(owners, DatabaseId::DEFAULT, count, deadline).await?,
+            Some(count) => reserve(owners, DatabaseId::DEFAULT, count, deadline()).await?,
             None if locks.is_empty() => break resolution,
             None => {}
         }
