@@ -668,16 +668,16 @@ impl Store {
         key: &[u8],
         at: Timestamp,
     ) -> bool {
-        self.last_commit(table, bucket, key).is_some_and(|commit| commit > at)
+        self.last_commit(table, bucket, key).is_some_and(|commit| commit.ts > at)
     }
 
-    /// Returns the commit timestamp of the newest committed version of a key that is in memory. That
+    /// Returns the commit position of the newest committed version of a key that is in memory. That
     /// can be an intent of a large transaction that has committed but is not resolved yet.
     #[inline]
-    pub fn last_commit(&self, table: TableId, bucket: BucketId, key: &[u8]) -> Option<Timestamp> {
+    pub fn last_commit(&self, table: TableId, bucket: BucketId, key: &[u8]) -> Option<AsOf> {
         let chain = self.chain(table, bucket, key)?;
         let (_, commit) = chain.as_of(AsOf::ts(Timestamp::MAX), self.commit_of_intents())?;
-        Some(commit.ts)
+        Some(commit)
     }
 
     /// Returns all versions of a key, oldest first.

@@ -374,6 +374,54 @@ fn ddl_fails_without_effect_after_timeout() {
     }
 }
 
+/// Returns the cluster of [`three_with_a_row`] and its leader, after `change` has waited for a lock
+/// for longer than a wait for a leader may take. The next instance has both sessions.
+fn after_a_long_lock_wait(change: &str, holder: ConnId) -> (World, usize) {
+    let (mut world, leader) = three_with_a_row();
+    let follower = (leader + 1) % 3;
+    world.connect(follower, holder);
+    world.expect(follower, holder, &[("begin; lock table t", "LOCK TABLE")]);
+    world.query(follower, CONN, change);
+    world.run(Duration::from_secs(12));
+    assert!(!world.is_ready(follower, CONN), "{:?}", world.response(follower, CONN));
+    (world, leader)
+}
+
+#[test]
+fn ddl_that_has_run_for_long_is_retried_after_a_failover() {
+    let (mut world, leader) = after_a_long_lock_wait("create index on t (v)", ConnId(8));
+    let follower = (leader + 1) % 3;
+    world.kill(leader);
+    world.run(Duration::from_secs(8));
+    let response = world.response(follower, CONN);
+    assert!(world.received(follower, CONN, "CREATE INDEX"), "{response:?}");
+}
+
+#[test]
+fn ddl_that_has_run_for_long_still_waits_until_it_is_applied() {
+    let change = "create index on t (v) wait applied globally";
+    let (mut world, leader) = after_a_long_lock_wait(change, ConnId(8));
+    let follower = (leader + 1) % 3;
+    world.expect(follower, ConnId(8), &[("commit", "COMMIT")]);
+    let (response, _) = world.response(follower, CONN).unwrap();
+    assert!(response.contains("CREATE INDEX") && !response.contains("WARNING"), "{response}");
+}
+
+#[test]
+fn conflict_does_not_call_a_write_committed_before_it_has_a_quorum() {
+    let ((mut world, leader), reader) = (three_with_a_row(), ConnId(8));
+    world.connect(leader, reader);
+    let begin = "begin isolation level serializable; select v from t; insert into t values (2, 2)";
+    world.expect(leader, reader, &[(begin, "INSERT 0 1")]);
+    isolate(&mut world, leader);
+    world.query(leader, CONN, UPDATE);
+    world.run(Duration::from_millis(10));
+    world.query(leader, reader, "commit");
+    world.run(Duration::from_millis(10));
+    let response = world.response(leader, reader);
+    assert!(world.received(leader, reader, "by a transaction that is committing"), "{response:?}");
+}
+
 #[test]
 fn forwarded_ddl_completes_when_ring_leader_dies() {
     let (mut world, old) = three_with_clients();

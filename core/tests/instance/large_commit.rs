@@ -98,8 +98,10 @@ fn conflict_names_a_large_commit_before_its_intents_are_resolved() {
     }
     world.query(leader, LONG, "update t set v = 2 where id > 1");
     run_to_intents(&mut world, leader, 1);
-    while world.state(leader, |s| s.replicas.shard.as_ref().unwrap().store.has_undecided_intents())
-    {
+    while world.state(leader, |state| {
+        let shard = state.replicas.shard.as_ref().unwrap();
+        shard.store.has_undecided_intents() || shard.uncommitted_index().is_some()
+    }) {
         world.step();
     }
     assert!(has_intents(&world, leader));

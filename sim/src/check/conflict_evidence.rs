@@ -74,6 +74,8 @@ impl LoggedWrites {
     /// Returns whether the transaction that `error` names, if any, has written the named key.
     pub fn confirms(&self, error: &str) -> bool {
         let Some((_, name)) = error.split_once(" by a transaction that ") else { return true };
+        // The log entry is the same, whether or not it has reached a quorum.
+        let name = name.replace("is committing at", "committed at");
         let id = named_row(error).and_then(|(_, key)| key?.parse::<i32>().ok());
         let encode = |(ty, value)| {
             let mut bytes = Vec::new();
@@ -170,6 +172,7 @@ mod tests {
             ))
         };
         assert!(confirms(3, "committed at 0/7") && !confirms(4, "committed at 0/7"));
+        assert!(confirms(3, "is committing at 0/7") && !confirms(3, "is committing at 0/8"));
         assert!(!confirms(3, "committed at 0/8") && !confirms(3, "instance 1 is committing"));
     }
 

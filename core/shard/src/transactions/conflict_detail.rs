@@ -28,6 +28,8 @@ struct ConflictingWrite<'a> {
 #[derive(Clone, Copy)]
 enum Writer {
     Prepared(TransactionId),
+    /// A transaction whose commit has not reached a quorum, so that a new leader may discard it.
+    Committing(Timestamp),
     Committed(Timestamp),
 }
 
@@ -80,6 +82,10 @@ impl<'a> ConflictingWrite<'a> {
                 "is being changed by a transaction that instance {} is committing",
                 id.instance
             ),
+            Writer::Committing(stamp) => format!(
+                "is being changed by a transaction that is committing at {}",
+                lsn::format(stamp.0)
+            ),
             Writer::Committed(stamp) => {
                 format!("was changed by a transaction that committed at {}", lsn::format(stamp.0))
             }
@@ -105,7 +111,11 @@ impl OpenTransaction {
         let committed = read_sets.iter().find_map(|reads| {
             let (table, bucket, key) = reads.first_conflict(store, at, WRITES_SEARCHED_MAX)?;
             // A row of a cold table that has been flushed since has no stamp in memory.
-            let writer = Writer::Committed(store.last_commit(table, bucket, key)?);
+            let commit = store.last_commit(table, bucket, key)?;
+            let writer = match commit.log_index <= shard.group.committed() {
+                true => Writer::Committed(commit.ts),
+                false => Writer::Committing(commit.ts),
+            };
             Some(ConflictingWrite { table, bucket, key, row: None, writer })
         });
         let prepared = || {
