@@ -9,6 +9,7 @@ import contextlib
 import os
 import re
 import signal
+import socket
 import subprocess
 
 import pytest
@@ -102,7 +103,11 @@ def test_upgrade_guide_succeeds(tmp_path, monkeypatch):
     new = tmp_path / "basalt-new"
     new.write_text(f'#!/bin/sh\nBASALT_TRIAL_FORMAT=1 exec "{server_binary()}" "$@"\n')
     new.chmod(0o755)
-    if "only by test builds" in run([new, "run", "--data-dir", os.devnull], tmp_path)[1]:
+    # A server that accepts the variable then exits too, because its port is taken.
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        listen = f"--listen=127.0.0.1:{taken.getsockname()[1]}"
+        _, output = run([new, "run", "--data-dir=probe", listen], tmp_path)
+    if "only by test builds" in output:
         pytest.skip("the server lacks the trial format: use the one that `cargo test` builds")
     monkeypatch.setenv("NEW_BASALT", str(new))
     test_shell_examples_succeed("docs/operating/upgrades.md", tmp_path)
