@@ -204,6 +204,13 @@ impl RequestKind {
         }
     }
 
+    /// Returns whether the request is work that the recipient completes regardless of which instance
+    /// is the leader, and that can take longer than an election.
+    pub fn survives_leader_change(&self) -> bool {
+        matches!(self, RequestKind::Verify(_) | RequestKind::Checkpoint | RequestKind::Analyze(_))
+            || self.is_for_follower()
+    }
+
     /// Returns the statement that the request forwards, if any.
     pub fn statement_mut(&mut self) -> Option<&mut ForwardedStatement> {
         match self {

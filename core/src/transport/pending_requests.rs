@@ -48,6 +48,8 @@ struct PendingRequest {
     is_ring_proposal: bool,
     /// Whether the request is a read on a follower, which another replica can take over.
     is_for_follower: bool,
+    /// See [`RequestKind::survives_leader_change`].
+    survives_leader_change: bool,
     addressee: Addressee,
     /// The request with its [template](super::templates), if it was sent without.
     complete: Option<Box<RequestKind>>,
@@ -176,6 +178,7 @@ impl PendingRequests {
         let (completion, resolver) = spawner.completion();
         let is_ring_proposal = matches!(kind, RequestKind::Ring { .. });
         let is_for_follower = kind.is_for_follower();
+        let survives_leader_change = kind.survives_leader_change();
         let boot = self.boots.get(&to).copied();
         let addressee =
             boot.map_or_else(|| Addressee::Unaddressed(Box::new(kind.clone())), Addressee::Process);
@@ -184,6 +187,7 @@ impl PendingRequests {
             group,
             is_ring_proposal,
             is_for_follower,
+            survives_leader_change,
             addressee,
             complete: None,
             is_interrupted: false,
@@ -269,7 +273,7 @@ impl PendingRequests {
     /// proposals, and to `soon` for all others.
     pub fn leader_changed(&mut self, group: GroupId, leader: InstanceId, soon: Mono, later: Mono) {
         for pending in self.waiting.values_mut() {
-            if pending.group == group && pending.to != leader && !pending.is_for_follower {
+            if pending.group == group && pending.to != leader && !pending.survives_leader_change {
                 let deadline = if pending.is_ring_proposal { later } else { soon };
                 pending.deadline = pending.deadline.min(deadline);
             }

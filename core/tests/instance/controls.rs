@@ -140,6 +140,20 @@ fn checkpoint_writes_a_snapshot_on_every_replica_or_reports_why_not() {
 }
 
 #[test]
+fn checkpoint_waits_for_a_slow_replica_across_a_leader_change() {
+    let mut world = three_instances();
+    world.connect(0, CONN);
+    world.expect(0, CONN, &[("create table t as select 1", "SELECT 1")]);
+    world.nodes[2].write_time = 500 * MS;
+    world.query(0, CONN, "checkpoint");
+    world.run(Duration::from_millis(20));
+    world.transfer_leadership(GroupId::RING, 1);
+    seconds_until(&mut world, |world| world.is_ready(0, CONN));
+    assert!(world.received(0, CONN, "CHECKPOINT"));
+    assert!(!world.received(0, CONN, "no checkpoint was confirmed"));
+}
+
+#[test]
 fn expel_and_status_name_the_slot_that_keeps_a_drained_replica_set() {
     let mut world = replica_sets(2);
     world.connect(0, CONN);

@@ -21,9 +21,17 @@ fn restart_with(world: &mut World, at: usize, formats: FormatRange) {
 
 /// Delivers `body` from an operator's command to node `at`, and returns the reply.
 pub(super) fn command(world: &mut World, at: usize, body: Body) -> Body {
+    send_command(world, at, body);
+    command_reply(world)
+}
+
+pub(super) fn send_command(world: &mut World, at: usize, body: Body) {
     let msg = Msg::new(world.state(at, |state| state.env.cluster_tag()), body);
     let event = Event::Peer { from: PeerAddr::new("operator"), msg };
     world.push(at, 0, NodeInput::Event(Box::new(event)));
+}
+
+pub(super) fn command_reply(world: &mut World) -> Body {
     for _ in 0..30 {
         world.run(Duration::from_secs(1));
         if !world.operator_replies.is_empty() {

@@ -5,7 +5,7 @@ use basalt_storage::Store;
 use basalt_types::RowWrite;
 use basalt_types::schema::TableRef;
 
-use super::upgrades::command;
+use super::upgrades::{command, command_reply, send_command};
 use super::*;
 use basalt_core::internals::VerifyRequest;
 
@@ -148,6 +148,20 @@ fn verify_waits_only_once_for_a_lagging_replica() {
     world.expect(0, A, &[("delete from t where id = 1", "DELETE 1")]);
     let message = verify(&mut world).unwrap_err();
     assert!(message.starts_with("verification is incomplete:\n  Instance "), "{message}");
+}
+
+#[test]
+fn verify_waits_for_a_replica_across_a_leader_change() {
+    let mut world = with_table("distributed by (id)");
+    world.nodes[2].drops_raft = |group, _| group != GroupId::RING;
+    world.expect(0, A, &[("delete from t where id = 1", "DELETE 1")]);
+    send_command(&mut world, 0, Body::Verify { request: 1 });
+    world.run(Duration::from_millis(20));
+    world.transfer_leadership_within(GroupId(1), 1, Duration::from_millis(600));
+    assert!(world.operator_replies.is_empty(), "{:?}", world.operator_replies);
+    world.nodes[2].drops_raft = |_, _| false;
+    let reply = command_reply(&mut world);
+    assert!(matches!(reply, Body::CommandReply { outcome: Ok(_), .. }), "{reply:?}");
 }
 
 #[test]
