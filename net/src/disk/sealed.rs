@@ -64,17 +64,10 @@ impl OpenFiles {
 }
 
 #[derive(Debug)]
-enum Job {
-    Read(SealedRead),
-    /// Closes a removed file. That frees its blocks, which is too slow for the reactor's thread.
-    Close(Arc<File>),
-}
-
-#[derive(Debug)]
 struct Shared {
     files: Files,
     open: Mutex<OpenFiles>,
-    jobs: Mutex<Receiver<Job>>,
+    reads: Mutex<Receiver<SealedRead>>,
     done: Arc<Completions>,
 }
 
@@ -85,12 +78,9 @@ impl Shared {
 
     fn serve(&self) {
         loop {
-            let job = self.jobs.lock().unwrap_or_else(PoisonError::into_inner).recv();
-            match job {
-                Ok(Job::Read(read)) => self.done.report([(read.op, self.read(&read))]),
-                Ok(Job::Close(file)) => drop(file),
-                Err(_) => return,
-            }
+            let next = self.reads.lock().unwrap_or_else(PoisonError::into_inner).recv();
+            let Ok(read) = next else { return };
+            self.done.report([(read.op, self.read(&read))]);
         }
     }
 
@@ -119,7 +109,10 @@ impl Shared {
 #[derive(Debug)]
 pub struct SealedReader {
     shared: Arc<Shared>,
-    jobs: Sender<Job>,
+    reads: Sender<SealedRead>,
+    /// The removed files to close. Closing frees their blocks, which is so slow that it has its own
+    /// thread: a compaction removes enough files at once to occupy all reader threads.
+    removed: Sender<Arc<File>>,
     /// The results of the reads that did not need a thread.
     inline: Vec<(OpId, DiskResult)>,
     /// Whether the file system may support `RWF_NOWAIT`.
@@ -128,39 +121,35 @@ pub struct SealedReader {
 
 impl SealedReader {
     /// Starts the threads for the data directory `root`, on `cores` if it is given. They wake the
-    /// reactor through `doorbell`. Fails only if no thread can be started.
+    /// reactor through `doorbell`. Fails if fewer than two threads can be started.
     pub fn start(
         root: &Path,
         doorbell: Arc<Doorbell>,
         cores: Option<CpuAffinity>,
     ) -> io::Result<SealedReader> {
-        let (jobs, receiver) = channel();
+        let (removed, to_close) = channel();
+        spawn("basalt-close", cores, move || to_close.into_iter().for_each(drop))?;
+        let (reads, receiver) = channel();
         let shared = Arc::new(Shared {
             files: Files::new(root),
             open: Mutex::default(),
-            jobs: Mutex::new(receiver),
+            reads: Mutex::new(receiver),
             done: Completions::new(doorbell),
         });
         for started in 0..THREADS {
             let shared = shared.clone();
-            let thread =
-                std::thread::Builder::new().name("basalt-read".to_owned()).spawn(move || {
-                    // On failure the thread shares the instance's core, which is merely slower.
-                    drop(cores.map(|cores| cores.apply()));
-                    shared.serve();
-                });
-            match thread {
+            match spawn("basalt-read", cores, move || shared.serve()) {
                 Err(error) if started == 0 => return Err(error),
                 _ => {}
             }
         }
-        Ok(SealedReader { shared, jobs, inline: Vec::new(), tries_inline: true })
+        Ok(SealedReader { shared, reads, removed, inline: Vec::new(), tries_inline: true })
     }
 
     pub fn submit(&mut self, read: SealedRead) {
         match self.read_inline(&read) {
             Some(bytes) => self.inline.push((read.op, Ok(DiskOk::Read(bytes.into())))),
-            None => self.jobs.send(Job::Read(read)).expect("the receiver is shared"),
+            None => self.reads.send(read).expect("the receiver is shared"),
         }
     }
 
@@ -182,7 +171,7 @@ impl SealedReader {
         let mut open = self.shared.open_files();
         open.forgotten += 1;
         if let Some((file, _)) = open.files.remove(path) {
-            self.jobs.send(Job::Close(file)).expect("the receiver is shared");
+            self.removed.send(file).expect("the thread runs until the sender is dropped");
         }
     }
 
@@ -193,5 +182,61 @@ impl SealedReader {
     pub fn take_completions(&mut self, done: &mut Vec<(OpId, DiskResult)>) {
         done.append(&mut self.inline);
         self.shared.done.take(done);
+    }
+}
+
+/// Starts a thread that runs `work`, on `cores` if it is given.
+fn spawn(
+    name: &str,
+    cores: Option<CpuAffinity>,
+    work: impl FnOnce() + Send + 'static,
+) -> io::Result<()> {
+    let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+        // On failure the thread shares the instance's core, which is merely slower.
+        drop(cores.map(|cores| cores.apply()));
+        work();
+    });
+    thread.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::net::{TcpListener, TcpStream};
+    use std::os::fd::OwnedFd;
+    use std::time::{Duration, Instant};
+
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(30);
+
+    /// Returns a file that cannot be closed while `listener` exists. It is a socket that lingers
+    /// until its peer has received all data.
+    fn slow_to_close(listener: &TcpListener) -> Arc<File> {
+        let mut stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        stream.set_nonblocking(true).unwrap();
+        while stream.write(&[0; 1 << 16]).is_ok() {}
+        socket2::SockRef::from(&stream).set_linger(Some(2 * TIMEOUT)).unwrap();
+        Arc::new(File::from(OwnedFd::from(stream)))
+    }
+
+    #[test]
+    fn a_read_does_not_wait_for_removed_files_to_close() {
+        let root = tempfile::tempdir().unwrap();
+        std::fs::write(root.path().join("kept"), b"rows").unwrap();
+        let mut reader = SealedReader::start(root.path(), Arc::default(), None).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        for _ in 0..THREADS {
+            reader.shared.open_files().insert("removed".into(), slow_to_close(&listener));
+            reader.forget("removed");
+        }
+        reader.submit(SealedRead { op: OpId(1), path: "kept".into(), offset: 0, len: 4 });
+        let (deadline, mut done) = (Instant::now() + TIMEOUT, Vec::new());
+        while done.is_empty() {
+            assert!(Instant::now() < deadline, "the read has not completed");
+            std::thread::sleep(Duration::from_millis(1));
+            reader.take_completions(&mut done);
+        }
+        assert!(matches!(&done[..], [(_, Ok(DiskOk::Read(bytes)))] if bytes[..] == *b"rows"));
     }
 }
