@@ -43,11 +43,16 @@ ROW_BYTES, BATCH = 1_024, 5_000
 VALUE = f"gen_random_bytes({ROW_BYTES})"
 # The memory limit of an instance in MiB, per GB of the table in memory and at least.
 MEMORY_PER_GB, MEMORY_MIN = 2_200, 440
-# The metrics that change while background work continues, and the seconds after which it has ended.
+# The metrics that change while background work continues.
 BACKGROUND_METRICS = re.compile(
     r"^basalt_(?:cold_(?:compacted|flushed|disk)_bytes|snapshots_written).*", re.MULTILINE
 )
+COMPACTION_DEBT = re.compile(r"^basalt_cold_compaction_debt_bytes\S* [1-9]", re.MULTILINE)
+# Background work has ended after this many seconds without a change, plus one for each GB of data.
 QUIET_SECONDS = 2
+# Young runs are merged once there are four, and the client's updates add one every 30 seconds. The
+# last runs of a phase that writes many rows may therefore be merged this many seconds later.
+DEFERRAL_SECONDS = 130
 ENGINES = {"hot": "memtx", "cold": "vinyl"}
 # The time that any one operation may take, in seconds.
 TIMEOUT = 4 * 3600
@@ -105,7 +110,8 @@ class DiskMonitor(threading.Thread):
 class Run:
     """A cluster with `gigabytes` of rows per table, and the CPU seconds per GB of each phase."""
 
-    def __init__(self, binary, gigabytes):
+    def __init__(self, binary, gigabytes, deferral):
+        self.deferral = deferral
         self.binary, self.gigabytes = binary, sum(gigabytes.values())
         self.rows = {
             table: max(1, int(size * 1e9 / ROW_BYTES)) for table, size in gigabytes.items()
@@ -124,33 +130,45 @@ class Run:
         running = sum(cpu_seconds(node.process.pid) for node in self.cluster.nodes if node.alive())
         return ended.ru_utime + ended.ru_stime + running
 
-    def settle(self):
-        """Waits for the end of background work, and returns the time and the CPU time of that end.
+    def settle(self, seconds_min=0):
+        """Waits for the end of background work, and returns the CPU seconds that the work took.
 
-        Otherwise the next phase would pay for it.
+        Otherwise the next phase would pay for it. The wait lasts at least `seconds_min`, and its
+        idle periods are not counted.
         """
-        last, end = None, None
-        while not end or time.monotonic() < end[0] + QUIET_SECONDS:
-            nodes = [node for node in self.cluster.nodes if node.alive()]
-            with contextlib.suppress(TimeoutError):
-                now = [BACKGROUND_METRICS.findall(node.get("/metrics")) for node in nodes]
-                if now != last:
-                    last, end = now, (time.monotonic(), self.cpu_seconds())
-            time.sleep(0.25)
-        return end
+        began = changed_at = time.monotonic()
+        last, cpu, total = None, self.cpu_seconds(), 0
+        quiet = QUIET_SECONDS + self.gigabytes
+        while time.monotonic() < max(began + seconds_min, changed_at + quiet):
+            if time.monotonic() > began + TIMEOUT:
+                sys.exit("background work has not ended; is the disk full?")
+            time.sleep(0.5)
+            try:
+                pages = [node.get("/metrics") for node in self.cluster.nodes if node.alive()]
+                now = [BACKGROUND_METRICS.findall(page) for page in pages]
+                is_busy = now != last or any(map(COMPACTION_DEBT.search, pages))
+            except TimeoutError:
+                now, is_busy = last, True
+            last, before, cpu = now, cpu, self.cpu_seconds()
+            if is_busy:
+                changed_at, total = time.monotonic(), total + cpu - before
+        return total
 
     def measure(self, *phases):
         for phase in phases:
             began, cpu, writes = time.monotonic(), self.cpu_seconds(), self.writer.acknowledged
             self.disk.peak = 0
             phase()
-            ended, cpu_at_end = self.settle()
+            ended, cpu_at_end = time.monotonic(), self.cpu_seconds()
+            writes = self.writer.acknowledged - writes
+            leaves_runs = phase in (self.load, self.rebalancing)
+            background = self.settle(self.deferral if leaves_runs else 0)
             name = phase.__name__.replace("_", " ")
-            self.costs[name] = (cpu_at_end - cpu) / self.gigabytes
+            self.costs[name] = (cpu_at_end - cpu + background) / self.gigabytes
             print(
                 f"{self.gigabytes:7.3f} GB {name:12} {ended - began:8.1f} s "
-                f"{self.costs[name]:8.1f} CPU s/GB {self.writer.acknowledged - writes:7} writes "
-                f"{self.disk.peak / 1e9:6.1f} GB on disk",
+                f"{self.costs[name]:8.1f} CPU s/GB ({background / self.gigabytes:5.1f} afterward) "
+                f"{writes:7} writes {self.disk.peak / 1e9:6.1f} GB on disk",
                 flush=True,
             )
 
@@ -249,8 +267,8 @@ class Run:
         self.check_rows(before_backup)
 
 
-def whole_run(gigabytes):
-    large = Run(BINARY, gigabytes)
+def whole_run(gigabytes, deferral):
+    large = Run(BINARY, gigabytes, deferral)
     with large.cluster:
         large.measure(large.load, large.restart, large.new_replica, large.rebalancing)
         large.measure(large.index_build, large.verify)
@@ -258,13 +276,13 @@ def whole_run(gigabytes):
     return large.costs
 
 
-def backup_run(binary, gigabytes):
+def backup_run(binary, gigabytes, deferral):
     """Returns the costs on one instance, because an older binary may lack the other operations."""
     print(binary)
-    single = Run(binary, gigabytes)
+    single = Run(binary, gigabytes, deferral)
     with single.cluster:
         single.load()
-        single.settle()
+        single.settle(deferral)
         single.back_up_and_restore()
     return single.costs
 
@@ -284,14 +302,21 @@ def main():
     parser.add_argument("--memory-gb", type=float, default=4, help="size of the table in memory")
     parser.add_argument("--cold-gb", type=float, default=20, help="size of the cold table")
     parser.add_argument("--older", type=pathlib.Path, help="server binary of an older release")
+    parser.add_argument(
+        "--deferral",
+        type=float,
+        default=DEFERRAL_SECONDS,
+        help="seconds to wait for deferred compactions after the load and the rebalancing",
+    )
     args = parser.parse_args()
     full = {"hot": args.memory_gb, "cold": args.cold_gb}
     tenth, missed = {table: size / 10 for table, size in full.items()}, []
     # The short runs come first, so that a failure of the long one does not cost their results.
     if args.older:
-        costs, base = (backup_run(binary, tenth) for binary in (BINARY, args.older.absolute()))
+        binaries = BINARY, args.older.absolute()
+        costs, base = (backup_run(binary, tenth, args.deferral) for binary in binaries)
         missed += compare("against the older binary", costs, base, OLDER_RATIO_MAX)
-    base, costs = whole_run(tenth), whole_run(full)
+    base, costs = whole_run(tenth, args.deferral), whole_run(full, args.deferral)
     missed += compare("against a tenth", costs, base, SIZE_RATIO_MAX)
     note = f"There are {args.memory_gb:g} GB in memory and {args.cold_gb:g} GB in a cold table."
     table = Table("Operation", note)

@@ -69,7 +69,9 @@ SECTIONS = {
     "search": Section("search", "--documents 1000 --queries 200"),
     "cold": Section("cold", "--rows 10000 --seconds 1", ("PostgreSQL", "RocksDB")),
     "backup": Section("backup", "--rows 10000"),
-    "large": Section("large --memory-gb 1.2 --cold-gb 6", "--memory-gb 0.01 --cold-gb 0.01", ()),
+    "large": Section(
+        "large --memory-gb 1.2 --cold-gb 6", "--memory-gb 0.01 --cold-gb 0.01 --deferral 0", ()
+    ),
     "churn": Section("churn --pause-ms 100", "--seconds 4", ()),
     "hostile": Section("hostile", "--seconds 2", ()),
 }
