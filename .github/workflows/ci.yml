@@ -25,7 +25,7 @@ jobs:
       - run: |
           rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt
           rustup default 1.95.0
-      - run: CI_MINUTES=0 bash .ci/run
+      - run: bash .ci/run
 
   oldest-rust:
     runs-on: ubuntu-latest

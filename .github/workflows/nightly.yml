@@ -68,15 +68,13 @@ jobs:
       - run: cargo build --locked --release -p basalt-server
       - run: tests/pytest -m optional --require=mvn,java tests/clients/test_basalt_jdbc.py
 
-  ldap:
+  programs:
     runs-on: ubuntu-latest
     container: rust:1-bookworm
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
-      - run: apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y slapd python3-venv libpq5
-      - run: cargo build --locked -p basalt-server
-      - run: BASALT=$PWD/target/debug/basalt tests/pytest tests/cluster/test_authentication.py --require=slapd
+      - run: bash .ci/nightly
 
   deployment:
     runs-on: ubuntu-24.04

@@ -1,5 +1,5 @@
-//! End-to-end tests of the simulator: the database passes, every planted bug is detected, and runs
-//! are deterministic.
+//! End-to-end tests of the simulator: the database passes, and runs are deterministic.
+//! `basalt-sim mutants` checks that every planted bug is detected.
 
 use std::process::Command;
 
@@ -8,7 +8,6 @@ use crate::determinism::{ECHO_PREFIX, EventWindow, compare, run_digest};
 use crate::faults::FaultKind;
 use crate::feature::Feature::{self, *};
 use crate::generator::generate;
-use crate::mutants::{MutantResult, Search, mutants, test_mutants};
 use crate::plan::{Fault, Limit, Plan, Recipe};
 use crate::run::{Verdict, run};
 use crate::shrink::{ShrinkLimits, shrink};
@@ -35,15 +34,6 @@ pub(crate) fn failing_plan() -> Plan {
         run(plan).failure.is_some_and(|failure| failure.check == Check::Serializability)
     };
     plans.find(|plan| plan.faults.len() > 3 && fails(plan)).unwrap()
-}
-
-#[test]
-fn each_database_bug_is_detected_by_its_check() {
-    let search = Search { runs_max: 100, detections: 1 };
-    let results = test_mutants(&mutants(), search, 2, &|result| println!("{}", result.describe()));
-    let missed = results.iter().filter(|result| result.detections.is_empty());
-    let missed: Vec<String> = missed.map(MutantResult::describe).collect();
-    assert!(missed.is_empty(), "{}", missed.join("\n"));
 }
 
 /// Runs the first seeds against the database. `basalt-sim sweep` runs more.

@@ -417,6 +417,7 @@ def ldap_rule(port, options, host="127.0.0.1"):
     return f'host all all all ldap ldapserver="{host}" ldapport={port} {options}'
 
 
+@pytest.mark.optional
 @pytest.mark.needs("slapd")
 def test_ldap(server, directory):
     attempts = [
@@ -442,6 +443,7 @@ def test_ldap(server, directory):
         check(server, rule, [(KNOWN, failed("LDAP"))])
 
 
+@pytest.mark.optional
 @pytest.mark.needs("slapd")
 def test_ldap_names_are_escaped_and_guesses_are_limited(basalt, directory):
     user = "ann,ou=people"

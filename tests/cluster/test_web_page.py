@@ -7,7 +7,7 @@ import pytest
 from tests.harness.cluster import Cluster
 from tests.harness.demo import Demo, browser_page
 
-pytestmark = pytest.mark.needs("chromium")
+pytestmark = [pytest.mark.optional, pytest.mark.needs("chromium")]
 
 DESKTOP, PHONE = {"width": 1280, "height": 800}, {"width": 360, "height": 740}
 WAIT_MS = 60_000

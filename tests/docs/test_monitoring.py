@@ -85,6 +85,7 @@ def test_queries_use_only_exported_series_and_labels():
         assert set(used) <= {"job", "instance"}.union(*(exported[name] for name in names)), query
 
 
+@pytest.mark.optional
 @pytest.mark.needs("promtool")
 def test_promtool_accepts_the_configuration_and_the_dashboard_queries(tmp_path):
     run("promtool", "check", "config", MONITORING / "prometheus.yml")
@@ -109,6 +110,7 @@ def scenario(alert, is_firing):
     }
 
 
+@pytest.mark.optional
 @pytest.mark.needs("promtool")
 def test_each_alert_fires_only_on_its_condition(tmp_path):
     assert re.findall(r"- alert: Basalt(\w+)", RULES.read_text()) == list(ALERTS)
