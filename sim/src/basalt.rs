@@ -305,7 +305,11 @@ pub(crate) fn config(identity: &NodeConfig) -> Config {
         // A plan that has homes enables them in its setup.
         parameters: [("default_placement".into(), "sharded".into())].into(),
         failure_domain: [domain].into(),
-        formats: FormatRange::trial().filter(|_| identity.is_upgraded).unwrap_or_default(),
+        formats: if identity.is_upgraded {
+            FormatRange::RELEASE
+        } else {
+            FormatRange::PREVIOUS_RELEASE
+        },
         access_rules: Some(ACCESS_RULES.to_owned()),
         limits: limits(identity),
         times: times(identity),

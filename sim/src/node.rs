@@ -33,7 +33,7 @@ pub struct NodeConfig {
     /// The list of peers that all instances share during the setup, so that they must agree on a
     /// founder. If it is not empty, it overrides `peers` and `may_bootstrap`.
     pub common_peers: Vec<PeerAddr>,
-    /// Whether the instance runs the new release of a rolling upgrade.
+    /// Whether the instance runs this release, and not the previous one of a rolling upgrade.
     pub is_upgraded: bool,
     pub limits: LimitOverrides,
     /// The blocks of all cold files of the run, from which the checks read cold tables.

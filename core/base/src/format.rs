@@ -57,15 +57,18 @@ pub struct FormatRange {
 crate::wire_struct!(FormatRange { oldest, newest });
 
 impl FormatRange {
-    /// The formats of this release.
+    /// The formats of this release. They begin with the base format, because a data directory
+    /// appears to have it until its instance has recorded the cluster's format.
     pub const RELEASE: FormatRange =
-        FormatRange { oldest: FormatVersion::PREVIOUS, newest: FormatVersion::CURRENT };
+        FormatRange { oldest: FormatVersion::BASE, newest: FormatVersion::CURRENT };
+    /// The formats with which this build acts as the previous release.
+    pub const PREVIOUS_RELEASE: FormatRange =
+        FormatRange { oldest: FormatVersion::BASE, newest: FormatVersion::PREVIOUS };
 
     /// Returns the formats with which a test build acts as the next release, or `None` in other
-    /// builds. The previous format remains supported, because a data directory appears to have it
-    /// until its instance has recorded the cluster's format.
+    /// builds.
     pub fn trial() -> Option<FormatRange> {
-        let (oldest, newest) = (FormatVersion::PREVIOUS, FormatVersion::NEWEST_READABLE);
+        let (oldest, newest) = (FormatVersion::BASE, FormatVersion::NEWEST_READABLE);
         (newest > FormatVersion::CURRENT).then_some(FormatRange { oldest, newest })
     }
 

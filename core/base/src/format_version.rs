@@ -13,10 +13,10 @@ impl FormatVersion {
     pub const RELEASE_0_1: FormatVersion = FormatVersion(1);
     /// The format of every field and variant without `#[since(n)]`. No cluster can have an older one.
     pub const BASE: FormatVersion = FormatVersion(2);
-    /// The oldest format from which this release can upgrade a running cluster.
-    pub const PREVIOUS: FormatVersion = FormatVersion(2);
+    /// The format of the previous release, from which this one can upgrade a running cluster.
+    pub const PREVIOUS: FormatVersion = FormatVersion(3);
     /// The format of this release, in which it creates clusters.
-    pub const CURRENT: FormatVersion = FormatVersion(3);
+    pub const CURRENT: FormatVersion = FormatVersion(4);
     /// The newest format that the decoders accept. Test builds also have a *trial format* after the
     /// current one, so that one build can play both releases of an upgrade.
     pub const NEWEST_READABLE: FormatVersion =

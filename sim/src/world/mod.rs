@@ -529,7 +529,7 @@ fn node_configs(plan: &Plan) -> Vec<NodeConfig> {
             one_in_each_dc: plan.topology.has_one_in_each_dc(),
             may_bootstrap: node == 0,
             common_peers: if has_common_peers { peers.clone() } else { Vec::new() },
-            is_upgraded: false,
+            is_upgraded: !plan.has(Feature::Upgrade),
             limits: plan.limits.clone(),
             archive: archive.clone(),
             plugin: plan.plugin.clone(),

@@ -125,7 +125,7 @@ impl World<'_> {
                 let durable = if is_durable { machine.views.as_slice() } else { &[] };
                 self.monitor.check_shadow(host, durable, &views, &node.instance);
                 // A sole voter's copy can commit a finalization that the live process has not.
-                if node.instance.cluster_format() > FormatVersion::CURRENT {
+                if node.instance.cluster_format() > FormatVersion::PREVIOUS {
                     probe::take_newest_encoded();
                 }
                 self.take_failure();

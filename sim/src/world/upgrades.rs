@@ -97,7 +97,7 @@ impl World<'_> {
         };
         let Some(process) = &self.hosts[usize::from(host)].process else { return };
         // An instance reports the base format until it has applied the ring's first entry.
-        if process.node.instance.cluster_format() <= FormatVersion::CURRENT {
+        if process.node.instance.cluster_format() <= FormatVersion::PREVIOUS {
             return;
         }
         upgrade.is_finalized = true;
@@ -116,7 +116,7 @@ impl World<'_> {
     /// Checks that the last turn of `host` has encoded nothing that the old release could not read.
     pub(super) fn check_formats(&mut self, host: u16) {
         let format = probe::take_newest_encoded();
-        if format > FormatVersion::CURRENT && !self.is_finalized() {
+        if format > FormatVersion::PREVIOUS && self.upgrade.is_some() && !self.is_finalized() {
             let name = &self.hosts[usize::from(host)].config.name;
             let message =
                 format!("{name} encoded format {format} before the upgrade was finalized");
