@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 fn main() {
     let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR").expect("set by cargo"));
     let core = root.join("../core");
-    println!("cargo::rerun-if-changed={}", core.display());
     if std::env::var("CARGO_CFG_TARGET_OS").is_ok_and(|os| os == "linux") {
         // The libraries of plugins must find these functions in the simulator.
         for symbol in ["clock_gettime", "getrandom"] {
@@ -16,7 +15,13 @@ fn main() {
         }
     }
     let mut marks = Vec::new();
-    collect(&core, &mut marks);
+    let crates = std::fs::read_dir(&core).expect("the folder exists").flatten();
+    let sources = crates.map(|entry| entry.path()).chain([core]).map(|path| path.join("src"));
+    // Only the sources are watched, so that a changed test does not rebuild the simulator.
+    for folder in sources.filter(|folder| folder.is_dir()) {
+        println!("cargo::rerun-if-changed={}", folder.display());
+        collect(&folder, &mut marks);
+    }
     marks.sort();
     marks.dedup();
     let mut out = String::from(

@@ -1,84 +1,104 @@
 //! Golden scripts, which pair SQL statements with their expected output.
 //!
 //! A statement is a `> statement` line, optionally continued by `. more` lines. Its expected output
-//! follows, up to the next `>` line or blank line. All other lines are comments. On a mismatch, the
-//! test prints the whole script with the actual output.
+//! follows, up to the next `>` line or blank line. All other lines are comments.
 
 use std::fmt::Write as _;
 
-/// Runs a golden script, which pairs statements with their expected output. Calls `run` on each
-/// statement and panics unless it returns exactly that output. `name` is the file name for the
-/// failure message.
-pub fn check(name: &str, script: &str, run: impl FnMut(&str) -> String) {
-    compare(name, script, run, |_, expected, got| expected == got);
+/// The differences between the expected and the actual output that a script tolerates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Comparison {
+    /// None.
+    Exact,
+    /// The order of the lines, unless the statement has an ORDER BY.
+    Rows,
+    /// As for `Rows`, and the whole output of EXPLAIN, which depends on data placement.
+    Results,
 }
 
-/// Calls `run` on each statement of a golden script and panics if the output differs from the
-/// expected one. Row order is ignored unless the statement has an ORDER BY. `name` is the file name
-/// for the failure message.
-pub fn check_rows(name: &str, script: &str, run: impl FnMut(&str) -> String) {
-    compare(name, script, run, is_same_result);
+impl Comparison {
+    fn is_same(self, statement: &str, expected: &str, got: &str) -> bool {
+        let sorted = |text: &str| {
+            let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
+            lines.sort_unstable();
+            lines
+        };
+        let has_order =
+            self == Comparison::Exact || statement.to_ascii_lowercase().contains("order by");
+        expected == got
+            || (!has_order && sorted(expected) == sorted(got))
+            || (self == Comparison::Results && statement.starts_with("explain "))
+    }
 }
 
-/// Calls `run` on each statement of a golden script and panics if the output differs from the
-/// expected one. Ignores EXPLAIN output, which depends on data placement, and row order unless the
-/// statement has an ORDER BY. `name` is the file name for the failure message.
-pub fn check_results(name: &str, script: &str, run: impl FnMut(&str) -> String) {
-    compare(name, script, run, |statement, expected, got| {
-        statement.starts_with("explain ") || is_same_result(statement, expected, got)
-    });
+/// The result of running a script.
+#[derive(Debug, Default)]
+pub struct Transcript {
+    /// The script, with the actual output in place of each expected output that differs.
+    pub text: String,
+    /// A description of each statement whose output differs, starting with its line number.
+    pub mismatches: Vec<String>,
 }
 
-/// Returns whether two outputs are equal, ignoring row order unless the statement has an ORDER BY.
-fn is_same_result(statement: &str, expected: &str, got: &str) -> bool {
-    let sorted = |text: &str| {
-        let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
-        lines.sort_unstable();
-        lines
-    };
-    let has_order = statement.to_ascii_lowercase().contains("order by");
-    expected == got || (!has_order && sorted(expected) == sorted(got))
-}
-
-fn compare(
-    name: &str,
+/// Calls `run` on each statement of `script`, and compares its result with the expected output.
+pub fn run(
     script: &str,
-    mut run: impl FnMut(&str) -> String,
-    is_same: impl Fn(&str, &str, &str) -> bool,
-) {
-    let mut actual = String::new();
-    let mut lines = script.lines().peekable();
-    while let Some(line) = lines.next() {
-        writeln!(actual, "{line}").expect("writing to a String cannot fail");
+    comparison: Comparison,
+    run: &mut dyn FnMut(&str) -> String,
+) -> Transcript {
+    let mut transcript = Transcript::default();
+    let mut append = |line: &str| {
+        writeln!(transcript.text, "{line}").expect("writing to a String cannot fail");
+    };
+    let mut lines = script.lines().zip(1..).peekable();
+    while let Some((line, number)) = lines.next() {
+        append(line);
         let Some(first) = line.strip_prefix("> ") else { continue };
         let mut statement = first.to_owned();
-        while let Some(more) = lines.peek().and_then(|next| next.strip_prefix(". ")) {
-            writeln!(actual, ". {more}").expect("writing to a String cannot fail");
+        while let Some((more, _)) = lines.next_if(|(next, _)| next.starts_with(". ")) {
+            append(more);
             statement.push('\n');
-            statement.push_str(more);
-            lines.next();
+            statement.push_str(&more[2..]);
         }
         let mut expected = Vec::new();
-        while let Some(line) = lines.next_if(|next| !next.is_empty() && !next.starts_with("> ")) {
+        while let Some((line, _)) =
+            lines.next_if(|(next, _)| !next.is_empty() && !next.starts_with("> "))
+        {
             expected.push(line);
         }
         let expected = expected.join("\n");
         let output = run(&statement);
         let output = output.trim_end();
-        let shown = if is_same(&statement, &expected, output) { &expected } else { output };
+        let is_same = comparison.is_same(&statement, &expected, output);
+        if !is_same {
+            let mismatch =
+                format!("{number}: {statement}\n- expected\n{expected}\n- got\n{output}");
+            transcript.mismatches.push(mismatch);
+        }
+        let shown = if is_same { &expected } else { output };
         if !shown.is_empty() {
-            writeln!(actual, "{shown}").expect("writing to a String cannot fail");
+            append(shown);
         }
     }
-    if actual == script {
-        return;
+    transcript
+}
+
+/// Runs `script` with [`Comparison::Exact`], and panics if any output differs. `name` is the file
+/// name for the failure message.
+pub fn check(name: &str, script: &str, mut execute: impl FnMut(&str) -> String) {
+    run(script, Comparison::Exact, &mut execute).assert_matches(name);
+}
+
+/// Like [`check`], but with [`Comparison::Rows`].
+pub fn check_rows(name: &str, script: &str, mut execute: impl FnMut(&str) -> String) {
+    run(script, Comparison::Rows, &mut execute).assert_matches(name);
+}
+
+impl Transcript {
+    /// Panics with all mismatches, if there are any. `name` is the file name of the script.
+    pub fn assert_matches(&self, name: &str) {
+        let report: String =
+            self.mismatches.iter().map(|text| format!("\n{name}:{text}\n")).collect();
+        assert!(report.is_empty(), "{report}");
     }
-    let mismatch = script.lines().zip(actual.lines()).position(|(expected, got)| expected != got);
-    let line = mismatch.unwrap_or(0);
-    panic!(
-        "{name}:{}: expected\n  {}\ngot\n  {}\n--- all:\n{actual}--- end",
-        line + 1,
-        script.lines().nth(line).unwrap_or(""),
-        actual.lines().nth(line).unwrap_or("")
-    )
 }

@@ -1,12 +1,12 @@
-//! Test support and tests for the parser, planner and executor together, including the golden SQL
-//! scripts in `golden/`.
+//! Test support and tests for the parser, planner and executor together. The test program
+//! `scripts` of `basalt-core-tests` runs the SQL scripts in `golden/` on this database.
 //!
 //! # Modules
 //!
 //! | module | contents |
 //! |---|---|
 //! | [`database`] | an in-memory catalog and row store that runs SQL statements |
-//! | `tests` | golden scripts, and tests of the executor and of distributed plans |
+//! | `tests` | tests of the executor and of distributed plans |
 //!
 //! # Invariants
 //!
@@ -16,7 +16,7 @@
 //! # Boundaries
 //!
 //! This crate must not know about sessions, Raft or the instance. Tests that need them belong in
-//! `basalt-core`.
+//! `basalt-core-tests`.
 
 #![allow(clippy::unwrap_used, reason = "a panic in a test helper should fail the test")]
 

@@ -5,14 +5,11 @@ use basalt_base::golden;
 use super::cold_large_writes::spill_early;
 use super::cold_tables::change_limits;
 use super::distributed::replica_sets;
-use super::golden::{Session, check_on_one_and_three_sets};
+use super::golden::Session;
 use super::*;
 
 const OTHER: ConnId = ConnId(1);
-const SCRIPTS: [(&str, &str); 2] = [
-    ("change_order.txt", include_str!("scripts/change_order.txt")),
-    ("published_writes.txt", include_str!("scripts/published_writes.txt")),
-];
+const SCRIPTS: [&str; 2] = ["change_order.txt", "published_writes.txt"];
 /// The first letter of each message of the publication `p` that changes a row.
 const KINDS: &str = "select '<' || string_agg(kind, '' order by number) || '>' from (
     select chr(get_byte(data, 0)) as kind, number from pg_logical_slot_get_binary_changes(
@@ -30,33 +27,27 @@ fn with_slot() -> Session {
 }
 
 #[test]
-fn scripts_give_the_results_of_postgresql() {
-    for (name, script) in SCRIPTS {
-        check_on_one_and_three_sets(name, script);
-    }
-}
-
-#[test]
 fn scripts_give_the_same_results_in_short_slices() {
-    for (name, script) in SCRIPTS {
+    for name in SCRIPTS {
         let mut session = Session::new();
         change_limits(&mut session.world, |limits| limits.slice_rows = 16);
-        golden::check_rows(name, script, |statement| session.run(statement));
+        golden::check_rows(name, &read_script(name), |statement| session.run(statement));
     }
 }
 
 #[test]
 fn scripts_give_the_same_results_for_spilled_and_global_rows() {
-    for (name, script) in SCRIPTS {
+    for name in SCRIPTS {
         let mut session = Session::in_world(replica_sets(2));
         spill_early(&mut session.world, 2 << 10);
         change_limits(&mut session.world, |limits| limits.cold.flush_at = 4 << 10);
         session.expect("set default_table_access_method = vinyl", "SET");
-        golden::check_rows(name, script, |statement| session.run(statement));
+        golden::check_rows(name, &read_script(name), |statement| session.run(statement));
         session.world.check_stores();
     }
-    let (name, script) = SCRIPTS[0];
-    let script = script.replace("u int unique)\n", "u int unique) distributed globally\n");
+    let name = SCRIPTS[0];
+    let script =
+        read_script(name).replace("u int unique)\n", "u int unique) distributed globally\n");
     let mut session = Session::in_world(replica_sets(2));
     golden::check_rows(name, &script, |statement| session.run(statement));
 }

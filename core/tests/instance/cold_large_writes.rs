@@ -4,22 +4,12 @@ use super::cold_faults::{cold_paths, loaded_replica_set};
 use super::cold_tables::{LOADED, OTHER, TOTALS, change_limits};
 use super::distributed::replica_sets;
 use super::golden::Session;
+pub use super::world::spill_early;
 use super::*;
 
 /// A statement that adds 600 rows to the loaded table, after which it has [`DOUBLED`].
 const DOUBLE: &str = "insert into t select id + 600, v, note || 'x' from t";
 const DOUBLED: &str = "1200 | 360600 | 1200";
-
-/// Makes transactions spill at `bytes` if they have several writes, and replicas flush their intents.
-pub(super) fn spill_early(world: &mut World, bytes: u64) {
-    change_limits(world, |limits| (limits.cold.spill_at, limits.cold.stage_at) = (bytes, 0));
-    let entry_rows = if bytes == 1 { 1 } else { 8 };
-    change_limits(world, |limits| limits.entry_rows = entry_rows);
-    for node in &world.nodes {
-        let transactions = &mut node.instance.as_ref().unwrap().state().borrow_mut().transactions;
-        *transactions = std::mem::take(transactions).with_entry_rows(entry_rows);
-    }
-}
 
 /// Leaves statements too little memory for [`DOUBLE`].
 fn limit_memory(world: &mut World) {

@@ -1,10 +1,10 @@
 //! Tests of SQL on cold tables, and of the paths that move their rows.
 
-use basalt_base::golden;
 use basalt_cluster::activity::ColdStatistics;
 
-use super::distributed::{replica_sets, served_buckets};
+use super::distributed::served_buckets;
 use super::golden::Session;
+pub use super::world::change_limits;
 use super::*;
 
 pub const OTHER: ConnId = ConnId(21);
@@ -38,87 +38,6 @@ pub fn statistics(world: &World, at: usize) -> ColdStatistics {
     world
         .state(at, |state| state.cold.statistics(&state.env, &state.replicas, &state.disk_space))
         .unwrap_or_default()
-}
-
-pub fn change_limits(world: &mut World, change: impl Fn(&mut Limits)) {
-    for node in &mut world.nodes {
-        change(&mut node.config.limits);
-        change(&mut node.instance.as_ref().unwrap().state().borrow_mut().env.config.limits);
-    }
-}
-
-/// Checks that `scripts`, which were written for tables in memory, give the same results if every
-/// table is cold, is flushed after each write, and has no cache.
-fn check_scripts(mut session: Session, scripts: &[(&str, &str)]) {
-    change_limits(&mut session.world, |limits| (limits.cold.flush_at, limits.cold.cache) = (1, 0));
-    session.run("set default_table_access_method = vinyl");
-    for (name, script) in scripts {
-        session.run("drop schema public cascade");
-        session.run("create schema public");
-        golden::check_results(name, script, |statement| session.run(statement));
-        session.world.check_stores();
-    }
-    assert!(session.world.state(0, |s| s.cold.space.counters().cache_misses) > 0);
-}
-
-const DML_SCRIPTS: &[(&str, &str)] = &[
-    ("change.txt", include_str!("../../testkit/golden/change.txt")),
-    ("with_change.txt", include_str!("../../testkit/golden/with_change.txt")),
-    ("lateral.txt", include_str!("../../testkit/golden/lateral.txt")),
-    ("merge.txt", include_str!("scripts/merge.txt")),
-    ("own_writes.txt", include_str!("scripts/own_writes.txt")),
-    ("statement_snapshot.txt", include_str!("scripts/statement_snapshot.txt")),
-    ("write_stages.txt", include_str!("scripts/write_stages.txt")),
-    ("deferred_keys.txt", include_str!("scripts/deferred_keys.txt")),
-    ("indexes.txt", include_str!("scripts/indexes.txt")),
-    ("index_only_scans.txt", include_str!("scripts/index_only_scans.txt")),
-];
-
-const DDL_SCRIPTS: &[(&str, &str)] = &[
-    ("ddl_rollback.txt", include_str!("scripts/ddl_rollback.txt")),
-    ("drop_rollback.txt", include_str!("scripts/drop_rollback.txt")),
-    ("migrations_after_writes.txt", include_str!("scripts/migrations_after_writes.txt")),
-    ("alter_keys.txt", include_str!("scripts/alter_keys.txt")),
-];
-
-#[test]
-fn dml_scripts_give_the_same_results() {
-    check_scripts(Session::new(), DML_SCRIPTS);
-}
-
-#[test]
-fn ddl_scripts_give_the_same_results() {
-    check_scripts(Session::new(), DDL_SCRIPTS);
-}
-
-#[test]
-fn constraint_scripts_give_the_same_results() {
-    check_scripts(
-        Session::new(),
-        &[("foreign_keys.txt", include_str!("scripts/foreign_keys.txt"))],
-    );
-    check_scripts(Session::new(), &[("constraints.txt", include_str!("scripts/constraints.txt"))]);
-    check_scripts(Session::new(), &[("alter.txt", include_str!("scripts/alter.txt"))]);
-}
-
-#[test]
-fn scripts_give_the_same_results_on_two_replica_sets() {
-    check_scripts(Session::in_world(replica_sets(2)), &[DML_SCRIPTS, DDL_SCRIPTS].concat());
-}
-
-#[test]
-fn scripts_give_the_same_results_if_transactions_spill() {
-    let mut session = Session::new();
-    super::cold_large_writes::spill_early(&mut session.world, 1);
-    check_scripts(session, &[DML_SCRIPTS, DDL_SCRIPTS].concat());
-}
-
-#[test]
-fn cold_tables_script() {
-    let mut session = Session::new();
-    let script = include_str!("scripts/cold_tables.txt");
-    golden::check_rows("cold_tables.txt", script, |statement| session.run(statement));
-    session.world.check_stores();
 }
 
 #[test]

@@ -205,19 +205,20 @@ fn statements_of(script: &str) -> impl Iterator<Item = String> {
 /// A definition that stores the OID of a table or index as a plain number must relocate it.
 #[test]
 fn copy_mentions_no_relation_of_its_template() {
-    for script in [
-        include_str!("scripts/comments.txt"),
-        include_str!("scripts/exclusion.txt"),
-        include_str!("scripts/extensions.txt"),
-        include_str!("scripts/partition_ddl.txt"),
-        include_str!("scripts/publications.txt"),
-        include_str!("scripts/row_security.txt"),
-        include_str!("scripts/row_types.txt"),
-        include_str!("scripts/stored_definitions.txt"),
-        include_str!("scripts/triggers.txt"),
+    for name in [
+        "comments.txt",
+        "exclusion.txt",
+        "extensions.txt",
+        "partition_ddl.txt",
+        "publications.txt",
+        "row_security.txt",
+        "row_types.txt",
+        "stored_definitions.txt",
+        "triggers.txt",
     ] {
         let mut session = Session::new();
-        for statement in statements_of(script).filter(|text| !text.starts_with("drop ")) {
+        for statement in statements_of(&read_script(name)).filter(|text| !text.starts_with("drop "))
+        {
             session.run(&statement);
         }
         session.run("rollback; reset session authorization");

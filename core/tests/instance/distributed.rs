@@ -11,6 +11,7 @@ use basalt_shard::txn::ledger::TwoPhaseRecord;
 use basalt_types::{Datum, SqlType};
 
 use super::rebalance::{disable_draining, has_prepared, start_migration};
+pub use super::world::{replica_sets, served_buckets};
 use super::*;
 use basalt_core::internals::replicas::leader::LockedTables;
 use basalt_core::internals::transport::pending_requests::RpcOutcome;
@@ -18,45 +19,6 @@ use basalt_core::message::{Lookup, LookupKind, ResponseKind, ShardRequest, Waiti
 
 const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);
-
-/// Returns the number of buckets that node `at` owns as a replica set leader, or 0 if it is not a
-/// leader.
-pub fn served_buckets(world: &World, at: usize) -> usize {
-    world.state(at, |s| {
-        let shard = s.replicas.shard.as_ref().unwrap();
-        let is_leader = shard.group.is_leader();
-        (1..=3000).filter(|b| is_leader && shard.ledger.owns(BucketId(*b))).count()
-    })
-}
-
-/// Returns `count` single-instance replica sets with 1,000 rows of `account` balanced over them.
-/// Client `A` is connected to every instance.
-pub fn replica_sets(count: usize) -> World {
-    let mut world = World::new();
-    world.add(1);
-    world.run(Duration::from_millis(300));
-    world.connect(0, A);
-    assert!(world.returns(0, A, "alter system set governor_move_buckets = true", "ALTER SYSTEM"));
-    let create = "create table account (id int primary key, owner text, balance bigint); create index on account (owner)";
-    assert!(world.returns(0, A, create, "CREATE INDEX"), "{:?}", world.response(0, A));
-    let insert = "insert into account select g, 'o' || g % 10, 100 from generate_series(1, 1000) g";
-    assert!(world.returns(0, A, insert, "INSERT 0 1000"));
-    for at in 1..count {
-        world.add(1);
-        world.run(Duration::from_millis(500));
-        world.connect(at, A);
-    }
-    for _ in 0..200 {
-        let counts: Vec<usize> = (0..count).map(|at| served_buckets(&world, at)).collect();
-        if counts.iter().all(|n| *n >= 3000 / count) {
-            world.run(Duration::from_secs(1));
-            return world;
-        }
-        world.run(Duration::from_millis(100));
-    }
-    let counts: Vec<usize> = (0..count).map(|at| served_buckets(&world, at)).collect();
-    panic!("buckets were not rebalanced: {counts:?}");
-}
 
 #[test]
 fn buckets_rebalance_and_every_instance_serves_all_rows() {

@@ -46,7 +46,7 @@ fn run_case(cluster: &mut Cluster, script: &str) {
 fn only_the_rows_that_are_read_are_locked() {
     on_both(|cluster| {
         cluster.run(SETUP);
-        for script in include_str!("locks_on_demand.txt").split("\n\n") {
+        for script in super::read_test_file("instance/locks_on_demand.txt").split("\n\n") {
             run_case(cluster, script);
         }
     });

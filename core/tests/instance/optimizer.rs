@@ -1,7 +1,5 @@
 //! Tests of plan choice: the rows that statements examine, and the statistics behind the plans.
 
-use basalt_base::golden;
-
 use super::distributed::replica_sets;
 use super::golden::Session;
 use super::transaction_budgets::simple_query;
@@ -75,7 +73,7 @@ pub(super) fn shop(set_count: usize) -> Session {
 }
 
 fn selective_queries() -> Vec<String> {
-    let text = include_str!("scripts/selective_queries.sql");
+    let text = read_script("selective_queries.sql");
     let lines = text.lines().filter(|line| !line.starts_with("--"));
     let text = lines.collect::<Vec<_>>().join("\n");
     text.split_terminator(';').map(|query| query.trim().to_owned()).collect()
@@ -904,11 +902,4 @@ fn lost_sample_delays_statistics_only_briefly() {
     world.nodes.iter_mut().for_each(|node| node.drops_outgoing = |_| false);
     world.run(Duration::from_secs(6));
     world.expect(0, A, &[("explain select * from t where tenant in (2, null)", "rows=4500 ")]);
-}
-
-#[test]
-fn statistics_script() {
-    let mut session = Session::new();
-    let script = include_str!("scripts/analyze.txt");
-    golden::check("analyze.txt", script, |statement| session.run(statement));
 }

@@ -1,7 +1,5 @@
 //! Tests of partitioned tables, exclusion constraints and deferrable keys.
 
-use basalt_base::golden::check;
-
 use super::cold_faults::cold_paths;
 use super::distributed::{one_account_per_set, replica_sets};
 use super::golden::Session;
@@ -12,29 +10,6 @@ const B: ConnId = ConnId(2);
 
 const LEVELS: [&str; 2] =
     ["begin isolation level serializable", "begin isolation level read committed"];
-
-/// Runs a golden script on one replica set and on three. The order of its notices must match too.
-fn check_script(name: &str, script: &str) {
-    for mut session in [Session::new(), Session::in_world(replica_sets(3))] {
-        session.run("drop table if exists account");
-        check(name, script, |statement| session.run(statement));
-    }
-}
-
-#[test]
-fn partitions_script() {
-    check_script("partitions.txt", include_str!("scripts/partitions.txt"));
-}
-
-#[test]
-fn partition_ddl_script() {
-    check_script("partition_ddl.txt", include_str!("scripts/partition_ddl.txt"));
-}
-
-#[test]
-fn exclusion_script() {
-    check_script("exclusion.txt", include_str!("scripts/exclusion.txt"));
-}
 
 /// Returns three replica sets with `definitions`, and with the connections `A` on node 0 and `B` on
 /// node 2.

@@ -1,64 +1,16 @@
 //! Tests of where rows are stored and where statements run: changes of distribution, bucket pruning
 //! and global unique indexes.
 
-use basalt_base::golden;
-
 use super::commit_cost::requests;
 use super::distributed::{accounts_in, bucket_of, move_bucket, replica_sets};
-use super::golden::Session;
+pub use super::world::audit;
 use super::*;
-use basalt_core::views::index_audit::IndexAudit;
 
 const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);
 
 const MEMBER: &str = "create table member (id int primary key, email text unique, n int)";
 const MEMBERS: &str = "insert into member select g, 'e' || g, 0 from generate_series(1, 2000) g";
-
-/// Asserts that the global indexes match their tables, and returns how many there are.
-pub(super) fn audit(world: &mut World) -> usize {
-    world.run(Duration::from_millis(500));
-    let instances = world.nodes.iter().filter_map(|node| node.instance.as_ref());
-    IndexAudit::check(instances.filter_map(|instance| instance.audit_global_indexes())).unwrap()
-}
-
-/// Runs a golden script on one replica set and on three, and audits the global indexes that it leaves,
-/// of which there must be `indexes`.
-fn check_script(name: &str, script: &str, indexes: usize) {
-    let mut one = Session::new();
-    golden::check_rows(name, script, |statement| one.run(statement));
-    assert_eq!(audit(&mut one.world), indexes);
-    let mut three = Session::in_world(replica_sets(3));
-    golden::check_results(name, script, |statement| three.run(statement));
-    assert_eq!(audit(&mut three.world), indexes);
-}
-
-/// Checks a script whose expected results come from PostgreSQL.
-#[test]
-fn global_indexes_script() {
-    check_script("global_indexes.txt", include_str!("scripts/global_indexes.txt"), 9);
-}
-
-#[test]
-fn alter_distribution_script() {
-    check_script("alter_distribution.txt", include_str!("scripts/alter_distribution.txt"), 2);
-}
-
-#[test]
-fn stored_key_script() {
-    check_script("stored_key.txt", include_str!("scripts/stored_key.txt"), 4);
-}
-
-/// Checks a script whose expected results, apart from the plans, come from PostgreSQL.
-#[test]
-fn constant_propagation_script() {
-    check_script("constant_propagation.txt", include_str!("scripts/constant_propagation.txt"), 0);
-}
-
-#[test]
-fn bucket_pruning_script() {
-    check_script("bucket_pruning.txt", include_str!("scripts/bucket_pruning.txt"), 1);
-}
 
 /// Returns the number of open transactions on each of three replica sets.
 fn open_transactions(world: &World) -> Vec<usize> {

@@ -1,39 +1,11 @@
 //! Tests of PL/pgSQL and triggers.
 
-use basalt_base::golden;
-
 use super::distributed::{bucket_of, move_bucket, one_account_per_set, replica_sets};
-use super::golden::Session;
 use super::transactional_ddl::run_on_one_and_three;
 use super::*;
 
 const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);
-
-/// Runs a golden script on one replica set and on three. The order of its notices must match too.
-fn check_script(name: &str, script: &str) {
-    for mut session in [Session::new(), Session::in_world(replica_sets(3))] {
-        session.run("drop table if exists account");
-        // The clock must advance during a loop, or no timeout could end it.
-        session.world.turn_time = 5 * MS;
-        golden::check(name, script, |statement| session.run(statement));
-    }
-}
-
-#[test]
-fn plpgsql_script() {
-    check_script("plpgsql.txt", include_str!("scripts/plpgsql.txt"));
-}
-
-#[test]
-fn triggers_script() {
-    check_script("triggers.txt", include_str!("scripts/triggers.txt"));
-}
-
-#[test]
-fn routine_privileges_script() {
-    check_script("routine_privileges.txt", include_str!("scripts/routine_privileges.txt"));
-}
 
 #[test]
 fn endless_loop_yields_to_other_sessions_and_can_be_canceled() {

@@ -13,41 +13,7 @@ const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);
 
 const ENGINES: [&str; 2] = ["memtx", "vinyl"];
-const INDEX_SCRIPT: &str = include_str!("scripts/inverted_indexes.txt");
-
-fn run_script(session: &mut Session, name: &str, script: &str) {
-    check_rows(name, script, |statement| session.run(statement));
-    session.world.check_stores();
-}
-
-/// Runs a golden script on one replica set and on three.
-fn check_script(name: &str, script: &str) {
-    for mut session in [Session::new(), Session::in_world(replica_sets(3))] {
-        run_script(&mut session, name, script);
-    }
-}
-
-#[test]
-fn text_search_script() {
-    check_script("text_search.txt", include_str!("scripts/text_search.txt"));
-}
-
-#[test]
-fn extensions_script() {
-    check_script("extensions.txt", include_str!("scripts/extensions.txt"));
-}
-
-#[test]
-fn inverted_indexes_script() {
-    check_script("inverted_indexes.txt", INDEX_SCRIPT);
-}
-
-#[test]
-fn search_resumes_after_each_row() {
-    let mut session = Session::new();
-    change_limits(&mut session.world, |limits| limits.slice_rows = 1);
-    run_script(&mut session, "inverted_indexes.txt", INDEX_SCRIPT);
-}
+const INDEX_SCRIPT: &str = "inverted_indexes.txt";
 
 #[test]
 fn cold_tables_give_the_same_results() {
@@ -58,7 +24,8 @@ fn cold_tables_give_the_same_results() {
             spill_early(&mut session.world, 512);
         }
         session.run("set default_table_access_method = vinyl");
-        run_script(&mut session, "inverted_indexes.txt", INDEX_SCRIPT);
+        check_rows(INDEX_SCRIPT, &read_script(INDEX_SCRIPT), |statement| session.run(statement));
+        session.world.check_stores();
     }
 }
 
@@ -78,7 +45,8 @@ fn count(word: &str) -> String {
 #[test]
 fn planner_uses_each_operator_class() {
     let mut session = Session::new();
-    let setup = INDEX_SCRIPT.lines().filter_map(|line| line.strip_prefix("> "));
+    let script = read_script(INDEX_SCRIPT);
+    let setup = script.lines().filter_map(|line| line.strip_prefix("> "));
     for statement in setup.take_while(|statement| !statement.starts_with("select")) {
         session.run(statement);
     }

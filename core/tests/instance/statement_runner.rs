@@ -1,27 +1,12 @@
-//! Tests that a statement means the same for a client and in a routine, and that cursors and portals
-//! call functions on demand.
+//! Tests of statements that call functions, and of cursors and portals, which call them on demand.
 
-use basalt_base::golden;
 use basalt_pgwire::client::{self, BindRequest, ClientEvent};
 use bytes::BytesMut;
 
 use super::cold_tables::{OTHER, change_limits};
 use super::distributed::replica_sets;
-use super::golden::{Session, check_on_one_and_three_sets};
+use super::golden::Session;
 use super::transactions::run_local_and_forwarded;
-
-#[test]
-fn routine_statements_script() {
-    check_on_one_and_three_sets(
-        "routine_statements.txt",
-        include_str!("scripts/routine_statements.txt"),
-    );
-}
-
-#[test]
-fn cursor_effects_script() {
-    check_on_one_and_three_sets("cursor_effects.txt", include_str!("scripts/cursor_effects.txt"));
-}
 
 /// Fetches `count` rows from the portal `p`, which is first bound to `sql` if that is given. Returns
 /// the number of rows, or the SQLSTATE of the error.
@@ -148,88 +133,4 @@ fn repeated_routine_neither_finds_its_prepared_statement_nor_skips_cursor_rows()
     ] {
         run_local_and_forwarded(&script.replace("$first", first).replace("$result", result));
     }
-}
-
-/// Returns whether `statement` should mean the same with `EXECUTE` in a routine.
-fn may_run_in_routine(statement: &str) -> bool {
-    let refused = [
-        "begin",
-        "start",
-        "commit",
-        "end",
-        "rollback",
-        "abort",
-        "savepoint",
-        "release",
-        "set transaction",
-        "vacuum",
-        "discard all",
-        "copy",
-        "alter system",
-        "create database",
-        "drop database",
-    ];
-    let statement = statement.to_lowercase();
-    !statement
-        .split(';')
-        .any(|part| refused.iter().any(|start| part.trim_start().starts_with(start)))
-        && !["\\bind", "\\c ", "$1", "index concurrently", " plugin "]
-            .iter()
-            .any(|text| statement.contains(text))
-}
-
-/// Runs a golden script in two more clusters, with its statements inside `EXECUTE` in `DO` blocks.
-/// Both must report the script's errors. One runs the queries directly, to compare the rows.
-fn check_in_routines(name: &str, script: &str) {
-    let [mut direct, mut without_queries, mut with_queries] = [(); 3].map(|()| {
-        let mut session = Session::new();
-        // The clock must advance during a loop, or no timeout could end it.
-        session.world.turn_time = 5 * super::MS;
-        session
-    });
-    let error = |output: &str| output.strip_prefix("ERROR ").map(|rest| rest[..5].to_owned());
-    golden::check_results(name, script, |statement| {
-        let (expected, is_wrapped) = (direct.run(statement), may_run_in_routine(statement));
-        let block = format!("do $block$ begin execute $sql${statement}\n$sql$; end $block$");
-        let wrapped = if is_wrapped { &block } else { statement };
-        let check =
-            |output: String| assert_eq!(error(&output), error(&expected), "{statement}: {output}");
-        check(with_queries.run(wrapped));
-        if !is_wrapped || statement.starts_with("select") {
-            return without_queries.run(statement);
-        }
-        check(without_queries.run(wrapped));
-        expected
-    });
-}
-
-macro_rules! scripts_in_routines {
-    ($($name:ident),*) => {$(
-        #[test]
-        fn $name() {
-            super::check_in_routines(stringify!($name), include_str!(concat!("scripts/", stringify!($name), ".txt")));
-        }
-    )*};
-}
-
-mod in_routines {
-    scripts_in_routines!(
-        create_as,
-        cursor_effects,
-        deferred_keys,
-        grants,
-        materialized,
-        merge,
-        plpgsql,
-        procedures,
-        role_membership,
-        routine_statements,
-        row_security,
-        sequences,
-        session_defaults,
-        statement_contexts,
-        temporary,
-        transactional_ddl,
-        triggers
-    );
 }

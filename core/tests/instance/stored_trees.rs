@@ -10,7 +10,7 @@ use basalt_sqlgen::rng::SeededRng;
 use basalt_sqlgen::schema::{self, Table};
 use basalt_types::quote_identifier;
 
-use super::golden::{Session, check_on_one_and_three_sets};
+use super::golden::Session;
 
 /// Names that need quotes, that a parser or `psql` could take for syntax, or that generated queries
 /// use as aliases.
@@ -173,15 +173,4 @@ fn generated_views_survive_renames_and_dumps() {
         }
     }
     assert!(count > 150, "only {count} views were checked");
-}
-
-#[test]
-fn renames_script() {
-    check_on_one_and_three_sets("renames.txt", include_str!("scripts/renames.txt"));
-}
-
-#[test]
-fn printed_definitions_script() {
-    let script = include_str!("scripts/printed_definitions.txt");
-    check_on_one_and_three_sets("printed_definitions.txt", script);
 }

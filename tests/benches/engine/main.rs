@@ -13,8 +13,8 @@
 //! Results are verified, and verification is included in the measured time.
 //!
 //! ```text
-//! cargo bench -p basalt-tests                      # all benchmarks, about 90 seconds
-//! cargo bench -p basalt-tests -- instance/get      # benchmarks that match a filter
+//! cargo bench -p basalt-tests -F criterion                   # all benchmarks, about 90 seconds
+//! cargo bench -p basalt-tests -F criterion -- instance/get   # benchmarks that match a filter
 //! ```
 //!
 //! Always pass `-p`. In a workspace-wide build the simulator enables the core's canaries (planted

@@ -349,7 +349,7 @@ fn core_libraries() -> Vec<String> {
     let mut names: Vec<String> = fs::read_dir(repository().join("core"))
         .unwrap()
         .map(|entry| entry.unwrap())
-        .filter(|entry| entry.path().join("Cargo.toml").exists())
+        .filter(|entry| entry.path().join("src/lib.rs").exists())
         .map(|entry| entry.file_name().into_string().unwrap())
         .collect();
     names.sort();

@@ -5,5 +5,4 @@ mod distribute;
 mod executor;
 mod limits;
 mod parameterize;
-mod print;
 mod vectorized;

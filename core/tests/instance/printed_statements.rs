@@ -2,18 +2,15 @@
 
 use basalt_parser::{Stmt, parse_only};
 
-/// Expands to the text of each named golden script.
-macro_rules! scripts {
-    ($($name:literal)*) => { [$(include_str!(concat!("../../golden/", $name, ".txt"))),*] };
-}
+use super::read_test_file;
 
 #[test]
 fn printed_statements_parse_to_the_same_tree() {
-    let scripts = scripts!(
-        "aggregate" "change" "errors" "explain" "grouping" "join" "json" "lateral" "objects" "plans"
-        "recursion" "refused" "schema" "select" "sets" "spellings" "statistics" "subquery" "times"
-        "values" "window" "with" "with_change"
-    );
+    let names = "aggregate change errors explain grouping join json lateral objects plans recursion \
+                 refused schema select sets spellings statistics subquery times values window with \
+                 with_change";
+    let scripts =
+        names.split(' ').map(|name| read_test_file(&format!("../testkit/golden/{name}.txt")));
     let tree = |text: &str| match parse_only(text).ok()??.into_stmt() {
         Stmt::Sql(statement) => Some(statement),
         _ => None,

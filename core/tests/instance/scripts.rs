@@ -1,0 +1,397 @@
+//! Runs the [golden scripts](basalt_base::golden) of SQL, with one test per script and variant.
+//!
+//! Scripts are read at run time, so editing or adding one needs no new build. A script begins with
+//! the variants in which it runs, and optionally with modifiers that apply to all of them:
+//!
+//! ```text
+//! # variants: one three one+cold
+//! # options: exact
+//! ```
+//!
+//! A variant is a [`Target`], followed by the [`Modifiers`]. The tests of `merge.txt` are then named
+//! `merge::one`, `merge::three` and `merge::one+cold`. With `--rewrite`, the first variant of each
+//! selected script replaces the expected output that differs, and the others do not run.
+
+#![allow(clippy::unwrap_used, reason = "a panic in a test helper should fail the test")]
+
+#[allow(dead_code, reason = "the scenarios in `main.rs` use the rest")]
+mod golden;
+#[allow(dead_code, reason = "the scenarios in `main.rs` use the rest")]
+mod world;
+
+use std::fs;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use basalt_base::golden::{Comparison, Transcript};
+use basalt_pgwire::client::{self, ClientEvent, ResultEnd};
+use basalt_testkit::database::{TestDb, format_error};
+use bytes::{Bytes, BytesMut};
+use libtest_mimic::{Arguments, Failed, Trial};
+
+use golden::Session;
+use world::{MS, audit, change_limits, replica_sets, spill_early};
+
+/// The folders with scripts, relative to `core/tests`.
+const FOLDERS: [&str; 2] = ["instance/scripts", "../testkit/golden"];
+/// The prefix of the roles that an `each:` statement runs as.
+const MATRIX_PREFIX: &str = "can_";
+
+/// The database that runs a script.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Target {
+    /// `executor`: the parser, planner and executor alone. The order of rows must match.
+    Executor,
+    /// `one`, `two`, `three`: that many replica sets, with sharded tables.
+    ReplicaSets(usize),
+    /// `home`: two replica sets, with the tables in a home on one and the session on the other.
+    /// Plans may differ.
+    Home,
+}
+
+/// The changes that a variant makes to its target, and to the comparison of the output.
+#[derive(Default)]
+struct Modifiers {
+    /// `exact`: the order of all rows and notices must match. `any-plan`: EXPLAIN may differ.
+    comparison: Option<Comparison>,
+    /// `account`: the table of [`replica_sets`] is not dropped.
+    keeps_account: bool,
+    /// `cold`: every table is cold, is flushed after each write, and has no cache. Plans may differ.
+    is_cold: bool,
+    /// `spill`: the operators of `executor` spill, or the transactions on cold tables do.
+    spills: bool,
+    /// `slices`: statements yield after every row. A script that shows the values of a sequence
+    /// cannot use it, because a statement that reserves more values can leave gaps.
+    has_short_slices: bool,
+    /// `slow-turns`: the clock advances during a loop, so that a timeout can end it.
+    has_slow_turns: bool,
+    /// `read-committed`: that is the default isolation level.
+    is_read_committed: bool,
+    /// `routines`: the statements also run inside `DO` blocks. See [`run_in_routines`].
+    uses_routines: bool,
+    /// `one-line`: each line of the script is `expression => result`.
+    is_one_line: bool,
+    /// `global-indexes=N`: the script leaves this many global indexes, which match their tables.
+    global_indexes: Option<usize>,
+}
+
+struct Variant {
+    target: Target,
+    modifiers: Modifiers,
+}
+
+impl Variant {
+    /// Parses a variant such as `one+cold`, and adds the modifiers in `options`.
+    fn parse(name: &str, options: &str) -> Result<Variant, String> {
+        let mut words = name.split('+').chain(options.split_whitespace());
+        let target = match words.next() {
+            Some("executor") => Target::Executor,
+            Some("one") => Target::ReplicaSets(1),
+            Some("two") => Target::ReplicaSets(2),
+            Some("three") => Target::ReplicaSets(3),
+            Some("home") => Target::Home,
+            _ => return Err("the first line must be like \"# variants: one three home\"".into()),
+        };
+        let mut modifiers = Modifiers::default();
+        for word in words {
+            match word {
+                "exact" => modifiers.comparison = Some(Comparison::Exact),
+                "any-plan" => modifiers.comparison = Some(Comparison::Results),
+                "account" => modifiers.keeps_account = true,
+                "cold" => modifiers.is_cold = true,
+                "spill" => modifiers.spills = true,
+                "slices" => modifiers.has_short_slices = true,
+                "slow-turns" => modifiers.has_slow_turns = true,
+                "read-committed" => modifiers.is_read_committed = true,
+                "routines" => (modifiers.uses_routines, modifiers.has_slow_turns) = (true, true),
+                "one-line" => modifiers.is_one_line = true,
+                _ => {
+                    let count = word.strip_prefix("global-indexes=").and_then(|n| n.parse().ok());
+                    modifiers.global_indexes =
+                        Some(count.ok_or(format!("unknown modifier {word}"))?);
+                }
+            }
+        }
+        Ok(Variant { target, modifiers })
+    }
+
+    /// Starts the cluster of this variant, and returns a session on it.
+    fn start(&self) -> Session {
+        let modifiers = &self.modifiers;
+        let mut session = match self.target {
+            Target::Executor => unreachable!("the executor runs without an instance"),
+            Target::ReplicaSets(1) => Session::new(),
+            Target::ReplicaSets(count) => {
+                let mut session = Session::in_world(replica_sets(count));
+                if !modifiers.keeps_account {
+                    assert_eq!(session.run("drop table account"), "DROP TABLE");
+                }
+                session
+            }
+            Target::Home => session_outside_home(),
+        };
+        let world = &mut session.world;
+        if modifiers.has_slow_turns {
+            world.turn_time = 5 * MS;
+        }
+        if modifiers.has_short_slices {
+            change_limits(world, |limits| limits.slice_rows = 1);
+        }
+        if modifiers.spills {
+            spill_early(world, 1);
+        }
+        if modifiers.is_cold {
+            change_limits(world, |limits| (limits.cold.flush_at, limits.cold.cache) = (1, 0));
+            assert_eq!(session.run("set default_table_access_method = vinyl"), "SET");
+        }
+        if modifiers.is_read_committed {
+            assert_eq!(session.run("set default_transaction_isolation = 'read committed'"), "SET");
+        }
+        session
+    }
+
+    fn run(&self, script: &str) -> Transcript {
+        let modifiers = &self.modifiers;
+        if self.target == Target::Executor {
+            return run_on_executor(script, modifiers);
+        }
+        if modifiers.uses_routines {
+            return run_in_routines(script, [(); 3].map(|()| self.start()));
+        }
+        let mut session = self.start();
+        if modifiers.is_one_line {
+            return run_lines(script, &mut session);
+        }
+        let plans_differ = modifiers.is_cold || self.target == Target::Home;
+        let default = if plans_differ { Comparison::Results } else { Comparison::Rows };
+        let comparison = modifiers.comparison.unwrap_or(default);
+        let transcript =
+            basalt_base::golden::run(script, comparison, &mut |statement| match statement
+                .strip_prefix("each: ")
+            {
+                Some(statement) => run_as_each_role(&mut session, statement),
+                None => session.run(statement),
+            });
+        session.world.check_stores();
+        if let Some(count) = modifiers.global_indexes {
+            assert_eq!(audit(&mut session.world), count, "the number of global indexes");
+        }
+        if modifiers.is_cold {
+            let misses = |at| session.world.state(at, |s| s.cold.space.counters().cache_misses);
+            let has_misses = (0..session.world.nodes.len()).any(|at| misses(at) > 0);
+            assert!(has_misses, "the script has read no cold file");
+        }
+        transcript
+    }
+}
+
+fn main() -> ExitCode {
+    let (flags, arguments): (Vec<String>, Vec<String>) =
+        std::env::args().partition(|argument| argument == "--rewrite");
+    let rewrites = !flags.is_empty();
+    let mut paths = Vec::new();
+    for folder in FOLDERS {
+        let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)).unwrap();
+        paths.extend(entries.map(|entry| entry.unwrap().path()));
+    }
+    paths.retain(|path| path.extension().is_some_and(|extension| extension == "txt"));
+    paths.sort();
+    let trials = paths.iter().flat_map(|path| trials(path, rewrites)).collect();
+    libtest_mimic::run(&Arguments::from_iter(arguments), trials).exit_code()
+}
+
+/// Returns the tests of the script at `path`. A script without variants has one test, which fails.
+fn trials(path: &Path, rewrites: bool) -> Vec<Trial> {
+    let script = fs::read_to_string(path).unwrap();
+    let header = |prefix| script.lines().take(2).find_map(|line| line.strip_prefix(prefix));
+    let (variants, options) = (header("# variants: "), header("# options: "));
+    let name = path.file_stem().unwrap().to_string_lossy();
+    let trial = |variant_name: &str| {
+        let variant = Variant::parse(variant_name, options.unwrap_or_default());
+        let (path, script) = (path.to_owned(), script.clone());
+        Trial::test(format!("{name}::{variant_name}"), move || {
+            let transcript = variant?.run(&script);
+            if transcript.mismatches.is_empty() {
+                return Ok(());
+            }
+            if rewrites {
+                return Ok(fs::write(&path, transcript.text)?);
+            }
+            let file = path.file_name().unwrap().display();
+            let report = transcript.mismatches.iter().map(|text| format!("{file}:{text}\n\n"));
+            Err(Failed::from(report.collect::<String>()))
+        })
+    };
+    let count = if rewrites { 1 } else { usize::MAX };
+    variants.unwrap_or("none").split(' ').take(count).map(trial).collect()
+}
+
+/// Returns a session on an instance that forwards its statements to the home of the database.
+fn session_outside_home() -> Session {
+    let mut world = world::World::new();
+    for _ in 0..2 {
+        world.add_with(|config| config.parameters.clear());
+        world.run(Duration::from_secs(1));
+    }
+    let mut session = Session::in_world(world);
+    session.run("create table first (id int primary key); insert into first values (1)");
+    session.world.run(Duration::from_secs(5));
+    let owns_home = |at| {
+        session.world.state(at, |state| {
+            let homes = state.replicas.ring.as_ref().unwrap().homes();
+            let ledger = &state.replicas.shard.as_ref().unwrap().ledger;
+            homes.values().any(|home| ledger.owned_count(home.buckets) > 0)
+        })
+    };
+    assert_eq!([0, 1].map(owns_home), [true, false]);
+    assert_eq!(session.run("drop table first"), "DROP TABLE");
+    Session::on_node(session.world, 1)
+}
+
+/// Runs `script` without an instance. `\bind a, b` after a statement supplies its parameters.
+fn run_on_executor(script: &str, modifiers: &Modifiers) -> Transcript {
+    let mut db = TestDb::new();
+    db.spill_threshold = modifiers.spills.then_some(300);
+    basalt_base::golden::run(script, Comparison::Exact, &mut |statement| {
+        let (text, params) = statement.split_once("\\bind").unwrap_or((statement, ""));
+        let params: Vec<&str> =
+            params.split(',').map(str::trim).filter(|p| !p.is_empty()).collect();
+        match db.try_run(text, &params) {
+            Ok(lines) => lines.join("\n"),
+            Err(error) => format_error(&error),
+        }
+    })
+}
+
+/// Runs a script of `expression => result` lines.
+fn run_lines(script: &str, session: &mut Session) -> Transcript {
+    let mut transcript = Transcript::default();
+    for (line, number) in script.lines().zip(1..) {
+        let (input, expected) = line.rsplit_once(" => ").unwrap_or((line, ""));
+        let got = (!line.starts_with('#')).then(|| one_line_result(session, input));
+        match got.filter(|got| got != expected) {
+            None => transcript.text += &format!("{line}\n"),
+            Some(got) => {
+                transcript.text += &format!("{input} => {got}\n");
+                transcript.mismatches.push(format!("{number}: {line}\n- got\n{got}"));
+            }
+        }
+    }
+    transcript
+}
+
+/// Runs a statement or bare expression and returns its result on one line: the rows separated by
+/// ` / `, or `!` followed by the error.
+fn one_line_result(session: &mut Session, line: &str) -> String {
+    let is_statement =
+        ["set ", "show ", "select "].iter().any(|word| line.to_ascii_lowercase().starts_with(word));
+    let statement = if is_statement { line.to_owned() } else { format!("select {line}") };
+    let mut message = BytesMut::new();
+    client::query(&mut message, &statement);
+    let reply = match session.exchange(message) {
+        ClientEvent::Reply(reply) => reply,
+        other => panic!("{line}: {other:?}"),
+    };
+    if let Some(error) = &reply.error {
+        return format!("! {} {}", error.code(), error.message());
+    }
+    let cell = |value: &Option<Bytes>| match value {
+        None => "NULL".to_owned(),
+        Some(value) => String::from_utf8_lossy(value).into_owned(),
+    };
+    let row = |row: &Vec<Option<Bytes>>| row.iter().map(cell).collect::<Vec<_>>().join(" | ");
+    let result = &reply.results[0];
+    match &result.end {
+        ResultEnd::Complete(tag) if tag == "SET" => "SET".to_owned(),
+        _ => result.rows.iter().map(row).collect::<Vec<_>>().join(" / "),
+    }
+}
+
+/// Runs `script` in three clusters. In two of them, its statements are inside `EXECUTE` in `DO`
+/// blocks, and must report the same errors. One of those runs the queries directly, to compare the
+/// rows.
+fn run_in_routines(script: &str, sessions: [Session; 3]) -> Transcript {
+    let [mut direct, mut without_queries, mut with_queries] = sessions;
+    let error = |output: &str| output.strip_prefix("ERROR ").map(|rest| rest[..5].to_owned());
+    basalt_base::golden::run(script, Comparison::Results, &mut |statement| {
+        let (expected, is_wrapped) = (direct.run(statement), may_run_in_routine(statement));
+        let block = format!("do $block$ begin execute $sql${statement}\n$sql$; end $block$");
+        let wrapped = if is_wrapped { &block } else { statement };
+        let check =
+            |output: String| assert_eq!(error(&output), error(&expected), "{statement}: {output}");
+        check(with_queries.run(wrapped));
+        if !is_wrapped || statement.starts_with("select") {
+            return without_queries.run(statement);
+        }
+        check(without_queries.run(wrapped));
+        expected
+    })
+}
+
+/// Returns whether `statement` should mean the same with `EXECUTE` in a routine.
+fn may_run_in_routine(statement: &str) -> bool {
+    let refused = [
+        "begin",
+        "start",
+        "commit",
+        "end",
+        "rollback",
+        "abort",
+        "savepoint",
+        "release",
+        "set transaction",
+        "vacuum",
+        "discard all",
+        "copy",
+        "alter system",
+        "create database",
+        "drop database",
+    ];
+    let statement = statement.to_lowercase();
+    !statement
+        .split(';')
+        .any(|part| refused.iter().any(|start| part.trim_start().starts_with(start)))
+        && !["\\bind", "\\c ", "$1", "index concurrently", " plugin "]
+            .iter()
+            .any(|text| statement.contains(text))
+}
+
+/// Runs a statement as every role of the matrix, and returns one line per distinct outcome.
+fn run_as_each_role(session: &mut Session, line: &str) -> String {
+    let (statement, undo) = line.split_once(" undo: ").unwrap_or((line, ""));
+    let roles = session.run("select rolname from pg_roles order by oid");
+    let mut outcomes: Vec<(String, Vec<&str>)> = Vec::new();
+    for role in roles.lines().filter_map(|role| role.strip_prefix(MATRIX_PREFIX)) {
+        assert_eq!(session.run(&format!("set role {MATRIX_PREFIX}{role}")), "SET");
+        let outcome = outcome(session, statement, undo);
+        match outcomes.iter_mut().find(|(known, _)| *known == outcome) {
+            Some((_, roles)) => roles.push(role),
+            None => outcomes.push((outcome, vec![role])),
+        }
+    }
+    session.run("reset role");
+    outcomes[0].1 = vec!["others"];
+    let lines = outcomes.iter().map(|(outcome, roles)| format!("{}: {outcome}", roles.join(" ")));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+/// Runs `statement`, and `undo` as the superuser if it succeeds. Returns the error without its
+/// position, or `allowed` followed by any notices.
+fn outcome(session: &mut Session, statement: &str, undo: &str) -> String {
+    let output = session.run(statement);
+    if statement.starts_with("begin") {
+        session.run("rollback");
+    }
+    if output.starts_with("ERROR") {
+        let error = output.replace("\n ", "");
+        return error.split_once(" @").map_or(error.as_str(), |(message, _)| message).to_owned();
+    }
+    if !undo.is_empty() {
+        session.run("reset role");
+        let undone = session.run(undo);
+        assert!(!undone.starts_with("ERROR"), "{undo}: {undone}");
+    }
+    let notices = output.lines().filter(|line| line.starts_with("NOTICE"));
+    ["allowed"].into_iter().chain(notices).collect::<Vec<_>>().join(" ")
+}
