@@ -1,9 +1,14 @@
 //! Messaging between the instances of one process, through a bounded ring buffer per ordered pair.
 //!
-//! Messages are passed as values, without encoding. A full buffer drops the message, as a network
-//! might. The buffers also carry the clients of the [shared port](crate::shared_port).
+//! Messages are passed as values, without encoding. Those of one turn for one neighbor form a
+//! *frame*, which takes one slot of the buffer and wakes the neighbor once. The sender also sets its
+//! bit in the neighbor's bitmap, so that a turn examines only the buffers that have mail. If a buffer
+//! is full, the frame keeps growing until the neighbor has made room. The frames also carry the
+//! clients of the [shared port](crate::shared_port).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use basalt_core::runtime::PeerAddr;
 use rtrb::{Consumer, Producer, RingBuffer};
@@ -11,8 +16,10 @@ use rtrb::{Consumer, Producer, RingBuffer};
 use crate::shared_port::Handover;
 use crate::wakeup::Doorbell;
 
-/// The capacity of each ring buffer, in messages.
-const MAILBOX_CAPACITY: usize = 4096;
+/// The capacity of each ring buffer, in frames.
+const MAILBOX_FRAMES: usize = 64;
+/// The number of items in an unsent frame at which further messages are dropped, as a network might.
+const FRAME_ITEMS_MAX: usize = 4096;
 
 /// An item in a mailbox.
 pub enum Mail<M> {
@@ -20,51 +27,117 @@ pub enum Mail<M> {
     Client(Box<Handover>),
 }
 
+/// The set of neighbors that have sent mail to an instance or have exited, by their position in it.
+#[derive(Default)]
+struct PendingSenders(Box<[AtomicU64]>);
+
+impl PendingSenders {
+    fn new(neighbors: usize) -> PendingSenders {
+        PendingSenders((0..neighbors.div_ceil(64)).map(|_| AtomicU64::new(0)).collect())
+    }
+
+    fn insert(&self, position: usize) {
+        self.0[position / 64].fetch_or(1 << (position % 64), Ordering::Release);
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.iter().all(|word| word.load(Ordering::Relaxed) == 0)
+    }
+
+    /// Removes the positions and calls `visit` with each, in ascending order.
+    fn drain(&self, mut visit: impl FnMut(usize)) {
+        for (number, word) in self.0.iter().enumerate() {
+            // A plain load leaves the cache line shared.
+            if word.load(Ordering::Relaxed) == 0 {
+                continue;
+            }
+            let mut bits = word.swap(0, Ordering::Acquire);
+            while bits != 0 {
+                visit(number * 64 + bits.trailing_zeros() as usize);
+                bits &= bits - 1;
+            }
+        }
+    }
+}
+
+/// The means to tell a neighbor that it should examine the mailbox from this instance.
+struct Notifier {
+    doorbell: Arc<Doorbell>,
+    pending: Arc<PendingSenders>,
+    /// The position of this instance among the neighbor's neighbors.
+    position: usize,
+}
+
+impl Notifier {
+    fn notify(&self) {
+        self.pending.insert(self.position);
+        self.doorbell.ring();
+    }
+}
+
 struct Neighbor<M> {
     address: PeerAddr,
-    outgoing: Producer<Mail<M>>,
-    incoming: Consumer<Mail<M>>,
-    doorbell: Arc<Doorbell>,
+    /// The items that have yet to enter `outgoing`.
+    frame: Vec<Mail<M>>,
+    outgoing: Producer<Vec<Mail<M>>>,
+    incoming: Consumer<Vec<Mail<M>>>,
+    notifier: Notifier,
     has_exited: bool,
 }
 
 /// One instance's mailboxes to and from the other instances of its process, and its own doorbell.
 pub struct Neighbors<M> {
     all: Vec<Neighbor<M>>,
+    /// The position in `all` of each address.
+    positions: BTreeMap<PeerAddr, usize>,
+    /// The positions of the neighbors whose `frame` is not empty.
+    unsent: Vec<usize>,
+    pending: Arc<PendingSenders>,
     doorbell: Arc<Doorbell>,
 }
 
 impl<M> Neighbors<M> {
     /// Creates an empty set, for the only instance of a process.
     pub fn none() -> Neighbors<M> {
-        Neighbors { all: Vec::new(), doorbell: Arc::default() }
+        let (all, positions, unsent, pending, doorbell) = Default::default();
+        Neighbors { all, positions, unsent, pending, doorbell }
     }
 
     /// Connects the instances with the given advertised addresses pairwise. Returns each instance's
     /// mailboxes, in the same order.
     pub fn connect(addresses: &[PeerAddr]) -> Vec<Neighbors<M>> {
         let mut sets: Vec<_> = addresses.iter().map(|_| Neighbors::none()).collect();
+        for set in &mut sets {
+            set.pending = Arc::new(PendingSenders::new(addresses.len() - 1));
+        }
         for left in 0..addresses.len() {
             for right in left + 1..addresses.len() {
-                let (to_right, from_left) = RingBuffer::new(MAILBOX_CAPACITY);
-                let (to_left, from_right) = RingBuffer::new(MAILBOX_CAPACITY);
-                let doorbells = (sets[left].doorbell.clone(), sets[right].doorbell.clone());
-                sets[left].add(&addresses[right], to_right, from_right, doorbells.1);
-                sets[right].add(&addresses[left], to_left, from_left, doorbells.0);
+                let (to_right, from_left) = RingBuffer::new(MAILBOX_FRAMES);
+                let (to_left, from_right) = RingBuffer::new(MAILBOX_FRAMES);
+                let notifiers = (sets[left].next_notifier(), sets[right].next_notifier());
+                sets[left].add(&addresses[right], to_right, from_right, notifiers.1);
+                sets[right].add(&addresses[left], to_left, from_left, notifiers.0);
             }
         }
         sets
     }
 
+    /// Returns the notifier of this instance for the neighbor that is added next.
+    fn next_notifier(&self) -> Notifier {
+        let (doorbell, pending) = (self.doorbell.clone(), self.pending.clone());
+        Notifier { doorbell, pending, position: self.all.len() }
+    }
+
     fn add(
         &mut self,
         address: &PeerAddr,
-        outgoing: Producer<Mail<M>>,
-        incoming: Consumer<Mail<M>>,
-        doorbell: Arc<Doorbell>,
+        outgoing: Producer<Vec<Mail<M>>>,
+        incoming: Consumer<Vec<Mail<M>>>,
+        notifier: Notifier,
     ) {
-        let address = address.clone();
-        self.all.push(Neighbor { address, outgoing, incoming, doorbell, has_exited: false });
+        self.positions.insert(address.clone(), self.all.len());
+        let (address, frame) = (address.clone(), Vec::new());
+        self.all.push(Neighbor { address, frame, outgoing, incoming, notifier, has_exited: false });
     }
 
     pub fn doorbell(&self) -> &Arc<Doorbell> {
@@ -75,70 +148,100 @@ impl<M> Neighbors<M> {
         self.all.iter().map(|neighbor| &neighbor.address)
     }
 
-    /// Sends `msg` to an instance in this process. Returns whether it was queued rather than
-    /// dropped, or returns the message as the error if `to` is not in this process.
+    /// Queues `msg` for an instance in this process, until [`Neighbors::flush`]. Returns whether it
+    /// was queued rather than dropped, or returns the message as the error if `to` is not in this
+    /// process.
     pub fn send(&mut self, to: &PeerAddr, msg: M) -> Result<bool, M> {
-        let Some(neighbor) = self.all.iter_mut().find(|neighbor| neighbor.address == *to) else {
-            return Err(msg);
-        };
-        let sent = neighbor.outgoing.push(Mail::Message(msg)).is_ok();
-        if sent {
-            neighbor.doorbell.ring();
+        let Some(&position) = self.positions.get(to) else { return Err(msg) };
+        let neighbor = &self.all[position];
+        let has_room = !neighbor.has_exited && neighbor.frame.len() < FRAME_ITEMS_MAX;
+        if has_room {
+            self.push(position, Mail::Message(msg));
         }
-        Ok(sent)
+        Ok(has_room)
     }
 
     /// Passes `client` to the instance `to`. Returns it if that instance cannot take it now.
     pub fn hand_over(&mut self, to: &PeerAddr, client: Handover) -> Result<(), Handover> {
-        let can_take = |neighbor: &&mut Neighbor<M>| {
-            neighbor.address == *to
-                && !neighbor.outgoing.is_abandoned()
-                && !neighbor.outgoing.is_full()
+        let can_take = |position: &usize| {
+            let outgoing = &self.all[*position].outgoing;
+            !outgoing.is_abandoned() && !outgoing.is_full()
         };
-        let Some(neighbor) = self.all.iter_mut().find(can_take) else { return Err(client) };
-        let pushed = neighbor.outgoing.push(Mail::Client(Box::new(client)));
-        assert!(pushed.is_ok(), "a mailbox with one producer has lost its free slot");
-        neighbor.doorbell.ring();
+        let Some(position) = self.positions.get(to).copied().filter(can_take) else {
+            return Err(client);
+        };
+        self.push(position, Mail::Client(Box::new(client)));
+        self.flush();
         Ok(())
     }
 
-    /// Returns whether a message is waiting or a neighbor's exit has not been reported yet.
+    fn push(&mut self, position: usize, mail: Mail<M>) {
+        let frame = &mut self.all[position].frame;
+        if frame.is_empty() {
+            self.unsent.push(position);
+            // Most frames have one item, and a vector would start with room for four.
+            frame.reserve_exact(1);
+        }
+        frame.push(mail);
+    }
+
+    /// Passes the queued items to the neighbors whose mailboxes have room.
+    pub fn flush(&mut self) {
+        self.unsent.retain(|position| {
+            let neighbor = &mut self.all[*position];
+            if neighbor.outgoing.is_full() {
+                return true;
+            }
+            let pushed = neighbor.outgoing.push(std::mem::take(&mut neighbor.frame));
+            assert!(pushed.is_ok(), "a mailbox with one producer has lost its free slot");
+            neighbor.notifier.notify();
+            false
+        });
+    }
+
+    /// Returns whether [`Neighbors::receive`] has anything to do.
     pub fn has_pending(&self) -> bool {
-        self.all.iter().any(|neighbor| {
-            !neighbor.incoming.is_empty()
-                || (!neighbor.has_exited && neighbor.incoming.is_abandoned())
-        })
+        !self.pending.is_empty()
     }
 
     /// Calls `take` with the sender's address and each waiting item from the other instances in
     /// this process. Calls `on_exit` once for each instance that has exited, after its last
-    /// message.
+    /// message. Also sends the frames that were waiting for room.
     pub fn receive(
         &mut self,
         mut take: impl FnMut(&PeerAddr, Mail<M>),
         mut on_exit: impl FnMut(&PeerAddr),
     ) {
-        for neighbor in &mut self.all {
+        self.pending.drain(|position| {
+            let neighbor = &mut self.all[position];
             // Checked before draining, so that the messages a neighbor sent before exiting come
             // first.
             let exited = !neighbor.has_exited && neighbor.incoming.is_abandoned();
-            while let Ok(msg) = neighbor.incoming.pop() {
-                take(&neighbor.address, msg);
+            let mut frames = 0;
+            while let Ok(frame) = neighbor.incoming.pop() {
+                frames += 1;
+                for mail in frame {
+                    take(&neighbor.address, mail);
+                }
+            }
+            if frames >= MAILBOX_FRAMES {
+                // The sender may have found the mailbox full, and then waits for room.
+                neighbor.notifier.notify();
             }
             if exited {
                 neighbor.has_exited = true;
                 on_exit(&neighbor.address);
             }
-        }
+        });
+        self.flush();
     }
 }
 
 impl<M> Drop for Neighbors<M> {
     fn drop(&mut self) {
-        for neighbor in self.all.drain(..) {
-            let doorbell = neighbor.doorbell.clone();
-            drop(neighbor);
-            doorbell.ring();
+        for Neighbor { outgoing, incoming, notifier, .. } in self.all.drain(..) {
+            drop((outgoing, incoming));
+            notifier.notify();
         }
     }
 }
@@ -157,6 +260,7 @@ mod tests {
             assert_eq!(third.send(&addresses[1], number), Ok(true));
         }
         assert_eq!(third.send(&PeerAddr::new("d:4"), 9), Err(9));
+        third.flush();
         drop(third);
         assert!(second.has_pending());
         let mut got = Vec::new();
@@ -173,15 +277,44 @@ mod tests {
         assert!(!second.has_pending());
     }
 
+    fn received(neighbors: &mut Neighbors<usize>) -> Vec<usize> {
+        let mut all = Vec::new();
+        let take = |_: &PeerAddr, mail| match mail {
+            Mail::Message(number) => all.push(number),
+            Mail::Client(_) => panic!("no client was handed over"),
+        };
+        neighbors.receive(take, |_| panic!("no instance has exited"));
+        all
+    }
+
     #[test]
-    fn a_full_mailbox_drops_and_reports_it() {
+    fn a_full_mailbox_delays_messages_until_the_frame_is_full_too() {
         let addresses = ["a:1", "b:2"].map(PeerAddr::new);
         let mut sets = Neighbors::<usize>::connect(&addresses);
-        let _second = sets.pop().unwrap();
-        let mut first = sets.pop().unwrap();
-        for number in 0..MAILBOX_CAPACITY {
-            assert_eq!(first.send(&addresses[1], number), Ok(true));
+        let (mut second, mut first) = (sets.pop().unwrap(), sets.pop().unwrap());
+        let count = MAILBOX_FRAMES + FRAME_ITEMS_MAX;
+        for number in 0..=count {
+            assert_eq!(first.send(&addresses[1], number), Ok(number < count));
+            first.flush();
         }
-        assert_eq!(first.send(&addresses[1], 0), Ok(false));
+        assert!(!first.has_pending());
+        assert_eq!(received(&mut second), Vec::from_iter(0..MAILBOX_FRAMES));
+        assert!(first.has_pending() && !second.has_pending());
+        assert_eq!(received(&mut first), [0; 0]);
+        assert_eq!(received(&mut second), Vec::from_iter(MAILBOX_FRAMES..count));
+    }
+
+    #[test]
+    fn every_pair_of_many_instances_is_connected() {
+        let addresses = Vec::from_iter((0..70).map(|port| PeerAddr::new(format!("a:{port}"))));
+        let mut sets = Neighbors::<usize>::connect(&addresses);
+        for (from, set) in sets.iter_mut().enumerate() {
+            let sent = addresses.iter().filter(|to| set.send(to, from) == Ok(true)).count();
+            assert_eq!(sent, 69);
+            set.flush();
+        }
+        for (to, set) in sets.iter_mut().enumerate() {
+            assert_eq!(received(set), Vec::from_iter((0..70).filter(|from| *from != to)));
+        }
     }
 }

@@ -379,6 +379,8 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
         self.step_all(now);
         self.authenticator.learn_cluster(|| self.machine.cluster());
         let stop = self.execute_effects(now.mono);
+        // The neighbors can work during the system calls that follow.
+        self.neighbors.flush();
         self.clients.flush(&mut self.events);
         self.links.flush(&mut self.events);
         let ended = self.platform.now().mono;
