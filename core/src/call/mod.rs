@@ -134,7 +134,7 @@ fn execute<'a>(
     }
 }
 
-/// Runs a statement that calls functions or fires triggers, here or at the leader of its database.
+/// Runs a statement that calls functions or fires triggers, here or at the leader of its rows.
 async fn run_procedural(
     instance: &InstanceHandle,
     call: &Call<'_>,
@@ -161,7 +161,7 @@ async fn run_procedural(
             copy.as_deref_mut(),
         )?;
         let returned = tag.rows.filter(|_| call.prepared.columns.is_some());
-        routed::review(instance, routine_context, call, returned.unwrap_or(0));
+        routed::review(instance, routine_context, call, &[], returned.unwrap_or(0));
         Ok(tag)
     };
     let called = run_in_routine_context(instance, call, &mut statement).await;
@@ -326,7 +326,7 @@ async fn run(
     run_in_routine_context(instance, call, &mut |routine_context| {
         routine_context.frames.current.owns_transaction = is_autocommit;
         body::run(instance, routine_context, plan, &arguments)
-            .inspect(|_| routed::review(instance, routine_context, call, 1))
+            .inspect(|_| routed::review(instance, routine_context, call, &arguments, 1))
     })
     .await
 }

@@ -4,14 +4,15 @@
 //! one log entry. The leader is known in two cases:
 //!
 //! - A procedure's `basalt.route_by` names the row that it works on.
-//! - One replica set has the database's home, and the statement has proved to be
-//!   [worth delegating](crate::state::query::delegation).
+//! - Earlier executions have shown that the database's home, or the hash of an argument,
+//!   [predicts](crate::state::query::delegation) the replica set.
 //!
 //! The statement is a [forwarded write](crate::txn::forwarded_write): its result is logged with its
 //! rows, and so survives a lost response. That works only for a commit on one replica set. If it
 //! turns out to need another one, or to change its session, the leader rolls it back and the
 //! client's instance runs it instead. The route therefore never affects the result.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState, wire_struct};
@@ -25,8 +26,9 @@ use basalt_routine::{RoutineContext, is_fatal};
 use basalt_session::follower_reads::ReadPreference;
 use basalt_session::{Call, Interrupt, Notice, SessionSequences, Tag, Transaction, runner};
 use basalt_shard::txn::receipts::{Receipt, WriteId};
-use basalt_types::Datum;
+use basalt_types::bucket::bucket_of;
 use basalt_types::function_def::FunctionBody;
+use basalt_types::{Datum, SqlType};
 use bytes::Bytes;
 
 use super::body;
@@ -38,7 +40,7 @@ use crate::query::forward;
 use crate::query::forwarded_session::{ResolvedStatement, resolve};
 use crate::query::planning::specialize;
 use crate::query::side_effects::SideEffects;
-use crate::state::query::delegation::StatementKey;
+use crate::state::query::delegation::{ARGUMENTS_MAX, Predictor, StatementKey};
 use crate::state::{InstanceHandle, State};
 use crate::transport::pending_requests::RpcOutcome;
 use crate::txn::definitions::validate_definitions;
@@ -52,6 +54,8 @@ const LOGGED_BYTES_MAX: usize = 4 << 10;
 const RESULT_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of rows that a statement returns if it is worth delegating.
 const RESULT_ROWS_MAX: u64 = 100;
+/// The size of the longest string that can be a predictor, in bytes.
+const KEY_BYTES_MAX: usize = 1 << 10;
 
 /// The response to a routed statement.
 #[derive(Default)]
@@ -120,9 +124,32 @@ fn delegation_key(call: &Call<'_>) -> Option<StatementKey> {
     is_allowed.then_some((context.database, prepared.query_id))
 }
 
-/// Returns the replica set that has the whole home of `call`, unless this instance leads it.
-fn remote_home(state: &State, call: &Call<'_>) -> Option<GroupId> {
-    state.replicas.home_owner(call.context.database).filter(|owner| is_remote(state, *owner))
+/// Returns whether this instance leads the replica set that has all tables of the database.
+fn is_local_database(state: &State, call: &Call<'_>) -> bool {
+    state.replicas.sole_owner(call.context.database).is_some_and(|owner| !is_remote(state, owner))
+}
+
+/// Returns the replica set that `predictor` names for `call`, if any. `arguments` are those of a
+/// `CALL`, and the parameters take their place in any other statement.
+fn predict(
+    state: &State,
+    call: &Call<'_>,
+    arguments: &[Datum],
+    predictor: Predictor,
+) -> Option<GroupId> {
+    let Predictor::Argument { position, tier } = predictor else {
+        return state.replicas.home_owner(call.context.database);
+    };
+    let values = if matches!(call.prepared.plan, Plan::Call(_)) { arguments } else { call.params };
+    let value = values.get(position)?;
+    // Equal values of different widths or string types have the same bucket.
+    let ty = match value {
+        Datum::Int2(_) | Datum::Int4(_) | Datum::Int8(_) => SqlType::Int8,
+        Datum::Uuid(_) => SqlType::Uuid,
+        Datum::Text(text) if text.len() <= KEY_BYTES_MAX => SqlType::Text,
+        _ => return None,
+    };
+    Some(state.replicas.bucket_map.owner(bucket_of(&[(ty, value)], tier).ok()?))
 }
 
 fn is_remote(state: &State, group: GroupId) -> bool {
@@ -130,28 +157,56 @@ fn is_remote(state: &State, group: GroupId) -> bool {
 }
 
 /// Notes whether `call` is worth delegating. Its work has just succeeded on `routine_context`, in a
-/// transaction that has yet to commit, and has returned `rows` rows.
+/// transaction that has yet to commit, and has returned `rows` rows. `arguments` are those of a
+/// `CALL`.
 pub(super) fn review(
     instance: &InstanceHandle,
     routine_context: &RoutineContext<'_>,
     call: &Call<'_>,
+    arguments: &[Datum],
     rows: u64,
 ) {
     let state = &mut *instance.borrow_mut();
-    let Some((owner, key)) = remote_home(state, call).zip(delegation_key(call)) else { return };
-    // The owner has its own copy of the global tables that were read on this replica set.
-    let has_used_owner = |own: &Transaction| {
-        let may_move = |(group, wrote): (GroupId, bool)| {
-            group == owner || group == state.replicas.own_group() && !wrote
-        };
-        own.involved().contains(&owner) && own.participants().into_iter().all(may_move)
-    };
-    if rows <= RESULT_ROWS_MAX
-        && !needs_session(routine_context)
-        && routine_context.context.transaction.as_deref().is_some_and(has_used_owner)
-    {
-        state.query.delegation.record_candidate(key, state.env.now.mono);
+    if is_local_database(state, call) {
+        return;
     }
+    let Some(key) = delegation_key(call) else { return };
+    if !state.query.delegation.is_undecided(key, state.env.now.mono) {
+        return;
+    }
+    let transaction = routine_context.context.transaction.as_deref();
+    let used = transaction
+        .filter(|_| rows <= RESULT_ROWS_MAX && !needs_session(routine_context))
+        .and_then(|own| sole_replica_set(own, state.replicas.own_group()));
+    let Some(used) = used else { return state.query.delegation.record_execution(key, &[]) };
+    if state.replicas.sole_owner(call.context.database) == Some(used) {
+        return state.query.delegation.choose(key, Predictor::Home);
+    }
+    let map = &state.replicas.bucket_map;
+    let tier = map.tiers().find(|tier| map.groups_in(*tier).contains(&used));
+    let by_argument = tier.into_iter().flat_map(|tier| {
+        (0..ARGUMENTS_MAX).map(move |position| Predictor::Argument { position, tier })
+    });
+    let right: Vec<Predictor> = std::iter::once(Predictor::Home)
+        .chain(by_argument)
+        .filter(|predictor| predict(state, call, arguments, *predictor) == Some(used))
+        .collect();
+    match right.last() {
+        Some(predictor) if basalt_runtime::buggify!("routine: a predictor is chosen by chance") => {
+            state.query.delegation.choose(key, *predictor);
+        }
+        _ => state.query.delegation.record_execution(key, &right),
+    }
+}
+
+/// Returns the replica set on which `transaction` could have run alone, if there is one. `own` is
+/// that of this instance.
+fn sole_replica_set(transaction: &Transaction, own: GroupId) -> Option<GroupId> {
+    let involved = transaction.involved();
+    let used = *involved.iter().find(|group| **group != own).or(involved.first())?;
+    // Another replica set has its own copy of the global tables that were read on this one.
+    let may_move = |(group, wrote): (GroupId, bool)| group == used || group == own && !wrote;
+    transaction.participants().into_iter().all(may_move).then_some(used)
 }
 
 /// Returns whether the routines of `routine_context` have had effects that only their session can
@@ -167,9 +222,11 @@ fn needs_session(routine_context: &RoutineContext<'_>) -> bool {
 pub fn destination(state: &State, call: &Call<'_>, arguments: &[Datum]) -> Option<GroupId> {
     let destination = match &call.prepared.plan {
         Plan::Call(plan) if plan.route.is_some() => remote_owner(state, plan, arguments),
-        _ => remote_home(state, call).filter(|_| {
-            delegation_key(call).is_some_and(|key| state.query.delegation.is_delegated(key))
-        }),
+        _ if is_local_database(state, call) => None,
+        _ => {
+            let predictor = state.query.delegation.predictor(delegation_key(call)?)?;
+            predict(state, call, arguments, predictor).filter(|owner| is_remote(state, *owner))
+        }
     }?;
     // A row that cannot be converted must prevent the commit, and a cursor's name must be unique.
     let Call { prepared, context, .. } = call;
@@ -235,6 +292,9 @@ pub async fn send(
                 let mut result: RoutedResult = decode(result).map_err(|_| outcome_unknown())?;
                 call.context.sequences.replace(std::mem::take(&mut result.sequences));
                 call.context.routines.has_committed.set(result.has_written);
+                if let Some(key) = delegation_key(call) {
+                    instance.borrow_mut().query.delegation.record_success(key);
+                }
                 let Some(error) = result.error.take() else { return Ok(Some(result)) };
                 let notices = result.notices.into_iter().map(as_notice);
                 call.context.routines.notices.borrow_mut().extend(notices);
@@ -291,7 +351,7 @@ pub async fn serve(
         }
         let values = if prepared.procedural.is_some() { &params } else { &arguments };
         let engine = InstanceEngine::new(instance.clone());
-        RoutineContext::run(&engine, interrupt, context, |routine_context| {
+        RoutineContext::run(&engine, interrupt, Rc::unwrap_or_clone(context), |routine_context| {
             routine_context.share_statement_time();
             let mut retries = routine_context.retry_policy();
             loop {

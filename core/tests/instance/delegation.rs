@@ -190,3 +190,62 @@ fn a_routine_sees_the_cursors_and_the_login_user_of_its_session() {
         ],
     );
 }
+
+const TENANTS: &str = "
+    create table stock (tenant int, item int, sold int default 0, primary key (tenant, item))
+      distributed by (tenant);
+    insert into stock select t, i from generate_series(0, 99) t, generate_series(0, 6) i;
+    create function sell(i int, t bigint, other int) returns int language plpgsql as $$
+      declare result int;
+      begin
+        update stock set sold = sold + 1 where tenant = t and item = i returning sold into result;
+        update stock set sold = sold + 1 where tenant = other and item = i;
+        return result;
+      end $$;
+    create procedure sell_two(i int, t int) language plpgsql as 'begin perform sell(i, t, t); end'";
+
+/// Runs `sql` with the given parameters on node 0, and returns the number of messages that it took.
+fn messages(world: &mut World, sql: &str, params: &[u32]) -> f64 {
+    let params: Vec<String> = params.iter().map(u32::to_string).collect();
+    let params: Vec<Option<&str>> = params.iter().map(|param| Some(param.as_str())).collect();
+    let mut request = bytes::BytesMut::new();
+    basalt_pgwire::client::extended_query(&mut request, sql, &params);
+    world.cost_of(0, vec![request.to_vec()]).messages
+}
+
+#[test]
+fn a_routine_is_sent_to_the_owner_of_the_argument_that_predicts_its_rows() {
+    for placement in ["sharded", "home"] {
+        let mut world = replica_sets(3);
+        let set = format!("alter system set default_placement = {placement}");
+        let plain = "create table plain (id int primary key)";
+        world.expect(0, A, &[(&set, "ALTER"), (plain, "CREATE"), (TENANTS, "CREATE PROCEDURE")]);
+        for (sql, count) in [("select sell($1, $2, $3)", 3), ("call sell_two($1, $2)", 2)] {
+            let mut sell = |n: u32| messages(&mut world, sql, &[n % 7, n, n][..count]);
+            assert!((0..10).map(&mut sell).any(|cost| cost > 4.0), "{sql} is delegated too early");
+            (10..30).map(&mut sell).for_each(drop);
+            let costs: Vec<f64> = (30..60).map(&mut sell).collect();
+            assert!(costs.iter().all(|cost| *cost <= 2.0) && costs.contains(&0.0), "{costs:?}");
+        }
+        world.expect(0, A, &[("select '<' || sum(sold) || '>' from stock", "<240>")]);
+    }
+}
+
+#[test]
+fn a_routed_function_survives_rare_mispredictions_but_not_frequent_ones() {
+    let mut world = replica_sets(3);
+    world.expect(0, A, &[(TENANTS, "CREATE PROCEDURE")]);
+    let ids = super::distributed::one_account_per_set(&world, 3);
+    let (second, third) = (ids[1] as u32, ids[2] as u32);
+    let mut sell = |tenant, other| messages(&mut world, "select sell(0, $1, $2)", &[tenant, other]);
+    for tenant in 0..40 {
+        sell(tenant, tenant);
+    }
+    assert!(sell(second, third) > 4.0);
+    assert_eq!(sell(second, second), 2.0);
+    for _ in 0..9 {
+        sell(second, third);
+    }
+    assert!(sell(second, second) > 4.0);
+    world.expect(0, A, &[("select '<' || sum(sold) || '>' from stock", "<104>")]);
+}
