@@ -257,6 +257,7 @@ impl Instance {
             }
         }
         let state = &mut *self.state.borrow_mut();
+        state.rpc.flush_frames(&mut state.env, &state.replicas);
         let disk = state.env.disk.clone();
         state.replication.persistence.flush(&disk);
         state.env.effects.extend(

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use basalt_base::histogram::Histogram;
-use basalt_base::{GroupId, LogIndex, Term};
+use basalt_base::{GroupId, LogIndex, Term, format};
 use basalt_cluster::activity::{LOAD_PERIOD, LOAD_SAMPLES_MAX, LoadSample};
 use basalt_cluster::admin::metrics::Metrics;
 use basalt_consensus::group::Group;
@@ -108,17 +108,25 @@ impl MetricsCollector {
         }
     }
 
-    /// Counts an outgoing message if it serves a statement. The size is measured by encoding the
-    /// message, because the host passes messages within one process as values.
+    /// Counts an outgoing message if it serves a statement.
     pub fn record_message(&mut self, msg: &Msg) {
-        if !serves_statement(&msg.body) {
-            return;
+        self.metrics.routing.request_messages += u64::from(serves_statement(&msg.body));
+    }
+
+    /// Counts and returns the size of a request or response that serves a statement, and returns
+    /// `None` for any other `body`. The size is measured by encoding it, because the host passes
+    /// messages within one process as values.
+    pub fn record_bytes(&mut self, body: &Body) -> Option<usize> {
+        if !body.is_rpc() || !serves_statement(body) {
+            return None;
         }
-        msg.encode(&mut self.encoding);
-        self.metrics.routing.request_messages += 1;
-        self.metrics.routing.request_bytes += self.encoding.len() as u64;
+        self.encoding =
+            format::append_frame(std::mem::take(&mut self.encoding), |w| body.write_rpc(w));
+        let bytes = self.encoding.len();
+        self.metrics.routing.request_bytes += bytes as u64;
         self.encoding.clear();
         self.encoding.shrink_to(ENCODING_BYTES_KEPT);
+        Some(bytes)
     }
 
     /// Returns the load of the recent periods, oldest first.

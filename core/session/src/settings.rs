@@ -599,16 +599,21 @@ impl Settings {
     /// Returns all explicitly set values as name-value pairs, in the form that
     /// [`Settings::set_text`] accepts.
     pub fn changed(&self) -> Vec<(String, String)> {
-        let mut own: BTreeMap<usize, &String> =
-            self.startup.iter().map(|(at, v)| (*at, v)).collect();
-        own.extend(self.overrides.current.builtin.iter().map(|(at, value)| (*at, value)));
-        let mut custom = self.custom_startup.clone();
-        custom.extend(self.overrides.current.custom.clone());
-        for name in self.overrides.custom_names.iter() {
-            custom.entry(name.clone()).or_default();
-        }
-        let own = own.into_iter().map(|(at, value)| (SETTINGS[at].name.to_owned(), value.clone()));
-        own.chain(custom).collect()
+        self.changes().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    }
+
+    /// Returns whether [`Settings::changed`] would return `changed`, without allocating.
+    pub fn has_changes(&self, changed: &[(String, String)]) -> bool {
+        self.changes().eq(changed.iter().map(|(name, value)| (name.as_str(), value.as_str())))
+    }
+
+    fn changes(&self) -> impl Iterator<Item = (&str, &str)> {
+        let SettingValues { builtin, custom } = &*self.overrides.current;
+        let builtin = overlay(entries(&self.startup), entries(builtin));
+        let unset = self.overrides.custom_names.iter().map(|name| (name, ""));
+        let custom = overlay(overlay(unset, entries(&self.custom_startup)), entries(custom));
+        let builtin = builtin.map(|(at, value)| (SETTINGS[*at].name, value));
+        builtin.chain(custom.map(|(name, value)| (name.as_str(), value)))
     }
 
     /// Returns the values of `statement_timeout`, `lock_timeout`,
@@ -897,6 +902,26 @@ impl Setting {
         let message = format!("parameter \"{}\" {reason}", self.name);
         Err(SqlError::new(SqlState::CantChangeRuntimeParam, message))
     }
+}
+
+fn entries<K>(values: &BTreeMap<K, String>) -> impl Iterator<Item = (&K, &str)> {
+    values.iter().map(|(key, value)| (key, value.as_str()))
+}
+
+/// Merges two sequences that are ordered by key. A key that both have gets its value from `upper`.
+fn overlay<K: Ord, V>(
+    lower: impl Iterator<Item = (K, V)>,
+    upper: impl Iterator<Item = (K, V)>,
+) -> impl Iterator<Item = (K, V)> {
+    let (mut lower, mut upper) = (lower.peekable(), upper.peekable());
+    std::iter::from_fn(move || {
+        let Some((next, _)) = upper.peek() else { return lower.next() };
+        if let Some(entry) = lower.next_if(|(key, _)| key < next) {
+            return Some(entry);
+        }
+        lower.next_if(|(key, _)| key == next);
+        upper.next()
+    })
 }
 
 #[cfg(test)]

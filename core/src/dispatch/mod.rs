@@ -3,7 +3,7 @@
 mod follower;
 mod shard;
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -30,10 +30,11 @@ use crate::quorum_loss::survey::force_group;
 use crate::replicas::ring_replica::ProposalOutcome;
 use crate::rpc::stream_sender;
 use crate::state::{InstanceHandle, State};
+use crate::transport::frames::Urgency;
 use crate::transport::inflight_requests;
 use crate::txn::forwarded_write::reject_outdated_write;
 use crate::txn::{commit, follower_read_index, forwarded_write};
-use crate::wait::{with_background, with_timeout};
+use crate::wait::{boxed, with_background, with_timeout};
 
 /// Starts a task that executes a request from the peer `from` and sends the response.
 pub fn spawn_request(
@@ -67,7 +68,7 @@ async fn handle_request(
         interrupted.await;
         std::future::pending().await
     };
-    let may_ride = kind.response_may_ride();
+    let may_defer = kind.response_may_be_deferred();
     let is_retransmitted =
         kind.is_retransmitted(|id| instance.borrow().replicas.has_open_draft(id));
     if starts_statement(&kind) {
@@ -80,7 +81,8 @@ async fn handle_request(
             admitted.await;
         }
     }
-    let response = with_background(dispatch(&instance, kind, &interrupt), wake_on_interrupt).await;
+    let running = pin!(dispatch(&instance, kind, &interrupt));
+    let response = with_background(running, wake_on_interrupt).await;
     let kind = inflight_requests::retryable_if_disconnected(response, &interrupt);
     if interrupt.reason() == Some(InterruptReason::Disconnected)
         && matches!(kind, ResponseKind::NotLeader(_))
@@ -92,13 +94,10 @@ async fn handle_request(
     if is_retransmitted {
         instance.borrow_mut().rpc.request_dedup.keep_response(&from, id, &kind);
     }
-    if may_ride && matches!(kind, ResponseKind::Done) {
-        let state = &mut *instance.borrow_mut();
-        return state.rpc.riders.push(
-            from,
-            Body::Response(Response { id, kind }),
-            state.env.now.mono,
-        );
+    if may_defer && matches!(kind, ResponseKind::Done) {
+        let State { rpc, env, replicas, .. } = &mut *instance.borrow_mut();
+        let body = Body::Response(Response { id, kind });
+        return rpc.add_to_frame(env, replicas, from, body, Urgency::Deferred);
     }
     // A long result must not delay heartbeats and commits.
     let lane = match &kind {
@@ -149,7 +148,7 @@ pub async fn dispatch(
             if !instance.borrow().follows_group(group) {
                 return ResponseKind::NotLeader(None);
             }
-            Box::pin(forward::run_forwarded(instance, &statement, None, interrupt)).await
+            boxed(|| forward::run_forwarded(instance, &statement, None, interrupt)).await
         }
         RequestKind::Statement { group, statement } => {
             if !is_leader_of(instance, group)
@@ -158,36 +157,36 @@ pub async fn dispatch(
             {
                 return not_leader(instance, group);
             }
-            Box::pin(forward::run_forwarded(instance, &statement, write_id, interrupt)).await
+            boxed(|| forward::run_forwarded(instance, &statement, write_id, interrupt)).await
         }
         RequestKind::Batch { group, batch } => {
             if !instance.borrow().serves_group(group) || !instance.borrow().replicas.caught_up {
                 return not_leader(instance, group);
             }
-            Box::pin(crate::engine::batch::serve(instance, &batch, interrupt)).await
+            boxed(|| crate::engine::batch::serve(instance, &batch, interrupt)).await
         }
         RequestKind::Call { group, statement, arguments } => match write_id {
             Some(id) if instance.borrow().serves_group(group) => {
-                Box::pin(crate::call::routed::serve(instance, &statement, arguments, id, interrupt))
+                boxed(|| crate::call::routed::serve(instance, &statement, arguments, id, interrupt))
                     .await
             }
             _ => not_leader(instance, group),
         },
         RequestKind::Plugin(request) => {
-            Box::pin(crate::engine::plugins::handle(instance, *request, interrupt)).await
+            boxed(|| crate::engine::plugins::handle(instance, *request, interrupt)).await
         }
-        RequestKind::Ring { entry } => propose_ring_entry(instance, entry).await,
+        RequestKind::Ring { entry } => boxed(|| propose_ring_entry(instance, entry)).await,
         RequestKind::CommitDraft(_) if !is_leader_of(instance, GroupId::RING) => {
             not_leader(instance, GroupId::RING)
         }
         RequestKind::CommitDraft(request) => {
-            Box::pin(decision::handle_commit(instance, *request)).await
+            boxed(|| decision::handle_commit(instance, *request)).await
         }
         RequestKind::Membership { group, changes } => change_membership(instance, group, &changes),
         RequestKind::TransferLeadership { group, to } => transfer_leadership(instance, group, to),
         RequestKind::RingIndex => ring_index(&instance.borrow()),
         RequestKind::ReadIndex { group } => {
-            let response = follower_read_index::report(instance, group).await;
+            let response = boxed(|| follower_read_index::report(instance, group)).await;
             response.unwrap_or_else(|| not_leader(instance, group))
         }
         RequestKind::SnapshotPosition { group, .. } if !is_leader_of(instance, group) => {
@@ -201,14 +200,16 @@ pub async fn dispatch(
             position.map_or_else(ResponseKind::Failed, ResponseKind::SnapshotPosition)
         }
         RequestKind::Follower { group, request } => {
-            Box::pin(follower::handle_request(instance, group, request, interrupt)).await
+            boxed(|| follower::handle_request(instance, group, request, interrupt)).await
         }
-        RequestKind::WaitRingApplied { index } => wait_ring_applied(instance, index).await,
+        RequestKind::WaitRingApplied { index } => {
+            boxed(|| wait_ring_applied(instance, index)).await
+        }
         RequestKind::Describe(_) if !is_leader_of(instance, GroupId::RING) => {
             not_leader(instance, GroupId::RING)
         }
         RequestKind::Describe(page) => {
-            ResponseKind::Text(Box::pin(crate::inspect::describe_locally(instance, page)).await)
+            ResponseKind::Text(boxed(|| crate::inspect::describe_locally(instance, page)).await)
         }
         RequestKind::Commit { group, .. } | RequestKind::RollBack { group, .. }
             if !is_leader_of(instance, group) =>
@@ -218,7 +219,7 @@ pub async fn dispatch(
         RequestKind::Commit { group, transaction: progress, catalog } => {
             let receipt = write_id.map(|id| Receipt { id, response: ResponseKind::Done.encode() });
             let request = commit::CommitRequest { progress, catalog, receipt };
-            commit::handle_commit(instance, group, request, interrupt).await
+            boxed(|| commit::handle_commit(instance, group, request, interrupt)).await
         }
         RequestKind::RollBack { transaction, .. } => {
             instance.borrow_mut().transactions.close(transaction);
@@ -245,12 +246,12 @@ pub async fn dispatch(
             ResponseKind::Activity(Box::new(activity))
         }
         RequestKind::Analyze(tables) => {
-            Box::pin(crate::analyze::refresh::analyze_for_peer(instance, tables)).await;
+            boxed(|| crate::analyze::refresh::analyze_for_peer(instance, tables)).await;
             ResponseKind::Done
         }
         RequestKind::Sample { table, total_keys } => {
             let sample =
-                Box::pin(crate::analyze::collect::serve(instance, table, total_keys)).await;
+                boxed(|| crate::analyze::collect::serve(instance, table, total_keys)).await;
             ResponseKind::Sample(sample.map(Box::new))
         }
         RequestKind::PublishStatistics(tables) => {
@@ -263,7 +264,7 @@ pub async fn dispatch(
         }
         RequestKind::Checkpoint => {
             let written =
-                Box::pin(crate::replication::checkpoint::write_locally(instance, interrupt)).await;
+                boxed(|| crate::replication::checkpoint::write_locally(instance, interrupt)).await;
             written.map_or_else(ResponseKind::Failed, |()| ResponseKind::Done)
         }
         RequestKind::CheckDiskSpace => {
@@ -282,33 +283,33 @@ pub async fn dispatch(
             not_leader(instance, group)
         }
         RequestKind::Shard { request: ShardRequest::Draft(request), .. } => {
-            Box::pin(ddl::participant::handle_request(instance, request)).await
+            boxed(|| ddl::participant::handle_request(instance, request)).await
         }
         RequestKind::Shard { request: ShardRequest::Sequence(request), .. } => {
-            Box::pin(crate::query::remote_sequences::handle_request(instance, request, interrupt))
+            boxed(|| crate::query::remote_sequences::handle_request(instance, request, interrupt))
                 .await
         }
         RequestKind::Shard { request: ShardRequest::Feed(FeedRequest::Load(request)), .. } => {
-            Box::pin(loader::handle_request(instance, &request, interrupt)).await
+            boxed(|| loader::handle_request(instance, &request, interrupt)).await
         }
         RequestKind::Shard { request: ShardRequest::Feed(request), .. } => {
-            Box::pin(crate::feed::source::handle_request(instance, request, interrupt)).await
+            boxed(|| crate::feed::source::handle_request(instance, request, interrupt)).await
         }
         RequestKind::Shard { request: kind, .. } => {
-            shard::handle_request(instance, kind, interrupt).await
+            boxed(|| shard::handle_request(instance, kind, interrupt)).await
         }
         RequestKind::Stream(request) => {
-            Box::pin(stream_sender::handle_request(instance, request)).await
+            boxed(|| stream_sender::handle_request(instance, request)).await
         }
         RequestKind::Advisory(kind) => {
-            Box::pin(service::handle_request(instance, kind, interrupt)).await
+            boxed(|| service::handle_request(instance, kind, interrupt)).await
         }
         RequestKind::Cold(request) => {
-            Box::pin(crate::replication::snapshot::cold_transfer::handle_request(instance, request))
+            boxed(|| crate::replication::snapshot::cold_transfer::handle_request(instance, request))
                 .await
         }
         RequestKind::Verify(request) => {
-            Box::pin(crate::verify::replica::handle_request(instance, request, interrupt)).await
+            boxed(|| crate::verify::replica::handle_request(instance, request, interrupt)).await
         }
         RequestKind::Notify(notifications) => {
             instance.borrow().clients.notify(&notifications);
@@ -325,10 +326,10 @@ pub async fn dispatch(
             not_leader(instance, group)
         }
         RequestKind::WriteOutcome { id, .. } => {
-            forwarded_write::report_outcome(instance, id, interrupt).await
+            boxed(|| forwarded_write::report_outcome(instance, id, interrupt)).await
         }
         RequestKind::Signal { pid, signal } => {
-            Box::pin(signals::receive(instance, pid, &signal, interrupt)).await
+            boxed(|| signals::receive(instance, pid, &signal, interrupt)).await
         }
     }
 }

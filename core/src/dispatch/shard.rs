@@ -11,7 +11,7 @@ use crate::state::InstanceHandle;
 use crate::txn::participant::{prepare, record_delivery, report_decision, resolve_outcome};
 use crate::txn::remote_read::{ReadMode, read};
 use crate::txn::{apply, commit, freeze, global_snapshot, one_round};
-use crate::wait::respond_when_committed;
+use crate::wait::{boxed, respond_when_committed};
 
 /// Executes a transaction or bucket migration request on a replica set's leader.
 pub async fn handle_request(
@@ -21,7 +21,8 @@ pub async fn handle_request(
 ) -> ResponseKind {
     let request = match request {
         ShardRequest::Apply { transaction, batch, on_conflict, then } => {
-            let applied = apply::apply(instance, transaction, batch, on_conflict, interrupt).await;
+            let applied =
+                boxed(|| apply::apply(instance, transaction, batch, on_conflict, interrupt)).await;
             match (applied, then) {
                 (Ok(_), Some(then)) => *then,
                 (applied, _) => return applied.unwrap_or_else(ResponseKind::Failed),
@@ -40,18 +41,18 @@ pub async fn handle_request(
     let done = match request {
         ShardRequest::Read { transaction, waiter, columns, lookups } => {
             let mode = ReadMode::Checked(&columns);
-            return read(instance, transaction, waiter, lookups, mode, interrupt).await;
+            return boxed(|| read(instance, transaction, waiter, lookups, mode, interrupt)).await;
         }
         ShardRequest::ReadUnchecked { transaction, waiter, mode, lookups } => {
             let mode = ReadMode::Unchecked(mode);
-            return read(instance, transaction, waiter, lookups, mode, interrupt).await;
+            return boxed(|| read(instance, transaction, waiter, lookups, mode, interrupt)).await;
         }
         ShardRequest::RunFragment { transaction, waiter, request } => {
-            return Box::pin(fragment::run(instance, transaction, waiter, &request, interrupt))
+            return boxed(|| fragment::run(instance, transaction, waiter, &request, interrupt))
                 .await;
         }
         ShardRequest::ApplyHeld { transaction, waiter } => {
-            let applied = Box::pin(apply::apply_held(instance, transaction, waiter, interrupt));
+            let applied = boxed(|| apply::apply_held(instance, transaction, waiter, interrupt));
             applied.await.map(|()| None)
         }
         ShardRequest::RollBackTo { transaction } => {
@@ -68,7 +69,7 @@ pub async fn handle_request(
             instance.borrow_mut().begin_global_writes(transaction, ring_index).map(|()| None)
         }
         ShardRequest::DropGlobalTables => {
-            Box::pin(migration::drop_global_tables(instance)).await.map(|()| None)
+            boxed(|| migration::drop_global_tables(instance)).await.map(|()| None)
         }
         ShardRequest::ListWaits => {
             let state = instance.borrow();
@@ -84,10 +85,11 @@ pub async fn handle_request(
             Ok(None)
         }
         ShardRequest::Prepare { transaction, primary, offer } => {
-            return prepare(instance, transaction, primary, offer.as_ref(), interrupt).await;
+            return boxed(|| prepare(instance, transaction, primary, offer.as_ref(), interrupt))
+                .await;
         }
         ShardRequest::QueryVote { transaction } => {
-            return one_round::report_vote(instance, transaction).await;
+            return boxed(|| one_round::report_vote(instance, transaction)).await;
         }
         ShardRequest::Validate { transaction } => {
             if let Err(error) = instance.borrow_mut().validate(transaction) {
@@ -115,16 +117,19 @@ pub async fn handle_request(
             return respond_when_committed(instance, index, response).await;
         }
         ShardRequest::PinBuckets { transaction } => {
-            let pinned = global_snapshot::pin_buckets(instance, transaction, None, interrupt).await;
+            let pinned =
+                boxed(|| global_snapshot::pin_buckets(instance, transaction, None, interrupt))
+                    .await;
             return pinned.unwrap_or_else(ResponseKind::Failed);
         }
         ShardRequest::OpenSnapshot { transaction: progress } => {
-            let pinned =
-                global_snapshot::pin_buckets(instance, progress.id, Some(progress), interrupt);
+            let pinned = boxed(|| {
+                global_snapshot::pin_buckets(instance, progress.id, Some(progress), interrupt)
+            });
             return pinned.await.unwrap_or_else(ResponseKind::Failed);
         }
         ShardRequest::Freeze { transaction, coverage } => {
-            freeze::begin(instance, transaction, coverage).await;
+            boxed(|| freeze::begin(instance, transaction, coverage)).await;
             Ok(None)
         }
         ShardRequest::RecallCommit { transaction, primary } => {
@@ -136,10 +141,13 @@ pub async fn handle_request(
             );
         }
         ShardRequest::ListCommitted { transactions, stamp } => {
-            return global_snapshot::list_committed(instance, transactions, stamp).await;
+            return boxed(|| global_snapshot::list_committed(instance, transactions, stamp)).await;
         }
         ShardRequest::PinSnapshot { transaction, coverage, stamp } => {
-            global_snapshot::pin_snapshot(instance, transaction, &coverage, stamp, interrupt).await
+            boxed(|| {
+                global_snapshot::pin_snapshot(instance, transaction, &coverage, stamp, interrupt)
+            })
+            .await
         }
         ShardRequest::ImportSnapshot { transaction } => {
             instance.borrow_mut().import_snapshot(transaction).map(|()| None)
@@ -161,13 +169,13 @@ pub async fn handle_request(
             Ok(None)
         }
         ShardRequest::ResolveOutcome { transaction } => {
-            return Box::pin(resolve_outcome(instance, transaction)).await;
+            return boxed(|| resolve_outcome(instance, transaction)).await;
         }
         ShardRequest::MigrateBuckets { buckets, to } => {
-            return Box::pin(migration::migrate(instance, buckets, to)).await;
+            return boxed(|| migration::migrate(instance, buckets, to)).await;
         }
         ShardRequest::IngestRows { schema, versions, arrival } => {
-            Box::pin(destination::ingest(instance, schema, &versions, arrival, interrupt))
+            boxed(|| destination::ingest(instance, schema, &versions, arrival, interrupt))
                 .await
                 .map(|()| None)
         }
@@ -179,7 +187,9 @@ pub async fn handle_request(
             if inherited.is_err() {
                 return ResponseKind::NotLeader(None);
             }
-            destination::take_ownership(instance, buckets, from, attempt).await.map(|()| None)
+            boxed(|| destination::take_ownership(instance, buckets, from, attempt))
+                .await
+                .map(|()| None)
         }
         ShardRequest::InquireMigration { attempt } if instance.borrow().has_abandoned(attempt) => {
             return ResponseKind::MigrationAbandoned;

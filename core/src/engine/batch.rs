@@ -31,9 +31,9 @@ use super::steps::{as_notices, statement_of};
 use crate::message::{BatchExecution, ForwardedBatch, RequestKind, ResponseKind};
 use crate::query::attempt::StatementResult;
 use crate::query::forwarded_session::{ResolvedStatement, decode_parameters, resolve};
-use crate::query::planning::{must_wait_for_catalog, specialize};
+use crate::query::planning::specialize;
 use crate::query::remote_sequences::check_sequence_unchanged;
-use crate::query::route::{Route, home_owner_for, must_take_global_snapshot};
+use crate::query::route::{Route, home_owner_for};
 use crate::query::side_effects::SideEffects;
 use crate::query::{forward, local};
 use crate::read_only::check_cluster_writable;
@@ -334,7 +334,7 @@ async fn run_share(
         statements.push(resolve(instance, statement, interrupt).await?);
     }
     // No statement of a batch changes its session, so the first one describes it for all.
-    let context = &statements[0].context;
+    let context = &*statements[0].context;
     let transaction = context.transaction.as_ref().ok_or_else(malformed)?;
     let (mut response, mut observed) = (BatchResponse::default(), None);
     let mut bytes_left = BATCH_RESULT_BYTES_MAX / share.shares.max(1) as usize;
@@ -388,9 +388,7 @@ async fn run_statement(
     rows: &mut BoundedRows,
 ) -> SqlResult<StatementResult> {
     let statement = statement_of(call, effects);
-    if instance.borrow().may_start_now(statement)
-        && !must_wait_for_catalog(&instance.borrow().replicas, call.prepared)
-        && !must_take_global_snapshot(&instance.borrow().replicas, &statement)
+    if local::may_start_forwarded(&instance.borrow(), statement)
         && let Poll::Ready(result) = local::try_run(&mut instance.borrow_mut(), statement, rows)
     {
         return Ok(result);

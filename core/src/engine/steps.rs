@@ -298,6 +298,10 @@ impl Dispatcher<'_> {
                 self.receive_rows(group, response, rows).await
             }
             RpcOutcome::Response(ResponseKind::Failed(error)) => self.receive_error(group, error),
+            RpcOutcome::Response(ResponseKind::FailedWithSequences(error, sequences)) => {
+                *statement.side_effects.change_sequences(call.context) = sequences;
+                self.receive_error(group, error)
+            }
             RpcOutcome::Response(ResponseKind::LogPosition { .. }) => Ok(Continue(NotExecuted)),
             RpcOutcome::Unknown => Ok(Continue(NoResponse(group))),
             _ => Ok(Continue(NotLeader(group))),
@@ -321,8 +325,7 @@ impl Dispatcher<'_> {
             .apply(&CallContext::new(CallMode::FastPath(&instance.borrow()), statement));
         // A cancellation comes too late for a write that has committed.
         let interrupt = if self.attempts.commits { &Interrupt::default() } else { call.interrupt };
-        let delivered =
-            applied.and(boxed(|| read_result(instance, result, types, interrupt, rows)).await);
+        let delivered = applied.and(read_result(instance, result, types, interrupt, rows).await);
         if delivered.as_ref().is_err_and(|error| error.state == SqlState::SerializationFailure) {
             rows.restart();
             return Ok(Continue(RowsLost(group)));

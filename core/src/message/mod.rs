@@ -59,8 +59,7 @@ pub struct Msg {
     /// other messages.
     pub catalog: CatalogVersion,
     pub body: Body,
-    /// The earlier requests and responses that [travel with](crate::transport::riders) a request or
-    /// response.
+    /// The requests and responses that precede `body` in its [frame](crate::transport::frames).
     pub riders: Vec<Body>,
 }
 
@@ -178,7 +177,7 @@ impl Body {
     }
 
     /// Writes the tag and the fields of a request or response.
-    fn write_rpc(&self, w: &mut Writer) {
+    pub(crate) fn write_rpc(&self, w: &mut Writer) {
         match self {
             Body::Request(request) => {
                 w.u8(REQUEST);

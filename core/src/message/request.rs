@@ -249,16 +249,16 @@ impl RequestKind {
         }
     }
 
-    /// Returns whether no client waits for the request, so that it can be a
-    /// [rider](crate::transport::riders).
-    pub fn may_ride(&self) -> bool {
+    /// Returns whether no client waits for the request, so that it can wait for a later
+    /// [frame](crate::transport::frames).
+    pub fn may_be_deferred(&self) -> bool {
         use ShardRequest::{Delivered, Release};
         matches!(self, RequestKind::Shard { request: Release { .. } | Delivered { .. }, .. })
     }
 
-    /// Returns whether no client waits for the response, so that it can be a rider.
-    pub fn response_may_ride(&self) -> bool {
-        self.may_ride()
+    /// Returns whether no client waits for the response, so that it can wait for a later frame.
+    pub fn response_may_be_deferred(&self) -> bool {
+        self.may_be_deferred()
             || matches!(
                 self,
                 RequestKind::RollBack { .. }
@@ -700,6 +700,9 @@ pub enum ResponseKind {
     SnapshotPosition(SnapshotPosition),
     Done,
     Failed(SqlError),
+    /// A statement has failed after it changed the session's `currval` and `lastval` state, which a
+    /// failure does not undo. Added in format 4.
+    FailedWithSequences(SqlError, SessionSequences),
     /// The request was not executed and may be retried. Carries the presumed leader, if one is
     /// known.
     NotLeader(Option<InstanceId>),
@@ -827,6 +830,12 @@ impl ResponseKind {
             }
             ResponseKind::StillRunning => w.u8(6),
             ResponseKind::NeedsPrepare => w.u8(20),
+            ResponseKind::FailedWithSequences(error, sequences) => {
+                w.require(FormatVersion(4));
+                w.u8(201);
+                error.write(w);
+                sequences.write(w);
+            }
             ResponseKind::MigrationAbandoned => w.u8(77),
             ResponseKind::Draft(status) => {
                 w.u8(40);
@@ -965,6 +974,9 @@ impl ResponseKind {
             5 => ResponseKind::NotLeader(r.option(|r| Ok(InstanceId(r.varint()?)))?),
             6 => ResponseKind::StillRunning,
             20 => ResponseKind::NeedsPrepare,
+            201 if r.format() >= FormatVersion(4) => {
+                ResponseKind::FailedWithSequences(Wire::read(r)?, Wire::read(r)?)
+            }
             77 => ResponseKind::MigrationAbandoned,
             40 => ResponseKind::Draft(Wire::read(r)?),
             7 => ResponseKind::Text(r.string()?),

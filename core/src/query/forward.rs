@@ -3,16 +3,21 @@
 
 use std::cell::RefCell;
 use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
 
+use basalt_base::format::FormatVersion;
 use basalt_base::{GroupId, LogIndex, SqlError, SqlResult, SqlState, limits};
 use basalt_consensus::group::commit_waiters::EntryOutcome;
-use basalt_exec::{CommandTag, Spool};
+use basalt_exec::{CommandTag, RowSink, Spool};
+use basalt_plan::Prepared;
 use basalt_session::{Call, Interrupt, SessionSequences};
 use basalt_shard::txn::receipts::WriteId;
 use basalt_sysviews::virtual_table::SESSION_TABLE_OIDS;
 use basalt_types::{Datum, SqlType, binary_format};
 use bytes::Bytes;
 
+use super::attempt::StatementResult;
 use super::forwarded_rows::Outbox;
 use super::forwarded_session::{ResolvedStatement, resolve, template_of};
 use super::planning::{needs_routine_context, specialize};
@@ -24,10 +29,11 @@ use crate::errors::outcome_unknown;
 use crate::message::stream::Shipment;
 use crate::message::{ForwardedStatement, RequestKind, ResponseKind};
 use crate::rpc::row_codec::ResultWriter;
-use crate::state::InstanceHandle;
+use crate::state::{InstanceHandle, State};
 use crate::transport::streams::{BATCH_BYTES_MAX, Lifetime};
 use crate::txn::follower_read_index::catch_up_with_catalog;
 use crate::txn::read_age::position_report;
+use crate::wait::boxed;
 
 /// Builds the request that forwards a statement to the leader of `group`.
 ///
@@ -209,7 +215,7 @@ async fn run_request(
 ) -> SqlResult<Option<PendingResponse>> {
     // Planning would wait for the catalog as long as for a leader, although another replica can
     // serve a follower's read.
-    if forwarded.follower.is_some() && !catch_up_with_catalog(instance, interrupt).await {
+    if forwarded.follower.is_some() && !boxed(|| catch_up_with_catalog(instance, interrupt)).await {
         return interrupt.check().map(|()| None);
     }
     let ResolvedStatement { context, prepared, params } =
@@ -241,16 +247,17 @@ async fn run_request(
     let executed = {
         let outbox = Outbox::new(instance, forwarded.inbox, &rows);
         let sink = &mut outbox.sink();
-        let running = pin!(async {
-            match forwarded.follower {
-                None => local::run(instance, statement, interrupt, sink).await,
-                Some(snapshot) => {
-                    let running = on_follower::run(instance, statement, snapshot, interrupt, sink);
-                    Box::pin(running).await.map(|result| (result, None))
-                }
+        let attempt = match forwarded.follower {
+            None => try_execute(&mut instance.borrow_mut(), &prepared, statement, interrupt, sink),
+            Some(_) => Poll::Pending,
+        };
+        match attempt {
+            Poll::Ready(result) => Some(result),
+            Poll::Pending => {
+                sink.restart();
+                boxed(|| execute(instance, forwarded, statement, interrupt, &outbox)).await
             }
-        });
-        outbox.deliver_during(running).await.flatten()
+        }
     };
     let Some((result, wait)) = executed else { return Ok(None) };
     // A write that outlasted its term could not be logged, but its sender can retry it.
@@ -279,10 +286,63 @@ async fn run_request(
             if is_repeatable && !context.settings.borrow().overrides().lasts_like(&overrides) {
                 error = SqlError::bucket_not_owned();
             }
-            let response = ResponseKind::Failed(error);
+            let has_format = instance.borrow().replicas.cluster_format() >= FormatVersion(4);
+            let response = match sequences {
+                Some(sequences) if is_repeatable && has_format && error.retry_reason.is_none() => {
+                    ResponseKind::FailedWithSequences(error, sequences.take())
+                }
+                _ => ResponseKind::Failed(error),
+            };
             PendingResponse { response, wait, commits: false, spool: None }
         }
     }))
+}
+
+/// Executes `statement`, whose plan is `prepared`, within the current turn, as its own session would.
+/// Returns `Pending`, without side effects, if it needs more than one time slice or must wait.
+fn try_execute(
+    state: &mut State,
+    prepared: &Arc<Prepared>,
+    statement: Statement<'_>,
+    interrupt: &Interrupt,
+    sink: &mut dyn RowSink,
+) -> Poll<StatementResult> {
+    if interrupt.reason().is_some()
+        || !local::may_start_forwarded(state, statement)
+        || basalt_runtime::buggify!("statement: a forwarded statement takes the general path")
+    {
+        return Poll::Pending;
+    }
+    let Statement { context, params, .. } = statement;
+    // A transaction's coordinator needs the age of the rows, which a lookup does not record.
+    if context.transaction.is_none()
+        && let Some(result) = state.try_point(&Call { prepared, params, context, interrupt }, sink)
+    {
+        return Poll::Ready(result);
+    }
+    local::try_run(state, statement, sink)
+}
+
+/// Executes `statement`, which may wait and may deliver rows to `outbox` before it ends. Returns
+/// `None` if this instance cannot serve it, or if a delivery has failed.
+async fn execute(
+    instance: &InstanceHandle,
+    forwarded: &ForwardedStatement,
+    statement: Statement<'_>,
+    interrupt: &Interrupt,
+    outbox: &Outbox<'_>,
+) -> Option<StatementResult> {
+    let sink = &mut outbox.sink();
+    let running = pin!(async {
+        match forwarded.follower {
+            None => local::run(instance, statement, interrupt, sink).await,
+            Some(snapshot) => {
+                let running = on_follower::run(instance, statement, snapshot, interrupt, sink);
+                Box::pin(running).await.map(|result| (result, None))
+            }
+        }
+    });
+    outbox.deliver_during(running).await.flatten()
 }
 
 /// Fails with SQLSTATE `54000` if a statement of `bytes` bytes, including its parameters, is too

@@ -23,6 +23,7 @@ use std::task::Poll;
 
 use basalt_base::{GroupId, SqlError, SqlResult};
 use basalt_exec::{Flow, RowSink, Spool};
+use basalt_plan::Plan;
 use basalt_session::Interrupt;
 use basalt_types::{Datum, SqlType};
 
@@ -69,6 +70,7 @@ impl<'a> Inbox<'a> {
         };
         let (state, transaction) = (instance.borrow(), statement.context.transaction.as_ref());
         let is_streamed = sink.can_release()
+            && !matches!(statement.prepared.plan, Plan::Point(_))
             && !transaction.is_some_and(|own| own.needs_validation_after(*group));
         let streams = state.rpc.streams.clone();
         let id = is_streamed.then(|| streams.next_id());

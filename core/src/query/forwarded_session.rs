@@ -1,12 +1,12 @@
 //! The description of a statement and its session as a [template](crate::transport::templates), and
 //! their reconstruction on the instance to which the statement is forwarded.
 
-use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_expr::SessionValues;
+use basalt_exec::Budget;
+use basalt_expr::{SessionUse, SessionValues};
 use basalt_parser::SetScope;
 use basalt_plan::{Plan, Prepared};
 use basalt_session::settings::{LoginInfo, Settings};
@@ -16,10 +16,12 @@ use basalt_session::{
 use basalt_types::{Datum, SqlType, binary_format};
 use bytes::Bytes;
 
-use super::planning::prepare_long;
+use super::planning::{needs_routine_context, prepare_long};
 use crate::errors::starting;
 use crate::message::{ForwardedStatement, StatementTemplate};
 use crate::readiness::wait_for_known_catalog;
+use crate::replicas::Replicas;
+use crate::state::memory::budgets::Budgets;
 use crate::state::{InstanceHandle, State};
 use crate::transport::templates::{ResolvedTemplate, SentTemplates};
 use crate::wait::boxed;
@@ -32,7 +34,7 @@ pub fn template_of(
     let SessionValues { session_user, current_user, .. } = &context.values;
     let session_user = (session_user != current_user).then_some(&**session_user);
     let settings = context.settings.borrow();
-    let (changed, result_types) = (settings.changed(), hash_result_types(prepared));
+    let result_types = hash_result_types(prepared);
     let definitions = &prepared.access.relations.definitions;
     let is_match = |known: &StatementTemplate| {
         // Name every field, so that a new one cannot be left out of the comparison.
@@ -54,7 +56,7 @@ pub fn template_of(
             && **sql == *prepared.text
             && *parameter_types == prepared.params
             && **search_path == *context.search_path
-            && *known_settings == changed
+            && settings.has_changes(known_settings)
             && (known_definitions, *known_result_types) == (definitions, result_types)
     };
     if let Some((handle, template)) = sent.find(prepared.query_id, is_match) {
@@ -67,7 +69,7 @@ pub fn template_of(
         sql: prepared.text.to_string(),
         parameter_types: prepared.params.clone(),
         search_path: context.search_path.to_vec(),
-        settings: changed,
+        settings: settings.changed(),
         is_hot_standby: settings.is_hot_standby(),
         definitions: definitions.clone(),
         result_types,
@@ -84,7 +86,7 @@ fn hash_result_types(prepared: &Prepared) -> u32 {
 
 /// A forwarded statement that is ready to execute.
 pub struct ResolvedStatement {
-    pub context: SessionContext,
+    pub context: Rc<SessionContext>,
     pub prepared: Arc<Prepared>,
     pub params: Vec<Datum>,
 }
@@ -104,20 +106,38 @@ pub async fn resolve(
     let template = forwarded.template.as_deref();
     let template = template.ok_or_else(|| SqlError::internal("the statement has no template"))?;
     let params = decode_parameters(&template.parameter_types, &forwarded.parameters)?;
-    let renewed = wait_for_known_catalog(instance, interrupt).await;
+    let is_behind = instance.borrow().replicas.is_catalog_behind();
+    let renewed = if is_behind {
+        boxed(|| wait_for_known_catalog(instance, interrupt)).await
+    } else {
+        Ok(())
+    };
     interrupt.check()?;
     // Report a retryable error, because a leader with a stale catalog will soon transfer
     // leadership.
     renewed.map_err(|_| SqlError::table_changed())?;
+    let known = remembered(&mut instance.borrow_mut(), forwarded, template);
+    let (context, prepared) = match known {
+        Some(known) => known,
+        None => boxed(|| plan(instance, forwarded, template, interrupt)).await?,
+    };
+    Ok(ResolvedStatement { context, prepared, params })
+}
+
+/// Builds the session of `forwarded` from its `template` and plans it, and remembers both. Has the
+/// errors of [`resolve`].
+async fn plan(
+    instance: &InstanceHandle,
+    forwarded: &ForwardedStatement,
+    template: &StatementTemplate,
+    interrupt: &Interrupt,
+) -> SqlResult<(Rc<SessionContext>, Arc<Prepared>)> {
     let (resolved, context) = {
-        let state = &mut *instance.borrow_mut();
-        if let Some((resolved, prepared)) = remembered(state, forwarded) {
-            state.env.collector.metrics.plan_cache_hits += 1;
-            let context = session_context(state, forwarded, template, resolved)?;
-            return Ok(ResolvedStatement { context, prepared, params });
-        }
-        let resolved = resolve_session(state, template)?;
-        (resolved.clone(), session_context(state, forwarded, template, resolved)?)
+        let state = &*instance.borrow();
+        let (resolved, budgets) = (resolve_session(state, template)?, &state.memory.budgets);
+        let mut context = new_session(template, &resolved, budgets.instance.clone());
+        enter_execution(&state.replicas, budgets, &mut context, forwarded)?;
+        (resolved, context)
     };
     let (sql, types) = (&template.sql, &template.parameter_types);
     let attempt = instance.borrow_mut().prepare_in_turn(&context, sql, types);
@@ -131,7 +151,7 @@ pub async fn resolve(
     {
         *place = Some(ResolvedTemplate { plan: Arc::downgrade(&prepared), ..resolved });
     }
-    Ok(ResolvedStatement { context, prepared, params })
+    Ok((Rc::new(context), prepared))
 }
 
 /// Decodes the binary `values` of parameters that have these `types`. `None` is NULL.
@@ -147,14 +167,40 @@ pub fn decode_parameters(types: &[SqlType], values: &[Option<Bytes>]) -> SqlResu
 fn remembered(
     state: &mut State,
     forwarded: &ForwardedStatement,
-) -> Option<(ResolvedTemplate, Arc<Prepared>)> {
+    template: &StatementTemplate,
+) -> Option<(Rc<SessionContext>, Arc<Prepared>)> {
+    let State { env, replicas, rpc, memory, .. } = state;
     // Planning also checks whether the statement may run during a restore.
-    let ring =
-        &state.replicas.ring.as_ref().filter(|ring| ring.state.slots.restore.is_none())?.state;
-    let resolved = state.rpc.received_templates.resolved(forwarded)?.as_ref()?;
+    let ring = &replicas.ring.as_ref().filter(|ring| ring.state.slots.restore.is_none())?.state;
+    let resolved = rpc.received_templates.resolved(forwarded)?.as_mut()?;
     let plan =
         resolved.plan.upgrade().filter(|_| resolved.catalog_version == ring.catalog.version)?;
-    Some((resolved.clone(), plan))
+    env.collector.metrics.plan_cache_hits += 1;
+    // A follower's session remembers its read index, which another session must not use.
+    let is_reusable = forwarded.follower.is_none() && keeps_session(&plan);
+    let idle = resolved.guest.take().filter(|guest| {
+        is_reusable
+            && Rc::strong_count(guest) == 1
+            && guest.settings.borrow().version() == resolved.settings.version()
+            && !basalt_runtime::buggify!("statement: a guest session is evicted")
+    });
+    let mut context = idle.unwrap_or_else(|| {
+        Rc::new(new_session(template, resolved, memory.budgets.instance.clone()))
+    });
+    let guest = Rc::get_mut(&mut context).expect("no other execution uses the session");
+    enter_execution(replicas, &memory.budgets, guest, forwarded).ok()?;
+    resolved.guest = is_reusable.then(|| context.clone());
+    Some((context, plan))
+}
+
+/// Returns whether an execution of `prepared` changes no part of its session other than those that
+/// [`enter_execution`] replaces, so that the next execution can use the same session.
+fn keeps_session(prepared: &Prepared) -> bool {
+    let effects = &prepared.access.effects;
+    effects.session_use != Some(SessionUse::Changes)
+        && !effects.notifies
+        && !effects.reads_channels
+        && !needs_routine_context(prepared)
 }
 
 fn resolve_session(state: &State, template: &StatementTemplate) -> SqlResult<ResolvedTemplate> {
@@ -194,37 +240,45 @@ fn resolve_session(state: &State, template: &StatementTemplate) -> SqlResult<Res
         search_path: template.search_path.as_slice().into(),
         settings,
         plan: Weak::new(),
+        guest: None,
     })
 }
 
-fn session_context(
-    state: &State,
-    forwarded: &ForwardedStatement,
+/// Returns a session for `template`, which is charged to `memory` until [`enter_execution`].
+fn new_session(
     template: &StatementTemplate,
-    resolved: ResolvedTemplate,
-) -> SqlResult<SessionContext> {
-    let catalog = &state.replicas.ring.as_ref().ok_or_else(starting)?.state.catalog;
-    let (pid, session_user) = (forwarded.backend_pid, &resolved.values.session_user);
-    let memory = state.memory.budgets.guest(catalog, pid, template.user, session_user);
-    let transaction =
-        |progress| Rc::new(Transaction::from_progress(state.replicas.own_group(), progress));
-    Ok(SessionContext {
-        memory,
-        user: template.user,
+    resolved: &ResolvedTemplate,
+    memory: Rc<Budget>,
+) -> SessionContext {
+    let (values, settings) = (resolved.values.clone(), resolved.settings.clone());
+    SessionContext {
         superuser: resolved.is_superuser,
         database: template.database,
-        values: SessionValues { backend_pid: forwarded.backend_pid, ..resolved.values },
-        search_path: resolved.search_path,
-        settings: Rc::new(RefCell::new(resolved.settings)),
-        objects: Rc::default(),
-        sequences: Rc::new(RefCell::new(forwarded.sequences.clone().unwrap_or_default())),
-        channels: Rc::new(Channels::remote(forwarded.channels.clone())),
-        reads: Rc::default(),
-        routines: Rc::default(),
+        search_path: resolved.search_path.clone(),
         is_remote: true,
-        statement_time: forwarded.statement_time,
-        transaction: forwarded.transaction.map(transaction),
-    })
+        ..SessionContext::detached(template.user, values, settings, memory)
+    }
+}
+
+/// Gives `context` the parts of the sender's session that differ between executions.
+fn enter_execution(
+    replicas: &Replicas,
+    budgets: &Budgets,
+    context: &mut SessionContext,
+    forwarded: &ForwardedStatement,
+) -> SqlResult<()> {
+    let catalog = &replicas.ring.as_ref().ok_or_else(starting)?.state.catalog;
+    let pid = forwarded.backend_pid;
+    context.memory = budgets.guest(catalog, pid, context.user, &context.values.session_user);
+    context.values.backend_pid = pid;
+    context.sequences.replace(forwarded.sequences.clone().unwrap_or_default());
+    if !forwarded.channels.is_empty() {
+        context.channels = Rc::new(Channels::remote(forwarded.channels.clone()));
+    }
+    context.statement_time = forwarded.statement_time;
+    let transaction = |progress| Transaction::from_progress(replicas.own_group(), progress);
+    context.transaction = forwarded.transaction.map(transaction).map(Rc::new);
+    Ok(())
 }
 
 /// Returns the plan that was `planned` for `template`, if it agrees with the sender's.

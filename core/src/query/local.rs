@@ -92,6 +92,15 @@ pub fn try_run(
     end_in_turn(state, attempt, advanced)
 }
 
+/// Returns whether [`run`] would begin an attempt at once for `statement`, which another instance has
+/// routed here.
+pub fn may_start_forwarded(state: &State, statement: Statement<'_>) -> bool {
+    state.may_start_now(statement)
+        && !must_wait_for_catalog(&state.replicas, statement.prepared)
+        && !must_take_global_snapshot(&state.replicas, &statement)
+        && check_definitions(&state.replicas, statement.prepared, statement.context).is_ok()
+}
+
 /// Returns whether `statement` is expected to wait or to outlast a time slice, so that the work of
 /// [`try_attempt`] would be lost.
 #[inline(always)]

@@ -16,6 +16,7 @@ use basalt_shard::transactions::transaction_lost;
 use crate::message::{Body, RequestKind, ResponseKind, ShardRequest};
 use crate::phase::Phase;
 use crate::state::{InstanceHandle, State};
+use crate::transport::frames::Urgency;
 use crate::transport::pending_requests::RpcOutcome;
 use crate::transport::relay_state::Interest;
 use crate::wait::{self, RETRY_DELAY, pause_for, pause_for_leader, with_timeout};
@@ -32,13 +33,14 @@ const FOLLOWER_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// Sends a request to the leader of `group`, following redirects and retrying whenever the request
 /// was definitely not executed. Returns [`RpcOutcome::NotExecuted`] if `deadline` passes or the
 /// instance stops first.
-pub async fn call_leader(
+pub fn call_leader(
     instance: &InstanceHandle,
     group: GroupId,
     kind: RequestKind,
     deadline: Mono,
-) -> RpcOutcome {
-    call_leader_tracking(instance, group, kind, deadline, &Cell::new(false)).await
+) -> impl Future<Output = RpcOutcome> {
+    // An `async` wrapper would hold one more copy of the request.
+    call_leader_tracking(instance, group, kind, deadline, None)
 }
 
 /// Sends a request to the leader of `group`, following redirects and retrying until `deadline`
@@ -49,8 +51,13 @@ pub async fn call_leader_tracking(
     group: GroupId,
     kind: RequestKind,
     deadline: Mono,
-    sent: &Cell<bool>,
+    sent: Option<&Cell<bool>>,
 ) -> RpcOutcome {
+    let mark_sent = |is_sent| {
+        if let Some(sent) = sent {
+            sent.set(is_sent);
+        }
+    };
     let mut hint = None;
     let mut retry = RETRY_DELAY;
     loop {
@@ -65,7 +72,7 @@ pub async fn call_leader_tracking(
             (leader, leader == Some(state.env.instance_id()))
         };
         if let Some(leader) = leader {
-            sent.set(true);
+            mark_sent(true);
             let outcome = if is_local {
                 let handler = instance.borrow().handler;
                 RpcOutcome::Response(handler(instance, kind.clone()).await)
@@ -82,7 +89,7 @@ pub async fn call_leader_tracking(
                 RpcOutcome::NotExecuted => {}
                 decided => return decided,
             }
-            sent.set(false);
+            mark_sent(false);
         }
         match hint {
             Some(_) => pause_for(instance, retry).await,
@@ -94,13 +101,13 @@ pub async fn call_leader_tracking(
 /// Sends a transaction or bucket migration request to the leader of the replica set `group`.
 /// Follows redirects, and retries until `deadline` whenever the request was definitely not
 /// executed.
-pub async fn call_shard(
+pub fn call_shard(
     instance: &InstanceHandle,
     group: GroupId,
     kind: ShardRequest,
     deadline: Mono,
-) -> RpcOutcome {
-    call_leader(instance, group, RequestKind::Shard { group, request: kind }, deadline).await
+) -> impl Future<Output = RpcOutcome> {
+    call_leader(instance, group, RequestKind::Shard { group, request: kind }, deadline)
 }
 
 /// Converts an unsuccessful outcome into an error: the remote error if there is one, and otherwise
@@ -288,11 +295,19 @@ fn start_request(
     if let Some(complete) = state.rpc.sent_templates.abbreviate(to, &mut request.kind) {
         state.rpc.requests.keep_complete(id, complete);
     }
-    if request.kind.may_ride() {
-        state.rpc.riders.push(address, Body::Request(request), state.env.now.mono);
+    let urgency = if request.kind.may_be_deferred() {
+        Urgency::Deferred
     } else {
-        state.rpc.send_to(&mut state.env, &state.replicas, to, Lane::Fast, Body::Request(request));
-    }
+        state.rpc.reachability.watch(to, Interest::Active, state.env.now.mono);
+        Urgency::EndOfTurn
+    };
+    state.rpc.add_to_frame(
+        &mut state.env,
+        &state.replicas,
+        address,
+        Body::Request(request),
+        urgency,
+    );
     Some((RequestGuard { instance, to, id }, completion))
 }
 

@@ -232,6 +232,17 @@ pub async fn read_result(
     if rows.rest.is_none() {
         return decode_rows(rows.first.clone(), types, sink);
     }
+    wait::boxed(|| read_stream(instance, rows, types, interrupt, sink)).await
+}
+
+/// Like [`read_result`], for rows of which some must be fetched.
+async fn read_stream(
+    instance: &InstanceHandle,
+    rows: &Shipment,
+    types: &[SqlType],
+    interrupt: &Interrupt,
+    sink: &mut dyn RowSink,
+) -> SqlResult<()> {
     basalt_runtime::sometimes!("statement: forwarded result is streamed");
     let mut blocks = StreamReader::new(instance, vec![rows.clone()]);
     let mut next = async || {

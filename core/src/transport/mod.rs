@@ -1,19 +1,20 @@
 //! The exchange of [messages](crate::message) with peers, without any waiting.
 //!
 //! The host delivers each message on a best-effort basis, so it may be lost, delayed or duplicated.
-//! `send` batches outgoing messages and tracks links. If the link between two instances is down, a
-//! third can `relay` their messages. [`pending_requests`] retransmits requests and detects
-//! duplicates. A forwarded statement names its text and settings by a handle ([`templates`]).
+//! `send` batches outgoing messages, requests and responses into [`frames`], and tracks links. If
+//! the link between two instances is down, a third can `relay` their messages.
+//! [`pending_requests`] retransmits requests and detects duplicates. A forwarded statement names
+//! its text and settings by a handle ([`templates`]).
 //!
 //! Tasks use all of this through [`rpc`](crate::rpc).
 
 pub mod address_book;
+pub mod frames;
 pub mod inflight_requests;
 mod leader_hints;
 pub mod pending_requests;
 mod relay;
 pub mod relay_state;
-pub mod riders;
 mod send;
 pub mod state;
 pub mod streams;

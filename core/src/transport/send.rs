@@ -1,10 +1,11 @@
 //! Sending messages to peers, and tracking their addresses and links.
 
-use basalt_base::{CatalogVersion, GroupId, InstanceId};
+use basalt_base::{GroupId, InstanceId};
 use basalt_cluster::topology::InstanceState;
 use basalt_consensus::raft;
 use basalt_runtime::{Completion, Effect, Lane, Mono, PeerAddr};
 
+use super::frames::{FRAME_BYTES_MAX, Frame, Urgency};
 use super::relay_state::Interest;
 use super::state::{RaftBatch, RpcState};
 use crate::env::Env;
@@ -43,16 +44,13 @@ impl RpcState {
         }
     }
 
-    /// Expires overdue requests, and sends the retransmissions, boot ID requests, riders and
-    /// keepalives that are due.
+    /// Expires overdue requests, and sends the retransmissions, boot ID requests and keepalives
+    /// that are due.
     pub fn advance(&mut self, env: &mut Env, replicas: &Replicas) {
         let now = env.now.mono;
         self.requests.expire(now);
         for (to, request) in self.requests.due_resends(now) {
             self.send_to(env, replicas, to, Lane::Fast, Body::Request(request));
-        }
-        while let Some((to, body)) = self.riders.take_due(now) {
-            self.send(env, replicas, to, Lane::Fast, body);
         }
         for (caller, id) in self.inflight.due_keepalives(now) {
             let keepalive = Response { id, kind: ResponseKind::StillRunning };
@@ -63,10 +61,11 @@ impl RpcState {
     /// Returns the time at which [`RpcState::advance`] must be called next.
     #[inline]
     pub fn next_wake(&self) -> Mono {
-        self.requests.next_wake().min(self.inflight.next_wake()).min(self.riders.next_wake())
+        self.requests.next_wake().min(self.inflight.next_wake()).min(self.frames.next_wake())
     }
 
-    /// Sends `body` to the peer at `to`, with the riders that are waiting for that peer.
+    /// Sends `body` to the peer at `to`. A request or response on the fast lane leaves with the
+    /// peer's [frame](super::frames).
     pub fn send(
         &mut self,
         env: &mut Env,
@@ -75,11 +74,57 @@ impl RpcState {
         lane: Lane,
         body: Body,
     ) {
-        let catalog =
-            if body.is_rpc() { replicas.known_catalog_version() } else { CatalogVersion(0) };
-        let takes_riders = lane == Lane::Fast && body.is_rpc();
-        let riders = if takes_riders { self.riders.take(&to) } else { Vec::new() };
-        let msg = Msg { cluster: env.cluster_tag(), catalog, body, riders };
+        if lane == Lane::Fast && body.is_rpc() {
+            return self.add_to_frame(env, replicas, to, body, Urgency::EndOfTurn);
+        }
+        if matches!(body, Body::CancelRequest { .. }) {
+            // A cancellation that overtook its request would find nothing to stop.
+            self.flush_frame(env, replicas, &to);
+        }
+        env.collector.record_bytes(&body);
+        let msg = Msg::new(env.cluster_tag(), body);
+        self.transmit(env, replicas, to, lane, msg);
+    }
+
+    /// Adds `body`, a request or a response, to the [frame](super::frames) for the peer at `to`.
+    pub fn add_to_frame(
+        &mut self,
+        env: &mut Env,
+        replicas: &Replicas,
+        to: PeerAddr,
+        body: Body,
+        urgency: Urgency,
+    ) {
+        // An item that is not measured may be large, so it ends its frame.
+        let bytes = env.collector.record_bytes(&body).unwrap_or(FRAME_BYTES_MAX);
+        if self.frames.push(&to, body, bytes, urgency, env.now.mono) {
+            self.flush_frame(env, replicas, &to);
+        }
+    }
+
+    /// Sends the frames that are due. It must be called at the end of each turn.
+    pub fn flush_frames(&mut self, env: &mut Env, replicas: &Replicas) {
+        while let Some((to, frame)) = self.frames.take_due(env.now.mono) {
+            self.send_frame(env, replicas, to, frame);
+        }
+    }
+
+    fn flush_frame(&mut self, env: &mut Env, replicas: &Replicas, to: &PeerAddr) {
+        if let Some(frame) = self.frames.take(to) {
+            self.send_frame(env, replicas, to.clone(), frame);
+        }
+    }
+
+    fn send_frame(&self, env: &mut Env, replicas: &Replicas, to: PeerAddr, frame: Frame) {
+        let msg = Msg { riders: frame.earlier, ..Msg::new(env.cluster_tag(), frame.last) };
+        self.transmit(env, replicas, to, Lane::Fast, msg);
+    }
+
+    /// Hands `msg` to the host.
+    fn transmit(&self, env: &mut Env, replicas: &Replicas, to: PeerAddr, lane: Lane, mut msg: Msg) {
+        if msg.body.is_rpc() {
+            msg.catalog = replicas.known_catalog_version();
+        }
         env.collector.record_message(&msg);
         let effect = self.route_message(env, to, lane, msg);
         env.effects.push(effect);

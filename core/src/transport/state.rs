@@ -9,10 +9,10 @@ use basalt_runtime::{Mono, PeerAddr, Resolver};
 use basalt_session::horizon::Horizon;
 
 use super::address_book::AddressBook;
+use super::frames::Frames;
 use super::inflight_requests::InflightRequests;
 use super::pending_requests::{PendingRequests, RequestDedup};
 use super::relay_state::Reachability;
-use super::riders::Riders;
 use super::streams::Streams;
 use super::templates::{ReceivedTemplates, SentTemplates};
 use crate::message::BootId;
@@ -37,7 +37,7 @@ pub struct RpcState {
     pub log_positions: BTreeMap<GroupId, (Term, LogIndex)>,
     /// The positions that the leaders of other replica sets have last reported.
     pub horizon: Horizon,
-    pub riders: Riders,
+    pub(super) frames: Frames,
     /// The Raft messages produced in this turn, batched by recipient.
     pub(super) raft_batches: Vec<RaftBatch>,
     /// The tasks waiting for a group to have a known leader.
@@ -74,7 +74,7 @@ impl RpcState {
             log_positions: BTreeMap::new(),
             horizon: Horizon::default(),
             raft_batches: Vec::new(),
-            riders: Riders::default(),
+            frames: Frames::default(),
             waiting_for_leader: Vec::new(),
             broken_links: BTreeSet::new(),
             reconnect_deadlines: BTreeMap::new(),

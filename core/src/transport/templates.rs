@@ -15,12 +15,14 @@
 //! keeps its ID, so it is still [executed at most once](super::pending_requests).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
 use std::sync::{Arc, Weak};
 
 use basalt_base::{CatalogVersion, InstanceId};
 use basalt_expr::SessionValues;
 use basalt_plan::Prepared;
 use basalt_runtime::PeerAddr;
+use basalt_session::SessionContext;
 use basalt_session::settings::Settings;
 
 use crate::message::request::{ForwardedStatement, RequestKind, StatementTemplate};
@@ -149,7 +151,6 @@ struct ReceivedTemplate {
 }
 
 /// The session and the plan that a template has in one version of the catalog.
-#[derive(Clone)]
 pub struct ResolvedTemplate {
     pub catalog_version: CatalogVersion,
     pub is_superuser: bool,
@@ -158,6 +159,9 @@ pub struct ResolvedTemplate {
     pub settings: Settings,
     /// The plan, for as long as the plan cache keeps it.
     pub plan: Weak<Prepared>,
+    /// The *guest session* of the latest execution, if that cannot have changed it. The next
+    /// execution uses it again once it is idle.
+    pub guest: Option<Rc<SessionContext>>,
 }
 
 impl ReceivedTemplates {

@@ -131,3 +131,49 @@ fn custom_setting_is_empty_after_a_failed_statement() {
         ));
     }
 }
+
+#[test]
+fn sessions_that_share_a_guest_see_only_their_own_state() {
+    let mut world = super::distributed::replica_sets(2);
+    let id = super::distributed::one_account_per_set(&world, 2)[1];
+    let (first, second) = (ConnId(1), ConnId(2));
+    world.connect(0, second);
+    let from = format!("from account where id = {id}");
+    let set = |value| format!("select set_config('app.x', '{value}', false) {from}");
+    let mut pids = Vec::new();
+    for conn in [first, second, first, second] {
+        world.expect(0, conn, &[("select '<' || pg_backend_pid() || '>'", "<")]);
+        let (reply, _) = world.response(0, conn).unwrap();
+        let pid = &reply[reply.rfind('<').unwrap()..=reply.rfind('>').unwrap()];
+        world.expect(0, conn, &[(&format!("select '<' || pg_backend_pid() || '>' {from}"), pid)]);
+        pids.push(pid.to_owned());
+    }
+    assert_ne!(pids[0], pids[1]);
+    let show = format!("select '<' || coalesce(current_setting('app.x', true), '') || '>' {from}");
+    for _ in 0..3 {
+        world.expect(0, second, &[(&show, "<>")]);
+        world.expect(0, first, &[(&set("set"), "SELECT 1"), (&show, "<set>")]);
+    }
+}
+
+#[test]
+fn the_statements_of_one_turn_share_a_message_to_their_leader() {
+    let mut world = super::distributed::replica_sets(2);
+    let id = super::distributed::one_account_per_set(&world, 2)[1];
+    let sql = format!("select '<' || balance || '>' from account where id = {id}");
+    let conns = Vec::from_iter((10..30).map(ConnId));
+    conns.iter().for_each(|conn| world.begin_login(0, *conn));
+    world.run(Duration::from_secs(1));
+    world.expect(0, conns[0], &[(&sql, "<100>")]);
+    let sent = |world: &World| {
+        [0, 1].map(|at| world.state(at, |s| s.env.collector.metrics.routing.request_messages))
+    };
+    let before = sent(&world);
+    let bytes = Bytes::from(super::transaction_budgets::simple_query(&sql));
+    let queries = conns.iter().map(|&conn| Event::Bytes { conn, bytes: bytes.clone() });
+    world.nodes[0].output.clear();
+    world.push(0, 0, NodeInput::Events(queries.collect()));
+    world.run(Duration::from_millis(3));
+    assert!(conns.iter().all(|conn| world.received(0, *conn, "<100>")));
+    assert_eq!(sent(&world), before.map(|count| count + 1));
+}

@@ -1,0 +1,88 @@
+//! Frames: the requests and responses for one peer, which travel in one message.
+//!
+//! A message costs far more than one more item in it: it is routed, counted and framed, and it wakes
+//! a thread. Each peer therefore gets one message at the end of a turn. An item for which no client
+//! waits, such as the request to forget an ended transaction, even waits for the frame of a later
+//! turn. The items of a frame are handled in the order in which they were sent.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::time::Duration;
+
+use basalt_runtime::{Mono, PeerAddr};
+
+use crate::message::Body;
+
+/// The longest that a [deferred](Urgency::Deferred) item waits for a frame.
+const DELAY_MAX: Duration = Duration::from_millis(5);
+/// The number of items, and their size in bytes, at which a frame is sent at once.
+pub const FRAME_ITEMS_MAX: usize = 256;
+pub const FRAME_BYTES_MAX: usize = 32 << 10;
+
+/// The time by which an item is sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Urgency {
+    EndOfTurn,
+    /// With the next frame for the peer, or after a few milliseconds.
+    Deferred,
+}
+
+/// The unsent items for one peer.
+#[derive(Debug)]
+pub struct Frame {
+    /// The items before `last`, oldest first.
+    pub earlier: Vec<Body>,
+    pub last: Body,
+    bytes: usize,
+    due: Mono,
+}
+
+/// The unsent frames, by peer.
+#[derive(Debug, Default)]
+pub struct Frames {
+    waiting: BTreeMap<PeerAddr, Frame>,
+}
+
+impl Frames {
+    /// Adds `body`, a request or a response of `bytes` bytes, to the frame for `to`. Returns whether
+    /// that frame is now full, in which case the caller must [take](Frames::take) and send it.
+    pub fn push(
+        &mut self,
+        to: &PeerAddr,
+        body: Body,
+        bytes: usize,
+        urgency: Urgency,
+        now: Mono,
+    ) -> bool {
+        assert!(body.is_rpc(), "a frame has only requests and responses");
+        let due = if urgency == Urgency::Deferred { now + DELAY_MAX } else { now };
+        let frame = match self.waiting.entry(to.clone()) {
+            Entry::Vacant(entry) => {
+                entry.insert(Frame { earlier: Vec::new(), last: body, bytes, due })
+            }
+            Entry::Occupied(entry) => {
+                let frame = entry.into_mut();
+                frame.earlier.push(std::mem::replace(&mut frame.last, body));
+                (frame.bytes, frame.due) = (frame.bytes + bytes, frame.due.min(due));
+                frame
+            }
+        };
+        frame.earlier.len() + 1 >= FRAME_ITEMS_MAX || frame.bytes >= FRAME_BYTES_MAX
+    }
+
+    /// Removes and returns the frame for `to`, if there is one.
+    pub fn take(&mut self, to: &PeerAddr) -> Option<Frame> {
+        self.waiting.remove(to)
+    }
+
+    /// Removes and returns a frame that is due at `now`, with its peer.
+    pub fn take_due(&mut self, now: Mono) -> Option<(PeerAddr, Frame)> {
+        let (to, _) = self.waiting.iter().find(|(_, frame)| frame.due <= now)?;
+        self.waiting.remove_entry(&to.clone())
+    }
+
+    /// Returns the earliest time at which a frame is due.
+    pub fn next_wake(&self) -> Mono {
+        self.waiting.values().map(|frame| frame.due).min().unwrap_or(Mono::NEVER)
+    }
+}
