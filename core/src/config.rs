@@ -65,6 +65,9 @@ impl Config {
     }
 }
 
+/// The number of an instance's [connections](Limits::connections) that only superusers may use.
+pub const SUPERUSER_RESERVED_CONNECTIONS: usize = 3;
+
 /// The resource limits of an instance.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -83,7 +83,7 @@ pub struct Config {
     pub access_rules: Option<watch::Receiver<String>>,
 }
 
-/// The addresses that a reactor's listeners are bound to.
+/// The addresses that a reactor's listeners are bound to, and its limit on clients.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BoundAddresses {
     pub listen: String,
@@ -91,6 +91,8 @@ pub struct BoundAddresses {
     pub pg: Option<String>,
     pub http: Option<String>,
     pub admin: Option<String>,
+    /// The number of PostgreSQL connections for which the reactor has file descriptors.
+    pub connections_max: usize,
 }
 
 /// An error starting a reactor.
@@ -185,6 +187,7 @@ impl<P: Platform> Listeners<P> {
             pg: address(&self.pg),
             http: address(&self.http),
             admin: address(&self.admin),
+            connections_max: config.connections_max,
         }
     }
 

@@ -71,7 +71,9 @@ impl Process {
             let make = move |bound: &BoundAddresses, seed| {
                 let _ = send_bound.send(bound.clone());
                 let plugins = ServerLoader::new(options.share_dir, &options.data_dir);
-                let config = with_bound_ports(options.instance, bound);
+                let mut config = with_bound_ports(options.instance, bound);
+                // The reserved connections must be among those that the reactor accepts.
+                config.limits.connections = bound.connections_max;
                 let audit = audit.map(|file| file.for_instance(config.address.clone()));
                 new_instance(config, seed, recording, plugins, audit)
             };

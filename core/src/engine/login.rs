@@ -6,6 +6,7 @@ use basalt_catalog::databases::{self, DatabaseDef};
 use basalt_session::{Interrupt, Notice, SessionDatabase};
 use basalt_types::privilege::RoleAttribute;
 
+use crate::config::{Limits, SUPERUSER_RESERVED_CONNECTIONS};
 use crate::errors::starting;
 use crate::monitor::activity::collect_from_all;
 use crate::query::planning::refresh_catalog;
@@ -119,8 +120,9 @@ fn find_database<'a>(
 /// connection limits count the sessions on all instances that respond.
 ///
 /// # Errors
-/// `28000` without `LOGIN`. Unless the role is a superuser, also `53200` if the instance is out of
-/// memory, `53300` above a connection limit, and `42501` without `CONNECT`.
+/// `28000` without `LOGIN`. Unless the role is a superuser, also `57P03` if only reserved
+/// connections remain, `53200` if the instance is out of memory, `53300` above the connection limit
+/// of the role or database, and `42501` without `CONNECT`.
 pub async fn admit(instance: &InstanceHandle, user: UserId, database: DatabaseId) -> SqlResult<()> {
     let ring = instance.borrow().replicas.ring.as_ref().ok_or_else(starting)?.in_database(database);
     let (catalog, def) = (&ring.catalog, ring.catalog.database()?);
@@ -134,10 +136,11 @@ pub async fn admit(instance: &InstanceHandle, user: UserId, database: DatabaseId
     }
     let admitted = {
         let state = &*instance.borrow();
-        state.memory.admit_session(&state.env, &state.replicas)
+        check_reserved_connections(state.clients.session_count(), &state.env.config.limits)
+            .and_then(|()| state.memory.admit_session(&state.env, &state.replicas))
     };
-    if admitted.is_err() {
-        tracing::warn!(role = name, "connection rejected: out of memory");
+    if let Err(error) = &admitted {
+        tracing::warn!(role = name, reason = error.message, "connection rejected");
         instance.borrow_mut().env.collector.metrics.connections_refused += 1;
         return admitted;
     }
@@ -154,6 +157,17 @@ pub async fn admit(instance: &InstanceHandle, user: UserId, database: DatabaseId
     }
     let of_database = sessions.iter().filter(|session| session.database == database);
     check_limit(of_database.count(), def.connection_limit, "database", &def.name)
+}
+
+/// Fails with `57P03` if `sessions`, which includes the new one, leaves fewer connections than are
+/// reserved for superusers.
+fn check_reserved_connections(sessions: usize, limits: &Limits) -> SqlResult<()> {
+    if sessions + SUPERUSER_RESERVED_CONNECTIONS <= limits.connections {
+        return Ok(());
+    }
+    // PostgreSQL reports 53300, but multi-host clients fail over to the next host only on 57P03.
+    let message = "remaining connection slots are reserved for superuser connections";
+    Err(SqlError::new(SqlState::CannotConnectNow, message))
 }
 
 /// Fails with `53300` if the role or database `name` has more `sessions` than its `limit`. A

@@ -88,6 +88,11 @@ impl Clients {
         self.open.len()
     }
 
+    /// Returns the number of sessions whose clients have authenticated.
+    pub fn session_count(&self) -> usize {
+        self.sessions.as_ref().map_or(0, |sessions| sessions.count())
+    }
+
     /// Closes each session as soon as it has responded to its pending requests.
     pub fn wind_down(&self) {
         for handle in self.open.values() {

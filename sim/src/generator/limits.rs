@@ -87,7 +87,8 @@ pub(super) fn fit_to_clients(plan: &mut Plan, rng: &mut Rng) {
     if plan.has(Feature::FewConnections) {
         // Any two instances can accept all clients, so a rejected client can connect elsewhere.
         let all: u64 = plan.clients.iter().map(|client| 1 + u64::from(client.followers)).sum();
-        plan.limits.insert(Limit::Connections, rng.range(all / 2 + 2, all + 2));
+        let reserved = basalt_core::config::SUPERUSER_RESERVED_CONNECTIONS as u64;
+        plan.limits.insert(Limit::Connections, rng.range(all / 2 + 2, all + 2) + reserved);
     }
 }
 

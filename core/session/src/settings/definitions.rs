@@ -411,6 +411,12 @@ static COMMON_SETTINGS: &[Setting] = &[
         "Backslashes in plain strings are ordinary.",
     ),
     row("statement_timeout", "0", MILLISECONDS, "Maximum duration of a statement."),
+    row(
+        "superuser_reserved_connections",
+        "3",
+        SettingKind::Locked("cannot be changed without restarting the server"),
+        "Connections per instance that only superusers may use.",
+    ),
     row("synchronize_seqscans", "on", SettingKind::Bool, "Not used by scans."),
     row(
         "synchronous_commit",

@@ -241,7 +241,6 @@ pub static INERT_SETTINGS: &[Setting] = &[
     row("ssl_passphrase_command_supports_reload", "", CONFIG_FILE_ONLY),
     row("ssl_prefer_server_ciphers", "on", CONFIG_FILE_ONLY),
     row("stats_fetch_consistency", "cache", SettingKind::Enum(&["none", "cache", "snapshot"])),
-    row("superuser_reserved_connections", "3", RESTART),
     row("synchronous_standby_names", "", CONFIG_FILE_ONLY),
     row("syslog_facility", "local0", CONFIG_FILE_ONLY),
     row("syslog_ident", "postgres", CONFIG_FILE_ONLY),
