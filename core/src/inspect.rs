@@ -20,6 +20,7 @@ use crate::message::{Body, DescribeFormat, RequestKind, ResponseKind};
 use crate::monitor::activity;
 use crate::phase::Phase;
 use crate::rpc::client;
+use crate::state::membership::discovery::unreachable_leader;
 use crate::state::{InstanceHandle, State};
 use crate::transport::pending_requests::RpcOutcome;
 
@@ -148,7 +149,7 @@ impl State {
     }
 
     /// Returns whether this instance is ready for clients: it is running, has caught up with the
-    /// ring and its replica set, and knows the leaders of the ring and of the data.
+    /// ring and its replica set, reaches their leaders, and knows the leader of the data.
     pub fn is_ready(&self) -> bool {
         self.env.phase == Phase::Running
             && self.replicas.caught_up
@@ -156,6 +157,7 @@ impl State {
             && (self.replicas.replica_caught_up || self.is_shard_leader())
             && self.replicas.leader_of(GroupId::RING).is_some()
             && self.replicas.leader_of(self.replicas.data_group()).is_some()
+            && unreachable_leader(&self.replicas, &self.rpc).is_none()
             && self.replicas.ring.as_ref().is_some_and(|r| r.state.cluster.is_some())
     }
 
@@ -171,7 +173,7 @@ impl State {
             Phase::ShuttingDown | Phase::Damaged | Phase::Stopped => "this instance to stop",
             Phase::Running => {
                 match self.membership.diagnose_leaderless(&self.env, &self.replicas, &self.rpc) {
-                    Some(waiting) => return Some(waiting.to_string()),
+                    Some(diagnosis) => return Some(diagnosis),
                     None if self.replicas.leader_of(self.replicas.data_group()).is_none() => {
                         "a leader of the replica set that holds the rows"
                     }

@@ -150,12 +150,20 @@ impl Reachability {
     /// A peer that only watches this instance is not a suspect, because its probes end without
     /// notice. The search for a relay would then create more such peers, and never end.
     pub fn suspects(&self) -> BTreeSet<InstanceId> {
-        let is_suspect = |(id, peer): &(&InstanceId, &Peer)| {
+        self.peers.keys().copied().filter(|id| self.is_suspect(*id)).collect()
+    }
+
+    fn is_suspect(&self, id: InstanceId) -> bool {
+        let is_watched = |peer: &Peer| {
             peer.active_at.is_some()
                 && self.now.since(peer.since) > self.period * BROKEN_HALF_PERIODS / 2
-                && self.working(**id).is_none()
         };
-        self.peers.iter().filter(is_suspect).map(|(id, _)| *id).collect()
+        self.peers.get(&id).is_some_and(is_watched) && self.working(id).is_none()
+    }
+
+    /// Returns whether the link to `id` fails in at least one direction, and no relay replaces it.
+    pub fn is_cut_off_from(&self, id: InstanceId) -> bool {
+        self.is_suspect(id) && !self.routes.contains_key(&id)
     }
 
     /// Returns the relay of the suspect `id`, if it has one.

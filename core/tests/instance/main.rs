@@ -69,6 +69,7 @@ mod notifications;
 mod one_round_commit;
 mod online_migration;
 mod online_schema_changes;
+mod operations;
 mod optimizer;
 mod other_dialects;
 mod overload;

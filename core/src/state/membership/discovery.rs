@@ -20,7 +20,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use basalt_base::GroupId;
+use basalt_base::{GroupId, InstanceId};
 use basalt_consensus::group::Group;
 use basalt_runtime::{Lane, PeerAddr};
 
@@ -91,6 +91,14 @@ impl std::fmt::Display for LeaderlessDiagnosis {
     }
 }
 
+/// Returns the leader of the ring or of the local replica set, if this instance cannot exchange
+/// messages with it. A leader's heartbeats keep it known even if no message to it arrives.
+pub fn unreachable_leader(replicas: &Replicas, rpc: &RpcState) -> Option<InstanceId> {
+    let groups = [GroupId::RING, replicas.own_group()];
+    let mut leaders = groups.into_iter().filter_map(|group| replicas.leader_of(group));
+    leaders.find(|leader| rpc.reachability.is_cut_off_from(*leader))
+}
+
 impl MembershipState {
     /// Sends the ring leader's address to the admitted instances that remain outside the ring.
     ///
@@ -124,7 +132,7 @@ impl MembershipState {
         }
     }
 
-    /// Logs a periodic warning while a local Raft group has been leaderless for too long.
+    /// Logs a periodic warning while this instance has lacked a usable leader for too long.
     pub fn warn_if_leaderless(&mut self, env: &Env, replicas: &Replicas, rpc: &RpcState) {
         let now = env.now.mono;
         let Some(diagnosis) = self.diagnose_leaderless(env, replicas, rpc) else {
@@ -140,17 +148,26 @@ impl MembershipState {
         }
     }
 
-    /// Returns a diagnosis if this instance knows no leader of the ring or of its replica set.
+    /// Returns a diagnosis if this instance knows no leader of the ring or of its replica set, or
+    /// cannot reach one that it knows.
     pub fn diagnose_leaderless(
         &self,
         env: &Env,
         replicas: &Replicas,
         rpc: &RpcState,
-    ) -> Option<LeaderlessDiagnosis> {
+    ) -> Option<String> {
         let groups =
             [replicas.ring.as_ref().map(|r| &r.group), replicas.shard.as_ref().map(|s| &s.group)];
-        let group = groups.into_iter().flatten().find(|group| group.leader().is_none())?;
-        Some(self.diagnose_group(env, replicas, rpc, group))
+        if let Some(group) = groups.into_iter().flatten().find(|group| group.leader().is_none()) {
+            return Some(self.diagnose_group(env, replicas, rpc, group).to_string());
+        }
+        let leader =
+            replicas.ring.as_ref()?.state.instances.get(&unreachable_leader(replicas, rpc)?)?;
+        Some(format!(
+            "this instance cannot reach the leader {} at {}, directly or through another instance; \
+             check that both can open connections to each other",
+            leader.name, leader.endpoints.peer
+        ))
     }
 
     fn diagnose_group(
