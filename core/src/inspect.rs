@@ -224,6 +224,7 @@ impl State {
             lock_waiters: self.monitor.wait_events.lock_waiters() as u64,
             errors: sessions.errors,
             failing_subscriptions: self.logical.subscriptions.borrow().failing_count() as u64,
+            stalled_drains: self.current_governor().map_or(0, |of| of.stalled_drains() as u64),
             transactions: self.transactions.count() as u64,
             locked_rows: self.transactions.locks.count() as u64,
             rows_examined: self.replicas.shard.as_ref().map_or(0, |shard| shard.load.examined()),

@@ -378,12 +378,13 @@ impl Instance {
                 let task = shutdown::expel(shared.clone(), from, request, uuid, force);
                 state.env.spawner.spawn(task);
             }
-            Body::ExpelReplicaset { request, name } => {
+            Body::ExpelReplicaset { request, name, force } => {
                 state.env.spawner.spawn(shutdown::expel_replicaset(
                     shared.clone(),
                     from,
                     request,
                     name,
+                    force,
                 ));
             }
             Body::Control { request, command } => {

@@ -40,7 +40,7 @@ pub enum Command {
     Expel(ExpelArguments),
     /// Make an instance the leader of its replica set
     Promote(PromoteArguments),
-    /// Set the weight that determines a replica set's share of the buckets
+    /// Set the weight that determines a replica set's share of the buckets, or cancel its drain
     SetWeight(SetWeightArguments),
     /// Recover a cluster after a replica set or the ring (the Raft group for metadata) has
     /// permanently lost its quorum
@@ -352,11 +352,12 @@ pub struct ExpelArguments {
     pub instance_uuid: Option<Uuid>,
     /// Remove this replica set instead of one instance. Its instances must keep running until its
     /// buckets have moved to other replica sets
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["uuid", "instance_uuid", "force"])]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["uuid", "instance_uuid"])]
     pub replicaset: Option<String>,
     #[command(flatten)]
     pub cluster: ClusterArguments,
-    /// Remove the instance even if it is online
+    /// Remove the instance even if it is online, or start a drain even if the other replica sets
+    /// have no room for the rows
     #[arg(long)]
     pub force: bool,
 }

@@ -24,7 +24,7 @@ const VERIFY_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// Runs `basalt expel`, which removes an instance or a replica set.
 pub fn expel(arguments: &ExpelArguments) -> Result<ExitCode> {
     let body = match (arguments.replicaset.clone(), arguments.uuid.or(arguments.instance_uuid)) {
-        (Some(name), _) => Body::ExpelReplicaset { request: 1, name },
+        (Some(name), _) => Body::ExpelReplicaset { request: 1, name, force: arguments.force },
         (None, Some(uuid)) => Body::Expel { request: 1, uuid, force: arguments.force },
         (None, None) => bail!("an instance UUID or --replicaset is required"),
     };

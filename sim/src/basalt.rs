@@ -69,7 +69,7 @@ impl Basalt {
     /// none.
     pub fn replicaset_expulsion(&self) -> Option<Body> {
         let name = self.instance.replicaset_name()?;
-        Some(Body::ExpelReplicaset { request: 1, name })
+        Some(Body::ExpelReplicaset { request: 1, name, force: false })
     }
 
     /// Returns the command for the next step of a recovery from the loss of a quorum.

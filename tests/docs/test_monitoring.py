@@ -39,6 +39,7 @@ ALERTS = {
         "basalt_disk_reserve_bytes": ("100x30", "100x30"),
     },
     "DamagedFiles": {"basalt_snapshots_unreadable_total": ("0x30", "0x10 1x20")},
+    "DrainStalled": {"basalt_drains_stalled": ("0x30", "1x30")},
     "SlowWalSync": {
         'basalt_wal_sync_duration_seconds_bucket{le="0.1"}': ("0+10x30", "0+5x30"),
         'basalt_wal_sync_duration_seconds_bucket{le="1"}': ("0+10x30", "0+10x30"),

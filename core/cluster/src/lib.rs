@@ -51,6 +51,7 @@ pub mod draft;
 pub mod draft_registry;
 pub mod feed_position;
 pub mod governor;
+pub mod health;
 pub mod homes;
 pub mod parameters;
 pub mod password;

@@ -40,6 +40,10 @@ use crate::topology::{
 };
 use crate::{parameters, tiers};
 
+/// The first format in which the ring leader [checks](crate::governor::check_removal) a removal, and
+/// in which a drain can be canceled.
+pub const CHECKED_REMOVAL_FORMAT: FormatVersion = FormatVersion(4);
+
 /// The result of applying a ring entry that was not rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Applied {
@@ -235,6 +239,12 @@ impl RingState {
                 .migration_destinations
                 .values()
                 .any(|(_, destinations)| destinations.contains(&set))
+    }
+
+    /// Returns the number of buckets that the bucket map assigns to a replica set.
+    pub fn bucket_count(&self, set: GroupId) -> u64 {
+        let owned = self.buckets.ranges().iter().filter(|range| range.owner == set);
+        owned.map(|range| u64::from(range.count())).sum()
     }
 
     /// Returns the replica sets that can have changes which a replication slot needs. A replica set
@@ -728,7 +738,7 @@ impl RingState {
         Ok(done_if(true))
     }
 
-    /// Sets the weight of a replica set that is ready and not being drained.
+    /// Sets the weight of a replica set that is ready, which cancels its drain.
     fn set_weight(&mut self, id: GroupId, weight: u32) -> ApplyOutcome {
         const WEIGHT_MAX: u32 = 1_000;
         if !(1..=WEIGHT_MAX).contains(&weight) {
@@ -736,11 +746,22 @@ impl RingState {
             return Err(SqlError::new(SqlState::InvalidParameterValue, message)
                 .with_hint("Use `basalt expel --replicaset` to drain a replica set."));
         }
+        let (format, has_buckets) = (self.format(), self.bucket_count(id) > 0);
         let set = self.replicaset_mut(id)?;
-        if set.state != ReplicasetState::Ready || set.is_leaving() {
+        let reject = |hint: &str| {
             let message = format!("replica set {} is {}", set.name, set.display_state());
-            return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
-                .with_hint("Only a ready replica set has a weight."));
+            Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(hint))
+        };
+        if set.state != ReplicasetState::Ready {
+            return reject("Only a ready replica set has a weight.");
+        }
+        if set.is_leaving() {
+            // After the last bucket, the governor may already be dropping the global tables or
+            // expelling the instances.
+            if !has_buckets {
+                return reject("It has no buckets left, so its removal cannot be canceled.");
+            }
+            format.check_feature(CHECKED_REMOVAL_FORMAT, "canceling a drain")?;
         }
         Ok(done_if(std::mem::replace(&mut set.weight, weight) != weight))
     }

@@ -103,7 +103,7 @@ pub enum RingEntry {
         state: ReplicasetState,
         weight: u32,
     },
-    /// Changes the share of its tier's buckets that a ready replica set gets.
+    /// Changes the share of its tier's buckets that a ready replica set gets, and cancels its drain.
     SetReplicasetWeight {
         id: GroupId,
         weight: u32,

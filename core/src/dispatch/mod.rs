@@ -274,6 +274,13 @@ pub async fn dispatch(
                 false => ResponseKind::Done,
             }
         }
+        RequestKind::CheckRemoval(removal) => {
+            let checked = crate::governor::driver::check_removal(&instance.borrow(), removal);
+            match checked {
+                Some(checked) => checked.map_or_else(ResponseKind::Failed, |()| ResponseKind::Done),
+                None => not_leader(instance, GroupId::RING),
+            }
+        }
         RequestKind::ResetStatements(filter) => {
             let state = &mut *instance.borrow_mut();
             state.monitor.reset_statements(&state.env, filter);

@@ -5,8 +5,8 @@
 //! executes each resulting step as a task. The driver keeps no durable state, because a new leader
 //! receives the same reports.
 
-use basalt_base::{BucketId, GroupId, Term};
-use basalt_cluster::governor::{self, GovernorView, MembershipChange, Step};
+use basalt_base::{BucketId, GroupId, SqlResult, Term};
+use basalt_cluster::governor::{self, GovernorView, MembershipChange, Removal, Step};
 use basalt_cluster::ring_entry::RingEntry;
 use basalt_cluster::topology::InstanceState::{Expelled, Offline};
 use basalt_cluster::topology::{Instance, ReplicasetState};
@@ -64,6 +64,19 @@ pub fn advance(instance: &InstanceHandle) {
     }
 }
 
+/// Checks that an operator's `removal` can finish, and fails like [`governor::check_removal`].
+/// Returns `None` unless this instance is the ring leader.
+pub fn check_removal(state: &State, removal: Removal) -> Option<SqlResult<()>> {
+    let (driver, now) = (state.current_governor()?, state.env.now);
+    let view = GovernorView {
+        now,
+        ring: &state.replicas.ring.as_ref()?.state,
+        instances: driver.instance_facts(now.mono),
+        groups: driver.group_facts(),
+    };
+    Some(governor::check_removal(&view, removal))
+}
+
 /// Returns the governor steps to start now, and marks them as in flight. Returns no steps unless
 /// this instance is the ring leader of `term` and holds its lease.
 fn plan(state: &mut State, term: Term) -> Vec<Step> {
@@ -84,6 +97,7 @@ fn plan(state: &mut State, term: Term) -> Vec<Step> {
         has_full_disk = instances.values().any(|i| i.disk.is_some_and(|disk| disk.available == 0));
         driver.disks_checked_at = now.mono;
         driver.dirty |= has_full_disk;
+        driver.update_drains(now.mono, &ring.state);
     }
     let has_changes = driver.dirty || driver.planned_at != ring.applied || is_balancing_due;
     // A stalled leader plans nothing, but still tracks reachability above.

@@ -37,12 +37,13 @@ fn unknown_name(kind: &str, name: &str) -> SqlError {
 
 async fn set_weight(instance: &InstanceHandle, name: &str, weight: u32) -> SqlResult<String> {
     sync_with_ring(instance).await?;
-    let id = with_ring(instance, |ring| {
-        ring.replicasets.values().find(|set| set.name == name).map(|set| set.id)
+    let found = with_ring(instance, |ring| {
+        ring.replicaset_by_name(name).map(|set| (set.id, set.is_leaving()))
     })?;
-    let id = id.ok_or_else(|| unknown_name("replica set", name))?;
+    let (id, was_leaving) = found.ok_or_else(|| unknown_name("replica set", name))?;
     apply_in_ring(instance, RingEntry::SetReplicasetWeight { id, weight }).await?;
-    Ok(format!("replica set {name} has the weight {weight}"))
+    let canceled = if was_leaving { ", and is no longer being drained" } else { "" };
+    Ok(format!("replica set {name} has the weight {weight}{canceled}"))
 }
 
 async fn promote(instance: &InstanceHandle, name: &str) -> SqlResult<String> {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId, LogIndex};
+use basalt_cluster::health::InstanceHealth;
 use basalt_cluster::topology::InstanceState;
 use basalt_consensus::group::Group;
 use basalt_runtime::{Lane, PeerAddr};
@@ -11,6 +12,7 @@ use basalt_shard::ShardReplica;
 
 use crate::env::Env;
 use crate::message::{Body, GroupReport, Report};
+use crate::monitor::health;
 use crate::phase::Phase;
 use crate::rebalance::migration::handover_timeout;
 use crate::replicas::Replicas;
@@ -124,7 +126,12 @@ impl State {
             self.memory.usage(&self.env, &self.replicas),
             self.disk_space.usage(&self.env, &self.replicas),
         );
-        Report { from: self.env.instance_id(), leaving, memory, disk, groups }
+        let health = if self.replicas.cluster_format() >= InstanceHealth::FORMAT {
+            health::measure(self)
+        } else {
+            InstanceHealth::default()
+        };
+        Report { from: self.env.instance_id(), leaving, memory, disk, groups, health }
     }
 
     fn group_report(&self, group: &Group, applied: LogIndex) -> GroupReport {

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
 use basalt_cluster::RingEntry;
+use basalt_cluster::governor::Removal;
+use basalt_cluster::ring::CHECKED_REMOVAL_FORMAT;
 use basalt_cluster::topology::ReplicasetState;
 use basalt_runtime::{Lane, PeerAddr, StopReason};
 use basalt_shard::ShardReplica;
@@ -109,18 +111,20 @@ pub async fn expel(
 }
 
 /// Handles an operator's request to drain and expel the replica set `name`. Replies to `from`,
-/// under the request ID `request`, once draining has started or has been refused.
+/// under the request ID `request`, once draining has started or has been refused. With `force`, it
+/// starts even if the other replica sets have no room for the rows.
 pub async fn expel_replicaset(
     instance: InstanceHandle,
     from: PeerAddr,
     request: u64,
     name: String,
+    force: bool,
 ) {
-    let outcome = drain(&instance, &name).await;
+    let outcome = drain_replicaset(&instance, &name, force).await;
     instance.borrow_mut().send(from, Lane::Fast, Body::CommandReply { request, outcome });
 }
 
-async fn drain(instance: &InstanceHandle, name: &str) -> SqlResult<String> {
+async fn drain_replicaset(instance: &InstanceHandle, name: &str, force: bool) -> SqlResult<String> {
     let (id, has_ended) = {
         let state = instance.borrow();
         let mut sets = state.replicas.ring.iter().flat_map(|ring| ring.state.replicasets.values());
@@ -133,6 +137,9 @@ async fn drain(instance: &InstanceHandle, name: &str) -> SqlResult<String> {
     };
     if has_ended {
         return Ok(format!("replica set {name} is expelled"));
+    }
+    if !force {
+        check_removal(instance, Removal::Replicaset { id }).await?;
     }
     apply_in_ring(instance, RingEntry::ExpelReplicaset { id }).await?;
     let wait = instance
@@ -152,7 +159,7 @@ async fn expel_instance(
     uuid: uuid::Uuid,
     force: bool,
 ) -> SqlResult<String> {
-    let (entry, name) = {
+    let (id, name) = {
         let state = shared.borrow();
         let known = state.replicas.ring.iter().flat_map(|r| r.state.instances.values());
         let Some(instance) = known.into_iter().find(|i| i.uuid == uuid) else {
@@ -160,11 +167,32 @@ async fn expel_instance(
             return Err(SqlError::new(SqlState::UndefinedObject, message)
                 .with_hint("Query _pico_instance to list the instances."));
         };
-        let entry = RingEntry::Expel { id: instance.id, force, at: state.env.now.wall };
-        (entry, instance.name.clone())
+        (instance.id, instance.name.clone())
     };
-    apply_in_ring(shared, entry).await?;
+    check_removal(shared, Removal::Instance { id, force }).await?;
+    let at = shared.borrow().env.now.wall;
+    apply_in_ring(shared, RingEntry::Expel { id, force, at }).await?;
     Ok(describe_expulsion(&shared.borrow().replicas, uuid, &name))
+}
+
+/// Asks the ring leader whether `removal` can finish. Nothing is checked during an upgrade, because
+/// the leader may not know the request.
+async fn check_removal(instance: &InstanceHandle, removal: Removal) -> SqlResult<()> {
+    if instance.borrow().replicas.cluster_format() < CHECKED_REMOVAL_FORMAT {
+        return Ok(());
+    }
+    let deadline = instance.borrow().env.leader_wait_deadline();
+    let request = RequestKind::CheckRemoval(removal);
+    match client::call_leader(instance, GroupId::RING, request, deadline).await {
+        RpcOutcome::Response(ResponseKind::Done) => Ok(()),
+        RpcOutcome::Response(ResponseKind::Failed(error)) => Err(error),
+        _ => Err(no_ring_leader()),
+    }
+}
+
+fn no_ring_leader() -> SqlError {
+    let message = "the ring has no leader: a majority of its voters is unreachable";
+    SqlError::new(SqlState::CannotConnectNow, message)
 }
 
 /// Proposes `entry` to the ring and waits until this instance has applied it.
@@ -188,10 +216,7 @@ pub async fn apply_in_ring(instance: &InstanceHandle, entry: RingEntry) -> SqlRe
         }
         RpcOutcome::Response(ResponseKind::Failed(error)) => Err(error),
         RpcOutcome::Response(_) | RpcOutcome::Unknown => Err(errors::outcome_unknown()),
-        RpcOutcome::NotExecuted => Err(SqlError::new(
-            SqlState::CannotConnectNow,
-            "the ring has no leader: a majority of its voters is unreachable",
-        )),
+        RpcOutcome::NotExecuted => Err(no_ring_leader()),
     }
 }
 
@@ -206,6 +231,9 @@ fn describe_expulsion(replicas: &Replicas, uuid: uuid::Uuid, name: &str) -> Stri
         }
         Some((ring, instance)) if ring.is_retiring(instance.replicaset) => {
             "is expelled; it stops by itself once no other replica set needs its commit decisions"
+        }
+        Some((_, instance)) if instance.is_online() => {
+            "is being expelled; if it is running, leave it running until it stops by itself"
         }
         _ => "is expelled",
     };

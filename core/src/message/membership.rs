@@ -7,6 +7,7 @@ use basalt_base::{
     CatalogVersion, GroupId, InstanceId, LogIndex, Term, Wire, wire_enum, wire_struct,
 };
 use basalt_cluster::governor::DiskUse;
+use basalt_cluster::health::InstanceHealth;
 use basalt_cluster::tiers::TierDefinitions;
 use basalt_consensus::raft;
 use basalt_runtime::Lane;
@@ -185,6 +186,7 @@ pub struct Report {
     /// The disk use, or `None` if the instance has no cold tables.
     pub disk: Option<DiskUse>,
     pub groups: Vec<GroupReport>,
+    pub health: InstanceHealth,
 }
 
 impl Report {
@@ -210,6 +212,7 @@ impl Report {
             w.bool(g.is_needed);
             w.bool(g.is_degraded);
         });
+        w.field_since(InstanceHealth::FORMAT, &self.health);
     }
 
     pub fn read(r: &mut Reader) -> CodecResult<Report> {
@@ -235,6 +238,7 @@ impl Report {
                     is_degraded: r.bool()?,
                 })
             })?,
+            health: r.field_since(InstanceHealth::FORMAT)?,
         })
     }
 }

@@ -43,6 +43,7 @@ pub use self::verify::{DamagedFile, FileKind, VerifyRequest, VerifyResponse};
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, Wire, format};
+use basalt_cluster::ring::CHECKED_REMOVAL_FORMAT;
 use basalt_consensus::raft;
 use basalt_runtime::{Recorded, Traced};
 use bytes::Bytes;
@@ -97,6 +98,8 @@ pub enum Body {
     ExpelReplicaset {
         request: u64,
         name: String,
+        /// Whether to start even if the other replica sets have no room for the rows.
+        force: bool,
     },
     /// An operator's request to change the weight or the leader of a replica set.
     Control {
@@ -286,10 +289,11 @@ impl Msg {
                 uuid.write(w);
                 w.bool(*force);
             }
-            Body::ExpelReplicaset { request, name } => {
+            Body::ExpelReplicaset { request, name, force } => {
                 w.u8(18);
                 w.varint(*request);
                 name.write(w);
+                w.field_since(CHECKED_REMOVAL_FORMAT, force);
             }
             Body::Control { request, command } => {
                 w.u8(92);
@@ -401,7 +405,11 @@ impl Msg {
             15 => Body::Expelled(InstanceId(r.varint()?)),
             16 => Body::CancelRequest { request: r.varint()? },
             17 => Body::UnknownPeer { cluster: r.option(Reader::string)? },
-            18 => Body::ExpelReplicaset { request: r.varint()?, name: r.string()? },
+            18 => Body::ExpelReplicaset {
+                request: r.varint()?,
+                name: r.string()?,
+                force: r.field_since(CHECKED_REMOVAL_FORMAT)?,
+            },
             tag => return r.unknown_tag(tag),
         };
         let mut msg = Msg::new(cluster, body);

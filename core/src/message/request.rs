@@ -11,6 +11,7 @@ use basalt_base::{
 };
 use basalt_cluster::activity::Activity;
 use basalt_cluster::draft::CommitRequest;
+use basalt_cluster::ring::CHECKED_REMOVAL_FORMAT;
 use basalt_consensus::raft;
 use basalt_session::horizon::ReadReport;
 use basalt_session::{Notification, SessionChanges, SessionSequences};
@@ -193,6 +194,8 @@ pub enum RequestKind {
     Checkpoint,
     /// Fails with `53100` if the recipient's disk is too full for some of its tables to grow.
     CheckDiskSpace,
+    /// Asks the ring leader whether a removal can finish. Fails with `55000` if it cannot.
+    CheckRemoval(basalt_cluster::governor::Removal),
 }
 
 impl RequestKind {
@@ -400,6 +403,11 @@ impl RequestKind {
             }
             RequestKind::Checkpoint => w.u8(154),
             RequestKind::CheckDiskSpace => w.u8(155),
+            RequestKind::CheckRemoval(removal) => {
+                w.require(CHECKED_REMOVAL_FORMAT);
+                w.u8(166);
+                removal.write(w);
+            }
             RequestKind::NotificationsLost => w.u8(30),
             RequestKind::Call { group, statement, arguments } => {
                 w.u8(50);
@@ -483,6 +491,9 @@ impl RequestKind {
             172 => RequestKind::PublishStatistics(Wire::read(r)?),
             154 => RequestKind::Checkpoint,
             155 => RequestKind::CheckDiskSpace,
+            166 if r.format() >= CHECKED_REMOVAL_FORMAT => {
+                RequestKind::CheckRemoval(Wire::read(r)?)
+            }
             30 => RequestKind::NotificationsLost,
             50 => RequestKind::Call {
                 group: Wire::read(r)?,

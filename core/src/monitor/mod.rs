@@ -5,5 +5,6 @@
 //! [`inspect`](crate::inspect) reports an instance's status, health and metrics.
 
 pub mod activity;
+pub mod health;
 pub mod signals;
 pub mod statistics;

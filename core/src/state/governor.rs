@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId, LogIndex, Term};
-use basalt_cluster::governor::DiskUse;
+use basalt_cluster::RingState;
+use basalt_cluster::governor::{DRAIN_STALL_TIME, DiskUse};
 use basalt_cluster::governor::{ObservedGroup, ObservedInstance, RESTART_GRACE, Step};
+use basalt_cluster::health::InstanceHealth;
 use basalt_runtime::Mono;
 use basalt_runtime::memory::MemoryUse;
 
@@ -21,6 +23,8 @@ pub struct GovernorState {
     groups: BTreeMap<GroupId, (Term, ObservedGroup)>,
     /// Recent samples of each group's commit index, for measuring lag.
     commit_samples: BTreeMap<GroupId, CommitSamples>,
+    /// The progress of each leaving replica set that still has buckets.
+    drains: BTreeMap<GroupId, DrainProgress>,
     pub in_flight: Vec<Step>,
     /// Whether the governor must plan again, because the reported cluster state changed, a step
     /// ended or this instance became the ring leader.
@@ -28,10 +32,18 @@ pub struct GovernorState {
     pub planned_at: LogIndex,
     /// When leader balance across failure domains was last checked.
     pub balanced_at: Mono,
-    /// When leaders with full disks were last looked for.
+    /// When leaders with full disks and stalled drains were last looked for.
     pub disks_checked_at: Mono,
     /// The leadership transfers planned by the last balance check.
     pub last_transfers: Vec<Step>,
+}
+
+/// The number of buckets that a leaving replica set has left, and the time since which it has.
+#[derive(Clone, Copy, Debug)]
+struct DrainProgress {
+    buckets: u64,
+    since: Mono,
+    is_stalled: bool,
 }
 
 /// Two samples of a group's commit index. Lag is measured against the older one, because under load
@@ -113,7 +125,7 @@ impl GovernorState {
         if has_grown || available < liveness.disk_low_mark {
             liveness.disk_low_mark = available;
         }
-        liveness.disk = report.disk;
+        (liveness.disk, liveness.health) = (report.disk, report.health);
         // Reachability is recomputed by `update_reachability`.
         liveness.leaving = report.leaving;
         for group in report.groups {
@@ -135,6 +147,34 @@ impl GovernorState {
                 self.dirty |= facts.leader.is_none() && merge_schema_facts(facts, &group);
             }
         }
+    }
+
+    /// Records the progress of the replica sets that are leaving according to `ring`, and logs a
+    /// warning for each whose drain has just stalled.
+    pub fn update_drains(&mut self, now: Mono, ring: &RingState) {
+        let before = std::mem::take(&mut self.drains);
+        for set in ring.replicasets.values().filter(|set| set.is_leaving()) {
+            let buckets = ring.bucket_count(set.id);
+            if buckets == 0 {
+                continue;
+            }
+            let unchanged = before.get(&set.id).filter(|before| before.buckets == buckets);
+            let since = unchanged.map_or(now, |before| before.since);
+            let is_stalled = now.since(since) >= DRAIN_STALL_TIME;
+            if is_stalled && unchanged.is_some_and(|before| !before.is_stalled) {
+                tracing::warn!(
+                    replicaset = set.name,
+                    buckets,
+                    "a drain has stalled: the replica set cannot leave; see `basalt status`"
+                );
+            }
+            self.drains.insert(set.id, DrainProgress { buckets, since, is_stalled });
+        }
+    }
+
+    /// Returns the number of drains that have stalled.
+    pub fn stalled_drains(&self) -> usize {
+        self.drains.values().filter(|drain| drain.is_stalled).count()
     }
 
     /// Returns the number of steps in flight.
@@ -198,6 +238,7 @@ impl GovernorState {
             unchanged_for: now.since(h.since),
             memory: h.memory,
             disk: h.disk,
+            health: h.health,
         };
         self.liveness.iter().map(|(id, liveness)| (*id, facts(liveness))).collect()
     }
@@ -207,11 +248,12 @@ impl GovernorState {
     pub fn group_facts(&self) -> BTreeMap<GroupId, ObservedGroup> {
         let is_reporting =
             |id: &InstanceId| self.liveness.get(id).is_some_and(|liveness| !liveness.silent);
-        let facts = |facts: &ObservedGroup| ObservedGroup {
+        let facts = |id: &GroupId, facts: &ObservedGroup| ObservedGroup {
             leader: facts.leader.filter(is_reporting),
+            is_drain_stalled: self.drains.get(id).is_some_and(|drain| drain.is_stalled),
             ..facts.clone()
         };
-        self.groups.iter().map(|(id, (_, known))| (*id, facts(known))).collect()
+        self.groups.iter().map(|(id, (_, known))| (*id, facts(id, known))).collect()
     }
 }
 
@@ -236,6 +278,7 @@ struct InstanceLiveness {
     disk: Option<DiskUse>,
     /// The least disk space that was available since its growth last caused planning, in bytes.
     disk_low_mark: u64,
+    health: InstanceHealth,
 }
 
 impl InstanceLiveness {
@@ -254,6 +297,7 @@ impl InstanceLiveness {
             memory,
             disk: None,
             disk_low_mark: u64::MAX,
+            health: InstanceHealth::default(),
         }
     }
 }
@@ -284,5 +328,6 @@ fn facts_of(leader: InstanceId, report: &GroupReport, committed: LogIndex) -> Ob
         schema_version: report.schema,
         is_needed: report.is_needed,
         is_degraded: report.is_degraded,
+        is_drain_stalled: false,
     }
 }

@@ -13,7 +13,7 @@ fn control(world: &mut World, command: Control) -> SqlResult<String> {
     ask(world, Body::Control { request: 1, command })
 }
 
-fn ask(world: &mut World, body: Body) -> SqlResult<String> {
+pub(super) fn ask(world: &mut World, body: Body) -> SqlResult<String> {
     let msg = Msg::new(0, body);
     let event = Event::Peer { from: PeerAddr::new("operator"), msg };
     world.push(0, MS, NodeInput::Event(Box::new(event)));
@@ -27,7 +27,7 @@ fn ask(world: &mut World, body: Body) -> SqlResult<String> {
     }
 }
 
-fn set_weight(world: &mut World, replicaset: &str, weight: u32) -> Result<(), SqlState> {
+pub(super) fn set_weight(world: &mut World, replicaset: &str, weight: u32) -> Result<(), SqlState> {
     let command = Control::SetWeight { replicaset: replicaset.into(), weight };
     control(world, command).map(drop).map_err(|error| error.state)
 }
@@ -159,7 +159,7 @@ fn expel_and_status_name_the_slot_that_keeps_a_drained_replica_set() {
     world.connect(0, CONN);
     let slot = "select pg_create_logical_replication_slot('nightly', 'test_decoding')";
     world.expect(0, CONN, &[(slot, "SELECT 1"), ("update account set balance = 1", "UPDATE")]);
-    let expel = Body::ExpelReplicaset { request: 1, name: "default_2".into() };
+    let expel = Body::ExpelReplicaset { request: 1, name: "default_2".into(), force: false };
     let reply = ask(&mut world, expel).unwrap();
     assert!(reply.ends_with("replication slots: nightly"), "{reply}");
     seconds_until(&mut world, |world| !world.state(1, |state| state.replicas.has_buckets()));

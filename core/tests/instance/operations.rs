@@ -1,6 +1,33 @@
 //! Tests of the conditions that an operator must be told of, and of the commands that are refused.
 
+use basalt_base::{SqlResult, SqlState};
+
+use super::controls::{ask, set_weight};
 use super::*;
+
+const CONN: ConnId = ConnId(1);
+
+pub(super) fn status(world: &mut World) -> String {
+    ask(world, Body::Status { request: 1 }).unwrap()
+}
+
+/// Returns the value of the metric `name` on node `at`.
+pub(super) fn metric(world: &mut World, at: usize, name: &str) -> u64 {
+    let metrics = inspect(world, at, basalt_runtime::Inspect::Metrics);
+    let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    value.unwrap().parse().unwrap()
+}
+
+fn expel(world: &mut World, at: usize, force: bool) -> SqlResult<String> {
+    let uuid = world.state(0, |s| {
+        s.replicas.ring.as_ref().unwrap().state.instances[&InstanceId(at as u64 + 1)].uuid
+    });
+    ask(world, Body::Expel { request: 1, uuid, force })
+}
+
+fn expel_second_set(world: &mut World, force: bool) -> SqlResult<String> {
+    ask(world, Body::ExpelReplicaset { request: 1, name: "default_2".into(), force })
+}
 
 /// Returns the response of node `at` to a monitoring request.
 fn inspect(world: &mut World, at: usize, subject: basalt_runtime::Inspect) -> String {
@@ -27,4 +54,103 @@ fn instance_that_cannot_send_is_ready_only_while_it_has_a_relay() {
         let health = health(&mut world, 2);
         assert!(health.contains(expected), "{health}");
     }
+}
+
+/// Returns two replica sets of one instance, each with 8 MB of memory, and the table `t`, which is
+/// created with `clauses` and has `rows` rows of 4 kB.
+fn two_small_sets(clauses: &str, rows: u32) -> World {
+    let mut world = World::new();
+    for _ in 0..2 {
+        world.add_with(|config| {
+            (config.limits.memory, config.limits.buckets) = (8 << 20, 60);
+            config.limits.log_before_snapshot = 128 << 10;
+        });
+        world.run(Duration::from_secs(3));
+    }
+    world.connect(0, CONN);
+    let create = format!("create table t (id int primary key, v text) {clauses}");
+    world.expect(0, CONN, &[(&create, "CREATE TABLE")]);
+    for first in (0..rows).step_by(100) {
+        let insert = format!(
+            "insert into t select {first} + g, repeat('x', 4000) from generate_series(1, 100) g"
+        );
+        world.expect(0, CONN, &[(&insert, "INSERT 0 100")]);
+    }
+    world
+}
+
+#[test]
+fn drain_without_room_is_refused_and_a_forced_one_is_reported_and_canceled() {
+    let mut world = two_small_sets("", 1_900);
+    for refused in [expel_second_set(&mut world, false), expel(&mut world, 1, false)] {
+        let message = refused.unwrap_err().message;
+        assert!(message.contains("of memory, but the other replica sets have room"), "{message}");
+    }
+    expel_second_set(&mut world, true).unwrap();
+    world.run(Duration::from_secs(50));
+    let stalled = status(&mut world);
+    assert!(stalled.contains("the drain of replica set default_2 has stalled"), "{stalled}");
+    assert!(stalled.contains("no other replica set has memory"), "{stalled}");
+    assert_eq!(metric(&mut world, 0, "basalt_drains_stalled"), 1);
+
+    set_weight(&mut world, "default_2", 1).unwrap();
+    world.run(Duration::from_secs(10));
+    assert_eq!(world.state(1, |s| s.replicas.owned_bucket_count()), 30);
+    assert_eq!(metric(&mut world, 0, "basalt_drains_stalled"), 0);
+    world.expect(0, CONN, &[("select 'n=' || count(*) from t", "n=1900")]);
+}
+
+#[test]
+fn global_tables_need_no_room_and_a_finished_drain_cannot_be_canceled() {
+    let mut world = two_small_sets("distributed globally", 1_000);
+    expel_second_set(&mut world, false).unwrap();
+    world.run(Duration::from_secs(5));
+    assert_eq!(set_weight(&mut world, "default_2", 1), Err(SqlState::ObjectNotInPrerequisiteState));
+}
+
+#[test]
+fn voter_that_a_quorum_needs_is_not_expelled() {
+    // With a replication factor of 1, only the ring needs the instance.
+    for factor in [3, 1] {
+        let mut world = World::new();
+        for _ in 0..3 {
+            world.add(factor);
+            world.run(Duration::from_secs(1));
+        }
+        world.kill(2);
+        world.run(Duration::from_secs(2));
+        let error = expel(&mut world, 1, true).unwrap_err();
+        assert!(error.message.ends_with("the ring needs it for its quorum"), "{error}");
+    }
+}
+
+#[test]
+fn replica_is_expelled_only_after_the_dead_one() {
+    let mut world = World::new();
+    for _ in 0..6 {
+        world.add_with(|config| (config.replication_factor, config.limits.buckets) = (3, 60));
+        world.run(Duration::from_millis(700));
+    }
+    world.kill(2);
+    world.run(Duration::from_secs(2));
+    let error = expel(&mut world, 1, true).unwrap_err();
+    assert!(error.message.ends_with("replica set default_1 needs it for its quorum"), "{error}");
+    assert_eq!(error.fields.hint.as_deref(), Some("Restart or expel default_1_3 first."));
+    expel(&mut world, 2, true).unwrap();
+    expel(&mut world, 1, true).unwrap();
+    world.run(Duration::from_secs(3));
+    assert_eq!(world.nodes[1].stopped, Some(StopReason::Expelled));
+}
+
+#[test]
+fn expelled_instance_is_listed_while_it_votes() {
+    let mut world = three_instances();
+    // The ring leader has not noticed the failure yet when it accepts the command.
+    world.kill(2);
+    let reply = expel(&mut world, 1, true).unwrap();
+    assert!(reply.ends_with("leave it running until it stops by itself"), "{reply}");
+    world.run(Duration::from_secs(2));
+    let status = status(&mut world);
+    assert!(status.contains("instance default_1_2 is being expelled, but still votes"), "{status}");
+    assert!(status.contains("default_1_2  Online→Expelled"), "{status}");
 }

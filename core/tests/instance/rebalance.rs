@@ -536,7 +536,7 @@ fn expelled_replica_set_keeps_all_replicas_until_drained() {
     assert!(world.returns(0, A, "create table t (id int primary key)", "CREATE TABLE"));
     assert!(world.returns(0, A, "insert into t select generate_series(1, 500)", "INSERT 0 500"));
     let expel = |world: &mut World, name: &str| {
-        let body = Body::ExpelReplicaset { request: 1, name: name.into() };
+        let body = Body::ExpelReplicaset { request: 1, name: name.into(), force: false };
         let event = Event::Peer { from: PeerAddr::new("operator"), msg: Msg::new(0, body) };
         world.push(0, 0, NodeInput::Event(Box::new(event)));
     };
@@ -619,7 +619,7 @@ fn leaving_destination_keeps_the_global_tables_until_its_handover_ends() {
     world.add(1);
     world.run(Duration::from_secs(5));
     assert!(served_buckets(&world, 0) < 3000 && served_buckets(&world, 1) == 0);
-    let body = Body::ExpelReplicaset { request: 1, name: "default_2".into() };
+    let body = Body::ExpelReplicaset { request: 1, name: "default_2".into(), force: false };
     let event = Event::Peer { from: PeerAddr::new("operator"), msg: Msg::new(0, body) };
     world.push(0, 0, NodeInput::Event(Box::new(event)));
     world.run(Duration::from_secs(15));

@@ -185,6 +185,7 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
         (
             "report",
             Body::Report(Report {
+                health: Default::default(),
                 from: id,
                 leaving: false,
                 memory: MemoryUse { limit: 1 << 30, counted: 1 << 20, held: 3 << 20, resident: 0 },

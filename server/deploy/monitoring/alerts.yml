@@ -97,6 +97,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has found a damaged file"
           description: Check its disk, which may need to be replaced.
+      - alert: BasaltDrainStalled
+        expr: basalt_drains_stalled > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: The removal of a replica set has stalled
+          description: Run basalt status for the cause. basalt set-weight cancels the removal.
 
   - name: basalt-performance
     rules:

@@ -96,6 +96,7 @@ pub fn cluster_alerts(view: &ClusterView<'_>) -> Vec<Alert> {
     }
     let members = ring.instances.values().filter(|instance| instance.is_member());
     members.for_each(|instance| add_instance_alerts(view, instance, &mut alerts));
+    alerts.extend(ring.instances.values().filter_map(|instance| expulsion_alert(view, instance)));
     add_slot_alerts(view, &mut alerts);
     alerts.extend(upgrade_alert(view));
     alerts.sort();
@@ -144,7 +145,7 @@ fn add_slot_alerts(view: &ClusterView<'_>, alerts: &mut Vec<Alert>) {
 }
 
 fn add_replicaset_alerts(view: &ClusterView<'_>, set: &Replicaset, alerts: &mut Vec<Alert>) {
-    let (name, buckets) = (&set.name, view.bucket_count(set.id));
+    let (name, buckets) = (&set.name, view.ring.bucket_count(set.id));
     let facts = view.groups.get(&set.id);
     if buckets > 0 && facts.is_some_and(|facts| facts.leader.is_none()) {
         let text = format!(
@@ -170,6 +171,7 @@ fn add_replicaset_alerts(view: &ClusterView<'_>, set: &Replicaset, alerts: &mut 
         alerts.push(Alert::new(AlertSeverity::Risk, text));
     }
     alerts.extend(witness_alert(view, set));
+    alerts.extend(stalled_drain_alert(view, set));
     let stores_rows = !view.ring.buckets_in_tier_of(set.id).is_empty();
     let could_have_buckets = stores_rows && set.state == ReplicasetState::Ready && set.weight > 0;
     if buckets == 0 && could_have_buckets && !view.ring.may_rebalance(set.id) {
@@ -202,6 +204,48 @@ fn add_replicaset_alerts(view: &ClusterView<'_>, set: &Replicaset, alerts: &mut 
         );
         alerts.push(Alert::new(AlertSeverity::Notice, text));
     }
+}
+
+/// Returns the alert for a leaving replica set whose buckets have stopped moving.
+fn stalled_drain_alert(view: &ClusterView<'_>, set: &Replicaset) -> Option<Alert> {
+    view.groups.get(&set.id).filter(|facts| facts.is_drain_stalled && set.is_leaving())?;
+    let is_full = |other: &Replicaset| {
+        let leader = view.leader(other.id).and_then(|leader| view.instances.get(&leader));
+        leader.is_some_and(|leader| leader.memory.is_nearly_full())
+    };
+    let sets = view.ring.replicasets.values();
+    let mut destinations = sets.filter(|other| other.tier == set.tier && other.weight > 0);
+    let cause = if !view.ring.may_rebalance(set.id) {
+        "rebalancing is disabled"
+    } else if destinations.all(is_full) {
+        "no other replica set has memory for them"
+    } else {
+        "see pg_stat_progress_rebalance and the disk space of the other replica sets"
+    };
+    let (name, buckets) = (&set.name, view.ring.bucket_count(set.id));
+    let text = format!(
+        "the drain of replica set {name} has stalled with {buckets} buckets left: {cause}; \
+         `basalt set-weight {name} 1` cancels it"
+    );
+    Some(Alert::new(AlertSeverity::Risk, text))
+}
+
+/// Returns the alert for an instance that is being expelled, but that still runs and votes.
+fn expulsion_alert(view: &ClusterView<'_>, instance: &Instance) -> Option<Alert> {
+    let votes =
+        |group| matches!(view.role(group, instance.id), Some(GroupRole::Leader | GroupRole::Voter));
+    let is_needed = !instance.is_member()
+        && instance.is_online()
+        && view.instances.get(&instance.id).is_none_or(|facts| facts.reachable)
+        && !view.ring.is_retiring(instance.replicaset)
+        && (votes(GroupId::RING) || votes(instance.replicaset));
+    is_needed.then(|| {
+        let name = &instance.name;
+        let text = format!(
+            "instance {name} is being expelled, but still votes: keep it running until it exits"
+        );
+        Alert::new(AlertSeverity::Risk, text)
+    })
 }
 
 /// Returns the alert for a replica set that depends on its witness, or that lacks one although the

@@ -78,7 +78,7 @@ fn replicaset(view: &ClusterView<'_>, set: &Replicaset) -> Value {
         "leader": view.leader(set.id).map(|id| id.0),
         "arbiter": view.witness(set.id).map(|arbiter| &arbiter.name),
         "is_degraded": view.is_degraded(set.id),
-        "buckets": view.bucket_count(set.id),
+        "buckets": view.ring.bucket_count(set.id),
         "buckets_wanted": view.target_bucket_count(set),
         "schema_version": view.groups.get(&set.id).map(|f| f.schema_version.0),
         "instances": instances.map(|i| instance(view, i)).collect::<Vec<_>>(),

@@ -80,6 +80,9 @@ pub struct Metrics {
     /// schema-qualified.
     pub tables: BTreeMap<String, TableMetrics>,
     pub governor_steps: u64,
+    /// The number of leaving replica sets whose buckets have stopped moving. Only the ring leader
+    /// knows it.
+    pub stalled_drains: u64,
     pub migrations: MigrationMetrics,
     pub feed: FeedMetrics,
     pub failing_subscriptions: u64,
@@ -266,6 +269,12 @@ static UNLABELED_METRICS: [UnlabeledMetric; 43] = [
     gauge("tables", "Tables in this replica set.", |m| m.tables.len() as u64),
 ];
 
+/// The dangerous conditions, all of which are 0 in a healthy cluster.
+static HEALTH_METRICS: &[UnlabeledMetric] =
+    &[gauge("drains_stalled", "Stalled removals of replica sets, on the ring leader.", |m| {
+        m.stalled_drains
+    })];
+
 static FEED_METRICS: [UnlabeledMetric; 6] = [
     gauge("feed_bytes", "Size of the changes kept for replication slots.", |m| m.feed.bytes),
     gauge("replication_slots", "Replication slots in the cluster.", |m| m.feed.slots),
@@ -319,7 +328,8 @@ static COLD_METRICS: [UnlabeledMetric; 12] = [
 /// Renders the metrics page. The output is deterministic.
 pub fn render(metrics: &Metrics) -> String {
     let mut out = String::with_capacity(8 << 10);
-    for metric in UNLABELED_METRICS.iter().chain(&FEED_METRICS).chain(&COLD_METRICS) {
+    let unlabeled = UNLABELED_METRICS.iter().chain(HEALTH_METRICS);
+    for metric in unlabeled.chain(&FEED_METRICS).chain(&COLD_METRICS) {
         header(&mut out, metric.name, metric.help, metric.kind);
         sample(&mut out, metric.name, "", (metric.value)(metrics));
     }

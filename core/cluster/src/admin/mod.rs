@@ -84,12 +84,6 @@ impl ClusterView<'_> {
         let recorded = || self.ring.replicasets.get(&group)?.current_master;
         self.groups.get(&group).map_or_else(recorded, |facts| facts.leader)
     }
-
-    /// Returns the number of buckets that a replica set owns.
-    fn bucket_count(&self, set: GroupId) -> u64 {
-        let owned = self.ring.buckets.ranges().iter().filter(|range| range.owner == set);
-        owned.map(|range| u64::from(range.count())).sum()
-    }
 }
 
 impl ClusterView<'_> {
@@ -100,7 +94,7 @@ impl ClusterView<'_> {
         let sets = self.ring.replicasets.values().filter(|other| other.tier == set.tier);
         let weights: u64 = sets.filter(is_ready).map(|set| u64::from(set.weight)).sum();
         let all = u64::from(self.ring.buckets_in_tier_of(set.id).count());
-        let owned = self.bucket_count(set.id);
+        let owned = self.ring.bucket_count(set.id);
         if weights == 0 || !is_ready(&set) || !self.ring.may_rebalance(set.id) {
             return owned;
         }

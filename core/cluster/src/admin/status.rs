@@ -9,7 +9,7 @@ use super::ClusterView;
 use super::alerts::{self, Alert};
 use super::text_table::Table;
 use crate::activity::Activity;
-use crate::topology::{Instance, Replicaset, ReplicasetState};
+use crate::topology::{Instance, InstanceState, Replicaset, ReplicasetState};
 
 /// The number of instances above which the report omits healthy instances and replica sets.
 const LISTED_INSTANCES_MAX: usize = 48;
@@ -80,7 +80,7 @@ fn alerts_section(alerts: &[Alert]) -> String {
 
 /// Formats a replica set's bucket count, such as `1500`, or `900 → 1000` during rebalancing.
 fn buckets(view: &ClusterView<'_>, set: &Replicaset) -> String {
-    let (current, target) = (view.bucket_count(set.id), view.target_bucket_count(set));
+    let (current, target) = (view.ring.bucket_count(set.id), view.target_bucket_count(set));
     if current == target { current.to_string() } else { format!("{current} → {target}") }
 }
 
@@ -187,8 +187,10 @@ fn instance_table(view: &ClusterView<'_>, is_large: bool) -> Option<String> {
     ]);
     let is_healthy =
         |i: &Instance| i.is_online() && view.instances.get(&i.id).is_none_or(|own| own.reachable);
-    let listed =
-        view.ring.instances.values().filter(|i| i.is_member() && !(is_large && is_healthy(i)));
+    // An instance that is being expelled is listed until its Raft groups have removed it.
+    let present =
+        view.ring.instances.values().filter(|i| i.current.state != InstanceState::Expelled);
+    let listed = present.filter(|i| !(is_large && is_healthy(i)));
     let listed: Vec<&Instance> =
         listed.take(if is_large { ROWS_MAX } else { usize::MAX }).collect();
     listed.iter().for_each(|instance| table.row(instance_row(view, instance)));

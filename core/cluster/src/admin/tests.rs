@@ -42,6 +42,7 @@ fn sample() -> Sample {
         unchanged_for: Duration::from_secs(1),
         memory,
         disk: None,
+        health: Default::default(),
     };
     Sample {
         ring,

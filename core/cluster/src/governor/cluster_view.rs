@@ -7,6 +7,7 @@ use basalt_base::{CatalogVersion, GroupId, InstanceId};
 use basalt_runtime::Now;
 use basalt_runtime::memory::MemoryUse;
 
+use crate::health::InstanceHealth;
 use crate::parameters;
 use crate::ring::RingState;
 use crate::ring_entry::RingEntry;
@@ -30,6 +31,10 @@ pub struct GovernorView<'a> {
 /// and when the ring leader changes.
 pub const RESTART_GRACE: Duration = Duration::from_secs(30);
 
+/// How long a leaving replica set may keep all of its remaining buckets before its drain is reported
+/// as stalled.
+pub const DRAIN_STALL_TIME: Duration = Duration::from_secs(30);
+
 /// The status of an instance, as observed by the ring leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ObservedInstance {
@@ -41,6 +46,7 @@ pub struct ObservedInstance {
     pub memory: MemoryUse,
     /// The most recently reported disk usage, or `None` if the instance has not measured it.
     pub disk: Option<DiskUse>,
+    pub health: InstanceHealth,
 }
 
 /// An instance's use of its disk, in bytes.
@@ -80,11 +86,18 @@ pub struct ObservedGroup {
     pub is_needed: bool,
     /// Whether the replicas alone cannot commit, so that the group depends on its witness.
     pub is_degraded: bool,
+    /// Whether the replica set is leaving, but has given away no bucket for [`DRAIN_STALL_TIME`].
+    pub is_drain_stalled: bool,
 }
 
 impl GovernorView<'_> {
     pub(super) fn is_reachable(&self, id: InstanceId) -> bool {
         self.instances.get(&id.host()).is_some_and(|status| status.reachable)
+    }
+
+    /// Returns whether more than half of `voters` are reachable.
+    pub(super) fn has_quorum(&self, voters: &BTreeSet<InstanceId>) -> bool {
+        voters.iter().filter(|id| self.is_reachable(**id)).count() > voters.len() / 2
     }
 
     /// Returns whether the instance has been unreachable for longer than the auto-offline timeout.

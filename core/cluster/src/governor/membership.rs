@@ -60,13 +60,18 @@ pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
     }
 }
 
-fn ring_members(view: &GovernorView<'_>, status: &ObservedGroup) -> TargetMembership {
+/// Returns the voters that the ring should have, if the instance `without` were no member.
+pub(super) fn ring_voters(
+    view: &GovernorView<'_>,
+    status: &ObservedGroup,
+    without: Option<InstanceId>,
+) -> BTreeSet<InstanceId> {
     let may_vote = |tier: &str| view.ring.tiers.get(tier).is_some_and(|t| t.can_vote);
     let candidates: Vec<VoterCandidate> = view
         .ring
         .instances
         .values()
-        .filter(|i| i.is_member() && may_vote(&i.tier))
+        .filter(|i| i.is_member() && may_vote(&i.tier) && Some(i.id) != without)
         .filter(|i| i.is_online() || status.voters.contains(&i.id))
         .map(|i| VoterCandidate {
             id: i.id,
@@ -75,7 +80,11 @@ fn ring_members(view: &GovernorView<'_>, status: &ObservedGroup) -> TargetMember
             is_voter: status.voters.contains(&i.id),
         })
         .collect();
-    let voters = choose_ring_voters(&candidates);
+    choose_ring_voters(&candidates)
+}
+
+fn ring_members(view: &GovernorView<'_>, status: &ObservedGroup) -> TargetMembership {
+    let voters = ring_voters(view, status, None);
     let stays_in_ring = |i: &&Instance| {
         i.is_member() || must_transfer_leadership(view, i) || is_in_retiring_replicaset(view, i)
     };
@@ -166,10 +175,7 @@ fn can_commit(view: &GovernorView<'_>, status: &ObservedGroup, change: &Membersh
         .filter(|id| !change.remove.contains(id) && !change.demote.contains(id))
         .copied()
         .collect();
-    let majority = |voters: &BTreeSet<InstanceId>| {
-        voters.iter().filter(|id| view.is_reachable(**id)).count() > voters.len() / 2
-    };
-    majority(&status.voters) && majority(&after)
+    view.has_quorum(&status.voters) && view.has_quorum(&after)
 }
 
 /// Chooses a successor for a leader that is about to lose its vote: the reachable, caught-up voter

@@ -29,6 +29,7 @@ mod home_placement;
 mod leader_balancing;
 mod membership;
 mod rebalance;
+mod removal;
 mod state_transitions;
 mod witnesses;
 
@@ -36,11 +37,13 @@ use basalt_base::{GroupId, InstanceId};
 
 use crate::ring_entry::RingEntry;
 pub use cluster_view::{
-    DiskUse, GovernorView, ObservedGroup, ObservedInstance, RESTART_GRACE, auto_offline_timeout,
+    DRAIN_STALL_TIME, DiskUse, GovernorView, ObservedGroup, ObservedInstance, RESTART_GRACE,
+    auto_offline_timeout,
 };
 pub use leader_balancing::{
     FULL_DISK_PERIOD, balance_leaders, balancing_period, replace_full_leaders,
 };
+pub use removal::{Removal, check_removal};
 
 use std::collections::BTreeSet;
 use std::fmt;

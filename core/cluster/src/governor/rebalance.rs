@@ -265,12 +265,12 @@ fn leader_memory(view: &GovernorView<'_>, set: GroupId) -> Option<MemoryUse> {
 }
 
 /// Returns the disk use of each replica of `set` that has reported one.
-fn disks(view: &GovernorView<'_>, set: GroupId) -> impl Iterator<Item = DiskUse> {
+pub(super) fn disks(view: &GovernorView<'_>, set: GroupId) -> impl Iterator<Item = DiskUse> {
     view.ring.members(set).filter_map(|member| view.instances.get(&member.id)?.disk)
 }
 
 /// Returns the disk space, in bytes, that every replica of `set` has for further rows.
-fn available_disk(view: &GovernorView<'_>, set: GroupId) -> u64 {
+pub(super) fn available_disk(view: &GovernorView<'_>, set: GroupId) -> u64 {
     disks(view, set).map(|disk| disk.available).min().unwrap_or(u64::MAX)
 }
 

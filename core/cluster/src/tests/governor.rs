@@ -88,6 +88,7 @@ impl ModelCluster {
                 resident: 0,
             },
             disk: self.disks.get(id).copied(),
+            health: Default::default(),
         };
         GovernorView {
             now: Now::default(),

@@ -41,7 +41,14 @@ fn plans_when_the_restart_grace_period_ends() {
 /// Returns a report from the instance `from`.
 fn report_of(from: u64, groups: Vec<GroupReport>) -> Report {
     let memory = MemoryUse::default();
-    Report { from: InstanceId(from), leaving: false, memory, disk: None, groups }
+    Report {
+        from: InstanceId(from),
+        leaving: false,
+        memory,
+        disk: None,
+        groups,
+        health: Default::default(),
+    }
 }
 
 fn group_report(term: u64, committed: u64) -> GroupReport {

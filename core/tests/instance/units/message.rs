@@ -389,6 +389,7 @@ fn every_body_round_trips() {
         ),
     }));
     round_trip(Body::Report(Report {
+        health: Default::default(),
         from: InstanceId(2),
         leaving: false,
         memory: MemoryUse { limit: 1 << 30, counted: 700, held: 800, resident: 900 },
@@ -501,7 +502,7 @@ fn every_body_round_trips() {
     round_trip(Body::Status { request: 8 });
     round_trip(Body::Expel { request: 9, uuid: Uuid::from_u128(5), force: true });
     round_trip(Body::CommandReply { request: 9, outcome: Ok("i2".into()) });
-    round_trip(Body::ExpelReplicaset { request: 9, name: "default_2".into() });
+    round_trip(Body::ExpelReplicaset { request: 9, name: "default_2".into(), force: false });
     round_trip(Body::Recover { request: 9, plan: Some("0a1b2c3d".into()) });
     let command = basalt_core::Control::Promote { instance: "i2".into() };
     round_trip(Body::Control { request: 9, command });
