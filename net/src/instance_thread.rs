@@ -81,7 +81,7 @@ fn run<M: Machine>(
     let budget = ConnectionBudget::for_process(
         instances,
         config.reactor.connections_max,
-        config.tls.is_some() || config.reactor.shares_pg_port,
+        config.tls.is_some() || config.reactor.shared_ports.is_some(),
     );
     config.reactor.connections_max = budget.clients;
     config.reactor.peer_connections_max = config.reactor.peer_connections_max.min(budget.peers);

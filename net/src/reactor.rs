@@ -38,7 +38,7 @@ use crate::platform::{Disk, Endpoint, Listener, Platform};
 use crate::plugin_network::{self, PluginNetwork};
 use crate::saturation::SaturationDetector;
 use crate::secret::Secrets;
-use crate::shared_port::{Greeting, Handover};
+use crate::shared_port::{Greeting, Handover, SharedPorts};
 use crate::state_machine::Machine;
 use crate::wakeup::Doorbell;
 use crate::{http, inbound};
@@ -53,6 +53,8 @@ const SPIN_INPUTS_MAX: usize = 2;
 const LONE_CLIENT_REQUESTS: u32 = 32;
 /// The factor by which the reactor polls longer for such a client.
 const LONE_CLIENT_SPIN_FACTOR: u32 = 10;
+/// The interval between attempts to take over a shared port.
+const REBIND_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The listen addresses, limits and settings of a reactor.
 #[derive(Clone, Debug)]
@@ -62,8 +64,8 @@ pub struct Config {
     /// The address that peers use to reach this instance. Defaults to the bound address.
     pub advertise: Option<String>,
     pub pg_listen: Option<String>,
-    /// Whether `pg_listen` is the [shared port](crate::shared_port) of the process's instances.
-    pub shares_pg_port: bool,
+    /// The [shared ports](crate::shared_port), or `None` if the process has no other instances.
+    pub shared_ports: Option<SharedPorts>,
     pub http_listen: Option<String>,
     pub http_auth: http::HttpAuth,
     /// The `host:port` of each TCP port for plugins, by `plugin.service`.
@@ -203,7 +205,9 @@ impl<P: Platform> Listeners<P> {
         platform.spawn(inbound::accept(p(), i(), authenticator.clone(), self.peer, peers_max));
         let port = |kind, is_shared| ClientPort { kind, is_shared, handshakes_max: clients_max };
         if let Some(listener) = self.pg {
-            let port = port(ConnKind::Postgres, config.shares_pg_port);
+            let shared = config.shared_ports.as_ref();
+            let port =
+                port(ConnKind::Postgres, shared.is_some_and(|of| of.predecessors.is_empty()));
             platform.spawn(clients::accept(p(), i(), listener, port));
         }
         if let Some(listener) = self.admin {
@@ -229,6 +233,54 @@ async fn listen<P: Platform>(
     })
 }
 
+/// The shared ports that an instance will take over, with the settings for serving them.
+struct PortSuccession {
+    /// The ports, and the predecessors that are still running.
+    ports: SharedPorts,
+    handshakes_max: usize,
+    http_auth: http::HttpAuth,
+}
+
+impl PortSuccession {
+    /// Returns `None` if the instance has no predecessor.
+    fn new(config: &Config) -> Option<PortSuccession> {
+        let ports = config.shared_ports.clone().filter(|ports| !ports.predecessors.is_empty())?;
+        let (handshakes_max, http_auth) = (config.connections_max, config.http_auth);
+        Some(PortSuccession { ports, handshakes_max, http_auth })
+    }
+
+    /// Listens on the ports and serves them until the runtime stops.
+    async fn serve<P: Platform, M: 'static>(self, platform: P, inbox: Rc<Inbox<P, M>>) {
+        let PortSuccession { ports, handshakes_max, http_auth } = self;
+        let port = ClientPort { kind: ConnKind::Postgres, is_shared: true, handshakes_max };
+        let listener = listen_once_free(&platform, ports.pg).await;
+        platform.spawn(clients::accept(platform.clone(), inbox.clone(), listener, port));
+        let listener = listen_once_free(&platform, ports.http).await;
+        http::accept(platform, inbox, listener, http_auth).await;
+    }
+}
+
+/// Listens on `address` as soon as that succeeds. A thread closes its listeners only after the other
+/// instances have learned of its exit.
+async fn listen_once_free<P: Platform>(platform: &P, address: String) -> P::Listener {
+    let (endpoint, began) = (Endpoint::Tcp(address.clone()), platform.now().mono);
+    let mut has_warned = false;
+    loop {
+        match platform.listen(&endpoint).await {
+            Ok(listener) => {
+                tracing::info!(address, "took over the port of an instance that has stopped");
+                return listener;
+            }
+            Err(error) if !has_warned && platform.now().mono.since(began).as_secs() > 0 => {
+                has_warned = true;
+                tracing::warn!(address, %error, "cannot take over a port: retrying");
+            }
+            Err(_) => {}
+        }
+        platform.sleep(REBIND_INTERVAL).await;
+    }
+}
+
 /// The means by which a reactor performs I/O.
 struct ReactorIo<P: Platform, M> {
     platform: P,
@@ -248,6 +300,7 @@ struct Reactor<P: Platform, M: Machine> {
     neighbors: Neighbors<M::Msg>,
     /// The number of sessions that have been assigned to an instance of the process.
     assigned_sessions: usize,
+    succession: Option<PortSuccession>,
     authenticator: Rc<PeerAuthenticator>,
     inspections: BTreeMap<u64, oneshot::Sender<String>>,
     next_inspection: u64,
@@ -287,6 +340,7 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
             links: OutboundLinks::new(platform.clone(), inbox.clone(), authenticator.clone()),
             neighbors,
             assigned_sessions: 0,
+            succession: PortSuccession::new(config),
             authenticator,
             inspections: BTreeMap::new(),
             next_inspection: 1,
@@ -407,7 +461,7 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
         }
         self.inputs = inputs;
         let (events, counters) = (&mut self.events, &self.inbox.counters);
-        let (mut link_down_events, mut handovers) = (Vec::new(), Vec::new());
+        let (mut exited, mut handovers) = (Vec::new(), Vec::new());
         self.neighbors.receive(
             |from, mail| match mail {
                 Mail::Message(msg) => {
@@ -416,9 +470,11 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
                 }
                 Mail::Client(client) => handovers.push(client),
             },
-            |peer| link_down_events.push(Event::LinkDown { peer: peer.clone() }),
+            |peer| exited.push(peer.clone()),
         );
-        events.append(&mut link_down_events);
+        for peer in exited {
+            self.on_neighbor_exit(peer);
+        }
         for client in handovers {
             self.take_over(*client);
         }
@@ -426,6 +482,18 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
         self.spin.last_turn_inputs += self.completions.len();
         let done = self.completions.drain(..);
         self.events.extend(done.map(|(op, result)| Event::DiskDone { op, result }));
+    }
+
+    /// Reports the exit of the instance `peer` of this process, and takes over the shared ports if
+    /// no predecessor is left.
+    fn on_neighbor_exit(&mut self, peer: PeerAddr) {
+        if let Some(succession) = &mut self.succession {
+            succession.ports.predecessors.retain(|predecessor| *predecessor != peer);
+        }
+        if let Some(succession) = self.succession.take_if(|own| own.ports.predecessors.is_empty()) {
+            self.platform.spawn(succession.serve(self.platform.clone(), self.inbox.clone()));
+        }
+        self.events.push(Event::LinkDown { peer });
     }
 
     /// Gives a new client to the instance that should serve it, which is this one unless its

@@ -11,11 +11,25 @@
 //! ```
 //! The client notices nothing. The receiving instance gets the startup message again, and
 //! authenticates the client itself.
+//!
+//! The first instance can be expelled while the process keeps running. The next one then takes over
+//! this port and the first HTTP port, because applications and load balancers know only those.
 
 use std::any::Any;
 
 use basalt_core::pgwire::Startup;
+use basalt_core::runtime::PeerAddr;
 use bytes::Bytes;
+
+/// The ports of a process with several instances that its first running instance serves.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SharedPorts {
+    /// The `host:port` for PostgreSQL clients.
+    pub pg: String,
+    pub http: String,
+    /// The instances that precede this one. If there are none, the ports are its own.
+    pub predecessors: Vec<PeerAddr>,
+}
 
 /// A connection that no thread is polling, in a form that only its
 /// [platform](crate::platform::Platform) understands.

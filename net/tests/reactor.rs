@@ -245,7 +245,7 @@ fn config(data_dir: &Path) -> Config {
         listen: "127.0.0.1:0".to_owned(),
         advertise: None,
         pg_listen: Some("127.0.0.1:0".to_owned()),
-        shares_pg_port: false,
+        shared_ports: None,
         http_listen: Some("127.0.0.1:0".to_owned()),
         http_auth: basalt_net::HttpAuth::None,
         access_rules: None,

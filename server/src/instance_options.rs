@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use basalt_core::base::format::{FormatMismatch, FormatRange};
+use basalt_core::runtime::PeerAddr;
+use basalt_net::shared_port::SharedPorts;
 use basalt_net::{Secrets, reactor};
 use tokio::sync::watch;
 
@@ -113,7 +115,7 @@ fn instance_options(
         // With port 0, the reactor advertises the address that it binds.
         advertise: (address.port != 0).then(|| address.to_string()),
         pg_listen: Some(pg_listen.to_string()),
-        shares_pg_port: several && k == 0,
+        shared_ports: several.then(|| shared_ports(options, k)).transpose()?,
         http_listen: Some(http_listen.to_string()),
         http_auth: options.http_auth,
         plugin_listen: plugin_ports(&options.plugin_listen, k)?,
@@ -153,6 +155,18 @@ fn instance_options(
         record: options.record.clone(),
         reactor,
         instance,
+    })
+}
+
+/// Returns the ports of the first instance, which the instance `k` serves once those before it have
+/// stopped.
+fn shared_ports(options: &ServerOptions, k: usize) -> Result<SharedPorts> {
+    let first = options.advertise.as_ref().unwrap_or(&options.listen);
+    let address = |offset| Ok(PeerAddr::new(first.with_port_offset(offset)?.to_string()));
+    Ok(SharedPorts {
+        pg: options.pg_listen.to_string(),
+        http: options.http_listen.to_string(),
+        predecessors: (0..k).map(address).collect::<Result<_>>()?,
     })
 }
 

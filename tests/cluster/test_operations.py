@@ -1,6 +1,8 @@
 """Tests of an operator's tasks and mistakes that depend on real processes, ports and signals."""
 
 import contextlib
+import os
+import time
 
 import psycopg
 import pytest
@@ -10,6 +12,20 @@ from tests.harness.cluster import PASSWORD, Cluster
 
 def value(db, query):
     return db.execute(query).fetchone()[0]
+
+
+def wait_until(condition, seconds=60):
+    deadline = time.monotonic() + seconds
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.05)
+
+
+def two_cores():
+    cores = sorted(os.sched_getaffinity(0))[:2]
+    if len(cores) < 2:
+        pytest.skip("needs two cores")
+    return cores
 
 
 def test_superuser_connects_when_other_roles_have_used_up_their_connections():
@@ -24,3 +40,26 @@ def test_superuser_connects_when_other_roles_have_used_up_their_connections():
         with psycopg.connect(node.url(), user="admin") as db:
             assert value(db, "SELECT current_user") == "admin"
         assert "reserved for superuser" in str(refusal.value)
+
+
+def test_first_ports_of_a_process_outlive_its_first_instance():
+    cluster = Cluster(1)
+    node = cluster.nodes[0]
+    node.use_cores(two_cores())
+
+    def serves():
+        try:
+            with psycopg.connect(node.url()) as db:
+                # A session's process ID contains the Raft ID of its instance.
+                return value(db, "SELECT pg_backend_pid() >> 18") == 2 and node.health()["ready"]
+        except (psycopg.OperationalError, OSError):
+            return False
+
+    with cluster:
+        cluster.wait_balanced()
+        cluster.command("expel", "--replicaset", "default_1")
+        wait_until(lambda: "an instance was expelled" in node.log.read_text())
+        wait_until(serves, 10)
+        node.stop()
+        node.start()
+        wait_until(serves, 20)

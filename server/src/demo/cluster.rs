@@ -139,7 +139,7 @@ impl Layout {
             listen: listen.to_string(),
             advertise: None,
             pg_listen: Some(pg.to_string()),
-            shares_pg_port: false,
+            shared_ports: None,
             http_listen: Some(http.to_string()),
             http_auth: basalt_net::HttpAuth::Auto,
             access_rules: None,

@@ -133,7 +133,7 @@ pub fn reactor_config(machine: &Machine, connections_max: usize) -> Config {
         listen: machine.peer_address(),
         advertise: None,
         pg_listen: Some(machine.pg_address()),
-        shares_pg_port: false,
+        shared_ports: None,
         http_listen: None,
         http_auth: basalt_net::HttpAuth::Auto,
         access_rules: None,
