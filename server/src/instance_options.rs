@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use basalt_core::base::format::{FormatMismatch, FormatRange};
+use basalt_core::cluster::topology::FailureDomain;
 use basalt_core::runtime::PeerAddr;
 use basalt_net::shared_port::SharedPorts;
 use basalt_net::{Secrets, reactor};
@@ -139,7 +140,7 @@ fn instance_options(
         tiers: options.tiers.clone(),
         replication_factor: options.init_replication_factor,
         parameters: BTreeMap::new(),
-        failure_domain: options.failure_domain.clone(),
+        failure_domain: failure_domain(options),
         formats: supported_formats()?,
         access_rules: None,
         limits,
@@ -156,6 +157,17 @@ fn instance_options(
         reactor,
         instance,
     })
+}
+
+/// Returns the failure domain of the server's instances. Several instances also get a label for
+/// their process, because they fail together wherever it runs.
+fn failure_domain(options: &ServerOptions) -> BTreeMap<String, String> {
+    let mut labels = options.failure_domain.clone();
+    if options.cores.len() > 1 {
+        let first = options.advertise.as_ref().unwrap_or(&options.listen);
+        labels.entry(FailureDomain::PROCESS.to_owned()).or_insert(first.to_string());
+    }
+    labels
 }
 
 /// Returns the ports of the first instance, which the instance `k` serves once those before it have

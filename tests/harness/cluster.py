@@ -83,7 +83,7 @@ class Node:
             "--listen", f"127.0.0.1:{self.port}", "--peer", self.peer,
             "--pg-listen", f"127.0.0.1:{self.pg}", "--http-listen", f"127.0.0.1:{self.http}",
             "--init-replication-factor", str(self.factor),
-            "--failure-domain", json.dumps({"dc": self.domain}),
+            "--failure-domain", json.dumps({"dc": self.domain} if self.domain else {}),
             "--cluster-secret-file", str(self.secret), *self.flags,
         ]  # fmt: skip
         if self.open_files is not None:

@@ -155,6 +155,25 @@ impl fmt::Display for IncarnationState {
 pub struct FailureDomain(pub Arc<BTreeMap<String, String>>);
 
 impl FailureDomain {
+    /// The key by which a server marks the instances that share a process.
+    pub const PROCESS: &str = "PROCESS";
+
+    /// Returns the label of the instance's process, or `None` if it has a process of its own.
+    pub fn process(&self) -> Option<&str> {
+        self.0.get(FailureDomain::PROCESS).map(String::as_str)
+    }
+
+    /// Returns the domain of an instance that had this one, and has restarted with the labels
+    /// `configured`. If the operator has given none, it keeps its location, but not its process.
+    pub fn after_restart(&self, configured: &BTreeMap<String, String>) -> FailureDomain {
+        let mut labels = configured.clone();
+        if labels.keys().all(|key| key == FailureDomain::PROCESS) {
+            let location = self.0.iter().filter(|(key, _)| *key != FailureDomain::PROCESS);
+            labels.extend(location.map(|(key, value)| (key.clone(), value.clone())));
+        }
+        FailureDomain(labels.into())
+    }
+
     /// Returns whether `label` can be a key or a value.
     pub fn is_valid_label(label: &str) -> bool {
         let is_valid = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | ':' | '/');

@@ -113,11 +113,7 @@ pub fn register_if_changed(instance: &InstanceHandle, state: &mut State) {
     let Some(own) = ring.state.instances.get(&state.env.instance_id()) else { return };
     let format_version = state.env.config.formats.newest;
     let version = env!("CARGO_PKG_VERSION");
-    // Without a configured failure domain, keep the recorded one.
-    let failure_domain = match &state.env.config.failure_domain {
-        configured if configured.is_empty() => own.failure_domain.clone(),
-        configured => FailureDomain(configured.clone().into()),
-    };
+    let failure_domain = own.failure_domain.after_restart(&state.env.config.failure_domain);
     let has_new_tiers = match has_new_tiers(&state.env.config, &ring.state, &own.tier) {
         Ok(has_new_tiers) => has_new_tiers,
         Err(reason) => return state.env.stop(StopReason::Rejected(reason)),

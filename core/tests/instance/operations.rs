@@ -154,3 +154,23 @@ fn expelled_instance_is_listed_while_it_votes() {
     assert!(status.contains("instance default_1_2 is being expelled, but still votes"), "{status}");
     assert!(status.contains("default_1_2  Online→Expelled"), "{status}");
 }
+
+#[test]
+fn restarted_instances_keep_their_location_and_report_a_shared_process() {
+    let mut world = three_instances();
+    let mut restart_with = |process: Option<&str>| {
+        for at in 1..3 {
+            let labels = process.map(|process| ("PROCESS".to_owned(), process.to_owned()));
+            world.nodes[at].config.failure_domain = labels.into_iter().collect();
+            world.kill(at);
+            world.start(at);
+            world.run(Duration::from_secs(2));
+        }
+        status(&mut world)
+    };
+    let shared = restart_with(Some("i2:3301"));
+    assert!(shared.contains("default_1 has 2 replicas in the process at i2:3301"), "{shared}");
+    assert!(shared.contains("DC=dc3,PROCESS=i2:3301"), "{shared}");
+    let separate = restart_with(None);
+    assert!(separate.contains("Nothing needs attention") && separate.contains("DC=dc3 "));
+}

@@ -172,6 +172,7 @@ fn add_replicaset_alerts(view: &ClusterView<'_>, set: &Replicaset, alerts: &mut 
     }
     alerts.extend(witness_alert(view, set));
     alerts.extend(stalled_drain_alert(view, set));
+    alerts.extend(shared_process_alert(view, set));
     let stores_rows = !view.ring.buckets_in_tier_of(set.id).is_empty();
     let could_have_buckets = stores_rows && set.state == ReplicasetState::Ready && set.weight > 0;
     if buckets == 0 && could_have_buckets && !view.ring.may_rebalance(set.id) {
@@ -204,6 +205,20 @@ fn add_replicaset_alerts(view: &ClusterView<'_>, set: &Replicaset, alerts: &mut 
         );
         alerts.push(Alert::new(AlertSeverity::Notice, text));
     }
+}
+
+/// Returns the alert for a replica set that has several replicas in one process.
+fn shared_process_alert(view: &ClusterView<'_>, set: &Replicaset) -> Option<Alert> {
+    let processes = || view.ring.members(set.id).filter_map(|i| i.failure_domain.process());
+    let replicas_in = |process: &str| processes().filter(|other| *other == process).count();
+    let process = processes().find(|process| replicas_in(process) > 1)?;
+    let text = format!(
+        "replica set {} has {} replicas in the process at {process}, which fail together: replace \
+         all but one with instances of other processes",
+        set.name,
+        replicas_in(process)
+    );
+    Some(Alert::new(AlertSeverity::Risk, text))
 }
 
 /// Returns the alert for a leaving replica set whose buckets have stopped moving.
