@@ -21,6 +21,7 @@ use crate::advisory::service;
 use crate::backup_service::loader;
 use crate::ddl::{self, decision};
 use crate::errors::{check_ring_change_size, outcome_unknown};
+use crate::membership::resignation;
 use crate::message::feed::FeedRequest;
 use crate::message::{Body, Request, RequestKind, Response, ResponseKind, ShardRequest};
 use crate::monitor::activity::is_large_report;
@@ -401,36 +402,20 @@ fn change_membership(
 
 fn transfer_leadership(instance: &InstanceHandle, group: GroupId, to: InstanceId) -> ResponseKind {
     let state = &mut *instance.borrow_mut();
-    if group == state.replicas.own_group() && must_keep_leadership(state) {
-        // The governor sees from the next report that leadership has not changed, and retries.
-        return ResponseKind::Done;
-    }
     let Some(member) = state.replicas.group_mut(group) else {
         return ResponseKind::NotLeader(None);
     };
     if !member.is_leader() {
         return ResponseKind::NotLeader(member.leader());
     }
-    // A transfer that fails costs this leader its term.
-    if member.transfer_candidates().any(|candidate| candidate.id == to) {
+    // The sender sees from the next report whether leadership has changed, and retries otherwise.
+    if group != GroupId::RING {
+        resignation::start_transfer(instance, state, to);
+    } else if member.transfer_candidates().any(|candidate| candidate.id == to) {
+        // A transfer to any other instance would fail, and cost this leader its term.
         member.transfer_leader(to);
     }
     ResponseKind::Done
-}
-
-/// Returns whether to ignore a leadership transfer, because it would abort long-running work and
-/// this instance is not being expelled.
-fn must_keep_leadership(state: &State) -> bool {
-    let own = state
-        .replicas
-        .ring
-        .as_ref()
-        .and_then(|ring| ring.state.instances.get(&state.env.instance_id()));
-    let has_long_work = state.transactions.has_large_writer(state.env.now.mono)
-        || state.env.scheduler.exclusive_locks() > 0
-        || state.replicas.has_large_commit()
-        || state.transactions.has_schema_locks();
-    has_long_work && own.is_some_and(|own| own.is_member())
 }
 
 /// Returns the ring's commit index, if this instance holds the leader lease.

@@ -1,6 +1,6 @@
 //! Passes each [`ShardRequest`] to the code that handles it on a replica set's leader.
 
-use basalt_base::SqlError;
+use basalt_base::{SqlError, TransactionId};
 use basalt_session::Interrupt;
 
 use crate::feed::source::inherit_feed;
@@ -10,8 +10,22 @@ use crate::rebalance::{destination, migration};
 use crate::state::InstanceHandle;
 use crate::txn::participant::{prepare, record_delivery, report_decision, resolve_outcome};
 use crate::txn::remote_read::{ReadMode, read};
-use crate::txn::{apply, commit, freeze, global_snapshot, one_round};
+use crate::txn::{apply, commit, freeze, global_snapshot, migration_gate, one_round};
 use crate::wait::{boxed, respond_when_committed};
+
+/// Returns the transaction that `request` opens on this leader, unless it is open already.
+fn opened_transaction(request: &ShardRequest) -> Option<TransactionId> {
+    match request {
+        ShardRequest::Read { transaction, .. }
+        | ShardRequest::ReadUnchecked { transaction, .. }
+        | ShardRequest::RunFragment { transaction, .. }
+        | ShardRequest::Apply { transaction, .. }
+        | ShardRequest::BeginGlobalWrites { transaction, .. }
+        | ShardRequest::OpenSnapshot { transaction } => Some(transaction.id),
+        ShardRequest::PinBuckets { transaction } => Some(*transaction),
+        _ => None,
+    }
+}
 
 /// Executes a transaction or bucket migration request on a replica set's leader.
 pub async fn handle_request(
@@ -19,6 +33,14 @@ pub async fn handle_request(
     request: ShardRequest,
     interrupt: &Interrupt,
 ) -> ResponseKind {
+    let opened = opened_transaction(&request);
+    if let Some(id) = opened.filter(|id| instance.borrow().admission().holds_for_successor(*id)) {
+        // The request has had no effect yet, so its sender can repeat it on the next leader.
+        boxed(|| migration_gate::wait_for_successor(instance, id, interrupt)).await;
+        if !instance.borrow().is_shard_leader() {
+            return ResponseKind::NotLeader(None);
+        }
+    }
     let request = match request {
         ShardRequest::Apply { transaction, batch, on_conflict, then } => {
             let applied =

@@ -14,5 +14,6 @@ pub mod join;
 pub mod peer_file_update;
 pub mod recovery;
 pub mod registration;
+pub mod resignation;
 pub mod shutdown;
 pub mod upgrade;

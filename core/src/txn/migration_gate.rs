@@ -1,4 +1,4 @@
-//! The waits that an outbound migration imposes on statements: the
+//! The waits that an outbound migration or a leadership transfer imposes on statements: the
 //! [gate](crate::replicas::leader::drain) for new transactions, and the
 //! [throttle](crate::replicas::leader::throttle) for writers.
 
@@ -11,7 +11,7 @@ use basalt_session::Interrupt;
 use basalt_shard::row_locks::RowWait;
 
 use crate::replicas::handovers::is_handing_over;
-use crate::replicas::leader::migration::Outbound;
+use crate::replicas::leader::drain::Drain;
 use crate::state::{InstanceHandle, State};
 use crate::txn::deadlocks;
 use crate::txn::write_admission::WriteAdmission;
@@ -28,24 +28,32 @@ const PIN_TIMEOUT: Duration = Duration::from_secs(3);
 const HANDOVERS: TransactionId = TransactionId { instance: InstanceId(0), number: 0 };
 
 impl WriteAdmission<'_> {
-    /// Returns the outbound migration if its gate is closed.
+    /// Returns the drain of a leadership transfer or an outbound migration, if its gate is closed.
     #[inline]
-    fn draining_migration(&self) -> Option<&Outbound> {
+    fn closed_drain(&self) -> Option<&Drain> {
+        let leader = self.replicas.current_leader_state()?;
         let is_active = |id| self.transactions.is_active(id);
-        self.replicas
-            .outbound_migration()
-            .filter(|out| out.drain.is_closed(self.env.now.mono, is_active))
+        let is_closed = |drain: &&Drain| drain.is_closed(self.env.now.mono, is_active);
+        let migration = || leader.migration.outbound.as_ref().map(|outbound| &outbound.drain);
+        leader.resignation.as_ref().filter(is_closed).or_else(|| migration().filter(is_closed))
+    }
+
+    /// Returns whether the transaction `id` must wait, and will then start on the next leader.
+    #[inline]
+    pub fn holds_for_successor(&self, id: TransactionId) -> bool {
+        self.replicas.current_leader_state().is_some_and(|leader| leader.resignation.is_some())
+            && self.holds_back(id)
     }
 
     /// Returns whether new transactions and long statements must wait for a handover.
     pub fn is_draining(&self) -> bool {
-        self.draining_migration().is_some()
+        self.closed_drain().is_some()
     }
 
     /// Returns whether the transaction `id` must wait before it pins the buckets.
     #[inline(always)]
     pub fn holds_back_pin(&self, id: TransactionId) -> bool {
-        self.draining_migration().is_some_and(|outbound| !outbound.drain.admits(id))
+        self.closed_drain().is_some_and(|drain| !drain.admits(id))
     }
 
     /// Returns whether the transaction `id` must wait before it starts to use this replica set.
@@ -63,7 +71,7 @@ impl WriteAdmission<'_> {
 
     /// Returns the edges of the waits-for graph from a handover whose gate is closed.
     pub fn handover_wait(&self) -> Option<RowWait> {
-        let blockers = self.draining_migration()?.drain.blockers().to_vec();
+        let blockers = self.closed_drain()?.blockers().to_vec();
         Some(RowWait { transaction: HANDOVERS, number: 0, blockers })
     }
 }
@@ -71,6 +79,17 @@ impl WriteAdmission<'_> {
 /// Waits until the gate is open, which takes a limited time, or until `interrupt` is raised.
 pub async fn wait_for_gate(instance: &InstanceHandle, interrupt: &Interrupt) {
     while instance.borrow().admission().is_draining() && interrupt.reason().is_none() {
+        wait::pause_for(instance, POLL_INTERVAL).await;
+    }
+}
+
+/// Waits while a leadership transfer holds back the transaction `id`, or until `interrupt` is raised.
+pub async fn wait_for_successor(
+    instance: &InstanceHandle,
+    id: TransactionId,
+    interrupt: &Interrupt,
+) {
+    while instance.borrow().admission().holds_for_successor(id) && interrupt.reason().is_none() {
         wait::pause_for(instance, POLL_INTERVAL).await;
     }
 }
@@ -89,8 +108,11 @@ pub async fn admit_lock_holders(instance: &InstanceHandle, term: Term) -> Infall
             let blockers = graph.get(&waiter).into_iter().flatten().copied();
             unvisited.extend(blockers.filter(|blocker| awaited.insert(*blocker)));
         }
-        if let Ok(outbound) = instance.borrow_mut().replicas.outbound_in(term) {
-            outbound.drain.admit(awaited);
+        if let Some(leader) = instance.borrow_mut().replicas.leader_state_in(term) {
+            let migration = leader.migration.outbound.as_mut().map(|outbound| &mut outbound.drain);
+            for drain in migration.into_iter().chain(&mut leader.resignation) {
+                drain.admit(awaited.clone());
+            }
         }
     }
 }

@@ -39,6 +39,7 @@ mod disk_space;
 mod distributed;
 mod distributed_ddl;
 mod distributed_locks;
+mod draining;
 mod drivers;
 mod exported_snapshots;
 mod failover;

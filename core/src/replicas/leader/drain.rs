@@ -13,6 +13,8 @@
 //! ```
 //!
 //! After `governor_handover_timeout`, the older users are no longer awaited, and fail with 40001.
+//!
+//! A leader that is about to transfer its leadership waits in the same way, for all transactions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -10,6 +10,7 @@ use std::rc::{Rc, Weak};
 use basalt_base::{TableId, TransactionId};
 use basalt_runtime::{Mono, Resolver};
 
+use self::drain::Drain;
 use self::migration::MigrationState;
 use crate::message::txn::SnapshotCoverage;
 
@@ -22,6 +23,8 @@ pub struct LeaderState {
     pub freezes: CommitFreezes,
     pub large_commit_lock: LockedTables,
     pub migration: MigrationState,
+    /// The wait for open transactions that precedes a planned end of this term, if one has begun.
+    pub resignation: Option<Drain>,
     /// The number of log entries with rows that a restore has loaded without a transaction.
     pub load_entries: u64,
 }
