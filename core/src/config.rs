@@ -218,6 +218,10 @@ fn uncommitted_max() -> u64 {
     2 * limits::WRITE_BYTES_MAX as u64
 }
 
+fn drain_timeout() -> Duration {
+    Duration::from_millis(2_500)
+}
+
 /// The intervals and timeouts of an instance.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -232,6 +236,9 @@ pub struct Times {
     pub in_doubt_timeout: Duration,
     /// The interval between attempts to join a cluster.
     pub join_retry: Duration,
+    /// How long a stopping instance waits for open transactions.
+    #[serde(default = "drain_timeout")]
+    pub drain_timeout: Duration,
 }
 
 impl Default for Limits {
@@ -317,6 +324,7 @@ impl Default for Times {
             leader_wait_timeout: Duration::from_secs(10),
             in_doubt_timeout: Duration::from_secs(1),
             join_retry: Duration::from_millis(250),
+            drain_timeout: drain_timeout(),
         }
     }
 }

@@ -152,6 +152,7 @@ impl State {
     /// ring and its replica set, reaches their leaders, and knows the leader of the data.
     pub fn is_ready(&self) -> bool {
         self.env.phase == Phase::Running
+            && !self.clients.is_draining
             && self.replicas.caught_up
             && has_registered_release(&self.env, &self.replicas)
             && (self.replicas.replica_caught_up || self.is_shard_leader())
@@ -171,6 +172,7 @@ impl State {
             Phase::Booting => "reading the data directory",
             Phase::Joining => "a cluster to accept this instance",
             Phase::ShuttingDown | Phase::Damaged | Phase::Stopped => "this instance to stop",
+            Phase::Running if self.clients.is_draining => "open transactions, before it stops",
             Phase::Running => {
                 match self.membership.diagnose_leaderless(&self.env, &self.replicas, &self.rpc) {
                     Some(diagnosis) => return Some(diagnosis),

@@ -13,6 +13,7 @@ instance:
   listen: 0.0.0.0:3301
   pg_listen: 0.0.0.0:4327
   http_listen: 0.0.0.0:5327
+  drain_timeout: 30  # If you raise it, also raise TimeoutStopSec in basalt.service.
   data_dir: /var/lib/basalt
   cluster_secret_file: /etc/basalt/cluster.secret
   tls_cert: /etc/basalt/server.pem

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use basalt_core::Times;
 use basalt_core::base::format::{FormatMismatch, FormatRange};
 use basalt_core::cluster::topology::FailureDomain;
 use basalt_core::runtime::PeerAddr;
@@ -144,7 +145,7 @@ fn instance_options(
         formats: supported_formats()?,
         access_rules: None,
         limits,
-        times: basalt_core::Times::production(),
+        times: Times { drain_timeout: options.drain_timeout, ..Times::production() },
     };
     Ok(InstanceOptions {
         number: k,

@@ -23,8 +23,8 @@ use crate::allocator;
 use crate::audit::AuditFile;
 use crate::instance_options::InstanceOptions;
 
-/// Maximum time for the instances to transfer leadership and shut down.
-const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum time for the instances to transfer leadership and shut down, after their drain timeout.
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 static PREPARATION: Once = Once::new();
 static MEMORY: LazyLock<Arc<ProcessMemory>> =
@@ -37,6 +37,8 @@ pub type Outcome = Result<StopReason, StartError>;
 pub struct Process {
     threads: Vec<InstanceThread>,
     running: usize,
+    /// The time in which the instances must stop after a shutdown request.
+    stop_timeout: Duration,
     outcomes: channel::UnboundedReceiver<Outcome>,
     /// The addresses that each instance listens on, in start order.
     pub bound: Vec<BoundAddresses>,
@@ -54,6 +56,8 @@ impl Process {
         PREPARATION.call_once(prepare_process);
         let addresses: Vec<_> =
             all.iter().map(|options| PeerAddr::new(options.address.to_string())).collect();
+        let drain_timeout = all.iter().map(|options| options.instance.times.drain_timeout).max();
+        let stop_timeout = drain_timeout.unwrap_or_default() + STOP_TIMEOUT;
         let (sender, mut outcomes) = channel::unbounded_channel();
         let mut starting = Vec::new();
         for (mut options, neighbors) in all.into_iter().zip(Neighbors::connect(&addresses)) {
@@ -91,7 +95,7 @@ impl Process {
             }
             threads.push(thread);
         }
-        Ok(Process { running: threads.len(), threads, outcomes, bound: all_bound })
+        Ok(Process { running: threads.len(), stop_timeout, threads, outcomes, bound: all_bound })
     }
 
     /// Waits for an instance to stop and returns its outcome, or `None` if no instance is left. An
@@ -131,7 +135,7 @@ impl Process {
     }
 
     /// Shuts down all remaining instances. Fails if one of them reports an error or if they do not
-    /// stop within `STOP_TIMEOUT`.
+    /// stop in time.
     pub async fn stop(mut self) -> Result<()> {
         for thread in &self.threads {
             thread.request_shutdown();
@@ -144,8 +148,8 @@ impl Process {
                 }
             }
         };
-        if tokio::time::timeout(STOP_TIMEOUT, all_stopped).await.is_err() {
-            bail!("instances did not stop within {} s", STOP_TIMEOUT.as_secs());
+        if tokio::time::timeout(self.stop_timeout, all_stopped).await.is_err() {
+            bail!("instances did not stop within {} s", self.stop_timeout.as_secs());
         }
         for thread in self.threads {
             thread.join();

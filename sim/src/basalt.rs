@@ -424,6 +424,7 @@ fn times(identity: &NodeConfig) -> Times {
         join_retry: millis(Limit::JoinRetryMs, default.join_retry),
         leader_wait_timeout: millis(Limit::LeaderWaitMs, default.leader_wait_timeout),
         in_doubt_timeout: millis(Limit::InDoubtMs, default.in_doubt_timeout),
+        drain_timeout: default.drain_timeout,
     }
 }
 

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import signal
 import time
 
 import psycopg
@@ -78,3 +79,24 @@ def test_instances_of_one_process_join_different_replica_sets():
                 f"WHERE address IN ('127.0.0.1:{node.port}', '127.0.0.1:{node.port + 1}')"
             )
             assert replica_sets == "2"
+
+
+def test_open_transaction_can_use_every_instance_of_a_stopping_process():
+    cluster = Cluster(1)
+    node = cluster.nodes[0]
+    node.use_cores(two_cores())
+    with cluster:
+        cluster.wait_balanced()
+        with psycopg.connect(node.url()) as db:
+            db.execute("CREATE TABLE t (id int PRIMARY KEY) DISTRIBUTED BY (id)")
+            db.commit()
+            db.execute("SELECT 1")
+            node.signal(signal.SIGTERM)
+            wait_until(lambda: node.log.read_text().count("shutting down: ") >= 2)
+            db.execute("SELECT pg_sleep(0.5)")
+            db.execute("INSERT INTO t SELECT generate_series(1, 100)")
+            db.commit()
+        assert node.process.wait(5) == 0
+        node.start()
+        node.wait_ready()
+        assert node.value("SELECT count(*) FROM t") == "100"

@@ -146,7 +146,10 @@ impl ClientStream {
                     return None;
                 }
                 Some(_) => return None,
-                None if self.shared.is_winding_down() && !self.request_in_progress => {
+                None if self.shared.is_winding_down()
+                    && !self.request_in_progress
+                    && !self.in_block =>
+                {
                     self.fatal(&InterruptReason::Shutdown.error());
                     return None;
                 }

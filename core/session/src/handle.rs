@@ -145,8 +145,8 @@ impl SessionHandle {
         }
     }
 
-    /// Starts a graceful shutdown. The session finishes its current request, then sends a fatal
-    /// error and closes the connection.
+    /// Starts a graceful shutdown. The session finishes its current request and transaction block,
+    /// then sends a fatal error and closes the connection.
     pub fn wind_down(&self) {
         if !self.shared.winding_down.replace(true) {
             self.shared.wake();
@@ -219,7 +219,7 @@ pub(super) struct SessionShared {
     pub executing: Cell<bool>,
     /// The reason to end the session as soon as the task next runs, if any.
     ending: Cell<Option<InterruptReason>>,
-    /// Whether the session must end once its current request is complete.
+    /// Whether the session must end once its current request and transaction block are complete.
     winding_down: Cell<bool>,
     logged_in: Cell<bool>,
     finished: Cell<bool>,

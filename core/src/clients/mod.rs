@@ -52,7 +52,7 @@ pub fn on_accept(
         reject(shared, state, conn, SqlError::new(SqlState::CannotConnectNow, message));
         return;
     }
-    if state.env.phase == Phase::ShuttingDown {
+    if state.clients.is_draining || state.env.phase == Phase::ShuttingDown {
         let message = "the database system is shutting down";
         reject(shared, state, conn, SqlError::new(SqlState::CannotConnectNow, message));
         return;

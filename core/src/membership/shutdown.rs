@@ -1,5 +1,12 @@
 //! Graceful shutdown of an instance, and permanent removal (expulsion) of instances and replica
 //! sets.
+//!
+//! ```text
+//!   SIGTERM ─► not ready, no new clients ─► each session closes after its transaction
+//!           ─► a leader waits for the transactions of other instances ─► transfer ─► stop
+//! ```
+//! The instance remains an ordinary member until the transfer. If it announced its departure
+//! earlier, the governor would mark it Offline, and leaders would abort its sessions' transactions.
 
 use std::time::Duration;
 
@@ -7,10 +14,12 @@ use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
 use basalt_cluster::RingEntry;
 use basalt_cluster::governor::Removal;
 use basalt_cluster::ring::CHECKED_REMOVAL_FORMAT;
-use basalt_cluster::topology::ReplicasetState;
-use basalt_runtime::{Lane, PeerAddr, StopReason};
+use basalt_cluster::topology::{FailureDomain, Instance, ReplicasetState};
+use basalt_consensus::group::Group;
+use basalt_runtime::{Lane, Mono, PeerAddr, StopReason};
 use basalt_shard::ShardReplica;
 
+use super::resignation;
 use crate::env::Env;
 use crate::errors;
 use crate::message::{Body, RequestKind, ResponseKind};
@@ -18,37 +27,106 @@ use crate::notify;
 use crate::phase::Phase;
 use crate::replicas::Replicas;
 use crate::replicas::ring_replica::RingReplica;
+use crate::rpc::broadcast::broadcast;
 use crate::rpc::client;
-use crate::state::InstanceHandle;
+use crate::state::{InstanceHandle, State};
 use crate::transport::pending_requests::RpcOutcome;
 use crate::wait;
 
-/// How long a stopping instance waits for leadership transfers and running statements.
+/// How long a drained instance waits for leadership transfers and the requests of other instances.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
-/// The time after the start of a shutdown at which running statements are interrupted. The rest of
+/// The time after the drain at which requests stop waiting for the log. The rest of
 /// [`SHUTDOWN_TIMEOUT`] is left for sending their errors.
 const INTERRUPT_AFTER: Duration = Duration::from_millis(2500);
 /// How long an expelled instance waits for its sessions to close.
 const EXPEL_TIMEOUT: Duration = Duration::from_millis(500);
+/// The time in which another instance of the process must list its sessions, unless it has exited.
+const NEIGHBOR_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Shuts down gracefully: transfers leadership, lets statements finish and pending responses go
-/// out, and then stops the instance.
+/// Shuts down gracefully, and then stops the instance.
 pub async fn shut_down(instance: InstanceHandle) {
-    let (began, followers_known_at) = {
+    let deadline = {
         let state = &mut *instance.borrow_mut();
         if state.env.phase != Phase::Running {
-            state.env.stop(StopReason::Shutdown);
+            return state.env.stop(StopReason::Shutdown);
+        }
+        if std::mem::replace(&mut state.clients.is_draining, true) {
             return;
         }
-        state.env.phase = Phase::ShuttingDown;
-        tracing::info!("shutting down: transferring leadership");
+        tracing::info!(sessions = state.clients.count(), "shutting down: draining sessions");
+        state.clients.wind_down();
+        state.env.now.mono + state.env.config.times.drain_timeout
+    };
+    drain_sessions(&instance, deadline).await;
+    let (term, time_left, followers_known_at) = {
+        let state = instance.borrow();
         // A leader resets its followers' activity flags once per election timeout, so allow time
         // for their next responses before treating them as unreachable.
-        let times = &state.env.config.times.group;
+        let (times, now) = (&state.env.config.times.group, state.env.now.mono);
         let ticks = u32::try_from(times.election_ticks + times.heartbeat_ticks);
-        let began = state.env.now.mono;
-        (began, began + times.tick * ticks.unwrap_or(u32::MAX))
+        let followers_known_at = now + times.tick * ticks.unwrap_or(u32::MAX);
+        (state.replicas.leading_term(), deadline.since(now), followers_known_at)
     };
+    if let Ok(term) = term {
+        let is_ready = |state: &State| {
+            let Some(shard) = &state.replicas.shard else { return true };
+            shard.group.successor().is_some()
+                || !has_other_voters(&state.env, &shard.group)
+                || state.env.now.mono >= followers_known_at
+        };
+        resignation::drain_transactions(&instance, term, time_left, is_ready).await;
+    }
+    // An instance that has been expelled or found damaged in the meantime stops by itself.
+    if instance.borrow().env.phase == Phase::Running {
+        leave(&instance, followers_known_at).await;
+    }
+}
+
+/// Waits until the sessions of this process have closed, and terminates those of this instance that
+/// are still open at `deadline`.
+async fn drain_sessions(instance: &InstanceHandle, deadline: Mono) {
+    while instance.borrow().env.now.mono < deadline {
+        let has_sessions = instance.borrow().clients.count() > 0;
+        if !has_sessions && !neighbors_have_sessions(instance).await {
+            return;
+        }
+        wait::pause(instance).await;
+    }
+    let clients = &instance.borrow().clients;
+    if clients.count() > 0 {
+        tracing::warn!(sessions = clients.count(), "the drain has timed out: terminating sessions");
+        clients.shutdown();
+    }
+}
+
+/// Returns whether another instance of this process still has a session. They all stop together, and
+/// its transaction may yet need this instance's rows or vote.
+async fn neighbors_have_sessions(instance: &InstanceHandle) -> bool {
+    let (neighbors, deadline) = {
+        let state = instance.borrow();
+        let process = state.env.config.failure_domain.get(FailureDomain::PROCESS);
+        let (Some(process), Some(ring)) = (process, &state.replicas.ring) else { return false };
+        let is_neighbor = |other: &&Instance| {
+            other.id != state.env.instance_id()
+                && other.is_online()
+                && other.failure_domain.process() == Some(process)
+        };
+        let neighbors = ring.state.instances.values().filter(is_neighbor).map(|other| other.id);
+        (neighbors.collect(), state.env.now.mono + NEIGHBOR_TIMEOUT)
+    };
+    let outcomes = broadcast(instance, &neighbors, &RequestKind::Activity, deadline).await;
+    outcomes.values().any(|outcome| match outcome {
+        RpcOutcome::Response(ResponseKind::Activity(activity)) => !activity.backends.is_empty(),
+        _ => false,
+    })
+}
+
+/// Transfers leadership, lets pending responses go out, and then stops the instance. A follower that
+/// seems inactive may still become a successor until `followers_known_at`.
+async fn leave(instance: &InstanceHandle, followers_known_at: Mono) {
+    tracing::info!("shutting down: transferring leadership");
+    instance.borrow_mut().env.phase = Phase::ShuttingDown;
+    let began = instance.borrow().env.now.mono;
     loop {
         let pause = {
             let state = &mut *instance.borrow_mut();
@@ -58,15 +136,9 @@ pub async fn shut_down(instance: InstanceHandle) {
                 !transfer_all_leadership(&state.env, &mut state.replicas, now < followers_known_at);
             let is_drained = leads_no_group
                 && state.replicas.shard.as_ref().is_none_or(|s| s.uncommitted_index().is_none());
-            if is_drained {
-                // Close sessions last, when every committed write has been or is about to be
-                // acknowledged.
-                state.clients.wind_down();
-            }
             if now >= began + INTERRUPT_AFTER {
                 state.replicas.ring.iter_mut().for_each(RingReplica::stop_waiting);
                 state.replicas.shard.iter_mut().for_each(ShardReplica::stop_waiting);
-                state.clients.shutdown();
             }
             let late = now >= began + SHUTDOWN_TIMEOUT;
             let idle = state.clients.count() == 0 && state.rpc.inflight.is_idle();
@@ -82,7 +154,7 @@ pub async fn shut_down(instance: InstanceHandle) {
         };
         pause.await;
     }
-    notify::withdraw(&instance).await;
+    notify::withdraw(instance).await;
     instance.borrow_mut().env.stop(StopReason::Shutdown);
 }
 
@@ -245,7 +317,6 @@ fn describe_expulsion(replicas: &Replicas, uuid: uuid::Uuid, name: &str) -> Stri
 /// should keep waiting. With `may_respond`, a voter that has not been active recently also counts
 /// as a possible successor.
 fn transfer_all_leadership(env: &Env, replicas: &mut Replicas, may_respond: bool) -> bool {
-    let own_id = env.instance_id();
     let mut leads = false;
     for group in [
         replicas.ring.as_mut().map(|r| &mut r.group),
@@ -254,13 +325,16 @@ fn transfer_all_leadership(env: &Env, replicas: &mut Replicas, may_respond: bool
     .into_iter()
     .flatten()
     {
-        let has_others =
-            group.membership().voters.iter().any(|id| *id != own_id && !id.is_witness());
-        leads |= may_respond && group.is_leader() && has_others;
+        leads |= may_respond && group.is_leader() && has_other_voters(env, group);
         if let Some(successor) = group.successor() {
             leads = true;
             group.transfer_leader(successor);
         }
     }
     leads
+}
+
+/// Returns whether `group` has a voter that could succeed this instance as its leader.
+fn has_other_voters(env: &Env, group: &Group) -> bool {
+    group.membership().voters.iter().any(|id| *id != env.instance_id() && !id.is_witness())
 }

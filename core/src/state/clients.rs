@@ -15,6 +15,8 @@ pub struct Clients {
     pub sessions: Option<Rc<Sessions>>,
     pub open: BTreeMap<ConnId, SessionHandle>,
     pub rejected: BTreeMap<ConnId, RejectedClient>,
+    /// Whether the instance is stopping, so that it accepts no clients and closes idle sessions.
+    pub is_draining: bool,
     /// Whether the task that times out rejected connections is running.
     pub(crate) is_expiring_rejected: bool,
     /// A scratch list of connections with pending output, reused across turns.
@@ -93,7 +95,7 @@ impl Clients {
         self.sessions.as_ref().map_or(0, |sessions| sessions.count())
     }
 
-    /// Closes each session as soon as it has responded to its pending requests.
+    /// Closes each session as soon as it is idle outside a transaction block.
     pub fn wind_down(&self) {
         for handle in self.open.values() {
             handle.wind_down();

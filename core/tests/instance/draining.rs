@@ -2,6 +2,7 @@
 
 use basalt_core::Control;
 
+use super::operations::health;
 use super::upgrades::send_command;
 use super::*;
 
@@ -106,5 +107,73 @@ fn promotion_under_load_fails_no_transaction() {
             load.clients.iter_mut().for_each(|client| client.sent_at = world.now);
         }
         assert!(load.longest_wait < 250 * MS, "{sets} sets: {} ms", load.longest_wait / MS);
+    }
+}
+
+fn stop(world: &mut World, at: usize) {
+    world.push(at, 0, NodeInput::Event(Box::new(Event::Shutdown)));
+}
+
+#[test]
+fn shutdown_of_a_leader_under_load_fails_no_transaction() {
+    for sets in [1, 2] {
+        let mut world = cluster(sets);
+        let mut load = Load::new(&mut world, &[1, 3 * sets - 1]);
+        load.run_until(&mut world, |_| true);
+        assert_eq!(world.leaders(GroupId(1)), [0]);
+        stop(&mut world, 0);
+        load.run_until(&mut world, |world| world.nodes[0].stopped.is_some());
+        assert!(load.longest_wait < 250 * MS, "{sets} sets: {} ms", load.longest_wait / MS);
+    }
+}
+
+#[test]
+fn open_transaction_finishes_while_idle_sessions_are_closed() {
+    let (busy, idle) = (ConnId(1), ConnId(2));
+    // The stopping instance is the client's, the leader, or both.
+    for (stopping, client) in [(1, 1), (0, 1), (0, 0)] {
+        let mut world = cluster(1);
+        world.nodes[stopping]
+            .instance
+            .as_ref()
+            .unwrap()
+            .state()
+            .borrow_mut()
+            .env
+            .config
+            .times
+            .drain_timeout = Duration::from_secs(30);
+        world.connect(client, busy);
+        world.connect(stopping, idle);
+        world.expect(client, busy, &[("begin; update t set n = 1 where id = 1", "UPDATE 1")]);
+        stop(&mut world, stopping);
+        // This outlasts the time after which the governor would mark a silent instance Offline.
+        world.run(Duration::from_secs(8));
+        assert!(world.received(stopping, idle, "57P01"));
+        assert!(health(&mut world, stopping).contains(r#""ready":false"#));
+        let statements = [("update t set n = 1 where id = 2", "UPDATE 1"), ("commit", "COMMIT")];
+        world.expect(client, busy, &statements);
+        assert_eq!(world.received(client, busy, "57P01"), stopping == client);
+        assert_eq!(world.nodes[stopping].stopped, Some(StopReason::Shutdown));
+        world.connect(2, idle);
+        world.expect(2, idle, &[("select 'n=' || sum(n) from t", "n=2")]);
+    }
+}
+
+#[test]
+fn transaction_that_outlasts_the_drain_is_aborted() {
+    let conn = ConnId(1);
+    for (client, state) in [(0, "57P01"), (1, "40001")] {
+        let mut world = cluster(1);
+        world.connect(client, conn);
+        world.expect(client, conn, &[("begin; update t set n = 1 where id = 1", "UPDATE 1")]);
+        stop(&mut world, 0);
+        world.run(Times::default().drain_timeout - Duration::from_millis(100));
+        assert_eq!(world.nodes[0].stopped, None);
+        world.run(Duration::from_millis(500));
+        assert_eq!(world.nodes[0].stopped, Some(StopReason::Shutdown));
+        assert!(
+            world.received(client, conn, state) || world.returns(client, conn, "commit", state)
+        );
     }
 }

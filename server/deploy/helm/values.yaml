@@ -24,6 +24,8 @@ tierDefaults:
   zones: []
   # The instance's --memory, in Mi or Gi. The pod requests 1.5 times as much.
   memory: 1Gi
+  # The time for which a stopping pod lets open transactions finish.
+  drainSeconds: 30
   resources:
     requests:
       cpu: "1"

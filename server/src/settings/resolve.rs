@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
 use basalt_core::cluster::tiers::TierDefinitions;
@@ -40,6 +41,7 @@ pub struct ServerOptions {
     /// The CPU cores to use, with one instance on each. If empty, one unpinned instance runs.
     pub cores: Vec<usize>,
     pub memory_bytes: u64,
+    pub drain_timeout: Duration,
     pub admin_sock: Option<PathBuf>,
     pub share_dir: PathBuf,
     /// The TCP ports of plugins, by `plugin.service`.
@@ -99,6 +101,8 @@ pub fn options(values: &Values) -> Result<ServerOptions> {
         hba_file: path("hba-file")?,
         cores: read(values, "cores", parse::cores)?.unwrap_or_default(),
         memory_bytes: read(values, "memory", memory)?.ok_or_else(|| missing("memory"))?,
+        drain_timeout: read(values, "drain-timeout", drain_timeout)?
+            .ok_or_else(|| missing("drain-timeout"))?,
         admin_sock: path("admin-sock")?,
         share_dir: path("share-dir")?.ok_or_else(|| missing("share-dir"))?,
         plugin_listen: read(values, "plugin-listen", parse::plugin_ports)?.unwrap_or_default(),
@@ -170,6 +174,13 @@ fn memory(text: &str) -> Result<u64> {
     match parse::size(text)? {
         bytes if bytes < MEMORY_MIN => bail!("{text:?} is {bytes} bytes; expected at least 64M"),
         bytes => Ok(bytes),
+    }
+}
+
+fn drain_timeout(text: &str) -> Result<Duration> {
+    match text.parse() {
+        Ok(seconds @ 0..=3_600) => Ok(Duration::from_secs(seconds)),
+        _ => bail!("{text:?} is not a timeout; expected 0 to 3600 seconds"),
     }
 }
 
@@ -251,6 +262,7 @@ mod tests {
         for (name, text) in [
             ("init-replication-factor", "0"),
             ("init-replication-factor", "10"),
+            ("drain-timeout", "-1"),
             ("log-format", "xml"),
             ("tls-cert", "alone.pem"),
             ("tls-ca", "alone.pem"),

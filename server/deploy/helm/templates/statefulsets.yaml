@@ -34,8 +34,8 @@ spec:
         {{- end }}
     spec:
       {{- include "basalt.pod" $ | nindent 6 }}
-      # The server gives its instance 30 seconds to transfer leadership and stop.
-      terminationGracePeriodSeconds: 45
+      # After the preStop hook and the drain, the instance has 20 seconds to stop.
+      terminationGracePeriodSeconds: {{ add $tier.drainSeconds 30 }}
       # The pod's init process then reaps the background job of the start script.
       shareProcessNamespace: true
       {{- range $key := list "nodeSelector" "tolerations" "priorityClassName" }}
@@ -99,6 +99,8 @@ spec:
               value: {{ dict $name $definition | toJson | quote }}
             - name: BASALT_MEMORY
               value: {{ $mebibytes }}M
+            - name: BASALT_DRAIN_TIMEOUT
+              value: {{ $tier.drainSeconds | int | quote }}
             # The root of the volume belongs to root, and can contain lost+found.
             - name: BASALT_DATA_DIR
               value: /var/lib/basalt/data
@@ -129,6 +131,10 @@ spec:
             - {name: peer, containerPort: 3301}
             - {name: postgresql, containerPort: 4327}
             - {name: http, containerPort: 5327}
+          # A draining instance refuses new clients, so the Service must drop the pod first.
+          lifecycle:
+            preStop:
+              exec: {command: [sleep, "5"]}
           # Only readiness depends on other instances. A restart cannot restore a quorum.
           startupProbe:
             httpGet: {path: /health/live, port: http}
