@@ -10,6 +10,7 @@ use tokio_postgres::{IsolationLevel, Row};
 
 use crate::cluster::{Cluster, Lease};
 use crate::error::{Cause, Error, Failure};
+use crate::retry::RetryBudget;
 use crate::statement::{Params, Request, Response};
 
 /// The modes of a transaction. The defaults are those of the server.
@@ -163,7 +164,22 @@ impl Attempt {
     }
 
     /// Begins the transaction on the best instance for its `first` statement.
+    ///
+    /// A stopping instance closes its sessions between transactions. Nothing has run at that point,
+    /// so the transaction starts elsewhere without repeating the caller's closure.
     async fn begin(&self, first: Request<'_>) -> Result<Lease, Failure> {
+        let mut budget = RetryBudget::new(&self.cluster.config);
+        loop {
+            match self.try_begin(first).await {
+                Ok(lease) => return Ok(lease),
+                Err(failure) if self.cluster.wait_for_retry(&mut budget, failure.cause).await => {}
+                // Repeating the closure would only wait for the failover timeout again.
+                Err(failure) => return Err(Failure::new(failure.error, Cause::Final)),
+            }
+        }
+    }
+
+    async fn try_begin(&self, first: Request<'_>) -> Result<Lease, Failure> {
         let key = match &self.key {
             Some(key) => Some(key.clone()),
             None => self.cluster.target(first).await?.key,

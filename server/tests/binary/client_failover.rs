@@ -67,6 +67,38 @@ fn graceful_shutdown_of_the_leader_causes_no_error() {
 }
 
 #[test]
+fn graceful_shutdown_of_the_leader_repeats_no_transaction() {
+    let cluster = Cluster::start(3, 3, &[]);
+    run(async {
+        let client = &connect_with_counter(&cluster).await;
+        let is_done = &Cell::new(false);
+        let write = async |id: i32| {
+            let mut committed = 0_i64;
+            while !is_done.get() {
+                let body = async |transaction: basalt_client::Transaction| {
+                    assert_eq!(transaction.retries(), 0);
+                    transaction.execute(INCREMENT, &[&id]).await?;
+                    transaction.query_one(READ, &[&id]).await
+                };
+                committed += 1;
+                assert_eq!(client.transaction(body).await.unwrap().get::<_, i64>(0), committed);
+            }
+        };
+        let first = leader(client).await;
+        let stop = async {
+            wait_until_routed(client).await;
+            cluster.processes[first].signal("-TERM");
+            while leader(client).await == first {
+                sleep(Duration::from_millis(20)).await;
+            }
+            wait_until_routed(client).await;
+            is_done.set(true);
+        };
+        tokio::join!(write(1), write(2), stop);
+    });
+}
+
+#[test]
 fn write_is_retried_if_a_shutdown_is_read_before_it_is_sent() {
     let mut cluster = Cluster::start(3, 3, &[]);
     run(async {
