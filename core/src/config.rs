@@ -6,10 +6,12 @@ use std::time::Duration;
 use basalt_base::format::FormatRange;
 use basalt_base::limits;
 use basalt_catalog::tier::DEFAULT_BUCKET_COUNT;
+use basalt_cluster::health::Machine;
 use basalt_cluster::tiers::TierDefinitions;
 use basalt_consensus::group::GroupTiming;
 use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_pgwire::scram;
+use basalt_session::settings::InstanceSettings;
 use basalt_shard::TURN_ROWS;
 use serde::{Deserialize, Serialize};
 
@@ -48,8 +50,17 @@ pub struct Config {
     /// their role's password and the admin socket is trusted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access_rules: Option<String>,
+    #[serde(default)]
+    pub host: Host,
     pub limits: Limits,
     pub times: Times,
+}
+
+/// The facts about its surroundings that the process tells an instance at startup.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Host {
+    pub machine: Option<Machine>,
 }
 
 impl Config {
@@ -268,6 +279,11 @@ impl Default for Limits {
 }
 
 impl Limits {
+    /// Returns the limits that `SHOW` displays.
+    pub fn settings(&self) -> InstanceSettings {
+        InstanceSettings { memory_bytes: self.memory, connections: self.connections }
+    }
+
     /// Returns the bytes of log after which a replica set with `data` bytes of rows and indexes
     /// takes a snapshot. It grows with the data to bound write amplification. However, recovery
     /// loads the log into memory beside the data, so it stays within a third of the free memory or

@@ -8,11 +8,13 @@ use anyhow::{Context, Result, bail};
 use basalt_core::Times;
 use basalt_core::base::format::{FormatMismatch, FormatRange};
 use basalt_core::cluster::topology::FailureDomain;
+use basalt_core::config::Host;
 use basalt_core::runtime::PeerAddr;
 use basalt_net::shared_port::SharedPorts;
 use basalt_net::{Secrets, reactor};
 use tokio::sync::watch;
 
+use crate::machine;
 use crate::settings::{HostPort, ServerOptions};
 
 /// How long a reactor busy-polls before it sleeps. Used only if the machine has a spare core.
@@ -56,7 +58,8 @@ pub fn for_server(
 ) -> Result<Vec<InstanceOptions>> {
     let count = options.cores.len().max(1);
     let spin = if count < available_cores() { SPIN } else { Duration::ZERO };
-    (0..count).map(|k| instance_options(options, k, count, spin, secrets.clone())).collect()
+    let host = Host { machine: machine::detect() };
+    (0..count).map(|k| instance_options(options, k, host, spin, secrets.clone())).collect()
 }
 
 /// Returns whether the server bootstraps a new cluster when its data directory is empty, which is
@@ -73,10 +76,11 @@ pub fn bootstraps_cluster(options: &ServerOptions) -> Result<bool> {
 fn instance_options(
     options: &ServerOptions,
     k: usize,
-    count: usize,
+    host: Host,
     spin: Duration,
     secrets: watch::Receiver<Secrets>,
 ) -> Result<InstanceOptions> {
+    let count = options.cores.len().max(1);
     let several = count > 1;
     let listen = options.listen.with_port_offset(k)?;
     let advertised = options.advertise.as_ref().unwrap_or(&options.listen);
@@ -111,7 +115,9 @@ fn instance_options(
         true => format!("{name}_{k}"),
         false => name.clone(),
     });
-    let limits = basalt_core::Limits::for_memory(options.memory_bytes);
+    let default_memory = || machine::default_memory(host.machine, available_cores(), count);
+    let limits =
+        basalt_core::Limits::for_memory(options.memory_bytes.unwrap_or_else(default_memory));
     let reactor = reactor::Config {
         listen: listen.to_string(),
         // With port 0, the reactor advertises the address that it binds.
@@ -144,6 +150,7 @@ fn instance_options(
         failure_domain: failure_domain(options),
         formats: supported_formats()?,
         access_rules: None,
+        host,
         limits,
         times: Times { drain_timeout: options.drain_timeout, ..Times::production() },
     };

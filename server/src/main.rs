@@ -19,6 +19,7 @@ mod demo;
 mod hba;
 mod instance_options;
 mod logging;
+mod machine;
 mod membership;
 mod peer_failover;
 mod plugin;

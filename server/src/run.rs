@@ -40,6 +40,13 @@ pub fn run(read_options: impl Fn() -> Result<ServerOptions>) -> Result<ExitCode>
         instance.reactor.access_rules = text;
     }
     let audit = options.audit.as_deref().map(AuditFile::open).transpose()?;
+    if let Some(first) = all.first() {
+        tracing::info!(
+            megabytes = first.instance.limits.memory >> 20,
+            is_default = options.memory_bytes.is_none(),
+            "set the memory limit of each instance; --memory changes it"
+        );
+    }
     let process = Process::start(all, certificates.as_ref(), audit.as_ref())?;
     for bound in &process.bound {
         tracing::info!(

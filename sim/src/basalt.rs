@@ -311,6 +311,7 @@ pub(crate) fn config(identity: &NodeConfig) -> Config {
             FormatRange::PREVIOUS_RELEASE
         },
         access_rules: Some(ACCESS_RULES.to_owned()),
+        host: Default::default(),
         limits: limits(identity),
         times: times(identity),
     }

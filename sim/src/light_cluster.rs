@@ -339,6 +339,7 @@ fn config(node: u16, buckets: u16, replication_factor: u8) -> Config {
         address: format!("{node}:3301"),
         pg_address: format!("{node}:4327"),
         access_rules: None,
+        host: Default::default(),
         http_address: String::new(),
         peers: vec!["0:3301".to_owned()],
         cluster_name: None,

@@ -39,7 +39,7 @@ def test_superuser_connects_when_other_roles_have_used_up_their_connections():
             for _ in range(node.open_files):
                 sessions.enter_context(psycopg.connect(node.url()))
         with psycopg.connect(node.url(), user="admin") as db:
-            assert value(db, "SELECT current_user") == "admin"
+            assert int(value(db, "SHOW max_connections")) < node.open_files
         assert "reserved for superuser" in str(refusal.value)
 
 

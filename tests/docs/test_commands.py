@@ -46,7 +46,8 @@ def run(command, directory):
         process = subprocess.Popen(
             command,
             cwd=directory,
-            env={**os.environ, "PATH": path},
+            # With the default limit, more instances than cores would get a warning in the status.
+            env={**os.environ, "PATH": path, "BASALT_MEMORY": "1G"},
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=subprocess.STDOUT,

@@ -89,7 +89,8 @@ class Node:
         if self.open_files is not None:
             args = ["sh", "-c", 'ulimit -n "$0" && exec "$@"', str(self.open_files), *args]
         with open(self.log, "a") as log:
-            env = os.environ | self.environment
+            # The default would depend on the machine, which all nodes share.
+            env = {"BASALT_MEMORY": "1G"} | os.environ | self.environment
             self.process = subprocess.Popen(args, stdout=log, stderr=subprocess.STDOUT, env=env)
 
     def alive(self):

@@ -97,6 +97,9 @@ impl<E: Engine> Session<E> {
         let superuser = credentials.superuser;
         let mut settings = Settings::new(&LoginInfo { user: &user, superuser });
         settings.set_ctype(database.ctype);
+        if let Some(instance) = client.sessions.limits.instance {
+            settings.set_instance(instance);
+        }
         if let Some(threshold) = engine.log_threshold() {
             settings.follow_log_threshold(threshold);
         }

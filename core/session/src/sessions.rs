@@ -22,6 +22,7 @@ use crate::fairness::TurnQueue;
 use crate::lifecycle;
 use crate::listen_notify::Notification;
 use crate::output_queue::{FlushList, OutputQueue};
+use crate::settings::InstanceSettings;
 
 /// Per-session resource limits. Each field describes the behavior at the limit.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +42,8 @@ pub struct SessionLimits {
     pub portals: usize,
     /// The time allowed from connecting to completing authentication. Expiry is SQLSTATE 57014.
     pub login: Duration,
+    /// The limits that the instance enforces itself, and that sessions only show.
+    pub instance: Option<InstanceSettings>,
 }
 
 impl Default for SessionLimits {
@@ -53,6 +56,7 @@ impl Default for SessionLimits {
             statements: 10_000,
             portals: 1_000,
             login: Duration::from_secs(60),
+            instance: None,
         }
     }
 }

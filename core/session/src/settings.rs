@@ -67,6 +67,13 @@ pub struct LoginInfo<'a> {
     pub superuser: bool,
 }
 
+/// The limits of an instance, which read-only settings show.
+#[derive(Clone, Copy, Debug)]
+pub struct InstanceSettings {
+    pub memory_bytes: u64,
+    pub connections: usize,
+}
+
 /// The settings of one session.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -108,6 +115,8 @@ pub struct Settings {
     is_hot_standby: bool,
     /// The character classification of the session's database.
     ctype: Ctype,
+    /// The limits of the instance, or `None` outside a client's session.
+    instance: Option<InstanceSettings>,
     /// Whether the session has applied its startup settings.
     has_started: bool,
     /// Whether the current transaction has run a query, which fixes its isolation level.
@@ -208,6 +217,7 @@ impl Settings {
             max_staleness: Staleness::Strict,
             is_hot_standby: false,
             ctype: Ctype::default(),
+            instance: None,
             has_started: false,
             has_queried: false,
             has_savepoint: false,
@@ -424,6 +434,11 @@ impl Settings {
     /// Sets the character classification of the session's database, which `lc_ctype` shows.
     pub fn set_ctype(&mut self, ctype: Ctype) {
         self.ctype = ctype;
+    }
+
+    /// Sets the values of `instance_memory` and `max_connections`.
+    pub fn set_instance(&mut self, instance: InstanceSettings) {
+        self.instance = Some(instance);
     }
 
     /// Returns the character classification of the session's database.
@@ -732,6 +747,13 @@ impl Settings {
     /// in the setting's base unit, without the suffix that `SHOW` adds.
     fn raw(&self, at: usize) -> Cow<'_, str> {
         let setting = &SETTINGS[at];
+        match (setting.name, self.instance) {
+            ("instance_memory", Some(own)) => {
+                return format!("{}MB", own.memory_bytes >> 20).into();
+            }
+            ("max_connections", Some(own)) => return own.connections.to_string().into(),
+            _ => {}
+        }
         match setting.name {
             SESSION_AUTHORIZATION => return Cow::Borrowed(self.session_user()),
             LOG_MIN_DURATION => return Cow::Owned(self.tracking.threshold_ms().to_string()),

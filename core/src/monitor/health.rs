@@ -8,7 +8,10 @@ use crate::state::State;
 /// Returns the current health of this instance.
 pub fn measure(state: &State) -> InstanceHealth {
     let store = state.replicas.shard.as_ref().map(|shard| &shard.store);
-    InstanceHealth { bucket_bytes: store.map_or(0, bucket_bytes) }
+    InstanceHealth {
+        bucket_bytes: store.map_or(0, bucket_bytes),
+        machine: state.env.config.host.machine,
+    }
 }
 
 /// Returns the memory of the rows that a drain would move. Every replica set has the global tables,

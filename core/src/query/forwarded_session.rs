@@ -228,6 +228,7 @@ fn resolve_session(state: &State, template: &StatementTemplate) -> SqlResult<Res
     }
     settings.set_superuser(is_superuser);
     settings.set_ctype(catalog.databases.ctype(template.database));
+    settings.set_instance(state.env.config.limits.settings());
     let values = SessionValues {
         session_user: session_user.into(),
         database: database.name.as_str().into(),

@@ -174,3 +174,20 @@ fn restarted_instances_keep_their_location_and_report_a_shared_process() {
     let separate = restart_with(None);
     assert!(separate.contains("Nothing needs attention") && separate.contains("DC=dc3 "));
 }
+
+#[test]
+fn status_warns_of_instances_that_can_exceed_their_machine() {
+    let mut world = World::new();
+    for id in [1, 2, 2] {
+        world.add_with(|config| {
+            config.replication_factor = 3;
+            config.host.machine = Some(basalt_cluster::health::Machine { id, memory: 1_536 << 20 });
+        });
+        world.run(Duration::from_secs(1));
+    }
+    let status = status(&mut world);
+    assert_eq!(status.matches("lower --memory").count(), 1, "{status}");
+    assert!(status.contains("instance default_1_2 and 1 more may use 2048 MiB"), "{status}");
+    world.connect(1, CONN);
+    world.expect(1, CONN, &[("show instance_memory", "1024MB")]);
+}

@@ -164,6 +164,7 @@ impl World {
             address: address.clone(),
             pg_address: format!("i{number}:4327"),
             access_rules: None,
+            host: Default::default(),
             http_address: String::new(),
             peers: (1..=3).take(number).map(|k| format!("i{k}:3301")).collect(),
             cluster_name: None,

@@ -156,6 +156,7 @@ impl Layout {
             address: listen.to_string(),
             pg_address: pg.to_string(),
             access_rules: None,
+            host: Default::default(),
             http_address: http.to_string(),
             peers: (0..peers).map(|peer| self.addresses(peer)[0].to_string()).collect(),
             cluster_name: Some("demo".to_owned()),

@@ -68,7 +68,7 @@ pub const SETTINGS: &[Setting] = &[
     setting("tls-required", "PORT[,...]", "Ports that refuse plaintext connections: clients, http, peers, or all. Health checks, cancel requests and the admin socket are exempt. Requires --tls-cert, and for peers also --tls-ca. None by default"),
     setting("hba-file", "FILE", "File with host-based authentication rules in the syntax of pg_hba.conf, which decide who may log in from where, and by which method. Reloaded on change or SIGHUP. By default every TCP client needs its role's password, and the admin socket needs none"),
     setting("cores", "LIST", "CPU cores to use, for example 0-3,6; one instance is pinned to each. With several cores, instance k (from 0) adds k to each port and uses subdirectory k of --data-dir, and the --pg-listen port passes each client to the best instance. Defaults to one unpinned instance"),
-    Setting { default: Some("1G"), ..setting("memory", "SIZE", "Memory limit per instance, in bytes or with a suffix K, M, G or T (powers of 1024); at least 64M. One statement may use up to a quarter of it") },
+    setting("memory", "SIZE", "Memory limit per instance, in bytes or with a suffix K, M, G or T (powers of 1024); at least 64M. One statement may use up to a quarter of it. Defaults to two thirds of the memory of the machine or container, divided by its number of cores, but at least 1G if that fits"),
     Setting { default: Some("10"), ..setting("drain-timeout", "SECONDS", "Time for which a stopping server lets open transactions finish, from 0 to 3600. Allow 20 seconds more before a service manager kills the process") },
     setting("admin-sock", "PATH", "Path of the Unix socket for `basalt admin`, which gives superuser access without a password. With several --cores, instance k uses PATH.k. Defaults to admin.sock in the instance's data directory"),
     Setting { default: Some("/usr/share/basalt"), ..setting("share-dir", "DIR", "Directory that holds the files of plugins, in a subdirectory NAME/VERSION for each version. Every instance except an arbiter needs the same files") },
@@ -239,7 +239,7 @@ mod tests {
     fn sources_are_merged_in_precedence_order() {
         let options = sources().resolve().unwrap();
         assert_eq!(options.listen.to_string(), "127.0.0.1:4");
-        assert_eq!(options.memory_bytes, 400 << 20);
+        assert_eq!(options.memory_bytes, Some(400 << 20));
         assert_eq!(options.replicaset_name.as_deref(), Some("from-environment"));
         assert_eq!(options.tier, "from-file");
         assert_eq!(options.cluster_name.as_deref(), Some("from-file"));

@@ -40,7 +40,8 @@ pub struct ServerOptions {
     pub hba_file: Option<PathBuf>,
     /// The CPU cores to use, with one instance on each. If empty, one unpinned instance runs.
     pub cores: Vec<usize>,
-    pub memory_bytes: u64,
+    /// The memory limit of each instance, or `None` for its share of the machine.
+    pub memory_bytes: Option<u64>,
     pub drain_timeout: Duration,
     pub admin_sock: Option<PathBuf>,
     pub share_dir: PathBuf,
@@ -100,7 +101,7 @@ pub fn options(values: &Values) -> Result<ServerOptions> {
         tls: tls(values)?,
         hba_file: path("hba-file")?,
         cores: read(values, "cores", parse::cores)?.unwrap_or_default(),
-        memory_bytes: read(values, "memory", memory)?.ok_or_else(|| missing("memory"))?,
+        memory_bytes: read(values, "memory", memory)?,
         drain_timeout: read(values, "drain-timeout", drain_timeout)?
             .ok_or_else(|| missing("drain-timeout"))?,
         admin_sock: path("admin-sock")?,

@@ -152,6 +152,7 @@ fn instance_config(machine: &Machine, dc: usize) -> basalt_core::Config {
         address: machine.peer_address(),
         pg_address: machine.pg_address(),
         access_rules: None,
+        host: Default::default(),
         http_address: machine.http_address(),
         peers: vec!["10.0.0.1:3301".to_owned()],
         cluster_name: None,

@@ -187,6 +187,7 @@ fn config() -> Config {
         address: "i1:3301".into(),
         pg_address: "i1:4327".into(),
         access_rules: None,
+        host: Default::default(),
         http_address: String::new(),
         peers: Vec::new(),
         cluster_name: None,

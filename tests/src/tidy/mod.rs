@@ -138,6 +138,7 @@ const LAYERED_CRATES: [LayeredCrate; 5] = [
             "allocator",
             "arguments",
             "audit",
+            "machine",
             "instance_options",
             "logging",
             "peer_failover",

@@ -1,7 +1,7 @@
 //! Operator alerts: conditions of the cluster and its sessions that need attention, sorted by
 //! severity.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::GroupId;
 use basalt_catalog::catalog::Catalog;
@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::{ClusterView, GroupRole};
 use crate::activity::{Activity, BackendState};
+use crate::health::Machine;
 use crate::parameters;
 use crate::slots::age_seconds;
 use crate::topology::{Instance, Replicaset, ReplicasetState};
@@ -97,10 +98,40 @@ pub fn cluster_alerts(view: &ClusterView<'_>) -> Vec<Alert> {
     let members = ring.instances.values().filter(|instance| instance.is_member());
     members.for_each(|instance| add_instance_alerts(view, instance, &mut alerts));
     alerts.extend(ring.instances.values().filter_map(|instance| expulsion_alert(view, instance)));
+    add_machine_alerts(view, &mut alerts);
     add_slot_alerts(view, &mut alerts);
     alerts.extend(upgrade_alert(view));
     alerts.sort();
     alerts
+}
+
+/// Adds an alert for each machine whose instances may together use more memory than it has.
+fn add_machine_alerts(view: &ClusterView<'_>, alerts: &mut Vec<Alert>) {
+    let mut machines = BTreeMap::<Machine, Vec<(&str, u64)>>::new();
+    for instance in view.ring.instances.values().filter(|instance| instance.is_member()) {
+        if let Some(facts) = view.instances.get(&instance.id).filter(|facts| facts.reachable)
+            && let Some(machine) = facts.health.machine
+        {
+            machines.entry(machine).or_default().push((&instance.name, facts.memory.limit));
+        }
+    }
+    for (machine, instances) in machines {
+        let limits = instances.iter().map(|(_, limit)| *limit).fold(0, u64::saturating_add);
+        if limits > machine.memory {
+            let others = match instances.len() - 1 {
+                0 => String::new(),
+                count => format!(" and {count} more"),
+            };
+            let text = format!(
+                "instance {}{others} may use {} MiB of memory on a machine or container that has {} \
+                 MiB: lower --memory",
+                instances[0].0,
+                limits >> 20,
+                machine.memory >> 20
+            );
+            alerts.push(Alert::new(AlertSeverity::Risk, text));
+        }
+    }
 }
 
 fn upgrade_alert(view: &ClusterView<'_>) -> Option<Alert> {

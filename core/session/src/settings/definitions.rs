@@ -253,6 +253,7 @@ static COMMON_SETTINGS: &[Setting] = &[
         SettingKind::Fixed,
         "Whether the server is a read-only standby.",
     ),
+    row("instance_memory", "0MB", SettingKind::Fixed, "The instance's memory limit, --memory."),
     reported("integer_datetimes", "on", SettingKind::Fixed, "Times are integers."),
     reported(
         "IntervalStyle",
