@@ -12,8 +12,6 @@ use crate::settings::{SETTINGS, Sources, Values};
 
 /// The default `--peer` address of `basalt status` and `basalt expel`.
 pub const DEFAULT_PEER: &str = "127.0.0.1:3301";
-/// The path of the cluster secret in the default data directory.
-const DEFAULT_SECRET: &str = "./data/cluster.secret";
 const CONFIG_HELP: &str = "YAML configuration file; `basalt config default` prints a template. \
                            Defaults to $BASALT_CONFIG, or to no file";
 
@@ -328,9 +326,10 @@ pub struct ClusterArguments {
     #[arg(long, value_name = "HOST:PORT", default_value = DEFAULT_PEER, env = "BASALT_PEER")]
     pub peer: String,
     /// File that contains the cluster secret. Every instance keeps a copy as cluster.secret in its
-    /// data directory
-    #[arg(long, value_name = "FILE", default_value = DEFAULT_SECRET, env = "BASALT_CLUSTER_SECRET_FILE")]
-    pub cluster_secret_file: PathBuf,
+    /// data directory. Defaults to the copy of the peer, if the same user runs it on a loopback
+    /// address, and otherwise to ./data/cluster.secret
+    #[arg(long, value_name = "FILE", env = "BASALT_CLUSTER_SECRET_FILE")]
+    pub cluster_secret_file: Option<PathBuf>,
     /// PEM file with trusted CA certificates. If set, the command connects over TLS
     #[arg(long, value_name = "FILE", env = "BASALT_TLS_CA")]
     pub tls_ca: Option<PathBuf>,
@@ -356,8 +355,8 @@ pub struct ExpelArguments {
     pub replicaset: Option<String>,
     #[command(flatten)]
     pub cluster: ClusterArguments,
-    /// Remove the instance even if it is online, or start a drain even if the other replica sets
-    /// have no room for the rows
+    /// Start the removal even if the other replica sets have no room for the rows, or if the
+    /// instance's replica set has lost its quorum
     #[arg(long)]
     pub force: bool,
 }

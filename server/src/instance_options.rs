@@ -43,6 +43,13 @@ pub struct InstanceOptions {
     pub instance: basalt_core::Config,
 }
 
+impl InstanceOptions {
+    /// Returns whether the data directory belongs to a member of a cluster.
+    pub fn has_joined(&self) -> bool {
+        holds_instance(&self.data_dir)
+    }
+}
+
 /// Returns the configuration of each instance of a server: one per core in `--cores`, or a single
 /// instance if that is not set.
 ///

@@ -18,6 +18,7 @@ mod bench;
 mod demo;
 mod hba;
 mod instance_options;
+mod local_instances;
 mod logging;
 mod machine;
 mod membership;

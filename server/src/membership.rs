@@ -56,7 +56,7 @@ pub fn verify(cluster: &ClusterArguments) -> Result<ExitCode> {
 /// Sends `body` to the first peer that accepts a connection, prints the response and returns the
 /// process's exit status. Once sent, the request is not retried on another peer.
 pub fn send_command(cluster: &ClusterArguments, body: Body) -> Result<ExitCode> {
-    let secrets = secret::read_for_command(&cluster.cluster_secret_file)?;
+    let secrets = secret::read_for_command(cluster)?;
     let tls = tls::load_for_command(cluster.tls_ca.as_deref())?;
     let (mut client, peer) = peer_failover::try_each(&cluster.peer, |peer| {
         Ok((PeerClient::connect(peer, REQUEST_TIMEOUT, &secrets, tls.as_ref())?, peer.to_owned()))

@@ -4,12 +4,15 @@ use std::process::ExitCode;
 
 use anyhow::{Result, bail};
 use basalt_core::runtime::StopReason;
+use basalt_net::BoundAddresses;
 
 use crate::audit::AuditFile;
+use crate::instance_options::InstanceOptions;
+use crate::local_instances::Registration;
 use crate::process::{Process, Signals, check_outcome, runtime};
 use crate::reload::{Reloadable, SighupListener};
 use crate::secret::SecretFile;
-use crate::settings::ServerOptions;
+use crate::settings::{HostPort, ServerOptions};
 use crate::{hba, instance_options, logging, tls};
 
 /// The exit status when a second signal interrupts shutdown: 128 + SIGINT, by shell convention.
@@ -28,7 +31,9 @@ pub fn run(read_options: impl Fn() -> Result<ServerOptions>) -> Result<ExitCode>
     let load_rules = |path| hba::load(path, options.tls.clone());
     let mut rules = options.hba_file.clone().map(load_rules).transpose()?;
     instance_options::check_data_directory(options)?;
-    let file = SecretFile::for_server(options, instance_options::bootstraps_cluster(options)?)?;
+    let bootstraps = instance_options::bootstraps_cluster(options)?;
+    let file = SecretFile::for_server(options, bootstraps)?;
+    let secret_file = file.local_copy.clone();
     let mut secrets =
         Reloadable::new("the cluster secret", vec![file.path.clone()], move || file.read())?;
     let mut tls = options.tls.clone().map(tls::load).transpose()?;
@@ -47,7 +52,13 @@ pub fn run(read_options: impl Fn() -> Result<ServerOptions>) -> Result<ExitCode>
             "set the memory limit of each instance; --memory changes it"
         );
     }
+    let is_first_start = bootstraps && !all.iter().any(InstanceOptions::has_joined);
     let process = Process::start(all, certificates.as_ref(), audit.as_ref())?;
+    let addresses = process.bound.iter().filter_map(|bound| HostPort::parse(&bound.listen).ok());
+    let _registration = Registration::create(&addresses.collect::<Vec<_>>(), &secret_file);
+    if is_first_start && let Some(first) = process.bound.first() {
+        log_first_steps(first, options.tls.is_some());
+    }
     for bound in &process.bound {
         tracing::info!(
             peers = bound.listen,
@@ -76,6 +87,20 @@ pub fn run(read_options: impl Fn() -> Result<ServerOptions>) -> Result<ExitCode>
         }
     })?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Tells the operator of a new cluster how to use the instance that is bound to `addresses`.
+fn log_first_steps(addresses: &BoundAddresses, has_tls: bool) {
+    let BoundAddresses { admin: Some(admin), pg: Some(pg), http: Some(http), .. } = addresses
+    else {
+        return;
+    };
+    let scheme = if has_tls { "https" } else { "http" };
+    tracing::info!(
+        "to set a password, run: basalt admin {admin} -c \"ALTER USER admin PASSWORD '...'\""
+    );
+    tracing::info!("to connect, run: psql postgres://admin@{pg}/basalt");
+    tracing::info!("the cluster page is at {scheme}://{http}/");
 }
 
 async fn serve(mut process: Process, mut signals: Signals) -> Result<()> {

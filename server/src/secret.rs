@@ -1,24 +1,33 @@
 //! Locates, creates and reloads the cluster secret file.
 //!
 //! Every data directory contains `cluster.secret`. The instance that bootstraps a cluster generates
-//! it. Other instances receive it through `--cluster-secret-file` and store a copy, so that they
-//! can restart without the flag.
+//! it. Other instances receive it through `--cluster-secret-file` or from a [local
+//! peer](crate::local_instances), and store a copy, so that they can restart by themselves.
 
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use basalt_net::Secrets;
 use basalt_net::disk::DataDir;
+use basalt_net::peer_client::PeerClient;
 use basalt_net::tokio_platform::fresh_seed;
 use tempfile::NamedTempFile;
 
-use crate::settings::ServerOptions;
+use crate::arguments::ClusterArguments;
+use crate::settings::{HostPort, ServerOptions, peers};
+use crate::{local_instances, tls};
 
 /// The name of the secret file within a data directory.
 pub const FILE: &str = "cluster.secret";
 const SECRET_HINT: &str = "cluster.secret from the data directory of any instance";
+/// The secret file in the default data directory.
+const DEFAULT_PATH: &str = "./data/cluster.secret";
+/// How long a new server waits for a local peer, which may have been started at the same time.
+const LOCAL_PEER_TIMEOUT: Duration = Duration::from_secs(10);
+const LOCAL_PEER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The source of a server's cluster secret and the location of its local copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,12 +35,13 @@ pub struct SecretFile {
     /// The file from which the secret is read.
     pub path: PathBuf,
     /// The copy in the data directory. It may be the same file as `path`.
-    local_copy: PathBuf,
+    pub local_copy: PathBuf,
 }
 
 impl SecretFile {
     /// Selects the file given by `--cluster-secret-file`, falling back to the copy in the data
-    /// directory. If the file does not exist and `bootstraps` is set, generates a new secret.
+    /// directory. If the file does not exist, generates a new secret if `bootstraps` is set, and
+    /// otherwise copies that of a local peer.
     ///
     /// # Errors
     /// Fails if a joining server has no secret, or if the file cannot be created.
@@ -46,6 +56,14 @@ impl SecretFile {
             }
             None => local_copy.clone(),
         };
+        if !path.exists()
+            && !bootstraps
+            && options.cluster_secret_file.is_none()
+            && let Some(of_peer) = wait_for_local_peer(options)?
+        {
+            tracing::info!(file = %of_peer.display(), "copying the cluster secret of a local peer");
+            SecretFile { path: of_peer, local_copy: local_copy.clone() }.read()?;
+        }
         if !path.exists() {
             if !bootstraps {
                 let missing = match &options.cluster_secret_file {
@@ -89,11 +107,35 @@ impl SecretFile {
     }
 }
 
-/// Reads the cluster secrets from the file at `path` for a client command such as `basalt status`.
-/// An error includes a hint about `--cluster-secret-file`.
-pub fn read_for_command(path: &Path) -> Result<Secrets> {
-    let read =
-        read(path).with_context(|| format!("--cluster-secret-file must point to {SECRET_HINT}"));
+/// Returns the secret file of the first of the server's peers that this user runs on a loopback
+/// address, or `None` if none appears in time. The peer must prove that it has that secret, because
+/// the file may be left over from an earlier cluster.
+fn wait_for_local_peer(options: &ServerOptions) -> Result<Option<PathBuf>> {
+    let authorities = options.tls.as_ref().and_then(|files| files.authorities.as_deref());
+    let tls = tls::load_for_command(authorities)?;
+    let confirmed_file = |peer: &HostPort| {
+        let file = local_instances::secret_file(peer)?;
+        let (_, secrets) = read(&file).ok()?;
+        PeerClient::connect(&peer.to_string(), LOCAL_PEER_TIMEOUT, &secrets, tls.as_ref()).ok()?;
+        Some(file)
+    };
+    let deadline = Instant::now() + LOCAL_PEER_TIMEOUT;
+    while options.peers.iter().any(HostPort::is_loopback) && Instant::now() < deadline {
+        if let Some(file) = options.peers.iter().find_map(confirmed_file) {
+            return Ok(Some(file));
+        }
+        std::thread::sleep(LOCAL_PEER_POLL_INTERVAL);
+    }
+    Ok(None)
+}
+
+/// Reads the cluster secrets for a command such as `basalt status`: from `--cluster-secret-file`,
+/// from a local peer, or from the default data directory. An error includes a hint about the flag.
+pub fn read_for_command(cluster: &ClusterArguments) -> Result<Secrets> {
+    let of_local_peer = peers(&cluster.peer)?.iter().find_map(local_instances::secret_file);
+    let path = cluster.cluster_secret_file.clone().or(of_local_peer);
+    let read = read(path.as_deref().unwrap_or(Path::new(DEFAULT_PATH)))
+        .with_context(|| format!("--cluster-secret-file must point to {SECRET_HINT}"));
     Ok(read?.1)
 }
 
@@ -182,7 +224,7 @@ mod tests {
         std::fs::write(&given, Secrets::new_file([1; 32])).unwrap();
         let after = file.read().unwrap();
         assert_ne!(before, after);
-        assert_eq!(read_for_command(&file.local_copy).unwrap(), after);
+        assert_eq!(read(&file.local_copy).unwrap().1, after);
         std::fs::write(&given, "short").unwrap();
         let error = format!("{:#}", file.read().unwrap_err());
         assert!(error.contains("given: line 1 has 5 characters"), "{error}");

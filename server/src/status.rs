@@ -15,7 +15,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Prints the cluster status as reported by the first peer that responds.
 pub fn run(cluster: &ClusterArguments) -> Result<ExitCode> {
-    let secrets = secret::read_for_command(&cluster.cluster_secret_file)?;
+    let secrets = secret::read_for_command(cluster)?;
     let tls = tls::load_for_command(cluster.tls_ca.as_deref())?;
     let text = peer_failover::try_each(&cluster.peer, |peer| {
         request_status(peer, &secrets, tls.as_ref())

@@ -2,13 +2,20 @@
 
 import contextlib
 import os
+import pathlib
+import re
+import shlex
+import shutil
 import signal
+import subprocess
+import tempfile
 import time
 
 import psycopg
 import pytest
 
-from tests.harness.cluster import PASSWORD, Cluster
+from tests.harness.cluster import PASSWORD, Cluster, free_ports
+from tests.harness.paths import server_binary
 
 
 def value(db, query):
@@ -100,3 +107,81 @@ def test_open_transaction_can_use_every_instance_of_a_stopping_process():
         node.start()
         node.wait_ready()
         assert node.value("SELECT count(*) FROM t") == "100"
+
+
+# The commands with which Picodata's presentation assembles a cluster.
+ASSEMBLY = """
+run --data-dir tmp/i1 --listen :3301 --peer :3301 --init-replication-factor 2 \
+    --failure-domain '{"dc": "dc1"}'
+run --data-dir tmp/i2 --listen :3302 --peer :3301
+run --data-dir tmp/i3 --listen :3303 --peer :3301
+run --data-dir tmp/i4 --listen :3304 --peer :3301
+"""
+
+
+def environment(home):
+    """Returns the environment of a user who has only a home directory."""
+    return {"HOME": str(home), "PATH": os.environ["PATH"]}
+
+
+@contextlib.contextmanager
+def servers(home, commands):
+    """Starts `basalt` with each line of `commands` at once, and yields the processes."""
+    processes = []
+    try:
+        for number, line in enumerate(commands.strip().splitlines(), 1):
+            with open(home / f"{number}.log", "w") as log:
+                command = [server_binary(), *shlex.split(line)]
+                processes.append(
+                    subprocess.Popen(command, cwd=home, env=environment(home), stderr=log)
+                )
+        yield processes
+    finally:
+        for process in processes:
+            process.kill()
+            process.wait()
+
+
+def basalt(home, *arguments, binary=None, **options):
+    command = [binary or server_binary(), *arguments]
+    return subprocess.run(
+        command, cwd=home, env=environment(home), capture_output=True, text=True, **options
+    )
+
+
+def test_cluster_is_assembled_and_shrunk_without_secrets_or_further_ports(tmp_path):
+    with servers(tmp_path, ASSEMBLY) as processes:
+
+        def is_assembled():
+            assert all(process.poll() is None for process in processes)
+            return basalt(tmp_path, "status").stdout.count(" 2/2 ") == 2
+
+        wait_until(is_assembled)
+        uuid = re.search(r"127.0.0.1:3304 +(\S+)", basalt(tmp_path, "status").stdout)[1]
+        expelled = basalt(tmp_path, "expel", "--instance-uuid", uuid)
+        assert expelled.returncode == 0, expelled.stderr
+        assert processes[3].wait(30) == 0
+
+        log = (tmp_path / "1.log").read_text()
+        assert "http://127.0.0.1:5327/" in log
+        command = re.search(r"to set a password, run: basalt (.*)", log)[1]
+        assert basalt(tmp_path, *shlex.split(command.replace("...", PASSWORD))).returncode == 0
+        url = re.search(r"to connect, run: psql (.*)", log)[1]
+        for port in (4327, 4328):
+            with psycopg.connect(url, password=PASSWORD, port=port) as db:
+                assert value(db, "SELECT current_user") == "admin"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs to act as another user")
+def test_another_user_cannot_join_or_control_a_local_cluster():
+    with tempfile.TemporaryDirectory() as name:
+        home, (port, other) = pathlib.Path(name), free_ports(2)
+        home.chmod(0o777)
+        binary = shutil.copy(server_binary(), home)
+        ports = "--pg-listen :0 --http-listen :0"
+        with servers(home, f"run --listen :{port} {ports}"):
+            wait_until(lambda: basalt(home, "status", f"--peer=:{port}").returncode == 0)
+            for command in ("status", f"run --data-dir other --listen :{other} {ports}"):
+                arguments = [*command.split(), f"--peer=:{port}"]
+                refused = basalt(home, *arguments, binary=binary, user=65534, timeout=60)
+                assert refused.returncode == 1 and "--cluster-secret-file" in refused.stderr

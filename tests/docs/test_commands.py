@@ -46,8 +46,7 @@ def run(command, directory):
         process = subprocess.Popen(
             command,
             cwd=directory,
-            # With the default limit, more instances than cores would get a warning in the status.
-            env={**os.environ, "PATH": path, "BASALT_MEMORY": "1G"},
+            env={**os.environ, "PATH": path, "XDG_STATE_HOME": str(directory)},
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=subprocess.STDOUT,

@@ -91,6 +91,7 @@ class Node:
         with open(self.log, "a") as log:
             # The default would depend on the machine, which all nodes share.
             env = {"BASALT_MEMORY": "1G"} | os.environ | self.environment
+            env["XDG_STATE_HOME"] = str(self.directory.parent)
             self.process = subprocess.Popen(args, stdout=log, stderr=subprocess.STDOUT, env=env)
 
     def alive(self):

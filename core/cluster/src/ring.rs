@@ -679,14 +679,16 @@ impl RingState {
                 "instance {name} will be expelled after its replica set's buckets have moved to other replica sets"
             )));
         }
-        if online && !force {
+        // Without the ring leader's check, a running instance might be needed for a quorum.
+        if online && !force && self.format() < CHECKED_REMOVAL_FORMAT {
             return Err(SqlError::new(SqlState::ObjectInUse, format!("instance {name} is Online"))
                 .with_hint(
                     "Stop it and wait until `basalt status` shows it Offline, or use --force.",
                 ));
         }
         // A witness keeps a replica that has missed commits from being elected.
-        let lacks_successor = self.arbiter_of(set).is_some()
+        let lacks_successor = !online
+            && self.arbiter_of(set).is_some()
             && self.replicasets.get(&set).is_some_and(|set| set.current_master == Some(id));
         if !force && self.owns_buckets(set) && (self.has_lost_quorum(set) || lacks_successor) {
             let message = format!(

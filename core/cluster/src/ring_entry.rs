@@ -81,8 +81,8 @@ pub enum RingEntry {
         reason: String,
         at: Wall,
     },
-    /// Requests the permanent removal of an instance. Unless `force` is set, the instance must not
-    /// be Online.
+    /// Requests the permanent removal of an instance. Unless `force` is set, its replica set must
+    /// have a quorum and, before format 4, the instance must not be Online.
     Expel {
         id: InstanceId,
         force: bool,

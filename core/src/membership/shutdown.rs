@@ -169,7 +169,7 @@ pub async fn stop_expelled(instance: InstanceHandle) {
 }
 
 /// Handles an operator's request to expel the instance `uuid`, and sends the outcome to `from`
-/// under the request ID `request`. With `force`, the instance is expelled even if it is online.
+/// under the request ID `request`. `force` is as in [`RingEntry::Expel`] and [`Removal`].
 pub async fn expel(
     instance: InstanceHandle,
     from: PeerAddr,

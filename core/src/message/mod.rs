@@ -91,7 +91,7 @@ pub enum Body {
     Expel {
         request: u64,
         uuid: Uuid,
-        /// Whether to expel the instance even if it is online.
+        /// Whether to start even without a quorum of its replica set, or room for its rows.
         force: bool,
     },
     /// An operator's request to drain a replica set and remove it from the cluster.

@@ -136,8 +136,8 @@ fn replica_is_expelled_only_after_the_dead_one() {
     let error = expel(&mut world, 1, true).unwrap_err();
     assert!(error.message.ends_with("replica set default_1 needs it for its quorum"), "{error}");
     assert_eq!(error.fields.hint.as_deref(), Some("Restart or expel default_1_3 first."));
-    expel(&mut world, 2, true).unwrap();
-    expel(&mut world, 1, true).unwrap();
+    expel(&mut world, 2, false).unwrap();
+    expel(&mut world, 1, false).unwrap();
     world.run(Duration::from_secs(3));
     assert_eq!(world.nodes[1].stopped, Some(StopReason::Expelled));
 }

@@ -49,9 +49,9 @@ pub const SETTINGS: &[Setting] = &[
     Setting { alias: Some("iproto-listen"), default: Some("127.0.0.1:3301"), ..setting("listen", "HOST:PORT", "Address to listen on for other instances, `basalt status` and `basalt expel`. :PORT means 127.0.0.1:PORT. A wildcard host such as 0.0.0.0 requires --advertise") },
     setting("advertise", "HOST:PORT", "Address that other instances use to connect to this one. Defaults to the --listen address"),
     setting("peer", "HOST:PORT[,...]", "Comma-separated addresses of instances through which to join a cluster. If this is omitted or lists only this server, an instance with an empty data directory bootstraps a new cluster. So does the first in a list that all listed instances share, once all of them are running without data"),
-    Setting { default: Some("127.0.0.1:4327"), ..setting("pg-listen", "HOST:PORT", "Address to listen on for PostgreSQL clients") },
+    setting("pg-listen", "HOST:PORT", "Address to listen on for PostgreSQL clients. Defaults to 127.0.0.1 and the --listen port plus 1026, which is 4327 for 3301"),
     setting("pg-advertise", "HOST:PORT", "Address at which PostgreSQL clients reach this instance, which shard-aware drivers read from the cluster. Set it behind NAT or in a container. Defaults to the --pg-listen address, with a wildcard host replaced by that of --advertise"),
-    Setting { default: Some("127.0.0.1:5327"), ..setting("http-listen", "HOST:PORT", "Address to listen on for HTTP: the cluster page, /metrics and health checks") },
+    setting("http-listen", "HOST:PORT", "Address to listen on for HTTP: the cluster page, /metrics and health checks. Defaults to 127.0.0.1 and the --listen port plus 2026, which is 5327 for 3301"),
     Setting { default: Some("auto"), ..setting("http-auth", "MODE", "Authentication for the cluster page, its API and /metrics. With password, clients need the password of a member of pg_monitor. With none, they need no password. With auto, they need none if --http-listen is a loopback address; otherwise they need one, and other machines must send it over HTTPS") },
     Setting { path: Some("cluster.init_replication_factor"), default: Some("1"), ..setting("init-replication-factor", "N", "Number of replicas of each row, from 1 to 9. Used only by the instance that bootstraps the cluster") },
     setting("failure-domain", "JSON|K=V,...", "Location of this instance as KEY=VALUE pairs or a JSON object, for example dc=east,rack=r1. The members of a replica set are placed in different failure domains. Keys are case-insensitive. Empty by default"),
@@ -60,7 +60,7 @@ pub const SETTINGS: &[Setting] = &[
     Setting { path: Some("cluster.name"), ..setting("cluster-name", "NAME", "Name of the cluster. A new cluster is named basalt by default. If this is set on a joining instance, a cluster with a different name rejects it") },
     Setting { path: Some("instance.name"), ..setting("instance-name", "NAME", "Name of this instance. With several --cores, instance k is named NAME_k. By default the cluster assigns a name") },
     setting("replicaset-name", "NAME", "Name of the replica set to join. By default the cluster chooses one"),
-    setting("cluster-secret-file", "FILE", "File with the shared secret that authenticates instances to each other. To join a cluster, use a copy of cluster.secret from any member's data directory. Defaults to cluster.secret in --data-dir, which the bootstrapping instance generates. Reloaded on change or SIGHUP"),
+    setting("cluster-secret-file", "FILE", "File with the shared secret that authenticates instances to each other. To join a cluster, use a copy of cluster.secret from any member's data directory. Defaults to cluster.secret in --data-dir, which the bootstrapping instance generates, and which is copied from a --peer that the same user runs on a loopback address. Reloaded on change or SIGHUP"),
     setting("tls-cert", "FILE", "PEM file with this instance's certificate and any intermediate certificates. Enables TLS for PostgreSQL clients, HTTP and other instances; plaintext connections are still accepted unless --tls-required is set. Requires --tls-key. Reloaded on change or SIGHUP. TLS is disabled by default"),
     setting("tls-key", "FILE", "PEM file with the private key for --tls-cert. Required if --tls-cert is set"),
     setting("tls-ca", "FILE", "PEM file with trusted CA certificates. If set, this instance connects to other instances only over TLS and verifies their certificates. Requires --tls-cert and --tls-key. By default it connects in plaintext"),
@@ -243,7 +243,7 @@ mod tests {
         assert_eq!(options.replicaset_name.as_deref(), Some("from-environment"));
         assert_eq!(options.tier, "from-file");
         assert_eq!(options.cluster_name.as_deref(), Some("from-file"));
-        assert_eq!(options.pg_listen.to_string(), "127.0.0.1:4327");
+        assert_eq!(options.pg_listen.to_string(), "127.0.0.1:1030");
     }
 
     #[test]

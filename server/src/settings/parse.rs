@@ -43,15 +43,17 @@ impl HostPort {
         matches!(self.host.as_str(), "0.0.0.0" | "[::]" | "[::0]")
     }
 
+    /// Returns whether the host is one of the usual names of the loopback interface.
+    pub fn is_loopback(&self) -> bool {
+        self.host.eq_ignore_ascii_case("localhost") || ["127.0.0.1", "[::1]"].contains(&&*self.host)
+    }
+
     /// Returns whether a local connection to `other` reaches a listener on this address. The
     /// comparison is textual, because a slow DNS server would delay startup.
     pub fn is_reached_at(&self, other: &HostPort) -> bool {
-        let is_loopback = |host: &str| {
-            host.eq_ignore_ascii_case("localhost") || ["127.0.0.1", "[::1]"].contains(&host)
-        };
         self.port == other.port
             && (self.host.eq_ignore_ascii_case(&other.host)
-                || (is_loopback(&other.host) && (is_loopback(&self.host) || self.is_wildcard())))
+                || (other.is_loopback() && (self.is_loopback() || self.is_wildcard())))
     }
 
     /// Returns this address with `step` added to the port, or unchanged if the port is 0. Fails if

@@ -13,6 +13,9 @@ use super::parse::{self, HostPort};
 
 /// Minimum `--memory` in bytes. A smaller value most likely lacks its unit.
 const MEMORY_MIN: u64 = 64 << 20;
+/// The distances of the default ports from the peer port, which lead from 3301 to 4327 and 5327.
+const PG_PORT_OFFSET: usize = 1_026;
+const HTTP_PORT_OFFSET: usize = 2_026;
 
 /// The validated configuration of a server process. `SETTINGS` describes each option.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -76,18 +79,26 @@ pub enum LogFormat {
 /// Parses every setting in `values`, which must include the defaults, and validates their
 /// combination.
 pub fn options(values: &Values) -> Result<ServerOptions> {
-    let required = |name| read(values, name, HostPort::parse)?.ok_or_else(|| missing(name));
+    let listen = read(values, "listen", HostPort::parse)?.ok_or_else(|| missing("listen"))?;
+    let or_derived = |name, offset| match read(values, name, HostPort::parse)? {
+        Some(given) => Ok(given),
+        None => HostPort { host: "127.0.0.1".to_owned(), port: listen.port }
+            .with_port_offset(offset)
+            .map_err(|_| {
+                anyhow!("--{name} is required if the port of --listen is {}", listen.port)
+            }),
+    };
     let text = |name| read(values, name, |text| Ok(text.to_owned()));
     let path = |name| read(values, name, |text| Ok(PathBuf::from(text)));
     let options = ServerOptions {
         data_dir: path("data-dir")?.ok_or_else(|| missing("data-dir"))?,
         wal_dir: path("wal-dir")?,
-        listen: required("listen")?,
+        listen: listen.clone(),
         advertise: read(values, "advertise", HostPort::parse)?,
         peers: read(values, "peer", parse::peers)?.unwrap_or_default(),
-        pg_listen: required("pg-listen")?,
+        pg_listen: or_derived("pg-listen", PG_PORT_OFFSET)?,
         pg_advertise: read(values, "pg-advertise", HostPort::parse)?,
-        http_listen: required("http-listen")?,
+        http_listen: or_derived("http-listen", HTTP_PORT_OFFSET)?,
         http_auth: read(values, "http-auth", http_auth)?.ok_or_else(|| missing("http-auth"))?,
         init_replication_factor: read(values, "init-replication-factor", replication_factor)?
             .ok_or_else(|| missing("init-replication-factor"))?,
@@ -242,6 +253,15 @@ mod tests {
         assert!(resolve("pg-advertise", "0.0.0.0:1").is_err());
         assert!(resolve("pg-advertise", "db1:0").is_err());
         assert!(resolve("pg-listen", "0.0.0.0:4327").is_ok());
+    }
+
+    #[test]
+    fn ports_follow_the_peer_port_but_stay_on_loopback() {
+        let options = resolve("listen", "10.0.0.1:3302").unwrap();
+        assert_eq!(options.pg_listen.to_string(), "127.0.0.1:4328");
+        assert_eq!(options.http_listen.to_string(), "127.0.0.1:5328");
+        let error = resolve("listen", ":64000").unwrap_err().to_string();
+        assert!(error.starts_with("--http-listen is required"), "{error}");
     }
 
     #[test]

@@ -8,7 +8,8 @@ use std::process::{Child, Command, Stdio};
 /// Returns a command that runs `basalt` with `args` and an empty stdin.
 pub fn basalt<S: AsRef<OsStr>>(args: &[S]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_basalt"));
-    command.args(args).stdin(Stdio::null());
+    // Without a home, the command neither finds nor registers the developer's local instances.
+    command.args(args).stdin(Stdio::null()).env_remove("HOME").env_remove("XDG_STATE_HOME");
     command
 }
 

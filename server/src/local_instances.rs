@@ -1,0 +1,112 @@
+//! The directory through which a user's processes find the secrets of that user's local instances.
+//!
+//! A server whose peer port is on a loopback address links that port to its secret file:
+//!
+//! ```text
+//!   ~/.local/state/basalt/instances/3301  ─►  /home/ann/tmp/i1/cluster.secret
+//! ```
+//! Another server or a command that is given a loopback `--peer` and no secret follows the link.
+//! This grants nothing: the user could already read that file, and peers authenticate as always. A
+//! link is followed only if no other user can have made it or written its target, because a planted
+//! secret would make an instance join a stranger's cluster.
+
+use std::fs::{self, DirBuilder, Metadata};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
+use std::path::{Path, PathBuf};
+
+use crate::settings::HostPort;
+
+/// The links of a running server, which are removed when it is dropped.
+#[derive(Debug, Default)]
+pub struct Registration {
+    links: Vec<PathBuf>,
+}
+
+impl Registration {
+    /// Links those of the bound peer `addresses` that are on a loopback address to `secret_file`. A
+    /// failure is only logged, because the flag `--cluster-secret-file` still works.
+    pub fn create(addresses: &[HostPort], secret_file: &Path) -> Registration {
+        let mut registration = Registration::default();
+        let Some(directory) = directory() else { return registration };
+        for address in addresses.iter().filter(|address| address.is_loopback()) {
+            match link(&directory, address.port, secret_file) {
+                Ok(link) => registration.links.push(link),
+                Err(error) => tracing::info!(
+                    directory = %directory.display(),
+                    %error,
+                    "cannot register this instance: local commands need --cluster-secret-file"
+                ),
+            }
+        }
+        registration
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        for link in &self.links {
+            let _ = fs::remove_file(link);
+        }
+    }
+}
+
+/// Returns the secret file of this user's instance at `peer`, or `None` if there is no such instance.
+pub fn secret_file(peer: &HostPort) -> Option<PathBuf> {
+    peer.is_loopback().then(|| follow(&directory()?, peer.port))?
+}
+
+fn directory() -> Option<PathBuf> {
+    let variable =
+        |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    let state = variable("XDG_STATE_HOME").or_else(|| Some(variable("HOME")?.join(".local/state")));
+    Some(state?.join("basalt/instances"))
+}
+
+fn link(directory: &Path, port: u16, secret_file: &Path) -> io::Result<PathBuf> {
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    if !is_private(&directory.metadata()?) {
+        return Err(io::Error::other("other users have access to the directory"));
+    }
+    // A server that was killed has left its link, which dangles once its data has been deleted.
+    for entry in fs::read_dir(directory)?.flatten().filter(|entry| !entry.path().exists()) {
+        let _ = fs::remove_file(entry.path());
+    }
+    let link = directory.join(port.to_string());
+    let _ = fs::remove_file(&link);
+    symlink(secret_file.canonicalize()?, &link)?;
+    Ok(link)
+}
+
+fn follow(directory: &Path, port: u16) -> Option<PathBuf> {
+    let file = directory.join(port.to_string()).canonicalize().ok()?;
+    let is_trusted = |path: &Path| path.metadata().is_ok_and(|metadata| is_private(&metadata));
+    (is_trusted(directory) && is_trusted(&file)).then_some(file)
+}
+
+/// Returns whether a file belongs to this process's user, and no other user has access to it.
+fn is_private(metadata: &Metadata) -> bool {
+    metadata.uid() == rustix::process::geteuid().as_raw() && metadata.mode() & 0o077 == 0
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn link_is_followed_only_if_it_and_its_target_are_private() {
+        let home = tempfile::tempdir().unwrap();
+        let (directory, secret) =
+            (home.path().join("a/b"), tempfile::NamedTempFile::new().unwrap());
+        link(&directory, 3301, secret.path()).unwrap();
+        let expected = secret.path().canonicalize().ok();
+        assert_eq!([follow(&directory, 3301), follow(&directory, 3302)], [expected, None]);
+        for (path, shared, private) in [(secret.path(), 0o640, 0o600), (&directory, 0o777, 0o700)] {
+            fs::set_permissions(path, fs::Permissions::from_mode(shared)).unwrap();
+            assert_eq!(follow(&directory, 3301), None);
+            fs::set_permissions(path, fs::Permissions::from_mode(private)).unwrap();
+        }
+    }
+}
