@@ -191,3 +191,13 @@ fn status_warns_of_instances_that_can_exceed_their_machine() {
     world.connect(1, CONN);
     world.expect(1, CONN, &[("show instance_memory", "1024MB")]);
 }
+
+#[test]
+fn leader_with_a_full_disk_also_gives_up_the_ring() {
+    let mut world = three_instances();
+    world.nodes[0].disk.capacity = Some(0);
+    world.run(Duration::from_secs(16));
+    for group in [GroupId::RING, GroupId(1)] {
+        assert!(matches!(world.leaders(group)[..], [1 | 2]), "group {group}");
+    }
+}

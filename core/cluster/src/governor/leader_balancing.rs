@@ -18,7 +18,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use basalt_base::InstanceId;
+use basalt_base::{GroupId, InstanceId};
 
 use super::Step;
 use super::cluster_view::{GovernorView, ObservedGroup};
@@ -40,11 +40,13 @@ pub const FULL_DISK_PERIOD: Duration = Duration::from_secs(5);
 /// keeps leadership from circulating among replicas that are all nearly full.
 const SUCCESSOR_SPACE_MIN: u64 = 64 << 20;
 
-/// Returns the transfers from leaders with full disks to replicas that have space. Raft cannot
-/// detect such a leader, because it refuses writes before they reach its log.
+/// Returns the transfers from leaders with full disks, including the ring's, to replicas that have
+/// space. Raft cannot detect such a leader, because it refuses writes before they reach its log.
 pub fn replace_full_leaders(view: &GovernorView<'_>) -> Vec<Step> {
-    let transfers = view.ring.replicasets.values().filter_map(|set| {
-        let status = view.groups.get(&set.id)?;
+    // The ring comes last, because its transfer ends the term of this governor.
+    let groups = view.ring.replicasets.keys().copied().chain([GroupId::RING]);
+    let transfers = groups.filter_map(|group| {
+        let status = view.groups.get(&group)?;
         if available_space(view, status.leader?)? > 0 {
             return None;
         }
@@ -53,7 +55,7 @@ pub fn replace_full_leaders(view: &GovernorView<'_>) -> Vec<Step> {
             .filter(|id| is_leader_candidate(view, status, *id, FULL_DISK_PERIOD))
             .filter_map(|id| Some((available_space(view, id)?, id)))
             .max()?;
-        (space >= SUCCESSOR_SPACE_MIN).then_some(Step::TransferLeader { group: set.id, to })
+        (space >= SUCCESSOR_SPACE_MIN).then_some(Step::TransferLeader { group, to })
     });
     transfers.collect()
 }
