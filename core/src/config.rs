@@ -61,6 +61,8 @@ pub struct Config {
 #[serde(deny_unknown_fields)]
 pub struct Host {
     pub machine: Option<Machine>,
+    /// Whether the process has a TLS certificate.
+    pub has_tls: bool,
 }
 
 impl Config {

@@ -17,7 +17,7 @@ use basalt_runtime::{Effect, Inspect, Lane, PeerAddr};
 
 use crate::membership::upgrade::has_registered_release;
 use crate::message::{Body, DescribeFormat, RequestKind, ResponseKind};
-use crate::monitor::activity;
+use crate::monitor::{activity, health};
 use crate::phase::Phase;
 use crate::rpc::client;
 use crate::state::membership::discovery::unreachable_leader;
@@ -226,6 +226,7 @@ impl State {
             lock_waiters: self.monitor.wait_events.lock_waiters() as u64,
             errors: sessions.errors,
             failing_subscriptions: self.logical.subscriptions.borrow().failing_count() as u64,
+            health: health::measure(self),
             stalled_drains: self.current_governor().map_or(0, |of| of.stalled_drains() as u64),
             transactions: self.transactions.count() as u64,
             locked_rows: self.transactions.locks.count() as u64,

@@ -32,6 +32,7 @@ use crate::engine::{plugins, subscriptions};
 use crate::env::Env;
 use crate::membership::{admit, instance_startup, peer_file_update, shutdown, upgrade};
 use crate::message::{Body, Msg, Response, ResponseKind};
+use crate::monitor::health;
 use crate::phase::Phase;
 use crate::readiness;
 use crate::rebalance::{destination, founding, handover};
@@ -126,6 +127,9 @@ impl Instance {
             Event::Boot => {
                 state.env.collector.booted(now);
                 crate::security::access::start(&self.state, state);
+                if state.env.config.host.has_tls {
+                    state.env.spawner.spawn(health::follow_certificate(self.state.clone()));
+                }
                 state.env.spawner.spawn(instance_startup::boot(self.state.clone()));
             }
             Event::Tick => state.env.requested_wake = Mono::NEVER,

@@ -127,6 +127,10 @@ impl<P: Platform, M: 'static> PluginNetwork<P, M> {
                     .for_each(Waker::wake);
                 Ok(Reply::Done)
             }
+            NetworkRequest::CertificateExpiry => {
+                let expiry = self.platform.certificate_expiry().map(i64::cast_unsigned);
+                Ok(Reply::Bytes(encode(&expiry)))
+            }
             NetworkRequest::AwaitAccessRules => {
                 let mut rules = self.access_rules.take().ok_or(io::ErrorKind::Unsupported)?;
                 rules.changed().await.map_err(io::Error::other)?;

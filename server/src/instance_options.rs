@@ -65,7 +65,7 @@ pub fn for_server(
 ) -> Result<Vec<InstanceOptions>> {
     let count = options.cores.len().max(1);
     let spin = if count < available_cores() { SPIN } else { Duration::ZERO };
-    let host = Host { machine: machine::detect() };
+    let host = Host { machine: machine::detect(), has_tls: options.tls.is_some() };
     (0..count).map(|k| instance_options(options, k, host, spin, secrets.clone())).collect()
 }
 

@@ -154,3 +154,29 @@ def test_sighup_reloads_the_certificate(cluster, trusted):
     while fingerprint(node) == before:
         assert time.monotonic() < end, "the server still presents the old certificate"
     assert psql(node, trusted, "verify-full").stdout == "7\n"
+
+
+def test_expired_certificate_is_not_reloaded_and_an_expiring_one_is_reported(trusted):
+    cluster = Cluster(1)
+    node = cluster.nodes[0]
+    certificate, key = tls_files(node)
+    trusted.sign(certificate, key)
+    node.flags = ["--tls-cert", certificate, "--tls-key", key]
+    with cluster:
+        before = fingerprint(node)
+        expired = subprocess.run(
+            ["openssl", "x509", "-in", certificate, "-signkey", key, "-days", "-1"],
+            check=True,
+            capture_output=True,
+        )
+        certificate.write_bytes(expired.stdout)
+        node.signal(signal.SIGHUP)
+        deadline = time.monotonic() + 10
+        while "the TLS certificates" not in node.log.read_text():
+            assert time.monotonic() < deadline
+            time.sleep(0.05)
+        assert fingerprint(node) == before
+        assert "has expired" in node.log.read_text()
+        while "certificate of instance default_1_1 expires in 47" not in cluster.command("status"):
+            assert time.monotonic() < deadline
+            time.sleep(0.05)

@@ -24,6 +24,7 @@ ALERTS = {
         "basalt_raft_committed_index": ("0+90000x30", "0+90000x30"),
         "basalt_raft_applied_index": ("0+89999x30", "0x30"),
     },
+    "TransactionInDoubt": {"basalt_in_doubt_age_seconds": ("2x30", "0+60x30")},
     "CertificateExpiring": {"basalt_tls_certificate_expiry_seconds": ("9000000x30", "90000x30")},
     "MemoryHigh": {
         "basalt_memory_allocated_bytes": ("70x30", "90x30"),
@@ -39,6 +40,8 @@ ALERTS = {
         "basalt_disk_reserve_bytes": ("100x30", "100x30"),
     },
     "DamagedFiles": {"basalt_snapshots_unreadable_total": ("0x30", "0x10 1x20")},
+    "DamagedWal": {"basalt_wal_damaged": ("0x30", "1x30")},
+    "ScrubFoundDamage": {"basalt_scrub_problems_total": ("0x30", "0x10 1x20")},
     "DrainStalled": {"basalt_drains_stalled": ("0x30", "1x30")},
     "SlowWalSync": {
         'basalt_wal_sync_duration_seconds_bucket{le="0.1"}': ("0+10x30", "0+5x30"),

@@ -52,7 +52,23 @@ pub struct Activity {
     pub replication: ReplicationActivity,
     /// The statistics of statements and buckets. They are empty unless they were requested.
     pub statistics: Statistics,
+    /// The in-doubt transactions, once for each replica set that has prepared them.
+    pub in_doubt: Vec<InDoubtTransaction>,
 }
+
+/// A prepared transaction whose outcome is overdue. The rows that it writes cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InDoubtTransaction {
+    pub transaction: TransactionId,
+    /// The replica set that has prepared it.
+    pub replicaset: GroupId,
+    /// The milliseconds for which that replica set's leader has not heard from the coordinator.
+    pub age_ms: u64,
+    /// The groups that may be needed for the outcome. Those that do not respond come first.
+    pub awaited: Vec<GroupId>,
+}
+
+wire_struct!(InDoubtTransaction { transaction, replicaset, age_ms, awaited });
 
 /// The counters of each table and the index through which it was read. `None` stands for sequential
 /// scans.
@@ -217,6 +233,7 @@ pub static EMPTY: Activity = Activity {
     cold: BTreeMap::new(),
     replication: ReplicationActivity::EMPTY,
     statistics: Statistics::EMPTY,
+    in_doubt: Vec::new(),
 };
 
 /// A client session, as shown in `pg_stat_activity`. Times are in microseconds since 2000-01-01
@@ -405,6 +422,8 @@ wire_struct!(Activity {
     cold,
     replication,
     statistics,
+    #[since(4)]
+    in_doubt,
 });
 wire_struct!(ColdStatistics {
     files,
@@ -501,6 +520,7 @@ impl Activity {
         self.cold.extend(other.cold);
         self.replication.merge(other.replication);
         self.statistics.merge(other.statistics);
+        self.in_doubt.extend(other.in_doubt);
         for (database, more) in other.counts {
             let sum = self.counts.entry(database).or_default();
             sum.commits += more.commits;

@@ -2,7 +2,7 @@
 //! shows them in `basalt status` and consults them before it accepts an operator's command.
 
 use basalt_base::format::FormatVersion;
-use basalt_base::wire_struct;
+use basalt_base::{GroupId, wire_struct};
 use serde::{Deserialize, Serialize};
 
 /// The part of an instance's status report that the governor's plans do not depend on. It has its
@@ -13,6 +13,24 @@ pub struct InstanceHealth {
     pub bucket_bytes: u64,
     /// The machine on which the instance runs, if its process knows it.
     pub machine: Option<Machine>,
+    /// The transactions that are in doubt on the replica set that the instance leads, if any.
+    pub in_doubt: Option<InDoubtSummary>,
+    /// The Unix time in seconds at which the instance's TLS certificate expires, if it has one.
+    pub certificate_expiry: Option<u64>,
+    /// Whether the WAL contains a segment that is known to be damaged.
+    pub has_damaged_wal: bool,
+    /// The number of damaged tables and indexes that the last verification has found, if this
+    /// instance ran it.
+    pub damaged_relations: u64,
+}
+
+/// The in-doubt transactions of one replica set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InDoubtSummary {
+    pub count: u64,
+    /// The age of the oldest in seconds, and the group that it waits for.
+    pub age_seconds: u64,
+    pub awaited: GroupId,
 }
 
 /// A machine, or a container with a memory limit of its own.
@@ -29,5 +47,13 @@ impl InstanceHealth {
     pub const FORMAT: FormatVersion = FormatVersion(4);
 }
 
-wire_struct!(InstanceHealth { bucket_bytes, machine });
+wire_struct!(InstanceHealth {
+    bucket_bytes,
+    machine,
+    in_doubt,
+    certificate_expiry,
+    has_damaged_wal,
+    damaged_relations,
+});
+wire_struct!(InDoubtSummary { count, age_seconds, awaited });
 wire_struct!(Machine { id, memory });

@@ -241,6 +241,11 @@ impl RingState {
                 .any(|(_, destinations)| destinations.contains(&set))
     }
 
+    /// Returns the name of a replica set, or `the ring`.
+    pub fn group_name(&self, group: GroupId) -> &str {
+        self.replicasets.get(&group).map_or("the ring", |set| &set.name)
+    }
+
     /// Returns the number of buckets that the bucket map assigns to a replica set.
     pub fn bucket_count(&self, set: GroupId) -> u64 {
         let owned = self.buckets.ranges().iter().filter(|range| range.owner == set);

@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState, TransactionId};
 use basalt_cluster::activity::{Activity, StatementWait, WaitEvent};
+use basalt_cluster::health::InstanceHealth;
 use basalt_session::Interrupt;
 
+use super::health;
 use crate::message::{RequestKind, ResponseKind};
 use crate::replicas::handovers::migration_progress;
 use crate::rpc::broadcast;
@@ -22,6 +24,8 @@ const ACTIVITY_TIMEOUT: Duration = Duration::from_millis(500);
 /// merged in a turn of its own.
 pub const SMALL_REPORT_STATEMENTS: u32 = 50;
 const LARGE_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The maximum number of in-doubt transactions that one instance lists.
+const IN_DOUBT_REPORTED_MAX: usize = 1_000;
 
 /// Returns the combined activity of all online instances, and a warning that names any that did not
 /// respond in time. `statements` is as for [`collect`].
@@ -153,6 +157,11 @@ impl State {
             waits: self.monitor.wait_events.0.iter().map(wait).collect(),
             backends: self.clients.backends(),
             statistics: Default::default(),
+            in_doubt: if self.replicas.cluster_format() >= InstanceHealth::FORMAT {
+                health::in_doubt_transactions(self).take(IN_DOUBT_REPORTED_MAX).collect()
+            } else {
+                Vec::new()
+            },
             holders: self.transactions.lock_holders(),
             table_locks: self.transactions.table_locks.status(),
             advisory: advisory_table

@@ -1,9 +1,19 @@
 //! Measures the [health](InstanceHealth) of this instance, for its reports and its metrics.
 
-use basalt_cluster::health::InstanceHealth;
+use std::time::Duration;
+
+use basalt_base::LogIndex;
+use basalt_cluster::activity::InDoubtTransaction;
+use basalt_cluster::health::{InDoubtSummary, InstanceHealth};
+use basalt_plugin_abi::network::NetworkRequest;
+use basalt_plugin_abi::protocol::{Reply, decode};
 use basalt_storage::Store;
 
-use crate::state::State;
+use crate::state::{InstanceHandle, State};
+use crate::{outbound, wait};
+
+/// The interval at which the expiry of the TLS certificate is read, which a reload can change.
+const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the current health of this instance.
 pub fn measure(state: &State) -> InstanceHealth {
@@ -11,6 +21,10 @@ pub fn measure(state: &State) -> InstanceHealth {
     InstanceHealth {
         bucket_bytes: store.map_or(0, bucket_bytes),
         machine: state.env.config.host.machine,
+        in_doubt: summarize_in_doubt(state),
+        certificate_expiry: state.monitor.certificate_expiry,
+        has_damaged_wal: has_damaged_wal(state),
+        damaged_relations: state.verify.damaged_relations,
     }
 }
 
@@ -20,4 +34,58 @@ fn bucket_bytes(store: &Store) -> u64 {
     let global = store.tables().filter(|table| table.is_global());
     let global_bytes: u64 = global.map(|table| store.table_bytes(table.id)).sum();
     store.bytes().saturating_sub(global_bytes + store.cold_buffer_bytes())
+}
+
+/// Returns the prepared transactions whose outcome is overdue, if this instance leads their replica
+/// set.
+pub fn in_doubt_transactions(state: &State) -> impl Iterator<Item = InDoubtTransaction> {
+    let led = state.replicas.shard.as_ref().zip(state.replicas.current_leader_state());
+    led.into_iter().flat_map(move |(shard, leader)| {
+        shard.ledger.prepared().filter_map(move |(transaction, prepared)| {
+            let age = state.env.now.mono.since(*leader.two_phase.last_contact.get(&transaction)?);
+            if age < state.env.config.times.in_doubt_timeout {
+                return None;
+            }
+            let replicaset = shard.group.id();
+            let mut awaited = prepared.deciders().to_vec();
+            awaited.retain(|group| *group != replicaset);
+            awaited.sort_by_key(|group| {
+                let leader = state.replicas.leader_of(*group);
+                leader.is_some_and(|leader| !state.rpc.reachability.is_cut_off_from(leader))
+            });
+            let age_ms = age.as_millis() as u64;
+            Some(InDoubtTransaction { transaction, replicaset, age_ms, awaited })
+        })
+    })
+}
+
+fn summarize_in_doubt(state: &State) -> Option<InDoubtSummary> {
+    let oldest = in_doubt_transactions(state).max_by_key(|transaction| transaction.age_ms)?;
+    Some(InDoubtSummary {
+        count: in_doubt_transactions(state).count() as u64,
+        age_seconds: oldest.age_ms / 1_000,
+        awaited: oldest.awaited.first().copied().unwrap_or(oldest.replicaset),
+    })
+}
+
+/// Returns whether a segment that a verification has found damaged is still part of the WAL.
+fn has_damaged_wal(state: &State) -> bool {
+    let damaged = &state.verify.damaged_segments;
+    let Some(wal) = state.replication.persistence.wal().filter(|_| !damaged.is_empty()) else {
+        return false;
+    };
+    let origins = state.replicas.applied_positions().map(|(group, _)| (group, LogIndex(0)));
+    let segments = wal.extents_after(&origins.collect::<Vec<_>>());
+    segments.iter().any(|segment| damaged.contains(&segment.path()))
+}
+
+/// Keeps asking the process when its TLS certificate expires, until it no longer answers.
+pub async fn follow_certificate(instance: InstanceHandle) {
+    loop {
+        let request = NetworkRequest::CertificateExpiry;
+        let (_, reply) = outbound::start(&mut instance.borrow_mut(), &request);
+        let Some(Ok(Reply::Bytes(expiry))) = reply.await else { return };
+        instance.borrow_mut().monitor.certificate_expiry = decode(&expiry).flatten();
+        wait::pause_for(&instance, CERTIFICATE_POLL_INTERVAL).await;
+    }
 }

@@ -1,6 +1,6 @@
 //! An instance's state of verification.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::TransactionId;
 use basalt_runtime::Mono;
@@ -14,6 +14,11 @@ pub struct VerifyState {
     /// check.
     pub(crate) period: Option<(u64, u64)>,
     pub(crate) is_scrubbing: bool,
+    /// The paths of this instance's WAL segments that verifications could not read.
+    pub damaged_segments: BTreeSet<String>,
+    /// The number of damaged tables and indexes that the last verification has found, if this
+    /// instance ran it.
+    pub damaged_relations: u64,
 }
 
 /// The row versions that a replica keeps between the two steps of a comparison.

@@ -46,6 +46,8 @@ pub struct Report {
     pub problems: Vec<String>,
     /// The parts that could not be verified, each with the reason.
     pub omissions: Vec<String>,
+    /// The number of `problems` that concern tables and indexes rather than files.
+    pub damaged_relations: u64,
 }
 
 /// Verifies all replica sets, and replies to the operator at `from`.
@@ -59,11 +61,13 @@ async fn verify_cluster(instance: &InstanceHandle) -> SqlResult<String> {
     let verify = |group: &GroupId| verify_replica_set(instance, *group, Duration::ZERO);
     let mut all = Report::default();
     for report in wait::join(groups.iter().map(verify)).await {
-        let Report { rows, problems, omissions } = report?;
+        let Report { rows, problems, omissions, damaged_relations } = report?;
+        all.damaged_relations += damaged_relations;
         all.rows += rows;
         all.problems.extend(problems);
         all.omissions.extend(omissions);
     }
+    instance.borrow_mut().verify.damaged_relations = all.damaged_relations;
     let (state, summary) = match (all.problems.is_empty(), all.omissions.is_empty()) {
         (true, true) => return Ok(format!("Verified {} rows. No damage was found.", all.rows)),
         (true, false) => (SqlState::ObjectNotInPrerequisiteState, "verification is incomplete"),
@@ -108,6 +112,10 @@ pub async fn verify_replica_set(
         );
     }
     let mut verifier = Verifier { instance, group, replicas, report, leader_error: None };
+    // Files come first. A replica that meets a damaged file while it reads rows replaces the file,
+    // and the damage would then go unreported.
+    verifier.verify_files().await;
+    let damaged_files = verifier.report.problems.len();
     for (name, table) in tables {
         let buckets: Vec<BucketId> = if table.is_global() {
             vec![BucketId::GLOBAL]
@@ -123,7 +131,7 @@ pub async fn verify_replica_set(
             verifier.verify_global_copy(table, pause).await;
         }
     }
-    verifier.verify_files().await;
+    verifier.report.damaged_relations = (verifier.report.problems.len() - damaged_files) as u64;
     Ok(verifier.report)
 }
 

@@ -20,6 +20,8 @@ pub async fn read_all(
     instance: &InstanceHandle,
     interrupt: &Interrupt,
 ) -> SqlResult<Vec<DamagedFile>> {
+    // Every verification starts with this request, and supersedes the findings of the last one.
+    instance.borrow_mut().verify.damaged_relations = 0;
     let (disk, chunk_bytes) = {
         let env = &instance.borrow().env;
         (env.disk.clone(), env.config.limits.snapshot_chunk)
@@ -28,6 +30,8 @@ pub async fn read_all(
     check.read_cold_files().await?;
     check.read_snapshots().await?;
     check.read_wal().await?;
+    let segments = check.damaged.iter().filter(|file| file.kind == FileKind::Wal);
+    instance.borrow_mut().verify.damaged_segments.extend(segments.map(|file| file.path.clone()));
     Ok(check.damaged)
 }
 

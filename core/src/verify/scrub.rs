@@ -49,5 +49,6 @@ async fn run(instance: InstanceHandle, group: GroupId) {
         tracing::warn!(omission, "scrub is incomplete");
     }
     tracing::info!(rows = report.rows, "scrub finished");
+    state.verify.damaged_relations = report.damaged_relations;
     state.env.collector.metrics.scrub_problems += report.problems.len() as u64;
 }

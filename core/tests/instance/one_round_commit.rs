@@ -1,6 +1,7 @@
 //! Tests of distributed commits whose votes are final, and of their recovery.
 
 use super::distributed::{one_account_per_set, replica_sets};
+use super::operations::{metric, status};
 use super::rebalance::shard_request;
 use super::*;
 use basalt_core::message::{Response, ResponseKind, ShardRequest};
@@ -181,4 +182,23 @@ fn a_vote_that_is_down_blocks_only_the_tables_of_its_transaction() {
     world.start(2);
     world.run(Duration::from_secs(10));
     world.expect(1, B, &[(UPDATED, "<3>")]);
+}
+
+#[test]
+fn an_in_doubt_transaction_is_reported_until_it_is_resolved() {
+    let (mut world, _) = with_open_transaction();
+    world.kill(2);
+    world.query(0, A, "commit");
+    world.run(Duration::from_secs(25));
+    let view = "select 'waits for ' || waits_for[1] from basalt_stat_in_doubt \
+                where replicaset_name = 'default_1' and age_seconds > 5";
+    world.expect(1, B, &[(view, "waits for default_3")]);
+    let report = status(&mut world);
+    assert!(report.contains("default_1 has 1 in-doubt transaction(s)"), "{report}");
+    assert!(report.contains(" s for default_3;"), "{report}");
+    assert!(metric(&mut world, 0, "basalt_in_doubt_age_seconds") > 5);
+    world.start(2);
+    world.run(Duration::from_secs(10));
+    assert_eq!(metric(&mut world, 0, "basalt_in_doubt_transactions"), 0);
+    world.expect(1, B, &[("select * from basalt_stat_in_doubt", "SELECT 0")]);
 }

@@ -5,6 +5,7 @@ use basalt_storage::Store;
 use basalt_types::RowWrite;
 use basalt_types::schema::TableRef;
 
+use super::operations::{metric, status};
 use super::upgrades::{command, command_reply, send_command};
 use super::*;
 use basalt_core::internals::VerifyRequest;
@@ -316,4 +317,39 @@ fn a_damaged_wal_segment_is_found() {
         message.contains(&format!("{path} of instance default_1_2 is damaged. Restart")),
         "{message}"
     );
+}
+
+#[test]
+fn a_damaged_wal_is_reported_until_it_is_replaced() {
+    let mut world = with_table("");
+    damage_file(&mut world, "wal/", 3);
+    verify(&mut world).unwrap_err();
+    let report = status(&mut world);
+    assert!(report.contains("default_1_2 has a damaged WAL segment"), "{report}");
+    assert_eq!(metric(&mut world, 1, "basalt_wal_damaged"), 1);
+    world.kill(1);
+    world.start(1);
+    world.run(Duration::from_secs(8));
+    assert!(status(&mut world).contains("Nothing needs attention"));
+    assert_eq!(metric(&mut world, 1, "basalt_wal_damaged"), 0);
+}
+
+#[test]
+fn differing_rows_are_reported_until_a_verification_finds_none() {
+    let mut world = with_table("");
+    world.expect(0, A, &[("create table later as select 1", "SELECT 1")]);
+    alter_row(&world, 2);
+    verify(&mut world).unwrap_err();
+    assert!(status(&mut world).contains("damaged table(s) or index(es)"));
+    world.expect(0, A, &[("truncate t", "TRUNCATE")]);
+    verify(&mut world).unwrap();
+    assert!(status(&mut world).contains("Nothing needs attention"));
+}
+
+#[test]
+fn a_followers_damaged_file_is_reported_although_it_gets_repaired() {
+    let mut world = with_table("using vinyl");
+    super::cold_faults::damage_files(&mut world, 1);
+    let message = verify(&mut world).unwrap_err();
+    assert!(message.contains("of instance default_1_2 is damaged. The instance repl"), "{message}");
 }

@@ -57,7 +57,7 @@ pub struct Tls {
     peers: Option<PeerTls>,
     pub required: TlsRequired,
     /// The earliest expiry in the certificate chain, in Unix seconds.
-    pub(super) expiry: Option<i64>,
+    pub expiry: Option<i64>,
 }
 
 /// The configuration for connecting to a peer port over TLS: the trusted CAs.

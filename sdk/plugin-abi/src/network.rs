@@ -49,6 +49,9 @@ pub enum NetworkRequest {
     /// Asks a directory whether a password is correct. The reply is `Flag`. It always arrives,
     /// because the operation has a timeout.
     CheckLdap(Box<LdapLogin>),
+    /// Asks when the process's TLS certificate expires. The reply is `Bytes`, an encoded optional
+    /// Unix time in seconds.
+    CertificateExpiry,
 }
 
 /// The protection of a client's connection.

@@ -53,6 +53,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} lags behind Raft group {{ $labels.group }}"
           description: Check its disk, its network and its CPU.
+      - alert: BasaltTransactionInDoubt
+        expr: basalt_in_doubt_age_seconds > 30
+        labels: {severity: critical}
+        annotations:
+          summary: "A transaction on {{ $labels.instance }} is in doubt, so its rows are unavailable"
+          description: Restart the replica set that basalt_stat_in_doubt names in waits_for.
       - alert: BasaltCertificateExpiring
         expr: (basalt_tls_certificate_expiry_seconds > 0) - time() < 14 * 86400
         labels: {severity: warning}
@@ -97,6 +103,18 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has found a damaged file"
           description: Check its disk, which may need to be replaced.
+      - alert: BasaltDamagedWal
+        expr: basalt_wal_damaged == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has a damaged WAL segment"
+          description: Restart it if other replicas are online, and otherwise take a backup.
+      - alert: BasaltScrubFoundDamage
+        expr: basalt_damaged_relations > 0 or increase(basalt_scrub_problems_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A verification on {{ $labels.instance }} has found damaged data"
+          description: Run basalt verify for the repair, and again afterward.
       - alert: BasaltDrainStalled
         expr: basalt_drains_stalled > 0
         for: 2m

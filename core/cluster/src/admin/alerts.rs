@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{ClusterView, GroupRole};
 use crate::activity::{Activity, BackendState};
-use crate::health::Machine;
+use crate::health::{InDoubtSummary, InstanceHealth, Machine};
 use crate::parameters;
 use crate::slots::age_seconds;
 use crate::topology::{Instance, Replicaset, ReplicasetState};
@@ -27,6 +27,10 @@ const BLOCKING_SECONDS_MAX: u64 = 10;
 const IDLE_SECONDS_MAX: u64 = 600;
 /// The lag in seconds at which a replication slot that is being read raises an alert.
 const SLOT_LAG_SECONDS_MAX: u64 = 600;
+/// The age in seconds at which an in-doubt transaction raises an alert. A failover resolves it sooner.
+const IN_DOUBT_SECONDS_MAX: u64 = 5;
+/// The remaining lifetime of a TLS certificate, in seconds, below which it raises an alert.
+const CERTIFICATE_SECONDS_MIN: u64 = 14 * 86_400;
 /// The age in seconds at which the last backup or an unused slot raises an alert. It allows for a
 /// daily backup.
 const BACKUP_SECONDS_MAX: u64 = 26 * 3_600;
@@ -388,6 +392,9 @@ fn add_instance_alerts(view: &ClusterView<'_>, instance: &Instance, alerts: &mut
             ),
         });
     }
+    if let Some(facts) = facts.filter(|facts| facts.reachable) {
+        add_health_alerts(view, instance, facts.health, alerts);
+    }
     let is_voter = view.role(instance.replicaset, instance.id) == Some(GroupRole::Voter);
     let lag = view.lag(instance.replicaset, instance.id).unwrap_or(0);
     if instance.is_online()
@@ -396,6 +403,54 @@ fn add_instance_alerts(view: &ClusterView<'_>, instance: &Instance, alerts: &mut
     {
         let text = format!("instance {name} lags its leader by {lag} log entries");
         alerts.push(Alert::new(AlertSeverity::Notice, text));
+    }
+}
+
+/// Adds the alerts for the conditions that `instance` has reported in `health`.
+fn add_health_alerts(
+    view: &ClusterView<'_>,
+    instance: &Instance,
+    health: InstanceHealth,
+    alerts: &mut Vec<Alert>,
+) {
+    let name = &instance.name;
+    let is_overdue = |in_doubt: &InDoubtSummary| in_doubt.age_seconds >= IN_DOUBT_SECONDS_MAX;
+    if let Some(InDoubtSummary { count, age_seconds, awaited }) = health.in_doubt.filter(is_overdue)
+    {
+        let text = format!(
+            "replica set {} has {count} in-doubt transaction(s), whose rows are unavailable: the \
+             oldest has waited {age_seconds} s for {}; see basalt_stat_in_doubt",
+            view.ring.group_name(instance.replicaset),
+            view.ring.group_name(awaited)
+        );
+        alerts.push(Alert::new(AlertSeverity::Outage, text));
+    }
+    let now = view.now.0 / 1_000_000;
+    let certificate = match health.certificate_expiry.map(|expiry| expiry.saturating_sub(now)) {
+        Some(0) => Some("has expired: new connections to it fail".to_owned()),
+        Some(left @ ..CERTIFICATE_SECONDS_MIN) => {
+            Some(format!("expires in {} hours", left / 3_600))
+        }
+        _ => None,
+    };
+    if let Some(problem) = certificate {
+        let text = format!("the TLS certificate of instance {name} {problem}");
+        alerts.push(Alert::new(AlertSeverity::Risk, text));
+    }
+    if health.has_damaged_wal {
+        let text = format!(
+            "instance {name} has a damaged WAL segment, so its data may not survive a restart: \
+             restart it now if other replicas are online, and otherwise take a backup"
+        );
+        alerts.push(Alert::new(AlertSeverity::Risk, text));
+    }
+    if health.damaged_relations > 0 {
+        let text = format!(
+            "the last verification on instance {name} found {} damaged table(s) or index(es): run \
+             `basalt verify` for the repair, and again afterward",
+            health.damaged_relations
+        );
+        alerts.push(Alert::new(AlertSeverity::Risk, text));
     }
 }
 

@@ -16,6 +16,7 @@ use basalt_runtime::memory::MemoryUse;
 
 use crate::activity::{ColdStatistics, RoutingCounters};
 use crate::governor::DiskUse;
+use crate::health::InstanceHealth;
 use crate::slots::SlotRegistry;
 
 /// The metrics of one instance. Counters increase monotonically until the process restarts.
@@ -83,6 +84,7 @@ pub struct Metrics {
     /// The number of leaving replica sets whose buckets have stopped moving. Only the ring leader
     /// knows it.
     pub stalled_drains: u64,
+    pub health: InstanceHealth,
     pub migrations: MigrationMetrics,
     pub feed: FeedMetrics,
     pub failing_subscriptions: u64,
@@ -270,10 +272,23 @@ static UNLABELED_METRICS: [UnlabeledMetric; 43] = [
 ];
 
 /// The dangerous conditions, all of which are 0 in a healthy cluster.
-static HEALTH_METRICS: &[UnlabeledMetric] =
-    &[gauge("drains_stalled", "Stalled removals of replica sets, on the ring leader.", |m| {
+static HEALTH_METRICS: &[UnlabeledMetric] = &[
+    gauge("drains_stalled", "Stalled removals of replica sets, on the ring leader.", |m| {
         m.stalled_drains
-    })];
+    }),
+    gauge("in_doubt_transactions", "Prepared transactions whose outcome is overdue.", |m| {
+        m.health.in_doubt.map_or(0, |in_doubt| in_doubt.count)
+    }),
+    gauge("in_doubt_age_seconds", "Age of the oldest in-doubt transaction, or 0.", |m| {
+        m.health.in_doubt.map_or(0, |in_doubt| in_doubt.age_seconds)
+    }),
+    gauge("wal_damaged", "1 if a verification has found a damaged WAL segment.", |m| {
+        u64::from(m.health.has_damaged_wal)
+    }),
+    gauge("damaged_relations", "Damaged tables and indexes in the last verification.", |m| {
+        m.health.damaged_relations
+    }),
+];
 
 static FEED_METRICS: [UnlabeledMetric; 6] = [
     gauge("feed_bytes", "Size of the changes kept for replication slots.", |m| m.feed.bytes),

@@ -1,19 +1,20 @@
 //! The views for finding slow statements: those of the extension `pg_stat_statements`, and the
-//! lock waits and hot buckets of the cluster.
+//! lock waits, in-doubt transactions and hot buckets of the cluster.
 
 use basalt_catalog::roles::READ_ALL_STATS;
-use basalt_cluster::activity::LockWait;
+use basalt_cluster::activity::{InDoubtTransaction, LockWait};
 use basalt_cluster::statistics::{StatementKey, StatementStatistics};
 use basalt_types::Datum;
 use basalt_types::SqlType::{
-    Bool, Float8, Int4, Int4Array, Int8, Name, Numeric, Oid, Text, TimestampTz,
+    Bool, Float8, Int4, Int4Array, Int8, Name, Numeric, Oid, Text, TextArray, TimestampTz,
 };
 
 use super::sessions::may_see;
 use super::table;
 use crate::virtual_table::{
-    BASALT_STAT_HOT_BUCKETS, BASALT_STAT_LOCK_WAITS, PG_STAT_STATEMENTS, PG_STAT_STATEMENTS_INFO,
-    VirtualColumn, VirtualTable, VirtualTableContext, array, bigint, text, text_or_null,
+    BASALT_STAT_HOT_BUCKETS, BASALT_STAT_IN_DOUBT, BASALT_STAT_LOCK_WAITS, PG_STAT_STATEMENTS,
+    PG_STAT_STATEMENTS_INFO, VirtualColumn, VirtualTable, VirtualTableContext, array, bigint, text,
+    text_or_null,
 };
 
 const HIDDEN: &str = "<insufficient privilege>";
@@ -32,7 +33,18 @@ pub(crate) static EXTENSION_TABLES: [VirtualTable; 2] = [
     ),
 ];
 
-pub(super) static TABLES: [VirtualTable; 2] = [
+pub(super) static TABLES: [VirtualTable; 3] = [
+    table(
+        BASALT_STAT_IN_DOUBT,
+        "basalt_stat_in_doubt",
+        &[
+            ("transaction", Text),
+            ("replicaset_name", Text),
+            ("age_seconds", Float8),
+            ("waits_for", TextArray),
+        ],
+        |view| view.activity.in_doubt.iter().map(|prepared| in_doubt(view, prepared)).collect(),
+    ),
     table(
         BASALT_STAT_LOCK_WAITS,
         "basalt_stat_lock_waits",
@@ -115,6 +127,16 @@ fn statements(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         row
     };
     view.activity.statistics.statements.iter().map(row).collect()
+}
+
+fn in_doubt(view: &VirtualTableContext<'_>, prepared: &InDoubtTransaction) -> Vec<Datum> {
+    let id = prepared.transaction;
+    vec![
+        text(format!("{}/{}", id.instance, id.number)),
+        text(view.ring.group_name(prepared.replicaset)),
+        Datum::Float8(prepared.age_ms as f64 / 1e3),
+        array(prepared.awaited.iter().map(|group| text(view.ring.group_name(*group)))),
+    ]
 }
 
 fn lock_wait(view: &VirtualTableContext<'_>, wait: &LockWait) -> Vec<Datum> {

@@ -118,6 +118,7 @@ fn activity() -> ResponseKind {
         scans: [((TableId(16_384), None), Default::default())].into(),
         table_locks: Vec::new(),
         migrations: Vec::new(),
+        in_doubt: Vec::new(),
         cold: [(InstanceId(2), Default::default())].into(),
         backends: vec![Backend {
             pid: 1 << 18 | 1,
