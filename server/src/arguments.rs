@@ -171,6 +171,10 @@ pub enum BackupCommand {
         /// ID of the backup to check. Defaults to all
         #[arg(long, value_name = "ID")]
         backup: Option<String>,
+        /// Admin socket or superuser's postgres:// URL of the cluster. The check then fails unless
+        /// a backup reaches the time of the last one that the cluster has recorded
+        #[arg(long, value_name = "SOCKET|URL")]
+        connect: Option<String>,
     },
     /// Delete old backups
     Prune {

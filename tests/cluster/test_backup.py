@@ -299,6 +299,21 @@ def test_restore_explains_why_it_ends_sessions(tmp_path):
                 db.execute("SELECT 1")
 
 
+def test_verify_with_the_cluster_finds_the_loss_of_the_newest_object(tmp_path):
+    with empty_cluster() as cluster:
+        verify = ["backup", "verify", f"--from={tmp_path}"]
+        for number in range(2):
+            earlier = set(tmp_path.rglob("*"))
+            cluster.live().admin(f"CREATE TABLE t{number} AS SELECT 1;\n")
+            basalt("backup", "--incremental", f"--to={tmp_path}", *sockets(cluster))
+            assert "is intact" in basalt(*verify, *sockets(cluster))
+        for path in set(tmp_path.rglob("*")) - earlier:
+            path.unlink()
+        assert "is intact" in basalt(*verify)
+        with pytest.raises(Exception, match="no backup reaches that time"):
+            basalt(*verify, *sockets(cluster))
+
+
 def test_password_in_a_wrong_address_is_not_printed(tmp_path):
     with pytest.raises(RuntimeError) as refused:
         basalt("backup", "--to", tmp_path, "--connect", "host=h password=harmless")

@@ -13,15 +13,19 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use basalt_core::backup::archive::{self, Backup, format_stamp};
 use basalt_core::backup::backup::{Mode, Options, back_up};
-use basalt_core::backup::environment::run_blocking;
+use basalt_core::backup::environment::{Session, run_blocking};
+use basalt_core::backup::protocol::{Description, Request, decode};
 use basalt_core::backup::restore;
 use basalt_core::base::{SqlError, SqlResult, Timestamp};
 use basalt_core::cluster::feed_position::Position;
 use basalt_core::types::lsn;
+use uuid::Uuid;
 
-use crate::arguments::{BackupArguments, BackupCommand, LocationArguments, RestoreArguments};
+use crate::arguments::{
+    BackupArguments, BackupCommand, LocationArguments, RestoreArguments, SessionArguments,
+};
 use crate::print_stdout;
-use crate::shell::text_table;
+use crate::shell::{Connection, Target, text_table};
 use age::Keys;
 use session::ClusterSession;
 use store::Store;
@@ -30,8 +34,10 @@ use store::Store;
 pub fn run_backup(arguments: BackupArguments) -> Result<ExitCode> {
     match arguments.command {
         Some(BackupCommand::List { from }) => list(&mut open(&from, &[])?),
-        Some(BackupCommand::Verify { from, keys, backup }) => {
-            verify(&mut open(&from, &keys.identity)?, backup)
+        Some(BackupCommand::Verify { from, keys, backup, connect }) => {
+            // The cluster is asked first, because it records a backup only after it is stored.
+            let recorded = connect.as_deref().map(recorded_backup).transpose()?.flatten();
+            verify(&mut open(&from, &keys.identity)?, backup, recorded)
         }
         Some(BackupCommand::Prune { from, keep }) => prune(&mut open(&from, &[])?, keep.into()),
         None => create(&arguments),
@@ -122,7 +128,44 @@ fn list(store: &mut Store) -> Result<()> {
     Ok(())
 }
 
-fn verify(store: &mut Store, id: Option<String>) -> Result<()> {
+/// The last backup that a cluster has recorded.
+struct RecordedBackup {
+    cluster: Uuid,
+    /// The time that the backup restores, in microseconds since 1970.
+    end_micros: u64,
+}
+
+/// Returns the last backup of the cluster at the admin socket or URL `address`, if it has had one.
+fn recorded_backup(address: &str) -> Result<Option<RecordedBackup>> {
+    let mut connection = Connection::open(Target::from_socket_or_url(address)?)?;
+    let reply = connection.execute(
+        "SELECT (extract(epoch FROM last_backup_time) * 1000000)::int8 FROM basalt_stat_backup",
+    )?;
+    let Some(end_micros) = reply.single_value().map(str::parse).transpose()? else {
+        return Ok(None);
+    };
+    let arguments = SessionArguments { connect: vec![address.to_owned()], jobs: 1 };
+    let mut session = ClusterSession::open(&arguments, "basalt backup")?;
+    let described = complete(session.execute(Request::Describe.encode()))?;
+    let Description { cluster, .. } = decode(described).map_err(with_hint)?;
+    Ok(Some(RecordedBackup { cluster, end_micros }))
+}
+
+/// Fails unless one of `backups` reaches the end of the `recorded` one. A backup that has lost its
+/// newest objects is otherwise indistinguishable from one that ended earlier.
+fn check_end(backups: &[Backup], recorded: &RecordedBackup) -> Result<()> {
+    let own = backups.iter().filter(|backup| backup.origin.cluster == recorded.cluster);
+    let end = own.filter_map(Backup::latest).max();
+    ensure!(
+        end.is_some_and(|end| end.micros() >= recorded.end_micros),
+        "the cluster has recorded a backup up to {}, but no backup reaches that time: its newest \
+         objects are lost, or it is at another location",
+        format_stamp(Timestamp::from_micros(recorded.end_micros))
+    );
+    Ok(())
+}
+
+fn verify(store: &mut Store, id: Option<String>, recorded: Option<RecordedBackup>) -> Result<()> {
     let mut backups = complete(archive::list(store))?;
     backups.retain(|backup| id.as_ref().is_none_or(|id| *id == backup.id));
     let mut damaged = 0;
@@ -146,7 +189,7 @@ fn verify(store: &mut Store, id: Option<String>) -> Result<()> {
             id.map(|id| format!(" \"{id}\"")).unwrap_or_default()
         );
     }
-    Ok(())
+    recorded.map_or(Ok(()), |recorded| check_end(&backups, &recorded))
 }
 
 fn prune(store: &mut Store, keep: usize) -> Result<()> {
