@@ -56,7 +56,7 @@ pub async fn handle_cluster_page(instance: InstanceHandle, request: u64) {
 
 /// Returns the ring leader's description of the cluster, falling back to this instance's local
 /// view.
-async fn describe_cluster(instance: &InstanceHandle, page: DescribeFormat) -> String {
+pub async fn describe_cluster(instance: &InstanceHandle, page: DescribeFormat) -> String {
     let (is_member, deadline) = {
         let state = instance.borrow();
         let is_member =

@@ -30,7 +30,8 @@ use uuid::Uuid;
 use crate::config::Config;
 use crate::engine::{plugins, subscriptions};
 use crate::env::Env;
-use crate::membership::{admit, instance_startup, peer_file_update, shutdown, upgrade};
+use crate::membership::{admit, controls, instance_startup, peer_file_update, shutdown, upgrade};
+use crate::message::membership::Control;
 use crate::message::{Body, Msg, Response, ResponseKind};
 use crate::monitor::health;
 use crate::phase::Phase;
@@ -392,9 +393,7 @@ impl Instance {
                 ));
             }
             Body::Control { request, command } => {
-                let task =
-                    crate::membership::controls::handle(shared.clone(), from, request, command);
-                state.env.spawner.spawn(task);
+                state.env.spawner.spawn(handle_control(shared.clone(), from, request, command));
             }
             Body::Recover { request, plan } => {
                 let task =
@@ -440,6 +439,18 @@ impl Instance {
             }
         }
     }
+}
+
+/// Executes an operator's `command`, and sends the outcome to `from` under the request ID `request`.
+async fn handle_control(instance: InstanceHandle, from: PeerAddr, request: u64, command: Control) {
+    let outcome = match command {
+        Control::SetWeight { replicaset, weight } => {
+            controls::set_weight(&instance, &replicaset, weight).await
+        }
+        Control::Promote { instance: name } => controls::promote(&instance, &name).await,
+        Control::Diagnose(scope) => Ok(crate::diagnostics::collect(&instance, scope).await),
+    };
+    instance.borrow_mut().send(from, Lane::Fast, Body::CommandReply { request, outcome });
 }
 
 impl State {

@@ -13,7 +13,7 @@
 //!
 //! | layer | modules | contents |
 //! |---|---|---|
-//! | entry points | `internals`, [`replay`], [`views`], `instance`, `turn`, `dispatch`, `inspect`, `clients` | events, the end of a turn, requests from peers, status and client connections |
+//! | entry points | `internals`, [`replay`], [`views`], `instance`, `turn`, `dispatch`, `diagnostics`, `inspect`, `clients` | events, the end of a turn, requests from peers, status and client connections |
 //! | user code | `call` | the statements that enter routines, plugins and subscriptions, which are crates |
 //! | statements | `engine`, `backup_service`, `verify`, `ddl`, `follower`, `query` | the entry point of sessions, backups, the comparison of replicas, catalog changes, follower reads, and planning, routing and execution |
 //! | cluster | `quorum_loss`, `governor`, `membership`, `publisher`, `feed`, `rebalance` | recovery from a lost quorum, the governor's steps, joining and shutdown, logical replication, the change feed and bucket migration |
@@ -49,6 +49,7 @@ mod clients;
 mod cold;
 pub mod config;
 mod ddl;
+mod diagnostics;
 mod disk_space;
 mod dispatch;
 mod engine;
@@ -115,7 +116,7 @@ pub use basalt_types as types;
 
 pub use crate::backup_service::stream::Message as StreamMessage;
 pub use crate::message::Msg;
-pub use crate::message::membership::Control;
+pub use crate::message::membership::{Control, DiagnosisScope};
 pub use config::{ColdLimits, Config, Limits, Times};
 pub use identity::{FILE as IDENTITY_FILE, is_from_release_0_1};
 pub use instance::Instance;

@@ -48,6 +48,7 @@ pub mod peer_client;
 pub mod platform;
 mod plugin_network;
 pub mod reactor;
+pub mod recent_log;
 mod saturation;
 pub mod secret;
 pub mod shared_port;

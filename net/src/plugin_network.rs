@@ -131,6 +131,12 @@ impl<P: Platform, M: 'static> PluginNetwork<P, M> {
                 let expiry = self.platform.certificate_expiry().map(i64::cast_unsigned);
                 Ok(Reply::Bytes(encode(&expiry)))
             }
+            NetworkRequest::Diagnostics => {
+                let mut metrics = String::new();
+                self.inbox.counters.render(&mut metrics);
+                let files = [("log.txt", crate::recent_log::text()), ("metrics.txt", metrics)];
+                Ok(Reply::Bytes(encode(&BTreeMap::from(files))))
+            }
             NetworkRequest::AwaitAccessRules => {
                 let mut rules = self.access_rules.take().ok_or(io::ErrorKind::Unsupported)?;
                 rules.changed().await.map_err(io::Error::other)?;

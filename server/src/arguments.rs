@@ -45,6 +45,9 @@ pub enum Command {
     Recover(RecoverArguments),
     /// Compare the rows of all replicas, and check their indexes and files
     Verify(ClusterArguments),
+    /// Collect information for diagnosing a problem
+    #[command(subcommand)]
+    Debug(DebugCommand),
     /// Complete a rolling upgrade
     #[command(subcommand)]
     Upgrade(UpgradeCommand),
@@ -72,6 +75,23 @@ pub enum Command {
     },
     /// Print the version
     Version,
+}
+
+#[derive(Subcommand, Debug)]
+pub enum DebugCommand {
+    /// Write an archive with the status, system views, configuration, metrics and recent logs of all
+    /// reachable instances. It has no secrets, row values or statement parameters
+    Bundle(BundleArguments),
+}
+
+/// The arguments of `basalt debug bundle`.
+#[derive(Args, Debug)]
+pub struct BundleArguments {
+    /// Archive to write
+    #[arg(short, long, value_name = "FILE", default_value = "basalt-debug.tar.gz")]
+    pub output: PathBuf,
+    #[command(flatten)]
+    pub cluster: ClusterArguments,
 }
 
 #[derive(Subcommand, Debug)]

@@ -1,11 +1,17 @@
 //! Logging to stderr.
 //!
 //! Log lines that cannot be written are dropped, because a closed pipe or a full log disk must not
-//! stop the database.
+//! stop the database. The recent lines are also kept for debug bundles, without user data.
+
+use std::fmt::{self, Write as _};
 
 use anyhow::{Context, Result, ensure};
+use tracing::field::{Field, Visit};
+use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::LevelFilter;
-use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
+use tracing_subscriber::layer::{self, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, reload};
 
@@ -26,7 +32,7 @@ pub fn start(level: &str, format: LogFormat) -> Result<SetLevel> {
         // Internal errors would be printed to stderr, which panics if stderr is the writer that
         // failed.
         .log_internal_errors(false);
-    let subscriber = tracing_subscriber::registry().with(reloadable);
+    let subscriber = tracing_subscriber::registry().with(reloadable).with(RecentLog);
     match format {
         LogFormat::Plain => subscriber.with(output.with_ansi(false)).init(),
         LogFormat::Json => subscriber.with(output.json()).init(),
@@ -42,6 +48,91 @@ pub fn start_in_file(level: &str, path: &std::path::Path) -> Result<()> {
     let file = file.with_context(|| format!("cannot open log file {}", path.display()))?;
     builder.with_writer(file).log_internal_errors(false).with_ansi(false).init();
     Ok(())
+}
+
+/// The modules whose events cannot quote a row or a statement, so that all their fields are kept.
+const INFRASTRUCTURE_TARGETS: [&str; 8] = [
+    "basalt::",
+    "basalt_consensus::",
+    "basalt_core::env",
+    "basalt_core::governor::",
+    "basalt_core::instance",
+    "basalt_core::membership::",
+    "basalt_core::transport::",
+    "basalt_net::",
+];
+/// The text fields that are kept in the events of all other modules.
+const PUBLIC_FIELDS: [&str; 9] = [
+    "message",
+    "database",
+    "group",
+    "index",
+    "problem",
+    "omission",
+    "replicaset",
+    "subscription",
+    "table",
+];
+
+/// A layer that passes each event of level `info` or above to [`basalt_net::recent_log`].
+struct RecentLog;
+
+impl<S: Subscriber> Layer<S> for RecentLog {
+    fn on_event(&self, event: &Event<'_>, _: layer::Context<'_, S>) {
+        let (level, target) = (*event.metadata().level(), event.metadata().target());
+        // The messages of plugins and of libraries can contain anything, and a failed reload can
+        // quote a line of a file with passwords.
+        let is_private = !target.starts_with("basalt")
+            || target.contains("plugin_runtime")
+            || (target == "basalt::reload" && level == Level::ERROR);
+        if level > Level::INFO || is_private {
+            return;
+        }
+        let keeps_all = INFRASTRUCTURE_TARGETS.iter().any(|prefix| target.starts_with(prefix));
+        let mut line = RedactedLine { text: String::new(), keeps_all };
+        let _ = SystemTime.format_time(&mut Writer::new(&mut line.text));
+        let _ = write!(line.text, " {level} {target}:");
+        event.record(&mut line);
+        basalt_net::recent_log::record(&line.text);
+    }
+}
+
+/// The text of an event, in which the values of fields that may contain user data are omitted.
+struct RedactedLine {
+    text: String,
+    keeps_all: bool,
+}
+
+impl RedactedLine {
+    fn append(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        let _ = match field.name() {
+            "message" => write!(self.text, " {value:?}"),
+            name => write!(self.text, " {name}={value:?}"),
+        };
+    }
+}
+
+impl Visit for RedactedLine {
+    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        if self.keeps_all || PUBLIC_FIELDS.contains(&field.name()) {
+            self.append(field, value);
+        } else {
+            self.append(field, &format_args!("(omitted)"));
+        }
+    }
+
+    // Numbers are counts, sizes, durations and IDs.
+    fn record_u64(&mut self, field: &Field, value: u64) {
+        self.append(field, &value);
+    }
+
+    fn record_i64(&mut self, field: &Field, value: i64) {
+        self.append(field, &value);
+    }
+
+    fn record_f64(&mut self, field: &Field, value: f64) {
+        self.append(field, &value);
+    }
 }
 
 /// Parses a log level or a filter such as `info,basalt=debug`. Any other single word is
@@ -60,6 +151,24 @@ fn filter(level: &str) -> Result<EnvFilter> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn recent_log_omits_errors_that_can_quote_rows_and_the_messages_of_plugins() {
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(RecentLog), || {
+            tracing::warn!(target: "basalt_subscriber::supervisor", error = "private", rows = 3, "failed");
+            tracing::warn!(target: "plugin", "private");
+            tracing::error!(target: "basalt::reload", "private");
+            tracing::warn!(target: "basalt_plugin_runtime::invoke", "private");
+            tracing::debug!(target: "basalt_net::clients", "private");
+            tracing::warn!(target: "basalt_net::outbound", error = "reset", "link lost");
+        });
+        let text = basalt_net::recent_log::text();
+        assert!(text.contains("supervisor: failed error=(omitted) rows=3\n"), "{text}");
+        assert!(
+            text.contains("link lost error=\"reset\"\n") && !text.contains("private"),
+            "{text}"
+        );
+    }
 
     #[test]
     fn misspelled_level_is_rejected() {

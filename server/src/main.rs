@@ -15,6 +15,7 @@ mod arguments;
 mod audit;
 mod backup;
 mod bench;
+mod debug_bundle;
 mod demo;
 mod hba;
 mod instance_options;
@@ -37,7 +38,7 @@ mod upgrade;
 use std::io::Write;
 use std::process::ExitCode;
 
-use arguments::{Arguments, Command, ConfigCommand};
+use arguments::{Arguments, Command, ConfigCommand, DebugCommand};
 use clap::CommandFactory;
 
 /// Installs a panic hook that aborts the process. After a panic, in-memory state cannot be trusted,
@@ -80,6 +81,7 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         Command::SetWeight(arguments) => membership::set_weight(arguments),
         Command::Recover(arguments) => membership::recover(&arguments),
         Command::Verify(cluster) => membership::verify(&cluster),
+        Command::Debug(DebugCommand::Bundle(arguments)) => debug_bundle::run(&arguments),
         Command::Upgrade(command) => upgrade::run(&command),
         Command::Backup(arguments) => backup::run_backup(arguments),
         Command::Restore(arguments) => backup::run_restore(arguments),

@@ -1,6 +1,7 @@
 """Tests of an operator's tasks and mistakes that depend on real processes, ports and signals."""
 
 import contextlib
+import json
 import os
 import pathlib
 import re
@@ -8,6 +9,7 @@ import shlex
 import shutil
 import signal
 import subprocess
+import tarfile
 import tempfile
 import time
 
@@ -185,3 +187,32 @@ def test_another_user_cannot_join_or_control_a_local_cluster():
                 arguments = [*command.split(), f"--peer=:{port}"]
                 refused = basalt(home, *arguments, binary=binary, user=65534, timeout=60)
                 assert refused.returncode == 1 and "--cluster-secret-file" in refused.stderr
+
+
+def test_debug_bundle_covers_reachable_instances_and_has_no_secrets_or_values(tmp_path):
+    cluster, rules = Cluster(3), tmp_path / "hba.conf"
+    rules.write_text("local all all trust\nhost all all 127.0.0.1/32 scram-sha-256 # Private-1\n")
+    cluster.nodes[0].flags = ["--hba-file", rules, "--log-level", "info,basalt_core=debug"]
+    with cluster, psycopg.connect(cluster.live().url()) as db:
+        cluster.live().admin("ALTER SYSTEM SET log_min_duration_statement = 0;\n")
+        db.execute("CREATE TABLE t (id text PRIMARY KEY)")
+        db.commit()
+        db.execute("INSERT INTO t VALUES (%s), ('Private-2')", ["Private-3"])
+        cluster.nodes[2].kill()
+        output = cluster.command("debug", "bundle", f"--output={tmp_path / 'bundle.tar.gz'}")
+        secret = cluster.live().secret.read_text().splitlines()[-1]
+        db.rollback()
+    assert "with 2 of 3 instances" in output
+    with tarfile.open(tmp_path / "bundle.tar.gz") as archive:
+        members = [member for member in archive if member.isfile()]
+        files = {m.name.partition("/")[2]: archive.extractfile(m).read().decode() for m in members}
+    assert len([name for name in files if name.startswith("views/")]) == 15
+    sessions = map(json.loads, files["views/pg_stat_activity.jsonl"].splitlines())
+    assert ("app", "idle in transaction") in [(row["usename"], row["state"]) for row in sessions]
+    assert "default_1_3" in files["status.txt"]
+    assert "cannot connect" in files["instances/default_1_3/error.txt"]
+    assert "slow statement" in files["instances/default_1_1/log.txt"]
+    assert "basalt_net_turn_seconds" in files["instances/default_1_2/metrics.txt"]
+    assert json.loads(files["instances/default_1_2/configuration.json"])["limits"]["memory"]
+    for name, text in files.items():
+        assert not re.search(f"Private|{PASSWORD}|SCRAM-SHA-256|{secret}", text), name

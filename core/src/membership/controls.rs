@@ -4,12 +4,10 @@ use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState};
 use basalt_cluster::RingEntry;
-use basalt_runtime::{Lane, PeerAddr};
 
 use super::shutdown::apply_in_ring;
 use crate::feed::slots::{sync_with_ring, with_ring};
-use crate::message::membership::Control;
-use crate::message::{Body, RequestKind, ResponseKind};
+use crate::message::{RequestKind, ResponseKind};
 use crate::rpc::client;
 use crate::state::InstanceHandle;
 use crate::transport::pending_requests::RpcOutcome;
@@ -19,23 +17,13 @@ use crate::wait;
 /// so that a transfer in progress can end.
 const TRANSFER_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Executes `command`, and sends the outcome to `from` under the request ID `request`.
-pub async fn handle(instance: InstanceHandle, from: PeerAddr, request: u64, command: Control) {
-    let outcome = match command {
-        Control::SetWeight { replicaset, weight } => {
-            set_weight(&instance, &replicaset, weight).await
-        }
-        Control::Promote { instance: name } => promote(&instance, &name).await,
-    };
-    instance.borrow_mut().send(from, Lane::Fast, Body::CommandReply { request, outcome });
-}
-
 fn unknown_name(kind: &str, name: &str) -> SqlError {
     SqlError::new(SqlState::UndefinedObject, format!("no {kind} has the name \"{name}\""))
         .with_hint("Run `basalt status` to list the names.")
 }
 
-async fn set_weight(instance: &InstanceHandle, name: &str, weight: u32) -> SqlResult<String> {
+/// Gives the replica set `name` the `weight`, and returns the reply for the operator.
+pub async fn set_weight(instance: &InstanceHandle, name: &str, weight: u32) -> SqlResult<String> {
     sync_with_ring(instance).await?;
     let found = with_ring(instance, |ring| {
         ring.replicaset_by_name(name).map(|set| (set.id, set.is_leaving()))
@@ -46,7 +34,8 @@ async fn set_weight(instance: &InstanceHandle, name: &str, weight: u32) -> SqlRe
     Ok(format!("replica set {name} has the weight {weight}{canceled}"))
 }
 
-async fn promote(instance: &InstanceHandle, name: &str) -> SqlResult<String> {
+/// Makes the instance `name` the leader of its replica set, and returns the reply for the operator.
+pub async fn promote(instance: &InstanceHandle, name: &str) -> SqlResult<String> {
     sync_with_ring(instance).await?;
     let found = with_ring(instance, |ring| {
         let mut members = ring.instances.values().filter(|member| member.is_member());

@@ -329,18 +329,36 @@ pub fn read_pair(r: &mut Reader) -> CodecResult<(String, String)> {
     Ok((r.string()?, r.string()?))
 }
 
-/// A change that an operator requests.
+/// A change or a report that an operator requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Control {
     /// Gives the named replica set a share of its tier's buckets in proportion to `weight`.
     SetWeight { replicaset: String, weight: u32 },
     /// Makes the named instance the leader of its replica set.
     Promote { instance: String },
+    /// Requests files for a debug bundle. The reply is a JSON object of their names and contents.
+    Diagnose(DiagnosisScope),
 }
 
 wire_enum!(Control {
     0 = SetWeight { replicaset, weight },
     1 = Promote { instance },
+    #[since(4)]
+    2 = Diagnose(scope),
+});
+
+/// The subject of a [`Control::Diagnose`] request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiagnosisScope {
+    /// The status and the system views, which cover all instances.
+    Cluster,
+    /// The recipient's configuration, health, metrics and recent log.
+    Instance,
+}
+
+wire_enum!(DiagnosisScope {
+    0 = Cluster,
+    1 = Instance,
 });
 
 /// How long a joining instance tries to reach the ring leader directly, before other members

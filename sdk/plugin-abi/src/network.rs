@@ -52,6 +52,9 @@ pub enum NetworkRequest {
     /// Asks when the process's TLS certificate expires. The reply is `Bytes`, an encoded optional
     /// Unix time in seconds.
     CertificateExpiry,
+    /// Asks for the process's part of a debug bundle. The reply is `Bytes`, an encoded map of file
+    /// names to their text.
+    Diagnostics,
 }
 
 /// The protection of a client's connection.

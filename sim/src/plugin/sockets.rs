@@ -63,7 +63,9 @@ impl Sockets {
             NetworkRequest::DescribeClient { .. } => {
                 Ok(Reply::Bytes(encode(&Transport::Plaintext)))
             }
-            NetworkRequest::CertificateExpiry => Err("not a socket operation".to_owned()),
+            NetworkRequest::CertificateExpiry | NetworkRequest::Diagnostics => {
+                Err("not a socket operation".to_owned())
+            }
             NetworkRequest::AwaitAccessRules | NetworkRequest::CheckLdap(_) => return events,
             NetworkRequest::Listen { .. } => Ok(Reply::Address("192.0.2.1:7000".to_owned())),
             NetworkRequest::Accept { port } => {

@@ -83,6 +83,7 @@ const LAYERED_CRATES: [LayeredCrate; 5] = [
             "call",
             "clients",
             "inspect",
+            "diagnostics",
             "dispatch",
             "turn",
             "instance",
@@ -96,6 +97,7 @@ const LAYERED_CRATES: [LayeredCrate; 5] = [
         sources: "net/src",
         layers: &[
             "affinity",
+            "recent_log",
             "saturation",
             "stall_detector",
             "tls_client",
@@ -155,6 +157,7 @@ const LAYERED_CRATES: [LayeredCrate; 5] = [
             "upgrade",
             "process",
             "status",
+            "debug_bundle",
             "demo",
             "plugin",
             "run",

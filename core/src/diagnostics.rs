@@ -1,0 +1,116 @@
+//! The files that an instance contributes to `basalt debug bundle`.
+//!
+//! A bundle is meant to be sent to other people, so it must contain no secrets, row values or
+//! statement parameters. The views are therefore chosen by name, and so are the log fields that the
+//! process keeps.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use basalt_catalog::roles::ADMIN;
+use basalt_plugin_abi::network::NetworkRequest;
+use basalt_plugin_abi::protocol::{Reply, decode};
+use basalt_runtime::Inspect;
+use basalt_sysviews::virtual_table::{self, VirtualTable, VirtualTableContext};
+use basalt_types::{Datum, text_format};
+use serde_json::{Value, json};
+
+use crate::config::Config;
+use crate::inspect::describe_cluster;
+use crate::message::DescribeFormat;
+use crate::message::membership::DiagnosisScope;
+use crate::monitor::activity;
+use crate::state::InstanceHandle;
+use crate::{outbound, wait};
+
+/// The system views in a bundle. `pg_locks` is missing because it has the keys of advisory locks.
+const VIEWS: [&str; 15] = [
+    "_pico_bucket",
+    "_pico_db_config",
+    "_pico_instance",
+    "_pico_peer_address",
+    "_pico_replicaset",
+    "_pico_tier",
+    "basalt_stat_backup",
+    "basalt_stat_cold_storage",
+    "basalt_stat_in_doubt",
+    "basalt_stat_lock_waits",
+    "basalt_stat_routing",
+    "pg_replication_slots",
+    "pg_stat_activity",
+    "pg_stat_database",
+    "pg_stat_progress_rebalance",
+];
+/// The columns of those views that contain the text of statements.
+const STATEMENT_COLUMNS: [&str; 2] = ["query", "blocking_query"];
+/// How long the process may take to provide its files.
+const HOST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The contents of files, by name.
+type Files = BTreeMap<String, String>;
+
+/// Returns the files for `scope` as a JSON object of their names and contents.
+pub async fn collect(instance: &InstanceHandle, scope: DiagnosisScope) -> String {
+    let files = match scope {
+        DiagnosisScope::Cluster => cluster_files(instance).await,
+        DiagnosisScope::Instance => instance_files(instance).await,
+    };
+    json!(files).to_string()
+}
+
+async fn cluster_files(instance: &InstanceHandle) -> Files {
+    let mut files = Files::new();
+    for (name, page) in
+        [("status.txt", DescribeFormat::Status), ("cluster.json", DescribeFormat::Cluster)]
+    {
+        files.insert(name.to_owned(), describe_cluster(instance, page).await);
+    }
+    let (activity, _) = activity::collect_from_all(instance).await;
+    for table in VIEWS.into_iter().filter_map(|name| virtual_table::find(None, name)) {
+        wait::next_turn(instance).await;
+        let state = instance.borrow();
+        let Some(ring) = &state.replicas.ring else { break };
+        let rows = (table.rows)(&VirtualTableContext {
+            ring: &ring.state,
+            user: ADMIN,
+            search_path: &[],
+            settings: &[],
+            session: &Default::default(),
+            activity: &activity,
+            statistics: &state.analyze.tables,
+            now: state.env.now.wall.since_2000(),
+            keys: None,
+        });
+        let lines = rows.iter().map(|row| format!("{}\n", row_json(table, row)));
+        files.insert(format!("views/{}.jsonl", table.name), lines.collect());
+    }
+    files
+}
+
+/// Returns `row` as an object with the text of each column, except for statements.
+fn row_json(table: &VirtualTable, row: &[Datum]) -> Value {
+    let columns = table.columns.iter().zip(row);
+    let columns = columns.filter(|((name, _), _)| !STATEMENT_COLUMNS.contains(name));
+    let text = |ty, value: &Datum| (!value.is_null()).then(|| text_format::to_string(ty, value));
+    columns.map(|((name, ty), value)| (*name, text(*ty, value))).collect()
+}
+
+async fn instance_files(instance: &InstanceHandle) -> Files {
+    let (number, reply, timer) = {
+        let state = &mut *instance.borrow_mut();
+        let (number, reply) = outbound::start(state, &NetworkRequest::Diagnostics);
+        (number, reply, state.env.deadline(state.env.now.mono + HOST_TIMEOUT))
+    };
+    let mut files: Files = match wait::with_timeout(reply, timer).await {
+        Some(Ok(Reply::Bytes(files))) => decode(&files).unwrap_or_default(),
+        _ => Files::new(),
+    };
+    let state = &mut *instance.borrow_mut();
+    outbound::forget(state, number);
+    // The host-based rules can contain the password of an LDAP directory.
+    let config = Config { access_rules: None, ..state.env.config.clone() };
+    files.insert("configuration.json".to_owned(), format!("{:#}\n", json!(config)));
+    files.insert("health.json".to_owned(), state.inspect(Inspect::Health));
+    files.entry("metrics.txt".to_owned()).or_default().push_str(&state.inspect(Inspect::Metrics));
+    files
+}
