@@ -1,4 +1,4 @@
-//! Small files that are replaced atomically: `identity`, `members`, `format`, `lost` and `joining`.
+//! Small files that are replaced atomically, such as `identity`, `members` and `format`.
 //!
 //! The structured ones use a common framing:
 //!

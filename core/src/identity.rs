@@ -14,10 +14,12 @@
 //! The file is written as `identity.new`, synced and renamed, and the directory is synced, before
 //! the instance participates in Raft. A crash before the rename leaves an uninitialized directory.
 //!
-//! Three other files sit next to it:
+//! Other files sit next to it:
 //! - `members` lists the addresses of the other instances.
 //! - `lost` explains in plain text that entries acknowledged under this identity are missing, so
 //!   the identity must not be used again. It takes effect once its directory entry is durable.
+//! - `duplicate` explains in plain text that another process was found running under this identity,
+//!   so the directory must not be started.
 //! - `joining` holds only the UUID while a join is in progress. If the instance crashes, the
 //!   cluster may already have made it the first voter of a replica set that no other instance can
 //!   start, so it rejoins with the same UUID and gets the same reply. The file is durably removed
@@ -37,9 +39,11 @@ const FRAME: FileFraming =
 pub const FILE: &str = "identity";
 /// The name of the file that records the loss of acknowledged entries.
 pub const LOST_FILE: &str = "lost";
+/// The name of the file that marks the directory as a copy of a running instance.
+pub const DUPLICATE_FILE: &str = "duplicate";
 /// The name of the file that holds the 16-byte UUID of a join in progress.
 pub const JOINING_FILE: &str = "joining";
-/// The maximum number of bytes read from the `identity`, `lost` or `joining` file.
+/// The maximum number of bytes read from the identity file or from one of the markers next to it.
 pub const MAX_BYTES: u64 = 4096;
 
 /// The persistent identity of an instance within its cluster.

@@ -171,13 +171,16 @@ impl State {
         let reason = match self.env.phase {
             Phase::Booting => "reading the data directory",
             Phase::Joining => "a cluster to accept this instance",
-            Phase::ShuttingDown | Phase::Damaged | Phase::Stopped => "this instance to stop",
+            Phase::ShuttingDown | Phase::Closing | Phase::Stopped => "this instance to stop",
             Phase::Running if self.clients.is_draining => "open transactions, before it stops",
             Phase::Running => {
                 match self.membership.diagnose_leaderless(&self.env, &self.replicas, &self.rpc) {
                     Some(diagnosis) => return Some(diagnosis),
                     None if self.replicas.leader_of(self.replicas.data_group()).is_none() => {
                         "a leader of the replica set that holds the rows"
+                    }
+                    None if self.replicas.former_address(&self.env).is_some() => {
+                        "the ring to record its new address"
                     }
                     None if !self.replicas.caught_up => "the current catalog of the cluster",
                     None if !has_registered_release(&self.env, &self.replicas) => {
@@ -200,6 +203,9 @@ impl State {
         }
         if let Some(governor) = self.current_governor() {
             instances = governor.instance_facts(self.env.now.mono);
+            for id in self.rpc.claims.duplicates() {
+                instances.entry(id).and_modify(|facts| facts.has_duplicate = true);
+            }
             groups.extend(governor.group_facts());
         }
         render(&ClusterView {
@@ -231,6 +237,7 @@ impl State {
             transactions: self.transactions.count() as u64,
             locked_rows: self.transactions.locks.count() as u64,
             rows_examined: self.replicas.shard.as_ref().map_or(0, |shard| shard.load.examined()),
+            duplicate_instances: self.rpc.claims.duplicates().count() as u64,
             ..stats.metrics.clone()
         };
         let blockers =

@@ -30,7 +30,9 @@ use uuid::Uuid;
 use crate::config::Config;
 use crate::engine::{plugins, subscriptions};
 use crate::env::Env;
-use crate::membership::{admit, controls, instance_startup, peer_file_update, shutdown, upgrade};
+use crate::membership::{
+    admit, controls, duplicates, instance_startup, peer_file_update, shutdown, upgrade,
+};
 use crate::message::membership::Control;
 use crate::message::{Body, Msg, Response, ResponseKind};
 use crate::monitor::health;
@@ -242,6 +244,7 @@ impl Instance {
             crate::verify::scrub::advance(&self.state);
             log_compaction::advance(&self.state);
             peer_file_update::advance(&self.state);
+            duplicates::advance(&self.state);
             upgrade::advance(&self.state);
             crate::analyze::refresh::advance(&self.state);
             readiness::advance(&self.state);
@@ -337,6 +340,8 @@ impl Instance {
 
     fn on_body(shared: &InstanceHandle, state: &mut State, from: PeerAddr, body: Body) {
         match body {
+            // These do not name their sender, which may be a copy of an instance.
+            Body::Request(_) | Body::Expelled(_) if state.rpc.claims.is_claimant(&from) => {}
             Body::Raft(messages) => {
                 for (group, message) in messages {
                     state.on_raft_message(shared, &from, group, message);
@@ -366,8 +371,9 @@ impl Instance {
             }
             Body::SnapshotChunk(chunk) => state.replication.snapshots.on_chunk(&from, chunk),
             Body::Report(report) => {
-                if state.rpc.is_member(&mut state.env, &state.replicas, report.from, &from) {
-                    state.rpc.learn_address(report.from, &from);
+                if state.rpc.is_member(&mut state.env, &state.replicas, report.from, &from)
+                    && state.rpc.accept_sender(&state.env, &state.replicas, report.from, &from)
+                {
                     state.rpc.reachability.watch(report.from, Interest::Active, state.env.now.mono);
                     state.record_report(report);
                 }
@@ -461,11 +467,13 @@ impl State {
         group: basalt_base::GroupId,
         message: basalt_consensus::raft::Message,
     ) {
-        let idle = matches!(self.env.phase, Phase::Booting | Phase::Joining | Phase::Damaged);
+        let idle = matches!(self.env.phase, Phase::Booting | Phase::Joining | Phase::Closing);
         if message.to().host() != self.env.instance_id() || idle {
             return;
         }
-        self.rpc.learn_address(message.from().host(), from);
+        if !self.rpc.accept_sender(&self.env, &self.replicas, message.from().host(), from) {
+            return;
+        }
         if message.to().is_witness() {
             return self.replication.on_witness_message(&self.env, &self.replicas, group, message);
         }

@@ -10,7 +10,8 @@ pub enum Phase {
     Running,
     /// The instance is shutting down: transferring leadership and finishing pending work.
     ShuttingDown,
-    /// The instance has lost acknowledged log entries. It only records the loss and stops.
-    Damaged,
+    /// The instance no longer takes part in Raft, and so acknowledges nothing. It only records on
+    /// disk why it stops.
+    Closing,
     Stopped,
 }

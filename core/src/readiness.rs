@@ -56,7 +56,7 @@ pub async fn catch_up(instance: InstanceHandle) {
     loop {
         let deadline = {
             let state = instance.borrow();
-            if matches!(state.env.phase, Phase::Damaged | Phase::Stopped) {
+            if matches!(state.env.phase, Phase::Closing | Phase::Stopped) {
                 return;
             }
             catch_up_deadline(&state.env)
@@ -64,6 +64,7 @@ pub async fn catch_up(instance: InstanceHandle) {
         let index = fetch_ring_index(&instance, deadline).await;
         if let Some(index) = index
             && wait_ring_applied(&instance, index, deadline).await
+            && may_accept_clients(&mut instance.borrow_mut())
         {
             instance.borrow_mut().replicas.caught_up = true;
             tracing::info!(ring = %index, "caught up with the ring: accepting clients");
@@ -80,6 +81,12 @@ pub async fn catch_up(instance: InstanceHandle) {
         wait::pause_for(&instance, REPLICA_POLL_INTERVAL).await;
     }
     instance.borrow_mut().replicas.replica_caught_up = true;
+}
+
+/// Returns whether an instance that has caught up with the ring may accept clients.
+fn may_accept_clients(state: &mut State) -> bool {
+    // The clients of a copy would change the data of the cluster that it was copied from.
+    state.replicas.former_address(&state.env).is_none()
 }
 
 /// Fetches the commit index of this instance's replica set, and returns whether the local replica

@@ -134,7 +134,7 @@ impl State {
 
     /// Runs one round of Raft for all groups. Returns whether another round may make progress.
     pub fn drive_groups(&mut self) -> bool {
-        if matches!(self.env.phase, Phase::Damaged | Phase::Stopped) {
+        if matches!(self.env.phase, Phase::Closing | Phase::Stopped) {
             return false;
         }
         self.release_durable();

@@ -129,18 +129,13 @@ async fn join_reply(instance: &InstanceHandle, join: Join) -> Option<JoinReply> 
                     join.cluster_name.unwrap_or_default()
                 )));
             }
-            if let Some(old) = placement::replaced_instance(&ring.state, &request)
-                && state.current_governor().is_none_or(|governor| governor.is_reachable(old.id))
-            {
-                return Some(JoinReply::RetryLater(format!(
-                    "instance {} with that address or data directory is still running",
-                    old.name
-                )));
+            let old = placement::replaced_instance(&ring.state, &request);
+            if let Some(reason) = old.and_then(|old| reason_to_keep(&state, old, &join)) {
+                return Some(JoinReply::RetryLater(reason));
             }
             match placement::plan_join(&ring.state, &request, state.env.now.wall) {
                 Ok(JoinPlan::Member(id)) => return accepted_reply(&ring.state, &state, id),
                 Ok(JoinPlan::Propose(entries)) => {
-                    let old = placement::replaced_instance(&ring.state, &request);
                     if let Some(reason) =
                         old.and_then(|old| reason_not_to_replace(&state, &ring.state, old))
                     {
@@ -170,6 +165,22 @@ async fn join_reply(instance: &InstanceHandle, join: Join) -> Option<JoinReply> 
         }
     }
     None
+}
+
+/// Returns the reason to believe that `old`, which `join` would replace, is not gone.
+fn reason_to_keep(state: &State, old: &Instance, join: &Join) -> Option<String> {
+    let (name, address) = (&old.name, &old.endpoints.peer);
+    // A copy of a running instance's directory is often damaged. It keeps retrying, and would
+    // replace the original as soon as that restarts.
+    if *address != join.address {
+        return Some(format!(
+            "this data directory belongs to instance {name} at {address}; if it is a copy, stop \
+             this process; if the instance has moved here, run `basalt expel {}`",
+            old.uuid
+        ));
+    }
+    let is_running = state.current_governor().is_none_or(|governor| governor.is_reachable(old.id));
+    is_running.then(|| format!("instance {name} with that address is still running"))
 }
 
 /// Returns the reason that `old` must not be replaced, or `None` if it may be. Replacement is

@@ -213,6 +213,7 @@ impl State {
         self.rpc.requests.abandon_followers(|id| self.rpc.reachability.is_silent(id), now);
         self.membership.warn_if_leaderless(&self.env, &self.replicas, &self.rpc);
         self.membership.greet_new_instances(&mut self.env, &self.replicas, &mut self.rpc);
+        self.rpc.advance_claims(&mut self.env, &self.replicas);
         self.rpc.send_hellos(&mut self.env, &self.replicas);
         self.rpc.update_relays(&self.env, &self.replicas);
     }

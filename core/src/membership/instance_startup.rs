@@ -38,6 +38,7 @@ use basalt_storage::wal::WAL_DIR;
 use uuid::Uuid;
 
 use super::boot_error::{BootError, unusable};
+use super::duplicates;
 use super::join::join;
 use super::peer_file_update::has_configured_peers;
 use super::recovery::start_groups;
@@ -72,6 +73,7 @@ pub async fn boot(instance: InstanceHandle) {
 async fn start(instance: &InstanceHandle) -> Result<(), BootError> {
     let disk = instance.borrow().env.disk.clone();
     upgrade::check_data_directory(instance, &disk).await?;
+    duplicates::check_data_directory(&disk).await?;
     load_peer_file(instance, &disk).await;
     if let Err(error) = spill::remove_leftovers(&disk).await {
         tracing::warn!(
@@ -140,6 +142,7 @@ async fn resume(instance: &InstanceHandle, disk: &DiskHandle) -> Result<bool, Bo
     }
     remove_joining_file(disk).await?;
     start_groups(instance, disk, &identity, true).await?;
+    duplicates::check_registered_address(instance).await?;
     Ok(true)
 }
 
@@ -200,7 +203,7 @@ pub fn stop_if_entries_lost(instance: &InstanceHandle) {
             return;
         };
         let detail = detail.to_owned();
-        state.env.phase = Phase::Damaged;
+        state.env.phase = Phase::Closing;
         detail
     };
     let task = record_loss_and_stop(instance.clone(), detail);

@@ -8,6 +8,7 @@
 pub mod admit;
 pub mod boot_error;
 pub mod controls;
+pub mod duplicates;
 pub mod heartbeat;
 pub mod instance_startup;
 pub mod join;

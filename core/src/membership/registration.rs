@@ -134,6 +134,12 @@ pub fn register_if_changed(instance: &InstanceHandle, state: &mut State) {
     if state.membership.reports.is_registering || is_current || !own.is_member() {
         return;
     }
+    // A leader is known only once it has accepted the new address, which it does not while the
+    // instance answers at the former one.
+    let is_accepted = state.replicas.groups().all(|group| group.leader().is_some());
+    if !is_accepted && state.replicas.former_address(&state.env).is_some() {
+        return;
+    }
     state.membership.reports.is_registering = true;
     let entry = match has_new_tiers {
         true => RingEntry::DefineTiers(state.env.config.tiers.clone()),

@@ -98,6 +98,14 @@ impl Replicas {
         self.ring.as_ref().map_or(FormatVersion::BASE, |ring| ring.state.format())
     }
 
+    /// Returns the peer address that the ring has for this instance, if the instance has been
+    /// started at another one that is not registered yet.
+    pub fn former_address(&self, env: &Env) -> Option<&str> {
+        let own = self.ring.as_ref()?.state.instances.get(&env.instance_id())?;
+        let address = own.endpoints.peer.as_str();
+        (own.is_member() && address != env.config.address).then_some(address)
+    }
+
     /// Returns whether this instance is known to belong to a tier of arbiters.
     pub fn is_arbiter(&self) -> bool {
         let tier = self.ring.as_ref().and_then(|ring| ring.state.tier_of(self.own_group()));

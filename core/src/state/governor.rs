@@ -239,6 +239,7 @@ impl GovernorState {
             memory: h.memory,
             disk: h.disk,
             health: h.health,
+            has_duplicate: false,
         };
         self.liveness.iter().map(|(id, liveness)| (*id, facts(liveness))).collect()
     }

@@ -9,6 +9,7 @@
 //! Tasks use all of this through [`rpc`](crate::rpc).
 
 pub mod address_book;
+pub mod address_claims;
 pub mod frames;
 pub mod inflight_requests;
 mod leader_hints;

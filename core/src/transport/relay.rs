@@ -145,16 +145,24 @@ impl RpcState {
             if hello.to == env.instance_id()
                 && replicas.ring.as_ref().is_some_and(|ring| ring.state.instances.is_empty())
             {
-                self.learn_address(hello.from, &from);
+                self.accept_sender(env, replicas, hello.from, &from);
             }
             return;
         }
-        self.learn_address(hello.from, &from);
+        if !self.accept_sender(env, replicas, hello.from, &from) {
+            return;
+        }
+        if let Some((_, holder)) = hello.reached.iter().find(|(id, _)| *id == hello.to) {
+            if *holder != env.config.address {
+                self.claims.record_notice(PeerAddr::new(holder.as_str()));
+            }
+            return;
+        }
         let now = env.now.mono;
         for (id, address) in &hello.reached {
             let known = replicas.ring.as_ref().and_then(|ring| ring.state.instances.get(id));
             if known.is_some_and(|instance| instance.is_member()) {
-                self.learn_address(*id, &PeerAddr::new(address.as_str()));
+                self.accept_gossip(replicas, *id, &PeerAddr::new(address.as_str()));
             }
         }
         hello.suspects.iter().for_each(|id| self.reachability.watch(*id, Interest::Indirect, now));

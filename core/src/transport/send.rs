@@ -10,6 +10,7 @@ use super::relay_state::Interest;
 use super::state::{RaftBatch, RpcState};
 use crate::env::Env;
 use crate::message::{Body, Envelope, Msg, Request, Response, ResponseKind};
+use crate::phase::Phase;
 use crate::replicas::Replicas;
 
 /// The size of log entries, in bytes, at which a Raft batch is full.
@@ -194,6 +195,7 @@ impl RpcState {
     /// that case `id` lost its data and rejoined as the newer instance, so the information is
     /// stale.
     pub fn learn_address(&mut self, id: InstanceId, address: &PeerAddr) {
+        self.claims.remove(address);
         match self.addresses.instance_at(address) {
             Some(other) if other == id || other > id && self.reachability.hears(other) => {}
             _ => self.addresses.insert(id, address.clone()),
@@ -235,6 +237,10 @@ impl RpcState {
     /// Sends the queued Raft messages.
     pub fn flush_raft(&mut self, env: &mut Env, replicas: &Replicas) {
         let mut batches = std::mem::take(&mut self.raft_batches);
+        if env.phase == Phase::Booting {
+            // The instance may yet turn out to be a copy of a running one.
+            batches.clear();
+        }
         for batch in batches.drain(..) {
             self.send_to(env, replicas, batch.to, Lane::Fast, Body::Raft(batch.messages));
         }

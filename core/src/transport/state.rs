@@ -9,6 +9,7 @@ use basalt_runtime::{Mono, PeerAddr, Resolver};
 use basalt_session::horizon::Horizon;
 
 use super::address_book::AddressBook;
+use super::address_claims::AddressClaims;
 use super::frames::Frames;
 use super::inflight_requests::InflightRequests;
 use super::pending_requests::{PendingRequests, RequestDedup};
@@ -28,6 +29,7 @@ pub struct RpcState {
     /// The peer addresses learned from incoming messages and gossip. They take precedence over
     /// those in the ring.
     pub addresses: AddressBook,
+    pub claims: AddressClaims,
     /// The last observed leader of each group, for detecting leader changes.
     pub(super) leaders: BTreeMap<GroupId, InstanceId>,
     /// The presumed leaders of other replica sets, used while the ring has no leader to track them.
@@ -69,6 +71,7 @@ impl RpcState {
             sent_templates: SentTemplates::new(boot.0),
             received_templates: ReceivedTemplates::default(),
             addresses: AddressBook::default(),
+            claims: AddressClaims::default(),
             leaders: BTreeMap::new(),
             leader_hints: BTreeMap::new(),
             log_positions: BTreeMap::new(),

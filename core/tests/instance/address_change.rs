@@ -21,7 +21,7 @@ fn restart_at_new_addresses(world: &mut World, moved: &[AddressChange], peers: &
     }
 }
 
-fn addresses_in_ring(world: &World, at: usize) -> Vec<String> {
+pub fn addresses_in_ring(world: &World, at: usize) -> Vec<String> {
     world.state(at, |state| {
         let instances = &state.replicas.ring.as_ref().unwrap().state.instances;
         instances.values().map(|instance| instance.endpoints.peer.clone()).collect()

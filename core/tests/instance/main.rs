@@ -41,6 +41,7 @@ mod distributed_ddl;
 mod distributed_locks;
 mod draining;
 mod drivers;
+mod duplicates;
 mod exported_snapshots;
 mod failover;
 mod follower_reads;

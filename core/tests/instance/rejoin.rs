@@ -66,7 +66,7 @@ fn instance_joins_without_a_link_to_the_ring_leader() {
     assert_eq!((world.online_count(leader), world.online_count(joining)), (4, 4));
 }
 
-fn corrupt_wal(world: &mut World, at: usize) {
+pub fn corrupt_wal(world: &mut World, at: usize) {
     let disk = &mut world.nodes[at].disk;
     let log = disk.paths().into_iter().find(|path| path.starts_with("wal/")).unwrap();
     disk.file(&log)[3] ^= 1;

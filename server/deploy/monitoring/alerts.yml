@@ -59,6 +59,12 @@ groups:
         annotations:
           summary: "A transaction on {{ $labels.instance }} is in doubt, so its rows are unavailable"
           description: Restart the replica set that basalt_stat_in_doubt names in waits_for.
+      - alert: BasaltDuplicateInstance
+        expr: max by (job) (max_over_time(basalt_duplicate_instances[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A second process has claimed the identity of a running instance
+          description: It was started from a copied data directory. Stop it, or run basalt detach.
       - alert: BasaltCertificateExpiring
         expr: (basalt_tls_certificate_expiry_seconds > 0) - time() < 14 * 86400
         labels: {severity: warning}

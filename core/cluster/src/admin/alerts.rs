@@ -365,6 +365,12 @@ fn add_instance_alerts(view: &ClusterView<'_>, instance: &Instance, alerts: &mut
         );
         alerts.push(Alert::new(AlertSeverity::Risk, text));
     }
+    if facts.is_some_and(|facts| facts.has_duplicate) {
+        let text = format!(
+            "a second process claims to be instance {name} and is ignored; the log has its address"
+        );
+        alerts.push(Alert::new(AlertSeverity::Risk, text));
+    }
     if let Some(memory) = facts.map(|facts| facts.memory).filter(|memory| memory.limit > 0) {
         let percent = memory.held.saturating_mul(100) / memory.limit;
         if percent >= MEMORY_PERCENT_MAX {

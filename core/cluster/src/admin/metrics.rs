@@ -88,6 +88,8 @@ pub struct Metrics {
     pub migrations: MigrationMetrics,
     pub feed: FeedMetrics,
     pub failing_subscriptions: u64,
+    /// The number of processes that are ignored because they claim to be a running instance.
+    pub duplicate_instances: u64,
 }
 
 /// The state of replication slots and backups. All but `bytes` describe the whole cluster.
@@ -311,6 +313,12 @@ static FEED_METRICS: [UnlabeledMetric; 6] = [
     ),
 ];
 
+static SAFETY_METRICS: &[UnlabeledMetric] = &[gauge(
+    "duplicate_instances",
+    "Processes that claim to be an instance that is running.",
+    |m| m.duplicate_instances,
+)];
+
 static COLD_METRICS: [UnlabeledMetric; 12] = [
     gauge("cold_files", "Files of cold tables.", |m| m.cold.files),
     gauge("cold_disk_bytes", "Size of the files of cold tables.", |m| m.cold.disk_bytes),
@@ -344,7 +352,7 @@ static COLD_METRICS: [UnlabeledMetric; 12] = [
 pub fn render(metrics: &Metrics) -> String {
     let mut out = String::with_capacity(8 << 10);
     let unlabeled = UNLABELED_METRICS.iter().chain(HEALTH_METRICS);
-    for metric in unlabeled.chain(&FEED_METRICS).chain(&COLD_METRICS) {
+    for metric in unlabeled.chain(&FEED_METRICS).chain(SAFETY_METRICS).chain(&COLD_METRICS) {
         header(&mut out, metric.name, metric.help, metric.kind);
         sample(&mut out, metric.name, "", (metric.value)(metrics));
     }

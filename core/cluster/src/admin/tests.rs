@@ -43,6 +43,7 @@ fn sample() -> Sample {
         memory,
         disk: None,
         health: Default::default(),
+        has_duplicate: false,
     };
     Sample {
         ring,

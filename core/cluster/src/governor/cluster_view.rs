@@ -47,6 +47,8 @@ pub struct ObservedInstance {
     /// The most recently reported disk usage, or `None` if the instance has not measured it.
     pub disk: Option<DiskUse>,
     pub health: InstanceHealth,
+    /// Whether a second process claims the instance's identity.
+    pub has_duplicate: bool,
 }
 
 /// An instance's use of its disk, in bytes.

@@ -89,6 +89,7 @@ impl ModelCluster {
             },
             disk: self.disks.get(id).copied(),
             health: Default::default(),
+            has_duplicate: false,
         };
         GovernorView {
             now: Now::default(),

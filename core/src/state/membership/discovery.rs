@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!   n2, without a leader            the instance at one of its --peer addresses
-//!        Report ─────────────────────►  learns n2's address (`RpcState::learn_address`)
+//!        Report ─────────────────────►  learns n2's address (`RpcState::accept_sender`)
 //!        ◄───────────────────── Hello   sends its own address, and those of the peers that n2 misses
 //! ```
 //! One correct address is therefore enough to reconnect many instances. Once there is a leader, the

@@ -1,0 +1,167 @@
+//! Tests of processes that are started from copies of data directories.
+
+use super::controls::ask;
+use super::distributed::replica_sets;
+use super::*;
+
+const A: ConnId = ConnId(1);
+const B: ConnId = ConnId(2);
+
+/// Creates the table `t` with 100 rows through node 0.
+fn with_rows(mut world: World) -> World {
+    world.connect(0, A);
+    let fill = "insert into t select generate_series(1, 100)";
+    world.expect(
+        0,
+        A,
+        &[("create table t (id int primary key)", "CREATE"), (fill, "INSERT 0 100")],
+    );
+    world
+}
+
+/// Adds a stopped node with a copy of the disk of each of `originals`. The copies have new
+/// addresses, and only each other as peers.
+fn copy(world: &mut World, originals: &[usize]) -> Vec<usize> {
+    let first = world.nodes.len();
+    let addresses: Vec<String> =
+        (0..originals.len()).map(|k| format!("c{}:1", first + k)).collect();
+    for (original, address) in originals.iter().zip(&addresses) {
+        let at = world.add(1);
+        world.kill(at);
+        let Node { config, disk, .. } = &world.nodes[*original];
+        let config =
+            Config { address: address.clone(), peers: addresses.clone(), ..config.clone() };
+        let disk = disk.clone();
+        (world.nodes[at].config, world.nodes[at].disk) = (config, disk);
+        world.nodes[at].disk.close_all();
+    }
+    (first..world.nodes.len()).collect()
+}
+
+fn restart(world: &mut World, at: usize, downtime: Duration) {
+    world.kill(at);
+    world.run(downtime);
+    world.start(at);
+}
+
+fn assert_stopped_as_duplicate(world: &World, at: usize, holder: &str) {
+    let (stopped, finding) = (&world.nodes[at].stopped, format!("found running at {holder}"));
+    assert!(
+        matches!(stopped, Some(StopReason::Unusable(text)) if text.contains(&finding)),
+        "{stopped:?}"
+    );
+    assert!(!world.nodes[at].disk.paths().contains(&identity::LOST_FILE.to_owned()));
+}
+
+/// Asserts that the first `count` nodes are the cluster, under their first IDs and addresses.
+fn assert_originals_serve(world: &mut World, count: usize) {
+    let addresses: Vec<String> = (1..=count).map(|k| format!("i{k}:3301")).collect();
+    for at in 0..count {
+        assert_eq!(world.nodes[at].stopped, None);
+        assert_eq!(address_change::addresses_in_ring(world, at), addresses);
+        assert!(world.state(at, State::is_ready), "node {at}");
+    }
+    world.connect(0, B);
+    world.expect(0, B, &[("select 'n=' || count(*) from t where id <= 100", "n=100")]);
+}
+
+#[test]
+fn copies_of_running_instances_stop_for_good() {
+    for world in [one_replica_set_of(1), three_instances(), replica_sets(2)] {
+        let mut world = with_rows(world);
+        let originals: Vec<usize> = (0..world.nodes.len()).collect();
+        let copies = copy(&mut world, &originals);
+        copies.iter().for_each(|at| world.start(*at));
+        world.expect(0, A, &[("insert into t values (101)", "INSERT 0 1")]);
+        for (original, at) in copies.into_iter().enumerate() {
+            let holder = world.nodes[original].config.address.clone();
+            assert_stopped_as_duplicate(&world, at, &holder);
+            // A supervisor restarts the copy while the original is down.
+            world.kill(original);
+            restart(&mut world, at, Duration::ZERO);
+            world.run(Duration::from_secs(4));
+            assert_stopped_as_duplicate(&world, at, &holder);
+            world.start(original);
+            world.run(Duration::from_secs(2));
+        }
+        assert_originals_serve(&mut world, originals.len());
+    }
+}
+
+#[test]
+fn copy_that_cannot_reach_its_original_is_ignored_reported_and_stopped() {
+    for (world, original) in [(three_instances(), 0), (three_instances(), 2), (replica_sets(3), 2)]
+    {
+        let mut world = with_rows(world);
+        let at = copy(&mut world, &[original])[0];
+        world.nodes[at].unreachable.push(original);
+        world.start(at);
+        for id in 101..105 {
+            world.expect(0, A, &[(&format!("insert into t values ({id})"), "INSERT 0 1")]);
+        }
+        world.connect(at, B);
+        assert!(world.received(at, B, "57P03"), "{:?}", world.response(at, B));
+        let metrics = world.state(1, |state| state.inspect(basalt_runtime::Inspect::Metrics));
+        assert!(metrics.contains("basalt_duplicate_instances 1\n"));
+        if world.leaders(GroupId::RING) != [original] {
+            let status = ask(&mut world, Body::Status { request: 1 }).unwrap();
+            assert!(status.contains("a second process claims to be instance"), "{status}");
+        }
+        restart(&mut world, original, Duration::from_secs(2));
+        world.run(Duration::from_secs(12));
+        assert_stopped_as_duplicate(&world, at, &format!("i{}:3301", original + 1));
+        assert_originals_serve(&mut world, 3);
+    }
+}
+
+#[test]
+fn copied_majority_that_ran_in_isolation_cannot_capture_the_rest() {
+    let mut world = with_rows(three_instances());
+    let copies = copy(&mut world, &[0, 1]);
+    for at in &copies {
+        world.nodes[*at].unreachable = vec![0, 1, 2];
+        world.start(*at);
+    }
+    world.run(Duration::from_secs(5));
+    world.connect(copies[0], A);
+    world.expect(copies[0], A, &[("delete from t", "DELETE 100")]);
+    copies.iter().for_each(|at| world.nodes[*at].unreachable.clear());
+    world.run(Duration::from_secs(12));
+    assert_stopped_as_duplicate(&world, copies[0], "i1:3301");
+    assert_originals_serve(&mut world, 3);
+}
+
+#[test]
+fn original_that_returns_after_a_move_stops_with_its_data() {
+    let mut world = with_rows(three_instances());
+    world.kill(2);
+    let moved = copy(&mut world, &[2])[0];
+    world.start(moved);
+    world.run(Duration::from_secs(4));
+    assert!(world.state(moved, State::is_ready));
+    world.expect(0, A, &[("insert into t values (101)", "INSERT 0 1")]);
+    world.start(2);
+    world.run(Duration::from_secs(12));
+    assert_stopped_as_duplicate(&world, 2, "c3:1");
+    assert_eq!(world.nodes[moved].stopped, None);
+    assert!(world.state(moved, State::is_ready));
+}
+
+#[test]
+fn damaged_copy_does_not_replace_an_original_that_restarts() {
+    let mut world = with_rows(three_instances());
+    let at = copy(&mut world, &[2])[0];
+    rejoin::corrupt_wal(&mut world, at);
+    world.start(at);
+    restart(&mut world, 2, Duration::from_secs(4));
+    world.run(Duration::from_secs(2));
+    assert_eq!(world.state(at, |state| state.env.phase), Phase::Joining);
+    assert_originals_serve(&mut world, 3);
+
+    // The operator confirms that the instance has moved.
+    let uuid = world.state(2, |state| state.env.identity.as_ref().unwrap().uuid);
+    world.kill(2);
+    ask(&mut world, Body::Expel { request: 1, uuid, force: true }).unwrap();
+    world.run(Duration::from_secs(8));
+    assert_eq!(world.voters(0, GroupId(1)), [1, 2, 4]);
+}
