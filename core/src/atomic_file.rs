@@ -98,3 +98,11 @@ pub async fn write(disk: &DiskHandle, name: &str, data: Bytes) -> Result<(), Dis
     disk.run(DiskOp::Rename { from: new.into(), to: name.into() }).await?;
     disk.sync_dir(ROOT_DIR).await
 }
+
+/// Durably removes the file `name`, if it exists.
+pub async fn remove(disk: &DiskHandle, name: &str) -> Result<(), DiskError> {
+    match disk.run(DiskOp::Remove { path: name.into() }).await {
+        Err(error) if error.kind != DiskErrorKind::NotFound => Err(error),
+        _ => disk.sync_dir(ROOT_DIR).await,
+    }
+}

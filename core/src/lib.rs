@@ -13,7 +13,7 @@
 //!
 //! | layer | modules | contents |
 //! |---|---|---|
-//! | entry points | `internals`, [`replay`], [`views`], `instance`, `turn`, `dispatch`, `diagnostics`, `inspect`, `clients` | events, the end of a turn, requests from peers, status and client connections |
+//! | entry points | `internals`, [`offline`], [`replay`], [`views`], `instance`, `turn`, `dispatch`, `diagnostics`, `inspect`, `clients` | events, the end of a turn, requests from peers, status, client connections and stopped data directories |
 //! | user code | `call` | the statements that enter routines, plugins and subscriptions, which are crates |
 //! | statements | `engine`, `backup_service`, `verify`, `ddl`, `follower`, `query` | the entry point of sessions, backups, the comparison of replicas, catalog changes, follower reads, and planning, routing and execution |
 //! | cluster | `quorum_loss`, `governor`, `membership`, `publisher`, `feed`, `rebalance` | recovery from a lost quorum, the governor's steps, joining and shutdown, logical replication, the change feed and bucket migration |
@@ -71,6 +71,7 @@ pub mod message;
 mod metrics;
 mod monitor;
 mod notify;
+pub mod offline;
 mod outbound;
 mod phase;
 mod publisher;

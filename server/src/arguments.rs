@@ -43,6 +43,8 @@ pub enum Command {
     /// Recover a cluster after a replica set or the ring (the Raft group for metadata) has
     /// permanently lost its quorum
     Recover(RecoverArguments),
+    /// Make a copy of a data directory part of a separate cluster
+    Detach(DetachArguments),
     /// Compare the rows of all replicas, and check their indexes and files
     Verify(ClusterArguments),
     /// Collect information for diagnosing a problem
@@ -401,6 +403,21 @@ pub struct SetWeightArguments {
     pub weight: u32,
     #[command(flatten)]
     pub cluster: ClusterArguments,
+}
+
+#[derive(Args, Debug)]
+pub struct DetachArguments {
+    /// The copied data directory, which must not be in use
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: PathBuf,
+    /// Name of the new cluster. Give the same name to all copies that belong together
+    #[arg(long, value_name = "NAME", value_parser = cluster_name)]
+    pub cluster_name: String,
+}
+
+fn cluster_name(text: &str) -> Result<String, &'static str> {
+    let is_valid = (1..=63).contains(&text.len()) && !text.contains(char::is_control);
+    is_valid.then(|| text.to_owned()).ok_or("expected a name of 1 to 63 bytes")
 }
 
 #[derive(Args, Debug)]

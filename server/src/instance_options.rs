@@ -226,13 +226,18 @@ fn own_address(options: &ServerOptions, count: usize, peer: &HostPort) -> Result
 /// Fails if release 0.1 has written it. Also fails if it has the single-instance layout and several
 /// instances are requested, or the reverse, because the existing data would not be found.
 pub fn check_data_directory(options: &ServerOptions) -> Result<()> {
-    let numbered = (0..INSTANCE_DIRS_MAX).map(|k| options.data_dir.join(k.to_string()));
-    let identity = (std::iter::once(options.data_dir.clone()).chain(numbered))
+    let identity = instance_directories(&options.data_dir)
         .find_map(|directory| std::fs::read(directory.join(basalt_core::IDENTITY_FILE)).ok());
     if identity.is_some_and(|bytes| basalt_core::is_from_release_0_1(bytes.into())) {
         return Err(FormatMismatch::Retired.into());
     }
     check_directory_layout(&options.data_dir, options.cores.len().max(1))
+}
+
+/// Returns the directories that hold an instance: `data_dir` itself, or one per core within it.
+pub fn instance_directories(data_dir: &Path) -> impl Iterator<Item = PathBuf> {
+    let numbered = (0..INSTANCE_DIRS_MAX).map(|k| data_dir.join(k.to_string()));
+    std::iter::once(data_dir.to_owned()).chain(numbered).filter(|path| holds_instance(path))
 }
 
 fn check_directory_layout(data_dir: &Path, count: usize) -> Result<()> {

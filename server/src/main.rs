@@ -23,6 +23,7 @@ mod local_instances;
 mod logging;
 mod machine;
 mod membership;
+mod offline;
 mod peer_failover;
 mod plugin;
 mod process;
@@ -80,6 +81,7 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         Command::Promote(arguments) => membership::promote(arguments),
         Command::SetWeight(arguments) => membership::set_weight(arguments),
         Command::Recover(arguments) => membership::recover(&arguments),
+        Command::Detach(arguments) => offline::detach(&arguments),
         Command::Verify(cluster) => membership::verify(&cluster),
         Command::Debug(DebugCommand::Bundle(arguments)) => debug_bundle::run(&arguments),
         Command::Upgrade(command) => upgrade::run(&command),

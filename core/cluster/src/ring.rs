@@ -360,6 +360,12 @@ impl RingState {
                 self.cluster.iter_mut().for_each(|cluster| cluster.recovered_commits.extend(ids));
                 Ok(Applied::Done)
             }
+            RingEntry::RenameCluster { uuid, name } => {
+                if let Some(cluster) = &mut self.cluster {
+                    (cluster.uuid, cluster.name) = (*uuid, name.clone());
+                }
+                Ok(Applied::Done)
+            }
             RingEntry::DefineTiers(new) => tiers::define(&mut self.tiers, new).map(done_if),
             RingEntry::AssignBuckets { set } => self.assign_buckets(*set),
             RingEntry::SetArbiter { set, arbiter } => self.set_arbiter(*set, *arbiter),

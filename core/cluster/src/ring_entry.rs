@@ -150,6 +150,11 @@ pub enum RingEntry {
         order: u64,
         destinations: Vec<GroupId>,
     },
+    /// Gives a cluster that consists of detached copies its own UUID and name. Needs format 4.
+    RenameCluster {
+        uuid: Uuid,
+        name: String,
+    },
     /// Records that an instance may have notifications to deliver from now on.
     AddNotifier {
         id: InstanceId,
@@ -194,6 +199,7 @@ mod tag {
     pub const SET_ARBITER: u8 = 82;
     pub const RECOVER_COMMITS: u8 = 83;
     pub const SET_BUCKET_OWNER_WITH_SOURCE: u8 = 84;
+    pub const RENAME_CLUSTER: u8 = 94;
     pub const ADD_NOTIFIER: u8 = 28;
     pub const REMOVE_NOTIFIER: u8 = 29;
     pub const SET_FAILING_SERVICES: u8 = 50;
@@ -225,6 +231,7 @@ impl RingEntry {
             | RingEntry::SetBucketOwner { .. } => true,
             RingEntry::SetArbiter { .. }
             | RingEntry::RecoverCommits(_)
+            | RingEntry::RenameCluster { .. }
             | RingEntry::SetReplicasetWeight { .. }
             | RingEntry::Draft(_)
             | RingEntry::Slot(_)
@@ -256,6 +263,10 @@ impl Wire for RingEntry {
                 put!(w, tag::BOOTSTRAP_WITH_SECRET, bootstrap, secret);
             }
             RingEntry::RecoverCommits(ids) => put!(w, tag::RECOVER_COMMITS, ids),
+            RingEntry::RenameCluster { uuid, name } => {
+                w.require(FormatVersion(4));
+                put!(w, tag::RENAME_CLUSTER, uuid, name);
+            }
             RingEntry::DefineTiers(tiers) => put!(w, tag::DEFINE_TIERS, tiers),
             RingEntry::AssignBuckets { set } => put!(w, tag::ASSIGN_BUCKETS, set),
             RingEntry::SetArbiter { set, arbiter } => put!(w, tag::SET_ARBITER, set, arbiter),
@@ -321,6 +332,9 @@ impl Wire for RingEntry {
         Ok(match r.u8()? {
             tag::BOOTSTRAP => RingEntry::Bootstrap(Wire::read(r)?, None),
             tag::RECOVER_COMMITS => RingEntry::RecoverCommits(Wire::read(r)?),
+            tag::RENAME_CLUSTER if r.format() >= FormatVersion(4) => {
+                RingEntry::RenameCluster { uuid: Wire::read(r)?, name: Wire::read(r)? }
+            }
             tag::DEFINE_TIERS => RingEntry::DefineTiers(Wire::read(r)?),
             tag::ASSIGN_BUCKETS => RingEntry::AssignBuckets { set: Wire::read(r)? },
             tag::SET_ARBITER => {

@@ -146,10 +146,13 @@ async fn handle(
 
 async fn describe(instance: &InstanceHandle) -> SqlResult<Description> {
     let stamp = current_position(instance).await?.confirmed_stamp();
+    // The ring of a detached cluster can still have the UUID of its origin, whose backups must not
+    // be continued.
+    let uuid = instance.borrow().env.identity.as_ref().ok_or_else(starting)?.cluster;
     with_ring(instance, |ring| {
         let cluster = ring.cluster.as_ref().ok_or_else(starting)?;
         Ok(Description {
-            cluster: cluster.uuid,
+            cluster: uuid,
             cluster_name: cluster.name.clone(),
             stamp,
             is_empty: ring.catalog.is_empty(),

@@ -227,7 +227,8 @@ fn accepted_reply(ring: &RingState, state: &State, id: InstanceId) -> Option<Joi
     let voters = state.replicas.ring.iter().flat_map(|own| &own.group.membership().voters);
     let known = voters.filter_map(|id| ring.instances.get(id)).chain(ring.members(set.id));
     Some(JoinReply::Accepted {
-        cluster: ring.cluster.as_ref()?.uuid,
+        // The ring of a detached cluster can still have the UUID of its origin.
+        cluster: state.env.identity.as_ref()?.cluster,
         uuid: instance.uuid,
         id,
         name: instance.name.clone(),

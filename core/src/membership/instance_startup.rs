@@ -30,7 +30,7 @@
 use basalt_base::codec::CodecError;
 use basalt_base::{GroupId, InstanceId};
 use basalt_consensus::group::Group;
-use basalt_runtime::{DiskErrorKind, DiskOp, StopReason};
+use basalt_runtime::{DiskOp, StopReason};
 use basalt_storage::disk::{DiskHandle, ROOT_DIR};
 use basalt_storage::snapshot::SNAPSHOT_DIR;
 use basalt_storage::spill;
@@ -140,7 +140,7 @@ async fn resume(instance: &InstanceHandle, disk: &DiskHandle) -> Result<bool, Bo
     if let Some(detail) = atomic_file::read(disk, identity::LOST_FILE, identity::MAX_BYTES).await? {
         return Err(BootError::Corrupt(String::from_utf8_lossy(&detail).into_owned()));
     }
-    remove_joining_file(disk).await?;
+    atomic_file::remove(disk, identity::JOINING_FILE).await?;
     start_groups(instance, disk, &identity, true).await?;
     duplicates::check_registered_address(instance).await?;
     Ok(true)
@@ -157,14 +157,6 @@ async fn joining_uuid(instance: &InstanceHandle, disk: &DiskHandle) -> Result<Uu
     let uuid = instance.borrow_mut().env.random_uuid();
     atomic_file::write(disk, identity::JOINING_FILE, uuid.as_bytes().to_vec().into()).await?;
     Ok(uuid)
-}
-
-/// Durably removes the `joining` file, once the identity file records the UUID.
-async fn remove_joining_file(disk: &DiskHandle) -> Result<(), BootError> {
-    match disk.run(DiskOp::Remove { path: identity::JOINING_FILE.into() }).await {
-        Err(error) if error.kind != DiskErrorKind::NotFound => Err(error.into()),
-        _ => Ok(disk.sync_dir(ROOT_DIR).await?),
-    }
 }
 
 /// Loads the `members` file, which lists the peers to rejoin through if the data is unusable. The
@@ -238,7 +230,7 @@ async fn initialize(
     let oldest = instance.borrow().env.config.formats.oldest;
     upgrade::record(instance, oldest).await?;
     atomic_file::write(disk, identity::FILE, identity.encode()).await?;
-    remove_joining_file(disk).await?;
+    atomic_file::remove(disk, identity::JOINING_FILE).await?;
     tracing::info!(name = identity.name, id = %identity.id, "new instance");
     Ok(())
 }
@@ -301,6 +293,7 @@ fn bootstrap_identity(instance: &InstanceHandle) -> Result<Identity, BootError> 
             let tier = &state.env.config.tier;
             format!("{tier}_1_1")
         }),
+        detachment: None,
     })
 }
 

@@ -100,6 +100,7 @@ pub async fn join(
                         ring_founder,
                         group_founder,
                         name,
+                        detachment: None,
                     }));
                 }
                 JoinReply::Redirect(leader) => {

@@ -42,7 +42,7 @@ pub async fn start_groups(
         config.allocation_step_bytes = segment_bytes / 4;
     }
     let salt = instance.borrow().env.rng.fork("log").next_u64();
-    let recovering = wal::recover(disk.clone(), log_owner(identity), config, salt);
+    let recovering = wal::recover(disk.clone(), identity.wal_owner(), config, salt);
     let (log, recovered) = recovering.await.map_err(classify_wal_error)?;
     let log_file = log.file();
     let started = start_recovered(instance, disk, identity, restarted, log, recovered).await;
@@ -51,10 +51,6 @@ pub async fn start_groups(
         disk.close(file).await?;
     }
     started
-}
-
-fn log_owner(identity: &Identity) -> WalOwner {
-    WalOwner { cluster: *identity.cluster.as_bytes(), instance: *identity.uuid.as_bytes() }
 }
 
 /// Loads the snapshots of the ring and the replica set, and starts both groups from the recovered
@@ -102,8 +98,8 @@ async fn start_recovered(
     if restarted {
         crate::replication::snapshot::cold_files::finish_recovery(instance, identity.group).await?;
     }
-    let ring_log = build_log(instance, log_owner(identity), &ring, ring_log).await?;
-    let data_log = build_log(instance, log_owner(identity), &data, data_log).await?;
+    let ring_log = build_log(instance, identity.wal_owner(), &ring, ring_log).await?;
+    let data_log = build_log(instance, identity.wal_owner(), &data, data_log).await?;
     let mut hard = start_witnesses(instance, identity, recovered.groups).await?;
     let state = &mut *instance.borrow_mut();
     hard.extend([(ring.group, ring.hard_state), (data.group, data.hard_state)]);
@@ -161,7 +157,7 @@ async fn start_witnesses(
         if start.fresh {
             return Err(corrupt_group(group, "the log of a witness has no snapshot mark"));
         }
-        let log = build_log(instance, log_owner(identity), &start, recovered.entries).await?;
+        let log = build_log(instance, identity.wal_owner(), &start, recovered.entries).await?;
         let (now, times) =
             (instance.borrow().env.now.mono, instance.borrow().env.config.times.group);
         let member = Group::new(group, identity.id.as_witness(), times, 0, now, true, log);

@@ -123,10 +123,12 @@ pub fn register_if_changed(instance: &InstanceHandle, state: &mut State) {
         // Drivers must not connect to an instance that accepts no clients.
         endpoints.pg.clear();
     }
+    let renaming = state.env.identity.as_ref().and_then(|own| renaming(own, &ring.state));
     let is_current = own.endpoints == endpoints
         && own.failure_domain == failure_domain
         && (own.version.as_str(), own.format_version) == (version, format_version)
-        && !has_new_tiers;
+        && !has_new_tiers
+        && renaming.is_none();
     if is_current {
         state.membership.reports.registered_at = ring.applied;
     }
@@ -141,9 +143,10 @@ pub fn register_if_changed(instance: &InstanceHandle, state: &mut State) {
         return;
     }
     state.membership.reports.is_registering = true;
-    let entry = match has_new_tiers {
-        true => RingEntry::DefineTiers(state.env.config.tiers.clone()),
-        false => RingEntry::UpdateInstance {
+    let entry = match renaming {
+        Some(entry) => entry,
+        None if has_new_tiers => RingEntry::DefineTiers(state.env.config.tiers.clone()),
+        None => RingEntry::UpdateInstance {
             id: own.id,
             endpoints,
             failure_domain,
@@ -163,6 +166,14 @@ pub fn register_if_changed(instance: &InstanceHandle, state: &mut State) {
         }
         instance.borrow_mut().membership.reports.is_registering = false;
     });
+}
+
+/// Returns the entry that names a detached cluster in its ring, if that is still to be done and the
+/// cluster's format allows it.
+fn renaming(identity: &Identity, ring: &RingState) -> Option<RingEntry> {
+    let (uuid, name) = (identity.cluster, &identity.detachment.as_ref()?.cluster_name);
+    let is_due = ring.cluster.as_ref()?.uuid != uuid && ring.format() >= FormatVersion(4);
+    is_due.then(|| RingEntry::RenameCluster { uuid, name: name.clone() })
 }
 
 /// Returns whether `config` defines a tier that `ring` lacks. `actual` is the tier that the

@@ -165,3 +165,32 @@ fn damaged_copy_does_not_replace_an_original_that_restarts() {
     world.run(Duration::from_secs(8));
     assert_eq!(world.voters(0, GroupId(1)), [1, 2, 4]);
 }
+
+#[test]
+fn detached_copies_form_a_separate_cluster() {
+    let mut world = with_rows(three_instances());
+    let copies = copy(&mut world, &[0, 1, 2]);
+    // One copy was started by mistake, and another one is detached twice.
+    world.start(copies[0]);
+    world.run(Duration::from_secs(1));
+    world.kill(copies[0]);
+    let mut detach = |at: usize| {
+        let disk = &mut world.nodes[at].disk;
+        basalt_core::offline::detach(|operation| disk.run(operation).unwrap(), "staging").unwrap()
+    };
+    let uuid = detach(copies[1]);
+    assert!(copies.iter().all(|at| detach(*at) == uuid));
+    copies.iter().for_each(|at| world.start(*at));
+    world.run(Duration::from_secs(5));
+    world.connect(copies[2], A);
+    world.expect(copies[2], A, &[("delete from t where id > 10", "DELETE 90")]);
+    assert_originals_serve(&mut world, 3);
+
+    let joined = world.add_with(|config| config.peers = vec!["c3:1".into()]);
+    copies.iter().for_each(|at| restart(&mut world, *at, Duration::ZERO));
+    world.run(Duration::from_secs(5));
+    let cluster = world.state(joined, |s| s.replicas.ring.as_ref().unwrap().state.cluster.clone());
+    assert_eq!(cluster.map(|cluster| (cluster.uuid, cluster.name)), Some((uuid, "staging".into())));
+    world.connect(joined, A);
+    world.expect(joined, A, &[("select 'n=' || count(*) || '.' from t", "n=10.")]);
+}

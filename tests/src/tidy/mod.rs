@@ -89,6 +89,7 @@ const LAYERED_CRATES: [LayeredCrate; 5] = [
             "instance",
             "views",
             "replay",
+            "offline",
             "internals",
         ],
         exceptions: &[],

@@ -14,6 +14,7 @@ fn sample() -> Identity {
         ring_founder: InstanceId(1),
         group_founder: InstanceId(1),
         name: "default_1_3".into(),
+        detachment: None,
     }
 }
 
@@ -26,4 +27,14 @@ fn golden_bytes() {
          030101010b64656661756c745f315f33dd23ba9b"
     );
     assert_eq!(Identity::decode(sample().encode()).unwrap(), sample());
+}
+
+#[test]
+fn detached_copies_agree_on_their_cluster_and_keep_their_wal() {
+    let detached = sample().detached("staging");
+    let other = Identity { uuid: Uuid::from_u128(9), id: InstanceId(4), ..sample() };
+    assert_eq!(other.detached("staging").cluster, detached.cluster);
+    assert_ne!(sample().detached("test").cluster, detached.cluster);
+    assert_eq!(detached.clone().detached("test").wal_owner(), sample().wal_owner());
+    assert_eq!(Identity::decode(detached.encode()).unwrap(), detached);
 }

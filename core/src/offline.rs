@@ -1,0 +1,79 @@
+//! Maintenance of the data directory of a stopped instance.
+//!
+//! Each function takes the host's executor of disk operations, and calls it until its work is done.
+//! The host must hold the lock of the directory.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use basalt_runtime::{DiskError, DiskOp, DiskResult, Executor};
+use basalt_storage::DiskHandle;
+use uuid::Uuid;
+
+use crate::atomic_file;
+use crate::identity::{self, Identity};
+use crate::state::membership::peer_file;
+
+/// The reason that an operation on a data directory has failed, in words for the operator.
+#[derive(Debug, PartialEq, Eq)]
+pub struct OfflineError(pub String);
+
+impl From<DiskError> for OfflineError {
+    fn from(error: DiskError) -> OfflineError {
+        OfflineError(error.message)
+    }
+}
+
+/// Makes a copied data directory part of a separate cluster called `cluster_name`, and returns that
+/// cluster's UUID. All copies from one cluster that get the same name belong together. Repeating the
+/// call changes nothing.
+///
+/// # Errors
+/// The directory has no readable identity, or the disk fails.
+pub fn detach(
+    execute: impl FnMut(DiskOp) -> DiskResult,
+    cluster_name: &str,
+) -> Result<Uuid, OfflineError> {
+    let name = cluster_name.to_owned();
+    block_on(execute, async move |disk: DiskHandle| {
+        let mut identity = read_identity(&disk).await?;
+        if identity.detachment.as_ref().is_none_or(|done| done.cluster_name != name) {
+            identity = identity.detached(&name);
+            atomic_file::write(&disk, identity::FILE, identity.encode()).await?;
+        }
+        // These files are about the other cluster. They go last, because until the identity is
+        // replaced they keep the directory out of that cluster.
+        for file in [peer_file::FILE, identity::LOST_FILE, identity::DUPLICATE_FILE] {
+            atomic_file::remove(&disk, file).await?;
+        }
+        Ok(identity.cluster)
+    })
+}
+
+async fn read_identity(disk: &DiskHandle) -> Result<Identity, OfflineError> {
+    let bytes = atomic_file::read(disk, identity::FILE, identity::MAX_BYTES).await?;
+    let bytes = bytes.ok_or_else(|| OfflineError("the identity file is missing".into()))?;
+    Identity::decode(bytes).map_err(|error| OfflineError(error.to_string()))
+}
+
+/// Runs `task`, which may wait only for the disk, and returns its result.
+fn block_on<T: 'static>(
+    mut execute: impl FnMut(DiskOp) -> DiskResult,
+    task: impl AsyncFnOnce(DiskHandle) -> Result<T, OfflineError> + 'static,
+) -> Result<T, OfflineError> {
+    let mut executor = Executor::new();
+    let (disk, output) = (DiskHandle::new(executor.spawner()), Rc::new(Cell::new(None)));
+    let (task_disk, task_output) = (disk.clone(), output.clone());
+    executor.spawner().spawn(async move { task_output.set(Some(task(task_disk).await)) });
+    loop {
+        executor.run_until_stalled();
+        if let Some(output) = output.take() {
+            return output;
+        }
+        let operations = disk.take_ops();
+        assert!(!operations.is_empty(), "the task waits for something other than the disk");
+        for (id, operation) in operations {
+            disk.complete(id, execute(operation));
+        }
+    }
+}
