@@ -267,7 +267,10 @@ impl Instance {
         let state = &mut *self.state.borrow_mut();
         state.rpc.flush_frames(&mut state.env, &state.replicas);
         let disk = state.env.disk.clone();
-        state.replication.persistence.flush(&disk);
+        // A clean shutdown has recorded where the WAL ends.
+        if state.env.phase != Phase::Closing {
+            state.replication.persistence.flush(&disk);
+        }
         state.env.effects.extend(
             disk.take_ops().into_iter().map(|(op, kind)| Effect::Disk { op, operation: kind }),
         );

@@ -8,10 +8,12 @@ use std::rc::Rc;
 
 use basalt_runtime::{DiskError, DiskOp, DiskResult, Executor};
 use basalt_storage::DiskHandle;
+use basalt_storage::wal::{self, Lsn, WalError};
 use uuid::Uuid;
 
 use crate::atomic_file;
 use crate::identity::{self, Identity};
+use crate::membership::shutdown_file;
 use crate::state::membership::peer_file;
 
 /// The reason that an operation on a data directory has failed, in words for the operator.
@@ -25,8 +27,8 @@ impl From<DiskError> for OfflineError {
 }
 
 /// Makes a copied data directory part of a separate cluster called `cluster_name`, and returns that
-/// cluster's UUID. All copies from one cluster that get the same name belong together. Repeating the
-/// call changes nothing.
+/// cluster's UUID. All copies from one cluster that get the same name belong together. Repeating
+/// the call changes nothing.
 ///
 /// # Errors
 /// The directory has no readable identity, or the disk fails.
@@ -47,6 +49,25 @@ pub fn detach(
             atomic_file::remove(&disk, file).await?;
         }
         Ok(identity.cluster)
+    })
+}
+
+/// Reads the WAL as a restart would, without changing it. Returns the number of its last record.
+///
+/// # Errors
+/// The WAL is missing or damaged, or ends earlier than at the last clean shutdown.
+pub fn verify_wal(execute: impl FnMut(DiskOp) -> DiskResult) -> Result<u64, OfflineError> {
+    block_on(execute, async |disk: DiskHandle| {
+        let identity = read_identity(&disk).await?;
+        let durable = shutdown_file::read(&disk, &identity).await?;
+        match wal::check(&disk, identity.wal_owner(), durable).await {
+            Ok(Lsn(0)) => Err(OfflineError("the WAL is missing".into())),
+            Ok(Lsn(last)) => Ok(last),
+            Err(error @ WalError::LostEnd { .. }) => {
+                Err(OfflineError(format!("{error} at its last clean shutdown")))
+            }
+            Err(error) => Err(OfflineError(error.to_string())),
+        }
     })
 }
 

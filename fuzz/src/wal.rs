@@ -10,7 +10,7 @@
 use basalt_core::base::{GroupId, InstanceId, LogIndex, Term};
 use basalt_core::storage::DiskHandle;
 use basalt_core::storage::wal::{
-    HardState, LogEntry, Record, RecoveredGroup, RecoveredWal, SnapshotMark, Wal, WalConfig,
+    HardState, LogEntry, Lsn, Record, RecoveredGroup, RecoveredWal, SnapshotMark, Wal, WalConfig,
     WalError, WalEvent, WalOwner, recover,
 };
 use bytes::Bytes;
@@ -99,7 +99,7 @@ fn repair(seq: u64, segment: &mut [u8]) {
 }
 
 fn recover_wal(disk: &mut MemoryDisk) -> Outcome {
-    disk.block_on(|handle| recover(handle, OWNER, CONFIG, SALT))
+    disk.block_on(|handle| recover(handle, OWNER, CONFIG, SALT, Lsn(0)))
 }
 
 fn check_contiguous(recovered: &RecoveredWal) {

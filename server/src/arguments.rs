@@ -46,7 +46,7 @@ pub enum Command {
     /// Make a copy of a data directory part of a separate cluster
     Detach(DetachArguments),
     /// Compare the rows of all replicas, and check their indexes and files
-    Verify(ClusterArguments),
+    Verify(VerifyArguments),
     /// Collect information for diagnosing a problem
     #[command(subcommand)]
     Debug(DebugCommand),
@@ -401,6 +401,15 @@ pub struct SetWeightArguments {
     pub replicaset: String,
     /// Weight from 1 to 1000. A new replica set has the weight 1
     pub weight: u32,
+    #[command(flatten)]
+    pub cluster: ClusterArguments,
+}
+
+#[derive(Args, Debug)]
+pub struct VerifyArguments {
+    /// Check the WAL in the data directory of a stopped server, instead of a running cluster
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
     #[command(flatten)]
     pub cluster: ClusterArguments,
 }

@@ -82,7 +82,10 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         Command::SetWeight(arguments) => membership::set_weight(arguments),
         Command::Recover(arguments) => membership::recover(&arguments),
         Command::Detach(arguments) => offline::detach(&arguments),
-        Command::Verify(cluster) => membership::verify(&cluster),
+        Command::Verify(arguments) => match &arguments.data_dir {
+            Some(data_dir) => offline::verify(data_dir),
+            None => membership::verify(&arguments.cluster),
+        },
         Command::Debug(DebugCommand::Bundle(arguments)) => debug_bundle::run(&arguments),
         Command::Upgrade(command) => upgrade::run(&command),
         Command::Backup(arguments) => backup::run_backup(arguments),

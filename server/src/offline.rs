@@ -18,6 +18,14 @@ pub fn detach(DetachArguments { data_dir, cluster_name }: &DetachArguments) -> R
     })
 }
 
+/// Runs `basalt verify --data-dir`, which fails if the WAL of an instance is damaged.
+pub fn verify(data_dir: &Path) -> Result<ExitCode> {
+    for_each_instance(data_dir, |files| {
+        let last = offline::verify_wal(|operation| files.run(&operation))?;
+        Ok(format!("the WAL is intact up to its last record, {last}; no other files were read"))
+    })
+}
+
 /// Locks the directories of all instances in `data_dir`, and then prints the result of `work` for
 /// each of them. Stops at the first error.
 fn for_each_instance(

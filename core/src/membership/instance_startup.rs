@@ -22,10 +22,11 @@
 //! A corrupt snapshot loses nothing: recovery falls back to the previous snapshot and replays the
 //! WAL.
 //!
-//! A truncated WAL tail is indistinguishable from a crash during a write, and a directory restored
-//! from an old copy looks intact. Only a group's leader can reveal such a loss, by referring to an
-//! entry that this instance acknowledged but no longer has. The instance then records the loss next
-//! to its identity file and stops, and rejoins as a new instance on its next start.
+//! Without a [clean shutdown](super::shutdown_file), a truncated WAL tail is indistinguishable from
+//! a crash during a write. A directory restored from an old copy looks intact too. Only a group's
+//! leader can reveal such a loss, by referring to an entry that this instance acknowledged but no
+//! longer has. The instance then records the loss next to its identity file and stops, and rejoins
+//! as a new instance on its next start.
 
 use basalt_base::codec::CodecError;
 use basalt_base::{GroupId, InstanceId};

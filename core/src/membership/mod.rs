@@ -17,4 +17,5 @@ pub mod recovery;
 pub mod registration;
 pub mod resignation;
 pub mod shutdown;
+pub mod shutdown_file;
 pub mod upgrade;

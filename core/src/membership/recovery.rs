@@ -18,6 +18,7 @@ use basalt_storage::wal::{
 };
 
 use super::boot_error::{BootError, corrupt_group, unusable};
+use super::shutdown_file;
 use crate::identity::Identity;
 use crate::replicas::ring_replica::RingReplica;
 use crate::replication::snapshot::file;
@@ -42,7 +43,8 @@ pub async fn start_groups(
         config.allocation_step_bytes = segment_bytes / 4;
     }
     let salt = instance.borrow().env.rng.fork("log").next_u64();
-    let recovering = wal::recover(disk.clone(), identity.wal_owner(), config, salt);
+    let durable = shutdown_file::read(disk, identity).await?;
+    let recovering = wal::recover(disk.clone(), identity.wal_owner(), config, salt, durable);
     let (log, recovered) = recovering.await.map_err(classify_wal_error)?;
     let log_file = log.file();
     let started = start_recovered(instance, disk, identity, restarted, log, recovered).await;
@@ -322,6 +324,11 @@ fn classify_wal_error(damage: WalError) -> BootError {
         newer @ WalError::OtherVersion { .. } => {
             BootError::Stop(StopReason::IncompatibleRelease(newer.to_string()))
         }
+        lost @ WalError::LostEnd { .. } => unusable(&format!(
+            "{lost} at its last clean shutdown; if no replica or backup has the lost commits, \
+             remove the file `{}` to start without them",
+            shutdown_file::FILE
+        )),
         foreign @ WalError::Foreign { .. } => {
             BootError::Stop(StopReason::Unusable(foreign.to_string()))
         }

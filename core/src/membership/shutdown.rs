@@ -155,6 +155,7 @@ async fn leave(instance: &InstanceHandle, followers_known_at: Mono) {
         pause.await;
     }
     notify::withdraw(instance).await;
+    super::shutdown_file::write(instance).await;
     instance.borrow_mut().env.stop(StopReason::Shutdown);
 }
 

@@ -61,6 +61,7 @@ mod live_copy;
 mod locks_on_demand;
 mod long_statements;
 mod lost_responses;
+mod lost_wal_end;
 mod membership;
 mod memory_budgets;
 mod memory_limit;

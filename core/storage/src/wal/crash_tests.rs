@@ -134,7 +134,7 @@ impl World {
         if self.rng.chance(200_000) {
             self.disk.ops_left = Some(self.rng.below(12));
         }
-        let task = recover(disk.clone(), OWNER, self.config, SALT);
+        let task = recover(disk.clone(), OWNER, self.config, SALT, Lsn(0));
         if let Some(outcome) = self.disk.block_on(&mut executor, &disk, task) {
             let (wal, recovered) = outcome.expect("a crash alone never damages the log");
             self.adopt(&recovered);
@@ -282,7 +282,7 @@ fn recover_with(
     for _ in 0..1_000 {
         handle.new_file();
     }
-    let task = recover(handle.clone(), owner, config, SALT);
+    let task = recover(handle.clone(), owner, config, SALT, Lsn(0));
     disk.block_on(&mut executor, &handle, task).expect("no crash point is set")
 }
 
@@ -416,7 +416,7 @@ fn power_loss_during_recovery_does_not_damage_a_recycled_segment() {
         for seed in 0..8 {
             let (mut disk, mut executor) = (killed_while_recycling(), Executor::new());
             let handle = DiskHandle::new(executor.spawner());
-            let task = recover(handle.clone(), OWNER, SMALL, SALT);
+            let task = recover(handle.clone(), OWNER, SMALL, SALT, Lsn(0));
             disk.ops_left = Some(ops);
             if disk.block_on(&mut executor, &handle, task).is_some() {
                 return;

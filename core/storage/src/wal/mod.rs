@@ -38,7 +38,8 @@
 //! The next segment is created only after the current one has a durable batch. Only the last
 //! segment may therefore lack a batch, and neither sequence numbers nor LSNs have gaps. Anything
 //! else is corruption: the instance may have acknowledged the lost records, so it must never vote
-//! again under its id. Corruption of only the last batch is indistinguishable from a torn write. An
+//! again under its id. Corruption of only the last batch is indistinguishable from a torn write,
+//! unless the caller knows how far the log was durable, as it does after a clean shutdown. An
 //! unreadable segment is tolerated if none of its entries is needed ([`recover`](mod@recover)).
 
 pub mod batch;
@@ -54,7 +55,7 @@ use std::collections::BTreeMap;
 pub use log::{Wal, WalEvent};
 pub use read_back::WalExtent;
 pub use record::{HardState, LogEntry, Record, SnapshotMark, WalOwner};
-pub use recover::{entries_after, recover};
+pub use recover::{check, entries_after, recover};
 
 use basalt_base::GroupId;
 use basalt_base::codec::CodecError;
@@ -130,6 +131,9 @@ pub enum WalError {
     /// lost records, so it must never vote again under its id.
     #[error("the log is corrupt: {at}: {reason}; the instance must rejoin under a new identity")]
     Corrupt { at: WalPosition, reason: String },
+    /// The log ends at the record `last`, although the records up to `durable` had been synced.
+    #[error("the WAL ends in {at} with record {}, but had {} records", .last.0, .durable.0)]
+    LostEnd { at: WalPosition, last: Lsn, durable: Lsn },
     #[error("{at} belongs to another instance or cluster; was the data directory copied?")]
     Foreign { at: WalPosition, found: WalOwner },
     #[error("{at} was written by another version ({source}); run that one")]

@@ -51,6 +51,9 @@ fn read_block_bytes() -> usize {
 /// Recovers the WAL of `owner`, makes the recovered records durable, and returns the writer and the
 /// recovered state. A new log uses `salt`, which must be unpredictable to clients.
 ///
+/// `durable` is an LSN that is known to have been durable, or 0. A log that ends before it is not
+/// torn but damaged, and is left unchanged.
+///
 /// The caller must execute the submitted disk operations for the future to complete. The returned
 /// [`Wal`] submits its own operations from its first flush on.
 pub async fn recover(
@@ -58,10 +61,12 @@ pub async fn recover(
     owner: WalOwner,
     config: WalConfig,
     salt: u64,
+    durable: Lsn,
 ) -> Result<(Wal, RecoveredWal), WalError> {
     disk.run(DiskOp::MakeDir { dir: WAL_DIR.into() }).await?;
     disk.sync_dir(ROOT_DIR).await?;
     let mut replay = Replay::read(&disk, owner, EntryRetention::Uncovered).await?;
+    replay.check_reaches(durable)?;
     if replay.lacks_entries() {
         replay = Replay::read(&disk, owner, EntryRetention::All).await?;
     }
@@ -75,6 +80,15 @@ pub async fn recover(
         (last.file, _) = disk.open(&segment_path(last.seq), OpenMode::Existing).await?;
     }
     Ok(replay.finish(config, salt))
+}
+
+/// Reads the WAL of `owner` without changing it, and returns the LSN of its last record.
+///
+/// # Errors
+/// As [`recover`] with the same `durable`.
+pub async fn check(disk: &DiskHandle, owner: WalOwner, durable: Lsn) -> Result<Lsn, WalError> {
+    let replay = Replay::read(disk, owner, EntryRetention::Uncovered).await?;
+    replay.check_reaches(durable).map(|()| replay.last_lsn())
 }
 
 /// Rereads the WAL and returns a group's entries after an older snapshot `mark`. [`recover`] only
@@ -413,6 +427,20 @@ impl Replay {
         Ok(())
     }
 
+    fn last_lsn(&self) -> Lsn {
+        Lsn(self.expected.map_or(0, |next| next.0.saturating_sub(1)))
+    }
+
+    /// Verifies that the log has all records up to `durable`.
+    fn check_reaches(&self, durable: Lsn) -> Result<(), WalError> {
+        let last = self.last_lsn();
+        if last >= durable {
+            return Ok(());
+        }
+        let at = self.ends.first().map_or(WalPosition { segment_seq: 1, offset: 0 }, |end| end.at);
+        Err(WalError::LostEnd { at, last, durable })
+    }
+
     /// Verifies that every group's log is complete from its snapshot mark to its commit index.
     fn check_end(&self) -> Result<(), WalError> {
         let at = self.ends.last().map_or(WalPosition { segment_seq: 1, offset: 0 }, |end| end.at);
@@ -455,7 +483,7 @@ impl Replay {
 
     fn finish(self, config: WalConfig, salt: u64) -> (Wal, RecoveredWal) {
         let fresh = self.expected.is_none();
-        let durable = Lsn(self.expected.map_or(0, |next| next.0.saturating_sub(1)));
+        let durable = self.last_lsn();
         let groups = self.groups.into_iter().map(|(id, group)| (id, group.finish())).collect();
         let recovered = RecoveredWal { groups, durable, torn_at: self.torn_at, fresh };
         let leftover = self.empty_segment.is_some();
