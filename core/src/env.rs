@@ -16,6 +16,7 @@ use basalt_runtime::{
 use basalt_storage::SpillSpace;
 use basalt_storage::disk::DiskHandle;
 
+use crate::cluster_clock::ClusterClock;
 use crate::config::Config;
 use crate::identity::Identity;
 use crate::message::Msg;
@@ -30,8 +31,9 @@ pub struct Env {
     /// The identity of this instance, or `None` until it has joined or bootstrapped a cluster.
     pub identity: Option<Identity>,
     pub phase: Phase,
-    /// The time of the current turn.
+    /// The time of the current turn. `clock` has corrected its wall-clock time if that was wrong.
     pub now: Now,
+    pub clock: ClusterClock,
     pub rng: Rng,
     /// The effects that the host has yet to receive.
     pub effects: Effects<Msg>,
@@ -61,6 +63,7 @@ impl Env {
             identity: None,
             phase: Phase::Booting,
             now: Now::default(),
+            clock: ClusterClock::default(),
             rng,
             effects: Vec::new(),
             requested_wake: Mono::NEVER,

@@ -238,6 +238,7 @@ impl State {
             locked_rows: self.transactions.locks.count() as u64,
             rows_examined: self.replicas.shard.as_ref().map_or(0, |shard| shard.load.examined()),
             duplicate_instances: self.rpc.claims.duplicates().count() as u64,
+            clock_offset_us: self.env.clock.offset_us(),
             ..stats.metrics.clone()
         };
         let blockers =

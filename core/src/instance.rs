@@ -118,7 +118,7 @@ impl Instance {
     /// Dispatches one event. Its effects are emitted no later than the next [`Instance::end_turn`].
     pub fn step(&mut self, now: Now, event: Event<Msg>, effects: &mut Effects<Msg>) {
         let state = &mut *self.state.borrow_mut();
-        state.env.now = now;
+        state.env.now = state.env.clock.advance(now);
         if state.env.phase == Phase::Stopped {
             return;
         }
@@ -209,7 +209,7 @@ impl Instance {
     pub fn end_turn(&mut self, now: Now, effects: &mut Effects<Msg>) {
         let runs_housekeeping = {
             let state = &mut *self.state.borrow_mut();
-            state.env.now = now;
+            state.env.now = state.env.clock.advance(now);
             if state.env.phase == Phase::Stopped {
                 effects.append(&mut state.env.effects);
                 return;
@@ -344,7 +344,8 @@ impl Instance {
     fn on_body(shared: &InstanceHandle, state: &mut State, from: PeerAddr, body: Body) {
         match body {
             // These do not name their sender, which may be a copy of an instance.
-            Body::Request(_) | Body::Expelled(_) if state.rpc.claims.is_claimant(&from) => {}
+            Body::Request(_) | Body::Expelled(_) | Body::ClockCorrection(_)
+                if state.rpc.claims.is_claimant(&from) => {}
             Body::Raft(messages) => {
                 for (group, message) in messages {
                     state.on_raft_message(shared, &from, group, message);
@@ -381,6 +382,7 @@ impl Instance {
                     state.record_report(report);
                 }
             }
+            Body::ClockCorrection(correction) => state.env.clock.correct(correction),
             Body::Status { request } => {
                 state.env.spawner.spawn(crate::inspect::handle_status_request(
                     shared.clone(),

@@ -37,6 +37,6 @@ macro_rules! expose {
 }
 
 expose! {
-    cold disk_space dispatch engine identity membership phase readiness rebalance replicas
-    replication rpc state transport txn verify wait
+    cluster_clock cold disk_space dispatch engine identity membership phase readiness rebalance
+    replicas replication rpc state transport txn verify wait
 }

@@ -20,6 +20,7 @@ use basalt_runtime::Mono;
 use basalt_session::Interrupt;
 use basalt_shard::schema_change::ShardDraft;
 
+use crate::cluster_clock;
 use crate::env::Env;
 use crate::errors::stale_catalog;
 use crate::message::{ReadIndex, RequestKind, ResponseKind};
@@ -83,8 +84,13 @@ pub async fn catch_up(instance: InstanceHandle) {
     instance.borrow_mut().replicas.replica_caught_up = true;
 }
 
-/// Returns whether an instance that has caught up with the ring may accept clients.
+/// Returns whether an instance that has caught up with the ring may accept clients. If it lacks the
+/// cluster's time, also makes the status report due to which the ring leader replies with it.
 fn may_accept_clients(state: &mut State) -> bool {
+    if state.replicas.cluster_format() >= cluster_clock::SINCE && !state.env.clock.is_agreed() {
+        state.membership.reports.next_report = state.env.now.mono;
+        return false;
+    }
     // The clients of a copy would change the data of the cluster that it was copied from.
     state.replicas.former_address(&state.env).is_none()
 }

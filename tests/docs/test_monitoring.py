@@ -26,6 +26,7 @@ ALERTS = {
     },
     "TransactionInDoubt": {"basalt_in_doubt_age_seconds": ("2x30", "0+60x30")},
     "DuplicateInstance": {"basalt_duplicate_instances": ("0x30", "0x20 1 0x9")},
+    "ClockWrong": {"basalt_clock_offset_seconds": ("0.2x30", "-90x30")},
     "CertificateExpiring": {"basalt_tls_certificate_expiry_seconds": ("9000000x30", "90000x30")},
     "MemoryHigh": {
         "basalt_memory_allocated_bytes": ("70x30", "90x30"),

@@ -10,6 +10,7 @@ use basalt_consensus::group::Group;
 use basalt_runtime::{Lane, PeerAddr};
 use basalt_shard::ShardReplica;
 
+use crate::cluster_clock;
 use crate::env::Env;
 use crate::message::{Body, GroupReport, Report};
 use crate::monitor::health;
@@ -75,6 +76,7 @@ impl State {
         if now < self.membership.reports.next_report && !changed {
             return;
         }
+        self.membership.reports.log_clock_changes(self.env.clock.offset_us());
         let report = self.report();
         let period = self.env.config.times.report;
         let has_learner =
@@ -131,7 +133,9 @@ impl State {
         } else {
             InstanceHealth::default()
         };
-        Report { from: self.env.instance_id(), leaving, memory, disk, groups, health }
+        let has_clock = self.replicas.cluster_format() >= cluster_clock::SINCE;
+        let clock = has_clock.then(|| self.env.clock.reading());
+        Report { from: self.env.instance_id(), leaving, memory, disk, groups, health, clock }
     }
 
     fn group_report(&self, group: &Group, applied: LogIndex) -> GroupReport {

@@ -15,6 +15,8 @@ use basalt_runtime::memory::MemoryUse;
 use bytes::Bytes;
 use uuid::Uuid;
 
+use crate::cluster_clock::{self, ClockReading};
+
 /// A request from an instance without an identity to join the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Join {
@@ -187,6 +189,8 @@ pub struct Report {
     pub disk: Option<DiskUse>,
     pub groups: Vec<GroupReport>,
     pub health: InstanceHealth,
+    /// The sender's clocks, or `None` before format 4.
+    pub clock: Option<ClockReading>,
 }
 
 impl Report {
@@ -213,6 +217,7 @@ impl Report {
             w.bool(g.is_degraded);
         });
         w.field_since(InstanceHealth::FORMAT, &self.health);
+        w.field_since(cluster_clock::SINCE, &self.clock);
     }
 
     pub fn read(r: &mut Reader) -> CodecResult<Report> {
@@ -239,6 +244,7 @@ impl Report {
                 })
             })?,
             health: r.field_since(InstanceHealth::FORMAT)?,
+            clock: r.field_since(cluster_clock::SINCE)?,
         })
     }
 }

@@ -49,6 +49,9 @@ use basalt_runtime::{Recorded, Traced};
 use bytes::Bytes;
 use uuid::Uuid;
 
+use crate::cluster_clock;
+pub use crate::cluster_clock::{ClockCorrection, ClockReading};
+
 const REQUEST: u8 = 4;
 const RESPONSE: u8 = 5;
 
@@ -78,6 +81,8 @@ pub enum Body {
     SnapshotPull(SnapshotPull),
     SnapshotChunk(SnapshotChunk),
     Report(Report),
+    /// The ring leader's reply to a report whose sender lacks the cluster's time. Needs format 4.
+    ClockCorrection(ClockCorrection),
     Status {
         request: u64,
     },
@@ -266,6 +271,11 @@ impl Msg {
                 w.u8(8);
                 report.write(w);
             }
+            Body::ClockCorrection(correction) => {
+                w.require(cluster_clock::SINCE);
+                w.u8(94);
+                correction.write(w);
+            }
             Body::Status { request } => {
                 w.u8(9);
                 w.varint(*request);
@@ -386,6 +396,7 @@ impl Msg {
                 data: r.bytes()?,
             }),
             8 => Body::Report(Report::read(&mut r)?),
+            94 if r.format() >= cluster_clock::SINCE => Body::ClockCorrection(Wire::read(&mut r)?),
             9 => Body::Status { request: r.varint()? },
             10 => Body::StatusReply { request: r.varint()?, text: r.string()? },
             11 => Body::Hello(Hello::read(&mut r)?),

@@ -11,6 +11,7 @@ use basalt_cluster::health::InstanceHealth;
 use basalt_runtime::Mono;
 use basalt_runtime::memory::MemoryUse;
 
+use crate::cluster_clock::ClockSamples;
 use crate::message::{GroupReport, Report};
 
 /// The governor's view of the cluster during one term of the ring leader.
@@ -25,6 +26,7 @@ pub struct GovernorState {
     commit_samples: BTreeMap<GroupId, CommitSamples>,
     /// The progress of each leaving replica set that still has buckets.
     drains: BTreeMap<GroupId, DrainProgress>,
+    pub clocks: ClockSamples,
     pub in_flight: Vec<Step>,
     /// Whether the governor must plan again, because the reported cluster state changed, a step
     /// ended or this instance became the ring leader.
@@ -220,6 +222,11 @@ impl GovernorState {
         self.liveness.get(&id.host()).is_some_and(|liveness| liveness.reachable)
     }
 
+    /// Returns whether the instance `id` has reported recently, even if it is shutting down.
+    pub fn is_reporting(&self, id: InstanceId) -> bool {
+        self.liveness.get(&id).is_some_and(|liveness| !liveness.silent)
+    }
+
     /// Returns whether `group`, as last reported by its leader, has a quorum of reachable voters
     /// without the instance `id`. Returns `false` during a membership change.
     pub fn has_majority_without(&self, group: GroupId, id: InstanceId) -> bool {
@@ -233,24 +240,23 @@ impl GovernorState {
     }
 
     pub fn instance_facts(&self, now: Mono) -> BTreeMap<InstanceId, ObservedInstance> {
-        let facts = |h: &InstanceLiveness| ObservedInstance {
+        let facts = |id, h: &InstanceLiveness| ObservedInstance {
             reachable: h.reachable,
             unchanged_for: now.since(h.since),
             memory: h.memory,
             disk: h.disk,
             health: h.health,
             has_duplicate: false,
+            clock_offset_us: self.clocks.offset_us(id),
         };
-        self.liveness.iter().map(|(id, liveness)| (*id, facts(liveness))).collect()
+        self.liveness.iter().map(|(id, liveness)| (*id, facts(*id, liveness))).collect()
     }
 
     /// Returns the last reported status of each Raft group. A leader that has stopped reporting is
     /// not named as the leader, because it may have been deposed.
     pub fn group_facts(&self) -> BTreeMap<GroupId, ObservedGroup> {
-        let is_reporting =
-            |id: &InstanceId| self.liveness.get(id).is_some_and(|liveness| !liveness.silent);
         let facts = |id: &GroupId, facts: &ObservedGroup| ObservedGroup {
-            leader: facts.leader.filter(is_reporting),
+            leader: facts.leader.filter(|id| self.is_reporting(*id)),
             is_drain_stalled: self.drains.get(id).is_some_and(|drain| drain.is_stalled),
             ..facts.clone()
         };

@@ -253,12 +253,24 @@ impl State {
         self.governor.get(self.replicas.ring_leader_term()?)
     }
 
-    /// Passes a status report to the governor. Ignores it unless this instance is the ring leader.
+    /// Passes a status report to the governor, and corrects the sender's clock if necessary.
+    /// Ignores the report unless this instance is the ring leader.
     pub fn record_report(&mut self, report: Report) {
-        if let Some(governor) =
-            self.replicas.ring_leader_term().and_then(|term| self.governor.get_mut(term))
-        {
-            governor.record_report(self.env.now.mono, report);
+        let State { governor, env, replicas, rpc, .. } = self;
+        let governor = replicas.ring_leader_term().and_then(|term| governor.get_mut(term));
+        let (Some(governor), Some(ring)) = (governor, &replicas.ring) else { return };
+        let (from, reading) = (report.from, report.clock);
+        governor.record_report(env.now.mono, report);
+        let Some(reading) = reading else { return };
+        governor.clocks.record(from, reading, env.now.mono);
+        // The median is computed once per report interval, because it takes all instances.
+        let is_own = from == env.instance_id();
+        if is_own || !env.clock.is_agreed() {
+            let quorum = ring.group.membership().voters.len() / 2 + 1;
+            governor.clocks.agree(&mut env.clock, quorum, |id| governor.is_reporting(id));
+        }
+        if let Some(correction) = governor.clocks.correction(from, &env.clock).filter(|_| !is_own) {
+            rpc.send_to(env, replicas, from, Lane::Fast, Body::ClockCorrection(correction));
         }
     }
 }

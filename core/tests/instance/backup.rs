@@ -476,7 +476,7 @@ fn copy_becomes_consistent_after_the_wall_clock_is_set_back() {
             return;
         }
         if end.copied_rows > 0 {
-            source.world.nodes[0].clock_lag_us = 3_600_000_000;
+            source.world.nodes[0].clock_offset_us = -3_600_000_000;
         }
         read.from = protocol::Start::After(end.cursor);
     }
@@ -722,4 +722,33 @@ fn restore_repeats_the_stages_of_concurrent_index_builds() {
     let invalid = "select indexrelid::regclass from pg_index where not indisvalid";
     assert_eq!(target.sql(invalid), "unchecked");
     assert_eq!(super::placement::audit(&mut target.world), 2);
+}
+
+/// Returns a cluster and its backup, after the clock of its first instance has been a day ahead for a
+/// while. The history has the states before and after that.
+fn backup_after_a_clock_jump(sets: usize) -> (Cluster, Store) {
+    let (mut source, mut store) = (Cluster::empty(sets, 60), Store::new());
+    source.run("create table t (id int primary key)");
+    source.back_up(&mut store, Mode::Incremental).unwrap();
+    source.world.run(Duration::from_secs(1));
+    source.remember();
+    source.world.nodes[0].clock_offset_us = super::clocks::DAY_US;
+    source.world.run(Duration::from_secs(1));
+    source.run("insert into t select generate_series(1, 10)");
+    source.world.nodes[0].clock_offset_us = 0;
+    source.world.run(Duration::from_secs(1));
+    source.run("insert into t select generate_series(11, 100)");
+    source.remember();
+    source.world.run(Duration::from_secs(1));
+    source.run("delete from t");
+    (source, store)
+}
+
+#[test]
+fn one_wrong_clock_does_not_affect_a_restore_to_a_time() {
+    let (mut source, mut store) = backup_after_a_clock_jump(2);
+    source.back_up(&mut store, Mode::Incremental).unwrap();
+    let mut target = Cluster::empty(1, 60);
+    target.restore(&mut store, Some(source.history[1].0)).unwrap();
+    assert_eq!(target.sql("select count(*) from t"), "100");
 }

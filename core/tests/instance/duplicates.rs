@@ -1,7 +1,9 @@
 //! Tests of processes that are started from copies of data directories.
 
+use basalt_core::Config;
+
 use super::controls::ask;
-use super::distributed::replica_sets;
+use super::world::replica_sets;
 use super::*;
 
 const A: ConnId = ConnId(1);
@@ -28,7 +30,7 @@ fn copy(world: &mut World, originals: &[usize]) -> Vec<usize> {
     for (original, address) in originals.iter().zip(&addresses) {
         let at = world.add(1);
         world.kill(at);
-        let Node { config, disk, .. } = &world.nodes[*original];
+        let world::Node { config, disk, .. } = &world.nodes[*original];
         let config =
             Config { address: address.clone(), peers: addresses.clone(), ..config.clone() };
         let disk = disk.clone();

@@ -18,6 +18,7 @@ mod bulk_copy;
 mod catalog_changes;
 mod catch_up;
 mod change_order;
+mod clocks;
 mod closed_drafts;
 mod cold_edge_cases;
 mod cold_faults;
@@ -137,7 +138,7 @@ use basalt_core::internals::replication::snapshot::create;
 use basalt_core::internals::state::State;
 use basalt_core::message::{self, Body, Request, RequestKind};
 use basalt_core::{ColdLimits, Msg, Times};
-use world::{MS, NodeInput, World};
+use world::{EPOCH_US, MS, NodeInput, World};
 
 /// Returns the text of the file `path` below `core/tests`. Reading it at run time means that an edit
 /// of the file needs no new build.

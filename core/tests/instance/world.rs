@@ -24,6 +24,8 @@ use bytes::Bytes;
 
 /// One millisecond, in the nanoseconds of [`World::now`].
 pub const MS: u64 = 1_000_000;
+/// The correct wall-clock time at which a [`World`] starts, in microseconds since 1970.
+pub const EPOCH_US: u64 = 1_700_000_000_000_000;
 
 /// An input that is scheduled for delivery to a node.
 pub enum NodeInput {
@@ -65,8 +67,8 @@ pub struct Node {
     pub snapshot_failures: Vec<u64>,
     /// The latency of a disk write or sync, in nanoseconds.
     pub write_time: u64,
-    /// The amount by which the wall clock has been set back, in microseconds.
-    pub clock_lag_us: u64,
+    /// The amount by which the wall clock is ahead, in microseconds.
+    pub clock_offset_us: i64,
     /// Whether opening a spill file fails with "no space".
     pub fail_spill_open: bool,
     /// The number of further reads of cold files that never complete.
@@ -204,7 +206,7 @@ impl World {
             fail_wal_allocate: false,
             snapshot_failures: Vec::new(),
             write_time: MS / 5,
-            clock_lag_us: 0,
+            clock_offset_us: 0,
             fail_spill_open: false,
             hung_reads: 0,
             fail_peer_file_open: false,
@@ -278,7 +280,7 @@ impl World {
 
     pub fn turn(&mut self, to: usize, id: u64, input: NodeInput) {
         let node = &mut self.nodes[to];
-        let wall = Wall(1_700_000_000_000_000 + self.now / 1000 - node.clock_lag_us);
+        let wall = Wall((EPOCH_US + self.now / 1000).wrapping_add_signed(node.clock_offset_us));
         let now = Now { mono: Mono(self.now), wall };
         let Some(instance) = &mut node.instance else { return };
         let mut effects = Vec::new();

@@ -191,6 +191,7 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
                 memory: MemoryUse { limit: 1 << 30, counted: 1 << 20, held: 3 << 20, resident: 0 },
                 disk: Default::default(),
                 groups: vec![group_report()],
+                clock: None,
             }),
         ),
         ("status", Body::StatusReply { request: 1, text: "ok".into() }),

@@ -65,6 +65,13 @@ groups:
         annotations:
           summary: A second process has claimed the identity of a running instance
           description: It was started from a copied data directory. Stop it, or run basalt detach.
+      - alert: BasaltClockWrong
+        expr: abs(basalt_clock_offset_seconds) > 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} disagrees with the cluster"
+          description: It uses the cluster's time meanwhile. Check its time synchronization.
       - alert: BasaltCertificateExpiring
         expr: (basalt_tls_certificate_expiry_seconds > 0) - time() < 14 * 86400
         labels: {severity: warning}

@@ -46,6 +46,7 @@ const LAYERED_CRATES: [LayeredCrate; 5] = [
             "atomic_file",
             "identity",
             "housekeeping",
+            "cluster_clock",
             "message",
             "metrics",
             "env",

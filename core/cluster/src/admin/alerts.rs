@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::{ClusterView, GroupRole};
 use crate::activity::{Activity, BackendState};
+use crate::governor::CLOCK_TOLERANCE_US;
 use crate::health::{InDoubtSummary, InstanceHealth, Machine};
 use crate::parameters;
 use crate::slots::age_seconds;
@@ -369,6 +370,13 @@ fn add_instance_alerts(view: &ClusterView<'_>, instance: &Instance, alerts: &mut
         let text = format!(
             "a second process claims to be instance {name} and is ignored; the log has its address"
         );
+        alerts.push(Alert::new(AlertSeverity::Risk, text));
+    }
+    let offset_us = facts.filter(|facts| facts.reachable).map_or(0, |facts| facts.clock_offset_us);
+    if offset_us.unsigned_abs() > CLOCK_TOLERANCE_US {
+        let seconds = (offset_us.unsigned_abs() + 500_000) / 1_000_000;
+        let direction = if offset_us > 0 { "ahead of" } else { "behind" };
+        let text = format!("the clock of instance {name} is {seconds} s {direction} the cluster's");
         alerts.push(Alert::new(AlertSeverity::Risk, text));
     }
     if let Some(memory) = facts.map(|facts| facts.memory).filter(|memory| memory.limit > 0) {

@@ -90,6 +90,8 @@ pub struct Metrics {
     pub failing_subscriptions: u64,
     /// The number of processes that are ignored because they claim to be a running instance.
     pub duplicate_instances: u64,
+    /// The microseconds by which the wall clock is ahead of the cluster's time.
+    pub clock_offset_us: i64,
 }
 
 /// The state of replication slots and backups. All but `bytes` describe the whole cluster.
@@ -359,6 +361,10 @@ pub fn render(metrics: &Metrics) -> String {
     let (name, throttled) = ("cold_throttled_seconds_total", metrics.cold.throttled_ms * 1_000);
     header(&mut out, name, "Time for which writes to cold tables were throttled.", "counter");
     append(&mut out, format_args!("basalt_{name} {}\n", seconds(throttled)));
+    let (name, offset_us) = ("clock_offset_seconds", metrics.clock_offset_us);
+    header(&mut out, name, "Time by which the system clock is ahead of the cluster.", "gauge");
+    let sign = if offset_us < 0 { "-" } else { "" };
+    append(&mut out, format_args!("basalt_{name} {sign}{}\n", seconds(offset_us.unsigned_abs())));
     header(&mut out, "errors_total", "Errors sent to clients, by SQLSTATE.", "counter");
     for (state, count) in &metrics.errors {
         sample(&mut out, "errors_total", &label("sqlstate", state.code()), *count);

@@ -44,6 +44,7 @@ fn sample() -> Sample {
         disk: None,
         health: Default::default(),
         has_duplicate: false,
+        clock_offset_us: 0,
     };
     Sample {
         ring,

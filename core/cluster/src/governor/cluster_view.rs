@@ -35,6 +35,9 @@ pub const RESTART_GRACE: Duration = Duration::from_secs(30);
 /// as stalled.
 pub const DRAIN_STALL_TIME: Duration = Duration::from_secs(30);
 
+/// The microseconds by which a wall clock may differ from the cluster's time and still be used.
+pub const CLOCK_TOLERANCE_US: u64 = 1_000_000;
+
 /// The status of an instance, as observed by the ring leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ObservedInstance {
@@ -49,6 +52,8 @@ pub struct ObservedInstance {
     pub health: InstanceHealth,
     /// Whether a second process claims the instance's identity.
     pub has_duplicate: bool,
+    /// The microseconds by which its wall clock is ahead of the cluster's time, or 0 if unknown.
+    pub clock_offset_us: i64,
 }
 
 /// An instance's use of its disk, in bytes.

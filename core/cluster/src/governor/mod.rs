@@ -37,8 +37,8 @@ use basalt_base::{GroupId, InstanceId};
 
 use crate::ring_entry::RingEntry;
 pub use cluster_view::{
-    DRAIN_STALL_TIME, DiskUse, GovernorView, ObservedGroup, ObservedInstance, RESTART_GRACE,
-    auto_offline_timeout,
+    CLOCK_TOLERANCE_US, DRAIN_STALL_TIME, DiskUse, GovernorView, ObservedGroup, ObservedInstance,
+    RESTART_GRACE, auto_offline_timeout,
 };
 pub use leader_balancing::{
     FULL_DISK_PERIOD, balance_leaders, balancing_period, replace_full_leaders,

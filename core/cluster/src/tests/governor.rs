@@ -90,6 +90,7 @@ impl ModelCluster {
             disk: self.disks.get(id).copied(),
             health: Default::default(),
             has_duplicate: false,
+            clock_offset_us: 0,
         };
         GovernorView {
             now: Now::default(),

@@ -3,12 +3,11 @@
 //! A timestamp has 52 bits of microseconds and a 12-bit logical counter, and the clock advances
 //! past every timestamp it observes. Timestamps order versions and define snapshots, but are never
 //! used to infer real-time order. See Kulkarni et al., "Logical Physical Clocks" (2014).
+//!
+//! The clock never goes back, so its caller must not pass a wall-clock time that is far ahead.
 
 use basalt_base::Timestamp;
 use basalt_runtime::Wall;
-
-/// The maximum amount by which a remote timestamp may be ahead of the wall clock, in microseconds.
-pub const MAX_AHEAD_US: u64 = 5_000_000;
 
 /// The hybrid logical clock of one instance.
 #[derive(Debug, Default)]
@@ -30,19 +29,9 @@ impl HybridClock {
         self.last
     }
 
-    /// Advances the clock to a timestamp from the group's own log, which is always accepted.
+    /// Advances the clock to a timestamp from the log or from another replica set.
     pub fn observe(&mut self, seen: Timestamp) {
         self.last = self.last.max(seen);
-    }
-
-    /// Advances the clock to a timestamp from another instance. Returns `false` and ignores it if
-    /// it is more than [`MAX_AHEAD_US`] ahead of the wall clock.
-    pub fn observe_remote(&mut self, seen: Timestamp, wall: Wall) -> bool {
-        let is_plausible = seen.micros() <= wall.0.saturating_add(MAX_AHEAD_US);
-        if is_plausible {
-            self.observe(seen);
-        }
-        is_plausible
     }
 }
 
@@ -58,6 +47,5 @@ mod tests {
         assert_eq!(clock.tick(Wall(900)), Timestamp(first.0 + 1));
         clock.observe(Timestamp::from_micros(5_000));
         assert!(clock.tick(Wall(1_000)) > Timestamp::from_micros(5_000));
-        assert!(!clock.observe_remote(Timestamp::from_micros(10_000_000), Wall(1_000)));
     }
 }

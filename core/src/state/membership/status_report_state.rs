@@ -1,6 +1,7 @@
 //! The state of an instance's status reports and of its registration in the ring.
 
 use basalt_base::{InstanceId, LogIndex};
+use basalt_cluster::governor::CLOCK_TOLERANCE_US;
 use basalt_runtime::Mono;
 
 use crate::message::GroupReport;
@@ -17,4 +18,22 @@ pub struct ReportState {
     /// The ring log index at which the ring's record of this instance (addresses, failure domain
     /// and version) was last found to be up to date.
     pub registered_at: LogIndex,
+    /// Whether the wall clock disagreed with the cluster's time at the last report.
+    is_clock_wrong: bool,
+}
+
+impl ReportState {
+    /// Logs when the wall clock, which is `offset_us` ahead of the cluster's time, becomes wrong or
+    /// right.
+    pub fn log_clock_changes(&mut self, offset_us: i64) {
+        let is_wrong = offset_us.unsigned_abs() > CLOCK_TOLERANCE_US;
+        match (std::mem::replace(&mut self.is_clock_wrong, is_wrong), is_wrong) {
+            (false, true) => tracing::warn!(
+                offset_ms = offset_us / 1_000,
+                "the system clock disagrees with the cluster: using the cluster's time"
+            ),
+            (true, false) => tracing::info!("the system clock agrees with the cluster again"),
+            _ => {}
+        }
+    }
 }

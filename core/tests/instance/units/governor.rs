@@ -48,6 +48,7 @@ fn report_of(from: u64, groups: Vec<GroupReport>) -> Report {
         disk: None,
         groups,
         health: Default::default(),
+        clock: None,
     }
 }
 

@@ -31,10 +31,10 @@ use basalt_core::internals::{
 };
 use basalt_core::message::stream::{Shipment, StreamBatch, StreamRef, StreamRequest};
 use basalt_core::message::{
-    Body, BootId, DescribeFormat, Envelope, FollowerRequest, ForwardedStatement, GroupReport,
-    Hello, Join, JoinReply, Lookup, LookupKind, LookupResult, Msg, QuerySnapshot, ReadIndex,
-    Report, Request, RequestKind, Response, ResponseKind, ShardRequest, Signal, SignalOutcome,
-    SnapshotCoverage, SnapshotPosition, StatementTemplate, WaitingSession,
+    Body, BootId, ClockCorrection, ClockReading, DescribeFormat, Envelope, FollowerRequest,
+    ForwardedStatement, GroupReport, Hello, Join, JoinReply, Lookup, LookupKind, LookupResult, Msg,
+    QuerySnapshot, ReadIndex, Report, Request, RequestKind, Response, ResponseKind, ShardRequest,
+    Signal, SignalOutcome, SnapshotCoverage, SnapshotPosition, StatementTemplate, WaitingSession,
 };
 
 /// The tag of a request on the wire.
@@ -389,8 +389,10 @@ fn every_body_round_trips() {
             SqlError::new(SqlState::UniqueViolation, "duplicate").with_table("public", "t"),
         ),
     }));
+    round_trip(Body::ClockCorrection(ClockCorrection { local_epoch: -5, cluster_epoch: 6 }));
     round_trip(Body::Report(Report {
         health: Default::default(),
+        clock: Some(ClockReading { mono_us: 7, local_epoch: -5, cluster_epoch: Some(6) }),
         from: InstanceId(2),
         leaving: false,
         memory: MemoryUse { limit: 1 << 30, counted: 700, held: 800, resident: 900 },
