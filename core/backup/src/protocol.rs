@@ -145,6 +145,9 @@ pub struct Boundary {
     pub copied_rows: u64,
     /// An estimate of the final value of `copied_rows`.
     pub expected_rows: u64,
+    /// The periods, as their first and last stamp, in which the source is known to have stamped its
+    /// commits with a later time.
+    pub clock_errors: Vec<(Timestamp, Timestamp)>,
 }
 
 /// The state that a restore produces.
@@ -274,7 +277,9 @@ wire_struct!(Boundary {
     is_current,
     copied_rows,
     #[since(2)]
-    expected_rows
+    expected_rows,
+    #[since(4)]
+    clock_errors
 });
 wire_struct!(RestorePoint { backup, until });
 wire_struct!(Apply { point, expected, position, changes });

@@ -79,6 +79,7 @@ async fn prepare<O: ObjectStore>(
     options: &Options,
 ) -> SqlResult<(Backup, RestorePoint, RestorePlan)> {
     let description: Description = call(session, &Request::Describe).await?;
+    let is_resumed = description.restore.is_some();
     let options = match description.restore {
         // The backup may have grown since the restore began, so the defaults are not chosen again.
         Some(point)
@@ -101,6 +102,9 @@ async fn prepare<O: ObjectStore>(
         (None, Some(damage)) => return Err(damage.clone()),
         (None, None) => backup.latest().unwrap_or_default(),
     };
+    if !is_resumed {
+        check_clock(&backup, until)?;
+    }
     session.report(Progress::Verifying(&backup.id));
     let plan = backup.plan(store, until).await?;
     let (mut done, total) = (0, plan.row_files.len() as u64);
@@ -112,6 +116,26 @@ async fn prepare<O: ObjectStore>(
     }
     let point = RestorePoint { backup: backup.id.clone(), until };
     Ok((backup, point, plan))
+}
+
+/// Checks that the stamps in `backup` tell which transactions had committed at the time `until`.
+///
+/// # Errors
+/// `55000` if the commits of that time were stamped with a later one.
+fn check_clock(backup: &Backup, until: Timestamp) -> SqlResult<()> {
+    let Some(last) = backup.last.as_ref().filter(|last| last.stamp != until) else { return Ok(()) };
+    let mut errors = last.clock_errors.iter();
+    let Some((first, last)) = errors.find(|(first, last)| (*first..=*last).contains(&until)) else {
+        return Ok(());
+    };
+    let message = format!(
+        "cannot restore to {}, because the cluster's clock had been wrong",
+        format_stamp(until)
+    );
+    let (first, last) = (format_stamp(*first), format_stamp(*last));
+    Err(refused(message)
+        .with_detail(format!("The commits from {first} to {last} have no usable times."))
+        .with_hint("Choose a time outside that period, or restore to the end of a backup."))
 }
 
 /// Returns the backup that `options` select. A damaged backup is not passed over, because the user

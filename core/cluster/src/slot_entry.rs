@@ -60,6 +60,11 @@ pub enum SlotEntry {
     RecordBackup {
         stamp: Timestamp,
     },
+    /// Records that the cluster's stamps had reached `until` when its time was only `since`.
+    RecordClockError {
+        since: Timestamp,
+        until: Timestamp,
+    },
     /// Begins a restore, unless one is in progress. Rejected if the cluster is not empty.
     BeginRestore {
         source: String,
@@ -86,4 +91,6 @@ wire_enum!(SlotEntry {
     9 = BeginRestore { source, until },
     10 = FinishRestore,
     11 = CloseCopy { source },
+    #[since(4)]
+    12 = RecordClockError { since, until },
 });

@@ -95,7 +95,14 @@ pub struct SlotRegistry {
     /// The latest stamp as of which a backup can restore the cluster, if any.
     pub last_backup: Option<Timestamp>,
     pub restore: Option<Restore>,
+    /// The latest periods, as their first and last stamp, in which commits were stamped with a
+    /// later time because the cluster's time had been set back. They are in ascending order of
+    /// their ends.
+    pub clock_errors: Vec<(Timestamp, Timestamp)>,
 }
+
+/// The number of periods with wrong stamps that are remembered.
+const CLOCK_ERRORS_MAX: usize = 16;
 
 /// Returns the number of whole seconds from `stamp` to `now`.
 pub fn age_seconds(stamp: Timestamp, now: Wall) -> u64 {
@@ -133,6 +140,16 @@ impl SlotRegistry {
     /// Returns the stamp after which a valid slot needs all changes, or `None` if there is none.
     pub fn needed_after(&self) -> Option<Timestamp> {
         self.by_name.values().filter(|slot| !slot.is_lost).map(|slot| slot.confirmed).min()
+    }
+
+    /// Returns the end of the last period with wrong stamps, or 0 if there was none.
+    pub fn clock_error_end(&self) -> Timestamp {
+        self.clock_errors.last().map_or(Timestamp(0), |(_, until)| *until)
+    }
+
+    /// Returns the number of seconds by which the stamps of commits are known to be ahead of `now`.
+    pub fn stamp_lead_seconds(&self, now: Wall) -> u64 {
+        self.clock_error_end().micros().saturating_sub(now.0) / 1_000_000
     }
 
     /// Returns a sentence fragment that names the slots which a drained replica set waits for, or
@@ -200,6 +217,12 @@ impl SlotRegistry {
             SlotEntry::RecordBackup { stamp } => {
                 self.last_backup = self.last_backup.max(Some(*stamp));
                 return Ok(true);
+            }
+            SlotEntry::RecordClockError { since, until } => {
+                let is_new = *until > self.clock_error_end();
+                self.clock_errors.extend(is_new.then_some((*since, *until)));
+                self.clock_errors.drain(..self.clock_errors.len().saturating_sub(CLOCK_ERRORS_MAX));
+                return Ok(is_new);
             }
             SlotEntry::BeginRestore { .. } | SlotEntry::CloseCopy { .. }
                 if self.restore.is_some() =>
@@ -335,4 +358,6 @@ wire_struct!(SlotRegistry {
     drained,
     last_backup,
     restore,
+    #[since(4)]
+    clock_errors,
 });

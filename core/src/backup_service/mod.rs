@@ -135,6 +135,9 @@ async fn handle(
         Request::Confirm { slot, stamp, is_restorable } => {
             confirm(backups, client, &slot, stamp).await?;
             if is_restorable {
+                // A stamp in the future would delay the alert for a missing backup.
+                let now = Timestamp::from_micros(client.instance.borrow().env.now.wall.0);
+                let stamp = stamp.min(now);
                 client.propose(SlotEntry::RecordBackup { stamp }).await?;
             }
         }

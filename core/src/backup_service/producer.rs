@@ -28,7 +28,7 @@ use super::copy::{BATCH_BYTES_MAX, CopyTask, Lane, batch_bytes, check_batch_size
 use super::stream::{Message, Row, Rows, Shape};
 use crate::feed::position::Position;
 use crate::feed::reader::{Change, FeedEvent, FeedReader, FeedScope, is_permanent};
-use crate::feed::slots::{IfActive, SlotClient, call};
+use crate::feed::slots::{IfActive, SlotClient, call, with_ring};
 use crate::message::ResponseKind;
 use crate::message::feed::FeedRequest;
 use crate::state::{InstanceHandle, State};
@@ -197,6 +197,7 @@ impl Producer {
             assignments = self.copy_rows(instance, copier).await?;
         }
         check_batch_size(self.out.len())?;
+        let clock_errors = with_ring(instance, |ring| ring.slots.clock_errors.clone())?;
         let cursor = &self.cursor;
         let end = self.open_group.is_none().then(|| Boundary {
             cursor: protocol::encode(cursor),
@@ -205,6 +206,7 @@ impl Producer {
             is_current,
             copied_rows: cursor.copied_rows,
             expected_rows: cursor.expected_rows,
+            clock_errors,
         });
         let part = self.next.1;
         match &end {

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use basalt_base::{BucketId, TransactionId};
+use basalt_base::{BucketId, Timestamp, TransactionId};
+use basalt_cluster::governor::CLOCK_TOLERANCE_US;
 use basalt_cluster::slots::{Slot, SlotEntry};
 use basalt_cluster::{RingEntry, RingState, parameters};
 use basalt_shard::ShardReplica;
@@ -11,6 +12,7 @@ use basalt_shard::feed::{FeedChange, FeedRetention};
 use basalt_storage::cold::ColdWait;
 
 use super::source::change_feed;
+use crate::cluster_clock;
 use crate::cold;
 use crate::env::Env;
 use crate::phase::Phase;
@@ -27,8 +29,11 @@ const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 const READ_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// A segment is full once it has the size of a cold file and this fraction of the whole feed.
 const SEGMENT_SHARE: u64 = 8;
+/// The microseconds by which stamps may be ahead of the time before that counts as a clock error.
+/// It is well above the difference between two clocks that are both tolerated.
+const STAMP_LEAD_US_MAX: u64 = 5 * CLOCK_TOLERANCE_US;
 
-/// Runs as part of housekeeping. It does nothing in a cluster without slots.
+/// Runs as part of housekeeping. Without slots, it only watches for stamps in the future.
 pub fn advance(instance: &InstanceHandle) {
     let state = &mut *instance.borrow_mut();
     if state.env.phase != Phase::Running {
@@ -143,6 +148,7 @@ impl FeedState {
             entries.extend(ended.map(|lease| SlotEntry::Release { lease }));
         }
         entries.extend(due_retention_entry(env, replicas, disk_space));
+        entries.extend(due_clock_error(env, replicas, ring));
         entries
     }
 
@@ -196,6 +202,19 @@ fn due_retention_entry(
          slowest replication slots"
     );
     Some(SlotEntry::Invalidate { before })
+}
+
+/// Returns the entry that records that this leader's stamps are in the future, unless the ring
+/// knows. That happens if the cluster's time was wrong, because no majority could overrule a clock.
+fn due_clock_error(env: &Env, replicas: &Replicas, ring: &RingState) -> Option<SlotEntry> {
+    let (now, stamp) = (env.now.wall.0, replicas.shard.as_ref()?.clock.last());
+    let is_due = stamp.micros() > now.saturating_add(STAMP_LEAD_US_MAX)
+        && stamp > ring.slots.clock_error_end()
+        && ring.format() >= cluster_clock::SINCE
+        && replicas.is_shard_leader(env);
+    // Until the time has caught up, each commit advances the stamp by a fraction of a microsecond.
+    let until = Timestamp::from_micros(stamp.micros() + CLOCK_TOLERANCE_US);
+    is_due.then_some(SlotEntry::RecordClockError { since: Timestamp::from_micros(now), until })
 }
 
 /// Returns the leases that the ring must be told about when they end.

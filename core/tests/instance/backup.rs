@@ -752,3 +752,23 @@ fn one_wrong_clock_does_not_affect_a_restore_to_a_time() {
     target.restore(&mut store, Some(source.history[1].0)).unwrap();
     assert_eq!(target.sql("select count(*) from t"), "100");
 }
+
+#[test]
+fn restore_refuses_the_times_that_the_only_clock_has_spoiled() {
+    let (mut source, mut store) = backup_after_a_clock_jump(1);
+    let status = super::controls::ask(&mut source.world, Body::Status { request: 1 }).unwrap();
+    assert!(status.contains("s in the future, because the clock was ahead"), "{status}");
+    source.run("insert into t values (1)");
+    source.back_up(&mut store, Mode::Incremental).unwrap();
+    let recorded = |state: &State| state.replicas.ring.as_ref().unwrap().state.slots.last_backup;
+    assert!(
+        source.world.state(0, recorded).unwrap().micros() <= EPOCH_US + source.world.now / 1_000
+    );
+    for (until, rows) in [(None, "1"), (Some(source.history[0].0), "0")] {
+        let mut target = Cluster::empty(1, 60);
+        let error = target.restore(&mut store, Some(source.history[1].0)).unwrap_err();
+        assert!(error.message.contains("clock had been wrong"), "{error}");
+        target.restore(&mut store, until).unwrap();
+        assert_eq!(target.sql("select count(*) from t"), rows);
+    }
+}

@@ -179,6 +179,12 @@ groups:
         annotations:
           summary: The last backup is more than a day old
           description: Check the job that runs basalt backup.
+      - alert: BasaltCommitTimesAhead
+        expr: max by (job) (basalt_commit_time_lead_seconds) > 60
+        labels: {severity: warning}
+        annotations:
+          summary: Commit times are in the future, because the clock was ahead
+          description: A restore cannot stop at a time in this period. Take full backups more often.
       - alert: BasaltReplicationSlotLag
         expr: max by (job) (basalt_replication_slot_lag_seconds) > 26 * 3600
         for: 10m

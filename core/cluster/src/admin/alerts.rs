@@ -171,6 +171,14 @@ fn add_slot_alerts(view: &ClusterView<'_>, alerts: &mut Vec<Alert>) {
         };
         alerts.push(Alert::new(AlertSeverity::Risk, format!("replication slot {name} {problem}")));
     }
+    let lead = slots.stamp_lead_seconds(view.now);
+    if lead > 0 {
+        let text = format!(
+            "commit times are {lead} s in the future, because the clock was ahead: a restore \
+             cannot stop at a time in this period"
+        );
+        alerts.push(Alert::new(AlertSeverity::Risk, text));
+    }
     let age = slots.last_backup.map(|stamp| age_seconds(stamp, view.now));
     if let Some(age) = age.filter(|age| *age > BACKUP_SECONDS_MAX) {
         alerts.push(Alert::new(

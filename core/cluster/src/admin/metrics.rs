@@ -103,6 +103,7 @@ pub struct FeedMetrics {
     pub lag_seconds: u64,
     /// The Unix time as of which the newest backup restores the cluster, or 0.
     pub last_backup_seconds: u64,
+    pub stamp_lead_seconds: u64,
 }
 
 impl FeedMetrics {
@@ -115,6 +116,7 @@ impl FeedMetrics {
             lost_slots: all().filter(|slot| slot.is_lost).count() as u64,
             lag_seconds: all().map(|slot| slot.lag_seconds(now)).max().unwrap_or(0),
             last_backup_seconds: slots.last_backup.map_or(0, |stamp| stamp.micros() / 1_000_000),
+            stamp_lead_seconds: slots.stamp_lead_seconds(now),
         }
     }
 }
@@ -315,11 +317,14 @@ static FEED_METRICS: [UnlabeledMetric; 6] = [
     ),
 ];
 
-static SAFETY_METRICS: &[UnlabeledMetric] = &[gauge(
-    "duplicate_instances",
-    "Processes that claim to be an instance that is running.",
-    |m| m.duplicate_instances,
-)];
+static SAFETY_METRICS: &[UnlabeledMetric] = &[
+    gauge("commit_time_lead_seconds", "Time by which commit times are in the future.", |m| {
+        m.feed.stamp_lead_seconds
+    }),
+    gauge("duplicate_instances", "Processes that claim to be an instance that is running.", |m| {
+        m.duplicate_instances
+    }),
+];
 
 static COLD_METRICS: [UnlabeledMetric; 12] = [
     gauge("cold_files", "Files of cold tables.", |m| m.cold.files),
