@@ -139,6 +139,25 @@ pub(crate) fn backup_id(stamp: Timestamp) -> String {
     time_of(stamp).strftime("%Y%m%d-%H%M%S-%6f").to_string()
 }
 
+/// Returns an unused ID for a backup of `cluster` that begins at `stamp`. It sorts after the
+/// cluster's other `backups`, although its stamps stand still after its clock has been set back.
+pub(crate) fn next_backup_id(backups: &[Backup], cluster: Uuid, stamp: Timestamp) -> String {
+    let own = backups.iter().filter(|backup| backup.origin.cluster == cluster);
+    let after_own = own.filter_map(|backup| Some(micros_of_id(&backup.id)? + 1)).max();
+    let first = stamp.micros().max(after_own.unwrap_or(0));
+    let mut ids = (first..).map(|micros| backup_id(Timestamp::from_micros(micros)));
+    ids.find(|id| backups.iter().all(|backup| backup.id != *id)).expect("some ID is unused")
+}
+
+/// Returns the microseconds since 1970 that a backup's ID names, or `None` if that is not a stamp.
+fn micros_of_id(id: &str) -> Option<u64> {
+    let (seconds, fraction) = id.rsplit_once('-')?;
+    let time = jiff::civil::DateTime::strptime("%Y%m%d-%H%M%S", seconds).ok()?;
+    let seconds = jiff::tz::Offset::UTC.to_timestamp(time).ok()?.as_microsecond();
+    let micros = u64::try_from(seconds).ok()? + fraction.parse::<u64>().ok()?;
+    (micros < Timestamp::MAX.micros()).then_some(micros)
+}
+
 fn is_backup_id(name: &str) -> bool {
     let is_number = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
     name.split('-').map(str::len).eq([8, 6, 6]) && name.split('-').all(is_number)

@@ -67,8 +67,8 @@ struct Job<'a, S, O> {
     session: &'a mut S,
     store: &'a mut O,
     options: Options,
-    /// The cluster's stamp when the job began.
-    began: Option<Timestamp>,
+    /// The cluster's stamp when the job began, and the ID that a new backup would have got then.
+    began: Option<(Timestamp, String)>,
     failures: Failures,
     restarts: u32,
 }
@@ -97,15 +97,14 @@ impl<S: Workers<O>, O: ObjectStore> Job<'_, S, O> {
     /// Returns the finished backup, or `None` if it had to be abandoned.
     async fn attempt(&mut self) -> SqlResult<Option<Backup>> {
         let description: Description = call(self.session, &Request::Describe).await?;
-        let began = *self.began.get_or_insert(description.stamp);
         let Description { cluster, cluster_name, stamp, .. } = description;
         let origin =
             Origin { cluster, cluster_name, is_incremental: self.options.mode != Mode::Full };
         let mut open = archive::list(self.store).await?;
-        let newest = open.last().map(|backup| backup.id.clone());
+        let next_id = archive::next_backup_id(&open, cluster, stamp);
+        let (began, first_id) = self.began.get_or_insert_with(|| (stamp, next_id.clone())).clone();
         open.retain(|backup| !backup.is_closed && backup.origin == origin);
-        let is_wanted =
-            |backup: &Backup| !self.options.starts_over || backup.id >= archive::backup_id(began);
+        let is_wanted = |backup: &Backup| !self.options.starts_over || backup.id >= first_id;
         // The list of recipients is written after `start`, and may be the object that is damaged.
         let has_known_keys = |backup: &Backup| {
             !backup.recipients.is_empty() || backup.objects > 0 && backup.damage.is_none()
@@ -128,7 +127,7 @@ impl<S: Workers<O>, O: ObjectStore> Job<'_, S, O> {
         };
         let mut backup = match open.pop_if(is_continued) {
             Some(backup) => backup,
-            None => self.begin(origin, stamp, newest).await?,
+            None => self.begin(next_id, origin).await?,
         };
         self.session.report(Progress::Writing(&backup.id));
         match self.write(&mut backup, began, open).await {
@@ -144,18 +143,9 @@ impl<S: Workers<O>, O: ObjectStore> Job<'_, S, O> {
         }
     }
 
-    /// Creates a backup that begins at `stamp`. `newest` is the highest ID in the store.
-    async fn begin(
-        &mut self,
-        origin: Origin,
-        stamp: Timestamp,
-        newest: Option<String>,
-    ) -> SqlResult<Backup> {
-        let mut backup =
-            Backup { id: archive::backup_id(stamp), origin: origin.clone(), ..Backup::default() };
-        if newest.as_ref() == Some(&backup.id) {
-            backup.id = archive::backup_id(Timestamp::from_micros(stamp.micros() + 1));
-        }
+    /// Creates the backup `id`.
+    async fn begin(&mut self, id: String, origin: Origin) -> SqlResult<Backup> {
+        let mut backup = Backup { id, origin: origin.clone(), ..Backup::default() };
         backup.write(self.store, START, &origin).await?;
         let recipients = self.recipients();
         if !recipients.is_empty() {

@@ -724,8 +724,8 @@ fn restore_repeats_the_stages_of_concurrent_index_builds() {
     assert_eq!(super::placement::audit(&mut target.world), 2);
 }
 
-/// Returns a cluster and its backup, after the clock of its first instance has been a day ahead for a
-/// while. The history has the states before and after that.
+/// Returns a cluster and its backup, after the clock of its first instance has been a day ahead for
+/// a while. The history has the states before and after that.
 fn backup_after_a_clock_jump(sets: usize) -> (Cluster, Store) {
     let (mut source, mut store) = (Cluster::empty(sets, 60), Store::new());
     source.run("create table t (id int primary key)");
@@ -771,4 +771,20 @@ fn restore_refuses_the_times_that_the_only_clock_has_spoiled() {
         target.restore(&mut store, until).unwrap();
         assert_eq!(target.sql("select count(*) from t"), rows);
     }
+}
+
+#[test]
+fn backups_get_ascending_ids_while_the_stamps_stand_still() {
+    let (mut source, mut store) = backup_after_a_clock_jump(1);
+    let mut newest = String::new();
+    for (row, mode) in [[Mode::Full; 3], [Mode::Incremental; 3]].concat().into_iter().enumerate() {
+        source.run(&format!("insert into t values ({row})"));
+        let options = Options { mode, starts_over: true };
+        let id = run_blocking(back_up(&mut source, &mut store, options)).unwrap().id;
+        assert!(id > newest, "{id} after {newest}");
+        newest = id;
+    }
+    let mut target = Cluster::empty(1, 60);
+    target.restore(&mut store, None).unwrap();
+    assert_eq!(target.sql("select count(*) from t"), "6");
 }
