@@ -493,9 +493,11 @@ impl State {
             return;
         }
         let is_catching_up = message.replicates_through().is_some_and(|at| at <= message.commit());
-        if self.refuses_entries(group, is_catching_up) && message.entry_bytes() > 0 {
+        let bytes = message.entry_bytes();
+        if bytes > 0 && (self.refuses_entries(group, is_catching_up) || self.awaits_disk(group)) {
             return;
         }
+        self.replication.persistence.record_received(bytes);
         let now = self.env.now.mono;
         if let Some(member) = self.replicas.group_mut(group) {
             member.step(now, message);

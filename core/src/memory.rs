@@ -19,13 +19,16 @@
 //! interrupts the sessions whose memory has been revoked, either by a budget or for a write that
 //! does not fit.
 //!
+//! A follower cannot refuse a write, but it stops taking log entries while its disk is behind, and
+//! gets them later from the leader's WAL.
+//!
 //! The block cache of cold tables counts as free memory, because it shrinks when other uses grow.
 
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
 use basalt_consensus::group::Group;
 use basalt_exec::{Budget, Memory};
 use basalt_plan::Prepared;
@@ -78,6 +81,11 @@ const WRITE_MARGIN_PERCENT: u64 = 5;
 /// divided by this number, and more than `LARGE_SESSION_BYTES_MIN`.
 const LARGE_SESSION_DIVISOR: u64 = 32;
 const LARGE_SESSION_BYTES_MIN: u64 = 1 << 20;
+/// A follower's entries that are not synced yet may take the memory limit divided by this number,
+/// or a quarter of its free memory if that is less, but always `UNSYNCED_BYTES_MIN`. Each of their
+/// bytes is in the Raft log and in a WAL buffer, and later in a row version.
+const UNSYNCED_DIVISOR: u64 = 8;
+const UNSYNCED_BYTES_MIN: u64 = 1 << 20;
 
 /// Returns the estimated peak memory of parsing and planning `sql`, in bytes.
 pub fn planning_bytes(sql: &str) -> usize {
@@ -329,6 +337,29 @@ impl State {
         }
         let own_id = self.env.instance_id();
         self.transactions.close_revoked(|id| id.instance != own_id);
+    }
+
+    /// Returns whether this follower of `group` must ignore new log entries until its disk has
+    /// freed memory, by syncing earlier entries or by completing a snapshot. The leader sends them
+    /// again.
+    ///
+    /// Neither depends on further entries, so a follower that the quorum needs always continues.
+    pub fn awaits_disk(&self, group: GroupId) -> bool {
+        let unsynced = self.replication.persistence.unsynced_bytes();
+        let is_compacting = self.replication.is_creating_snapshot(&self.replicas);
+        if group == GroupId::RING || unsynced <= UNSYNCED_BYTES_MIN && !is_compacting {
+            return false;
+        }
+        let current = self.memory.usage(&self.env, &self.replicas);
+        let available = current.available(MemoryDemand::Delete);
+        let allowed = (current.limit / UNSYNCED_DIVISOR).min(available / 4).max(UNSYNCED_BYTES_MIN);
+        let awaits = unsynced > allowed || is_compacting && available == 0;
+        if awaits {
+            basalt_runtime::sometimes!(
+                "memory: a follower ignores entries until its disk catches up"
+            );
+        }
+        awaits
     }
 
     /// Returns whether log compaction, a flush, MVCC garbage collection, a bucket move or a

@@ -210,3 +210,48 @@ fn an_index_that_does_not_fit_fails_and_leaves_room_for_writes() {
         world.check_stores();
     }
 }
+
+/// Returns the bytes of the rows, logs and WAL buffers of node `at`.
+fn held_bytes(world: &World, at: usize) -> u64 {
+    world.state(at, |state| {
+        let unsynced = state.replication.persistence.wal().unwrap().bytes_waiting();
+        state.memory.counted_bytes(&state.replicas) + unsynced
+    })
+}
+
+#[test]
+fn follower_with_a_slow_disk_stays_within_its_limit_and_catches_up() {
+    const LIMIT: u64 = 16 << 20;
+    let mut world = World::new();
+    for _ in 0..3 {
+        world.add_with(|config| {
+            config.replication_factor = 3;
+            (config.limits.memory, config.limits.log_before_snapshot) = (LIMIT, LIMIT / 8);
+            config.limits.wal_segment = 4 << 20;
+        });
+        world.run(Duration::from_secs(1));
+    }
+    let leader = world.leaders(GroupId(1))[0];
+    let (slow, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    world.connect(leader, CONN);
+    let fill =
+        "create table t as select g as id, repeat('x', 50000) as v from generate_series(1, 10) g";
+    world.expect(leader, CONN, &[(fill, "SELECT 10")]);
+    world.nodes[slow].write_time = 1_500 * MS;
+    let mut peak = 0;
+    for letter in ('a'..='z').cycle().take(60) {
+        world.query(leader, CONN, &format!("update t set v = repeat('{letter}', 50000)"));
+        world.run(Duration::from_millis(30));
+        assert!(world.received(leader, CONN, "UPDATE 10"), "{:?}", world.response(leader, CONN));
+        peak = peak.max(held_bytes(&world, slow));
+    }
+    assert!(peak <= LIMIT, "{peak} of {LIMIT} bytes");
+    // The quorum now needs the follower that has fallen behind.
+    world.nodes[slow].write_time = MS;
+    world.kill(other);
+    world.run(Duration::from_secs(5));
+    world.expect(leader, CONN, &[("delete from t where id = 1", "DELETE 1")]);
+    world.start(other);
+    world.run(Duration::from_secs(1));
+    world.check_stores();
+}

@@ -30,6 +30,9 @@ pub struct RaftPersistence {
     wal: Option<Wal>,
     /// Whether WAL writes are waiting for disk space.
     pub is_waiting_for_space: bool,
+    /// The bytes of the entries that leaders have sent in this turn, which the WAL does not have
+    /// yet.
+    received_bytes: u64,
     /// For each group, the hard state last written to the WAL and the latest one from Raft.
     hard_states: BTreeMap<GroupId, (HardState, HardState)>,
 }
@@ -109,8 +112,19 @@ impl RaftPersistence {
         self.wal.as_ref().map_or(0, |wal| wal.durable().0)
     }
 
+    /// Records that a group has been given `bytes` of entries, which it persists in this turn.
+    pub fn record_received(&mut self, bytes: usize) {
+        self.received_bytes += bytes as u64;
+    }
+
+    /// Returns the bytes of the records that wait in memory until the disk has synced them.
+    pub fn unsynced_bytes(&self) -> u64 {
+        self.received_bytes + self.wal.as_ref().map_or(0, Wal::bytes_waiting)
+    }
+
     /// Starts writing the buffered WAL records to disk.
     pub fn flush(&mut self, disk: &DiskHandle) {
+        self.received_bytes = 0;
         if let Some(wal) = &mut self.wal {
             wal.flush(disk);
         }

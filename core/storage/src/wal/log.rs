@@ -402,8 +402,7 @@ impl Wal {
     }
 
     /// Returns the bytes that are appended but not yet durable.
-    #[cfg(test)]
-    pub(super) fn bytes_waiting(&self) -> u64 {
+    pub fn bytes_waiting(&self) -> u64 {
         let gathered: usize = self.pending.iter().map(|batch| batch.bytes.len()).sum();
         gathered as u64 + self.writing.as_ref().map_or(0, |writing| writing.bytes_on_disk)
     }
