@@ -268,11 +268,14 @@ pub async fn dispatch(
                 boxed(|| crate::replication::checkpoint::write_locally(instance, interrupt)).await;
             written.map_or_else(ResponseKind::Failed, |()| ResponseKind::Done)
         }
-        RequestKind::CheckDiskSpace => {
-            let State { disk_space, env, replicas, .. } = &*instance.borrow();
-            match disk_space.is_low(env, replicas) {
-                true => ResponseKind::Failed(disk_space.full_error()),
-                false => ResponseKind::Done,
+        RequestKind::CheckRoom => {
+            let State { disk_space, memory, env, replicas, .. } = &*instance.borrow();
+            if disk_space.is_low(env, replicas) {
+                ResponseKind::Failed(disk_space.full_error())
+            } else if memory.usage(env, replicas).is_nearly_full() {
+                ResponseKind::Failed(SqlError::new(SqlState::OutOfMemory, "out of memory"))
+            } else {
+                ResponseKind::Done
             }
         }
         RequestKind::CheckRemoval(removal) => {

@@ -6,7 +6,9 @@
 //! receives the same reports.
 
 use basalt_base::{BucketId, GroupId, SqlResult, Term};
-use basalt_cluster::governor::{self, GovernorView, MembershipChange, Removal, Step};
+use basalt_cluster::governor::{
+    self, GovernorView, MembershipChange, ObservedInstance, Removal, Step,
+};
 use basalt_cluster::ring_entry::RingEntry;
 use basalt_cluster::topology::InstanceState::{Expelled, Offline};
 use basalt_cluster::topology::{Instance, ReplicasetState};
@@ -91,12 +93,12 @@ fn plan(state: &mut State, term: Term) -> Vec<Step> {
     driver.update_reachability(now.mono, timeout, || governor::auto_offline_timeout(&ring.state));
     let is_balancing_due = governor::balancing_period(&ring.state)
         .is_some_and(|period| now.mono.since(driver.balanced_at) >= period);
-    let mut has_full_disk = false;
-    if now.mono.since(driver.disks_checked_at) >= governor::FULL_DISK_PERIOD {
+    let mut has_full_instance = false;
+    if now.mono.since(driver.room_checked_at) >= governor::FULL_LEADER_PERIOD {
         let instances = driver.instance_facts(now.mono);
-        has_full_disk = instances.values().any(|i| i.disk.is_some_and(|disk| disk.available == 0));
-        driver.disks_checked_at = now.mono;
-        driver.dirty |= has_full_disk;
+        has_full_instance = instances.values().any(ObservedInstance::is_full);
+        driver.room_checked_at = now.mono;
+        driver.dirty |= has_full_instance;
         driver.update_drains(now.mono, &ring.state);
     }
     let has_changes = driver.dirty || driver.planned_at != ring.applied || is_balancing_due;
@@ -122,7 +124,7 @@ fn plan(state: &mut State, term: Term) -> Vec<Step> {
         groups: driver.group_facts(),
     };
     let mut steps = governor::plan(&view);
-    if has_full_disk {
+    if has_full_instance {
         steps.extend(governor::replace_full_leaders(&view));
     }
     if is_balancing_due {

@@ -50,8 +50,13 @@ pub async fn promote(instance: &InstanceHandle, name: &str) -> SqlResult<String>
         return Err(refuse("is not online"));
     }
     // Such a leader would refuse new rows until the governor replaces it.
-    if has_full_disk(instance, to, group).await {
-        return Err(refuse("has a full disk").with_hint("Add disk space, or delete rows first."));
+    let shortage = match check_room(instance, to, group).await {
+        Err(SqlState::DiskFull) => Some(("has a full disk", "Add disk space")),
+        Err(SqlState::OutOfMemory) => Some(("is out of memory", "Raise its --memory")),
+        _ => None,
+    };
+    if let Some((problem, remedy)) = shortage {
+        return Err(refuse(problem).with_hint(format!("{remedy}, or delete rows first.")));
     }
     let deadline = instance.borrow().env.leader_wait_deadline();
     while instance.borrow().replicas.leader_of(group) != Some(to) {
@@ -67,16 +72,21 @@ pub async fn promote(instance: &InstanceHandle, name: &str) -> SqlResult<String>
     Ok(format!("instance {name} leads its replica set"))
 }
 
-/// Returns whether the member `id` of `group` responds that its disk is full.
-async fn has_full_disk(instance: &InstanceHandle, id: InstanceId, group: GroupId) -> bool {
+/// Asks the member `id` of `group` whether it has room for new rows. Fails with the SQLSTATE with
+/// which it would refuse them, and succeeds if it does not respond.
+async fn check_room(
+    instance: &InstanceHandle,
+    id: InstanceId,
+    group: GroupId,
+) -> Result<(), SqlState> {
     let (own_id, handler) = (instance.borrow().env.instance_id(), instance.borrow().handler);
     let (request, deadline) =
-        (RequestKind::CheckDiskSpace, instance.borrow().env.now.mono + TRANSFER_INTERVAL);
+        (RequestKind::CheckRoom, instance.borrow().env.now.mono + TRANSFER_INTERVAL);
     let outcome = if id == own_id {
         RpcOutcome::Response(handler(instance, request).await)
     } else {
         client::call_instance(instance, id, group, request, deadline).await
     };
-    let RpcOutcome::Response(ResponseKind::Failed(error)) = outcome else { return false };
-    error.state == SqlState::DiskFull
+    let RpcOutcome::Response(ResponseKind::Failed(error)) = outcome else { return Ok(()) };
+    Err(error.state)
 }

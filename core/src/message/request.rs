@@ -192,8 +192,9 @@ pub enum RequestKind {
     ),
     /// Has the recipient write a snapshot of its replica set.
     Checkpoint,
-    /// Fails with `53100` if the recipient's disk is too full for some of its tables to grow.
-    CheckDiskSpace,
+    /// Fails with `53100` if the recipient's disk is too full for some of its tables to grow, and
+    /// with `53200` if its memory is nearly full.
+    CheckRoom,
     /// Asks the ring leader whether a removal can finish. Fails with `55000` if it cannot.
     CheckRemoval(basalt_cluster::governor::Removal),
 }
@@ -402,7 +403,7 @@ impl RequestKind {
                 tables.write(w);
             }
             RequestKind::Checkpoint => w.u8(154),
-            RequestKind::CheckDiskSpace => w.u8(155),
+            RequestKind::CheckRoom => w.u8(155),
             RequestKind::CheckRemoval(removal) => {
                 w.require(CHECKED_REMOVAL_FORMAT);
                 w.u8(166);
@@ -490,7 +491,7 @@ impl RequestKind {
             171 => RequestKind::Sample { table: Wire::read(r)?, total_keys: Wire::read(r)? },
             172 => RequestKind::PublishStatistics(Wire::read(r)?),
             154 => RequestKind::Checkpoint,
-            155 => RequestKind::CheckDiskSpace,
+            155 => RequestKind::CheckRoom,
             166 if r.format() >= CHECKED_REMOVAL_FORMAT => {
                 RequestKind::CheckRemoval(Wire::read(r)?)
             }

@@ -34,8 +34,8 @@ pub struct GovernorState {
     pub planned_at: LogIndex,
     /// When leader balance across failure domains was last checked.
     pub balanced_at: Mono,
-    /// When leaders with full disks and stalled drains were last looked for.
-    pub disks_checked_at: Mono,
+    /// When full leaders and stalled drains were last looked for.
+    pub room_checked_at: Mono,
     /// The leadership transfers planned by the last balance check.
     pub last_transfers: Vec<Step>,
 }

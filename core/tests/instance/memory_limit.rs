@@ -255,3 +255,27 @@ fn follower_with_a_slow_disk_stays_within_its_limit_and_catches_up() {
     world.run(Duration::from_secs(1));
     world.check_stores();
 }
+
+#[test]
+fn leadership_goes_to_a_replica_with_room_and_stays_there() {
+    let (mut world, leader) = three_near_memory_limit();
+    let limit = world.state(leader, |state| state.env.config.limits.memory);
+    (0..3).for_each(|at| set_memory(&world, at, limit));
+    fill(&mut world, leader);
+    let held = world.state(leader, |state| state.memory.counted_bytes(&state.replicas));
+    (0..3).for_each(|at| set_memory(&world, at, held));
+    world.run(Duration::from_secs(11));
+    assert_eq!(world.leaders(GroupId(1)), [leader], "no replica has more room");
+
+    let large = (leader + 2) % 3;
+    set_memory(&world, large, 1 << 30);
+    world.run(Duration::from_secs(6));
+    assert_eq!(world.leaders(GroupId(1)), [large]);
+    world.connect(large, CONN);
+    world.expect(large, CONN, &[("insert into t values (1000, repeat('z', 50000))", "INSERT 0 1")]);
+    let command = basalt_core::Control::Promote { instance: format!("default_1_{}", leader + 1) };
+    let error =
+        super::controls::ask(&mut world, Body::Control { request: 1, command }).unwrap_err();
+    assert!(error.message.ends_with("is out of memory"), "{error}");
+    assert_eq!(world.leaders(GroupId(1)), [large]);
+}

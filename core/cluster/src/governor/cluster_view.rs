@@ -56,6 +56,19 @@ pub struct ObservedInstance {
     pub clock_offset_us: i64,
 }
 
+impl ObservedInstance {
+    /// Returns the bytes of disk space that are left for rows, if the instance has reported them.
+    pub fn disk_space(&self) -> Option<u64> {
+        self.disk.map(|disk| disk.available)
+    }
+
+    /// Returns whether the instance, as a leader, would refuse new rows for lack of disk space or
+    /// memory.
+    pub fn is_full(&self) -> bool {
+        self.disk_space() == Some(0) || self.memory.is_nearly_full()
+    }
+}
+
 /// An instance's use of its disk, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskUse {

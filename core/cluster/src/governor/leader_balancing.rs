@@ -19,9 +19,10 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId};
+use basalt_runtime::memory::MemoryUse;
 
 use super::Step;
-use super::cluster_view::{GovernorView, ObservedGroup};
+use super::cluster_view::{GovernorView, ObservedGroup, ObservedInstance};
 use crate::parameters;
 use crate::ring::RingState;
 use crate::topology::{FailureDomain, ReplicasetState};
@@ -34,35 +35,41 @@ pub fn balancing_period(ring: &RingState) -> Option<Duration> {
 
 /// Each period allows one transfer, plus one for every this many replica sets.
 const SETS_PER_TRANSFER: usize = 10;
-/// The interval between checks for leaders with full disks.
-pub const FULL_DISK_PERIOD: Duration = Duration::from_secs(5);
-/// The disk space, in bytes, that the successor of such a leader must have available. The margin
-/// keeps leadership from circulating among replicas that are all nearly full.
+/// The interval between checks for leaders whose disk or memory is full.
+pub const FULL_LEADER_PERIOD: Duration = Duration::from_secs(5);
+/// The disk space, in bytes, that the successor of a leader with a full disk must have available.
+/// The margin keeps leadership from circulating among replicas that are all nearly full.
 const SUCCESSOR_SPACE_MIN: u64 = 64 << 20;
 
-/// Returns the transfers from leaders with full disks, including the ring's, to replicas that have
-/// space. Raft cannot detect such a leader, because it refuses writes before they reach its log.
+/// Returns the transfers from leaders whose disk or memory is full, including the ring's, to
+/// replicas that have room. Raft cannot detect such a leader, because it refuses writes before they
+/// reach its log.
 pub fn replace_full_leaders(view: &GovernorView<'_>) -> Vec<Step> {
     // The ring comes last, because its transfer ends the term of this governor.
     let groups = view.ring.replicasets.keys().copied().chain([GroupId::RING]);
     let transfers = groups.filter_map(|group| {
         let status = view.groups.get(&group)?;
-        if available_space(view, status.leader?)? > 0 {
-            return None;
-        }
+        let leader = view.instances.get(&status.leader?).filter(|leader| leader.is_full())?;
         let voters = status.voters.iter().copied();
-        let (space, to) = voters
-            .filter(|id| is_leader_candidate(view, status, *id, FULL_DISK_PERIOD))
-            .filter_map(|id| Some((available_space(view, id)?, id)))
+        let (_, to) = voters
+            .filter(|id| is_leader_candidate(view, status, *id, FULL_LEADER_PERIOD))
+            .filter_map(|id| Some((view.instances.get(&id)?, id)))
+            .filter(|(successor, _)| relieves(successor, leader))
+            .map(|(successor, id)| ((successor.memory.limit, successor.disk_space()), id))
             .max()?;
-        (space >= SUCCESSOR_SPACE_MIN).then_some(Step::TransferLeader { group, to })
+        Some(Step::TransferLeader { group, to })
     });
     transfers.collect()
 }
 
-/// Returns the disk space that the instance `id` has left for rows, if it has reported it.
-fn available_space(view: &GovernorView<'_>, id: InstanceId) -> Option<u64> {
-    Some(view.instances.get(&id)?.disk?.available)
+/// Returns whether `successor` could accept the writes that the full `leader` refuses.
+fn relieves(successor: &ObservedInstance, leader: &ObservedInstance) -> bool {
+    if leader.disk_space() == Some(0) {
+        return successor.disk_space() >= Some(SUCCESSOR_SPACE_MIN);
+    }
+    // The sessions and their memory follow the leadership, so only a higher limit helps. It also
+    // keeps leadership from circulating.
+    !MemoryUse { limit: successor.memory.limit, ..leader.memory }.is_nearly_full()
 }
 
 /// Returns the leadership transfers for one period: those into the leader domains, or else those
@@ -137,14 +144,14 @@ fn spread_leaders(view: &GovernorView<'_>, last: &[Step], period: Duration) -> V
 
 /// Returns whether leader balancing may transfer the leadership of `group` to the voter `id`. The
 /// instance must be Online, not being expelled, caught up, and reachable for at least `period`, and
-/// the group must have no membership change in progress. An instance with a full disk is excluded.
+/// the group must have no membership change in progress. A full instance is excluded.
 fn is_leader_candidate(
     view: &GovernorView<'_>,
     group: &ObservedGroup,
     id: InstanceId,
     period: Duration,
 ) -> bool {
-    if available_space(view, id) == Some(0) {
+    if view.instances.get(&id).is_some_and(ObservedInstance::is_full) {
         return false;
     }
     let is_active = view.ring.instances.get(&id).is_some_and(|i| i.is_member() && i.is_online());

@@ -41,7 +41,7 @@ pub use cluster_view::{
     RESTART_GRACE, auto_offline_timeout,
 };
 pub use leader_balancing::{
-    FULL_DISK_PERIOD, balance_leaders, balancing_period, replace_full_leaders,
+    FULL_LEADER_PERIOD, balance_leaders, balancing_period, replace_full_leaders,
 };
 pub use removal::{Removal, check_removal};
 

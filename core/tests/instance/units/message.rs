@@ -444,7 +444,7 @@ fn every_body_round_trips() {
         RequestKind::Sample { table: basalt_base::TableId(16_384), total_keys: Some(9) },
         RequestKind::PublishStatistics(vec![(basalt_base::TableId(16_384), true)]),
         RequestKind::Checkpoint,
-        RequestKind::CheckDiskSpace,
+        RequestKind::CheckRoom,
         table_statistics(),
     ] {
         round_trip(Body::Request(Request { id: 6, boot: None, kind }));
