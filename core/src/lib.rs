@@ -122,3 +122,4 @@ pub use crate::message::membership::{Control, DiagnosisScope};
 pub use config::{ColdLimits, Config, Limits, Times};
 pub use identity::{FILE as IDENTITY_FILE, is_from_release_0_1};
 pub use instance::Instance;
+pub use membership::shutdown_file::FILE as SHUTDOWN_FILE;

@@ -10,6 +10,9 @@ use basalt_core::runtime::{Mono, Now, Wall};
 /// The wall time at true time 0 (2026-01-01 00:00:00 UTC), in microseconds since the Unix epoch.
 pub const EPOCH_US: u64 = 1_767_225_600_000_000;
 
+/// One day in microseconds.
+pub const DAY_US: i64 = 86_400_000_000;
+
 /// A linear mapping from true time to a clock reading, both in nanoseconds.
 #[derive(Clone, Copy, Debug)]
 struct LinearClock {

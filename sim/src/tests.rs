@@ -291,6 +291,30 @@ fn cluster_recovers_when_all_instances_change_address() {
     }
 }
 
+#[test]
+fn copy_of_a_running_instance_stops() {
+    let plan = plans_of_three().next().unwrap();
+    for (amount, mark) in
+        [(2, "identity: a duplicate stops"), (1, "identity: a duplicate is ignored")]
+    {
+        let copy =
+            Fault { for_ms: Some(4_000), amount, ..fault(FaultKind::ProcessCopied, 100, &[1]) };
+        let verdict = pass(&Plan { chaos_ms: 4_500, ..plan.clone() }, &[copy]);
+        assert!(verdict.marks.contains_key(mark), "{}", verdict.event_log.join("\n"));
+    }
+}
+
+#[test]
+fn lost_wal_end_and_clock_that_is_days_ahead_do_no_harm() {
+    let plan = plans_of_three().next().unwrap();
+    let verdict = pass(&plan, &[fault(FaultKind::ProcessLostWalEnd, 500, &[0])]);
+    assert_eq!(verdict.coverage.count(FaultKind::ProcessLostWalEnd), 1);
+    assert!(verdict.marks.contains_key("boot: corrupt data quarantined"));
+    let ahead =
+        Fault { for_ms: Some(3_000), amount: 10, ..fault(FaultKind::ClockDaysAhead, 0, &[0]) };
+    pass(&plan, &[ahead, fault(FaultKind::ProcessKill, 500, &[0, 1, 2])]);
+}
+
 /// Builds the command that runs this test binary as the child process of the determinism check.
 fn child_command(window: Option<EventWindow>) -> Command {
     let mut command = Command::new(std::env::current_exe().expect("the test has a path"));

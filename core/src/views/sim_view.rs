@@ -282,6 +282,17 @@ impl Instance {
         state.replicas.caught_up && state.replicas.replica_caught_up
     }
 
+    /// Returns whether the instance has begun to accept clients.
+    pub fn accepts_clients(&self) -> bool {
+        self.state.borrow().replicas.caught_up
+    }
+
+    /// Returns the latest stamp that the instance's replica has issued or seen, or 0.
+    pub fn newest_stamp(&self) -> basalt_base::Timestamp {
+        let shard = &self.state.borrow().replicas.shard;
+        shard.as_ref().map(|shard| shard.clock.last()).unwrap_or_default()
+    }
+
     /// Returns whether the health endpoint reports the instance as ready.
     pub fn is_ready(&self) -> bool {
         self.state.borrow().is_ready()

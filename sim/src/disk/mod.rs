@@ -350,6 +350,16 @@ impl Disk {
         });
     }
 
+    /// Durably replaces the contents of the file at `path` with zeros from `offset` on.
+    pub fn erase_from(&mut self, path: &str, offset: u64) {
+        let Some(inode) = self.cached.files.get(path).and_then(|id| self.inodes.get_mut(id)) else {
+            return;
+        };
+        for content in [&mut inode.cached, &mut inode.durable] {
+            content.zero(offset, content.len());
+        }
+    }
+
     /// Flips a random bit of durable data and describes its location. Returns `None` without
     /// changing anything if the disk is empty or the bit is in the most recent write to the
     /// directory `log`.

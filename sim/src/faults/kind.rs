@@ -126,6 +126,9 @@ kinds! {
     67 Expel "topology.expel" Members None "an instance is expelled from the cluster";
     68 LateJoin "topology.late-join" Members None "an instance joins the cluster while faults are active";
     69 ProcessMoved "process.new-address" Process None "an instance is killed and restarts at a new address";
+    94 ProcessCopied "process.copied-directory" Process None "a copy of a running instance's disk is started at another address";
+    95 ProcessLostWalEnd "process.lost-wal-end" Process OneCopy "an instance shuts down gracefully, and the end of its WAL is lost";
+    96 ClockDaysAhead "clock.days-ahead" Clock None "the wall clock of one instance is days ahead, and is then corrected";
     90 QuorumLoss "topology.quorum-loss" Members OneCopy "one of two replicas loses its disk, and an operator recovers the group";
     70 HandOver "group.hand-over" Members None "leadership of a replica set is transferred";
     71 MoveBuckets "buckets.move" Members None "a third of a replica set's buckets migrate to another";
@@ -164,8 +167,9 @@ impl FaultKind {
     pub fn may_cause_errors(self) -> bool {
         use FaultKind::*;
         // No guarantee depends on wall clocks.
-        let is_harmless = matches!(self, NetDuplicate | ClientSplit | DiskShortIo | MoveBuckets)
-            || self.area() == FaultArea::Clock && self != MonoJump;
+        let is_harmless =
+            matches!(self, NetDuplicate | ClientSplit | DiskShortIo | MoveBuckets | ProcessCopied)
+                || self.area() == FaultArea::Clock && self != MonoJump;
         !is_harmless && self.area() != FaultArea::Protocol
     }
 

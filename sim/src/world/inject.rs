@@ -11,6 +11,7 @@ use basalt_core::storage::wal::WAL_DIR;
 
 use super::power_loss::{is_deferred_power_failure, power_loss_for};
 use super::{SimEvent, World};
+use crate::clock::DAY_US;
 use crate::disk::DiskFaults;
 use crate::faults::cross_shard::WHOLE_SET;
 use crate::faults::{Damage, FaultArea, FaultKind};
@@ -215,6 +216,11 @@ impl World<'_> {
             FaultKind::ClockSmear => {
                 machine.clock.set_wall_rate(now_ns, signed(fault.amount) % 500)
             }
+            FaultKind::ClockDaysAhead => {
+                machine.clock.step_wall(now_ns, fault.amount as i64 * DAY_US)
+            }
+            FaultKind::ProcessCopied => self.start_duplicate(node, fault),
+            FaultKind::ProcessLostWalEnd => self.stop_before_wal_loss(node),
             FaultKind::MonoJump => machine.clock.step_mono(now_ns, fault.amount),
             FaultKind::ProcessPause => machine.paused += 1,
             FaultKind::ProcessSlow => machine.cpu_factor = fault.amount,
@@ -276,6 +282,10 @@ impl World<'_> {
                 machine.clock.set_wall_rate(now_ns, 0)
             }
             FaultKind::ClockStrobe => machine.clock.set_strobe(0, 1),
+            FaultKind::ClockDaysAhead => {
+                machine.clock.step_wall(now_ns, -(fault.amount as i64) * DAY_US)
+            }
+            FaultKind::ProcessCopied => self.duplicate = None,
             FaultKind::ProcessPause => self.resume(node),
             FaultKind::ProcessSlow => machine.cpu_factor = 1,
             FaultKind::ProcessKillIo | FaultKind::ProcessKillRecovery => {
@@ -299,6 +309,7 @@ impl World<'_> {
             | FaultKind::QuorumLoss
             | FaultKind::ProcessKill
             | FaultKind::ProcessMoved
+            | FaultKind::ProcessLostWalEnd
             | FaultKind::ProcessStop => {
                 self.power_on(node);
             }

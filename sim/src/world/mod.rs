@@ -17,15 +17,18 @@ mod clients;
 mod connections;
 mod controls;
 mod disturbances;
+mod duplicate;
 mod healing;
 mod host;
 mod inject;
+mod lost_wal_end;
 mod phases;
 mod plugin_clients;
 mod power_loss;
 mod processes;
 mod shadow;
 mod spans;
+mod stamps;
 mod step_faults;
 mod turns;
 mod upgrades;
@@ -143,6 +146,8 @@ pub enum SimEvent {
         host: u16,
         incarnation: u32,
     },
+    /// The process that runs on a copied disk has its next turn.
+    DuplicateTurn,
     Sample,
     PhaseCheck,
 }
@@ -185,6 +190,7 @@ pub struct World<'a> {
     checkpoints: Vec<u64>,
     recorder: Option<Recorder<'a>>,
     hosts: Vec<Host>,
+    duplicate: Option<duplicate::Duplicate>,
     by_address: Addresses,
     network: Network,
     effects: Effects<Msg>,
@@ -314,6 +320,7 @@ impl<'a> World<'a> {
             trace: Trace::new(),
             checkpoints: Vec::new(),
             recorder,
+            duplicate: None,
             by_address,
             effects: Vec::new(),
             encoded: Vec::new(),
@@ -416,6 +423,7 @@ impl<'a> World<'a> {
             }
             SimEvent::StepFault { host, fault } => self.strike(host, fault),
             SimEvent::Restart { host, incarnation } => self.restart(host, incarnation),
+            SimEvent::DuplicateTurn => self.duplicate_turn(),
             SimEvent::Sample => self.sample(),
             SimEvent::PhaseCheck => self.check_phase(),
         }
@@ -430,6 +438,8 @@ impl<'a> World<'a> {
             }
         }
         self.take_failure();
+        self.check_stamps();
+        self.check_lost_wal_ends();
         self.shadow_when_due();
         self.retry_expulsions();
         self.retry_recovery();

@@ -90,6 +90,9 @@ impl World<'_> {
         }
         let is_explained = self.explains_stop(host, &reason);
         self.kill(host, None);
+        if reason == StopReason::Shutdown {
+            self.lose_wal_end(host);
+        }
         let machine = &mut self.hosts[usize::from(host)];
         let incarnation = machine.incarnation;
         machine.stopped = Some(reason.clone());

@@ -194,7 +194,10 @@ impl World<'_> {
         self.encoded.clear();
         msg.encode(&mut self.encoded);
         self.trace.send_effect(to, lane, &self.encoded);
-        let Some(to) = self.by_address.get(to) else { return self.check_verification(msg) };
+        let Some(to) = self.by_address.get(to) else {
+            self.send_to_duplicate(host, to, msg);
+            return self.check_verification(msg);
+        };
         self.disturbances.record_catalog(self.now_ns, msg.catalog);
         if Basalt::is_call(msg) {
             self.disturbances.record_call(self.now_ns, host, to);

@@ -1,0 +1,35 @@
+//! Checks that one clock that is days ahead does not affect the stamps of commits.
+
+use std::collections::BTreeSet;
+
+use super::World;
+use crate::check::Check;
+use crate::clock::{DAY_US, EPOCH_US};
+use crate::faults::FaultKind::{ClockDaysAhead, Expel, LateJoin, QuorumLoss};
+
+/// The days by which a stamp may be ahead. The other clock faults can affect a majority, and each
+/// of them adds up to ten hours.
+const LEAD_DAYS_MAX: i64 = 9;
+
+impl World<'_> {
+    pub(super) fn check_stamps(&mut self) {
+        let faults = || self.plan.faults.iter();
+        let wrong = faults().filter(|fault| fault.kind == ClockDaysAhead);
+        let wrong: BTreeSet<_> = wrong.flat_map(|fault| &fault.nodes).collect();
+        // Nothing overrules the clock of the ring's only voter.
+        let may_be_alone = self.hosts.len() == 1
+            || faults().any(|fault| matches!(fault.kind, Expel | LateJoin | QuorumLoss));
+        if wrong.len() != 1 || may_be_alone {
+            return;
+        }
+        let limit_us =
+            (EPOCH_US + self.now_ns / 1_000).saturating_add_signed(LEAD_DAYS_MAX * DAY_US);
+        let ahead = self.hosts.iter().find(|host| {
+            let process = host.process.as_ref();
+            process.is_some_and(|process| process.node.instance.newest_stamp().micros() > limit_us)
+        });
+        if let Some(name) = ahead.map(|host| host.config.name.clone()) {
+            self.fail(Check::Feed, format!("the stamps of {name} are days ahead"));
+        }
+    }
+}
