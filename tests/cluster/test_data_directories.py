@@ -1,0 +1,75 @@
+"""Copied and truncated data directories lose no data without an error."""
+
+import copy
+import shutil
+import subprocess
+
+from tests.harness.cluster import Cluster, free_ports
+
+FILL = "CREATE TABLE t (id int PRIMARY KEY);\n" + "".join(
+    f"INSERT INTO t VALUES ({k});\n" for k in range(50)
+)
+
+
+def command(node, *arguments):
+    """Runs a command on the data directory of `node`, and returns its status and its output."""
+    arguments = [node.binary, *arguments, "--data-dir", node.directory]
+    done = subprocess.run(arguments, capture_output=True, text=True, timeout=30)
+    return done.returncode, done.stdout + done.stderr
+
+
+def copy_nodes(cluster):
+    """Returns stopped nodes with copies of the cluster's directories, and each other as peers."""
+    copies = [copy.copy(node) for node in cluster.nodes]
+    for node in cluster.nodes:
+        node.pause()
+    for node in copies:
+        original = node.directory
+        node.directory = original.with_name(f"copy{node.number}")
+        node.log, node.process = node.directory.with_suffix(".log"), None
+        node.port, node.pg, node.http = free_ports(3)
+        shutil.copytree(original, node.directory, ignore=shutil.ignore_patterns("admin.sock"))
+    for node in cluster.nodes:
+        node.resume()
+    for node in copies:
+        node.peer = ",".join(f"127.0.0.1:{peer.port}" for peer in copies)
+    return copies
+
+
+def test_copies_stop_until_they_are_detached():
+    with Cluster(3) as cluster:
+        originals = list(cluster.nodes)
+        originals[0].admin(FILL)
+        copies = copy_nodes(cluster)
+        cluster.nodes += copies
+        for node in copies:
+            node.start()
+        for node, original in zip(copies, originals):
+            assert node.process.wait(15) == 1
+            assert f"was found running at 127.0.0.1:{original.port}" in node.log.read_text()
+            status, output = command(node, "detach", "--cluster-name", "staging")
+            assert status == 0 and "belongs to cluster staging" in output, output
+        for node in copies:
+            node.start()
+        for node in cluster.nodes:
+            node.wait_ready()
+        copies[0].admin("DELETE FROM t;\n")
+        assert [node.value("SELECT count(*) FROM t") for node in originals] == ["50"] * 3
+        assert [node.value("SELECT count(*) FROM t") for node in copies] == ["0"] * 3
+
+
+def test_wal_that_is_truncated_after_a_clean_shutdown_is_refused():
+    with Cluster(1) as cluster:
+        node = cluster.nodes[0]
+        node.admin(FILL)
+        node.stop()
+        with open(min((node.directory / "wal").iterdir()), "r+b") as segment:
+            segment.truncate(segment.read(1 << 20).rindex(b"BWAL") - 5_000)
+        node.start()
+        assert node.process.wait(15) == 1
+        assert "at its last clean shutdown" in node.log.read_text()
+        status, output = command(node, "verify")
+        assert status == 1 and "at its last clean shutdown" in output, output
+        (node.directory / "shutdown").unlink()
+        status, output = command(node, "verify")
+        assert status == 0 and "the WAL is intact" in output, output
