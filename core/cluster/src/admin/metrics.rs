@@ -294,6 +294,12 @@ static HEALTH_METRICS: &[UnlabeledMetric] = &[
     gauge("damaged_relations", "Damaged tables and indexes in the last verification.", |m| {
         m.health.damaged_relations
     }),
+    gauge("commit_time_lead_seconds", "Time by which commit times are in the future.", |m| {
+        m.feed.stamp_lead_seconds
+    }),
+    gauge("duplicate_instances", "Processes that claim to be an instance that is running.", |m| {
+        m.duplicate_instances
+    }),
 ];
 
 static FEED_METRICS: [UnlabeledMetric; 6] = [
@@ -315,15 +321,6 @@ static FEED_METRICS: [UnlabeledMetric; 6] = [
         "Unix time that the newest backup restores, or 0.",
         |m| m.feed.last_backup_seconds,
     ),
-];
-
-static SAFETY_METRICS: &[UnlabeledMetric] = &[
-    gauge("commit_time_lead_seconds", "Time by which commit times are in the future.", |m| {
-        m.feed.stamp_lead_seconds
-    }),
-    gauge("duplicate_instances", "Processes that claim to be an instance that is running.", |m| {
-        m.duplicate_instances
-    }),
 ];
 
 static COLD_METRICS: [UnlabeledMetric; 12] = [
@@ -359,7 +356,7 @@ static COLD_METRICS: [UnlabeledMetric; 12] = [
 pub fn render(metrics: &Metrics) -> String {
     let mut out = String::with_capacity(8 << 10);
     let unlabeled = UNLABELED_METRICS.iter().chain(HEALTH_METRICS);
-    for metric in unlabeled.chain(&FEED_METRICS).chain(SAFETY_METRICS).chain(&COLD_METRICS) {
+    for metric in unlabeled.chain(&FEED_METRICS).chain(&COLD_METRICS) {
         header(&mut out, metric.name, metric.help, metric.kind);
         sample(&mut out, metric.name, "", (metric.value)(metrics));
     }
