@@ -8,13 +8,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::catalog::Catalog;
 use super::partition::Routing;
-use super::{Arbiter, Physical, RowCheckStep, RowLock};
-use basalt_base::BucketId;
+use super::{Arbiter, Physical, RowCheckStep, RowLock, layout_of};
+use basalt_base::{BucketId, SqlError, SqlResult};
 use basalt_expr::Expr;
 use basalt_types::Datum;
 use basalt_types::row::RowLayout;
-use basalt_types::schema::{ColumnIndex, Deferral, TableDef, TableRef};
+use basalt_types::schema::{ColumnIndex, Deferral, ForeignKeyDef, TableDef, TableRef};
 
 /// The foreign keys that a statement can affect, each listed once, and their tables.
 #[derive(Clone, Debug)]
@@ -130,7 +131,81 @@ pub struct RemovedKey {
 /// Removed keys by an encoding that is the same for a parent and its children.
 pub type RemovedKeys = BTreeMap<Vec<u8>, RemovedKey>;
 
+impl ForeignKeyPlan {
+    /// Returns whether `catalog` has the definitions for which the tables were planned.
+    pub fn is_current(&self, catalog: &dyn Catalog) -> bool {
+        self.tables.iter().all(|FkTable { table, .. }| {
+            catalog.table(table.id).is_some_and(|current| current.version == table.version)
+        })
+    }
+
+    /// Returns a plan with only the foreign key at the position `key`, for the definitions in
+    /// `catalog`. It can look up the parents of children, but cannot change or search for children.
+    ///
+    /// # Errors
+    /// [`SqlError::table_changed`] if the key was dropped, or if a child may no longer be at the
+    /// location that it had in this plan.
+    pub fn for_current_parents(
+        &self,
+        key: usize,
+        catalog: &dyn Catalog,
+    ) -> SqlResult<ForeignKeyPlan> {
+        let old = &self.keys[key];
+        let current = |at: usize| {
+            catalog.table(self.tables[at].table.id).ok_or_else(SqlError::table_changed)
+        };
+        let (child, parent) = (current(old.child)?, current(old.parent)?);
+        let def = child.constraints.foreign_keys.iter().find(|def| def.id.0 == old.oid);
+        let def = def.filter(|_| locates_rows_alike(&self.tables[old.child].table, &child));
+        let def = def.ok_or_else(SqlError::table_changed)?;
+
+        let mut tables: Vec<FkTable> = Vec::new();
+        let mut add = |table: &TableRef| {
+            tables.iter().position(|known| known.table.id == table.id).unwrap_or_else(|| {
+                let (table, layout) = (table.clone(), layout_of(table));
+                tables.push(FkTable { table, layout, checks: Vec::new() });
+                tables.len() - 1
+            })
+        };
+        let (child_at, parent_at) = (add(&child), add(&parent));
+        let partitions = Routing::of(&parent, catalog)?.map(|routing| {
+            let leaves = routing.leaves.iter();
+            let leaves = leaves
+                .map(|leaf| (add(&leaf.table), leaf.own_columns(def.referenced.iter().copied())))
+                .collect();
+            Arc::new(ReferencedPartitions { routing, leaves })
+        });
+        let constraint = FkConstraint {
+            name: def.name.clone(),
+            child: child_at,
+            parent: parent_at,
+            columns: def.columns.clone(),
+            referenced: def.referenced.clone(),
+            arbiter: FkConstraint::arbiter_of(def, &parent),
+            partitions,
+            ..old.clone()
+        };
+        Ok(ForeignKeyPlan { tables, keys: vec![constraint] })
+    }
+}
+
+/// Returns whether a row has the same bucket and encoded key under two definitions of its table.
+fn locates_rows_alike(old: &TableDef, new: &TableDef) -> bool {
+    let key = |table: &TableDef| -> Vec<_> {
+        let ids = Vec::from_iter(table.column_ids());
+        let positions = table.primary_key.iter().map(|at| usize::from(*at));
+        positions.map(|at| (ids[at], table.columns[at].ty)).collect()
+    };
+    key(old) == key(new) && old.distribution == new.distribution
+}
+
 impl FkConstraint {
+    /// Returns the unique key of `parent` that the foreign key `def` references.
+    pub fn arbiter_of(def: &ForeignKeyDef, parent: &TableDef) -> Arbiter {
+        let index = parent.indexes.iter().position(|index| index.id == def.index);
+        index.map_or(Arbiter::PrimaryKey, Arbiter::Index)
+    }
+
     /// Returns the referenced columns in the plan's table at position `table`, or `None` if that table
     /// has no parent rows of this key.
     pub fn referenced_in(&self, table: usize) -> Option<&[ColumnIndex]> {

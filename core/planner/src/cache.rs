@@ -7,6 +7,7 @@
 //! catalog version are never looked up again, and keep the definitions of that version alive, so
 //! new plans replace them even if the cache is not full.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -23,12 +24,38 @@ const VARIANTS_MAX: usize = 65;
 /// added, and no turn frees the whole cache.
 const OUTDATED_PER_INSERT: usize = 2;
 
+/// The declared types of a statement's parameters. Two lists are equal only if their types are
+/// [identical](SqlType::is_identical), because a routine can still hold values of an earlier
+/// definition. The order varies between runs, and must not be observable.
+#[derive(Clone, Debug, Default)]
+pub struct DeclaredTypes(pub Vec<SqlType>);
+
+impl Ord for DeclaredTypes {
+    fn cmp(&self, other: &DeclaredTypes) -> Ordering {
+        let others = other.0.iter().map(|ty| ty.definition_id());
+        self.0.iter().map(|ty| ty.definition_id()).cmp(others)
+    }
+}
+
+impl PartialOrd for DeclaredTypes {
+    fn partial_cmp(&self, other: &DeclaredTypes) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for DeclaredTypes {
+    fn eq(&self, other: &DeclaredTypes) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for DeclaredTypes {}
+
 /// A statement text with all the context that affects its plan.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CacheKey {
     pub text: Arc<str>,
-    /// The parameter types declared by the client.
-    pub params: Vec<SqlType>,
+    pub params: DeclaredTypes,
     pub search_path: Arc<[String]>,
     pub catalog_version: CatalogVersion,
     pub database: DatabaseId,
@@ -181,7 +208,7 @@ mod tests {
     fn key(text: &str) -> CacheKey {
         CacheKey {
             text: text.into(),
-            params: vec![],
+            params: DeclaredTypes::default(),
             search_path: Arc::new([]),
             is_replica_session: false,
             settings: PlannerSettings::default(),

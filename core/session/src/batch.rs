@@ -25,7 +25,7 @@ use basalt_exec::{BoundedRows, CommandTag};
 use basalt_parser::ForwardMode;
 use basalt_pgwire::{Bind, Message, Target};
 use basalt_plan::Prepared;
-use basalt_types::Datum;
+use basalt_types::{Datum, SqlType};
 
 use crate::engine::{BatchResult, BoundStatement, CommandCompletion, Engine, InterruptReason};
 use crate::execution::{self, Execution, RowDestination, complete};
@@ -151,7 +151,7 @@ impl<E: Engine> Session<E> {
         let forward = current.access.forward.unwrap_or(self.settings.borrow().routing().forward);
         let is_runnable = forward == ForwardMode::On
             && current.may_run_ahead()
-            && current.params == stored.params
+            && SqlType::are_identical(&current.params, &stored.params)
             && !runner::reads_session_views(&current)
             && self.check_may_run(&current).is_ok();
         is_runnable.then_some(current)

@@ -37,6 +37,11 @@ use crate::transaction::Transaction;
 /// The database operations that every issuer of statements needs, whether it is a client's session
 /// or user code. Its futures are boxed, so that user code can use it as a trait object.
 pub trait StatementEngine: 'static {
+    /// Returns the enum, composite type or row type with this OID, or the array of one.
+    fn user_type(&self, _context: &SessionContext, _oid: u32) -> Option<SqlType> {
+        None
+    }
+
     /// Reports that planning the client's statement `sql` has finally failed with `error`.
     fn planning_failed(&self, context: &SessionContext, sql: &str, error: &SqlError) {
         let _ = (context, sql, error);
@@ -301,11 +306,6 @@ pub trait Engine: StatementEngine + Authenticator {
         _used: &[basalt_base::TableId],
     ) -> SqlResult<()> {
         Ok(())
-    }
-
-    /// Returns the enum, composite type or row type with this OID, or the array of one.
-    fn user_type(&self, _context: &SessionContext, _oid: u32) -> Option<SqlType> {
-        None
     }
 
     /// Calls `parse` to parse the long text `sql`, and lets other tasks run meanwhile. Also fails

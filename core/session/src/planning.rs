@@ -149,7 +149,11 @@ impl<E: Engine> Session<E> {
     /// parameters, and under `pico_stmt_invalidation` with 42999 if it changes its routing key.
     pub(super) async fn current_plan(&mut self, name: &str) -> SqlResult<Option<Arc<Prepared>>> {
         let Some(prepared) = self.context.routines.statement(name)? else { return Ok(None) };
-        let new = self.revalidate(&prepared).await?;
+        // The caller has yet to read the parameter values, so their types can still be replaced.
+        let new = match runner::altered_parameter_types(&*self.engine, &self.context, &prepared) {
+            Some(types) => Box::pin(self.plan_again(&prepared, &types)).await?,
+            None => self.revalidate(&prepared).await?,
+        };
         if !Arc::ptr_eq(&prepared, &new) {
             if self.settings.borrow().routing().invalidates_statements {
                 statement_metadata::check_unchanged(&prepared, &new)?;
@@ -160,7 +164,8 @@ impl<E: Engine> Session<E> {
     }
 
     /// Returns `prepared` if it is still valid, and a new plan for the same statement otherwise.
-    /// Fails with SQLSTATE 0A000 if replanning changes its columns or parameters.
+    /// The parameters keep the definitions of their types, with which their values were read. Fails
+    /// with SQLSTATE 0A000 if replanning changes the statement's columns or parameters.
     pub(super) async fn revalidate(
         &mut self,
         prepared: &Arc<Prepared>,
@@ -177,8 +182,19 @@ impl<E: Engine> Session<E> {
         {
             return Ok(prepared.clone());
         }
+        self.plan_again(prepared, &prepared.params).await
+    }
+
+    /// Plans the statement of `prepared` with the parameter `types`. Fails like
+    /// [`Session::revalidate`].
+    async fn plan_again(
+        &mut self,
+        prepared: &Prepared,
+        types: &[SqlType],
+    ) -> SqlResult<Arc<Prepared>> {
+        self.refresh_context();
         let text = runner::text_to_replan(&*self.engine, &self.context, prepared);
-        let new = self.plan_client_statement(&text, &prepared.params).await?;
+        let new = self.plan_client_statement(&text, types).await?;
         runner::check_same_shape(prepared, &new)?;
         Ok(new)
     }

@@ -167,6 +167,22 @@ impl Authenticator for InstanceEngine {
 }
 
 impl StatementEngine for InstanceEngine {
+    fn user_type(&self, context: &SessionContext, oid: u32) -> Option<SqlType> {
+        let state = self.instance.borrow();
+        let ring =
+            RingView::new(state.replicas.ring.as_ref(), context.transaction.as_deref()).ok()?;
+        let objects = ring.catalog.databases.objects(context.database);
+        let element = match objects.types.by_oid(oid) {
+            Some(def) if def.domain().is_some() || def.collation().is_some() => return None,
+            Some(def) => def.ty(),
+            None => {
+                let relation = oid.checked_sub(ROW_ARRAY_OID_OFFSET).unwrap_or(oid);
+                SqlType::Composite(objects.tables.get(basalt_base::TableId(relation))?.row_type())
+            }
+        };
+        if element.info().oid == oid { Some(element) } else { element.array() }
+    }
+
     fn planning_failed(&self, context: &SessionContext, sql: &str, error: &SqlError) {
         let state = &*self.instance.borrow();
         state.security.audit_rejection(&state.clients, context, sql, error);
@@ -516,22 +532,6 @@ impl Engine for InstanceEngine {
 
     fn is_follower(&self) -> bool {
         !self.instance.borrow().replicas.leads_own_group()
-    }
-
-    fn user_type(&self, context: &SessionContext, oid: u32) -> Option<SqlType> {
-        let state = self.instance.borrow();
-        let ring =
-            RingView::new(state.replicas.ring.as_ref(), context.transaction.as_deref()).ok()?;
-        let objects = ring.catalog.databases.objects(context.database);
-        let element = match objects.types.by_oid(oid) {
-            Some(def) if def.domain().is_some() || def.collation().is_some() => return None,
-            Some(def) => def.ty(),
-            None => {
-                let relation = oid.checked_sub(ROW_ARRAY_OID_OFFSET).unwrap_or(oid);
-                SqlType::Composite(objects.tables.get(basalt_base::TableId(relation))?.row_type())
-            }
-        };
-        if element.info().oid == oid { Some(element) } else { element.array() }
     }
 
     async fn parse_long<T>(

@@ -65,7 +65,21 @@ pub fn statistics_version(replicas: &Replicas, analyze: &AnalyzeState, table: Ta
     replicas.shard.as_ref().map_or(0, |shard| analyze.version(&shard.store, table))
 }
 
-impl CatalogView<'_> {
+impl<'a> CatalogView<'a> {
+    /// Returns a view of `ring` that is good only for looking up tables by ID.
+    pub fn of_tables(state: &'a State, ring: &'a RingState) -> CatalogView<'a> {
+        CatalogView {
+            ring,
+            state: StateRef::Borrowed(state),
+            settings: PlannerSettings::default(),
+            values: KnownValues { params: &[], now: 0 },
+            is_distributed: true,
+            is_replica_session: false,
+            session_user: "",
+            lookups: RefCell::default(),
+        }
+    }
+
     fn record(&self, key: DefinitionKey) {
         self.lookups.borrow_mut().insert(key);
     }

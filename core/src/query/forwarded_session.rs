@@ -54,7 +54,7 @@ pub fn template_of(
             == (context.user, context.database, settings.is_hot_standby())
             && known_session_user.as_deref() == session_user
             && **sql == *prepared.text
-            && *parameter_types == prepared.params
+            && SqlType::are_identical(parameter_types, &prepared.params)
             && **search_path == *context.search_path
             && settings.has_changes(known_settings)
             && (known_definitions, *known_result_types) == (definitions, result_types)

@@ -17,7 +17,7 @@ use basalt_plan::definition_reads::DefinitionReads;
 use basalt_plan::selectivity::KnownValues;
 use basalt_plan::{Plan, Prepared};
 use basalt_planner::bind::{BindContext, DefinitionContext};
-use basalt_planner::cache::CacheKey;
+use basalt_planner::cache::{CacheKey, DeclaredTypes};
 use basalt_planner::{prepare, with_canonical_literals};
 use basalt_session::{Interrupt, SessionContext, is_long_text};
 use basalt_types::{Datum, SqlType};
@@ -66,7 +66,7 @@ fn plan_key(
     let settings = context.settings.borrow();
     Ok(CacheKey {
         text: sql.into(),
-        params: types.to_vec(),
+        params: DeclaredTypes(types.to_vec()),
         search_path: context.search_path.clone(),
         catalog_version: replicas.ring_for(context)?.catalog.version,
         database: context.database,
@@ -223,7 +223,7 @@ impl State {
         let planned = budget.track(|| {
             // The text may have been built by a routine, or forwarded by another instance.
             self.memory.admit_text(&self.env, &self.replicas, &key.text)?;
-            plan(StateRef::Borrowed(self), context, &key.text, &key.params, params)
+            plan(StateRef::Borrowed(self), context, &key.text, &key.params.0, params)
         });
         self.env.scheduler.count_steps(budget.spent());
         (!budget.is_exceeded()).then(|| self.add_plan(context, key.clone(), planned))
@@ -336,7 +336,7 @@ async fn replan_long(
     let params = if key.class.is_empty() { &[] } else { params };
     let work = || {
         let version = instance.borrow().replicas.ring_for(context)?.catalog.version;
-        let replan = || plan(StateRef::Shared(instance), context, &key.text, &key.params, params);
+        let replan = || plan(StateRef::Shared(instance), context, &key.text, &key.params.0, params);
         Ok((version == key.catalog_version).then(replan))
     };
     let planned = long_text::run(instance, context, &key.text, interrupt, work).await.ok()??;

@@ -562,6 +562,20 @@ impl SqlType {
         }
     }
 
+    /// Returns whether two types are equal and have the same definition, including the definitions
+    /// of their fields and elements. Equality alone does not notice `ALTER TYPE` or `ALTER TABLE`,
+    /// so anything that is cached for a type may be reused only for an identical one.
+    #[inline]
+    pub fn is_identical(self, other: SqlType) -> bool {
+        self.handle() == other.handle() && self == other
+    }
+
+    /// Returns whether two lists of types are [identical](SqlType::is_identical).
+    #[inline]
+    pub fn are_identical(first: &[SqlType], second: &[SqlType]) -> bool {
+        first.len() == second.len() && first.iter().zip(second).all(|(a, b)| a.is_identical(*b))
+    }
+
     /// Returns the identity of the type together with its definition.
     pub fn definition_id(self) -> DefinitionId {
         let (oid, address) = match (self.handle(), self) {
@@ -572,6 +586,7 @@ impl SqlType {
         DefinitionId { tag: self.tag(), oid, address }
     }
 
+    #[inline]
     pub(crate) fn handle(self) -> Option<Handle> {
         match self {
             SqlType::Enum(ty) | SqlType::EnumArray(ty) => Some(ty.handle()),

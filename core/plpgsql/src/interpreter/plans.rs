@@ -1,7 +1,7 @@
 //! Planning of embedded SQL, and evaluation of expressions.
 //!
 //! Each statement keeps its last plan. The plan is replaced when the catalog, the role or the
-//! search path changes, or when a record that it refers to has other fields.
+//! search path changes, or when a variable that it refers to has another definition of its type.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -103,6 +103,7 @@ impl Interpreter<'_> {
                 if is_same
                     && plan.uses.replace(plan.uses.get() + 1) < USES_MAX
                     && plan.tables == tables
+                    && plan.tables.iter().zip(&tables).all(|(a, b)| a.1.is_identical(b.1))
                     && plan.user == self.sql_runner.user()
                     && self.sql_runner.is_current(&plan.prepared) =>
             {
@@ -369,11 +370,11 @@ impl Interpreter<'_> {
     }
 }
 
-/// Returns whether two types are equal, including the fields of composite types.
+/// Returns whether two types are [identical](SqlType::is_identical), or both missing.
 #[inline(always)]
 fn is_identical(a: Option<SqlType>, b: Option<SqlType>) -> bool {
     match (a, b) {
-        (Some(SqlType::Composite(a)), Some(SqlType::Composite(b))) => a.is_identical(b),
+        (Some(a), Some(b)) => a.is_identical(b),
         _ => a == b,
     }
 }

@@ -28,7 +28,7 @@ pub use cursor::{close_cursor, fetch_first, hold_pinned_cursors, open_cursor};
 pub use ddl::finish_ddl;
 pub use frontend::Frontend;
 pub use lifecycle::{catalog_doubt, end_transaction, is_current, record_result};
-pub use prepared::{check_same_shape, describe, text_to_replan};
+pub use prepared::{altered_parameter_types, check_same_shape, describe, text_to_replan};
 pub use tables_in_use::check_tables_not_in_use;
 pub(crate) use utility::check_identity_setting;
 pub use utility::run_utility;

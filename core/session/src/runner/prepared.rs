@@ -181,6 +181,22 @@ pub fn text_to_replan(
     text.map_or_else(|| prepared.text.clone(), Arc::from)
 }
 
+/// Returns the parameter types of `prepared` as the catalog now defines them, or `None` if that is
+/// how they are. New values must be read with these types. A dropped type stays as it is.
+#[inline]
+pub fn altered_parameter_types(
+    engine: &(impl StatementEngine + ?Sized),
+    context: &SessionContext,
+    prepared: &Prepared,
+) -> Option<Vec<SqlType>> {
+    let current = |ty: &SqlType| match ty.is_enum() || ty.has_rows() {
+        true => engine.user_type(context, ty.info().oid).unwrap_or(*ty),
+        false => *ty,
+    };
+    let is_altered = prepared.params.iter().any(|ty| !ty.is_identical(current(ty)));
+    is_altered.then(|| prepared.params.iter().map(current).collect())
+}
+
 /// Checks that a new plan has the same parameters and columns that the client was given for the old
 /// one. As in PostgreSQL, the columns may come from a different table with the same name.
 pub fn check_same_shape(old: &Prepared, new: &Prepared) -> SqlResult<()> {

@@ -8,7 +8,7 @@
 //! A row's parent may be on any replica set. Before the commit, the coordinator therefore looks up
 //! and locks the parents like a final distributed statement of the transaction.
 
-use basalt_base::{DatabaseId, SqlError, SqlResult};
+use basalt_base::{DatabaseId, SqlError, SqlResult, SqlState};
 use basalt_exec::{DeferredFkCheck, ExecContext};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::TableAccess;
@@ -16,6 +16,7 @@ use basalt_session::{Interrupt, Transaction};
 use basalt_types::schema::TableDef;
 
 use crate::message::WaitingSession;
+use crate::query::catalog_view::CatalogView;
 use crate::query::distributed::fetch::RemoteExecutor;
 use crate::query::distributed::row_cache::RemoteRowCache;
 use crate::replicas::ring_view::RingView;
@@ -110,10 +111,14 @@ pub async fn check_if(
         // Waiting for a lock can take longer than the deadline.
         let may_retry = |error: &SqlError| match error.is_statement_outdated() {
             true => transaction.is_read_committed() || instance.borrow().env.now.mono < deadline,
-            false => error.is_bucket_not_owned() && instance.borrow().env.now.mono < deadline,
+            false => {
+                (error.is_bucket_not_owned() || error.is_table_changed())
+                    && instance.borrow().env.now.mono < deadline
+            }
         };
         match checked {
-            // A bucket is migrating, or a parent row was concurrently inserted or deleted.
+            // A bucket is migrating, a schema change has not reached every instance, or a parent
+            // row was concurrently inserted or deleted.
             Err(error) if may_retry(&error) => {
                 transaction.restart_statement();
                 wait::pause(instance).await;
@@ -145,6 +150,7 @@ impl DueChecks<'_> {
             checks.retain(self.is_selected);
             self.drop_superseded(&mut checks)?;
             if !checks.is_empty() {
+                self.replan(&mut checks)?;
                 return Ok(Some((start, checks)));
             }
             start += ROWS_PER_TURN;
@@ -167,6 +173,18 @@ impl DueChecks<'_> {
         };
         checks.retain(|check| !check.tables().any(is_superseded));
         Ok(())
+    }
+
+    /// Plans `checks` for the current definitions of their tables, which another transaction may
+    /// have changed. Fails with `40001` if that is impossible.
+    fn replan(&self, checks: &mut [DeferredFkCheck]) -> SqlResult<()> {
+        let state = self.instance.borrow();
+        let ring = RingView::new(state.replicas.ring.as_ref(), Some(self.transaction))?;
+        DeferredFkCheck::replan_all(checks, &CatalogView::of_tables(&state, &ring)).map_err(|_| {
+            let message = "could not serialize access due to a concurrent schema change";
+            SqlError::new(SqlState::SerializationFailure, message)
+                .with_detail("A table with a pending foreign key check was altered.")
+        })
     }
 
     /// Runs the checks from the position `start`, one chunk per turn.

@@ -4,6 +4,7 @@ use std::cell::OnceCell;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, TableId};
+use basalt_plan::catalog::Catalog;
 use basalt_plan::foreign_key::{FkConstraint, ForeignKeyPlan, ReferencedPartitions};
 use basalt_plan::{Arbiter, ColumnsRead};
 use basalt_types::Datum;
@@ -174,6 +175,27 @@ pub struct DeferredFkCheck {
 }
 
 impl DeferredFkCheck {
+    /// Plans those of `checks` again whose tables have other definitions in `catalog`.
+    ///
+    /// # Errors
+    /// As [`ForeignKeyPlan::for_current_parents`].
+    pub fn replan_all(checks: &mut [DeferredFkCheck], catalog: &dyn Catalog) -> SqlResult<()> {
+        let is_same_key = |a: &DeferredFkCheck, b: &DeferredFkCheck| {
+            Arc::ptr_eq(&a.references, &b.references) && a.key == b.key
+        };
+        for checks in checks.chunk_by_mut(is_same_key) {
+            let DeferredFkCheck { references, key, .. } = &checks[0];
+            if references.is_current(catalog) {
+                continue;
+            }
+            let plan = Arc::new(references.for_current_parents(*key, catalog)?);
+            for check in checks {
+                (check.references, check.key) = (plan.clone(), 0);
+            }
+        }
+        Ok(())
+    }
+
     /// Runs `checks` in order, with their remote reads batched. Returns the locks on the parents.
     ///
     /// # Errors

@@ -13,7 +13,7 @@ use basalt_plan::foreign_key::{
 use basalt_plan::logical::Scan;
 use basalt_plan::partition::Routing;
 use basalt_plan::physical::Access;
-use basalt_plan::{Arbiter, Logical, Physical, RowCheckStep, layout_of, lower};
+use basalt_plan::{Logical, Physical, RowCheckStep, layout_of, lower};
 use basalt_types::schema::{ColumnIndex, Deferral, ForeignKeyDef, ReferentialAction, TableRef};
 
 use super::DmlKind;
@@ -220,10 +220,7 @@ impl Binder<'_> {
         let partitions = self.referenced_partitions(key, parent, found)?;
         let table = found.tables[child].table.clone();
         let referenced = &found.tables[parent].table;
-        let arbiter = match referenced.indexes.iter().position(|index| index.id == key.index) {
-            Some(at) => Arbiter::Index(at),
-            None => Arbiter::PrimaryKey,
-        };
+        let arbiter = FkConstraint::arbiter_of(key, referenced);
         let (children, finds_by_key) = child_scan(&table, key, referenced);
         found.keys.push(FkConstraint {
             oid: key.id.0,
