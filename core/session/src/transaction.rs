@@ -128,6 +128,8 @@ pub struct Transaction {
     last_executor: Cell<Option<GroupId>>,
     /// The highest clock that a participant has reported. The transaction's stamp must exceed it.
     clock: Cell<Timestamp>,
+    /// The amount by which the stamp must exceed `clock`.
+    stamp_room: Cell<u64>,
     /// The uncommitted catalog changes, from the first statement that makes one.
     pub draft: RefCell<Option<Box<Draft>>>,
     /// The definitions that the transaction has used, if it is serializable.
@@ -234,6 +236,7 @@ impl Transaction {
             first_locking_statement: Cell::default(),
             last_executor: Cell::default(),
             clock: Cell::default(),
+            stamp_room: Cell::new(0),
             draft: RefCell::default(),
             definitions: RefCell::default(),
             followers: RefCell::default(),
@@ -841,7 +844,13 @@ impl Transaction {
 
     /// Returns the highest clock that a participant has reported.
     pub fn clock(&self) -> Timestamp {
-        self.clock.get()
+        Timestamp(self.clock.get().0.saturating_add(self.stamp_room.get()))
+    }
+
+    /// Raises [`Transaction::clock`] by `room`, to leave positions in the change feed for the changes
+    /// of one participant.
+    pub fn leave_room(&self, room: u64) {
+        self.stamp_room.update(|total| total.saturating_add(room));
     }
 
     /// Records the clock that a participant has reported.

@@ -34,6 +34,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use basalt_base::format::FormatVersion;
 use basalt_base::{CatalogVersion, GroupId, LogIndex, TableId, Term, Timestamp, TransactionId};
+use basalt_cluster::feed_position::FINAL_VOTE_CHANGES_MAX;
 use basalt_consensus::group::Group;
 use basalt_consensus::group::commit_waiters::{CommitWaiter, CommitWaiters, EntryOutcome};
 use basalt_consensus::raft::{Entry, ProposeError};
@@ -115,6 +116,11 @@ pub struct ShardReplica {
     pub last_presumed_abort: LogIndex,
     /// The highest stamp to which this replica has advanced the feed in its current leader term.
     last_tick: Timestamp,
+    /// The number of changes in the undecided intents of this leader.
+    intent_changes: u64,
+    /// For the transactions that this leader has prepared, the number of changes besides the writes
+    /// in the ledger, unless it is 0.
+    unlisted_changes: BTreeMap<TransactionId, u64>,
     /// The number of rows that an index build processes per turn.
     index_rows: usize,
     /// Whether the last garbage collection pass left collectable rows.
@@ -277,6 +283,8 @@ impl ShardReplica {
             read_index_min: LogIndex(0),
             last_presumed_abort: LogIndex(0),
             last_tick: Timestamp(0),
+            intent_changes: 0,
+            unlisted_changes: BTreeMap::new(),
             index_rows,
             has_garbage: false,
             is_listing_keys: false,
@@ -356,7 +364,7 @@ impl ShardReplica {
         writes: &[RowWrite],
         history: &WriteHistory,
     ) -> Result<LogIndex, ProposeError> {
-        let timestamp = self.clock.tick(now.wall);
+        let timestamp = self.next_stamp(now, history.changes_with(writes));
         let index = self.append(now, ShardEntry::encode_write(timestamp, writes, history))?;
         self.load.record_writes(writes);
         self.store.apply(index, timestamp, writes);
@@ -374,7 +382,7 @@ impl ShardReplica {
         transaction: TransactionId,
         writes: &[RowWrite],
     ) -> Result<LogIndex, ProposeError> {
-        let timestamp = self.clock.tick(now.wall);
+        let timestamp = self.next_stamp(now, writes.len() as u64);
         let entry = ShardEntry::Fill { timestamp, transaction, writes: writes.to_vec() };
         let index = self.append(now, entry.encode())?;
         self.store.apply(index, timestamp, writes);
@@ -397,7 +405,11 @@ impl ShardReplica {
         if self.leader_term != Some(receipt.id.term) || self.receipts.is_fenced(receipt.id) {
             return Err(ProposeError::NotLeader);
         }
-        let timestamp = self.clock.tick(now.wall);
+        let changes = match writes {
+            Some(writes) => history.changes_with(writes),
+            None => std::mem::take(&mut self.intent_changes),
+        };
+        let timestamp = self.next_stamp(now, changes);
         let entry = ShardEntry::encode_forwarded(timestamp, receipt, writes, history);
         let index = self.append(now, entry)?;
         self.load.record_writes(writes.unwrap_or_default());
@@ -423,6 +435,7 @@ impl ShardReplica {
         let index = self.append(now, ShardEntry::encode_intents(writes, history))?;
         self.load.record_writes(writes);
         self.intents_term = self.group.term();
+        self.intent_changes += history.changes_with(writes);
         self.store.put_intents(index, writes);
         Ok(index)
     }
@@ -440,6 +453,7 @@ impl ShardReplica {
         let index = self.append(now, ShardEntry::encode_staged_intents(writes, history))?;
         self.load.record_writes(writes);
         self.intents_term = self.group.term();
+        self.intent_changes += history.changes_with(writes);
         self.store.put_staged_intents(index, writes);
         Ok(index)
     }
@@ -450,7 +464,8 @@ impl ShardReplica {
     /// # Errors
     /// Fails without any effect if this replica is not the leader.
     pub fn decide_intents(&mut self, now: Now, commit: bool) -> Result<LogIndex, ProposeError> {
-        let commit = commit.then(|| self.clock.tick(now.wall));
+        let changes = std::mem::take(&mut self.intent_changes);
+        let commit = commit.then(|| self.next_stamp(now, changes));
         let index = self.append(now, ShardEntry::Decision { commit }.encode())?;
         self.store.decide_intents(index, commit);
         Ok(index)
@@ -458,7 +473,8 @@ impl ShardReplica {
 
     /// Proposes the prepare record of a distributed transaction and returns its log index. The
     /// transaction's `writes` stay invisible until the primary participant, `primary`, decides the
-    /// outcome. If all `writers` are given, the vote is [final](FinalVote).
+    /// outcome. If all `writers` are given, the vote is [final](FinalVote), unless the feed needs
+    /// more room for the changes than such a vote can leave.
     ///
     /// # Errors
     /// Fails without any effect if this replica is not the leader.
@@ -471,13 +487,18 @@ impl ShardReplica {
         writes: Vec<RowWrite>,
         history: WriteHistory,
     ) -> Result<LogIndex, ProposeError> {
-        let final_vote =
-            writers.map(|writers| FinalVote { writers, timestamp: self.clock.tick(now.wall) });
+        let changes = history.changes_with(&writes);
+        let may_be_final = changes <= FINAL_VOTE_CHANGES_MAX || !self.feed.is_recording();
+        let final_vote = writers.filter(|_| may_be_final).map(|writers| {
+            let timestamp = self.next_stamp(now, FINAL_VOTE_CHANGES_MAX * writers.len() as u64);
+            FinalVote { writers, timestamp }
+        });
         let entry = ShardEntry::Prepare { transaction, primary, final_vote, writes, history };
         let index = self.append(now, entry.encode())?;
         self.read_index_min = index;
         let ShardEntry::Prepare { writes, final_vote, .. } = entry else { return Ok(index) };
         self.load.record_writes(&writes);
+        self.note_unlisted_changes(transaction, changes - writes.len() as u64);
         let prepared =
             PreparedTransaction { primary, writes, intents: BTreeSet::new(), final_vote };
         self.ledger.prepare(index, transaction, prepared);
@@ -499,6 +520,8 @@ impl ShardReplica {
         let index = self.append(now, entry.encode())?;
         self.read_index_min = index;
         self.record_prepared_intents(index, transaction, primary);
+        let changes = std::mem::take(&mut self.intent_changes);
+        self.note_unlisted_changes(transaction, changes);
         Ok(index)
     }
 
@@ -544,6 +567,7 @@ impl ShardReplica {
     /// transaction. Returns the number of buffered row writes, which excludes intents.
     fn end_transaction(&mut self, index: LogIndex, entry: &ShardEntry) -> usize {
         let &ShardEntry::End { commit, transaction, ref others, stamp } = entry else { return 0 };
+        self.unlisted_changes.remove(&transaction);
         let ended = self.ledger.end(index, transaction, commit.and(Some(stamp)), others);
         let Some(prepared) = ended else { return 0 };
         if !prepared.intents.is_empty() {

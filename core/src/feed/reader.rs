@@ -57,20 +57,24 @@ pub struct Change {
     pub previous: Previous,
     /// Whether the row is part of the initial contents of the table's new storage.
     pub is_fill: bool,
+    /// The change's own position, which precedes that of its group. It is meaningful only in
+    /// [`FeedScope::Tables`].
+    pub position: Position,
 }
 
 /// An item of the change feed. Everything but `Keepalive` is between a `Begin` and a `Commit`.
 #[derive(Clone, Debug)]
 pub enum FeedEvent {
-    /// The start of a group of transactions, whose rows also have this position.
+    /// The start of a group of transactions with this position.
     Begin(Position),
     /// The catalog has changed, and the listed tables have lost all their rows. This occurs only in
     /// [`FeedScope::Storage`].
     Catalog {
         replaced: Vec<TableId>,
     },
-    /// These tables have lost all their rows. This occurs only in [`FeedScope::Tables`].
-    Truncate(Vec<TableRef>, TruncateOptions),
+    /// These tables have lost all their rows at this position. This occurs only in
+    /// [`FeedScope::Tables`].
+    Truncate(Vec<TableRef>, TruncateOptions, Position),
     Changes(Vec<Change>),
     /// The end of the group that began at this position.
     Commit(Position),
@@ -89,6 +93,16 @@ struct Step {
     statements: Option<CatalogStatements>,
     /// The first half of an update of a primary key, until the second one has been read.
     half: Option<RowChange>,
+    /// The count that must be complete before the first change of a transaction is returned.
+    count: Option<ChangeCount>,
+}
+
+/// The count of a transaction's changes, which determines the position of the first one. Staged
+/// changes are read once more for it.
+#[derive(Debug)]
+struct ChangeCount {
+    counted: u64,
+    remaining: ChangeMerge,
 }
 
 /// The statements with which a transaction has changed the catalog.
@@ -125,9 +139,18 @@ impl Recorded {
             (change.position(), change.is_half_of_move().then_some(*group), &change.write.key)
         }
         self.inline.sort_by(|a, b| order(a).cmp(&order(b)));
+        // Only an import sends the rows with which it fills new storage.
+        let is_import = change.as_ref().is_some_and(|change| {
+            let mut effects = (0..).map_while(|at| change.statement(at));
+            effects.any(|(_, effect)| matches!(effect, ResolvedChange::Import(_)))
+        });
+        let staged = self.staged.iter().chain(self.fills.iter().filter(|_| is_import));
+        let remaining = ChangeMerge::new(staged.copied(), Vec::new());
+        let count = Some(ChangeCount { counted: self.inline.len() as u64, remaining });
         let statements =
             change.map(|change| CatalogStatements { change, applied: 0, fills: self.fills });
-        Step { changes: ChangeMerge::new(self.staged, self.inline), statements, ..Step::default() }
+        let changes = ChangeMerge::new(self.staged, self.inline);
+        Step { changes, statements, count, ..Step::default() }
     }
 }
 
@@ -176,6 +199,8 @@ pub struct FeedReader {
     waiting: Option<Committed>,
     /// The group whose `Begin` has been queued, and its `Commit` not.
     open_group: Option<Position>,
+    /// The position of the current transaction's next change.
+    next_change: Position,
     /// The stamp up to which the consumer may confirm the feed.
     returned: Timestamp,
 }
@@ -207,6 +232,7 @@ impl FeedReader {
             events: VecDeque::new(),
             waiting: None,
             open_group: None,
+            next_change: Position(0),
             returned,
         })
     }
@@ -275,10 +301,15 @@ impl FeedReader {
         }
     }
 
+    /// Returns the position of the group that has the current stamp.
+    fn current_group(&self) -> Position {
+        Position::of_group(group_end(self.merge.position()))
+    }
+
     /// Queues an event of the current stamp, after the `Begin` of its group.
     fn emit(&mut self, event: FeedEvent) {
         if self.open_group.is_none() {
-            let group = Position::of_group(group_end(self.merge.position()));
+            let group = self.current_group();
             self.open_group = Some(group);
             self.events.push_back(FeedEvent::Begin(group));
         }
@@ -366,6 +397,15 @@ impl FeedReader {
     /// catalog, or else ends it.
     async fn run_step(&mut self, instance: &InstanceHandle) -> SqlResult<()> {
         let Some(step) = self.steps.front_mut() else { return Ok(()) };
+        if let Some(count) = &mut step.count {
+            let more = count.remaining.next(instance, self.merge.slot(), u64::MAX).await?.len();
+            instance.borrow().env.charge_rows(more);
+            count.counted += more as u64;
+            if let Some(count) = step.count.take_if(|_| more == 0) {
+                self.next_change = self.current_group().first_of(count.counted);
+            }
+            return Ok(());
+        }
         let next = step.statements.as_ref().and_then(|own| own.change.statement(own.applied));
         let end = next.map_or(u64::MAX, |(statement, _)| statement.number);
         let recorded = step.changes.next(instance, self.merge.slot(), end).await?;
@@ -419,7 +459,8 @@ impl FeedReader {
         }
         let tables: Vec<_> = truncated.iter().filter_map(|id| self.table(*id)).cloned().collect();
         if !tables.is_empty() {
-            self.emit(FeedEvent::Truncate(tables, statement.truncate));
+            let position = self.next_change.truncation_before();
+            self.emit(FeedEvent::Truncate(tables, statement.truncate, position));
         }
         (matches!(effect, ResolvedChange::Import(_)) && !filled.is_empty()).then(|| Step {
             changes: ChangeMerge::new(fills.iter().copied(), Vec::new()),
@@ -457,12 +498,14 @@ impl FeedReader {
                 step.half = Some(change);
             }
         }
-        let with_table = |RowChange { write, previous, .. }| {
-            let table = self.table_stored_in(write.table)?.clone();
-            let write = RowWrite { table: table.id, ..write };
-            Some(Change { table, write, previous, is_fill: step.is_fill })
-        };
-        changes.into_iter().filter_map(with_table).collect()
+        let mut selected = Vec::with_capacity(changes.len());
+        for RowChange { write, previous, .. } in changes {
+            let Some(table) = self.table_stored_in(write.table).cloned() else { continue };
+            let (write, position) = (RowWrite { table: table.id, ..write }, self.next_change);
+            self.next_change = position.next_change();
+            selected.push(Change { table, write, previous, is_fill: step.is_fill, position });
+        }
+        selected
     }
 }
 

@@ -738,10 +738,12 @@ pub enum ResponseKind {
     /// One result per lookup, in request order, and the age of the rows if it is known.
     LookupResults(Vec<LookupResult>, Option<ReadReport>),
     /// The transaction is prepared. If `has_read`, it read rows that it did not write, so its read
-    /// set must still be validated. Its stamp must be above `clock`.
+    /// set must still be validated. Its stamp must be above `clock`, with room for the
+    /// positions of this number of `changes` and of those on the other participants.
     Prepared {
         has_read: bool,
         clock: Timestamp,
+        changes: u64,
     },
     /// The transaction is prepared, and the vote with this timestamp is final.
     FinalVote(Timestamp),
@@ -884,10 +886,11 @@ impl ResponseKind {
                 found.write(w);
                 report.write(w);
             }
-            ResponseKind::Prepared { has_read, clock } => {
+            ResponseKind::Prepared { has_read, clock, changes } => {
                 w.u8(11);
                 w.bool(*has_read);
                 clock.write(w);
+                w.field_since(FormatVersion(4), changes);
             }
             ResponseKind::Verify(response) => {
                 w.u8(214);
@@ -997,7 +1000,7 @@ impl ResponseKind {
             50 => ResponseKind::Payload(r.bytes()?),
             9 => ResponseKind::SignalOutcome(Wire::read(r)?),
             10 => ResponseKind::LookupResults(Wire::read(r)?, Wire::read(r)?),
-            11 => ResponseKind::Prepared { has_read: r.bool()?, clock: Wire::read(r)? },
+            11 => ResponseKind::Prepared { has_read: r.bool()?, clock: Wire::read(r)?, changes: r.field_since(FormatVersion(4))? },
             214 => ResponseKind::Verify(Box::new(Wire::read(r)?)),
             213 => ResponseKind::FinalVote(Wire::read(r)?),
             210 => ResponseKind::Stamp(Wire::read(r)?),

@@ -102,7 +102,7 @@ impl Decoder {
         for change in changes {
             if self.is_decoded(&change.table) {
                 self.plugin.change(&self.catalog, change, &mut self.messages)?;
-                self.send(sink);
+                self.send(change.position, sink);
             }
         }
         Ok(())
@@ -112,12 +112,13 @@ impl Decoder {
         &mut self,
         mut tables: Vec<TableRef>,
         options: TruncateOptions,
+        position: Position,
         sink: MessageSink<'_>,
     ) -> SqlResult<()> {
         tables.retain(|table| self.is_decoded(table));
         if !tables.is_empty() {
             self.plugin.truncate(&self.catalog, &tables, options, &mut self.messages)?;
-            self.send(sink);
+            self.send(position, sink);
         }
         Ok(())
     }
@@ -133,15 +134,17 @@ impl Decoder {
         is_decodable(table) && self.catalog.databases.database_of(table.id) == Some(self.database)
     }
 
-    fn send(&mut self, sink: MessageSink<'_>) {
+    /// Sends the messages of the change at `position`. As in PostgreSQL, the start of a transaction
+    /// has the position of its first change.
+    fn send(&mut self, position: Position, sink: MessageSink<'_>) {
         if self.messages.change.is_empty() {
             return;
         }
         if !std::mem::replace(&mut self.has_begun, true) {
-            sink(self.group, &self.plugin.begin(self.group));
+            sink(position, &self.plugin.begin(self.group));
         }
         self.messages.descriptions.drain(..).for_each(|message| sink(Position(0), &message));
-        sink(self.group, &self.messages.change);
+        sink(position, &self.messages.change);
         self.messages.change.clear();
     }
 }

@@ -169,8 +169,8 @@ impl<'s, 'c> Stream<'s, 'c> {
             decoder.set_catalog(reader.catalog());
             match event {
                 FeedEvent::Begin(group) => decoder.begin(group),
-                FeedEvent::Truncate(tables, options) => {
-                    decoder.truncate(tables, options, &mut self.sink())?
+                FeedEvent::Truncate(tables, options, position) => {
+                    decoder.truncate(tables, options, position, &mut self.sink())?
                 }
                 FeedEvent::Changes(changes) => {
                     for step in changes.chunks(CHANGES_PER_STEP) {

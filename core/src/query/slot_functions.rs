@@ -229,19 +229,27 @@ impl Changes {
         event: FeedEvent,
     ) -> SqlResult<()> {
         let Changes { decoder, is_binary, records, bytes, .. } = self;
+        let mut unplaced = Vec::new();
         let mut sink = |position: Position, message: &[u8]| {
             let data = match is_binary {
                 true => (Bytea, Datum::Bytea(message.into())),
                 false => (Text, Datum::text(&*String::from_utf8_lossy(message))),
             };
-            let position = (PgLsn, lsn::to_datum(position.max(group).0));
-            let record = record_text(&[position, (Xid, Datum::Oid(xid(group))), data]);
-            *bytes += record.memory_bytes();
-            records.push(record);
+            // A description has no position in the stream, and here that of the change after it.
+            unplaced.push(data);
+            if position == Position(0) {
+                return;
+            }
+            for data in unplaced.drain(..) {
+                let position = (PgLsn, lsn::to_datum(position.0));
+                let record = record_text(&[position, (Xid, Datum::Oid(xid(group))), data]);
+                *bytes += record.memory_bytes();
+                records.push(record);
+            }
         };
         match event {
             FeedEvent::Begin(_) => decoder.begin(group),
-            FeedEvent::Truncate(tables, options) => decoder.truncate(tables, options, &mut sink)?,
+            FeedEvent::Truncate(tables, options, position) => decoder.truncate(tables, options, position, &mut sink)?,
             FeedEvent::Changes(changes) => {
                 for step in changes.chunks(CHANGES_PER_STEP) {
                     wait::yield_if_slice_spent(slots.instance).await;

@@ -270,8 +270,8 @@ async fn prepare_writers(
             offer: None,
         };
         match call_shard(instance, group, unsent.attach_to(group, request), deadline).await {
-            RpcOutcome::Response(ResponseKind::Prepared { has_read, clock }) => {
-                transaction.observe_clock(clock);
+            RpcOutcome::Response(ResponseKind::Prepared { has_read, clock, changes }) => {
+                one_round::observe_vote(transaction, clock, changes);
                 Ok(has_read.then_some(group))
             }
             other => Err(outcome_to_error(other)),

@@ -27,6 +27,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use basalt_base::{GroupId, SqlError, SqlState, Timestamp, TransactionId};
+use basalt_cluster::feed_position::{FINAL_VOTE_CHANGES_MAX, room_for};
 use basalt_runtime::Mono;
 use basalt_session::Transaction;
 use basalt_shard::transactions::{Transactions, transaction_lost};
@@ -73,15 +74,27 @@ pub async fn prepare(
         let (progress, offer) = (transaction.progress(*group), Some(offer.clone()));
         let request = ShardRequest::Prepare { transaction: progress, primary, offer };
         let vote = call_shard(instance, *group, unsent.attach_to(*group, request), deadline).await;
-        if let RpcOutcome::Response(
-            ResponseKind::FinalVote(clock) | ResponseKind::Prepared { clock, .. },
-        ) = vote
-        {
-            transaction.observe_clock(clock);
+        match vote {
+            RpcOutcome::Response(ResponseKind::FinalVote(clock)) => {
+                observe_vote(transaction, clock, FINAL_VOTE_CHANGES_MAX);
+            }
+            RpcOutcome::Response(ResponseKind::Prepared { clock, changes, .. }) => {
+                observe_vote(transaction, clock, changes);
+            }
+            _ => {}
         }
         (*group, vote)
     };
     count_votes(wait::join(offer.writers.iter().map(prepare)).await)
+}
+
+/// Records a participant's vote with its `clock` and its number of `changes`, from which the primary
+/// derives the stamp of `transaction` unless all votes are final.
+pub fn observe_vote(transaction: &Transaction, clock: Timestamp, changes: u64) {
+    transaction.observe_clock(clock);
+    if changes > 0 {
+        transaction.leave_room(room_for(changes));
+    }
 }
 
 /// Combines the writers' responses to a prepare request into one result.

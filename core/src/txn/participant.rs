@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use basalt_base::format::FormatVersion;
 use basalt_base::{
     GroupId, LogIndex, SqlError, SqlResult, SqlState, Timestamp, TransactionId, TransactionProgress,
 };
@@ -94,7 +95,13 @@ async fn vote(
 ) -> ResponseKind {
     let timestamp = final_vote(&instance.borrow().replicas, id).map(|vote| vote.timestamp);
     let Some(timestamp) = timestamp else {
-        let vote = ResponseKind::Prepared { has_read, clock: instance.borrow().current_stamp() };
+        let vote = {
+            let state = instance.borrow();
+            let shard = state.replicas.shard.as_ref();
+            let shard = shard.filter(|_| state.replicas.cluster_format() >= FormatVersion(4));
+            let changes = shard.map_or(0, |shard| shard.prepared_changes(id));
+            ResponseKind::Prepared { has_read, clock: state.current_stamp(), changes }
+        };
         return respond_when_committed(instance, index, vote).await;
     };
     match respond_when_committed(instance, index, ResponseKind::FinalVote(timestamp)).await {

@@ -63,6 +63,12 @@ impl WriteHistory {
         self.superseded.iter().map(|(_, write)| size_of_write(write)).sum()
     }
 
+    /// Returns the number of changes in an entry with this history and `writes`.
+    #[inline]
+    pub fn changes_with(&self, writes: &[RowWrite]) -> u64 {
+        (writes.len() + self.superseded.len()) as u64
+    }
+
     /// Returns each of the entry's `writes` with its origin.
     pub fn with_origins<'a>(
         &'a self,

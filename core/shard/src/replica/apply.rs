@@ -310,7 +310,8 @@ impl ShardReplica {
         self.uncommitted = UncommittedEntries::default();
         self.read_index_min = LogIndex(0);
         self.last_presumed_abort = LogIndex(0);
-        self.last_tick = Timestamp(0);
+        (self.last_tick, self.intent_changes) = (Timestamp(0), 0);
+        self.unlisted_changes.clear();
         let keep = self.rollback_target.unwrap_or(self.committed_as_leader.max(self.applied));
         // An entry up to `keep` is not speculated again. If it gives up the frozen buckets, they
         // must stay frozen until it is applied, because this replica could be reelected before

@@ -5,6 +5,7 @@
 //! disk read, and the entry is then applied after it. The next flush would have read the same rows.
 
 use basalt_base::{LogIndex, Timestamp, TransactionId};
+use basalt_cluster::feed_position::room_for;
 use basalt_consensus::raft::{Entry, EntryKind, ProposeError};
 use basalt_runtime::{Now, WorkKind};
 use basalt_storage::cold::ColdWait;
@@ -19,6 +20,7 @@ use crate::feed::{
     WriteHistory,
 };
 use crate::txn::ShardEntry;
+use crate::txn::ledger::TwoPhaseRecord;
 
 /// The number of later entries whose replaced rows are requested together with a missing one.
 const LOOKAHEAD_ENTRIES: usize = 64;
@@ -99,6 +101,34 @@ impl ShardReplica {
             return Ok(());
         }
         self.change_feed(now, FeedChange::Tick(stamp)).map(drop)
+    }
+
+    /// Issues the timestamp of a commit, which leaves room for the positions of its `changes` if the
+    /// feed records them.
+    #[inline]
+    pub(super) fn next_stamp(&mut self, now: Now, changes: u64) -> Timestamp {
+        if self.feed.is_recording() {
+            self.clock.observe(Timestamp(self.clock.last().0 + room_for(changes)));
+        }
+        self.clock.tick(now.wall)
+    }
+
+    pub(super) fn note_unlisted_changes(&mut self, transaction: TransactionId, changes: u64) {
+        if changes > 0 {
+            self.unlisted_changes.insert(transaction, changes);
+        }
+    }
+
+    /// Returns the number of changes for which the stamp of the prepared `transaction` must leave
+    /// room. It is 0 unless the feed records changes.
+    pub fn prepared_changes(&self, transaction: TransactionId) -> u64 {
+        match self.ledger.transaction(transaction) {
+            Some(TwoPhaseRecord::Prepared(prepared)) if self.feed.is_recording() => {
+                let unlisted = self.unlisted_changes.get(&transaction);
+                prepared.writes.len() as u64 + unlisted.copied().unwrap_or(0)
+            }
+            _ => 0,
+        }
     }
 
     /// Returns a stamp that is at least the time `now` and that of every transaction in the log.

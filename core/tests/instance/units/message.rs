@@ -467,7 +467,7 @@ fn every_body_round_trips() {
     };
     let kind = ResponseKind::LookupResults(vec![found], Some(report()));
     round_trip(Body::Response(Response { id: 6, kind }));
-    let kind = ResponseKind::Prepared { has_read: true, clock: Timestamp(70) };
+    let kind = ResponseKind::Prepared { has_read: true, clock: Timestamp(70), changes: 0 };
     round_trip(Body::Response(Response { id: 6, kind }));
     let response = FragmentResponse { shipments: vec![rows], buckets: 3, ..Default::default() };
     let kind = ResponseKind::Fragment(Box::new(response));

@@ -86,7 +86,7 @@ mod one_round {
         use RpcOutcome::{NotExecuted, Response, Unknown};
         let vote = |timestamp| Response(ResponseKind::FinalVote(Timestamp(timestamp)));
         let prepared =
-            |has_read| Response(ResponseKind::Prepared { has_read, clock: Timestamp(1) });
+            |has_read| Response(ResponseKind::Prepared { has_read, clock: Timestamp(1), changes: 0 });
         let failed = |error| Response(ResponseKind::Failed(error));
         let refused = || Votes::Refused(transaction_lost());
         for (votes, expected) in [
