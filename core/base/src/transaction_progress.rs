@@ -1,6 +1,6 @@
 //! The progress marker that every request of an interactive transaction carries.
 
-use crate::codec::{CodecResult, Reader, Writer};
+use crate::codec::{CodecResult, FormatVersion, Reader, Writer};
 use crate::encode::{Wire, wire_struct};
 use crate::ids::TransactionId;
 
@@ -42,6 +42,9 @@ pub struct TransactionProgress {
     /// snapshot when it first serves this transaction, and leaves it once this is `None`.
     pub snapshot_holder: Option<TransactionId>,
     pub snapshot: SnapshotRef,
+    /// Whether the transaction only reads and was promised the snapshot of its first query, which the
+    /// leader must therefore not refresh. Since format 4.
+    pub keeps_snapshot: bool,
 }
 
 /// The snapshot that a statement reads. It is an earlier one if the statement is a part of another.
@@ -88,6 +91,7 @@ impl Wire for TransactionProgress {
         w.bool(self.has_global_snapshot);
         self.snapshot_holder.write(w);
         Some(self.snapshot).filter(|snapshot| *snapshot != SnapshotRef::NEWEST).write(w);
+        w.field_since(FormatVersion(4), &self.keeps_snapshot);
     }
 
     fn read(r: &mut Reader) -> CodecResult<TransactionProgress> {
@@ -105,6 +109,7 @@ impl Wire for TransactionProgress {
             has_global_snapshot: r.bool()?,
             snapshot_holder: Wire::read(r)?,
             snapshot: Option::read(r)?.unwrap_or(SnapshotRef::NEWEST),
+            keeps_snapshot: r.field_since(FormatVersion(4))?,
         })
     }
 }

@@ -95,6 +95,9 @@ pub struct Transaction {
     /// The report on the reads of the last statement that ran on one replica set.
     last_report: Cell<Option<ReadReport>>,
     is_read_committed: Cell<bool>,
+    /// Whether the next statement must read the snapshot of the first query, although that is not a
+    /// global one.
+    keeps_snapshot: Cell<bool>,
     /// The snapshot that the next statement reads.
     snapshot: Cell<SnapshotRef>,
     /// Whether that snapshot is retained, and must become a global one before it is read.
@@ -221,6 +224,7 @@ impl Transaction {
             horizon: RefCell::default(),
             last_report: Cell::default(),
             is_read_committed: Cell::new(false),
+            keeps_snapshot: Cell::new(false),
             snapshot: Cell::new(SnapshotRef::NEWEST),
             wants_global_snapshot: Cell::new(false),
             snapshot_slots: RefCell::default(),
@@ -260,6 +264,7 @@ impl Transaction {
         transaction.void_attempts.set(progress.void_attempts);
         transaction.has_other_participants.set(progress.has_other_participants);
         transaction.is_read_committed.set(progress.is_read_committed);
+        transaction.keeps_snapshot.set(progress.keeps_snapshot);
         transaction.snapshot.set(progress.snapshot);
         if progress.has_global_snapshot {
             transaction.take_global_snapshot();
@@ -320,6 +325,7 @@ impl Transaction {
             has_global_snapshot: self.has_global_snapshot(),
             snapshot_holder,
             snapshot: self.snapshot.get(),
+            keeps_snapshot: self.keeps_snapshot.get(),
         }
     }
 
@@ -671,12 +677,20 @@ impl Transaction {
         self.shared_snapshot.replace(Some(shared));
     }
 
-    /// Ends the use of a shared snapshot, if there is one, so that the transaction can write or
-    /// lock rows. After `SET TRANSACTION SNAPSHOT`, the participants keep their copies of it.
+    /// Makes the next statements read the snapshot of the first query, if there has been one and the
+    /// transaction has only read since. [`Transaction::leave_shared_snapshot`] ends that.
+    pub fn keep_snapshot(&self) {
+        let has_only_read = !self.has_changed_database() && !self.has_locked();
+        self.keeps_snapshot.set(has_only_read && self.has_read() && !self.has_global_snapshot());
+    }
+
+    /// Ends the use of a shared or kept snapshot, if there is one, so that the transaction can write
+    /// or lock rows. After `SET TRANSACTION SNAPSHOT`, the participants keep their copies of it.
     /// Otherwise they check that the rows that they have served are still current, and move to the
     /// present.
     #[inline]
     pub fn leave_shared_snapshot(&self) {
+        self.keeps_snapshot.set(false);
         if self.shared_snapshot.take().is_some_and(|shared| shared.guard.is_some()) {
             self.reads.set(ReadConsistency::Consistent);
         }

@@ -97,6 +97,11 @@ pub async fn execute(
         return Ok(Vec::new());
     }
     commit::wait_for_rollback(instance, transaction.id()).await;
+    // One statement that writes ends the use of the snapshot for all of them.
+    let calls = || batch.calls.iter().map(|(_, call)| call.prepared);
+    if let Some(prepared) = calls().find(|prepared| !is_read_only(prepared)).or(calls().next()) {
+        choose_snapshot(&instance.borrow().replicas, context, prepared);
+    }
     let completed = transaction.completed_statements();
     transaction.begin_statement();
     transaction.next_attempt();

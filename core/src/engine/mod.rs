@@ -71,7 +71,7 @@ use crate::query::planning::{
 };
 use crate::query::route::Route;
 use crate::query::side_effects::SideEffects;
-use crate::query::statement::{Statement, is_read_only};
+use crate::query::statement::{Statement, choose_snapshot};
 use crate::query::{self, local};
 use crate::read_only::check_cluster_writable;
 use crate::replicas::ring_view::RingView;
@@ -286,7 +286,7 @@ impl StatementEngine for InstanceEngine {
 
     fn try_execute(&self, call: &Call<'_>, rows: &mut dyn RowSink) -> FastPathResult {
         let state = &mut *self.instance.borrow_mut();
-        leave_snapshot_to_write(call);
+        choose_snapshot(&state.replicas, call.context, call.prepared);
         if needs_routine_context(call.prepared)
             || definitions::may_postdate_snapshot(call.prepared, call.context)
             || must_wait_for_catalog(&state.replicas, call.prepared)
@@ -331,7 +331,7 @@ impl StatementEngine for InstanceEngine {
             if let Some(transaction) = &call.context.transaction {
                 self.wait_for_rollback(transaction).await;
             }
-            leave_snapshot_to_write(call);
+            choose_snapshot(&self.instance.borrow().replicas, call.context, call.prepared);
             let Call { context, prepared, params, interrupt } = *call;
             let better = specialize(&self.instance, context, prepared, params, interrupt).await;
             let call = &Call { prepared: better.as_ref().unwrap_or(call.prepared), ..*call };
@@ -645,19 +645,6 @@ fn is_ready(state: &State, call: &Call<'_>, statement: &Statement<'_>) -> bool {
             own.needs_validation_after(state.replicas.own_group()) && !reads_ring_only(prepared)
         })
         && state.first_route(statement) == Route::One(state.replicas.own_group())
-}
-
-/// Takes the transaction of `call` off a shared snapshot, unless the statement only reads.
-#[inline]
-fn leave_snapshot_to_write(call: &Call<'_>) {
-    if let Some(transaction) = &call.context.transaction
-        && transaction.has_global_snapshot()
-        && !matches!(call.prepared.plan, Plan::Explain(_))
-        && (!is_read_only(call.prepared)
-            || matches!(call.prepared.plan, Plan::Ddl(..) | Plan::Access(_)))
-    {
-        transaction.leave_shared_snapshot();
-    }
 }
 
 /// Returns whether a locking clause could find the locks of a transaction that has just ended.

@@ -1,8 +1,9 @@
 //! A statement that is ready to execute, and the catalog that it runs against.
 
+use basalt_base::format::FormatVersion;
 use basalt_base::{SqlResult, TableId};
 use basalt_cluster::statistics::STATEMENTS_MAX;
-use basalt_plan::Prepared;
+use basalt_plan::{Plan, Prepared};
 use basalt_session::{Interrupt, SessionContext};
 use basalt_sysviews::virtual_table::{
     ACTIVITY_TABLE_OIDS, BASALT_STAT_HOT_BUCKETS, PG_SETTINGS, PG_STAT_STATEMENTS,
@@ -12,6 +13,7 @@ use basalt_types::Datum;
 
 use super::receipt_source::ReceiptSource;
 use super::side_effects::SideEffects;
+use crate::replicas::Replicas;
 use crate::state::InstanceHandle;
 use crate::txn::write_admission::{WriteAdmission, WriteDelay};
 use crate::wait::boxed;
@@ -103,6 +105,25 @@ impl WriteAdmission<'_> {
             &statement.prepared.access,
             &statement.side_effects.reached_tables.borrow(),
         )
+    }
+}
+
+/// Prepares the snapshot of the transaction of `context` for `prepared`. A `READ ONLY` or
+/// `REPEATABLE READ` transaction stays on its snapshot until a statement does more than read.
+#[inline]
+pub fn choose_snapshot(replicas: &Replicas, context: &SessionContext, prepared: &Prepared) {
+    let Some(transaction) = &context.transaction else { return };
+    let only_reads = matches!(prepared.plan, Plan::Explain(_))
+        || is_read_only(prepared) && !matches!(prepared.plan, Plan::Ddl(..) | Plan::Access(_));
+    if !only_reads {
+        return transaction.leave_shared_snapshot();
+    }
+    let settings = context.settings.borrow();
+    if (settings.is_repeatable_read() || settings.requires_snapshot())
+        && !transaction.is_read_committed()
+        && replicas.cluster_format() >= FormatVersion(4)
+    {
+        transaction.keep_snapshot();
     }
 }
 

@@ -56,13 +56,25 @@ impl OpenTransaction {
     /// or the rows that a table lock or a schema change must cover.
     #[inline(always)]
     fn needs_failed_refresh(&self, shard: &ShardReplica) -> bool {
+        self.failed_refresh != ReadValidity::Valid && self.is_snapshot_incomplete(shard)
+    }
+
+    #[inline(always)]
+    fn is_snapshot_incomplete(&self, shard: &ShardReplica) -> bool {
         // At READ COMMITTED, only the read set has the tables of a snapshot's earlier statements.
-        let tables = || {
-            let used = self.table_versions.keys().copied().chain(self.reads.tables());
-            used.map(|table| shard.store.table(table))
-        };
-        self.failed_refresh != ReadValidity::Valid
-            && (self.draft.pins_buckets || self.missing_writes.affects(tables()))
+        let used = self.table_versions.keys().copied().chain(self.reads.tables());
+        let tables = used.map(|table| shard.store.table(table));
+        self.draft.pins_buckets || self.missing_writes.affects(tables)
+    }
+
+    /// Returns whether the statement of `progress` must read the snapshot of an earlier one, and can.
+    #[inline(always)]
+    fn keeps_snapshot(&self, shard: &ShardReplica, progress: &TransactionProgress) -> bool {
+        progress.keeps_snapshot
+            && progress.first_answered.is_some()
+            && progress.completed_statements > 0
+            && !self.is_snapshot_incomplete(shard)
+            && !self.has_moved_tables(shard)
     }
 
     /// Returns the error for a statement of the transaction `id` that needs a newer snapshot.
@@ -89,7 +101,8 @@ impl OpenTransaction {
 
 impl Transactions {
     /// Starts a statement that uses `tables` in the transaction that `progress` identifies, and
-    /// returns the snapshot timestamp to read at. The snapshot is refreshed if possible. If the
+    /// returns the snapshot timestamp to read at. The snapshot is refreshed if possible, unless the
+    /// transaction [keeps it](TransactionProgress::keeps_snapshot). If the
     /// transaction is not yet open on this leader, opens it with the reservation that `memory`
     /// creates.
     ///
@@ -174,7 +187,9 @@ impl Transactions {
             return open.check_tables(shard, newest_table).map(|()| open.snapshot_ts);
         }
         let mut validity = ReadValidity::Valid;
-        if open.snapshot_ts < newest || open.bucket_changes != moves || open.gc_pin.is_none() {
+        let is_old =
+            open.snapshot_ts < newest || open.bucket_changes != moves || open.gc_pin.is_none();
+        if is_old && !open.keeps_snapshot(shard, progress) {
             validity = open.validity(shard);
             if validity == ReadValidity::Valid {
                 open.advance_snapshot(shard);
@@ -236,7 +251,8 @@ impl Transactions {
         } else if let Some(open) = self.open.get_mut(&progress.id) {
             open.is_pinned = false;
         }
-        let newest = shard.clock.last();
+        let (newest, progress) =
+            (shard.clock.last(), TransactionProgress { keeps_snapshot: false, ..progress });
         let at = self.begin_statement(shard, &progress, std::iter::empty(), now, memory)?;
         if at < newest {
             return Err(read_conflict());
