@@ -24,6 +24,10 @@ pub struct ForeignKeyPlan {
     pub tables: Vec<FkTable>,
     /// The keys, in the order of their creation.
     pub keys: Vec<FkConstraint>,
+    /// Whether the statement can change the primary key of a child, and [checks it
+    /// again](FkConstraint::rechecks_moved_children) only if its transaction has pending checks. It
+    /// must then run on the coordinator, which has those. With `false`, it always checks again.
+    pub omits_rechecks: bool,
 }
 
 /// A table that foreign key enforcement reads or modifies.
@@ -185,7 +189,7 @@ impl ForeignKeyPlan {
             partitions,
             ..old.clone()
         };
-        Ok(ForeignKeyPlan { tables, keys: vec![constraint] })
+        Ok(ForeignKeyPlan { tables, keys: vec![constraint], omits_rechecks: false })
     }
 }
 
@@ -225,7 +229,7 @@ impl FkConstraint {
         if removed.new_values.is_some() { &self.on_update } else { &self.on_delete }
     }
 
-    /// Returns whether a child is always checked again when its primary key changes, because its
+    /// Returns whether a child is checked again when its primary key changes, because its
     /// old location may have a check that waits for the commit or for the end of a `COPY`.
     pub fn rechecks_moved_children(&self) -> bool {
         self.deferral != Deferral::NotDeferrable

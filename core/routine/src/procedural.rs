@@ -518,6 +518,10 @@ impl ProceduralRunner for Callbacks<'_, '_> {
         Ok(routine_context.transaction()?.has_written().then_some(command_id))
     }
 
+    fn has_pending_checks(&self) -> bool {
+        self.routine_context.borrow().transaction().is_ok_and(|own| own.has_deferred_checks())
+    }
+
     fn flush(&self) -> SqlResult<()> {
         self.routine_context.borrow_mut().write_pending(None)
     }

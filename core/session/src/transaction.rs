@@ -805,7 +805,8 @@ impl Transaction {
             || ConstraintModes::all(ConstraintMode::AsDeclared),
             |(_, modes)| modes.clone(),
         );
-        ConstraintModes { is_copy_batch: self.is_copying.get(), ..modes }
+        let (is_copy_batch, has_pending_checks) = (self.is_copying.get(), self.has_deferred_checks());
+        ConstraintModes { is_copy_batch, has_pending_checks, ..modes }
     }
 
     /// Marks the following statements as the batches of one `COPY FROM`.
@@ -824,13 +825,17 @@ impl Transaction {
         self.drop_checks(0, |check| check.ends_with_copy);
     }
 
-    /// Returns whether `prepared` may leave foreign key checks to the end of a running `COPY`.
+    /// Returns whether `prepared` may leave foreign key checks to the end of a running `COPY`, or
+    /// move a row that has a pending check.
     #[inline(always)]
-    pub fn defers_keys_to_copy(&self, prepared: &Prepared) -> bool {
-        prepared.foreign_keys.as_ref().filter(|_| self.is_copying.get()).is_some_and(|plan| {
+    pub fn changes_pending_checks(&self, prepared: &Prepared) -> bool {
+        let Some(plan) = &prepared.foreign_keys else { return false };
+        let waits_for_copy = || {
             let modes = self.constraint_modes();
             plan.keys.iter().any(|key| modes.waits_for_copy(plan, key))
-        })
+        };
+        plan.omits_rechecks && self.has_deferred_checks()
+            || self.is_copying.get() && waits_for_copy()
     }
 
     /// Records that the last completed statement was a `SET CONSTRAINTS` of `names`, or of all

@@ -310,7 +310,7 @@ fn needs_deferred_checks(statement: &Statement<'_>) -> bool {
     // A statement with a lasting effect could not run a second time.
     let prepared = statement.prepared;
     statement.context.transaction.is_some() && is_set_constraints(prepared)
-        || statement.defers_keys_to_copy()
+        || statement.changes_pending_checks()
         || prepared.access.effects.has_lasting_effects && statement.may_defer_keys()
 }
 

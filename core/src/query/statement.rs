@@ -36,10 +36,11 @@ impl Statement<'_> {
         reached.all_reads(access).chain(reached.all_writes(access)).collect()
     }
 
-    /// Returns whether the statement may leave foreign key checks to the end of a running `COPY`.
+    /// Returns whether the statement may leave foreign key checks to the end of a running `COPY`, or
+    /// move a row that has a pending check.
     #[inline(always)]
-    pub fn defers_keys_to_copy(&self) -> bool {
-        self.context.transaction.as_ref().is_some_and(|own| own.defers_keys_to_copy(self.prepared))
+    pub fn changes_pending_checks(&self) -> bool {
+        self.context.transaction.as_ref().is_some_and(|own| own.changes_pending_checks(self.prepared))
     }
 
     /// Returns whether the statement may leave a foreign key violated until its transaction

@@ -128,6 +128,9 @@ pub trait ProceduralRunner {
     /// transaction has written nothing.
     fn command_id(&self) -> SqlResult<Option<u64>>;
 
+    /// Returns whether foreign key checks wait for the commit or for the end of a `COPY`.
+    fn has_pending_checks(&self) -> bool;
+
     /// Writes all pending writes.
     fn flush(&self) -> SqlResult<()>;
 

@@ -430,6 +430,9 @@ impl<'p> TableWriter<'p> {
         }
         if let (Some(table), Some(plan)) = (self.related, &writes.prepared.foreign_keys) {
             let (keys, bytes) = (&mut writes.events.keys, &mut writes.key_bytes);
+            keys.follows_pending_checks = !plan.omits_rechecks
+                || writes.modes.has_pending_checks
+                || context.procedural.is_some_and(|own| own.sql_runner().has_pending_checks());
             context.memory.track(bytes, || keys.add(plan, table, change, context))?;
         }
         if let Some(old) = change.old.filter(|_| self.mode.precedes_locks && !self.is_view()) {

@@ -455,7 +455,7 @@ async fn attempt(
         cache.is_paged,
     );
     // A fragment would check the foreign keys of its rows at once.
-    let distributed = distributed.filter(|_| !statement.defers_keys_to_copy());
+    let distributed = distributed.filter(|_| !statement.changes_pending_checks());
     if let Some(tier) = distributed.as_ref().and_then(|_| statement.prepared.fragment_tier()) {
         cache.run_fragments_in(tier);
     }

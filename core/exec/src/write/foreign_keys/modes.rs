@@ -11,6 +11,8 @@ pub struct ConstraintModes {
     pub named: Vec<(ConstraintName, ConstraintMode)>,
     /// Whether the statement inserts a batch of a `COPY`, whose later batches may bring parent rows.
     pub is_copy_batch: bool,
+    /// Whether earlier statements have left checks for the commit or for the end of a `COPY`.
+    pub has_pending_checks: bool,
 }
 
 /// The time at which a foreign key is checked.

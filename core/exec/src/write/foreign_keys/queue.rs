@@ -34,6 +34,16 @@ pub struct KeyQueue {
     /// Whether a row is moving to another partition. Its actions follow the triggers of both halves
     /// of the move.
     pub(crate) is_moving_row: bool,
+    /// Whether other statements may have left checks for the commit or for the end of a `COPY`.
+    pub(crate) follows_pending_checks: bool,
+}
+
+/// The earlier work that can have left a check at the old location of a child.
+#[derive(Clone, Copy)]
+struct EarlierWork {
+    /// Whether an earlier command of the statement can have written the child.
+    has_command: bool,
+    has_pending_checks: bool,
 }
 
 /// The parent keys of one foreign key that a finished command has either deleted or updated.
@@ -109,12 +119,16 @@ impl KeyQueue {
         self.keys
             .extend(missing.map(|key| KeyState::new(ForeignKey::new(plan, key).types().clone())));
         let rules = RowRules::new(&plan.tables[table].table, &plan.tables[table].layout, &[]);
+        let earlier = EarlierWork {
+            has_command: self.follows_command,
+            has_pending_checks: self.follows_pending_checks,
+        };
         for (key, state) in plan.keys.iter().zip(&mut self.keys) {
             if key.is_disabled_on(rules.table) {
                 continue;
             }
             if key.child == table {
-                state.add_child(key, rules, change, self.follows_command, context)?;
+                state.add_child(key, rules, change, earlier, context)?;
             }
             if let Some(referenced) = key.referenced_in(table) {
                 state.add_parent(key, referenced, change, context)?;
@@ -268,14 +282,13 @@ impl KeyState {
         }
     }
 
-    /// Queues the check of a changed child. `follows_command` tells whether an earlier command of
-    /// the statement can have written it.
+    /// Queues the check of a changed child.
     fn add_child(
         &mut self,
         key: &FkConstraint,
         rules: RowRules<'_>,
         change: Change<'_>,
-        follows_command: bool,
+        earlier: EarlierWork,
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
         let Some(new) = change.new else { return Ok(()) };
@@ -296,9 +309,9 @@ impl KeyState {
             // parent.
             Some(_) => {
                 let values = key_values(new, &key.columns);
-                key.rechecks_moved_children()
+                key.rechecks_moved_children() && (earlier.has_pending_checks || !key.is_validated)
                     || key.is_validated
-                        && (follows_command && !self.references.is_empty()
+                        && (earlier.has_command && !self.references.is_empty()
                             || self.types.parent_key(&values, &context.eval)?.is_none())
             }
         };

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use basalt_base::format::FormatVersion;
 use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_catalog::ddl::partition_bounds::same_column;
 use basalt_expr::foreign_key_types::has_unique_match;
@@ -32,7 +33,7 @@ impl Binder<'_> {
         if self.context.catalog.is_replica_session() {
             return Ok(None);
         }
-        let mut found = ForeignKeyPlan { tables: Vec::new(), keys: Vec::new() };
+        let mut found = ForeignKeyPlan { tables: Vec::new(), keys: Vec::new(), omits_rechecks: false };
         let mut worklist: Vec<(usize, DmlKind)> = Vec::new();
         for (table, change) in self.changes.clone() {
             let has_keys = !table.constraints.foreign_keys.is_empty()
@@ -61,6 +62,10 @@ impl Binder<'_> {
                 (key.is_validated || key.deferral != Deferral::NotDeferrable)
                     && change.writes_any(&table.primary_key)
             };
+            // An instance of an earlier release forwards the statement despite pending checks.
+            found.omits_rechecks |= matches!(change, DmlKind::Update(_))
+                && table.constraints.foreign_keys.iter().any(may_be_pending)
+                && self.context.catalog.cluster_format() >= FormatVersion(4);
             let is_affected =
                 |key: &&ForeignKeyDef| change.writes_any(&key.columns) || may_be_pending(key);
             for key in table.constraints.foreign_keys.iter().filter(is_affected) {
@@ -110,6 +115,7 @@ impl Binder<'_> {
             }
         }
         found.keys.sort_unstable_by_key(|key| key.oid);
+        found.omits_rechecks &= found.keys.iter().any(FkConstraint::rechecks_moved_children);
         Ok((!found.keys.is_empty()).then(|| Arc::new(found)))
     }
 
