@@ -137,6 +137,12 @@ pub trait CatalogFunctions {
     fn read_clock(&self) -> Option<i64> {
         None
     }
+
+    /// Returns the next [hidden key](crate::hidden_key) with bits from `random`, or `None` if there
+    /// is no sequence of them.
+    fn next_hidden_key(&self, _random: u128) -> Option<u128> {
+        None
+    }
 }
 
 /// The deferred error of a parameter that represents a failed subquery. The error is raised only if

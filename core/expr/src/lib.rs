@@ -24,6 +24,7 @@
 //! | [`function`], `functions`, [`operator`], [`cast`] | `pg_proc`, `pg_operator` and `pg_cast` |
 //! | [`foreign_key_types`] | the type in which a foreign key compares two columns |
 //! | [`aggregate`], `statistics`, `polymorphic_aggregates`, [`window`] | aggregate and window functions |
+//! | [`hidden_key`] | the keys of rows in tables without a primary key |
 //! | [`index_expression`] | the values of index expressions in rows older than their index |
 //! | [`like`], [`regex`], `query_cache` | pattern matching, and parsed text search queries |
 //! | [`context`] | the inputs of evaluation: [`EvalContext`] and [`ColumnSource`] |
@@ -55,6 +56,7 @@ pub mod foreign_key_types;
 pub mod function;
 mod functions;
 pub mod held_values;
+pub mod hidden_key;
 pub mod index_expression;
 pub mod like;
 pub mod operator;
@@ -81,7 +83,7 @@ pub use context::{CatalogFunctions, ColumnSource, EvalContext, ParamFailure, Ses
 pub use function::{Function, Volatility};
 pub use functions::domain::{DOMAIN_CHECK, violation as domain_violation};
 pub use functions::hash::{is_partition_hashable, partition_hash};
-pub use functions::system_columns::ROW_IDENTIFIER;
+pub use functions::system_columns::{HIDDEN_KEY, ROW_IDENTIFIER};
 pub use operator::Operator;
 pub use session_use::SessionUse;
 pub use style_changes::StyleChanges;

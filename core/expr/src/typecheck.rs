@@ -176,6 +176,9 @@ impl ExprBuilder {
         let operator = self.operator(name, Some(left.ty()), right.ty())?;
         let (left, right) = self.coerce_operands(&operator, left, right)?;
         Ok(match operator.action {
+            OperatorAction::Compare(op) if left.ty() == SqlType::Tid => {
+                crate::functions::system_columns::compare_with_ctid(op, left, right)
+            }
             OperatorAction::Compare(op) => {
                 Expr::Compare { op, left: Box::new(left), right: Box::new(right) }
             }

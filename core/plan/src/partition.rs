@@ -11,9 +11,9 @@ use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_catalog::ddl::partition_bounds::{
     partition_keys, same_column, translate_columns, without_padding,
 };
-use basalt_catalog::ddl::{HIDDEN_KEY_COLUMN, hidden_key_value};
+use basalt_catalog::ddl::HIDDEN_KEY_COLUMN;
 use basalt_expr::context::NoRow;
-use basalt_expr::{EvalContext, Expr, partition_hash};
+use basalt_expr::{EvalContext, Expr, HIDDEN_KEY, partition_hash};
 use basalt_types::partition::{LEAF_KEY_COLUMN, PartitionStrategy};
 use basalt_types::schema::{ColumnIndex, TableDef, TableRef};
 use basalt_types::{Datum, RowLayout, SqlType};
@@ -222,7 +222,8 @@ impl Leaf {
         let mut own = self.own_row(row);
         for at in self.table.primary_key.iter().map(|at| usize::from(*at)) {
             if self.table.columns[at].hidden {
-                own[at] = hidden_key_value()?.eval(&NoRow, eval)?;
+                let key = Expr::Call { function: HIDDEN_KEY.into(), args: Vec::new() };
+                own[at] = key.eval(&NoRow, eval)?;
             }
         }
         Ok(own)

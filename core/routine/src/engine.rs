@@ -187,6 +187,9 @@ pub trait BuiltInFunctions {
 
     /// Evaluates `clock_timestamp()`, in microseconds since 2000-01-01 UTC.
     fn read_clock(&self, caller: Evaluation<'_>) -> Option<i64>;
+
+    /// Returns the hidden key of a new row, with bits from `random`.
+    fn next_hidden_key(&self, caller: Evaluation<'_>, random: u128) -> Option<u128>;
 }
 
 /// Returns the result of `draw` for the random number generator of `engine`.

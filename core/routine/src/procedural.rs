@@ -460,6 +460,10 @@ impl CatalogFunctions for Callbacks<'_, '_> {
     fn read_clock(&self) -> Option<i64> {
         self.with_calls(|calls, caller| calls.read_clock(caller))
     }
+
+    fn next_hidden_key(&self, random: u128) -> Option<u128> {
+        self.with_calls(|calls, caller| calls.next_hidden_key(caller, random))
+    }
 }
 
 impl ProceduralRunner for Callbacks<'_, '_> {

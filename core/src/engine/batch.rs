@@ -35,6 +35,7 @@ use crate::query::planning::specialize;
 use crate::query::remote_sequences::check_sequence_unchanged;
 use crate::query::route::{Route, home_owner_for};
 use crate::query::side_effects::SideEffects;
+use crate::query::statement::{choose_snapshot, is_read_only};
 use crate::query::{forward, local};
 use crate::read_only::check_cluster_writable;
 use crate::rpc::client::call_leader_once;

@@ -224,6 +224,10 @@ impl BuiltInFunctions for BuiltIns {
     fn read_clock(&self, caller: Evaluation<'_>) -> Option<i64> {
         self.with_calls(caller, |calls| calls.read_clock())
     }
+
+    fn next_hidden_key(&self, caller: Evaluation<'_>, random: u128) -> Option<u128> {
+        self.with_calls(caller, |calls| calls.next_hidden_key(random))
+    }
 }
 
 fn statement<'a>(call: Evaluation<'a>, side_effects: &'a SideEffects) -> Statement<'a> {

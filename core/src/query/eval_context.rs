@@ -4,6 +4,7 @@ use basalt_base::SqlResult;
 use basalt_catalog::transaction_ids::TRACKED_MIN;
 use basalt_exec::Slice;
 use basalt_expr::function::{Function, Volatility};
+use basalt_expr::hidden_key::tick_of;
 use basalt_expr::regex::RegexCache;
 use basalt_expr::user_function::not_procedural;
 use basalt_expr::{CatalogFunctions, EvalContext};
@@ -137,6 +138,15 @@ impl CatalogFunctions for CallContext<'_> {
 
     fn expect_nextval(&self, sequence: &Datum, calls: usize) {
         self.expect_sequence_values(sequence, calls);
+    }
+
+    fn next_hidden_key(&self, random: u128) -> Option<u128> {
+        self.statement.side_effects.random.next_hidden_key(random).or_else(|| {
+            self.with_state(|state| {
+                let tick = tick_of(state.env.now.wall.since_2000());
+                Some(state.query.hidden_keys.borrow_mut().next(tick, random))
+            })
+        })
     }
 
     /// Returns the time of the current turn, or one microsecond after the previous result if that

@@ -278,7 +278,8 @@ impl State {
         let slice = Slice::for_one_turn(self.env.config.limits.slice_rows);
         let time = self.env.now.wall.since_2000();
         if statement.prepared.access.effects.is_volatile {
-            statement.side_effects.random.start_from(&self.query.resources.rng);
+            let (rng, keys) = (&self.query.resources.rng, &self.query.hidden_keys);
+            statement.side_effects.random.start_from(rng, keys, time);
         }
         // Each execution must start with the first of the prefetched sequence values.
         let rewind_sequences = || {

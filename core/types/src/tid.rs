@@ -43,6 +43,17 @@ pub fn from_key(key: &[Datum]) -> Datum {
     Datum::Bytea(writer.into_vec().into())
 }
 
+/// Returns the lowest and the highest identifier in the last block, which has no rows. A client that
+/// divides a table into ranges ends the last one there.
+pub fn last_block() -> [Datum; 2] {
+    [0, u16::MAX].map(|offset| Datum::Bytea(short_bytes(u32::MAX, offset).into()))
+}
+
+/// Returns an identifier that follows those of all rows, because no encoded value starts with 0xFF.
+pub fn after_all_rows() -> Datum {
+    Datum::Bytea([&LONG_PREFIX[..], &[0xFF]].concat().into())
+}
+
 /// Returns the key column at the zero-based `position` in the identifier `bytes`, or `None` if it
 /// has no such column. An integer is returned as a `bigint`.
 pub fn key_column(bytes: &[u8], position: usize) -> Option<Datum> {

@@ -106,7 +106,7 @@ pub use request::{
     IndexKeyRequest, NamespaceAlteration, ObjectName, OwnedBy, TableAlteration, TriggerChange,
     TypeAlteration, UniqueRequest,
 };
-pub use resolve::{HIDDEN_KEY_COLUMN, Resolver, hidden_key_value};
+pub use resolve::{HIDDEN_KEY_COLUMN, Resolver};
 pub use tables::{Relation, Tables};
 pub use user_types::Types;
 

@@ -36,8 +36,8 @@ use crate::catalog::{Access, Catalog};
 use crate::index_deparse::deduplicate_names;
 use crate::tier::Tier;
 
-/// The name of the hidden key column of a table without a primary key. It holds a random UUID per
-/// row.
+/// The name of the hidden key column of a table without a primary key. It holds a
+/// [generated UUID](basalt_expr::hidden_key) per row.
 pub const HIDDEN_KEY_COLUMN: &str = "_rowid";
 /// The name prefix of the hidden columns that store index expressions.
 const EXPRESSION_COLUMN_PREFIX: &str = "_expression_";
@@ -786,8 +786,9 @@ pub(super) fn check_index_count(table: &TableDef) -> SqlResult<()> {
     Ok(())
 }
 
-/// Returns the expression that generates the hidden key of a new row, `gen_random_uuid()`.
-pub fn hidden_key_value() -> SqlResult<Expr> {
+/// Returns the expression that generates the hidden keys of the rows that exist when their table
+/// loses its primary key, `gen_random_uuid()`.
+pub(super) fn hidden_key_value() -> SqlResult<Expr> {
     let function = function::named("gen_random_uuid").next();
     let function = function
         .ok_or_else(|| SqlError::internal("built-in function gen_random_uuid() is missing"))?;

@@ -144,6 +144,10 @@ impl CatalogFunctions for Runner<'_> {
         self.functions().read_clock()
     }
 
+    fn next_hidden_key(&self, random: u128) -> Option<u128> {
+        self.functions().next_hidden_key(random)
+    }
+
     fn subquery_value(&self, param: usize) -> SqlResult<Datum> {
         let Prepared { params, subqueries, .. } = &**self.statement.prepared;
         let position = param.checked_sub(params.len()).filter(|at| *at < subqueries.len());

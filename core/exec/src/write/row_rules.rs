@@ -74,7 +74,7 @@ impl<'p> RowRules<'p> {
 
     /// Gives a statement's first new `row` a hidden key whose bucket the reader prefers if
     /// that key alone distributes the table. A transaction that appends to a log then needs no
-    /// further replica set. Later rows keep their random keys, so bulk loads spread evenly.
+    /// further replica set. Later rows keep their own keys, so bulk loads spread evenly.
     pub fn place_nearby(&self, row: &mut Row, context: &ExecContext<'_>) -> SqlResult<()> {
         let &[column] = self.table.distribution_columns() else { return Ok(()) };
         let column = usize::from(column);

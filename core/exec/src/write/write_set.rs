@@ -576,7 +576,7 @@ impl<'p> WriteSet<'p> {
             return Err(UniqueKey::new(rules, arbiter).violation(row));
         }
         change.value = Some(value);
-        // A hidden key is random, so no stored row has it.
+        // A hidden key has enough random bits that no stored row has it.
         let is_random = || arbiter == Arbiter::PrimaryKey && rules.hidden_key().is_some();
         let (bucket, is_free) =
             (location.0, change.removes_stored || u64::from(number) > ROUTING_ROWS && is_random());

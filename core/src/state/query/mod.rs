@@ -12,6 +12,7 @@ use std::rc::Rc;
 use basalt_base::TransactionId;
 use basalt_base::limits::STACK_BYTES;
 use basalt_fiber::StackPool;
+use basalt_expr::hidden_key::KeySequence;
 use basalt_shard::sequences::Sequences;
 use basalt_shard::write_buffer::WriteBuffer;
 
@@ -31,6 +32,7 @@ pub struct QueryState {
     pub stacks: Rc<StackPool>,
     /// The latest result of `clock_timestamp()`, in microseconds since 2000-01-01 UTC.
     pub(crate) clock_time: Cell<Option<i64>>,
+    pub(crate) hidden_keys: RefCell<KeySequence>,
     pub held_writes: BTreeMap<TransactionId, HeldWrites>,
     pub delegation: Delegation,
     pub snapshot_readers: WaitingReaders,
@@ -44,6 +46,7 @@ impl QueryState {
             empty_write_buffer: WriteBuffer::default(),
             stacks: StackPool::new(STACK_BYTES),
             clock_time: Cell::default(),
+            hidden_keys: RefCell::default(),
             held_writes: BTreeMap::new(),
             delegation: Delegation::default(),
             snapshot_readers: WaitingReaders::default(),
