@@ -451,7 +451,7 @@ impl<'p> TableScanExec<'p> {
                 let mut bytes = 0;
                 while *at < end && bytes < BATCH_BYTES {
                     let (bucket, key) = &keys[*at];
-                    let row = match self.plan.claim_mode.is_some() {
+                    let row = match self.plan.is_unvalidated {
                         true => context.reader.get_unvalidated(table, *bucket, key)?,
                         false => context.reader.get(table, *bucket, key)?,
                     };
@@ -681,7 +681,7 @@ fn start<'p>(
         table: &plan.table,
         source,
         range,
-        skips_validation: plan.claim_mode.is_some(),
+        skips_validation: plan.is_unvalidated,
         filter,
     };
     let index_only = plan.is_index_only.then(|| plan.columns_used());
@@ -766,7 +766,7 @@ fn without(filter: &Expr, decided: &[&Expr]) -> Option<Box<Expr>> {
 /// all rows. It is also needed to skip validation, and to see the running statement's new keys.
 fn uses_global_index(plan: &TableScan, context: &ExecContext<'_>) -> bool {
     plan.access.uses_global_index()
-        && plan.claim_mode.is_none()
+        && !plan.is_unvalidated
         && context.reader.spans_replica_sets()
 }
 

@@ -114,7 +114,7 @@ pub fn layout_of(table: &TableDef) -> Arc<RowLayout> {
 }
 
 fn lower_scan(scan: Scan) -> Physical {
-    let Scan { relation, alias, conditions, columns, locking, choice } = scan;
+    let Scan { relation, alias, conditions, columns, locking, is_unvalidated, choice } = scan;
     let table = match relation {
         Relation::Table(table) => table,
         Relation::Virtual(table) => {
@@ -158,6 +158,7 @@ fn lower_scan(scan: Scan) -> Physical {
         is_ordered: choice.is_some_and(|choice| choice.is_ordered),
         is_paged: false,
         claim_mode: locking.and_then(RowLocking::skipping_mode),
+        is_unvalidated: is_unvalidated || locking.and_then(RowLocking::skipping_mode).is_some(),
         table,
     })
 }

@@ -115,8 +115,11 @@ pub struct TableScan {
     /// fetched.
     pub is_index_only: bool,
     /// The mode in which a [`Physical::LockRows`] above claims the rows with `SKIP LOCKED`, if one
-    /// does. The result then depends only on the claimed rows, so the scan is not validated.
+    /// does.
     pub claim_mode: Option<crate::RowLock>,
+    /// Whether the scan stays out of the read set, because it finds the rows to claim or
+    /// [to pass over](crate::logical::Scan::is_unvalidated).
+    pub is_unvalidated: bool,
     pub estimate: Estimate,
     /// The estimated number of rows in the whole table.
     pub table_rows: f64,

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::codec::{CodecResult, FormatVersion, Reader, Writer};
 use basalt_base::{
     BucketId, CatalogVersion, GroupId, IndexId, LogIndex, TableId, Timestamp, TransactionId,
     TransactionProgress, Wire, wire_struct,
@@ -31,12 +31,12 @@ pub enum ShardRequest {
         columns: ColumnsRead,
         lookups: Vec<Lookup>,
     },
-    /// Like `Read`, but for rows that will be locked afterward: they are not added to the read set,
-    /// and range lookups skip rows that could not be locked in `mode`.
+    /// Like `Read`, but for `SKIP LOCKED`: the rows are not added to the read set, and range lookups
+    /// skip rows that could not be locked in `mode`. That can be `None` since format 4.
     ReadUnchecked {
         transaction: TransactionProgress,
         waiter: WaitingSession,
-        mode: RowLock,
+        mode: Option<RowLock>,
         lookups: Vec<Lookup>,
     },
     /// Executes an encoded plan fragment at the transaction's snapshot.
@@ -437,7 +437,9 @@ impl Wire for ShardRequest {
                 put!(w, 1, transaction, waiter, columns, lookups)
             }
             ShardRequest::ReadUnchecked { transaction, waiter, mode, lookups } => {
-                put!(w, 20, transaction, waiter, mode, lookups)
+                let (is_plain, mode) = (mode.is_none(), &mode.unwrap_or(RowLock::KeyShare));
+                put!(w, 20, transaction, waiter, mode, lookups);
+                w.field_since(FormatVersion(4), &is_plain);
             }
             ShardRequest::Unlock { transaction, number, mode, rows } => {
                 put!(w, 23, transaction, number, mode, rows);
@@ -504,12 +506,13 @@ impl Wire for ShardRequest {
                 columns: Wire::read(r)?,
                 lookups: Wire::read(r)?,
             },
-            20 => ShardRequest::ReadUnchecked {
-                transaction: Wire::read(r)?,
-                waiter: Wire::read(r)?,
-                mode: Wire::read(r)?,
-                lookups: Wire::read(r)?,
-            },
+            20 => {
+                let (transaction, waiter) = (Wire::read(r)?, Wire::read(r)?);
+                let (mode, lookups) = (RowLock::read(r)?, Wire::read(r)?);
+                let is_plain: bool = r.field_since(FormatVersion(4))?;
+                let mode = (!is_plain).then_some(mode);
+                ShardRequest::ReadUnchecked { transaction, waiter, mode, lookups }
+            }
             23 => ShardRequest::Unlock {
                 transaction: Wire::read(r)?,
                 number: Wire::read(r)?,

@@ -57,9 +57,9 @@ const WAITED_BLOCKS_MAX: usize = 256;
 pub enum ReadMode<'a> {
     /// These columns of the rows are added to the read set and validated later.
     Checked(&'a ColumnsRead),
-    /// The rows that the statement needs are locked afterward, in this mode. Range scans omit rows
-    /// on which others hold conflicting locks.
-    Unchecked(RowLock),
+    /// The rows are not validated. If those that the statement needs are locked afterward in this
+    /// mode, range scans omit rows on which others hold conflicting locks.
+    Unchecked(Option<RowLock>),
 }
 
 /// Executes `lookups` on this replica set for the transaction that `progress` describes, and
@@ -298,9 +298,9 @@ impl LookupExecutor<'_, '_> {
                     page_rows: first_rows.map(|first| first.count),
                     ..ScanPosition::default()
                 };
-                let skips_locked = skips_validation && state.transactions.locks.count() > 0;
+                let skips_locked = matches!(mode, ReadMode::Unchecked(Some(_))) && state.transactions.locks.count() > 0;
                 let retain = |rows: &mut Vec<Bytes>| match mode {
-                    ReadMode::Unchecked(mode) if skips_locked => remove_locked_rows(
+                    ReadMode::Unchecked(Some(mode)) if skips_locked => remove_locked_rows(
                         &state.replicas,
                         &state.transactions,
                         rows,

@@ -4,7 +4,10 @@ use basalt_base::{GroupId, SqlError, SqlState};
 
 /// Returns the serialization failure (`40001`) for an invalidated read set.
 pub fn read_conflict() -> SqlError {
-    conflict("data that it read was changed by another transaction")
+    conflict("data that it read was changed by another transaction").with_hint(
+        "The transaction might succeed if retried. If the application does not retry, set \
+         default_transaction_isolation to \"read committed\".",
+    )
 }
 
 /// Returns `error` with the conflicting row that the serialization failure `cause` names, if any.

@@ -16,7 +16,7 @@ use basalt_types::RowWrite;
 use basalt_types::byte_arena::ByteArena;
 use basalt_types::schema::TableDef;
 
-use super::row_cache::{ReadBatch, RemoteRowCache};
+use super::row_cache::{ReadKind, ReadBatch, RemoteRowCache};
 use crate::errors;
 use crate::message::txn::{OnLockConflict, RowLocator};
 use crate::message::{
@@ -94,21 +94,20 @@ impl RemoteExecutor<'_> {
     }
 
     /// Executes `lookups` on the leader of `group`, and returns the results of at least the first
-    /// one, in order. With a `claim_mode`, the rows are not added to the read set, because they will
-    /// be locked instead.
+    /// one, in order.
     async fn read(
         &self,
         group: GroupId,
         lookups: Vec<Lookup>,
-        claim_mode: Option<RowLock>,
+        kind: ReadKind,
     ) -> SqlResult<Vec<LookupResult>> {
         let count = lookups.len();
         let transaction = self.transaction.progress(group);
-        let request = match claim_mode {
-            Some(mode) => {
+        let request = match kind {
+            ReadKind::Unchecked(mode) => {
                 ShardRequest::ReadUnchecked { transaction, waiter: self.waiter, mode, lookups }
             }
-            None => {
+            ReadKind::Checked => {
                 let columns = self.access.relations.columns_read.clone();
                 ShardRequest::Read { transaction, waiter: self.waiter, columns, lookups }
             }
@@ -133,7 +132,7 @@ impl RemoteExecutor<'_> {
         let deadline = self.instance.borrow().env.leader_wait_deadline();
         loop {
             let may_continue = self.update_versions(cache, &mut lookups);
-            let error = match self.read(group, lookups.clone(), None).await {
+            let error = match self.read(group, lookups.clone(), ReadKind::Checked).await {
                 Err(error) if error.is_table_changed() && may_continue => error,
                 result => return result,
             };
@@ -171,7 +170,7 @@ impl RemoteExecutor<'_> {
         let read = async |mut batch: ReadBatch| {
             let lookups = std::mem::take(&mut batch.lookups);
             let found = if cache.released_tables.borrow().is_empty() {
-                self.read(batch.queue.group, lookups, batch.queue.claim_mode).await?
+                self.read(batch.queue.group, lookups, batch.queue.mode).await?
             } else {
                 Box::pin(self.read_after_release(cache, batch.queue.group, lookups)).await?
             };
@@ -195,7 +194,7 @@ impl RemoteExecutor<'_> {
         }
         let read = |(group, keys)| {
             let kind = LookupKind::Existing { keys, reads_table: probe.reads_table };
-            self.read(group, vec![Lookup { table: table.id, version: table.version, kind }], None)
+            self.read(group, vec![Lookup { table: table.id, version: table.version, kind }], ReadKind::Checked)
         };
         let mut existing = BTreeSet::new();
         for found in wait::join(by_group.into_iter().map(read)).await {

@@ -146,7 +146,7 @@ impl ConsumedPages {
         let rows: usize = page.rows.iter().map(|row| ROW_OVERHEAD_BYTES + row.len()).sum();
         let bytes = PAGE_OVERHEAD_BYTES + key.bytes() + rows;
         // An unchecked page omits the rows that were locked at the time.
-        if key.claim_mode.is_some() || bytes > CONSUMED_BYTES_MAX / 4 {
+        if key.mode != ReadKind::Checked || bytes > CONSUMED_BYTES_MAX / 4 {
             return;
         }
         if self.bytes + bytes > CONSUMED_BYTES_MAX {
@@ -171,8 +171,22 @@ pub enum Urgency {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct QueueId {
     pub group: GroupId,
-    /// The mode in which the rows will be claimed, if the reads bypass the read set.
-    pub claim_mode: Option<RowLock>,
+    pub mode: ReadKind,
+}
+
+/// The way in which a replica set treats a read.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum ReadKind {
+    Checked,
+    /// The read bypasses the read set. With the mode in which its rows will be claimed, a scan also
+    /// omits those that others have locked.
+    Unchecked(Option<RowLock>),
+}
+
+impl ReadKind {
+    fn new(is_unchecked: bool, claim_mode: Option<RowLock>) -> ReadKind {
+        if is_unchecked { ReadKind::Unchecked(claim_mode) } else { ReadKind::Checked }
+    }
 }
 
 struct ReadQueue {
@@ -286,8 +300,8 @@ impl RemoteRowCache {
         self.versions.borrow_mut().insert(key.table, version);
         if self.rows.borrow_mut().entry(key.clone()).or_default().enqueue(urgency) {
             // The mode matters only to scans.
-            let claim_mode = key.is_unchecked.then_some(RowLock::Update);
-            let queue = QueueId { group: self.owner(key.bucket), claim_mode };
+            let mode = ReadKind::new(key.is_unchecked, Some(RowLock::Update));
+            let queue = QueueId { group: self.owner(key.bucket), mode };
             self.push(queue, QueuedRead::Row(key), urgency);
         }
     }
@@ -321,7 +335,7 @@ impl RemoteRowCache {
             entry.announced_uses += usize::from(urgency == Urgency::Announced);
             if entry.slot.enqueue(urgency) {
                 entry.rows = rows;
-                let queue = QueueId { group, claim_mode: page.claim_mode };
+                let queue = QueueId { group, mode: page.mode };
                 self.push(queue, QueuedRead::Page(Box::new(key)), urgency);
             }
         }
@@ -593,8 +607,7 @@ pub struct PageKey {
     range: KeyRange,
     filter: Option<Bytes>,
     backwards: bool,
-    /// The mode in which the rows will be claimed, if the scan bypasses the read set.
-    claim_mode: Option<RowLock>,
+    mode: ReadKind,
     position: DistributedScanPosition,
 }
 
@@ -614,7 +627,7 @@ impl PageKey {
             range: request.range.clone(),
             filter: request.filter.clone(),
             backwards: position.backwards,
-            claim_mode: position.claim_mode,
+            mode: ReadKind::new(request.skips_validation, position.claim_mode),
             position: DistributedScanPosition::load(position),
         }
     }
