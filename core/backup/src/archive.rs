@@ -235,6 +235,17 @@ fn damaged(name: &str, problem: &str) -> SqlError {
     SqlError::new(SqlState::DataCorrupted, format!("backup object \"{name}\" {problem}"))
 }
 
+/// Returns whether `store` refuses to create an object that exists, which keeps two jobs from writing
+/// to the same backup. It writes and deletes an object with `unique` in its name.
+pub async fn has_conditional_writes(store: &mut impl ObjectStore, unique: &str) -> SqlResult<bool> {
+    let name = format!("probe-{unique}");
+    store.create(&name, Bytes::from_static(MAGIC)).await?;
+    let is_overwritten = store.create(&name, Bytes::from_static(MAGIC)).await;
+    // A job may have no permission to delete, and nothing reads the object.
+    drop(store.delete(&name).await);
+    Ok(!is_overwritten?)
+}
+
 /// Returns all backups in `store`, oldest first.
 pub async fn list(store: &mut impl ObjectStore) -> SqlResult<Vec<Backup>> {
     let mut backups = Vec::new();
@@ -459,14 +470,14 @@ impl Backup {
 
     /// Deletes the backup. If that is interrupted, the rest cannot be restored.
     pub async fn delete(&self, store: &mut impl ObjectStore) -> SqlResult<()> {
-        let files = store.files(&self.id).await?.into_iter().map(|(file, _)| file);
-        let rows = files.filter(|file| file.starts_with(ROWS_PREFIX));
+        let files = BTreeSet::from_iter(store.files(&self.id).await?.into_iter().map(|of| of.0));
+        let rows = files.iter().filter(|file| file.starts_with(ROWS_PREFIX)).cloned();
         let data = (1..=self.objects).rev().map(data_file).chain(rows);
-        for file in [COMPLETE.to_owned()]
-            .into_iter()
-            .chain(data)
-            .chain([CLOSED, RECIPIENTS, START].map(Into::into))
-        {
+        let all = [COMPLETE.to_owned()].into_iter().chain(data);
+        let all = all.chain([CLOSED, RECIPIENTS, START].map(Into::into));
+        // Some stores report the deletion of a missing object as an ordinary failure. Only a
+        // directory can have an empty folder, which a deletion removes.
+        for file in all.filter(|file| files.contains(file) || files.is_empty()) {
             store.delete(&self.name(&file)).await?;
         }
         Ok(())

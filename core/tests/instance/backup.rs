@@ -643,6 +643,43 @@ impl ObjectStore for Overtaken {
     }
 }
 
+/// A store that overwrites objects, and fails to delete a missing one.
+struct Unconditional(Store);
+
+impl ObjectStore for Unconditional {
+    async fn create(&mut self, name: &str, contents: Bytes) -> SqlResult<bool> {
+        self.0.insert(name.to_owned(), contents);
+        Ok(true)
+    }
+
+    async fn get(&mut self, name: &str) -> SqlResult<Option<Bytes>> {
+        ObjectStore::get(&mut self.0, name).await
+    }
+
+    async fn folders(&mut self) -> SqlResult<Vec<String>> {
+        self.0.folders().await
+    }
+
+    async fn files(&mut self, folder: &str) -> SqlResult<Vec<(String, u64)>> {
+        self.0.files(folder).await
+    }
+
+    async fn delete(&mut self, name: &str) -> SqlResult<()> {
+        self.0.remove(name).map(drop).ok_or_else(|| SqlError::new(SqlState::IoError, "no such key"))
+    }
+}
+
+#[test]
+fn store_without_conditional_writes_is_detected_and_can_be_pruned() {
+    let (mut source, mut store) = (source(1), Store::new());
+    assert_eq!(run_blocking(archive::has_conditional_writes(&mut store, "a")), Ok(true));
+    let backup = source.back_up(&mut store, Mode::Full).unwrap();
+    let mut store = Unconditional(store);
+    assert_eq!(run_blocking(archive::has_conditional_writes(&mut store, "b")), Ok(false));
+    run_blocking(backup.delete(&mut store)).unwrap();
+    assert_eq!(store.0, Store::new());
+}
+
 #[test]
 fn job_that_another_has_overtaken_leaves_no_gap() {
     for starts_over in [true, false] {

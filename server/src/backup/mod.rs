@@ -82,10 +82,27 @@ fn create(arguments: &BackupArguments) -> Result<()> {
     let others = rustix::fs::Mode::RWXO;
     rustix::process::umask(rustix::process::umask(others) | others);
     let mut store = Store::create(arguments.to.as_deref().context("--to is required")?, keys)?;
+    if store.is_remote() {
+        warn_about_overwrites(&mut store)?;
+    }
     let backup =
         complete(back_up(&mut session, &mut store, Options { mode, starts_over: arguments.full }))?;
     drop(session);
     print_stdout(&format!("Backup {} {}\n", backup.id, coverage(&backup)));
+    Ok(())
+}
+
+/// Prints a warning if `store` ignores conditional writes. The backup can go on, because the
+/// cluster's slot normally keeps two jobs apart too.
+fn warn_about_overwrites(store: &mut Store) -> Result<()> {
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let unique = format!("{}-{}", now.as_nanos(), std::process::id());
+    if !complete(archive::has_conditional_writes(store, &unique))? {
+        eprintln!(
+            "warning: the store ignores conditional writes (If-None-Match), so two backup commands \
+             that run at once could damage a backup"
+        );
+    }
     Ok(())
 }
 

@@ -94,6 +94,11 @@ impl Store {
         })
     }
 
+    /// Returns whether this is an S3 bucket.
+    pub fn is_remote(&self) -> bool {
+        self.directory.is_none()
+    }
+
     fn path(&self, name: &str) -> Path {
         Path::from_iter(self.prefix.parts().chain(Path::from(name).parts()))
     }
