@@ -139,6 +139,9 @@ impl Instance {
             Event::Accepted { conn, kind, remote } => {
                 crate::clients::on_accept(&self.state, state, conn, kind, &remote);
             }
+            Event::Encrypted { conn, certificate_hash } => {
+                state.clients.encrypted(conn, certificate_hash);
+            }
             Event::Bytes { conn, bytes } => {
                 crate::clients::on_receive(&self.state, state, conn, bytes)
             }

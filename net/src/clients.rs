@@ -122,6 +122,7 @@ impl<P: Platform, M: 'static> Clients<P, M> {
         }
         let flow_control = Rc::new(FlowControl::default());
         let buffer = WriteBuffer::new(Some(writer), flow_control.clone());
+        let certificate_hash = reader.certificate_hash();
         let client = Client {
             buffer,
             transport: reader.transport(),
@@ -140,6 +141,9 @@ impl<P: Platform, M: 'static> Clients<P, M> {
             flow_control,
         ));
         events.push(Event::Accepted { conn, kind, remote: remote.into_boxed_str() });
+        events.extend(
+            certificate_hash.map(|certificate_hash| Event::Encrypted { conn, certificate_hash }),
+        );
         if !received.is_empty() {
             add(&self.inbox.counters.client_bytes_received, received.len());
             events.push(Event::Bytes { conn, bytes: received });

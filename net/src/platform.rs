@@ -33,7 +33,7 @@ pub enum Endpoint {
 pub enum TlsNegotiation {
     /// The client starts with a TLS ClientHello.
     Direct,
-    /// The client first sends PostgreSQL's `SSLRequest`.
+    /// The client first sends PostgreSQL's `SSLRequest`, or names that protocol in its ClientHello.
     SslRequest,
 }
 
@@ -166,6 +166,12 @@ pub trait Reader: 'static {
     /// Returns the protection of an accepted connection.
     fn transport(&self) -> Transport {
         Transport::Plaintext
+    }
+
+    /// Returns the hash for channel binding of the certificate that the server has presented on an
+    /// accepted connection, or `None` if there is none.
+    fn certificate_hash(&self) -> Option<bytes::Bytes> {
+        None
     }
 
     fn is_encrypted(&self) -> bool {

@@ -137,7 +137,10 @@ impl Machine for Toy {
                 let body = format!(r#"{{"live":true,"ready":false,"turns":{}}}"#, self.turns);
                 effects.push(Effect::Inspected { request, body });
             }
-            Event::Memory(_) | Event::TurnEnded(_) | Event::Plugin { .. } => {}
+            Event::Encrypted { .. }
+            | Event::Memory(_)
+            | Event::TurnEnded(_)
+            | Event::Plugin { .. } => {}
             Event::Shutdown if self.ignores_shutdown => {}
             Event::Shutdown => effects.push(Effect::Stop(StopReason::Shutdown)),
         }

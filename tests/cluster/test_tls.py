@@ -4,6 +4,7 @@ import contextlib
 import hashlib
 import os
 import signal
+import socket
 import ssl
 import subprocess
 import time
@@ -78,6 +79,20 @@ def psql(node, authority, mode, query="SELECT 7"):
         timeout=20,
         env={**os.environ, "PGPASSWORD": PASSWORD},
     )
+
+
+@pytest.mark.parametrize("negotiation", ["postgres", "direct"])
+def test_channel_binding(cluster, negotiation):
+    options = {"sslmode": "require", "channel_binding": "require", "sslnegotiation": negotiation}
+    with psycopg.connect(cluster.live().url(), **options) as connection:
+        assert connection.execute("SELECT 7").fetchone() == (7,)
+
+
+def test_direct_tls_must_name_the_protocol(cluster, trusted):
+    context = ssl.create_default_context(cafile=trusted.certificate)
+    plain = socket.create_connection(("localhost", cluster.live().pg), timeout=5)
+    with context.wrap_socket(plain, server_hostname="localhost") as encrypted:
+        assert encrypted.recv(1) == b""
 
 
 def https(node, authority, path="/health/ready"):

@@ -765,9 +765,7 @@ fn without(filter: &Expr, decided: &[&Expr]) -> Option<Box<Expr>> {
 /// Returns whether `plan` finds its rows through a global index. The local index is cheaper if it has
 /// all rows. It is also needed to skip validation, and to see the running statement's new keys.
 fn uses_global_index(plan: &TableScan, context: &ExecContext<'_>) -> bool {
-    plan.access.uses_global_index()
-        && !plan.is_unvalidated
-        && context.reader.spans_replica_sets()
+    plan.access.uses_global_index() && !plan.is_unvalidated && context.reader.spans_replica_sets()
 }
 
 /// Announces and returns the entries that `plan` reads in a global index, if it uses one.

@@ -58,7 +58,8 @@ mod tests {
         let (mut sequence, mut keys) = (KeySequence::default(), Vec::new());
         for (time, random) in [(5, u128::MAX), (5, 0), (4, 0), (6, u128::MAX), (7, 0)] {
             keys.push(sequence.next(tick_of(time), random));
-            let (tick, mut other) = (sequence.reserve_tick(tick_of(time), 0), KeySequence::default());
+            let (tick, mut other) =
+                (sequence.reserve_tick(tick_of(time), 0), KeySequence::default());
             keys.extend([other.next(tick, random), other.next(tick, 0)]);
         }
         assert!(keys.is_sorted_by(|earlier, later| earlier < later));

@@ -220,7 +220,7 @@ impl Connection {
             "auth method chosen in state {:?}",
             self.state
         );
-        backend::authentication_sasl(out, &[scram::MECHANISM]);
+        backend::authentication_sasl(out, server.mechanisms());
         self.state = State::Authenticating(Box::new(server));
     }
 
@@ -341,7 +341,8 @@ impl Connection {
                 }
             }
             let first = server.expects_first();
-            let data = if first { sasl_initial_response(&frame.body)? } else { &frame.body };
+            let data =
+                if first { sasl_initial_response(&frame.body, server)? } else { &frame.body };
             match server.receive(data)? {
                 ScramStep::Continue(data) => backend::authentication_sasl_continue(out, &data),
                 ScramStep::Authenticated(data) => {
@@ -356,12 +357,10 @@ impl Connection {
 }
 
 /// Extracts the SASL data from a `SASLInitialResponse` body:
-/// `mechanism c-string, length i32, data`.
-fn sasl_initial_response(body: &[u8]) -> SqlResult<&[u8]> {
+/// `mechanism c-string, length i32, data`, and selects the mechanism in `server`.
+fn sasl_initial_response<'b>(body: &'b [u8], server: &mut scram::Server) -> SqlResult<&'b [u8]> {
     let mut body = Cursor { rest: body };
-    if body.str()? != scram::MECHANISM {
-        return Err(protocol_violation("client selected an invalid SASL authentication mechanism"));
-    }
+    server.select(body.str()?)?;
     match body.value()? {
         Some(data) if body.rest.is_empty() => Ok(data),
         _ => Err(protocol_violation("invalid message format")),

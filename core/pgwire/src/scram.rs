@@ -16,20 +16,25 @@
 //! For a user who has no password, the server runs the same exchange with a mock salt and fails at
 //! the end, so that an attacker cannot tell which users exist.
 //!
-//! Channel binding (`SCRAM-SHA-256-PLUS`) is not supported.
+//! With `SCRAM-SHA-256-PLUS`, the attribute `c` also has a hash of the server's TLS certificate
+//! (`tls-server-end-point`, RFC 5929). The proof covers it, so whoever relays the exchange behind
+//! another certificate cannot log in.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_runtime::Rng;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use bytes::Bytes;
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
 use super::protocol_violation;
 
-/// The only SASL mechanism that the server offers.
+/// The SASL mechanism that the server always offers.
 pub const MECHANISM: &str = "SCRAM-SHA-256";
+/// The mechanism with channel binding.
+const BOUND_MECHANISM: &str = "SCRAM-SHA-256-PLUS";
 
 /// PostgreSQL's default iteration count.
 pub const DEFAULT_ITERATIONS: u32 = 4096;
@@ -150,6 +155,10 @@ pub struct Server {
     /// proof.
     uses_mock_verifier: bool,
     nonce: String,
+    /// The hash of the server's certificate, if the server offers channel binding.
+    certificate_hash: Option<Bytes>,
+    /// Whether the client has selected the mechanism with channel binding.
+    is_bound: bool,
     state: ServerState,
 }
 
@@ -182,7 +191,49 @@ impl Server {
             uses_mock_verifier: verifier.is_none(),
             verifier: verifier.unwrap_or_else(|| Verifier::mock(user, secret)),
             nonce: BASE64.encode(nonce),
+            certificate_hash: None,
+            is_bound: false,
             state: ServerState::First,
+        }
+    }
+
+    /// Offers channel binding to the certificate with `certificate_hash`, unless that is `None`.
+    #[must_use]
+    pub fn with_channel_binding(self, certificate_hash: Option<Bytes>) -> Server {
+        Server { certificate_hash, ..self }
+    }
+
+    /// Returns the SASL mechanisms that the server offers, the preferred one first.
+    pub fn mechanisms(&self) -> &'static [&'static str] {
+        if self.certificate_hash.is_some() { &[BOUND_MECHANISM, MECHANISM] } else { &[MECHANISM] }
+    }
+
+    /// Records the client's choice of `mechanism`. Fails with `08P01` if it was not offered.
+    pub fn select(&mut self, mechanism: &str) -> SqlResult<()> {
+        if !self.mechanisms().contains(&mechanism) {
+            let message = "client selected an invalid SASL authentication mechanism";
+            return Err(protocol_violation(message));
+        }
+        self.is_bound = mechanism == BOUND_MECHANISM;
+        Ok(())
+    }
+
+    /// Checks the `gs2_header` of the client-first message against the selected mechanism.
+    fn check_header(&self, gs2_header: &str) -> SqlResult<()> {
+        match (gs2_header, self.is_bound) {
+            ("p=tls-server-end-point,,", true) | ("n,,", false) => Ok(()),
+            // The client would have used channel binding, so an attacker has removed the offer.
+            ("y,,", false) if self.certificate_hash.is_some() => Err(SqlError::new(
+                SqlState::InvalidAuthorizationSpecification,
+                "SCRAM channel binding negotiation error",
+            )
+            .with_detail("The client thinks that the server does not support channel binding.")),
+            ("y,,", false) => Ok(()),
+            (_, true) => Err(malformed("The client did not bind to tls-server-end-point.")),
+            _ if gs2_header.starts_with("p=") => {
+                Err(malformed("The client selected SCRAM-SHA-256 with channel binding."))
+            }
+            _ => Err(malformed("The GS2 header is invalid or has an authorization identity.")),
         }
     }
 
@@ -206,6 +257,7 @@ impl Server {
 
     fn process_client_first(&mut self, message: &str) -> SqlResult<ScramStep> {
         let (gs2_header, bare) = split_gs2_header(message)?;
+        self.check_header(gs2_header)?;
         if bare.starts_with("m=") {
             return Err(malformed("The client requires an unsupported extension."));
         }
@@ -242,7 +294,13 @@ impl Server {
             return Err(malformed("The client's final message has no proof."));
         };
         let mut attributes = without_proof.split(',');
-        if attribute(attributes.next(), 'c')? != BASE64.encode(gs2_header) {
+        let hash = self.certificate_hash.as_deref().filter(|_| self.is_bound).unwrap_or_default();
+        let binding = BASE64.encode([gs2_header.as_bytes(), hash].concat());
+        if attribute(attributes.next(), 'c')? != binding {
+            if self.is_bound {
+                let message = "SCRAM channel binding check failed";
+                return Err(SqlError::new(SqlState::InvalidAuthorizationSpecification, message));
+            }
             return Err(malformed("The channel-binding attribute does not match the GS2 header."));
         }
         if attribute(attributes.next(), 'r')? != self.nonce {
@@ -264,17 +322,11 @@ impl Server {
     }
 }
 
-/// Splits the client-first message into its GS2 header (`n,,` or `y,,`) and the rest.
+/// Splits the client-first message into its GS2 header, such as `n,,`, and the rest.
 fn split_gs2_header(message: &str) -> SqlResult<(&str, &str)> {
-    if message.starts_with("p=") {
-        return Err(malformed("The client selected SCRAM-SHA-256 with channel binding."));
-    }
     let header_end = message.match_indices(',').nth(1).map(|(at, _)| at + 1);
     let Some(end) = header_end else { return Err(malformed("The GS2 header is incomplete.")) };
-    match &message[..end] {
-        "n,," | "y,," => Ok(message.split_at(end)),
-        _ => Err(malformed("The GS2 header is invalid or has an authorization identity.")),
-    }
+    Ok(message.split_at(end))
 }
 
 /// Returns the value of the SCRAM attribute `text`, which must have the form `<letter>=value`.
@@ -403,6 +455,31 @@ mod tests {
             panic!("unexpected second challenge")
         };
         client.verify_server_final(&last)
+    }
+
+    #[test]
+    fn channel_binding_can_be_neither_relayed_nor_stripped() {
+        // Without a password, an exchange that passes all other checks fails at the proof.
+        let failure = |mechanism, header: &str, hash: &str| {
+            let server = Server::new("alice", None, &SECRET, &mut rng());
+            let mut server = server.with_channel_binding(Some(Bytes::from_static(b"own")));
+            server.select(mechanism).unwrap();
+            let exchange = server.receive(format!("{header}n=,r=x").as_bytes()).and_then(|_| {
+                let (binding, proof) =
+                    (BASE64.encode([header, hash].concat()), BASE64.encode(SECRET));
+                server.receive(format!("c={binding},r={},p={proof}", server.nonce).as_bytes())
+            });
+            exchange.unwrap_err().state
+        };
+        let (bound, refused) =
+            ("p=tls-server-end-point,,", SqlState::InvalidAuthorizationSpecification);
+        assert_eq!(failure(BOUND_MECHANISM, bound, "own"), SqlState::InvalidPassword);
+        assert_eq!(failure(MECHANISM, "n,,", ""), SqlState::InvalidPassword);
+        assert_eq!(failure(BOUND_MECHANISM, bound, "other"), refused);
+        assert_eq!(failure(MECHANISM, "y,,", ""), refused);
+        assert_eq!(failure(BOUND_MECHANISM, "n,,", ""), SqlState::ProtocolViolation);
+        assert_eq!(failure(MECHANISM, bound, "own"), SqlState::ProtocolViolation);
+        assert!(Server::new("alice", None, &SECRET, &mut rng()).select(BOUND_MECHANISM).is_err());
     }
 
     /// Checks the client-side computation against the example in RFC 7677, section 3.

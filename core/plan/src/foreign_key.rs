@@ -155,9 +155,8 @@ impl ForeignKeyPlan {
         catalog: &dyn Catalog,
     ) -> SqlResult<ForeignKeyPlan> {
         let old = &self.keys[key];
-        let current = |at: usize| {
-            catalog.table(self.tables[at].table.id).ok_or_else(SqlError::table_changed)
-        };
+        let current =
+            |at: usize| catalog.table(self.tables[at].table.id).ok_or_else(SqlError::table_changed);
         let (child, parent) = (current(old.child)?, current(old.parent)?);
         let def = child.constraints.foreign_keys.iter().find(|def| def.id.0 == old.oid);
         let def = def.filter(|_| locates_rows_alike(&self.tables[old.child].table, &child));

@@ -8,10 +8,10 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, TableId};
+use basalt_catalog::ddl::HIDDEN_KEY_COLUMN;
 use basalt_catalog::ddl::partition_bounds::{
     partition_keys, same_column, translate_columns, without_padding,
 };
-use basalt_catalog::ddl::HIDDEN_KEY_COLUMN;
 use basalt_expr::context::NoRow;
 use basalt_expr::{EvalContext, Expr, HIDDEN_KEY, partition_hash};
 use basalt_types::partition::{LEAF_KEY_COLUMN, PartitionStrategy};

@@ -146,7 +146,8 @@ impl Frontend for RoutineFrontend<'_, '_> {
         // The stored plan may be another role's. The new one stays private for the same reason.
         let text = runner::text_to_replan(self.engine(), self.context(), &stored);
         let altered = runner::altered_parameter_types(self.engine(), self.context(), &stored);
-        let own = self.routine_context.prepare(&text, altered.as_ref().unwrap_or(&stored.params))?;
+        let own =
+            self.routine_context.prepare(&text, altered.as_ref().unwrap_or(&stored.params))?;
         runner::check_same_shape(&stored, &own).map(|()| Some(own))
     }
 

@@ -94,6 +94,9 @@ pub enum Event<M> {
         /// The client's address, for logs, `pg_stat_activity` and the limits on failed logins.
         remote: Box<str>,
     },
+    /// The connection that was just accepted uses TLS, with a server certificate that has this hash
+    /// for channel binding (RFC 5929). The event precedes the connection's `Bytes`.
+    Encrypted { conn: ConnId, certificate_hash: Bytes },
     /// Bytes received from a client, in non-empty chunks of any size, without gaps. Bytes that the
     /// host had already read may still arrive after `Effect::Throttle` or `Effect::Close`.
     Bytes { conn: ConnId, bytes: Bytes },

@@ -300,6 +300,7 @@ impl<M: ConformanceMessage> ConformanceTest<M> {
             }
             Event::Shutdown => effects.push(Effect::Stop(StopReason::Shutdown)),
             Event::Boot
+            | Event::Encrypted { .. }
             | Event::Flushed { .. }
             | Event::Memory(_)
             | Event::TurnEnded(_)

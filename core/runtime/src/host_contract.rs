@@ -66,6 +66,9 @@ impl Contract {
                 let is_new = !self.closed.contains(conn) && self.open.insert(*conn, 0).is_none();
                 ensure(is_new, || format!("{conn:?} was accepted twice"))
             }
+            Event::Encrypted { conn, .. } => ensure(self.open.contains_key(conn), || {
+                format!("`Encrypted` for {conn:?}, which is not open")
+            }),
             Event::Bytes { conn, bytes } => {
                 ensure(self.open.contains_key(conn), || {
                     format!("`Bytes` for {conn:?}, which is not open")

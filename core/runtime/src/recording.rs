@@ -290,6 +290,11 @@ fn write_event<M: Recorded>(w: &mut Writer, event: &Event<M>) {
             });
             w.str(remote);
         }
+        Event::Encrypted { conn, certificate_hash } => {
+            w.u8(17);
+            w.varint(conn.0);
+            w.bytes(certificate_hash);
+        }
         Event::Bytes { conn, bytes } => {
             w.u8(4);
             w.varint(conn.0);
@@ -363,6 +368,7 @@ fn read_event<M: Recorded>(r: &mut Reader) -> CodecResult<Event<M>> {
             },
             remote: r.string()?.into(),
         },
+        17 => Event::Encrypted { conn: ConnId(r.varint()?), certificate_hash: r.bytes()? },
         4 => Event::Bytes { conn: ConnId(r.varint()?), bytes: r.bytes()? },
         5 => Event::Flushed { conn: ConnId(r.varint()?), bytes: r.varint_as()? },
         6 => Event::Closed { conn: ConnId(r.varint()?) },
@@ -471,6 +477,7 @@ mod tests {
         vec![
             Event::Boot,
             Event::Accepted { conn, kind: ConnKind::Admin, remote: "unix".into() },
+            Event::Encrypted { conn, certificate_hash: Bytes::from_static(b"hash") },
             Event::Bytes { conn, bytes: Bytes::from_static(b"Q") },
             Event::Peer { from: PeerAddr::new("a:1"), msg: Word(vec![1, 2]) },
             Event::DiskDone { op: OpId(9), result: Err(error) },

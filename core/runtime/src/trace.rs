@@ -124,6 +124,11 @@ impl Trace {
                 });
                 self.bytes(remote.as_bytes());
             }
+            Event::Encrypted { conn, certificate_hash } => {
+                self.number(17);
+                self.number(conn.0);
+                self.bytes(certificate_hash);
+            }
             Event::Bytes { conn, bytes } => {
                 self.number(4);
                 self.number(conn.0);

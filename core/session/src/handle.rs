@@ -77,6 +77,11 @@ impl SessionHandle {
         }
     }
 
+    /// Lets the client bind its login to the TLS certificate with the hash `certificate_hash`.
+    pub fn encrypted(&self, certificate_hash: Bytes) {
+        self.shared.certificate_hash.replace(Some(certificate_hash));
+    }
+
     /// Ends the session because the connection has closed.
     pub fn closed(&self) {
         self.shared.output.borrow_mut().abandon();
@@ -210,6 +215,8 @@ pub(super) struct SessionShared {
     inbox_limit: usize,
     /// The throttle state last reported to the instance.
     paused: Cell<bool>,
+    /// The hash of the server's TLS certificate, if there is one, until the login takes it.
+    pub certificate_hash: RefCell<Option<Bytes>>,
     pub output: RefCell<OutputQueue>,
     pub interrupt: Interrupt,
     pub status: SessionActivity,
@@ -244,6 +251,7 @@ impl SessionShared {
             inbox_memory: RefCell::default(),
             inbox_limit,
             paused: Cell::new(false),
+            certificate_hash: RefCell::default(),
             output: RefCell::new(output),
             interrupt: Interrupt::default(),
             status,

@@ -215,7 +215,8 @@ fn challenge<E: Engine>(
 ) {
     let verifier = found.and_then(|c| c.verifier.clone());
     let rng = &mut client.sessions.rng.borrow_mut();
-    let server = scram::Server::new(user, verifier, &engine.salt_secret(), rng);
+    let server = scram::Server::new(user, verifier, &engine.salt_secret(), rng)
+        .with_channel_binding(client.shared.certificate_hash.take());
     client.connection.challenge(server, &mut client.out.bytes);
 }
 

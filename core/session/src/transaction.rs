@@ -805,7 +805,8 @@ impl Transaction {
             || ConstraintModes::all(ConstraintMode::AsDeclared),
             |(_, modes)| modes.clone(),
         );
-        let (is_copy_batch, has_pending_checks) = (self.is_copying.get(), self.has_deferred_checks());
+        let (is_copy_batch, has_pending_checks) =
+            (self.is_copying.get(), self.has_deferred_checks());
         ConstraintModes { is_copy_batch, has_pending_checks, ..modes }
     }
 

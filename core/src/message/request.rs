@@ -1000,7 +1000,11 @@ impl ResponseKind {
             50 => ResponseKind::Payload(r.bytes()?),
             9 => ResponseKind::SignalOutcome(Wire::read(r)?),
             10 => ResponseKind::LookupResults(Wire::read(r)?, Wire::read(r)?),
-            11 => ResponseKind::Prepared { has_read: r.bool()?, clock: Wire::read(r)?, changes: r.field_since(FormatVersion(4))? },
+            11 => ResponseKind::Prepared {
+                has_read: r.bool()?,
+                clock: Wire::read(r)?,
+                changes: r.field_since(FormatVersion(4))?,
+            },
             214 => ResponseKind::Verify(Box::new(Wire::read(r)?)),
             213 => ResponseKind::FinalVote(Wire::read(r)?),
             210 => ResponseKind::Stamp(Wire::read(r)?),

@@ -249,7 +249,9 @@ impl Changes {
         };
         match event {
             FeedEvent::Begin(_) => decoder.begin(group),
-            FeedEvent::Truncate(tables, options, position) => decoder.truncate(tables, options, position, &mut sink)?,
+            FeedEvent::Truncate(tables, options, position) => {
+                decoder.truncate(tables, options, position, &mut sink)?
+            }
             FeedEvent::Changes(changes) => {
                 for step in changes.chunks(CHANGES_PER_STEP) {
                     wait::yield_if_slice_spent(slots.instance).await;

@@ -40,7 +40,10 @@ impl Statement<'_> {
     /// move a row that has a pending check.
     #[inline(always)]
     pub fn changes_pending_checks(&self) -> bool {
-        self.context.transaction.as_ref().is_some_and(|own| own.changes_pending_checks(self.prepared))
+        self.context
+            .transaction
+            .as_ref()
+            .is_some_and(|own| own.changes_pending_checks(self.prepared))
     }
 
     /// Returns whether the statement may leave a foreign key violated until its transaction

@@ -30,6 +30,13 @@ impl Clients {
         }
     }
 
+    /// Passes the hash of the server's certificate on the connection `conn` to its session.
+    pub fn encrypted(&mut self, conn: ConnId, certificate_hash: bytes::Bytes) {
+        if let Some(handle) = self.open.get(&conn) {
+            handle.encrypted(certificate_hash);
+        }
+    }
+
     /// Handles a closed connection. Returns `false` if it had no session.
     pub fn closed(&mut self, conn: ConnId) -> bool {
         self.rejected.remove(&conn);

@@ -298,7 +298,8 @@ impl LookupExecutor<'_, '_> {
                     page_rows: first_rows.map(|first| first.count),
                     ..ScanPosition::default()
                 };
-                let skips_locked = matches!(mode, ReadMode::Unchecked(Some(_))) && state.transactions.locks.count() > 0;
+                let skips_locked = matches!(mode, ReadMode::Unchecked(Some(_)))
+                    && state.transactions.locks.count() > 0;
                 let retain = |rows: &mut Vec<Bytes>| match mode {
                     ReadMode::Unchecked(Some(mode)) if skips_locked => remove_locked_rows(
                         &state.replicas,

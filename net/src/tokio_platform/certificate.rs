@@ -1,5 +1,7 @@
 //! Reads the fields of an X.509 certificate that rustls does not expose.
 
+use bytes::Bytes;
+use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
@@ -15,6 +17,24 @@ pub fn expiry(certificate: &[u8]) -> Option<i64> {
 pub fn common_name(certificate: &[u8]) -> Option<String> {
     let certificate = Certificate::from_der(certificate).ok()?;
     certificate.tbs_certificate().subject().common_name().ok()?.map(String::from)
+}
+
+/// Returns the hash of a DER certificate for channel binding (RFC 5929, section 4.1), or `None` if
+/// it is malformed or the name of its signature algorithm implies no hash function, as with Ed25519.
+pub fn end_point_hash(certificate: &[u8]) -> Option<Bytes> {
+    let algorithm = Certificate::from_der(certificate).ok()?.signature_algorithm().oid.to_string();
+    // The first OID of each pair is that of RSA, and the second that of ECDSA.
+    let hash = match algorithm.strip_prefix("1.2.840.")? {
+        // SHA-256 also stands in for SHA-1.
+        "113549.1.1.5" | "10045.4.1" | "113549.1.1.11" | "10045.4.3.2" => {
+            Sha256::digest(certificate).to_vec()
+        }
+        "113549.1.1.14" | "10045.4.3.1" => Sha224::digest(certificate).to_vec(),
+        "113549.1.1.12" | "10045.4.3.3" => Sha384::digest(certificate).to_vec(),
+        "113549.1.1.13" | "10045.4.3.4" => Sha512::digest(certificate).to_vec(),
+        _ => return None,
+    };
+    Some(hash.into())
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use basalt_core::plugin::abi::network::Transport;
+use bytes::Bytes;
 use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::tcp::ReuniteError;
@@ -61,7 +62,7 @@ pub fn halves(connection: MaybeTlsStream) -> (ReadHalf, WriteHalf) {
 /// A TCP connection that can move to another thread.
 pub enum OwnedStream {
     Plain(TcpStream),
-    Encrypted(Box<TlsStream<TcpStream>>),
+    Encrypted { stream: Box<TlsStream<TcpStream>>, certificate_hash: Option<Bytes> },
 }
 
 /// Joins the halves of a TCP connection, or returns them if they are of another kind.
@@ -74,7 +75,11 @@ pub fn detach(reader: ReadHalf, writer: WriteHalf) -> Result<OwnedStream, (ReadH
             }
         },
         (ReadHalf::Encrypted(reader), WriteHalf::Encrypted(writer)) => {
-            Ok(OwnedStream::Encrypted(Box::new(writer.reunite(reader))))
+            let certificate_hash = reader.certificate_hash.clone();
+            Ok(OwnedStream::Encrypted {
+                stream: Box::new(writer.reunite(reader)),
+                certificate_hash,
+            })
         }
         halves => Err(halves),
     }
@@ -85,12 +90,14 @@ pub fn attach(mut stream: OwnedStream) -> io::Result<(ReadHalf, WriteHalf)> {
     // A TLS stream cannot be rebuilt around another socket, so a duplicate replaces its own.
     let socket = match &mut stream {
         OwnedStream::Plain(socket) => socket,
-        OwnedStream::Encrypted(stream) => stream.get_mut().0,
+        OwnedStream::Encrypted { stream, .. } => stream.get_mut().0,
     };
     *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
     Ok(halves(match stream {
         OwnedStream::Plain(socket) => MaybeTlsStream::Plain(socket),
-        OwnedStream::Encrypted(stream) => MaybeTlsStream::Encrypted(SharedTlsStream::new(*stream)),
+        OwnedStream::Encrypted { stream, certificate_hash } => MaybeTlsStream::Encrypted(
+            SharedTlsStream::new(*stream).with_certificate_hash(certificate_hash),
+        ),
     }))
 }
 
@@ -107,6 +114,13 @@ impl Reader for ReadHalf {
             ReadHalf::Encrypted(stream) => stream.poll_read(context, &mut buffer),
         })?;
         Poll::Ready(Ok(buffer.filled().len()))
+    }
+
+    fn certificate_hash(&self) -> Option<Bytes> {
+        match self {
+            ReadHalf::Tcp(_) | ReadHalf::Unix(_) => None,
+            ReadHalf::Encrypted(stream) => stream.certificate_hash.clone(),
+        }
     }
 
     fn transport(&self) -> Transport {

@@ -5,6 +5,7 @@
 //!
 //! ```text
 //!   PostgreSQL      SSLRequest ──►  ◄── 'S'  ClientHello …     anything else: plaintext
+//!                   ClientHello with the ALPN protocol "postgresql" …
 //!   HTTP, peers     ClientHello …                              anything else: plaintext
 //! ```
 //!
@@ -22,6 +23,7 @@ use std::time::Duration;
 use basalt_core::base::{SqlError, SqlState};
 use basalt_core::pgwire::{Severity, backend};
 use basalt_core::plugin::abi::network::Transport;
+use bytes::Bytes;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -40,6 +42,11 @@ const GSS_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 48];
 /// The starts of a CancelRequest, for the key lengths of protocol versions 3.0 and 3.2.
 const CANCEL_REQUESTS: [&[u8]; 2] =
     [&[0, 0, 0, 16, 4, 210, 22, 46], &[0, 0, 0, 44, 4, 210, 22, 46]];
+/// The start of a TLS handshake record of any version. No peer hello, HTTP request or PostgreSQL
+/// message starts like that.
+const HANDSHAKE_START: [u8; 2] = [0x16, 0x03];
+/// PostgreSQL's name in application-layer protocol negotiation (ALPN).
+const ALPN_POSTGRESQL: &[u8] = b"postgresql";
 /// The time that a refused client has to read its error and close the connection.
 const REFUSAL_LINGER: Duration = Duration::from_secs(2);
 /// The initial delay between peeks at a partially received request. It doubles on each retry.
@@ -54,6 +61,8 @@ pub struct Tls {
     acceptor: TlsAcceptor,
     /// The acceptor of the PostgreSQL port, which may ask for a client certificate.
     client_acceptor: TlsAcceptor,
+    /// The hash of the instance's certificate for channel binding, if it has one.
+    certificate_hash: Option<Bytes>,
     peers: Option<PeerTls>,
     pub required: TlsRequired,
     /// The earliest expiry in the certificate chain, in Unix seconds.
@@ -113,15 +122,16 @@ impl Tls {
             return Err(TlsError::NoCertificate);
         }
         let expiry = chain.iter().filter_map(|der| certificate::expiry(der)).min();
+        let certificate_hash = certificate::end_point_hash(&chain[0]);
         let key = PrivateKeyDer::from_pem_slice(key).map_err(TlsError::Key)?;
         let server = ServerConfig::builder_with_provider(crate::tls_provider())
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
             .with_single_cert(chain, key)?;
-        let acceptor = TlsAcceptor::from(Arc::new(server));
         Ok(Tls {
-            client_acceptor: acceptor.clone(),
-            acceptor,
+            client_acceptor: postgres_acceptor(server.clone()),
+            acceptor: TlsAcceptor::from(Arc::new(server)),
+            certificate_hash,
             peers: authorities.map(PeerTls::new).transpose()?,
             required: TlsRequired::default(),
             expiry,
@@ -140,7 +150,7 @@ impl Tls {
         // A resumed session would keep a certificate that has expired in the meantime.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
-        self.client_acceptor = TlsAcceptor::from(Arc::new(server));
+        self.client_acceptor = postgres_acceptor(server);
         Ok(())
     }
 
@@ -151,17 +161,12 @@ impl Tls {
         mut stream: TcpStream,
         negotiation: TlsNegotiation,
     ) -> io::Result<MaybeTlsStream> {
-        let wants_tls = match negotiation {
-            TlsNegotiation::Direct => {
-                // These bytes start a TLS handshake record of any version, and never a peer hello
-                // or an HTTP request.
-                begins_with(&stream, &[&[0x16, 0x03]]).await?
-            }
-            TlsNegotiation::SslRequest => negotiate_ssl_request(&mut stream).await?,
-        };
+        let is_direct = begins_with(&stream, &[&HANDSHAKE_START]).await?;
+        let is_postgres = negotiation == TlsNegotiation::SslRequest;
+        let wants_tls = is_direct || is_postgres && negotiate_ssl_request(&mut stream).await?;
         if !wants_tls {
             // libpq before version 17 sends every cancel request in plaintext.
-            if negotiation == TlsNegotiation::SslRequest
+            if is_postgres
                 && self.required.clients
                 && !begins_with(&stream, &CANCEL_REQUESTS).await?
             {
@@ -169,12 +174,15 @@ impl Tls {
             }
             return Ok(MaybeTlsStream::Plain(stream));
         }
-        let acceptor = match negotiation {
-            TlsNegotiation::Direct => &self.acceptor,
-            TlsNegotiation::SslRequest => &self.client_acceptor,
-        };
+        let acceptor = if is_postgres { &self.client_acceptor } else { &self.acceptor };
         let encrypted = acceptor.accept(stream).await?;
-        Ok(MaybeTlsStream::Encrypted(SharedTlsStream::new(encrypted.into())))
+        // As in PostgreSQL, this keeps a client of another protocol from being misdirected here.
+        if is_postgres && is_direct && encrypted.get_ref().1.alpn_protocol().is_none() {
+            let message = "a direct TLS connection did not negotiate the protocol \"postgresql\"";
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
+        }
+        let stream = SharedTlsStream::new(encrypted.into());
+        Ok(MaybeTlsStream::Encrypted(stream.with_certificate_hash(self.certificate_hash.clone())))
     }
 
     /// Performs the client side of a TLS handshake with the peer at `host:port`. Returns the plain
@@ -185,6 +193,12 @@ impl Tls {
         let encrypted = connector.connect(server_name(address)?, stream).await?;
         Ok(MaybeTlsStream::Encrypted(SharedTlsStream::new(encrypted.into())))
     }
+}
+
+/// Returns the acceptor of the PostgreSQL port with the configuration `server`.
+fn postgres_acceptor(mut server: ServerConfig) -> TlsAcceptor {
+    server.alpn_protocols = vec![ALPN_POSTGRESQL.to_vec()];
+    TlsAcceptor::from(Arc::new(server))
 }
 
 /// Returns the name for which the certificate of the peer at `host:port` must be valid.
@@ -271,16 +285,24 @@ pub enum MaybeTlsStream {
 
 /// A TLS stream that is shared by a connection's read and write halves.
 #[derive(Clone, Debug)]
-pub struct SharedTlsStream(Rc<RefCell<TlsStream<TcpStream>>>);
+pub struct SharedTlsStream {
+    stream: Rc<RefCell<TlsStream<TcpStream>>>,
+    /// For an accepted stream, the hash for channel binding of the certificate that it has presented.
+    pub(super) certificate_hash: Option<Bytes>,
+}
 
 impl SharedTlsStream {
     pub(super) fn new(stream: TlsStream<TcpStream>) -> SharedTlsStream {
-        SharedTlsStream(Rc::new(RefCell::new(stream)))
+        SharedTlsStream { stream: Rc::new(RefCell::new(stream)), certificate_hash: None }
+    }
+
+    pub(super) fn with_certificate_hash(self, certificate_hash: Option<Bytes>) -> SharedTlsStream {
+        SharedTlsStream { certificate_hash, ..self }
     }
 
     /// Returns the protection of an accepted stream, whose handshake has verified any certificate.
     pub fn transport(&self) -> Transport {
-        match self.0.borrow().get_ref().1.peer_certificates().and_then(<[_]>::first) {
+        match self.stream.borrow().get_ref().1.peer_certificates().and_then(<[_]>::first) {
             Some(der) => Transport::Certified { common_name: certificate::common_name(der) },
             None => Transport::Tls,
         }
@@ -291,7 +313,7 @@ impl SharedTlsStream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.0.borrow_mut()).poll_read(context, buffer)
+        Pin::new(&mut *self.stream.borrow_mut()).poll_read(context, buffer)
     }
 }
 
@@ -313,7 +335,7 @@ impl EncryptedWriter {
     /// Returns the stream of which this writer and `reader` are the halves, without ending it.
     pub fn reunite(mut self, reader: SharedTlsStream) -> TlsStream<TcpStream> {
         drop(self.stream.take());
-        Rc::into_inner(reader.0).expect("a stream has only two halves").into_inner()
+        Rc::into_inner(reader.stream).expect("a stream has only two halves").into_inner()
     }
 
     /// Writes and flushes a prefix of `chunks`. After [`Poll::Pending`], the next call must start
@@ -323,7 +345,8 @@ impl EncryptedWriter {
         context: &mut Context<'_>,
         chunks: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let stream = &mut *self.stream.as_ref().ok_or(io::ErrorKind::NotConnected)?.0.borrow_mut();
+        let stream =
+            &mut *self.stream.as_ref().ok_or(io::ErrorKind::NotConnected)?.stream.borrow_mut();
         if self.unflushed_bytes == 0 {
             self.unflushed_bytes =
                 ready!(Pin::new(&mut *stream).poll_write_vectored(context, chunks))?;
@@ -334,7 +357,7 @@ impl EncryptedWriter {
 
     pub fn poll_shutdown(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Some(stream) = &self.stream else { return Poll::Ready(Ok(())) };
-        Pin::new(&mut *stream.0.borrow_mut()).poll_shutdown(context)
+        Pin::new(&mut *stream.stream.borrow_mut()).poll_shutdown(context)
     }
 }
 

@@ -30,7 +30,8 @@ pub(super) static ROWS: &[Function] = &[
 /// Returns the comparison `left op right`. If it compares `ctid` with a bound in the last block, that
 /// bound follows all rows as in PostgreSQL, although long identifiers sort after that block.
 pub(crate) fn compare_with_ctid(op: CompareOp, left: Expr, right: Expr) -> Expr {
-    let compare = |op, left, right| Expr::Compare { op, left: Box::new(left), right: Box::new(right) };
+    let compare =
+        |op, left, right| Expr::Compare { op, left: Box::new(left), right: Box::new(right) };
     let is_ctid =
         |expr: &Expr| matches!(expr, Expr::Call { function, .. } if **function == *ROW_IDENTIFIER);
     let widen = |bound: Expr| {
@@ -58,8 +59,8 @@ fn hidden_key(context: &EvalContext) -> SqlResult<Datum> {
     let random = u128::from_be_bytes(random);
     let next = context.catalog.and_then(|functions| functions.next_hidden_key(random));
     // The rows of a fragment have no order within their statement.
-    let key =
-        next.unwrap_or_else(|| KeySequence::default().next(tick_of(context.statement_time), random));
+    let key = next
+        .unwrap_or_else(|| KeySequence::default().next(tick_of(context.statement_time), random));
     Ok(Datum::Uuid(key.to_be_bytes()))
 }
 

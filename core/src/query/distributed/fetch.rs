@@ -16,7 +16,7 @@ use basalt_types::RowWrite;
 use basalt_types::byte_arena::ByteArena;
 use basalt_types::schema::TableDef;
 
-use super::row_cache::{ReadKind, ReadBatch, RemoteRowCache};
+use super::row_cache::{ReadBatch, ReadKind, RemoteRowCache};
 use crate::errors;
 use crate::message::txn::{OnLockConflict, RowLocator};
 use crate::message::{
@@ -194,7 +194,11 @@ impl RemoteExecutor<'_> {
         }
         let read = |(group, keys)| {
             let kind = LookupKind::Existing { keys, reads_table: probe.reads_table };
-            self.read(group, vec![Lookup { table: table.id, version: table.version, kind }], ReadKind::Checked)
+            self.read(
+                group,
+                vec![Lookup { table: table.id, version: table.version, kind }],
+                ReadKind::Checked,
+            )
         };
         let mut existing = BTreeSet::new();
         for found in wait::join(by_group.into_iter().map(read)).await {

@@ -11,8 +11,8 @@ use std::rc::Rc;
 
 use basalt_base::TransactionId;
 use basalt_base::limits::STACK_BYTES;
-use basalt_fiber::StackPool;
 use basalt_expr::hidden_key::KeySequence;
+use basalt_fiber::StackPool;
 use basalt_shard::sequences::Sequences;
 use basalt_shard::write_buffer::WriteBuffer;
 

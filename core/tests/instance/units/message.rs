@@ -242,7 +242,12 @@ fn shard_requests(transaction: TransactionProgress) -> Vec<ShardRequest> {
             columns: ColumnsRead::default(),
             lookups: lookups.clone(),
         },
-        ShardRequest::ReadUnchecked { transaction, waiter, mode: Some(RowLock::NoKeyUpdate), lookups },
+        ShardRequest::ReadUnchecked {
+            transaction,
+            waiter,
+            mode: Some(RowLock::NoKeyUpdate),
+            lookups,
+        },
         apply(OnLockConflict::Refuse, Some(Box::new(ShardRequest::Validate { transaction }))),
         apply(OnLockConflict::Wait(waiter), None),
         apply(OnLockConflict::Skip, None),

@@ -85,8 +85,9 @@ mod one_round {
     fn a_lost_vote_leaves_the_outcome_open_only_if_the_others_are_final() {
         use RpcOutcome::{NotExecuted, Response, Unknown};
         let vote = |timestamp| Response(ResponseKind::FinalVote(Timestamp(timestamp)));
-        let prepared =
-            |has_read| Response(ResponseKind::Prepared { has_read, clock: Timestamp(1), changes: 0 });
+        let prepared = |has_read| {
+            Response(ResponseKind::Prepared { has_read, clock: Timestamp(1), changes: 0 })
+        };
         let failed = |error| Response(ResponseKind::Failed(error));
         let refused = || Votes::Refused(transaction_lost());
         for (votes, expected) in [

@@ -168,7 +168,8 @@ impl<'p> KeyTaskExec<'p> {
                         let check = self.check_of(*position, child.clone());
                         require_parent(&key, check, &row, writes, context)?;
                     }
-                    None if key.constraint.rechecks_moved_children() && !key.constraint.is_validated => {}
+                    None if key.constraint.rechecks_moved_children()
+                        && !key.constraint.is_validated => {}
                     // The row may have moved without being checked again.
                     None => match key.types().parent_key(values, &context.eval)? {
                         Some((encoded, values))

@@ -33,7 +33,8 @@ impl Binder<'_> {
         if self.context.catalog.is_replica_session() {
             return Ok(None);
         }
-        let mut found = ForeignKeyPlan { tables: Vec::new(), keys: Vec::new(), omits_rechecks: false };
+        let mut found =
+            ForeignKeyPlan { tables: Vec::new(), keys: Vec::new(), omits_rechecks: false };
         let mut worklist: Vec<(usize, DmlKind)> = Vec::new();
         for (table, change) in self.changes.clone() {
             let has_keys = !table.constraints.foreign_keys.is_empty()

@@ -155,7 +155,9 @@ impl Binder<'_> {
 /// workers are claiming, which would otherwise conflict although they are skipped.
 fn exempt_existence_tests(plan: &mut Logical, queue: TableId, is_in_test: bool) {
     let has_test = match plan {
-        Logical::Scan(Scan { relation: Relation::Table(table), locking, is_unvalidated, .. }) => {
+        Logical::Scan(Scan {
+            relation: Relation::Table(table), locking, is_unvalidated, ..
+        }) => {
             *is_unvalidated |= is_in_test && table.id == queue && locking.is_none();
             false
         }
