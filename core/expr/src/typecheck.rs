@@ -334,6 +334,19 @@ impl ExprBuilder {
         {
             return self.populate_from_hstore(take(base), take(pairs));
         }
+        let mut name = name;
+        if let Some(function) =
+            args.first().and_then(|arg| crate::functions::type_io::polymorphic(name, arg.ty()))
+            && args.len() == 1 + usize::from(function == name)
+        {
+            // The OID is never taken from the caller, because it must be that of the value.
+            let mut value = args.swap_remove(0);
+            if matches!(value.ty(), SqlType::Enum(_) | SqlType::Unknown) {
+                value = self.coerce(value, SqlType::Text, -1, CastContext::Explicit)?;
+            }
+            let oid = Expr::constant(Datum::Oid(value.ty().info().oid), SqlType::Oid);
+            (name, args) = (function, vec![value, oid]);
+        }
         let args = match self.array_call(name, args)? {
             Ok(call) => return Ok(call),
             Err(args) => args,

@@ -57,7 +57,7 @@ const GROUPED_KEYS_MIN: usize = 4;
 
 /// The arguments of [`StoreReader::view_context`].
 type ViewContext<'a> =
-    (&'a Activity, &'a SessionObjects, &'a StatisticsByTable, &'a std::sync::Arc<[String]>);
+    (&'a Activity, &'a SessionObjects, &'a StatisticsByTable, &'a std::sync::Arc<[String]>, i32);
 
 /// One statement's view of the local store and the virtual tables.
 pub struct StoreReader<'a> {
@@ -262,8 +262,8 @@ impl<'a> StoreReader<'a> {
         StoreReader { inputs: Some(inputs), ..self }
     }
 
-    /// Sets the cluster activity, session objects and statistics that virtual tables expose, and the
-    /// search path for the names in them.
+    /// Sets the cluster activity, session objects and statistics that virtual tables expose, the
+    /// search path for the names in them, and the session's process ID.
     #[inline]
     pub fn view_context(
         self,
@@ -271,8 +271,12 @@ impl<'a> StoreReader<'a> {
         session: &'a SessionObjects,
         statistics: &'a StatisticsByTable,
         search_path: &'a std::sync::Arc<[String]>,
+        pid: i32,
     ) -> StoreReader<'a> {
-        StoreReader { view_context: Some((activity, session, statistics, search_path)), ..self }
+        StoreReader {
+            view_context: Some((activity, session, statistics, search_path, pid)),
+            ..self
+        }
     }
 
     /// Returns the log index that must commit before the results read so far may be sent.
@@ -694,13 +698,14 @@ impl Reader for StoreReader<'_> {
         let Some(found) = virtual_table::by_oid(table.id.0) else {
             return Err(SqlError::internal(format!("virtual table {} does not exist", table.name)));
         };
-        let Some((activity, session, statistics, search_path)) = self.view_context else {
+        let Some((activity, session, statistics, search_path, pid)) = self.view_context else {
             return Err(SqlError::internal("virtual table read without a session context"));
         };
         let (ring, user, settings, now) = (self.ring, self.user, self.settings, self.now);
         Ok((found.rows)(&VirtualTableContext {
             ring,
             user,
+            pid,
             search_path,
             settings,
             session,

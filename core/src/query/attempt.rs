@@ -294,7 +294,13 @@ impl<'a> StatementAttempt<'a> {
             .with_access(touches)
             .with_tables_read(tables_read)
             .with_earlier_versions(self.earlier_versions())
-            .view_context(known, &context.objects, &state.analyze.tables, &context.search_path);
+            .view_context(
+                known,
+                &context.objects,
+                &state.analyze.tables,
+                &context.search_path,
+                context.values.backend_pid,
+            );
         Ok(read(&reader))
     }
 }

@@ -26,6 +26,12 @@ pub fn compute(
     let activity = snapshot.as_ref().map_or(&activity::EMPTY, |known| &known.activity);
     StoreReader::new(None, &ring, context.user, &settings, Timestamp::MAX)
         .with_time(time)
-        .view_context(activity, &context.objects, &statistics, &context.search_path)
+        .view_context(
+            activity,
+            &context.objects,
+            &statistics,
+            &context.search_path,
+            context.values.backend_pid,
+        )
         .virtual_rows(table, keys)
 }

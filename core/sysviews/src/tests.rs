@@ -120,6 +120,7 @@ fn look_up(
     let (activity, session) = (&activity::EMPTY, &SessionObjects::default());
     let settings = &settings;
     (table.rows)(&VirtualTableContext {
+        pid: 0,
         ring: state,
         user: ADMIN,
         search_path: &["public".to_owned()],

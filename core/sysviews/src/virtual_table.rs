@@ -39,6 +39,8 @@ const TEXT_STEPS: usize = 50;
 pub struct VirtualTableContext<'a> {
     pub ring: &'a RingState,
     pub user: UserId,
+    /// The process ID of the session.
+    pub pid: i32,
     /// The session's search path, which determines the names in printed definitions.
     pub search_path: &'a [String],
     /// The session's settings, for `pg_settings`.

@@ -36,6 +36,7 @@ pub(crate) mod text_search;
 mod time;
 mod transaction_snapshot;
 mod trigonometry;
+pub(crate) mod type_io;
 pub mod unsupported;
 
 pub(super) use array::ARRAY_TO_STRING;
@@ -92,6 +93,7 @@ pub(super) static TABLES: &[&[Function]] = &[
     size_functions::ROWS,
     system_columns::ROWS,
     transaction_snapshot::ROWS,
+    type_io::ROWS,
     super::like::BYTEA_ROWS,
     super::expansion::ROWS,
 ];

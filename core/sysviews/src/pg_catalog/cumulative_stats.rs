@@ -175,6 +175,14 @@ fn database_row(view: &VirtualTableContext<'_>, def: &DatabaseDef) -> Vec<Datum>
         bigint(counts.commits),
         bigint(counts.rollbacks),
     ];
+    let is_own = |table| view.ring.catalog.databases.database_of(table) == Some(def.id);
+    let mut read = ScanCounters::default();
+    for (_, counters) in view.activity.scans.iter().filter(|((table, _), _)| is_own(*table)) {
+        read.add(*counters);
+    }
+    // Each row that is read counts as one hit. The cache of cold tables is shared by all databases.
+    let misses = view.activity.cold.values().map(|cold| cold.cache_misses).sum();
+    row.extend([misses, read.rows, read.rows].map(bigint));
     row.resize(15, Datum::Null);
     row.push(bigint(counts.deadlocks));
     row.resize(23, Datum::Null);

@@ -3,12 +3,13 @@
 
 use basalt_catalog::catalog::Access;
 use basalt_types::Datum;
-use basalt_types::SqlType::{Bool, Char, Int4, Int8, Name, Oid, Text};
+use basalt_types::SqlType::{Bool, Char, Int4, Int8, Name, Oid, Regtype, Text};
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::TableDef;
 
 use super::relations::rule_oid;
 use super::table;
+use super::types_and_functions::regtype;
 use crate::virtual_table::{
     VirtualTable, VirtualTableContext, letter, text, user_relations, user_sequences,
 };
@@ -36,7 +37,7 @@ pub(super) static TABLES: [VirtualTable; 4] = [
             ("schemaname", Name),
             ("sequencename", Name),
             ("sequenceowner", Name),
-            ("data_type", Text),
+            ("data_type", Regtype),
             ("start_value", Int8),
             ("min_value", Int8),
             ("max_value", Int8),
@@ -108,7 +109,7 @@ fn sequence_view(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             text(relation.schema.as_str()),
             text(relation.name.as_str()),
             text(users.get(relation.owner).map_or("", |u| u.name.as_str())),
-            text(s.ty.sql_name()),
+            regtype(s.ty),
             Datum::Int8(s.start),
             Datum::Int8(s.min),
             Datum::Int8(s.max),

@@ -8,7 +8,7 @@ use basalt_catalog::access::AclObject;
 use basalt_catalog::databases::DatabaseDef;
 use basalt_catalog::roles::{ADMIN, DefaultScope, Membership, User};
 use basalt_types::SqlType::{
-    Bool, Char, Int4, Int4Array, Interval, Name, Oid, Text, TextArray, TimestampTz,
+    Bool, Char, Int4, Interval, Name, Oid, OidArray, Regproc, Text, TextArray, TimestampTz, Xid,
 };
 use basalt_types::datetime::zone::{self, TimeZone};
 use basalt_types::index_options::TreeMethod;
@@ -19,7 +19,7 @@ use basalt_types::privilege::RoleAttribute::{
 use basalt_types::{Datum, datetime};
 
 use super::acl::stored_acl;
-use super::types_and_functions::{PLPGSQL, PLPGSQL_HANDLERS};
+use super::types_and_functions::{PLPGSQL, PLPGSQL_HANDLERS, no_function};
 use super::{HEAP, SchemaInfo, schemas, table};
 use crate::virtual_table::{VirtualTable, VirtualTableContext, array, letter, text, text_or_null};
 
@@ -39,7 +39,7 @@ pub(super) static TABLES: [VirtualTable; 15] = [
             ("extnamespace", Oid),
             ("extrelocatable", Bool),
             ("extversion", Text),
-            ("extconfig", Int4Array),
+            ("extconfig", OidArray),
             ("extcondition", TextArray),
         ],
         super::extensions::installed,
@@ -62,8 +62,8 @@ pub(super) static TABLES: [VirtualTable; 15] = [
             ("datistemplate", Bool),
             ("datallowconn", Bool),
             ("datconnlimit", Int4),
-            ("datfrozenxid", Int4),
-            ("datminmxid", Int4),
+            ("datfrozenxid", Xid),
+            ("datminmxid", Xid),
             ("dattablespace", Oid),
             ("datcollate", Text),
             ("datctype", Text),
@@ -88,7 +88,7 @@ pub(super) static TABLES: [VirtualTable; 15] = [
     table(
         2601,
         "pg_am",
-        &[("oid", Oid), ("amname", Name), ("amhandler", Oid), ("amtype", Char)],
+        &[("oid", Oid), ("amname", Name), ("amhandler", Regproc), ("amtype", Char)],
         access_methods,
     ),
     table(
@@ -165,7 +165,7 @@ pub(super) static TABLES: [VirtualTable; 15] = [
     table(
         12_022,
         "pg_group",
-        &[("groname", Name), ("grosysid", Oid), ("grolist", basalt_types::SqlType::Int4Array)],
+        &[("groname", Name), ("grosysid", Oid), ("grolist", OidArray)],
         groups,
     ),
     table(
@@ -237,8 +237,8 @@ fn databases(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             Datum::Bool(def.is_template),
             Datum::Bool(def.allows_connections),
             Datum::Int4(def.connection_limit),
-            Datum::Int4(0),
-            Datum::Int4(0),
+            Datum::Oid(0),
+            Datum::Oid(0),
             Datum::Oid(1663),
             text("C"),
             text(def.ctype.locale()),
@@ -259,7 +259,7 @@ fn tablespaces(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 
 fn access_methods(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row =
-        |oid, name: &str, kind| vec![Datum::Oid(oid), text(name), Datum::Oid(0), letter(kind)];
+        |oid, name: &str, kind| vec![Datum::Oid(oid), text(name), no_function(), letter(kind)];
     let mut rows = vec![row(HEAP, "heap", 't')];
     rows.extend(TreeMethod::ALL.map(|method| row(method.oid(), method.name(), 'i')));
     for method in [InvertedMethod::Gist, InvertedMethod::Gin, InvertedMethod::Bloom] {
@@ -369,7 +369,7 @@ fn groups(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let users = &view.ring.catalog.users;
     let row = |role: &User| {
         let direct = users.memberships().filter(|membership| membership.role == role.id);
-        let members = direct.map(|membership| Datum::Int4(membership.member.0.cast_signed()));
+        let members = direct.map(|membership| Datum::Oid(membership.member.0));
         vec![text(role.name.as_str()), Datum::Oid(role.id.0), array(members)]
     };
     users.iter().filter(|role| !role.has(Login)).map(row).collect()

@@ -10,11 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use basalt_base::{TableId, TransactionId};
 use basalt_catalog::roles::READ_ALL_STATS;
 use basalt_cluster::activity::{Activity, Backend, StatementWait, xid};
-use basalt_types::Datum;
-use basalt_types::SqlType::{Bool, Int2, Int4, Int8, Name, Oid, Text, TextArray, TimestampTz};
+use basalt_types::SqlType::{
+    Bool, Inet, Int2, Int4, Int8, Name, Oid, RegtypeArray, Text, TimestampTz, Xid,
+};
 use basalt_types::lock_tag::AdvisoryKey;
+use basalt_types::{Datum, text_format};
 
 use super::table;
+use super::types_and_functions::regtype;
 use crate::virtual_table::{
     CursorRow, PG_CURSORS, PG_LOCKS, PG_PREPARED_STATEMENTS, PG_STAT_ACTIVITY, PG_STAT_GSSAPI,
     PG_STAT_PROGRESS_COPY, PreparedRow, VirtualTable, VirtualTableContext, array, text,
@@ -32,7 +35,7 @@ pub(super) static TABLES: [VirtualTable; 6] = [
             ("usesysid", Oid),
             ("usename", Name),
             ("application_name", Text),
-            ("client_addr", Text),
+            ("client_addr", Inet),
             ("client_hostname", Text),
             ("client_port", Int4),
             ("backend_start", TimestampTz),
@@ -42,8 +45,8 @@ pub(super) static TABLES: [VirtualTable; 6] = [
             ("wait_event_type", Text),
             ("wait_event", Text),
             ("state", Text),
-            ("backend_xid", Int4),
-            ("backend_xmin", Int4),
+            ("backend_xid", Xid),
+            ("backend_xmin", Xid),
             ("query_id", Int8),
             ("query", Text),
             ("backend_type", Text),
@@ -83,7 +86,7 @@ pub(super) static TABLES: [VirtualTable; 6] = [
             ("page", Int4),
             ("tuple", Int2),
             ("virtualxid", Text),
-            ("transactionid", Int4),
+            ("transactionid", Xid),
             ("classid", Oid),
             ("objid", Oid),
             ("objsubid", Int2),
@@ -103,7 +106,7 @@ pub(super) static TABLES: [VirtualTable; 6] = [
             ("name", Text),
             ("statement", Text),
             ("prepare_time", TimestampTz),
-            ("parameter_types", TextArray),
+            ("parameter_types", RegtypeArray),
             ("from_sql", Bool),
             ("generic_plans", Int8),
             ("custom_plans", Int8),
@@ -131,7 +134,7 @@ fn prepared_statements(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             text(item.name.as_str()),
             Datum::Text(item.text.clone()),
             Datum::Timestamp(item.prepared_at),
-            array(item.parameters.iter().map(|ty| text(ty.sql_name()))),
+            array(item.parameters.iter().copied().map(regtype)),
             Datum::Bool(false),
             // Plan counts are not tracked.
             Datum::Null,
@@ -160,7 +163,7 @@ fn time(at: Option<i64>) -> Datum {
 }
 
 fn xid_datum(transaction: TransactionId) -> Datum {
-    Datum::Int4(xid(transaction).cast_signed())
+    Datum::Oid(xid(transaction))
 }
 
 fn sessions(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
@@ -237,7 +240,9 @@ fn session(
         return row;
     }
     let (address, port) = match &backend.client {
-        Some((address, port)) => (text(address.as_str()), i32::from(*port)),
+        Some((address, port)) => {
+            (text_format::parse(Inet, -1, address).unwrap_or(Datum::Null), i32::from(*port))
+        }
         None => (Datum::Null, -1),
     };
     let wait = lock_activity.waits.get(&backend.pid).map(|wait| wait.event).or(backend.wait_event);
@@ -286,7 +291,16 @@ enum LockedObject {
 }
 
 fn locks(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
-    lock_rows(view.activity).iter().map(|row| lock(view, row)).collect()
+    // Reads lock no tables, but tools expect to find at least the reader's lock on this view.
+    let reader = view.activity.backends.iter().find(|backend| backend.pid == view.pid);
+    let own = reader.map(|backend| LockRow {
+        transaction: backend.transaction,
+        pid: Some(backend.pid),
+        object: LockedObject::Table(TableId(PG_LOCKS)),
+        mode: "AccessShareLock",
+        waits_since: None,
+    });
+    lock_rows(view.activity).iter().chain(&own).map(|row| lock(view, row)).collect()
 }
 
 fn lock_rows(activity: &Activity) -> Vec<LockRow> {

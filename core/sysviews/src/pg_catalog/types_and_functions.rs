@@ -1,6 +1,6 @@
 //! The system catalogs for types, functions and collations.
 //!
-//! `pg_proc` lists the functions that statements can call and also the I/O functions that `pg_type`
+//! `pg_proc` lists the functions that statements can call and also all I/O functions that `pg_type`
 //! references, because drivers check whether `typinput` is `array_in` or join `typreceive` with
 //! `pg_proc`.
 
@@ -515,6 +515,11 @@ fn named(oid: u32, name: &str) -> Datum {
     Datum::Object { oid, name: name.into() }
 }
 
+/// Returns `ty` as a value of `regtype`.
+pub(super) fn regtype(ty: SqlType) -> Datum {
+    named(ty.info().oid, &ty.sql_name())
+}
+
 pub(super) fn no_function() -> Datum {
     named(0, "-")
 }
@@ -555,6 +560,14 @@ pub fn io_functions_of_types() -> impl Iterator<Item = IoFunction> {
     // Types can share their functions, as all range types do.
     let mut seen = std::collections::BTreeSet::new();
     own.chain(io_functions(&ARRAY_IO, "anyarray", ANY_ARRAY)).filter(move |f| seen.insert(f.oid))
+}
+
+/// Returns the built-in function `oid`, unless it is one of the [`io_functions_of_types`], which are
+/// listed with PostgreSQL's signatures instead of their own.
+pub(super) fn ordinary_function(oid: u32) -> Option<&'static Function> {
+    static IO_OIDS: LazyLock<BTreeSet<u32>> =
+        LazyLock::new(|| io_functions_of_types().map(|io| io.oid).collect());
+    function::by_oid(oid).filter(|_| !IO_OIDS.contains(&oid))
 }
 
 /// Returns the functions that `pg_language` lists for `plpgsql`. Statements cannot call them.
@@ -640,7 +653,7 @@ fn functions(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 
 /// Returns the OIDs of the argument types of the built-in function or aggregate `oid`.
 pub(super) fn built_in_argument_oids(oid: u32) -> Option<Vec<u32>> {
-    if let Some(function) = function::by_oid(oid) {
+    if let Some(function) = ordinary_function(oid) {
         return Some(function.args.iter().map(argument_oid).collect());
     }
     if let Some(aggregate) = AGGREGATES.iter().find(|aggregate| aggregate.oid == oid) {

@@ -54,7 +54,7 @@ fn arguments(oid: u32) -> Option<String> {
     if let Some(of) = aggregate(oid) {
         return Some(of.args.iter().map(|ty| argument_name(*ty)).collect::<Vec<_>>().join(", "));
     }
-    let Some(function) = function::by_oid(oid) else {
+    let Some(function) = types_and_functions::ordinary_function(oid) else {
         let io = types_and_functions::io_functions_of_types().find(|f| f.oid == oid)?;
         return Some(io.arguments.replace(',', ", "));
     };
@@ -74,7 +74,7 @@ fn result(oid: u32) -> Option<String> {
     if let Some(of) = aggregate(oid) {
         return Some(argument_name(of.result).into_owned());
     }
-    let name = match function::by_oid(oid) {
+    let name = match types_and_functions::ordinary_function(oid) {
         Some(function) if function.result == SAME_ARRAY => argument_name(ANY_ARRAY),
         Some(function) => function.result.sql_name(),
         None => {

@@ -13,7 +13,7 @@ use basalt_types::{SqlType, quote_identifier};
 use super::RingFunctions;
 use super::function_deparse::{aggregate, argument_name, function_name};
 use super::oid_aliases::split_qualified_name;
-use crate::pg_catalog::types_and_functions::io_functions_of_types;
+use crate::pg_catalog::types_and_functions::{io_functions_of_types, ordinary_function};
 
 /// One of the functions that have the same name.
 struct Overload {
@@ -93,7 +93,8 @@ impl RingFunctions<'_> {
         };
         let of_types = io_functions_of_types().filter(|of| of.name == *name).map(|of| of.oid);
         let provided = function::of_extensions().filter(|function| function.name == *name);
-        let functions = function::named(name).chain(provided).map(|function| function.oid);
+        let own = function::named(name).filter(|of| ordinary_function(of.oid).is_some());
+        let functions = own.chain(provided).map(|function| function.oid);
         let aggregates = AGGREGATES.iter().filter(|def| def.name == *name).map(|def| def.oid);
         let built_in: Vec<u32> = functions.chain(aggregates).chain(of_types).collect();
         let mut found: Vec<Overload> = Vec::new();
@@ -137,7 +138,7 @@ impl RingFunctions<'_> {
 /// Returns the argument types of the built-in function or aggregate `oid`. Returns `None` for
 /// a function that statements cannot call.
 fn declared_arguments(oid: u32) -> Option<&'static [SqlType]> {
-    function::by_oid(oid).map(|function| &*function.args).or_else(|| Some(&aggregate(oid)?.args))
+    ordinary_function(oid).map(|function| &*function.args).or_else(|| Some(&aggregate(oid)?.args))
 }
 
 fn undefined(text: &str) -> SqlError {
