@@ -123,6 +123,29 @@ def test_catalogs_match_postgresql():
     assert [of.pattern for of in patterns if not any(map(of.fullmatch, differences))] == []
 
 
+COLUMN_TYPES = """
+    SELECT n.nspname || '.' || relname || '.' || attname,
+        format_type(coalesce(nullif(typbasetype, 0), atttypid), NULL)
+    FROM pg_attribute JOIN pg_class c ON c.oid = attrelid JOIN pg_type t ON t.oid = atttypid
+        JOIN pg_namespace n ON n.oid = relnamespace
+    WHERE n.nspname IN ('pg_catalog', 'information_schema') AND relkind IN ('r', 'v') AND attnum > 0
+"""
+# The types for which the catalogs have text, or an array of text.
+MISSING_TYPES = {"aclitem[]", "anyarray", "pg_node_tree", "pg_statistic[]"}
+MISSING_TYPES |= {"pg_dependencies", "pg_mcv_list", "pg_ndistinct"}
+
+
+def test_catalog_columns_have_the_types_of_postgresql():
+    def column_types(url):
+        with psycopg.connect(url) as connection:
+            return dict(connection.execute(COLUMN_TYPES).fetchall())
+
+    with Postgres() as postgres, Cluster(1) as cluster:
+        ours, theirs = column_types(cluster.nodes[0].url()), column_types(postgres.url())
+    expected = {name: of for name, of in theirs.items() if of not in MISSING_TYPES}
+    assert {name: ours.get(name) for name in expected} == expected
+
+
 def test_event_trigger_notifies_of_committed_schema_changes():
     """PostgREST and PostGraphile reload their copies of the schema on such a notification."""
     with Cluster(1) as cluster:

@@ -213,6 +213,14 @@ pub fn named(name: &str) -> impl Iterator<Item = &'static Function> {
     BY_NAME.get(name).into_iter().flatten().copied()
 }
 
+/// Returns whether `name` is an output or send function of a family of types, such as `array_out`.
+pub fn is_polymorphic_io(name: &str) -> bool {
+    matches!(
+        name.split_once('_'),
+        Some(("array" | "enum" | "multirange" | "range", "out" | "send"))
+    )
+}
+
 /// Returns the function with the given OID, if any.
 pub fn by_oid(oid: u32) -> Option<&'static Function> {
     let versions = functions::collated_case::ROWS.iter().chain(functions::regexp::ASCII_ROWS);

@@ -1,6 +1,6 @@
 //! Tests of the kinds and the order of published changes.
 
-use basalt_base::golden;
+use basalt_base::{Timestamp, golden};
 
 use super::cold_large_writes::spill_early;
 use super::cold_tables::change_limits;
@@ -112,4 +112,40 @@ fn only_a_published_table_has_a_history() {
     session.expect("alter publication p add table t", "ALTER PUBLICATION");
     assert!(cost(&mut session).0 >= 9, "the history should take several entries");
     session.expect(KINDS, &format!("<{}>", "U".repeat(9000)));
+}
+
+/// The consumer orders the changes of a key by their positions, and ignores their order of arrival.
+#[test]
+fn each_change_has_its_own_increasing_position() {
+    let changes = r"(select lsn, xid, number, data, substring(data, 'id\[integer\]:(\d+)') as id
+        from pg_logical_slot_peek_changes('s', null, null) with ordinality c (lsn, xid, data, number))";
+    let disorder = format!(
+        "select count(id), count(*) filter (where id is not null and lsn <= of_key),
+             count(*) filter (where lsn <= of_transaction)
+         from (select id, lsn, lag(lsn) over (partition by id order by number) as of_key,
+                 lag(lsn) over (partition by xid::text order by number) as of_transaction
+             from {changes} c where data not like 'BEGIN%') c"
+    );
+    for sets in [1, 2] {
+        let mut session = Session::in_world(replica_sets(sets));
+        session.expect("create table t (id int primary key, n int)", "CREATE TABLE");
+        session.expect("select pg_create_logical_replication_slot('s', 'test_decoding')", "SELECT");
+        // One replica set's clock is ahead, so its stamps are as dense as they can be.
+        let state = session.world.nodes[0].instance.as_ref().unwrap().state().clone();
+        let ahead = Timestamp::from_micros(state.borrow().env.now.wall.0 + 4_000_000);
+        state.borrow_mut().replicas.shard.as_mut().unwrap().clock.observe(ahead);
+        for sql in [
+            "insert into t select g, 0 from generate_series(1, 20) g",
+            "update t set n = 1; update t set n = 2",
+            "delete from t; insert into t select g, 7 from generate_series(1, 20) g",
+            "update t set n = 3 where id = 1",
+            "update t set n = 4; insert into t select g, 0 from generate_series(21, 3000) g",
+            "update t set n = 5 where id = 1; truncate t; insert into t values (1, 6)",
+        ] {
+            assert!(!session.run(sql).contains("ERROR"), "{sql}");
+        }
+        session.expect(&disorder, "\n3103 | 0 | 0\n");
+        let digest = format!("select md5(string_agg(lsn || data, '')) from {changes} c");
+        assert_eq!(session.run(&digest), session.run(&digest));
+    }
 }

@@ -91,3 +91,19 @@ fn claim_continues_past_many_locked_jobs() {
         }
     }
 }
+
+/// The claim is that of Procrastinate, whose jobs wait for the earlier ones with the same key.
+#[test]
+fn workers_do_not_conflict_over_the_rows_that_a_condition_passes_over() {
+    let claim = "with c as (select id from job j where st = 'new' and not exists (
+            select from job o where o.due / 10 = j.due / 10 and o.id < j.id and o.st <> 'done')
+        order by id limit 1 for update of j skip locked)
+        update job set st = 'doing' from c where job.id = c.id returning 'job ' || job.id || '.'";
+    for sets in [1, 2] {
+        let (mut world, other) = (queue(sets, 30), sets - 1);
+        world.expect(0, A, &[("begin", "BEGIN"), (claim, "job 2.")]);
+        world.expect(other, B, &[("begin", "BEGIN"), (claim, "job 10.")]);
+        world.expect(0, A, &[("commit", "COMMIT")]);
+        world.expect(other, B, &[("commit", "COMMIT")]);
+    }
+}

@@ -10,6 +10,7 @@
 mod activity;
 mod address_change;
 mod advisory_locks;
+mod altered_types;
 mod arbiters;
 mod backpressure;
 mod backup;

@@ -778,3 +778,49 @@ fn futures_of_the_engine_are_small() {
     ];
     assert!(sizes.iter().all(|bytes| *bytes <= 256), "{sizes:?}");
 }
+
+#[test]
+fn transaction_that_only_reads_keeps_its_first_snapshot() {
+    for mode in ["isolation level repeatable read", "read only"] {
+        run_local_and_forwarded(&format!(
+            "c: create table u (id int primary key) => CREATE TABLE
+             a: begin {mode} => BEGIN
+             b: update t set v = 11 where id = 1 => UPDATE 1
+             a: select count(*) from t => 3
+             b: update t set v = v + 1; insert into u values (1) => INSERT
+             a: select sum(v) from t => 61
+             a: select 'rows: ' || count(*) from u => rows: 0
+             a: commit => COMMIT"
+        ));
+    }
+    run_local_and_forwarded(
+        "a: begin isolation level repeatable read => BEGIN
+         a: select v from t where id = 1 => 10
+         b: update t set v = 21 where id = 2 => UPDATE 1
+         a: update t set v = v + 1 where id = 3 returning v => 31
+         a: commit => COMMIT",
+    );
+}
+
+#[test]
+fn child_that_changes_its_key_locks_its_parent_only_for_a_pending_check() {
+    for deferral in ["", "initially deferred"] {
+        run_local_and_forwarded(&format!(
+            "c: create table k (id int primary key, up int references k {deferral}) => CREATE TABLE
+             c: insert into k values (1, null), (7, 1) => INSERT
+             a: begin; select from k where id = 1 for update => SELECT 1
+             b: update k set id = 8 where id = 7 => UPDATE 1
+             b: begin; update k set id = 9 where id = 8; commit => COMMIT
+             a: commit => COMMIT"
+        ));
+    }
+    run_local_and_forwarded(
+        "c: create table k (id int primary key, up int references t initially deferred) => CREATE
+         a: begin; insert into k values (1, 5) => INSERT
+         a: update k set id = 2 => UPDATE 1
+         a: commit => 23503
+         a: begin; insert into k values (1, 5) => INSERT
+         a: do 'begin update k set id = 2; end' => DO
+         a: commit => 23503",
+    );
+}

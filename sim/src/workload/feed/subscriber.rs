@@ -8,9 +8,10 @@
 use std::collections::BTreeMap;
 
 use basalt_core::pgwire::client::{self, ClientEvent, CopyEvent};
-use basalt_core::pgwire::pgoutput::{Message, Relation};
+use basalt_core::pgwire::pgoutput::{Message, Relation, Value};
 use basalt_core::pgwire::replication::{Feedback, StreamMessage};
 use basalt_core::types::lsn;
+use bytes::Bytes;
 
 use super::history::SharedHistory;
 use super::replica::{Replica, check_order, difference, is_tracked};
@@ -59,6 +60,26 @@ struct Stream {
     position: u64,
     /// The commit position and the changes of the transaction in progress.
     open: Option<(u64, Vec<Message>)>,
+    /// The position of the last insert or update of each row, by relation and `id`.
+    written_at: BTreeMap<(u32, Bytes), u64>,
+}
+
+impl Stream {
+    /// Checks that `message`, at the position `lsn`, follows the earlier changes of its row.
+    fn check_position(&mut self, message: &Message, lsn: u64) -> Result<(), String> {
+        let (Message::Insert { relation, new } | Message::Update { relation, new, .. }) = message
+        else {
+            return Ok(());
+        };
+        let is_keyed = self.relations.get(relation).is_some_and(|known| is_tracked(&known.name));
+        let Some(Value::Text(id)) = new.first().filter(|_| is_keyed) else { return Ok(()) };
+        match self.written_at.insert((*relation, id.clone()), lsn) {
+            Some(earlier) if earlier >= lsn => {
+                Err(format!("{message:?} is at {lsn:X}, but its row was changed at {earlier:X}"))
+            }
+            _ => Ok(()),
+        }
+    }
 }
 
 /// The way in which a stream has ended.
@@ -292,6 +313,7 @@ impl Subscriber {
         match message {
             StreamMessage::Data { payload, .. } => {
                 let message = Message::decode(&payload).map_err(|error| error.to_string())?;
+                stream.check_position(&message, lsn)?;
                 self.apply(stream, message)?;
             }
             StreamMessage::Keepalive { .. } if stream.open.is_none() => {

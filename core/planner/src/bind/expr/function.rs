@@ -66,6 +66,7 @@ pub(in crate::bind) fn is_built_in(name: &str) -> bool {
     const SPECIAL_FORMS: [&str; 4] = ["coalesce", "greatest", "least", "nullif"];
     SPECIAL_FORMS.contains(&name)
         || function::named(name).next().is_some()
+        || function::is_polymorphic_io(name)
         || is_json_record_function(name)
         || set_returning::returns_set(name) && function::of_extensions().all(|of| of.name != name)
 }
