@@ -24,9 +24,11 @@ pub struct ForeignKeyPlan {
     pub tables: Vec<FkTable>,
     /// The keys, in the order of their creation.
     pub keys: Vec<FkConstraint>,
-    /// Whether the statement can change the primary key of a child, and [checks it
-    /// again](FkConstraint::rechecks_moved_children) only if its transaction has pending checks. It
-    /// must then run on the coordinator, which has those. With `false`, it always checks again.
+    /// Whether the statement can change the primary key of a child that may have a pending check. If
+    /// its transaction has any, it must run on the coordinator, which keeps them.
+    pub moves_children: bool,
+    /// Whether every instance follows that rule, so that a child is [checked
+    /// again](FkConstraint::rechecks_moved_children) only if the transaction has pending checks.
     pub omits_rechecks: bool,
 }
 
@@ -188,7 +190,12 @@ impl ForeignKeyPlan {
             partitions,
             ..old.clone()
         };
-        Ok(ForeignKeyPlan { tables, keys: vec![constraint], omits_rechecks: false })
+        Ok(ForeignKeyPlan {
+            tables,
+            keys: vec![constraint],
+            moves_children: false,
+            omits_rechecks: false,
+        })
     }
 }
 

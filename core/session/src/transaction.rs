@@ -835,7 +835,7 @@ impl Transaction {
             let modes = self.constraint_modes();
             plan.keys.iter().any(|key| modes.waits_for_copy(plan, key))
         };
-        plan.omits_rechecks && self.has_deferred_checks()
+        plan.moves_children && self.has_deferred_checks()
             || self.is_copying.get() && waits_for_copy()
     }
 

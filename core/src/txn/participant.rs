@@ -7,6 +7,7 @@ use basalt_base::format::FormatVersion;
 use basalt_base::{
     GroupId, LogIndex, SqlError, SqlResult, SqlState, Timestamp, TransactionId, TransactionProgress,
 };
+use basalt_cluster::feed_position::{FINAL_VOTE_CHANGES_MAX, room_for};
 use basalt_session::Interrupt;
 use basalt_shard::PreparedOutcome;
 use basalt_shard::feed::LoggedWrites;
@@ -95,13 +96,7 @@ async fn vote(
 ) -> ResponseKind {
     let timestamp = final_vote(&instance.borrow().replicas, id).map(|vote| vote.timestamp);
     let Some(timestamp) = timestamp else {
-        let vote = {
-            let state = instance.borrow();
-            let shard = state.replicas.shard.as_ref();
-            let shard = shard.filter(|_| state.replicas.cluster_format() >= FormatVersion(4));
-            let changes = shard.map_or(0, |shard| shard.prepared_changes(id));
-            ResponseKind::Prepared { has_read, clock: state.current_stamp(), changes }
-        };
+        let vote = conditional_vote(&instance.borrow(), id, has_read);
         return respond_when_committed(instance, index, vote).await;
     };
     match respond_when_committed(instance, index, ResponseKind::FinalVote(timestamp)).await {
@@ -109,6 +104,18 @@ async fn vote(
         ResponseKind::NotLeader(_) => ResponseKind::Failed(outcome_unknown()),
         vote => vote,
     }
+}
+
+/// Returns the vote for the prepared transaction `id` if it is not final.
+fn conditional_vote(state: &State, id: TransactionId, has_read: bool) -> ResponseKind {
+    let changes = state.replicas.shard.as_ref().map_or(0, |shard| shard.prepared_changes(id));
+    let clock = state.current_stamp();
+    if changes == 0 || state.replicas.cluster_format() >= FormatVersion(4) {
+        return ResponseKind::Prepared { has_read, clock, changes };
+    }
+    // Format 3 cannot report the changes, so guess that the other participants have few.
+    let clock = Timestamp(clock.0 + room_for(changes + FINAL_VOTE_CHANGES_MAX));
+    ResponseKind::Prepared { has_read, clock, changes: 0 }
 }
 
 /// Waits until the transaction `id` may prepare: its tables are not locked, the log has capacity,

@@ -431,7 +431,7 @@ impl Code for PolicyTest<Physical> {
 
 code_struct!(RowCheckStep { kind, generates, name, domain, condition });
 
-code_struct!(ForeignKeyPlan { tables, keys; omits_rechecks = false } if has_tables);
+code_struct!(ForeignKeyPlan { tables, keys; moves_children = false, omits_rechecks = false } if has_tables);
 code_struct!(FkTable { table, checks; layout = table_layout(&table) });
 code_struct!(FkConstraint {
     name, child, parent, columns, referenced, arbiter, match_full, is_validated, may_lose_parents,

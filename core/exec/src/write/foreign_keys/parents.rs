@@ -249,7 +249,7 @@ impl DeferredFkCheck {
 
     /// Adds the columns that this check depends on to `read`.
     pub fn add_columns_to(&self, read: &mut ColumnsRead) {
-        let ForeignKeyPlan { tables, keys } = &*self.references;
+        let ForeignKeyPlan { tables, keys, .. } = &*self.references;
         let key = &keys[self.key];
         read.add(&tables[key.child].table, key.columns.iter().copied());
         key.add_parents_to(&self.references, read);

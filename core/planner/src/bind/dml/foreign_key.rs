@@ -33,8 +33,12 @@ impl Binder<'_> {
         if self.context.catalog.is_replica_session() {
             return Ok(None);
         }
-        let mut found =
-            ForeignKeyPlan { tables: Vec::new(), keys: Vec::new(), omits_rechecks: false };
+        let mut found = ForeignKeyPlan {
+            tables: Vec::new(),
+            keys: Vec::new(),
+            moves_children: false,
+            omits_rechecks: false,
+        };
         let mut worklist: Vec<(usize, DmlKind)> = Vec::new();
         for (table, change) in self.changes.clone() {
             let has_keys = !table.constraints.foreign_keys.is_empty()
@@ -63,10 +67,8 @@ impl Binder<'_> {
                 (key.is_validated || key.deferral != Deferral::NotDeferrable)
                     && change.writes_any(&table.primary_key)
             };
-            // An instance of an earlier release forwards the statement despite pending checks.
-            found.omits_rechecks |= matches!(change, DmlKind::Update(_))
-                && table.constraints.foreign_keys.iter().any(may_be_pending)
-                && self.context.catalog.cluster_format() >= FormatVersion(4);
+            found.moves_children |= matches!(change, DmlKind::Update(_))
+                && table.constraints.foreign_keys.iter().any(may_be_pending);
             let is_affected =
                 |key: &&ForeignKeyDef| change.writes_any(&key.columns) || may_be_pending(key);
             for key in table.constraints.foreign_keys.iter().filter(is_affected) {
@@ -116,7 +118,10 @@ impl Binder<'_> {
             }
         }
         found.keys.sort_unstable_by_key(|key| key.oid);
-        found.omits_rechecks &= found.keys.iter().any(FkConstraint::rechecks_moved_children);
+        found.moves_children &= found.keys.iter().any(FkConstraint::rechecks_moved_children);
+        // An instance of an earlier release forwards the statement despite pending checks.
+        found.omits_rechecks =
+            found.moves_children && self.context.catalog.cluster_format() >= FormatVersion(4);
         Ok((!found.keys.is_empty()).then(|| Arc::new(found)))
     }
 
