@@ -59,9 +59,12 @@ impl Binder<'_> {
         };
         let secured = self.secured_target(&target);
         let mut policies = secured.map_or(Ok(Vec::new()), |of| self.policy_checks(&of, rows))?;
+        let updates = matches!(on_conflict, BoundConflict::Update { .. });
+        if updates {
+            policies.extend(self.conflict_visibility_checks(&target)?);
+        }
         policies.extend(self.view_checks(&target)?);
         self.require_view_definition(&target)?;
-        let updates = matches!(on_conflict, BoundConflict::Update { .. });
         let checks = RowCheckStep::for_new_values(&table, |at| updates || !copied.contains(&at))?;
         let changes = dml_kinds(&table, &on_conflict);
         self.changes.extend(changes.map(|change| (table.clone(), change)));

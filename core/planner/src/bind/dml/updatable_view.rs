@@ -11,6 +11,10 @@
 //!
 //! A view column that is not a column of the base table is *computed*. Such columns follow those of
 //! the base table in the statement's scope. They can be read, but not assigned.
+//!
+//! A statement reaches an existing row only if the conditions of all views hold for it. `UPDATE` and
+//! `DELETE` filter their scan. `ON CONFLICT DO UPDATE` finds its row through a unique key, so it
+//! checks that row and fails if a view hides it, as it does for a row that a policy hides.
 
 use std::sync::Arc;
 
@@ -21,7 +25,7 @@ use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_expr::Expr;
 use basalt_plan::Logical;
 use basalt_plan::catalog::Relation;
-use basalt_plan::row_security::{CheckedRow, PolicyCheck};
+use basalt_plan::row_security::{CheckedRow, PolicyCheck, PolicyTest};
 use basalt_types::schema::{
     CheckOption, ColumnDef, ColumnIndex, RelationKind, TableDef, TableRef, ViewDef,
 };
@@ -330,10 +334,8 @@ impl Binder<'_> {
             let Some(def) = layer.view.view() else { continue };
             let (_, scope) =
                 self.scan(Relation::Table(layer.source.clone()), layer.alias.as_ref())?;
-            if let Some(condition) = &layer.condition {
-                let mut at = ExprBinder::new(&scope, "WHERE");
-                let mut condition = self
-                    .within_view(&layer.view, def, |binder| binder.condition(condition, &mut at))?;
+            let mut at = ExprBinder::new(&scope, "WHERE");
+            if let Some(mut condition) = self.view_condition(layer, &mut at)? {
                 let input = Box::new(at.attach_subplans(plan, [&mut condition]));
                 plan = Logical::Filter { input, conditions: condition.conjuncts() };
             }
@@ -352,6 +354,58 @@ impl Binder<'_> {
         Ok((plan, target.protect(scope)))
     }
 
+    /// Binds the condition of the view `layer`, if it has one, over the relation that the view reads.
+    fn view_condition(
+        &mut self,
+        layer: &ViewLayer,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Option<Expr>> {
+        let (Some(def), Some(condition)) = (layer.view.view(), &layer.condition) else {
+            return Ok(None);
+        };
+        self.within_view(&layer.view, def, |binder| binder.condition(condition, at)).map(Some)
+    }
+
+    /// Returns a test of the condition of the view `layer` on one row of the base table of `target`,
+    /// or `None` if the view has no condition.
+    fn view_test(
+        &mut self,
+        target: &DmlTarget,
+        layer: &ViewLayer,
+    ) -> SqlResult<Option<PolicyTest<Logical>>> {
+        let (_, scope) = self.scan(Relation::Table(layer.source.clone()), layer.alias.as_ref())?;
+        let mut at = ExprBinder::new(&scope, "WHERE");
+        at.allows_marks = true;
+        let Some(mut condition) = self.view_condition(layer, &mut at)? else { return Ok(None) };
+        let width = target.table.columns.len();
+        if scope.columns.len() > width {
+            if !at.marks.is_empty() {
+                let feature = "a check option with a subquery, over a view with computed columns";
+                return Err(SqlError::unsupported(feature));
+            }
+            expand_columns(&mut condition, width, &target.computed_columns());
+        }
+        Ok(Some(self.policy_test(condition, &mut at)))
+    }
+
+    /// Returns the checks that the existing row of `ON CONFLICT DO UPDATE` is visible through
+    /// `target`. The innermost view comes first, so that no condition sees a row hidden from it.
+    pub(super) fn conflict_visibility_checks(
+        &mut self,
+        target: &DmlTarget,
+    ) -> SqlResult<Vec<PolicyCheck<Logical>>> {
+        let mut checks = Vec::new();
+        for layer in &target.views {
+            let Some(test) = self.view_test(target, layer)? else { continue };
+            let violation = format!(
+                "ON CONFLICT DO UPDATE cannot change a row that is not visible in view \"{}\"",
+                target.visible.name
+            );
+            checks.push(PolicyCheck { row: CheckedRow::ToUpdate, violation, test });
+        }
+        Ok(checks)
+    }
+
     /// Returns the checks that `WITH CHECK OPTION` makes on the rows written through `target`,
     /// innermost view first.
     pub(super) fn view_checks(
@@ -362,26 +416,12 @@ impl Binder<'_> {
         for layer in target.views.iter().rev() {
             let Some(def) = layer.view.view() else { continue };
             is_cascaded |= def.options.check_option == Some(CheckOption::Cascaded);
-            let is_checked = is_cascaded || def.options.check_option.is_some();
-            let Some(condition) = layer.condition.as_ref().filter(|_| is_checked) else { continue };
-            let (_, scope) =
-                self.scan(Relation::Table(layer.source.clone()), layer.alias.as_ref())?;
-            let mut at = ExprBinder::new(&scope, "WHERE");
-            at.allows_marks = true;
-            let mut condition =
-                self.within_view(&layer.view, def, |binder| binder.condition(condition, &mut at))?;
-            let width = target.table.columns.len();
-            if scope.columns.len() > width {
-                if !at.marks.is_empty() {
-                    let feature =
-                        "a check option with a subquery, over a view with computed columns";
-                    return Err(SqlError::unsupported(feature));
-                }
-                expand_columns(&mut condition, width, &target.computed_columns());
+            if !is_cascaded && def.options.check_option.is_none() {
+                continue;
             }
+            let Some(test) = self.view_test(target, layer)? else { continue };
             let violation =
                 format!("new row violates check option for view \"{}\"", layer.view.name);
-            let test = self.policy_test(condition, &mut at);
             checks.insert(0, PolicyCheck { row: CheckedRow::Written, violation, test });
             self.needs_routine_context = true;
         }
