@@ -107,9 +107,9 @@ fn prepare_with(
     }
     let mut binder = Binder::new(context, source, params.to_vec());
     let mut prepared = plan_statement(&mut binder, stmt, source, context, params.to_vec(), reasons);
-    if prepared.as_ref().is_ok_and(|prepared| binder.has_missed_writes(prepared)) {
+    while let Some(choices) = prepared.as_ref().ok().and_then(|plan| binder.revised_choices(plan)) {
         binder = Binder::new(context, source, params.to_vec());
-        binder.calls_volatile_functions = true;
+        binder.choices = choices;
         prepared = plan_statement(&mut binder, stmt, source, context, params.to_vec(), reasons);
     }
     binder.check_schema_usage(stmt)?;

@@ -127,6 +127,18 @@ pub struct DefinitionContext<'a> {
     pub search_path: &'a [String],
 }
 
+/// The more costly ways to bind a statement. Whether one is needed shows only after the part that it
+/// affects has been bound, so the statement is then [bound again](Binder::revised_choices).
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub struct BindChoices {
+    /// Whether `VOLATILE` SQL functions are called instead of inlined, so that each call has its own
+    /// snapshot.
+    calls_volatile_functions: bool,
+    /// Whether the nullable side of each outer join gets a column that is never NULL. Without a key,
+    /// only that column tells a missing row from a row of NULLs.
+    marks_nullable_sides: bool,
+}
+
 /// The state for binding one statement.
 pub struct Binder<'a> {
     context: BindContext<'a>,
@@ -180,9 +192,9 @@ pub struct Binder<'a> {
     in_volatile_call: bool,
     /// The relations that such functions read.
     volatile_reads: Vec<TableId>,
-    /// Whether `VOLATILE` SQL functions are called instead of inlined, so that each call has its own
-    /// snapshot.
-    pub calls_volatile_functions: bool,
+    pub choices: BindChoices,
+    /// Whether a whole-row reference has needed [`BindChoices::marks_nullable_sides`].
+    needs_presence: bool,
     /// The owner of the view being expanded, whose privileges apply to the relations that it reads.
     /// `None` outside views.
     view_owner: Option<UserId>,
@@ -372,7 +384,8 @@ impl<'a> Binder<'a> {
             in_branch: false,
             in_volatile_call: false,
             volatile_reads: Vec::new(),
-            calls_volatile_functions: false,
+            choices: BindChoices::default(),
+            needs_presence: false,
             view_owner: None,
             privileges: privileges::PrivilegeState::default(),
             locking_clauses: Vec::new(),
@@ -401,9 +414,18 @@ impl<'a> Binder<'a> {
         self.exprs.params.clone().finish()
     }
 
+    /// Returns the choices with which to bind the statement again, or `None` if its plan `prepared`
+    /// is valid. A choice is never withdrawn, so the attempts end.
+    pub fn revised_choices(&self, prepared: &basalt_plan::Prepared) -> Option<BindChoices> {
+        let mut choices = self.choices;
+        choices.calls_volatile_functions |= self.has_missed_writes(prepared);
+        choices.marks_nullable_sides |= self.needs_presence;
+        (choices != self.choices).then_some(choices)
+    }
+
     /// Returns whether an inlined `VOLATILE` function would miss writes of the statement `prepared` or
     /// of its user code, because it would read the statement's snapshot.
-    pub fn has_missed_writes(&self, prepared: &basalt_plan::Prepared) -> bool {
+    fn has_missed_writes(&self, prepared: &basalt_plan::Prepared) -> bool {
         let is_written = |table| {
             prepared.procedural.is_some() || prepared.access.relations.writes.contains(table)
         };

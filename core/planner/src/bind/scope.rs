@@ -27,6 +27,21 @@ pub struct ScopeColumn {
     pub required: Option<Required>,
 }
 
+impl ScopeColumn {
+    /// Creates a column that belongs to no table, and that neither `*` nor its name alone refers to.
+    pub fn hidden(name: &str, ty: SqlType) -> ScopeColumn {
+        ScopeColumn {
+            name: name.to_owned(),
+            ty,
+            typmod: -1,
+            origin: None,
+            domain: None,
+            qualified_only: true,
+            required: None,
+        }
+    }
+}
+
 /// A table, subquery or function in scope. Its columns are the `count` scope columns starting at
 /// index `first`.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -48,6 +63,9 @@ pub struct ScopeTable {
     pub is_scalar: bool,
     /// Whether the table is on the nullable side of an outer join.
     pub is_nullable_side: bool,
+    /// The scope index of a column that is NULL only where an outer join has found no row of this
+    /// table. See [`BindChoices::marks_nullable_sides`](super::BindChoices).
+    pub presence: Option<usize>,
     /// The columns that `table.*` expands to, as offsets from `first`. Empty means the table's own
     /// column order.
     pub star_order: Vec<usize>,
@@ -110,8 +128,8 @@ impl Scope {
                 return Err(error);
             }
             table.first += shift;
-            for key in &mut table.key {
-                *key += shift;
+            for column in table.key.iter_mut().chain(&mut table.presence) {
+                *column += shift;
             }
             self.tables.push(table);
         }

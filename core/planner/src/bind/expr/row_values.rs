@@ -23,12 +23,11 @@ impl WholeRow {
     fn new(scope: &Scope, table: &ScopeTable) -> WholeRow {
         let columns = scope.expand_star(table);
         let fields = columns.iter().map(|at| (scope.columns[*at].name.clone(), *at)).collect();
-        // A real row has a non-null primary key. Without a key, a row of all NULLs is treated as
-        // null-extended.
+        // A real row has a non-null primary key.
         let witnesses = match (table.is_nullable_side, table.key.is_empty()) {
             (false, _) => Vec::new(),
             (true, false) => table.key.clone(),
-            (true, true) => columns,
+            (true, true) => Vec::from_iter(table.presence),
         };
         WholeRow { table: table.clone(), fields, witnesses }
     }
@@ -123,6 +122,7 @@ impl Binder<'_> {
             return Ok(values.swap_remove(0));
         }
         self.has_whole_row = true;
+        self.needs_presence |= row.table.is_nullable_side && row.witnesses.is_empty();
         retain(4 * size_of_val(values.as_slice()));
         let witnesses = values.split_off(row.fields.len());
         let relation = row.table.row_type.and_then(|id| self.context.catalog.table(id));

@@ -185,15 +185,7 @@ impl Binder<'_> {
 
 /// Adds `xmax` to `scope`, which is that of the `RETURNING` clause of an `INSERT`.
 pub(in crate::bind) fn add_xmax(scope: &mut Scope) {
-    scope.columns.push(ScopeColumn {
-        name: XMAX.to_owned(),
-        ty: SqlType::Xid,
-        typmod: -1,
-        origin: None,
-        domain: None,
-        qualified_only: true,
-        required: None,
-    });
+    scope.columns.push(ScopeColumn::hidden(XMAX, SqlType::Xid));
 }
 
 /// Returns the index of the column that [`add_xmax`] has added to `scope`, if there is one.

@@ -26,7 +26,7 @@ impl Binder<'_> {
     pub(in crate::bind) fn may_inline(&self, def: &FunctionDef) -> bool {
         let is_plain = |ty: SqlType| !ty.is_row() && ty != SqlType::Void;
         let needs_own_snapshot =
-            self.calls_volatile_functions && def.volatility == FunctionVolatility::Volatile;
+            self.choices.calls_volatile_functions && def.volatility == FunctionVolatility::Volatile;
         let is_simple = !self.forbids_inlining
             && !needs_own_snapshot
             && !def.domains().any(|domain| self.restricts_values(domain))

@@ -171,12 +171,17 @@ impl Binder<'_> {
         let (is_left_join, condition) = match (join.kind, &join.constraint) {
             (_, JoinConstraint::Cross) => (false, None),
             (JoinType::Inner, JoinConstraint::On(on)) => (false, Some(on)),
-            (JoinType::Left, JoinConstraint::On(ast::Expr::Value(Value::Boolean(true), _))) => {
+            (JoinType::Left, JoinConstraint::On(ast::Expr::Value(Value::Boolean(true), _)))
+                if !self.choices.marks_nullable_sides =>
+            {
                 (true, None)
             }
             _ => return Ok(Err((left, scope))),
         };
-        let (plan, added) = self.lateral_function(&call, left, &scope, is_left_join)?;
+        let (plan, mut added) = self.lateral_function(&call, left, &scope, is_left_join)?;
+        for table in &mut added.tables {
+            table.is_nullable_side = is_left_join;
+        }
         self.record_function_alias(&join.relation, &added);
         scope.append(added)?;
         let Some(condition) = condition else { return Ok(Ok((plan, scope))) };
@@ -537,7 +542,9 @@ impl Binder<'_> {
         let column =
             ResultColumn { name: column, ty: series.ty, typmod: -1, origin: None, domain: None };
         let bound = BoundQuery { plan, columns: vec![column] };
-        self.aliased(bound, &call.name, call.alias)
+        let (plan, mut scope) = self.aliased(bound, &call.name, call.alias)?;
+        scope.tables[0].is_scalar = true;
+        Ok((plan, scope))
     }
 
     fn series(&mut self, mut bounds: Vec<Expr>) -> SqlResult<Logical> {
@@ -620,19 +627,17 @@ impl Binder<'_> {
         if flipped || kind == JoinKind::Full {
             reject_lateral_references(&arguments, &left_scope)?;
         }
-        let left_width = left_scope.columns.len();
+        let mut scope = left_scope;
+        if kind == JoinKind::Full || (kind == JoinKind::Left && flipped) {
+            left = self.nullable_side(left, &mut scope);
+        }
+        if kind == JoinKind::Full || (kind == JoinKind::Left && !flipped) {
+            right = self.nullable_side(right, &mut right_scope);
+        }
+        let left_width = scope.columns.len();
         charge(15 * left_width);
         // The number of subquery result columns inserted before the right side's columns.
         let mut inserted = 0;
-        let mut scope = left_scope;
-        let outer =
-            |scope: &mut Scope| scope.tables.iter_mut().for_each(|t| t.is_nullable_side = true);
-        if kind == JoinKind::Full || (kind == JoinKind::Left && flipped) {
-            outer(&mut scope);
-        }
-        if kind == JoinKind::Full || (kind == JoinKind::Left && !flipped) {
-            outer(&mut right_scope);
-        }
         let names = match &join.constraint {
             JoinConstraint::Using(names) => names.iter().map(|name| name.value.clone()).collect(),
             JoinConstraint::Natural => {
@@ -722,6 +727,30 @@ impl Binder<'_> {
             }
         };
         self.coerce_using_columns(plan, scope, left_width, &pairs)
+    }
+
+    /// Returns `rows`, which have the columns of `scope`, as the nullable side of an outer join. If
+    /// necessary, appends a [presence column](ScopeTable::presence) to both.
+    fn nullable_side(&self, rows: Logical, scope: &mut Scope) -> Logical {
+        let (presence, mut is_marked) = (scope.columns.len(), false);
+        for table in &mut scope.tables {
+            table.is_nullable_side = true;
+            // The marker of an earlier outer join is also NULL if this join finds no row.
+            if self.choices.marks_nullable_sides && table.key.is_empty() && table.presence.is_none()
+            {
+                (table.presence, is_marked) = (Some(presence), true);
+            }
+        }
+        if !is_marked {
+            return rows;
+        }
+        let (input, mut exprs) = match rows {
+            Logical::Project { input, exprs } => (input, exprs),
+            rows => (Box::new(rows), (0..presence).map(|at| scope_expr(scope, at)).collect()),
+        };
+        exprs.push(Expr::bool(true));
+        scope.columns.push(ScopeColumn::hidden("", SqlType::Bool));
+        Logical::Project { input, exprs }
     }
 
     /// Gives each merged `USING` column of the join `plan` the common type of its two source
