@@ -32,7 +32,7 @@
 //! | `tablespace pg_default`, `using index tablespace pg_default` | removed (it is the only tablespace) |
 //! | `create table … with (oids = false)`, `… without oids` | removed (tables never have OIDs) |
 //! | `f(a, variadic b)` | `f(a, variadic => b)` |
-//! | `t.*::text`, `($1).*` | `t::text`, `"$1".*` |
+//! | `t.*::text`, `($1).*` | `(t.*)::text`, `"$1".*` |
 //! | `x in ((select …), 2)` | `x in ("$list", (select …), 2)` |
 //! | `(order by a rows 1 preceding exclude ties)` | `(order by a, $exclude ties rows 1 preceding)` |
 //! | `range '1 day'::interval preceding` | `range ('1 day'::interval) preceding` |
@@ -343,10 +343,7 @@ impl<'a> TokenRewriter<'a> {
             Keyword::TABLESPACE if at > 3 => self.tablespace(at),
             Keyword::NoKeyword if at > 1 && is_word(self.tokens[at], "oids") => self.oids(at),
             _ if self.is(at, &Token::Assignment) => self.replace(at, vec![Token::RArrow]),
-            _ if self.is_row_cast(at) => {
-                self.remove(at);
-                self.remove(at + 1);
-            }
+            _ if self.is_row_cast(at) => self.row_cast(at),
             _ if self.is_parameter_star(at) => {
                 self.remove(at);
                 self.replace(at + 1, vec![name(&self.tokens[at + 1].to_string())]);
@@ -512,6 +509,19 @@ impl<'a> TokenRewriter<'a> {
         self.is(at, &Token::Period)
             && self.is(at + 1, &Token::Mul)
             && self.is(at + 2, &Token::DoubleColon)
+            && at > 0
+            && matches!(self.tokens[at - 1], Token::Word(_))
+    }
+
+    /// Parenthesizes the operand of `t.*::type`, whose last period is at `period`. In a list of
+    /// outputs or arguments, sqlparser would end the item at the asterisk.
+    fn row_cast(&mut self, period: usize) {
+        let mut first = period - 1;
+        while first > 1 && self.is(first - 1, &Token::Period) {
+            first -= 2;
+        }
+        self.insert(first, vec![Token::LParen]);
+        self.insert(period + 2, vec![Token::RParen]);
     }
 
     /// Returns whether `($1).*` starts at `open`.

@@ -713,6 +713,7 @@ fn figure_column_name(expr: &ast::Expr) -> Option<(String, bool)> {
     match expr {
         E::Identifier(ident) => Some((ident.value.clone(), true)),
         E::CompoundIdentifier(parts) => parts.last().map(|ident| (ident.value.clone(), true)),
+        E::Star(star) => star.qualifier.last().map(|table| (table.value.clone(), true)),
         E::Function(call) => strong(&call.name.name),
         E::Nested(inner) | E::Collate { expr: inner, .. } => figure_column_name(inner),
         E::Cast { expr, data_type, .. } => match figure_column_name(expr) {
