@@ -6,12 +6,14 @@
 
 use std::ops::Range;
 
-use basalt_base::{SqlError, SqlResult};
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_types::index_options::{TreeClass, TreeMethod};
 use sqlparser::ast::Expr;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Location, Token, TokenWithSpan};
 
 use super::bounded_parser;
+use crate::identifiers::fold;
 use crate::insert_overriding::insert_before;
 use crate::lexer::is_word;
 use crate::span::Source;
@@ -51,24 +53,31 @@ fn parse_target(
     source: &Source<'_>,
 ) -> SqlResult<Option<ConflictInference>> {
     let has_predicate = keys.end + 1 < target.end;
-    let is_plain = |token: &TokenWithSpan| {
-        matches!(token.token, Token::Word(_) | Token::Comma | Token::Whitespace(_))
-            && !is_word(token, "COLLATE")
-    };
-    if !has_predicate && tokens[keys.clone()].iter().all(is_plain) {
+    let visible = tokens[keys.clone()].iter().filter(|t| !matches!(t.token, Token::Whitespace(_)));
+    let is_column_list = visible.enumerate().all(|(at, token)| match at % 2 {
+        0 => matches!(token.token, Token::Word(_)),
+        _ => token.token == Token::Comma,
+    });
+    if !has_predicate && is_column_list {
         return Ok(None);
     }
-    let mut has_operator_class = false;
+    let mut classes = Vec::new();
     let keys = parse_all(&tokens[keys.clone()], source, |parser| {
         parser.parse_comma_separated(|parser| {
             let key = parser.parse_expr()?;
-            has_operator_class |= matches!(parser.peek_token_ref().token, Token::Word(_))
-                && parser.parse_object_name(false).is_ok();
+            if matches!(parser.peek_token_ref().token, Token::Word(_)) {
+                let name = parser.parse_object_name(false)?;
+                classes.extend(name.0.last().and_then(|part| part.as_ident()).map(fold));
+            }
             Ok(key)
         })
     })?;
-    if has_operator_class {
-        return Err(SqlError::unsupported("an operator class in ON CONFLICT"));
+    // All operator classes of a type agree on equality, so a class selects no other conflicts.
+    let is_unknown = |name: &&String| TreeClass::by_name(TreeMethod::Btree, name).is_none();
+    if let Some(name) = classes.iter().find(is_unknown) {
+        let message =
+            format!("operator class \"{name}\" does not exist for access method \"btree\"");
+        return Err(SqlError::new(SqlState::UndefinedObject, message));
     }
     let predicate = &tokens[target.clone()];
     let predicate = predicate.iter().position(|token| is_word(token, "WHERE"));

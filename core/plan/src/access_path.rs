@@ -808,11 +808,54 @@ fn implied_parts(table: &TableDef, parts: Vec<Expr>, conditions: &[Expr]) -> Opt
         let is_same = |condition: &Expr| indexed.iter().any(|form| condition.is_identical(form));
         match conditions.iter().position(is_same) {
             Some(same) => enforced.push(same),
-            None if conditions.iter().any(|of| is_given(of) || implies(of, &part)) => {}
-            None => return None,
+            None if conditions.iter().any(is_given) => {}
+            None => {
+                let part = plain_spelling(&part);
+                if !conditions.iter().any(|condition| implies(&plain_spelling(condition), &part)) {
+                    return None;
+                }
+            }
         }
     }
     Some(enforced)
+}
+
+/// Returns `condition` with `a = true` written as `a`, and `a = ANY ('{1,2}')` as `a IN (1, 2)`. The
+/// [normal form](normalize) keeps both, because they can bound a key.
+fn plain_spelling(condition: &Expr) -> Expr {
+    /// The longest array that is compared element by element.
+    const ELEMENTS_MAX: usize = 100;
+    let respelled = |part: &Expr| match part {
+        Expr::Compare { op: op @ (CompareOp::Eq | CompareOp::Ne), left, right } => {
+            let (operand, value) = match (left.as_constant(), right.as_constant()) {
+                (_, Some(Datum::Bool(value))) => (left.clone(), *value),
+                (Some(Datum::Bool(value)), _) => (right.clone(), *value),
+                _ => return None,
+            };
+            Some(if value == (*op == CompareOp::Eq) { *operand } else { Expr::Not(operand) })
+        }
+        Expr::AnyArray { left, op: OperatorAction::Compare(op), array, all }
+            if *op == if *all { CompareOp::Ne } else { CompareOp::Eq } =>
+        {
+            let (Datum::Array(values), ty) = (array.as_constant()?, array.ty().element()?) else {
+                return None;
+            };
+            let list = values.iter().map(|value| Expr::constant(value.clone(), ty));
+            (1..=ELEMENTS_MAX).contains(&values.len()).then(|| Expr::InList {
+                input: left.clone(),
+                list: list.collect(),
+                negated: *all,
+            })
+        }
+        _ => None,
+    };
+    let mut plain = condition.clone();
+    plain.rewrite(&mut |part| {
+        if let Some(new) = respelled(part) {
+            *part = new;
+        }
+    });
+    plain
 }
 
 /// Returns whether `condition` compares `value`, and so cannot be true if that is NULL.
@@ -831,8 +874,12 @@ fn excludes_null(condition: &Expr, value: &Expr) -> bool {
     }
 }
 
-/// Returns whether `condition` implies `predicate`, if both compare one column with constants.
+/// Returns whether `condition` implies `predicate`, if they are the same or both compare one column
+/// with constants.
 fn implies(condition: &Expr, predicate: &Expr) -> bool {
+    if condition.is_identical(predicate) {
+        return true;
+    }
     if let Expr::Or(branches) = condition {
         return branches.iter().all(|branch| implies(branch, predicate));
     }

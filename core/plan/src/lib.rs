@@ -40,6 +40,7 @@
 //! either.
 
 pub mod access_path;
+mod arbiters;
 pub mod basis;
 mod bulk;
 mod call;
@@ -73,6 +74,7 @@ pub mod spans;
 mod table_access;
 pub mod window;
 
+pub use arbiters::{Arbiter, Arbiters};
 pub use bulk::preserves_keys;
 pub use call::{CallArguments, CallPlan, CallRoute};
 pub use columns_read::{ColumnSet, ColumnsRead};
@@ -546,24 +548,16 @@ impl RowCheckStep {
 pub enum OnConflict {
     /// No clause: a conflict fails with 23505.
     Error,
-    /// `DO NOTHING` for conflicts on this arbiter, or on any unique key for `None`.
-    Nothing(Option<Arbiter>),
+    /// `DO NOTHING` for conflicts on these keys, or on any unique key for `None`.
+    Nothing(Option<Arbiters>),
     Update(ConflictUpdate),
-}
-
-/// A unique key of a table, such as the arbiter index of `ON CONFLICT`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Arbiter {
-    PrimaryKey,
-    /// A unique index, by position in the table's list of indexes.
-    Index(usize),
 }
 
 /// `ON CONFLICT … DO UPDATE`. The expressions are over the existing row's columns followed by those
 /// of the `excluded` row, and then those of `query`.
 #[derive(Clone, Debug)]
 pub struct ConflictUpdate {
-    pub arbiter: Arbiter,
+    pub arbiters: Arbiters,
     pub assignments: Vec<(ColumnIndex, Expr)>,
     pub condition: Option<Expr>,
     /// The query that computes the new values, if the action has subqueries. It returns no row if

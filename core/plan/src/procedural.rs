@@ -33,7 +33,7 @@ use crate::exclusion::{ExclusionAction, ExclusionPlan};
 use crate::foreign_key::{ChildUse, KeyTask};
 use crate::logical::CteScan;
 use crate::{
-    Arbiter, ColumnsRead, Insert, OnConflict, Physical, Plan, Prepared, RowLock, TableAccess,
+    Arbiters, ColumnsRead, Insert, OnConflict, Physical, Plan, Prepared, RowLock, TableAccess,
 };
 
 /// The parameter number of the `CteScan` that reads the first [`Part`]. Later parts follow it.
@@ -135,8 +135,8 @@ pub enum Step {
 /// The conflicts that an `ON CONFLICT` clause handles.
 #[derive(Clone, Copy, Debug)]
 pub struct ConflictTarget {
-    /// The unique key, or `None` for all of them.
-    pub arbiter: Option<Arbiter>,
+    /// The unique keys, or `None` for all of them.
+    pub arbiters: Option<Arbiters>,
     /// The lock on the existing row, or `None` if a write or the validation of reads protects it.
     pub lock: Option<RowLock>,
 }
@@ -145,12 +145,12 @@ impl Insert {
     /// Returns the target of `ON CONFLICT`, or `None` if there is no such clause. `locks_conflicts`
     /// is [`Locking::locks_conflicts`].
     pub fn conflict_target(&self, locks_conflicts: bool) -> Option<ConflictTarget> {
-        let (arbiter, mode) = match &self.on_conflict {
+        let (arbiters, mode) = match &self.on_conflict {
             OnConflict::Error => return None,
-            OnConflict::Nothing(arbiter) => (*arbiter, RowLock::Instant),
-            OnConflict::Update(update) => (Some(update.arbiter), RowLock::NoKeyUpdate),
+            OnConflict::Nothing(arbiters) => (*arbiters, RowLock::Instant),
+            OnConflict::Update(update) => (Some(update.arbiters), RowLock::NoKeyUpdate),
         };
-        Some(ConflictTarget { arbiter, lock: locks_conflicts.then_some(mode) })
+        Some(ConflictTarget { arbiters, lock: locks_conflicts.then_some(mode) })
     }
 }
 

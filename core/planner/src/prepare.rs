@@ -759,9 +759,9 @@ impl<'a> Planner<'a> {
     fn conflict(&self, conflict: BoundConflict) -> OnConflict {
         match conflict {
             BoundConflict::Error => OnConflict::Error,
-            BoundConflict::Nothing(arbiter) => OnConflict::Nothing(arbiter),
-            BoundConflict::Update { arbiter, change } => OnConflict::Update(ConflictUpdate {
-                arbiter,
+            BoundConflict::Nothing(arbiters) => OnConflict::Nothing(arbiters),
+            BoundConflict::Update { arbiters, change } => OnConflict::Update(ConflictUpdate {
+                arbiters,
                 assignments: self.assignments(change.assignments),
                 condition: change.condition.map(|e| self.expr(e)),
                 query: change.query.map(|query| self.row_query(query)),

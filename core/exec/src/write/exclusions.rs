@@ -8,9 +8,9 @@
 use std::sync::Arc;
 
 use basalt_base::SqlResult;
-use basalt_plan::Arbiter;
 use basalt_plan::exclusion::{ExclusionAction, ExclusionPlan};
 use basalt_plan::procedural::{ChangedTable, RowChange};
+use basalt_plan::{Arbiter, Arbiters};
 use basalt_types::Datum;
 use basalt_types::schema::{Deferral, IndexDef};
 use basalt_types::trigger::{TriggerDef, TriggerEvent, TriggerFiring, TriggerTiming};
@@ -60,16 +60,16 @@ fn enforce_one(
     Ok(())
 }
 
-/// Returns whether the new `row` of `table` conflicts in the exclusion constraint `arbiter`, or in
-/// any for `None`. The pending writes must have been written.
+/// Returns whether the new `row` of `table` conflicts in an exclusion constraint of `arbiters`, or
+/// in any for `None`. The pending writes must have been written.
 pub fn is_excluded(
     table: &ChangedTable,
-    arbiter: Option<Arbiter>,
+    arbiters: Option<Arbiters>,
     row: &[Datum],
     context: &ExecContext<'_>,
 ) -> SqlResult<bool> {
     for plan in &table.exclusions {
-        let is_arbiter = arbiter.is_none_or(|arbiter| arbiter == Arbiter::Index(plan.index))
+        let is_arbiter = arbiters.is_none_or(|all| all.contains(Arbiter::Index(plan.index)))
             && plan.definition().deferral() == Deferral::NotDeferrable;
         if is_arbiter
             && !search_locked(plan, ExclusionAction::Probe, vec![row.into()], context)?.is_empty()

@@ -298,8 +298,9 @@ impl<'p> TableWriter<'p> {
 
 /// Returns the `target` of a partitioned table in terms of the keys of its `leaf`.
 pub(super) fn leaf_target(leaf: &Leaf, target: ConflictTarget) -> SqlResult<ConflictTarget> {
-    let arbiter = target.arbiter.map(|key| leaf.own_key(key).ok_or_else(no_arbiter));
-    Ok(ConflictTarget { arbiter: arbiter.transpose()?, ..target })
+    let Some(arbiters) = target.arbiters else { return Ok(target) };
+    let own = arbiters.iter().map(|key| leaf.own_key(key).ok_or_else(no_arbiter));
+    Ok(ConflictTarget { arbiters: Some(own.collect::<SqlResult<_>>()?), ..target })
 }
 
 fn no_arbiter() -> SqlError {

@@ -284,7 +284,7 @@ impl<'p> TableWriter<'p> {
             if let Some(table) = self.procedural {
                 // The outcome decides which triggers fire, so the row cannot wait for a batch.
                 writes.flush(context)?;
-                if exclusions::is_excluded(table, target.arbiter, row, context)? {
+                if exclusions::is_excluded(table, target.arbiters, row, context)? {
                     return Ok(Insertion::Skipped);
                 }
                 let mut outcomes =

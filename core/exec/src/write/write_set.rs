@@ -11,7 +11,7 @@ use std::task::{Poll, ready};
 
 use basalt_base::{BucketId, SqlError, SqlResult};
 use basalt_plan::procedural::ConflictTarget;
-use basalt_plan::{Arbiter, Prepared, RowLock};
+use basalt_plan::{Arbiter, Arbiters, Prepared, RowLock};
 use basalt_types::schema::TableDef;
 use basalt_types::{Datum, RowRef, RowWrite};
 
@@ -347,17 +347,17 @@ impl<'p> WriteSet<'p> {
         }
     }
 
-    /// Returns the first current row that the new `row` conflicts with in the key `arbiter`, or in
+    /// Returns the first current row that the new `row` conflicts with in one of `arbiters`, or in
     /// any unique key for `None`.
     pub fn conflict(
         &self,
-        arbiter: Option<Arbiter>,
+        arbiters: Option<Arbiters>,
         row: &[Datum],
         context: &ExecContext<'_>,
     ) -> SqlResult<Option<Conflict>> {
         for key in unique_keys(self.rules.table) {
             let location = match key {
-                _ if arbiter.is_some_and(|arbiter| arbiter != key) => None,
+                _ if arbiters.is_some_and(|arbiters| !arbiters.contains(key)) => None,
                 Arbiter::PrimaryKey => Some(self.rules.locate(row)?),
                 Arbiter::Index(_) => self.find(key, row, context)?,
             };
@@ -378,9 +378,9 @@ impl<'p> WriteSet<'p> {
         target: ConflictTarget,
         context: &ExecContext<'_>,
     ) -> SqlResult<bool> {
-        Ok(target.arbiter.is_some()
+        Ok(target.arbiters.is_some()
             && unique_keys(self.rules.table).count() > 1
-            && self.conflict(target.arbiter, row, context)?.is_none()
+            && self.conflict(target.arbiters, row, context)?.is_none()
             && self.conflict(None, row, context)?.is_some())
     }
 
@@ -394,18 +394,21 @@ impl<'p> WriteSet<'p> {
         target: ConflictTarget,
         context: &ExecContext<'_>,
     ) -> SqlResult<Option<Row>> {
-        let Some(conflict) = self.conflict(target.arbiter, row, context)? else {
+        let Some(conflict) = self.conflict(target.arbiters, row, context)? else {
             let inserted = self.apply(Change::new(None, Some(row)), KeyCheck::Immediate, context);
-            if let (Err(_), Some(arbiter)) = (&inserted, target.arbiter) {
+            if let (Err(_), Some(arbiters)) = (&inserted, target.arbiters) {
                 // If another transaction commits this value, the row is not inserted at all.
-                UniqueKey::new(self.rules, arbiter).lock_entry_before_error(row, context)?;
+                for key in arbiters.iter() {
+                    UniqueKey::new(self.rules, key).lock_entry_before_error(row, context)?;
+                }
             }
             return inserted.map(|()| None);
         };
         let Conflict { key: found_in, location, row: existing } = conflict;
-        if target.arbiter.is_none() && target.lock.is_some() {
+        if target.lock.is_some() {
             // PostgreSQL checks the keys in order, and waits for an uncommitted row in each.
-            for key in unique_keys(self.rules.table).take_while(|key| *key != found_in) {
+            let earlier = unique_keys(self.rules.table).take_while(|key| *key != found_in);
+            for key in earlier.filter(|key| target.arbiters.is_none_or(|all| all.contains(*key))) {
                 let unique = UniqueKey::new(self.rules, key);
                 if let (Some(table), Some(entry)) = (unique.entry_table(), unique.locate(row)?) {
                     context.reader.lock_row(table, entry.0, &entry.1, RowLock::Instant.into())?;

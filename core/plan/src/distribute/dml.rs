@@ -127,8 +127,12 @@ impl Planner<'_> {
             id == target.id && !has_actions
                 || same.peek().is_some() && same.all(|related| is_local(&related.table))
         };
+        // A fragment names only one arbiter.
+        let has_several_arbiters = matches!(&prepared.plan, Plan::Insert(insert)
+            if insert.conflict_target(false).and_then(|target| target.arbiters).is_some_and(|keys| keys.has_several()));
         // The leaves of a partitioned table have distribution keys of their own.
         let is_local = self.layout.allows_remote_writes
+            && !has_several_arbiters
             && prepared.routings.is_empty()
             && prepared.plan.row_queries().next().is_none()
             && prepared.subqueries.iter().all(|subquery| matches!(subquery.plan, Plan::Query(_)))

@@ -29,7 +29,8 @@ use crate::row_security::{CheckedRow, PolicyCheck, PolicyTest};
 use crate::spans::{BoundExpr, KeyValues, Refinement, Span};
 use crate::window::{Frame, FrameBound, FrameOffset, FrameUnit, WindowCall, WindowKind, Windows};
 use crate::{
-    Arbiter, CheckKind, ConflictUpdate, Delete, Insert, OnConflict, Plan, RowCheckStep, Update,
+    Arbiter, Arbiters, CheckKind, ConflictUpdate, Delete, Insert, OnConflict, Plan, RowCheckStep,
+    Update,
 };
 
 /// The maximum depth of a fragment's plan. Decoding recurses once per level.
@@ -410,11 +411,25 @@ code_struct!(Insert { table, source, on_conflict, checks, policies, returning; l
 code_struct!(Update { table, source, assignments, checks, policies, returning; layout = table_layout(&table), returning_query = None });
 code_struct!(Delete { table, source, returning; layout = table_layout(&table), returning_query = None });
 code_enum!(OnConflict { 1 = Error, 2 = Nothing(arbiter), 3 = Update(update), });
-code_struct!(ConflictUpdate { arbiter, assignments, condition; query = None });
+code_struct!(ConflictUpdate { arbiters, assignments, condition; query = None });
 code_enum!(Arbiter { 1 = PrimaryKey, 2 = Index(at), });
 code_enum!(CheckKind { 1 = Constraint, 3 = Partition, });
 code_struct!(PolicyCheck { row, violation, test });
 code_enum!(CheckedRow { 1 = Inserted, 2 = Updated, 3 = ToUpdate, 4 = ToDelete, 5 = Written, });
+
+impl Code for Arbiters {
+    fn put(&self, e: &mut Encoder<'_>) {
+        assert!(!self.has_several(), "the coordinator runs a statement with several arbiters");
+        self.iter().next().expect("ON CONFLICT has an arbiter").put(e);
+    }
+
+    fn get(d: &mut Decoder<'_>) -> CodecResult<Self> {
+        match Arbiters::checked(Code::get(d)?) {
+            Some(arbiters) => Ok(arbiters),
+            None => d.r.invalid("position of an index"),
+        }
+    }
+}
 
 impl Code for PolicyTest<Physical> {
     fn put(&self, e: &mut Encoder<'_>) {

@@ -5,7 +5,7 @@ use basalt_ast::{self as ast, ExplainOption, SetExpr, Statement};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
 use basalt_plan::row_security::PolicyCheck;
-use basalt_plan::{AnalyzeOptions, Arbiter, Logical, ResultColumn, RowCheckStep, RowQuery};
+use basalt_plan::{AnalyzeOptions, Arbiters, Logical, ResultColumn, RowCheckStep, RowQuery};
 use basalt_types::schema::{ColumnIndex, TableRef};
 
 use super::{Binder, BoundMerge};
@@ -57,8 +57,8 @@ pub struct BoundInsert {
 #[derive(Clone, Debug)]
 pub enum BoundConflict {
     Error,
-    Nothing(Option<Arbiter>),
-    Update { arbiter: Arbiter, change: BoundConflictUpdate },
+    Nothing(Option<Arbiters>),
+    Update { arbiters: Arbiters, change: BoundConflictUpdate },
 }
 
 /// The assignments and optional `WHERE` condition of `ON CONFLICT DO UPDATE`.

@@ -1,5 +1,7 @@
 //! Binding of `INSERT`, including `ON CONFLICT`.
 
+use std::collections::BTreeSet;
+
 use basalt_ast::{self as ast, ConflictTarget, Ident, Insert, Overriding, Query, SetExpr};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::declared_expr;
@@ -7,7 +9,7 @@ use basalt_catalog::index_deparse::plain_column;
 use basalt_expr::Expr;
 use basalt_plan::normalize::normalize;
 use basalt_plan::row_security::CheckedRow;
-use basalt_plan::{Arbiter, Logical, RowCheckStep, access_path};
+use basalt_plan::{Arbiter, Arbiters, Logical, RowCheckStep, access_path};
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnDef, ColumnIndex, Deferral, IndexDef, TableRef};
 use basalt_types::{Datum, SqlType};
@@ -283,36 +285,37 @@ impl Binder<'_> {
     ) -> SqlResult<BoundConflict> {
         let table = &target.visible;
         let Some(conflict) = &insert.on_conflict else { return Ok(BoundConflict::Error) };
-        let arbiter = conflict.target.as_ref().map(|target| self.arbiter(table, alias, target));
-        let arbiter = match arbiter.transpose() {
+        let keys = conflict.target.as_ref().map(|target| self.arbiters(table, alias, target));
+        let keys = match keys.transpose() {
             // A dump creates functions before unique indexes, which PostgreSQL infers only at run
             // time. A definition is not executed, so any arbiter can stand in for the missing one.
             Err(error)
                 if error.state == SqlState::InvalidColumnReference && self.is_restoring() =>
             {
-                Some(Arbiter::PrimaryKey)
+                Some(vec![Arbiter::PrimaryKey])
             }
             found => found?,
         };
         let mut scope = target.protect(target_scope(table, alias)?);
-        if let Some(arbiter) = arbiter {
-            self.require_reads(&scope, arbiter_columns(table, arbiter)?);
+        for key in keys.iter().flatten() {
+            self.require_reads(&scope, arbiter_columns(table, *key)?);
         }
-        let named = |at: &usize| arbiter.is_none_or(|arbiter| arbiter == Arbiter::Index(*at));
-        let arbiters = || (0..table.indexes.len()).filter(named).map(|at| &table.indexes[at]);
-        if arbiters().any(|index| index.deferral() != Deferral::NotDeferrable) {
+        let named = |at: &usize| keys.as_ref().is_none_or(|all| all.contains(&Arbiter::Index(*at)));
+        let indexes = || (0..table.indexes.len()).filter(named).map(|at| &table.indexes[at]);
+        if indexes().any(|index| index.deferral() != Deferral::NotDeferrable) {
             let message = "ON CONFLICT does not support deferrable unique constraints/exclusion constraints as arbiters";
             return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message));
         }
-        let Some(update) = &conflict.update else { return Ok(BoundConflict::Nothing(arbiter)) };
-        let Some(arbiter) = arbiter else {
+        let arbiters = keys.as_ref().map(|keys| without_redundant_keys(table, keys));
+        let Some(update) = &conflict.update else { return Ok(BoundConflict::Nothing(arbiters)) };
+        let Some(arbiters) = arbiters else {
             return Err(SqlError::new(
                 SqlState::SyntaxError,
                 "ON CONFLICT DO UPDATE requires inference specification or constraint name",
             )
             .with_hint("For example, ON CONFLICT (column_name)."));
         };
-        if arbiters().any(|index| index.exclusion.is_some()) {
+        if indexes().any(|index| index.exclusion.is_some()) {
             let message = "ON CONFLICT DO UPDATE not supported with exclusion constraints";
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
@@ -332,24 +335,24 @@ impl Binder<'_> {
             None => None,
         };
         let change = self.conflict_update(assignments, &mut set, condition, &mut filter);
-        Ok(BoundConflict::Update { arbiter, change })
+        Ok(BoundConflict::Update { arbiters, change })
     }
 
-    /// Resolves an `ON CONFLICT` target to a unique index or a constraint of `table`, which the
-    /// statement calls `alias`.
-    fn arbiter(
+    /// Resolves an `ON CONFLICT` target to unique indexes or a constraint of `table`, which the
+    /// statement calls `alias`. The result is not empty.
+    fn arbiters(
         &mut self,
         table: &TableRef,
         alias: &str,
         target: &ConflictTarget,
-    ) -> SqlResult<Arbiter> {
+    ) -> SqlResult<Vec<Arbiter>> {
         match target {
             ConflictTarget::Constraint(Ident { value: name, .. }) => {
                 if *name == table.primary_key_name && table.has_primary_key() {
-                    return Ok(primary_key_arbiter(table));
+                    return Ok(vec![primary_key_arbiter(table)]);
                 }
                 let found = table.indexes.iter().position(|i| i.is_constraint && i.name == *name);
-                found.map(Arbiter::Index).ok_or_else(|| {
+                found.map(|at| vec![Arbiter::Index(at)]).ok_or_else(|| {
                     let table = &table.name;
                     let message =
                         format!("constraint \"{name}\" for table \"{table}\" does not exist");
@@ -357,20 +360,20 @@ impl Binder<'_> {
                 })
             }
             ConflictTarget::Index { keys, predicate } => {
-                self.inferred_arbiter(table, alias, keys, predicate.as_ref())
+                self.inferred_arbiters(table, alias, keys, predicate.as_ref())
             }
         }
     }
 
-    /// Finds the unique index that has exactly the `keys` of an `ON CONFLICT` target, and whose
-    /// predicate, if any, follows from the target's `predicate`. Both call the table `alias`.
-    fn inferred_arbiter(
+    /// Finds the unique indexes that have exactly the `keys` of an `ON CONFLICT` target, and whose
+    /// predicates, if any, follow from the target's `predicate`. Both call the table `alias`.
+    fn inferred_arbiters(
         &mut self,
         table: &TableRef,
         alias: &str,
         keys: &[ast::Expr],
         predicate: Option<&ast::Expr>,
-    ) -> SqlResult<Arbiter> {
+    ) -> SqlResult<Vec<Arbiter>> {
         let mut draft = table_draft(table);
         alias.clone_into(&mut draft.name);
         let mut key_columns = Vec::with_capacity(keys.len());
@@ -383,15 +386,15 @@ impl Binder<'_> {
         }
         key_columns.sort_unstable();
         key_columns.dedup();
-        let conditions = match predicate {
-            Some(predicate) => match self.index_predicate(predicate, &draft)?.fold() {
-                Expr::And(parts) => parts,
-                part => vec![part],
-            },
-            None => Vec::new(),
-        };
+        let mut conditions = Vec::new();
+        if let Some(predicate) = predicate {
+            let written = self.index_predicate(predicate, &draft)?.fold();
+            conditions.extend(normalize(written.clone()).conjuncts());
+            conditions.extend(written.conjuncts());
+        }
         let conditions = access_path::substitute_index_exprs(table, conditions);
-        find_arbiter(table, &key_columns, &conditions).ok_or_else(no_arbiter)
+        let found = find_arbiters(table, &key_columns, &conditions);
+        if found.is_empty() { Err(no_arbiter()) } else { Ok(found) }
     }
 
     fn conflict_column(&self, table: &TableRef, ident: &ast::Ident) -> SqlResult<ColumnIndex> {
@@ -488,14 +491,13 @@ fn primary_key_arbiter(table: &TableRef) -> Arbiter {
     if table.key_index().is_some() { Arbiter::Index(0) } else { Arbiter::PrimaryKey }
 }
 
-fn find_arbiter(table: &TableRef, sorted: &[ColumnIndex], conditions: &[Expr]) -> Option<Arbiter> {
+/// Returns the unique keys of `table` that have the `sorted` columns, and that cover all rows for
+/// which `conditions` hold.
+fn find_arbiters(table: &TableRef, sorted: &[ColumnIndex], conditions: &[Expr]) -> Vec<Arbiter> {
     let same = |mut columns: Vec<ColumnIndex>| {
         columns.sort_unstable();
         columns == sorted
     };
-    if same(table.declared_key().to_vec()) {
-        return Some(primary_key_arbiter(table));
-    }
     let representative = |key: ColumnIndex| {
         let value = declared_expr(&table.columns[usize::from(key)]).ok().flatten();
         let value = value.filter(|_| table.is_expression(key));
@@ -514,10 +516,39 @@ fn find_arbiter(table: &TableRef, sorted: &[ColumnIndex], conditions: &[Expr]) -
         let key = representative(key);
         if sorted.contains(&key) { key } else { plain_column(table, key).unwrap_or(key) }
     };
-    let exact = table.indexes.iter().position(|index| matches(index, &representative));
-    exact
-        .or_else(|| table.indexes.iter().position(|index| matches(index, &uncollated)))
-        .map(Arbiter::Index)
+    let primary = same(table.declared_key().to_vec()).then(|| primary_key_arbiter(table));
+    let indexes = table.indexes.iter().enumerate().filter(|(_, index)| matches(index, &uncollated));
+    let others = indexes.map(|(at, _)| Arbiter::Index(at)).filter(|key| Some(*key) != primary);
+    primary.into_iter().chain(others).collect()
+}
+
+/// Returns the `keys` of `table` without those whose conflicts are all conflicts in another one, as
+/// are those of an index that a migration is about to replace. Each key costs a lookup per row.
+fn without_redundant_keys(table: &TableRef, keys: &[Arbiter]) -> Arbiters {
+    let describe = |key: Arbiter| match key {
+        // A primary key has no NULLs.
+        Arbiter::PrimaryKey => (BTreeSet::from_iter(table.declared_key().to_vec()), None, true),
+        Arbiter::Index(at) => {
+            let index = &table.indexes[at];
+            let columns = index.declared_columns().iter().map(|key| key.column).collect();
+            (columns, index.predicate(), index.nulls_not_distinct)
+        }
+    };
+    let covers = |key: Arbiter, other: Arbiter| {
+        let (columns, predicate, compares_nulls) = describe(key);
+        let (other_columns, other_predicate, other_compares_nulls) = describe(other);
+        columns == other_columns
+            && (predicate.is_none() || predicate == other_predicate)
+            && (compares_nulls || !other_compares_nulls)
+    };
+    let mut needed: Vec<Arbiter> = Vec::with_capacity(keys.len());
+    for key in keys {
+        if !needed.iter().any(|other| covers(*other, *key)) {
+            needed.retain(|other| !covers(*key, *other));
+            needed.push(*key);
+        }
+    }
+    needed.into_iter().collect()
 }
 
 /// Returns the `VALUES` list of a query that has no `WITH`, `ORDER BY` or row limit, and `None` for
