@@ -376,14 +376,19 @@ pub fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
         Physical::Filter { input, condition } => {
             Box::new(FilterExec::new(input, condition, is_limited))
         }
-        Physical::Project { input, exprs } => Box::new(ProjectExec {
-            input: open_with_limit(input, is_limited),
-            exprs,
-            pending: Vec::new().into_iter(),
-            deferred_error: DeferredError::default(),
-            row_at_a_time: is_limited && exprs.iter().any(Expr::is_volatile),
-            lookahead: None,
-        }),
+        Physical::Project { input, exprs } => {
+            // The `currval` of a row must see the `nextval` that this node calls for earlier rows.
+            let is_limited = is_limited
+                || exprs.iter().any(Expr::has_side_effects) && reads_sequence_state(input);
+            Box::new(ProjectExec {
+                input: open_with_limit(input, is_limited),
+                exprs,
+                pending: Vec::new().into_iter(),
+                deferred_error: DeferredError::default(),
+                row_at_a_time: is_limited && exprs.iter().any(Expr::is_volatile),
+                lookahead: None,
+            })
+        }
         Physical::HashJoin(join) => Box::new(HashJoinExec::new(join)),
         Physical::NestedLoop(join) => Box::new(NestedLoopJoinExec::new(join)),
         Physical::DependentJoin(join) => Box::new(ApplyExec::new(join)),
@@ -507,6 +512,14 @@ pub fn eval_exprs<'e>(
         expr.eval_into(row, &context.eval, &mut values)?;
     }
     Ok(values)
+}
+
+/// Returns whether `plan` calls `currval` or `lastval` in a projection whose rows it streams.
+fn reads_sequence_state(plan: &Physical) -> bool {
+    let is_read =
+        |expr: &Expr| expr.has_call(|called| matches!(&*called.name, "currval" | "lastval"));
+    std::iter::successors(Some(plan), |plan| plan.streamed_input())
+        .any(|plan| matches!(plan, Physical::Project { exprs, .. } if exprs.iter().any(is_read)))
 }
 
 struct ValuesExec<'p> {

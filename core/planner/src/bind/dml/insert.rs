@@ -163,7 +163,7 @@ impl Binder<'_> {
             let exprs = self.values_row(table, targets, row, &mut at)?;
             rows.push(ValuesRow::new(exprs, &mut at));
         }
-        Ok(values_plan(table.columns.len(), rows))
+        Ok(in_evaluation_order(table, &targets.columns[..width], rows))
     }
 
     /// Binds one row of `INSERT … VALUES`, whose `values` correspond to the `targets` columns.
@@ -463,6 +463,37 @@ impl InsertTargets {
         };
         Err(SqlError::new(SqlState::SyntaxError, message))
     }
+}
+
+/// Returns the plan of the complete `rows` of `table`, whose `listed` columns the statement supplies.
+///
+/// If there are several rows, PostgreSQL computes the listed values of each from left to right, and
+/// then its defaults. A listed `currval` thus sees the default of the previous row.
+fn in_evaluation_order(
+    table: &TableRef,
+    listed: &[ColumnIndex],
+    mut rows: Vec<ValuesRow>,
+) -> Logical {
+    let width = table.columns.len();
+    let is_observable = |value: &Expr| value.has_side_effects() || value.calls_user_code();
+    let has_calls =
+        |row: &ValuesRow| listed.iter().any(|at| is_observable(&row.exprs[usize::from(*at)]));
+    let is_in_table_order = listed.iter().zip(0..).all(|(column, at)| *column == at);
+    if rows.len() < 2 || is_in_table_order || !rows.iter().any(has_calls) {
+        return values_plan(width, rows);
+    }
+    let omitted = (0..width as ColumnIndex).filter(|at| !listed.contains(at));
+    let order: Vec<usize> = listed.iter().copied().chain(omitted).map(usize::from).collect();
+    let mut exprs = vec![Expr::bool(true); width];
+    for (index, at) in order.iter().enumerate() {
+        let ColumnDef { ty, typmod, .. } = table.columns[*at];
+        exprs[*at] = Expr::Column { index, ty, typmod };
+    }
+    for row in &mut rows {
+        let take = |at: &usize| std::mem::replace(&mut row.exprs[*at], Expr::bool(true));
+        row.exprs = order.iter().map(take).collect();
+    }
+    Logical::Project { input: Box::new(values_plan(width, rows)), exprs }
 }
 
 /// Returns the kinds of modification that an `INSERT` can make: an insert, plus an update if it has
