@@ -85,7 +85,7 @@ pub use functions::domain::{DOMAIN_CHECK, violation as domain_violation};
 pub use functions::hash::{is_partition_hashable, partition_hash};
 pub use functions::system_columns::{HIDDEN_KEY, ROW_IDENTIFIER};
 pub use operator::Operator;
-pub use session_use::SessionUse;
+pub use session_use::{SessionUse, reads_connection};
 pub use style_changes::StyleChanges;
 pub use table_entry::Entry;
 pub use tree::{CaseArm, CompareOp, Expr};

@@ -19,6 +19,12 @@ const CHANGING_FUNCTIONS: [&str; 11] = [
     "setval",
 ];
 
+/// Returns whether the built-in function `name` reads the client's connection, which only the
+/// instance of the session has.
+pub fn reads_connection(name: &str) -> bool {
+    matches!(name, "current_query" | "inet_client_addr" | "inet_client_port")
+}
+
 /// The way in which a built-in function uses the state of its session, from weakest to strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SessionUse {

@@ -96,7 +96,7 @@ impl Prepared {
             && self.analyze.is_none()
             && effects.session_use != Some(basalt_expr::SessionUse::Changes)
             && !(effects.may_wait || effects.has_lasting_effects || effects.exports_snapshot)
-            && !(effects.reads_statement_time || effects.reads_channels)
+            && !(effects.reads_statement_time || effects.reads_channels || effects.reads_connection)
     }
 
     /// Returns whether consecutive executions of this statement have the same effect as one of

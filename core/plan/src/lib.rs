@@ -210,8 +210,9 @@ impl Prepared {
     /// Returns whether evaluating the [sole expression](Prepared::sole_expression) can take the
     /// place of running the statement.
     pub fn is_expression(&self) -> bool {
-        self.sole_expression()
-            .is_some_and(|expr| !expr.has_side_effects() && !self.access.effects.exports_snapshot)
+        let SideEffects { exports_snapshot, reads_connection, .. } = self.access.effects;
+        self.sole_expression().is_some_and(|expr| !expr.has_side_effects())
+            && !(exports_snapshot || reads_connection)
     }
 
     /// Returns whether the [sole expression](Prepared::sole_expression) checks a domain's

@@ -134,6 +134,9 @@ pub struct SideEffects {
     pub exports_snapshot: bool,
     /// Whether the statement calls `pg_listening_channels`.
     pub reads_channels: bool,
+    /// Whether the statement calls a function such as `inet_client_addr`. It is never forwarded,
+    /// because only the session's instance has the [connection](basalt_expr::reads_connection).
+    pub reads_connection: bool,
     /// Whether the statement may call `set_config` for a change that ends with its transaction.
     pub sets_locally: bool,
 }

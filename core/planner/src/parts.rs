@@ -181,6 +181,7 @@ impl Subtree {
             access.effects = whole.effects.of_calls();
         }
         access.effects.is_volatile = self.plan.is_volatile();
+        access.effects.reads_connection = whole.effects.reads_connection;
         access.relations.reads_sequence = whole.relations.reads_sequence;
         access.locking.strongest_lock = self.plan.strongest_lock();
         for scan in &scans {

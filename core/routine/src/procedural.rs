@@ -453,7 +453,13 @@ impl CatalogFunctions for Callbacks<'_, '_> {
                 self.routine_context.borrow_mut().call_function(function, body, args)
             }
             _ if function.volatility == Volatility::Volatile => self.call_volatile(function, args),
-            _ => self.with_calls(|calls, caller| calls.call(caller, function, args)),
+            _ => {
+                // A trigger's condition is not part of the plan, which may thus have been delegated.
+                if basalt_expr::reads_connection(&function.name) {
+                    self.routine_context.borrow_mut().require_session()?;
+                }
+                self.with_calls(|calls, caller| calls.call(caller, function, args))
+            }
         }
     }
 

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use basalt_base::{DatabaseId, UserId};
 use basalt_cluster::activity::{Backend, BackendState, CopyProgress, QUERY_BYTES_MAX, WaitEvent};
 use basalt_types::text_format;
+use bytes::Bytes;
 
 use super::settings::Settings;
 use crate::transaction::Transaction;
@@ -22,7 +23,10 @@ pub(super) struct SessionActivity {
     login: OnceCell<Login>,
     state: Cell<BackendState>,
     changed: Cell<i64>,
+    /// The start of the latest query.
     query: RefCell<String>,
+    /// The whole text of the running query, if `query` has only a part of it.
+    long_query: RefCell<Option<Bytes>>,
     query_started: Cell<Option<i64>>,
     query_id: Cell<Option<i64>>,
     /// The transaction of the current block. `None` outside a block, where each statement is its
@@ -50,6 +54,7 @@ impl SessionActivity {
             state: Cell::new(BackendState::Active),
             changed: Cell::new(started),
             query: RefCell::default(),
+            long_query: RefCell::default(),
             query_started: Cell::new(None),
             query_id: Cell::new(None),
             transaction: RefCell::default(),
@@ -84,14 +89,31 @@ impl SessionActivity {
         self.login.get().map(|login| login.database)
     }
 
-    /// Records that the session is now active with the query `text`.
-    pub fn begin_query(&self, text: &str, now: i64) {
+    /// Returns the client's address and port, or `None` for a Unix socket.
+    pub fn client(&self) -> Option<&(String, u16)> {
+        self.client.as_ref()
+    }
+
+    /// Returns the whole text of the running query.
+    pub fn current_query(&self) -> String {
+        match &*self.long_query.borrow() {
+            Some(whole) => String::from_utf8_lossy(whole).into_owned(),
+            None => self.query.borrow().clone(),
+        }
+    }
+
+    /// Records that the session is now active with the query `text`. `whole` returns the same text
+    /// without copying it, and is called only for a long one.
+    pub fn begin_query(&self, text: &str, whole: impl FnOnce() -> Bytes, now: i64) {
         let mut query = self.query.borrow_mut();
         query.clear();
         query.push_str(text_format::truncate_utf8(text, QUERY_BYTES_MAX));
         self.query_started.set(Some(now));
         self.query_id.set(None);
         self.set_state(BackendState::Active, now);
+        if text.len() > QUERY_BYTES_MAX {
+            self.long_query.replace(Some(whole()));
+        }
     }
 
     /// Records the ID of the statement that is about to run.
@@ -102,6 +124,7 @@ impl SessionActivity {
 
     /// Records a change of the session's state at time `now`.
     pub fn set_state(&self, state: BackendState, now: i64) {
+        self.long_query.take();
         self.state.set(state);
         self.changed.set(now);
     }

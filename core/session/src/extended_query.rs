@@ -10,6 +10,7 @@ use basalt_pgwire::frontend::{Oids, Parameters, utf8};
 use basalt_pgwire::{Bind, Encoding, Format, Formats, Target};
 use basalt_plan::{Plan, Prepared};
 use basalt_types::{Datum, SqlType, TextContext, binary_format, text_format};
+use bytes::Bytes;
 
 use super::engine::Engine;
 use super::execution::{self, RowDestination, complete};
@@ -34,7 +35,8 @@ const UNCOUNTED_PORTAL_BYTES: usize = 256;
 
 impl<E: Engine> Session<E> {
     pub(super) async fn parse(&mut self, name: &str, sql: &str, types: Oids<'_>) -> SqlResult<()> {
-        self.client.shared.status.begin_query(sql, self.engine.wall());
+        // Parsing calls no function, so nothing reads the whole text.
+        self.client.shared.status.begin_query(sql, Bytes::new, self.engine.wall());
         self.yield_if_needed(sql.len()).await?;
         let types: Vec<SqlType> =
             types.iter().map(|oid| self.parameter_type(oid)).collect::<SqlResult<_>>()?;
@@ -215,7 +217,8 @@ impl<E: Engine> Session<E> {
             self.client.end_reply();
             return Ok(());
         };
-        self.client.shared.status.begin_query(&prepared.text, self.engine.wall());
+        let whole = || Bytes::from_owner(Arc::<[u8]>::from(prepared.text.clone()));
+        self.client.shared.status.begin_query(&prepared.text, whole, self.engine.wall());
         match &mut portal.state {
             PortalState::Finished if prepared.columns.is_some() => {
                 let tag = exhausted_portal_tag(&prepared.plan);

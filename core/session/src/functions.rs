@@ -8,7 +8,7 @@ use basalt_catalog::roles::{ADMIN_NAME, role_denied};
 use basalt_expr::CatalogFunctions;
 use basalt_expr::function::{Function, named};
 use basalt_parser::SetScope;
-use basalt_types::Datum;
+use basalt_types::{Datum, SqlType, TextContext, text_format};
 
 use super::settings::{NO_ROLE, SESSION_AUTHORIZATION, Settings};
 use crate::context::SessionContext;
@@ -99,7 +99,26 @@ fn call(functions: &SessionFunctions<'_>, name: &str, args: &[Datum]) -> Option<
             let names = context.channels.names().into_iter();
             Some(Ok(Datum::Array(names.map(Datum::text).collect())))
         }
+        (_, []) if basalt_expr::reads_connection(name) => Some(connection_value(context, name)),
         _ => None,
+    }
+}
+
+/// Implements the function `name`, which [reads the connection](basalt_expr::reads_connection). The
+/// result is NULL without a client, and does not depend on the current role.
+fn connection_value(context: &SessionContext, name: &str) -> SqlResult<Datum> {
+    if context.is_remote {
+        return Err(SqlError::unsupported(format_args!("{name}() in a forwarded statement")));
+    }
+    let Some(connection) = context.routines.connection.upgrade() else { return Ok(Datum::Null) };
+    match (name, connection.status.client()) {
+        ("current_query", _) => Ok(Datum::text(connection.status.current_query())),
+        (_, None) => Ok(Datum::Null),
+        ("inet_client_port", Some((_, port))) => Ok(Datum::Int4(i32::from(*port))),
+        (_, Some((host, _))) => {
+            let style = TextContext::new(&context.values.style, 0);
+            text_format::parse_in(SqlType::Inet, -1, host, &style)
+        }
     }
 }
 

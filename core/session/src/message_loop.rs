@@ -34,6 +34,7 @@ use crate::login::{Role, SessionDatabase};
 use crate::portal::{Portals, Statements};
 use crate::producer::Producer;
 use crate::result_rows::ResultFormats;
+use crate::routines::SessionRoutines;
 use crate::runner::{self, Caller};
 use crate::session_state::{REPORT, SESSION_STATE, StateReport};
 use crate::temporary_tables::TempTables;
@@ -124,7 +125,10 @@ impl<E: Engine> Session<E> {
             channels: client.shared.channels.clone(),
             sequences: Rc::default(),
             reads: client.shared.reads.clone(),
-            routines: Rc::default(),
+            routines: Rc::new(SessionRoutines {
+                connection: Rc::downgrade(&client.shared),
+                ..SessionRoutines::default()
+            }),
             memory,
             is_remote: false,
             statement_time: None,
@@ -265,7 +269,11 @@ impl<E: Engine> Session<E> {
         };
         loop {
             let done = match message {
-                Message::Query(sql) => return self.query(sql).await,
+                Message::Query(sql) => {
+                    let whole = || frame.body.slice_ref(sql.as_bytes());
+                    self.client.shared.status.begin_query(sql, whole, self.engine.wall());
+                    return self.query(sql).await;
+                }
                 Message::Sync => return self.sync().await,
                 Message::FunctionCall => {
                     let error = SqlError::unsupported("the function call message");

@@ -14,6 +14,7 @@ use basalt_types::schema::Deferral;
 use crate::cursors::Cursors;
 use crate::engine::{Engine, Notice};
 use crate::execution::{self, RowDestination};
+use crate::handle::SessionShared;
 use crate::message_loop::{Session, execution};
 use crate::portal::Statements;
 use crate::result_rows::ResultFormats;
@@ -25,6 +26,8 @@ use crate::transaction::RoutineState;
 /// The state that a session shares with the routines that it calls.
 #[derive(Debug, Default)]
 pub struct SessionRoutines {
+    /// The client's connection. It is absent on other instances, and in background work.
+    pub(crate) connection: std::rc::Weak<SessionShared>,
     /// The notices of a statement that has failed, which are sent before its error.
     pub notices: RefCell<Vec<Notice>>,
     pub statements: RefCell<Statements>,

@@ -19,7 +19,6 @@ use crate::retry::{RetryPolicy, RetryScope};
 
 impl<E: Engine> Session<E> {
     pub(super) async fn query(&mut self, sql: &str) {
-        self.client.shared.status.begin_query(sql, self.engine.wall());
         self.statements().remove("");
         self.portals.remove("");
         // Any pending preamble belongs to an earlier message, not to this query.

@@ -120,7 +120,9 @@ pub(super) async fn run(
     let timeout = instance.borrow().env.config.times.leader_wait_timeout;
     let attempts = Attempts {
         may_use_followers: followers.is_some(),
-        is_unforwardable: access.effects.has_lasting_effects || access.is_internal,
+        is_unforwardable: access.effects.has_lasting_effects
+            || access.effects.reads_connection
+            || access.is_internal,
         commits: !access.relations.writes.is_empty() && call.context.transaction.is_none(),
         deadline: instance.borrow().env.now.mono + timeout,
         ..Attempts::default()

@@ -27,6 +27,7 @@ pub fn is_snapshot_query(prepared: &Prepared) -> bool {
     matches!(prepared.plan, Plan::Query(_) | Plan::Point(_))
         && access.relations.writes.is_empty()
         && !(access.locks_any_rows() || access.effects.has_lasting_effects)
+        && !access.effects.reads_connection
         && !(access.effects.uses_sequences || access.relations.reads_sequence)
 }
 

@@ -169,6 +169,7 @@ pub fn needs_session_instance(prepared: &Prepared) -> bool {
             let access = &prepared.access;
             access.effects.may_wait
                 || access.effects.has_lasting_effects
+                || access.effects.reads_connection
                 || reads_session_views(prepared)
         }
     }

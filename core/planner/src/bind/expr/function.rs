@@ -306,6 +306,7 @@ impl Binder<'_> {
         self.access.effects.reads_statement_time |= name == "statement_timestamp";
         self.access.effects.exports_snapshot |= name == "pg_export_snapshot";
         self.access.effects.reads_channels |= name == "pg_listening_channels";
+        self.access.effects.reads_connection |= basalt_expr::reads_connection(name);
     }
 
     /// Binds a call of `concat`, `concat_ws` or `format` whose `VARIADIC` array is computed. Returns `None`

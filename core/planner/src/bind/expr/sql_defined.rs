@@ -1,18 +1,12 @@
-//! Built-in functions that are defined by SQL text, because they read whole rows or system views.
+//! Built-in functions that are defined by SQL text, because they read whole rows.
 
 use basalt_ast::{self as ast, Arguments, Ident, QualifiedName};
 use basalt_base::SqlResult;
 use basalt_expr::Expr;
 use basalt_parser::parse_expression;
 
+use super::format3;
 use crate::bind::{Binder, ExprBinder};
-
-/// The functions without arguments that return a column of the session's row in `pg_stat_activity`.
-const ACTIVITY_COLUMNS: [(&str, &str); 3] = [
-    ("current_query", "query"),
-    ("inet_client_addr", "client_addr"),
-    ("inet_client_port", "nullif(client_port, -1)"),
-];
 
 impl Binder<'_> {
     /// Binds a call of such a function. Returns `None` for any other call.
@@ -22,7 +16,11 @@ impl Binder<'_> {
         arguments: &Arguments,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Option<Expr>> {
-        let Some(text) = definition(&name.name, arguments) else { return Ok(None) };
+        let text = match arguments.exprs.is_empty() {
+            true => format3::substitute(&name.name, self.exprs.cluster_format),
+            false => definition(&name.name, arguments),
+        };
+        let Some(text) = text else { return Ok(None) };
         if !self.sql_functions(name).is_empty() {
             return Ok(None);
         }
@@ -39,14 +37,7 @@ fn definition(function: &str, arguments: &Arguments) -> Option<String> {
     let (of_domain, of_column) = match function {
         "_pg_truetypid" => ("typbasetype", "atttypid"),
         "_pg_truetypmod" => ("typtypmod", "atttypmod"),
-        _ => {
-            let (_, column) = ACTIVITY_COLUMNS
-                .iter()
-                .find(|(name, _)| *name == function && arguments.exprs.is_empty())?;
-            return Some(format!(
-                "(SELECT {column} FROM pg_catalog.pg_stat_activity WHERE pid = pg_backend_pid())"
-            ));
-        }
+        _ => return None,
     };
     let [column, ty] = &arguments.exprs[..] else { return None };
     let table_name = |row: &ast::Expr| match row {
