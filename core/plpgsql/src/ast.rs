@@ -9,6 +9,7 @@ use basalt_parser::VariableConflict;
 use basalt_plan::Prepared;
 use basalt_types::SqlType;
 use basalt_types::composite::CompositeType;
+use basalt_types::function_def::DomainRef;
 
 /// The position of a variable in [`Program::variables`].
 pub type Slot = usize;
@@ -57,6 +58,8 @@ pub struct Program {
     pub(crate) inputs: Vec<Slot>,
     /// The output parameters and the columns of `RETURNS TABLE`.
     pub(crate) outputs: Vec<Slot>,
+    /// The inputs and outputs that are declared with a domain, which each assignment must satisfy.
+    pub(crate) domains: Vec<(Slot, DomainRef)>,
     /// The variable `$0`, which has the result type, if that is polymorphic.
     pub(crate) result: Option<Slot>,
     /// The [`TRIGGER_VARIABLES`] that the body names, or `None` if this is not a trigger function.

@@ -224,6 +224,8 @@ impl<E: Engine> Session<E> {
                         let range = query_text::only_statement(sql).ok().flatten();
                         range.is_some_and(|range| sql[range] == *known.text)
                             && types.iter().map(|oid| self.parameter_type(oid)).eq(declared)
+                            && self.parameter_domains(types).is_none()
+                            && self.statements().domains("").is_none()
                     })
                 }
                 Ok(Message::Bind(bind)) if bound.is_none() => {
@@ -256,6 +258,10 @@ impl<E: Engine> Session<E> {
     fn bind_ahead(&self, bind: &Bind<'_>) -> Option<BoundStatement> {
         let prepared = self.named(bind.statement).filter(|_| bind.portal.is_empty());
         let prepared = prepared.filter(|prepared| prepared.may_run_ahead())?;
+        // Checking a domain runs a statement.
+        if self.statements().domains(bind.statement).is_some() {
+            return None;
+        }
         let (types, context) = (&prepared.params, self.text_context());
         check_counts(bind, types.len(), prepared.columns.as_ref().map_or(0, Vec::len)).ok()?;
         let (values, formats) = (bind.parameters, bind.parameter_formats);

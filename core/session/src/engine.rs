@@ -24,6 +24,7 @@ use basalt_plan::Prepared;
 use basalt_runtime::futures::Task;
 use basalt_runtime::{Completion, Mono};
 use basalt_types::lock_tag::TableLockMode;
+use basalt_types::user_type::DomainDef;
 use basalt_types::{Datum, SqlType};
 
 use crate::context::SessionContext;
@@ -37,7 +38,8 @@ use crate::transaction::Transaction;
 /// The database operations that every issuer of statements needs, whether it is a client's session
 /// or user code. Its futures are boxed, so that user code can use it as a trait object.
 pub trait StatementEngine: 'static {
-    /// Returns the enum, composite type or row type with this OID, or the array of one.
+    /// Returns the enum, composite type or row type with this OID, or the array of one. For a
+    /// domain, returns its base type.
     fn user_type(&self, _context: &SessionContext, _oid: u32) -> Option<SqlType> {
         None
     }
@@ -306,6 +308,11 @@ pub trait Engine: StatementEngine + Authenticator {
         _used: &[basalt_base::TableId],
     ) -> SqlResult<()> {
         Ok(())
+    }
+
+    /// Returns the domain with this OID, or the array of one.
+    fn domain(&self, _context: &SessionContext, _oid: u32) -> Option<Arc<DomainDef>> {
+        None
     }
 
     /// Calls `parse` to parse the long text `sql`, and lets other tasks run meanwhile. Also fails

@@ -9,6 +9,7 @@ use basalt_pgwire::backend::{self, Field};
 use basalt_pgwire::frontend::{Oids, Parameters, utf8};
 use basalt_pgwire::{Bind, Encoding, Format, Formats, Target};
 use basalt_plan::{Plan, Prepared};
+use basalt_types::function_def::DomainRef;
 use basalt_types::{Datum, SqlType, TextContext, binary_format, text_format};
 use bytes::Bytes;
 
@@ -23,6 +24,7 @@ use crate::deferred_rows::{
 use crate::engine::Tag;
 use crate::fairness::{TEXT_BYTES_PER_TURN, is_long_text};
 use crate::message_loop::{Session, execution};
+use crate::parameter_domains::{self, ParameterDomains};
 use crate::portal::{Portal, PortalState, cannot_run, exhausted_portal_tag};
 use crate::producer::{Owner, Query};
 use crate::result_rows::{ResultFormats, may_have_text};
@@ -38,6 +40,7 @@ impl<E: Engine> Session<E> {
         // Parsing calls no function, so nothing reads the whole text.
         self.client.shared.status.begin_query(sql, Bytes::new, self.engine.wall());
         self.yield_if_needed(sql.len()).await?;
+        let domains = self.parameter_domains(types);
         let types: Vec<SqlType> =
             types.iter().map(|oid| self.parameter_type(oid)).collect::<SqlResult<_>>()?;
         if name.is_empty() {
@@ -69,6 +72,9 @@ impl<E: Engine> Session<E> {
             prepared.as_ref().filter(|_| self.settings.borrow().routing().sends_metadata);
         let metadata = described.map(|prepared| statement_metadata::notice(sql, prepared));
         self.statements().insert(name, prepared, memory, limit, self.engine.wall())?;
+        if let Some(domains) = domains {
+            self.statements().set_domains(name, domains);
+        }
         self.client.begin_preamble();
         if let Some(metadata) = &metadata {
             self.client.notice(metadata);
@@ -77,8 +83,39 @@ impl<E: Engine> Session<E> {
         Ok(())
     }
 
-    /// Returns the type for a parameter OID that the client has declared. A domain, or a type that
-    /// this instance does not know yet, is inferred from the parameter's context instead.
+    /// Returns the domains among the parameter `types` that the client has declared, if there are any.
+    pub(super) fn parameter_domains(&self, types: Oids<'_>) -> Option<ParameterDomains> {
+        let mut domains = Vec::new();
+        for (at, oid) in types.iter().enumerate().filter(|(_, oid)| *oid >= TableId::FIRST_USER.0) {
+            let def = self.engine.domain(&self.context, oid);
+            domains.extend(def.map(|def| (at, DomainRef::new(&def))));
+        }
+        (!domains.is_empty()).then(|| domains.into())
+    }
+
+    /// Converts the parameters of the `portal`, which have the base `types`, to their `domains`.
+    /// Removes the portal if that fails.
+    async fn convert_to_domains(
+        &mut self,
+        portal: &str,
+        domains: ParameterDomains,
+        types: &[SqlType],
+    ) -> SqlResult<()> {
+        let mut values = std::mem::take(&mut self.portals.get_mut(portal)?.params);
+        let mut frontend = ClientFrontend { session: self, formats: &ResultFormats::default() };
+        let converted =
+            parameter_domains::convert(&mut frontend, &domains, types, &mut values).await;
+        match converted {
+            Ok(()) => self.portals.get_mut(portal)?.params = values,
+            Err(_) => {
+                self.portals.remove(portal);
+            }
+        }
+        converted
+    }
+
+    /// Returns the type for a parameter OID that the client has declared, or the base type of a
+    /// domain. A type that this instance does not know yet is inferred from the parameter's context.
     pub(super) fn parameter_type(&self, oid: u32) -> SqlResult<SqlType> {
         if oid == 0 {
             return Ok(SqlType::Unknown);
@@ -128,7 +165,12 @@ impl<E: Engine> Session<E> {
             return Err(error);
         }
         portal.formats.assign(bind.result_formats);
+        let domains = self.context.routines.statements.borrow().domains(bind.statement);
+        let declared = domains.map(|domains| (domains, types.to_vec()));
         portal.prepared = prepared;
+        if let Some((domains, types)) = declared {
+            Box::pin(self.convert_to_domains(bind.portal, domains, &types)).await?;
+        }
         self.client.begin_preamble();
         backend::bind_complete(&mut self.client.out.bytes);
         Ok(())
@@ -154,7 +196,11 @@ impl<E: Engine> Session<E> {
             Target::Statement(name) => {
                 let prepared = self.current_plan(name).await?;
                 let types = prepared.as_ref().map_or(&[][..], |p| &p.params);
-                let oids = types.iter().map(|ty| ty.info().oid);
+                let domains = self.statements().domains(name).unwrap_or_default();
+                let oids = types.iter().enumerate().map(|(at, ty)| {
+                    let declared = domains.binary_search_by_key(&at, |(position, _)| *position);
+                    declared.map_or(ty.info().oid, |found| domains[found].1.type_oid)
+                });
                 self.client.begin_preamble();
                 backend::parameter_description(&mut self.client.out.bytes, oids)?;
                 self.describe_rows(prepared.as_ref(), &ResultFormats::default())

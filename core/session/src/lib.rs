@@ -24,7 +24,7 @@
 //! | [`sessions`], [`handle`] | the instance's interface to its sessions |
 //! | `lifecycle`, `message_loop`, `client_stream` | the session task and message dispatch |
 //! | `simple_query`, `extended_query`, [`batch`], `query_text` | the query protocols |
-//! | `portal`, `cursors` | prepared statements, portals and cursors |
+//! | `portal`, `cursors`, `parameter_domains` | prepared statements, portals and cursors |
 //! | `deferred_*`, `locking_query` | the work that waits for a fetch |
 //! | `planning`, `execution`, [`result_rows`], `spooled_rows` | planning, execution, and the encoding and buffering of results |
 //! | `streamed_rows`, `producer` | the rows that leave a running query, and the queries that wait for a fetch |
@@ -85,6 +85,7 @@ mod locking_query;
 mod login;
 mod message_loop;
 pub mod output_queue;
+mod parameter_domains;
 pub mod pid;
 mod plan_memory;
 mod planning;

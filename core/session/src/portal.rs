@@ -14,6 +14,7 @@ use basalt_types::text_format::truncate_name;
 use super::engine::Tag;
 use crate::cursor_settings::OpeningSettings;
 use crate::deferred_rows::DeferredRows;
+use crate::parameter_domains::ParameterDomains;
 use crate::plan_memory::StatementMemory;
 use crate::result_rows::ResultFormats;
 use crate::spooled_rows::SpooledRows;
@@ -26,6 +27,7 @@ type Statement = Option<Arc<Prepared>>;
 #[derive(Clone, Debug, Default)]
 pub struct Statements {
     unnamed: Option<Statement>,
+    unnamed_domains: Option<ParameterDomains>,
     named: Rc<BTreeMap<String, NamedStatement>>,
     /// Whether `PREPARE` has created a statement since the last `DEALLOCATE ALL`. A driver knows
     /// only the statements that it has created with `Parse`.
@@ -35,6 +37,7 @@ pub struct Statements {
 #[derive(Clone, Debug)]
 struct NamedStatement {
     statement: Statement,
+    domains: Option<ParameterDomains>,
     /// The time of preparation, in microseconds since 2000-01-01.
     prepared_at: i64,
     _memory: Option<Rc<StatementMemory>>,
@@ -53,7 +56,7 @@ impl Statements {
         now: i64,
     ) -> SqlResult<()> {
         if name.is_empty() {
-            self.unnamed = Some(statement);
+            (self.unnamed, self.unnamed_domains) = (Some(statement), None);
             return Ok(());
         }
         let name = truncate_name(name);
@@ -64,9 +67,30 @@ impl Statements {
         if self.named.len() >= limit {
             return Err(too_many("prepared statements", limit));
         }
-        let entry = NamedStatement { statement, prepared_at: now, _memory: memory.map(Rc::new) };
+        let entry = NamedStatement {
+            statement,
+            domains: None,
+            prepared_at: now,
+            _memory: memory.map(Rc::new),
+        };
         Rc::make_mut(&mut self.named).insert(name.to_owned(), entry);
         Ok(())
+    }
+
+    /// Records the `domains` of the parameters of the statement `name`, which has just been inserted.
+    pub(crate) fn set_domains(&mut self, name: &str, domains: ParameterDomains) {
+        match Rc::make_mut(&mut self.named).get_mut(truncate_name(name)) {
+            Some(named) => named.domains = Some(domains),
+            None => self.unnamed_domains = Some(domains),
+        }
+    }
+
+    /// Returns the domains of the parameters of the statement `name`, or `None` if it has none.
+    pub(crate) fn domains(&self, name: &str) -> Option<ParameterDomains> {
+        if name.is_empty() {
+            return self.unnamed_domains.clone();
+        }
+        self.named.get(truncate_name(name))?.domains.clone()
     }
 
     pub fn get(&self, name: &str) -> SqlResult<&Statement> {

@@ -50,6 +50,7 @@ use basalt_types::SqlType;
 use basalt_types::composite::ROW_ARRAY_OID_OFFSET;
 use basalt_types::function_def::FunctionVolatility;
 use basalt_types::lock_tag::TableLockMode;
+use basalt_types::user_type::DomainDef;
 
 use self::dispatch::Outcome::{PointDeclined, Routed};
 use self::dispatch::{Attempts, Placement, Step, next_step};
@@ -173,7 +174,8 @@ impl StatementEngine for InstanceEngine {
             RingView::new(state.replicas.ring.as_ref(), context.transaction.as_deref()).ok()?;
         let objects = ring.catalog.databases.objects(context.database);
         let element = match objects.types.by_oid(oid) {
-            Some(def) if def.domain().is_some() || def.collation().is_some() => return None,
+            Some(def) if def.domain().is_some() => return Some(def.domain_as(oid)?.ty),
+            Some(def) if def.collation().is_some() => return None,
             Some(def) => def.ty(),
             None => {
                 let relation = oid.checked_sub(ROW_ARRAY_OID_OFFSET).unwrap_or(oid);
@@ -532,6 +534,13 @@ impl Engine for InstanceEngine {
 
     fn is_follower(&self) -> bool {
         !self.instance.borrow().replicas.leads_own_group()
+    }
+
+    fn domain(&self, context: &SessionContext, oid: u32) -> Option<Arc<DomainDef>> {
+        let state = self.instance.borrow();
+        let ring =
+            RingView::new(state.replicas.ring.as_ref(), context.transaction.as_deref()).ok()?;
+        ring.catalog.databases.objects(context.database).types.domain(oid)
     }
 
     async fn parse_long<T>(

@@ -223,6 +223,14 @@ impl<'a> Interpreter<'a> {
             }
             self.set_value(*slot, Value::Plain(*ty, argument.clone()).expanded()?)?;
         }
+        // The caller has checked the arguments, and an output is NULL until it is assigned.
+        for (slot, domain) in &program.domains {
+            let ty = self.types[*slot].ty;
+            let check =
+                self.sql_runner.prepare(&format!("SELECT $1::{}", domain.type_name()), &[ty])?;
+            let check = check.checks_domain().then_some(check);
+            self.types[*slot] = Type { ty, typmod: domain.typmod, domain: check };
+        }
         Ok(())
     }
 

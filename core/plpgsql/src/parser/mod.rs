@@ -26,7 +26,9 @@ use std::collections::BTreeMap;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_parser::VariableConflict;
 use basalt_types::SqlType;
-use basalt_types::function_def::{FunctionBody, FunctionDef, FunctionVolatility, ParameterMode};
+use basalt_types::function_def::{
+    DomainRef, FunctionBody, FunctionDef, FunctionVolatility, ParameterMode,
+};
 
 use crate::ast::{
     Block, LabelId, Options, Program, Slot, Statement, StatementKind, TRIGGER_VARIABLES,
@@ -64,6 +66,7 @@ struct Parser<'a> {
     scopes: Vec<Scope>,
     variables: Vec<Variable>,
     outputs: Vec<Slot>,
+    domains: Vec<(Slot, DomainRef)>,
     /// The variable `TG_ARGV`, in a trigger function.
     trigger_arguments: Option<Slot>,
     options: Options,
@@ -115,6 +118,7 @@ impl<'a> Parser<'a> {
             scopes: Vec::new(),
             variables: Vec::new(),
             outputs: Vec::new(),
+            domains: Vec::new(),
             trigger_arguments: None,
             options,
             label_count: 0,
@@ -134,13 +138,14 @@ impl<'a> Parser<'a> {
         let found = self.declare(if is_sql { "" } else { "found" }, SqlType::Bool);
         let body = if is_sql { self.sql_body()? } else { self.body()? };
         let name = if is_sql || def.oid == 0 { def.name.clone() } else { def.signature() };
-        let Parser { variables, outputs, options, .. } = self;
+        let Parser { variables, outputs, domains, options, .. } = self;
         let name = name.into();
         Ok(Program {
             name,
             variables,
             inputs,
             outputs,
+            domains,
             result,
             trigger,
             event_trigger,
@@ -153,13 +158,20 @@ impl<'a> Parser<'a> {
     /// Declares the routine's parameters, and returns those that receive arguments.
     fn parameters(&mut self) -> Vec<Slot> {
         let (def, is_sql, mut inputs) = (self.def, self.options.is_sql, Vec::new());
-        let declared = def.parameters.iter().map(|known| (&known.name, known.ty, known.mode));
-        let columns = def.table_columns().iter().map(|(name, ty)| (name, *ty, ParameterMode::Out));
+        let declared = def.parameters.iter();
+        let declared =
+            declared.map(|known| (&known.name, known.ty, known.domain.as_ref(), known.mode));
+        let columns = def.table_columns().iter().enumerate();
+        let columns =
+            columns.map(|(at, (name, ty))| (name, *ty, def.returns.domain(at), ParameterMode::Out));
         // Output parameters are not visible in an SQL function.
         let is_visible =
-            |(.., mode): &(_, _, ParameterMode)| !is_sql || *mode != ParameterMode::Out;
-        for (number, (name, ty, mode)) in (1..).zip(declared.chain(columns).filter(is_visible)) {
+            |(.., mode): &(_, _, _, ParameterMode)| !is_sql || *mode != ParameterMode::Out;
+        for (number, (name, ty, domain, mode)) in
+            (1..).zip(declared.chain(columns).filter(is_visible))
+        {
             let slot = self.declare(&format!("${number}"), ty);
+            self.domains.extend(domain.filter(|_| !is_sql).map(|domain| (slot, domain.clone())));
             if !name.is_empty() {
                 name.clone_into(&mut self.variables[slot].name);
                 self.add_name(name, slot);

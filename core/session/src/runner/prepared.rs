@@ -15,6 +15,7 @@ use super::checks::{Caller, check_changes_view};
 use super::frontend::Frontend;
 use crate::context::SessionContext;
 use crate::engine::{StatementEngine, Tag};
+use crate::parameter_domains;
 
 /// Returns `prepared`, with its result columns and parameters filled in if it is a utility
 /// statement. They depend on the session, so the engine's cached plan lacks them.
@@ -110,6 +111,10 @@ pub(super) async fn execute_named(
             error.fields.position = None;
             error
         })?);
+    }
+    let domains = frontend.context().routines.statements.borrow().domains(name);
+    if let Some(domains) = domains {
+        parameter_domains::convert(frontend, &domains, &prepared.params, &mut params).await?;
     }
     let prepared = match explain {
         Some(explain) => {
