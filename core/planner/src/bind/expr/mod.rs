@@ -99,9 +99,10 @@ impl Binder<'_> {
             E::Cast { expr, data_type } => {
                 // An empty `ARRAY[]` has no element type of its own, so bind it as the literal
                 // `'{}'` and let the cast supply the type.
-                let input = match is_empty_array(expr) && data_type.is_array {
-                    true => Expr::literal("{}"),
-                    false => self.expr(expr, at)?,
+                let input = match expr.without_parens() {
+                    _ if is_empty_array(expr) && data_type.is_array => Expr::literal("{}"),
+                    ast::Expr::Array(_) => self.array_in_cast(expr, data_type, at)?,
+                    _ => self.expr(expr, at)?,
                 };
                 let cast = self.cast(input, data_type);
                 let cast = cast.map_err(|error| self.with_position(error, expr.span()))?;
@@ -529,6 +530,61 @@ impl Binder<'_> {
         }
         let operand = self.expr(operand, at)?;
         self.exprs.unary(op, operand)
+    }
+
+    /// Binds the array constructor `array`, which is the operand of a cast to `target`.
+    fn array_in_cast(
+        &mut self,
+        array: &ast::Expr,
+        target: &TypeName,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
+        let ResolvedType { ty, typmod, .. } = self.resolve_type(target)?;
+        self.array_of_type(array, ty, typmod, at)
+    }
+
+    /// Binds `expr`, which a cast converts to `ty` or to its element type. If it is an array
+    /// constructor whose elements differ in type, converts each of them directly, because a common
+    /// type could lose a part of its value.
+    fn array_of_type(
+        &mut self,
+        expr: &ast::Expr,
+        ty: SqlType,
+        typmod: i32,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
+        let (ast::Expr::Array(written), Some(element)) =
+            (expr.without_parens(), ty.element().filter(|_| !ty.is_vector()))
+        else {
+            return self.expr(expr, at);
+        };
+        let mut elements = Vec::with_capacity(written.len());
+        for part in written {
+            elements.push(self.with_depth_check(|b| b.array_of_type(part, ty, typmod, at))?);
+        }
+        let is_uniform = elements.iter().all(|value| {
+            value.ty().uncollated() == elements[0].ty().uncollated()
+                && !matches!(value, Expr::Param { ty: SqlType::Unknown, .. })
+        });
+        if !is_uniform {
+            let is_array = |value: &Expr| value.ty().element().is_some() && !value.ty().is_vector();
+            let to = if elements.iter().any(is_array) { ty } else { element };
+            let converted = elements.into_iter().zip(written).map(|(value, part)| {
+                let to = to.with_collation(to.collation().or(value.ty().collation()));
+                self.coerce_checking_fields(value, to, typmod, CastContext::Explicit)
+                    .map_err(|error| self.with_position(error, part.span()))
+            });
+            elements = converted.collect::<SqlResult<_>>()?;
+        }
+        let mut array = self.exprs.array(elements)?;
+        if array.ty().has_rows() {
+            self.check_converted_rows(array.children_mut())?;
+        }
+        // A stored tree would omit a cast to the type that is recorded for its operand.
+        if is_uniform {
+            self.record_type(expr.without_parens(), &array, at);
+        }
+        Ok(array)
     }
 
     pub(super) fn cast(&mut self, input: Expr, ty: &TypeName) -> SqlResult<Expr> {
