@@ -52,12 +52,13 @@ impl Grouping<'_> {
                     set.push(self.group_by.keys.len());
                 }
                 self.group_by.keys.push(column);
+                self.group_by.outputs.push(None);
             }
         }
     }
 
     fn is_functionally_dependent(&self, column: usize) -> bool {
-        let GroupBy { keys, sets } = &self.group_by;
+        let GroupBy { keys, sets, .. } = &self.group_by;
         let in_all_sets = |key: usize| sets.iter().flatten().all(|set| set.contains(&key));
         let is_key = |at: &usize| {
             keys.iter().enumerate().any(|(key, expr)| {
@@ -72,12 +73,22 @@ impl Grouping<'_> {
     }
 
     /// Rewrites `expr` to read the aggregation's output instead of the ungrouped rows. All grouping
-    /// keys must have been added first.
+    /// keys must have been added first. `output` is the position of `expr` in the select list.
     ///
     /// # Errors
     /// `42803`, together with the index of the ungrouped input column if one caused the error.
-    pub fn rewrite(&self, expr: &mut Expr) -> Result<(), (SqlError, Option<usize>)> {
-        self.rewrite_subexpr(expr, true)
+    pub fn rewrite(
+        &self,
+        expr: &mut Expr,
+        output: Option<usize>,
+    ) -> Result<(), (SqlError, Option<usize>)> {
+        let GroupBy { keys, outputs, .. } = &self.group_by;
+        let own = outputs.iter().position(|of| of.is_some() && *of == output);
+        let Some(index) = own.filter(|index| keys[*index].is_identical(expr)) else {
+            return self.rewrite_subexpr(expr, true);
+        };
+        *expr = Expr::Column { index, ty: expr.ty(), typmod: expr.typmod() };
+        Ok(())
     }
 
     /// Implements [`Self::rewrite`] recursively. `is_root` is true for the top-level expression.
@@ -90,9 +101,9 @@ impl Grouping<'_> {
         is_root: bool,
     ) -> Result<(), (SqlError, Option<usize>)> {
         let can_be_key = is_root || !matches!(expr, Expr::Constant { .. });
-        let key =
-            self.group_by.keys.iter().position(|key| key.is_identical(expr)).filter(|_| can_be_key);
-        if let Some(index) = key {
+        let GroupBy { keys, outputs, .. } = &self.group_by;
+        let equal_keys = (0..keys.len()).filter(|at| can_be_key && keys[*at].is_identical(expr));
+        if let Some(index) = equal_keys.min_by_key(|at| outputs[*at]) {
             let (ty, typmod) = (expr.ty(), expr.typmod());
             let may_be_constant = !is_root && self.group_by.sets.is_some();
             *expr = match may_be_constant.then(|| simplify(expr.clone())) {

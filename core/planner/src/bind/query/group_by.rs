@@ -23,6 +23,9 @@ const CUBE_MAX: usize = 12;
 #[derive(Default)]
 pub(in crate::bind) struct GroupBy {
     pub keys: Vec<Expr>,
+    /// The output column that each key stands for, if there are grouping sets. Two output columns
+    /// with one expression are separate keys, because a set can include only one of them.
+    pub outputs: Vec<Option<usize>>,
     /// The grouping sets, each a list of indexes into `keys`. `None` for a plain `GROUP BY`.
     pub sets: Option<Vec<Vec<usize>>>,
 }
@@ -48,23 +51,24 @@ impl Binder<'_> {
         }
         let (aggregates, column_ref_count) = (at.aggregates.take(), at.column_refs.len());
         at.clause = "GROUP BY";
-        let mut keys = Vec::new();
+        let mut group_by = GroupBy::default();
         let mut sets = vec![Vec::new()];
-        let mut has_sets = false;
+        let has_sets = select.group_by.iter().any(|item| !matches!(item, GroupItem::Expr(_)));
         for item in &select.group_by {
             let alternatives = match expand_item(item)? {
                 GroupByItem::Key(key) => vec![vec![key]],
-                GroupByItem::Sets(sets) => {
-                    has_sets = true;
-                    sets
-                }
+                GroupByItem::Sets(sets) => sets,
             };
             let mut bound = Vec::with_capacity(alternatives.len());
             for set in alternatives {
                 let mut key_indexes = Vec::with_capacity(set.len());
                 for item in set {
-                    for key in self.group_keys(item, outputs, at)? {
-                        key_indexes.push(self.add_group_key(key, &mut keys)?);
+                    let (keys, named) = self.group_keys(item, outputs, at)?;
+                    for key in keys {
+                        let is_key = |index: &usize| outputs.exprs[*index].is_identical(&key);
+                        let mut candidates = named.into_iter().chain(0..outputs.exprs.len());
+                        let output = has_sets.then(|| candidates.find(is_key)).flatten();
+                        key_indexes.push(self.add_group_key(key, output, &mut group_by)?);
                     }
                 }
                 bound.push(key_indexes);
@@ -77,12 +81,18 @@ impl Binder<'_> {
         }
         at.aggregates = aggregates;
         at.column_refs.truncate(column_ref_count);
-        Ok(Some(GroupBy { keys, sets: has_sets.then_some(sets) }))
+        Ok(Some(GroupBy { sets: has_sets.then_some(sets), ..group_by }))
     }
 
-    /// Returns the index of `key` in `keys`, appending it if it is new. Rejects keys that contain
-    /// aggregates or window functions.
-    fn add_group_key(&mut self, mut key: Expr, keys: &mut Vec<Expr>) -> SqlResult<usize> {
+    /// Returns the index in `group_by` of `key`, which stands for `output`, appending it if it is
+    /// new. Rejects keys that contain aggregates or window functions.
+    fn add_group_key(
+        &mut self,
+        mut key: Expr,
+        output: Option<usize>,
+        group_by: &mut GroupBy,
+    ) -> SqlResult<usize> {
+        let GroupBy { keys, outputs, .. } = group_by;
         self.unknown_to_text(&mut key)?;
         let has = |columns: std::ops::Range<usize>| key.columns().any(|at| columns.contains(&at));
         if has(crate::bind::WINDOW_COLUMN..crate::bind::SET_COLUMN) {
@@ -94,8 +104,10 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::GroupingError, message));
         }
         check_target_count(keys.len())?;
-        let existing = keys.iter().position(|existing| existing.is_identical(&key));
+        let existing =
+            (0..keys.len()).find(|at| outputs[*at] == output && keys[*at].is_identical(&key));
         Ok(existing.unwrap_or_else(|| {
+            outputs.push(output);
             keys.push(key);
             keys.len() - 1
         }))
@@ -104,25 +116,25 @@ impl Binder<'_> {
     /// Binds one `GROUP BY` item and returns its grouping keys. The item is interpreted, in order
     /// of preference, as a position in the select list `outputs`, an input column, an output column
     /// name or an expression. It yields one key, or one per field if it names an output that is a
-    /// row constructor.
+    /// row constructor. Also returns the index of the output that it names.
     fn group_keys(
         &mut self,
         item: &ast::Expr,
         outputs: &SelectList,
         at: &mut ExprBinder<'_>,
-    ) -> SqlResult<Vec<Expr>> {
+    ) -> SqlResult<(Vec<Expr>, Option<usize>)> {
         let item = item.without_parens();
         if let Some(index) = self.output_position(item, &outputs.columns, at.clause)? {
-            return Ok(outputs.comparison_exprs(index));
+            return Ok((outputs.comparison_exprs(index), Some(index)));
         }
         if let ast::Expr::Identifier(ident) = item
             && at.scope.column(&ident.value) == ColumnLookup::NotFound
             && let Some(index) = self.output_named(ident, outputs)?
         {
             self.record_output_name(ident, index);
-            return Ok(outputs.comparison_exprs(index));
+            return Ok((outputs.comparison_exprs(index), Some(index)));
         }
-        Ok(vec![self.expr(item, at)?])
+        Ok((vec![self.expr(item, at)?], None))
     }
 }
 

@@ -669,16 +669,17 @@ fn group(
     let dependent = grouping.group_by.keys[written_keys..].iter().flat_map(Expr::columns);
     at.grouped_tables
         .extend(dependent.filter_map(|column| grouping.scope.table_at(column)?.row_type));
-    for expr in &mut all {
-        grouping.rewrite(expr)?;
+    // The select list comes first.
+    for (output, expr) in all.iter_mut().enumerate() {
+        grouping.rewrite(expr, Some(output))?;
     }
     for expr in &mut in_subqueries {
-        grouping.rewrite(expr).map_err(|(error, column)| match column {
+        grouping.rewrite(expr, None).map_err(|(error, column)| match column {
             Some(at) => (grouping.ungrouped_in_subquery(at), column),
             None => (error, column),
         })?;
     }
-    let GroupBy { keys, sets } = grouping.group_by;
+    let GroupBy { keys, sets, .. } = grouping.group_by;
     Ok(Logical::Aggregate(LogicalAggregate {
         input: Box::new(plan),
         keys,
