@@ -91,6 +91,8 @@ const AGGREGATE_COLUMN: usize = 1 << 24;
 /// The first placeholder column index for `GROUPING(…)` results. This range follows that of the
 /// aggregates.
 const GROUPING_COLUMN: usize = 1 << 25;
+/// The first placeholder column index for the direct arguments of ordered-set aggregates.
+const DIRECT_COLUMN: usize = 1 << 26;
 /// The first placeholder column index for subqueries evaluated by a `Mark` node. All lower indexes
 /// are real input columns.
 const MARK_COLUMN: usize = 1 << 23;
@@ -285,6 +287,9 @@ pub struct ExprBinder<'s> {
     aggregates: Option<Vec<AggregateCall>>,
     /// The argument lists of the `GROUPING(…)` calls collected so far.
     groupings: Vec<Vec<Expr>>,
+    /// The direct arguments of ordered-set aggregates that read columns. Entry `i` is the
+    /// placeholder column [`DIRECT_COLUMN`] + `i`, which occurs only within aggregate calls.
+    direct_arguments: Vec<Expr>,
     /// The subqueries collected so far that a mark join must evaluate for each input row.
     /// Expressions refer to the result of entry `i` by the placeholder column [`MARK_COLUMN`] +
     /// `i`.
@@ -328,6 +333,7 @@ impl<'s> ExprBinder<'s> {
             clause,
             aggregates: None,
             groupings: Vec::new(),
+            direct_arguments: Vec::new(),
             marks: Vec::new(),
             allows_marks: false,
             allows_sets: false,

@@ -406,8 +406,12 @@ impl Binder<'_> {
         let call_exprs = bound.iter_mut().flat_map(AggregateCall::exprs_mut);
         let references_local =
             call_exprs.chain(mark_exprs).any(|expr| expr.columns().any(|at| at < MARK_COLUMN));
-        let bound = bound?;
+        let mut bound = bound?;
         if !references_outer || references_local {
+            if bound.aggregate.is_ordered_set() {
+                let direct = bound.args.iter_mut().take(arguments.exprs.len());
+                direct.for_each(|value| at.add_direct_argument(value));
+            }
             return at.add_aggregate(bound);
         }
         if at.marks.len() == marks && self.subqueries.len() == subqueries {

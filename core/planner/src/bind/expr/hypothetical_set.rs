@@ -91,6 +91,7 @@ impl Binder<'_> {
         for ((mut key, mut value), written) in keys.into_iter().zip(values).zip(&call.within_group)
         {
             self.exprs.unify("WITHIN GROUP", &mut [&mut key, &mut value])?;
+            at.add_direct_argument(&mut value);
             row.push((sort_key(key, written)?, value));
         }
         Ok(row)

@@ -17,7 +17,7 @@ use basalt_fiber::preemption::charge;
 use basalt_plan::logical::AggregateCall;
 
 use super::subquery::OuterScope;
-use crate::bind::{AGGREGATE_COLUMN, Binder, ExprBinder};
+use crate::bind::{AGGREGATE_COLUMN, Binder, DIRECT_COLUMN, ExprBinder};
 
 impl ExprBinder<'_> {
     /// Adds `call` to the aggregates of this clause's query, and returns its placeholder column.
@@ -35,6 +35,18 @@ impl ExprBinder<'_> {
         let index = known.unwrap_or(calls.len());
         calls.extend(known.is_none().then_some(call));
         Ok(Expr::column(AGGREGATE_COLUMN + index, ty))
+    }
+
+    /// Replaces `value`, a direct argument of an ordered-set aggregate, with a placeholder if it
+    /// reads columns. Such an argument has one value for each group.
+    pub(super) fn add_direct_argument(&mut self, value: &mut Expr) {
+        if !value.reads_columns() {
+            return;
+        }
+        let known = self.direct_arguments.iter().position(|known| known.is_identical(value));
+        let index = known.unwrap_or(self.direct_arguments.len());
+        let value = std::mem::replace(value, Expr::column(DIRECT_COLUMN + index, value.ty()));
+        self.direct_arguments.extend(known.is_none().then_some(value));
     }
 
     pub(super) fn check_not_in_aggregate(&self) -> SqlResult<()> {

@@ -16,13 +16,19 @@
 //! A `GROUPING(…)` call is a placeholder column numbered from [`GROUPING_COLUMN`]. Its value
 //! depends on the grouping set that produced the row. With grouping sets, the aggregation outputs
 //! the set's index as its last column.
+//!
+//! A direct argument of an ordered-set aggregate reads grouping keys, which are NULL in the sets
+//! that omit them. The aggregate is computed once for each such variant, and the set picks one.
+
+use std::collections::BTreeMap;
 
 use basalt_base::{SqlError, SqlState};
-use basalt_expr::{CaseArm, Expr};
+use basalt_expr::{CaseArm, CompareOp, Expr};
+use basalt_plan::logical::AggregateCall;
 use basalt_types::{Datum, SqlType};
 
 use super::group_by::GroupBy;
-use crate::bind::{AGGREGATE_COLUMN, GROUPING_COLUMN, MARK_COLUMN, Scope};
+use crate::bind::{AGGREGATE_COLUMN, DIRECT_COLUMN, GROUPING_COLUMN, MARK_COLUMN, Scope};
 
 /// The grouping keys of a `SELECT`, used to rewrite its expressions over the aggregation's output.
 pub struct Grouping<'s> {
@@ -32,9 +38,116 @@ pub struct Grouping<'s> {
     pub aggregate_count: usize,
     /// The argument list of each `GROUPING(…)` call.
     pub grouping_calls: Vec<Vec<Expr>>,
+    /// For each aggregate call that has variants, the call that computes it in each grouping set.
+    pub variants: BTreeMap<usize, Vec<usize>>,
 }
 
 impl Grouping<'_> {
+    /// Replaces the placeholders of the `direct` arguments in `calls`, and appends the variants of
+    /// those calls.
+    ///
+    /// # Errors
+    /// `42803` if an argument reads a column that is not grouped.
+    pub fn resolve_direct_arguments(
+        &mut self,
+        calls: &mut Vec<AggregateCall>,
+        direct: Vec<Expr>,
+    ) -> Result<(), (SqlError, Option<usize>)> {
+        if direct.is_empty() {
+            return Ok(());
+        }
+        let mut over_keys = Vec::with_capacity(direct.len());
+        for mut value in direct {
+            self.add_dependent_keys(&value);
+            self.rewrite(&mut value, None).map_err(|(error, column)| {
+                let detail =
+                    "Direct arguments of an ordered-set aggregate must use only grouped columns.";
+                (error.with_detail(detail), column)
+            })?;
+            if self.group_by.sets.is_some() && value.columns().any(|at| at >= MARK_COLUMN) {
+                let feature = "a correlated subquery as a direct argument under grouping sets";
+                return Err((SqlError::unsupported(feature), None));
+            }
+            over_keys.push(value);
+        }
+        let all_keys = [(0..self.group_by.keys.len()).collect::<Vec<usize>>()];
+        let sets = self.group_by.sets.as_deref().unwrap_or(&all_keys);
+        for index in 0..calls.len() {
+            let mut written = calls[index].clone();
+            if !written.exprs_mut().iter().any(|of| of.columns().any(|at| at >= DIRECT_COLUMN)) {
+                continue;
+            }
+            let mut chosen: Vec<usize> = Vec::with_capacity(sets.len());
+            for set in sets {
+                let variant = self.variant_in(set, written.clone(), &over_keys);
+                if chosen.is_empty() {
+                    calls[index] = variant;
+                    chosen.push(index);
+                    continue;
+                }
+                let known = chosen.iter().copied().find(|known| calls[*known] == variant);
+                chosen.push(known.unwrap_or(calls.len()));
+                calls.extend(known.is_none().then_some(variant));
+            }
+            if chosen.iter().any(|other| *other != index) {
+                self.variants.insert(index, chosen);
+            }
+        }
+        self.aggregate_count = calls.len();
+        Ok(())
+    }
+
+    /// Returns `call` with the values that its direct arguments have in the grouping `set`.
+    /// `direct` are those arguments as expressions over the keys.
+    fn variant_in(&self, set: &[usize], mut call: AggregateCall, direct: &[Expr]) -> AggregateCall {
+        fn replace_columns(expr: &mut Expr, with: &dyn Fn(usize, SqlType) -> Option<Expr>) {
+            match *expr {
+                Expr::Column { index, ty, .. } => {
+                    if let Some(value) = with(index, ty) {
+                        *expr = value;
+                    }
+                }
+                _ => expr.children_mut().into_iter().for_each(|part| replace_columns(part, with)),
+            }
+        }
+        let key = |index: usize, ty| {
+            let key = self.group_by.keys.get(index)?;
+            Some(if set.contains(&index) { key.clone() } else { Expr::null(ty) })
+        };
+        let argument = |index: usize, _| {
+            let mut value = direct[index.checked_sub(DIRECT_COLUMN)?].clone();
+            replace_columns(&mut value, &key);
+            Some(value)
+        };
+        call.exprs_mut().into_iter().for_each(|expr| replace_columns(expr, &argument));
+        call
+    }
+
+    /// Returns an expression for the result of the aggregate call `index`, whose type is `ty`.
+    fn aggregate_result(&self, index: usize, ty: SqlType) -> Expr {
+        let column = |call: usize| Expr::column(self.group_by.keys.len() + call, ty);
+        let Some(chosen) = self.variants.get(&index) else { return column(index) };
+        let number = |call: usize| Datum::Int4(call as i32);
+        let current = self.by_set(chosen.iter().copied().map(number).collect());
+        let mut calls = chosen.clone();
+        calls.sort_unstable();
+        calls.dedup();
+        let arm = |call: usize| {
+            let right = Box::new(Expr::constant(number(call), SqlType::Int4));
+            let when = Expr::Compare { op: CompareOp::Eq, left: Box::new(current.clone()), right };
+            CaseArm { when, then: column(call) }
+        };
+        let arms = calls.into_iter().map(arm).collect();
+        Expr::Case { operand: None, arms, otherwise: None, ty }
+    }
+
+    /// Returns an expression for the one of the integer `values` that belongs to the row's set.
+    fn by_set(&self, values: Vec<Datum>) -> Expr {
+        let array = Expr::constant(Datum::Array(values.into()), SqlType::Int4Array);
+        let set = Expr::column(self.group_by.keys.len() + self.aggregate_count, SqlType::Int4);
+        Expr::Subscript { array: Box::new(array), subscript: Box::new(set), ty: SqlType::Int4 }
+    }
+
     /// Adds a grouping key for each column of `expr` that is functionally dependent on the existing
     /// keys, that is, whose table has its whole primary key in every grouping set.
     pub fn add_dependent_keys(&mut self, expr: &Expr) {
@@ -112,12 +225,12 @@ impl Grouping<'_> {
             };
             return Ok(());
         }
-        if let Expr::Column { index, .. } = expr {
-            match *index {
+        if let Expr::Column { index, ty, .. } = *expr {
+            match index {
                 at if at < MARK_COLUMN => return Err((self.ungrouped_column_error(at), Some(at))),
                 at if at >= GROUPING_COLUMN => *expr = self.grouping_mask(at - GROUPING_COLUMN)?,
                 at if at >= AGGREGATE_COLUMN => {
-                    *index = at - AGGREGATE_COLUMN + self.group_by.keys.len();
+                    *expr = self.aggregate_result(at - AGGREGATE_COLUMN, ty);
                 }
                 _ => {}
             }
@@ -148,10 +261,7 @@ impl Grouping<'_> {
             let bits = args.iter().map(|key| i32::from(!set.contains(key)));
             Datum::Int4(bits.fold(0, |mask, bit| mask << 1 | bit))
         };
-        let masks: Vec<Datum> = sets.iter().map(mask).collect();
-        let array = Expr::constant(Datum::Array(masks.into()), SqlType::Int4Array);
-        let set = Expr::column(self.group_by.keys.len() + self.aggregate_count, SqlType::Int4);
-        Ok(Expr::Subscript { array: Box::new(array), subscript: Box::new(set), ty: SqlType::Int4 })
+        Ok(self.by_set(sets.iter().map(mask).collect()))
     }
 
     /// Returns the `42803` error for a subquery that references the outer query's input column

@@ -5,6 +5,8 @@
 //! `Project` (volatile columns), `LockRows`, `Limit`, and `Project` (drops the extra sort keys). A
 //! node is omitted if the query does not need it.
 
+use std::collections::BTreeMap;
+
 use basalt_ast::{
     self as ast, Access, Distinct, Ident, QualifiedName, Select, SelectItem, Span, Star,
 };
@@ -104,7 +106,9 @@ impl Binder<'_> {
         let below_aggregate = group_by.iter_mut().flat_map(|by| &mut by.keys);
         let below_aggregate =
             below_aggregate.chain(calls.iter_mut().flat_map(AggregateCall::exprs_mut));
-        let below_aggregate = below_aggregate.chain(grouping_calls.iter_mut().flatten());
+        let mut direct = std::mem::take(&mut at.direct_arguments);
+        let below_aggregate =
+            below_aggregate.chain(grouping_calls.iter_mut().flatten()).chain(&mut direct);
         at.dedup_marks(exprs.iter_mut().map(|expr| &mut **expr).chain(below_aggregate));
         let is_grouped = group_by.is_some() || !calls.is_empty() || !grouping_calls.is_empty();
         let unlockable = [
@@ -125,14 +129,18 @@ impl Binder<'_> {
                 group_by: by,
                 aggregate_count: calls.len(),
                 grouping_calls,
+                variants: BTreeMap::new(),
             };
-            plan =
-                group(plan, grouping, calls, &mut exprs, &mut at).map_err(|(error, column)| {
-                    match at.column_refs.iter().find(|(index, _)| Some(*index) == column) {
-                        Some((_, span)) => self.with_position(error, *span),
-                        None => error,
-                    }
-                })?;
+            plan = group(plan, grouping, calls, direct, &mut exprs, &mut at).map_err(
+                |(error, column)| match at
+                    .column_refs
+                    .iter()
+                    .find(|(index, _)| Some(*index) == column)
+                {
+                    Some((_, span)) => self.with_position(error, *span),
+                    None => error,
+                },
+            )?;
         }
         drop(exprs);
         for table in &at.grouped_tables {
@@ -642,14 +650,17 @@ impl Binder<'_> {
 /// Returns `plan` under an `Aggregate` node that groups by `grouping` and computes `calls`.
 /// Rewrites `exprs`, and the subqueries, window functions and set-returning functions pending in
 /// `at`, to read that node's output. An error carries the index of the ungrouped input column that
-/// caused it, if any.
+/// caused it, if any. `direct` are the [direct arguments](ExprBinder::direct_arguments) of `calls`.
 fn group(
     plan: Logical,
     mut grouping: Grouping<'_>,
     mut calls: Vec<AggregateCall>,
+    direct: Vec<Expr>,
     exprs: &mut [&mut Expr],
     at: &mut ExprBinder<'_>,
 ) -> Result<Logical, (SqlError, Option<usize>)> {
+    let written_keys = grouping.group_by.keys.len();
+    grouping.resolve_direct_arguments(&mut calls, direct)?;
     let grouping_calls = grouping.grouping_calls.iter_mut().flatten();
     let others = exprs.iter_mut().map(|expr| &mut **expr).chain(grouping_calls);
     let plan = at.attach_below_aggregate(plan, &mut grouping.group_by.keys, &mut calls, others);
@@ -662,7 +673,6 @@ fn group(
         in_subqueries.extend(arguments);
         all.extend(others);
     }
-    let written_keys = grouping.group_by.keys.len();
     for expr in all.iter().chain(&in_subqueries) {
         grouping.add_dependent_keys(expr);
     }
