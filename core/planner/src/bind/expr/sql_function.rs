@@ -404,8 +404,8 @@ impl Binder<'_> {
         }
         bound.plan = plan;
         let is_scalar = def.returns.ty.is_some();
-        if let (true, Some(alias), [column]) = (is_scalar, alias, bound.columns.as_mut_slice()) {
-            column.name = alias.name.value.clone();
+        if let (true, [column]) = (is_scalar, bound.columns.as_mut_slice()) {
+            column.name = scalar_column_name(&def, alias);
         }
         set_result_domains(&mut bound, &def);
         if let Some(row) = self.returned_row_type(&def) {
@@ -659,6 +659,14 @@ impl Candidate {
         u8::from(self.packs)
             + u8::from(self.def.inputs().any(|parameter| parameter.ty.is_polymorphic()))
     }
+}
+
+/// Returns the name of the only column of a call of `def` in `FROM` that has the `alias`.
+pub(super) fn scalar_column_name(def: &FunctionDef, alias: Option<&TableAlias>) -> String {
+    let outputs = def.parameters.iter().filter(|of| of.mode.is_output()).map(|of| &of.name);
+    let mut own = outputs.chain(def.table_columns().iter().map(|(name, _)| name));
+    let name = own.find(|name| !name.is_empty()).or(alias.map(|alias| &alias.name.value));
+    name.unwrap_or(&def.name).clone()
 }
 
 fn is_undefined_name(error: &SqlError) -> bool {

@@ -198,14 +198,7 @@ impl Binder<'_> {
             }
             _ => {}
         }
-        let outputs = def.parameters.iter().filter(|of| of.mode.is_output()).map(|of| &of.name);
-        let own = outputs
-            .chain(def.table_columns().iter().map(|(name, _)| name))
-            .find(|name| !name.is_empty());
-        let name = own
-            .cloned()
-            .or(alias.map(|alias| alias.name.value.clone()))
-            .unwrap_or_else(|| def.name.clone());
+        let name = super::sql_function::scalar_column_name(&def, alias);
         let mut bound = self.expand_rows(plan, &name)?;
         set_result_domains(&mut bound, &def);
         let (plan, mut scope) = self.aliased(bound, &def.name, alias)?;
