@@ -132,6 +132,8 @@ impl Binder<'_> {
     ) -> SqlResult<SqlCall> {
         let types: Vec<SqlType> = args.iter().map(Expr::ty).collect();
         let mut candidates: Vec<(Candidate, Vec<SqlType>)> = Vec::new();
+        // The functions that fit the call exactly as well as another one of their schema.
+        let mut ambiguous = Vec::new();
         for def in overloads {
             let Some((candidate, expected)) = Candidate::new(def, &types, notation) else {
                 continue;
@@ -141,18 +143,26 @@ impl Binder<'_> {
                 other.def.types() == def.types()
                     || *known == expected && candidate.rank() > other.rank()
             };
-            if !candidates.iter().any(hides) {
-                candidates.retain(|(other, known)| {
-                    *known != expected || other.rank() <= candidate.rank()
-                });
-                candidates.push((candidate, expected));
+            if candidates.iter().any(hides) {
+                continue;
             }
+            let is_tied = |(other, known): &&(Candidate, Vec<SqlType>)| {
+                *known == expected
+                    && (other.rank(), other.packs) == (candidate.rank(), candidate.packs)
+            };
+            if let Some((other, _)) = candidates.iter().find(is_tied) {
+                ambiguous.extend((other.def.schema == def.schema).then_some(other.def.oid));
+                continue;
+            }
+            candidates
+                .retain(|(other, known)| *known != expected || other.rank() <= candidate.rank());
+            candidates.push((candidate, expected));
         }
         let Candidate { def, positions, polymorphs, packs } =
             match overload::choose_overload(candidates, &types, &types) {
-                OverloadChoice::One(found) => found,
+                OverloadChoice::One(found) if !ambiguous.contains(&found.def.oid) => found,
                 OverloadChoice::None => return Err(overload::no_function(&name.name, &types)),
-                OverloadChoice::Ambiguous => {
+                OverloadChoice::One(_) | OverloadChoice::Ambiguous => {
                     return Err(overload::ambiguous_function(&name.name, &types));
                 }
             };
