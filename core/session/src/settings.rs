@@ -290,6 +290,11 @@ impl Settings {
         is_custom(name) && self.show(name).is_err()
     }
 
+    /// Fails with SQLSTATE 42704 if `name` is neither a setting nor the name of a custom one.
+    pub(crate) fn check_name(name: &str) -> SqlResult<()> {
+        if is_custom(name) { Ok(()) } else { find(name).map(drop) }
+    }
+
     /// Defines the custom setting `name`. Fails with SQLSTATE 42602 if the name is invalid, or
     /// 54000 if the total length of the names would exceed `CUSTOM_BYTES_MAX`.
     pub(crate) fn define_custom(&mut self, name: &str) -> SqlResult<()> {
@@ -836,10 +841,10 @@ impl Settings {
     }
 }
 
-/// Returns whether `name` is a `transaction_*` setting, which lasts only for the current
+/// Returns whether `name` is the setting of a transaction mode, which lasts only for the current
 /// transaction.
 pub fn is_transaction_mode(name: &str) -> bool {
-    name.get(..12).is_some_and(|start| start.eq_ignore_ascii_case("transaction_"))
+    modes::MODES.iter().any(|mode| mode.eq_ignore_ascii_case(name))
 }
 
 /// Returns whether the setting with the canonical name `name` determines the current user.

@@ -7,7 +7,7 @@ use super::definitions::position;
 use super::{SettingOverrides, Settings};
 
 const READ_ONLY: &str = "transaction_read_only";
-const MODES: [&str; 3] = ["transaction_isolation", READ_ONLY, "transaction_deferrable"];
+pub(super) const MODES: [&str; 3] = ["transaction_isolation", READ_ONLY, "transaction_deferrable"];
 
 impl Settings {
     /// Sets the modes of the current transaction if `scope` is local, and otherwise the session's
