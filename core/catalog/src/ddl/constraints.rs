@@ -65,9 +65,7 @@ impl Resolver<'_> {
                 Ok(())
             }
             ConstraintRequest::Unique(unique) => {
-                let schema = builder.table.schema.clone();
-                let mut names = NameAllocator::new(&self.catalog.tables, &schema);
-                builder.table.indexes.iter().for_each(|index| names.reserve(&index.name));
+                let mut names = NameAllocator::for_indexes_of(&self.catalog.tables, &builder.table);
                 let index = self.unique_constraint(&builder.table, unique, &mut names)?;
                 if let Some(name) = &unique.name {
                     check_constraint_name(&builder.table, name)?;

@@ -18,8 +18,7 @@ impl Resolver<'_> {
     ) -> SqlResult<()> {
         let table = &builder.table;
         self.check_create_in(&table.schema)?;
-        let mut names = NameAllocator::new(&self.catalog.tables, &table.schema);
-        table.indexes.iter().for_each(|index| names.reserve(&index.name));
+        let mut names = NameAllocator::for_indexes_of(&self.catalog.tables, table);
         let (index, hidden) = self.build_index_def(table, request, &mut names)?;
         if index.name != table.primary_key_name {
             check_constraint_name(table, &index.name)?;

@@ -8,7 +8,7 @@ use super::Relation;
 use std::collections::BTreeSet;
 
 use basalt_base::limits::NAME_BYTES_MAX;
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_types::schema::TableDef;
 
 use super::{SchemaOp, Tables, check_name};
@@ -20,15 +20,29 @@ pub(super) struct NameAllocator<'a> {
     tables: &'a Tables,
     schema: &'a str,
     reserved: BTreeSet<String>,
+    /// The table whose indexes in `tables` are out of date, because the statement is altering it.
+    altered: Option<TableId>,
 }
 
 impl<'a> NameAllocator<'a> {
     pub fn new(tables: &'a Tables, schema: &'a str) -> NameAllocator<'a> {
-        NameAllocator { tables, schema, reserved: BTreeSet::new() }
+        NameAllocator { tables, schema, reserved: BTreeSet::new(), altered: None }
+    }
+
+    /// Returns an allocator for new indexes of `table`, as the statement has left it so far. The
+    /// names of the indexes that the statement has dropped are free.
+    pub fn for_indexes_of(tables: &'a Tables, table: &'a TableDef) -> NameAllocator<'a> {
+        let key = table.has_primary_key().then_some(&table.primary_key_name);
+        let reserved = table.indexes.iter().map(|index| &index.name).chain(key).cloned().collect();
+        NameAllocator { tables, schema: &table.schema, reserved, altered: Some(table.id) }
     }
 
     fn is_free(&self, name: &str) -> bool {
-        self.tables.relation(self.schema, name).is_none() && !self.reserved.contains(name)
+        let is_taken = match self.tables.relation(self.schema, name) {
+            Some(Relation::Index(owner, _)) => Some(owner) != self.altered,
+            other => other.is_some(),
+        };
+        !is_taken && !self.reserved.contains(name)
     }
 
     /// Validates and reserves an explicit name. Fails with 42P07 if it is taken.
