@@ -64,6 +64,8 @@ impl TempTables {
         };
         if let Some(DdlRequest::CreateTable(create)) = &change.request
             && on_commit != OnCommit::PreserveRows
+            // A partitioned table has no rows of its own, and each partition has its own action.
+            && (on_commit == OnCommit::Drop || create.partition_by.is_none())
         {
             let name =
                 format!("{}.{}", quote_identifier(&create.schema), quote_identifier(&create.name));
