@@ -231,6 +231,7 @@ impl Binder<'_> {
         {
             return self.user_function_value(name, &known, arguments, args, at);
         }
+        self.check_populated_type(&name.name, &arguments.exprs, &args, at)?;
         if is_json_record_function(&name.name) {
             if name.name.ends_with("set") {
                 at.flag_call_arguments(first_mark);
@@ -293,6 +294,27 @@ impl Binder<'_> {
         }
         let value = self.named_call(&name.name, args)?;
         self.with_transaction_ids(value, at)
+    }
+
+    /// Fails with `0A000` if the built-in function `name` would change fields of its first argument,
+    /// and that has a domain with constraints. `written` are the unbound forms of `args`.
+    pub(super) fn check_populated_type(
+        &mut self,
+        name: &str,
+        written: &[ast::Expr],
+        args: &[Expr],
+        at: &ExprBinder<'_>,
+    ) -> SqlResult<()> {
+        let populates = name.contains("populate_record") && !self.has_resolved_names();
+        let (true, Some(written), Some(row)) = (populates, written.first(), args.first()) else {
+            return Ok(());
+        };
+        let domain = self.domain_of(written, row, at).and_then(|oid| self.domain(oid));
+        if domain.is_some_and(|domain| domain.has_constraints()) {
+            return Err(SqlError::unsupported(format_args!("{name} of a domain with constraints"))
+                .with_hint("Pass a value of the base type, and cast the result to the domain."));
+        }
+        Ok(())
     }
 
     /// Records what a call of the built-in function `name` does besides returning a value.

@@ -280,6 +280,7 @@ impl Binder<'_> {
             args.push(self.expr(arg, &mut at)?);
         }
         at.reject_marks()?;
+        self.check_populated_type(&call.name, call.args, &args, &at)?;
         let args = strip_void_params(args);
         self.record_call_effects(&call.name);
         let mut columns = Vec::new();
