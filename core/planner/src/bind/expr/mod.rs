@@ -51,7 +51,11 @@ impl Binder<'_> {
     /// parameters keep the type `unknown` until the caller coerces them.
     pub fn expr(&mut self, expr: &ast::Expr, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
         charge(200);
+        let sets = at.set_calls.len();
         let mut bound = self.with_depth_check(|binder| binder.bind_expr_node(expr, at))?;
+        if at.set_calls.len() > sets {
+            self.check_set_is_unconditional(expr)?;
+        }
         use ast::Expr as E;
         if matches!(expr, E::Function(_) | E::Case { .. } | E::BinaryOp { .. } | E::Array(_))
             && bound.ty().has_rows()

@@ -164,6 +164,21 @@ impl Binder<'_> {
         self.exprs.named_record(fields)
     }
 
+    /// Fails with `0A000` if `expr`, which contains a set-returning call, is `CASE` or `COALESCE`.
+    /// The set would be expanded whether or not its branch is taken.
+    pub(super) fn check_set_is_unconditional(&self, expr: &ast::Expr) -> SqlResult<()> {
+        let construct = match expr {
+            // Definitions that were stored before this check keep working.
+            _ if self.has_resolved_names() => return Ok(()),
+            ast::Expr::Case { .. } => "CASE",
+            ast::Expr::Function(call) if call.name.is_plain("coalesce") => "COALESCE",
+            _ => return Ok(()),
+        };
+        Err(srf_not_allowed(construct).with_hint(
+            "You might be able to move the set-returning function into a LATERAL FROM item.",
+        ))
+    }
+
     /// Records the set that `bind` returns in the clause `at`, and returns its placeholder column.
     pub(in crate::bind) fn expansion_in_expr(
         &mut self,
