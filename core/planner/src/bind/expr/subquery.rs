@@ -217,6 +217,12 @@ impl Binder<'_> {
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let inner = self.bind_subquery(query, at)?;
+        // There is no array type whose elements are vectors.
+        if let Some(column) = inner.bound.columns.first().filter(|column| column.ty.is_vector()) {
+            let ty = column.ty.sql_name();
+            return Err(SqlError::unsupported(format_args!("an array of {ty}"))
+                .with_hint("Cast the values to text."));
+        }
         self.collect_into_array(inner, at)
     }
 
