@@ -334,7 +334,10 @@ impl DdlBinder<'_, '_> {
             }
             ColumnAction::SetDefault(value) => {
                 reject_generated_or_identity(&state.table.name, &def)?;
-                let default = Some(self.default_tree(&value, &def)?);
+                let default = self.declared_default(&value, &def)?;
+                if default.is_none() {
+                    state.draft.columns[at].default = None;
+                }
                 TableAlteration::SetDefault { column, default }
             }
             ColumnAction::DropDefault => {

@@ -162,7 +162,7 @@ impl DdlBinder<'_, '_> {
                 return Err(SqlError::new(SqlState::SyntaxError, message));
             }
             ColumnOption::Default(expr) => {
-                column.default = Some(self.default_tree(expr, column)?);
+                column.default = self.declared_default(expr, column)?;
             }
             ColumnOption::Constraint(constraint) => self.constraint(constraint, table)?,
             ColumnOption::Collation(collation) => {
@@ -181,6 +181,26 @@ impl DdlBinder<'_, '_> {
             ColumnOption::Generated(_) => check_generated(table, index)?,
         }
         Ok(())
+    }
+
+    /// Returns the [tree](Self::default_tree) of the default `expr` of `column`, or `None` if it is
+    /// a NULL that needs no conversion and overrides no default of a domain.
+    pub(super) fn declared_default(
+        &mut self,
+        expr: &ast::Expr,
+        column: &ColumnDef,
+    ) -> SqlResult<Option<StoredTree>> {
+        let tree = self.default_tree(expr, column)?;
+        let value = match expr.without_parens() {
+            ast::Expr::Cast { expr: value, data_type } => {
+                let cast = self.resolve_type(data_type)?;
+                let has_type = cast.ty == column.ty.uncollated();
+                if has_type && cast.typmod < 0 && cast.domain.is_none() { value } else { expr }
+            }
+            value => value,
+        };
+        let is_null = matches!(value, ast::Expr::Value(ast::Value::Null, _));
+        Ok((!is_null || column.typmod >= 0 || column.domain.is_some()).then_some(tree))
     }
 
     /// Type-checks a `DEFAULT` expression for `column` and returns the text to store in the
