@@ -88,9 +88,20 @@ impl Inet {
     /// address.
     pub fn text(self, ty: SqlType) -> String {
         match ty {
-            SqlType::Inet if self.is_host() => self.address.to_string(),
-            _ => format!("{}/{}", self.address, self.bits),
+            SqlType::Inet if self.is_host() => self.address_text(),
+            _ => format!("{}/{}", self.address_text(), self.bits),
         }
+    }
+
+    /// Formats the address. An IPv4-compatible IPv6 address ends in dotted decimal notation.
+    pub fn address_text(self) -> String {
+        if let IpAddr::V6(address) = self.address
+            && let [0, 0, 0, 0, 0, 0, 1..=u16::MAX, _] = address.segments()
+            && let Some(embedded) = address.to_ipv4()
+        {
+            return format!("::{embedded}");
+        }
+        self.address.to_string()
     }
 
     /// Parses the text format of `inet` or `cidr`.

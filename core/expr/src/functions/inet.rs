@@ -17,7 +17,7 @@ const BOOL: SqlType = SqlType::Bool;
 
 #[rustfmt::skip]
 pub(super) static ROWS: &[Function] = &[
-    row(699, "host", &[INET], TEXT, |a, _| Ok(Datum::text(inet(a)?.address.to_string()))),
+    row(699, "host", &[INET], TEXT, |a, _| Ok(Datum::text(inet(a)?.address_text()))),
     row(711, "family", &[INET], INT4, |a, _| Ok(Datum::Int4(inet(a)?.version()))),
     row(697, "masklen", &[INET], INT4, |a, _| Ok(Datum::Int4(i32::from(inet(a)?.bits)))),
     row(683, "network", &[INET], SqlType::Cidr, |a, _| {
