@@ -127,6 +127,10 @@ fn is_procedural_change(
         index.exclusion.is_some() && columns.any(writes)
     };
     Ok(match kind {
+        // The rows of a partitioned table lack the computed columns of its partitions.
+        DmlKind::Delete if table.is_partition() => RowCheckStep::for_generated_columns(table)?
+            .iter()
+            .any(|step| step.condition.calls_user_code()),
         DmlKind::Truncate | DmlKind::Delete => false,
         DmlKind::Insert | DmlKind::Update(_) => {
             table.indexes.iter().any(is_affected)
