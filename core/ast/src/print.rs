@@ -67,7 +67,7 @@ macro_rules! display {
 
 display!(Definition, Statement, Query, SetExpr, SetOperator, Select, SelectItem, OrderByExpr);
 display!(TableWithJoins, TableFactor, TableAlias, ColumnTarget, Expr, Function, Arguments);
-display!(Value, Operator, Access, Star, WindowSpec, TypeName, QualifiedName, Ident);
+display!(Value, Operator, Access, Star, WindowSpec, TypeName, QualifiedName, Ident, With);
 display!(IsTest, LikeKind, TrimSide, GroupItem, ColumnAlias, LockClause, ExplainOption);
 
 impl Definition {

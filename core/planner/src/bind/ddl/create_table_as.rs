@@ -5,7 +5,7 @@
 //! after the new table exists. A materialized view also stores it in the catalog, and
 //! `REFRESH` deletes all rows and runs the `INSERT` again, as the view's owner.
 
-use basalt_ast::QualifiedName;
+use basalt_ast::{QualifiedName, Query, With};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::access::Requirement;
 use basalt_catalog::ddl::{CreateTableRequest, DdlRequest, TableAlteration};
@@ -18,10 +18,12 @@ use basalt_types::schema::RelationKind;
 use super::DdlBinder;
 use super::alter::alter_request;
 use super::create_table::{already_exists, check_column_count};
+use crate::bind::query::as_dml;
 
 impl DdlBinder<'_, '_> {
     pub(super) fn create_table_as(&mut self, stmt: &CreateTableAsStmt) -> SqlResult<Ddl> {
         self.variables = stmt.variables.clone().filter(|_| !stmt.is_view).unwrap_or_default();
+        self.allows_modifying_cte = !stmt.is_view;
         let bound = self.in_definition(|binder| binder.query(&stmt.query))?;
         if stmt.variables.is_none() && !self.param_types()?.is_empty() {
             return Err(SqlError::unsupported("a parameter in CREATE TABLE AS"));
@@ -32,9 +34,10 @@ impl DdlBinder<'_, '_> {
             let mut binder = self.resolver();
             (binder.variables, binder.exprs.params) =
                 (self.variables.clone(), self.exprs.params.clone());
+            binder.allows_modifying_cte = true;
             binder.resolve_query(stmt.query.clone())?
         };
-        let query = self.current_query(&tree)?;
+        let mut query = self.current_query(&tree)?;
         let tag = match stmt {
             CreateTableAsStmt { is_view: true, .. } => "CREATE MATERIALIZED VIEW",
             CreateTableAsStmt { is_select_into: true, .. } => "SELECT INTO",
@@ -62,7 +65,7 @@ impl DdlBinder<'_, '_> {
             ..CreateTableRequest::new(schema, name.clone(), self.context.user)
         };
         self.set_distribution(stmt.distribution.as_ref(), &mut request)?;
-        let insert = format!("INSERT INTO {table} {query}");
+        let insert = insert_statement(&table, &mut query);
         let populate = stmt.with_data.then(|| Populate {
             clear: None,
             insert: stmt
@@ -123,5 +126,15 @@ impl DdlBinder<'_, '_> {
         });
         let tag = "REFRESH MATERIALIZED VIEW";
         Ok(Ddl { request, populate: Some(populate), ..Ddl::no_op(tag, Vec::new()) })
+    }
+}
+
+/// Returns the statement that inserts the rows of `query` into `table`. A `WITH` clause that
+/// changes data moves before `INSERT`, because it must be at the top level.
+fn insert_statement(table: &str, query: &mut Query) -> String {
+    let changes_data = |with: &mut With| with.ctes.iter().any(|cte| as_dml(&cte.query).is_some());
+    match query.with.take_if(changes_data) {
+        Some(with) => format!("{with} INSERT INTO {table} {query}"),
+        None => format!("INSERT INTO {table} {query}"),
     }
 }
