@@ -212,7 +212,11 @@ impl Dialect for BasaltDialect {
     }
 
     fn prec_value(&self, precedence: Precedence) -> u8 {
-        BASE.prec_value(precedence)
+        match precedence {
+            // A subscript is parsed at this level, and can be any expression.
+            Precedence::Colon => NONE,
+            _ => BASE.prec_value(precedence),
+        }
     }
 
     fn parse_prefix(&self, parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
