@@ -92,7 +92,8 @@ fn block_and_offset(bytes: &[u8]) -> Option<(u32, u16)> {
 
 fn parse(text: &str) -> SqlResult<Vec<u8>> {
     let parsed = || {
-        let inner = text.trim().strip_prefix('(')?.strip_suffix(')')?;
+        // As in PostgreSQL, any text around the parentheses is ignored.
+        let (inner, _) = text.split_once('(')?.1.split_once(')')?;
         if let Some((block, offset)) = inner.split_once(',') {
             return Some(short_bytes(block.trim().parse().ok()?, offset.trim().parse().ok()?));
         }
