@@ -311,6 +311,9 @@ pub struct ExprBinder<'s> {
     /// The set-returning function calls collected so far. Entry `i` is the placeholder column
     /// [`SET_COLUMN`] + `i`.
     set_calls: Vec<SetExpansion>,
+    /// The text of each uncorrelated subquery with the parameter for its result. `None` unless the
+    /// query compares expressions with each other, as `GROUP BY` and `DISTINCT` do.
+    known_subqueries: Option<Vec<(String, Expr)>>,
     /// The scalar subqueries whose result has a domain, each with the OID of that domain.
     subquery_domains: Vec<(Expr, u32)>,
     /// The polymorphic calls whose result has a domain, by the span of their function's name.
@@ -342,6 +345,7 @@ impl<'s> ExprBinder<'s> {
             windows: Vec::new(),
             named_windows: &[],
             set_calls: Vec::new(),
+            known_subqueries: None,
             subquery_domains: Vec::new(),
             call_domains: Vec::new(),
             in_aggregate: false,

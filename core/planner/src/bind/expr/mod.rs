@@ -117,11 +117,11 @@ impl Binder<'_> {
             E::Case { operand, conditions, else_result, .. } => {
                 self.case(operand.as_deref(), conditions, else_result.as_deref(), at)
             }
-            E::Subquery(query) => self.scalar_subquery(query, at),
-            E::ArraySubquery(query, span) => {
-                self.array_subquery(query, at).map_err(|error| self.with_position(error, *span))
-            }
-            E::Exists(query) => self.exists(query, at),
+            E::Subquery(query) => self.shared(expr, at, |b, at| b.scalar_subquery(query, at)),
+            E::ArraySubquery(query, span) => self
+                .shared(expr, at, |b, at| b.array_subquery(query, at))
+                .map_err(|error| self.with_position(error, *span)),
+            E::Exists(query) => self.shared(expr, at, |b, at| b.exists(query, at)),
             E::InSubquery { expr, subquery, negated } => {
                 self.in_subquery(expr, &Operator::new("="), subquery, *negated, at)
             }

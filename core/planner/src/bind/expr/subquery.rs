@@ -176,6 +176,36 @@ impl Binder<'_> {
         Ok(SubqueryBinding { bound, arguments, is_correlated })
     }
 
+    /// Binds `subquery` with `bind`. If it is uncorrelated and `at` [knows](ExprBinder::known_subqueries)
+    /// its text, returns the earlier result, so that a grouping key matches its copies.
+    pub(super) fn shared(
+        &mut self,
+        subquery: &ast::Expr,
+        at: &mut ExprBinder<'_>,
+        bind: impl FnOnce(&mut Self, &mut ExprBinder<'_>) -> SqlResult<Expr>,
+    ) -> SqlResult<Expr> {
+        let count = self.subqueries.len();
+        let value = bind(self, at)?;
+        let (Expr::Param { .. }, Some(known)) = (&value, &mut at.known_subqueries) else {
+            return Ok(value);
+        };
+        let is_volatile = self.subqueries[count..].iter_mut().any(|added| match &mut added.body {
+            SubqueryBody::Query(plan) => plan.is_volatile(),
+            SubqueryBody::Dml { .. } => true,
+        });
+        let text = subquery.to_string();
+        charge(text.len() + 10 * known.len());
+        match known.iter().find(|(other, _)| *other == text) {
+            // Each volatile subquery of the select list has its own value.
+            Some((_, earlier)) if !is_volatile || at.clause != "SELECT" => {
+                self.subqueries.truncate(count);
+                return Ok(earlier.clone());
+            }
+            _ => known.push((text, value.clone())),
+        }
+        Ok(value)
+    }
+
     pub(super) fn scalar_subquery(
         &mut self,
         query: &ast::Query,

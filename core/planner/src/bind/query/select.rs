@@ -83,6 +83,8 @@ impl Binder<'_> {
         let mut at = ExprBinder::new(&scope, "SELECT");
         (at.aggregates, at.allows_marks) = (Some(Vec::new()), true);
         at.named_windows = &select.windows;
+        let compares_exprs = !select.group_by.is_empty() || select.distinct.is_some();
+        at.known_subqueries = compares_exprs.then(Vec::new);
         self.check_windows(&at)?;
         let mut outputs = self.select_list(&select.projection, &mut at)?;
         let mut group_by = self.group_by(select, &outputs, &mut at)?;
