@@ -24,6 +24,7 @@ use basalt_types::SqlType;
 
 use super::arguments::strip_void_params;
 use crate::bind::query::apply_column_aliases;
+use crate::bind::query::from::without_columns;
 use crate::bind::query::record_functions::record_fields;
 use crate::bind::query::row_functions::{JsonRows, is_json_record_function};
 use crate::bind::scope::{Scope, ScopeColumn, ScopeTable};
@@ -294,8 +295,23 @@ impl Binder<'_> {
         for arg in call.args {
             args.push(self.expr(arg, &mut at)?);
         }
-        at.reject_marks()?;
         self.check_populated_type(&call.name, call.args, &args, &at)?;
+        let width = left.width();
+        let left = at.attach_subplans(left, &mut args);
+        let subquery_results = width..left.width();
+        let (plan, scope) = self.function_rows(call, args, left, &mut at, is_left_join)?;
+        Ok((without_columns(plan, subquery_results), scope))
+    }
+
+    /// Implements [`Binder::function_in_from`], given the `args` over the rows of `left`.
+    fn function_rows(
+        &mut self,
+        call: &TableFunction<'_>,
+        args: Vec<Expr>,
+        left: Logical,
+        at: &mut ExprBinder<'_>,
+        is_left_join: bool,
+    ) -> SqlResult<(Logical, Scope)> {
         let args = strip_void_params(args);
         self.record_call_effects(&call.name);
         let mut columns = Vec::new();
@@ -328,7 +344,7 @@ impl Binder<'_> {
         } else {
             self.require_built_in(&call.name);
             let scalar = self.exprs.call(&call.name, args)?;
-            value = Some(self.with_transaction_ids(scalar, &mut at)?);
+            value = Some(self.with_transaction_ids(scalar, at)?);
         }
         // A scalar function appends its value to each input row.
         if let Some(value) = value {

@@ -14,6 +14,7 @@
 //! ```
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 use basalt_ast::{
     self as ast, Ident, JoinConstraint, JoinType, QualifiedName, Query, TableAlias, TableFactor,
@@ -147,7 +148,6 @@ impl Binder<'_> {
             for arg in call.args {
                 bounds.push(self.expr(arg, &mut at)?);
             }
-            at.reject_marks()?;
             let bounds = strip_void_params(bounds);
             let is_numeric = |bound: &Expr| bound.ty() == SqlType::Numeric;
             if !bounds.iter().any(|bound| bound.reads_columns() || is_numeric(bound)) {
@@ -244,11 +244,22 @@ impl Binder<'_> {
                 }
                 let bound = arguments.exprs.iter().map(|arg| binder.expr(arg, &mut at));
                 let bound = bound.collect::<SqlResult<Vec<Expr>>>()?;
-                at.reject_marks()?;
                 let bound = strip_void_params(bound);
-                let (call, domain) =
+                let (mut call, domain) =
                     binder.call_with_domain(name, &overloads, arguments, bound, &at)?;
-                let (plan, mut scope) = binder.sql_call_rows(call, alias, with_ordinality)?;
+                // Correlated subqueries are computed in a row of their own, and passed to the call.
+                let results = at.attach_subplans(Logical::one_row(), &mut call.args);
+                let mut passed = Vec::new();
+                for arg in call.args.iter_mut().filter(|arg| arg.reads_columns()) {
+                    *arg = binder.pass_argument(arg.clone(), &mut passed);
+                }
+                let (mut plan, mut scope) = binder.sql_call_rows(call, alias, with_ordinality)?;
+                if !passed.is_empty() {
+                    let width = results.width();
+                    let join = Join::new(JoinKind::Inner, results, plan, Vec::new());
+                    let join = Logical::Join(Join { arguments: passed, ..join });
+                    plan = without_columns(join, 0..width);
+                }
                 if let (Some(_), Some(result)) = (domain, scope.columns.first_mut()) {
                     result.domain = domain;
                 }
@@ -926,6 +937,16 @@ fn right_join(mut join: Join, mut columns: Vec<Expr>) -> Logical {
     }
 
     Logical::Project { input: Box::new(Logical::Join(join)), exprs: columns }
+}
+
+/// Returns the rows of `plan` without the columns in `omitted`.
+pub(in crate::bind) fn without_columns(plan: Logical, omitted: Range<usize>) -> Logical {
+    if omitted.is_empty() {
+        return plan;
+    }
+    let kept = plan.types().into_iter().enumerate().filter(|(at, _)| !omitted.contains(at));
+    let exprs = kept.map(|(at, ty)| Expr::column(at, ty)).collect();
+    Logical::Project { input: Box::new(plan), exprs }
 }
 
 fn cross_join(left: Logical, right: Logical) -> Logical {
