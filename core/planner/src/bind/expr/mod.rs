@@ -214,15 +214,21 @@ impl Binder<'_> {
                     if let Some(row) = self.whole_row(None, &name, parts[0].span, at)? {
                         return Ok(row);
                     }
-                    if let Some(value) = self.unqualified_system_column(at, &parts[0]) {
+                    let system_column = |binder: &mut Self, at: &mut ExprBinder<'_>| {
+                        binder.unqualified_system_column(at, &parts[0]).or_else(|| {
+                            let error = unsupported_reference(&name, at.scope)?;
+                            Some(Err(binder.with_position(error, span)))
+                        })
+                    };
+                    match system_column(self, at) {
+                        Some(Err(own)) if own.state == SqlState::UndefinedColumn => {
+                            return self.outer_system_column(system_column).unwrap_or(Err(own));
+                        }
+                        Some(value) => return value,
+                        None => {}
+                    }
+                    if let Some(value) = self.outer_system_column(system_column) {
                         return value;
-                    }
-                    if let Some(error) = unsupported_reference(&name, at.scope) {
-                        return Err(self.with_position(error, span));
-                    }
-                    let has_table = |of: &Scope| of.tables.iter().any(|table| is_stored(table, of));
-                    if let Some(value) = self.outer_xmax(&name, has_table) {
-                        return Ok(value);
                     }
                 }
                 Err(self.with_position(error, span))
@@ -277,14 +283,13 @@ impl Binder<'_> {
             if let Some(outer) = self.outer_column(parts, at, lookup)? {
                 return Ok(outer);
             }
-            if name.value == "ctid"
-                && let Some(value) = self.outer_row_identifier(schema.as_deref(), &table_name)
-            {
+            let system_column = |binder: &mut Self, at: &mut ExprBinder<'_>| {
+                let entry = at.scope.table(schema.as_deref(), &table_name);
+                let first = entry.filter(|entry| entry.count > 0)?.first;
+                binder.system_column_value(at, &name.value, first, table.span)
+            };
+            if let Some(value) = self.outer_system_column(system_column) {
                 return value;
-            }
-            let has_table = |of: &Scope| of.table(schema.as_deref(), &table_name).is_some();
-            if let Some(value) = self.outer_xmax(&name.value, has_table) {
-                return Ok(value);
             }
             let [row @ .., _] = parts else {
                 return Err(SqlError::internal("qualified name has too few parts"));

@@ -103,31 +103,29 @@ impl Binder<'_> {
         Some(value)
     }
 
-    /// Binds `table.ctid` for a table of an enclosing query. Returns `None` if there is no such
-    /// table, or if it has no such column.
-    pub(super) fn outer_row_identifier(
+    /// Binds a system column of the innermost enclosing query in whose scope `bind` finds it.
+    /// Returns `None` if there is no such query.
+    pub(super) fn outer_system_column(
         &mut self,
-        schema: Option<&str>,
-        table: &str,
+        bind: impl Fn(&mut Self, &mut ExprBinder<'_>) -> Option<SqlResult<Expr>>,
     ) -> Option<SqlResult<Expr>> {
-        let level = self.outer.iter().rposition(|outer| outer.has_table(schema, table))?;
-        let scope = self.outer[level].scope.clone();
-        let first = scope.table(schema, table).filter(|entry| entry.count > 0)?.first;
-        self.row_identifier(&scope, first, |binder, index| binder.correlated_param(level, index))
-    }
-
-    /// Binds `name` if it is the `xmax` of an enclosing `INSERT … RETURNING`. The name belongs to the
-    /// innermost enclosing scope that `has_table` accepts.
-    pub(super) fn outer_xmax(
-        &mut self,
-        name: &str,
-        has_table: impl Fn(&Scope) -> bool,
-    ) -> Option<Expr> {
-        let level = self.outer.iter().rposition(|outer| name == XMAX && has_table(&outer.scope))?;
-        let scope = self.outer[level].scope.clone();
-        let index = xmax_position(&scope)?;
-        self.require_system_column(&scope, 0);
-        Some(self.correlated_param(level, index))
+        for level in (0..self.outer.len()).rev() {
+            let scope = self.outer[level].scope.clone();
+            let mut value = match bind(self, &mut ExprBinder::new(&scope, "subquery")) {
+                Some(Ok(value)) => value,
+                Some(Err(error)) if error.state != SqlState::UndefinedColumn => {
+                    return Some(Err(error));
+                }
+                Some(Err(_)) | None => continue,
+            };
+            value.rewrite(&mut |part| {
+                if let Expr::Column { index, .. } = *part {
+                    *part = self.correlated_param(level, index);
+                }
+            });
+            return Some(Ok(value));
+        }
+        None
     }
 
     /// Binds the `ctid` of the table that starts at the column `first` of `scope`, or returns
