@@ -19,7 +19,7 @@ use super::sequence::FUNCTIONS;
 use super::set_returning;
 use super::subquery::PendingMark;
 use crate::bind::query::row_functions::is_json_record_function;
-use crate::bind::{Binder, CATALOG_SCHEMA, ExprBinder, GROUPING_COLUMN, MARK_COLUMN, type_names};
+use crate::bind::{Binder, CATALOG_SCHEMA, ExprBinder, MARK_COLUMN, type_names};
 
 /// The name prefixes of the built-in functions that wait for another session or a timer.
 const WAITING_FUNCTIONS: [&str; 10] = [
@@ -164,7 +164,7 @@ impl Binder<'_> {
         if !is_user_defined && is_aggregate(&name.name) {
             return self.aggregate(call, name, arguments, at);
         }
-        if name.name == "grouping" && at.aggregates.is_some() {
+        if name.name == "grouping" && !is_user_defined {
             return self.grouping(arguments, at);
         }
         if arguments.star || arguments.distinct || call.filter.is_some() {
@@ -369,10 +369,12 @@ impl Binder<'_> {
             let message = "GROUPING must have fewer than 32 arguments";
             return Err(SqlError::new(SqlState::TooManyArguments, message));
         }
-        let args = arguments.exprs.iter().map(|arg| self.expr(arg, at));
-        let args = args.collect::<SqlResult<Vec<Expr>>>()?;
-        at.groupings.push(args);
-        Ok(Expr::column(GROUPING_COLUMN + at.groupings.len() - 1, SqlType::Int4))
+        let counts = self.outer_argument_counts();
+        let args = self.exprs(&arguments.exprs, at)?;
+        if args.iter().any(Expr::reads_columns) {
+            return at.add_grouping(args);
+        }
+        self.add_outer_grouping(args, &counts, at)
     }
 
     fn named_call(&mut self, name: &str, mut args: Vec<Expr>) -> SqlResult<Expr> {

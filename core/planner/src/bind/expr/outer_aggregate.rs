@@ -15,9 +15,12 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
 use basalt_fiber::preemption::charge;
 use basalt_plan::logical::AggregateCall;
+use basalt_types::SqlType;
 
 use super::subquery::OuterScope;
-use crate::bind::{AGGREGATE_COLUMN, Binder, DIRECT_COLUMN, ExprBinder};
+use crate::bind::{AGGREGATE_COLUMN, Binder, DIRECT_COLUMN, ExprBinder, GROUPING_COLUMN};
+
+const OWN_FROM_CLAUSE: &str = "FROM clause of their own query level";
 
 impl ExprBinder<'_> {
     /// Adds `call` to the aggregates of this clause's query, and returns its placeholder column.
@@ -35,6 +38,20 @@ impl ExprBinder<'_> {
         let index = known.unwrap_or(calls.len());
         calls.extend(known.is_none().then_some(call));
         Ok(Expr::column(AGGREGATE_COLUMN + index, ty))
+    }
+
+    /// Adds a call of `GROUPING` with `args` to this clause's query, and returns its placeholder
+    /// column.
+    ///
+    /// # Errors
+    /// `42803` if the clause cannot contain one.
+    pub(super) fn add_grouping(&mut self, args: Vec<Expr>) -> SqlResult<Expr> {
+        self.check_not_in_aggregate()?;
+        if self.aggregates.is_none() {
+            return Err(grouping_not_allowed(self.clause));
+        }
+        self.groupings.push(args);
+        Ok(Expr::column(GROUPING_COLUMN + self.groupings.len() - 1, SqlType::Int4))
     }
 
     /// Replaces `value`, a direct argument of an ordered-set aggregate, with a placeholder if it
@@ -75,8 +92,41 @@ impl Binder<'_> {
         counts: &[usize],
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
+        let Some(level) = self.move_to_outer_query(call.exprs_mut(), counts) else {
+            return at.add_aggregate(call);
+        };
+        let param = self.new_correlated_param(call.aggregate.result);
+        let Some(aggregates) = &mut self.outer[level].aggregates else {
+            let message = format!("aggregate functions are not allowed in {OWN_FROM_CLAUSE}");
+            return Err(SqlError::new(SqlState::GroupingError, message));
+        };
+        aggregates.push((param.clone(), call));
+        Ok(param)
+    }
+
+    /// Like [`Binder::add_outer_aggregate`], for a call of `GROUPING` with `args`.
+    pub(super) fn add_outer_grouping(
+        &mut self,
+        mut args: Vec<Expr>,
+        counts: &[usize],
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
+        let Some(level) = self.move_to_outer_query(args.iter_mut().collect(), counts) else {
+            return at.add_grouping(args);
+        };
+        if self.outer[level].aggregates.is_none() {
+            return Err(grouping_not_allowed(OWN_FROM_CLAUSE));
+        }
+        let param = self.new_correlated_param(SqlType::Int4);
+        self.outer[level].groupings.push((param.clone(), args));
+        Ok(param)
+    }
+
+    /// Rewrites `exprs` to read the rows of the innermost enclosing query that they reference, and
+    /// returns its level. Returns `None` if they reference none.
+    fn move_to_outer_query(&mut self, exprs: Vec<&mut Expr>, counts: &[usize]) -> Option<usize> {
         let mut params = Vec::new();
-        for expr in call.exprs_mut() {
+        for expr in &exprs {
             expr.walk(&mut |part| {
                 params.extend(matches!(part, Expr::Param { .. }).then(|| part.clone()))
             });
@@ -86,28 +136,24 @@ impl Binder<'_> {
         };
         // The outermost scope of an SQL function holds its parameters, and is not a query.
         let is_query = |level: &usize| *level > 0 || self.function_stack.is_empty();
-        let Some(level) = self.outer.iter().rposition(is_read).filter(is_query) else {
-            return at.add_aggregate(call);
-        };
-        let param = self.new_correlated_param(call.aggregate.result);
-        let OuterScope { arguments, aggregates: Some(aggregates), .. } = &mut self.outer[level]
-        else {
-            let message =
-                "aggregate functions are not allowed in FROM clause of their own query level";
-            return Err(SqlError::new(SqlState::GroupingError, message));
-        };
-        for expr in call.exprs_mut() {
+        let level = self.outer.iter().rposition(is_read).filter(is_query)?;
+        let arguments = &mut self.outer[level].arguments;
+        for expr in exprs {
             expr.rewrite(&mut |part| {
                 if let Some(argument) = arguments.iter().find(|argument| argument.param == *part) {
                     *part = argument.value.clone();
                 }
             });
         }
-        // The columns that only this call reads need not be grouping keys.
+        // The columns that only these expressions read need not be grouping keys.
         arguments.truncate(counts[level]);
-        aggregates.push((param.clone(), call));
-        Ok(param)
+        Some(level)
     }
+}
+
+fn grouping_not_allowed(clause: &str) -> SqlError {
+    let message = format!("grouping operations are not allowed in {clause}");
+    SqlError::new(SqlState::GroupingError, message)
 }
 
 /// Returns whether two aggregate calls can share one result. They must be nonvolatile and encode to

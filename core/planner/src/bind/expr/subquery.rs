@@ -52,12 +52,15 @@ pub(in crate::bind) struct OuterScope {
     /// The aggregates in the subquery that belong to this scope's query, each with its parameter. `None`
     /// if the subquery is in `FROM`.
     pub aggregates: Option<Vec<(Expr, AggregateCall)>>,
+    /// The parameter and arguments of each `GROUPING(…)` call that belongs to this scope's query.
+    pub groupings: Vec<(Expr, Vec<Expr>)>,
 }
 
 impl OuterScope {
     pub fn new(scope: &Scope) -> OuterScope {
         charge(40 * scope.columns.len() + 100 * scope.tables.len());
-        OuterScope { scope: Rc::new(scope.clone()), arguments: Vec::new(), aggregates: None }
+        let (arguments, groupings) = Default::default();
+        OuterScope { scope: Rc::new(scope.clone()), arguments, aggregates: None, groupings }
     }
 
     pub fn has_table(&self, schema: Option<&str>, name: &str) -> bool {
@@ -172,6 +175,9 @@ impl Binder<'_> {
         }
         for (param, call) in outer.aggregates.into_iter().flatten() {
             arguments.push(CorrelatedParam { param, value: at.add_aggregate(call)? });
+        }
+        for (param, args) in outer.groupings {
+            arguments.push(CorrelatedParam { param, value: at.add_grouping(args)? });
         }
         Ok(SubqueryBinding { bound, arguments, is_correlated })
     }
