@@ -273,7 +273,7 @@ impl Binder<'_> {
         let value = single_value(&bound.plan).filter(|_| !call.def.returns.is_set);
         let value = value.filter(|value| can_substitute(value, &arguments, &call.args));
         let needs_subquery = value.is_none() || self.subqueries.len() > subqueries;
-        if self.needs_inlining && needs_subquery && !call.def.returns.is_set {
+        if (self.needs_inlining || self.is_printed) && needs_subquery && !call.def.returns.is_set {
             // A stored expression cannot have a subquery.
             self.subqueries.truncate(subqueries);
             return self.user_call_value(call, at);
