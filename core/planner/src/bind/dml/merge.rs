@@ -26,6 +26,7 @@ use basalt_types::{Datum, SqlType};
 
 use super::DmlKind;
 use super::updatable_view::DmlTarget;
+use crate::bind::query::from::without_columns;
 use crate::bind::{Binder, ExprBinder};
 
 /// A bound `MERGE` statement, whose source is still a logical plan.
@@ -87,9 +88,8 @@ impl Binder<'_> {
         let mut scope = source_scope.clone();
         scope.append(target_scope)?;
         let mut at = ExprBinder::new(&scope, "JOIN/ON");
-        let on = self.condition(&merge.on, &mut at)?.conjuncts();
-        at.reject_marks()?;
-        let mut source = Logical::Join(Join::new(JoinKind::Left, source, rows, on));
+        let on = self.condition(&merge.on, &mut at)?;
+        let mut source = self.merge_join(source, rows, on, &mut at)?;
         let key = target_offset + usize::from(table.primary_key[0]);
         let key = Box::new(Expr::column(key, scope.columns[key].ty));
         let mut clauses: Vec<MergeClause> = Vec::with_capacity(merge.clauses.len());
@@ -118,6 +118,31 @@ impl Binder<'_> {
         let policies = self.secure_merge(&target, &mut source, &clauses)?;
         let checks = RowCheckStep::for_table(&table)?;
         Ok(BoundMerge { table, source, target_offset, checks, policies, clauses })
+    }
+
+    /// Returns the left join of `source` with the `target` rows by the condition `on` of the clause
+    /// `at`.
+    fn merge_join(
+        &mut self,
+        source: Logical,
+        target: Logical,
+        mut on: Expr,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Logical> {
+        let (split, width) = (source.width(), target.width());
+        let join = |source, target, on| Join::new(JoinKind::Left, source, target, on);
+        if at.reject_marks().is_ok() {
+            return Ok(Logical::Join(join(source, target, on.conjuncts())));
+        }
+        if at.has_mark_on_both_sides(split) {
+            let (columns, mut arguments) = (split..split + width, Vec::new());
+            let target = self.rows_matching_outer_row(target, columns, on, at, &mut arguments);
+            return Ok(Logical::Join(Join { arguments, ..join(source, target, Vec::new()) }));
+        }
+        let ((source, target), added) = at.attach_to_join_sides(source, target, &mut on)?;
+        let target_results = split + added + width..split + added + target.width();
+        let joined = Logical::Join(join(source, target, on.conjuncts()));
+        Ok(without_columns(without_columns(joined, target_results), split..split + added))
     }
 
     /// Applies the policies of `target` to the `source` of a `MERGE`, and returns the checks for the

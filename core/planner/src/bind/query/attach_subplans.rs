@@ -113,7 +113,7 @@ impl ExprBinder<'_> {
 
     /// Returns whether a subquery of a join condition references both inputs. The left one has `split`
     /// columns.
-    pub(super) fn has_mark_on_both_sides(&mut self, split: usize) -> bool {
+    pub(in crate::bind) fn has_mark_on_both_sides(&mut self, split: usize) -> bool {
         self.marks.iter_mut().any(|mark| {
             let guard = mark.guard.take();
             let columns: Vec<usize> =
@@ -130,7 +130,7 @@ impl ExprBinder<'_> {
     ///
     /// # Errors
     /// `0A000` if a subquery references both sides.
-    pub(super) fn attach_to_join_sides(
+    pub(in crate::bind) fn attach_to_join_sides(
         &mut self,
         left: Logical,
         right: Logical,
@@ -256,7 +256,7 @@ impl Binder<'_> {
     /// Returns the rows of `inner`, the nullable side of an outer join, that satisfy the condition `on` of the
     /// clause `at` for one row of the other side. `columns` are those of `inner` in the scope of the
     /// clause. The other side's values are added to `arguments`.
-    pub(super) fn rows_matching_outer_row(
+    pub(in crate::bind) fn rows_matching_outer_row(
         &mut self,
         inner: Logical,
         columns: Range<usize>,
