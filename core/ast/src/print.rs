@@ -172,14 +172,19 @@ impl Print for TargetTable {
     }
 }
 
+impl Print for Overriding {
+    fn print(&self, w: &mut SqlWriter) {
+        w.text += match self {
+            Overriding::System => " OVERRIDING SYSTEM VALUE",
+            Overriding::User => " OVERRIDING USER VALUE",
+        };
+    }
+}
+
 impl Print for Insert {
     fn print(&self, w: &mut SqlWriter) {
         put!(w, "INSERT INTO ", self.table, enclosed(" (", &self.columns));
-        w.text += match self.overriding {
-            Some(Overriding::System) => " OVERRIDING SYSTEM VALUE",
-            Some(Overriding::User) => " OVERRIDING USER VALUE",
-            None => "",
-        };
+        optional("", &self.overriding).print(w);
         match &self.source {
             Some(source) => put!(w, " ", source),
             None => " DEFAULT VALUES".print(w),
@@ -229,6 +234,10 @@ impl Print for MergeClause {
             MergeAction::Update(assignments) => put!(w, "UPDATE SET ", commas(assignments)),
             MergeAction::Insert { columns, values } => {
                 put!(w, "INSERT", enclosed(" (", columns), " VALUES (", commas(values), ")");
+            }
+            MergeAction::InsertOverriding { columns, overriding, values } => {
+                put!(w, "INSERT", enclosed(" (", columns), overriding);
+                put!(w, " VALUES (", commas(values), ")");
             }
         }
     }

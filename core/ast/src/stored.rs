@@ -364,7 +364,10 @@ enums! {
     Overriding { 0 = System, 1 = User }
     ConflictTarget { 0 = Constraint(name), 1 = Index { keys, predicate } }
     AssignmentTarget { 0 = Column(column), 1 = Row(columns) }
-    MergeAction { 0 = Nothing, 1 = Delete, 2 = Update(assignments), 3 = Insert { columns, values } }
+    MergeAction {
+        0 = Nothing, 1 = Delete, 2 = Update(assignments), 3 = Insert { columns, values },
+        4 = InsertOverriding { columns, overriding, values }
+    }
     SetExpr {
         0 = Select(select), 1 = Query(query), 2 = SetOperation { left, op, all, right },
         3 = Values(values), 4 = Dml(statement)

@@ -170,7 +170,16 @@ pub enum MergeAction {
     Nothing,
     Delete,
     Update(Vec<Assignment>),
-    Insert { columns: Vec<Ident>, values: Vec<Expr> },
+    Insert {
+        columns: Vec<Ident>,
+        values: Vec<Expr>,
+    },
+    /// An `INSERT` with an `OVERRIDING` clause. No stored definition contains one.
+    InsertOverriding {
+        columns: Vec<Ident>,
+        overriding: Overriding,
+        values: Vec<Expr>,
+    },
 }
 
 /// A query body with the clauses that apply to its whole result.

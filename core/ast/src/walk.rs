@@ -124,7 +124,8 @@ impl<'a> Walker<'_, 'a> {
             match &clause.action {
                 MergeAction::Nothing | MergeAction::Delete => {}
                 MergeAction::Update(assignments) => self.assignments(assignments),
-                MergeAction::Insert { columns, values } => {
+                MergeAction::Insert { columns, values }
+                | MergeAction::InsertOverriding { columns, values, .. } => {
                     self.idents(columns);
                     self.exprs(values);
                 }

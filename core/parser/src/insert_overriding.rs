@@ -40,10 +40,14 @@ fn clause_at(tokens: &[TokenWithSpan], begin: usize) -> Option<(Overriding, usiz
     is_word(&tokens[end], "VALUE").then_some((overriding, end))
 }
 
-/// Returns the location of the last `INSERT INTO` in `tokens`, or an empty one if there is none.
+/// Returns the location of the last `INSERT` in `tokens` that starts a statement or an action of
+/// `MERGE`, or an empty one if there is none.
 pub fn insert_before(tokens: &[TokenWithSpan]) -> Location {
     let visible = tokens.iter().rev().filter(|token| !matches!(token.token, Token::Whitespace(_)));
     let mut pairs = visible.clone().skip(1).zip(visible);
-    let found = pairs.find(|(first, second)| is_word(first, "INSERT") && is_word(second, "INTO"));
-    found.map_or(Location::empty(), |(insert, _)| insert.span.start)
+    let found = pairs.find_map(|(first, second)| match is_word(first, "INSERT") {
+        true => is_word(second, "INTO").then_some(first),
+        false => (is_word(first, "THEN") && is_word(second, "INSERT")).then_some(second),
+    });
+    found.map_or(Location::empty(), |insert| insert.span.start)
 }

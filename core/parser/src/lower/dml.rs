@@ -292,7 +292,12 @@ impl Lowering<'_> {
                 let Ok([values]) = <[_; 1]>::try_from(self.values(values)?.rows) else {
                     return Err(syntax_error("INSERT in MERGE must specify exactly one row"));
                 };
-                MergeAction::Insert { columns, values }
+                match claim(&mut self.inserts.overriding, insert.insert_token.0.span.start) {
+                    Some(overriding) => {
+                        MergeAction::InsertOverriding { columns, overriding, values }
+                    }
+                    None => MergeAction::Insert { columns, values },
+                }
             }
         };
         Ok(MergeClause { is_matched, condition, action })

@@ -584,7 +584,8 @@ impl Rewriter {
                 for clause in &mut merge.clauses {
                     match &mut clause.action {
                         MergeAction::Update(assignments) => self.assignments(&table, assignments),
-                        MergeAction::Insert { columns, values } => {
+                        MergeAction::Insert { columns, values }
+                        | MergeAction::InsertOverriding { columns, values, .. } => {
                             self.insert_columns(&table, columns, values.len());
                         }
                         MergeAction::Nothing | MergeAction::Delete => {}

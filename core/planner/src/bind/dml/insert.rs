@@ -198,11 +198,18 @@ impl Binder<'_> {
         &mut self,
         table: &TableRef,
         columns: &[Ident],
+        overriding: Option<Overriding>,
         values: &[ast::Expr],
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Vec<Expr>> {
+        // Earlier releases cannot decode this clause in a stored tree.
+        if overriding.is_some() && self.resolution.is_some() {
+            return Err(SqlError::unsupported("MERGE with OVERRIDING in an SQL-standard body"));
+        }
         let target = DmlTarget::from_table(table.clone());
-        let targets = self.insert_targets(&target, columns)?;
+        self.require_change(&target, Privileges::INSERT);
+        self.changes.push((table.clone(), DmlKind::Insert));
+        let targets = InsertTargets { overriding, ..self.insert_targets(&target, columns)? };
         self.require_inserts(&target, targets.columns.iter().copied().take(values.len()));
         self.values_row(table, &targets, values, at)
     }

@@ -202,9 +202,10 @@ impl Binder<'_> {
                 MergeAction::Update(assignments)
             }
             ast::MergeAction::Insert { columns, values } => {
-                self.require_change(&target, Privileges::INSERT);
-                self.changes.push((table.clone(), DmlKind::Insert));
-                let row = self.merge_insert_row(table, columns, values, at)?;
+                MergeAction::Insert(self.merge_insert_row(table, columns, None, values, at)?)
+            }
+            ast::MergeAction::InsertOverriding { columns, overriding, values } => {
+                let row = self.merge_insert_row(table, columns, Some(*overriding), values, at)?;
                 MergeAction::Insert(row)
             }
         };
