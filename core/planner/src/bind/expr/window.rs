@@ -75,8 +75,8 @@ impl Binder<'_> {
             let clauses = self.named_window(name, &at.named_windows[..=place])?;
             let mut scratch = ExprBinder::new(at.scope, "SELECT");
             scratch.aggregates = Some(Vec::new());
-            let (_, order) = self.window_keys(clauses, &mut scratch)?;
-            self.frame(clauses, &order, &scratch)?;
+            let (_, mut order) = self.window_keys(clauses, &mut scratch)?;
+            self.frame(clauses, &mut order, &scratch)?;
         }
         Ok(())
     }
@@ -112,8 +112,8 @@ impl Binder<'_> {
             Window::Named(name) => self.named_window(name, at.named_windows)?,
             Window::Spec(spec) => self.window_spec(spec, at.named_windows)?,
         };
-        let (partition, order) = self.window_keys(clauses, at)?;
-        call.frame = self.frame(clauses, &order, at)?;
+        let (partition, mut order) = self.window_keys(clauses, at)?;
+        call.frame = self.frame(clauses, &mut order, at)?;
         at.flag_call_arguments(marks);
         let ty = call.ty;
         let mut pending = PendingWindow { partition, order, call };
@@ -291,10 +291,11 @@ impl Binder<'_> {
         keys
     }
 
+    /// Binds the frame of a window, and converts its `order` to the type of the frame's limits.
     fn frame(
         &mut self,
         clauses: WindowClauses<'_>,
-        order: &[SortKey],
+        order: &mut [SortKey],
         at: &ExprBinder<'_>,
     ) -> SqlResult<Frame> {
         let exclusion = clauses.frame.map_or(Exclusion::Nothing, |frame| frame.exclusion);
@@ -316,7 +317,22 @@ impl Binder<'_> {
             Some(bound) => self.frame_bound(bound, unit, order, at)?,
             None => FrameBound::Current,
         };
+        let has_offset = [&start, &end].iter().any(|bound| matches!(bound, FrameBound::Offset(_)));
+        if let (FrameUnit::Range, true, [key]) = (unit, has_offset, order) {
+            key.expr = self.range_key(&key.expr)?;
+        }
         Ok(Frame { unit, start, end, exclusion })
+    }
+
+    /// Returns the value to which a `RANGE` offset is added for the sort `key`. A time becomes an
+    /// interval, so that the sum does not wrap around at midnight.
+    fn range_key(&mut self, key: &Expr) -> SqlResult<Expr> {
+        match key.ty() {
+            SqlType::Time => {
+                self.exprs.coerce(key.clone(), SqlType::Interval, -1, CastContext::Explicit)
+            }
+            _ => Ok(key.clone()),
+        }
     }
 
     fn frame_bound(
@@ -367,9 +383,16 @@ impl Binder<'_> {
         }
         scratch.reject_marks()?;
         let ty = offset_type(key.expr.ty(), distance.ty())?;
-        let distance = self.exprs.coerce(distance, ty, -1, CastContext::Implicit)?;
+        let mut distance = self.exprs.coerce(distance, ty, -1, CastContext::Implicit)?;
+        if key.expr.ty() == SqlType::Time {
+            // As in the arithmetic of times, months and days do not count.
+            let days =
+                self.exprs.call("date_trunc", vec![Expr::literal("day"), distance.clone()])?;
+            distance = self.exprs.binary("-", distance, days)?;
+        }
         let operator = if follows == key.descending { "-" } else { "+" };
-        let limit = Some(self.exprs.binary(operator, key.expr.clone(), distance.clone())?);
+        let key = self.range_key(&key.expr)?;
+        let limit = Some(self.exprs.binary(operator, key, distance.clone())?);
         Ok(FrameBound::Offset(FrameOffset { distance, follows, limit }))
     }
 }
@@ -409,9 +432,11 @@ fn offset_type(key: SqlType, given: SqlType) -> SqlResult<SqlType> {
         SqlType::Int8 => &[SqlType::Int8],
         SqlType::Float4 | SqlType::Float8 => &[SqlType::Float8],
         SqlType::Numeric => &[SqlType::Numeric],
-        SqlType::Date | SqlType::Timestamp | SqlType::TimestampTz | SqlType::Interval => {
-            &[SqlType::Interval]
-        }
+        SqlType::Date
+        | SqlType::Time
+        | SqlType::Timestamp
+        | SqlType::TimestampTz
+        | SqlType::Interval => &[SqlType::Interval],
         _ => return Err(reject(format!("is not supported for column type {key_name}"))),
     };
     let preferred = if given == SqlType::Unknown { key } else { given };
