@@ -30,7 +30,7 @@ pub(super) struct AlterViewTarget<'a> {
 impl DdlBinder<'_, '_> {
     pub(super) fn create_view(&mut self, stmt: &CreateViewStmt) -> SqlResult<Ddl> {
         let on_commit = stmt.is_temporary.then_some(OnCommit::PreserveRows);
-        let (schema, temporary) = self.new_table_schema(&stmt.name, on_commit)?;
+        let (mut schema, mut temporary) = self.new_table_schema(&stmt.name, on_commit)?;
         let ctes = stmt.query.with.iter().flat_map(|with| &with.ctes);
         if ctes.into_iter().any(|cte| as_dml(&cte.query).is_some()) {
             let message = "views must not contain data-modifying statements in WITH";
@@ -46,10 +46,12 @@ impl DdlBinder<'_, '_> {
         let is_temporary_table = |id: &TableId| {
             self.context.catalog.table(*id).is_some_and(|table| is_temporary(&table.schema))
         };
+        let mut notices = Vec::new();
         if temporary.is_none() && self.access.relations.direct_reads.iter().any(is_temporary_table)
         {
-            return Err(SqlError::unsupported("a permanent view on a temporary table")
-                .with_hint("Use CREATE TEMPORARY VIEW instead."));
+            (schema, temporary) =
+                self.new_table_schema(&stmt.name, Some(OnCommit::PreserveRows))?;
+            notices.push(format!("view \"{}\" will be a temporary view", stmt.name.name));
         }
         let (base, options) = (self.updatable_base(&*self.current_query(&query)?), stmt.options);
         let number = |column: &ResultColumn| column.origin.map_or(0, |(_, number)| number as u32);
@@ -64,7 +66,7 @@ impl DdlBinder<'_, '_> {
             columns,
             view,
         };
-        Ok(Ddl { temporary, ..Ddl::new("CREATE VIEW", DdlRequest::CreateView(request)) })
+        Ok(Ddl { temporary, notices, ..Ddl::new("CREATE VIEW", DdlRequest::CreateView(request)) })
     }
 
     /// Returns the column definitions of a relation created from a query. `names` overrides the
