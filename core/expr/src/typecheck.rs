@@ -745,7 +745,11 @@ impl ExprBuilder {
         }
         let types: Vec<SqlType> =
             std::iter::once(input.ty()).chain(list.iter().map(Expr::ty)).collect();
-        let Ok(common) = overload::common_type("IN", &types) else {
+        let fits_all = |common: &SqlType| {
+            let fits = |ty: &SqlType| crate::cast::can_coerce(*ty, *common, CastContext::Implicit);
+            types.iter().all(|ty| ty.has_rows() || *ty == SqlType::Unknown || fits(ty))
+        };
+        let Some(common) = overload::common_type("IN", &types).ok().filter(fits_all) else {
             return self.in_disjunction(input, list, negated);
         };
         let collation = collations::derive(std::iter::once(&input).chain(&list))?;
