@@ -48,11 +48,14 @@ pub struct Lowering<'a> {
     depth: usize,
     /// The clauses that no `INSERT` has claimed yet.
     inserts: InsertClauses,
+    /// The number of subqueries in `FROM` that have been given an alias.
+    unnamed_subqueries: usize,
 }
 
 impl<'a> Lowering<'a> {
     pub fn new(source: &'a Source<'a>) -> Lowering<'a> {
-        Lowering { source, offset: 0, depth: 0, inserts: InsertClauses::default() }
+        let inserts = InsertClauses::default();
+        Lowering { source, offset: 0, depth: 0, inserts, unnamed_subqueries: 0 }
     }
 
     /// Runs `lower` one level deeper. Fails with `54001` beyond [`DEPTH_MAX`] levels.

@@ -344,7 +344,19 @@ impl Lowering<'_> {
         };
         let is_call = matches!(source, TableSource::Function { .. } | TableSource::RowsFrom { .. });
         let alias = alias.as_mut().map(|alias| self.alias(alias, is_call)).transpose()?;
+        let is_subquery = matches!(source, TableSource::Subquery { .. });
+        let alias = alias.or_else(|| is_subquery.then(|| self.unnamed_subquery()));
         Ok(TableFactor { source, alias })
+    }
+
+    /// Returns an alias for a subquery that has none. It is the one that PostgreSQL prints in views.
+    fn unnamed_subquery(&mut self) -> TableAlias {
+        let name = match self.unnamed_subqueries {
+            0 => "unnamed_subquery".to_owned(),
+            count => format!("unnamed_subquery_{count}"),
+        };
+        self.unnamed_subqueries += 1;
+        TableAlias { name: basalt_ast::Ident::new(&name), columns: Vec::new() }
     }
 
     fn sample(&mut self, sample: &mut sql::TableSampleKind) -> SqlResult<Box<TableSample>> {

@@ -512,15 +512,7 @@ impl Binder<'_> {
     ) -> SqlResult<(Logical, Scope)> {
         let item = alias.map_or(String::new(), |alias| alias.name.value.clone());
         let bound = self.inside_from_item(&item, |b| b.with_depth_check(|b| b.query(query)))?;
-        let Some(alias) = alias else {
-            return Err(SqlError::new(
-                SqlState::SyntaxError,
-                "subquery in FROM must have an alias",
-            )
-            .with_hint("For example, FROM (SELECT ...) [AS] foo."));
-        };
-        let name = alias.name.value.clone();
-        self.aliased(bound, &name, Some(alias))
+        self.aliased(bound, &item, alias)
     }
 
     pub(in crate::bind) fn aliased(
