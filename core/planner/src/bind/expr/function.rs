@@ -5,6 +5,7 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::namespaces::INFORMATION_SCHEMA;
 use basalt_expr::aggregate::{is_aggregate, resolve_aggregate};
 use basalt_expr::deparse::NORMAL_FORMS;
+use basalt_expr::tree::Truth;
 use basalt_expr::typecheck::{check_sort_collation, check_stored_order, sort_expression};
 use basalt_expr::window::is_window_function;
 use basalt_expr::{CastContext, Expr, SessionUse, function, overload};
@@ -446,6 +447,26 @@ impl Binder<'_> {
 
     /// Resolves an aggregate call and binds its arguments, `FILTER` and `ORDER BY`.
     pub(super) fn aggregate_call(
+        &mut self,
+        call: &ast::Function,
+        name: &QualifiedName,
+        arguments: &Arguments,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<AggregateCall> {
+        let marks = at.marks.len();
+        let bound = self.unguarded_aggregate_call(call, name, arguments, at)?;
+        // The subqueries of the arguments run only for the rows that pass the filter.
+        let own_marks = MARK_COLUMN + marks..MARK_COLUMN + at.marks.len();
+        if let Some(filter) = &bound.filter
+            && !filter.columns().any(|column| own_marks.contains(&column))
+        {
+            let (input, truth) = (Box::new(filter.clone()), Truth::True);
+            at.guard_marks(marks, || Expr::IsTruth { input, truth, negated: false });
+        }
+        Ok(bound)
+    }
+
+    fn unguarded_aggregate_call(
         &mut self,
         call: &ast::Function,
         name: &QualifiedName,
