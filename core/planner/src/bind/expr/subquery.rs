@@ -516,6 +516,43 @@ impl ExprBinder<'_> {
         Expr::column(MARK_COLUMN + self.marks.len() - 1, ty)
     }
 
+    /// Makes all input rows share one evaluation of the volatile parts of `value`, unless it reads
+    /// those rows. It has the pending subqueries from `marks` on, and the sets from `sets` on.
+    pub(in crate::bind) fn evaluate_once(&mut self, value: &mut Expr, marks: usize, sets: usize) {
+        let mut arrays = self.set_calls.split_off(sets);
+        let reads_input = |expr: &Expr| expr.columns().any(|at| at < MARK_COLUMN);
+        let mut passed = self.marks[marks..].iter_mut().flat_map(PendingMark::exprs_mut);
+        let is_correlated = passed.any(|expr| reads_input(expr))
+            || reads_input(value)
+            || arrays.iter().any(|set| reads_input(&set.array));
+        if !is_correlated {
+            // An inlined volatile function has a constant argument only to be called for each row.
+            for mark in &mut self.marks[marks..] {
+                let plan = &mut mark.subquery;
+                mark.arguments.retain(|argument| {
+                    let mut is_used = false;
+                    plan.rewrite_exprs(&mut |expr| {
+                        expr.walk(&mut |part| is_used |= *part == argument.param);
+                    });
+                    is_used
+                });
+            }
+            let parts = arrays.iter_mut().map(|set| &mut set.array).chain([value]);
+            for part in parts.filter(|part| part.is_volatile() && !part.reads_columns()) {
+                let input = Box::new(Logical::one_row());
+                *part = self.add_mark(PendingMark {
+                    subquery: Logical::Project { input, exprs: vec![part.clone()] },
+                    kind: MarkKind::Scalar,
+                    arguments: Vec::new(),
+                    guard: None,
+                    is_call_argument: true,
+                    ty: part.ty(),
+                });
+            }
+        }
+        self.set_calls.append(&mut arrays);
+    }
+
     /// Merges identical pending subqueries, so that a subquery in `GROUP BY` matches its copy in
     /// the select list. `exprs` must include every expression outside `self` that may contain their
     /// placeholders.

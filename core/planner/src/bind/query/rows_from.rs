@@ -26,7 +26,12 @@ impl Binder<'_> {
         let mut named = Vec::new();
         for function in call.args {
             let (name, sets) = (column_name(function), at.set_calls.len());
+            let marks = at.marks.len();
             let mut value = self.expr(function, &mut at)?;
+            // A function is called again only if its arguments read the preceding tables.
+            if !left.is_one_row() {
+                at.evaluate_once(&mut value, marks, sets);
+            }
             if at.set_calls.len() == sets {
                 value = in_first_row(value, &mut at);
             }
