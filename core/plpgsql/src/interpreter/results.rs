@@ -127,7 +127,8 @@ impl Interpreter<'_> {
 
     /// Runs the last statement of an SQL function, and returns its first row or all of them.
     pub(super) fn return_rows(&mut self, sql: &Sql) -> SqlResult<()> {
-        let (plan, buffer) = self.buffer_static(sql)?;
+        let rows_needed = (!self.program.options.returns_set).then_some(1);
+        let (plan, buffer) = self.buffer_static(sql, rows_needed)?;
         let given = plan.row_type()?;
         for mut row in buffer.rows {
             self.sql_runner.charge()?;

@@ -103,7 +103,7 @@ impl Interpreter<'_> {
     /// Runs a query to its end, and returns its plan and rows.
     pub(super) fn buffer(&mut self, query: &Query) -> SqlResult<(Rc<CachedPlan>, RowBuffer)> {
         match query {
-            Query::Static(sql) => self.buffer_static(sql),
+            Query::Static(sql) => self.buffer_static(sql, None),
             Query::Dynamic { text, using } => {
                 let mut buffer = RowBuffer { rows: Vec::new(), memory: self.sql_runner.memory() };
                 Ok((query_plan(self.run_dynamic(text, using, &mut buffer)?.plan)?, buffer))
@@ -111,9 +111,13 @@ impl Interpreter<'_> {
         }
     }
 
-    pub(super) fn buffer_static(&mut self, sql: &Sql) -> SqlResult<(Rc<CachedPlan>, RowBuffer)> {
+    pub(super) fn buffer_static(
+        &mut self,
+        sql: &Sql,
+        rows_needed: Option<u64>,
+    ) -> SqlResult<(Rc<CachedPlan>, RowBuffer)> {
         let mut buffer = RowBuffer { rows: Vec::new(), memory: self.sql_runner.memory() };
-        Ok((query_plan(self.run_static(sql, None, &mut buffer)?.plan)?, buffer))
+        Ok((query_plan(self.run_static(sql, rows_needed, &mut buffer)?.plan)?, buffer))
     }
 
     pub(super) fn perform(&mut self, sql: &Sql) -> SqlResult<()> {

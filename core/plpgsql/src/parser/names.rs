@@ -198,7 +198,7 @@ impl Parser<'_> {
                 references.push(reference);
             }
         }
-        let limit_at = omitted.and_then(|_| self.limit_position(tokens.clone()));
+        let limit_at = self.limit_position(tokens.clone());
         Sql {
             source: source.trim_end().into(),
             kind: "SQL statement",
