@@ -7,7 +7,8 @@
 //! 3. Decorrelation, which converts other subqueries to joins.
 //! 4. Outer join simplification, predicate pushdown, constant propagation, and the removal of
 //!    scans whose conditions contradict each other.
-//! 5. Column pruning.
+//! 5. The deferral of expressions that must not be computed for rows that the query discards.
+//! 6. Column pruning.
 //!
 //! A [search](search) by cost then chooses access paths, join orders and join methods, and expands
 //! partitioned tables.
@@ -17,6 +18,7 @@ mod column_pruning;
 mod constant_propagation;
 mod contradictions;
 mod decorrelate;
+mod deferred_columns;
 mod fold;
 mod hashed_scan;
 mod join_order;
@@ -57,6 +59,7 @@ pub fn rewrite(plan: Logical, estimator: &Estimator<'_>, params: &Cell<usize>) -
         plan = constant_propagation::propagate_constants(predicate_pushdown::pushdown(plan));
         contradictions::remove_empty_scans(&mut plan);
     }
+    deferred_columns::defer_failing_columns(&mut plan);
     let mut plan = column_pruning::prune(plan);
     search::search(&mut plan, estimator, params);
     assert_eq!(plan.width(), width, "optimizer changed the number of columns");

@@ -275,7 +275,7 @@ fn can_substitute(condition: &Expr, exprs: &[Expr]) -> bool {
 
 /// Rewrites a condition over a projection's output as one over its input, by replacing each column
 /// with the corresponding expression of the projection, `exprs`.
-fn substitute(mut condition: Expr, exprs: &[Expr]) -> Expr {
+pub(super) fn substitute(mut condition: Expr, exprs: &[Expr]) -> Expr {
     condition.rewrite(&mut |e| {
         if let Expr::Column { index, .. } = e {
             *e = exprs[*index].clone();
