@@ -19,6 +19,7 @@ mod constant_propagation;
 mod contradictions;
 mod decorrelate;
 mod deferred_columns;
+mod deferred_conditions;
 mod fold;
 mod hashed_scan;
 mod join_order;
@@ -60,6 +61,7 @@ pub fn rewrite(plan: Logical, estimator: &Estimator<'_>, params: &Cell<usize>) -
         contradictions::remove_empty_scans(&mut plan);
     }
     deferred_columns::defer_failing_columns(&mut plan);
+    deferred_conditions::defer_side_effects(&mut plan);
     let mut plan = column_pruning::prune(plan);
     search::search(&mut plan, estimator, params);
     assert_eq!(plan.width(), width, "optimizer changed the number of columns");

@@ -82,7 +82,8 @@ fn push(plan: Logical, conditions: Vec<Expr>) -> Logical {
             filter(Logical::Distinct { input, columns, rows }, above)
         }
         Logical::Sort { input, keys } => {
-            Logical::Sort { input: Box::new(push(*input, conditions)), keys }
+            let (below, above) = split(conditions, |condition| !condition.has_side_effects());
+            filter(Logical::Sort { input: Box::new(push(*input, below)), keys }, above)
         }
         Logical::SetOperation { kind, all, left, right } => {
             let (below, above) = split(conditions, |condition| !is_volatile(condition));

@@ -254,7 +254,10 @@ impl Search<'_> {
 
     fn plan_other(&self, plan: &mut Logical, goal: &Goal) -> Planned {
         let (below, per_row) = match plan {
-            Logical::Filter { input, conditions } if !conditions.iter().any(Expr::is_volatile) => {
+            Logical::Filter { input, conditions }
+                if !conditions.iter().any(Expr::is_volatile)
+                    || goal.order.is_empty() && matches!(**input, Logical::Sort { .. }) =>
+            {
                 (self.filter_goal(input, conditions, goal), cost::ROW)
             }
             Logical::ProjectSet(expand)
