@@ -17,7 +17,8 @@ struct Session {
 impl Session {
     fn open(world: &mut World, at: usize, options: &str) -> Session {
         let conn = ConnId(1_000 + world.last_input_id);
-        let accepted = Event::Accepted { conn, kind: ConnKind::Admin, remote: "x".into() };
+        let remote = "192.0.2.1:4000".into();
+        let accepted = Event::Accepted { conn, kind: ConnKind::Admin, remote };
         world.push(at, 0, NodeInput::Event(Box::new(accepted)));
         let login = Login { user: "admin", database: "basalt", password: None, nonce: "n" };
         let mut session = Session { at, conn, decoder: client::Client::new(login) };
@@ -95,6 +96,38 @@ fn one_instance(options: &str) -> (World, Session) {
     world.run(Duration::from_millis(300));
     let session = Session::open(&mut world, 0, options);
     (world, session)
+}
+
+#[test]
+fn parameter_that_is_declared_as_a_domain_has_its_type_and_constraints() {
+    let (ref mut world, mut session) = one_instance("");
+    session.run(world, "create domain pos as int check (value > 0)");
+    let oid: u32 = session.answer(world, "select 'pos'::regtype::oid").parse().unwrap();
+    for (sql, values, expected) in [
+        ("select $1 < $2", ["10", "9"], "f"),
+        ("select $1 + $2", ["5", "1"], "6"),
+        ("select $1 + $2", ["5", "-1"], "23514"),
+    ] {
+        let reply = session.request(world, |out| {
+            client::parse(out, "", sql, &[oid, oid]);
+            let parameters = values.map(|value| Some(value.into())).into();
+            client::bind(out, BindRequest { parameters, ..BindRequest::default() });
+            client::execute(out, "", 0);
+            client::sync(out);
+        });
+        assert_eq!(summary(&reply), expected, "{sql} with {values:?}");
+    }
+}
+
+#[test]
+fn any_role_sees_the_address_and_the_whole_query_of_its_connection() {
+    let (ref mut world, mut session) = one_instance("");
+    session.run(world, "create role ann");
+    session.run(world, "set role ann");
+    let address = "select host(inet_client_addr()) || ' ' || inet_client_port()";
+    assert_eq!(session.answer(world, address), "192.0.2.1 4000");
+    let long = format!("select current_query() where '{}' <> ''", "x".repeat(2_000));
+    assert_eq!(session.answer(world, &long), long);
 }
 
 const SCHEMA: &str = "
