@@ -236,7 +236,7 @@ fn a_routed_function_survives_rare_mispredictions_but_not_frequent_ones() {
     let mut world = replica_sets(3);
     world.expect(0, A, &[(TENANTS, "CREATE PROCEDURE")]);
     let ids = super::distributed::one_account_per_set(&world, 3);
-    let (second, third) = (ids[1] as u32, ids[2] as u32);
+    let (second, third) = (ids[1], ids[2]);
     let mut sell = |tenant, other| messages(&mut world, "select sell(0, $1, $2)", &[tenant, other]);
     for tenant in 0..40 {
         sell(tenant, tenant);
