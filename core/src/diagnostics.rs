@@ -71,6 +71,7 @@ async fn cluster_files(instance: &InstanceHandle) -> Files {
         let state = instance.borrow();
         let Some(ring) = &state.replicas.ring else { break };
         let rows = (table.rows)(&VirtualTableContext {
+            pid: 0,
             ring: &ring.state,
             user: ADMIN,
             search_path: &[],
