@@ -20,7 +20,7 @@ fn three_near_memory_limit() -> (World, usize) {
     assert!(world.returns(leader, CONN, "create table t (id int primary key, v text)", "CREATE"));
     let used = world.state(leader, |state| state.memory.counted_bytes(&state.replicas));
     for at in 0..3 {
-        set_memory(&world, at, if at == leader { used + HEADROOM_BYTES } else { 1 });
+        set_memory(&world, at, if at == leader { used + HEADROOM_BYTES } else { 4_096 });
     }
     (world, leader)
 }
