@@ -274,6 +274,13 @@ fn start_request(
     deadline: Mono,
 ) -> Option<(RequestGuard<'_>, Completion<RpcOutcome>)> {
     let state = &mut *instance.borrow_mut();
+    // The admin socket works before the ring has confirmed that this process is not a copy.
+    if !state.replicas.caught_up
+        && group != GroupId::RING
+        && state.replicas.former_address(&state.env).is_some()
+    {
+        return None;
+    }
     let address = state.rpc.address_of(&state.replicas, to)?;
     // Fail fast, because a message sent over a broken link is dropped silently.
     if state.rpc.broken_links.contains(&address)

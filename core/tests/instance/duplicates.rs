@@ -101,8 +101,8 @@ fn copy_that_cannot_reach_its_original_is_ignored_reported_and_stopped() {
         for id in 101..105 {
             world.expect(0, A, &[(&format!("insert into t values ({id})"), "INSERT 0 1")]);
         }
-        world.connect(at, B);
-        assert!(world.received(at, B, "57P03"), "{:?}", world.response(at, B));
+        world.run(Duration::from_secs(1));
+        assert!(!world.state(at, |state| state.replicas.caught_up));
         let metrics = world.state(1, |state| state.inspect(basalt_runtime::Inspect::Metrics));
         assert!(metrics.contains("basalt_duplicate_instances 1\n"));
         if world.leaders(GroupId::RING) != [original] {
@@ -114,6 +114,25 @@ fn copy_that_cannot_reach_its_original_is_ignored_reported_and_stopped() {
         assert_stopped_as_duplicate(&world, at, &format!("i{}:3301", original + 1));
         assert_originals_serve(&mut world, 3);
     }
+}
+
+#[test]
+fn administrator_of_a_copy_cannot_change_the_rows_of_other_replica_sets() {
+    let mut world = with_rows(replica_sets(3));
+    let at = copy(&mut world, &[2])[0];
+    // In a large cluster, most instances get only requests from the copy, which name no sender.
+    world.nodes[at].unreachable.push(2);
+    world.nodes[at].drops_outgoing = |body| !body.is_rpc();
+    world.start(at);
+    world.run(Duration::from_secs(2));
+    (1..=6).for_each(|id| world.begin_login(at, ConnId(id)));
+    world.run(Duration::from_secs(2));
+    for id in 1..=6 {
+        assert!(world.is_ready(at, ConnId(id)));
+        world.query(at, ConnId(id), &format!("delete from t where id = {id}"));
+    }
+    world.run(Duration::from_secs(12));
+    assert_originals_serve(&mut world, 3);
 }
 
 #[test]
