@@ -1,5 +1,6 @@
 //! Tests of the conditions that an operator must be told of, and of the commands that are refused.
 
+use basalt_base::format::{FormatRange, FormatVersion};
 use basalt_base::{SqlResult, SqlState};
 
 use super::controls::{ask, set_weight};
@@ -144,9 +145,15 @@ fn replica_is_expelled_only_after_the_dead_one() {
 
 #[test]
 fn expelled_instance_is_listed_while_it_votes() {
-    let mut world = three_instances();
-    // The ring leader has not noticed the failure yet when it accepts the command.
+    // Before format 4, the ring leader does not check the command.
+    let formats = FormatRange { newest: FormatVersion(3), ..FormatRange::RELEASE };
+    let mut world = World::new();
+    for _ in 0..3 {
+        world.add_with(|config| (config.replication_factor, config.formats) = (3, formats));
+        world.run(Duration::from_secs(1));
+    }
     world.kill(2);
+    world.run(Duration::from_secs(2));
     let reply = expel(&mut world, 1, true).unwrap();
     assert!(reply.ends_with("leave it running until it stops by itself"), "{reply}");
     world.run(Duration::from_secs(2));

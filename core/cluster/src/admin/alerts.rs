@@ -270,7 +270,12 @@ fn stalled_drain_alert(view: &ClusterView<'_>, set: &Replicaset) -> Option<Alert
     view.groups.get(&set.id).filter(|facts| facts.is_drain_stalled && set.is_leaving())?;
     let is_full = |other: &Replicaset| {
         let leader = view.leader(other.id).and_then(|leader| view.instances.get(&leader));
-        leader.is_some_and(|leader| leader.memory.is_nearly_full())
+        // A bucket stops fitting some time before its destination is full.
+        leader.is_some_and(|leader| {
+            let memory = leader.memory;
+            let percent = memory.held.saturating_mul(100).checked_div(memory.limit);
+            memory.is_nearly_full() || percent >= Some(MEMORY_PERCENT_HIGH)
+        })
     };
     let sets = view.ring.replicasets.values();
     let mut destinations = sets.filter(|other| other.tier == set.tier && other.weight > 0);
