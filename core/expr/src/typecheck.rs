@@ -424,7 +424,7 @@ impl ExprBuilder {
             let target = declared.get(k).or(declared.last());
             let target = target.map(|ty| family.map_or(*ty, |family| family.resolve(*ty)));
             converted.push(match target {
-                Some(ANY) if function.name == COLUMN_SIZE => arg,
+                Some(ANY) if [COLUMN_SIZE, "basalt_send"].contains(&&*function.name) => arg,
                 Some(ANY) => self.cast_to_output_text(arg)?,
                 Some(function::ANY_ARRAY) if function.name == ARRAY_TO_STRING => {
                     self.with_printable_elements(arg)?
