@@ -76,18 +76,12 @@ def test_first_ports_of_a_process_outlive_its_first_instance():
 
 
 def test_instances_of_one_process_join_different_replica_sets():
-    cluster = Cluster(2)
-    for node in cluster.nodes:
-        node.use_cores(two_cores())
-        node.peer, node.domain = cluster.nodes[0].peer, None
+    cluster = Cluster(1, factor=2)
+    node = cluster.nodes[0]
+    node.use_cores(two_cores())
+    node.domain = None
     with cluster:
-        for node in cluster.nodes:
-            replica_sets = node.value(
-                "SELECT count(DISTINCT replicaset_name) FROM _pico_instance "
-                "JOIN _pico_peer_address USING (raft_id) "
-                f"WHERE address IN ('127.0.0.1:{node.port}', '127.0.0.1:{node.port + 1}')"
-            )
-            assert replica_sets == "2"
+        assert node.value("SELECT count(DISTINCT replicaset_name) FROM _pico_instance") == "2"
 
 
 def test_open_transaction_can_use_every_instance_of_a_stopping_process():
