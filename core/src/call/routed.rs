@@ -192,6 +192,8 @@ pub(super) fn review(
         .filter(|predictor| predict(state, call, arguments, *predictor) == Some(used))
         .collect();
     match right.last() {
+        // No argument explains the replica set, so the statement probably uses only the home.
+        Some(Predictor::Home) => state.query.delegation.choose(key, Predictor::Home),
         Some(predictor) if basalt_runtime::buggify!("routine: a predictor is chosen by chance") => {
             state.query.delegation.choose(key, *predictor);
         }

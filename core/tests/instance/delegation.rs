@@ -222,7 +222,8 @@ fn a_routine_is_sent_to_the_owner_of_the_argument_that_predicts_its_rows() {
         world.expect(0, A, &[(&set, "ALTER"), (plain, "CREATE"), (TENANTS, "CREATE PROCEDURE")]);
         for (sql, count) in [("select sell($1, $2, $3)", 3), ("call sell_two($1, $2)", 2)] {
             let mut sell = |n: u32| messages(&mut world, sql, &[n % 7, n, n][..count]);
-            assert!((0..10).map(&mut sell).any(|cost| cost > 4.0), "{sql} is delegated too early");
+            let highest = (0..10).map(&mut sell).fold(0.0, f64::max);
+            assert!(highest > 4.0, "{sql} is delegated too early");
             (10..30).map(&mut sell).for_each(drop);
             let costs: Vec<f64> = (30..60).map(&mut sell).collect();
             assert!(costs.iter().all(|cost| *cost <= 2.0) && costs.contains(&0.0), "{costs:?}");
