@@ -380,6 +380,10 @@ impl Instance {
             Body::Report(report) => {
                 if state.rpc.is_member(&mut state.env, &state.replicas, report.from, &from)
                     && state.rpc.accept_sender(&state.env, &state.replicas, report.from, &from)
+                    && !state
+                        .rpc
+                        .reachability
+                        .works_with_other_process(report.from, report.leaderless_boot)
                 {
                     state.rpc.reachability.watch(report.from, Interest::Active, state.env.now.mono);
                     state.record_report(report);

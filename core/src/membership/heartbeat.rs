@@ -135,7 +135,10 @@ impl State {
         };
         let has_clock = self.replicas.cluster_format() >= cluster_clock::SINCE;
         let clock = has_clock.then(|| self.env.clock.reading());
-        Report { from: self.env.instance_id(), leaving, memory, disk, groups, health, clock }
+        let is_leaderless = self.replicas.leader_of(GroupId::RING).is_none();
+        let leaderless_boot = self.rpc.own_boot(&self.replicas).filter(|_| is_leaderless);
+        let from = self.env.instance_id();
+        Report { from, leaving, memory, disk, groups, health, clock, leaderless_boot }
     }
 
     fn group_report(&self, group: &Group, applied: LogIndex) -> GroupReport {

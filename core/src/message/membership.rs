@@ -2,7 +2,7 @@
 //! the operator's controls.
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
-use basalt_base::format::FormatRange;
+use basalt_base::format::{FormatRange, FormatVersion};
 use basalt_base::{
     CatalogVersion, GroupId, InstanceId, LogIndex, Term, Wire, wire_enum, wire_struct,
 };
@@ -16,6 +16,9 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use crate::cluster_clock::{self, ClockReading};
+
+/// The format from which probes and reports identify the process that sends them.
+pub const BOOT_ID_SINCE: FormatVersion = FormatVersion(4);
 
 /// A request from an instance without an identity to join the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -191,6 +194,9 @@ pub struct Report {
     pub health: InstanceHealth,
     /// The sender's clocks, or `None` before format 4.
     pub clock: Option<ClockReading>,
+    /// The sending process if it knows no ring leader, and so may be unable to receive messages.
+    /// It is `None` otherwise, and before format 4.
+    pub leaderless_boot: Option<u64>,
 }
 
 impl Report {
@@ -218,6 +224,7 @@ impl Report {
         });
         w.field_since(InstanceHealth::FORMAT, &self.health);
         w.field_since(cluster_clock::SINCE, &self.clock);
+        w.field_since(BOOT_ID_SINCE, &self.leaderless_boot);
     }
 
     pub fn read(r: &mut Reader) -> CodecResult<Report> {
@@ -245,6 +252,7 @@ impl Report {
             })?,
             health: r.field_since(InstanceHealth::FORMAT)?,
             clock: r.field_since(cluster_clock::SINCE)?,
+            leaderless_boot: r.field_since(BOOT_ID_SINCE)?,
         })
     }
 }
@@ -286,9 +294,20 @@ pub struct Hello {
     pub suspects: Vec<InstanceId>,
     /// The recipient's suspects to which the sender has a working link, with their addresses.
     pub reached: Vec<(InstanceId, String)>,
+    /// The sending process, or `None` before format 4.
+    pub boot: Option<u64>,
 }
 
-wire_struct!(Hello { from, to, is_watching, hears_recipient, suspects, reached });
+wire_struct!(Hello {
+    from,
+    to,
+    is_watching,
+    hears_recipient,
+    suspects,
+    reached,
+    #[since(4)]
+    boot
+});
 
 /// A message that is relayed through a third instance because there is no direct link.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,6 +11,10 @@
 //! ```
 //! A notice is a [`Hello`] that lists the recipient itself as reached at another address.
 //!
+//! A copy that advertises the address of its original makes no claim. It receives no messages,
+//! because they go to the original, so it can only send probes and reports that say so. Those are
+//! dropped while the link works with another process.
+//!
 //! Time is counted in the probe periods that this instance has been through, so that its own pause
 //! is not mistaken for the silence of a holder.
 
@@ -23,6 +27,7 @@ use basalt_runtime::{Lane, PeerAddr};
 use super::relay_state::Interest;
 use super::state::RpcState;
 use crate::env::Env;
+use crate::message::membership::BOOT_ID_SINCE;
 use crate::message::{Body, Hello};
 use crate::replicas::Replicas;
 
@@ -161,6 +166,12 @@ impl AddressClaims {
 }
 
 impl RpcState {
+    /// Returns the boot ID of this process, if the cluster's format lets probes and reports have
+    /// it.
+    pub fn own_boot(&self, replicas: &Replicas) -> Option<u64> {
+        (replicas.cluster_format() >= BOOT_ID_SINCE).then_some(self.request_dedup.boot.0)
+    }
+
     /// Returns whether to process a message from the address `from` that names the instance `id` as
     /// its sender, and if so learns that address.
     #[inline]

@@ -85,7 +85,8 @@ impl RpcState {
         }
         for hello in self.reachability.hellos(own_id, |id| self.address_of(replicas, id)) {
             let Some(to) = self.address_of(replicas, hello.to) else { continue };
-            let hello = Hello { suspects: asked.remove(&hello.to).unwrap_or_default(), ..hello };
+            let suspects = asked.remove(&hello.to).unwrap_or_default();
+            let hello = Hello { suspects, boot: self.own_boot(replicas), ..hello };
             let msg = Msg::new(env.cluster_tag(), Body::Hello(hello));
             env.effects.push(Effect::Send { to, lane: Lane::Fast, msg });
         }
@@ -149,7 +150,9 @@ impl RpcState {
             }
             return;
         }
-        if !self.accept_sender(env, replicas, hello.from, &from) {
+        let is_deaf_copy = !hello.hears_recipient
+            && self.reachability.works_with_other_process(hello.from, hello.boot);
+        if !self.accept_sender(env, replicas, hello.from, &from) || is_deaf_copy {
             return;
         }
         if let Some((_, holder)) = hello.reached.iter().find(|(id, _)| *id == hello.to) {

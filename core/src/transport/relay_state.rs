@@ -133,6 +133,12 @@ impl Reachability {
         self.recent(id).filter(|hello| hello.hears_recipient)
     }
 
+    /// Returns whether the link to `id` works with a process other than `boot`, if that is known.
+    pub fn works_with_other_process(&self, id: InstanceId, boot: Option<u64>) -> bool {
+        let holder = self.working(id).and_then(|hello| hello.boot);
+        holder.zip(boot).is_some_and(|(holder, boot)| holder != boot)
+    }
+
     /// Returns whether a probe of `id` has recently arrived.
     pub fn hears(&self, id: InstanceId) -> bool {
         self.recent(id).is_some()
@@ -195,6 +201,7 @@ impl Reachability {
                 hears_recipient: self.hears(*id),
                 suspects: Vec::new(),
                 reached: asked.filter_map(reached).collect(),
+                boot: None,
             }
         };
         self.peers.iter().map(hello).collect()

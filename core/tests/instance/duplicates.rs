@@ -136,6 +136,31 @@ fn administrator_of_a_copy_cannot_change_the_rows_of_other_replica_sets() {
 }
 
 #[test]
+fn copies_that_advertise_the_addresses_of_their_originals_disturb_nothing() {
+    for world in [three_instances(), replica_sets(3)] {
+        let mut world = with_rows(world);
+        let copies = copy(&mut world, &[0, 1, 2]);
+        for (original, at) in copies.iter().enumerate() {
+            // Messages go to the first node that has the address.
+            world.nodes[*at].config = world.nodes[original].config.clone();
+            world.run(Duration::from_millis(30));
+            world.start(*at);
+        }
+        let applied = |world: &World| world.state(0, |s| s.replicas.ring.as_ref().unwrap().applied);
+        let before = applied(&world);
+        for round in 0..100 {
+            if round == 60 {
+                world.push(copies[2], 0, NodeInput::Event(Box::new(Event::Shutdown)));
+            }
+            world.run(Duration::from_millis(50));
+            assert!((0..3).all(|at| world.state(at, State::is_ready)), "round {round}");
+        }
+        assert_eq!(applied(&world), before, "the governor has reacted");
+        assert!(copies.iter().all(|at| !world.state(*at, |state| state.replicas.caught_up)));
+    }
+}
+
+#[test]
 fn copied_majority_that_ran_in_isolation_cannot_capture_the_rest() {
     let mut world = with_rows(three_instances());
     let copies = copy(&mut world, &[0, 1]);

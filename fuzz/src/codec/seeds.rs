@@ -192,6 +192,7 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
                 disk: Default::default(),
                 groups: vec![group_report()],
                 clock: None,
+                leaderless_boot: None,
             }),
         ),
         ("status", Body::StatusReply { request: 1, text: "ok".into() }),

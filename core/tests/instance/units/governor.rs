@@ -49,6 +49,7 @@ fn report_of(from: u64, groups: Vec<GroupReport>) -> Report {
         groups,
         health: Default::default(),
         clock: None,
+        leaderless_boot: None,
     }
 }
 

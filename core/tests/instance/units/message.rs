@@ -399,6 +399,7 @@ fn every_body_round_trips() {
     round_trip(Body::Report(Report {
         health: Default::default(),
         clock: Some(ClockReading { mono_us: 7, local_epoch: -5, cluster_epoch: Some(6) }),
+        leaderless_boot: Some(8),
         from: InstanceId(2),
         leaving: false,
         memory: MemoryUse { limit: 1 << 30, counted: 700, held: 800, resident: 900 },
@@ -529,6 +530,7 @@ fn every_body_round_trips() {
         hears_recipient: false,
         suspects: vec![InstanceId(4)],
         reached: vec![(InstanceId(3), "c:1".into())],
+        boot: Some(8),
     }));
     round_trip(Body::UnknownPeer { cluster: Some("other".into()) });
     round_trip(Body::UnknownPeer { cluster: None });
