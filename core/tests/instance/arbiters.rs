@@ -1,5 +1,7 @@
 //! Two replicas and a witness: failover, degraded operation, and the replacement of each of them.
 
+use basalt_core::internals::membership::shutdown::apply_in_ring;
+
 use super::*;
 
 const CONN: ConnId = ConnId(1);
@@ -166,9 +168,14 @@ fn degraded_writes_stay_refused_after_the_arbiter_is_expelled() {
     world.run(Duration::from_secs(1));
     let uuid =
         world.state(0, |s| s.replicas.ring.as_ref().unwrap().state.instances[&InstanceId(3)].uuid);
-    let body = Body::Expel { request: 1, uuid, force: true };
-    let event = Event::Peer { from: PeerAddr::new("operator"), msg: Msg::new(0, body) };
-    world.push(0, 0, NodeInput::Event(Box::new(event)));
+    let refusal = controls::ask(&mut world, Body::Expel { request: 1, uuid, force: true });
+    assert!(refusal.unwrap_err().message.ends_with("needs it for its quorum"));
+    // The entry still reaches the ring if the replica fails after that check.
+    let entry = basalt_cluster::RingEntry::Expel { id: InstanceId(3), force: true, at: Wall(0) };
+    let instance = world.nodes[0].instance.as_ref().unwrap().state().clone();
+    world.state(0, |state| {
+        state.env.spawner.spawn(async move { apply_in_ring(&instance, entry).await.unwrap() });
+    });
     world.run(Duration::from_secs(2));
     assert!(world.state(0, |s| s.replicas.ring.as_ref().unwrap().state.arbiter_of(SET).is_none()));
     world.expect(0, CONN, &[("INSERT INTO t VALUES (2)", "25006")]);
