@@ -64,7 +64,11 @@ fn forwarded_statements_share_the_budget_of_a_turn() {
     world.run(Duration::from_millis(1));
     world.nodes[follower].delay_requests_to = None;
     let requests: Vec<_> = world.delayed.drain(..).map(|(_, event)| event).collect();
-    assert!(requests.len() as u64 >= SESSIONS);
+    let items = |event: &Event<Msg>| match event {
+        Event::Peer { msg, .. } => msg.riders.len() + 1,
+        _ => 0,
+    };
+    assert!(requests.iter().map(items).sum::<usize>() as u64 >= SESSIONS);
     world.push(leader, 0, NodeInput::Events(requests));
     finish_in_short_turns(&mut world, leader, follower, "n150");
 }

@@ -1,8 +1,6 @@
 //! The budgets of ordinary transactions on three replica sets: messages, sequential round trips and
 //! log entries. `--nocapture` prints the counts.
 
-use std::cell::Cell;
-
 use super::distributed::replica_sets;
 use super::*;
 
@@ -94,10 +92,6 @@ pub(super) struct Cost {
     pub entries: f64,
 }
 
-thread_local! {
-    static MESSAGES: Cell<u32> = const { Cell::new(0) };
-}
-
 impl World {
     /// Sends the protocol messages in `request` and runs until `ReadyForQuery`. Returns the time
     /// that this took, in nanoseconds.
@@ -123,12 +117,8 @@ impl World {
         for node in &mut self.nodes {
             // Only messages take time then, so the latency counts the sequential ones.
             node.write_time = 0;
-            node.drops_outgoing = |body| {
-                MESSAGES.set(MESSAGES.get() + u32::from(body.is_rpc()));
-                false
-            };
         }
-        MESSAGES.set(0);
+        self.rpc_messages = 0;
         let (entries_before, mut latency) = (entries(self), 0);
         for request in requests {
             latency += self.exchange(at, A, request);
@@ -136,7 +126,7 @@ impl World {
         }
         self.run(Duration::from_millis(20));
         Cost {
-            messages: f64::from(MESSAGES.get()),
+            messages: f64::from(self.rpc_messages),
             round_trips: latency as f64 / (2 * MS) as f64,
             entries: (entries(self) - entries_before) as f64,
         }

@@ -52,7 +52,7 @@ pub struct Node {
     pub delay_requests_to: Option<usize>,
     /// Selects the incoming Raft messages to drop.
     pub drops_raft: fn(GroupId, &Message) -> bool,
-    /// Selects the outgoing messages to drop.
+    /// Selects the outgoing messages, or the items of a frame, to drop.
     pub drops_outgoing: fn(&Body) -> bool,
     /// A counter that every start and kill increments. Inputs scheduled for an earlier value are
     /// dropped.
@@ -132,6 +132,8 @@ pub struct World {
     pub turn_time: u64,
     /// The blocks of all cold files, from which the consistency checks read.
     pub archive: Archive,
+    /// The number of messages with requests or responses that nodes have sent to each other.
+    pub rpc_messages: u32,
     /// The messages that nodes have sent to the address `operator`.
     pub operator_replies: Vec<Body>,
 }
@@ -148,6 +150,7 @@ impl World {
             latency: MS,
             turn_time: 0,
             archive: Archive::default(),
+            rpc_messages: 0,
             operator_replies: Vec::new(),
         }
     }
@@ -309,16 +312,20 @@ impl World {
                 let Some(at) = self.nodes.iter().position(|n| *n.config.address == *to.0) else {
                     return;
                 };
-                if let Body::Request(Request { boot: Some(_), kind, .. }) = &msg.body
-                    && matches!(kind, RequestKind::WaitRingApplied { .. })
-                {
-                    *self.nodes[from].ring_reached_requests.entry(at).or_default() += 1;
+                self.rpc_messages += u32::from(msg.body.is_rpc());
+                for item in msg.riders.iter().chain([&msg.body]) {
+                    if let Body::Request(Request { boot: Some(_), kind, .. }) = item
+                        && matches!(kind, RequestKind::WaitRingApplied { .. })
+                    {
+                        *self.nodes[from].ring_reached_requests.entry(at).or_default() += 1;
+                    }
                 }
-                if self.nodes[from].unreachable.contains(&at)
-                    || (self.nodes[from].drops_outgoing)(&msg.body)
-                {
+                if self.nodes[from].unreachable.contains(&at) {
                     return;
                 }
+                let Some(msg) = without_dropped(msg, self.nodes[from].drops_outgoing) else {
+                    return;
+                };
                 let mut bytes = Vec::new();
                 msg.encode(&mut bytes);
                 let mut msg = Msg::decode(Bytes::from(bytes)).unwrap();
@@ -577,4 +584,16 @@ pub fn audit(world: &mut World) -> usize {
     world.run(Duration::from_millis(500));
     let instances = world.nodes.iter().filter_map(|node| node.instance.as_ref());
     IndexAudit::check(instances.filter_map(|instance| instance.audit_global_indexes())).unwrap()
+}
+
+/// Removes the items of `msg` that `drops` selects, and returns the rest, if any. A deferred request
+/// that travels with other items is not passed to `drops`, because it costs no message of its own.
+fn without_dropped(mut msg: Msg, drops: fn(&Body) -> bool) -> Option<Msg> {
+    let is_deferred =
+        |item: &Body| matches!(item, Body::Request(request) if request.kind.may_be_deferred());
+    let mut items = std::mem::take(&mut msg.riders);
+    items.push(msg.body);
+    let has_urgent = !items.iter().all(is_deferred);
+    items.retain(|item| has_urgent && is_deferred(item) || !drops(item));
+    Some(Msg { body: items.pop()?, riders: items, ..msg })
 }
