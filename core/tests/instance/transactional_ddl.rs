@@ -415,12 +415,23 @@ fn long_draft_commits_after_a_concurrent_change() {
 #[test]
 fn commit_that_a_schema_change_aborts_is_not_acknowledged() {
     run_on_one_and_three(
+        "a: create table c (p int) => CREATE TABLE
+         a: begin isolation level serializable; insert into c select id from t => INSERT 0 3
+         b: drop table t => DROP TABLE
+         a: commit => 40001
+         b: select 'n' || count(*) from c => n0",
+    );
+}
+
+#[test]
+fn pending_foreign_key_check_outlives_a_new_column_of_its_parent() {
+    run_on_one_and_three(
         "a: create table c (p int references t initially deferred) => CREATE TABLE
          a: begin isolation level read committed; insert into c values (5) => INSERT 0 1
          b: insert into t values (5, 50) => INSERT 0 1
          b: alter table t add x int => ALTER TABLE
-         a: commit => 40001
-         b: select 'n' || count(*) from c => n0",
+         a: commit => COMMIT
+         b: select 'n' || count(*) from c => n1",
     );
 }
 
