@@ -10,6 +10,7 @@
 
 pub mod address_book;
 pub mod address_claims;
+pub mod claim_state;
 pub mod frames;
 pub mod inflight_requests;
 mod leader_hints;

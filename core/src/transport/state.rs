@@ -9,7 +9,7 @@ use basalt_runtime::{Mono, PeerAddr, Resolver};
 use basalt_session::horizon::Horizon;
 
 use super::address_book::AddressBook;
-use super::address_claims::AddressClaims;
+use super::claim_state::AddressClaims;
 use super::frames::Frames;
 use super::inflight_requests::InflightRequests;
 use super::pending_requests::{PendingRequests, RequestDedup};

@@ -145,6 +145,7 @@ const LAYERED_CRATES: [LayeredCrate; 5] = [
             "machine",
             "instance_options",
             "logging",
+            "offline",
             "peer_failover",
             "shell",
             "backup",
