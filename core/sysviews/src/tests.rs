@@ -243,7 +243,8 @@ fn fits(datum: &Datum, ty: SqlType) -> bool {
         | (Datum::Numeric(_), SqlType::Numeric)
         | (Datum::Timestamp(_), SqlType::Timestamp | SqlType::TimestampTz)
         | (Datum::Interval(_), SqlType::Interval)
-        | (Datum::Oid(_), SqlType::Oid)
+        | (Datum::Oid(_), SqlType::Oid | SqlType::Xid)
+        | (Datum::Bytea(_), SqlType::Inet)
         | (
             Datum::Text(_),
             SqlType::Text | SqlType::Name | SqlType::Char | SqlType::Json | SqlType::Varchar,
