@@ -295,7 +295,7 @@ def show_readers(args):
 
 
 def show_messages(_):
-    command = ["cargo", "test", "-p", "basalt-core", "--test", "instance", "transaction_budgets"]
+    command = ["cargo", "test", "--test", "instance", "transaction_budgets"]
     report = run(*command, "--", "--nocapture", cwd=ROOT, timeout=3600)
     line = r"((?:sharded|home:|away:) .*?) +([\d.]+) messages +([\d.]+) round trips +([\d.]+)"
     print("| Workload | Messages | Round trips | Log entries |")
