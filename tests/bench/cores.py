@@ -114,7 +114,11 @@ WORKLOADS = {
     ),
     "tpcb": Workload("TPC-B", "sharded", TPCB, 2, entries=2.6),
     "tpcb-function": Workload(
-        "TPC-B as a function", "sharded", "SELECT pay(:account, :teller, :branch, :delta);\n", 2.5, 6
+        "TPC-B as a function",
+        "sharded",
+        "SELECT pay(:account, :teller, :branch, :delta);\n",
+        2.5,
+        6,
     ),
     "sign-up": Workload(
         "Insert with three keys",

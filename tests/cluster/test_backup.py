@@ -177,7 +177,9 @@ def test_backup_survives_rebalancing_and_crashes(tmp_path):
 
 @pytest.mark.needs("psql")
 def test_switchover_and_back_loses_no_write():
-    switch = next(text for text, _ in examples("docs/operating/live-copy.md", "sh") if "switch()" in text)
+    switch = next(
+        text for text, _ in examples("docs/operating/live-copy.md", "sh") if "switch()" in text
+    )
     helpers = examples("docs/operating/live-copy.md", "sh")[1][0].splitlines(keepends=True)[:2]
     with Cluster(2, factor=1) as blue, empty_cluster(3) as green:
         open_bank(blue)

@@ -40,7 +40,9 @@ def prefix(tmp_path_factory):
 
 
 def test_archive_has_the_files_that_the_guide_and_the_unit_name(prefix):
-    text = (ROOT / "docs/operating/production.md").read_text() + (DEPLOY / "basalt.service").read_text()
+    text = (ROOT / "docs/operating/production.md").read_text() + (
+        DEPLOY / "basalt.service"
+    ).read_text()
     paths = set(re.findall(r"/usr/local/([\w./-]*\w)", text))
     assert len(paths) >= 4 and [path for path in paths if not (prefix / path).exists()] == []
 
