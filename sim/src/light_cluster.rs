@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use basalt_core::base::format::probe;
 use basalt_core::base::{ConnId, GroupId};
 use basalt_core::message::Body;
 use basalt_core::pgwire::client::{self, Client, ClientEvent, Reply};
@@ -265,6 +266,8 @@ impl Cluster {
             effects.drain(..).try_for_each(|effect| self.execute(node, effect))?;
         }
         self.now_ns = end_ns;
+        // This cluster has the newest format, even while a simulated one awaits its upgrade.
+        probe::take_newest_encoded();
         Ok(())
     }
 
@@ -353,5 +356,20 @@ fn config(node: u16, buckets: u16, replication_factor: u8) -> Config {
         failure_domain: [("DC".to_owned(), format!("dc{}", node % DCS + 1))].into(),
         limits: Limits { wal_segment: 64 << 10, log_before_snapshot: 256 << 10, buckets, ..limits },
         times: Times::production(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_core::base::format::FormatVersion;
+
+    use super::*;
+
+    #[test]
+    fn its_frames_are_not_attributed_to_a_cluster_that_awaits_its_upgrade() {
+        let mut cluster = Cluster::new(0, 7, 1);
+        cluster.grow_to(1);
+        cluster.run_for(3_000_000_000).unwrap();
+        assert_eq!(probe::take_newest_encoded(), FormatVersion::BASE);
     }
 }
