@@ -19,7 +19,8 @@ impl World<'_> {
         // Nothing overrules the clock of the ring's only voter.
         let may_be_alone = self.hosts.len() == 1
             || faults().any(|fault| matches!(fault.kind, Expel | LateJoin | QuorumLoss));
-        if wrong.len() != 1 || may_be_alone {
+        // Instances exchange their clocks only in format 4, and earlier stamps are never taken back.
+        if wrong.len() != 1 || may_be_alone || self.upgrade.is_some() {
             return;
         }
         let limit_us =
