@@ -26,8 +26,12 @@ pub(crate) const HEADER: usize = 44;
 const CHECKSUM_OFFSET: usize = 40;
 const SALT: u64 = 7;
 const OWNER: WalOwner = WalOwner { cluster: [1; 16], instance: [2; 16] };
-const CONFIG: WalConfig =
-    WalConfig { segment_bytes: 4096, spare_segments: 1, allocation_step_bytes: 1536 };
+const CONFIG: WalConfig = WalConfig {
+    segment_bytes: 4096,
+    first_segment_bytes: 4096,
+    spare_segments: 1,
+    allocation_step_bytes: 1536,
+};
 /// The group for the record that is appended after recovery.
 const GROUP: GroupId = GroupId(77);
 

@@ -38,7 +38,7 @@ pub async fn start_groups(
     restarted: bool,
 ) -> Result<(), BootError> {
     let segment_bytes = instance.borrow().env.config.limits.wal_segment;
-    let mut config = WalConfig { segment_bytes, ..WalConfig::default() };
+    let mut config = WalConfig::new(segment_bytes);
     if basalt_runtime::buggify!("wal: segments in four pieces") {
         config.allocation_step_bytes = segment_bytes / 4;
     }

@@ -21,8 +21,12 @@ use crate::model_disk::ModelDisk;
 
 const OWNER: WalOwner = WalOwner { cluster: [1; 16], instance: [2; 16] };
 const SALT: u64 = 0x5a17_5a17_5a17_5a17;
-const SMALL: WalConfig =
-    WalConfig { segment_bytes: 4096, spare_segments: 1, allocation_step_bytes: 1536 };
+const SMALL: WalConfig = WalConfig {
+    segment_bytes: 4096,
+    first_segment_bytes: 4096,
+    spare_segments: 1,
+    allocation_step_bytes: 1536,
+};
 
 /// The state that recovery is expected to return for one Raft group. Unlike the WAL, this model
 /// never discards entries that a snapshot covers.
@@ -518,8 +522,12 @@ fn writes_interleave_with_segment_preallocation() {
 
 #[test]
 fn preallocation_keeps_up_with_large_batches() {
-    let config =
-        WalConfig { segment_bytes: 64 << 10, spare_segments: 1, allocation_step_bytes: 1 << 10 };
+    let config = WalConfig {
+        segment_bytes: 64 << 10,
+        first_segment_bytes: 64 << 10,
+        spare_segments: 1,
+        allocation_step_bytes: 1 << 10,
+    };
     let mut disk = ModelDisk::default();
     let (mut wal, _) = recover_with(&mut disk, OWNER, config).unwrap();
     let handle = DiskHandle::new(Executor::new().spawner());
@@ -537,6 +545,27 @@ fn preallocation_keeps_up_with_large_batches() {
         }
         assert_eq!(turns, 1, "entry {index} has waited for a segment");
     }
+}
+
+#[test]
+fn segments_double_in_size_up_to_the_limit() {
+    let mut disk = ModelDisk::default();
+    let (mut wal, _) = recover_with(&mut disk, OWNER, WalConfig::new(64 << 10)).unwrap();
+    let handle = DiskHandle::new(Executor::new().spawner());
+    let mut sizes = Vec::new();
+    for index in 1..=120 {
+        let written = wal.append(&[entry(1, index, &[7; 900])]);
+        while wal.durable() < written {
+            wal.flush(&handle);
+            for (id, op) in handle.take_ops() {
+                if let DiskOp::Allocate { reserve, .. } = op {
+                    sizes.push(reserve >> 10);
+                }
+                wal.disk_done(id, &disk.run(op).unwrap(), &handle);
+            }
+        }
+    }
+    assert_eq!(sizes[..5], [8, 16, 32, 64, 64]);
 }
 
 #[test]
@@ -879,8 +908,12 @@ fn needed_unreadable_segment_is_a_disk_error() {
 /// that spans two of the 4 MiB blocks that recovery reads.
 #[test]
 fn transient_read_error_loses_no_batch() {
-    let config =
-        WalConfig { segment_bytes: 16 << 20, spare_segments: 1, allocation_step_bytes: 16 << 20 };
+    let config = WalConfig {
+        segment_bytes: 16 << 20,
+        first_segment_bytes: 16 << 20,
+        spare_segments: 1,
+        allocation_step_bytes: 16 << 20,
+    };
     let mut disk = ModelDisk::default();
     let (mut wal, _) = recover_with(&mut disk, OWNER, config).unwrap();
     let handle = DiskHandle::new(Executor::new().spawner());

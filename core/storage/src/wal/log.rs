@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::batch::{HEADER, SECTOR, seal, size_on_disk};
 use super::read_back::WalExtent;
 use super::record::{Record, SnapshotMark, WalOwner, write_segment};
-use super::{HardState, Lsn, WAL_DIR, WalConfig, WalPosition, segment_path};
+use super::{HardState, Lsn, SEGMENT_BYTES_MIN, WAL_DIR, WalConfig, WalPosition, segment_path};
 use crate::DiskHandle;
 
 /// The space that is reserved for the records of one append, in bytes.
@@ -204,13 +204,13 @@ impl Wal {
         durable: Lsn,
         leftover: bool,
     ) -> Wal {
-        assert!(
-            config.segment_bytes >= 2048
-                && config.segment_bytes <= 1 << 31
-                && config.segment_bytes.is_multiple_of(SECTOR as u64),
-            "invalid WAL segment size of {} bytes",
-            config.segment_bytes
-        );
+        for bytes in [config.first_segment_bytes, config.segment_bytes] {
+            assert!(
+                (SEGMENT_BYTES_MIN..=1 << 31).contains(&bytes)
+                    && bytes.is_multiple_of(SECTOR as u64),
+                "invalid WAL segment size of {bytes} bytes"
+            );
+        }
         assert!(
             config.allocation_step_bytes > 0
                 && config.allocation_step_bytes.is_multiple_of(SECTOR as u64),
@@ -603,7 +603,10 @@ impl Wal {
         let path: std::sync::Arc<str> = segment_path(seq).into();
         let mut steps: VecDeque<DiskOp> =
             self.to_close.drain(..).map(|file| DiskOp::Close { file }).collect();
-        let len = self.config.segment_bytes;
+        // A file that was truncated within the padding of its last batch has an odd length.
+        let doubled = |current: &Segment| (2 * current.len).next_multiple_of(SECTOR as u64);
+        let len = self.tracker.current.as_ref().map_or(0, doubled);
+        let mut len = len.max(self.config.first_segment_bytes).min(self.config.segment_bytes);
         let mut written = 0;
         if !std::mem::take(&mut self.leftover) && self.oldest_is_reusable() {
             let oldest = self.tracker.sealed.pop_front().expect("the oldest is reusable");
@@ -611,7 +614,7 @@ impl Wal {
                 from: segment_path(oldest.seq).into(),
                 to: path.clone(),
             });
-            written = oldest.len;
+            (written, len) = (oldest.len, oldest.len);
         }
         steps.push_back(DiskOp::Open { file, path, mode: OpenMode::Create });
         steps.extend(self.allocation_steps(file, written, len));

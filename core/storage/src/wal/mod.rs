@@ -63,6 +63,7 @@ use basalt_runtime::DiskError;
 
 /// The directory that contains the WAL segments.
 pub const WAL_DIR: &str = "wal";
+const SEGMENT_BYTES_MIN: u64 = 2048;
 
 /// A log sequence number: the position of a record in the whole WAL, starting at 1. If `Lsn(n)` is
 /// durable, so are all records up to `n`.
@@ -74,6 +75,9 @@ pub struct Lsn(pub u64);
 pub struct WalConfig {
     /// The segment size in bytes, unless a batch needs more. A multiple of 512 and at least 2,048.
     pub segment_bytes: u64,
+    /// The size of a new log's first segment, in bytes, with the same restrictions. Each further one
+    /// is twice as large, up to `segment_bytes`, so that an idle instance takes little disk space.
+    pub first_segment_bytes: u64,
     /// The number of released segments kept for recycling. Any others are removed.
     pub spare_segments: usize,
     /// The bytes zero-filled per step when a segment is preallocated. Batches are written between
@@ -81,9 +85,26 @@ pub struct WalConfig {
     pub allocation_step_bytes: u64,
 }
 
+impl WalConfig {
+    /// Returns the usual parameters for segments of `segment_bytes`.
+    pub const fn new(segment_bytes: u64) -> WalConfig {
+        let eighth = (segment_bytes / 8).next_multiple_of(batch::SECTOR as u64);
+        WalConfig {
+            segment_bytes,
+            first_segment_bytes: if eighth < SEGMENT_BYTES_MIN {
+                SEGMENT_BYTES_MIN
+            } else {
+                eighth
+            },
+            spare_segments: 2,
+            allocation_step_bytes: 1 << 20,
+        }
+    }
+}
+
 impl Default for WalConfig {
     fn default() -> WalConfig {
-        WalConfig { segment_bytes: 64 << 20, spare_segments: 2, allocation_step_bytes: 1 << 20 }
+        WalConfig::new(64 << 20)
     }
 }
 
