@@ -341,7 +341,7 @@ impl Users {
     }
 
     /// Removes a role together with its memberships and those of its members.
-    pub(crate) fn remove(&mut self, id: UserId) {
+    pub fn remove(&mut self, id: UserId) {
         self.remove_defaults(|scope| scope.role == id);
         Arc::make_mut(&mut self.memberships)
             .retain(|(member, role), _| *member != id && *role != id);
@@ -357,7 +357,7 @@ impl Users {
         Arc::make_mut(&mut self.defaults).by_scope.retain(|scope, _| !is_removed(scope));
     }
 
-    pub(crate) fn put_membership(&mut self, membership: Membership) {
+    pub fn put_membership(&mut self, membership: Membership) {
         Arc::make_mut(&mut self.memberships)
             .insert((membership.member, membership.role), membership);
     }
@@ -390,32 +390,5 @@ impl Wire for Users {
     fn read(r: &mut Reader) -> CodecResult<Users> {
         let (by_id, memberships, defaults) = (Wire::read(r)?, Wire::read(r)?, Wire::read(r)?);
         Ok(Users { by_id, memberships, defaults, database_owner: ADMIN })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn noinherit_stops_privileges_but_not_membership() {
-        let mut users = Users::default();
-        let [ann, staff, readers] = [20_000, 20_001, 20_002].map(UserId);
-        users.put(User::new(ann, "ann", ADMIN));
-        users.put(User { attributes: BTreeSet::new(), ..User::new(staff, "staff", ADMIN) });
-        users.put(User::new(readers, "readers", ADMIN));
-        for (member, role) in [(ann, staff), (staff, readers)] {
-            users.put_membership(Membership { role, member, grantor: ADMIN, admin_option: false });
-        }
-        assert_eq!(users.inherited_roles(ann), [ann, staff]);
-        assert_eq!(users.all_roles(ann), [ann, staff, readers]);
-        users.remove(staff);
-        assert_eq!(users.all_roles(ann), [ann]);
-    }
-
-    #[test]
-    fn a_verifier_is_never_printed() {
-        let text = format!("{:?}", Verifier("SCRAM-SHA-256$4096:salt$secret:secret".into()));
-        assert!(!text.contains("secret"), "{text}");
     }
 }

@@ -140,17 +140,3 @@ impl FkConstraint {
         }
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn columns_beyond_the_bitmap_are_not_distinguished() {
-        let set = ColumnSet::new([2, 700]);
-        assert_eq!(
-            [1, 2, 62, 63, 700].map(|at| set.contains(at)),
-            [false, true, false, true, true]
-        );
-    }
-}

@@ -18,7 +18,7 @@ use basalt_types::{FormatSettings, SqlType};
 
 /// The number of plans of one statement, which keeps it from evicting all others. It suffices for
 /// the generic plan and every combination of six optional filters.
-const VARIANTS_MAX: usize = 65;
+pub const VARIANTS_MAX: usize = 65;
 
 /// The number of outdated plans that a new one evicts. With two, they drain faster than plans are
 /// added, and no turn frees the whole cache.
@@ -182,6 +182,11 @@ impl PlanCache {
         }
     }
 
+    /// Returns the total size of the texts of the cached plans.
+    pub fn text_bytes(&self) -> usize {
+        self.text_bytes
+    }
+
     pub fn len(&self) -> usize {
         self.entries.len()
     }
@@ -196,93 +201,5 @@ impl PlanCache {
         self.entries.clear();
         self.lru.clear();
         self.text_bytes = 0;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use basalt_parser::SessionStmt;
-    use basalt_plan::{Plan, TableAccess};
-
-    fn key(text: &str) -> CacheKey {
-        CacheKey {
-            text: text.into(),
-            params: DeclaredTypes::default(),
-            search_path: Arc::new([]),
-            is_replica_session: false,
-            settings: PlannerSettings::default(),
-            class: Vec::new(),
-            catalog_version: CatalogVersion(1),
-            database: DatabaseId::DEFAULT,
-            user: UserId(1),
-            style: FormatSettings::default(),
-        }
-    }
-
-    fn plan() -> Arc<Prepared> {
-        Arc::new(Prepared {
-            text: "".into(),
-            query_id: 0,
-            declared_params: vec![],
-            plan: Plan::Session(SessionStmt::ShowAll),
-            params: vec![],
-            columns: None,
-            subqueries: vec![],
-            foreign_keys: None,
-            outer_params: 0,
-            converts_params: false,
-            access: TableAccess::default(),
-            catalog_version: CatalogVersion(1),
-            style: FormatSettings::default(),
-            search_path: Arc::new([]),
-            basis: Default::default(),
-            analyze: None,
-            procedural: None,
-            oversized: None,
-            routings: Vec::new(),
-        })
-    }
-
-    #[test]
-    fn classes_of_one_statement_do_not_evict_other_statements() {
-        let mut cache = PlanCache::new(CacheLimits { entries: 100, ..CacheLimits::default() });
-        cache.insert(key("a"), plan());
-        for class in 0..=u8::MAX {
-            cache.insert(CacheKey { class: vec![class], ..key("b") }, plan());
-        }
-        assert!(cache.get(&key("a")).is_some());
-        assert_eq!((cache.len(), cache.text_bytes), (VARIANTS_MAX + 1, VARIANTS_MAX + 1));
-    }
-
-    #[test]
-    fn new_plans_replace_those_of_older_catalogs() {
-        let mut cache = PlanCache::new(CacheLimits::default());
-        for text in ["a", "b", "c"] {
-            cache.insert(key(text), plan());
-        }
-        for version in 2..5 {
-            cache.insert(CacheKey { catalog_version: CatalogVersion(version), ..key("a") }, plan());
-        }
-        assert_eq!((cache.len(), cache.text_bytes), (1, 1));
-    }
-
-    #[test]
-    fn evicts_least_recently_used() {
-        let mut cache =
-            PlanCache::new(CacheLimits { entries: 2, text_bytes: 100, longest_text: 99 });
-        cache.insert(key("a"), plan());
-        cache.insert(key("b"), plan());
-        assert!(cache.get(&key("a")).is_some());
-        cache.insert(key("c"), plan());
-        assert!(cache.get(&key("b")).is_none());
-        assert!(cache.get(&key("a")).is_some());
-        cache.insert(key(&"x".repeat(99)), plan());
-        assert_eq!(cache.len(), 2);
-        assert!(cache.get(&key("c")).is_none());
-        cache.insert(key(&"x".repeat(100)), plan());
-        assert_eq!(cache.len(), 2);
-        cache.insert(key("a"), plan());
-        assert_eq!((cache.len(), cache.lru.len(), cache.text_bytes), (2, 2, 100));
     }
 }

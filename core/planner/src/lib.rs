@@ -38,5 +38,6 @@ pub mod row_identifier;
 mod system_relation;
 
 pub use bind::BindContext;
+pub use optimizer::join_order::pairs::connected_pairs;
 pub use prepare::{prepare, with_canonical_literals};
 pub use system_relation::built_in_relation;

@@ -158,31 +158,3 @@ fn comment_length(text: &str) -> Option<usize> {
     }
     Some(at)
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn tokens_end_where_postgresql_ends_them() {
-        let text = "x:=1..2.5e3 /* a /* b */ */ E'\\'' $é$;$é$ \"a\"\"b\" -- c\n$12<<é";
-        let tokens = tokenize(text).unwrap();
-        let texts: Vec<&str> = tokens.iter().map(|token| &text[token.range.clone()]).collect();
-        let expected = [
-            "x",
-            ":=",
-            "1",
-            "..",
-            "2.5e3",
-            "E'\\''",
-            "$é$;$é$",
-            "\"a\"\"b\"",
-            "$12",
-            "<<",
-            "é",
-            "",
-        ];
-        assert_eq!(texts, expected);
-        assert_eq!((tokens[7].name(), tokens[8].line), (Some("a\"b"), 2));
-    }
-}

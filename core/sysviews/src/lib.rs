@@ -23,6 +23,4 @@ pub mod lookup;
 pub mod pg_catalog;
 mod plugin_tables;
 pub mod system_tables;
-#[cfg(test)]
-mod tests;
 pub mod virtual_table;

@@ -15,7 +15,7 @@
 
 mod equivalence;
 mod locus;
-mod pairs;
+pub mod pairs;
 
 use std::collections::BTreeMap;
 

@@ -22,7 +22,7 @@ mod deferred_columns;
 mod deferred_conditions;
 mod fold;
 mod hashed_scan;
-mod join_order;
+pub mod join_order;
 mod late_projection;
 mod leakproof;
 mod lookup;

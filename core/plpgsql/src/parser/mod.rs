@@ -17,8 +17,6 @@ mod control;
 mod cursors;
 mod names;
 mod statements;
-#[cfg(test)]
-mod tests;
 mod tokens;
 
 use std::collections::BTreeMap;

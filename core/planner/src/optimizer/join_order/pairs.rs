@@ -64,29 +64,3 @@ fn members(mut set: InputSet) -> impl Iterator<Item = usize> {
 fn up_to(last: usize) -> InputSet {
     InputSet::MAX >> (InputSet::BITS as usize - 1 - last)
 }
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-
-    fn count(nodes: usize, is_edge: fn(usize, usize) -> bool) -> Option<usize> {
-        let of_node = |a| (0..nodes).filter(|b| is_edge(a, *b)).map(|b| 1 << b).sum();
-        let edges: Vec<InputSet> = (0..nodes).map(of_node).collect();
-        let pairs = connected_pairs(&edges, 5_000)?;
-        let distinct: BTreeSet<_> = pairs.iter().map(|[a, b]| (a.min(b), a.max(b))).collect();
-        assert_eq!(distinct.len(), pairs.len());
-        assert!(pairs.iter().all(|[a, b]| a & b == 0 && neighbors(&edges, *a) & b != 0));
-        Some(pairs.len())
-    }
-
-    #[test]
-    fn numbers_of_pairs_match_the_closed_forms() {
-        assert_eq!(count(20, |a, b| a.abs_diff(b) == 1), Some((20 * 20 * 20 - 20) / 6));
-        assert_eq!(count(10, |a, b| matches!(a.abs_diff(b), 1 | 9)), Some(10 * 9 * 9 / 2));
-        assert_eq!(count(10, |a, b| a == 4 || b == 4), Some(9 << 8));
-        assert_eq!(count(5, |_, _| true), Some(90));
-        assert_eq!(count(InputSet::BITS as usize, |_, _| true), None);
-    }
-}

@@ -381,34 +381,3 @@ pub(super) fn split_qualified_name(text: &str) -> SqlResult<Vec<String>> {
 fn invalid_name(text: &str) -> SqlError {
     SqlError::new(SqlState::InvalidName, format!("invalid name syntax: \"{text}\""))
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn qualified_names_split_by_sql_rules() {
-        let parts =
-            |text: &str| split_qualified_name(text).map(|p| p.join("|")).map_err(|e| e.state);
-        assert_eq!(parts("T").unwrap(), "t");
-        assert_eq!(parts(" public . \"My \"\"T\"\".x\" ").unwrap(), "public|My \"T\".x");
-        assert_eq!(parts("a.b.c").unwrap(), "a|b|c");
-        for bad in ["", ".", "a.", "\"open", "\"a\"b", "a\"b", "\"\""] {
-            assert_eq!(parts(bad), Err(SqlState::InvalidName), "{bad}");
-        }
-    }
-
-    #[test]
-    fn types_resolve_by_all_aliases() {
-        let found = |text| find_type(text).ok().and_then(SqlType::from_oid);
-        for name in ["int4", "INTEGER", "int", "pg_catalog.int4"] {
-            assert_eq!(found(name), Some(SqlType::Int4), "{name}");
-        }
-        assert_eq!(found("character varying(10)"), Some(SqlType::Varchar));
-        assert_eq!(found("timestamp with time zone"), Some(SqlType::TimestampTz));
-        assert_eq!(found("integer[]"), Some(SqlType::Int4Array));
-        assert_eq!(found("_int4"), Some(SqlType::Int4Array));
-        assert_eq!(found("public.int4"), None);
-        assert_eq!(found("hstore"), None);
-    }
-}

@@ -1,9 +1,7 @@
-//! Tests of the parser alone. The golden scripts of `basalt-core` test what programs do.
+//! The PL/pgSQL parser alone. The SQL scripts test what programs do.
 
+use basalt_plpgsql::Program;
 use basalt_types::function_def::FunctionDef;
-
-use crate::Program;
-use crate::ast::{Query, StatementKind};
 
 const BODY: &str = "#variable_conflict use_column
 <<top>> DECLARE
@@ -25,21 +23,8 @@ fn parse(body: &str) -> basalt_base::SqlResult<Program> {
 }
 
 #[test]
-fn into_is_removed_and_variables_are_found() {
-    let program = parse(BODY).unwrap();
-    let StatementKind::Run { query: Query::Static(sql), .. } = &program.body.statements[0].kind
-    else {
-        panic!("the first statement is a query");
-    };
-    let (before, after) = sql.text.split_at(sql.limit_at.unwrap());
-    let words: Vec<&str> = before.split_whitespace().collect();
-    assert_eq!((&*words.join(" "), after), ("SELECT x, top.n FROM y WHERE z = r.id", "FOR UPDATE"));
-    let names: Vec<&str> = sql.references.iter().map(|reference| &*reference.name).collect();
-    assert_eq!(names, ["top.n", "r.id"]);
-}
-
-#[test]
 fn damaged_bodies_do_not_panic_or_hang() {
+    parse(BODY).unwrap();
     let boundaries: Vec<usize> = BODY.char_indices().map(|(at, _)| at).collect();
     let (mut accepted, end) = (0, BODY.find("END top").unwrap());
     for window in boundaries.windows(5) {

@@ -13,15 +13,14 @@ use basalt_catalog::roles::{ADMIN, Verifier};
 use basalt_cluster::placement::parse_failure_domain;
 use basalt_cluster::testing::*;
 use basalt_cluster::{RingEntry, RingState, activity};
+use basalt_sysviews::lookup::LookupKeys;
+use basalt_sysviews::pg_catalog::deparse::{constraint_definition, index_definition};
+use basalt_sysviews::virtual_table::{
+    SessionObjects, SettingRow, VirtualTable, VirtualTableContext, all, by_oid, find,
+};
 use basalt_types::privilege::RoleAttribute;
 use basalt_types::schema::{ColumnDef, IndexMethod};
 use basalt_types::{Datum, SqlType};
-
-use crate::lookup::LookupKeys;
-use crate::pg_catalog::deparse::{constraint_definition, index_definition};
-use crate::virtual_table::{
-    SessionObjects, SettingRow, VirtualTable, VirtualTableContext, all, by_oid, find,
-};
 
 /// Returns a cluster with two instances, a sharded table with a unique constraint and an index, a
 /// global table, a table with a hidden key, and a user.
@@ -183,7 +182,11 @@ fn system_tables_match_golden_file() {
             writeln!(out, "{}\n{text}", table.name).unwrap();
         }
     }
-    assert_eq!(out, include_str!("golden/system_tables.txt"), "\n--- got ---\n{out}");
+    assert_eq!(
+        out,
+        crate::read_test_file("instance/units/sysviews/system_tables.txt"),
+        "\n--- got ---\n{out}"
+    );
 }
 
 #[test]
@@ -228,7 +231,11 @@ fn pg_catalog_matches_golden_file() {
         &["constraint_name", "table_name", "column_name", "ordinal_position"],
         "",
     );
-    assert_eq!(out, include_str!("golden/catalog.txt"), "\n--- got ---\n{out}");
+    assert_eq!(
+        out,
+        crate::read_test_file("instance/units/sysviews/catalog.txt"),
+        "\n--- got ---\n{out}"
+    );
 }
 
 fn fits(datum: &Datum, ty: SqlType) -> bool {
