@@ -79,7 +79,10 @@ impl ClusterClock {
     pub fn advance(&mut self, local: Now) -> Now {
         self.local = local;
         match self.epoch {
-            Some(epoch) if epoch.abs_diff(epoch_of(local)) > CLOCK_TOLERANCE_US => {
+            Some(epoch)
+                if epoch.abs_diff(epoch_of(local)) > CLOCK_TOLERANCE_US
+                    && !basalt_runtime::canary!(TrustOwnClock) =>
+            {
                 let wall = Wall(epoch.wrapping_add(micros(local.mono)).max(0).cast_unsigned());
                 Now { wall, ..local }
             }

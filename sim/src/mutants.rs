@@ -155,13 +155,23 @@ fn recipe_for(name: &str) -> Recipe {
         "CommitAbandonedTransactionId" => &[Outbox, Replicated, Buggify],
         "SwitchFormatEarly" => &[Registers, Replicated, Upgrade],
         "CommitInOneTurn" => &[LargeStatements, Calm],
+        "AcceptCopy" | "IgnoreShutdownFile" => &[Inserts, Replicated, Processes],
+        "TrustOwnClock" => &[Inserts, Replicated, Clocks],
         _ => return Recipe::default(),
     })
 }
 
 /// Returns whether `plan` has the size or the fault that the bug `name` needs besides its features.
 fn can_expose(plan: &Plan, name: &str) -> bool {
+    let first = plan.faults.first();
+    let begins_with = |kind| first.is_some_and(|fault| fault.kind == kind);
     match name {
+        // With an even amount, the copy finds its original by itself.
+        "AcceptCopy" => {
+            begins_with(FaultKind::ProcessCopied) && first.is_some_and(|of| of.amount % 2 == 1)
+        }
+        "IgnoreShutdownFile" => begins_with(FaultKind::ProcessLostWalEnd),
+        "TrustOwnClock" => begins_with(FaultKind::ClockDaysAhead),
         "CommitInOneTurn" => plan.has_op(|op| op.rows_added() > 20_000),
         "FreezeBeforeCopy" => plan.limits[&Limit::EntryRows] == 1,
         "IgnoreMaxStaleness" => {

@@ -97,6 +97,14 @@ canaries! {
     InventConflict => "errors",
     /// One distributed commit in 20 reports an unknown outcome although it has succeeded.
     InventUnknownOutcome => "errors",
+    /// A message from a new address is accepted at once, although the known one still answers.
+    AcceptCopy => "identity",
+    /// A starting instance ignores the end of the WAL that its last shutdown has recorded.
+    IgnoreShutdownFile => "identity",
+    /// An instance uses its own wall clock however far that is from the cluster's time.
+    TrustOwnClock => "clocks",
+    /// A follower takes log entries whose rows do not fit in its memory.
+    OverfillFollower => "memory",
 }
 
 #[cfg(feature = "canaries")]

@@ -63,6 +63,7 @@ pub async fn read(disk: &DiskHandle, identity: &Identity) -> Result<Lsn, DiskErr
         return Ok(Lsn(0));
     };
     match FRAME.decode(bytes, |r| Ok((read_uuid(r)?, Lsn(r.varint()?)))) {
+        Ok(_) if basalt_runtime::canary!(IgnoreShutdownFile) => Ok(Lsn(0)),
         Ok((owner, lsn)) if owner == identity.uuid => Ok(lsn),
         // The instance has since rejoined under a new identity, with a new WAL.
         Ok(_) => Ok(Lsn(0)),

@@ -68,7 +68,7 @@ impl RpcState {
             registered.as_ref() == Some(from) && self.claims.superseded.get(&id) != Some(from);
         if !is_known && !is_registered {
             self.reachability.watch(id, Interest::Active, env.now.mono);
-            if !self.claims.record_claim(id, from) {
+            if !self.claims.record_claim(id, from) && !basalt_runtime::canary!(AcceptCopy) {
                 return false;
             }
             tracing::info!(%id, address = %from.0, "an instance has moved to a new address");

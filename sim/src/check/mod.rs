@@ -68,6 +68,8 @@ checks! {
     Staleness "staleness" "stale reads return committed values no older than max_staleness";
     Invariants "invariants" "totals are constant; pair writes are atomic; indexes match their rows";
     Raft "raft" "one leader per term; committed entries match and are never lost";
+    Identity "identity" "no process acts as an instance whose current log it does not have";
+    Clocks "clocks" "one wrong clock does not affect the stamps of commits";
     Leases "leases" "the leader leases of a group never overlap";
     Ownership "ownership" "no bucket is owned by two replica sets at once";
     Replicas "replicas" "replicas match at equal applied index, also after recovery";
@@ -80,7 +82,8 @@ checks! {
     Upgrade "upgrade" "the old release can run until every member has had the new one";
     Liveness "liveness" "all clients finish once the cluster or a quorum has healed";
     ResponseTime "answers" "responses arrive in time after healing, and from spared replica sets";
-    Resources "resources" "memory is within its limits in every turn; queues are empty when idle";
+    Memory "memory" "rows and sessions are within their memory limits in every turn";
+    Resources "resources" "queues are empty when idle";
     Turns "turns" "turns are short; leaders do not change without faults";
     Crash "crash" "no assertion fails";
     Determinism "determinism" "the same plan yields the same trace in another process";
@@ -151,7 +154,7 @@ impl Monitor {
     pub fn check_memory(&mut self, host: u16, instance: &Instance, growth: u64) {
         let checked =
             memory::check(host, instance.memory_view(), growth, || instance.counted_bytes());
-        self.record(Check::Resources, checked);
+        self.record(Check::Memory, checked);
     }
 
     /// Runs the Raft, leadership, lease, ownership and outcome checks after a turn of `host`, and

@@ -76,6 +76,7 @@ pub struct Waivers {
 /// determinism are never waived.
 const AMNESIA: &[Check] = &[
     Check::Raft,
+    Check::Identity,
     Check::Leases,
     Check::Ownership,
     Check::Replicas,

@@ -80,7 +80,7 @@ impl World<'_> {
         }
         node.instance.end_turn(now, &mut effects);
         if node.instance.accepts_clients() {
-            self.fail(Check::Raft, format!("a copy of n{} accepts clients", *original + 1));
+            self.fail(Check::Identity, format!("a copy of n{} accepts clients", *original + 1));
         }
         for effect in effects {
             match effect {
@@ -110,7 +110,7 @@ impl World<'_> {
         duplicate.inbox.push(Event::Peer { from, msg: msg.clone() });
         if matches!(msg.body, Body::Raft(_)) {
             let message = format!("n{} takes a copy for n{}", host + 1, duplicate.original + 1);
-            self.fail(Check::Raft, message);
+            self.fail(Check::Identity, message);
         }
     }
 }

@@ -53,7 +53,7 @@ impl World<'_> {
             .iter()
             .find(|host| host.views.iter().any(|view| Some(view.member) == host.forbidden_member));
         if let Some(name) = resumed.map(|host| host.config.name.clone()) {
-            self.fail(Check::Acks, format!("{name} has resumed without the end of its WAL"));
+            self.fail(Check::Identity, format!("{name} has resumed without the end of its WAL"));
         }
     }
 }

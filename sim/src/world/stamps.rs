@@ -30,7 +30,7 @@ impl World<'_> {
             process.is_some_and(|process| process.node.instance.newest_stamp().micros() > limit_us)
         });
         if let Some(name) = ahead.map(|host| host.config.name.clone()) {
-            self.fail(Check::Feed, format!("the stamps of {name} are days ahead"));
+            self.fail(Check::Clocks, format!("the stamps of {name} are days ahead"));
         }
     }
 }
