@@ -7,7 +7,9 @@ use basalt_core::base::format::FormatRange;
 use basalt_core::base::{BucketId, DatabaseId, GroupId, SqlState};
 use basalt_core::cluster::placement::voter_count;
 use basalt_core::cluster::tiers::{self, TierDefinition};
-use basalt_core::message::{Body, FollowerRequest, Request, RequestKind, ShardRequest};
+use basalt_core::message::{
+    Body, FollowerRequest, OutcomeNotice, Request, RequestKind, ShardRequest,
+};
 use basalt_core::plugin::PluginRequest;
 use basalt_core::runtime::Now;
 use basalt_core::session::audit::{AuditLog, AuditRecord};
@@ -172,6 +174,8 @@ fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
         }
         _ => return None,
     };
+    let is_commit =
+        |notice: &OutcomeNotice| matches!(notice, OutcomeNotice::End { commit: Some(_), .. });
     Some(match request {
         Read { .. } | RunFragment { .. } => ProtocolStep::Read,
         Apply { then: None, .. } | ApplyHeld { .. } | RollBackTo { .. } => ProtocolStep::Write,
@@ -183,8 +187,9 @@ fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
         Apply { .. } | Prepare { .. } => ProtocolStep::Prepare,
         Validate { .. } => ProtocolStep::Validate,
         Decide { .. } => ProtocolStep::Decide,
-        End { commit: Some(_), .. } => ProtocolStep::End,
-        End { .. } | ResolveOutcome { .. } | QueryVote { .. } => ProtocolStep::Resolve,
+        Outcomes(_) if !request.has_end() => return None,
+        Outcomes(notices) if notices.iter().any(is_commit) => ProtocolStep::End,
+        Outcomes(_) | ResolveOutcome { .. } | QueryVote { .. } => ProtocolStep::Resolve,
         OpenSnapshot { .. } | ListCommitted { .. } | Freeze { .. } | Thaw { .. } => {
             ProtocolStep::Snapshot
         }

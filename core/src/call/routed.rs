@@ -44,7 +44,7 @@ use crate::state::query::delegation::{ARGUMENTS_MAX, Predictor, StatementKey};
 use crate::state::{InstanceHandle, State};
 use crate::transport::pending_requests::RpcOutcome;
 use crate::txn::definitions::validate_definitions;
-use crate::txn::{commit, coordinator, forwarded_write};
+use crate::txn::{commit, forwarded_write, outcomes};
 use crate::wait::{self, unless_interrupted};
 
 /// The maximum size of a result that is logged, in bytes.
@@ -494,7 +494,7 @@ fn attempt(
         }
         ResponseKind::NeedsPrepare => {
             // The commit needs two phases, whose result is not logged, so the sender must run it.
-            coordinator::roll_back(instance, &transaction);
+            outcomes::abort(instance, &transaction);
             Err(SqlError::bucket_not_owned())
         }
         ResponseKind::Failed(error) => Err(error),

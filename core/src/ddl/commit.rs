@@ -32,8 +32,8 @@ use crate::replicas::ring_replica::RingReplica;
 use crate::rpc::{broadcast, client};
 use crate::state::InstanceHandle;
 use crate::transport::pending_requests::RpcOutcome;
-use crate::txn::coordinator::CommitDecision;
 use crate::txn::definitions::validate_definitions;
+use crate::txn::outcomes::{self, CommitDecision};
 use crate::txn::table_owners::Owners;
 use crate::txn::{self, coordinator};
 use crate::wait;
@@ -91,7 +91,7 @@ pub async fn commit(
 /// its leader finds the abandoned draft.
 pub fn roll_back(instance: &InstanceHandle, transaction: &Transaction) {
     txn::commit::forget(instance, transaction);
-    coordinator::roll_back(instance, transaction);
+    outcomes::abort(instance, transaction);
     transaction.audit_records.take();
     if transaction.draft.take().is_none() {
         return;
@@ -207,7 +207,7 @@ async fn announce_commit(instance: &InstanceHandle, transaction: &Transaction, i
     let stamp = instance.borrow().replicas.ring.as_ref().and_then(stamp_in);
     if let Some(stamp) = stamp {
         let decision = CommitDecision { primary: GroupId::RING, stamp, is_logged: true };
-        coordinator::broadcast_outcome(instance, transaction, Some(decision));
+        outcomes::commit(instance, transaction, decision);
     }
 }
 

@@ -13,7 +13,7 @@ use basalt_session::Transaction;
 use basalt_types::schema::TableDef;
 
 use crate::state::InstanceHandle;
-use crate::txn::{commit, coordinator};
+use crate::txn::{commit, outcomes};
 
 /// Returns whether `ops` do nothing but validate constraints or indexes of the tables in `catalog`,
 /// as the first change of `transaction`. Other transactions then see the same definitions and rows
@@ -59,7 +59,7 @@ pub async fn read_separately<T>(
 ) -> SqlResult<T> {
     let transaction = instance.borrow_mut().begin_transaction();
     let result = read(&transaction).await;
-    coordinator::roll_back(instance, &transaction);
+    outcomes::abort(instance, &transaction);
     commit::forget(instance, &transaction);
     result
 }

@@ -8,9 +8,9 @@ use crate::message::{ResponseKind, ShardRequest};
 use crate::query::distributed::fragment;
 use crate::rebalance::{destination, migration};
 use crate::state::InstanceHandle;
-use crate::txn::participant::{prepare, record_delivery, report_decision, resolve_outcome};
+use crate::txn::participant::{prepare, report_decision, resolve_outcome};
 use crate::txn::remote_read::{ReadMode, read};
-use crate::txn::{apply, commit, freeze, global_snapshot, migration_gate, one_round};
+use crate::txn::{apply, commit, freeze, global_snapshot, migration_gate, one_round, outcomes};
 use crate::wait::{boxed, respond_when_committed};
 
 /// Returns the transaction that `request` opens on this leader, unless it is open already.
@@ -178,18 +178,7 @@ pub async fn handle_request(
             let state = &mut *instance.borrow_mut();
             freeze::thaw(&state.env, &mut state.replicas, transaction).map(|()| None)
         }
-        ShardRequest::End { transaction, commit, is_early } => {
-            instance.borrow_mut().apply_outcome(transaction, commit, is_early)
-        }
-        ShardRequest::Release { transaction } => {
-            instance.borrow_mut().transactions.close(transaction);
-            Ok(None)
-        }
-        ShardRequest::Delivered { transaction } => {
-            let state = &mut *instance.borrow_mut();
-            record_delivery(&state.env, &mut state.replicas, transaction);
-            Ok(None)
-        }
+        ShardRequest::Outcomes(notices) => outcomes::apply(&mut instance.borrow_mut(), &notices),
         ShardRequest::ResolveOutcome { transaction } => {
             return boxed(|| resolve_outcome(instance, transaction)).await;
         }

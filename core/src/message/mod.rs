@@ -37,7 +37,7 @@ pub use self::request::{
     RequestKind, Response, ResponseKind, StatementTemplate,
 };
 pub use self::txn::{
-    Lookup, LookupKind, LookupResult, ShardRequest, SnapshotCoverage, WaitingSession,
+    Lookup, LookupKind, LookupResult, OutcomeNotice, ShardRequest, SnapshotCoverage, WaitingSession,
 };
 pub use self::verify::{DamagedFile, FileKind, VerifyRequest, VerifyResponse};
 

@@ -256,18 +256,17 @@ impl RequestKind {
     /// Returns whether no client waits for the request, so that it can wait for a later
     /// [frame](crate::transport::frames).
     pub fn may_be_deferred(&self) -> bool {
-        use ShardRequest::{Delivered, Release};
-        matches!(self, RequestKind::Shard { request: Release { .. } | Delivered { .. }, .. })
+        let RequestKind::Shard { request, .. } = self else { return false };
+        matches!(request, ShardRequest::Outcomes(_)) && !request.has_end()
     }
 
     /// Returns whether no client waits for the response, so that it can wait for a later frame.
     pub fn response_may_be_deferred(&self) -> bool {
-        self.may_be_deferred()
-            || matches!(
-                self,
-                RequestKind::RollBack { .. }
-                    | RequestKind::Shard { request: ShardRequest::End { .. }, .. }
-            )
+        matches!(
+            self,
+            RequestKind::RollBack { .. }
+                | RequestKind::Shard { request: ShardRequest::Outcomes(_), .. }
+        )
     }
 
     pub fn write(&self, w: &mut Writer) {

@@ -85,17 +85,12 @@ pub enum ShardRequest {
     /// To the primary participant: logs the commit decision, and returns a stamp above `clock`.
     /// `others` are the other prepared participants.
     Decide { transaction: TransactionId, others: Vec<GroupId>, clock: Timestamp },
-    /// Commits the transaction with the stamp `commit` (phase two). `None` aborts it, or discards
-    /// its state if it is not prepared. `is_early` means that the primary may not have logged the
-    /// commit.
-    End { transaction: TransactionId, commit: Option<Timestamp>, is_early: bool },
+    /// Ends transactions, in this order, and responds once their outcomes are durable. The list is
+    /// not empty, and has one item before format 4.
+    Outcomes(Vec<OutcomeNotice>),
     /// From the primary participant: returns the final vote, or the stamp if the transaction has
     /// committed. Fails if there is no such vote, and then there never will be.
     QueryVote { transaction: TransactionId },
-    /// Discards the state of a transaction that has neither written nor locked anything.
-    Release { transaction: TransactionId },
-    /// Reports that all participants have durably committed.
-    Delivered { transaction: TransactionId },
     /// To the primary participant: returns the transaction's stamp if it committed. An undecided
     /// transaction is aborted (presumed abort), unless all votes are final.
     ResolveOutcome { transaction: TransactionId },
@@ -143,6 +138,47 @@ pub enum ShardRequest {
         clock: Timestamp,
         retention: Option<FeedRetention>,
     },
+}
+
+/// The news that a participant gets about a transaction that has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OutcomeNotice {
+    /// Commits the transaction with the stamp `commit` (phase two). `None` aborts it, or discards
+    /// its state if it is not prepared. `is_early` means that the primary may not have logged the
+    /// commit.
+    End { transaction: TransactionId, commit: Option<Timestamp>, is_early: bool },
+    /// Discards the state of a transaction that has neither written nor locked anything.
+    Release { transaction: TransactionId },
+    /// Reports that all participants have durably committed.
+    Delivered { transaction: TransactionId },
+}
+
+impl OutcomeNotice {
+    /// The first format in which one request can carry several notices.
+    pub const LISTS_SINCE: FormatVersion = FormatVersion(4);
+    /// The maximum number of notices in a request, all of which are applied in one turn.
+    pub const LIST_MAX: usize = 256;
+
+    /// Reads the fields of the notice that has the given `tag`.
+    fn read_fields(tag: u8, r: &mut Reader) -> CodecResult<OutcomeNotice> {
+        match tag {
+            6 => {
+                let (transaction, commit) = Wire::read(r)?;
+                Ok(OutcomeNotice::End { transaction, commit, is_early: r.bool()? })
+            }
+            25 => Ok(OutcomeNotice::Release { transaction: Wire::read(r)? }),
+            26 => Ok(OutcomeNotice::Delivered { transaction: Wire::read(r)? }),
+            tag => r.unknown_tag(tag),
+        }
+    }
+}
+
+impl ShardRequest {
+    /// Returns whether the request has an [`OutcomeNotice::End`].
+    pub fn has_end(&self) -> bool {
+        let is_end = |notice: &OutcomeNotice| matches!(notice, OutcomeNotice::End { .. });
+        matches!(self, ShardRequest::Outcomes(notices) if notices.iter().any(is_end))
+    }
 }
 
 /// The table, bucket and encoded primary key of a row.
@@ -430,6 +466,22 @@ macro_rules! put {
     }};
 }
 
+impl Wire for OutcomeNotice {
+    fn write(&self, w: &mut Writer) {
+        match self {
+            OutcomeNotice::End { transaction, commit, is_early } => {
+                put!(w, 6, transaction, commit, is_early)
+            }
+            OutcomeNotice::Release { transaction } => put!(w, 25, transaction),
+            OutcomeNotice::Delivered { transaction } => put!(w, 26, transaction),
+        }
+    }
+
+    fn read(r: &mut Reader) -> CodecResult<OutcomeNotice> {
+        OutcomeNotice::read_fields(r.u8()?, r)
+    }
+}
+
 impl Wire for ShardRequest {
     fn write(&self, w: &mut Writer) {
         match self {
@@ -455,8 +507,6 @@ impl Wire for ShardRequest {
                 put!(w, 24, transaction, batch, on_conflict, then)
             }
             ShardRequest::RollBackTo { transaction } => put!(w, 11, transaction),
-            ShardRequest::Release { transaction } => put!(w, 25, transaction),
-            ShardRequest::Delivered { transaction } => put!(w, 26, transaction),
             ShardRequest::DropGlobalTables => put!(w, 51),
             ShardRequest::ListWaits => put!(w, 18),
             ShardRequest::AbortWaiter { transaction, wait } => put!(w, 19, transaction, wait),
@@ -483,8 +533,10 @@ impl Wire for ShardRequest {
             }
             ShardRequest::Feed(request) => put!(w, 210, request),
             ShardRequest::Sequence(request) => put!(w, 29, request),
-            ShardRequest::End { transaction, commit, is_early } => {
-                put!(w, 6, transaction, commit, is_early)
+            ShardRequest::Outcomes(notices) if notices.len() == 1 => notices[0].write(w),
+            ShardRequest::Outcomes(notices) => {
+                w.require(OutcomeNotice::LISTS_SINCE);
+                put!(w, 30, notices)
             }
             ShardRequest::ResolveOutcome { transaction } => put!(w, 7, transaction),
             ShardRequest::MigrateBuckets { buckets, to } => put!(w, 8, buckets, to),
@@ -534,11 +586,16 @@ impl Wire for ShardRequest {
             },
             210 => ShardRequest::Feed(Wire::read(r)?),
             29 => ShardRequest::Sequence(Wire::read(r)?),
-            6 => ShardRequest::End {
-                transaction: Wire::read(r)?,
-                commit: Wire::read(r)?,
-                is_early: r.bool()?,
-            },
+            tag @ (6 | 25 | 26) => {
+                ShardRequest::Outcomes(vec![OutcomeNotice::read_fields(tag, r)?])
+            }
+            30 if r.format() >= OutcomeNotice::LISTS_SINCE => {
+                let notices: Vec<OutcomeNotice> = Wire::read(r)?;
+                if !(2..=OutcomeNotice::LIST_MAX).contains(&notices.len()) {
+                    return r.invalid("invalid number of outcomes");
+                }
+                ShardRequest::Outcomes(notices)
+            }
             7 => ShardRequest::ResolveOutcome { transaction: Wire::read(r)? },
             8 => ShardRequest::MigrateBuckets { buckets: Wire::read(r)?, to: Wire::read(r)? },
             9 => ShardRequest::IngestRows {
@@ -591,8 +648,6 @@ impl Wire for ShardRequest {
                 ShardRequest::Apply { transaction, batch, on_conflict, then }
             }
             11 => ShardRequest::RollBackTo { transaction: Wire::read(r)? },
-            25 => ShardRequest::Release { transaction: Wire::read(r)? },
-            26 => ShardRequest::Delivered { transaction: Wire::read(r)? },
             51 => ShardRequest::DropGlobalTables,
             18 => ShardRequest::ListWaits,
             19 => ShardRequest::AbortWaiter { transaction: Wire::read(r)?, wait: Wire::read(r)? },

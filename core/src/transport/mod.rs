@@ -14,6 +14,7 @@ pub mod claim_state;
 pub mod frames;
 pub mod inflight_requests;
 mod leader_hints;
+pub mod outcome_queues;
 pub mod pending_requests;
 mod relay;
 pub mod relay_state;

@@ -12,6 +12,7 @@ use super::address_book::AddressBook;
 use super::claim_state::AddressClaims;
 use super::frames::Frames;
 use super::inflight_requests::InflightRequests;
+use super::outcome_queues::OutcomeQueues;
 use super::pending_requests::{PendingRequests, RequestDedup};
 use super::relay_state::Reachability;
 use super::streams::Streams;
@@ -51,6 +52,7 @@ pub struct RpcState {
     pub reachability: Reachability,
     /// A token of which each task that is about to release locks on other instances holds a copy.
     pub unsent_releases: Rc<()>,
+    pub outcomes: OutcomeQueues,
 }
 
 /// A batch of Raft messages for one peer.
@@ -83,6 +85,7 @@ impl RpcState {
             reconnect_deadlines: BTreeMap::new(),
             reachability: Reachability::default(),
             unsent_releases: Rc::default(),
+            outcomes: OutcomeQueues::default(),
         }
     }
 }

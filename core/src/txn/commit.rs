@@ -33,7 +33,7 @@ use super::large_commit::{
 use super::local_commit::commit_barrier_at;
 use super::unsent_writes::UnsentWrites;
 use super::write_admission::{self, WriteDelay};
-use super::{coordinator, follower_client, forwarded_write};
+use super::{coordinator, follower_client, forwarded_write, outcomes};
 use crate::errors::{failed, no_leader, outcome_unknown};
 use crate::message::{RequestKind, ResponseKind, ShardRequest};
 use crate::replicas::Replicas;
@@ -68,7 +68,7 @@ fn commit_reads(instance: &InstanceHandle, transaction: &Transaction) {
         return roll_back(instance, transaction);
     }
     forget(instance, transaction);
-    coordinator::release(instance, transaction);
+    outcomes::release(instance, transaction);
 }
 
 /// Commits a transaction synchronously if possible, and otherwise returns
@@ -267,7 +267,7 @@ pub fn roll_back(instance: &InstanceHandle, transaction: &Transaction) {
     forget(instance, transaction);
     let parts = transaction.participants();
     if transaction.involved().len() > 1 {
-        return coordinator::roll_back(instance, transaction);
+        return outcomes::abort(instance, transaction);
     }
     let groups = parts.into_iter().map(|(group, _)| group).chain(transaction.bystanders());
     notify_rollback(instance, &instance.borrow(), transaction, groups);

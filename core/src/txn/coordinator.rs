@@ -50,9 +50,8 @@
 
 use std::convert::Infallible;
 use std::rc::Rc;
-use std::time::Duration;
 
-use basalt_base::{CatalogVersion, GroupId, SqlResult, Timestamp};
+use basalt_base::{CatalogVersion, GroupId, SqlResult};
 use basalt_runtime::Mono;
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::TURN_BYTES;
@@ -61,6 +60,7 @@ use basalt_shard::transactions::{read_conflict, with_conflict_of};
 use super::follower_client::call_participant;
 use super::history::needs_several_entries;
 use super::one_round::{self, Votes, expects_final_vote};
+use super::outcomes::{self, CommitDecision};
 use super::read_age::publish_local_reads;
 use super::unsent_writes::UnsentWrites;
 use crate::errors::outcome_unknown;
@@ -71,9 +71,6 @@ use crate::rpc::client::{call_shard, outcome_to_error};
 use crate::state::{InstanceHandle, State};
 use crate::transport::pending_requests::RpcOutcome;
 use crate::wait::{self, unless_interrupted};
-
-/// The timeout for a request that delivers or queries the outcome of a prepared transaction.
-pub const IN_DOUBT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A check that the [definitions](super::definitions) that a transaction has used are unchanged.
 /// It returns the catalog version in which they hold, or `None` if the commit depends on none.
@@ -93,7 +90,7 @@ pub async fn commit(
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
     if basalt_runtime::canary!(InventConflict) && transaction.id().number.is_multiple_of(20) {
-        broadcast_outcome(instance, transaction, None);
+        outcomes::abort(instance, transaction);
         return Err(read_conflict());
     }
     let result = prepare_and_decide(instance, transaction, unsent, check, interrupt).await;
@@ -136,11 +133,11 @@ async fn prepare_and_decide(
                 basalt_runtime::sometimes!("transaction: commits in one round");
                 assert!(unsent.is_empty(), "a participant has voted without its writes or locks");
                 let decision = CommitDecision { primary, stamp, is_logged: false };
-                broadcast_outcome(instance, transaction, Some(decision));
+                outcomes::commit(instance, transaction, decision);
                 return Ok(());
             }
             Votes::Refused(error) => {
-                broadcast_outcome(instance, transaction, None);
+                outcomes::abort(instance, transaction);
                 return Err(error);
             }
             Votes::Incomplete => {
@@ -170,8 +167,8 @@ async fn prepare_and_decide(
     let (Ok(()), Some(primary)) = (&ready, primary) else {
         // Notify read-only participants too, so that they release the transaction's state.
         match ready.is_ok() && !transaction.has_locked() {
-            true => release(instance, transaction),
-            false => broadcast_outcome(instance, transaction, None),
+            true => outcomes::release(instance, transaction),
+            false => outcomes::abort(instance, transaction),
         }
         return ready;
     };
@@ -194,7 +191,7 @@ async fn ask_primary(
         match call_shard(instance, primary, request.clone(), deadline).await {
             RpcOutcome::Response(ResponseKind::Stamp(stamp)) => {
                 let decision = CommitDecision { primary, stamp, is_logged: true };
-                broadcast_outcome(instance, transaction, Some(decision));
+                outcomes::commit(instance, transaction, decision);
                 return Ok(());
             }
             // After a pause of this instance, an answer can overtake the request's timeout. A primary
@@ -202,7 +199,7 @@ async fn ask_primary(
             RpcOutcome::Response(ResponseKind::Failed(error))
                 if instance.borrow().env.now.mono <= deadline =>
             {
-                broadcast_outcome(instance, transaction, None);
+                outcomes::abort(instance, transaction);
                 return Err(error);
             }
             // Retrying is safe, because the primary remembers its decision.
@@ -424,69 +421,6 @@ async fn validate(
         }
     }
     Ok(())
-}
-
-/// The outcome of a transaction that has committed.
-#[derive(Clone, Copy, Debug)]
-pub struct CommitDecision {
-    pub primary: GroupId,
-    pub stamp: Timestamp,
-    /// Whether the primary has logged it. Otherwise it follows from the final votes.
-    pub is_logged: bool,
-}
-
-/// Sends the outcome to all participants in the background: a commit if there is a `decision`, and
-/// otherwise an abort. Once all have acknowledged a commit, the participants that keep a record
-/// of it are told that they can forget it.
-pub fn broadcast_outcome(
-    instance: &InstanceHandle,
-    transaction: &Transaction,
-    decision: Option<CommitDecision>,
-) {
-    let deadline = instance.borrow().env.now.mono + IN_DOUBT_TIMEOUT;
-    let state = instance.borrow();
-    let is_early = decision.is_some_and(|decision| !decision.is_logged);
-    let (mut receivers, mut keepers) = (transaction.involved(), Vec::new());
-    match decision {
-        Some(_) if is_early => keepers.extend(transaction.participants().iter().map(|of| of.0)),
-        Some(CommitDecision { primary, .. }) => {
-            receivers.retain(|group| *group != primary);
-            keepers.extend(Some(primary).filter(|primary| *primary != GroupId::RING));
-        }
-        None => {}
-    }
-    let (instance, transaction) = (instance.clone(), transaction.id());
-    let commit = decision.map(|decision| decision.stamp);
-    state.spawn_release(async move {
-        let call = |group, request| call_shard(&instance, group, request, deadline);
-        let end = |group| call(group, ShardRequest::End { transaction, commit, is_early });
-        if wait::join(receivers.into_iter().map(end)).await.iter().all(is_done) {
-            let report = |group| call(group, ShardRequest::Delivered { transaction });
-            wait::join(keepers.into_iter().map(report)).await;
-        }
-    });
-}
-
-/// Has the other leaders discard the state of a committed transaction that has neither written nor
-/// locked anything. It blocks no writer, so the requests need not be sent at once.
-pub fn release(instance: &InstanceHandle, transaction: &Transaction) {
-    let state = instance.borrow();
-    let (deadline, id) = (state.env.now.mono + IN_DOUBT_TIMEOUT, transaction.id());
-    for group in transaction.involved().into_iter().filter(|group| !state.serves_group(*group)) {
-        let instance = instance.clone();
-        state.spawn_release(async move {
-            call_shard(&instance, group, ShardRequest::Release { transaction: id }, deadline).await;
-        });
-    }
-}
-
-/// Aborts a transaction on all of its participants, without waiting.
-pub fn roll_back(instance: &InstanceHandle, transaction: &Transaction) {
-    broadcast_outcome(instance, transaction, None);
-}
-
-pub fn is_done(outcome: &RpcOutcome) -> bool {
-    matches!(outcome, RpcOutcome::Response(ResponseKind::Done))
 }
 
 impl State {

@@ -8,8 +8,8 @@ use basalt_runtime::Mono;
 use basalt_shard::txn::Ledger;
 use basalt_shard::txn::ledger::TwoPhaseRecord;
 
-use super::coordinator::{IN_DOUBT_TIMEOUT, is_done};
-use crate::message::{ResponseKind, ShardRequest};
+use super::outcomes::{self, IN_DOUBT_TIMEOUT};
+use crate::message::{OutcomeNotice, ResponseKind, ShardRequest};
 use crate::replicas::leader::{CommitDecisions, TwoPhaseState};
 use crate::rpc::client::call_shard;
 use crate::state::InstanceHandle;
@@ -225,32 +225,22 @@ async fn is_log_committed(instance: &InstanceHandle, term: Term) -> bool {
 /// Resends a commit decision to the other participants. Unless all acknowledge it, queues it for
 /// another attempt, provided that this instance is still the leader in `term`.
 async fn redeliver_decision(instance: InstanceHandle, term: Term, decision: Undelivered) {
-    let Undelivered { transaction, stamp, others } = decision;
+    let Undelivered { transaction, stamp, mut others } = decision;
     // The leader applies a decision when it proposes it, and a stalled disk can keep that entry
     // uncommitted for longer than any timeout. If it is then lost, the transaction aborts.
     if !is_log_committed(&instance, term).await {
         return;
     }
-    let (others, deadline) = {
-        let state = instance.borrow();
-        // Skip removed replica sets, because one with prepared transactions is not removed.
-        let others = others.into_iter().filter(|group| !state.replicas.is_group_removed(*group));
-        (others.collect::<Vec<_>>(), state.env.now.mono + IN_DOUBT_TIMEOUT)
-    };
-    let end = |group: &GroupId| {
-        call_shard(
-            &instance,
-            *group,
-            ShardRequest::End { transaction, commit: Some(stamp), is_early: false },
-            deadline,
-        )
-    };
-    let ended = wait::join(others.iter().map(end)).await;
+    // Skip removed replica sets, because one with prepared transactions is not removed.
+    others.retain(|group| !instance.borrow().replicas.is_group_removed(*group));
+    let end = OutcomeNotice::End { transaction, commit: Some(stamp), is_early: false };
+    let ended =
+        wait::join(others.iter().map(|group| outcomes::send(&instance, *group, vec![end]))).await;
     let state = &mut *instance.borrow_mut();
     let now = state.env.now.mono;
     let Some(leader) = state.replicas.leader_state_in(term) else { return };
     leader.two_phase.resolving.remove(&transaction);
-    if ended.iter().all(is_done) {
+    if !ended.contains(&false) {
         leader.two_phase.decisions.delivered(now, transaction);
     } else {
         leader.two_phase.decisions.enqueue(now, transaction);

@@ -21,7 +21,6 @@ use super::lock_wait::LOCK_POLL_INTERVAL;
 use super::one_round::{RecoveredOutcome, depends_on_other_rows, final_vote};
 use super::open_transactions::validated_entry;
 use super::{one_round, write_admission};
-use crate::env::Env;
 use crate::errors::outcome_unknown;
 use crate::memory::wait_for_memory;
 use crate::message::ResponseKind;
@@ -237,16 +236,6 @@ pub fn report_decision(replicas: &Replicas, id: TransactionId) -> ResponseKind {
     match replicas.shard.as_ref().and_then(|shard| shard.ledger.transaction(id)) {
         Some(TwoPhaseRecord::Committed { stamp, .. }) => ResponseKind::Stamp(*stamp),
         _ => ResponseKind::Failed(transaction_lost()),
-    }
-}
-
-/// Records that all other participants have committed the transaction `id`.
-pub fn record_delivery(env: &Env, replicas: &mut Replicas, id: TransactionId) {
-    let now = env.now.mono;
-    if replicas.has_committed(id)
-        && let Some(leader) = replicas.current_leader_state_mut()
-    {
-        leader.two_phase.decisions.delivered(now, id);
     }
 }
 

@@ -17,7 +17,7 @@ use basalt_session::{Interrupt, SessionContext, SharedSnapshot, Transaction};
 use basalt_shard::transactions::transaction_lost;
 
 use super::global_snapshot::{self, SnapshotKind, SnapshotRequest};
-use super::{commit, coordinator, freeze};
+use super::{commit, freeze, outcomes};
 use crate::state::InstanceHandle;
 use crate::state::query::waiting_readers::{Readers, WaitingReaders};
 use crate::wait::unless_interrupted;
@@ -105,5 +105,5 @@ async fn hold(instance: InstanceHandle, kind: SnapshotKind) {
     drop(shared);
     released.await;
     commit::forget(&instance, &holder);
-    coordinator::release(&instance, &holder);
+    outcomes::release(&instance, &holder);
 }

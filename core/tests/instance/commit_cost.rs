@@ -4,7 +4,7 @@ use std::cell::RefCell;
 
 use super::distributed::{one_account_per_set, replica_sets};
 use super::*;
-use basalt_core::message::ShardRequest;
+use basalt_core::message::{OutcomeNotice, ShardRequest};
 
 const A: ConnId = ConnId(1);
 
@@ -23,8 +23,12 @@ fn record(body: &Body) -> bool {
             ShardRequest::Apply { .. } => "apply",
             ShardRequest::RollBackTo { .. } => "roll back",
             ShardRequest::Decide { .. } => "decide",
-            ShardRequest::End { .. } => "end",
-            ShardRequest::Delivered { .. } => "delivered",
+            ShardRequest::Outcomes(_) if request.has_end() => "end",
+            ShardRequest::Outcomes(notices)
+                if matches!(notices[0], OutcomeNotice::Delivered { .. }) =>
+            {
+                "delivered"
+            }
             _ => "other",
         },
         _ => return false,

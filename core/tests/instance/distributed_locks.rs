@@ -239,7 +239,7 @@ fn wait_for_in_doubt_row_times_out() {
     );
     for (rows, count, locked) in [(few, 2, "57P03"), (all, 6002, "55P03")] {
         world.nodes[1].drops_outgoing =
-            |body| matches!(shard_request(body), Some(ShardRequest::End { .. }));
+            |body| shard_request(body).is_some_and(ShardRequest::has_end);
         world.nodes[0].drops_outgoing =
             |body| matches!(shard_request(body), Some(ShardRequest::ResolveOutcome { .. }));
         let update = format!("update account set balance = {count} where {rows}");
@@ -349,8 +349,7 @@ fn key_share_is_granted_beside_a_prepared_update_of_other_columns() {
     let ids = one_account_per_set(&world, 2);
     let rows = format!("where id in ({}, {})", ids[0], ids[1]);
     // The update remains prepared on node 0.
-    world.nodes[1].drops_outgoing =
-        |body| matches!(shard_request(body), Some(ShardRequest::End { .. }));
+    world.nodes[1].drops_outgoing = |body| shard_request(body).is_some_and(ShardRequest::has_end);
     world.nodes[0].drops_outgoing =
         |body| matches!(shard_request(body), Some(ShardRequest::ResolveOutcome { .. }));
     let update = format!("update account set balance = 1 {rows}");

@@ -551,7 +551,7 @@ fn follower_reads_respect_distributed_commits_and_migrations() {
     // The commit is acknowledged, but the second replica set has only prepared it.
     world.nodes[first.at].drops_outgoing = |body| {
         let Body::Request(Request { kind, .. }) = body else { return false };
-        matches!(kind, RequestKind::Shard { request: ShardRequest::End { .. }, .. })
+        matches!(kind, RequestKind::Shard { request, .. } if request.has_end())
     };
     first.expect(world, &format!("{}; {}", set(a, 201), set(b, 202)), "UPDATE 1");
     reader.expect(world, &read(b), "n202");

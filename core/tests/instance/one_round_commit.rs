@@ -26,7 +26,7 @@ fn with_open_transaction() -> (World, Vec<u32>) {
 }
 
 fn is_end(body: &Body) -> bool {
-    matches!(shard_request(body), Some(ShardRequest::End { .. }))
+    shard_request(body).is_some_and(ShardRequest::has_end)
 }
 
 fn is_final_vote(body: &Body) -> bool {

@@ -126,7 +126,7 @@ fn one_replica_set_is_recovered_while_the_ring_has_a_quorum() {
 #[test]
 fn transaction_is_completed_on_a_survivor_that_missed_only_its_commit() {
     let mut world = cluster(6, 3);
-    let ends = |body: &Body| matches!(shard_request(body), Some(ShardRequest::End { .. }));
+    let ends = |body: &Body| shard_request(body).is_some_and(ShardRequest::has_end);
     (0..3).for_each(|at| world.nodes[at].drops_outgoing = ends);
     (3..6).for_each(|at| {
         world.nodes[at].drops_outgoing =

@@ -71,8 +71,7 @@ fn replica_set_is_not_removed_while_participants_are_in_doubt() {
     let mut world = replica_sets(2);
     let ids = one_account_per_set(&world, 2);
     let [local_id, remote_id] = ids[..] else { unreachable!() };
-    world.nodes[1].drops_outgoing =
-        |body| matches!(shard_request(body), Some(ShardRequest::End { .. }));
+    world.nodes[1].drops_outgoing = |body| shard_request(body).is_some_and(ShardRequest::has_end);
     world.nodes[0].drops_outgoing =
         |body| matches!(shard_request(body), Some(ShardRequest::ResolveOutcome { .. }));
     world.expect(
@@ -143,7 +142,7 @@ fn forced_expulsion_of_a_primary_completes_a_partly_delivered_commit() {
         else {
             return false;
         };
-        *group == GroupId(1) && matches!(request, ShardRequest::End { .. })
+        *group == GroupId(1) && request.has_end()
     };
     world.nodes[0].drops_outgoing =
         |body| matches!(shard_request(body), Some(ShardRequest::ResolveOutcome { .. }));

@@ -187,7 +187,7 @@ fn global_snapshot_fails_if_an_omitted_replica_set_decides_a_write_to_its_rows()
         let Body::Request(Request { kind: RequestKind::Shard { request, .. }, .. }) = body else {
             return false;
         };
-        matches!(request, basalt_core::message::ShardRequest::End { .. })
+        request.has_end()
     };
     world.query(3, CONN, "BEGIN; UPDATE events SET amount = 0; UPDATE users SET kind = 0; END");
     world.run(Duration::from_millis(60));

@@ -41,7 +41,7 @@ use crate::state::{InstanceHandle, State};
 use crate::txn::definitions::check_definitions;
 use crate::txn::global_snapshot::{SnapshotKind, SnapshotRequest};
 use crate::txn::unsent_writes::UnsentWrites;
-use crate::txn::{commit, coordinator, global_snapshot, shared_snapshot};
+use crate::txn::{commit, coordinator, global_snapshot, outcomes, shared_snapshot};
 use crate::wait::{self, next_turn};
 
 /// The number of optimistic attempts before a query takes a global snapshot.
@@ -150,7 +150,7 @@ pub async fn run(
                 done.map(|()| outcome.tag)
             }
             Err(error) => {
-                coordinator::roll_back(instance, &transaction);
+                outcomes::abort(instance, &transaction);
                 Err(error)
             }
         };

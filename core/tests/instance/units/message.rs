@@ -192,6 +192,7 @@ fn claims() -> ClaimReport {
 
 /// Returns an example of every variant of `ShardRequest`.
 fn shard_requests(transaction: TransactionProgress) -> Vec<ShardRequest> {
+    use basalt_core::message::OutcomeNotice;
     let (id, buckets, other) = (transaction.id, vec![BucketId(7)], GroupId(2));
     let lookup = |kind| Lookup { table: TableId(9), version: CatalogVersion(3), kind };
     let range = KeyRange { start: b"a".to_vec(), end: Some(b"b".to_vec()) };
@@ -252,8 +253,9 @@ fn shard_requests(transaction: TransactionProgress) -> Vec<ShardRequest> {
         apply(OnLockConflict::Wait(waiter), None),
         apply(OnLockConflict::Skip, None),
         ShardRequest::RollBackTo { transaction },
-        ShardRequest::Release { transaction: id },
-        ShardRequest::Delivered { transaction: id },
+        ShardRequest::Outcomes(vec![OutcomeNotice::Release { transaction: id }]),
+        ShardRequest::Outcomes(vec![OutcomeNotice::Release { transaction: id }; 2]),
+        ShardRequest::Outcomes(vec![OutcomeNotice::Delivered { transaction: id }]),
         ShardRequest::Unlock { transaction, number: 2, mode: RowLock::Share, rows },
         ShardRequest::BeginGlobalWrites { transaction, ring_index: LogIndex(8) },
         ShardRequest::DropGlobalTables,
@@ -268,7 +270,11 @@ fn shard_requests(transaction: TransactionProgress) -> Vec<ShardRequest> {
         ShardRequest::Validate { transaction },
         ShardRequest::Draft(DraftRequest::Fill { transaction, writes: arrival.rows.clone() }),
         ShardRequest::Decide { transaction: id, others: vec![other], clock },
-        ShardRequest::End { transaction: id, commit: Some(clock), is_early: true },
+        ShardRequest::Outcomes(vec![OutcomeNotice::End {
+            transaction: id,
+            commit: Some(clock),
+            is_early: true,
+        }]),
         ShardRequest::Feed(FeedRequest::Advance { to: clock }),
         ShardRequest::Sequence(SequenceRequest {
             sequence: TableId(9),
