@@ -86,6 +86,12 @@ impl TableLocks {
         conflicting.map(|lock| lock.request.transaction)
     }
 
+    /// Returns the tables that `transaction` has locked.
+    pub fn tables_of(&self, transaction: TransactionId) -> impl Iterator<Item = TableId> {
+        let requests = self.locks.values().flatten().map(|lock| lock.request);
+        requests.filter(move |request| request.transaction == transaction).map(|of| of.table)
+    }
+
     /// Returns the other transactions whose locks conflict with `request`, granted or not.
     pub fn conflicting_lockers(&self, request: TableRequest) -> Vec<TransactionId> {
         let holders = self.holders_against(None, request.table, request.mode);

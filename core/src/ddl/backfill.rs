@@ -41,7 +41,7 @@ use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
 use crate::state::InstanceHandle;
 use crate::txn::large_commit::entry_batch_len;
-use crate::txn::table_owners::{Owners, Placement};
+use crate::txn::table_owners::Owners;
 use crate::wait;
 
 /// The maximum size in bytes of the rewritten rows that are sorted together.
@@ -141,7 +141,7 @@ pub async fn for_each_page(
     access: RowAccess,
     mut visit: impl AsyncFnMut(&[Bytes]) -> SqlResult<()>,
 ) -> SqlResult<()> {
-    let mut groups = owners.groups(&Placement::of(table));
+    let mut groups = owners.groups(&owners.placement([table]));
     if table.is_global() {
         groups.truncate(1);
     }

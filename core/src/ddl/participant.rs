@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use basalt_base::{
-    BucketId, LogIndex, SqlError, SqlResult, TableId, Timestamp, TransactionId, TransactionProgress,
+    BucketId, LogIndex, SqlError, SqlResult, TableId, TierBuckets, Timestamp, TransactionId, TransactionProgress,
 };
 use basalt_exec::constraint_errors;
 use basalt_plan::layout_of;
@@ -25,7 +25,7 @@ use basalt_types::{RowRef, RowWrite};
 
 use crate::env::Env;
 use crate::message::ResponseKind;
-use crate::message::ddl::{DraftRequest, DraftStatus, Installation, SequenceOperation};
+use crate::message::ddl::{DraftRequest, DraftStatus, HOME_LOCKS_SINCE, Installation, SequenceOperation};
 use crate::replicas::Replicas;
 use crate::state::{InstanceHandle, State};
 use crate::txn::history::HistoryScope;
@@ -85,6 +85,15 @@ pub async fn handle_request(instance: &InstanceHandle, request: DraftRequest) ->
 
 fn led_shard(replicas: &Replicas) -> SqlResult<&ShardReplica> {
     replicas.shard.as_ref().ok_or_else(transaction_lost)
+}
+
+/// Returns the homes in which this replica set owns buckets, each with their number.
+fn owned_in_homes(replicas: &Replicas) -> SqlResult<Vec<(TierBuckets, u16)>> {
+    let ledger = &led_shard(replicas)?.ledger;
+    let tiers = replicas.ring.iter().flat_map(|ring| ring.state.tiers.values());
+    let homes = tiers.flat_map(|tier| tier.homes());
+    let counts = homes.map(|home| (home, home.ids().filter(|at| ledger.owns(*at)).count() as u16));
+    Ok(counts.filter(|(_, count)| *count > 0).collect())
 }
 
 /// Returns the transactions, all or those `among`, whose use of the table conflicts with `request`.
@@ -163,6 +172,11 @@ impl State {
             .owns(BucketId::GLOBAL)
             .then_some(led_shard(&self.replicas)?.ledger.copied_at());
         status.schema = led_shard(&self.replicas)?.schema;
+        if matches!(request, DraftRequest::Lock { .. } | DraftRequest::Install { .. })
+            && self.replicas.cluster_format() >= HOME_LOCKS_SINCE
+        {
+            status.homes = owned_in_homes(&self.replicas)?;
+        }
         Ok(status)
     }
 

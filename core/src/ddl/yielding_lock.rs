@@ -19,7 +19,7 @@ use basalt_types::schema::TableDef;
 use crate::message::ddl::DraftRequest;
 use crate::txn::commit::rollback_to_savepoint;
 use crate::txn::table_admission::lock_timeout;
-use crate::txn::table_owners::{Owners, Placement};
+use crate::txn::table_owners::Owners;
 
 /// How long a failed index build waits for writers before it leaves its invalid index in place.
 const ABANDON_TIMEOUT: Duration = Duration::from_secs(2);
@@ -74,7 +74,7 @@ impl Owners<'_> {
                 let (transaction, among) = (self.transaction.progress(group), among.clone());
                 DraftRequest::AwaitUsers { transaction, pid, table: table.id, mode, among }
             };
-            let statuses = self.round(&self.groups(&Placement::of(table)), request).await?;
+            let statuses = self.round(&self.groups(&self.placement([table])), request).await?;
             let users: BTreeSet<_> =
                 statuses.into_values().flat_map(|status| status.users).collect();
             if users.is_empty() {

@@ -454,9 +454,9 @@ impl StatementEngine for InstanceEngine {
                 instance.borrow().replicas.bucket_map.sole_owner_of(table.buckets())
                 && transaction.has_participant(owner)
             {
-                // The whole tier has the lock, but only the owner of the home has rows. More
-                // participants would require validation and a two-phase commit, either of which can
-                // fail a reader at the home, because it has no global snapshot.
+                // The lock may have reached a former owner of the home, or in format 3 the whole
+                // tier. More participants would require validation and a two-phase commit, either
+                // of which can fail a reader at the home, because it has no global snapshot.
                 transaction.retain_participants(|group| {
                     group == owner || earlier.iter().any(|(known, _)| *known == group)
                 });

@@ -2,12 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use basalt_base::format::FormatVersion;
 use basalt_base::{
-    CatalogVersion, LogIndex, TableId, TransactionId, TransactionProgress, wire_enum, wire_struct,
+    CatalogVersion, LogIndex, TableId, TierBuckets, TransactionId, TransactionProgress, wire_enum,
+    wire_struct,
 };
 use basalt_types::RowWrite;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::TableRef;
+
+/// The format from which the locks and schema changes of a table in a home involve only the owners
+/// of that home.
+pub const HOME_LOCKS_SINCE: FormatVersion = FormatVersion(4);
 
 /// A request of a transaction that locks or changes tables. `opened_at` is the index of the ring
 /// entry that opened its draft.
@@ -106,6 +112,16 @@ pub struct DraftStatus {
     pub schema: CatalogVersion,
     /// The values taken from a sequence.
     pub values: Vec<i64>,
+    /// The number of buckets that the replica set owns in each home in which it owns any. Only the
+    /// responses to locks and installations have it, from [`HOME_LOCKS_SINCE`] on.
+    pub homes: Vec<(TierBuckets, u16)>,
+}
+
+impl DraftStatus {
+    /// Returns the number of buckets of `home` that the replica set owns.
+    pub fn buckets_in(&self, home: TierBuckets) -> u16 {
+        self.homes.iter().find(|(buckets, _)| *buckets == home).map_or(0, |(_, count)| *count)
+    }
 }
 
 wire_enum!(DraftRequest {
@@ -125,4 +141,14 @@ wire_enum!(SequenceOperation {
     2 = Read,
 });
 wire_struct!(Installation { table, draft, committed });
-wire_struct!(DraftStatus { is_ready, is_queued, users, buckets, global_copy, schema, values });
+wire_struct!(DraftStatus {
+    is_ready,
+    is_queued,
+    users,
+    buckets,
+    global_copy,
+    schema,
+    values,
+    #[since(4)]
+    homes
+});

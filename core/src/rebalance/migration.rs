@@ -19,7 +19,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use basalt_base::{BucketId, GroupId, SqlResult, SqlState, Term};
+use basalt_base::{BucketId, GroupId, SqlResult, SqlState, Term, TierBuckets};
 use basalt_cluster::activity::{MigrationPhase, MigrationProgress};
 use basalt_cluster::parameters;
 use basalt_shard::transactions::{AlsoAffected, BucketUser, Transactions, transaction_lost};
@@ -376,7 +376,29 @@ fn bucket_users(replicas: &Replicas, transactions: &Transactions) -> SqlResult<V
     let mut users = transactions.users_of(shard, &outbound.buckets, also);
     // A large commit checks only once that its buckets are owned, before it has any intents.
     users.extend(replicas.has_large_commit().then(|| BucketUser::large_commit(shard)));
+    users.extend(stranded_lockers(replicas, transactions));
     Ok(users)
+}
+
+/// Returns the transactions with locks on the tables of a home whose last buckets on this replica
+/// set are migrating. Later table locks reach only the owners of a home, and would miss them.
+fn stranded_lockers(replicas: &Replicas, transactions: &Transactions) -> Vec<BucketUser> {
+    let (Some(shard), Some(outbound)) = (&replicas.shard, replicas.outbound_migration()) else {
+        return Vec::new();
+    };
+    let is_moving = |bucket: BucketId| outbound.buckets.contains(&bucket);
+    let is_vacated = |home: &TierBuckets| {
+        outbound.buckets.range(home.first()..=home.last()).next().is_some()
+            && home.ids().all(|bucket| is_moving(bucket) || !shard.ledger.owns(bucket))
+    };
+    let homes = replicas.ring.iter().flat_map(|ring| ring.homes().values());
+    let vacated: BTreeSet<_> = homes.map(|home| home.buckets).filter(is_vacated).collect();
+    if vacated.is_empty() {
+        return Vec::new();
+    }
+    transactions.lockers_of(|id| {
+        shard.store.table(id).is_some_and(|table| vacated.contains(&table.buckets()))
+    })
 }
 
 /// Returns whether moving `buckets` takes rows from a database that has all of them on this replica
@@ -474,6 +496,10 @@ impl State {
             true => Drain::closed(self.env.now.mono, gate_timeout(&self.env)),
             false => Drain::default(),
         };
+        // An overdue transaction must not continue as if it still had its table locks.
+        for user in stranded_lockers(&self.replicas, &self.transactions) {
+            self.transactions.close(user.id);
+        }
         let outbound = self.replicas.outbound_in(term)?;
         let overdue = std::mem::replace(&mut outbound.drain, drain).overdue_count() as u64;
         outbound.throttle = Throttle::default();

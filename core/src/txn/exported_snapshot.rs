@@ -56,7 +56,8 @@ pub async fn prepare_export(instance: &InstanceHandle, call: &Call<'_>) -> SqlRe
             shared_snapshot::join(instance, transaction, SnapshotKind::ByStamp, call.interrupt)
                 .await
         } else {
-            let request = SnapshotRequest::default();
+            let optional = instance.borrow().replicas.bucket_map.groups().clone();
+            let request = SnapshotRequest { optional, ..SnapshotRequest::default() };
             global_snapshot::take(instance, transaction, request, call.interrupt).await
         };
         attempts += 1;
@@ -73,8 +74,8 @@ pub async fn prepare_export(instance: &InstanceHandle, call: &Call<'_>) -> SqlRe
     }
 }
 
-/// Pins `transaction` at the snapshot of `exporter` on every replica set. Returns `false` if a
-/// leader does not have that snapshot, because the exporter has ended or lost it.
+/// Pins `transaction` at the snapshot of `exporter` on every replica set that is not down. Returns
+/// `false` if a leader does not have that snapshot, because the exporter has ended or lost it.
 ///
 /// # Errors
 /// `40001` if a leader cannot be reached.
@@ -83,20 +84,24 @@ pub async fn import(
     transaction: &Transaction,
     exporter: TransactionId,
 ) -> SqlResult<bool> {
-    let (routes, deadline) = {
-        let state = instance.borrow();
-        (state.replicas.bucket_map.clone(), state.env.leader_wait_deadline())
+    let (groups, deadline) = {
+        let State { replicas, rpc, env, .. } = &*instance.borrow();
+        let is_up = |group: &GroupId| {
+            !replicas.is_down(*group) && !rpc.is_replica_set_silent(replicas, *group)
+        };
+        let groups: Vec<_> = replicas.bucket_map.groups().iter().copied().filter(is_up).collect();
+        (groups, env.leader_wait_deadline())
     };
     transaction.next_attempt();
-    let groups = routes.groups().iter().copied().collect();
-    transaction.share_snapshot(SharedSnapshot { holder: exporter, groups, guard: None });
+    let shared = SharedSnapshot { holder: exporter, groups: groups[..].into(), guard: None };
+    transaction.share_snapshot(shared);
     let import_on = |group: &GroupId| {
         let transaction = transaction.progress(*group);
         let request = ShardRequest::ImportSnapshot { transaction };
         call_expecting_done(instance, *group, request, deadline)
     };
-    let imported = wait::join(routes.groups().iter().map(import_on)).await;
-    routes.groups().iter().for_each(|group| transaction.record_response(*group));
+    let imported = wait::join(groups.iter().map(import_on)).await;
+    groups.iter().for_each(|group| transaction.record_response(*group));
     let Err(error) = imported.into_iter().collect::<SqlResult<()>>() else { return Ok(true) };
     transaction.drop_global_snapshot();
     if error.state == SqlState::UndefinedObject { Ok(false) } else { Err(error) }

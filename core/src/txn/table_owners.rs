@@ -3,6 +3,9 @@
 //!
 //! Both pin the buckets of each replica set that they reach. They are complete once those replica
 //! sets together own every bucket of the table, so no row can escape them by migrating.
+//!
+//! A table in a [home](basalt_cluster::homes) involves only the owners of that home. The other replica
+//! sets learn of its changes from the ring, and need not be available.
 
 use basalt_base::TierBuckets;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,10 +21,10 @@ use basalt_runtime::Mono;
 use basalt_session::{Interrupt, LockWait, Transaction};
 use basalt_shard::transactions::transaction_lost;
 use basalt_types::lock_tag::TableLockMode;
-use basalt_types::schema::{Distribution, TableDef};
+use basalt_types::schema::TableDef;
 
 use crate::errors::{check_ring_change_size, no_leader, starting};
-use crate::message::ddl::{DraftRequest, DraftStatus, Installation};
+use crate::message::ddl::{DraftRequest, DraftStatus, HOME_LOCKS_SINCE, Installation};
 use crate::message::{ResponseKind, ShardRequest};
 use crate::readiness;
 use crate::replicas::bucket_map::BucketMap;
@@ -33,32 +36,21 @@ use crate::txn::table_admission::lock_timeout;
 use crate::wait::{self, unless_interrupted};
 
 /// The replica sets that can store rows of a given set of tables.
-#[derive(Default)]
+#[derive(Default, PartialEq, Eq)]
 pub struct Placement {
     /// Whether these include all replica sets with a copy of the global tables.
     is_global: bool,
-    /// The tiers whose replica sets these include. A home stands for its whole tier, because only
-    /// the bucket counts of all its replica sets show that no bucket is in transit.
+    /// The tiers whose replica sets these include, each given by some of its buckets.
     tiers: BTreeSet<TierBuckets>,
+    /// The homes whose owners these include.
+    homes: BTreeSet<TierBuckets>,
 }
 
 impl Placement {
-    pub fn of(table: &TableDef) -> Placement {
-        let mut placement = Placement::default();
-        placement.add(table);
-        placement
-    }
-
-    fn add(&mut self, table: &TableDef) {
-        match &table.distribution {
-            Distribution::Global => self.is_global = true,
-            Distribution::Sharded { tier, .. } => drop(self.tiers.insert(tier.buckets)),
-        }
-    }
-
     fn includes(&self, map: &BucketMap, group: GroupId) -> bool {
         self.is_global && map.global_copies().contains(&group)
             || self.tiers.iter().any(|tier| map.groups_in(map.tier_of(*tier)).contains(&group))
+            || self.homes.iter().any(|home| map.groups_in(*home).contains(&group))
     }
 }
 
@@ -80,6 +72,23 @@ impl Owners<'_> {
         let ring = RingView::new(state.replicas.ring.as_ref(), Some(self.transaction))?;
         let mut draft = self.transaction.draft.borrow_mut();
         Ok(change(draft.as_mut().expect("the transaction has a draft"), &ring))
+    }
+
+    /// Returns the placement of `tables`.
+    pub fn placement<'t>(&self, tables: impl IntoIterator<Item = &'t TableDef>) -> Placement {
+        // An older leader reports only its number of buckets in the whole tier.
+        let has_home_locks = self.instance.borrow().replicas.cluster_format() >= HOME_LOCKS_SINCE;
+        let mut placement = Placement::default();
+        for table in tables {
+            if table.is_global() {
+                placement.is_global = true;
+            } else if table.is_at_home() && has_home_locks {
+                placement.homes.insert(table.buckets());
+            } else {
+                placement.tiers.insert(table.buckets());
+            }
+        }
+        placement
     }
 
     /// Returns the replica sets that, by this instance's bucket map, store tables of `placement`.
@@ -200,14 +209,17 @@ impl Owners<'_> {
                 let copied_at = statuses.get(group).and_then(|status| status.global_copy);
                 copied_at.is_some_and(|index| index <= map.ring_index())
             });
-            let has_its_share = |(group, count): (&GroupId, &usize)| {
-                statuses.get(group).is_some_and(|status| usize::from(status.buckets) == *count)
-            };
-            let is_complete = |tier: &TierBuckets| {
-                let counts = map.bucket_counts(map.tier_of(*tier));
+            let is_complete = |buckets, reported: &dyn Fn(&DraftStatus) -> u16| {
+                let counts = map.bucket_counts(buckets);
+                let has_its_share = |(group, count): (&GroupId, &usize)| {
+                    statuses.get(group).is_some_and(|of| usize::from(reported(of)) == *count)
+                };
                 !counts.is_empty() && counts.iter().all(has_its_share)
             };
-            has_global && placement.tiers.iter().all(is_complete)
+            let (mut tiers, mut homes) = (placement.tiers.iter(), placement.homes.iter());
+            has_global
+                && tiers.all(|tier| is_complete(map.tier_of(*tier), &|status| status.buckets))
+                && homes.all(|home| is_complete(*home, &|status| status.buckets_in(*home)))
         };
         if is_covered {
             let owns = |(_, status): &(&GroupId, &DraftStatus)| {
@@ -238,13 +250,40 @@ impl Owners<'_> {
         mode: TableLockMode,
         wait: LockWait,
     ) -> SqlResult<bool> {
-        self.wait_for_schema(&Placement::of(table)).await?;
+        let mut placement = self.placement([table]);
+        loop {
+            if !self.lock_in(&placement, pid, table.id, mode, wait).await? {
+                return Ok(false);
+            }
+            // A change that the lock has waited for may have moved the rows to other replica sets.
+            let committed = {
+                let state = self.instance.borrow();
+                let ring = &state.replicas.ring.as_ref().ok_or_else(starting)?.state;
+                ring.catalog.databases.table(table.id).cloned()
+            };
+            match committed.map(|committed| self.placement([&*committed])) {
+                Some(current) if current != placement => placement = current,
+                _ => return Ok(true),
+            }
+        }
+    }
+
+    /// Does the work of [`Owners::lock`] on the replica sets of `placement`.
+    async fn lock_in(
+        &self,
+        placement: &Placement,
+        pid: i32,
+        table: TableId,
+        mode: TableLockMode,
+        wait: LockWait,
+    ) -> SqlResult<bool> {
+        self.wait_for_schema(placement).await?;
         if mode >= TableLockMode::ShareUpdateExclusive {
             self.transaction.leave_shared_snapshot();
         }
         self.transaction.next_attempt();
         self.instance.borrow_mut().begin_wait(pid, WaitEvent::TableLock, None);
-        let acquired = self.acquire(pid, table, mode, wait).await;
+        let acquired = self.acquire(placement, pid, table, mode, wait).await;
         self.instance.borrow_mut().end_wait(pid);
         let Some(schema) = acquired? else { return Ok(false) };
         // A rollback releases only the locks of earlier attempts.
@@ -273,12 +312,13 @@ impl Owners<'_> {
     /// the rounds end.
     async fn acquire(
         &self,
+        placement: &Placement,
         pid: i32,
-        table: &TableDef,
+        table: TableId,
         mode: TableLockMode,
         wait: LockWait,
     ) -> SqlResult<Option<CatalogVersion>> {
-        let (placement, began) = (&Placement::of(table), self.instance.borrow().env.now.mono);
+        let began = self.instance.borrow().env.now.mono;
         let mut deadline = self.instance.borrow().env.leader_wait_deadline();
         // `holds_first` is set once the first replica set has granted the lock.
         let (mut exempt, mut holds_first) = (Vec::<TransactionId>::new(), false);
@@ -287,7 +327,7 @@ impl Owners<'_> {
             let groups = if holds_first { &all[..] } else { &all[..1] };
             let request = |group| {
                 let (transaction, exempt) = (self.transaction.progress(group), exempt.clone());
-                DraftRequest::Lock { transaction, pid, table: table.id, mode, exempt }
+                DraftRequest::Lock { transaction, pid, table, mode, exempt }
             };
             let statuses = self.round(groups, request).await?;
             let users: BTreeSet<_> = statuses.values().flat_map(|s| s.users.clone()).collect();
@@ -306,7 +346,9 @@ impl Owners<'_> {
                 }
             } else if exempt.is_empty() && groups.len() == all.len() {
                 // A weak lock only keeps out other table locks, for which one replica set is enough.
-                let is_weak = mode < TableLockMode::ShareUpdateExclusive;
+                // In a home, that must be a current owner, because other locks reach only those.
+                let is_weak =
+                    mode < TableLockMode::ShareUpdateExclusive && placement.homes.is_empty();
                 let is_ready = statuses.values().all(|status| status.is_ready);
                 if is_ready && (is_weak || self.cover(placement, &statuses, deadline).await?) {
                     return Ok(statuses.values().map(|status| status.schema).max());
@@ -343,13 +385,10 @@ impl Owners<'_> {
             return Ok(());
         }
         check_ring_change_size(&basalt_base::format::encode(&tables))?;
-        let placement = &mut Placement::default();
-        for installation in &tables {
-            match &installation.draft {
-                Some(table) => placement.add(table),
-                None => placement.is_global = true,
-            }
-        }
+        let placement = &self.placement(tables.iter().filter_map(|one| one.draft.as_deref()));
+        // An installation that has failed halfway has not added its replica sets to the draft.
+        let is_rollback = tables.iter().any(|one| one.draft.is_none());
+        let contacted = if is_rollback { self.transaction.involved() } else { BTreeSet::new() };
         let opened_at = self.with_draft(|draft, _| draft.opened_at)?;
         self.transaction.next_attempt();
         self.transaction.drop_global_snapshot();
@@ -358,6 +397,7 @@ impl Owners<'_> {
             // Earlier participants may serve an older definition of a relation that was rolled back.
             let mut groups = self.with_draft(|draft, _| draft.groups.clone())?;
             groups.extend(self.groups(placement));
+            groups.extend(contacted.intersection(self.instance.borrow().replicas.bucket_map.groups()));
             let request = |group| {
                 let (transaction, tables) = (self.transaction.progress(group), tables.clone());
                 DraftRequest::Install { transaction, opened_at, tables }

@@ -394,3 +394,110 @@ fn a_writer_at_a_home_does_not_prepare_because_of_a_table_lock() {
         world.expect(1, A, &[("begin; lock team nowait; commit", "COMMIT")]);
     }
 }
+
+/// Runs `sql` on connection [`A`] of node `at` for up to five seconds, and asserts that the response
+/// contains `text` and no error.
+fn expect_soon(world: &mut World, at: usize, sql: &str, text: &str) {
+    world.query(at, A, sql);
+    for _ in 0..50 {
+        world.run(Duration::from_millis(100));
+        if world.is_ready(at, A) {
+            break;
+        }
+    }
+    let is_right = world.received(at, A, text) && !world.received(at, A, "ERROR");
+    assert!(is_right, "{sql}: {:?}", world.response(at, A));
+}
+
+#[test]
+fn a_database_needs_only_the_owners_of_its_home() {
+    // The client is on the owner or elsewhere, and the ring may not know of the failure yet.
+    for (client, engine, outage) in [(0, "memory", 0), (1, "memory", 10), (1, "cold", 0)] {
+        let mut world = cluster();
+        if engine == "cold" {
+            world.expect(0, A, &[("alter table member set access method vinyl", "ALTER TABLE")]);
+        }
+        world.kill(2);
+        world.run(Duration::from_secs(outage));
+        for (sql, result) in [
+            ("create temp table scratch as select * from member", "SELECT 400"),
+            ("insert into scratch select * from scratch; drop table scratch", "DROP TABLE"),
+            ("begin isolation level repeatable read, read only", "BEGIN"),
+            ("lock team, member, log in access share mode; copy member to stdout", "COPY 400"),
+            ("select pg_export_snapshot(); commit", "COMMIT"),
+            ("create index on member (email, id)", "CREATE INDEX"),
+            ("create index concurrently on team (size)", "CREATE INDEX"),
+            ("alter table member alter id type bigint, add age int default 3", "ALTER TABLE"),
+            ("begin; savepoint s; alter table team add n int; rollback to s", "ROLLBACK"),
+            ("update team set size = 2; truncate log; commit", "COMMIT"),
+            ("analyze", "ANALYZE"),
+            (TOTALS, "<400 20 0>"),
+        ] {
+            expect_soon(&mut world, client, sql, result);
+        }
+        // The replica set that has missed the changes can take its share afterward.
+        world.start(2);
+        world.run(Duration::from_secs(3));
+        expect_soon(&mut world, 0, "alter database basalt set basalt.replicasets = 3", "ALTER");
+        let home = home_of(&world, "basalt");
+        await_owners(&mut world, home, &[22, 21, 21]);
+        world.expect(0, A, &[("select '<' || sum(age) || '>' from member", "<1200>")]);
+        world.check_stores();
+    }
+}
+
+#[test]
+fn a_destination_discards_the_staged_rows_of_a_table_that_changes_without_it() {
+    for (change, query, result) in [
+        ("alter table member alter team type bigint", TOTALS, "<400 20 400>"),
+        ("create index on member (id desc)", "select from member where id > 100", "SELECT 300"),
+        ("truncate log", TOTALS, "<400 20 0>"),
+    ] {
+        let mut world = cluster();
+        world.connect(0, B);
+        // The reader delays the handover, so the rows stay staged during the change.
+        world.expect(0, B, &[("create table other (id int primary key)", "CREATE")]);
+        world.expect(0, B, &[("begin; select from other", "SELECT 0")]);
+        world.expect(0, A, &[("alter database basalt set basalt.replicasets = 2", "ALTER")]);
+        let staged = |state: &State| state.replicas.shard.as_ref().unwrap().ledger.staged_attempts();
+        assert!(!world.state(1, staged).is_empty());
+        expect_soon(&mut world, 0, change, "Z");
+        world.expect(0, B, &[("commit", "COMMIT")]);
+        let home = home_of(&world, "basalt");
+        await_owners(&mut world, home, &[32, 32, 0]);
+        world.expect(1, A, &[(query, result)]);
+        world.check_stores();
+    }
+}
+
+#[test]
+fn table_locks_are_not_left_behind_by_a_home_that_moves() {
+    for lock in ["lock team in access share mode", "select from team"] {
+        let mut world = cluster();
+        let home = home_of(&world, "basalt");
+        world.connect(1, B);
+        world.expect(1, B, &[(&format!("begin isolation level read committed; {lock}"), "Z")]);
+        let command = Body::ExpelReplicaset { request: 1, name: "default_1".into(), force: true };
+        super::controls::ask(&mut world, command).unwrap();
+        world.run(Duration::from_secs(5));
+        world.expect(2, A, &[("begin; lock team nowait", "55P03"), ("rollback", "ROLLBACK")]);
+        world.expect(1, B, &[("commit", "COMMIT")]);
+        world.run(Duration::from_secs(3));
+        let owner = world.state(1, |state| state.replicas.bucket_map.sole_owner_of(home));
+        assert!(owner.is_some_and(|owner| owner != GroupId(1)), "{owner:?}");
+    }
+}
+
+#[test]
+fn a_lock_follows_a_table_that_is_sharded_while_it_waits() {
+    let mut world = cluster();
+    let create = "create table t (id int primary key); insert into t select generate_series(1, 90)";
+    world.connect(0, B);
+    world.expect(0, A, &[(create, "INSERT"), ("begin; alter table t distributed by (id)", "ALTER")]);
+    assert!(!world.returns(0, B, "begin; lock t", "LOCK"));
+    world.expect(0, A, &[("commit", "COMMIT")]);
+    assert!(world.received(0, B, "LOCK TABLE"), "{:?}", world.response(0, B));
+    for at in 0..3 {
+        assert!(world.state(at, |state| !state.transactions.table_locks.is_empty()), "node {at}");
+    }
+}

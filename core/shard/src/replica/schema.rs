@@ -18,9 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use basalt_base::{
-    BucketId, CatalogVersion, LogIndex, SqlError, SqlResult, TableId, TransactionId,
-};
+use basalt_base::{CatalogVersion, LogIndex, SqlError, SqlResult, TableId, TransactionId};
 use basalt_cluster::RingState;
 use basalt_consensus::raft::ProposeError;
 use basalt_runtime::Now;
@@ -178,7 +176,8 @@ impl ShardReplica {
             } else if self.has_outdated_storage(table, ring) {
                 ops.extend([StorageOp::DropTable(table.id), StorageOp::PutTable(table.clone())]);
             } else {
-                self.plan_table_sync(table, claimed.contains(&table.id), has_buckets, &mut ops);
+                let takes_part = has_buckets && (!table.is_at_home() || self.has_share(table));
+                self.plan_table_sync(table, claimed.contains(&table.id), takes_part, &mut ops);
             }
         }
         let is_obsolete = |id: &TableId| {
@@ -193,9 +192,9 @@ impl ShardReplica {
         Some(SchemaChange(ops))
     }
 
-    /// Returns whether the columns of the sharded `table` changed while this replica set had no
-    /// share of it. Its indexes and staged rows may then have other types. They can be dropped,
-    /// because the source of a migration copies a changed table again.
+    /// Returns whether the columns or indexes of the sharded `table` changed while this replica set
+    /// had no share of it. Its staged rows may then have other types or lack index entries. They can
+    /// be dropped, because the source of a migration copies a changed table again.
     fn has_outdated_storage(&self, table: &TableRef, ring: &RingState) -> bool {
         let Some(stored) = self.store.table(table.id) else { return false };
         if stored.version == table.version || stored.is_global() {
@@ -203,18 +202,27 @@ impl ShardReplica {
         }
         let is_aborted =
             self.fenced_by(table.id).is_some_and(|id| !ring.drafts.committed.contains_key(&id));
-        let has_share = self.ledger.owned_count(ring.buckets_in_tier_of(self.group.id())) > 0
-            || self.ledger.frozen().iter().any(|bucket| *bucket != BucketId::GLOBAL);
-        !is_aborted && !has_share && stored.columns != table.columns
+        // An abort removes no index, so a missing one belongs to another change.
+        let lacks_index = table.indexes.iter().any(|index| !stored.has_index(index.id));
+        (lacks_index || !is_aborted && stored.columns != table.columns)
+            && !self.has_share(stored)
+            && !self.has_share(table)
+    }
+
+    /// Returns whether this replica set owns a bucket of the sharded `table`, frozen or not.
+    fn has_share(&self, table: &TableDef) -> bool {
+        self.ledger.owned_count(table.buckets()) > 0
+            || self.ledger.frozen().iter().any(|bucket| table.buckets().contains(*bucket))
     }
 
     /// Appends the operations that give the stored table the committed definition `table`.
-    /// `is_claimed` tells whether an open draft may have added columns or indexes to it.
+    /// `is_claimed` tells whether an open draft may have added columns or indexes to it, and
+    /// `takes_part` whether the table's schema changes involve this replica set.
     fn plan_table_sync(
         &self,
         table: &TableRef,
         is_claimed: bool,
-        has_buckets: bool,
+        takes_part: bool,
         ops: &mut Vec<StorageOp>,
     ) {
         match self.store.table(table.id) {
@@ -225,7 +233,7 @@ impl ShardReplica {
             // may still have rows of a failed migration, which the new definition might not fit.
             Some(stored)
                 if ![table.version, FENCED].contains(&stored.version)
-                    && (!has_buckets || self.store.table_keys(table.id) == 0) =>
+                    && (!takes_part || self.store.table_keys(table.id) == 0) =>
             {
                 ops.push(StorageOp::DropTable(table.id));
             }

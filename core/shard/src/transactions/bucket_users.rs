@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use basalt_base::{BucketId, InstanceId, TransactionId};
+use basalt_base::{BucketId, InstanceId, TableId, TransactionId};
 use basalt_runtime::Mono;
 
 use super::{AlsoAffected, BucketHold, BucketUser, OpenTransaction, Transactions};
@@ -68,11 +68,7 @@ impl Transactions {
                 || open.uses_any(buckets)
                 || self.has_locks_in(**id, buckets)
         };
-        let open = self.each_open().filter(is_affected).map(|(id, open)| BucketUser {
-            id: *id,
-            since: Some(open.opened_at),
-            is_abortable: !open.draft.pins_buckets,
-        });
+        let open = self.each_open().filter(is_affected).map(|(id, open)| open.as_bucket_user(*id));
         let holds = self.holds.iter().filter_map(Weak::upgrade).map(|hold| *hold);
         let pins = self.bucket_pins.iter().map(|(id, since)| (*id, *since));
         let running = holds.chain(pins);
@@ -81,6 +77,16 @@ impl Transactions {
         let logged = logged_users(shard, buckets);
         let logged = logged.map(|id| BucketUser { id, since: None, is_abortable: false });
         open.chain(running).chain(logged).collect()
+    }
+
+    /// Returns the transactions that have an explicit or implicit lock on a table that satisfies
+    /// `is_wanted`.
+    pub fn lockers_of(&self, is_wanted: impl Fn(TableId) -> bool) -> Vec<BucketUser> {
+        let has_lock = |(id, open): &(&TransactionId, &OpenTransaction)| {
+            self.table_locks.tables_of(**id).chain(open.table_versions.keys().copied()).any(&is_wanted)
+                || open.table_uses.has_any(&is_wanted)
+        };
+        self.each_open().filter(has_lock).map(|(id, open)| open.as_bucket_user(*id)).collect()
     }
 
     fn has_locks_in(&self, id: TransactionId, buckets: &BTreeSet<BucketId>) -> bool {
@@ -113,6 +119,10 @@ impl BucketUser {
 }
 
 impl OpenTransaction {
+    fn as_bucket_user(&self, id: TransactionId) -> BucketUser {
+        BucketUser { id, since: Some(self.opened_at), is_abortable: !self.draft.pins_buckets }
+    }
+
     /// Returns whether the transaction has read or written any of `buckets`, or relies on all of
     /// them.
     fn uses_any(&self, buckets: &BTreeSet<BucketId>) -> bool {

@@ -38,6 +38,11 @@ impl TableUses {
         }
     }
 
+    /// Returns whether any of the tables satisfies `is_wanted`.
+    pub fn has_any(&self, is_wanted: impl Fn(TableId) -> bool) -> bool {
+        self.first_statements.borrow().keys().any(|(table, _)| is_wanted(*table))
+    }
+
     pub fn contains(&self, table: TableId, mode: TableLockMode) -> bool {
         self.first_statements.borrow().contains_key(&(table, mode))
     }
