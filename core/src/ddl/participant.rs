@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use basalt_base::{
-    BucketId, LogIndex, SqlError, SqlResult, TableId, TierBuckets, Timestamp, TransactionId, TransactionProgress,
+    BucketId, LogIndex, SqlError, SqlResult, TableId, TierBuckets, Timestamp, TransactionId,
+    TransactionProgress,
 };
 use basalt_exec::constraint_errors;
 use basalt_plan::layout_of;
@@ -25,7 +26,9 @@ use basalt_types::{RowRef, RowWrite};
 
 use crate::env::Env;
 use crate::message::ResponseKind;
-use crate::message::ddl::{DraftRequest, DraftStatus, HOME_LOCKS_SINCE, Installation, SequenceOperation};
+use crate::message::ddl::{
+    DraftRequest, DraftStatus, HOME_LOCKS_SINCE, Installation, SequenceOperation,
+};
 use crate::replicas::Replicas;
 use crate::state::{InstanceHandle, State};
 use crate::txn::history::HistoryScope;

@@ -34,7 +34,7 @@ use crate::transport::pending_requests::RpcOutcome;
 use crate::txn::follower_read_index::{catch_up_strictly, follower_deadline};
 
 /// Executes `request` as a follower of `group`. The response is `NotLeader` if this instance is not
-/// following or cannot catch up in time.
+/// following, cannot catch up in time, or is draining and would have to open a transaction.
 pub async fn handle_request(
     instance: &InstanceHandle,
     group: GroupId,
@@ -50,6 +50,11 @@ pub async fn handle_request(
             Ok(Some(ResponseKind::Done))
         }
         _ if !instance.borrow().follows_group(group) => Ok(None),
+        FollowerRequest::Execute { opened_by: None, .. } | FollowerRequest::BeginCopy { .. }
+            if instance.borrow().clients.is_draining =>
+        {
+            Ok(None)
+        }
         FollowerRequest::Execute { transaction, opened_by, request } => {
             execute(instance, transaction, opened_by, request, interrupt).await
         }

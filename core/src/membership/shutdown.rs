@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   SIGTERM ─► not ready, no new clients ─► each session closes after its transaction
-//!           ─► a leader waits for the transactions of other instances ─► transfer ─► stop
+//!           ─► a replica waits for the transactions of other instances ─► transfer ─► stop
 //! ```
 //! The instance remains an ordinary member until the transfer. If it announced its departure
 //! earlier, the governor would mark it Offline, and leaders would abort its sessions' transactions.
@@ -58,6 +58,11 @@ pub async fn shut_down(instance: InstanceHandle) {
         state.env.now.mono + state.env.config.times.drain_timeout
     };
     drain_sessions(&instance, deadline).await;
+    let holds_readers =
+        |state: &State| state.replicas.is_following(&state.env) && state.transactions.count() > 0;
+    while holds_readers(&instance.borrow()) && instance.borrow().env.now.mono < deadline {
+        wait::pause(&instance).await;
+    }
     let (term, time_left, followers_known_at) = {
         let state = instance.borrow();
         // A leader resets its followers' activity flags once per election timeout, so allow time

@@ -32,7 +32,8 @@ pub fn is_snapshot_query(prepared: &Prepared) -> bool {
 }
 
 /// Executes a query on this follower against `snapshot`, and sends its result to `sink`. Returns
-/// `None` if this instance is not following or cannot catch up in time.
+/// `None` if this instance is not following, cannot catch up in time, or is too close to its shutdown
+/// for a new transaction.
 ///
 /// # Errors
 /// Besides the query's own errors, a retryable `40001` if the leader is better placed to run it, for
@@ -93,7 +94,7 @@ async fn run_once(
     }
     let begun = {
         let state = &mut *instance.borrow_mut();
-        if !state.replicas.is_following(&state.env) {
+        if !state.may_follow_for(snapshot) {
             return AttemptOutcome::LeadershipLost;
         }
         if let Some(id) = blocker_of(&state.replicas, snapshot) {
@@ -165,6 +166,14 @@ pub fn check_opened_by(
 }
 
 impl State {
+    /// Returns whether this instance serves a query against `snapshot` as a follower. A draining
+    /// one only continues the transactions that it has.
+    #[inline]
+    fn may_follow_for(&self, snapshot: QuerySnapshot) -> bool {
+        self.replicas.is_following(&self.env)
+            && !(self.clients.is_draining && snapshot == QuerySnapshot::NewTransaction)
+    }
+
     /// Tries to execute a query on this follower within the current turn. Returns `Pending`, without
     /// side effects, if [`run`] must execute it. `instance` is the handle of this state.
     pub fn try_run_on_follower(
@@ -176,7 +185,7 @@ impl State {
     ) -> Poll<SqlResult<CommandTag>> {
         let freshness =
             self.followers.query_freshness(&self.env, &self.replicas, statement, snapshot);
-        if !self.replicas.is_following(&self.env)
+        if !self.may_follow_for(snapshot)
             || freshness.is_some_and(|wanted| !self.followers.read_indexes.has_reached(wanted))
             || blocker_of(&self.replicas, snapshot).is_some()
             || local::needs_fiber(statement)

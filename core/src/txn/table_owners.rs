@@ -397,7 +397,9 @@ impl Owners<'_> {
             // Earlier participants may serve an older definition of a relation that was rolled back.
             let mut groups = self.with_draft(|draft, _| draft.groups.clone())?;
             groups.extend(self.groups(placement));
-            groups.extend(contacted.intersection(self.instance.borrow().replicas.bucket_map.groups()));
+            groups.extend(
+                contacted.intersection(self.instance.borrow().replicas.bucket_map.groups()),
+            );
             let request = |group| {
                 let (transaction, tables) = (self.transaction.progress(group), tables.clone());
                 DraftRequest::Install { transaction, opened_at, tables }

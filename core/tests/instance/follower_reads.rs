@@ -122,6 +122,27 @@ fn strict_read_sees_a_write_after_one_round_trip() {
 }
 
 #[test]
+fn draining_follower_finishes_its_transactions_and_opens_no_more() {
+    let (mut world, [.., leader]) = one_set();
+    let settings = [("read_preference", "replica")];
+    let [first, second] =
+        [10, 11].map(|conn| Client::connect(&mut world, leader.at, ConnId(conn), &settings));
+    first.expect(&mut world, "begin isolation level serializable, read only", "BEGIN");
+    first.expect(&mut world, POINT, "SELECT 1");
+    let follower = (0..3).find(|at| metrics(&world, *at).follower_reads == 1).unwrap();
+    world.push(follower, 0, NodeInput::Event(Box::new(Event::Shutdown)));
+    world.run(Duration::from_secs(2));
+    second.expect(&mut world, "begin isolation level serializable, read only", "BEGIN");
+    second.expect(&mut world, POINT, "SELECT 1");
+    assert_eq!((world.usage(follower).transactions, &world.nodes[follower].stopped), (1, &None));
+    first.expect(&mut world, SUM, "SELECT 1");
+    first.expect(&mut world, "commit", "COMMIT");
+    world.run(Duration::from_millis(200));
+    assert_eq!(world.nodes[follower].stopped, Some(StopReason::Shutdown));
+    second.expect(&mut world, &format!("{SUM}; commit"), "COMMIT");
+}
+
+#[test]
 fn concurrent_and_pipelined_reads_share_read_indexes() {
     let (mut world, [reader, ..]) = one_set();
     let settings = [("read_preference", "any")];

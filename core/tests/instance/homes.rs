@@ -459,7 +459,8 @@ fn a_destination_discards_the_staged_rows_of_a_table_that_changes_without_it() {
         world.expect(0, B, &[("create table other (id int primary key)", "CREATE")]);
         world.expect(0, B, &[("begin; select from other", "SELECT 0")]);
         world.expect(0, A, &[("alter database basalt set basalt.replicasets = 2", "ALTER")]);
-        let staged = |state: &State| state.replicas.shard.as_ref().unwrap().ledger.staged_attempts();
+        let staged =
+            |state: &State| state.replicas.shard.as_ref().unwrap().ledger.staged_attempts();
         assert!(!world.state(1, staged).is_empty());
         expect_soon(&mut world, 0, change, "Z");
         world.expect(0, B, &[("commit", "COMMIT")]);
@@ -493,7 +494,11 @@ fn a_lock_follows_a_table_that_is_sharded_while_it_waits() {
     let mut world = cluster();
     let create = "create table t (id int primary key); insert into t select generate_series(1, 90)";
     world.connect(0, B);
-    world.expect(0, A, &[(create, "INSERT"), ("begin; alter table t distributed by (id)", "ALTER")]);
+    world.expect(
+        0,
+        A,
+        &[(create, "INSERT"), ("begin; alter table t distributed by (id)", "ALTER")],
+    );
     assert!(!world.returns(0, B, "begin; lock t", "LOCK"));
     world.expect(0, A, &[("commit", "COMMIT")]);
     assert!(world.received(0, B, "LOCK TABLE"), "{:?}", world.response(0, B));

@@ -89,6 +89,7 @@ mod rebalance;
 mod rejected_ddl;
 mod rejoin;
 mod replication_connections;
+mod rolling_restart;
 mod routines;
 mod row_handles;
 mod row_locking;

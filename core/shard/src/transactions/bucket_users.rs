@@ -83,7 +83,10 @@ impl Transactions {
     /// `is_wanted`.
     pub fn lockers_of(&self, is_wanted: impl Fn(TableId) -> bool) -> Vec<BucketUser> {
         let has_lock = |(id, open): &(&TransactionId, &OpenTransaction)| {
-            self.table_locks.tables_of(**id).chain(open.table_versions.keys().copied()).any(&is_wanted)
+            self.table_locks
+                .tables_of(**id)
+                .chain(open.table_versions.keys().copied())
+                .any(&is_wanted)
                 || open.table_uses.has_any(&is_wanted)
         };
         self.each_open().filter(has_lock).map(|(id, open)| open.as_bucket_user(*id)).collect()
