@@ -83,7 +83,7 @@ pub async fn describe_locally(instance: &InstanceHandle, page: DescribeFormat) -
     let needs_activity = instance.borrow().replicas.ring.as_ref().is_some_and(|ring| {
         let catalog = &ring.state.catalog;
         catalog.databases.subscriptions().next().is_some()
-            || catalog.databases.stored_tables().any(|table| table.is_cold())
+            || catalog.databases.stored_tables().any(|table| table.is_cold() || table.constraints.expiry.is_some())
     });
     let activity = match page {
         DescribeFormat::Status if needs_activity => activity::collect_from_all(instance).await.0,
@@ -231,6 +231,7 @@ impl State {
             slow_statements: self.monitor.statements.slow_statements,
             lock_waiters: self.monitor.wait_events.lock_waiters() as u64,
             errors: sessions.errors,
+            failing_expiries: self.expiry.failing_count() as u64,
             failing_subscriptions: self.logical.subscriptions.borrow().failing_count() as u64,
             health: health::measure(self),
             stalled_drains: self.current_governor().map_or(0, |of| of.stalled_drains() as u64),

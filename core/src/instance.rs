@@ -250,6 +250,7 @@ impl Instance {
             duplicates::advance(&self.state);
             upgrade::advance(&self.state);
             crate::analyze::refresh::advance(&self.state);
+            crate::expiry::advance(&self.state);
             readiness::advance(&self.state);
             crate::notify::advance(&self.state);
             plugin::supervisor::advance(&plugins::manager(&self.state));

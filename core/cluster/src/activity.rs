@@ -21,6 +21,7 @@ use basalt_base::{
 use basalt_types::bucket::BucketUsage;
 use basalt_types::lock_tag::{AdvisoryLock, TableLockMode};
 
+use crate::expiry_activity::ExpiryActivity;
 use crate::replication_activity::ReplicationActivity;
 use crate::statistics::Statistics;
 
@@ -54,6 +55,7 @@ pub struct Activity {
     pub statistics: Statistics,
     /// The in-doubt transactions, once for each replica set that has prepared them.
     pub in_doubt: Vec<InDoubtTransaction>,
+    pub expiry: ExpiryActivity,
 }
 
 /// A prepared transaction whose outcome is overdue. The rows that it writes cannot be used.
@@ -234,6 +236,7 @@ pub static EMPTY: Activity = Activity {
     replication: ReplicationActivity::EMPTY,
     statistics: Statistics::EMPTY,
     in_doubt: Vec::new(),
+    expiry: ExpiryActivity::EMPTY,
 };
 
 /// A client session, as shown in `pg_stat_activity`. Times are in microseconds since 2000-01-01
@@ -424,6 +427,8 @@ wire_struct!(Activity {
     statistics,
     #[since(4)]
     in_doubt,
+    #[since(4)]
+    expiry,
 });
 wire_struct!(ColdStatistics {
     files,
@@ -521,6 +526,7 @@ impl Activity {
         self.replication.merge(other.replication);
         self.statistics.merge(other.statistics);
         self.in_doubt.extend(other.in_doubt);
+        self.expiry.merge(other.expiry);
         for (database, more) in other.counts {
             let sum = self.counts.entry(database).or_default();
             sum.commits += more.commits;

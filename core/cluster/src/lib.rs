@@ -27,6 +27,7 @@
 //! | [`placement`] | assignment of instances to replica sets, and the ring's voters |
 //! | [`governor`] | the planner that moves the actual state toward the desired state |
 //! | [`activity`] | sessions and lock waits across the cluster |
+//! | [`expiry_activity`] | the progress of row expiry |
 //! | [`statistics`] | the statistics of statements and of hot buckets |
 //! | [`admin`] | the status report, the cluster as JSON, and Prometheus metrics |
 //! | `testing` | test fixtures |
@@ -49,6 +50,7 @@ pub mod bucket_owners;
 pub mod catalog_history;
 pub mod draft;
 pub mod draft_registry;
+pub mod expiry_activity;
 pub mod feed_position;
 pub mod governor;
 pub mod health;

@@ -183,6 +183,16 @@ impl SessionActivity {
             query_id: self.query_id.get(),
         })
     }
+
+    /// Returns the session's database if it is restoring a dump, and has not been idle since before
+    /// `active_since`. A dump is recognized by two settings that `pg_dump` puts at its start.
+    pub fn restored_database(&self, active_since: i64) -> Option<DatabaseId> {
+        let login = self.login.get()?;
+        let settings = login.settings.borrow();
+        let is_active = self.state.get() != BackendState::Idle || self.changed.get() >= active_since;
+        let is_restoring = !settings.checks_function_bodies() && !settings.allows_row_security();
+        (is_active && is_restoring).then_some(login.database)
+    }
 }
 
 /// Parses `host:port` into an address and a port. An IPv4-mapped IPv6 address is returned in IPv4

@@ -647,7 +647,8 @@ impl Interrupt {
         }
     }
 
-    pub(super) fn clear(&self) {
+    /// Withdraws the interrupt, for the next statement.
+    pub fn clear(&self) {
         self.reason.set(None);
     }
 }

@@ -212,6 +212,14 @@ impl Sessions {
         sessions.values().filter_map(|session| session.handle.backend()).collect()
     }
 
+    /// Returns the databases into which a session is restoring a dump. A session that has been idle
+    /// since before `active_since`, in microseconds since 2000-01-01 UTC, does not count.
+    pub fn restored_databases(&self, active_since: i64) -> Vec<DatabaseId> {
+        let sessions = self.registered.borrow();
+        let statuses = sessions.values().map(|session| &session.handle.shared.status);
+        statuses.filter_map(|status| status.restored_database(active_since)).collect()
+    }
+
     /// Returns the session with the given process ID, if any.
     pub fn by_pid(&self, pid: u32) -> Option<SessionHandle> {
         self.registered.borrow().get(&pid).map(|session| session.handle.clone())

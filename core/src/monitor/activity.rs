@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState, TransactionId};
 use basalt_cluster::activity::{Activity, StatementWait, WaitEvent};
+use basalt_cluster::expiry_activity::ExpiryActivity;
 use basalt_cluster::health::InstanceHealth;
 use basalt_session::Interrupt;
+use basalt_types::schema::Expiry;
 
 use super::health;
 use crate::message::{RequestKind, ResponseKind};
@@ -26,6 +28,9 @@ pub const SMALL_REPORT_STATEMENTS: u32 = 50;
 const LARGE_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of in-doubt transactions that one instance lists.
 const IN_DOUBT_REPORTED_MAX: usize = 1_000;
+/// The idle time in microseconds after which a session no longer counts as restoring a dump. A pool
+/// can keep the session of a migration for good.
+const RESTORE_IDLE_MAX_US: i64 = 60_000_000;
 
 /// Returns the combined activity of all online instances, and a warning that names any that did not
 /// respond in time. `statements` is as for [`collect`].
@@ -96,6 +101,15 @@ pub fn is_large_report(activity: &Activity) -> bool {
     activity.statistics.statements.len() > SMALL_REPORT_STATEMENTS as usize
 }
 
+fn expiry_activity(state: &State) -> ExpiryActivity {
+    if state.replicas.cluster_format() < Expiry::FORMAT {
+        return ExpiryActivity::EMPTY;
+    }
+    let active_since = state.env.now.wall.since_2000() - RESTORE_IDLE_MAX_US;
+    let restoring = state.clients.sessions.iter().flat_map(|all| all.restored_databases(active_since));
+    ExpiryActivity { tables: state.expiry.progress(), restoring: restoring.collect() }
+}
+
 impl State {
     /// Records, for `pg_stat_activity`, that the session `pid` has started to wait for `event`. For
     /// a row lock wait, `transaction` is the waiting transaction.
@@ -162,6 +176,7 @@ impl State {
             } else {
                 Vec::new()
             },
+            expiry: expiry_activity(self),
             holders: self.transactions.lock_holders(),
             table_locks: self.transactions.table_locks.status(),
             advisory: advisory_table

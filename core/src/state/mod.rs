@@ -20,6 +20,7 @@ pub mod clients;
 pub mod cold;
 pub mod ddl;
 pub mod disk_space;
+pub mod expiry;
 pub mod feed;
 pub mod follower;
 pub mod governor;
@@ -56,6 +57,7 @@ use self::clients::Clients;
 use self::cold::ColdState;
 use self::ddl::DecisionState;
 use self::disk_space::DiskSpace;
+use self::expiry::ExpiryState;
 use self::feed::FeedState;
 use self::follower::FollowerState;
 use self::governor::GovernorState;
@@ -145,6 +147,7 @@ pub struct State {
     pub feed: FeedState,
     pub query: QueryState,
     pub analyze: AnalyzeState,
+    pub expiry: ExpiryState,
     pub followers: FollowerState,
     pub advisory: AdvisoryState,
     pub monitor: MonitorState,
@@ -194,6 +197,7 @@ impl State {
             feed: FeedState::default(),
             query: QueryState::new(resources),
             analyze: AnalyzeState::default(),
+            expiry: ExpiryState::default(),
             followers: FollowerState::default(),
             advisory: AdvisoryState::default(),
             monitor: MonitorState::default(),

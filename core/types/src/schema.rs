@@ -3,6 +3,7 @@
 use basalt_base::{SqlError, SqlResult, SqlState, TierBuckets};
 use std::sync::Arc;
 
+use basalt_base::format::FormatVersion;
 use basalt_base::ids::{CatalogVersion, ConstraintId, IndexId, TableId, UserId};
 use bytes::Bytes;
 
@@ -401,6 +402,25 @@ pub struct Constraints {
     /// The `INCLUDE` columns of the primary key. They need no storage, because that key leads to
     /// the whole row.
     pub key_include: Vec<ColumnIndex>,
+    /// The rule by which rows expire, or `None` if they do not.
+    pub expiry: Option<Expiry>,
+}
+
+/// The time after which each row of a table is deleted in the background.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Expiry {
+    /// The encoded `timestamptz` expression over the columns of a row. It uses only built-in
+    /// functions and types, so it depends on nothing but those columns.
+    pub expression: Bytes,
+    /// Whether the table is a partition that follows its parent.
+    pub is_inherited: bool,
+}
+
+impl Expiry {
+    /// The name of the storage parameter that has the expression.
+    pub const PARAMETER: &str = "expires_at";
+    /// The first format in which a table can have an expiry.
+    pub const FORMAT: FormatVersion = FormatVersion(4);
 }
 
 /// A foreign key constraint.

@@ -9,7 +9,7 @@ use basalt_base::encode::Wire;
 use basalt_base::{ConstraintId, TableId, wire_struct, wire_tags};
 
 use super::schema::{
-    CheckDef, CheckOption, ColumnDef, Constraints, Deferral, Distribution, Engine, ForeignKeyDef,
+    CheckDef, CheckOption, ColumnDef, Constraints, Deferral, Distribution, Engine, Expiry, ForeignKeyDef,
     Identity, IndexColumn, IndexDef, IndexMethod, ReferentialAction, RelationKind, TableDef,
     TierRef, ViewDef, ViewOptions,
 };
@@ -145,6 +145,7 @@ impl Wire for IndexMethod {
     }
 }
 
+wire_struct!(Expiry { expression, is_inherited });
 wire_struct!(CheckDef { id, name, condition, calls, is_validated });
 
 /// Disabled keys follow the referencing tables, after the invalid OID 0, so that the definitions in a
@@ -161,6 +162,7 @@ impl Wire for Constraints {
         oids.write(w);
         self.triggers.write(w);
         w.field_since(FormatVersion(2), &self.key_include);
+        w.field_since(Expiry::FORMAT, &self.expiry);
     }
 
     fn read(r: &mut Reader) -> CodecResult<Constraints> {
@@ -175,6 +177,7 @@ impl Wire for Constraints {
             disabled_keys,
             triggers: Wire::read(r)?,
             key_include: r.field_since(FormatVersion(2))?,
+            expiry: r.field_since(Expiry::FORMAT)?,
         })
     }
 }
@@ -383,6 +386,7 @@ mod tests {
             }],
             constraints: Constraints {
                 key_include: vec![0],
+                expiry: None,
                 triggers: Vec::new(),
                 checks: vec![CheckDef {
                     id: ConstraintId(16_387),

@@ -149,6 +149,7 @@ impl Resolver<'_> {
             TableAlteration::SetOptions { set, reset } => {
                 change_options(&mut table.options, set, reset)
             }
+            TableAlteration::SetExpiry(to) => self.set_expiry(table, to.as_ref())?,
             TableAlteration::SetPopulated(to) => return set_populated(table, *to),
             TableAlteration::OwnerTo(owner) => {
                 self.set_table_owner(table, *owner)?;
@@ -269,6 +270,7 @@ impl Resolver<'_> {
         let name = &builder.table.columns[usize::from(position)].name.clone();
         self.drop_triggers_of_column(&mut builder.table, name, cascade)?;
         self.report_dependent_exclusions(&builder.table, position, cascade)?;
+        self.drop_expiry_of_column(&mut builder.table, position, cascade)?;
         self.unpublish_column(builder, position, cascade)?;
         self.drop_readers(builder, TablePart::Column(position), cascade)?;
         let generated = dependent_generated_columns(&builder.table, position);
@@ -434,6 +436,7 @@ impl Resolver<'_> {
         self.check_type_is_unread(builder, position)?;
         let table = &mut builder.table;
         self.check_unpublished_column(table, position)?;
+        super::expiry::check_type_change(table, position)?;
         super::partitions::check_not_in_key(table, position, "alter")?;
         let def = &mut table.columns[usize::from(position)];
         (def.ty, def.typmod, def.domain) = (*ty, *typmod, None);

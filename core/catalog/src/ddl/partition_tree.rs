@@ -152,6 +152,7 @@ impl Resolver<'_> {
                     resolver.apply_all(builder, &planned.alterations)?;
                 }
                 resolver.inherit_objects(builder, change)?;
+                super::expiry::inherit(&mut builder.table, &new)?;
                 set_place(&mut builder.table, &new, bound)
             })?;
         }
@@ -287,6 +288,7 @@ fn set_place(table: &mut TableDef, parent: &TableDef, bound: &PartitionBound) ->
 fn release(table: &mut TableDef) {
     let place = &mut table.partitioning;
     table.constraints.triggers.retain(|trigger| place.source_of(trigger.oid).is_none());
+    table.constraints.expiry.take_if(|expiry| expiry.is_inherited);
     (place.ancestors, place.constraint) = (Vec::new(), None);
     (place.inherited, place.referencing_keys) = (Vec::new(), Vec::new());
 }

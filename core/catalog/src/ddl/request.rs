@@ -258,6 +258,8 @@ pub struct CreateTableRequest {
     pub unlogged: bool,
     /// The parameters of PostgreSQL's heap.
     pub options: Vec<RelationOption>,
+    /// The encoded expression of the table's [expiry](basalt_types::schema::Expiry).
+    pub expires_at: Option<Bytes>,
     pub partition_by: Option<PartitionKeyRequest>,
     pub partition_of: Option<PartitionRequest>,
 }
@@ -283,6 +285,7 @@ impl CreateTableRequest {
             engine: None,
             unlogged: false,
             options: Vec::new(),
+            expires_at: None,
             partition_by: None,
             partition_of: None,
         }
@@ -509,6 +512,8 @@ pub enum TableAlteration {
         set: Vec<RelationOption>,
         reset: Vec<String>,
     },
+    /// Sets the encoded expression of the table's expiry, or removes it for `None`.
+    SetExpiry(Option<Bytes>),
 }
 
 impl AlterTableRequest {
@@ -983,6 +988,8 @@ wire_enum!(TableAlteration {
     132 = SetViewOptions { options, is_reset },
     #[since(2)]
     134 = SetOptions { set, reset },
+    #[since(4)]
+    160 = SetExpiry(expression),
 });
 
 /// A statement about one trigger.
@@ -1073,6 +1080,8 @@ wire_struct!(CreateTableRequest {
     options,
     partition_by,
     partition_of,
+    #[since(4)]
+    expires_at,
 });
 wire_struct!(CreateDomainRequest { name, owner, ty, typmod, nullable, default, checks });
 wire_struct!(UniqueRequest { name, columns, include, nulls_not_distinct });

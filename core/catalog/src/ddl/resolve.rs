@@ -209,6 +209,7 @@ impl Resolver<'_> {
             version: self.version,
             type_pins: Default::default(),
         };
+        table.constraints.expiry = super::expiry::declared(request.expires_at.as_ref());
         set_key_include(&mut table, &request.key_include)?;
         super::distribution::complete_stored_key(&mut table)?;
         for unique in &request.uniques {

@@ -397,6 +397,12 @@ impl TableBuilder {
             });
             check.condition = moved.to_bytes();
         }
+        if let (Some(value), Some(expiry)) =
+            (super::expiry_expr(table)?, &mut table.constraints.expiry)
+        {
+            let moved = remap_columns(value, |at| usize::from(new_position(at as ColumnIndex)));
+            expiry.expression = moved.to_bytes();
+        }
         table.partitioning.key.iter_mut().for_each(|key| renumber_all(&mut key.columns));
         if let Some(constraint) = super::partition_bounds::partition_constraint(table)? {
             let moved =

@@ -88,6 +88,8 @@ pub struct Metrics {
     pub migrations: MigrationMetrics,
     pub feed: FeedMetrics,
     pub failing_subscriptions: u64,
+    /// The number of tables whose expired rows this instance cannot delete.
+    pub failing_expiries: u64,
     /// The number of processes that are ignored because they claim to be a running instance.
     pub duplicate_instances: u64,
     /// The microseconds by which the wall clock is ahead of the cluster's time.
@@ -296,6 +298,9 @@ static HEALTH_METRICS: &[UnlabeledMetric] = &[
     }),
     gauge("commit_time_lead_seconds", "Time by which commit times are in the future.", |m| {
         m.feed.stamp_lead_seconds
+    }),
+    gauge("expiry_failing_tables", "Tables with expired rows that cannot be deleted.", |m| {
+        m.failing_expiries
     }),
     gauge("duplicate_instances", "Processes that claim to be an instance that is running.", |m| {
         m.duplicate_instances

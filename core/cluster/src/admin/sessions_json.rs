@@ -12,7 +12,7 @@ use basalt_types::schema::{Distribution, RelationKind, TableDef};
 use basalt_types::text_format::truncate_utf8;
 use serde_json::{Value, json};
 
-use super::alerts::{Alert, cold_storage_alerts, session_alerts, skew_alerts, subscription_alerts};
+use super::alerts::{Alert, cold_storage_alerts, expiry_alerts, session_alerts, skew_alerts, subscription_alerts};
 use crate::RingState;
 use crate::activity::{Activity, Backend, BackendState, ColdStatistics, LOAD_PERIOD, LoadSample};
 
@@ -73,6 +73,7 @@ pub fn activity_json(activity: &Activity, ring: &RingState, now: i64) -> String 
     let catalog = &ring.catalog;
     let mut alerts = [session_alerts(activity, now), skew_alerts(activity, catalog)].concat();
     alerts.extend(cold_storage_alerts(activity));
+    alerts.extend(expiry_alerts(activity));
     alerts.extend(subscription_alerts(activity, catalog));
     let cold = activity.cold.iter().map(|(id, cold)| (id.0.to_string(), cold_storage(cold)));
     let active = activity.backends.iter().filter(|b| b.state == BackendState::Active).count();

@@ -38,6 +38,7 @@ mod constraints;
 mod cumulative_stats;
 pub mod deparse;
 mod dependencies;
+mod expiry;
 mod extensions;
 pub mod functions;
 mod information_schema;
@@ -97,6 +98,7 @@ pub(super) fn tables() -> impl Iterator<Item = &'static VirtualTable> {
         .chain(&sessions::TABLES)
         .chain(&statement_stats::TABLES)
         .chain([&rebalance_progress::TABLE, &cold_storage::TABLE, &column_stats::TABLE])
+        .chain([&expiry::TABLE])
         .chain(&cumulative_stats::TABLES)
         .chain(&sequences::TABLES)
         .chain([&triggers::TABLE, &triggers::EVENT_TRIGGERS])

@@ -422,6 +422,12 @@ fn storage_parameters(view: &VirtualTableContext<'_>, table: &TableDef) -> Datum
     let mut parameters = Vec::from_iter(
         table.options.iter().map(|option| format!("{}={}", option.name, option.value)),
     );
+    if table.constraints.expiry.as_ref().is_some_and(|expiry| !expiry.is_inherited) {
+        // Restoring a dump that has the text of an error fails.
+        let expression = basalt_catalog::ddl::expiry_text(table);
+        let expression = expression.unwrap_or_else(|error| Some(error.message));
+        parameters.extend(expression.map(|expression| format!("expires_at={expression}")));
+    }
     if let Some(options) = table.view().map(|view| view.options) {
         parameters.extend(options.security_barrier.map(|on| format!("security_barrier={on}")));
         parameters.extend(options.security_invoker.map(|on| format!("security_invoker={on}")));

@@ -29,7 +29,7 @@ use basalt_types::{SqlType, quote_identifier, stored_name};
 
 use super::publication::set_replica_identity;
 use super::trigger::set_firing;
-use super::{DdlBinder, storage_parameters};
+use super::DdlBinder;
 use crate::bind::expr::user_type::ResolvedType;
 use crate::bind::table_draft::{draft_scope, table_draft, undefined_column};
 use crate::bind::{CATALOG_SCHEMA, ExprBinder};
@@ -176,7 +176,7 @@ impl DdlBinder<'_, '_> {
                     .ok_or_else(|| undefined_column(&table, &column));
             }
             TableAction::Parameters(changes) => {
-                state.alterations.extend(storage_parameters::action(&table, changes)?);
+                state.alterations.extend(self.parameter_action(&table, &state.draft, changes)?);
                 return Ok(());
             }
             TableAction::ClusterOn(index) => return check_has_index(&table, &index),
@@ -660,7 +660,7 @@ fn drops_constraint(alterations: &[TableAlteration], constraint: &str) -> bool {
 /// table version that it was bound against.
 fn uses_column_indexes(alteration: &TableAlteration) -> bool {
     match alteration {
-        TableAlteration::AddConstraint(_) | TableAlteration::SetType(_) => true,
+        TableAlteration::AddConstraint(_) | TableAlteration::SetType(_) | TableAlteration::SetExpiry(_) => true,
         TableAlteration::AddColumn(added) => added.column.generated.is_some(),
         _ => false,
     }

@@ -12,6 +12,7 @@ use basalt_types::schema::{Distribution, TableDef};
 
 use super::alter::alter_request;
 use super::{DdlBinder, storage_parameters};
+use crate::bind::table_draft::table_draft;
 
 impl DdlBinder<'_, '_> {
     pub(super) fn alter_distribution(
@@ -26,11 +27,12 @@ impl DdlBinder<'_, '_> {
             return Ok(Ddl::skipped(tag, notice));
         }
         let table = self.relation_to_alter(name)?;
-        let options = match change {
-            DistributionChange::Clause(_) => None,
-            DistributionChange::Set(set) => storage_parameters::alteration(&table, set, &[])?,
-            DistributionChange::Reset(names) => storage_parameters::alteration(&table, &[], names)?,
+        let (set, removed): (&[_], &[_]) = match change {
+            DistributionChange::Clause(_) => (&[], &[]),
+            DistributionChange::Set(set) => (set, &[]),
+            DistributionChange::Reset(names) => (&[], names),
         };
+        let options = self.parameter_alterations(&table, &table_draft(&table), set, removed)?;
         let distribution = match change {
             DistributionChange::Clause(clause) => self.clause_request(&table, clause)?,
             DistributionChange::Set(options) => {

@@ -15,6 +15,7 @@ mod dispatch;
 mod drop;
 mod event_trigger;
 mod exclusion;
+mod expiry;
 mod extension;
 mod foreign_key;
 mod gin_index;

@@ -8,16 +8,20 @@
 //!   WITH (distributed_globally = true)                DISTRIBUTED GLOBALLY
 //! ```
 //!
+//! `expires_at` sets the table's [expiry](super::expiry).
+//!
 //! PostgreSQL's own parameters tune its heap and autovacuum, so they are only recorded. Any other
 //! name is rejected, so that a misspelled parameter cannot silently select the default distribution.
 
 use basalt_ast::Ident;
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_catalog::ddl::TableAlteration;
+use basalt_catalog::ddl::{CreateTableRequest, TableAlteration};
 use basalt_parser::{DistributedClause, ParameterChange, StorageParameter, parse_names};
 use basalt_types::index_options::{HEAP, RelationOption, check_parameters, is_heap_parameter};
-use basalt_types::schema::TableDef;
+use basalt_types::schema::{Expiry, TableDef};
 use basalt_types::{Datum, SqlType, text_format};
+
+use super::DdlBinder;
 
 /// The parameters that select a distribution.
 const DISTRIBUTION: [&str; 3] = ["distributed_by", "distributed_globally", "tier"];
@@ -66,7 +70,7 @@ pub(super) fn heap_options(
     is_partitioned: bool,
 ) -> SqlResult<Vec<RelationOption>> {
     let (mut own, mut toast) = (Vec::new(), Vec::new());
-    for (name, value) in parameters.iter().filter(|(name, _)| !DISTRIBUTION.contains(&&**name)) {
+    for (name, value) in parameters.iter().filter(|(name, _)| !has_effect(name)) {
         let option = |name: &str| RelationOption { name: name.to_owned(), value: value.clone() };
         match name.strip_prefix("toast.") {
             Some(name) => toast.push(option(name)),
@@ -80,38 +84,60 @@ pub(super) fn heap_options(
     Ok(own)
 }
 
-/// Returns the change of the heap parameters of `table` by `SET (set)` and `RESET (reset)`, or
-/// `None` if there is none. Fails like [`heap_options`].
-pub(super) fn alteration(
-    table: &TableDef,
-    set: &[StorageParameter],
-    reset: &[String],
-) -> SqlResult<Option<TableAlteration>> {
-    let set = heap_options(set, table.is_partitioned())?;
-    let is_own = |name: &&String| !DISTRIBUTION.contains(&name.as_str());
-    let reset = Vec::from_iter(reset.iter().filter(is_own).cloned());
-    reset.iter().try_for_each(|name| check_heap_name(name))?;
-    Ok((set.len() + reset.len() > 0).then_some(TableAlteration::SetOptions { set, reset }))
+/// Returns whether the parameter `name` is one of Basalt's own, which are not merely recorded.
+fn has_effect(name: &str) -> bool {
+    DISTRIBUTION.contains(&name) || name == Expiry::PARAMETER
 }
 
-/// Like [`alteration`], for one of several actions, which cannot change the distribution (`0A000`).
-pub(super) fn action(
-    table: &TableDef,
-    changes: Vec<ParameterChange>,
-) -> SqlResult<Option<TableAlteration>> {
-    let (mut set, mut reset) = (Vec::new(), Vec::new());
-    for (name, value) in changes {
-        if DISTRIBUTION.contains(&name.as_str()) {
-            return Err(SqlError::unsupported(format_args!(
-                "changing \"{name}\" together with other actions or after other parameters"
-            )));
+impl DdlBinder<'_, '_> {
+    /// Returns the changes of `table`, apart from its distribution, by `SET (set)` and
+    /// `RESET (reset)`. `draft` has its current columns. Fails like [`heap_options`].
+    pub(super) fn parameter_alterations(
+        &mut self,
+        table: &TableDef,
+        draft: &CreateTableRequest,
+        set: &[StorageParameter],
+        reset: &[String],
+    ) -> SqlResult<Vec<TableAlteration>> {
+        let expiry = self.expiry(set, draft)?;
+        // Without an expiry to remove, the request remains readable during an upgrade.
+        let removes_expiry = reset.iter().any(|name| name == Expiry::PARAMETER)
+            && self.context.catalog.cluster_format() >= Expiry::FORMAT;
+        let mut alterations = Vec::new();
+        if expiry.is_some() || removes_expiry {
+            alterations.push(TableAlteration::SetExpiry(expiry));
         }
-        match value {
-            Some(value) => set.push((name, value)),
-            None => reset.push(name),
+        let set = heap_options(set, table.is_partitioned())?;
+        let reset = Vec::from_iter(reset.iter().filter(|name| !has_effect(name)).cloned());
+        reset.iter().try_for_each(|name| check_heap_name(name))?;
+        if set.len() + reset.len() > 0 {
+            alterations.push(TableAlteration::SetOptions { set, reset });
         }
+        Ok(alterations)
     }
-    alteration(table, &set, &reset)
+
+    /// Like [`Self::parameter_alterations`], for one of several actions, which cannot change the
+    /// distribution (`0A000`).
+    pub(super) fn parameter_action(
+        &mut self,
+        table: &TableDef,
+        draft: &CreateTableRequest,
+        changes: Vec<ParameterChange>,
+    ) -> SqlResult<Vec<TableAlteration>> {
+        let (mut set, mut reset) = (Vec::new(), Vec::new());
+        for (name, value) in changes {
+            if DISTRIBUTION.contains(&name.as_str()) {
+                return Err(SqlError::unsupported(format_args!(
+                    "changing \"{name}\" together with other actions or after other parameters"
+                )));
+            }
+            match value {
+                Some(value) => set.push((name, value)),
+                None => reset.push(name),
+            }
+        }
+        self.parameter_alterations(table, draft, &set, &reset)
+    }
 }
 
 /// Fails with 22023 unless `name` is that of a parameter of PostgreSQL's heap or TOAST table.

@@ -1,0 +1,249 @@
+//! Row expiry: the background deletion of the rows whose `expires_at` has passed.
+//!
+//! The leader of each replica set makes *passes* over its own rows, so the work grows with the
+//! cluster and needs no coordination:
+//!
+//! ```text
+//!   advance ─► a step: [scan] one page of the local replica ─► [delete] its expired rows by key
+//!      ▲                                                              │
+//!      └──── at once if the pass has more rows, and otherwise after a pause ◄─┘
+//! ```
+//!
+//! The scan only proposes rows. Each is deleted by an ordinary `DELETE` that tests the expression
+//! again, so it is harmless if a row has been renewed, its bucket has moved, or a former leader is
+//! still at work. Nothing is stored: a new leader starts a new pass.
+
+mod delete;
+mod scan;
+mod task;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use basalt_base::{SqlResult, TableId};
+use basalt_catalog::replication::SubscriptionScope;
+use basalt_exec::ScanPosition;
+use basalt_cluster::expiry_activity::{ExpiryPhase, ExpiryProgress};
+use basalt_routine::RoutineContext;
+use basalt_runtime::Mono;
+use basalt_session::{Interrupt, InterruptReason};
+use basalt_types::schema::{TableDef, TableRef};
+
+use self::delete::Deleter;
+use self::scan::ExpiryScan;
+use self::task::{STATEMENT_TIMEOUT, Task};
+use crate::engine::InstanceEngine;
+use crate::monitor::activity::collect_from_all;
+use crate::phase::Phase;
+use crate::state::expiry::{Pass, TableExpiry};
+use crate::state::{InstanceHandle, State};
+use crate::wait;
+
+/// The shortest pause between two passes over a table.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+/// The further pause for each row that a pass has examined in vain, in memory and on disk, and for
+/// each that it could not delete. They keep such work to about a hundredth of the core.
+const PAUSE_PER_ROW: Duration = Duration::from_micros(20);
+const PAUSE_PER_COLD_ROW: Duration = Duration::from_micros(200);
+const PAUSE_PER_SKIPPED_ROW: Duration = Duration::from_millis(2);
+/// The shortest interval between two searches of the catalog for tables with an expiry.
+const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
+/// The number of tables that an instance works on at once.
+const TASKS_MAX: usize = 4;
+/// The time after which a task makes way for other tables.
+const TASK_DURATION: Duration = Duration::from_millis(250);
+
+/// Starts the steps that are due, and interrupts those that must end.
+pub fn advance(instance: &InstanceHandle) {
+    let state = &mut *instance.borrow_mut();
+    update_tables(state);
+    let (expiry, now) = (&mut state.expiry, state.env.now.mono);
+    for (id, (interrupt, deadline)) in &expiry.running {
+        if !expiry.tables.contains_key(id) {
+            interrupt.raise(InterruptReason::Terminated);
+        } else if now >= *deadline {
+            interrupt.raise(InterruptReason::TimedOut);
+        }
+    }
+    if now < expiry.next_due || expiry.running.len() >= TASKS_MAX {
+        return;
+    }
+    let idle = expiry.tables.iter().filter(|(id, _)| !expiry.running.contains_key(*id));
+    let mut queue: Vec<(Mono, TableId)> = idle.map(|(id, table)| (table.borrow().due, *id)).collect();
+    queue.sort_unstable();
+    expiry.next_due = Mono::NEVER;
+    for (due, id) in queue {
+        if due > now || expiry.running.len() >= TASKS_MAX {
+            expiry.next_due = due;
+            break;
+        }
+        let (instance, interrupt) = (instance.clone(), Rc::new(Interrupt::default()));
+        expiry.running.insert(id, (interrupt.clone(), now + STATEMENT_TIMEOUT));
+        let table = expiry.tables[&id].clone();
+        state.env.spawner.spawn(async move {
+            Task { instance: &instance, id, expiry: &table, interrupt: &interrupt }.run().await;
+            // The next task must not start in this turn, or a failing one could spin.
+            wait::next_turn(&instance).await;
+            finish(&mut instance.borrow_mut(), id);
+            advance(&instance);
+        });
+    }
+}
+
+fn finish(state: &mut State, id: TableId) {
+    state.expiry.running.remove(&id);
+    state.expiry.next_due = state.env.now.mono;
+}
+
+/// Returns whether this instance may delete expired rows. A live copy gets the deletions of its
+/// source, and a clock that the cluster has not confirmed could be days ahead.
+fn may_delete(state: &State) -> bool {
+    let Some(ring) = &state.replicas.ring else { return false };
+    let is_live_copy = ring.state.catalog.databases.subscriptions().any(|def| {
+        def.is_enabled && matches!(def.scope, SubscriptionScope::Cluster { .. })
+    });
+    state.env.phase == Phase::Running
+        && state.replicas.caught_up
+        && state.replicas.leads_own_group()
+        && state.env.clock.is_agreed()
+        && !ring.state.is_read_only()
+        && ring.state.slots.restore.is_none()
+        && !is_live_copy
+}
+
+/// Returns whether this replica set deletes rows of `table`. One copy of a global table is enough.
+fn is_responsible(state: &State, table: &TableDef) -> bool {
+    let (map, own) = (&state.replicas.bucket_map, state.replicas.own_group());
+    if table.is_global() {
+        map.global_copies().first() == Some(&own)
+    } else {
+        map.groups_in(table.buckets()).contains(&own)
+    }
+}
+
+/// Derives the list of tables from the catalog and the owners of the buckets, if they have changed.
+fn update_tables(state: &mut State) {
+    let source = may_delete(state)
+        .then(|| (state.replicas.catalog_version(), state.replicas.bucket_map.ring_index()));
+    let now = state.env.now.mono;
+    if state.expiry.derived_from == source || source.is_some() && now < state.expiry.next_update {
+        return;
+    }
+    (state.expiry.derived_from, state.expiry.next_update) = (source, now + UPDATE_INTERVAL);
+    let mut known = std::mem::take(&mut state.expiry.tables);
+    let Some(ring) = state.replicas.ring.as_ref().filter(|_| source.is_some()) else { return };
+    let (replicaset, due) = (state.replicas.own_group(), now);
+    let new = |table| {
+        let progress = ExpiryProgress {
+            table,
+            replicaset,
+            phase: ExpiryPhase::Idle,
+            uses_index: false,
+            last_pass_started: 0,
+            rows_examined: 0,
+            rows_deleted: 0,
+            rows_skipped: 0,
+            last_error: None,
+        };
+        Rc::new(RefCell::new(TableExpiry { progress, due, pass: None, is_restored: false }))
+    };
+    let expiring = ring.state.catalog.databases.relations().filter(|table| {
+        table.constraints.expiry.is_some() && !table.is_partitioned() && is_responsible(state, table)
+    });
+    let tables = expiring.map(|table| (table.id, known.remove(&table.id).unwrap_or_else(|| new(table.id))));
+    state.expiry.tables = tables.collect();
+    state.expiry.next_due = due;
+}
+
+impl Task<'_> {
+    /// Continues the table's pass or starts one, and sets the time of the next step.
+    async fn run(self) {
+        let pause = self.run_as_owner().await.unwrap_or_else(|error| {
+            self.record_error(&error);
+            PAUSE_MIN
+        });
+        self.expiry.borrow_mut().due = self.now() + pause;
+    }
+
+    async fn run_as_owner(self) -> SqlResult<Duration> {
+        let engine = InstanceEngine::new(self.instance.clone());
+        let (table, session) = delete::open_session(&engine, self.id)?;
+        RoutineContext::run(&engine, self.interrupt, session, |context| {
+            context.apply_settings();
+            self.take_steps(context, &table)
+        })
+        .await
+    }
+
+    /// Returns the pause before the next step.
+    fn take_steps(self, context: &mut RoutineContext<'_>, table: &TableRef) -> SqlResult<Duration> {
+        let (scan, end) = (ExpiryScan::new(table)?, self.now() + TASK_DURATION);
+        let (mut position, started) = self.resume_pass(table, &scan);
+        let deleter = Deleter::new(self, context, table, started)?;
+        while !position.done {
+            if self.now() >= end {
+                return Ok(Duration::ZERO);
+            }
+            let page = scan.read(self.instance, context, &deleter.statement, &mut position, started)?;
+            if !page.keys.is_empty() && !self.is_restored(context)? {
+                basalt_runtime::sometimes!("expiry: waits for a restore or an instance");
+                let expiry = &mut *self.expiry.borrow_mut();
+                (expiry.pass, expiry.progress.phase) = (None, ExpiryPhase::WaitingForRestore);
+                return Ok(PAUSE_MIN);
+            }
+            if let Some(error) = &page.error {
+                self.record_error(error);
+            }
+            let deleted = deleter.delete(context, &page.keys)?;
+            let TableExpiry { progress, pass, .. } = &mut *self.expiry.borrow_mut();
+            let pass = pass.as_mut().expect("only this task ends the pass");
+            pass.position.clone_from(&position);
+            pass.unexpired += page.examined.saturating_sub(page.keys.len()) as u64;
+            pass.skipped += (page.keys.len() - deleted) as u64;
+            progress.rows_examined += page.examined as u64;
+        }
+        Ok(self.end_pass(table))
+    }
+
+    /// Returns the position and the start time of the pass, which is new unless an unfinished one
+    /// belongs to this version of `table`.
+    fn resume_pass(self, table: &TableDef, scan: &ExpiryScan) -> (ScanPosition, i64) {
+        let expiry = &mut *self.expiry.borrow_mut();
+        expiry.pass.take_if(|pass| pass.version != table.version);
+        (expiry.progress.phase, expiry.progress.uses_index) = (ExpiryPhase::Scanning, scan.uses_index());
+        let pass = expiry.pass.get_or_insert_with(|| Pass {
+            version: table.version,
+            position: scan.start(),
+            started: self.instance.borrow().env.now.wall.since_2000(),
+            unexpired: 0,
+            skipped: 0,
+            has_failed: false,
+        });
+        (pass.position.clone(), pass.started)
+    }
+
+    /// Records that the pass is complete, and returns the pause before the next.
+    fn end_pass(self, table: &TableDef) -> Duration {
+        let TableExpiry { progress, pass, .. } = &mut *self.expiry.borrow_mut();
+        let Pass { started, unexpired, skipped, has_failed, .. } = pass.take().expect("a pass has run");
+        (progress.phase, progress.last_pass_started) = (ExpiryPhase::Idle, started);
+        progress.rows_skipped = skipped;
+        progress.last_error.take_if(|_| !has_failed);
+        let per_row = if table.is_cold() { PAUSE_PER_COLD_ROW } else { PAUSE_PER_ROW };
+        let times = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
+        PAUSE_MIN + per_row * times(unexpired) + PAUSE_PER_SKIPPED_ROW * times(skipped)
+    }
+
+    /// Returns whether the table is known not to belong to a dump that is being restored. Its
+    /// triggers and foreign keys would follow its rows, and a deleted parent would make the restore
+    /// fail. Once rows have been loaded and no restore is running, the answer is final.
+    fn is_restored(self, context: &RoutineContext<'_>) -> SqlResult<bool> {
+        if !self.expiry.borrow().is_restored {
+            let (activity, unresponsive) = context.wait(collect_from_all(self.instance))?;
+            self.expiry.borrow_mut().is_restored = unresponsive.is_empty()
+                && !activity.expiry.restoring.contains(&context.context.database);
+        }
+        Ok(self.expiry.borrow().is_restored)
+    }
+}
