@@ -1,4 +1,4 @@
-//! Lookups in [global unique indexes](basalt_types::global_index), and their entries.
+//! Lookups in [global indexes](basalt_types::global_index), and their entries.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use crate::{constraint_errors, prefetch};
 /// One of the two tables that must agree in a global index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// The indexed table, each of whose rows with a key must have an entry that points to it,
+    /// The indexed table, each of whose rows with a key must have an entry with its values,
     /// unless the index is invalid.
     Rows,
     /// The index table, each of whose entries must point to a row with its key.
@@ -45,13 +45,52 @@ impl<'a> IndexTable<'a> {
         self.global.table()
     }
 
+    /// Returns whether `row` of the indexed table has an entry. No lookup can find a row outside a
+    /// partial index, or one with a NULL among the columns by which the entries are distributed.
+    pub fn has_entry(&self, row: &[Datum]) -> bool {
+        if self.index.unique {
+            return has_unique_key(self.index, row);
+        }
+        let value = |column: ColumnIndex| &row[usize::from(column)];
+        self.index.predicate().is_none_or(|column| *value(column) == Datum::Bool(true))
+            && !value(self.global.columns()[0]).is_null()
+    }
+
+    /// Returns whether queries may read `columns` of the indexed table from the entries.
+    pub fn covers(&self, mut columns: impl Iterator<Item = usize>) -> bool {
+        self.index.options.is_global()
+            && columns.all(|column| self.global.columns().contains(&(column as ColumnIndex)))
+    }
+
+    /// Returns the values that queries may read from the entry for `row`, in a form that also tells
+    /// equal values apart, such as `1.0` and `1.00`.
+    pub fn covered_values(&self, row: &[Datum]) -> SqlResult<Vec<u8>> {
+        if self.index.options.is_global() { self.encode(row) } else { Ok(Vec::new()) }
+    }
+
+    /// Returns a row of the indexed table that has the values of the encoded `entry`, and NULL in
+    /// all other columns.
+    pub fn row_of(&self, entry: &[u8]) -> SqlResult<Vec<Datum>> {
+        let entry = RowRef::new(self.global.layout(), entry)?;
+        let mut row = vec![Datum::Null; self.table.columns.len()];
+        for (at, column) in self.global.columns().iter().enumerate() {
+            let slot = row.get_mut(usize::from(*column));
+            *slot.ok_or_else(|| SqlError::internal("global index has an unknown column"))? =
+                entry.datum(at)?;
+        }
+        Ok(row)
+    }
+
     /// Returns the location of the entry whose key columns have the values `key`, which must have
     /// their types.
     pub fn locate<'v>(&self, key: impl Iterator<Item = &'v Datum>) -> SqlResult<RowLocation> {
         let (mut hasher, mut bytes) = (BucketHasher::default(), Vec::with_capacity(32));
         let definition = self.definition();
-        for (value, column) in key.zip(&definition.columns[..definition.primary_key.len()]) {
-            hasher.write(column.ty, value)?;
+        let columns = &definition.columns[..definition.primary_key.len()];
+        for (at, (value, column)) in key.zip(columns).enumerate() {
+            if at < definition.distribution_columns().len() {
+                hasher.write(column.ty, value)?;
+            }
             memcomparable::encode(column.ty, value, KeyOrder::ASCENDING, &mut bytes)?;
         }
         Ok((hasher.bucket(definition.buckets()), bytes))
@@ -68,7 +107,7 @@ impl<'a> IndexTable<'a> {
     /// # Errors
     /// `54000` if the key is too long.
     pub fn entry_for(&self, row: &[Datum]) -> SqlResult<Option<RowWrite>> {
-        if !has_unique_key(self.index, row) {
+        if !self.has_entry(row) {
             return Ok(None);
         }
         let (bucket, key) = self.locate_key_of(row)?;
@@ -94,14 +133,7 @@ impl<'a> IndexTable<'a> {
 
     /// Returns the location of the row that the encoded `entry` points to.
     pub fn target_of(&self, entry: &[u8]) -> SqlResult<(BucketId, Vec<u8>)> {
-        let entry = RowRef::new(self.global.layout(), entry)?;
-        let mut row = vec![Datum::Null; self.table.columns.len()];
-        for (at, column) in self.global.columns().iter().enumerate() {
-            let slot = row.get_mut(usize::from(*column));
-            *slot.ok_or_else(|| SqlError::internal("global index has an unknown column"))? =
-                entry.datum(at)?;
-        }
-        self.row_location(&row)
+        self.row_location(&self.row_of(entry)?)
     }
 
     /// Reads the current versions of the encoded `rows`. Returns the location of each that has a
@@ -118,7 +150,7 @@ impl<'a> IndexTable<'a> {
         for row in rows {
             let values = RowRef::new(layout, row)?.datums()?;
             // A write that gives the row a key also adds its entry.
-            if has_unique_key(self.index, &values) {
+            if self.has_entry(&values) {
                 let (own, entry) = (self.row_location(&values)?, self.locate_key_of(&values)?);
                 prefetch::announce(context, |context| {
                     context.reader.get(self.table, own.0, &own.1)
@@ -180,14 +212,21 @@ impl<'a> IndexTable<'a> {
         context: &ExecContext<'_>,
     ) -> SqlResult<Option<RowLocation>> {
         let entry_location = |values: &[Datum]| {
-            has_unique_key(self.index, values).then(|| self.locate_key_of(values)).transpose()
+            self.has_entry(values).then(|| self.locate_key_of(values)).transpose()
         };
         let (own, counterpart_points_to) = match side {
             Side::Rows => {
                 let values = RowRef::new(layout, row)?.datums()?;
                 let entry = entry_location(&values)?.filter(|_| !self.index.is_invalid);
                 let Some(entry) = entry else { return Ok(None) };
-                (self.row_location(&values)?, self.find(&entry, context)?)
+                let stored = context.reader.get(self.definition(), entry.0, &entry.1)?;
+                let target = match stored.map(|stored| self.row_of(&stored)).transpose()? {
+                    Some(copy) if self.covered_values(&copy)? == self.covered_values(&values)? => {
+                        Some(self.row_location(&copy)?)
+                    }
+                    _ => None,
+                };
+                (self.row_location(&values)?, target)
             }
             Side::Entries => {
                 let (bucket, key) = self.target_of(row)?;

@@ -34,7 +34,7 @@
 //! | [`spool`], `row_store` | buffers for results of any size |
 //! | `write`, [`packed_rows`] | the write pipeline, and the rows that `COPY` passes to it |
 //! | [`procedural`], `step` | statements that call user code or fire triggers |
-//! | [`global_index`] | lookups in global unique indexes, and their entries |
+//! | [`global_index`] | lookups in global indexes, and their entries |
 //! | [`constraint_errors`], `lock_rows` | constraint violations and row locking |
 //! | [`constraint_locks`] | the locks that protect constraint checks until commit |
 //! | [`table_rewrite`], [`write_sorter`], [`constraint_queries`] | rewriting and validating rows for `ALTER TABLE` |

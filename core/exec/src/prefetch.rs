@@ -288,12 +288,18 @@ impl Reader for Announcer<'_> {
         &'s self,
         request: &ScanRequest<'_>,
         position: &mut ScanPosition,
-        _: usize,
-        _: &mut dyn ScanSink<'s>,
+        limit: usize,
+        rows: &mut dyn ScanSink<'s>,
     ) -> SqlResult<usize> {
-        self.reader.prefetch(request.table, Prefetch::Range(request, position));
+        let examined = if self.reads_entries.get() && request.table.indexed_table().is_some() {
+            let scanned = self.reader.scan(request, position, limit, rows);
+            scanned.inspect_err(|_| self.reads_entries.set(false))?
+        } else {
+            self.reader.prefetch(request.table, Prefetch::Range(request, position));
+            0
+        };
         position.done = true;
-        Ok(0)
+        Ok(examined)
     }
 
     fn lock_row(

@@ -1,6 +1,8 @@
 //! Scans of tables, virtual tables and `generate_series`.
 
-use std::collections::BTreeSet;
+mod global;
+
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::task::{Poll, ready};
 
@@ -19,12 +21,13 @@ use basalt_types::datetime::{Interval, arithmetic};
 use basalt_types::inverted::{InvertedColumn, OperatorClass, TermSearch};
 use basalt_types::schema::{ColumnIndex, IndexColumn, IndexDef, TableDef};
 use basalt_types::{Datum, KeyOrder, RowRef, SqlType, memcomparable};
+use bytes::Bytes;
 
+use self::global::{EntryReads, GlobalScan};
 use super::ExecContext;
 use super::operator::{
     BATCH_ROWS, BatchSize, COSTLY_BATCH_ROWS_MIN, DeferredError, FilterProgress, Operator, Row,
 };
-use crate::global_index::IndexTable;
 use crate::key_encoding::{self, KeyCoercion, coerce_key};
 use crate::key_ranges::{PrefixedRange, ScannedKey, add_candidate_values};
 use crate::ordered::Merge;
@@ -73,6 +76,10 @@ pub struct TableScanExec<'p> {
     residual: Option<Box<Expr>>,
     /// Whether the scan reads a `tsvector` that rows may have to compute, which cannot yield.
     parses_documents: bool,
+    /// The global index whose entries `state` reads, if any.
+    global: Option<GlobalScan<'p>>,
+    /// The rows that have yet to be fetched for the entries that were read.
+    targets: VecDeque<RowLocation>,
 }
 
 #[expect(clippy::large_enum_variant, reason = "most scans read a range, and have one state")]
@@ -94,7 +101,25 @@ enum ScanState<'p> {
     Merge(Box<Merge<'p>>),
 }
 
-impl ScanState<'_> {
+impl<'p> ScanState<'p> {
+    /// Returns the state for reading the ascending `ranges` from `position`, with the request that
+    /// `request` makes for the first.
+    #[inline]
+    fn of_ranges(
+        mut ranges: Vec<PrefixedRange>,
+        position: ScanPosition,
+        request: impl FnOnce(ScanSource, KeyRange) -> ScanRequest<'p>,
+    ) -> ScanState<'p> {
+        if position.backwards {
+            ranges.reverse();
+        }
+        let mut others = ranges.into_iter();
+        let Some(PrefixedRange { source, prefix, range }) = others.next() else {
+            return ScanState::Keys { keys: Vec::new(), at: 0 };
+        };
+        ScanState::Range { request: request(source, range), prefix, position, others }
+    }
+
     fn is_done(&self) -> bool {
         match self {
             ScanState::Keys { keys, at } => *at >= keys.len(),
@@ -154,6 +179,8 @@ impl<'p> TableScanExec<'p> {
             marker: None,
             residual: None,
             parses_documents: false,
+            global: None,
+            targets: VecDeque::new(),
         }
     }
 
@@ -177,7 +204,7 @@ impl<'p> TableScanExec<'p> {
             return merge.next(context).map_ok(|rows| rows.map(BatchOutput::Rows));
         }
         if self.processed == self.stored.len() {
-            if self.state.is_done() {
+            if self.state.is_done() && self.targets.is_empty() {
                 return Poll::Ready(Ok(None));
             }
             if context.interleaving.is_some() {
@@ -212,27 +239,36 @@ impl<'p> TableScanExec<'p> {
     /// returns `Pending` until they have arrived.
     fn poll_next_read(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         if matches!(self.state, ScanState::New) {
-            // The other entries, like the other keys below, have been announced with the first.
-            if let Some((hidden, entries)) = global_entries(self.plan, context)?
-                && let Some((bucket, key)) = entries.first()
-            {
-                ready!(poll_read(hidden.definition(), Prefetch::Row(*bucket, key), context));
-            }
             self.start(context)?;
         }
-        self.state.leave_finished_range();
-        let page_rows = self.page_rows();
-        let read = match &mut self.state {
-            ScanState::Keys { keys, at } => {
-                keys.get(*at).map(|(bucket, key)| Prefetch::Row(*bucket, key))
+        if self.targets.is_empty() {
+            let table = self.stored_table();
+            self.state.leave_finished_range();
+            let page_rows = self.page_rows();
+            // The other keys and ranges have been announced with the first.
+            let read = match &mut self.state {
+                ScanState::Keys { keys, at } => {
+                    keys.get(*at).map(|(bucket, key)| Prefetch::Row(*bucket, key))
+                }
+                ScanState::Range { request, position, .. } if !position.done => {
+                    position.page_rows = page_rows;
+                    Some(Prefetch::Range(request, position))
+                }
+                _ => None,
+            };
+            ready!(read.map_or(Poll::Ready(()), |read| poll_read(table, read, context)));
+            if let Some(global) = self.global.filter(|global| !global.is_covering) {
+                self.read_targets(global, context)?;
             }
-            ScanState::Range { request, position, .. } if !position.done => {
-                position.page_rows = page_rows;
-                Some(Prefetch::Range(request, position))
-            }
-            _ => None,
-        };
-        read.map_or(Poll::Ready(()), |read| poll_read(&self.plan.table, read, context)).map(Ok)
+        }
+        let row = self.targets.front().map(|(bucket, key)| Prefetch::Row(*bucket, key));
+        row.map_or(Poll::Ready(()), |row| poll_read(&self.plan.table, row, context)).map(Ok)
+    }
+
+    /// Returns the table whose keys or ranges `state` has.
+    fn stored_table(&self) -> &'p TableDef {
+        let plan: &'p TableScan = self.plan;
+        self.global.map_or(&*plan.table, |global| global.hidden.definition())
     }
 
     /// Reads the next batch, and passes it to `consume` if it can be vectorized. The rows may be
@@ -328,7 +364,20 @@ impl<'p> TableScanExec<'p> {
     /// Determines the keys or ranges to read.
     fn open(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
         let order = self.order.as_ref().map(|(_, order)| order);
-        self.state = start(self.plan, order, &mut self.residual, context)?;
+        self.global = GlobalScan::of(self.plan, context);
+        self.state = match &self.global {
+            Some(global) => match global.start(order, context)? {
+                EntryReads::Keys(keys) => ScanState::Keys { keys, at: 0 },
+                EntryReads::Ranges { ranges, backwards } => {
+                    let position = ScanPosition { backwards, ..ScanPosition::default() };
+                    let table = global.hidden.definition();
+                    ScanState::of_ranges(ranges, position, |source, range| {
+                        ScanRequest { table, source, range, skips_validation: false, filter: None }
+                    })
+                }
+            },
+            None => start(self.plan, order, &mut self.residual, context)?,
+        };
         if matches!(self.state, ScanState::Range { .. }) {
             let TableScan { table, filter, columns, .. } = self.plan;
             let is_document = |at: usize| {
@@ -371,12 +420,13 @@ impl<'p> TableScanExec<'p> {
     /// Returns a scan with the same plan and order.
     fn copy(&self, state: ScanState<'p>, size: BatchSize) -> TableScanExec<'p> {
         let order = self.order.as_ref().map(|(_, order)| (Vec::new(), *order));
-        let TableScanExec { plan, row_at_a_time, parses_documents, .. } = *self;
+        let TableScanExec { plan, row_at_a_time, parses_documents, global, .. } = *self;
         TableScanExec {
             state,
             order,
             size,
             parses_documents,
+            global,
             ..TableScanExec::new(plan, row_at_a_time)
         }
     }
@@ -433,8 +483,32 @@ impl<'p> TableScanExec<'p> {
         if matches!(self.state, ScanState::New) {
             self.start(context)?;
         }
+        let Some(global) = self.global else { return self.read_stored(found, context) };
+        if global.is_covering {
+            let mut entries: Vec<Bytes> = Vec::new();
+            let has_more = self.read_stored(&mut entries, context)?;
+            return global.build_rows(&entries, found).map(|()| has_more);
+        }
+        let has_more = !self.targets.is_empty() || self.read_targets(global, context)?;
+        global.fetch_rows(&mut self.targets, found, context).map(|()| has_more)
+    }
+
+    /// Reads the next entries of `global`, and announces their rows. Returns false at the end.
+    fn read_targets(&mut self, global: GlobalScan<'p>, context: &ExecContext<'_>) -> SqlResult<bool> {
+        let mut entries: Vec<Bytes> = Vec::new();
+        let has_more = self.read_stored(&mut entries, context)?;
+        global.announce_rows(&entries, &mut self.targets, context).map(|()| has_more)
+    }
+
+    /// Passes the next batch of the started scan's keys or ranges to `found`. Returns false at the
+    /// end.
+    fn read_stored<'s>(
+        &mut self,
+        found: &mut dyn ScanSink<'s>,
+        context: &ExecContext<'s>,
+    ) -> SqlResult<bool> {
         self.state.leave_finished_range();
-        let table: &'p TableDef = &self.plan.table;
+        let table = self.stored_table();
         let (rows, page_rows) = (self.next_rows(), self.page_rows());
         let record = |rows, buckets| {
             context.instrumentation.inspect(|counts| counts.add_examined(self.plan, rows, buckets));
@@ -558,6 +632,7 @@ impl Operator for TableScanExec<'_> {
         (self.state, self.size, self.processed) =
             (ScanState::New, BatchSize::FULL, self.stored.len());
         self.progress = FilterProgress::default();
+        self.targets.clear();
         self.order.is_none() && !self.deferred_error.is_pending()
     }
 
@@ -618,7 +693,7 @@ fn start<'p>(
 ) -> SqlResult<ScanState<'p>> {
     let table: &TableDef = &plan.table;
     let skipped = order.map_or(0, |order| order.skipped);
-    let mut ranges = match &plan.access {
+    let ranges = match &plan.access {
         _ if rejects_all_rows(plan, context) => Vec::new(),
         Access::Get { keys } if plan.access.is_point() => {
             return Ok(ScanState::Keys {
@@ -650,12 +725,6 @@ fn start<'p>(
         Access::Index { index, spans, buckets } => {
             let def = &table.indexes[*index];
             let key = ScannedKey { table, index: Some(def.id), columns: &def.columns };
-            if let Some((hidden, entries)) = global_entries(plan, context)? {
-                return Ok(ScanState::Keys {
-                    keys: find_rows(table, hidden, &entries, context)?,
-                    at: 0,
-                });
-            }
             key.ranges(spans, buckets, skipped, context)?
         }
         Access::Inverted { index, conditions, buckets } => {
@@ -666,27 +735,15 @@ fn start<'p>(
         }
     };
     let backwards = order.is_some_and(|order| order.is_reversed);
-    if backwards {
-        ranges.reverse();
-    }
-    let mut others = ranges.into_iter();
-    let Some(PrefixedRange { source, prefix, range }) = others.next() else {
-        return Ok(ScanState::Keys { keys: Vec::new(), at: 0 });
-    };
-    let filter = residual.as_deref().or(plan.filter.as_ref());
-    let filter = filter.filter(|_| context.reader.supports_filters());
-    let filter =
-        filter.and_then(|filter| exchange::portable_filter(filter, context)).map(|f| f.to_bytes());
-    let request = ScanRequest {
-        table: &plan.table,
-        source,
-        range,
-        skips_validation: plan.is_unvalidated,
-        filter,
-    };
     let index_only = plan.is_index_only.then(|| plan.columns_used());
     let position = ScanPosition { backwards, index_only, ..ScanPosition::default() };
-    Ok(ScanState::Range { request, prefix, position, others })
+    Ok(ScanState::of_ranges(ranges, position, |source, range| {
+        let filter = residual.as_deref().or(plan.filter.as_ref());
+        let filter = filter.filter(|_| context.reader.supports_filters());
+        let filter = filter.and_then(|filter| exchange::portable_filter(filter, context));
+        let (filter, skips_validation) = (filter.map(|f| f.to_bytes()), plan.is_unvalidated);
+        ScanRequest { table: &plan.table, source, range, skips_validation, filter }
+    }))
 }
 
 /// Returns whether `plan` may read many rows, and a part of its filter is false whatever the row.
@@ -760,54 +817,6 @@ fn without(filter: &Expr, decided: &[&Expr]) -> Option<Box<Expr>> {
     };
     let rest = conjuncts.iter().filter(|conjunct| !decided.contains(conjunct));
     (!decided.is_empty()).then(|| Box::new(Expr::and(rest.cloned())))
-}
-
-/// Returns whether `plan` finds its rows through a global index. The local index is cheaper if it has
-/// all rows. It is also needed to skip validation, and to see the running statement's new keys.
-fn uses_global_index(plan: &TableScan, context: &ExecContext<'_>) -> bool {
-    plan.access.uses_global_index() && !plan.is_unvalidated && context.reader.spans_replica_sets()
-}
-
-/// Announces and returns the entries that `plan` reads in a global index, if it uses one.
-fn global_entries<'p>(
-    plan: &'p TableScan,
-    context: &ExecContext<'_>,
-) -> SqlResult<Option<(IndexTable<'p>, BTreeSet<RowLocation>)>> {
-    let (Access::Index { index, spans, .. }, true) =
-        (&plan.access, uses_global_index(plan, context))
-    else {
-        return Ok(None);
-    };
-    let (table, def) = (&*plan.table, &plan.table.indexes[*index]);
-    let Some(hidden) = IndexTable::of(table, def) else { return Ok(None) };
-    let key = ScannedKey { table, index: Some(def.id), columns: &def.columns };
-    let mut entries = BTreeSet::new();
-    for span in spans {
-        for values in key.prefixes(span, context)? {
-            entries.insert(hidden.locate(values[usize::from(def.is_partial)..].iter())?);
-        }
-    }
-    for (bucket, key) in &entries {
-        context.reader.prefetch(hidden.definition(), Prefetch::Row(*bucket, key));
-    }
-    Ok(Some((hidden, entries)))
-}
-
-/// Returns the locations of the rows of `table` that `entries` of the global index `hidden` point to.
-fn find_rows(
-    table: &TableDef,
-    hidden: IndexTable<'_>,
-    entries: &BTreeSet<RowLocation>,
-    context: &ExecContext<'_>,
-) -> SqlResult<Vec<RowLocation>> {
-    context.slice.charge_rows(entries.len());
-    let mut rows = BTreeSet::new();
-    for entry in entries {
-        rows.extend(hidden.find(entry, context)?);
-    }
-    rows.iter()
-        .for_each(|(bucket, key)| context.reader.prefetch(table, Prefetch::Row(*bucket, key)));
-    Ok(rows.into_iter().collect())
 }
 
 fn value(expr: &Expr, context: &ExecContext<'_>) -> SqlResult<Datum> {

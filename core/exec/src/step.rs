@@ -11,8 +11,8 @@ use basalt_types::Datum;
 use crate::exclusion::ExclusionExec;
 use crate::write::StatementWrites;
 use crate::write::final_stages::KeyTaskExec;
-use crate::write::row_rules::{RowLocation, RowRules};
-use crate::write::write_set::{Change, KeyCheck, ROUTING_ROWS};
+use crate::write::row_rules::{ROUTING_ROWS, RowLocation, RowRules};
+use crate::write::write_set::{Change, KeyCheck};
 use crate::{ExecContext, RowSink, prefetch};
 
 /// An executing step.

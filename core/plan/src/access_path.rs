@@ -277,8 +277,14 @@ fn index_path(table: &TableDef, index: usize, conditions: &[Expr]) -> Option<Acc
         }
     }
     let columns = key_columns(def);
-    let is_global_key = table.global_index(def.id).is_some()
-        && spans.iter().all(|span| span.lists_keys(columns.len()));
+    let finds_entries = |span: &Span| {
+        if def.unique {
+            return span.lists_keys(columns.len());
+        }
+        // A row whose first column is NULL has no entry.
+        matches!(span.prefix.get(usize::from(def.is_partial)), Some(KeyValues::AnyOf(_)))
+    };
+    let is_global_key = table.global_index(def.id).is_some() && spans.iter().all(finds_entries);
     let buckets = match buckets_of(table, conditions, &columns, &spans) {
         _ if table.is_global() => Buckets::All,
         Buckets::All if is_global_key => Buckets::FromGlobalIndex,
@@ -357,8 +363,14 @@ pub fn matching_key_order(
     let (keys, fixed): (Vec<(ColumnIndex, KeyOrder)>, usize) = match access {
         Access::Get { .. }
         | Access::Inverted { .. }
-        | Access::Index { buckets: Buckets::FromGlobalIndex, .. }
         | Access::KeyRange { buckets: Buckets::Listed(_), .. } => return None,
+        Access::Index { index, spans, buckets: Buckets::FromGlobalIndex } => {
+            let def = Some(&table.indexes[*index]).filter(|def| !def.unique)?;
+            // Only the local index has the `INCLUDE` columns before the primary key.
+            let primary = primary.filter(|_| def.include.is_empty());
+            let indexed = def.columns.iter().map(|key| (key.column, key.order()));
+            (indexed.chain(primary).collect(), fixed_columns(spans))
+        }
         Access::Full | Access::KeyRange { buckets: Buckets::All, .. } if !table.is_global() => {
             return None;
         }
@@ -380,6 +392,11 @@ pub fn matching_key_order(
         // Key order differs from sort order for arrays with equal elements but different
         // dimensions.
         let is_ordered = def.ty.element().is_none() && (has_nulls_there || !def.nullable);
+        // The entries of a global index are ascending in every column, with NULLs last.
+        let fits_entries = !access.uses_global_index()
+            || order.descending == keys[skipped].1.descending
+                && order.descending == order.nulls_first;
+        let is_ordered = is_ordered && fits_entries;
         if column != key || !is_ordered || is_reversed.is_some_and(|first| first != reverses) {
             break;
         }

@@ -20,7 +20,8 @@ impl Update {
     }
 }
 
-/// Returns whether assigning `columns` of `table` leaves its primary and unique keys as they are.
+/// Returns whether assigning `columns` of `table` leaves its primary and unique keys, and the
+/// entries of its global indexes, as they are.
 pub fn preserves_keys(
     table: &TableDef,
     columns: impl Iterator<Item = ColumnIndex> + Clone,
@@ -29,9 +30,8 @@ pub fn preserves_keys(
         table.columns[usize::from(key)].generated.is_none()
             && columns.clone().all(|column| column != key)
     };
-    let mut unique = table.indexes.iter().filter(|index| index.unique);
     table.primary_key.iter().all(|key| is_preserved(*key))
-        && unique.all(|index| index.columns.iter().all(|indexed| is_preserved(indexed.column)))
+        && table.indexes.iter().all(|index| index.entry_columns().all(&is_preserved))
 }
 
 impl Prepared {

@@ -227,7 +227,7 @@ impl Access {
             if spans.iter().any(|span| span.refinement.is_some()))
     }
 
-    /// Returns whether the rows can be found through a global unique index.
+    /// Returns whether the rows can be found through a global index.
     pub fn uses_global_index(&self) -> bool {
         matches!(self, Access::Index { buckets: Buckets::FromGlobalIndex, .. })
     }
@@ -243,8 +243,8 @@ pub enum Buckets {
     One(Vec<Expr>),
     /// One bucket for each key prefix of the spans, all of which fix every distribution column.
     PerValue,
-    /// The buckets that a global unique index points to. The spans fix all of its columns. A scan
-    /// of the local index in all buckets finds the same rows.
+    /// The buckets that a global index points to. The spans fix the columns by which its entries
+    /// are distributed. A scan of the local index in all buckets finds the same rows.
     FromGlobalIndex,
     /// All rows of these buckets, in this order. Only `COPY` creates such scans, after planning.
     Listed(Vec<BucketId>),

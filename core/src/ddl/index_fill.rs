@@ -6,7 +6,7 @@
 //!    still lacks it has not changed since the pass read it. These updates fire no triggers.
 //! 2. The index table of a [global index](basalt_types::global_index) gets its missing entries.
 //!    Every write that gives a row a key also adds its entry, and removes no other row's entry. The
-//!    pass therefore leaves each row with an entry of its own, which proves that the key is unique.
+//!    pass therefore leaves each row with an entry of its own, which proves a unique key.
 //!
 //! A transaction for several rows never waits for a lock, so it cannot deadlock with a writer or
 //! keep one waiting for long. After a conflict, the batch is halved, and a single row does wait.
@@ -55,8 +55,8 @@ pub async fn run(
         fill.store_expressions(call, table, column).await?;
     }
     let Some(hidden) = IndexTable::of(table, index) else { return Ok(()) };
-    // An entry depends only on the key, whereas an update depends on the whole row.
-    fill.access.relations.columns_read.add(table, index.columns.iter().map(|key| key.column));
+    // An entry depends only on its columns, whereas an update depends on the whole row.
+    fill.access.relations.columns_read.add(table, index.entry_columns());
     let entries = async |executor: &RemoteExecutor<'_>, cache: &RemoteRowCache, rows: &[Bytes]| {
         missing_entries(executor, cache, table, &hidden, rows).await
     };

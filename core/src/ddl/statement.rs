@@ -433,11 +433,11 @@ fn lock_mode(old: &TableDef, new: &TableDef) -> TableLockMode {
     if rest != *old {
         TableLockMode::Redefine
     } else if new.constraints != old.constraints
-        || added.iter().any(|index| index.unique || index.exclusion.is_some())
+        || added.iter().any(|index| index.has_entries() || index.exclusion.is_some())
     {
         TableLockMode::ShareRowExclusive
     } else {
-        // A nonunique index does not restrict writes, so they continue while it is built.
+        // A local nonunique index does not restrict writes, so they continue while it is built.
         TableLockMode::ShareUpdateExclusive
     }
 }

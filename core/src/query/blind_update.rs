@@ -38,7 +38,6 @@ fn is_blind(prepared: &Prepared) -> bool {
     let Plan::Update(update) = &prepared.plan else { return false };
     let Physical::Scan(scan) = &update.source else { return false };
     let is_assigned = |column| update.assignments.iter().any(|(assigned, _)| *assigned == column);
-    let unique = update.table.indexes.iter().filter(|index| index.unique);
     let access = &prepared.access;
     matches!(scan.access, Access::Get { .. })
         && scan.filter.is_none()
@@ -51,7 +50,7 @@ fn is_blind(prepared: &Prepared) -> bool {
         && !access.effects.is_volatile
         && update.assignments.iter().all(|(column, value)| is_adjustment(value, *column))
         && !update.table.primary_key.iter().any(|column| is_assigned(*column))
-        && !unique.flat_map(|index| &index.columns).any(|key| is_assigned(key.column))
+        && !update.table.indexes.iter().flat_map(|index| index.entry_columns()).any(&is_assigned)
 }
 
 /// Returns whether the new `value` of `column` is independent of the row, or only adds to its old

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use basalt_base::{BucketId, GroupId, IndexId, SqlResult, TableId};
 use basalt_exec::global_index::IndexTable;
-use basalt_exec::key_encoding::{bucket, has_unique_key, primary_key};
+use basalt_exec::key_encoding::{bucket, primary_key};
 use basalt_plan::layout_of;
 use basalt_shard::ShardReplica;
 use basalt_types::RowRef;
@@ -107,16 +107,18 @@ fn audit(shard: &ShardReplica, table: &TableDef, index: &IndexDef) -> SqlResult<
     let (mut balance, layout) = (Balance::default(), layout_of(table));
     for_each_row(shard, table.id, |_, _, row| {
         let row = RowRef::new(&layout, row)?.datums()?;
-        if has_unique_key(index, &row) {
+        if hidden.has_entry(&row) {
             let row_bucket = bucket(table, |column| &row[usize::from(column)])?;
             let (entry_bucket, key) = hidden.locate_key_of(&row)?;
             let location = (row_bucket, primary_key(table, &row)?);
+            let key = [key, hidden.covered_values(&row)?].concat();
             balance.add(Balance::of(1, (entry_bucket, &key), &location));
         }
         Ok(())
     })?;
     for_each_row(shard, hidden.definition().id, |bucket, key, entry| {
-        balance.add(Balance::of(-1, (bucket, key), &hidden.target_of(entry)?));
+        let key = [key.to_vec(), hidden.covered_values(&hidden.row_of(entry)?)?].concat();
+        balance.add(Balance::of(-1, (bucket, &key), &hidden.target_of(entry)?));
         Ok(())
     })?;
     Ok(Some(balance))

@@ -1,16 +1,16 @@
 //! The parts of an index's declaration that do not affect how it is stored.
 //!
 //! Hash and BRIN indexes are built as B-trees, which support the same lookups, and neither a
-//! B-tree's operator classes nor any storage parameter has an effect. The catalog reports them as
-//! they were written, so that schema tools and dumps see what they would in PostgreSQL. The OIDs,
-//! names and ranges are those of PostgreSQL 15.
+//! B-tree's operator classes nor any storage parameter but [`GLOBAL`] has an effect. The catalog
+//! reports them as they were written, so that schema tools and dumps see what they would in
+//! PostgreSQL. The OIDs, names and ranges are those of PostgreSQL 15.
 
 use std::ops::RangeInclusive;
 
 use basalt_base::{SqlError, SqlResult, SqlState, wire_enum, wire_struct};
 
 use self::TreeMethod::{Brin, Btree, Hash};
-use crate::{SqlType, text_format};
+use crate::{Datum, SqlType, text_format};
 
 /// The declared options of an index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,7 +69,19 @@ impl TreeMethod {
     }
 }
 
+/// The Boolean storage parameter that gives an index a [global](crate::global_index) copy.
+pub const GLOBAL: &str = "global";
+
 impl IndexOptions {
+    /// Returns whether the parameter [`GLOBAL`] is on.
+    #[inline]
+    pub fn is_global(&self) -> bool {
+        let is_on = |value: &str| {
+            matches!(text_format::parse(SqlType::Bool, -1, value), Ok(Datum::Bool(true)))
+        };
+        self.parameters.iter().any(|parameter| parameter.name == GLOBAL && is_on(&parameter.value))
+    }
+
     /// Returns the operator class of the key column at position `at`, which has type `ty`. A class
     /// that does not accept the column's current type gives way to the default.
     pub fn class(&self, at: usize, ty: SqlType) -> Option<&'static TreeClass> {
@@ -137,6 +149,7 @@ impl RelationOption {
             ("bloom", "length") => self.check_integer(1..=4_096),
             ("bloom", _) if matches!(column, Some(1..=32)) => self.check_integer(1..=4_095),
             (HEAP, name) if HEAP_BOOLEANS.contains(&name) => self.check_boolean(),
+            ("btree" | "hash", GLOBAL) => self.check_boolean(),
             ("btree", "deduplicate_items") | ("gin", "fastupdate") | ("brin", "autosummarize") => {
                 self.check_boolean()
             }

@@ -21,7 +21,7 @@
 //! | [`bucket`] | the hash that maps a row to its bucket |
 //! | [`schema`], `schema_codec` | table definitions and their encoding |
 //! | [`inverted`] | the terms and queries of inverted indexes |
-//! | [`global_index`] | the hidden tables that enforce unique keys across buckets |
+//! | [`global_index`] | the hidden tables that enforce and search keys across buckets |
 //! | [`stored_key`] | the key of a table whose primary key lacks a distribution column |
 //! | [`sequence`], [`function_def`], [`object_kind`] | other schema objects |
 //! | [`tid`] | the identifiers of rows |

@@ -333,6 +333,33 @@ impl IndexDef {
         self.method == IndexMethod::Tree
     }
 
+    /// Returns whether a statement that writes rows must itself maintain entries of the index,
+    /// because it is unique or declared global. Storage maintains all others.
+    #[inline]
+    pub fn has_entries(&self) -> bool {
+        self.unique || self.options.is_global()
+    }
+
+    /// Returns the columns, besides the primary key, on which the [entry](IndexDef::has_entries) of a
+    /// row depends.
+    pub fn entry_columns(&self) -> impl Iterator<Item = ColumnIndex> {
+        let is_global = self.options.is_global();
+        let keys = if self.unique || is_global { &self.columns[..] } else { &[] };
+        let included = if is_global { &self.include[..] } else { &[] };
+        keys.iter().map(|key| key.column).chain(included.iter().copied())
+    }
+
+    /// Returns whether the [entry](IndexDef::has_entries) of a row of `table` can be in another
+    /// bucket than the row.
+    pub fn spans_buckets_of(&self, table: &TableDef) -> bool {
+        if self.unique {
+            return !table.is_distribution_key_in(self);
+        }
+        let first = self.declared_columns().first().map(|key| key.column);
+        self.options.is_global()
+            && table.distribution_columns().iter().any(|column| Some(*column) != first)
+    }
+
     /// Returns whether the index implements a deferrable primary key.
     pub fn is_deferrable_primary_key(&self) -> bool {
         self.exclusion.as_ref().is_some_and(|of| of.kind == ExclusionKind::PrimaryKey)
@@ -542,8 +569,8 @@ pub struct TableDef {
     pub options: Vec<crate::index_options::RelationOption>,
     pub replica_identity: crate::replica_identity::ReplicaIdentity,
     pub indexes: Vec<IndexDef>,
-    /// The index tables of the unique indexes that lack a distribution column. The resolver derives
-    /// them again at the end of every schema change.
+    /// The index tables of the indexes that need one. The resolver derives them again at the end of
+    /// every schema change.
     pub global_indexes: Vec<GlobalIndex>,
     pub constraints: Constraints,
     pub security: RowSecurity,
@@ -816,12 +843,12 @@ impl TableDef {
     }
 
     /// Returns whether a write of a row may also write to other buckets, because the table has a
-    /// [global unique index](crate::global_index).
+    /// [global index](crate::global_index).
     pub fn has_global_indexes(&self) -> bool {
         !self.global_indexes.is_empty()
     }
 
-    /// Returns the global index that implements the unique index `id`, or `None` if that is local.
+    /// Returns the global index that implements the index `id`, or `None` if that is local.
     pub fn global_index(&self, id: IndexId) -> Option<&GlobalIndex> {
         self.global_indexes.iter().find(|global| global.index() == id)
     }

@@ -1,14 +1,13 @@
-//! Keeps the hidden tables of [global unique indexes](basalt_types::global_index) in step with their
-//! tables.
+//! Keeps the hidden tables of [global indexes](basalt_types::global_index) in step with their tables.
 //!
 //! No statement mentions an index table. Instead, every resolved change is extended with the changes
 //! of index tables that it implies, so that drafts and replica sets treat them like other tables:
 //!
 //! | change of the table | change of an index table |
 //! |---|---|
-//! | a new unique key, or a distribution key that a unique key lacks | created |
-//! | the index or table is dropped, or the index now has the distribution key | dropped |
-//! | a rewrite or `TRUNCATE` | given new storage |
+//! | a new index that needs one, or a change that makes an index need one | created |
+//! | the index or table is dropped, or the index no longer needs one | dropped |
+//! | a rewrite, `TRUNCATE`, or other columns in the entries | given new storage |
 //! | any other | redefined, so that it has the table's version |
 
 use std::collections::BTreeMap;
@@ -65,7 +64,9 @@ impl Resolver<'_> {
             let global = GlobalIndex::new(table, index, id);
             let definition = global.table().clone();
             ops.extend(existing.is_none().then(|| SchemaOp::CreateTable(definition.clone())));
-            if has_new_storage || existing.is_none() && old.is_some() && !index.is_invalid {
+            let has_new_columns = existing.is_some_and(|old| old.columns() != global.columns());
+            let is_added = existing.is_none() && old.is_some() && !index.is_invalid;
+            if has_new_storage || has_new_columns || is_added {
                 // Even a new index table is filled in private storage. Swapping that in at commit
                 // rejects the snapshots that are older than its entries.
                 ops.push(self.with_empty_storage(definition));

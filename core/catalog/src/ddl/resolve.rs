@@ -14,7 +14,7 @@ use basalt_base::{
     CatalogVersion, DatabaseId, IndexId, SqlError, SqlResult, SqlState, TableId, UserId,
 };
 use basalt_expr::{Expr, function};
-use basalt_types::index_options::{IndexOptions, RelationOption, change_options, check_parameters};
+use basalt_types::index_options::{GLOBAL, IndexOptions, RelationOption, change_options, check_parameters};
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::{
     ColumnDef, ColumnIndex, Constraints, Distribution, Engine, IndexColumn, IndexDef, IndexMethod,
@@ -419,7 +419,7 @@ impl Resolver<'_> {
         }
         if build != IndexBuild::InTransaction && !builder.needs_rewrite() {
             let index = builder.table.indexes.last_mut().expect("the index was appended");
-            index.is_invalid = std::mem::take(&mut builder.needs_validation) || index.unique;
+            index.is_invalid = std::mem::take(&mut builder.needs_validation) || index.has_entries();
         }
         builder.finish(self).map(Some)
     }
@@ -513,6 +513,12 @@ impl Resolver<'_> {
         let (mut table, id) =
             self.index(name, relation.ok_or_else(|| undefined_relation(name))?)?;
         self.check_index_owner(&table, name)?;
+        let mut names = set.iter().map(|parameter| &parameter.name).chain(reset);
+        let changes_global = names.any(|name| name == GLOBAL);
+        if changes_global && (table.is_partitioned() || table.is_constraint(id)) {
+            let feature = "changing \"global\" of a partitioned index or of a constraint's index";
+            return Err(SqlError::unsupported(feature).with_hint("Create another index."));
+        }
         let index = table.indexes.iter_mut().find(|index| index.id == id);
         check_parameters(set, index.as_deref().map_or("btree", IndexDef::method_name))?;
         let Some(index) = index.filter(|index| !index.is_constraint) else {

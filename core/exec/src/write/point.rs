@@ -24,6 +24,7 @@ use bytes::Bytes;
 use super::foreign_keys::parents::{ForeignKey, are_equal};
 use super::row_rules::{NewValue, RowLocation, RowRules};
 use super::unique_key::UniqueKey;
+use super::write_set::indexes_with_entries;
 use super::write_set::{Change, WriteSets};
 use crate::key_encoding::{check_length, locate};
 use crate::operator::{eval_exprs, limit_value};
@@ -330,26 +331,24 @@ impl<'p> PointStatement<'p> {
             key.require_absent(location, row, context)?;
         }
         let mut writes = vec![write];
-        for (position, index) in self.rules.table.indexes.iter().enumerate() {
-            if index.unique {
-                let entry = self.add_index_entry(position, row, context).inspect_err(|error| {
-                    self.lock_before_error(error, &writes[0], RowLock::Instant, context);
-                })?;
-                writes.extend(entry);
-            }
+        for index in indexes_with_entries(self.rules.table) {
+            let entry = self.add_index_entry(index, row, context).inspect_err(|error| {
+                self.lock_before_error(error, &writes[0], RowLock::Instant, context);
+            })?;
+            writes.extend(entry);
         }
         Ok(writes)
     }
 
-    /// Checks the new `row` against the unique index at `position`. Returns the write of its entry
-    /// if the index is global, because storage maintains only the local ones.
+    /// Checks the new `row` against `index`. Returns the write of its entry if the index is global,
+    /// because storage maintains only the local ones.
     fn add_index_entry(
         &self,
-        position: usize,
+        index: Arbiter,
         row: &[Datum],
         context: &ExecContext<'_>,
     ) -> SqlResult<Option<RowWrite>> {
-        let unique = UniqueKey::new(self.rules, Arbiter::Index(position));
+        let unique = UniqueKey::new(self.rules, index);
         let Some((bucket, key)) = unique.locate(row)? else { return Ok(None) };
         check_length(&key)?;
         unique.require_absent((bucket, key.clone()), row, context)?;
@@ -611,10 +610,12 @@ fn split_projection(plan: &Physical) -> (Option<&[Expr]>, &Physical) {
 fn removes_other_keys(table: &TableDef, change: &RowChange) -> bool {
     match (&change.old, &change.new) {
         (Some(old), Some(new)) => {
-            let unique = table.indexes.iter().filter(|index| index.unique);
-            let keys = unique.flat_map(|index| &index.columns).map(|indexed| indexed.column);
+            let keys = table.indexes.iter().flat_map(|index| index.entry_columns());
             let mut keys = keys.chain(table.primary_key.iter().copied()).map(usize::from);
+            // The entries of a declared global index also change between equal values, as from 1.0
+            // to 1.00.
             keys.any(|key| old[key] != new[key])
+                || table.indexes.iter().any(|index| index.options.is_global())
         }
         (None, _) => false,
         (Some(_), None) => table.has_global_indexes(),

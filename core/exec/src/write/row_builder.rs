@@ -248,12 +248,11 @@ impl DerivedRow {
     }
 }
 
-/// Returns the columns of `table` in its unique keys, and in the foreign keys that `prepared` checks.
+/// Returns the columns of `table` in its unique keys and global indexes, and in the foreign keys
+/// that `prepared` checks.
 fn key_columns(table: &TableDef, prepared: &Prepared) -> Vec<usize> {
     let mut columns = table.primary_key.clone();
-    for index in table.indexes.iter().filter(|index| index.unique) {
-        columns.extend(index.columns.iter().map(|key| key.column));
-    }
+    columns.extend(table.indexes.iter().flat_map(|index| index.entry_columns()));
     if prepared.foreign_keys.is_some() {
         columns.extend(table.constraints.foreign_keys.iter().flat_map(|key| &key.columns));
     }

@@ -12,6 +12,10 @@ use crate::key_encoding::{bucket, primary_key_by};
 use crate::operator::Row;
 use crate::{ExecContext, constraint_errors};
 
+/// The number of leading rows whose keys always reach the reader, which thereby learns the buckets
+/// and the table version that a statement needs.
+pub const ROUTING_ROWS: u64 = 16;
+
 /// The location of a row: its bucket and encoded primary key.
 pub type RowLocation = (BucketId, Vec<u8>);
 

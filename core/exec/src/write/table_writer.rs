@@ -14,9 +14,9 @@ use basalt_types::schema::ColumnIndex;
 use basalt_types::trigger::{TriggerEvent, TriggerTiming};
 
 use super::row_query::RowQueryExec;
-use super::row_rules::RowRules;
+use super::row_rules::{ROUTING_ROWS, RowRules};
 use super::triggers::observes_action_order;
-use super::write_set::{Change, KeyCheck, ROUTING_ROWS};
+use super::write_set::{Change, KeyCheck};
 use super::{StatementEvents, StatementWrites, exclusions};
 use crate::memory::row_bytes;
 use crate::operator::Row;

@@ -5,6 +5,9 @@
 //! | primary key | the row's | the row |
 //! | [global index](crate::global_index) | that of the indexed values | a row of the index table |
 //! | local index | the row's if the indexed values determine it, or else 0 | the row's location |
+//!
+//! The entries of a nonunique global index are written in the same way. They end in the primary key,
+//! so they cannot conflict and are not looked up.
 
 use basalt_base::{BucketId, SqlError, SqlResult};
 use basalt_plan::Arbiter;
@@ -12,10 +15,10 @@ use basalt_types::schema::{IndexDef, TableDef};
 use basalt_types::{Datum, RowRef};
 
 use super::change_map::UncheckedKey;
-use super::row_rules::{RowLocation, RowRules};
+use super::row_rules::{ROUTING_ROWS, RowLocation, RowRules};
 use crate::constraint_locks::UNIQUE_VALUES;
 use crate::global_index::IndexTable;
-use crate::key_encoding::{bucket, has_unique_key, prefix_range, unique_prefix};
+use crate::key_encoding::{bucket, prefix_range, unique_prefix};
 use crate::storage_reader::{KeyProbe, ScanPosition, ScanRequest, ScanSource};
 use crate::{ExecContext, constraint_errors, prefetch};
 
@@ -26,7 +29,7 @@ const BULK_KEYS_MIN: usize = 64;
 /// The number of written rows beyond which a read set would no longer list their keys.
 const RECORDED_KEYS_MAX: usize = 65_536;
 
-/// The primary key or a unique index of a table.
+/// The primary key of a table, or an index that [has entries](IndexDef::has_entries).
 pub struct UniqueKey<'p> {
     rules: RowRules<'p>,
     kind: KeyKind<'p>,
@@ -59,11 +62,47 @@ impl<'p> UniqueKey<'p> {
         }
     }
 
-    /// Returns the index table if the key is an invalid global index, in which a row may have no
-    /// entry.
+    /// Returns the index table if its entries cannot conflict.
+    fn nonunique_entries(&self) -> Option<&'p TableDef> {
+        match self.kind {
+            KeyKind::Global(index, global) if !index.unique => Some(global.definition()),
+            _ => None,
+        }
+    }
+
+    /// Tells a reader of one replica set that the statement needs the `bucket` of a new entry.
+    fn expect_entry(
+        table: &TableDef,
+        bucket: BucketId,
+        key: &[u8],
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        if context.reader.is_remote() {
+            return Ok(());
+        }
+        context.reader.expect_new_key(table, bucket, key)
+    }
+
+    /// Returns whether the index has the same entry for the versions `old` and `new` of a row.
+    pub fn has_same_entry(&self, old: &[Datum], new: &[Datum]) -> SqlResult<bool> {
+        let (KeyKind::Local(index) | KeyKind::Global(index, _)) = self.kind else {
+            return Ok(self.rules.has_same_key(old, new));
+        };
+        let mut columns = index.columns.iter().map(|key| usize::from(key.column));
+        let has_same_key = columns.all(|at| old[at] == new[at]);
+        match self.kind {
+            KeyKind::Global(_, global) if has_same_key => {
+                Ok(global.covered_values(old)? == global.covered_values(new)?)
+            }
+            _ => Ok(has_same_key),
+        }
+    }
+
+    /// Returns the index table if the key is an invalid unique global index, in which a row may have
+    /// no entry, or share its key with the row that has.
     pub fn incomplete_entries(&self) -> Option<&'p TableDef> {
         match self.kind {
-            KeyKind::Global(index, global) if index.is_invalid => Some(global.definition()),
+            KeyKind::Global(index, global) if index.is_invalid && index.unique => Some(global.definition()),
             _ => None,
         }
     }
@@ -74,8 +113,8 @@ impl<'p> UniqueKey<'p> {
         let table = self.rules.table;
         match self.kind {
             KeyKind::Primary => self.rules.locate(row).map(Some),
-            KeyKind::Global(index, global) => {
-                has_unique_key(index, row).then(|| global.locate_key_of(row)).transpose()
+            KeyKind::Global(_, global) => {
+                global.has_entry(row).then(|| global.locate_key_of(row)).transpose()
             }
             KeyKind::Local(index) => {
                 let Some(key) = unique_prefix(table, index, row)? else { return Ok(None) };
@@ -143,6 +182,9 @@ impl<'p> UniqueKey<'p> {
         row: &[Datum],
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
+        if let Some(table) = self.nonunique_entries() {
+            return UniqueKey::expect_entry(table, entry.0, &entry.1, context);
+        }
         let stored = match self.kind {
             // Unlike a test of presence, this read conflicts with every concurrent write of the key.
             KeyKind::Primary => {
@@ -194,7 +236,7 @@ impl<'p> UniqueKey<'p> {
 
     /// Announces the reads of [`UniqueKey::stored_among`].
     pub fn announce(&self, keys: &[UncheckedKey], context: &ExecContext<'_>) {
-        if self.probed_table(keys, context).is_none() {
+        if self.nonunique_entries().is_none() && self.probed_table(keys, context).is_none() {
             for new in keys {
                 prefetch::announce(context, |context| {
                     self.find_stored((new.bucket, new.key.to_vec()), context)
@@ -211,6 +253,12 @@ impl<'p> UniqueKey<'p> {
         written_rows: usize,
         context: &ExecContext<'_>,
     ) -> SqlResult<Vec<usize>> {
+        if let Some(table) = self.nonunique_entries() {
+            for new in keys.iter().filter(|new| u64::from(new.row) <= ROUTING_ROWS) {
+                UniqueKey::expect_entry(table, new.bucket, &new.key, context)?;
+            }
+            return Ok(Vec::new());
+        }
         let listed: Vec<_> = keys.iter().map(|new| (new.bucket, &new.key[..])).collect();
         let probe = KeyProbe { keys: &listed, reads_table: written_rows > RECORDED_KEYS_MAX };
         match self.probed_table(keys, context) {

@@ -1,10 +1,10 @@
 //! The write set of one statement: its buffered row changes and the enforcement of unique keys.
 //!
 //! A [`WriteSet`] overlays the snapshot with one [`ChangeMap`] for the rows of a table, and one for
-//! each unique index. Two new rows with the same key fail at once. The snapshot is normally searched
-//! for the new keys after the last row, in key order, which visits each bucket once and needs few
-//! round trips. The order of the rows thus causes no conflicts: `UPDATE t SET id = id + 1` succeeds,
-//! as the SQL standard requires.
+//! each unique or global index. Two new rows with the same key fail at once. The snapshot is normally
+//! searched for the new keys after the last row, in key order, which visits each bucket once and needs
+//! few round trips. The order of the rows thus causes no conflicts: `UPDATE t SET id = id + 1`
+//! succeeds, as the SQL standard requires.
 
 use std::collections::VecDeque;
 use std::task::{Poll, ready};
@@ -17,14 +17,11 @@ use basalt_types::{Datum, RowRef, RowWrite};
 
 use super::change_map::{ChangeMap, KeyChange, UncheckedKey};
 use super::change_order::{ChangeOrder, KeyReuse, RowOrder};
-use super::row_rules::{RowLocation, RowRules};
+use super::row_rules::{ROUTING_ROWS, RowLocation, RowRules};
 use super::unique_key::UniqueKey;
 use crate::operator::Row;
 use crate::{ConstraintLocks, ExecContext, Reader, prefetch};
 
-/// The number of leading rows whose keys always reach the reader, which thereby learns the buckets
-/// and the table version that a statement needs.
-pub const ROUTING_ROWS: u64 = 16;
 /// The number of bytes that can be buffered for the time slice cost of reading a row.
 const BYTES_PER_ROW: usize = 256;
 /// The number of changed rows per table that are locked before an error or a referential action.
@@ -37,7 +34,7 @@ pub struct Change<'r> {
     pub old: Option<&'r [Datum]>,
     pub new: Option<&'r [Datum]>,
     /// The encoding of the new row, if it is known. `old` and `new` then need only the columns of
-    /// unique and foreign keys.
+    /// unique keys, global indexes and foreign keys.
     pub encoded: Option<&'r [u8]>,
     /// The new version, in this table's columns, of a row that is deleted because an update has moved
     /// it to another partition.
@@ -462,12 +459,13 @@ impl<'p> WriteSet<'p> {
             )?;
             self.buffer = buffer;
         }
-        for (position, index) in rules.table.indexes.iter().enumerate() {
-            let mut columns = index.columns.iter().map(|key| usize::from(key.column));
-            if index.unique
-                && !in_place.is_some_and(|(old, new)| columns.all(|at| old[at] == new[at]))
-            {
-                self.apply_to_index(Arbiter::Index(position), change, check, context)?;
+        for arbiter in indexes_with_entries(rules.table) {
+            let is_unchanged = match in_place {
+                Some((old, new)) => UniqueKey::new(rules, arbiter).has_same_entry(old, new)?,
+                None => false,
+            };
+            if !is_unchanged {
+                self.apply_to_index(arbiter, change, check, context)?;
             }
         }
         Ok(())
@@ -615,7 +613,7 @@ impl<'p> WriteSet<'p> {
     /// Checks the next keys of the table and of each index, whose remote reads share a round trip.
     fn check_batch(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
         let (rules, mut batches) = (self.rules, Vec::new());
-        for arbiter in unique_keys(rules.table) {
+        for arbiter in [Arbiter::PrimaryKey].into_iter().chain(indexes_with_entries(rules.table)) {
             let changes = self.changes_mut(arbiter);
             let limit = prefetch::window_rows(context).min(changes.count());
             let keys = changes.take_unchecked(limit);
@@ -669,6 +667,14 @@ fn unique_keys(table: &TableDef) -> impl Iterator<Item = Arbiter> {
     let indexes = table.indexes.iter().enumerate().filter(|(_, index)| index.unique);
     std::iter::once(Arbiter::PrimaryKey)
         .chain(indexes.map(|(position, _)| Arbiter::Index(position)))
+}
+
+/// Returns the indexes of `table` that are unique or have an index table.
+pub(super) fn indexes_with_entries(table: &TableDef) -> impl Iterator<Item = Arbiter> {
+    let indexes = table.indexes.iter().enumerate();
+    indexes
+        .filter(|(_, index)| index.unique || table.global_index(index.id).is_some())
+        .map(|(position, _)| Arbiter::Index(position))
 }
 
 /// Appends the changes of `leaf` that have an effect or an `order` to `output`, and returns the

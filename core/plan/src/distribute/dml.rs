@@ -67,14 +67,13 @@ impl<'p> Modification<'p> {
     /// Returns whether each row's owner can compute and check its new version.
     fn is_local(&self) -> bool {
         let distribution = self.table.distribution_columns();
-        let unique = self.table.indexes.iter().filter(|index| index.unique);
-        let unique = unique.flat_map(|index| index.columns.iter().map(|indexed| indexed.column));
-        let mut keys = unique.chain(self.table.primary_key.iter().copied());
+        let indexed = self.table.indexes.iter().flat_map(IndexDef::entry_columns);
+        let mut keys = indexed.chain(self.table.primary_key.iter().copied());
         let keeps_keys = self.is_update && !keys.any(|column| self.may_change(column));
         let assigned = self.assignments.iter().map(|(_, value)| value);
         !distribution.is_empty()
             && !distribution.iter().any(|column| self.may_change(*column))
-            && (keeps_keys || has_local_unique_keys(self.table))
+            && (keeps_keys || has_local_entries(self.table))
             && are_mobile(self.checks)
             && Mobility::of_exprs(assigned.chain(self.exprs.iter().copied()))
                 <= Mobility::OncePerRow
@@ -118,8 +117,7 @@ impl Planner<'_> {
             let is_local = |table: &TableDef| {
                 let is_computed =
                     |at: &ColumnIndex| table.columns[usize::from(*at)].generated.is_some();
-                has_local_unique_keys(table)
-                    && !table.distribution_columns().iter().any(is_computed)
+                has_local_entries(table) && !table.distribution_columns().iter().any(is_computed)
             };
             // A referential action may change any row of a related table, including the target.
             let has_actions =
@@ -168,13 +166,9 @@ impl Planner<'_> {
     }
 }
 
-/// Returns whether rows of `table` that agree in a unique key are always in the same bucket.
-fn has_local_unique_keys(table: &TableDef) -> bool {
-    let is_local = |index: &IndexDef| {
-        let is_indexed = |column: &ColumnIndex| index.columns.iter().any(|c| c.column == *column);
-        table.distribution_columns().iter().all(is_indexed)
-    };
-    table.indexes.iter().filter(|index| index.unique).all(is_local)
+/// Returns whether the index entries of a row of `table` are always in the row's bucket.
+fn has_local_entries(table: &TableDef) -> bool {
+    !table.indexes.iter().any(|index| index.spans_buckets_of(table))
 }
 
 fn are_mobile(checks: &[RowCheckStep]) -> bool {

@@ -551,6 +551,7 @@ impl DdlBinder<'_, '_> {
                         None => reset.push(name),
                     }
                 }
+                super::index_options::check_format(&set, catalog.cluster_format())?;
                 let index = ObjectName { schema, name };
                 return Ok(Ddl::new(tag, DdlRequest::SetIndexParameters { index, set, reset }));
             }
