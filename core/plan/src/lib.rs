@@ -14,6 +14,7 @@
 //! | [`inverted_search`] | the conditions that an inverted index can search for |
 //! | [`distribute`], [`fragment`] | motions, and the parts of a plan that each replica set executes |
 //! | [`window`], [`foreign_key`] | plans for window functions and foreign key enforcement |
+//! | `grouping_set` | the keys of one set of `GROUPING SETS`, `ROLLUP` or `CUBE` |
 //! | [`partition`], [`exclusion`] | the routing of rows to partitions, and exclusion constraints |
 //! | [`row_security`] | the checks of row-level security policies |
 //! | [`procedural`] | statements that run user code, and the steps into which they are divided |
@@ -57,6 +58,7 @@ pub mod exclusion;
 pub mod explain;
 pub mod foreign_key;
 pub mod fragment;
+mod grouping_set;
 pub mod inverted_search;
 pub mod logical;
 pub mod loose_bounds;
@@ -81,6 +83,7 @@ pub use columns_read::{ColumnSet, ColumnsRead};
 pub use copy::Copy;
 pub use ddl::{Ddl, OnCommit, Populate};
 pub use foreign_key::ForeignKeyPlan;
+pub use grouping_set::GroupingSet;
 pub use logical::Logical;
 pub use lower::{is_hashable, layout_of, lower, plain_columns, reads_arguments};
 pub use physical::Physical;

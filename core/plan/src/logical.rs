@@ -369,7 +369,7 @@ pub struct LogicalAggregate {
     pub calls: Vec<AggregateCall>,
     /// The GROUPING SETS, each a list of positions in `keys`. Every input row is aggregated once
     /// per set, with the other keys NULL. An extra last column holds the 1-based set number.
-    pub sets: Option<Vec<Vec<usize>>>,
+    pub sets: Option<Vec<crate::GroupingSet>>,
     /// The estimated number of groups, once the optimizer has planned the input.
     pub rows: Option<f64>,
 }

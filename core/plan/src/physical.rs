@@ -374,7 +374,7 @@ pub struct HashAggregate {
     pub phase: AggregatePhase,
     /// The `GROUPING SETS`, each a list of positions in the grouping keys, or `None` for a plain
     /// `GROUP BY`. Only used in single-phase aggregation.
-    pub sets: Option<Vec<Vec<usize>>>,
+    pub sets: Option<Vec<crate::GroupingSet>>,
     /// The estimated number of output rows.
     pub rows: f64,
 }

@@ -186,7 +186,7 @@ pub fn set_count(plan: &HashAggregate) -> usize {
 
 /// Returns whether grouping set `set` includes the key at position `key`.
 pub fn has_key(plan: &HashAggregate, set: usize, key: usize) -> bool {
-    plan.sets.as_ref().is_none_or(|sets| sets[set].contains(&key))
+    plan.sets.as_ref().is_none_or(|sets| sets[set].contains(key))
 }
 
 /// Returns the bytes that start every encoded group key of the grouping set at index `set`, and so

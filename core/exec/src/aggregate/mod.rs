@@ -61,6 +61,9 @@ enum AggregateInput<'p> {
     Batches(Box<BatchInput<'p>>, std::vec::IntoIter<Row>),
 }
 
+/// The evaluation steps of one key or call in one grouping set.
+const STEPS_PER_KEY: u64 = 8;
+
 enum Stage {
     Build(Box<GroupBuilder>),
     Emit(SortedRuns<usize>, Groups, OutputReservation),
@@ -141,6 +144,8 @@ impl GroupBuilder {
             key.clear();
             if plan.sets.is_some() {
                 key.extend(set_prefix(plan, set));
+                // One row can have thousands of wide groups.
+                context.eval.budget.charge(STEPS_PER_KEY * (plan.keys.len() + plan.calls.len()) as u64)?;
             }
             for (at, (expr, value)) in plan.keys.iter().zip(&*values).enumerate() {
                 if has_key(plan, set, at) {

@@ -754,7 +754,7 @@ fn aggregate<'p>(node: &HashAggregate, below: Vec<String>) -> Node<'p> {
         None => vec![columns.join(", ")],
         Some(sets) => sets
             .iter()
-            .map(|set| set.iter().map(|key| columns[*key].clone()).collect::<Vec<_>>().join(", "))
+            .map(|set| set.keys().map(|key| columns[key].as_str()).collect::<Vec<_>>().join(", "))
             .collect(),
     };
     for call in calls {

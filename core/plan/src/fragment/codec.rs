@@ -381,6 +381,19 @@ code_enum!(SetKind { 1 = Union, 2 = Intersect, 3 = Except, });
 code_struct!(SortKey { expr, descending, nulls_first });
 code_struct!(TopN { limit, offset });
 
+impl Code for crate::GroupingSet {
+    fn put(&self, e: &mut Encoder<'_>) {
+        self.keys().collect::<Vec<usize>>().put(e);
+    }
+    fn get(d: &mut Decoder<'_>) -> CodecResult<Self> {
+        let keys = Vec::<usize>::get(d)?;
+        if keys.iter().any(|key| *key > usize::from(u16::MAX)) {
+            return d.r.invalid("grouping set with an unknown key");
+        }
+        Ok(keys.into_iter().collect())
+    }
+}
+
 code_struct!(HashAggregate { input, keys, calls, phase, sets; rows = 0.0 });
 code_enum!(AggregatePhase { 1 = Single, 2 = Partial, 3 = Final, });
 code_struct!(AggregateCall { aggregate, args, distinct, filter, order });

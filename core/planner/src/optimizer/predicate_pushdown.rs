@@ -198,11 +198,11 @@ fn push_mark(mark: Mark, conditions: Vec<Expr>) -> Logical {
 fn push_group(group: LogicalAggregate, conditions: Vec<Expr>) -> Logical {
     let LogicalAggregate { input, keys, calls, sets, rows } = group;
     let is_key = |at: usize| {
-        at < keys.len() && sets.iter().flatten().all(|set: &Vec<usize>| set.contains(&at))
+        at < keys.len() && sets.iter().flatten().all(|set| set.contains(at))
     };
     let has_empty_set = match &sets {
         None => keys.is_empty(),
-        Some(sets) => sets.iter().any(Vec::is_empty),
+        Some(sets) => sets.iter().any(basalt_plan::GroupingSet::is_empty),
     };
     let (below, above) = split(conditions, |condition| {
         !has_empty_set

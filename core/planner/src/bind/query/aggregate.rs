@@ -24,10 +24,12 @@ use std::collections::BTreeMap;
 
 use basalt_base::{SqlError, SqlState};
 use basalt_expr::{CaseArm, CompareOp, Expr};
+use basalt_fiber::preemption::{Charging, charge, retain};
+use basalt_plan::GroupingSet;
 use basalt_plan::logical::AggregateCall;
 use basalt_types::{Datum, SqlType};
 
-use super::group_by::GroupBy;
+use super::group_by::{COMPARISON_STEPS, GroupBy};
 use crate::bind::{AGGREGATE_COLUMN, DIRECT_COLUMN, GROUPING_COLUMN, MARK_COLUMN, Scope};
 
 /// The grouping keys of a `SELECT`, used to rewrite its expressions over the aggregation's output.
@@ -70,7 +72,7 @@ impl Grouping<'_> {
             }
             over_keys.push(value);
         }
-        let all_keys = [(0..self.group_by.keys.len()).collect::<Vec<usize>>()];
+        let all_keys = [(0..self.group_by.keys.len()).collect::<GroupingSet>()];
         let sets = self.group_by.sets.as_deref().unwrap_or(&all_keys);
         for index in 0..calls.len() {
             let mut written = calls[index].clone();
@@ -78,7 +80,10 @@ impl Grouping<'_> {
                 continue;
             }
             let mut chosen: Vec<usize> = Vec::with_capacity(sets.len());
+            let nodes: usize = written.exprs_mut().iter().map(|expr| expr.node_count()).sum();
             for set in sets {
+                charge(COMPARISON_STEPS * chosen.len());
+                retain(nodes * size_of::<Expr>());
                 let variant = self.variant_in(set, written.clone(), &over_keys);
                 if chosen.is_empty() {
                     calls[index] = variant;
@@ -99,7 +104,7 @@ impl Grouping<'_> {
 
     /// Returns `call` with the values that its direct arguments have in the grouping `set`.
     /// `direct` are those arguments as expressions over the keys.
-    fn variant_in(&self, set: &[usize], mut call: AggregateCall, direct: &[Expr]) -> AggregateCall {
+    fn variant_in(&self, set: &GroupingSet, mut call: AggregateCall, direct: &[Expr]) -> AggregateCall {
         fn replace_columns(expr: &mut Expr, with: &dyn Fn(usize, SqlType) -> Option<Expr>) {
             match *expr {
                 Expr::Column { index, ty, .. } => {
@@ -112,7 +117,7 @@ impl Grouping<'_> {
         }
         let key = |index: usize, ty| {
             let key = self.group_by.keys.get(index)?;
-            Some(if set.contains(&index) { key.clone() } else { Expr::null(ty) })
+            Some(if set.contains(index) { key.clone() } else { Expr::null(ty) })
         };
         let argument = |index: usize, _| {
             let mut value = direct[index.checked_sub(DIRECT_COLUMN)?].clone();
@@ -143,6 +148,7 @@ impl Grouping<'_> {
 
     /// Returns an expression for the one of the integer `values` that belongs to the row's set.
     fn by_set(&self, values: Vec<Datum>) -> Expr {
+        retain(size_of_val(&values[..]));
         let array = Expr::constant(Datum::Array(values.into()), SqlType::Int4Array);
         let set = Expr::column(self.group_by.keys.len() + self.aggregate_count, SqlType::Int4);
         Expr::Subscript { array: Box::new(array), subscript: Box::new(set), ty: SqlType::Int4 }
@@ -160,9 +166,10 @@ impl Grouping<'_> {
             }
         });
         for (index, column) in columns {
+            charge(COMPARISON_STEPS * self.group_by.keys.len());
             if !self.group_by.keys.contains(&column) && self.is_functionally_dependent(index) {
                 for set in self.group_by.sets.iter_mut().flatten() {
-                    set.push(self.group_by.keys.len());
+                    set.insert(self.group_by.keys.len());
                 }
                 self.group_by.keys.push(column);
                 self.group_by.outputs.push(None);
@@ -172,7 +179,7 @@ impl Grouping<'_> {
 
     fn is_functionally_dependent(&self, column: usize) -> bool {
         let GroupBy { keys, sets, .. } = &self.group_by;
-        let in_all_sets = |key: usize| sets.iter().flatten().all(|set| set.contains(&key));
+        let in_all_sets = |key: usize| sets.iter().flatten().charging(1).all(|set| set.contains(key));
         let is_key = |at: &usize| {
             keys.iter().enumerate().any(|(key, expr)| {
                 matches!(expr, Expr::Column { index, .. } if index == at) && in_all_sets(key)
@@ -215,6 +222,7 @@ impl Grouping<'_> {
     ) -> Result<(), (SqlError, Option<usize>)> {
         let can_be_key = is_root || !matches!(expr, Expr::Constant { .. });
         let GroupBy { keys, outputs, .. } = &self.group_by;
+        charge(COMPARISON_STEPS * keys.len());
         let equal_keys = (0..keys.len()).filter(|at| can_be_key && keys[*at].is_identical(expr));
         if let Some(index) = equal_keys.min_by_key(|at| outputs[*at]) {
             let (ty, typmod) = (expr.ty(), expr.typmod());
@@ -257,8 +265,9 @@ impl Grouping<'_> {
         let Some(sets) = &self.group_by.sets else {
             return Ok(Expr::constant(Datum::Int4(0), SqlType::Int4));
         };
-        let mask = |set: &Vec<usize>| {
-            let bits = args.iter().map(|key| i32::from(!set.contains(key)));
+        let mask = |set: &GroupingSet| {
+            charge(args.len());
+            let bits = args.iter().map(|key| i32::from(!set.contains(*key)));
             Datum::Int4(bits.fold(0, |mask, bit| mask << 1 | bit))
         };
         Ok(self.by_set(sets.iter().map(mask).collect()))

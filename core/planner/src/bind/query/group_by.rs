@@ -4,13 +4,16 @@
 //!   GROUP BY a, ROLLUP (b, c)         keys a, b, c       sets (a b c) (a b) (a)
 //! ```
 //!
-//! With several items, the grouping sets are the cross product of the items' sets.
+//! With several items, the grouping sets are the cross product of the items' sets. Each
+//! written key is bound once, however many sets have it.
 
 use std::collections::BTreeSet;
 
 use basalt_ast::{self as ast, GroupItem};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
+use basalt_fiber::preemption::{charge, retain};
+use basalt_plan::GroupingSet;
 
 use super::{SelectList, check_target_count};
 use crate::bind::scope::ColumnLookup;
@@ -18,6 +21,8 @@ use crate::bind::{Binder, ExprBinder};
 
 const SETS_MAX: usize = 4_096;
 const CUBE_MAX: usize = 12;
+/// The planning steps of comparing two expressions, most of which differ at once.
+pub(super) const COMPARISON_STEPS: usize = 4;
 
 /// A bound `GROUP BY` clause. The keys are expressions over the ungrouped rows.
 #[derive(Default)]
@@ -26,15 +31,8 @@ pub(in crate::bind) struct GroupBy {
     /// The output column that each key stands for, if there are grouping sets. Two output columns
     /// with one expression are separate keys, because a set can include only one of them.
     pub outputs: Vec<Option<usize>>,
-    /// The grouping sets, each a list of indexes into `keys`. `None` for a plain `GROUP BY`.
-    pub sets: Option<Vec<Vec<usize>>>,
-}
-
-/// An unbound item of a `GROUP BY` list.
-enum GroupByItem<'q> {
-    Key(&'q ast::Expr),
-    /// The grouping sets that the item expands to, each a list of key expressions.
-    Sets(Vec<Vec<&'q ast::Expr>>),
+    /// The grouping sets, which have indexes into `keys`. `None` for a plain `GROUP BY`.
+    pub sets: Option<Vec<GroupingSet>>,
 }
 
 impl Binder<'_> {
@@ -52,33 +50,30 @@ impl Binder<'_> {
         let (aggregates, column_ref_count) = (at.aggregates.take(), at.column_refs.len());
         at.clause = "GROUP BY";
         let mut group_by = GroupBy::default();
-        let mut sets = vec![Vec::new()];
         let has_sets = select.group_by.iter().any(|item| !matches!(item, GroupItem::Expr(_)));
-        for item in &select.group_by {
-            let alternatives = match expand_item(item)? {
-                GroupByItem::Key(key) => vec![vec![key]],
-                GroupByItem::Sets(sets) => sets,
-            };
-            let mut bound = Vec::with_capacity(alternatives.len());
-            for set in alternatives {
-                let mut key_indexes = Vec::with_capacity(set.len());
-                for item in set {
-                    let (keys, named) = self.group_keys(item, outputs, at)?;
-                    for key in keys {
-                        let is_key = |index: &usize| outputs.exprs[*index].is_identical(&key);
-                        let mut candidates = named.into_iter().chain(0..outputs.exprs.len());
-                        let output = has_sets.then(|| candidates.find(is_key)).flatten();
-                        key_indexes.push(self.add_group_key(key, output, &mut group_by)?);
-                    }
+        let mut bind = |items: &[ast::Expr]| -> SqlResult<GroupingSet> {
+            let mut set = GroupingSet::default();
+            for item in items {
+                let (keys, named) = self.group_keys(item, outputs, at)?;
+                for key in keys {
+                    charge(COMPARISON_STEPS * (outputs.exprs.len() + group_by.keys.len()));
+                    let is_key = |index: &usize| outputs.exprs[*index].is_identical(&key);
+                    let mut candidates = named.into_iter().chain(0..outputs.exprs.len());
+                    let output = has_sets.then(|| candidates.find(is_key)).flatten();
+                    set.insert(self.add_group_key(key, output, &mut group_by)?);
                 }
-                bound.push(key_indexes);
             }
-            sets = cross_product(&sets, &bound)?;
+            Ok(set)
+        };
+        let mut sets = vec![GroupingSet::default()];
+        for item in &select.group_by {
+            sets = cross_product(&sets, &expand_item(item, &mut bind)?)?;
         }
         if select.has_distinct_groups {
             let mut seen = BTreeSet::new();
-            sets.retain(|set| seen.insert(set.iter().copied().collect::<BTreeSet<usize>>()));
+            sets.retain(|set| seen.insert(set.clone()));
         }
+        retain(sets.len() * (size_of::<GroupingSet>() + group_by.keys.len() / 8));
         at.aggregates = aggregates;
         at.column_refs.truncate(column_ref_count);
         Ok(Some(GroupBy { sets: has_sets.then_some(sets), ..group_by }))
@@ -138,64 +133,65 @@ impl Binder<'_> {
     }
 }
 
-fn expand_item(item: &GroupItem) -> SqlResult<GroupByItem<'_>> {
-    Ok(GroupByItem::Sets(match item {
-        GroupItem::Expr(key) => return Ok(GroupByItem::Key(key)),
-        GroupItem::List(keys) => vec![keys.iter().collect()],
-        GroupItem::Rollup(groups) => rollup(&by_reference(groups)),
-        GroupItem::Cube(groups) => cube(&by_reference(groups))?,
+/// A function that binds a list of keys.
+type KeyBinder<'b> = dyn FnMut(&[ast::Expr]) -> SqlResult<GroupingSet> + 'b;
+
+/// Returns the grouping sets that `item` stands for.
+fn expand_item(item: &GroupItem, bind: &mut KeyBinder<'_>) -> SqlResult<Vec<GroupingSet>> {
+    let mut bind_all = |groups: &[Vec<ast::Expr>]| -> SqlResult<Vec<GroupingSet>> {
+        groups.iter().map(|group| bind(group)).collect()
+    };
+    match item {
+        GroupItem::Rollup(groups) => rollup(&bind_all(groups)?),
+        GroupItem::Cube(groups) => cube(&bind_all(groups)?),
+        GroupItem::Expr(key) => Ok(vec![bind(std::slice::from_ref(key))?]),
+        GroupItem::List(keys) => Ok(vec![bind(keys)?]),
         GroupItem::Sets(items) => {
             let mut sets = Vec::new();
             for item in items {
-                match expand_item(item)? {
-                    GroupByItem::Key(key) => sets.push(vec![key]),
-                    GroupByItem::Sets(inner) => sets.extend(inner),
-                }
+                sets.extend(expand_item(item, bind)?);
+                check_set_count(sets.len())?;
             }
-            sets
+            Ok(sets)
         }
-    }))
-}
-
-fn by_reference(groups: &[Vec<ast::Expr>]) -> Vec<Vec<&ast::Expr>> {
-    groups.iter().map(|group| group.iter().collect()).collect()
+    }
 }
 
 /// Returns the grouping sets of `ROLLUP`: every prefix of `groups`, from the longest to the empty
 /// one.
-fn rollup<'q>(groups: &[Vec<&'q ast::Expr>]) -> Vec<Vec<&'q ast::Expr>> {
-    (0..=groups.len()).rev().map(|count| groups[..count].concat()).collect()
+fn rollup(groups: &[GroupingSet]) -> SqlResult<Vec<GroupingSet>> {
+    check_set_count(groups.len() + 1)?;
+    let mut sets = vec![GroupingSet::default()];
+    for (at, group) in groups.iter().enumerate() {
+        sets.push(sets[at].union(group));
+    }
+    sets.reverse();
+    Ok(sets)
 }
 
-/// Returns the grouping sets of `CUBE`: every subset of `groups`.
-fn cube<'q>(groups: &[Vec<&'q ast::Expr>]) -> SqlResult<Vec<Vec<&'q ast::Expr>>> {
+/// Returns the grouping sets of `CUBE`: every subset of `groups`, starting with all of them.
+fn cube(groups: &[GroupingSet]) -> SqlResult<Vec<GroupingSet>> {
     if groups.len() > CUBE_MAX {
         let message = format!("CUBE is limited to {CUBE_MAX} elements");
         return Err(SqlError::new(SqlState::TooManyColumns, message));
     }
-    let chosen = |choice: usize| {
-        let groups = groups.iter().enumerate().filter(|(at, _)| choice & (1 << at) != 0);
-        groups.flat_map(|(_, group)| group.iter().copied()).collect()
-    };
-    Ok((0..1 << groups.len()).rev().map(chosen).collect())
+    groups.iter().try_fold(vec![GroupingSet::default()], |sets, group| {
+        cross_product(&[group.clone(), GroupingSet::default()], &sets)
+    })
 }
 
 /// Returns the cross product of two lists of grouping sets: the union of each left set with each
-/// right set. Returns `54001` if there would be more than [`SETS_MAX`].
-fn cross_product(left: &[Vec<usize>], right: &[Vec<usize>]) -> SqlResult<Vec<Vec<usize>>> {
-    if left.len().saturating_mul(right.len()) > SETS_MAX {
+/// right set. Fails like [`check_set_count`].
+fn cross_product(left: &[GroupingSet], right: &[GroupingSet]) -> SqlResult<Vec<GroupingSet>> {
+    check_set_count(left.len().saturating_mul(right.len()))?;
+    Ok(left.iter().flat_map(|left| right.iter().map(move |right| left.union(right))).collect())
+}
+
+/// Fails with `54001` if a query cannot have `count` grouping sets.
+fn check_set_count(count: usize) -> SqlResult<()> {
+    if count > SETS_MAX {
         let message = format!("too many grouping sets present (maximum {SETS_MAX})");
         return Err(SqlError::new(SqlState::StatementTooComplex, message));
     }
-    let pairs = left.iter().flat_map(|l| right.iter().map(move |r| (l, r)));
-    let joined = pairs.map(|(l, r)| {
-        let mut set = l.clone();
-        for key in r {
-            if !set.contains(key) {
-                set.push(*key);
-            }
-        }
-        set
-    });
-    Ok(joined.collect())
+    Ok(())
 }
