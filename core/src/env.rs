@@ -18,6 +18,7 @@ use basalt_storage::disk::DiskHandle;
 
 use crate::cluster_clock::ClusterClock;
 use crate::config::Config;
+use crate::deadline::{LeaderDeadline, WaitAllowance};
 use crate::identity::Identity;
 use crate::message::Msg;
 use crate::metrics::MetricsCollector;
@@ -126,7 +127,17 @@ impl Env {
         }
     }
 
-    /// Returns the deadline for a wait for a leader that starts now.
+    /// Returns the deadline for a search for a leader that starts now, and may take several attempts.
+    pub fn leader_search(&self) -> LeaderDeadline {
+        LeaderDeadline::new(self.now.mono, self.config.times.leader_wait_timeout)
+    }
+
+    /// Returns the allowance of a statement that has not waited yet.
+    pub fn wait_allowance(&self) -> WaitAllowance {
+        WaitAllowance::new(self.config.times.leader_wait_timeout)
+    }
+
+    /// Returns the deadline for a single wait for a leader that starts now.
     pub fn leader_wait_deadline(&self) -> Mono {
         self.now.mono + self.config.times.leader_wait_timeout
     }

@@ -21,7 +21,7 @@
 //! | persistence | `replication`, `cold` | Raft snapshots, log compaction and tables on disk |
 //! | services | `notify`, `memory`, `readiness`, `rpc`, [`security`], `disk_space`, `outbound`, `fiber`, `wait` | notifications, admission control, catalog freshness, requests, logins and waiting |
 //! | state | `state`, `transport`, `read_only`, `replicas`, `env` | the data of every subsystem, links to peers, the Raft replicas, and time, randomness and effects |
-//! | foundations | `metrics`, [`message`], `cluster_clock`, `housekeeping`, `identity`, `atomic_file`, `term_scoped`, `scheduler`, `timers`, `phase`, [`config`], `errors` | the messages between instances, and types that depend on no state |
+//! | foundations | `metrics`, [`message`], `cluster_clock`, `housekeeping`, `identity`, `atomic_file`, `term_scoped`, `scheduler`, `deadline`, `timers`, `phase`, [`config`], `errors` | the messages between instances, and types that depend on no state |
 //!
 //! # Invariants
 //!
@@ -50,6 +50,7 @@ mod cluster_clock;
 mod cold;
 pub mod config;
 mod ddl;
+mod deadline;
 mod diagnostics;
 mod disk_space;
 mod dispatch;

@@ -13,6 +13,7 @@ pub use basalt_runtime::futures::{boxed, join, suspend_once, with_background, wi
 pub use basalt_session::unless_interrupted;
 
 use super::state::InstanceHandle;
+use crate::deadline::WaitAllowance;
 use crate::message::ResponseKind;
 use crate::phase::Phase;
 
@@ -38,6 +39,18 @@ pub async fn pause_for(instance: &InstanceHandle, time: Duration) {
         state.env.sleep_until(at)
     };
     pause.await;
+}
+
+/// Runs `wait` with the deadline that `allowance` leaves, and deducts the time that it takes.
+pub async fn within<F: Future>(
+    instance: &InstanceHandle,
+    allowance: &mut WaitAllowance,
+    wait: impl FnOnce(Mono) -> F,
+) -> F::Output {
+    let began = instance.borrow().env.now.mono;
+    let output = wait(allowance.deadline(began)).await;
+    allowance.spend(instance.borrow().env.now.mono.since(began));
+    output
 }
 
 /// Waits before retrying a request to the leader of `group`. If a leader is known, sleeps for

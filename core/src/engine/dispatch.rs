@@ -10,13 +10,10 @@
 //! A step that produces the statement's result or error ends the statement. Any other step reports
 //! an [`Outcome`]. [`steps`](super::steps) carries the steps out.
 
-use std::time::Duration;
-
 use basalt_base::GroupId;
 use basalt_runtime::Mono;
 
-/// The number of times that lost work may restart the leader wait timeout.
-const EXTENSIONS_MAX: u32 = 4;
+use crate::deadline::LeaderDeadline;
 
 /// The location of a statement's rows relative to this instance.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -99,24 +96,30 @@ pub struct Attempts {
     pub has_lost_response: bool,
     /// The time of the latest outcome.
     pub now: Mono,
-    /// The end of the wait for a leader.
-    pub deadline: Mono,
-    /// The number of times that lost work has postponed `deadline`.
-    pub extensions: u32,
+    pub deadline: LeaderDeadline,
+    /// The time until which the latest request could go without a response or a keepalive.
+    pub silent_until: Mono,
 }
 
 impl Attempts {
-    /// Records an `outcome` at the time `now`. `timeout` is the leader wait timeout.
-    pub fn record(&mut self, outcome: Outcome, now: Mono, timeout: Duration) {
-        self.now = now;
+    /// Records an `outcome` at the time `now`.
+    pub fn record(&mut self, outcome: Outcome, now: Mono) {
+        let began = std::mem::replace(&mut self.now, now);
         self.is_distributed |= outcome == Outcome::NeedsCoordinator;
         self.has_lost_response |= matches!(outcome, Outcome::NoResponse(_) | Outcome::RowsLost(_));
         // The time of an execution that was lost does not count as waiting for a leader.
-        let was_lost =
-            matches!(outcome, Outcome::Deposed(_) | Outcome::RowsLost(_) | Outcome::NotExecuted);
-        if was_lost && self.extensions < EXTENSIONS_MAX {
-            self.extensions += 1;
-            self.deadline = now + timeout;
+        match outcome {
+            Outcome::Deposed(_) | Outcome::RowsLost(_) | Outcome::NotExecuted => {
+                self.deadline.restart(now);
+            }
+            Outcome::NoResponse(_) => self.deadline.record_attempt(self.silent_until, now),
+            Outcome::NotLeader(_) | Outcome::NeedsCoordinator | Outcome::BucketMoving => {
+                self.deadline.record_attempt(began, now);
+            }
+            Outcome::Routed(_)
+            | Outcome::FollowersDeclined(_)
+            | Outcome::PointDeclined
+            | Outcome::Waited => {}
         }
     }
 }
@@ -131,7 +134,7 @@ pub fn next_step(attempts: &Attempts, outcome: Outcome) -> Step {
         Outcome::Routed(placement) | Outcome::FollowersDeclined(placement) => match placement {
             Placement::Ready if attempts.is_point => Step::Point,
             Placement::Ready | Placement::Own => Step::Local,
-            Placement::Remote(group) if attempts.now >= attempts.deadline => {
+            Placement::Remote(group) if attempts.deadline.has_passed(attempts.now) => {
                 Step::Fail(Failure::NoLeader(group))
             }
             Placement::Remote(group) => leave(group),

@@ -124,7 +124,8 @@ pub(super) async fn run(
             || access.effects.reads_connection
             || access.is_internal,
         commits: !access.relations.writes.is_empty() && call.context.transaction.is_none(),
-        deadline: instance.borrow().env.now.mono + timeout,
+        now: instance.borrow().env.now.mono,
+        deadline: instance.borrow().env.leader_search(),
         ..Attempts::default()
     };
     let reroutes = RetryPolicy::new(RetryScope::Route);
@@ -146,7 +147,7 @@ pub(super) async fn run(
             Break(result) => return Ok(result),
             Continue(outcome) => outcome,
         };
-        dispatcher.attempts.record(outcome, instance.borrow().env.now.mono, timeout);
+        dispatcher.attempts.record(outcome, instance.borrow().env.now.mono);
         step = next_step(&dispatcher.attempts, outcome);
     }
 }
@@ -209,7 +210,7 @@ impl Dispatcher<'_> {
             FollowerOutcome::Distributed => Continue(NeedsCoordinator),
             FollowerOutcome::Declined { has_waited } => {
                 if has_waited {
-                    self.attempts.deadline = self.instance.borrow().env.now.mono + self.timeout;
+                    self.attempts.deadline.restart(self.instance.borrow().env.now.mono);
                 }
                 Continue(FollowersDeclined(self.placement(route)))
             }
@@ -254,9 +255,10 @@ impl Dispatcher<'_> {
         Ok(Break(ExecutionResult::remote(result, statement.side_effects)))
     }
 
-    async fn forward(&self, group: GroupId, rows: &mut dyn RowSink) -> Progress {
+    async fn forward(&mut self, group: GroupId, rows: &mut dyn RowSink) -> Progress {
         let Dispatcher { instance, call, statement, .. } = *self;
         let Attempts { commits, deadline, has_lost_response, .. } = self.attempts;
+        let deadline = deadline.at();
         self.next_attempt();
         self.publish_local_reads();
         statement.side_effects.roll_back(instance, call.context).await?;
@@ -271,6 +273,7 @@ impl Dispatcher<'_> {
             // deadline, in case the leader or the network is merely slow.
             let timeout = if has_lost_response { self.timeout } else { KEEPALIVE_TIMEOUT };
             let deadline = deadline.min(instance.borrow().env.now.mono + timeout);
+            self.attempts.silent_until = deadline;
             let inbox = Inbox::new(instance, statement, &mut request, rows);
             let pending = boxed(|| client::call_leader_once(instance, group, request, deadline));
             let pending = pin!(unless_interrupted(call.interrupt, pending));
@@ -361,7 +364,7 @@ impl Dispatcher<'_> {
                     self.instance,
                     group,
                     wait::RETRY_DELAY,
-                    self.attempts.deadline,
+                    self.attempts.deadline.at(),
                 );
                 unless_interrupted(self.call.interrupt, pause).await;
             }

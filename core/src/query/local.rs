@@ -54,7 +54,7 @@ use crate::state::{InstanceHandle, State};
 use crate::txn::definitions::check_definitions;
 use crate::txn::lock_wait::wait_for_row;
 use crate::txn::migration_gate;
-use crate::txn::write_admission::{self, WriteDelay, has_large_in_doubt};
+use crate::txn::write_admission::{self, WriteDelay};
 use crate::wait;
 
 /// The number of restarts after which a statement locks its tables against other writers.
@@ -150,8 +150,7 @@ pub async fn run(
     interrupt: &Interrupt,
     sink: &mut dyn RowSink,
 ) -> Option<StatementResult> {
-    let timeout = instance.borrow().env.config.times.leader_wait_timeout;
-    let mut deadline = instance.borrow().env.now.mono + timeout;
+    let mut allowance = instance.borrow().env.wait_allowance();
     let mut exclusive = None;
     let (mut outdated, mut memory_retries, mut in_doubt_waits, mut deadlocks) = (0, 0, 0, 0);
     let mut locks = None;
@@ -161,7 +160,6 @@ pub async fn run(
             if let Err(error) = spill::wait_until_spilled(instance, id, interrupt).await {
                 return Some((Err(error), None));
             }
-            deadline = instance.borrow().env.now.mono + timeout;
         }
         if let Err(error) = statement.begin_attempt(instance, interrupt).await {
             return Some((Err(error), None));
@@ -186,13 +184,13 @@ pub async fn run(
             if let Err(error) = waited.await {
                 return Some((Err(error), None));
             }
-            deadline = instance.borrow().env.now.mono + timeout;
             if instance.borrow().replicas.leading_term().is_err() {
                 return None;
             }
             continue;
         }
         // Wait for write admission.
+        let mut was_in_doubt = false;
         loop {
             let reason = instance.borrow().admission().statement_delay(statement);
             // A statement that holds table or row locks, or whose transaction does, bypasses other
@@ -210,15 +208,16 @@ pub async fn run(
             if let Err(error) = interrupt.check() {
                 return Some((Err(error), None));
             }
-            let is_paced = matches!(reason, WriteDelay::Migration | WriteDelay::ColdThrottle);
-            let is_late = instance.borrow().env.now.mono >= deadline && !is_paced;
-            if is_late
-                && (reason != WriteDelay::LargeTransaction
-                    || has_large_in_doubt(&instance.borrow().replicas))
-            {
+            let has_timeout = reason.has_timeout(&instance.borrow().replicas);
+            // The pauses between the queries about a transaction in doubt count too.
+            was_in_doubt = reason == WriteDelay::LargeTransaction && (has_timeout || was_in_doubt);
+            if has_timeout && allowance.is_spent() {
                 return Some((Err(reason.error()), None));
+            } else if has_timeout || was_in_doubt {
+                wait::within(instance, &mut allowance, |_| write_admission::pause(instance)).await;
+            } else {
+                write_admission::pause(instance).await;
             }
-            write_admission::pause(instance).await;
             if !instance.borrow().can_run_locally(statement.prepared) {
                 return None;
             }
@@ -241,10 +240,6 @@ pub async fn run(
         let locker = locks.as_ref().map(|locks: &StatementLocks<'_>| locks.locker.id);
         let began = instance.borrow().env.now.mono;
         let outcome = run_once(instance, statement, locker, interrupt, sink).await;
-        if statement.prepared.access.effects.may_wait {
-            // The time that its functions have waited does not count toward the timeout.
-            deadline = instance.borrow().env.now.mono + timeout;
-        }
         match outcome {
             AttemptOutcome::Finished(result) => return Some(result),
             AttemptOutcome::LeadershipLost | AttemptOutcome::Large(_) => return None,
@@ -253,7 +248,6 @@ pub async fn run(
                 // The transactions that the handover waits for may need the locked tables.
                 exclusive = None;
                 migration_gate::wait_for_gate(instance, interrupt).await;
-                deadline = instance.borrow().env.now.mono + timeout;
             }
             // Stop retrying, because the statement's own memory may be the reason that its writes
             // do not fit.
@@ -272,12 +266,9 @@ pub async fn run(
                 if in_doubt_waits >= OPTIMISTIC_ATTEMPTS && exclusive.is_none() {
                     exclusive = Some(lock_exclusively(&mut instance.borrow_mut().env, statement));
                 }
-                let waited = write_admission::wait_for_resolution(
-                    instance,
-                    transaction,
-                    deadline,
-                    interrupt,
-                )
+                let waited = wait::within(instance, &mut allowance, |deadline| {
+                    write_admission::wait_for_resolution(instance, transaction, deadline, interrupt)
+                })
                 .await;
                 if let Err(error) = waited.and_then(|()| interrupt.check()) {
                     return Some((Err(error), None));
@@ -311,7 +302,6 @@ pub async fn run(
                     deadlocks += 1;
                     locks = None;
                 }
-                deadline = instance.borrow().env.now.mono + timeout;
             }
         }
         sink.restart();

@@ -12,13 +12,13 @@ use std::time::Duration;
 use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState, TableId};
 use basalt_consensus::group::commit_waiters::EntryOutcome;
 use basalt_planner::bind::is_temporary;
-use basalt_runtime::Mono;
 use basalt_session::{Interrupt, SessionContext};
 use basalt_shard::sequences::{SequenceRef, row_location};
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::TableDef;
 use basalt_types::sequence::SequenceValue;
 
+use crate::deadline::LeaderDeadline;
 use crate::errors::{self, outcome_unknown};
 use crate::fiber::FiberConfig;
 use crate::message::ddl::{SequenceOperation, SequenceRequest};
@@ -73,9 +73,9 @@ pub async fn next_values(
     }
     let wanted = missing.max(cache_size(&instance.borrow().replicas, context, sequence));
     let operation = SequenceOperation::Next { count: wanted as u64 };
-    let deadline = instance.borrow().env.leader_wait_deadline();
+    let mut deadline = instance.borrow().env.leader_search();
     loop {
-        match call_when_unlocked(fiber_config, context, sequence, operation, deadline).await {
+        match call_when_unlocked(fiber_config, context, sequence, operation, &mut deadline).await {
             // Retrying is safe, because sequences may have gaps.
             Err(error) if error.state == SqlState::TransactionResolutionUnknown => {
                 basalt_runtime::sometimes!("statement: sequence fetch retried");
@@ -139,12 +139,12 @@ async fn apply(
     if let Some(owners) = draft_owners(fiber_config, context, sequence) {
         return owners.change_sequence(sequence, operation).await;
     }
-    let deadline = instance.borrow().env.leader_wait_deadline();
+    let mut deadline = instance.borrow().env.leader_search();
     loop {
-        match call_when_unlocked(fiber_config, context, sequence, operation, deadline).await {
+        match call_when_unlocked(fiber_config, context, sequence, operation, &mut deadline).await {
             // The caller can no longer restart its statement, so wait for the handover here.
             Err(error)
-                if error.is_bucket_not_owned() && instance.borrow().env.now.mono < deadline =>
+                if error.is_bucket_not_owned() && !deadline.has_passed(instance.borrow().env.now.mono) =>
             {
                 wait::pause(instance).await;
             }
@@ -167,18 +167,20 @@ fn draft_owners<'a>(
 /// Runs [`call_owner`], and repeats it while another transaction is changing the sequence.
 ///
 /// # Errors
-/// Also `55P03` after `lock_timeout`. A transaction fails with `40001` at `deadline`, because the
-/// other one may be waiting for its locks, and deadlock detection does not see this wait.
+/// Also `55P03` after `lock_timeout`. A transaction fails with `40001` after the leader wait
+/// timeout, because the other one may be waiting for its locks, and deadlock detection does not see
+/// this wait.
 async fn call_when_unlocked(
     FiberConfig { instance, interrupt, .. }: FiberConfig<'_>,
     context: &SessionContext,
     sequence: TableId,
     operation: SequenceOperation,
-    deadline: Mono,
+    deadline: &mut LeaderDeadline,
 ) -> SqlResult<Vec<i64>> {
-    let (began, mut leader_deadline) = (instance.borrow().env.now.mono, deadline);
+    let began = instance.borrow().env.now.mono;
+    let give_up_at = instance.borrow().env.leader_wait_deadline();
     loop {
-        let locked = match call_owner(instance, context, sequence, operation, leader_deadline).await
+        let locked = match call_owner(instance, context, sequence, operation, *deadline).await
         {
             Err(error) if error.state == SqlState::LockNotAvailable => error,
             outcome if operation == SequenceOperation::Read => return outcome,
@@ -193,10 +195,11 @@ async fn call_when_unlocked(
         if waiter.timeout_ms.is_some_and(|ms| now >= began + Duration::from_millis(ms)) {
             return Err(locked);
         }
-        if context.transaction.is_some() && now >= deadline {
+        if context.transaction.is_some() && now >= give_up_at {
             return Err(concurrent_change());
         }
-        leader_deadline = instance.borrow().env.leader_wait_deadline();
+        // The leader has answered, so the caller's retries start a new search.
+        *deadline = instance.borrow().env.leader_search();
     }
 }
 
@@ -209,7 +212,7 @@ async fn call_owner(
     context: &SessionContext,
     sequence: TableId,
     operation: SequenceOperation,
-    deadline: Mono,
+    deadline: LeaderDeadline,
 ) -> SqlResult<Vec<i64>> {
     let (group, request) = {
         let state = instance.borrow();

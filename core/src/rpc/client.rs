@@ -13,6 +13,7 @@ use basalt_runtime::{Completion, Lane, Mono};
 use basalt_session::Interrupt;
 use basalt_shard::transactions::transaction_lost;
 
+use crate::deadline::LeaderDeadline;
 use crate::message::{Body, RequestKind, ResponseKind, ShardRequest};
 use crate::phase::Phase;
 use crate::state::{InstanceHandle, State};
@@ -37,10 +38,10 @@ pub fn call_leader(
     instance: &InstanceHandle,
     group: GroupId,
     kind: RequestKind,
-    deadline: Mono,
+    deadline: impl Into<LeaderDeadline>,
 ) -> impl Future<Output = RpcOutcome> {
     // An `async` wrapper would hold one more copy of the request.
-    call_leader_tracking(instance, group, kind, deadline, None)
+    call_leader_tracking(instance, group, kind, deadline.into(), None)
 }
 
 /// Sends a request to the leader of `group`, following redirects and retrying until `deadline`
@@ -50,7 +51,7 @@ pub async fn call_leader_tracking(
     instance: &InstanceHandle,
     group: GroupId,
     kind: RequestKind,
-    deadline: Mono,
+    mut deadline: LeaderDeadline,
     sent: Option<&Cell<bool>>,
 ) -> RpcOutcome {
     let mark_sent = |is_sent| {
@@ -63,9 +64,10 @@ pub async fn call_leader_tracking(
     loop {
         // Reset the backoff. It grows only while the same leader reports that it is not ready.
         let pause = std::mem::replace(&mut retry, RETRY_DELAY);
+        let began = instance.borrow().env.now.mono;
         let (leader, is_local) = {
             let state = instance.borrow();
-            if state.env.phase == Phase::Stopped || state.env.now.mono >= deadline {
+            if state.env.phase == Phase::Stopped || deadline.has_passed(began) {
                 return RpcOutcome::NotExecuted;
             }
             let leader = hint.take().or_else(|| state.rpc.presumed_leader(&state.replicas, group));
@@ -77,7 +79,7 @@ pub async fn call_leader_tracking(
                 let handler = instance.borrow().handler;
                 RpcOutcome::Response(handler(instance, kind.clone()).await)
             } else {
-                call_instance(instance, leader, group, kind.clone(), deadline).await
+                call_instance(instance, leader, group, kind.clone(), deadline.at()).await
             };
             match outcome {
                 RpcOutcome::Response(ResponseKind::NotLeader(other)) => {
@@ -85,6 +87,7 @@ pub async fn call_leader_tracking(
                         retry = RETRY_MAX.min(pause * 2);
                     }
                     hint = other;
+                    deadline.record_attempt(began, instance.borrow().env.now.mono);
                 }
                 RpcOutcome::NotExecuted => {}
                 decided => return decided,
@@ -93,7 +96,7 @@ pub async fn call_leader_tracking(
         }
         match hint {
             Some(_) => pause_for(instance, retry).await,
-            None => pause_for_leader(instance, group, retry, deadline).await,
+            None => pause_for_leader(instance, group, retry, deadline.at()).await,
         }
     }
 }
@@ -105,7 +108,7 @@ pub fn call_shard(
     instance: &InstanceHandle,
     group: GroupId,
     kind: ShardRequest,
-    deadline: Mono,
+    deadline: impl Into<LeaderDeadline>,
 ) -> impl Future<Output = RpcOutcome> {
     call_leader(instance, group, RequestKind::Shard { group, request: kind }, deadline)
 }

@@ -32,7 +32,7 @@ pub async fn propose(
     let request = RequestKind::Ring { entry };
     let sent = Cell::new(false);
     let proposed = async {
-        match client::call_leader_tracking(instance, GroupId::RING, request, deadline, Some(&sent))
+        match client::call_leader_tracking(instance, GroupId::RING, request, deadline.into(), Some(&sent))
             .await
         {
             RpcOutcome::Response(ResponseKind::Applied { index }) => {

@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::{GroupId, InstanceId, SqlState};
-use basalt_runtime::Mono;
 use basalt_session::Transaction;
 use basalt_session::follower_reads::FollowerSnapshot;
 use basalt_shard::transactions::transaction_lost;
 
+use crate::deadline::LeaderDeadline;
 use crate::env::Env;
 use crate::message::follower::FollowerRequest;
 use crate::message::{RequestKind, ResponseKind, ShardRequest};
@@ -30,7 +30,7 @@ pub async fn call_participant(
     transaction: &Transaction,
     group: GroupId,
     request: ShardRequest,
-    deadline: Mono,
+    deadline: impl Into<LeaderDeadline>,
 ) -> RpcOutcome {
     let server = {
         let state = &*instance.borrow();

@@ -55,7 +55,7 @@ impl LockAcquirer<'_> {
         mut acquire: impl FnMut(&mut State) -> SqlResult<Option<LockConflict>>,
     ) -> SqlResult<()> {
         let LockAcquirer { instance, locker, waiter, interrupt } = *self;
-        let mut deadline = instance.borrow().env.leader_wait_deadline();
+        let mut allowance = instance.borrow().env.wait_allowance();
         loop {
             yield_if_slice_spent(instance).await;
             interrupt.check()?;
@@ -64,21 +64,22 @@ impl LockAcquirer<'_> {
                 None => return Ok(()),
                 Some(LockConflict::Row(row)) => {
                     wait_for_row(instance, row, locker, waiter, interrupt).await?;
-                    deadline = instance.borrow().env.leader_wait_deadline();
                 }
                 Some(LockConflict::Prepared(id)) => {
-                    wait_for_resolution(instance, id, deadline, interrupt).await?;
+                    let resolved = |deadline| wait_for_resolution(instance, id, deadline, interrupt);
+                    wait::within(instance, &mut allowance, resolved).await?;
                 }
                 Some(LockConflict::TableLock(used)) => {
                     let uses = std::iter::once(used);
                     wait_for_tables(instance, Some(locker.id), uses, waiter, interrupt).await?;
                     // The wait also ends with the term, but a schema change's fence outlasts it.
                     instance.borrow().replicas.leading_term()?;
-                    deadline = instance.borrow().env.leader_wait_deadline();
                 }
                 Some(LockConflict::Table) => {
+                    let deadline = allowance.deadline(instance.borrow().env.now.mono);
                     instance.borrow().admission().check_blocker_in_doubt(deadline)?;
-                    wait::pause_for(instance, LOCK_POLL_INTERVAL).await;
+                    let pause = |_| wait::pause_for(instance, LOCK_POLL_INTERVAL);
+                    wait::within(instance, &mut allowance, pause).await;
                 }
             }
         }

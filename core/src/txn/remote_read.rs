@@ -77,7 +77,7 @@ pub async fn read(
     interrupt: &Interrupt,
 ) -> ResponseKind {
     let (mut pages, mut pins) = (0, Pins::default());
-    let deadline = instance.borrow().env.leader_wait_deadline();
+    let mut allowance = instance.borrow().env.wait_allowance();
     loop {
         yield_if_slice_spent(instance).await;
         let uses = lookups.iter().map(|lookup| (lookup.table, TableLockMode::Read));
@@ -110,7 +110,9 @@ pub async fn read(
                 return respond_when_committed(instance, index, response).await;
             }
             Ok(LookupOutcome::InDoubt(id)) => {
-                let waited = wait_for_writer(instance, progress.id, id, deadline, interrupt);
+                let waited = crate::wait::within(instance, &mut allowance, |deadline| {
+                    wait_for_writer(instance, progress.id, id, deadline, interrupt)
+                });
                 if let Err(error) = waited.await {
                     return ResponseKind::Failed(error);
                 }

@@ -47,6 +47,16 @@ pub enum WriteDelay {
 }
 
 impl WriteDelay {
+    /// Returns whether a write that waits for this reason eventually fails. Pacing and a large
+    /// transaction that is not in doubt make progress for as long as they take.
+    pub fn has_timeout(self, replicas: &Replicas) -> bool {
+        match self {
+            WriteDelay::Migration | WriteDelay::ColdThrottle => false,
+            WriteDelay::LargeTransaction => has_large_in_doubt(replicas),
+            _ => true,
+        }
+    }
+
     /// Returns the error for a write that timed out for this reason: `53200` for backpressure, and
     /// otherwise `55P03`, or `57P03` if only the ring can end the wait.
     pub fn error(self) -> SqlError {

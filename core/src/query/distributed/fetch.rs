@@ -72,7 +72,7 @@ impl RemoteExecutor<'_> {
     /// Sends `request` to the leader of `group`, and returns its response unless that is an error.
     pub async fn call(&self, group: GroupId, request: ShardRequest) -> SqlResult<ResponseKind> {
         self.transaction.record_request(group);
-        let deadline = self.instance.borrow().env.leader_wait_deadline();
+        let deadline = self.instance.borrow().env.leader_search();
         let pending = call_participant(self.instance, self.transaction, group, request, deadline);
         let outcome = unless_interrupted(self.interrupt, pending).await;
         self.interrupt.check()?;

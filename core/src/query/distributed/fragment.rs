@@ -140,7 +140,7 @@ impl FragmentRunner<'_> {
         waiter: WaitingSession,
     ) -> SqlResult<Option<FinishedFragment>> {
         let FragmentRunner { instance, progress, request, interrupt, .. } = self;
-        let deadline = instance.borrow().env.leader_wait_deadline();
+        let mut allowance = instance.borrow().env.wait_allowance();
         let mut shipments = request.inputs.iter().flat_map(|input| &input.shipments);
         let is_repeatable = shipments.all(|shipment| shipment.rest.is_none());
         // A fragment that can run again is admitted to a partition only once it has read it.
@@ -179,7 +179,9 @@ impl FragmentRunner<'_> {
             };
             if let Some(other) = in_doubt.filter(|_| is_repeatable) {
                 drop((finished, snapshot));
-                wait_for_writer(instance, progress.id, other, deadline, interrupt).await?;
+                let resolved =
+                    |deadline| wait_for_writer(instance, progress.id, other, deadline, interrupt);
+                crate::wait::within(instance, &mut allowance, resolved).await?;
                 if !instance.borrow().serves_reads_of(progress.id) {
                     return Ok(None);
                 }
@@ -197,7 +199,8 @@ impl FragmentRunner<'_> {
             }
             instance.borrow_mut().record_fragment_reads(progress, reads)?;
             if let Some(other) = in_doubt {
-                self.outwait(other, deadline).await?;
+                let resolved = |deadline| self.outwait(other, deadline);
+                crate::wait::within(instance, &mut allowance, resolved).await?;
             }
             return Ok(Some(finished));
         }

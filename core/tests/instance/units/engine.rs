@@ -5,6 +5,7 @@ use std::time::Duration;
 use basalt_base::GroupId;
 use basalt_runtime::Mono;
 
+use basalt_core::internals::LeaderDeadline;
 use basalt_core::internals::engine::dispatch::Outcome::*;
 use basalt_core::internals::engine::dispatch::Placement::*;
 use basalt_core::internals::engine::dispatch::{Attempts, Delay, Failure, Step, next_step};
@@ -13,7 +14,7 @@ const SET: GroupId = GroupId(2);
 
 #[test]
 fn next_step_follows_the_table() {
-    let read = Attempts { deadline: Mono(10), ..Attempts::default() };
+    let read = Attempts { deadline: Mono(10).into(), ..Attempts::default() };
     let point = Attempts { is_point: true, ..read };
     let replica = Attempts { may_use_followers: true, ..read };
     let internal = Attempts { is_unforwardable: true, ..read };
@@ -52,13 +53,39 @@ fn next_step_follows_the_table() {
     }
 }
 
+fn second(number: u64) -> Mono {
+    Mono(0) + Duration::from_secs(number)
+}
+
+/// Returns the attempts of a statement that starts at time 0, with a timeout of 10 seconds.
+fn started() -> Attempts {
+    let deadline = LeaderDeadline::new(second(0), Duration::from_secs(10));
+    Attempts { deadline, silent_until: second(3), ..Attempts::default() }
+}
+
 #[test]
 fn lost_work_postpones_the_deadline_a_limited_number_of_times() {
-    let mut attempts = Attempts { deadline: Mono(10), ..Attempts::default() };
-    let mut deadline_after = |outcome, now| {
-        attempts.record(outcome, Mono(now), Duration::from_nanos(10));
-        attempts.deadline.0
+    let mut attempts = started();
+    let mut deadline_after = |now| {
+        attempts.record(Deposed(SET), second(now));
+        attempts.deadline.at()
     };
-    assert_eq!(deadline_after(NotLeader(SET), 1), 10);
-    assert_eq!([2, 3, 4, 5, 6].map(|now| deadline_after(Deposed(SET), now)), [12, 13, 14, 15, 15]);
+    assert_eq!([2, 3, 4, 5, 6].map(&mut deadline_after), [12, 13, 14, 15, 15].map(second));
+}
+
+#[test]
+fn only_the_search_for_a_leader_counts_toward_the_deadline() {
+    for (outcome, ended, deadline) in [
+        (NotLeader(SET), 0, 10),
+        (NoResponse(SET), 3, 10),
+        (Waited, 9, 10),
+        (NotLeader(SET), 60, 70),
+        (NoResponse(SET), 60, 70),
+        (NeedsCoordinator, 60, 70),
+        (BucketMoving, 60, 70),
+    ] {
+        let mut attempts = started();
+        attempts.record(outcome, second(ended));
+        assert_eq!(attempts.deadline.at(), second(deadline), "{outcome:?} after {ended} s");
+    }
 }
