@@ -221,7 +221,9 @@ impl<'a> IndexTable<'a> {
                 let Some(entry) = entry else { return Ok(None) };
                 let stored = context.reader.get(self.definition(), entry.0, &entry.1)?;
                 let target = match stored.map(|stored| self.row_of(&stored)).transpose()? {
-                    Some(copy) if self.covered_values(&copy)? == self.covered_values(&values)? => {
+                    Some(copy)
+                        if self.covered_values(&copy)? == self.covered_values(&values)? =>
+                    {
                         Some(self.row_location(&copy)?)
                     }
                     _ => None,

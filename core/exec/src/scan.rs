@@ -494,7 +494,11 @@ impl<'p> TableScanExec<'p> {
     }
 
     /// Reads the next entries of `global`, and announces their rows. Returns false at the end.
-    fn read_targets(&mut self, global: GlobalScan<'p>, context: &ExecContext<'_>) -> SqlResult<bool> {
+    fn read_targets(
+        &mut self,
+        global: GlobalScan<'p>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<bool> {
         let mut entries: Vec<Bytes> = Vec::new();
         let has_more = self.read_stored(&mut entries, context)?;
         global.announce_rows(&entries, &mut self.targets, context).map(|()| has_more)

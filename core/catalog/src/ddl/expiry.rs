@@ -27,7 +27,9 @@ pub fn expiry_expr(table: &TableDef) -> SqlResult<Option<Expr>> {
 /// Returns the SQL text of [`expiry_expr`], without the implicit conversion of its result.
 pub fn expiry_text(table: &TableDef) -> SqlResult<Option<String>> {
     Ok(expiry_expr(table)?.map(|expr| match &expr {
-        Expr::Cast { input, explicit: false, .. } => deparse_expr(table, input, DeparseStyle::Pretty),
+        Expr::Cast { input, explicit: false, .. } => {
+            deparse_expr(table, input, DeparseStyle::Pretty)
+        }
         _ => deparse_expr(table, &expr, DeparseStyle::Pretty),
     }))
 }
@@ -63,7 +65,8 @@ pub(super) fn check_type_change(table: &TableDef, position: ColumnIndex) -> SqlR
         return Ok(());
     }
     let feature = "altering the type of a column used by \"expires_at\"";
-    Err(SqlError::unsupported(feature).with_hint("Reset the parameter, and set it again afterward."))
+    Err(SqlError::unsupported(feature)
+        .with_hint("Reset the parameter, and set it again afterward."))
 }
 
 impl Resolver<'_> {

@@ -14,7 +14,9 @@ use basalt_base::{
     CatalogVersion, DatabaseId, IndexId, SqlError, SqlResult, SqlState, TableId, UserId,
 };
 use basalt_expr::{Expr, function};
-use basalt_types::index_options::{GLOBAL, IndexOptions, RelationOption, change_options, check_parameters};
+use basalt_types::index_options::{
+    GLOBAL, IndexOptions, RelationOption, change_options, check_parameters,
+};
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::{
     ColumnDef, ColumnIndex, Constraints, Distribution, Engine, IndexColumn, IndexDef, IndexMethod,

@@ -545,6 +545,8 @@ pub fn subscription_alerts(activity: &Activity, catalog: &Catalog) -> Vec<Alert>
 pub fn expiry_alerts(activity: &Activity) -> Option<Alert> {
     let failing = activity.expiry.tables.iter().filter(|progress| progress.last_error.is_some());
     let count = failing.map(|progress| progress.table).collect::<BTreeSet<_>>().len();
-    let text = format!("{count} table(s) have expired rows that cannot be deleted; see basalt_stat_expiry");
+    let text = format!(
+        "{count} table(s) have expired rows that cannot be deleted; see basalt_stat_expiry"
+    );
     (count > 0).then(|| Alert::new(AlertSeverity::Risk, text))
 }

@@ -12,7 +12,9 @@ use basalt_types::schema::{Distribution, RelationKind, TableDef};
 use basalt_types::text_format::truncate_utf8;
 use serde_json::{Value, json};
 
-use super::alerts::{Alert, cold_storage_alerts, expiry_alerts, session_alerts, skew_alerts, subscription_alerts};
+use super::alerts::{
+    Alert, cold_storage_alerts, expiry_alerts, session_alerts, skew_alerts, subscription_alerts,
+};
 use crate::RingState;
 use crate::activity::{Activity, Backend, BackendState, ColdStatistics, LOAD_PERIOD, LoadSample};
 

@@ -145,7 +145,10 @@ impl GroupBuilder {
             if plan.sets.is_some() {
                 key.extend(set_prefix(plan, set));
                 // One row can have thousands of wide groups.
-                context.eval.budget.charge(STEPS_PER_KEY * (plan.keys.len() + plan.calls.len()) as u64)?;
+                context
+                    .eval
+                    .budget
+                    .charge(STEPS_PER_KEY * (plan.keys.len() + plan.calls.len()) as u64)?;
             }
             for (at, (expr, value)) in plan.keys.iter().zip(&*values).enumerate() {
                 if has_key(plan, set, at) {

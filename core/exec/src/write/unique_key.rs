@@ -102,7 +102,9 @@ impl<'p> UniqueKey<'p> {
     /// no entry, or share its key with the row that has.
     pub fn incomplete_entries(&self) -> Option<&'p TableDef> {
         match self.kind {
-            KeyKind::Global(index, global) if index.is_invalid && index.unique => Some(global.definition()),
+            KeyKind::Global(index, global) if index.is_invalid && index.unique => {
+                Some(global.definition())
+            }
             _ => None,
         }
     }

@@ -27,9 +27,9 @@ use basalt_types::stored_tree::StoredTree;
 use basalt_types::typmod::format_type;
 use basalt_types::{SqlType, quote_identifier, stored_name};
 
+use super::DdlBinder;
 use super::publication::set_replica_identity;
 use super::trigger::set_firing;
-use super::DdlBinder;
 use crate::bind::expr::user_type::ResolvedType;
 use crate::bind::table_draft::{draft_scope, table_draft, undefined_column};
 use crate::bind::{CATALOG_SCHEMA, ExprBinder};
@@ -661,7 +661,9 @@ fn drops_constraint(alterations: &[TableAlteration], constraint: &str) -> bool {
 /// table version that it was bound against.
 fn uses_column_indexes(alteration: &TableAlteration) -> bool {
     match alteration {
-        TableAlteration::AddConstraint(_) | TableAlteration::SetType(_) | TableAlteration::SetExpiry(_) => true,
+        TableAlteration::AddConstraint(_)
+        | TableAlteration::SetType(_)
+        | TableAlteration::SetExpiry(_) => true,
         TableAlteration::AddColumn(added) => added.column.generated.is_some(),
         _ => false,
     }
