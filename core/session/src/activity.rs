@@ -189,7 +189,8 @@ impl SessionActivity {
     pub fn restored_database(&self, active_since: i64) -> Option<DatabaseId> {
         let login = self.login.get()?;
         let settings = login.settings.borrow();
-        let is_active = self.state.get() != BackendState::Idle || self.changed.get() >= active_since;
+        let is_active =
+            self.state.get() != BackendState::Idle || self.changed.get() >= active_since;
         let is_restoring = !settings.checks_function_bodies() && !settings.allows_row_security();
         (is_active && is_restoring).then_some(login.database)
     }

@@ -33,17 +33,21 @@ const INHERITED_SETTINGS: [&str; 2] = ["search_path", "timezone"];
 
 /// Returns the table `id`, and a session of the role that has declared its expiry: its owner, or the
 /// owner of the partitioned table from which it inherits.
-pub fn open_session(engine: &dyn RoutineEngine, id: TableId) -> SqlResult<(TableRef, SessionContext)> {
+pub fn open_session(
+    engine: &dyn RoutineEngine,
+    id: TableId,
+) -> SqlResult<(TableRef, SessionContext)> {
     let catalog = engine.ring()?.catalog.clone();
     let databases = &catalog.databases;
     let found = databases.table(id).zip(databases.database_of(id));
     let (table, database) = found.ok_or_else(SqlError::table_changed)?;
     let ancestors = table.partitioning.ancestors.iter().filter_map(|id| databases.table(*id));
-    let declaring = std::iter::once(table).chain(ancestors).find(|table| {
-        table.constraints.expiry.as_ref().is_some_and(|expiry| !expiry.is_inherited)
-    });
+    let declaring = std::iter::once(table)
+        .chain(ancestors)
+        .find(|table| table.constraints.expiry.as_ref().is_some_and(|expiry| !expiry.is_inherited));
     let owner = declaring.ok_or_else(SqlError::table_changed)?.owner;
-    let (user, superuser): (Arc<str>, _) = (catalog.users.name(owner).into(), catalog.is_superuser(owner));
+    let (user, superuser): (Arc<str>, _) =
+        (catalog.users.name(owner).into(), catalog.is_superuser(owner));
     let mut settings = Settings::new(&LoginInfo { user: &user, superuser });
     for (name, value) in catalog.users.defaults.for_session(owner, database) {
         if name.contains('.') || INHERITED_SETTINGS.contains(&name.to_lowercase().as_str()) {
@@ -85,7 +89,8 @@ impl<'a> Deleter<'a> {
         table: &TableRef,
         time: i64,
     ) -> SqlResult<Deleter<'a>> {
-        let key = table.primary_key.iter().map(|at| table.columns[usize::from(*at)].ty.uncollated());
+        let key =
+            table.primary_key.iter().map(|at| table.columns[usize::from(*at)].ty.uncollated());
         let types: Vec<SqlType> = key.chain([SqlType::TimestampTz]).collect();
         let prepared = context.prepare(&delete_statement(table)?, &types);
         let current = context.engine.ring()?.catalog.databases.table(table.id).map(|of| of.version);
@@ -99,7 +104,11 @@ impl<'a> Deleter<'a> {
     ///
     /// # Errors
     /// Only an error that says nothing about a row, such as a failover or a change of the table.
-    pub fn delete(&self, context: &mut RoutineContext<'_>, keys: &[Vec<Datum>]) -> SqlResult<usize> {
+    pub fn delete(
+        &self,
+        context: &mut RoutineContext<'_>,
+        keys: &[Vec<Datum>],
+    ) -> SqlResult<usize> {
         // The rows before `single_until` get a transaction each.
         let (mut at, mut single_until, mut deleted, mut locked) = (0, 0, 0, 0);
         while at < keys.len() {
@@ -141,7 +150,8 @@ impl<'a> Deleter<'a> {
         let settings = context.context.settings.borrow().overrides();
         context.context.settings.borrow_mut().set("lock_timeout", &[lock_timeout.to_owned()])?;
         context.begin(false);
-        let result = self.execute_each(context, keys, batch).and_then(|()| context.commit_durably());
+        let result =
+            self.execute_each(context, keys, batch).and_then(|()| context.commit_durably());
         let result = result.map_err(|error| context.abort(error));
         context.context.settings.borrow_mut().roll_back(settings);
         context.apply_settings();

@@ -23,8 +23,8 @@ use std::time::Duration;
 
 use basalt_base::{SqlResult, TableId};
 use basalt_catalog::replication::SubscriptionScope;
-use basalt_exec::ScanPosition;
 use basalt_cluster::expiry_activity::{ExpiryPhase, ExpiryProgress};
+use basalt_exec::ScanPosition;
 use basalt_routine::RoutineContext;
 use basalt_runtime::Mono;
 use basalt_session::{Interrupt, InterruptReason};
@@ -70,7 +70,8 @@ pub fn advance(instance: &InstanceHandle) {
         return;
     }
     let idle = expiry.tables.iter().filter(|(id, _)| !expiry.running.contains_key(*id));
-    let mut queue: Vec<(Mono, TableId)> = idle.map(|(id, table)| (table.borrow().due, *id)).collect();
+    let mut queue: Vec<(Mono, TableId)> =
+        idle.map(|(id, table)| (table.borrow().due, *id)).collect();
     queue.sort_unstable();
     expiry.next_due = Mono::NEVER;
     for (due, id) in queue {
@@ -100,9 +101,12 @@ fn finish(state: &mut State, id: TableId) {
 /// source, and a clock that the cluster has not confirmed could be days ahead.
 fn may_delete(state: &State) -> bool {
     let Some(ring) = &state.replicas.ring else { return false };
-    let is_live_copy = ring.state.catalog.databases.subscriptions().any(|def| {
-        def.is_enabled && matches!(def.scope, SubscriptionScope::Cluster { .. })
-    });
+    let is_live_copy = ring
+        .state
+        .catalog
+        .databases
+        .subscriptions()
+        .any(|def| def.is_enabled && matches!(def.scope, SubscriptionScope::Cluster { .. }));
     state.env.phase == Phase::Running
         && state.replicas.caught_up
         && state.replicas.leads_own_group()
@@ -149,9 +153,12 @@ fn update_tables(state: &mut State) {
         Rc::new(RefCell::new(TableExpiry { progress, due, pass: None, is_restored: false }))
     };
     let expiring = ring.state.catalog.databases.relations().filter(|table| {
-        table.constraints.expiry.is_some() && !table.is_partitioned() && is_responsible(state, table)
+        table.constraints.expiry.is_some()
+            && !table.is_partitioned()
+            && is_responsible(state, table)
     });
-    let tables = expiring.map(|table| (table.id, known.remove(&table.id).unwrap_or_else(|| new(table.id))));
+    let tables =
+        expiring.map(|table| (table.id, known.remove(&table.id).unwrap_or_else(|| new(table.id))));
     state.expiry.tables = tables.collect();
     state.expiry.next_due = due;
 }
@@ -185,7 +192,8 @@ impl Task<'_> {
             if self.now() >= end {
                 return Ok(Duration::ZERO);
             }
-            let page = scan.read(self.instance, context, &deleter.statement, &mut position, started)?;
+            let page =
+                scan.read(self.instance, context, &deleter.statement, &mut position, started)?;
             if !page.keys.is_empty() && !self.is_restored(context)? {
                 basalt_runtime::sometimes!("expiry: waits for a restore or an instance");
                 let expiry = &mut *self.expiry.borrow_mut();
@@ -211,7 +219,8 @@ impl Task<'_> {
     fn resume_pass(self, table: &TableDef, scan: &ExpiryScan) -> (ScanPosition, i64) {
         let expiry = &mut *self.expiry.borrow_mut();
         expiry.pass.take_if(|pass| pass.version != table.version);
-        (expiry.progress.phase, expiry.progress.uses_index) = (ExpiryPhase::Scanning, scan.uses_index());
+        (expiry.progress.phase, expiry.progress.uses_index) =
+            (ExpiryPhase::Scanning, scan.uses_index());
         let pass = expiry.pass.get_or_insert_with(|| Pass {
             version: table.version,
             position: scan.start(),
@@ -226,7 +235,8 @@ impl Task<'_> {
     /// Records that the pass is complete, and returns the pause before the next.
     fn end_pass(self, table: &TableDef) -> Duration {
         let TableExpiry { progress, pass, .. } = &mut *self.expiry.borrow_mut();
-        let Pass { started, unexpired, skipped, has_failed, .. } = pass.take().expect("a pass has run");
+        let Pass { started, unexpired, skipped, has_failed, .. } =
+            pass.take().expect("a pass has run");
         (progress.phase, progress.last_pass_started) = (ExpiryPhase::Idle, started);
         progress.rows_skipped = skipped;
         progress.last_error.take_if(|_| !has_failed);

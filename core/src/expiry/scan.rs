@@ -194,7 +194,9 @@ fn monotonic_input(expr: &Expr) -> Option<&Expr> {
             match &args[..] {
                 [seconds] if name == "to_timestamp" => Some(seconds),
                 [zone, time] if name == "timezone" && zone.is_row_independent() => Some(time),
-                [time, offset] if adds && is_time(time) && offset.is_row_independent() => Some(time),
+                [time, offset] if adds && is_time(time) && offset.is_row_independent() => {
+                    Some(time)
+                }
                 _ => None,
             }
         }

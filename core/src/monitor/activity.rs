@@ -106,7 +106,8 @@ fn expiry_activity(state: &State) -> ExpiryActivity {
         return ExpiryActivity::EMPTY;
     }
     let active_since = state.env.now.wall.since_2000() - RESTORE_IDLE_MAX_US;
-    let restoring = state.clients.sessions.iter().flat_map(|all| all.restored_databases(active_since));
+    let restoring =
+        state.clients.sessions.iter().flat_map(|all| all.restored_databases(active_since));
     ExpiryActivity { tables: state.expiry.progress(), restoring: restoring.collect() }
 }
 

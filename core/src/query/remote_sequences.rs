@@ -144,7 +144,8 @@ async fn apply(
         match call_when_unlocked(fiber_config, context, sequence, operation, &mut deadline).await {
             // The caller can no longer restart its statement, so wait for the handover here.
             Err(error)
-                if error.is_bucket_not_owned() && !deadline.has_passed(instance.borrow().env.now.mono) =>
+                if error.is_bucket_not_owned()
+                    && !deadline.has_passed(instance.borrow().env.now.mono) =>
             {
                 wait::pause(instance).await;
             }
@@ -180,8 +181,7 @@ async fn call_when_unlocked(
     let began = instance.borrow().env.now.mono;
     let give_up_at = instance.borrow().env.leader_wait_deadline();
     loop {
-        let locked = match call_owner(instance, context, sequence, operation, *deadline).await
-        {
+        let locked = match call_owner(instance, context, sequence, operation, *deadline).await {
             Err(error) if error.state == SqlState::LockNotAvailable => error,
             outcome if operation == SequenceOperation::Read => return outcome,
             outcome => {

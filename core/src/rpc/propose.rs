@@ -32,8 +32,14 @@ pub async fn propose(
     let request = RequestKind::Ring { entry };
     let sent = Cell::new(false);
     let proposed = async {
-        match client::call_leader_tracking(instance, GroupId::RING, request, deadline.into(), Some(&sent))
-            .await
+        match client::call_leader_tracking(
+            instance,
+            GroupId::RING,
+            request,
+            deadline.into(),
+            Some(&sent),
+        )
+        .await
         {
             RpcOutcome::Response(ResponseKind::Applied { index }) => {
                 let reached = {

@@ -66,7 +66,8 @@ impl LockAcquirer<'_> {
                     wait_for_row(instance, row, locker, waiter, interrupt).await?;
                 }
                 Some(LockConflict::Prepared(id)) => {
-                    let resolved = |deadline| wait_for_resolution(instance, id, deadline, interrupt);
+                    let resolved =
+                        |deadline| wait_for_resolution(instance, id, deadline, interrupt);
                     wait::within(instance, &mut allowance, resolved).await?;
                 }
                 Some(LockConflict::TableLock(used)) => {

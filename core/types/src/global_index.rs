@@ -109,7 +109,8 @@ impl GlobalIndex {
         if index.options.is_global() {
             append(&index.include);
         }
-        let key_length = if index.unique { index.declared_columns().len() } else { with_primary_key };
+        let key_length =
+            if index.unique { index.declared_columns().len() } else { with_primary_key };
         GlobalIndex::from_source(Source {
             id,
             index: index.id,
@@ -141,7 +142,10 @@ impl GlobalIndex {
             primary_key: key,
             primary_key_name: String::new(),
             primary_key_id: source.index,
-            distribution: Distribution::Sharded { columns: distribution_key, tier: source.tier.clone() },
+            distribution: Distribution::Sharded {
+                columns: distribution_key,
+                tier: source.tier.clone(),
+            },
             has_default_distribution_key: false,
             replica_identity: Default::default(),
             engine: source.engine,

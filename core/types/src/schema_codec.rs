@@ -9,9 +9,9 @@ use basalt_base::encode::Wire;
 use basalt_base::{ConstraintId, TableId, wire_struct, wire_tags};
 
 use super::schema::{
-    CheckDef, CheckOption, ColumnDef, Constraints, Deferral, Distribution, Engine, Expiry, ForeignKeyDef,
-    Identity, IndexColumn, IndexDef, IndexMethod, ReferentialAction, RelationKind, TableDef,
-    TierRef, ViewDef, ViewOptions,
+    CheckDef, CheckOption, ColumnDef, Constraints, Deferral, Distribution, Engine, Expiry,
+    ForeignKeyDef, Identity, IndexColumn, IndexDef, IndexMethod, ReferentialAction, RelationKind,
+    TableDef, TierRef, ViewDef, ViewOptions,
 };
 use crate::format_settings::DateOrder;
 use crate::stored_tree::StoredTree;

@@ -197,9 +197,7 @@ fn push_mark(mark: Mark, conditions: Vec<Expr>) -> Logical {
 /// if it holds for each of its rows. With grouping sets, the keys must be in every set.
 fn push_group(group: LogicalAggregate, conditions: Vec<Expr>) -> Logical {
     let LogicalAggregate { input, keys, calls, sets, rows } = group;
-    let is_key = |at: usize| {
-        at < keys.len() && sets.iter().flatten().all(|set| set.contains(at))
-    };
+    let is_key = |at: usize| at < keys.len() && sets.iter().flatten().all(|set| set.contains(at));
     let has_empty_set = match &sets {
         None => keys.is_empty(),
         Some(sets) => sets.iter().any(basalt_plan::GroupingSet::is_empty),

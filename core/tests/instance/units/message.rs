@@ -120,6 +120,7 @@ fn activity() -> ResponseKind {
         table_locks: Vec::new(),
         migrations: Vec::new(),
         in_doubt: Vec::new(),
+        expiry: Default::default(),
         cold: [(InstanceId(2), Default::default())].into(),
         backends: vec![Backend {
             pid: 1 << 18 | 1,

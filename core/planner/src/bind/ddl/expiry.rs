@@ -61,9 +61,8 @@ fn check_expression(expr: &Expr, calls: &[u32]) -> SqlResult<()> {
         if let Expr::Call { function, args } = part {
             // Operators on `timestamptz` are only stable, as is `now()`.
             let reads_session = args.is_empty() && part.depends_on_session();
-            ignores_row |= part.is_volatile_call()
-                || reads_session
-                || matches!(function.body, Body::Catalog);
+            ignores_row |=
+                part.is_volatile_call() || reads_session || matches!(function.body, Body::Catalog);
         }
     });
     let hint = "Name the time at which a row expires, as in last_used + interval '1 hour'.";

@@ -5,7 +5,9 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_parser::{CreateIndex, StorageParameter};
 use basalt_types::SqlType;
 use basalt_types::global_index::GlobalIndex;
-use basalt_types::index_options::{GLOBAL, RelationOption, TreeClass, TreeMethod, check_parameters};
+use basalt_types::index_options::{
+    GLOBAL, RelationOption, TreeClass, TreeMethod, check_parameters,
+};
 
 use super::gin_index::{lacks, missing_default_class};
 

@@ -104,7 +104,12 @@ impl Grouping<'_> {
 
     /// Returns `call` with the values that its direct arguments have in the grouping `set`.
     /// `direct` are those arguments as expressions over the keys.
-    fn variant_in(&self, set: &GroupingSet, mut call: AggregateCall, direct: &[Expr]) -> AggregateCall {
+    fn variant_in(
+        &self,
+        set: &GroupingSet,
+        mut call: AggregateCall,
+        direct: &[Expr],
+    ) -> AggregateCall {
         fn replace_columns(expr: &mut Expr, with: &dyn Fn(usize, SqlType) -> Option<Expr>) {
             match *expr {
                 Expr::Column { index, ty, .. } => {
@@ -179,7 +184,8 @@ impl Grouping<'_> {
 
     fn is_functionally_dependent(&self, column: usize) -> bool {
         let GroupBy { keys, sets, .. } = &self.group_by;
-        let in_all_sets = |key: usize| sets.iter().flatten().charging(1).all(|set| set.contains(key));
+        let in_all_sets =
+            |key: usize| sets.iter().flatten().charging(1).all(|set| set.contains(key));
         let is_key = |at: &usize| {
             keys.iter().enumerate().any(|(key, expr)| {
                 matches!(expr, Expr::Column { index, .. } if index == at) && in_all_sets(key)
