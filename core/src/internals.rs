@@ -7,7 +7,7 @@ pub use crate::atomic_file::FileFraming;
 pub use crate::backup_service::applier::Converter;
 pub use crate::backup_service::importer::has_outdated_keys;
 pub use crate::backup_service::stream::{Row, Rows, Shape};
-pub use crate::deadline::LeaderDeadline;
+pub use crate::deadline::{LeaderDeadline, WaitAllowance};
 pub use crate::errors::outcome_unknown;
 pub use crate::message::advisory::{
     AdvisoryRequest, Claim, ClaimReport, Incarnation, Registration,
