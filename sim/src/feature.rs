@@ -91,6 +91,7 @@ features! {
         Feed "feed" 10 [] "subscribers of logical replication that crash";
         Locks "locks" 6 [] "contended advisory locks, NOWAIT and SKIP LOCKED";
         Outbox "outbox" 5 [] "rows with transaction IDs, compared with pg_current_snapshot()";
+        Expiry "expiry" 5 [] "rows that expire while they are renewed and referenced";
         Plugin "plugin" 7 [] "a plugin's procedures, routes and job during its upgrade";
     }
     Faults {
@@ -226,7 +227,7 @@ impl Feature {
             (SiteLoss | TierOutage, Buggify | SmallSlices) => true,
             // Only the fixed tables stay out of the tier that is down, and global tables have
             // copies in it.
-            (TierOutage, Shared | Programs | Plugin | Feed | Outbox | GlobalTables) => true,
+            (TierOutage, Shared | Programs | Plugin | Feed | Outbox | Expiry | GlobalTables) => true,
             // These are sized for the latencies and timeouts of a dense run.
             (Paced, Timeouts | Stalls | Outage | QuorumLoss | Arbiter | Tiers) => true,
             (Paced, _) => is_operations && !matches!(other, Mixed | MillionRows),
@@ -255,6 +256,8 @@ impl Feature {
             (SmallSlices, Bulk | Inserts | Notifications) => true,
             // The cluster that receives a copy has one tier and no plugin files.
             (Backup | LiveCopy, Tiers | Plugin) => true,
+            // A restored cluster deletes expired rows by itself, and the old format has no expiry.
+            (Backup | Upgrade, Expiry) => true,
             // The intruder or the operator would take one of the connections.
             (Passwords | Controls, FewConnections) => true,
             // These expect that nothing else moves a leader or changes a parameter.

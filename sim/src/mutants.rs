@@ -153,6 +153,7 @@ fn recipe_for(name: &str) -> Recipe {
         "BackupConfirmsEarly" => &[Feed, Backup],
         "ConfirmSentPosition" => &[Feed],
         "CommitAbandonedTransactionId" => &[Outbox, Replicated, Buggify],
+        "ExpireRenewedRow" => &[Expiry, Paced],
         "SwitchFormatEarly" => &[Registers, Replicated, Upgrade],
         "CommitInOneTurn" => &[LargeStatements, Calm],
         "AcceptCopy" | "IgnoreShutdownFile" => &[Inserts, Replicated, Processes],

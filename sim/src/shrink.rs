@@ -32,6 +32,7 @@ const RUNTIME_FEATURES: &[Feature] = {
         LiveCopy,
         Locks,
         Outbox,
+        Expiry,
         Keyless,
         GlobalIndex,
         GlobalTables,

@@ -83,6 +83,8 @@ canaries! {
     ConfirmSentPosition => "feed",
     /// A transaction commits although snapshots already show its ID as finished.
     CommitAbandonedTransactionId => "visibility",
+    /// A row that a scan has found expired is deleted without another test.
+    ExpireRenewedRow => "invariants",
     /// A leader switches its replica set to its newest format before the upgrade is finalized.
     SwitchFormatEarly => "upgrade",
     /// An in-doubt transaction is never resolved after its coordinator fails.

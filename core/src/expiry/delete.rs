@@ -209,5 +209,7 @@ fn delete_statement(table: &TableDef) -> SqlResult<String> {
         sql += &format!("t.{column} = ${number} AND ");
     }
     let time = table.primary_key.len() + 1;
+    let expires_at =
+        if basalt_runtime::canary!(ExpireRenewedRow) { format!("${time}") } else { expires_at };
     Ok(format!("{sql}({expires_at})::pg_catalog.timestamptz <= ${time}"))
 }

@@ -248,6 +248,10 @@ impl ErrorCauses {
     /// Returns whether another transaction may have been writing or locking the row that `error`
     /// names, or else any row of the tables of `request`.
     fn overlaps_write(&self, request: &RequestRecord, error: &str, faults: &[Period]) -> bool {
+        if request.workload == Feature::Expiry {
+            // The server itself deletes the rows of this workload, at any time.
+            return true;
+        }
         let row = named_row(error).and_then(|(table, key)| Some((table, key?.parse().ok()?)));
         let lag_ns =
             if row.is_some() { RELEASE_NS + RELEASE_HOPS * self.latency_ns } else { GRACE_NS };

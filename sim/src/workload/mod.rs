@@ -8,6 +8,7 @@
 //! - [`feed`]: the consumers of logical replication.
 //! - [`locks`]: clients that compete for advisory locks and row locks.
 //! - [`outbox`]: clients that compare rows with the snapshots of transaction IDs.
+//! - [`expiry`]: clients that renew rows while they expire.
 //! - [`greedy`]: a client that asks for too much memory.
 //! - [`intruder`]: a client that guesses passwords.
 //! - [`operator`]: a client that requests checkpoints and limits the rate of copies.
@@ -20,6 +21,7 @@ mod client;
 mod databases;
 mod ddl;
 mod exported_snapshot;
+pub mod expiry;
 pub mod feed;
 mod generate;
 pub mod greedy;

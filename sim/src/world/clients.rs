@@ -8,7 +8,7 @@ use crate::plan::ClientPlan;
 use crate::plugin::clients as scripts;
 use crate::workload::operations::{self, Mailbox, Role};
 use crate::workload::{
-    Client, ClientAction, ClusterView, Input, Problem, greedy, intruder, locks, operator, outbox,
+    Client, ClientAction, ClusterView, Input, Problem, expiry, greedy, intruder, locks, operator, outbox,
     program, shared,
 };
 
@@ -39,6 +39,7 @@ impl World<'_> {
             .chain(shared::installer(plan, rng()))
             .chain(locks::installer(plan, rng()))
             .chain(outbox::installer(plan, rng()))
+            .chain(expiry::installer(plan, rng()))
             .nth(self.endpoints.len());
         next.map(|client| self.add_endpoint(0, Some(client))).is_some()
     }
@@ -51,6 +52,7 @@ impl World<'_> {
         all.extend(program::clients(plan, root));
         all.extend(locks::clients(plan, &root.fork("locks")));
         all.extend(outbox::clients(plan, &root.fork("outbox")));
+        all.extend(expiry::clients(plan, &root.fork("expiry")));
         for spec in plan.plugin.iter().chain(&plan.feed) {
             let rng = root.fork(&format!("script/{}", spec.plugin));
             all.extend(scripts::workload(plan, spec, &rng));

@@ -41,9 +41,9 @@ create table item (id int primary key, $DROPPED folder int, v int check (v < 40)
 alter table item add foreign key (folder) references folder
     [[;;on update cascade;;on update set null]]
     [[on delete cascade;;on delete set null;;on delete restrict;;deferrable initially deferred]];
-<<[[create index on item (v);;create index on item (folder, v desc) where v > 3;;create index
-    on item (v) include (folder);;create index on item ((v + id));;create index
-    on item (folder, v);;]]~~>>;
+<<[[create index on item (v) $WITH;;create index on item (folder, v desc) $WITH where v > 3;;create
+    index on item (v) include (folder) $WITH;;create index on item ((v + id)) $WITH;;create index
+    on item (folder, v) $WITH;;create index on item (folder) include (v) $WITH;;]]~~>>;
 insert into account select g, 1 + g % 3, 100, 0 from generate_series(1, 6) g;
 insert into folder values (1, 0), (2, 0);
 insert into seat select g, g, int4range(4 * g, 4 * g + 2) from generate_series(1, 3) g;
