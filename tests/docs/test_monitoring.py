@@ -60,6 +60,7 @@ ALERTS = {
     "CommitTimesAhead": {"basalt_commit_time_lead_seconds": ("0x30", "86400-60x30")},
     "ReplicationSlotLag": {"basalt_replication_slot_lag_seconds": ("60x30", "100000x30")},
     "ReplicationSlotLost": {"basalt_replication_slots_lost": ("0x30", "1x30")},
+    "ExpiryFailing": {"basalt_expiry_failing_tables": ("0x30", "1x30")},
     "SubscriptionFailing": {"basalt_subscriptions_failing": ("0x29 1", "1x29 0")},
 }
 

@@ -198,6 +198,13 @@ groups:
         annotations:
           summary: A replication slot was invalidated
           description: Its backup or subscription has stopped, and must start again from a copy.
+      - alert: BasaltExpiryFailing
+        expr: max by (job) (basalt_expiry_failing_tables) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Expired rows cannot be deleted
+          description: See last_error in basalt_stat_expiry.
       - alert: BasaltSubscriptionFailing
         # The value is briefly 0 during each retry.
         expr: sum by (job) (avg_over_time(basalt_subscriptions_failing[5m])) > 0.5
