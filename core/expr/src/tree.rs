@@ -6,7 +6,7 @@
 
 use std::cmp::Ordering;
 
-use basalt_fiber::preemption::charge;
+use basalt_fiber::preemption::{charge, retain};
 use basalt_types::composite::CompositeType;
 use basalt_types::{Datum, SqlType};
 
@@ -98,7 +98,7 @@ pub struct CaseArm {
 }
 
 /// A typed expression over the columns of one row and the parameters of one statement.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Debug, PartialEq)]
 pub enum Expr {
     Constant {
         value: Datum,
@@ -255,6 +255,53 @@ pub enum Expr {
         ty: SqlType,
         explicit: bool,
     },
+}
+
+/// A plan grows beyond the size of its text by copies, as when a condition is pushed into each
+/// partition. Each copied node is therefore a preemption point, and counts toward the memory of
+/// planning.
+impl Clone for Expr {
+    fn clone(&self) -> Expr {
+        macro_rules! clone_variants {
+            ($($variant:ident { $($field:ident),* })*) => {
+                match self {
+                    $(Expr::$variant { $($field),* } => {
+                        Expr::$variant { $($field: Clone::clone($field)),* }
+                    })*
+                    Expr::And(operands) => Expr::And(operands.clone()),
+                    Expr::Or(operands) => Expr::Or(operands.clone()),
+                    Expr::Not(input) => Expr::Not(input.clone()),
+                }
+            };
+        }
+        retain(size_of::<Expr>());
+        clone_variants! {
+            Constant { value, ty }
+            Column { index, ty, typmod }
+            Param { index, ty }
+            Call { function, args }
+            Compare { op, left, right }
+            Cast { input, ty, typmod, explicit }
+            IsNull { input, negated }
+            IsTruth { input, truth, negated }
+            IsDistinct { left, right, negated }
+            Case { operand, arms, otherwise, ty }
+            CaseOperand { ty }
+            EveryElement { array, condition }
+            Coalesce { args, ty }
+            NullIf { left, right }
+            Greatest { args, ty }
+            Least { args, ty }
+            InList { input, list, negated }
+            Like { input, pattern, escape, negated, case_insensitive }
+            AnyArray { left, op, array, all }
+            Array { elements, ty }
+            Subscript { array, subscript, ty }
+            Row { fields, ty }
+            Field { input, id, ty, typmod }
+            Collate { input, ty, explicit }
+        }
+    }
 }
 
 impl Expr {

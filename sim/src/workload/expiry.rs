@@ -85,7 +85,8 @@ pub fn installer(plan: &Plan, rng: Rng) -> Option<Client> {
         .replace("{distribution}", when(Feature::GlobalTables, "distributed globally"));
     plan.has(Feature::Expiry).then(|| {
         Client::new(plan, Feature::Expiry, rng, async move |mut session| {
-            let index = if session.rng.below(2) == 0 { "create index on lease (ends);" } else { "" };
+            let index =
+                if session.rng.below(2) == 0 { "create index on lease (ends);" } else { "" };
             let schema = format!("{}; {SET_EXPIRY}", schema.replace("{index}", index));
             session.require(&session.request(&schema)).await.map(drop)
         })

@@ -73,7 +73,10 @@ impl Template {
             ("$ENGINE", when(Feature::ColdTables, "[[using vinyl;;using vinyl;;]]")),
             ("$GLOBAL", when(Feature::GlobalTables, "distributed globally")),
             ("$TIER", when(Feature::Tiers, "in tier cold")),
-            ("$WITH", if features.contains(&Feature::Upgrade) { "" } else { "[[with (global);;]]" }),
+            (
+                "$WITH",
+                if features.contains(&Feature::Upgrade) { "" } else { "[[with (global);;]]" },
+            ),
             ("$DROPPED", when(Feature::DroppedColumns, "<<unused int,~~>>")),
         ] {
             text = text.replace(name, value);

@@ -34,7 +34,7 @@ use basalt_expr::expansion::{Expansion, ExpansionKind};
 use basalt_expr::operator::LikeForm;
 use basalt_expr::tree::Truth;
 use basalt_expr::typecheck::SLICE;
-use basalt_fiber::preemption::charge;
+use basalt_fiber::preemption::{charge, retain};
 use basalt_types::function_def::DomainRef;
 use basalt_types::{Datum, SqlType};
 
@@ -51,6 +51,8 @@ impl Binder<'_> {
     /// parameters keep the type `unknown` until the caller coerces them.
     pub fn expr(&mut self, expr: &ast::Expr, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
         charge(200);
+        // The text of a view, function or default is bound again for each of its uses.
+        retain(size_of::<Expr>());
         let sets = at.set_calls.len();
         let mut bound = self.with_depth_check(|binder| binder.bind_expr_node(expr, at))?;
         if at.set_calls.len() > sets {

@@ -80,10 +80,8 @@ impl Grouping<'_> {
                 continue;
             }
             let mut chosen: Vec<usize> = Vec::with_capacity(sets.len());
-            let nodes: usize = written.exprs_mut().iter().map(|expr| expr.node_count()).sum();
             for set in sets {
                 charge(COMPARISON_STEPS * chosen.len());
-                retain(nodes * size_of::<Expr>());
                 let variant = self.variant_in(set, written.clone(), &over_keys);
                 if chosen.is_empty() {
                     calls[index] = variant;

@@ -228,6 +228,8 @@ impl Binder<'_> {
         };
         let total = exprs.len();
         check_target_count(total)?;
+        // One `*` can stand for over a thousand columns.
+        basalt_fiber::preemption::retain(total * (size_of::<Expr>() + size_of::<ResultColumn>()));
         let columns: Vec<ResultColumn> = columns
             .into_iter()
             .zip(&exprs)
