@@ -146,7 +146,10 @@ async fn leave(instance: &InstanceHandle, followers_known_at: Mono) {
                 state.replicas.shard.iter_mut().for_each(ShardReplica::stop_waiting);
             }
             let late = now >= began + SHUTDOWN_TIMEOUT;
-            let idle = state.clients.count() == 0 && state.rpc.inflight.is_idle();
+            // A participant that misses an outcome keeps its rows locked for the in-doubt timeout.
+            let idle = state.clients.count() == 0
+                && state.rpc.inflight.is_idle()
+                && !state.rpc.outcomes.has_pending_commits();
             // Services stop last, because the requests in progress may need them.
             if is_drained && idle {
                 state.plugins.close();

@@ -64,6 +64,11 @@ impl OutcomeQueues {
         self.commits.remove(&transaction).map(|pending| pending.keepers)
     }
 
+    /// Returns whether a participant has yet to acknowledge a commit.
+    pub fn has_pending_commits(&self) -> bool {
+        !self.commits.is_empty()
+    }
+
     /// Stops counting for a commit that some participant has not acknowledged.
     pub fn abandon(&mut self, transaction: TransactionId) {
         self.commits.remove(&transaction);
