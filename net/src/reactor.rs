@@ -238,6 +238,7 @@ struct PortSuccession {
     /// The ports, and the predecessors that are still running.
     ports: SharedPorts,
     handshakes_max: usize,
+    peers_max: usize,
     http_auth: http::HttpAuth,
 }
 
@@ -246,15 +247,25 @@ impl PortSuccession {
     fn new(config: &Config) -> Option<PortSuccession> {
         let ports = config.shared_ports.clone().filter(|ports| !ports.predecessors.is_empty())?;
         let (handshakes_max, http_auth) = (config.connections_max, config.http_auth);
-        Some(PortSuccession { ports, handshakes_max, http_auth })
+        let peers_max = config.peer_connections_max;
+        Some(PortSuccession { ports, handshakes_max, peers_max, http_auth })
     }
 
     /// Listens on the ports and serves them until the runtime stops.
-    async fn serve<P: Platform, M: 'static>(self, platform: P, inbox: Rc<Inbox<P, M>>) {
-        let PortSuccession { ports, handshakes_max, http_auth } = self;
+    async fn serve<P: Platform, M: crate::state_machine::Wire>(
+        self,
+        platform: P,
+        inbox: Rc<Inbox<P, M>>,
+        authenticator: Rc<PeerAuthenticator>,
+    ) {
+        let PortSuccession { ports, handshakes_max, peers_max, http_auth } = self;
         let port = ClientPort { kind: ConnKind::Postgres, is_shared: true, handshakes_max };
         let listener = listen_once_free(&platform, ports.pg).await;
         platform.spawn(clients::accept(platform.clone(), inbox.clone(), listener, port));
+        let listener = listen_once_free(&platform, ports.peer).await;
+        let peers =
+            inbound::accept(platform.clone(), inbox.clone(), authenticator, listener, peers_max);
+        platform.spawn(peers);
         let listener = listen_once_free(&platform, ports.http).await;
         http::accept(platform, inbox, listener, http_auth).await;
     }
@@ -491,7 +502,8 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
             succession.ports.predecessors.retain(|predecessor| *predecessor != peer);
         }
         if let Some(succession) = self.succession.take_if(|own| own.ports.predecessors.is_empty()) {
-            self.platform.spawn(succession.serve(self.platform.clone(), self.inbox.clone()));
+            let (platform, inbox) = (self.platform.clone(), self.inbox.clone());
+            self.platform.spawn(succession.serve(platform, inbox, self.authenticator.clone()));
         }
         self.events.push(Event::LinkDown { peer });
     }

@@ -13,7 +13,8 @@
 //! authenticates the client itself.
 //!
 //! The first instance can be expelled while the process keeps running. The next one then takes over
-//! this port and the first HTTP port, because applications and load balancers know only those.
+//! this port and the first HTTP and peer ports, because applications, load balancers, commands and
+//! joining instances know only those.
 
 use std::any::Any;
 
@@ -27,6 +28,7 @@ pub struct SharedPorts {
     /// The `host:port` for PostgreSQL clients.
     pub pg: String,
     pub http: String,
+    pub peer: String,
     /// The instances that precede this one. If there are none, the ports are its own.
     pub predecessors: Vec<PeerAddr>,
 }

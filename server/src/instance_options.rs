@@ -193,6 +193,7 @@ fn shared_ports(options: &ServerOptions, k: usize) -> Result<SharedPorts> {
     Ok(SharedPorts {
         pg: options.pg_listen.to_string(),
         http: options.http_listen.to_string(),
+        peer: options.listen.to_string(),
         predecessors: (0..k).map(address).collect::<Result<_>>()?,
     })
 }

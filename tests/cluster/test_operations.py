@@ -73,6 +73,7 @@ def test_first_ports_of_a_process_outlive_its_first_instance():
         node.stop()
         node.start()
         wait_until(serves, 20)
+        assert "default_2_1" in cluster.command("status")
 
 
 def test_instances_of_one_process_join_different_replica_sets():
