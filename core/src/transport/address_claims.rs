@@ -13,7 +13,7 @@
 //!
 //! A copy that advertises the address of its original makes no claim. It receives no messages,
 //! because they go to the original, so it can only send probes and reports that say so. Those are
-//! dropped while the link works with another process.
+//! dropped and reported while the link works with another process.
 //!
 //! Time is counted in the probe periods that this instance has been through, so that its own pause
 //! is not mistaken for the silence of a holder.

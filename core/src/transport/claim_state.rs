@@ -51,6 +51,9 @@ pub struct AddressClaims {
     /// address needs a claim of its own, even if the ring still has it.
     pub(super) superseded: BTreeMap<InstanceId, PeerAddr>,
     notices: Option<Notices>,
+    /// The instances whose own address a second process advertises. Such a claim is never granted,
+    /// and is contested in each period in which it is made.
+    at_same_address: BTreeMap<InstanceId, Claim>,
 }
 
 impl AddressClaims {
@@ -60,10 +63,11 @@ impl AddressClaims {
         !self.by_claimant.is_empty() && self.by_claimant.contains_key(address)
     }
 
-    /// Returns the instances that are running at two addresses, once for each claimant.
+    /// Returns the instances that are running in two processes, once for each claimant.
     pub fn duplicates(&self) -> impl Iterator<Item = InstanceId> {
         let is_contested = |claim: &&Claim| claim.contested_periods >= CONTESTED_PERIODS_MIN;
-        self.by_claimant.values().filter(is_contested).map(|claim| claim.id)
+        let claims = self.by_claimant.values().chain(self.at_same_address.values());
+        claims.filter(is_contested).map(|claim| claim.id)
     }
 
     /// Returns the address at which peers have persistently reported this instance to be running.
@@ -87,6 +91,23 @@ impl AddressClaims {
         }
         for claim in self.by_claimant.values_mut().filter(|claim| claim.id == id) {
             (claim.silent_periods, claim.is_holder_heard) = (0, true);
+        }
+    }
+
+    /// Records a probe from a second process that advertises `address`, where the instance `id` is
+    /// running.
+    pub(super) fn record_copy(&mut self, id: InstanceId, address: &PeerAddr) {
+        let claim = self.at_same_address.entry(id).or_insert(Claim { id, ..Claim::default() });
+        if std::mem::take(&mut claim.idle_periods) == 0 {
+            return;
+        }
+        claim.contested_periods = claim.contested_periods.saturating_add(1);
+        if claim.contested_periods == CONTESTED_PERIODS_MIN {
+            tracing::warn!(
+                %id,
+                advertised = %address.0,
+                "a second process has the identity and address of a running instance: ignoring it"
+            );
         }
     }
 
@@ -114,6 +135,10 @@ impl AddressClaims {
         self.notices.take_if(|notices| {
             notices.idle_periods += 1;
             notices.idle_periods > EXPIRY_PERIODS
+        });
+        self.at_same_address.retain(|_, claim| {
+            claim.idle_periods += 1;
+            claim.idle_periods <= EXPIRY_PERIODS
         });
         self.by_claimant.retain(|_, claim| claim.idle_periods < EXPIRY_PERIODS);
         let mut contested = Vec::new();

@@ -152,8 +152,11 @@ impl RpcState {
         }
         let is_deaf_copy = !hello.hears_recipient
             && self.reachability.works_with_other_process(hello.from, hello.boot);
-        if !self.accept_sender(env, replicas, hello.from, &from) || is_deaf_copy {
+        if !self.accept_sender(env, replicas, hello.from, &from) {
             return;
+        }
+        if is_deaf_copy {
+            return self.claims.record_copy(hello.from, &from);
         }
         if let Some((_, holder)) = hello.reached.iter().find(|(id, _)| *id == hello.to) {
             if *holder != env.config.address {
