@@ -153,6 +153,7 @@ impl State {
     pub fn is_ready(&self) -> bool {
         self.env.phase == Phase::Running
             && !self.clients.is_draining
+            && !self.memory.replica.is_full
             && self.replicas.caught_up
             && has_registered_release(&self.env, &self.replicas)
             && (self.replicas.replica_caught_up || self.is_shard_leader())
@@ -173,6 +174,9 @@ impl State {
             Phase::Joining => "a cluster to accept this instance",
             Phase::ShuttingDown | Phase::Closing | Phase::Stopped => "this instance to stop",
             Phase::Running if self.clients.is_draining => "open transactions, before it stops",
+            Phase::Running if self.memory.replica.is_full => {
+                "a higher --memory, for the rows of its replica set"
+            }
             Phase::Running => {
                 match self.membership.diagnose_leaderless(&self.env, &self.replicas, &self.rpc) {
                     Some(diagnosis) => return Some(diagnosis),

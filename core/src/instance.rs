@@ -39,7 +39,7 @@ use crate::monitor::health;
 use crate::phase::Phase;
 use crate::readiness;
 use crate::rebalance::{destination, founding, handover};
-use crate::replication::log_compaction;
+use crate::replication::{log_compaction, memory_limits};
 use crate::replication::snapshot::{install, send};
 use crate::state::{InstanceHandle, State};
 use crate::transport::relay_state::Interest;
@@ -245,6 +245,7 @@ impl Instance {
             crate::governor::driver::advance(&self.state);
             crate::disk_space::advance(&self.state);
             crate::verify::scrub::advance(&self.state);
+            memory_limits::advance(&mut self.state.borrow_mut());
             log_compaction::advance(&self.state);
             peer_file_update::advance(&self.state);
             duplicates::advance(&self.state);
@@ -497,12 +498,14 @@ impl State {
             return self.env.stop_incompatible(mismatch);
         }
         if let Some(offer) = message.snapshot() {
-            install::on_snapshot_offer(shared, self, group, offer, message);
+            if !memory_limits::refuses_snapshot(self, group, message.from()) {
+                install::on_snapshot_offer(shared, self, group, offer, message);
+            }
             return;
         }
         let is_catching_up = message.replicates_through().is_some_and(|at| at <= message.commit());
         let bytes = message.entry_bytes();
-        if bytes > 0 && (self.refuses_entries(group, is_catching_up) || self.awaits_disk(group)) {
+        if bytes > 0 && (self.refuses_entries(group, is_catching_up) || self.awaits_disk(group) || memory_limits::refuses_entries(self, group, is_catching_up)) {
             return;
         }
         self.replication.persistence.record_received(bytes);

@@ -20,7 +20,8 @@
 //! does not fit.
 //!
 //! A follower cannot refuse a write, but it stops taking log entries while its disk is behind, and
-//! gets them later from the leader's WAL.
+//! gets them later from the leader's WAL. [`memory_limits`](crate::replication::memory_limits)
+//! protects a follower whose limit is lower than its leader's.
 //!
 //! The block cache of cold tables counts as free memory, because it shrinks when other uses grow.
 
@@ -39,6 +40,7 @@ use basalt_shard::ShardReplica;
 
 use crate::env::Env;
 use crate::message::charged_session::ChargedSession;
+use crate::message::membership::ReplicaMemory;
 use crate::replicas::Replicas;
 use crate::state::clients::Clients;
 use crate::state::memory::budgets::Budgets;
@@ -217,6 +219,11 @@ impl MemoryState {
         replicas.shard.iter_mut().for_each(|shard| shard.build_directories(has_memory));
     }
 
+    /// Starts or extends a period in which logs are compacted early.
+    pub fn begin_pressure(&mut self, env: &Env) {
+        self.sample.pressure_until = env.now.mono + PRESSURE_DURATION;
+    }
+
     /// Returns whether a write was recently refused for lack of memory.
     pub fn is_under_pressure(&self, env: &Env) -> bool {
         env.now.mono < self.sample.pressure_until
@@ -233,6 +240,25 @@ impl MemoryState {
         };
         limits.log_before_snapshot.min(pressure_limit)
     }
+}
+
+/// Checks that the other `replica` has room for the local rows and the growth `wanted`.
+///
+/// # Errors
+/// `53200`.
+#[cold]
+fn admit_on(replica: &ReplicaMemory, replicas: &Replicas, wanted: MemoryRequest) -> SqlResult<()> {
+    if wanted.demand == MemoryDemand::Delete {
+        return Ok(());
+    }
+    let counted = replicas.row_bytes();
+    let held = counted.saturating_add(replica.uncounted);
+    MemoryUse { limit: replica.limit, counted, held, resident: 0 }.admit(wanted).map_err(|error| {
+        error.with_hint(
+            "The quorum needs a replica with a lower --memory than the leader's. Raise it, or \
+             delete rows.",
+        )
+    })
 }
 
 /// Returns whether `budget` holds enough to be the cause of a shortage of memory.
@@ -280,6 +306,9 @@ impl State {
     /// this check, so it also fails as [`Replicas::check_redundancy`] does.
     pub fn admit(&mut self, wanted: MemoryRequest) -> SqlResult<()> {
         self.replicas.check_redundancy()?;
+        if let Some(replica) = &self.memory.replica.smallest_needed {
+            admit_on(replica, &self.replicas, wanted)?;
+        }
         let mut current = self.memory.usage(&self.env, &self.replicas);
         let Budgets { instance, plans, .. } = &self.memory.budgets;
         current.held -= match wanted.demand {
@@ -290,7 +319,7 @@ impl State {
             }
         };
         current.admit(wanted).inspect_err(|_| {
-            self.memory.sample.pressure_until = self.env.now.mono + PRESSURE_DURATION;
+            self.memory.begin_pressure(&self.env);
             self.revoke_for(wanted);
         })
     }

@@ -45,6 +45,7 @@ ALERTS = {
     "DamagedWal": {"basalt_wal_damaged": ("0x30", "1x30")},
     "ScrubFoundDamage": {"basalt_scrub_problems_total": ("0x30", "0x10 1x20")},
     "DrainStalled": {"basalt_drains_stalled": ("0x30", "1x30")},
+    "ReplicaFull": {"basalt_replica_full": ("0x30", "1x30")},
     "SlowWalSync": {
         'basalt_wal_sync_duration_seconds_bucket{le="0.1"}': ("0+10x30", "0+5x30"),
         'basalt_wal_sync_duration_seconds_bucket{le="1"}': ("0+10x30", "0+10x30"),

@@ -22,6 +22,8 @@ pub struct InstanceHealth {
     /// The number of damaged tables and indexes that the last verification has found, if this
     /// instance ran it.
     pub damaged_relations: u64,
+    /// Whether the replica takes no log entries, because the rows do not fit in its memory.
+    pub is_replica_full: bool,
 }
 
 /// The in-doubt transactions of one replica set.
@@ -54,6 +56,7 @@ wire_struct!(InstanceHealth {
     certificate_expiry,
     has_damaged_wal,
     damaged_relations,
+    is_replica_full,
 });
 wire_struct!(InDoubtSummary { count, age_seconds, awaited });
 wire_struct!(Machine { id, memory });

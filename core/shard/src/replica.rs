@@ -142,6 +142,8 @@ pub struct ShardReplica {
     /// Whether committed entries wait while this replica is not the leader, because its cold tables
     /// must first be flushed or repaired.
     pub is_apply_paused: bool,
+    /// The bytes of the store above which committed entries wait in the same way, if any.
+    pub row_bytes_max: Option<u64>,
     /// Whether the rows of the snapshot at `applied` are still being loaded. The store is then
     /// empty, and no entry is applied.
     is_loading: bool,
@@ -295,6 +297,7 @@ impl ShardReplica {
             intents_term: applied_term,
             snapshot_is_due: false,
             is_apply_paused: false,
+            row_bytes_max: None,
             is_loading: false,
             budget: ApplyBudget::PER_TURN,
         }

@@ -272,7 +272,7 @@ pub async fn dispatch(
             let State { disk_space, memory, env, replicas, .. } = &*instance.borrow();
             if disk_space.is_low(env, replicas) {
                 ResponseKind::Failed(disk_space.full_error())
-            } else if memory.usage(env, replicas).is_nearly_full() {
+            } else if memory.replica.is_full || memory.usage(env, replicas).is_nearly_full() {
                 ResponseKind::Failed(SqlError::new(SqlState::OutOfMemory, "out of memory"))
             } else {
                 ResponseKind::Done

@@ -296,7 +296,28 @@ pub struct Hello {
     pub reached: Vec<(InstanceId, String)>,
     /// The sending process, or `None` before format 4.
     pub boot: Option<u64>,
+    /// The sender's memory, or `None` outside its replica set and before format 4.
+    pub memory: Option<ReplicaMemory>,
 }
+
+/// The memory of a replica, as it tells the other members of its replica set. Sizes are in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReplicaMemory {
+    pub limit: u64,
+    /// The memory that is allocated for other things than rows, logs and statements.
+    pub uncounted: u64,
+    /// The memory of its rows, or of those in its newest snapshot if that is more.
+    pub row_bytes: u64,
+    /// Whether it takes no log entries, because the rows do not fit.
+    pub is_full: bool,
+}
+
+impl ReplicaMemory {
+    /// The first format in which replicas exchange this description.
+    pub const SINCE: FormatVersion = FormatVersion(4);
+}
+
+wire_struct!(ReplicaMemory { limit, uncounted, row_bytes, is_full });
 
 wire_struct!(Hello {
     from,
@@ -306,7 +327,9 @@ wire_struct!(Hello {
     suspects,
     reached,
     #[since(4)]
-    boot
+    boot,
+    #[since(4)]
+    memory
 });
 
 /// A message that is relayed through a third instance because there is no direct link.

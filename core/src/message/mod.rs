@@ -31,7 +31,7 @@ pub(crate) mod verify;
 pub use self::cancel_request::{Signal, SignalOutcome};
 pub use self::cold::ColdRequest;
 pub use self::follower::{FollowerRequest, QuerySnapshot, ReadIndex, SnapshotPosition};
-pub use self::membership::{Envelope, GroupReport, Hello, Join, JoinReply, Report};
+pub use self::membership::{Envelope, GroupReport, Hello, Join, JoinReply, ReplicaMemory, Report};
 pub use self::request::{
     BatchExecution, BootId, DescribeFormat, ForwardedBatch, ForwardedStatement, Request,
     RequestKind, Response, ResponseKind, StatementTemplate,

@@ -25,6 +25,7 @@ pub fn measure(state: &State) -> InstanceHealth {
         certificate_expiry: state.monitor.certificate_expiry,
         has_damaged_wal: has_damaged_wal(state),
         damaged_relations: state.verify.damaged_relations,
+        is_replica_full: state.memory.replica.is_full,
     }
 }
 

@@ -89,7 +89,9 @@ impl State {
         for need in snapshots.transfers.retention_needs(&shard.group) {
             // A follower that has just fallen too far behind is better served by a snapshot.
             let is_served = need.after >= fallback.max(cheaper) || holds.contains_key(&need.id);
-            if need.after == LogIndex(0) {
+            if self.rpc.reachability.memory_of(need.id).is_some_and(|memory| memory.is_full) {
+                holds.remove(&need.id);
+            } else if need.after == LogIndex(0) {
                 // The follower's position will be known after one round trip.
                 start = LogIndex(0);
             } else if need.is_receiver || is_served && need.after.0 + 1 < node.first_index().0 {

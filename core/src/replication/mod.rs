@@ -3,7 +3,8 @@
 //! Both groups write to one WAL ([`persist`](crate::state::replication::persist)).
 //! [`log_compaction`] decides when a [`snapshot`] replaces a prefix of a log, and [`catch_up`]
 //! serves lagging followers from the WAL. [`cold_maintenance`] starts the background work on cold
-//! tables, and [`cold_repair`] replaces their damaged files.
+//! tables, and [`cold_repair`] replaces their damaged files. [`memory_limits`] stops a follower
+//! whose memory cannot hold the rows.
 
 pub mod arbiter;
 pub mod catch_up;
@@ -12,4 +13,5 @@ pub mod cold_maintenance;
 pub mod cold_repair;
 pub mod copy_rate;
 pub mod log_compaction;
+pub mod memory_limits;
 pub mod snapshot;

@@ -127,6 +127,7 @@ impl GovernorState {
         if has_grown || available < liveness.disk_low_mark {
             liveness.disk_low_mark = available;
         }
+        self.dirty |= liveness.health.is_replica_full != report.health.is_replica_full;
         (liveness.disk, liveness.health) = (report.disk, report.health);
         // Reachability is recomputed by `update_reachability`.
         liveness.leaving = report.leaving;

@@ -86,7 +86,10 @@ impl RpcState {
         for hello in self.reachability.hellos(own_id, |id| self.address_of(replicas, id)) {
             let Some(to) = self.address_of(replicas, hello.to) else { continue };
             let suspects = asked.remove(&hello.to).unwrap_or_default();
-            let hello = Hello { suspects, boot: self.own_boot(replicas), ..hello };
+            let known = replicas.ring.as_ref().and_then(|ring| ring.state.instances.get(&hello.to));
+            let is_replica = known.is_some_and(|known| known.replicaset == replicas.own_group());
+            let memory = self.reachability.own_memory.filter(|_| is_replica);
+            let hello = Hello { suspects, boot: self.own_boot(replicas), memory, ..hello };
             let msg = Msg::new(env.cluster_tag(), Body::Hello(hello));
             env.effects.push(Effect::Send { to, lane: Lane::Fast, msg });
         }

@@ -8,6 +8,7 @@ use basalt_runtime::{Mono, PeerAddr};
 
 use super::inflight_requests::KEEPALIVE_TIMEOUT;
 use crate::message::Hello;
+use crate::message::membership::ReplicaMemory;
 
 /// The age of a peer's last probe, in half periods, at which its link counts as broken.
 const BROKEN_HALF_PERIODS: u32 = 5;
@@ -53,6 +54,8 @@ pub struct Reachability {
     routes: BTreeMap<InstanceId, InstanceId>,
     /// The entries of `routes`, keyed by address.
     pub relays: BTreeMap<PeerAddr, PeerAddr>,
+    /// The memory that this instance describes in the probes of its replica set.
+    pub own_memory: Option<ReplicaMemory>,
 }
 
 impl Reachability {
@@ -139,6 +142,11 @@ impl Reachability {
         holder.zip(boot).is_some_and(|(holder, boot)| holder != boot)
     }
 
+    /// Returns the memory that the last probe of `id` has described, however long ago.
+    pub fn memory_of(&self, id: InstanceId) -> Option<ReplicaMemory> {
+        self.peers.get(&id)?.last.as_ref()?.1.memory
+    }
+
     /// Returns whether a probe of `id` has recently arrived.
     pub fn hears(&self, id: InstanceId) -> bool {
         self.recent(id).is_some()
@@ -202,6 +210,7 @@ impl Reachability {
                 suspects: Vec::new(),
                 reached: asked.filter_map(reached).collect(),
                 boot: None,
+                memory: None,
             }
         };
         self.peers.iter().map(hello).collect()

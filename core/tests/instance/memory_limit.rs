@@ -1,6 +1,7 @@
 //! Tests of the memory limit. A leader at its limit rejects writes that need more memory before it
-//! logs them. Every replica applies logged entries regardless of its own limit.
+//! logs them, and a follower with a lower limit stops before it exceeds it.
 
+use super::operations::{health, metric, status};
 use super::*;
 
 const CONN: ConnId = ConnId(7);
@@ -11,8 +12,8 @@ pub(super) fn set_memory(world: &World, at: usize, bytes: u64) {
     instance.borrow_mut().env.config.limits.memory = bytes;
 }
 
-/// Returns three instances with table `t`, and the leader's index. The leader has
-/// [`HEADROOM_BYTES`] of free memory and the followers have none.
+/// Returns three instances with table `t`, and the leader's index. All have
+/// [`HEADROOM_BYTES`] of free memory.
 fn three_near_memory_limit() -> (World, usize) {
     let mut world = three_instances();
     let leader = world.leaders(GroupId(1))[0];
@@ -20,7 +21,7 @@ fn three_near_memory_limit() -> (World, usize) {
     assert!(world.returns(leader, CONN, "create table t (id int primary key, v text)", "CREATE"));
     let used = world.state(leader, |state| state.memory.counted_bytes(&state.replicas));
     for at in 0..3 {
-        set_memory(&world, at, if at == leader { used + HEADROOM_BYTES } else { 4_096 });
+        set_memory(&world, at, used + HEADROOM_BYTES);
     }
     (world, leader)
 }
@@ -59,21 +60,110 @@ fn memory_limit_rejects_growth_until_rows_are_deleted() {
     ));
 }
 
-#[test]
-fn followers_apply_entries_beyond_their_memory_limit() {
-    let (mut world, leader) = three_near_memory_limit();
-    let follower = (leader + 1) % 3;
-    world.connect(follower, CONN);
-    let rows = fill(&mut world, follower);
-    assert!(rows > 9, "only the leader's memory limit applies");
-    assert!(world.returns(follower, CONN, "delete from t where id = 0", "DELETE 1"));
-    world.run(Duration::from_secs(1));
-    for at in 0..3 {
-        assert_eq!(world.nodes[at].stopped, None);
+const SMALL_LIMIT: u64 = 8 << 20;
+
+/// Returns a replica set whose leader has the table `t`, and whose `small` members have
+/// [`SMALL_LIMIT`] as their limit. Node 0 is the leader.
+fn with_small_replicas(count: u8, small: &[usize]) -> World {
+    let mut world = World::new();
+    for at in 0..usize::from(count) {
+        add_replica(&mut world, count, small.contains(&at));
     }
-    world.check_stores();
-    let applied = |at| world.state(at, |s| s.replicas.shard.as_ref().unwrap().applied);
-    assert!((0..3).all(|at| applied(at) == applied(leader)));
+    world.connect(0, CONN);
+    world.expect(0, CONN, &[("create table t (id serial primary key, v text)", "CREATE")]);
+    assert_eq!(world.leaders(GroupId(1)), [0]);
+    world
+}
+
+fn add_replica(world: &mut World, factor: u8, is_small: bool) {
+    world.add_with(|config| {
+        (config.replication_factor, config.limits.buckets) = (factor, 12);
+        config.limits.memory = if is_small { SMALL_LIMIT } else { 8 * SMALL_LIMIT };
+        config.limits.log_before_snapshot = config.limits.memory / 8;
+    });
+    world.run(Duration::from_secs(1));
+}
+
+/// Inserts up to twice [`SMALL_LIMIT`] of rows, and asserts that node `small` keeps to that limit.
+/// Returns whether all rows were admitted.
+fn overfill(world: &mut World, small: usize) -> bool {
+    let insert = "insert into t (v) select repeat('x', 5000) from generate_series(1, 50)";
+    (0..64).all(|_| {
+        world.exchange(0, CONN, super::transaction_budgets::simple_query(insert));
+        world.run(Duration::from_millis(20));
+        let held = world.nodes[small].instance.as_ref().map_or(0, |_| held_bytes(world, small));
+        assert!(held <= SMALL_LIMIT, "{held} bytes");
+        world.received(0, CONN, "INSERT 0 50")
+    })
+}
+
+fn has_caught_up(world: &World, at: usize) -> bool {
+    let applied = |at| world.state(at, |state| state.replicas.shard.as_ref().unwrap().applied);
+    applied(at) == applied(0) && world.state(at, State::is_ready)
+}
+
+#[test]
+fn small_follower_stops_at_its_limit_and_resumes_when_the_rows_fit() {
+    for (is_absent, is_raised) in [(false, false), (true, false), (false, true)] {
+        let mut world = with_small_replicas(3, &[2]);
+        if is_absent {
+            world.kill(2);
+        }
+        assert!(overfill(&mut world, 2), "{:?}", world.response(0, CONN));
+        if is_absent {
+            world.start(2);
+        }
+        world.run(Duration::from_secs(5));
+        assert!(held_bytes(&world, 2) <= SMALL_LIMIT, "{} bytes", held_bytes(&world, 2));
+        let report = status(&mut world);
+        assert!(report.contains("instance default_1_3 has stopped replicating"), "{report}");
+        assert_eq!(metric(&mut world, 2, "basalt_replica_full"), 1);
+        assert!(health(&mut world, 2).contains("a higher --memory"));
+        let command = basalt_core::Control::Promote { instance: "default_1_3".into() };
+        let refusal = super::controls::ask(&mut world, Body::Control { request: 1, command });
+        assert!(refusal.unwrap_err().message.ends_with("is out of memory"));
+        if is_raised {
+            set_memory(&world, 2, 8 * SMALL_LIMIT);
+        } else {
+            world.expect(0, CONN, &[("delete from t where id > 100", "DELETE")]);
+        }
+        for _ in 0..200 {
+            world.run(Duration::from_millis(50));
+            assert!(is_raised || held_bytes(&world, 2) <= SMALL_LIMIT);
+        }
+        assert!(has_caught_up(&world, 2), "{}", status(&mut world));
+        world.check_stores();
+    }
+}
+
+#[test]
+fn leader_keeps_to_the_limit_of_a_replica_that_the_quorum_needs() {
+    for (count, small, absent) in [(3, vec![1, 2], None), (2, vec![1], None), (3, vec![1], Some(2))] {
+        let mut world = with_small_replicas(count, &small);
+        if let Some(absent) = absent {
+            world.kill(absent);
+            world.run(Duration::from_secs(1));
+        }
+        assert!(!overfill(&mut world, 1));
+        assert!(world.received(0, CONN, "The quorum needs"), "{:?}", world.response(0, CONN));
+        let insert = "insert into t (v) values ('')";
+        world.expect(0, CONN, &[("delete from t where id > 100", "DELETE"), (insert, "0 1")]);
+        assert!(has_caught_up(&world, 1));
+    }
+}
+
+#[test]
+fn new_replica_does_not_load_a_snapshot_that_exceeds_its_limit() {
+    let mut world = with_small_replicas(3, &[]);
+    world.kill(2);
+    assert!(overfill(&mut world, 2));
+    world.start(2);
+    world.run(Duration::from_secs(2));
+    world.expect(0, CONN, &[("alter system set replication_factor = 4", "ALTER")]);
+    add_replica(&mut world, 3, true);
+    world.run(Duration::from_secs(5));
+    assert!(held_bytes(&world, 3) <= SMALL_LIMIT, "{} bytes", held_bytes(&world, 3));
+    assert_eq!(metric(&mut world, 3, "basalt_replica_full"), 1);
 }
 
 /// Checks that a leader that is out of both memory and disk space rejects writes promptly and
@@ -221,6 +311,10 @@ fn held_bytes(world: &World, at: usize) -> u64 {
 
 #[test]
 fn follower_with_a_slow_disk_stays_within_its_limit_and_catches_up() {
+    ["", "using vinyl"].into_iter().for_each(update_beside_a_slow_follower);
+}
+
+fn update_beside_a_slow_follower(engine: &str) {
     const LIMIT: u64 = 16 << 20;
     let mut world = World::new();
     for _ in 0..3 {
@@ -234,9 +328,9 @@ fn follower_with_a_slow_disk_stays_within_its_limit_and_catches_up() {
     let leader = world.leaders(GroupId(1))[0];
     let (slow, other) = ((leader + 1) % 3, (leader + 2) % 3);
     world.connect(leader, CONN);
-    let fill =
-        "create table t as select g as id, repeat('x', 50000) as v from generate_series(1, 10) g";
-    world.expect(leader, CONN, &[(fill, "SELECT 10")]);
+    let create = format!("create table t (id int primary key, v text) {engine}");
+    let fill = "insert into t select g, repeat('x', 50000) from generate_series(1, 10) g";
+    world.expect(leader, CONN, &[(&create, "CREATE"), (fill, "INSERT 0 10")]);
     world.nodes[slow].write_time = 1_500 * MS;
     let mut peak = 0;
     for letter in ('a'..='z').cycle().take(60) {
@@ -259,8 +353,6 @@ fn follower_with_a_slow_disk_stays_within_its_limit_and_catches_up() {
 #[test]
 fn leadership_goes_to_a_replica_with_room_and_stays_there() {
     let (mut world, leader) = three_near_memory_limit();
-    let limit = world.state(leader, |state| state.env.config.limits.memory);
-    (0..3).for_each(|at| set_memory(&world, at, limit));
     fill(&mut world, leader);
     let held = world.state(leader, |state| state.memory.counted_bytes(&state.replicas));
     (0..3).for_each(|at| set_memory(&world, at, held));
@@ -269,6 +361,7 @@ fn leadership_goes_to_a_replica_with_room_and_stays_there() {
 
     let large = (leader + 2) % 3;
     set_memory(&world, large, 1 << 30);
+    set_memory(&world, (leader + 1) % 3, 1 << 29);
     world.run(Duration::from_secs(6));
     assert_eq!(world.leaders(GroupId(1)), [large]);
     world.connect(large, CONN);

@@ -135,6 +135,13 @@ groups:
         annotations:
           summary: The removal of a replica set has stalled
           description: Run basalt status for the cause. basalt set-weight cancels the removal.
+      - alert: BasaltReplicaFull
+        expr: basalt_replica_full == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has stopped replicating for lack of memory"
+          description: Its replica set has one replica fewer. Restart it with a higher --memory.
 
   - name: basalt-performance
     rules:

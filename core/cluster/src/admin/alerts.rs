@@ -392,7 +392,13 @@ fn add_instance_alerts(view: &ClusterView<'_>, instance: &Instance, alerts: &mut
         let text = format!("the clock of instance {name} is {seconds} s {direction} the cluster's");
         alerts.push(Alert::new(AlertSeverity::Risk, text));
     }
-    if let Some(memory) = facts.map(|facts| facts.memory).filter(|memory| memory.limit > 0) {
+    if facts.is_some_and(|facts| facts.reachable && facts.health.is_replica_full) {
+        let text = format!(
+            "instance {name} has stopped replicating, because the rows of its replica set do not \
+             fit in its memory: restart it with a higher --memory"
+        );
+        alerts.push(Alert::new(AlertSeverity::Risk, text));
+    } else if let Some(memory) = facts.map(|facts| facts.memory).filter(|memory| memory.limit > 0) {
         let percent = memory.held.saturating_mul(100) / memory.limit;
         if percent >= MEMORY_PERCENT_MAX {
             let text = format!(

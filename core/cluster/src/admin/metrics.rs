@@ -284,6 +284,7 @@ static HEALTH_METRICS: &[UnlabeledMetric] = &[
     gauge("drains_stalled", "Stalled removals of replica sets, on the ring leader.", |m| {
         m.stalled_drains
     }),
+    gauge("replica_full", "1 if replication is paused because the rows do not fit.", |m| u64::from(m.health.is_replica_full)),
     gauge("in_doubt_transactions", "Prepared transactions whose outcome is overdue.", |m| {
         m.health.in_doubt.map_or(0, |in_doubt| in_doubt.count)
     }),

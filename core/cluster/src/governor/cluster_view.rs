@@ -65,7 +65,7 @@ impl ObservedInstance {
     /// Returns whether the instance, as a leader, would refuse new rows for lack of disk space or
     /// memory.
     pub fn is_full(&self) -> bool {
-        self.disk_space() == Some(0) || self.memory.is_nearly_full()
+        self.disk_space() == Some(0) || self.memory.is_nearly_full() || self.health.is_replica_full
     }
 }
 

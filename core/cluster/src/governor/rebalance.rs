@@ -7,8 +7,8 @@
 //! ```
 //!
 //! The replica sets with a surplus move buckets at the same time, one step each, as far as the
-//! disks of the destinations have room. A replica set whose leader is nearly out of memory, or of
-//! which any replica lacks the disk space for another bucket, keeps its buckets but receives no
+//! disks of the destinations have room. A replica set of which any replica is nearly out of memory,
+//! or lacks the disk space for another bucket, keeps its buckets but receives no
 //! more. The others share the rest.
 //!
 //! The buckets of a [home](crate::homes) count toward their owner's share, but move only as
@@ -22,7 +22,7 @@ use basalt_catalog::tier::Tier;
 use basalt_runtime::memory::MemoryUse;
 
 use super::Step;
-use super::cluster_view::{DiskUse, GovernorView};
+use super::cluster_view::{DiskUse, GovernorView, ObservedInstance};
 use super::home_placement::{self, Candidate, Transfer};
 use crate::bucket_owners::BucketRange;
 use crate::topology::ReplicasetState;
@@ -111,7 +111,7 @@ fn plan_tier(view: &GovernorView<'_>, tier: &Tier, steps: &mut Vec<Step>) {
         moves.values().copied()
     {
         let senders = moves.values().filter(|other| other.transfer.to == to).count() as u64;
-        let capacity = leader_memory(view, to).map_or(0, |memory| memory.limit);
+        let capacity = lowest_limit(view, to);
         let bytes = STEP_BYTES_MAX.min(capacity / STEP_MEMORY_DIVISOR / senders);
         let file_bytes = STEP_BYTES_MAX.min(available_disk(view, to) / STEP_DISK_DIVISOR / senders);
         let fitting = file_bytes.checked_div(bucket_file_bytes(view, from, spread_over));
@@ -264,6 +264,20 @@ fn leader_memory(view: &GovernorView<'_>, set: GroupId) -> Option<MemoryUse> {
     Some(view.instances.get(&view.groups.get(&set)?.leader?)?.memory)
 }
 
+/// Returns the status of the reachable replicas of `set`.
+fn replicas<'v>(
+    view: &'v GovernorView<'_>,
+    set: GroupId,
+) -> impl Iterator<Item = &'v ObservedInstance> {
+    let observed = view.ring.members(set).filter_map(|member| view.instances.get(&member.id));
+    observed.filter(|replica| replica.reachable && replica.memory.limit > 0)
+}
+
+/// Returns the lowest memory limit among the replicas of `set`, or 0 if none is known.
+fn lowest_limit(view: &GovernorView<'_>, set: GroupId) -> u64 {
+    replicas(view, set).map(|replica| replica.memory.limit).min().unwrap_or(0)
+}
+
 /// Returns the disk use of each replica of `set` that has reported one.
 pub(super) fn disks(view: &GovernorView<'_>, set: GroupId) -> impl Iterator<Item = DiskUse> {
     view.ring.members(set).filter_map(|member| view.instances.get(&member.id)?.disk)
@@ -280,9 +294,13 @@ fn bucket_file_bytes(view: &GovernorView<'_>, set: GroupId, owned: u32) -> u64 {
     if owned == 0 { 0 } else { bytes.div_ceil(u64::from(owned)) }
 }
 
-/// Returns whether a replica set's leader is too low on memory to accept more rows.
+/// Returns whether a replica set's leader, or a replica with a lower limit, is too low on memory to
+/// accept more rows.
 pub(super) fn is_nearly_full(view: &GovernorView<'_>, set: GroupId) -> bool {
-    leader_memory(view, set).is_some_and(|memory| memory.is_nearly_full())
+    let Some(leader) = leader_memory(view, set) else { return false };
+    let mut smaller = replicas(view, set).filter(|replica| replica.memory.limit < leader.limit);
+    leader.is_nearly_full()
+        || smaller.any(|replica| replica.memory.is_nearly_full() || replica.health.is_replica_full)
 }
 
 /// Returns how many buckets one rebalancing step should move out of the replica set `from`, which

@@ -59,14 +59,21 @@ fn check_quorums(view: &GovernorView<'_>, id: InstanceId, name: &str) -> SqlResu
             continue;
         }
         let remaining = remaining_voters(view, *group, status, id);
-        if remaining.is_empty() || view.has_quorum(&remaining) || !view.has_quorum(&status.voters) {
+        // A replica that is out of memory votes, but acknowledges no entries.
+        let is_working = |voter: &InstanceId| {
+            let is_full = |facts: &ObservedInstance| facts.health.is_replica_full;
+            view.is_reachable(*voter)
+                && (*group == GroupId::RING || !view.instances.get(voter).is_some_and(is_full))
+        };
+        let working = remaining.iter().filter(|voter| is_working(voter)).count();
+        if remaining.is_empty() || working > remaining.len() / 2 || !view.has_quorum(&status.voters) {
             continue;
         }
         let group = match view.ring.replicasets.get(group) {
             Some(set) => format!("replica set {}", set.name),
             None => "the ring".to_owned(),
         };
-        let unreachable = remaining.iter().filter(|voter| !view.is_reachable(**voter));
+        let unreachable = remaining.iter().filter(|voter| !is_working(voter));
         let unreachable = unreachable.filter_map(|voter| view.ring.instances.get(&voter.host()));
         let names: Vec<&str> = unreachable.map(|instance| instance.name.as_str()).collect();
         let message =

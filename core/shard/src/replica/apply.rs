@@ -113,6 +113,13 @@ impl ShardReplica {
             basalt_runtime::sometimes!("cold: a follower pauses applying its log");
             return false;
         }
+        if self.row_bytes_max.is_some_and(|bytes| self.store.bytes() > bytes)
+            && self.leader_term.is_none()
+            && next.index > self.speculated
+            && !basalt_runtime::canary!(OverfillFollower)
+        {
+            return false;
+        }
         let is_change = next.kind == EntryKind::Normal && ShardEntry::is_schema(&next.data);
         let starts_large_transaction =
             ShardEntry::is_intents(&next.data) && !self.store.has_intents();

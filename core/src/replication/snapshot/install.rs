@@ -26,7 +26,7 @@ use super::file::{begin_load, load_fetched};
 use crate::env::Env;
 use crate::message::{Body, SnapshotChunk, SnapshotPull};
 use crate::replicas::Replicas;
-use crate::replication::copy_rate;
+use crate::replication::{copy_rate, memory_limits};
 use crate::state::replication::ReplicationState;
 use crate::state::replication::snapshot::{SnapshotFetch, StagedSnapshot, UnloadedStore};
 use crate::state::{InstanceHandle, State};
@@ -73,6 +73,10 @@ pub fn on_snapshot_offer(
     let instance = shared.clone();
     state.env.spawner.spawn(async move {
         match fetch(&instance, group, offer.index, &address).await {
+            // The size of the leader's rows may have become known during the transfer.
+            Ok(_) if memory_limits::refuses_snapshot(&instance.borrow(), group, leader) => {
+                instance.borrow_mut().replication.snapshots.needs_cleanup.insert(group);
+            }
             Ok(staged) => {
                 {
                     let State { replication, env, replicas, .. } = &mut *instance.borrow_mut();
@@ -160,12 +164,16 @@ async fn fetch_rest(
         writer.append(bytes).await?;
         chunk += 1;
     }
+    let leader = {
+        let state = &*instance.borrow();
+        state.rpc.instance_at(&state.replicas, from)
+    };
+    if let Some(leader) = leader {
+        let keep_alive = || keep_fetch_alive(instance, group);
+        memory_limits::await_leader_memory(instance, leader, writer.bytes(), keep_alive).await;
+    }
     let files: Vec<_> = store.cold_files().cloned().collect();
     if !files.is_empty() {
-        let leader = {
-            let state = &*instance.borrow();
-            state.rpc.instance_at(&state.replicas, from)
-        };
         let leader =
             leader.ok_or_else(|| SnapshotError::Corrupt("its sender is unknown".into()))?;
         let keep_alive = &|| {

@@ -128,6 +128,7 @@ impl MembershipState {
                 suspects: Vec::new(),
                 reached: Vec::new(),
                 boot: rpc.own_boot(replicas),
+                memory: None,
             };
             rpc.send(env, replicas, address, Lane::Fast, Body::Hello(hello));
         }

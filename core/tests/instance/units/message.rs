@@ -538,6 +538,12 @@ fn every_body_round_trips() {
         suspects: vec![InstanceId(4)],
         reached: vec![(InstanceId(3), "c:1".into())],
         boot: Some(8),
+        memory: Some(basalt_core::message::ReplicaMemory {
+            limit: 1 << 30,
+            uncounted: 5,
+            row_bytes: 6,
+            is_full: true,
+        }),
     }));
     round_trip(Body::UnknownPeer { cluster: Some("other".into()) });
     round_trip(Body::UnknownPeer { cluster: None });
