@@ -11,7 +11,7 @@ use basalt_base::{CatalogVersion, GroupId, LogIndex};
 use basalt_cluster::activity::Activity;
 use basalt_cluster::admin::metrics::{FeedMetrics, GroupMetrics, Metrics, TableMetrics, render};
 use basalt_cluster::admin::{ClusterView, activity_json, cluster_json, status_text, table_label};
-use basalt_cluster::governor::ObservedGroup;
+use basalt_cluster::governor::{HomeSpread, ObservedGroup};
 use basalt_consensus::group::Group;
 use basalt_runtime::{Effect, Inspect, Lane, PeerAddr};
 
@@ -85,8 +85,13 @@ pub async fn describe_locally(instance: &InstanceHandle, page: DescribeFormat) -
         catalog.databases.subscriptions().next().is_some()
             || catalog.databases.stored_tables().any(|table| table.is_cold() || table.constraints.expiry.is_some())
     });
+    let has_blocked_move = {
+        let state = instance.borrow();
+        let facts = state.current_governor().map(|of| of.instance_facts(state.env.now.mono));
+        facts.iter().flatten().any(|(_, facts)| facts.health.blocked_move_seconds > 0)
+    };
     let activity = match page {
-        DescribeFormat::Status if needs_activity => activity::collect_from_all(instance).await.0,
+        DescribeFormat::Status if needs_activity || has_blocked_move => activity::collect_from_all(instance).await.0,
         _ => Activity::default(),
     };
     instance.borrow().render_description(page, &activity)
@@ -246,6 +251,12 @@ impl State {
             clock_offset_us: self.env.clock.offset_us(),
             ..stats.metrics.clone()
         };
+        for spread in self.current_governor().iter().flat_map(|of| of.home_spreads.values()) {
+            match spread {
+                HomeSpread::Imminent { .. } => metrics.spreading_homes += 1,
+                HomeSpread::Spread { .. } => metrics.spread_homes += 1,
+            }
+        }
         let blockers =
             self.replicas.outbound_migration().map_or(0, |out| out.drain.blockers().len());
         metrics.migrations.blockers = blockers as u64;

@@ -46,6 +46,9 @@ ALERTS = {
     "ScrubFoundDamage": {"basalt_scrub_problems_total": ("0x30", "0x10 1x20")},
     "DrainStalled": {"basalt_drains_stalled": ("0x30", "1x30")},
     "ReplicaFull": {"basalt_replica_full": ("0x30", "1x30")},
+    "HomeNearSpread": {"basalt_homes_near_spread": ("0x30", "1x30")},
+    "HomeSpread": {"basalt_homes_spread": ("0x30", "1x30")},
+    "MoveBlocked": {"basalt_migration_blocked_seconds": ("0x30", "0+60x30")},
     "SlowWalSync": {
         'basalt_wal_sync_duration_seconds_bucket{le="0.1"}': ("0+10x30", "0+5x30"),
         'basalt_wal_sync_duration_seconds_bucket{le="1"}': ("0+10x30", "0+10x30"),

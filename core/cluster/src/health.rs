@@ -1,12 +1,14 @@
 //! The measurements and dangerous conditions that an instance reports to the ring leader, which
 //! shows them in `basalt status` and consults them before it accepts an operator's command.
 
+use std::collections::BTreeMap;
+
 use basalt_base::format::FormatVersion;
-use basalt_base::{GroupId, wire_struct};
+use basalt_base::{GroupId, TierBuckets, wire_struct};
 use serde::{Deserialize, Serialize};
 
-/// The part of an instance's status report that the governor's plans do not depend on. It has its
-/// default value until the cluster has [`InstanceHealth::FORMAT`].
+/// The part of an instance's status report that describes dangerous conditions. It has its default
+/// value until the cluster has [`InstanceHealth::FORMAT`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InstanceHealth {
     /// The memory, in bytes, of the rows and indexes that would move with the replica's buckets.
@@ -24,6 +26,19 @@ pub struct InstanceHealth {
     pub damaged_relations: u64,
     /// Whether the replica takes no log entries, because the rows do not fit in its memory.
     pub is_replica_full: bool,
+    /// The seconds for which the instance's outbound migration has waited for long transactions.
+    pub blocked_move_seconds: u64,
+}
+
+/// The memory, in bytes, of the lasting rows of a replica set. It excludes logs, old row versions,
+/// temporary tables and the private copies of transactions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RowBytes {
+    pub total: u64,
+    /// The part of `total` that is in each home.
+    pub by_home: BTreeMap<TierBuckets, u64>,
+    /// Whether a large commit is in progress, during which both old and new rows may be counted.
+    pub is_committing: bool,
 }
 
 /// The in-doubt transactions of one replica set.
@@ -57,6 +72,8 @@ wire_struct!(InstanceHealth {
     has_damaged_wal,
     damaged_relations,
     is_replica_full,
+    blocked_move_seconds,
 });
+wire_struct!(RowBytes { total, by_home, is_committing });
 wire_struct!(InDoubtSummary { count, age_seconds, awaited });
 wire_struct!(Machine { id, memory });

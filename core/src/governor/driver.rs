@@ -7,7 +7,7 @@
 
 use basalt_base::{BucketId, GroupId, SqlResult, Term};
 use basalt_cluster::governor::{
-    self, GovernorView, MembershipChange, ObservedInstance, Removal, Step,
+    self, GovernorView, HomeSpread, MembershipChange, ObservedInstance, Removal, Step,
 };
 use basalt_cluster::ring_entry::RingEntry;
 use basalt_cluster::topology::InstanceState::{Expelled, Offline};
@@ -123,6 +123,7 @@ fn plan(state: &mut State, term: Term) -> Vec<Step> {
         instances: driver.instance_facts(now.mono),
         groups: driver.group_facts(),
     };
+    announce_home_spreads(driver, &view);
     let mut steps = governor::plan(&view);
     if has_full_instance {
         steps.extend(governor::replace_full_leaders(&view));
@@ -139,6 +140,32 @@ fn plan(state: &mut State, term: Term) -> Vec<Step> {
     steps.iter().for_each(|step| warn_of_lost_decisions(&view, step));
     driver.in_flight.extend(steps.iter().cloned());
     steps
+}
+
+/// Logs the databases whose homes have spread, are about to, or have returned to one owner.
+fn announce_home_spreads(driver: &mut GovernorState, view: &GovernorView<'_>) {
+    let spreads = governor::home_spreads(view.ring, &view.groups);
+    let before = std::mem::replace(&mut driver.home_spreads, spreads);
+    for def in view.ring.catalog.databases.iter() {
+        let (database, old) = (&def.name, before.get(&def.id));
+        match (old, driver.home_spreads.get(&def.id)) {
+            (old, new) if old == new => {}
+            (_, Some(HomeSpread::Spread { owners })) => tracing::warn!(
+                %database,
+                replicasets = *owners,
+                "a database is spread over several replica sets: its transactions are slower"
+            ),
+            (Some(HomeSpread::Spread { .. }), _) => {
+                tracing::info!(%database, "a database is no longer spread for lack of memory");
+            }
+            (_, Some(HomeSpread::Imminent { owner })) => tracing::warn!(
+                %database,
+                replicaset = %view.ring.group_name(*owner),
+                "a database is about to outgrow its replica set: it will spread to others"
+            ),
+            (_, None) => {}
+        }
+    }
 }
 
 /// Logs a warning if `step` removes a replica set that is not known to have delivered all of its

@@ -128,17 +128,17 @@ impl State {
             self.memory.usage(&self.env, &self.replicas),
             self.disk_space.usage(&self.env, &self.replicas),
         );
-        let health = if self.replicas.cluster_format() >= InstanceHealth::FORMAT {
-            health::measure(self)
+        let (health, rows) = if self.replicas.cluster_format() >= InstanceHealth::FORMAT {
+            (health::measure(self), health::measure_rows(self))
         } else {
-            InstanceHealth::default()
+            (InstanceHealth::default(), None)
         };
         let has_clock = self.replicas.cluster_format() >= cluster_clock::SINCE;
         let clock = has_clock.then(|| self.env.clock.reading());
         let is_leaderless = self.replicas.leader_of(GroupId::RING).is_none();
         let leaderless_boot = self.rpc.own_boot(&self.replicas).filter(|_| is_leaderless);
         let from = self.env.instance_id();
-        Report { from, leaving, memory, disk, groups, health, clock, leaderless_boot }
+        Report { from, leaving, memory, disk, groups, health, clock, leaderless_boot, rows }
     }
 
     fn group_report(&self, group: &Group, applied: LogIndex) -> GroupReport {

@@ -7,7 +7,7 @@ use basalt_base::{
     CatalogVersion, GroupId, InstanceId, LogIndex, Term, Wire, wire_enum, wire_struct,
 };
 use basalt_cluster::governor::DiskUse;
-use basalt_cluster::health::InstanceHealth;
+use basalt_cluster::health::{InstanceHealth, RowBytes};
 use basalt_cluster::tiers::TierDefinitions;
 use basalt_consensus::raft;
 use basalt_runtime::Lane;
@@ -197,6 +197,9 @@ pub struct Report {
     /// The sending process if it knows no ring leader, and so may be unable to receive messages.
     /// It is `None` otherwise, and before format 4.
     pub leaderless_boot: Option<u64>,
+    /// The rows of the replica set that the sender leads, or `None` if it is the only one, and
+    /// before format 4.
+    pub rows: Option<RowBytes>,
 }
 
 impl Report {
@@ -225,6 +228,7 @@ impl Report {
         w.field_since(InstanceHealth::FORMAT, &self.health);
         w.field_since(cluster_clock::SINCE, &self.clock);
         w.field_since(BOOT_ID_SINCE, &self.leaderless_boot);
+        w.field_since(InstanceHealth::FORMAT, &self.rows);
     }
 
     pub fn read(r: &mut Reader) -> CodecResult<Report> {
@@ -253,6 +257,7 @@ impl Report {
             health: r.field_since(InstanceHealth::FORMAT)?,
             clock: r.field_since(cluster_clock::SINCE)?,
             leaderless_boot: r.field_since(BOOT_ID_SINCE)?,
+            rows: r.field_since(InstanceHealth::FORMAT)?,
         })
     }
 }

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use basalt_base::LogIndex;
+use basalt_catalog::ddl::import::is_local_schema;
 use basalt_cluster::activity::InDoubtTransaction;
-use basalt_cluster::health::{InDoubtSummary, InstanceHealth};
+use basalt_cluster::health::{InDoubtSummary, InstanceHealth, RowBytes};
 use basalt_plugin_abi::network::NetworkRequest;
 use basalt_plugin_abi::protocol::{Reply, decode};
 use basalt_storage::Store;
@@ -26,7 +27,38 @@ pub fn measure(state: &State) -> InstanceHealth {
         has_damaged_wal: has_damaged_wal(state),
         damaged_relations: state.verify.damaged_relations,
         is_replica_full: state.memory.replica.is_full,
+        blocked_move_seconds: (state.replicas.outbound_migration())
+            .and_then(|outbound| outbound.blocked_since)
+            .map_or(0, |since| state.env.now.mono.since(since).as_secs()),
     }
+}
+
+/// Returns the lasting rows of the replica set if this instance leads it, and if homes could move to
+/// another one.
+pub fn measure_rows(state: &State) -> Option<RowBytes> {
+    let ring = state.replicas.ring.as_ref().filter(|ring| ring.state.replicasets.len() > 1)?;
+    let shard = state.replicas.shard.as_ref().filter(|shard| shard.group.is_leader())?;
+    if ring.homes().is_empty() {
+        return None;
+    }
+    let (store, databases) = (&shard.store, &ring.state.catalog.databases);
+    let mut rows = RowBytes { is_committing: shard.has_short_lived_intents(), ..RowBytes::default() };
+    for table in store.tables().filter(|table| !store.is_cold(table.id)) {
+        let bytes = store.table_bytes(table.id);
+        if bytes == 0 || databases.table(table.id).is_none() || is_local_schema(&table.schema) {
+            continue;
+        }
+        rows.total += bytes;
+        if table.is_at_home() {
+            *rows.by_home.entry(table.buckets()).or_default() += bytes;
+        }
+    }
+    let garbage = store.garbage_bytes_per_write().saturating_mul(store.superseded() as u64);
+    rows.total = rows.total.saturating_sub(garbage);
+    for bytes in rows.by_home.values_mut() {
+        *bytes = rows.total.min(*bytes);
+    }
+    Some(rows)
 }
 
 /// Returns the memory of the rows that a drain would move. Every replica set has the global tables,

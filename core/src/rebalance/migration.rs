@@ -22,6 +22,7 @@ use std::time::Duration;
 use basalt_base::{BucketId, GroupId, SqlResult, SqlState, Term, TierBuckets};
 use basalt_cluster::activity::{MigrationPhase, MigrationProgress};
 use basalt_cluster::parameters;
+use basalt_runtime::memory::{MemoryDemand, MemoryUse};
 use basalt_shard::transactions::{AlsoAffected, BucketUser, Transactions, transaction_lost};
 use basalt_shard::txn::ledger::BucketChange;
 
@@ -52,6 +53,11 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 const REQUEST_LIFETIME: Duration = Duration::from_secs(15);
 /// New transactions wait for a handover for at most the leader wait timeout divided by this number.
 const PAUSE_DIVISOR: u32 = 5;
+/// How long a handover waits for transactions once its source is running out of memory.
+const URGENT_HANDOVER_TIMEOUT: Duration = Duration::from_millis(200);
+/// A source counts as having at least its memory limit divided by this number as room, so that a
+/// few writes do not make a handover urgent.
+const GROWTH_DIVISOR_MAX: u64 = 50;
 
 /// Migrates `buckets` to the replica set `to`, as requested by the governor. Responds when the
 /// migration has ended, or after a timeout, in which case it continues.
@@ -113,7 +119,8 @@ async fn request(
     let attempt = loop {
         let admission = {
             let state = &mut *instance.borrow_mut();
-            admit_migration(&state.env, &mut state.replicas, term, &buckets, to)?
+            let memory = state.memory.usage(&state.env, &state.replicas);
+            admit_migration(&state.env, &mut state.replicas, memory, term, &buckets, to)?
         };
         match admission {
             Admission::Started(attempt) => {
@@ -251,6 +258,18 @@ pub fn handover_timeout(env: &Env, replicas: &Replicas) -> Duration {
     Duration::from_secs(seconds.unwrap_or(0))
 }
 
+/// Returns how long the outbound migration waits for transactions. One session must not make all
+/// writes fail, so the wait ends while the growing rows still fit, or at the latest when one does not.
+fn patience(state: &State) -> Duration {
+    let State { env, replicas, memory, .. } = state;
+    let timeout = handover_timeout(env, replicas);
+    let is_urgent = replicas.outbound_migration().is_some_and(|outbound| {
+        replicas.row_bytes() > outbound.row_bytes_max
+            || memory.is_under_pressure(env) && memory.is_short(env, replicas)
+    });
+    if is_urgent { timeout.min(URGENT_HANDOVER_TIMEOUT) } else { timeout }
+}
+
 /// Returns the longest that the gate for new transactions may stay closed.
 fn gate_timeout(env: &Env) -> Duration {
     env.config.times.leader_wait_timeout / PAUSE_DIVISOR
@@ -296,6 +315,7 @@ fn may_drop_copy(replicas: &Replicas) -> bool {
 fn admit_migration(
     env: &Env,
     replicas: &mut Replicas,
+    memory: MemoryUse,
     term: Term,
     buckets: &BTreeSet<BucketId>,
     to: Option<GroupId>,
@@ -334,6 +354,9 @@ fn admit_migration(
     };
     let (attempt, is_automatic) =
         (next_attempt(replicas, term)?, is_rebalancing_enabled(replicas, to));
+    // The other half of the room is for the rows that arrive during the handover and later steps.
+    let room = memory.available(MemoryDemand::Growth).max(memory.limit / GROWTH_DIVISOR_MAX);
+    let row_bytes_max = replicas.row_bytes() + room / 2;
     let migration = replicas.migration_in(term)?;
     migration.is_busy = true;
     migration.outbound = Some(Outbound {
@@ -343,6 +366,8 @@ fn admit_migration(
         is_automatic,
         progress,
         drain: Drain::default(),
+        blocked_since: None,
+        row_bytes_max,
         throttle: Throttle::default(),
     });
     Ok(Admission::Started(attempt))
@@ -464,15 +489,16 @@ impl State {
         let users = bucket_users(&self.replicas, &self.transactions)?;
         let conditions = DrainConditions {
             now: self.env.now.mono,
-            timeout: handover_timeout(&self.env, &self.replicas),
+            timeout: patience(self),
             pause_max: gate_timeout(&self.env),
             is_caught_up,
         };
         let may_serve = self.is_shard_leader();
         let leader = self.replicas.leader.get_mut(term).ok_or_else(transaction_lost)?;
-        let Outbound { drain, progress, .. } =
+        let Outbound { drain, progress, blocked_since, .. } =
             leader.migration.outbound.as_mut().ok_or_else(transaction_lost)?;
         drain.update(users, conditions, |id| self.transactions.is_active(id));
+        *blocked_since = drain.has_long_blockers().then(|| blocked_since.unwrap_or(conditions.now));
         if drain.blockers().is_empty() && is_caught_up && may_serve {
             return self.freeze_buckets(term).map(|()| Next::Frozen);
         }
@@ -510,7 +536,7 @@ impl State {
             basalt_runtime::sometimes!("buckets: handed over despite open transactions");
             tracing::warn!(
                 transactions = overdue,
-                "handover timeout expired: transactions that use the moving buckets will fail"
+                "the handover cannot wait longer: transactions that use the moving buckets will fail"
             );
             self.env.collector.metrics.migrations.transactions_aborted += overdue;
         }

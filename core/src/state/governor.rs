@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use basalt_base::{GroupId, InstanceId, LogIndex, Term};
+use basalt_base::{DatabaseId, GroupId, InstanceId, LogIndex, Term};
 use basalt_cluster::RingState;
-use basalt_cluster::governor::{DRAIN_STALL_TIME, DiskUse};
+use basalt_cluster::governor::{DRAIN_STALL_TIME, DiskUse, HomeSpread};
 use basalt_cluster::governor::{ObservedGroup, ObservedInstance, RESTART_GRACE, Step};
-use basalt_cluster::health::InstanceHealth;
+use basalt_cluster::health::{InstanceHealth, RowBytes};
 use basalt_runtime::Mono;
 use basalt_runtime::memory::MemoryUse;
 
@@ -26,6 +26,10 @@ pub struct GovernorState {
     commit_samples: BTreeMap<GroupId, CommitSamples>,
     /// The progress of each leaving replica set that still has buckets.
     drains: BTreeMap<GroupId, DrainProgress>,
+    /// The lasting rows of each replica set, and the time of that report.
+    rows: BTreeMap<GroupId, (Mono, RowBytes)>,
+    /// The databases whose homes have spread or are about to, as they were last logged.
+    pub home_spreads: BTreeMap<DatabaseId, HomeSpread>,
     pub clocks: ClockSamples,
     pub in_flight: Vec<Step>,
     /// Whether the governor must plan again, because the reported cluster state changed, a step
@@ -63,6 +67,9 @@ const LAG_GRACE: Duration = Duration::from_millis(250);
 /// The gap between reports, in multiples of [`LAG_GRACE`], after which the samples are discarded as
 /// too old.
 const SAMPLE_GAP_MAX: u32 = 4;
+
+/// How long the rows of a replica set are not updated from reports that are made during large commits.
+const LARGE_COMMIT_GRACE: Duration = Duration::from_secs(1);
 
 impl CommitSamples {
     fn starting_at(now: Mono, committed: LogIndex) -> CommitSamples {
@@ -115,7 +122,7 @@ impl GovernorState {
         let liveness = self.liveness.entry(report.from).or_insert_with(fresh);
         liveness.last_report = now;
         self.dirty |= liveness.memory.is_nearly_full() != report.memory.is_nearly_full();
-        // Homes spread and gather at multiples of 5% of the memory limit.
+        // Before format 4, homes spread and gather at multiples of 5% of the memory limit.
         let level = |memory: MemoryUse| memory.counted.checked_div(memory.limit / 20);
         self.dirty |= level(liveness.memory) != level(report.memory);
         liveness.memory = report.memory;
@@ -135,6 +142,14 @@ impl GovernorState {
             let known = self.groups.get_mut(&group.group);
             let is_current = known.as_ref().is_none_or(|(term, _)| group.term >= *term);
             if group.is_leader && is_current {
+                if let Some(rows) = report.rows.as_ref().filter(|_| group.group != GroupId::RING) {
+                    let last = self.rows.entry(group.group).or_default();
+                    if !rows.is_committing || now.since(last.0) >= LARGE_COMMIT_GRACE {
+                        let level = |bytes: u64| bytes.checked_div(report.memory.limit / 100);
+                        self.dirty |= level(last.1.total) != level(rows.total);
+                        *last = (now, rows.clone());
+                    }
+                }
                 let first = CommitSamples::starting_at(now, group.committed);
                 let samples = self.commit_samples.entry(group.group).or_insert(first);
                 samples.record(now, group.committed);
@@ -259,6 +274,12 @@ impl GovernorState {
         let facts = |id: &GroupId, facts: &ObservedGroup| ObservedGroup {
             leader: facts.leader.filter(|id| self.is_reporting(*id)),
             is_drain_stalled: self.drains.get(id).is_some_and(|drain| drain.is_stalled),
+            rows: self.rows.get(id).map(|(_, rows)| rows.clone()),
+            memory_limit: (facts.voters.iter().chain(&facts.learners))
+                .filter_map(|member| Some(self.liveness.get(member)?.memory.limit))
+                .filter(|limit| *limit > 0)
+                .min()
+                .unwrap_or(0),
             ..facts.clone()
         };
         self.groups.iter().map(|(id, (_, known))| (*id, facts(id, known))).collect()
@@ -336,6 +357,6 @@ fn facts_of(leader: InstanceId, report: &GroupReport, committed: LogIndex) -> Ob
         schema_version: report.schema,
         is_needed: report.is_needed,
         is_degraded: report.is_degraded,
-        is_drain_stalled: false,
+        ..ObservedGroup::default()
     }
 }

@@ -5,6 +5,7 @@ use basalt_base::{BucketId, DatabaseId, TierBuckets};
 use super::cold_tables::change_limits;
 use super::commit_cost::requests;
 use super::distributed::{move_bucket, one_account_per_set, replica_sets, served_buckets};
+use super::operations::{metric, status};
 use super::transaction_budgets::simple_query;
 use super::*;
 
@@ -504,5 +505,96 @@ fn a_lock_follows_a_table_that_is_sharded_while_it_waits() {
     assert!(world.received(0, B, "LOCK TABLE"), "{:?}", world.response(0, B));
     for at in 0..3 {
         assert!(world.state(at, |state| !state.transactions.table_locks.is_empty()), "node {at}");
+    }
+}
+
+/// Returns two replica sets of `factor` instances with 16 MB each, and the table `t` in a home.
+fn small_cluster(factor: u8) -> World {
+    let mut world = World::new();
+    for _ in 0..2 * factor {
+        world.add_with(|config| {
+            (config.replication_factor, config.limits.buckets) = (factor, 200);
+            (config.limits.memory, config.limits.log_before_snapshot) = (16 << 20, 2 << 20);
+        });
+        world.run(Duration::from_secs(1));
+    }
+    world.run(Duration::from_secs(3));
+    world.connect(0, A);
+    world.connect(0, B);
+    let create = "create table t (id int primary key, v text); create sequence s";
+    world.expect(0, A, &[("alter system set default_placement = home", "ALTER"), (create, "CREATE")]);
+    world
+}
+
+/// Adds `percent` of the memory of [`small_cluster`] to `table`, and asserts that no write fails.
+fn grow(world: &mut World, table: &str, percent: u32) {
+    let rows = "select nextval('s'), repeat('x', 5000) from generate_series(1, 32)";
+    for _ in 0..percent {
+        world.exchange(0, A, simple_query(&format!("insert into {table} {rows}")));
+        assert!(world.received(0, A, "INSERT 0 32"), "{:?}", world.response(0, A));
+        world.run(Duration::from_millis(100));
+    }
+}
+
+fn is_whole(world: &World) -> bool {
+    let home = home_of(world, "basalt");
+    world.state(0, |state| state.replicas.bucket_map.sole_owner_of(home)).is_some()
+}
+
+#[test]
+fn a_temporary_peak_does_not_spread_a_home() {
+    for factor in [1, 3] {
+        let mut world = small_cluster(factor);
+        grow(&mut world, "t", 27);
+        let sent = metric(&mut world, 0, "basalt_migration_rows_total");
+        world.expect(0, B, &[("begin; alter table t alter id type bigint", "ALTER TABLE")]);
+        world.run(Duration::from_secs(3));
+        world.expect(0, B, &[("rollback", "ROLLBACK")]);
+        world.expect(0, A, &[("create temp table scratch (like t)", "CREATE TABLE")]);
+        grow(&mut world, "scratch", 38);
+        world.run(Duration::from_secs(3));
+        assert!(is_whole(&world));
+        assert_eq!(metric(&mut world, 0, "basalt_migration_rows_total"), sent);
+    }
+}
+
+#[test]
+fn a_home_is_announced_before_it_spreads_and_returns_when_it_fits() {
+    let mut world = small_cluster(1);
+    let counts = |world: &mut World| {
+        ["basalt_homes_near_spread", "basalt_homes_spread"].map(|name| metric(world, 0, name))
+    };
+    for (percent, expected, text) in [
+        (40, [0, 0], "Nothing needs attention"),
+        (14, [1, 0], "database basalt will spread to other replica sets"),
+        (16, [0, 1], "database basalt is spread over 2 replica sets"),
+    ] {
+        grow(&mut world, "t", percent);
+        world.run(Duration::from_secs(2));
+        let report = status(&mut world);
+        assert!(report.contains(text), "{report}");
+        assert_eq!(counts(&mut world), expected);
+    }
+    world.expect(0, A, &[("delete from t where id > 42 * 32", "DELETE")]);
+    world.run(Duration::from_secs(10));
+    assert!(is_whole(&world));
+    assert_eq!(counts(&mut world), [0, 0]);
+}
+
+#[test]
+fn an_open_transaction_is_named_and_fails_before_memory_runs_out() {
+    for factor in [1, 3] {
+        let mut world = small_cluster(factor);
+        world.expect(0, B, &[("begin; insert into t values (0, '')", "INSERT 0 1")]);
+        grow(&mut world, "t", 61);
+        world.run(Duration::from_secs(6));
+        let report = status(&mut world);
+        assert!(report.contains("has kept buckets from leaving replica set"), "{report}");
+        grow(&mut world, "t", 50);
+        assert!(!is_whole(&world));
+        // The transaction may commit if its own bucket has stayed, but must not lose its row.
+        let is_committed = !world.returns(0, B, "commit", "C40001");
+        let found = format!("SELECT {}", u8::from(is_committed));
+        world.expect(0, A, &[("select from t where id = 0", &found)]);
     }
 }

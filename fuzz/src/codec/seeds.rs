@@ -193,6 +193,7 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
                 groups: vec![group_report()],
                 clock: None,
                 leaderless_boot: None,
+                rows: None,
             }),
         ),
         ("status", Body::StatusReply { request: 1, text: "ok".into() }),

@@ -142,6 +142,27 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has stopped replicating for lack of memory"
           description: Its replica set has one replica fewer. Restart it with a higher --memory.
+      - alert: BasaltHomeNearSpread
+        expr: basalt_homes_near_spread > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A database is about to spread over several replica sets
+          description: Its transactions will be slower. Run basalt status, and raise --memory.
+      - alert: BasaltHomeSpread
+        expr: basalt_homes_spread > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: A database has spread over several replica sets
+          description: Raise --memory, or accept it by setting basalt.replicasets.
+      - alert: BasaltMoveBlocked
+        expr: basalt_migration_blocked_seconds > 10
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "An open transaction keeps buckets from leaving {{ $labels.instance }}"
+          description: basalt status names the session, and pg_terminate_backend ends it.
 
   - name: basalt-performance
     rules:

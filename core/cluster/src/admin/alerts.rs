@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{ClusterView, GroupRole};
 use crate::activity::{Activity, BackendState};
-use crate::governor::CLOCK_TOLERANCE_US;
+use crate::governor::{CLOCK_TOLERANCE_US, HomeSpread, SPREAD_PERCENT, home_spreads};
 use crate::health::{InDoubtSummary, InstanceHealth, Machine};
 use crate::parameters;
 use crate::slots::age_seconds;
@@ -24,6 +24,8 @@ const MEMORY_PERCENT_HIGH: u64 = 75;
 const BUCKETS_PER_SET_MIN: usize = 30;
 /// Age in seconds at which a transaction or statement that blocks other sessions raises an alert.
 const BLOCKING_SECONDS_MAX: u64 = 10;
+/// The seconds after which a migration that waits for a transaction raises an alert.
+const BLOCKED_MOVE_SECONDS_MAX: u64 = 3;
 /// Age in seconds at which the open transaction of an idle session raises an alert.
 const IDLE_SECONDS_MAX: u64 = 600;
 /// The lag in seconds at which a replication slot that is being read raises an alert.
@@ -104,6 +106,7 @@ pub fn cluster_alerts(view: &ClusterView<'_>) -> Vec<Alert> {
     members.for_each(|instance| add_instance_alerts(view, instance, &mut alerts));
     alerts.extend(ring.instances.values().filter_map(|instance| expulsion_alert(view, instance)));
     add_machine_alerts(view, &mut alerts);
+    add_home_alerts(view, &mut alerts);
     add_slot_alerts(view, &mut alerts);
     alerts.extend(upgrade_alert(view));
     alerts.sort();
@@ -137,6 +140,43 @@ fn add_machine_alerts(view: &ClusterView<'_>, alerts: &mut Vec<Alert>) {
             alerts.push(Alert::new(AlertSeverity::Risk, text));
         }
     }
+}
+
+fn add_home_alerts(view: &ClusterView<'_>, alerts: &mut Vec<Alert>) {
+    for (database, spread) in home_spreads(view.ring, view.groups) {
+        let name = view.ring.catalog.databases.name(database);
+        let text = match spread {
+            HomeSpread::Imminent { owner } => format!(
+                "database {name} will spread to other replica sets, and be slower, when the rows of \
+                 {} reach {SPREAD_PERCENT} % of its memory",
+                view.ring.group_name(owner)
+            ),
+            HomeSpread::Spread { owners } => format!(
+                "database {name} is spread over {owners} replica sets, which makes it slower; it \
+                 returns to one that has room"
+            ),
+        };
+        alerts.push(Alert::new(AlertSeverity::Notice, text));
+    }
+}
+
+/// Returns an alert for each migration that has long been waiting for the sessions in `activity`.
+pub fn blocked_move_alerts(view: &ClusterView<'_>, activity: &Activity) -> Vec<Alert> {
+    let (pids, mut alerts) = (activity.transaction_pids(), Vec::new());
+    for migration in &activity.migrations {
+        let leader = view.leader(migration.source).and_then(|id| view.instances.get(&id));
+        let seconds = leader.map_or(0, |leader| leader.health.blocked_move_seconds);
+        let pid = migration.blockers.iter().find_map(|id| pids.get(id));
+        if let Some(pid) = pid.filter(|_| seconds >= BLOCKED_MOVE_SECONDS_MAX) {
+            let text = format!(
+                "the transaction of session {pid} has kept buckets from leaving replica set {} for \
+                 {seconds} s; SELECT pg_terminate_backend({pid}) terminates it",
+                view.ring.group_name(migration.source)
+            );
+            alerts.push(Alert::new(AlertSeverity::Risk, text));
+        }
+    }
+    alerts
 }
 
 fn upgrade_alert(view: &ClusterView<'_>) -> Option<Alert> {

@@ -35,6 +35,7 @@ pub fn status_text(view: &ClusterView<'_>, activity: &Activity) -> String {
     line("ring", ring(view));
     line("schema", schema(view));
     let mut alerts = alerts::cluster_alerts(view);
+    alerts.extend(alerts::blocked_move_alerts(view, activity));
     alerts.extend(alerts::cold_storage_alerts(activity));
     alerts.extend(alerts::expiry_alerts(activity));
     alerts.extend(alerts::subscription_alerts(activity, &view.ring.catalog));

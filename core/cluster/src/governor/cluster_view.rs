@@ -7,7 +7,7 @@ use basalt_base::{CatalogVersion, GroupId, InstanceId};
 use basalt_runtime::Now;
 use basalt_runtime::memory::MemoryUse;
 
-use crate::health::InstanceHealth;
+use crate::health::{InstanceHealth, RowBytes};
 use crate::parameters;
 use crate::ring::RingState;
 use crate::ring_entry::RingEntry;
@@ -108,6 +108,10 @@ pub struct ObservedGroup {
     pub is_degraded: bool,
     /// Whether the replica set is leaving, but has given away no bucket for [`DRAIN_STALL_TIME`].
     pub is_drain_stalled: bool,
+    /// The lasting rows of the replica set, if its leader has reported them.
+    pub rows: Option<RowBytes>,
+    /// The lowest memory limit among the replicas, in bytes, or 0 if it is unknown.
+    pub memory_limit: u64,
 }
 
 impl GovernorView<'_> {

@@ -40,6 +40,7 @@ pub use cluster_view::{
     CLOCK_TOLERANCE_US, DRAIN_STALL_TIME, DiskUse, GovernorView, ObservedGroup, ObservedInstance,
     RESTART_GRACE, auto_offline_timeout,
 };
+pub use home_placement::{HomeSpread, SPREAD_PERCENT, home_spreads};
 pub use leader_balancing::{
     FULL_LEADER_PERIOD, balance_leaders, balancing_period, replace_full_leaders,
 };

@@ -164,13 +164,18 @@ fn plan_homes(
         }
         let owned_by = |set: GroupId| ranges(home).filter(move |range| range.owner == set);
         let owned = |set: GroupId| owned_by(set).map(|range| u32::from(range.count())).sum();
-        let candidate = |(set, share): (&GroupId, &Share)| Candidate {
-            set: *set,
-            owned: owned(*set),
-            owned_elsewhere: in_homes.get(set).copied().unwrap_or(0) - owned(*set),
-            is_leaving: share.weight == 0,
-            is_full: is_full(*set),
-            memory: leader_memory(view, *set).unwrap_or_default(),
+        let candidate = |(set, share): (&GroupId, &Share)| {
+            let (bytes, home_bytes) = lasting_bytes(view, *set, *home);
+            Candidate {
+                set: *set,
+                owned: owned(*set),
+                owned_elsewhere: in_homes.get(set).copied().unwrap_or(0) - owned(*set),
+                is_leaving: share.weight == 0,
+                is_full: is_full(*set),
+                limit: lowest_limit(view, *set),
+                bytes,
+                home_bytes,
+            }
         };
         let candidates: Vec<Candidate> = shares.iter().map(candidate).collect();
         let to_move = |transfer: Transfer| Move {
@@ -262,6 +267,15 @@ fn pair_transfers(shares: &Shares) -> Vec<Transfer> {
 /// Returns the memory use that the leader of a replica set has last reported.
 fn leader_memory(view: &GovernorView<'_>, set: GroupId) -> Option<MemoryUse> {
     Some(view.instances.get(&view.groups.get(&set)?.leader?)?.memory)
+}
+
+/// Returns the memory of the lasting rows of `set`, and of those among them that are in `home`.
+/// Without a report of them, all of the leader's accounted memory stands in for both.
+fn lasting_bytes(view: &GovernorView<'_>, set: GroupId, home: TierBuckets) -> (u64, u64) {
+    match view.groups.get(&set).and_then(|status| status.rows.as_ref()) {
+        Some(rows) => (rows.total, rows.by_home.get(&home).copied().unwrap_or(0)),
+        None => leader_memory(view, set).map_or((0, 0), |memory| (memory.counted, memory.counted)),
+    }
 }
 
 /// Returns the status of the reachable replicas of `set`.

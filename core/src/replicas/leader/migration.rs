@@ -44,5 +44,10 @@ pub struct Outbound {
     pub is_automatic: bool,
     pub progress: MigrationProgress,
     pub drain: Drain,
+    /// The time since which the handover has been waiting for long transactions, if it is.
+    pub blocked_since: Option<Mono>,
+    /// The bytes of rows at which the handover stops waiting for them, because the source would run
+    /// out of memory.
+    pub row_bytes_max: u64,
     pub throttle: Throttle,
 }

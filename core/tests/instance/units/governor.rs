@@ -50,6 +50,7 @@ fn report_of(from: u64, groups: Vec<GroupReport>) -> Report {
         health: Default::default(),
         clock: None,
         leaderless_boot: None,
+        rows: None,
     }
 }
 
