@@ -91,7 +91,9 @@ pub async fn describe_locally(instance: &InstanceHandle, page: DescribeFormat) -
         facts.iter().flatten().any(|(_, facts)| facts.health.blocked_move_seconds > 0)
     };
     let activity = match page {
-        DescribeFormat::Status if needs_activity || has_blocked_move => activity::collect_from_all(instance).await.0,
+        DescribeFormat::Status if needs_activity || has_blocked_move => {
+            activity::collect_from_all(instance).await.0
+        }
         _ => Activity::default(),
     };
     instance.borrow().render_description(page, &activity)

@@ -39,8 +39,8 @@ use crate::monitor::health;
 use crate::phase::Phase;
 use crate::readiness;
 use crate::rebalance::{destination, founding, handover};
-use crate::replication::{log_compaction, memory_limits};
 use crate::replication::snapshot::{install, send};
+use crate::replication::{log_compaction, memory_limits};
 use crate::state::{InstanceHandle, State};
 use crate::transport::relay_state::Interest;
 use crate::txn::{commit, deadlocks, in_doubt};
@@ -505,7 +505,11 @@ impl State {
         }
         let is_catching_up = message.replicates_through().is_some_and(|at| at <= message.commit());
         let bytes = message.entry_bytes();
-        if bytes > 0 && (self.refuses_entries(group, is_catching_up) || self.awaits_disk(group) || memory_limits::refuses_entries(self, group, is_catching_up)) {
+        if bytes > 0
+            && (self.refuses_entries(group, is_catching_up)
+                || self.awaits_disk(group)
+                || memory_limits::refuses_entries(self, group, is_catching_up))
+        {
             return;
         }
         self.replication.persistence.record_received(bytes);

@@ -157,6 +157,7 @@ fn recipe_for(name: &str) -> Recipe {
         "SwitchFormatEarly" => &[Registers, Replicated, Upgrade],
         "CommitInOneTurn" => &[LargeStatements, Calm],
         "AcceptCopy" | "IgnoreShutdownFile" => &[Inserts, Replicated, Processes],
+        "OverfillFollower" => &[Mixed, Replicated, TightLimit, Processes],
         "TrustOwnClock" => &[Inserts, Replicated, Clocks],
         _ => return Recipe::default(),
     })
@@ -172,6 +173,9 @@ fn can_expose(plan: &Plan, name: &str) -> bool {
             begins_with(FaultKind::ProcessCopied) && first.is_some_and(|of| of.amount % 2 == 1)
         }
         "IgnoreShutdownFile" => begins_with(FaultKind::ProcessLostWalEnd),
+        "OverfillFollower" => {
+            begins_with(FaultKind::ProcessLowMemory) && !plan.topology.has_several_sets()
+        }
         "TrustOwnClock" => begins_with(FaultKind::ClockDaysAhead),
         "CommitInOneTurn" => plan.has_op(|op| op.rows_added() > 20_000),
         "FreezeBeforeCopy" => plan.limits[&Limit::EntryRows] == 1,

@@ -315,6 +315,16 @@ fn lost_wal_end_and_clock_that_is_days_ahead_do_no_harm() {
     pass(&plan, &[ahead, fault(FaultKind::ProcessKill, 500, &[0, 1, 2])]);
 }
 
+#[test]
+fn follower_that_is_rolled_back_rejoins() {
+    let plan = plans_of_three().next().unwrap();
+    let rollbacks = (0..3).map(|node| {
+        let verdict = pass(&plan, &[fault(FaultKind::ProcessRolledBack, 100, &[node])]);
+        verdict.marks.contains_key("boot: acknowledged entries found lost")
+    });
+    assert!(rollbacks.filter(|is_noticed| *is_noticed).count() > 0);
+}
+
 /// Builds the command that runs this test binary as the child process of the determinism check.
 fn child_command(window: Option<EventWindow>) -> Command {
     let mut command = Command::new(std::env::current_exe().expect("the test has a path"));

@@ -42,7 +42,8 @@ pub fn measure_rows(state: &State) -> Option<RowBytes> {
         return None;
     }
     let (store, databases) = (&shard.store, &ring.state.catalog.databases);
-    let mut rows = RowBytes { is_committing: shard.has_short_lived_intents(), ..RowBytes::default() };
+    let mut rows =
+        RowBytes { is_committing: shard.has_short_lived_intents(), ..RowBytes::default() };
     for table in store.tables().filter(|table| !store.is_cold(table.id)) {
         let bytes = store.table_bytes(table.id);
         if bytes == 0 || databases.table(table.id).is_none() || is_local_schema(&table.schema) {

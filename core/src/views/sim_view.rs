@@ -158,11 +158,17 @@ pub fn has_bucket_without_sole_owner<'a>(instances: impl Iterator<Item = &'a Ins
     })
 }
 
-/// The bytes that all sessions of an instance have reserved, and their configured limit.
-#[derive(Clone, Copy, Debug)]
+/// The bytes that the sessions and the rows of an instance take, and their configured limits.
+#[derive(Clone, Copy, Debug, Default)]
 pub struct MemoryView {
     pub session_bytes: u64,
     pub session_limit: u64,
+    pub row_bytes: u64,
+    /// The limit of the whole instance.
+    pub limit: u64,
+    /// The applied index of the replica set. It is `None` without one, and on a new leader, which
+    /// must apply the entries of earlier terms whatever they need.
+    pub applied: Option<u64>,
 }
 
 impl Instance {
@@ -172,6 +178,13 @@ impl Instance {
         MemoryView {
             session_bytes: state.memory.budgets.instance.used() as u64,
             session_limit: state.env.config.limits.working_memory as u64,
+            row_bytes: state.replicas.row_bytes(),
+            limit: state.env.config.limits.memory,
+            applied: (state.replicas.shard.as_ref())
+                .filter(|shard| {
+                    !shard.group.is_leader() || shard.applied_term == shard.group.term()
+                })
+                .map(|shard| shard.applied.0),
         }
     }
 

@@ -522,7 +522,11 @@ fn small_cluster(factor: u8) -> World {
     world.connect(0, A);
     world.connect(0, B);
     let create = "create table t (id int primary key, v text); create sequence s";
-    world.expect(0, A, &[("alter system set default_placement = home", "ALTER"), (create, "CREATE")]);
+    world.expect(
+        0,
+        A,
+        &[("alter system set default_placement = home", "ALTER"), (create, "CREATE")],
+    );
     world
 }
 

@@ -138,7 +138,8 @@ fn small_follower_stops_at_its_limit_and_resumes_when_the_rows_fit() {
 
 #[test]
 fn leader_keeps_to_the_limit_of_a_replica_that_the_quorum_needs() {
-    for (count, small, absent) in [(3, vec![1, 2], None), (2, vec![1], None), (3, vec![1], Some(2))] {
+    for (count, small, absent) in [(3, vec![1, 2], None), (2, vec![1], None), (3, vec![1], Some(2))]
+    {
         let mut world = with_small_replicas(count, &small);
         if let Some(absent) = absent {
             world.kill(absent);

@@ -19,7 +19,7 @@ pub fn check(
     growth: u64,
     counted: impl FnOnce() -> u64,
 ) -> Result<(), String> {
-    let (MemoryView { session_bytes, session_limit }, number) = (memory, host + 1);
+    let (MemoryView { session_bytes, session_limit, .. }, number) = (memory, host + 1);
     // An eighth is granted on credit until revoked memory is freed.
     if session_bytes > session_limit + UNREFUSED_BYTES.max(session_limit / 8) {
         return Err(format!(
@@ -35,6 +35,20 @@ pub fn check(
     Ok(())
 }
 
+/// Checks that the rows of `host` have not grown in a turn that began beyond its limit. The entry
+/// that crosses the limit is allowed, because a follower cannot know its size in advance.
+pub fn check_rows(host: u16, before: MemoryView, after: MemoryView) -> Result<(), String> {
+    let has_applied = before.applied.zip(after.applied).is_some_and(|(old, new)| old < new);
+    if has_applied && before.row_bytes > after.limit && after.row_bytes > before.row_bytes {
+        let MemoryView { row_bytes, limit, .. } = after;
+        return Err(format!(
+            "the rows of n{} have grown to {row_bytes} of {limit} bytes",
+            host + 1
+        ));
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -42,7 +56,11 @@ mod tests {
 
     #[test]
     fn exceeded_budgets_and_unaccounted_allocations_are_found() {
-        let holding = |mib: u64| MemoryView { session_bytes: mib << 20, session_limit: 80 << 20 };
+        let holding = |mib: u64| MemoryView {
+            session_bytes: mib << 20,
+            session_limit: 80 << 20,
+            ..MemoryView::default()
+        };
         assert_eq!(check(0, holding(90), 0, || 0), Ok(()));
         assert!(check(0, holding(91), 0, || 0).is_err());
         heap::start();

@@ -36,6 +36,7 @@ mod waivers;
 use basalt_core::Instance;
 use basalt_core::runtime::TurnWork;
 use basalt_core::views::index_audit::IndexAudit;
+use basalt_core::views::sim_view::MemoryView;
 
 use crate::clock::Clock;
 use crate::node::GroupView;
@@ -151,10 +152,16 @@ impl Monitor {
 
     /// Checks the memory of `instance` on `host`, after a turn in which the heap has grown by
     /// `growth` bytes.
-    pub fn check_memory(&mut self, host: u16, instance: &Instance, growth: u64) {
-        let checked =
-            memory::check(host, instance.memory_view(), growth, || instance.counted_bytes());
-        self.record(Check::Memory, checked);
+    pub fn check_memory(
+        &mut self,
+        host: u16,
+        instance: &Instance,
+        before: MemoryView,
+        growth: u64,
+    ) {
+        let after = instance.memory_view();
+        let checked = memory::check(host, after, growth, || instance.counted_bytes());
+        self.record(Check::Memory, checked.and(memory::check_rows(host, before, after)));
     }
 
     /// Runs the Raft, leadership, lease, ownership and outcome checks after a turn of `host`, and
@@ -260,6 +267,11 @@ impl Monitor {
         self.ownership.process_started(host);
         self.handovers.process_started(host);
         self.replicas.process_started(host);
+    }
+
+    /// See [`RaftCheck::record_rollback`].
+    pub fn record_rollback(&mut self, member: basalt_core::base::InstanceId) {
+        self.raft.record_rollback(member);
     }
 
     pub fn process_ended(&mut self, host: u16) {

@@ -7,7 +7,7 @@
 //! - *Durability*: a member keeps every committed entry that it acknowledged, across crashes.
 //! - *Monotonicity*: within one process, neither the term nor the commit index decreases.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_core::base::{GroupId, InstanceId, LogIndex, Term};
 
@@ -21,6 +21,8 @@ struct GroupHistory {
     members: BTreeMap<u16, Member>,
     /// For each member, the highest committed index that a leader has seen it acknowledge.
     acknowledged: BTreeMap<InstanceId, LogIndex>,
+    /// The members whose disks were rolled back, and whose acknowledgments are therefore void.
+    rolled_back: BTreeSet<InstanceId>,
 }
 
 /// A log entry that some member has reported as committed.
@@ -57,6 +59,14 @@ impl RaftCheck {
     pub fn process_ended(&mut self, host: u16) {
         for group in self.groups.values_mut() {
             group.members.remove(&host);
+        }
+    }
+
+    /// Stops expecting `member` to have the entries that it has acknowledged.
+    pub fn record_rollback(&mut self, member: InstanceId) {
+        for group in self.groups.values_mut() {
+            group.acknowledged.remove(&member);
+            group.rolled_back.insert(member);
         }
     }
 
@@ -188,6 +198,9 @@ impl GroupHistory {
 
     fn record_acknowledged(&mut self, view: &GroupView, node: &impl Inspectable) {
         node.acknowledged(view.group, &mut |member, index| {
+            if self.rolled_back.contains(&member) {
+                return;
+            }
             let known = self.acknowledged.entry(member).or_default();
             *known = index.min(view.commit).max(*known);
         });

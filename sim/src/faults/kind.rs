@@ -129,6 +129,8 @@ kinds! {
     94 ProcessCopied "process.copied-directory" Process None "a copy of a running instance's disk is started at another address";
     95 ProcessLostWalEnd "process.lost-wal-end" Process OneCopy "an instance shuts down gracefully, and the end of its WAL is lost";
     96 ClockDaysAhead "clock.days-ahead" Clock None "the wall clock of one instance is days ahead, and is then corrected";
+    97 ProcessLowMemory "process.low-memory" Process None "an instance runs with a lower memory limit than the other replicas";
+    98 ProcessRolledBack "process.rolled-back" Process OneCopy "a follower restarts from an earlier copy of its disk";
     90 QuorumLoss "topology.quorum-loss" Members OneCopy "one of two replicas loses its disk, and an operator recovers the group";
     70 HandOver "group.hand-over" Members None "leadership of a replica set is transferred";
     71 MoveBuckets "buckets.move" Members None "a third of a replica set's buckets migrate to another";
@@ -154,6 +156,7 @@ impl FaultKind {
                 self,
                 ProcessKill
                     | ProcessMoved
+                    | ProcessLowMemory
                     | ProcessPause
                     | ProcessSlow
                     | ProcessWiped

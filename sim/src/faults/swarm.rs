@@ -24,6 +24,8 @@ pub struct SwarmConfig<'a> {
 const PLANNED_ELSEWHERE: &[FaultKind] = &[
     FaultKind::PermanentLoss,
     FaultKind::ProcessMoved,
+    FaultKind::ProcessLowMemory,
+    FaultKind::ProcessRolledBack,
     FaultKind::HandOver,
     FaultKind::MoveBuckets,
     FaultKind::QuorumLoss,

@@ -27,6 +27,8 @@ const PROBES: u16 = 4;
 /// instance at a new address does not replace its former identity, so the cluster would wait for
 /// that identity forever.
 const NEW_ADDRESS_EVERY: u64 = 5;
+/// In one in this many runs that have only process faults, a data directory is rolled back instead.
+const ROLLBACK_EVERY: u64 = 3;
 /// The faults that have an effect only during WAL segment rotation or a snapshot write. Plans with
 /// these faults use small files, so that both happen often.
 const NEED_SMALL_FILES: &[FaultKind] = &[
@@ -107,6 +109,28 @@ fn adapt_to_faults(plan: &mut Plan, rng: &mut Rng) {
         for fault in plan.faults.iter_mut().filter(|fault| fault.kind == FaultKind::ProcessKill) {
             fault.kind = FaultKind::ProcessMoved;
         }
+    }
+    let may_lose_replica = plan.topology.replication_factor >= 3 && !plan.has(Upgrade);
+    if plan.has(Processes) && may_lose_replica && !plan.has(Membership) {
+        add_operator_mistake(plan, keeps_members, rng);
+    }
+}
+
+/// Gives one replica a lower memory limit if memory is tight, or else may roll one back.
+fn add_operator_mistake(plan: &mut Plan, keeps_members: bool, rng: &mut Rng) {
+    let nodes = [rng.below(plan.topology.nodes.len() as u64) as u16];
+    if plan.limits.contains_key(&Limit::MemoryBytes) && keeps_members {
+        let fault = Fault::new(FaultKind::ProcessLowMemory, 0, plan.chaos_ms, &nodes);
+        plan.faults.insert(0, Fault { amount: rng.range(20, 70), ..fault });
+    } else if plan.faults.iter().all(|fault| fault.kind.area() == FaultArea::Process)
+        && plan.is_one_plain_set()
+        && ![Permanent, PartialHealing, BeyondBudget].iter().any(|feature| plan.has(*feature))
+        && rng.below(ROLLBACK_EVERY) == 0
+    {
+        // A change of leader before the rollback is noticed could lose commits, so no other fault
+        // may happen.
+        let for_ms = rng.range(50, (plan.chaos_ms / 2).max(50));
+        plan.faults = vec![Fault::new(FaultKind::ProcessRolledBack, 0, for_ms, &nodes)];
     }
 }
 

@@ -247,7 +247,10 @@ impl World<'_> {
                 self.boot(node);
                 self.arm_power_trigger(node, index, fault);
             }
-            FaultKind::ProcessOldImage => machine.saved_image = Some(machine.disk.image()),
+            FaultKind::ProcessLowMemory => self.lower_memory(node, fault.amount),
+            FaultKind::ProcessOldImage | FaultKind::ProcessRolledBack => {
+                machine.saved_image = Some(machine.disk.image())
+            }
             FaultKind::ProcessWiped | FaultKind::QuorumLoss => {
                 machine.held_down += 1;
                 self.kill(node, None);
@@ -296,12 +299,21 @@ impl World<'_> {
                 self.kill(node, Some(power_loss_for(fault)));
                 self.boot(node);
             }
-            FaultKind::ProcessOldImage => {
+            FaultKind::ProcessLowMemory => {
+                machine.config.limits.clone_from(&self.plan.limits);
+                self.kill_and_restart(node);
+            }
+            // Only a leader that has seen the lost acknowledgments can notice a rollback.
+            FaultKind::ProcessRolledBack if machine.views.iter().any(|view| view.is_leader) => {}
+            FaultKind::ProcessOldImage | FaultKind::ProcessRolledBack => {
                 self.kill(node, None);
                 let machine = &mut self.hosts[usize::from(node)];
                 if let Some(image) = machine.saved_image.take() {
                     self.coverage.record(fault.kind);
                     machine.disk.restore(image);
+                    for member in &machine.last_members {
+                        self.monitor.record_rollback(*member);
+                    }
                 }
                 self.boot(node);
             }
@@ -322,6 +334,16 @@ impl World<'_> {
             _ => {}
         }
         self.schedule_wake(node, now_ns);
+    }
+
+    /// Restarts `node` with `percent` of its memory limit, or with enough for its present rows.
+    fn lower_memory(&mut self, node: u16, percent: u64) {
+        let machine = &mut self.hosts[usize::from(node)];
+        let Some(process) = &machine.process else { return };
+        let memory = process.node.instance.memory_view();
+        let limit = (memory.limit * percent / 100).max(memory.row_bytes / 4 * 5);
+        machine.config.limits.insert(Limit::MemoryBytes, limit.min(memory.limit));
+        self.kill_and_restart(node);
     }
 
     fn kill_and_restart(&mut self, node: u16) {

@@ -72,6 +72,7 @@ impl World<'_> {
         let mut effects = std::mem::take(&mut self.effects);
         let events_ns = EVENT_NS * events.len() as u64;
         self.trace.number(u64::from(host));
+        let memory = process.node.instance.memory_view();
         heap::start();
         for arrival in events.drain(..) {
             let event = match arrival {
@@ -95,7 +96,7 @@ impl World<'_> {
             process.node.instance.step(now, event, &mut effects);
         }
         process.node.instance.end_turn(now, &mut effects);
-        self.monitor.check_memory(host, &process.node.instance, heap::growth());
+        self.monitor.check_memory(host, &process.node.instance, memory, heap::growth());
         let work = process.node.instance.take_work();
         let healthy_ns = TURN_NS + events_ns + work.cost_ns();
         let cost_ns = healthy_ns * machine.cpu_factor * machine.base_cpu_factor;

@@ -288,10 +288,22 @@ static HEALTH_METRICS: &[UnlabeledMetric] = &[
     gauge("drains_stalled", "Stalled removals of replica sets, on the ring leader.", |m| {
         m.stalled_drains
     }),
-    gauge("replica_full", "1 if replication is paused because the rows do not fit.", |m| u64::from(m.health.is_replica_full)),
-    gauge("homes_near_spread", "Databases that are about to spread, on the ring leader.", |m| m.spreading_homes),
-    gauge("homes_spread", "Databases that have outgrown one replica set, on the ring leader.", |m| m.spread_homes),
-    gauge("migration_blocked_seconds", "Time for which a migration has waited for long transactions.", |m| m.health.blocked_move_seconds),
+    gauge("replica_full", "1 if replication is paused because the rows do not fit.", |m| {
+        u64::from(m.health.is_replica_full)
+    }),
+    gauge("homes_near_spread", "Databases that are about to spread, on the ring leader.", |m| {
+        m.spreading_homes
+    }),
+    gauge(
+        "homes_spread",
+        "Databases that have outgrown one replica set, on the ring leader.",
+        |m| m.spread_homes,
+    ),
+    gauge(
+        "migration_blocked_seconds",
+        "Time for which a migration has waited for long transactions.",
+        |m| m.health.blocked_move_seconds,
+    ),
     gauge("in_doubt_transactions", "Prepared transactions whose outcome is overdue.", |m| {
         m.health.in_doubt.map_or(0, |in_doubt| in_doubt.count)
     }),

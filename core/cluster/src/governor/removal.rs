@@ -66,7 +66,8 @@ fn check_quorums(view: &GovernorView<'_>, id: InstanceId, name: &str) -> SqlResu
                 && (*group == GroupId::RING || !view.instances.get(voter).is_some_and(is_full))
         };
         let working = remaining.iter().filter(|voter| is_working(voter)).count();
-        if remaining.is_empty() || working > remaining.len() / 2 || !view.has_quorum(&status.voters) {
+        if remaining.is_empty() || working > remaining.len() / 2 || !view.has_quorum(&status.voters)
+        {
             continue;
         }
         let group = match view.ring.replicasets.get(group) {

@@ -18,7 +18,11 @@ pub struct MemoryState {
 impl MemoryState {
     /// Creates the state of an instance with `limit` bytes of working memory.
     pub fn new(limit: usize) -> MemoryState {
-        MemoryState { budgets: Budgets::new(limit), sample: MemorySample::default(), replica: ReplicaLimits::default() }
+        MemoryState {
+            budgets: Budgets::new(limit),
+            sample: MemorySample::default(),
+            replica: ReplicaLimits::default(),
+        }
     }
 }
 
