@@ -136,6 +136,7 @@ impl ClientStream {
                     | InterruptReason::NotificationsLost
                     | InterruptReason::LoginTimedOut
                     | InterruptReason::IdleInTransaction
+                    | InterruptReason::TransactionTimedOut
                     | InterruptReason::IdleSession),
                 ) => {
                     if let InterruptReason::Terminated | InterruptReason::DatabaseDropped = reason {

@@ -575,12 +575,14 @@ pub enum InterruptReason {
     IdleInTransaction,
     /// `idle_session_timeout` expired.
     IdleSession,
+    /// `transaction_timeout` expired.
+    TransactionTimedOut,
     /// The client disconnected.
     Disconnected,
 }
 
 impl InterruptReason {
-    /// Returns the error to report: SQLSTATE 53200, 57014, 57P01, 25P03, 57P05 or 08006.
+    /// Returns the error to report: SQLSTATE 53200, 57014, 57P01, 25P03, 25P04, 57P05 or 08006.
     pub fn error(self) -> SqlError {
         let (state, message) = match self {
             InterruptReason::Cancelled => {
@@ -614,6 +616,9 @@ impl InterruptReason {
             ),
             InterruptReason::IdleSession => {
                 (SqlState::IdleSessionTimeout, "terminating connection due to idle-session timeout")
+            }
+            InterruptReason::TransactionTimedOut => {
+                (SqlState::TransactionTimeout, "terminating connection due to transaction timeout")
             }
             InterruptReason::Disconnected => {
                 (SqlState::ConnectionFailure, "connection to client lost")

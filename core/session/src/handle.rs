@@ -234,6 +234,8 @@ pub(super) struct SessionShared {
     pub waits_for_barrier: Cell<bool>,
     /// Whether the task is waiting for the client to read more output.
     pub waits_for_capacity: Cell<bool>,
+    /// The timer of `transaction_timeout`, while a transaction is subject to it.
+    pub transaction_timer: RefCell<Option<Completion<()>>>,
     waker: RefCell<Option<Resolver<()>>>,
     ticket: FlushTicket,
 }
@@ -258,6 +260,7 @@ impl SessionShared {
             channels: Rc::default(),
             reads: Rc::default(),
             executing: Cell::new(false),
+            transaction_timer: RefCell::default(),
             ending: Cell::new(None),
             winding_down: Cell::new(false),
             finished: Cell::new(false),
@@ -310,6 +313,14 @@ impl SessionShared {
     pub fn expire_login(&self) {
         if !self.logged_in.get() {
             self.end(InterruptReason::LoginTimedOut);
+        }
+    }
+
+    /// Ends the session if its transaction's timer has expired. Otherwise the timer wakes `context`.
+    pub fn poll_transaction_timer(&self, context: &mut std::task::Context<'_>) {
+        let mut timer = self.transaction_timer.borrow_mut();
+        if timer.take_if(|timer| std::pin::Pin::new(timer).poll(context).is_ready()).is_some() {
+            self.end(InterruptReason::TransactionTimedOut);
         }
     }
 

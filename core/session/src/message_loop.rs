@@ -220,6 +220,18 @@ impl<E: Engine> Session<E> {
 
     /// Processes messages until the connection ends.
     pub async fn serve(&mut self) {
+        let shared = self.client.shared.clone();
+        let mut messages = std::pin::pin!(self.handle_messages());
+        std::future::poll_fn(|context| {
+            let progress = messages.as_mut().poll(context);
+            // This comes last, because a message may have started the timer.
+            shared.poll_transaction_timer(context);
+            progress
+        })
+        .await;
+    }
+
+    async fn handle_messages(&mut self) {
         while let Some(item) = self.client.next(&*self.engine).await {
             match item {
                 ConnectionEvent::Frame(frame) => self.handle_frame(&frame).await,
@@ -241,6 +253,7 @@ impl<E: Engine> Session<E> {
 
     /// Handles `frame`, and the messages with a fixed encoding that follow it in the same request.
     async fn handle_frame(&mut self, frame: &Frame) {
+        self.time_transaction(true);
         if self.client.take_block_barrier()
             && let Err(error) =
                 execution::wait_for_barriers(&mut self.client, &*self.engine, None).await
@@ -379,6 +392,7 @@ impl<E: Engine> Session<E> {
         self.client.shared.status.set_state(backend_state(status), self.engine.wall());
         self.client.ready(status);
         self.client.idle_limit = self.idle_limit();
+        self.time_transaction(status == b'T');
     }
 
     pub(super) fn report_settings(&mut self) {
@@ -454,6 +468,7 @@ impl<E: Engine> Session<E> {
             self.context.routines.portals.replace(self.portals.rows());
             self.cursors().begin_statement();
         }
+        self.time_transaction(true);
         runner::check(Caller::Client, &mut self.context, prepared)
     }
 

@@ -175,6 +175,7 @@ pub struct Timeouts {
     pub lock: Option<Duration>,
     pub idle_in_transaction: Option<Duration>,
     pub idle_session: Option<Duration>,
+    pub transaction: Option<Duration>,
     pub wal_sender: Option<Duration>,
 }
 
@@ -633,11 +634,13 @@ impl Settings {
         let unset = self.overrides.custom_names.iter().map(|name| (name, ""));
         let custom = overlay(overlay(unset, entries(&self.custom_startup)), entries(custom));
         let builtin = builtin.map(|(at, value)| (SETTINGS[*at].name, value));
+        // Every recent dump assigns this default, and release 0.2 does not know the setting.
+        let builtin =
+            builtin.filter(|(name, value)| *name != "transaction_timeout" || *value != "0");
         builtin.chain(custom.map(|(name, value)| (name.as_str(), value)))
     }
 
-    /// Returns the values of `statement_timeout`, `lock_timeout`,
-    /// `idle_in_transaction_session_timeout` and `idle_session_timeout`.
+    /// Returns the values of `statement_timeout`, `lock_timeout` and the other time limits.
     pub fn timeouts(&self) -> Timeouts {
         self.timeouts
     }
@@ -803,6 +806,7 @@ impl Settings {
             lock: timeout("lock_timeout"),
             idle_in_transaction: timeout("idle_in_transaction_session_timeout"),
             idle_session: timeout("idle_session_timeout"),
+            transaction: timeout("transaction_timeout"),
             wal_sender: timeout("wal_sender_timeout"),
         };
         let read_only = self.raw(definitions::position("transaction_read_only")) == "on";

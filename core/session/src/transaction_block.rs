@@ -110,6 +110,19 @@ impl<E: Engine> Session<E> {
         timeout.map(|timeout| IdleLimit { timeout, reason })
     }
 
+    /// Starts the timer of `transaction_timeout` if a transaction `is_running`, and otherwise stops
+    /// it. As in PostgreSQL, a new value does not affect a running timer, unless it is zero.
+    pub(super) fn time_transaction(&self, is_running: bool) {
+        let mut timer = self.client.shared.transaction_timer.borrow_mut();
+        match self.settings.borrow().timeouts().transaction.filter(|_| is_running) {
+            Some(timeout) if timer.is_none() => {
+                *timer = Some(self.engine.deadline(self.engine.now() + timeout));
+            }
+            Some(_) => {}
+            None => *timer = None,
+        }
+    }
+
     fn start_block(&mut self, state: BlockState) {
         let transaction = self.engine.begin();
         transaction.allow_followers(&self.context);
@@ -182,6 +195,7 @@ impl<E: Engine> Session<E> {
     }
 
     fn take_block(&mut self) -> Option<TransactionBlock> {
+        self.time_transaction(false);
         self.context.transaction = None;
         self.portals.clear();
         self.block.take()

@@ -179,11 +179,6 @@ fn set(
     value: &SetValue,
 ) -> SqlResult<()> {
     let context = frontend.context();
-    // Since version 17, every dump of PostgreSQL turns off this limit, which Basalt does not have.
-    let is_off = !matches!(value, SetValue::Values(values) if *values != ["0"]);
-    if is_off && name.eq_ignore_ascii_case("transaction_timeout") {
-        return Ok(());
-    }
     if context.transaction.is_none() && (scope == SetScope::Local || is_transaction_mode(name)) {
         Settings::check_name(name)?;
         // The transaction ends with this statement, so the value has no effect.

@@ -468,6 +468,7 @@ static COMMON_SETTINGS: &[Setting] = &[
         SettingKind::Bool,
         "Whether the current transaction is read-only.",
     ),
+    row("transaction_timeout", "0", MILLISECONDS, "Ends sessions whose transaction takes longer."),
     row(
         "transform_null_equals",
         "off",
