@@ -10,6 +10,7 @@ use super::{bytes, integer, invalid_parameter};
 use crate::function::{Function, row};
 
 const INET: SqlType = SqlType::Inet;
+const CIDR: SqlType = SqlType::Cidr;
 const TEXT: SqlType = SqlType::Text;
 const INT4: SqlType = SqlType::Int4;
 const INT8: SqlType = SqlType::Int8;
@@ -20,10 +21,16 @@ pub(super) static ROWS: &[Function] = &[
     row(699, "host", &[INET], TEXT, |a, _| Ok(Datum::text(inet(a)?.address_text()))),
     row(711, "family", &[INET], INT4, |a, _| Ok(Datum::Int4(inet(a)?.version()))),
     row(697, "masklen", &[INET], INT4, |a, _| Ok(Datum::Int4(i32::from(inet(a)?.bits)))),
-    row(683, "network", &[INET], SqlType::Cidr, |a, _| {
-        let inet = inet(a)?;
-        Ok(Datum::Bytea(Inet { address: inet.network(), ..inet }.to_bytes().into()))
-    }),
+    row(683, "network", &[INET], CIDR, |a, _| inet(a).map(network)),
+    row(605, "set_masklen", &[INET, INT4], INET, |a, _| Ok(to_datum(with_length(a)?))).since(4),
+    row(635, "set_masklen", &[CIDR, INT4], CIDR, |a, _| Ok(network(with_length(a)?))).since(4),
+    row(598, "abbrev", &[INET], TEXT, |a, _| Ok(Datum::text(inet(a)?.text(INET)))).since(4),
+    row(599, "abbrev", &[CIDR], TEXT, |a, _| Ok(Datum::text(abbreviate(inet(a)?)))).since(4),
+    row(698, "broadcast", &[INET], INET, |a, _| inet(a).map(|net| with_number(net, number(net) | host_bits(net)))).since(4),
+    row(696, "netmask", &[INET], INET, |a, _| inet(a).map(|net| with_number(host(net), !host_bits(net)))).since(4),
+    row(1362, "hostmask", &[INET], INET, |a, _| inet(a).map(|net| with_number(host(net), host_bits(net)))).since(4),
+    row(4071, "inet_same_family", &[INET, INET], BOOL, |a, _| Ok(Datum::Bool(inet(a)?.version() == inet(&a[1..])?.version()))).since(4),
+    row(4063, "inet_merge", &[INET, INET], CIDR, |a, _| merge(a)).since(4),
     row(927, "network_sub", &[INET, INET], BOOL, |a, _| Ok(Datum::Bool(is_within(a, 0, 1, false)?))),
     row(928, "network_subeq", &[INET, INET], BOOL, |a, _| Ok(Datum::Bool(is_within(a, 0, 1, true)?))),
     row(929, "network_sup", &[INET, INET], BOOL, |a, _| Ok(Datum::Bool(is_within(a, 1, 0, false)?))),
@@ -53,7 +60,53 @@ fn with_number(inet: Inet, number: u128) -> Datum {
         IpAddr::V4(_) => Ipv4Addr::from_bits(number as u32).into(),
         IpAddr::V6(_) => Ipv6Addr::from_bits(number).into(),
     };
-    Datum::Bytea(Inet { address, ..inet }.to_bytes().into())
+    to_datum(Inet { address, ..inet })
+}
+
+fn to_datum(inet: Inet) -> Datum {
+    Datum::Bytea(inet.to_bytes().into())
+}
+
+fn network(inet: Inet) -> Datum {
+    to_datum(Inet { address: inet.network(), ..inet })
+}
+
+/// Returns the address of `inet` with the longest possible prefix.
+fn host(inet: Inet) -> Inet {
+    Inet { bits: if inet.address.is_ipv6() { 128 } else { 32 }, ..inet }
+}
+
+/// Returns a number in which the bits after the prefix of `inet` are set.
+fn host_bits(inet: Inet) -> u128 {
+    u128::MAX.checked_shr(128 - u32::from(host(inet).bits - inet.bits)).unwrap_or(0)
+}
+
+/// Returns the first argument with the prefix length in the second, where -1 means the longest.
+fn with_length(args: &[Datum]) -> SqlResult<Inet> {
+    let (longest, length) = (host(inet(args)?), integer(args, 1)?);
+    match u8::try_from(length) {
+        Ok(bits) if bits <= longest.bits => Ok(Inet { bits, ..longest }),
+        _ if length == -1 => Ok(longest),
+        _ => Err(invalid_parameter(format!("invalid mask length: {length}"))),
+    }
+}
+
+/// Returns the text of a network without the octets that follow its prefix.
+fn abbreviate(inet: Inet) -> String {
+    let IpAddr::V4(address) = inet.address else { return inet.text(CIDR) };
+    let octets = address.octets().map(|octet| octet.to_string());
+    format!("{}/{}", octets[..usize::from(inet.bits.div_ceil(8).max(1))].join("."), inet.bits)
+}
+
+/// Returns the smallest network that contains both arguments.
+fn merge(args: &[Datum]) -> SqlResult<Datum> {
+    let (left, right) = (inet(args)?, inet(&args[1..])?);
+    if left.version() != right.version() {
+        return Err(invalid_parameter("cannot merge addresses from different families"));
+    }
+    let differing = 128 - (number(left) ^ number(right)).leading_zeros() as u8;
+    let bits = left.bits.min(right.bits).min(host(left).bits - differing);
+    Ok(network(Inet { bits, ..left }))
 }
 
 /// Returns both arguments of `operation`. Fails with 22023 unless they have the same IP version.
