@@ -50,14 +50,57 @@ pub struct DomainDef {
     pub typmod: i32,
     pub nullable: bool,
     pub default: Option<StoredTree>,
-    /// The `CHECK` constraints, sorted by name. Their conditions refer to `VALUE` as column 0.
+    /// The `CHECK` constraints: those of the [`base`](Self::base) domain, followed by its own sorted
+    /// by name. Their conditions refer to `VALUE` as column 0.
     pub checks: Vec<CheckDef>,
     /// Whether this stands for the domain's array type. `ty` is then an array of the base type, and
     /// the constraints apply to each element.
     pub is_array: bool,
+    /// The domain over which this one is declared, if any. `ty`, `typmod`, `nullable` and `checks`
+    /// include everything that it contributes.
+    pub base: Option<BaseDomain>,
+}
+
+/// The link from a domain to the domain over which it is declared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BaseDomain {
+    pub oid: u32,
+    /// The number of constraints that come from the base.
+    pub inherited_checks: u32,
+    /// Whether the derived domain has no `NOT NULL` constraint of its own.
+    pub is_declared_nullable: bool,
 }
 
 impl DomainDef {
+    /// Returns the constraints that are declared on this domain.
+    pub fn own_checks(&self) -> &[CheckDef] {
+        let inherited = self.base.map_or(0, |base| base.inherited_checks as usize);
+        self.checks.get(inherited..).unwrap_or_default()
+    }
+
+    /// Returns whether this domain has no `NOT NULL` constraint of its own.
+    pub fn is_declared_nullable(&self) -> bool {
+        self.base.map_or(self.nullable, |base| base.is_declared_nullable)
+    }
+
+    /// Removes the constraints of the base domain and the link to it. Returns its OID, if any.
+    pub fn detach_base(&mut self) -> Option<u32> {
+        (self.nullable, self.checks) = (self.is_declared_nullable(), self.own_checks().to_vec());
+        self.base.take().map(|base| base.oid)
+    }
+
+    /// Declares this domain over `base`, and adds the constraints of that domain to its own.
+    pub fn attach_base(&mut self, base: &DomainDef) {
+        self.detach_base();
+        self.base = Some(BaseDomain {
+            oid: base.oid,
+            inherited_checks: base.checks.len() as u32,
+            is_declared_nullable: self.nullable,
+        });
+        self.nullable &= base.nullable;
+        self.checks.splice(..0, base.checks.iter().cloned());
+    }
+
     /// Returns the OID of the declared type: that of the domain or of its array type.
     pub fn type_oid(&self) -> u32 {
         if self.is_array { self.array_oid } else { self.oid }
@@ -225,5 +268,8 @@ wire_struct!(DomainDef {
     default,
     checks,
     #[since(2)]
-    is_array
+    is_array,
+    #[since(4)]
+    base
 });
+wire_struct!(BaseDomain { oid, inherited_checks, is_declared_nullable });

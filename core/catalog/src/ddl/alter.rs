@@ -429,17 +429,27 @@ impl Resolver<'_> {
     }
 
     fn set_type(&mut self, builder: &mut TableBuilder, new: &ColumnTypeChange) -> SqlResult<()> {
-        let ColumnTypeChange { column, ty, typmod, default, value, conditions, expressions } = new;
+        let ColumnTypeChange {
+            column,
+            ty,
+            typmod,
+            default,
+            value,
+            conditions,
+            expressions,
+            domain,
+        } = new;
         let position = builder.table.column(column);
         let position = position.ok_or_else(|| undefined_table_column(column, &builder.table))?;
         super::triggers::check_type_change(self.catalog, &builder.table, column)?;
         self.check_type_is_unread(builder, position)?;
+        builder.needs_validation |= domain.is_some();
         let table = &mut builder.table;
         self.check_unpublished_column(table, position)?;
         super::expiry::check_type_change(table, position)?;
         super::partitions::check_not_in_key(table, position, "alter")?;
         let def = &mut table.columns[usize::from(position)];
-        (def.ty, def.typmod, def.domain) = (*ty, *typmod, None);
+        (def.ty, def.typmod, def.domain) = (*ty, *typmod, domain.clone());
         self.refresh_column_type(def)?;
         def.default.clone_from(default);
         for (id, condition) in conditions {

@@ -132,6 +132,7 @@ pub(super) fn of_type(def: &TypeDef) -> Vec<Need> {
         Some(extension) => vec![Need::object(extension.first_oid())],
         None => vec![Need::Type(domain.ty)],
     };
+    needs.extend(domain.base.map(|base| Need::object(base.oid)));
     needs.extend(domain.default.iter().flat_map(of_tree));
     for check in &domain.checks {
         needs.extend(check.calls.iter().copied().map(Need::object));
@@ -144,9 +145,11 @@ pub(super) fn of_type(def: &TypeDef) -> Vec<Need> {
 /// Returns the checks of the domain `def`, or the fields of the composite type, and their needs.
 pub(super) fn of_type_parts(def: &TypeDef, catalog: &Catalog) -> Vec<(Part, Vec<Need>)> {
     match &def.kind {
-        TypeKind::Domain(domain) => {
-            domain.checks.iter().map(|check| (Part::Check(check.id), of_check(check))).collect()
-        }
+        TypeKind::Domain(domain) => domain
+            .own_checks()
+            .iter()
+            .map(|check| (Part::Check(check.id), of_check(check)))
+            .collect(),
         TypeKind::Composite(row) => {
             let mut parts = Vec::new();
             for (at, (field, id)) in row.fields.iter().zip(row.field_ids.iter()).enumerate() {

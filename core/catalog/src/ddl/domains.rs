@@ -2,7 +2,7 @@
 //!
 //! When a domain becomes stricter, the rows of every table that uses it are checked.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use basalt_base::{ConstraintId, SqlError, SqlResult, SqlState, TableId};
@@ -49,21 +49,49 @@ impl Resolver<'_> {
             let message = format!("{} is not a domain", def.name());
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         };
-        let is_stricter = self.change_domain(Arc::make_mut(domain), alteration)?;
-        if is_stricter {
-            self.check_not_stored(def.name(), &self.catalog.row_types_with_domain(def.oid()))?;
+        let domain = Arc::make_mut(domain);
+        let base = domain.detach_base().and_then(|oid| self.catalog.types.domain(oid));
+        let is_stricter = self.change_domain(domain, alteration)?;
+        if let Some(base) = base {
+            domain.attach_base(&base);
         }
-        let tables = self
-            .catalog
-            .tables
-            .referrers([def.oid()])
-            .filter_map(|table| with_altered_type(table, &def));
+        let defs = self.with_derived_domains(def);
+        let mut tables: BTreeMap<TableId, TableDef> = BTreeMap::new();
+        for def in &defs {
+            if is_stricter {
+                self.check_not_stored(def.name(), &self.catalog.row_types_with_domain(def.oid()))?;
+            }
+            for table in self.catalog.tables.referrers([def.oid()]) {
+                let altered = with_altered_type(tables.get(&table.id).unwrap_or(&**table), def);
+                tables.extend(altered.map(|table| (table.id, table)));
+            }
+        }
         let alter = |table: TableDef| match is_stricter && table.has_rows() {
             true => check_rows(table.into()),
             false => SchemaOp::AlterTable(table.into()),
         };
-        let altered: Vec<SchemaOp> = tables.map(alter).collect();
-        Ok(SchemaOp::batch([SchemaOp::PutType(def.into())].into_iter().chain(altered).collect()))
+        let types = defs.into_iter().map(|def| SchemaOp::PutType(def.into()));
+        Ok(SchemaOp::batch(types.chain(tables.into_values().map(alter)).collect()))
+    }
+
+    /// Returns the altered domain `def`, followed by the domains that are declared over it at any
+    /// depth, with its new constraints.
+    fn with_derived_domains(&self, def: TypeDef) -> Vec<TypeDef> {
+        let (mut defs, mut next) = (vec![def], 0);
+        while let Some(base) = defs.get(next).and_then(|def| def.domain_as(def.oid())) {
+            for def in self.catalog.types.iter() {
+                let link = def.domain().and_then(|domain| domain.base);
+                if link.is_some_and(|link| link.oid == base.oid) {
+                    let mut def = TypeDef { version: self.version, ..TypeDef::clone(def) };
+                    if let TypeKind::Domain(domain) = &mut def.kind {
+                        Arc::make_mut(domain).attach_base(&base);
+                    }
+                    defs.push(def);
+                }
+            }
+            next += 1;
+        }
+        defs
     }
 
     /// Applies an `ALTER DOMAIN` action. Returns whether the domain became stricter, so that

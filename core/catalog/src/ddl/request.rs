@@ -189,6 +189,8 @@ pub struct CreateDomainRequest {
     /// The `CHECK` constraints, in which column 0 stands for `VALUE`. An unnamed constraint is
     /// called `<domain>_check`.
     pub checks: Vec<CheckRequest>,
+    /// The OID of the domain over which the new one is declared, if any.
+    pub base: Option<u32>,
 }
 
 /// The action of an `ALTER TYPE` or `ALTER DOMAIN`.
@@ -559,6 +561,8 @@ pub struct ColumnTypeChange {
     /// The index expressions and predicates that reference the column, rebound to its new type,
     /// each with the position of the hidden column that stores it.
     pub expressions: Vec<(ColumnIndex, IndexExpression)>,
+    /// The new domain, of which `ty` is the base type.
+    pub domain: Option<std::sync::Arc<basalt_types::user_type::DomainDef>>,
 }
 
 /// A constraint to add to an existing table.
@@ -1058,7 +1062,17 @@ wire_struct!(ForeignKeyRequest {
     deferral,
 });
 wire_struct!(AddedColumn { column, value, sequence, if_not_exists });
-wire_struct!(ColumnTypeChange { column, ty, typmod, default, value, conditions, expressions });
+wire_struct!(ColumnTypeChange {
+    column,
+    ty,
+    typmod,
+    default,
+    value,
+    conditions,
+    expressions,
+    #[since(4)]
+    domain
+});
 wire_struct!(CreateTableRequest {
     schema,
     name,
@@ -1083,7 +1097,17 @@ wire_struct!(CreateTableRequest {
     #[since(4)]
     expires_at,
 });
-wire_struct!(CreateDomainRequest { name, owner, ty, typmod, nullable, default, checks });
+wire_struct!(CreateDomainRequest {
+    name,
+    owner,
+    ty,
+    typmod,
+    nullable,
+    default,
+    checks,
+    #[since(4)]
+    base
+});
 wire_struct!(UniqueRequest { name, columns, include, nulls_not_distinct });
 wire_struct!(CheckRequest { name, condition, calls });
 wire_struct!(ColumnSequence { column, name, options });

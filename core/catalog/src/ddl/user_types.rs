@@ -141,7 +141,8 @@ impl Resolver<'_> {
         &mut self,
         request: &CreateDomainRequest,
     ) -> SqlResult<Option<SchemaOp>> {
-        let CreateDomainRequest { name, owner, ty, typmod, nullable, default, checks } = request;
+        let CreateDomainRequest { name, owner, ty, typmod, nullable, default, checks, base } =
+            request;
         let namespace = self.catalog.namespaces.require(&name.schema)?;
         self.catalog.check(self.requester, Access::CreateIn(namespace))?;
         self.check_owner(*owner)?;
@@ -152,7 +153,7 @@ impl Resolver<'_> {
         for check in checks {
             self.add_domain_check(&name.name, &mut existing, check)?;
         }
-        let def = DomainDef {
+        let mut def = DomainDef {
             oid,
             array_oid,
             name: name.name.clone(),
@@ -162,7 +163,16 @@ impl Resolver<'_> {
             default: default.clone(),
             checks: existing,
             is_array: false,
+            base: None,
         };
+        if let Some(base) = base {
+            let base = self.catalog.types.domain(*base).ok_or_else(SqlError::table_changed)?;
+            let mut value = ColumnDef::plain("value", base.ty, base.typmod);
+            value.domain = Some(base.clone());
+            // The owner needs the same privilege as for a column of the base domain.
+            self.refresh_column_type(&mut value)?;
+            def.attach_base(&base);
+        }
         let (schema, owner, version) = (name.schema.clone(), *owner, self.version);
         let def = TypeDef::new(schema, owner, version, TypeKind::Domain(def.into()));
         Ok(Some(SchemaOp::PutType(def.into())))

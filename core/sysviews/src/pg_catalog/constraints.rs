@@ -53,7 +53,9 @@ pub(super) fn rows(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     }
     for def in view.ring.catalog.types.iter() {
         let Some(domain) = def.domain() else { continue };
-        rows.extend(domain.checks.iter().map(|check| row(view, &domain_constraint(def, check))));
+        rows.extend(
+            domain.own_checks().iter().map(|check| row(view, &domain_constraint(def, check))),
+        );
     }
     rows
 }

@@ -466,11 +466,14 @@ impl<'a> Dependencies<'a> {
         }
         if let Some(domain) = def.domain() {
             self.add_normal(own, domain.default.iter().flat_map(referenced));
-            self.add_value_type(own, domain.ty, None);
-            for check in &domain.checks {
+            match domain.base {
+                Some(base) => self.add(own, Address::new(PG_TYPE, base.oid), 'n'),
+                None => self.add_value_type(own, domain.ty, None),
+            }
+            for check in domain.own_checks() {
                 self.add(Address::new(PG_CONSTRAINT, check.id.0), own, 'a');
             }
-            self.add_checks(&domain.checks);
+            self.add_checks(domain.own_checks());
         }
         if let TypeDef { kind: TypeKind::Composite(def), field_domains, .. } = def {
             let relation = Address::new(PG_CLASS, def.relation_oid);

@@ -733,7 +733,7 @@ fn check_constraints(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         all.insert([c.table.schema.clone(), c.name, c.clause]);
     }
     for def in view.ring.catalog.types.iter().filter(|def| rights.includes(def.owner)) {
-        for check in def.domain().iter().flat_map(|domain| &domain.checks) {
+        for check in def.domain().iter().flat_map(|domain| domain.own_checks()) {
             let condition = domain_condition(check, DeparseStyle::Definition);
             all.insert([
                 def.schema.clone(),

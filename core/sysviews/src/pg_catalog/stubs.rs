@@ -382,7 +382,7 @@ fn domains(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
 fn domain_constraints(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let mut rows = Vec::new();
     for def in visible_types(view) {
-        for check in def.domain().iter().flat_map(|domain| &domain.checks) {
+        for check in def.domain().iter().flat_map(|domain| domain.own_checks()) {
             rows.push(vec![
                 ("constraint_catalog", text(view.database())),
                 ("constraint_schema", name(&def.schema)),

@@ -434,9 +434,9 @@ fn domain_rows(
     for (name, value) in [
         ("typinput", named(DOMAIN_INPUT, "domain_in")),
         ("typreceive", named(DOMAIN_RECEIVE, "domain_recv")),
-        ("typnotnull", Datum::Bool(!domain.nullable)),
-        ("typbasetype", Datum::Oid(ty.info().oid)),
-        ("typtypmod", Datum::Int4(domain.typmod)),
+        ("typnotnull", Datum::Bool(!domain.is_declared_nullable())),
+        ("typbasetype", Datum::Oid(domain.base.map_or(ty.info().oid, |base| base.oid))),
+        ("typtypmod", Datum::Int4(domain.base.map_or(domain.typmod, |_| -1))),
         ("typndims", Datum::Int4(is_array(ty).into())),
         ("typdefaultbin", default.map_or(Datum::Null, text)),
         ("typdefault", shown.map_or(Datum::Null, Datum::text)),

@@ -369,7 +369,7 @@ impl DdlBinder<'_, '_> {
         let ty = collation.as_ref().map_or(Ok(ty), |name| self.collated_type(ty, name))?;
         check_no_generated_dependency(state, at)?;
         if domain.is_some() {
-            return Err(SqlError::unsupported("changing the type of a column to a domain"));
+            self.check_new_syntax("changing the type of a column to a domain")?;
         }
         let old = state.draft.columns[at].clone();
         let before = draft_scope(&table_draft(&state.table))?;
@@ -397,10 +397,11 @@ impl DdlBinder<'_, '_> {
             default => default.clone(),
         };
         let new = &mut state.draft.columns[at];
-        (new.ty, new.typmod) = (ty, typmod);
+        (new.ty, new.typmod, new.domain) = (ty, typmod, domain.clone());
         let skips_rewrite = using.is_none() && is_binary_compatible(&old, ty, typmod);
         Ok(TableAlteration::SetType(ColumnTypeChange {
             column: old.name,
+            domain,
             ty,
             typmod,
             default,

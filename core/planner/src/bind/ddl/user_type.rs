@@ -133,8 +133,11 @@ impl DdlBinder<'_, '_> {
     ) -> SqlResult<Ddl> {
         let schema = self.creation_schema(name)?;
         let ResolvedType { mut ty, typmod, domain } = self.resolve_type(data_type)?;
-        if domain.is_some() {
-            return Err(SqlError::unsupported("a domain over a domain"));
+        if let Some(base) = &domain {
+            self.check_new_syntax("a domain over a domain")?;
+            if base.is_array {
+                return Err(SqlError::unsupported("a domain over an array of a domain"));
+            }
         }
         if ty.has_rows() && ty.definition_oid().is_none() {
             let message = format!("\"{}\" is not a valid base type for a domain", ty.sql_name());
@@ -184,7 +187,8 @@ impl DdlBinder<'_, '_> {
                 ty,
                 typmod,
                 nullable: value.nullable,
-                default: value.default,
+                default: value.default.or_else(|| domain.as_ref()?.default.clone()),
+                base: domain.as_ref().map(|base| base.oid),
                 checks,
             }),
         ))

@@ -369,7 +369,7 @@ impl RingFunctions<'_> {
 
     fn domain_constraint_identity(&self, oid: u32) -> Option<Identity> {
         self.ring.catalog.types.iter().find_map(|def| {
-            let name = &def.domain()?.checks.iter().find(|check| check.id.0 == oid)?.name;
+            let name = &def.domain()?.own_checks().iter().find(|check| check.id.0 == oid)?.name;
             let mut member = self.type_identity(def.oid())?.member("table constraint", name);
             let arguments = member.address.split_off(1);
             Some(Identity {
