@@ -17,6 +17,7 @@
 //! |---|---|
 //! | `name` | identifiers, qualified names and their positions in the text |
 //! | `tree` | the nodes |
+//! | `json` | the nodes of SQL/JSON syntax |
 //! | `print`, `writer` | conversion of a node to SQL text, and the layout of that text |
 //! | `walk` | traversal of a tree |
 //! | `stored` | the encoding of a [`Definition`], and the traversal that changes one |
@@ -35,6 +36,7 @@
 //!
 //! This crate must not know about the parser or the catalog.
 
+mod json;
 mod name;
 mod print;
 mod stored;
@@ -42,6 +44,7 @@ mod tree;
 mod walk;
 mod writer;
 
+pub use json::*;
 pub use name::{CATALOG_SCHEMA, Ident, QualifiedName, Referent, Span};
 pub use stored::{Definition, NodeMut, Visit};
 pub use tree::*;

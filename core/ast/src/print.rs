@@ -14,8 +14,8 @@ use crate::tree::{
     Access, Arguments, Assignment, AssignmentTarget, ColumnAlias, ColumnTarget, ConflictTarget,
     Cte, Distinct, Exclusion, ExplainOption, Expr, Function, GroupItem, Insert, IsTest, Join,
     JoinConstraint, JoinType, LikeKind, LockClause, LockStrength, LockWait, MergeAction,
-    MergeClause, NamedWindow, OnConflict, Operator, OrderByExpr, Overriding, Query, Select,
-    SelectItem, SetExpr, SetOperator, SortOrder, Star, Statement, TableAlias, TableFactor,
+    MergeClause, MergeMatch, NamedWindow, OnConflict, Operator, OrderByExpr, Overriding, Query,
+    Select, SelectItem, SetExpr, SetOperator, SortOrder, Star, Statement, TableAlias, TableFactor,
     TableSource, TableWithJoins, TargetTable, TrimSide, TypeName, Value, Window, WindowFrame,
     WindowFrameBound, WindowFrameUnits, WindowSpec, With,
 };
@@ -94,7 +94,7 @@ fn returning(items: &Option<Vec<SelectItem>>) -> List<'_, SelectItem> {
 }
 
 /// Quotes `text` as a standard-conforming string.
-fn string(text: &str) -> String {
+pub(crate) fn string(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
@@ -147,7 +147,7 @@ impl Print for Statement {
             }
             Statement::Merge(merge) => {
                 put!(w, "MERGE INTO ", merge.table, " USING ", merge.source, " ON ", merge.on);
-                put!(w, " ", joined(&merge.clauses, " "));
+                put!(w, " ", joined(&merge.clauses, " "), returning(&merge.returning));
             }
             Statement::Call(call) => put!(w, "CALL ", call),
             Statement::Explain { options, statement } => {
@@ -227,7 +227,12 @@ impl Print for ColumnTarget {
 impl Print for MergeClause {
     fn print(&self, w: &mut SqlWriter) {
         let condition = optional(" AND ", &self.condition);
-        put!(w, "WHEN ", when(!self.is_matched, "NOT "), "MATCHED", condition, " THEN ");
+        let kind = match self.kind {
+            MergeMatch::OnlySource => "NOT MATCHED",
+            MergeMatch::Matched => "MATCHED",
+            MergeMatch::OnlyTarget => "NOT MATCHED BY SOURCE",
+        };
+        put!(w, "WHEN ", kind, condition, " THEN ");
         match &self.action {
             MergeAction::Nothing => "DO NOTHING".print(w),
             MergeAction::Delete => "DELETE".print(w),
@@ -539,6 +544,7 @@ impl Print for TableFactor {
                 put!(w, when(*is_lateral, "LATERAL "), "(", query, ")");
             }
             TableSource::Join(join) => put!(w, "(", join, ")"),
+            TableSource::JsonTable(call) => call.print(w),
         }
         if let Some(alias) = &self.alias {
             let omits_keyword = w.is_indented && !EXPLICIT_ALIASES.contains(&&*alias.name.value);
@@ -607,6 +613,7 @@ fn is_primary(expr: &Expr) -> bool {
             | Expr::ImplicitCast { .. }
             | Expr::Indirection { .. }
             | Expr::Function(_)
+            | Expr::Json(..)
             | Expr::Row(..)
             | Expr::Array(_)
             | Expr::Subquery(_)
@@ -680,6 +687,7 @@ fn after_left_operand(expr: &Expr, w: &mut SqlWriter) {
             joined(path, "").print(w);
         }
         Expr::Function(call) => call.print(w),
+        Expr::Json(call, _) => call.print(w),
         Expr::Row(fields, keyword) => {
             put!(w, when(fields.len() < 2 || !keyword.is_empty(), "ROW"), "(", commas(fields), ")");
         }
@@ -780,6 +788,9 @@ impl Print for IsTest {
             IsTest::False => "FALSE".print(w),
             IsTest::Unknown => "UNKNOWN".print(w),
             IsTest::Normalized(form) => put!(w, form, " NORMALIZED"),
+            IsTest::Json { kind, has_unique_keys } => {
+                put!(w, kind, when(*has_unique_keys, " WITH UNIQUE KEYS"));
+            }
         }
     }
 }

@@ -8,6 +8,7 @@ use std::borrow::Cow;
 use basalt_base::Wire;
 use basalt_base::codec::{CodecResult, Reader, Writer};
 
+use crate::json::*;
 use crate::name::{Ident, QualifiedName, Referent, Span};
 use crate::tree::*;
 
@@ -193,6 +194,29 @@ impl Tree for [Expr; 2] {
     }
 }
 
+/// The encoding has no place for `RETURNING`, which the binder refuses in a stored definition.
+impl Tree for Merge {
+    fn encode(&self, w: &mut Writer) {
+        assert!(self.returning.is_none(), "a stored MERGE has no RETURNING");
+        self.table.encode(w);
+        self.source.encode(w);
+        self.on.encode(w);
+        self.clauses.encode(w);
+    }
+    fn decode(r: &mut Reader, depth: usize) -> CodecResult<Self> {
+        let (table, source) = (Tree::decode(r, depth)?, Tree::decode(r, depth)?);
+        let (on, clauses) = (Tree::decode(r, depth)?, Tree::decode(r, depth)?);
+        Ok(Merge { table, source, on, clauses, returning: None })
+    }
+    fn traverse(&mut self, visit: &mut Visitor<'_>) {
+        self.table.traverse(visit);
+        self.source.traverse(visit);
+        self.on.traverse(visit);
+        self.clauses.traverse(visit);
+        self.returning.traverse(visit);
+    }
+}
+
 impl Tree for Span {
     fn encode(&self, _: &mut Writer) {}
     fn decode(_: &mut Reader, _: usize) -> CodecResult<Self> {
@@ -319,8 +343,7 @@ structs! {
     Assignment { target, value }
     ColumnTarget { column, path }
     Delete { table, using, selection, returning }
-    Merge { table, source, on, clauses }
-    MergeClause { is_matched, condition, action }
+    MergeClause { kind, condition, action }
     Query as Query { with, body, order_by, limit, with_ties, offset, locks }
     With { recursive, ctes, span }
     Cte { alias, materialized, query, search, cycle }
@@ -348,6 +371,13 @@ structs! {
     WindowSpec { base, partition_by, order_by, frame }
     WindowFrame { units, start, end, exclusion }
     TypeName { name, modifiers, interval_fields, is_array, column }
+    JsonValue { expr, is_formatted }
+    JsonMember { key, value }
+    JsonOptions { omits_nulls, has_unique_keys, returning }
+    JsonInput { document, path, variables }
+    JsonVariable { value, name }
+    JsonExtraction { function, returning, wrapper, omits_quotes, on_empty, on_error }
+    JsonTable { input, columns, raises_errors }
 }
 
 enums! {
@@ -364,6 +394,7 @@ enums! {
     Overriding { 0 = System, 1 = User }
     ConflictTarget { 0 = Constraint(name), 1 = Index { keys, predicate } }
     AssignmentTarget { 0 = Column(column), 1 = Row(columns) }
+    MergeMatch { 0 = OnlySource, 1 = Matched, 2 = OnlyTarget }
     MergeAction {
         0 = Nothing, 1 = Delete, 2 = Update(assignments), 3 = Insert { columns, values },
         4 = InsertOverriding { columns, overriding, values }
@@ -383,7 +414,8 @@ enums! {
     JoinConstraint { 0 = On(condition), 1 = Using(names), 2 = Natural, 3 = Cross }
     TableSource {
         0 = Table { name, is_only, sample }, 1 = Function { name, args, with_ordinality },
-        2 = RowsFrom { calls, with_ordinality }, 3 = Subquery { query, is_lateral }, 4 = Join(join)
+        2 = RowsFrom { calls, with_ordinality }, 3 = Subquery { query, is_lateral }, 4 = Join(join),
+        5 = JsonTable(table)
     }
     Expr as Expr {
         0 = Identifier(name),
@@ -422,13 +454,32 @@ enums! {
         33 = Substring { expr, start, count },
         34 = Trim { side, characters, expr },
         35 = Overlay { expr, placing, start, count },
-        36 = ImplicitCast { expr, data_type }
+        36 = ImplicitCast { expr, data_type },
+        37 = Json(call, span)
     }
     Value {
         0 = Null, 1 = Boolean(value), 2 = Number(digits), 3 = String(text), 4 = BitString(digits),
         5 = HexString(digits), 6 = Parameter(text), 7 = Resolved(value)
     }
-    IsTest { 0 = Null, 1 = True, 2 = False, 3 = Unknown, 4 = Normalized(form) }
+    IsTest {
+        0 = Null, 1 = True, 2 = False, 3 = Unknown, 4 = Normalized(form),
+        5 = Json { kind, has_unique_keys }
+    }
+    JsonExpr {
+        0 = Object { members, options }, 1 = Array { elements, options },
+        2 = Parse { value, has_unique_keys }, 3 = Serialize { value, returning },
+        4 = Query { input, extraction }
+    }
+    JsonFunction { 0 = Exists, 1 = Value, 2 = Query }
+    JsonWrapper { 0 = Never, 1 = Conditional, 2 = Always }
+    JsonBehavior {
+        0 = Error, 1 = Null, 2 = True, 3 = False, 4 = Unknown, 5 = EmptyArray, 6 = EmptyObject,
+        7 = Default(value)
+    }
+    JsonKind { 0 = Any, 1 = Scalar, 2 = Array, 3 = Object }
+    JsonColumn {
+        0 = Ordinality(name), 1 = Value { name, path, extraction }, 2 = Nested { path, columns }
+    }
     LikeKind { 0 = Like, 1 = ILike, 2 = SimilarTo }
     TrimSide { 0 = Both, 1 = Leading, 2 = Trailing }
     Access { 0 = Field(name), 1 = Index(index), 2 = Slice { lower, upper } }

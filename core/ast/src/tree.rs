@@ -5,6 +5,7 @@
 
 use std::borrow::Cow;
 
+use crate::json::{JsonExpr, JsonKind, JsonTable};
 use crate::name::{CATALOG_SCHEMA, Ident, QualifiedName, Span};
 
 /// The maximum number of expressions and set operations on one path through a parsed tree. A chain
@@ -35,6 +36,7 @@ impl Statement {
             Statement::Insert(insert) => insert.returning.as_mut(),
             Statement::Update(update) => update.returning.as_mut(),
             Statement::Delete(delete) => delete.returning.as_mut(),
+            Statement::Merge(merge) => merge.returning.as_mut(),
             _ => None,
         }
     }
@@ -154,14 +156,26 @@ pub struct Merge {
     pub source: TableWithJoins,
     pub on: Expr,
     pub clauses: Vec<MergeClause>,
+    /// The `RETURNING` list, which no stored definition has.
+    pub returning: Option<Vec<SelectItem>>,
 }
 
 /// `WHEN [NOT] MATCHED AND condition THEN action`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MergeClause {
-    pub is_matched: bool,
+    pub kind: MergeMatch,
     pub condition: Option<Expr>,
     pub action: MergeAction,
+}
+
+/// The rows to which a [`MergeClause`] applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MergeMatch {
+    /// `NOT MATCHED [BY TARGET]`: source rows without a target row.
+    OnlySource,
+    Matched,
+    /// `NOT MATCHED BY SOURCE`: target rows without a source row.
+    OnlyTarget,
 }
 
 /// The action of a [`MergeClause`].
@@ -459,6 +473,7 @@ pub enum TableSource {
     },
     /// A join in parentheses.
     Join(Box<TableWithJoins>),
+    JsonTable(Box<JsonTable>),
 }
 
 /// `TABLESAMPLE {BERNOULLI | SYSTEM} (percent)`.
@@ -633,6 +648,8 @@ pub enum Expr {
         start: Box<Expr>,
         count: Option<Box<Expr>>,
     },
+    /// An SQL/JSON function with clauses, whose span extends to its closing parenthesis.
+    Json(Box<JsonExpr>, Span),
 }
 
 impl Expr {
@@ -712,6 +729,10 @@ pub enum IsTest {
     Unknown,
     /// `form NORMALIZED`, where the form is `NFC`, `NFD`, `NFKC` or `NFKD`.
     Normalized(&'static str),
+    Json {
+        kind: JsonKind,
+        has_unique_keys: bool,
+    },
 }
 
 /// The operator of a pattern match.

@@ -119,6 +119,7 @@ impl<'a> Walker<'_, 'a> {
         self.target(&merge.table);
         self.from(std::slice::from_ref(&merge.source));
         self.expr(&merge.on);
+        self.items(merge.returning.as_deref().unwrap_or_default());
         for clause in &merge.clauses {
             self.exprs(clause.condition.as_slice());
             match &clause.action {
@@ -261,6 +262,11 @@ impl<'a> Walker<'_, 'a> {
             TableSource::RowsFrom { calls, .. } => self.exprs(calls),
             TableSource::Subquery { query, .. } => self.query(query),
             TableSource::Join(join) => self.from(std::slice::from_ref(join)),
+            TableSource::JsonTable(call) => {
+                for operand in call.operands() {
+                    self.expr(operand);
+                }
+            }
         }
         self.alias(table.alias.as_ref());
     }
@@ -312,6 +318,12 @@ impl<'a> Walker<'_, 'a> {
             Expr::Collate { collation, .. } => self.token(collation.span),
             Expr::Indirection { path, .. } => self.path(path),
             Expr::Function(call) => self.function(call),
+            Expr::Json(call, span) => {
+                self.token(*span);
+                for operand in call.operands() {
+                    self.expr(operand);
+                }
+            }
             Expr::Case { conditions, else_result, span, .. } => {
                 self.token(*span);
                 for arm in conditions {
@@ -409,6 +421,7 @@ fn operands(expr: &Expr) -> [Option<&Expr>; 4] {
         | Expr::And(_)
         | Expr::Or(_)
         | Expr::Function(_)
+        | Expr::Json(..)
         | Expr::Row(..)
         | Expr::Array(_)
         | Expr::ArraySubquery(..)

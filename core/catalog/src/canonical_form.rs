@@ -789,7 +789,7 @@ fn class(expr: &Expr) -> Option<Class> {
             _ => Class::Other,
         },
         Expr::Quantified { right, .. } if matches!(**right, Expr::Subquery(_)) => Class::Enclosed,
-        Expr::Is { test: IsTest::Normalized(_), .. }
+        Expr::Is { test: IsTest::Normalized(_) | IsTest::Json { .. }, .. }
         | Expr::InSubquery { .. }
         | Expr::Exists(_)
         | Expr::Overlaps { .. }

@@ -47,6 +47,7 @@ enum AggKind {
     RangeIntersection,
     Min,
     Max,
+    AnyValue,
     BoolAnd,
     BoolOr,
     BitAnd,
@@ -278,7 +279,19 @@ pub static AGGREGATES: &[Aggregate] = &[
     row(3267, "jsonb_agg", &[ANY], JSONB, AggKind::JsonArray),
     row(3197, "json_object_agg", &[ANY, ANY], JSON, AggKind::JsonObject),
     row(3270, "jsonb_object_agg", &[ANY, ANY], JSONB, AggKind::JsonObject),
+    row(6276, "json_agg_strict", &[ANY], JSON, AggKind::JsonArray),
+    row(6284, "jsonb_agg_strict", &[ANY], JSONB, AggKind::JsonArray),
+    row(6280, "json_object_agg_strict", &[ANY, ANY], JSON, AggKind::JsonObject),
+    row(6281, "json_object_agg_unique", &[ANY, ANY], JSON, AggKind::JsonObject),
+    row(6282, "json_object_agg_unique_strict", &[ANY, ANY], JSON, AggKind::JsonObject),
+    row(6288, "jsonb_object_agg_strict", &[ANY, ANY], JSONB, AggKind::JsonObject),
+    row(6289, "jsonb_object_agg_unique", &[ANY, ANY], JSONB, AggKind::JsonObject),
+    row(6290, "jsonb_object_agg_unique_strict", &[ANY, ANY], JSONB, AggKind::JsonObject),
+    row(6291, "any_value", &[SqlType::AnyElement], SqlType::AnyElement, AggKind::AnyValue),
 ];
+
+/// The OIDs of the JSON aggregates that reject duplicate keys.
+const UNIQUE_KEY_AGGREGATES: [u32; 4] = [6281, 6282, 6289, 6290];
 
 /// Returns whether any aggregate is called `name`, regardless of argument types.
 pub fn is_aggregate(name: &str) -> bool {
@@ -386,6 +399,7 @@ impl Aggregate {
             | AggKind::RangeIntersection
             | AggKind::Min
             | AggKind::Max
+            | AggKind::AnyValue
             | AggKind::BoolAnd
             | AggKind::BoolOr
             | AggKind::Mode
@@ -470,6 +484,7 @@ impl Aggregate {
             | AggKind::RangeIntersection
             | AggKind::Min
             | AggKind::Max
+            | AggKind::AnyValue
             | AggKind::BoolAnd
             | AggKind::BoolOr
             | AggKind::BitAnd
@@ -885,7 +900,7 @@ impl Accumulator {
             {
                 value
             }
-            (AggKind::Min | AggKind::Max, ..) => return Ok(()),
+            (AggKind::Min | AggKind::Max | AggKind::AnyValue, ..) => return Ok(()),
             (AggKind::BoolAnd, Datum::Bool(a), Datum::Bool(b)) => Datum::Bool(*a && *b),
             (AggKind::BoolOr, Datum::Bool(a), Datum::Bool(b)) => Datum::Bool(*a || *b),
             (AggKind::BitAnd, Datum::Int2(a), Datum::Int2(b)) => Datum::Int2(a & b),
@@ -970,7 +985,8 @@ impl Accumulator {
         let Some(Datum::Text(parts)) = parts else {
             return Err(self.unexpected_value(parts.unwrap_or(&Datum::Null)));
         };
-        if self.count > 0 {
+        // A strict aggregate renders a NULL as an empty string.
+        if !self.joined.is_empty() && !parts.is_empty() {
             self.joined.extend(b", ");
         }
         self.joined.extend(parts.as_bytes());
@@ -986,6 +1002,9 @@ impl Accumulator {
             AggKind::JsonArray => format!("[{}]", parts.trim_start()),
             _ => format!("{{ {parts} }}"),
         };
+        if UNIQUE_KEY_AGGREGATES.contains(&aggregate.oid) {
+            crate::functions::json::standard::check_unique_members(&whole)?;
+        }
         let whole = if aggregate.result == JSONB { json::canonical(&whole)? } else { whole };
         Ok(Datum::text(whole))
     }

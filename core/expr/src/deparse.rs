@@ -187,6 +187,11 @@ impl Deparser<'_> {
                 Some(Expansion { kind: ExpansionKind::Call, oid, name, args }) => {
                     format!("{}({})", self.object_name(oid, name), self.list(args, expr))
                 }
+                Some(Expansion { kind: ExpansionKind::Syntax, name, args, .. }) => {
+                    let operands = args.iter().map(sub).chain([String::new()]);
+                    let parts = name.split(crate::expansion::OPERAND).zip(operands);
+                    parts.map(|(text, operand)| format!("{text}{operand}")).collect()
+                }
                 Some(Expansion { name, args, .. }) => {
                     format!("({})::{name}", self.list(args, expr))
                 }

@@ -1,5 +1,6 @@
-//! Marks on the parts of a stored expression that the binder has expanded: inlined calls and casts
-//! to domains. The catalog prints such a part as it was written, and folding removes the mark.
+//! Marks on the parts of a stored expression that the binder has expanded: inlined calls, casts to
+//! domains and SQL/JSON syntax. The catalog prints such a part as it was written, and folding removes
+//! the mark.
 //!
 //! ```text
 //!   twice(n)     CASE WHEN inlined_call(16390, 'twice', n) THEN 2 * n END
@@ -18,12 +19,19 @@ pub(crate) static ROWS: &[Function] = &[
         .non_strict().variadic(),
     row(16_315, "inlined_cast", &[ANY], SqlType::Bool, |_, _| Ok(Datum::Bool(true)))
         .non_strict().variadic(),
+    row(15_409, "inlined_syntax", &[ANY], SqlType::Bool, |_, _| Ok(Datum::Bool(true)))
+        .non_strict().variadic().since(4),
 ];
+
+/// The character that stands for an operand in the text of an [`ExpansionKind::Syntax`].
+pub const OPERAND: char = '\u{1}';
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum ExpansionKind {
     Call,
     DomainCast,
+    /// Special syntax, whose name is its text with an [`OPERAND`] for each argument.
+    Syntax,
 }
 
 /// An expanded construct as it was written.
@@ -53,7 +61,8 @@ impl Expr {
     pub fn as_expansion(&self) -> Option<Expansion<'_>> {
         let Expr::Case { operand: None, arms, otherwise: None, .. } = self else { return None };
         let [CaseArm { when: Expr::Call { function, args }, .. }] = &arms[..] else { return None };
-        let mut kinds = [ExpansionKind::Call, ExpansionKind::DomainCast].into_iter();
+        let mut kinds =
+            [ExpansionKind::Call, ExpansionKind::DomainCast, ExpansionKind::Syntax].into_iter();
         let kind = kinds.find(|kind| ROWS[*kind as usize].oid == function.oid)?;
         let [oid, name, args @ ..] = &args[..] else { return None };
         match (oid.as_constant()?, name.as_constant()?) {

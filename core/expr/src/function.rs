@@ -213,6 +213,9 @@ pub fn named(name: &str) -> impl Iterator<Item = &'static Function> {
     BY_NAME.get(name).into_iter().flatten().copied()
 }
 
+/// The OIDs of the functions and aggregates that PostgreSQL has added since version 15.
+pub const LATER_OIDS: std::ops::Range<u32> = 6273..7000;
+
 /// Returns whether `name` is an output or send function of a family of types, such as `array_out`.
 pub fn is_polymorphic_io(name: &str) -> bool {
     matches!(

@@ -604,7 +604,8 @@ fn plain_operand(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
         }
         // sqlparser accepts a typed literal only for the types that it has keywords for.
         Token::Word(word)
-            if word.keyword == Keyword::NoKeyword && is_string(1)
+            if (word.keyword == Keyword::NoKeyword || word.keyword == Keyword::NAME)
+                && is_string(1)
                 || parser.peek_nth_token_ref(1).token == Token::Period && is_string(3) =>
         {
             Some(

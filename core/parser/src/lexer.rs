@@ -10,14 +10,15 @@
 //! a!=-1     a  !=-  1        an operator that does not exist
 //! ```
 //!
-//! `a ISNULL`, which sqlparser does not support, is also rewritten to `a IS NULL`.
+//! `a ISNULL`, which sqlparser does not support, is also rewritten to `a IS NULL`. A string that
+//! continues on the next line becomes one token, and so does a number such as `0o17`.
 
 use std::borrow::Cow;
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_fiber::preemption::{Charging, charge};
 use sqlparser::keywords::Keyword;
-use sqlparser::tokenizer::{Location, Span, Token, TokenWithSpan, Tokenizer};
+use sqlparser::tokenizer::{Location, Span, Token, TokenWithSpan, Tokenizer, Whitespace};
 
 use super::{DIALECT, TOKEN_STEPS, error};
 use crate::span::Source;
@@ -39,10 +40,100 @@ pub fn tokens(source: &Source<'_>) -> SqlResult<Vec<TokenWithSpan>> {
             token
         })
         .map_err(|e| error::from_tokenizer(source, &e))?;
+    let mut tokens = join_literals(tokens, source);
     reject_misread_tokens(&tokens, source)?;
     tokens.iter_mut().charging(TOKEN_STEPS).for_each(|token| replace(&mut token.token));
     demote_foreign_keywords(&mut tokens);
     Ok(expand_isnull(normalize_operators(tokens, source)))
+}
+
+/// Joins the parts of each literal that sqlparser has split, and converts numbers to plain decimal
+/// digits.
+fn join_literals(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> Vec<TokenWithSpan> {
+    let mut result: Vec<TokenWithSpan> = Vec::with_capacity(tokens.len());
+    // The index of the last visible token, and whether only blanks with a line break follow it.
+    let (mut last, mut is_on_new_line) = (None, false);
+    for mut token in tokens.into_iter().charging(TOKEN_STEPS) {
+        if let Token::Whitespace(blank) = &token.token {
+            match blank {
+                Whitespace::Newline | Whitespace::SingleLineComment { .. } => is_on_new_line = true,
+                Whitespace::MultiLineComment(_) => last = None,
+                _ => {}
+            }
+            result.push(token);
+            continue;
+        }
+        let is_continued = std::mem::take(&mut is_on_new_line);
+        if let Some(at) = last
+            && append(&mut result[at], &token, is_continued, source)
+        {
+            result.truncate(at + 1);
+            continue;
+        }
+        let has_digit_groups = matches!(&token.token, Token::Number(text, _) if text.contains('_'));
+        if (has_digit_groups || matches!(token.token, Token::HexStringLiteral(_)))
+            && let Some(digits) = decimal_digits(source.token_text(token.span))
+        {
+            token.token = Token::Number(digits, false);
+        }
+        last = Some(result.len());
+        result.push(token);
+    }
+    result
+}
+
+/// Appends `next` to `literal` and returns true if it is a further part of that literal.
+fn append(
+    literal: &mut TokenWithSpan,
+    next: &TokenWithSpan,
+    is_on_new_line: bool,
+    source: &Source<'_>,
+) -> bool {
+    use Token::{EscapedStringLiteral, SingleQuotedString};
+    let span = Span { start: literal.span.start, end: next.span.end };
+    let is_adjacent = literal.span.end == next.span.start;
+    match (&mut literal.token, &next.token) {
+        (SingleQuotedString(text), SingleQuotedString(rest)) if is_on_new_line => {
+            text.push_str(rest);
+        }
+        (EscapedStringLiteral(text), SingleQuotedString(_)) if is_on_new_line => {
+            let escaped = format!("E{}", source.token_text(next.span));
+            match Tokenizer::new(&DIALECT, &escaped).tokenize().as_deref() {
+                Ok([EscapedStringLiteral(rest)]) => text.push_str(rest),
+                _ => return false,
+            }
+        }
+        (Token::Number(digits, false), Token::Word(_)) if is_adjacent => {
+            let Some(whole) = decimal_digits(source.token_text(span)) else { return false };
+            *digits = whole;
+        }
+        _ => return false,
+    }
+    literal.span = span;
+    true
+}
+
+/// Returns the number `text` without underscores and in decimal notation. Returns `None` if it is
+/// invalid, or is a number in another base with more than 128 bits.
+fn decimal_digits(text: &str) -> Option<String> {
+    let radix = match text.get(..2)? {
+        "0x" | "0X" => 16,
+        "0o" | "0O" => 8,
+        "0b" | "0B" => 2,
+        _ => {
+            let is_digit = |c: char| c.is_ascii_digit();
+            let separates = |(at, _): (usize, &str)| {
+                text[..at].ends_with(is_digit) && text[at + 1..].starts_with(is_digit)
+            };
+            let digits = text.replace('_', "");
+            let is_valid = text.match_indices('_').all(separates) && digits.parse::<f64>().is_ok();
+            return is_valid.then_some(digits);
+        }
+    };
+    if text.ends_with('_') || text.contains("__") {
+        return None;
+    }
+    u128::from_str_radix(&text[2..].replace('_', ""), radix).ok().map(|value| value.to_string())
 }
 
 /// Turns the type and function names that are keywords only in other dialects into identifiers, so
@@ -87,9 +178,11 @@ fn reject_misread_tokens(tokens: &[TokenWithSpan], source: &Source<'_>) -> SqlRe
                 return Err(error::unexpected(source, token));
             }
             // sqlparser reads `10k` as a number with an alias, and `10L` as a long number.
-            Token::Number(_, is_long) => {
+            Token::Number(digits, is_long) => {
+                let is_invalid = *is_long || digits.contains('_');
                 let is_name = |next: &&TokenWithSpan| matches!(&next.token, Token::Word(word) if word.quote_style.is_none());
-                if let Some(last) = tokens.get(at + 1).filter(is_name).or(is_long.then_some(token))
+                if let Some(last) =
+                    tokens.get(at + 1).filter(is_name).or(is_invalid.then_some(token))
                 {
                     let text = source.token_text(token.span.union(&last.span));
                     let message =
@@ -99,7 +192,7 @@ fn reject_misread_tokens(tokens: &[TokenWithSpan], source: &Source<'_>) -> SqlRe
             }
             // sqlparser accepts ODBC escapes such as `{d '2020-01-01'}`.
             Token::LBrace => return Err(error::unexpected(source, token)),
-            // sqlparser reads `0x1F` as the bit string `X'1F'`. PostgreSQL 15 rejects it.
+            // sqlparser reads an invalid number such as `0x` as a bit string.
             Token::HexStringLiteral(_) if source.token_text(token.span).starts_with('0') => {
                 return Err(error::unexpected(source, token));
             }

@@ -28,6 +28,7 @@
 //! | `conflict_target`, `insert_overriding`, `subscripts` | clauses that sqlparser lacks |
 //! | `sentinels` | further clauses, encoded as syntax that sqlparser accepts |
 //! | `recursion_clauses` | `SEARCH` and `CYCLE` |
+//! | `sql_json` | `JSON_TABLE`, `JSON_VALUE` and the other SQL/JSON functions |
 //! | `lower` | conversion of sqlparser's tree, and rejection of other dialects' clauses |
 //! | [`identifiers`] | case folding, truncation and qualified names |
 //! | `parameterize`, `cache` | automatic parameterization and the parse cache |
@@ -70,6 +71,7 @@ mod select_into;
 mod sentinels;
 pub mod span;
 pub mod split;
+mod sql_json;
 mod subscripts;
 mod table_ast;
 mod table_query;
@@ -232,7 +234,8 @@ fn parse_statement_text(text: &str, has_semicolon: bool) -> SqlResult<(Stmt, Opt
 
 /// Rewrites the clauses of a statement or expression that sqlparser lacks.
 fn encode_clauses(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
-    token_rewrite::rewrite_tokens(sentinels::encode(recursion_clauses::encode(tokens)))
+    let tokens = recursion_clauses::encode(sql_json::encode(tokens));
+    token_rewrite::rewrite_tokens(sentinels::encode(tokens))
 }
 
 /// Returns `tokens` without the partitioning clauses of a `CREATE TABLE`, and those clauses.

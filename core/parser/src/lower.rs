@@ -12,6 +12,7 @@
 mod ddl;
 mod dml;
 mod expr;
+mod json;
 mod query;
 mod types;
 
@@ -54,8 +55,13 @@ pub struct Lowering<'a> {
 
 impl<'a> Lowering<'a> {
     pub fn new(source: &'a Source<'a>) -> Lowering<'a> {
+        Lowering::at_depth(source, 0)
+    }
+
+    /// Creates a converter for nodes that are inside `depth` expressions and set operations.
+    pub fn at_depth(source: &'a Source<'a>, depth: usize) -> Lowering<'a> {
         let inserts = InsertClauses::default();
-        Lowering { source, offset: 0, depth: 0, inserts, unnamed_subqueries: 0 }
+        Lowering { source, offset: 0, depth, inserts, unnamed_subqueries: 0 }
     }
 
     /// Runs `lower` one level deeper. Fails with `54001` beyond [`DEPTH_MAX`] levels.

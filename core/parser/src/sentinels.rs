@@ -29,6 +29,8 @@ pub const ONLY_QUOTE: char = '[';
 
 pub const ROWS_FROM: &str = "$rows from";
 pub const FIELDS: &str = "$fields";
+/// The function that stands for an [SQL/JSON call](crate::sql_json).
+pub const JSON: &str = "$json";
 pub const DISTINCT: &str = "$distinct";
 pub const NULLS_NOT_DISTINCT: &str = "$nulls not distinct";
 pub const SEQUENCE: &str = "$sequence ";

@@ -20,6 +20,8 @@ pub struct Cursor<'a> {
     parser: Parser<'a>,
     tokens: &'a [TokenWithSpan],
     source: &'a Source<'a>,
+    /// The depth in the syntax tree at which the parsed nodes will be placed.
+    pub depth: usize,
 }
 
 impl Drop for Cursor<'_> {
@@ -36,7 +38,7 @@ impl<'a> Cursor<'a> {
         tokens: &'a [TokenWithSpan],
         source: &'a Source<'a>,
     ) -> Cursor<'a> {
-        Cursor { parser, tokens, source }
+        Cursor { parser, tokens, source, depth: 0 }
     }
 
     /// Returns the next token without consuming it, skipping whitespace and comments.
@@ -202,7 +204,7 @@ impl<'a> Cursor<'a> {
 
     /// Returns a converter for a tree that [`Cursor::with_sqlparser`] has returned.
     pub fn lowering(&self) -> Lowering<'a> {
-        Lowering::new(self.source)
+        Lowering::at_depth(self.source, self.depth)
     }
 
     /// Runs `lower` on an element of a list that sqlparser has just parsed. If that fails before the

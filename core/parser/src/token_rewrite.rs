@@ -24,7 +24,9 @@
 //! | `select` with an empty select list | `select from (select 1) as "?"` |
 //! | `operator(pg_catalog.=) any` | `= any` |
 //! | `rollup ((a) + 1)`, and likewise `cube` and `grouping sets` | `rollup (((a) + 1))` |
+//! | `generated always as (a) [virtual]` | `generated always as (a) stored` |
 //! | `row (a, b)` | `(a, b)` |
+//! | `grouping sets (a, grouping sets (b, c))` | `grouping sets (a, b, c)` |
 //! | `(t).*` | `"t".*`, with the quote style of a sentinel |
 //! | `alter column a type text collate "C"` | `alter column a type table ("$" text collate "C")` |
 //! | `collation for (a)` | `pg_collation_for(a)` |
@@ -124,6 +126,7 @@ fn may_trigger_rewrite(token: &Token) -> bool {
             | Keyword::UNNEST
             | Keyword::FETCH
             | Keyword::IDENTITY
+            | Keyword::GENERATED
             | Keyword::VALUES
             | Keyword::FOR
             | Keyword::DELETE
@@ -312,6 +315,9 @@ impl<'a> TokenRewriter<'a> {
             Keyword::UPDATE if at == 0 || self.is(at - 1, &Token::RParen) => self.star(at + 1),
             Keyword::ONLY if at > 0 && self.precedes_table(at - 1) => self.only(at),
             Keyword::ALL if self.follows(at, &[Keyword::GROUP, Keyword::BY]) => self.remove(at),
+            Keyword::AS if self.follows(at, &[Keyword::GENERATED, Keyword::ALWAYS]) => {
+                self.generation(at + 1);
+            }
             Keyword::AS if self.is(at + 1, &Token::LParen) => self.definitions_without_alias(at),
             Keyword::EXPLAIN if at == 0 => self.explain(),
             Keyword::CONCURRENTLY if at == 2 && self.keyword(0) == Keyword::DROP => {
@@ -324,6 +330,7 @@ impl<'a> TokenRewriter<'a> {
             Keyword::EXCLUDE => self.exclude(at),
             Keyword::PRECEDING | Keyword::FOLLOWING => self.frame_offset(at),
             Keyword::ROW if self.is(at + 1, &Token::LParen) => self.row(at),
+            Keyword::SETS if self.is_nested_sets(at) => self.flatten_sets(at),
             Keyword::ROLLUP | Keyword::CUBE | Keyword::SETS if self.is(at + 1, &Token::LParen) => {
                 self.grouping_elements(at + 1);
             }
@@ -925,6 +932,44 @@ impl<'a> TokenRewriter<'a> {
         if has_comma && !self.grouping_rows.contains(&at) {
             self.remove(at);
         }
+    }
+
+    /// Makes the generated column whose expression starts at `open` a stored one, which has the same
+    /// values as a virtual one.
+    fn generation(&mut self, open: usize) {
+        let is_expression = self.is(open, &Token::LParen);
+        let Some(close) = is_expression.then(|| self.closing(open)).flatten() else { return };
+        match self.keyword(close + 1) {
+            Keyword::STORED => {}
+            Keyword::VIRTUAL => self.replace(close + 1, vec![word("STORED")]),
+            _ => self.replace(close, vec![Token::RParen, word("STORED")]),
+        }
+    }
+
+    /// Returns whether the `SETS` at `at` starts an element of another `GROUPING SETS`.
+    fn is_nested_sets(&self, at: usize) -> bool {
+        if !self.follows(at, &[Keyword::GROUPING]) || !self.is(at + 1, &Token::LParen) {
+            return false;
+        }
+        let mut depth = 0usize;
+        for before in (1..at).rev().charging(TOKEN_STEPS) {
+            match self.tokens[before] {
+                Token::RParen => depth += 1,
+                Token::LParen if depth == 0 => return self.keyword(before - 1) == Keyword::SETS,
+                Token::LParen => depth -= 1,
+                _ => {}
+            }
+        }
+        false
+    }
+
+    /// Makes the elements of the nested `GROUPING SETS` at `at` elements of the enclosing one.
+    fn flatten_sets(&mut self, at: usize) {
+        let Some(close) = self.closing(at + 1) else { return };
+        for token in [at - 1, at, at + 1, close] {
+            self.remove(token);
+        }
+        self.grouping_elements(at + 1);
     }
 
     /// Encloses each element of the grouping list at `open` that only begins with a parenthesis,

@@ -317,6 +317,7 @@ impl Plan {
             Plan::Insert(plan) => plan.returning_query.as_ref(),
             Plan::Update(plan) => plan.returning_query.as_ref(),
             Plan::Delete(plan) => plan.returning_query.as_ref(),
+            Plan::Merge(plan) => plan.returning_query.as_ref(),
             _ => None,
         }
     }
@@ -601,12 +602,18 @@ pub struct Merge {
     pub policies: Vec<PolicyCheck>,
     /// The WHEN clauses. The first that applies to a row is executed.
     pub clauses: Vec<MergeClause>,
+    /// The RETURNING expressions. Their input has the name of the action, three versions of the target
+    /// row (the latest, the old and the new one, which are NULLs if missing), and the USING row.
+    pub returning: Option<Vec<Expr>>,
+    /// The query that turns the values of `returning` into the result, if that has subqueries.
+    pub returning_query: Option<RowQuery>,
 }
 
 /// A `WHEN` clause of MERGE. Its expressions are over a row of the source.
 #[derive(Clone, Debug)]
 pub struct MergeClause {
-    /// True for `WHEN MATCHED` and false for `WHEN NOT MATCHED`.
+    /// Whether the clause is for rows that have a target row. `condition` tells `MATCHED` from
+    /// `NOT MATCHED BY SOURCE`.
     pub is_matched: bool,
     pub condition: Option<Expr>,
     pub action: MergeAction,

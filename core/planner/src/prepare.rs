@@ -588,6 +588,8 @@ impl<'a> Planner<'a> {
                 if self.changed_tables.is_some() {
                     merge.choose_actions_in_source();
                 }
+                let PlannedReturning { returning, returning_query, columns } =
+                    self.returning(merge.returning);
                 let clauses = merge.clauses.into_iter().map(|clause| self.merge_clause(clause));
                 let (checks, policies) = (merge.checks, self.policies(merge.policies));
                 let plan = Merge {
@@ -603,8 +605,10 @@ impl<'a> Planner<'a> {
                     checks,
                     policies,
                     clauses: clauses.collect(),
+                    returning,
+                    returning_query,
                 };
-                (Plan::Merge(plan), None)
+                (Plan::Merge(plan), columns)
             }
             BoundStatement::Query { plan, columns } => {
                 (Plan::Query(self.plan(plan)), Some(columns))

@@ -200,7 +200,9 @@ impl Walker<'_> {
             TableSource::Table { name, .. } => self.table(name, factor.alias.as_ref()),
             TableSource::Subquery { query, .. } => self.query(query),
             TableSource::Join(join) => self.from(std::slice::from_ref(join)),
-            TableSource::Function { .. } | TableSource::RowsFrom { .. } => Ok(()),
+            TableSource::Function { .. }
+            | TableSource::RowsFrom { .. }
+            | TableSource::JsonTable(_) => Ok(()),
         }
     }
 

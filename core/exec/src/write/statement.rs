@@ -23,7 +23,7 @@ use crate::prefetch::{self, Lookahead, announce_nextval};
 use crate::vectorized_plan::BatchOutput;
 use crate::{CommandTag, ExecContext, RowSink, next_batch, next_encoded_batch};
 
-/// The values of `xmax`, which follows the columns of the row that an upsert passes to `RETURNING`.
+/// The values of `xmax`. An upsert passes `RETURNING` the new row, `xmax` and the old row.
 const XMAX_OF_INSERTED_ROW: Datum = Datum::Oid(0);
 const XMAX_OF_UPDATED_ROW: Datum = Datum::Oid(1);
 
@@ -97,7 +97,7 @@ impl<'p> DmlExec<'p> {
             }
             Plan::Merge(merge) => {
                 let rules = RowRules::new(&merge.table, &merge.layout, &merge.checks);
-                (Command::Merge(merge), &merge.source, rules, &merge.policies[..], &None)
+                (Command::Merge(merge), &merge.source, rules, &merge.policies[..], &merge.returning)
             }
             _ => return Err(SqlError::internal("unexpected utility statement in the executor")),
         };
@@ -319,12 +319,15 @@ impl<'p> DmlExec<'p> {
                         return self.resolve_conflict(update, both, writes, context, sink);
                     }
                     (insertion, _) => {
-                        row.extend(self.returning.map(|_| XMAX_OF_INSERTED_ROW));
+                        if self.returning.is_some() {
+                            row.push(XMAX_OF_INSERTED_ROW);
+                            row.resize(2 * width + 1, Datum::Null);
+                        }
                         matches!(insertion, Insertion::Written)
                     }
                 }
             }
-            Command::Merge(plan) => return self.merge_row(plan, &row, writes, context),
+            Command::Merge(plan) => return self.merge_row(plan, &row, writes, context, sink),
             // A row that a join finds several times is changed once.
             _ if writer.has_changed(&row[..width], writes, context)? => false,
             Command::Delete => writer.change(Some(&row[..width]), None, writes, context)?,
@@ -347,6 +350,7 @@ impl<'p> DmlExec<'p> {
         row: &Row,
         writes: &mut StatementWrites<'p>,
         context: &ExecContext<'_>,
+        sink: &mut dyn RowSink,
     ) -> SqlResult<()> {
         let (writer, old) =
             (&mut self.writer, &row[plan.target_offset..][..plan.table.columns.len()]);
@@ -368,7 +372,22 @@ impl<'p> DmlExec<'p> {
                 (Some(old), None)
             }
         };
-        writer.change(old, new.as_mut(), writes, context).map(drop)
+        if !writer.change(old, new.as_mut(), writes, context)? || self.returning.is_none() {
+            return Ok(());
+        }
+        let (command, new) = match (old, &new) {
+            (None, _) => ("INSERT", new.as_deref()),
+            (_, None) => ("DELETE", None),
+            _ => ("UPDATE", new.as_deref()),
+        };
+        let (mut input, width) = (vec![Datum::text(command)], plan.table.columns.len());
+        for version in [new.or(old), old, new] {
+            let end = input.len() + width;
+            input.extend_from_slice(version.unwrap_or_default());
+            input.resize(end, Datum::Null);
+        }
+        input.extend_from_slice(&row[..plan.target_offset]);
+        self.send_returning(&input, context, sink)
     }
 
     /// Begins `DO UPDATE`. `both` is the existing row followed by the excluded one.
@@ -413,8 +432,11 @@ impl<'p> DmlExec<'p> {
         }
         let existing = &input[..self.writer.rules.table.columns.len()];
         let mut new = assign(existing, &update.assignments, input, context)?;
-        if self.writer.change(Some(existing), Some(&mut new), writes, context)? {
-            new.extend(self.returning.map(|_| XMAX_OF_UPDATED_ROW));
+        if self.writer.change(Some(existing), Some(&mut new), writes, context)?
+            && self.returning.is_some()
+        {
+            new.push(XMAX_OF_UPDATED_ROW);
+            new.extend_from_slice(existing);
             self.send_returning(&new, context, sink)?;
         }
         Ok(())

@@ -38,6 +38,7 @@ mod transaction_snapshot;
 mod trigonometry;
 pub(crate) mod type_io;
 pub mod unsupported;
+mod uuid;
 
 pub(super) use array::ARRAY_TO_STRING;
 pub(super) use encode::BOOL_OUTPUT;
@@ -71,6 +72,8 @@ pub(super) static TABLES: &[&[Function]] = &[
     json::TABLES[3],
     json::TABLES[4],
     json::TABLES[5],
+    json::TABLES[6],
+    uuid::ROWS,
     regexp::ROWS,
     catalog::ROWS,
     privileges::ROWS,

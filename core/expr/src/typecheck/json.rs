@@ -4,19 +4,25 @@
 //! implementations are in `functions/json/construct.rs`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_types::composite::{CompositeField, CompositeType};
 use basalt_types::{Datum, SqlType};
 
 use super::{CastContext, ExprBuilder};
 use crate::aggregate::Aggregate;
 use crate::function::{self, Function};
-use crate::functions::json::{ARRAY_TO_JSON, PAIR, TO_ELEMENT, TO_JSON, TO_JSONB, TO_VALUE};
+use crate::functions::json::{
+    ARRAY_TO_JSON, PAIR, STRICT_ELEMENT, STRICT_PAIR, TO_ELEMENT, TO_JSON, TO_JSONB, TO_VALUE,
+    standard,
+};
 use crate::tree::Expr;
 
 /// The OID of `array_to_json(array, pretty)`, which can put each element on its own line.
 const ARRAY_TO_LINES: u32 = 3154;
 const BUILD_ARRAY: [u32; 2] = [3198, 3271];
 const BUILD_OBJECT: [u32; 2] = [3200, 3273];
-const OBJECT_AGGREGATES: [u32; 2] = [3197, 3270];
+const OBJECT_AGGREGATES: [u32; 4] = [3197, 3270, 6281, 6289];
+const STRICT_OBJECT_AGGREGATES: [u32; 4] = [6280, 6282, 6288, 6290];
+const STRICT_ARRAY_AGGREGATES: [u32; 2] = [6276, 6284];
 const ARRAY_AGGREGATES: [u32; 2] = [3175, 3267];
 
 /// Returns the 42804 error for an untyped argument of a polymorphic function.
@@ -67,6 +73,46 @@ impl ExprBuilder {
             });
         }
         Ok(Ok(Expr::Call { function: function.into(), args: parts }))
+    }
+
+    /// Builds `JSON_SCALAR(value)`, which converts any value to `json`, and NULL to NULL.
+    pub fn json_scalar(&mut self, value: Expr) -> SqlResult<Expr> {
+        self.call_with_type_oid(TO_JSON, value)
+    }
+
+    /// Builds `JSON_OBJECT` with a result of type `json`. `members` alternates keys and values.
+    pub fn json_object(
+        &mut self,
+        members: Vec<Expr>,
+        omits_nulls: bool,
+        has_unique_keys: bool,
+    ) -> SqlResult<Expr> {
+        let mut args = vec![Expr::bool(omits_nulls), Expr::bool(has_unique_keys)];
+        for (at, arg) in members.into_iter().enumerate() {
+            args.push(if at % 2 == 0 { self.json_key(arg)? } else { self.json_scalar(arg)? });
+        }
+        call(standard::OBJECT, args)
+    }
+
+    /// Builds `JSON_ARRAY` with a result of type `json`.
+    pub fn json_array(&mut self, elements: Vec<Expr>, omits_nulls: bool) -> SqlResult<Expr> {
+        let mut args = vec![Expr::bool(omits_nulls)];
+        for element in elements {
+            args.push(self.json_scalar(element)?);
+        }
+        call(standard::ARRAY, args)
+    }
+
+    /// Builds the call that returns the text of a `JSON_VALUE` or `JSON_QUERY` whose result has the type
+    /// `ty`. `args` are those of `sql_json_query` without the template.
+    pub fn json_query(&mut self, mut args: Vec<Expr>, ty: SqlType, typmod: i32) -> SqlResult<Expr> {
+        let row = CompositeType::anonymous(vec![CompositeField {
+            name: "value".to_owned(),
+            ty,
+            typmod,
+        }])?;
+        args.insert(4, Expr::Row { fields: vec![Expr::null(ty)], ty: row });
+        call(standard::QUERY, args)
     }
 
     /// Builds `value[subscript]` for `jsonb`. An integer subscript selects an array element or an
@@ -139,6 +185,11 @@ impl ExprBuilder {
     ) -> SqlResult<Vec<Expr>> {
         let rendered = if ARRAY_AGGREGATES.contains(&aggregate.oid) {
             self.call_with_type_oid(TO_ELEMENT, args[0].clone())?
+        } else if STRICT_ARRAY_AGGREGATES.contains(&aggregate.oid) {
+            self.call_with_type_oid(STRICT_ELEMENT, args[0].clone())?
+        } else if STRICT_OBJECT_AGGREGATES.contains(&aggregate.oid) {
+            let (key, value) = (self.json_key(args[0].clone())?, args[1].clone());
+            call(STRICT_PAIR, vec![key, self.json_scalar(value)?])?
         } else if OBJECT_AGGREGATES.contains(&aggregate.oid) {
             let (key, value) = (self.json_key(args[0].clone())?, args[1].clone());
             call(PAIR, vec![key, self.call_with_type_oid(TO_VALUE, value)?])?

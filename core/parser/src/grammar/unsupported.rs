@@ -69,6 +69,8 @@ const CLAUSES: &[(&str, &str, &str)] = &[
     ("CREATE TABLE", "OF", "a typed table"),
     ("", "WHERE CURRENT OF", "WHERE CURRENT OF"),
     ("", "ROWS FROM (", "this form of ROWS FROM"),
+    ("", "RETURNING WITH ( _ AS", "RETURNING WITH"),
+    ("", "AT LOCAL", "AT LOCAL"),
     ("CREATE AGGREGATE", "ORDER BY", "a user-defined ordered-set aggregate"),
     ("CREATE AGGREGATE", "ORDER BY _", "a user-defined ordered-set aggregate"),
     ("", "XMLELEMENT ( NAME _", "XMLELEMENT"),

@@ -106,18 +106,11 @@ impl Lowering<'_> {
             O::NotNull => return Ok(ColumnOption::NotNull),
             O::Default(mut value) => return self.expr(&mut value).map(ColumnOption::Default),
             O::Collation(mut name) => return self.name(&mut name).map(ColumnOption::Collation),
-            O::Generated {
-                generated_as,
-                generation_expr: Some(mut value),
-                generation_expr_mode,
-                ..
-            } => {
+            O::Generated { generated_as, generation_expr: Some(mut value), .. } => {
                 if generated_as == sql::GeneratedAs::ByDefault {
                     let message = "for a generated column, GENERATED ALWAYS must be specified";
                     return Err(syntax_error(message));
                 }
-                let is_stored = generation_expr_mode == Some(sql::GeneratedExpressionMode::Stored);
-                unsupported(&[(!is_stored, "a generated column that is not STORED")])?;
                 return self.expr(&mut value).map(ColumnOption::Generated);
             }
             O::Generated { generated_as: sql::GeneratedAs::ExpStored, .. } | O::Identity(_) => {

@@ -2,8 +2,9 @@
 
 use basalt_ast::{
     Access, Assignment, AssignmentTarget, ColumnTarget, ConflictTarget, ConflictUpdate, Delete,
-    ExplainOption, Expr, Ident, Insert, Merge, MergeAction, MergeClause, OnConflict, SelectItem,
-    Span, Statement, TableAlias, TableFactor, TableSource, TableWithJoins, TargetTable, Update,
+    ExplainOption, Expr, Ident, Insert, Merge, MergeAction, MergeClause, MergeMatch, OnConflict,
+    SelectItem, Span, Statement, TableAlias, TableFactor, TableSource, TableWithJoins, TargetTable,
+    Update,
 };
 use basalt_base::{SqlError, SqlResult};
 use sqlparser::ast as sql;
@@ -254,21 +255,29 @@ impl Lowering<'_> {
     }
 
     fn merge(&mut self, merge: &mut sql::Merge) -> SqlResult<Box<Merge>> {
-        unsupported(&[(merge.output.is_some(), "OUTPUT")])?;
+        let returning = match &mut merge.output {
+            Some(sql::OutputClause::Returning { select_items, .. }) => {
+                Some(self.items(select_items)?)
+            }
+            Some(_) => return Err(SqlError::unsupported("OUTPUT")),
+            None => None,
+        };
         Ok(Box::new(Merge {
             table: self.target(&mut merge.table)?,
             source: TableWithJoins { relation: self.factor(&mut merge.source)?, joins: Vec::new() },
             on: self.expr(&mut merge.on)?,
             clauses: self.list(&mut merge.clauses, Self::merge_clause)?,
+            returning,
         }))
     }
 
     fn merge_clause(&mut self, clause: &mut sql::MergeClause) -> SqlResult<MergeClause> {
         const ACTION_CONDITION: &str = "WHERE in an action of MERGE";
-        let is_matched = match clause.clause_kind {
-            sql::MergeClauseKind::Matched => true,
-            sql::MergeClauseKind::NotMatched => false,
-            other => return Err(SqlError::unsupported(other)),
+        use sql::MergeClauseKind as K;
+        let kind = match clause.clause_kind {
+            K::Matched => MergeMatch::Matched,
+            K::NotMatched | K::NotMatchedByTarget => MergeMatch::OnlySource,
+            K::NotMatchedBySource => MergeMatch::OnlyTarget,
         };
         let condition = self.optional(clause.predicate.as_mut())?;
         let action = match &mut clause.action {
@@ -300,7 +309,7 @@ impl Lowering<'_> {
                 }
             }
         };
-        Ok(MergeClause { is_matched, condition, action })
+        Ok(MergeClause { kind, condition, action })
     }
 }
 

@@ -3,7 +3,7 @@
 use std::mem::take;
 
 use basalt_ast::{
-    Access, Arguments, CaseWhen, Exclusion, Expr, Function, IsTest, LikeKind, Operator,
+    Access, Arguments, CaseWhen, Exclusion, Expr, Function, IsTest, JsonKind, LikeKind, Operator,
     OrderByExpr, SortOrder, Span, Star, TrimSide, Value, Window, WindowFrame, WindowFrameBound,
     WindowFrameUnits, WindowSpec,
 };
@@ -64,6 +64,9 @@ impl Lowering<'_> {
             E::UnaryOp { op, expr } => {
                 Expr::UnaryOp { op: prefix_operator(*op)?, expr: self.boxed(expr)? }
             }
+            E::Function(call) if call_sentinel(call) == Some(sentinels::JSON) => {
+                return self.json_expr(call);
+            }
             E::Function(call) => return self.call(call),
             other => return self.predicate(other),
         })
@@ -93,6 +96,11 @@ impl Lowering<'_> {
             E::IsUnknown(operand) => (IsTest::Unknown, false, operand),
             E::IsNotUnknown(operand) => (IsTest::Unknown, true, operand),
             E::IsNormalized { expr, form, negated } => (normal_form(*form), *negated, expr),
+            E::IsJson { expr, kind, unique_keys, negated } => {
+                let has_unique_keys =
+                    matches!(unique_keys, Some(sql::JsonKeyUniqueness::WithUniqueKeys));
+                (IsTest::Json { kind: json_kind(kind.as_ref()), has_unique_keys }, *negated, expr)
+            }
             other => return self.comparison(other),
         };
         Ok(Expr::Is { expr: self.boxed(operand)?, test, negated })
@@ -414,7 +422,7 @@ impl Lowering<'_> {
         self.list(keys, Self::sort_key)
     }
 
-    pub(super) fn sort_key(&mut self, key: &mut sql::OrderByExpr) -> SqlResult<OrderByExpr> {
+    pub fn sort_key(&mut self, key: &mut sql::OrderByExpr) -> SqlResult<OrderByExpr> {
         reject(&[(key.with_fill.is_some(), "WITH FILL")])?;
         let sort = key.options.sort.as_ref().map(|sort| match sort {
             sql::OrderBySort::Asc => SortOrder::Asc,
@@ -487,6 +495,15 @@ fn normal_form(form: Option<sql::NormalizationForm>) -> IsTest {
         Some(sql::NormalizationForm::NFKC) => "NFKC",
         Some(sql::NormalizationForm::NFKD) => "NFKD",
     })
+}
+
+fn json_kind(kind: Option<&sql::JsonPredicateType>) -> JsonKind {
+    match kind {
+        None | Some(sql::JsonPredicateType::Value) => JsonKind::Any,
+        Some(sql::JsonPredicateType::Scalar) => JsonKind::Scalar,
+        Some(sql::JsonPredicateType::Array) => JsonKind::Array,
+        Some(sql::JsonPredicateType::Object) => JsonKind::Object,
+    }
 }
 
 fn field_name(field: &sql::DateTimeField) -> SqlResult<String> {

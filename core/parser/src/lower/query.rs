@@ -220,6 +220,12 @@ impl Lowering<'_> {
                 };
                 SelectItem::Fields { row, span: call.name.span.union(star.span()) }
             }
+            // The column of an SQL/JSON aggregate is not named after the aggregate that implements it.
+            I::UnnamedExpr(E::Function(call)) if call_sentinel(call) == Some(sentinels::JSON) => {
+                let name = crate::sql_json::function_name(self.json_text(&call.name).0);
+                let alias = name.ends_with("agg").then(|| Ident::printable(name));
+                SelectItem::Expr { expr: self.nested(|this| this.json_expr(call))?, alias }
+            }
             I::UnnamedExpr(expr) => SelectItem::Expr { expr: self.expr(expr)?, alias: None },
             I::ExprWithAlias { expr, alias } => {
                 SelectItem::Expr { expr: self.expr(expr)?, alias: Some(self.ident(alias)?) }
@@ -303,6 +309,12 @@ impl Lowering<'_> {
         use sql::TableFactor as F;
         check_table_clauses(factor)?;
         let (source, alias) = match factor {
+            F::Table { name, alias, with_ordinality: false, .. }
+            | F::Function { name, alias, with_ordinality: false, .. }
+                if name_sentinel(name) == Some(sentinels::JSON) =>
+            {
+                (self.json_source(name)?, alias)
+            }
             F::Table { name, alias, args: None, sample, .. } => {
                 let (is_only, name) = (is_only(name), self.name(name)?);
                 let sample = sample.as_mut().map(|sample| self.sample(sample)).transpose()?;

@@ -7,13 +7,14 @@ use basalt_expr::function::Body;
 use crate::physical::Physical;
 
 /// The volatile functions that have no side effect, and so may be called on any instance.
-const RANDOM_FUNCTIONS: [&str; 6] = [
+const RANDOM_FUNCTIONS: [&str; 7] = [
     "basalt_hidden_key",
     "random",
     "gen_random_bytes",
     "gen_random_uuid",
     "gen_salt",
     "uuid_generate_v4",
+    "uuidv4",
 ];
 /// The functions that have a native body but consult the catalog.
 const TYPE_NAME_FUNCTIONS: [&str; 2] = ["format_type", "oidvectortypes"];

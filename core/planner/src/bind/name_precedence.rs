@@ -39,10 +39,13 @@ fn is_special_form(name: &str) -> bool {
     )
 }
 
-/// Returns whether only Basalt has a built-in function called `name`.
+/// Returns whether PostgreSQL 15 has no built-in function called `name`, although Basalt does.
 fn is_own_function(name: &str) -> bool {
-    let lowest = function::named(name).map(|function| function.oid).min();
-    lowest >= Some(FIRST_OWN_OID) && !name.starts_with("pg_")
+    let aggregates = aggregate::AGGREGATES.iter().filter(|aggregate| aggregate.name == name);
+    let oids = function::named(name).map(|function| function.oid);
+    let lowest = oids.chain(aggregates.map(|aggregate| aggregate.oid)).min();
+    lowest.is_some_and(|oid| oid >= FIRST_OWN_OID || function::LATER_OIDS.contains(&oid))
+        && !name.starts_with("pg_")
 }
 
 impl Binder<'_> {

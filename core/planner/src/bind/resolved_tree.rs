@@ -672,7 +672,9 @@ fn has_lateral_item(join: &TableWithJoins) -> bool {
     let mut operands = join.joins.iter().map(|join| &join.relation).chain([&join.relation]);
     operands.any(|operand| match &operand.source {
         TableSource::Table { .. } => false,
-        TableSource::Function { .. } | TableSource::RowsFrom { .. } => true,
+        TableSource::Function { .. } | TableSource::RowsFrom { .. } | TableSource::JsonTable(_) => {
+            true
+        }
         TableSource::Subquery { is_lateral, .. } => *is_lateral,
         TableSource::Join(inner) => has_lateral_item(inner),
     })

@@ -153,16 +153,19 @@ impl Binder<'_> {
         Ok(checks)
     }
 
-    /// Returns the checks of the row versions `rows` in a `MERGE`.
+    /// Returns the checks of the row versions `rows` in a `MERGE`. If it `returns_rows`, the rows
+    /// that it inserts must be visible too.
     pub(super) fn merge_policy_checks(
         &mut self,
         target: &SecuredTarget,
         rows: &[CheckedRow],
+        returns_rows: bool,
     ) -> SqlResult<Vec<PolicyCheck<Logical>>> {
         let mut checks = Vec::new();
         for row in rows {
             checks.extend(match row {
                 CheckedRow::Updated => self.policy_checks(target, &[*row])?,
+                CheckedRow::Inserted if returns_rows => self.policy_checks(target, &[*row])?,
                 CheckedRow::Inserted => {
                     self.checks_of(&target.secured, *row, PolicyCommand::Insert, "new")?
                 }

@@ -7,11 +7,10 @@ use super::pgcrypto::hash;
 use crate::context::EvalContext;
 use crate::function::{Function, row};
 use crate::functions::session::{random_bytes, random_uuid, versioned_uuid};
+use crate::functions::uuid::GREGORIAN_MICROS;
 use crate::functions::{text, unexpected};
 
 const UUID: SqlType = SqlType::Uuid;
-/// The microseconds from 1582-10-15, at which the time of a UUID starts, to 2000-01-01.
-const GREGORIAN_MICROS: i64 = 13_165_977_600_000_000;
 
 #[rustfmt::skip]
 pub static ROWS: &[Function] = &[

@@ -34,16 +34,24 @@ pub const TO_VALUE: u32 = 16_370;
 pub const TO_ELEMENT: u32 = 16_371;
 /// The OID of the internal `json_pair(name, json)`, which renders one field for `json_object_agg`.
 pub const PAIR: u32 = 16_373;
+/// The OID of the version of [`TO_ELEMENT`] that renders NULL as an empty string.
+pub const STRICT_ELEMENT: u32 = 15_407;
+/// The OID of the version of [`PAIR`] that renders a field whose value is NULL as an empty string.
+pub const STRICT_PAIR: u32 = 15_408;
 
 #[rustfmt::skip]
 pub(super) static ROWS: &[Function] = &[
     row(TO_JSON, "to_json", &[ANY], JSON, |a, c| to_json(a, c).map(Datum::text)).stable(),
     row(TO_JSONB, "to_jsonb", &[ANY], JSONB, |a, c| canonical(&to_json(a, c)?).map(Datum::text)).stable(),
     row(TO_VALUE, "json_value", &[ANY], JSON, |a, c| to_json(a, c).map(Datum::text)).non_strict().stable(),
-    row(TO_ELEMENT, "json_element", &[ANY], JSON, |a, c| {
-        let is_nested = matches!(a[0], Datum::Record(_) | Datum::Array(_));
-        Ok(Datum::text(format!("{}{}", if is_nested { "\n " } else { "" }, to_json(a, c)?)))
-    }).non_strict().stable(),
+    row(TO_ELEMENT, "json_element", &[ANY], JSON, to_element).non_strict().stable(),
+    row(STRICT_ELEMENT, "json_element_strict", &[ANY], JSON, |a, c| {
+        if a[0].is_null() { Ok(Datum::text("")) } else { to_element(a, c) }
+    }).non_strict().stable().since(4),
+    row(STRICT_PAIR, "json_pair_strict", &[TEXT, JSON], JSON, |a, _| match a {
+        [Datum::Text(_), Datum::Null] => Ok(Datum::text("")),
+        _ => render_pairs(a, ["", "", " : ", ""], |_| null_key_error()).map(Datum::text),
+    }).non_strict().since(4),
     row(PAIR, "json_pair", &[TEXT, JSON], JSON, |a, _| {
         render_pairs(a, ["", "", " : ", ""], |_| null_key_error()).map(Datum::text)
     }).non_strict(),
@@ -64,7 +72,7 @@ pub(super) static ROWS: &[Function] = &[
 
 /// Returns whether calls of the function `oid` have a type OID after their declared argument.
 pub fn takes_type_oid(oid: u32) -> bool {
-    [TO_JSON, TO_JSONB, ARRAY_TO_JSON, TO_VALUE, TO_ELEMENT].contains(&oid)
+    [TO_JSON, TO_JSONB, ARRAY_TO_JSON, TO_VALUE, TO_ELEMENT, STRICT_ELEMENT].contains(&oid)
 }
 
 fn type_of(args: &[Datum]) -> SqlResult<SqlType> {
@@ -78,6 +86,11 @@ fn to_json(args: &[Datum], context: &EvalContext) -> SqlResult<String> {
         return Ok("null".to_owned());
     }
     Ok(render(type_of(args)?, &args[0], context))
+}
+
+fn to_element(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
+    let is_nested = matches!(args[0], Datum::Record(_) | Datum::Array(_));
+    Ok(Datum::text(format!("{}{}", if is_nested { "\n " } else { "" }, to_json(args, context)?)))
 }
 
 /// Returns `value`, which has the type `ty`, as JSON.

@@ -9,6 +9,7 @@
 //! | [`contain`] | containment and existence in `jsonb`: `@>`, `?`, … |
 //! | [`path`] | evaluation of `jsonpath` |
 //! | [`record`] | conversions from and to rows: `json_populate_record`, `row_to_json`, … |
+//! | [`standard`] | the functions behind SQL/JSON syntax: `JSON_VALUE`, `JSON_TABLE`, … |
 //!
 //! A `jsonb` value is stored as canonical text, and each nested value in canonical text is itself
 //! canonical, so most functions serve both types.
@@ -20,8 +21,12 @@ mod modify;
 mod path;
 mod path_datetime;
 mod record;
+pub mod standard;
 
-pub use construct::{ARRAY_TO_JSON, PAIR, TO_ELEMENT, TO_JSON, TO_JSONB, TO_VALUE, takes_type_oid};
+pub use construct::{
+    ARRAY_TO_JSON, PAIR, STRICT_ELEMENT, STRICT_PAIR, TO_ELEMENT, TO_JSON, TO_JSONB, TO_VALUE,
+    takes_type_oid,
+};
 pub use record::{POPULATE_RECORD, POPULATE_RECORDSET};
 
 use basalt_base::SqlResult;
@@ -42,8 +47,8 @@ const INT4: SqlType = SqlType::Int4;
 const BOOL: SqlType = SqlType::Bool;
 
 /// The function tables of all JSON modules.
-pub(super) const TABLES: [&[Function]; 6] =
-    [ROWS, construct::ROWS, modify::ROWS, contain::ROWS, path::ROWS, record::ROWS];
+pub(super) const TABLES: [&[Function]; 7] =
+    [ROWS, construct::ROWS, modify::ROWS, contain::ROWS, path::ROWS, record::ROWS, standard::ROWS];
 
 // A variadic function in PostgreSQL has two entries: one takes the array, and the other its
 // elements. A set-returning function returns its rows as an array. If it has two columns, there is

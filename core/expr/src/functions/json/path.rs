@@ -209,7 +209,7 @@ fn with_path<T>(
 
 /// Maps a data exception (class 22) to `None` and passes other errors on. An invalid regular
 /// expression is never suppressed.
-fn suppress_data_errors<T>(result: SqlResult<T>) -> SqlResult<Option<T>> {
+pub(super) fn suppress_data_errors<T>(result: SqlResult<T>) -> SqlResult<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(error) if error.state == SqlState::InvalidRegularExpression => Err(error),
@@ -231,6 +231,19 @@ fn query_items(args: &[Datum], mode: Mode, context: &EvalContext) -> SqlResult<L
         Ok(items.into_iter().charging(30).map(Value::into_json).collect())
     });
     Ok(results?.unwrap_or_default())
+}
+
+/// The mode of the SQL/JSON query functions, which handle errors themselves.
+const STANDARD: Mode = Mode { is_silent: false, uses_zone: false };
+
+/// Returns the items that a path finds. `args` are the document, the path and its variables.
+pub(super) fn find_items(args: &[Datum], context: &EvalContext) -> SqlResult<List<Json>> {
+    query_items(args, STANDARD, context)
+}
+
+/// Returns whether [`find_items`] would find an item.
+pub(super) fn item_exists(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
+    exists(args, STANDARD, context)
 }
 
 fn to_datum(value: &Json) -> Datum {

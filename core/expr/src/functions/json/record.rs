@@ -91,6 +91,15 @@ fn populate(
     Ok(Datum::Record(Record::new(ty, values)))
 }
 
+/// Converts `json` to the type of `field`, as `json_populate_record` does.
+pub(super) fn convert_field(
+    field: &CompositeField,
+    json: &str,
+    context: &EvalContext,
+) -> SqlResult<Datum> {
+    FieldConverter { field, context }.convert(field.ty, &Datum::Null, json)
+}
+
 /// A converter from JSON to the value of one field.
 struct FieldConverter<'a> {
     field: &'a CompositeField,

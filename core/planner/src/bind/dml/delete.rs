@@ -1,5 +1,7 @@
 //! Binding of `DELETE`.
 
+use std::convert::identity;
+
 use basalt_ast::Delete;
 use basalt_base::SqlResult;
 use basalt_plan::Logical;
@@ -8,6 +10,7 @@ use basalt_types::policy::PolicyCommand;
 use basalt_types::privilege::Privileges;
 
 use super::DmlKind;
+use super::returning::{ReturnedRow, absent};
 use crate::bind::Binder;
 use crate::bind::statement::BoundDelete;
 
@@ -27,12 +30,13 @@ impl Binder<'_> {
             source = self.filter(source, &scope, condition, "WHERE")?;
         }
         let returning = match &delete.returning {
-            Some(items) => Some(self.returning(
-                items,
-                &scope,
-                table.columns.len(),
-                &target.computed_columns(),
-            )?),
+            Some(items) => {
+                let mut row =
+                    ReturnedRow::new(scope, table.columns.len(), &target.computed_columns());
+                self.add_row_version(&mut row, items, "old", identity)?;
+                self.add_row_version(&mut row, items, "new", absent)?;
+                Some(self.returning(items, &row)?)
+            }
             None => None,
         };
         if let Some(secured) = self.secured_target(&target) {

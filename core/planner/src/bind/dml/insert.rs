@@ -14,10 +14,11 @@ use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnDef, ColumnIndex, Deferral, IndexDef, TableRef};
 use basalt_types::{Datum, SqlType};
 
+use super::returning::{ReturnedRow, absent, shifted};
 use super::updatable_view::DmlTarget;
 use super::update::generated_columns;
 use super::{DmlKind, check_not_identity, target_scope};
-use crate::bind::expr::system_columns::add_xmax;
+use crate::bind::expr::system_columns::XMAX;
 use crate::bind::privileges::arbiter_columns;
 use crate::bind::query::values::{ValuesRow, values_plan};
 use crate::bind::scope::Scope;
@@ -42,14 +43,19 @@ impl Binder<'_> {
         target.apply_view_order(&mut scope);
         let returning = match &insert.returning {
             Some(items) => {
-                let (width, mut derived) = (table.columns.len(), target.computed_columns());
-                add_xmax(&mut scope);
-                // Only an upsert can update a row, and it passes `xmax` after the row's columns.
-                derived.push(match on_conflict {
-                    BoundConflict::Update { .. } => Expr::column(width, SqlType::Xid),
-                    _ => Expr::constant(Datum::Oid(0), SqlType::Xid),
-                });
-                Some(self.returning(items, &scope, width, &derived)?)
+                let width = table.columns.len();
+                let mut row = ReturnedRow::new(scope, width, &target.computed_columns());
+                // Only an upsert can update a row. It passes `xmax` and the old row after the new one.
+                let updates = matches!(on_conflict, BoundConflict::Update { .. });
+                let old = |value| if updates { shifted(value, width + 1) } else { absent(value) };
+                self.add_row_version(&mut row, items, "old", old)?;
+                self.add_row_version(&mut row, items, "new", std::convert::identity)?;
+                let inserted = Expr::constant(Datum::Oid(0), SqlType::Xid);
+                row.add_hidden(
+                    XMAX,
+                    if updates { Expr::column(width, SqlType::Xid) } else { inserted },
+                );
+                Some(self.returning(items, &row)?)
             }
             None => None,
         };

@@ -12,9 +12,13 @@
 //! ```
 //! The subqueries of a `WHEN` clause add columns to the joined row. Each is guarded, so that it runs
 //! only for the rows that reach it.
+//!
+//! With a `NOT MATCHED BY SOURCE` clause, the join is a full join, and the source gets a column that
+//! is NULL only if there is no source row.
 
-use basalt_ast::{self as ast};
+use basalt_ast::{self as ast, MergeMatch};
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::ddl::remap_columns;
 use basalt_expr::tree::Truth;
 use basalt_expr::{CaseArm, CompareOp, Expr};
 use basalt_plan::logical::{Join, JoinKind};
@@ -25,8 +29,11 @@ use basalt_types::schema::TableRef;
 use basalt_types::{Datum, SqlType};
 
 use super::DmlKind;
+use super::returning::{MERGE_ACTION, ReturnedRow, shifted};
 use super::updatable_view::DmlTarget;
-use crate::bind::query::from::without_columns;
+use crate::bind::query::from::{scope_expr, without_columns};
+use crate::bind::scope::{Scope, ScopeColumn};
+use crate::bind::statement::{BoundReturning, Returning};
 use crate::bind::{Binder, ExprBinder};
 
 /// A bound `MERGE` statement, whose source is still a logical plan.
@@ -39,6 +46,7 @@ pub struct BoundMerge {
     pub checks: Vec<RowCheckStep>,
     pub policies: Vec<PolicyCheck<Logical>>,
     pub clauses: Vec<MergeClause>,
+    pub returning: Returning,
 }
 
 impl BoundMerge {
@@ -82,59 +90,112 @@ impl Binder<'_> {
         }
         let table = target.table.clone();
         self.access.read(table.id);
-        let (source, source_scope) = self.table_list(std::slice::from_ref(&merge.source))?;
+        let (mut source, mut source_scope) =
+            self.table_list(std::slice::from_ref(&merge.source))?;
         let (rows, target_scope) = self.target_rows(&target, merge.table.alias.as_ref())?;
+        let mut presence = None;
+        if merge.clauses.iter().any(|clause| clause.kind == MergeMatch::OnlyTarget) {
+            self.check_new_syntax("WHEN NOT MATCHED BY SOURCE")?;
+            presence = Some(Expr::column(source.width(), SqlType::Bool));
+            let columns = (0..source.width()).map(|at| scope_expr(&source_scope, at));
+            let exprs = columns.chain([Expr::bool(true)]).collect();
+            source = Logical::Project { input: Box::new(source), exprs };
+            source_scope.columns.push(ScopeColumn::hidden("", SqlType::Bool));
+            for table in &mut source_scope.tables {
+                table.is_nullable_side = true;
+                table.presence = table.presence.or(Some(source.width() - 1));
+            }
+        }
         let target_offset = source.width();
+        let hidden = source_scope.columns.iter().map(|column| ScopeColumn::hidden("", column.ty));
+        let mut only_target = Scope { columns: hidden.collect(), ..Scope::default() };
+        only_target.append(target_scope.clone())?;
         let mut scope = source_scope.clone();
         scope.append(target_scope)?;
         let mut at = ExprBinder::new(&scope, "JOIN/ON");
         let on = self.condition(&merge.on, &mut at)?;
-        let mut source = self.merge_join(source, rows, on, &mut at)?;
+        let kind = if presence.is_some() { JoinKind::Full } else { JoinKind::Left };
+        let mut source = self.merge_join(kind, source, rows, on, &mut at)?;
         let key = target_offset + usize::from(table.primary_key[0]);
         let key = Box::new(Expr::column(key, scope.columns[key].ty));
         let mut clauses: Vec<MergeClause> = Vec::with_capacity(merge.clauses.len());
-        for clause in &merge.clauses {
-            let is_matched = clause.is_matched;
-            let scope = if is_matched { &scope } else { &source_scope };
+        for (position, written) in merge.clauses.iter().enumerate() {
+            let scope = match written.kind {
+                MergeMatch::Matched => &scope,
+                MergeMatch::OnlySource => &source_scope,
+                MergeMatch::OnlyTarget => &only_target,
+            };
             let mut at = ExprBinder::new(scope, "MERGE WHEN conditions");
             at.allows_marks = true;
-            let mut clause = self.merge_clause(clause, &table, &mut at)?;
+            let mut clause = self.merge_clause(written, &table, &mut at)?;
+            let (is_matched, negated) = (clause.is_matched, written.kind == MergeMatch::Matched);
+            let side = presence.clone().filter(|_| is_matched);
+            let side = side.map(|presence| Expr::IsNull { input: Box::new(presence), negated });
             at.guard_marks(0, || {
                 let earlier = clauses.iter().filter(|earlier| earlier.is_matched == is_matched);
                 let skipped = earlier.filter_map(|c| Some(is_true(c.condition.as_ref()?, true)));
                 let applies = Expr::IsNull { input: key.clone(), negated: is_matched };
-                Expr::and(std::iter::once(applies).chain(skipped))
+                Expr::and(std::iter::once(applies).chain(side.clone()).chain(skipped))
             });
+            if let Some(side) = side {
+                clause.condition =
+                    Some(Expr::and([side].into_iter().chain(clause.condition.take())));
+            }
             source = at.attach_subplans(source, clause_exprs(&mut clause));
-            let leaves_reachable = |earlier: &MergeClause| {
-                earlier.is_matched != clause.is_matched || earlier.condition.is_some()
-            };
-            if !clauses.iter().all(leaves_reachable) {
+            let mut earlier = merge.clauses[..position].iter();
+            if earlier.any(|earlier| earlier.kind == written.kind && earlier.condition.is_none()) {
                 let message = "unreachable WHEN clause specified after unconditional WHEN clause";
                 return Err(SqlError::new(SqlState::SyntaxError, message));
             }
             clauses.push(clause);
         }
-        let policies = self.secure_merge(&target, &mut source, &clauses)?;
+        let returning = match &merge.returning {
+            Some(items) => Some(self.merge_returning(items, scope.clone(), target_offset)?),
+            None => None,
+        };
+        let policies = self.secure_merge(&target, &mut source, &clauses, returning.is_some())?;
         let checks = RowCheckStep::for_table(&table)?;
-        Ok(BoundMerge { table, source, target_offset, checks, policies, clauses })
+        Ok(BoundMerge { table, source, target_offset, checks, policies, clauses, returning })
     }
 
-    /// Returns the left join of `source` with the `target` rows by the condition `on` of the clause
-    /// `at`.
+    /// Binds the `RETURNING` list of a `MERGE` over the input that [`basalt_plan::Merge`] describes.
+    /// `scope` has the columns of the source, and from `target_offset` on those of the target.
+    fn merge_returning(
+        &mut self,
+        items: &[ast::SelectItem],
+        scope: Scope,
+        target_offset: usize,
+    ) -> SqlResult<BoundReturning> {
+        self.check_new_syntax("RETURNING in MERGE")?;
+        if self.resolution.is_some() {
+            return Err(SqlError::unsupported("RETURNING in MERGE in an SQL-standard body"));
+        }
+        let (width, target) = (scope.columns.len() - target_offset, scope.tables.len() - 1);
+        let position = |at: usize| 1 + at.checked_sub(target_offset).unwrap_or(3 * width + at);
+        let columns = (0..scope.columns.len()).map(|at| scope_expr(&scope, at));
+        let values = columns.map(|column| remap_columns(column, position)).collect();
+        let mut row = ReturnedRow { scope, values, target };
+        self.add_row_version(&mut row, items, "old", |value| shifted(value, width))?;
+        self.add_row_version(&mut row, items, "new", |value| shifted(value, 2 * width))?;
+        row.add_hidden(MERGE_ACTION, Expr::column(0, SqlType::Text));
+        self.returning(items, &row)
+    }
+
+    /// Returns the join of `source` with the `target` rows by the condition `on` of the clause `at`.
     fn merge_join(
         &mut self,
+        kind: JoinKind,
         source: Logical,
         target: Logical,
         mut on: Expr,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Logical> {
         let (split, width) = (source.width(), target.width());
-        let join = |source, target, on| Join::new(JoinKind::Left, source, target, on);
+        let join = |source, target, on| Join::new(kind, source, target, on);
         if at.reject_marks().is_ok() {
             return Ok(Logical::Join(join(source, target, on.conjuncts())));
         }
-        if at.has_mark_on_both_sides(split) {
+        if kind == JoinKind::Left && at.has_mark_on_both_sides(split) {
             let (columns, mut arguments) = (split..split + width, Vec::new());
             let target = self.rows_matching_outer_row(target, columns, on, at, &mut arguments);
             return Ok(Logical::Join(Join { arguments, ..join(source, target, Vec::new()) }));
@@ -152,6 +213,7 @@ impl Binder<'_> {
         target: &DmlTarget,
         source: &mut Logical,
         clauses: &[MergeClause],
+        returns_rows: bool,
     ) -> SqlResult<Vec<PolicyCheck<Logical>>> {
         let Some(secured) = self.secured_target(target) else { return Ok(Vec::new()) };
         self.restrict_target(source, &secured, None)?;
@@ -167,7 +229,7 @@ impl Binder<'_> {
                 rows.extend(checked);
             }
         }
-        self.merge_policy_checks(&secured, &rows)
+        self.merge_policy_checks(&secured, &rows, returns_rows)
     }
 
     /// Binds one `WHEN` clause of a `MERGE`. The scope of `at` has the source alone for
@@ -212,7 +274,7 @@ impl Binder<'_> {
         if let Some(condition) = &condition {
             at.guard_marks(first_of_action, || is_true(condition, false));
         }
-        Ok(MergeClause { is_matched: clause.is_matched, condition, action })
+        Ok(MergeClause { is_matched: clause.kind != MergeMatch::OnlySource, condition, action })
     }
 }
 

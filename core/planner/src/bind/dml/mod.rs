@@ -9,6 +9,7 @@ pub(super) mod merge;
 pub(super) mod modifying_cte;
 pub(super) mod procedure;
 mod replica_identity;
+pub(super) mod returning;
 pub(super) mod row_query;
 pub(super) mod trigger;
 pub(super) mod updatable_view;

@@ -286,6 +286,7 @@ fn returned_types(statement: &BoundStatement) -> Option<Vec<SqlType>> {
         BoundStatement::Insert(insert) => &insert.returning.as_ref()?.columns,
         BoundStatement::Update(update) => &update.returning.as_ref()?.columns,
         BoundStatement::Delete(delete) => &delete.returning.as_ref()?.columns,
+        BoundStatement::Merge(merge) => &merge.returning.as_ref()?.columns,
         _ => return None,
     };
     Some(columns.iter().map(|column| column.ty).collect())

@@ -12,43 +12,16 @@
 //!       └── Aggregate max(x)
 //! ```
 
-use basalt_ast::SelectItem;
-use basalt_base::SqlResult;
 use basalt_expr::Expr;
 use basalt_plan::logical::CorrelatedParam;
 use basalt_plan::{Logical, RowQuery};
 use basalt_types::schema::ColumnIndex;
 
-use super::updatable_view::expand_columns;
 use crate::bind::scope::Scope;
-use crate::bind::statement::{BoundConflictUpdate, BoundReturning};
+use crate::bind::statement::BoundConflictUpdate;
 use crate::bind::{Binder, ExprBinder, OUTER_PARAM};
 
 impl Binder<'_> {
-    /// Binds a `RETURNING` list over the rows of `scope`. Its columns from `width` on, as far as
-    /// there are `derived` values, are not in the written row, and have those values.
-    pub(super) fn returning(
-        &mut self,
-        items: &[SelectItem],
-        scope: &Scope,
-        width: usize,
-        derived: &[Expr],
-    ) -> SqlResult<BoundReturning> {
-        let mut at = ExprBinder::new(scope, "RETURNING");
-        at.allows_marks = true;
-        let (mut exprs, columns) = self.returning_list(items, &mut at)?;
-        let mut query = None;
-        if !at.marks.is_empty() {
-            let RowQuery { arguments, plan } = self.row_query(scope);
-            let input = Box::new(at.attach_subplans(*plan, &mut exprs));
-            let plan = Box::new(Logical::Project { input, exprs });
-            exprs = arguments.iter().map(|argument| argument.value.clone()).collect();
-            query = Some(RowQuery { arguments, plan });
-        }
-        exprs.iter_mut().for_each(|expr| expand_columns(expr, width, derived));
-        Ok(BoundReturning { exprs, columns, query })
-    }
-
     /// Completes a `DO UPDATE` action. The subqueries of its `assignments` are in `set`, and those of
     /// its `condition` are in `filter`.
     pub(super) fn conflict_update(

@@ -1,7 +1,10 @@
 //! Binding of `UPDATE`.
 
+use std::convert::identity;
+
 use basalt_ast::Update;
 use basalt_base::SqlResult;
+use basalt_expr::Expr;
 use basalt_plan::logical::{Join, JoinKind};
 use basalt_plan::row_security::CheckedRow;
 use basalt_plan::{Logical, RowCheckStep};
@@ -10,6 +13,7 @@ use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnIndex, TableDef};
 
 use super::DmlKind;
+use super::returning::{ReturnedRow, shifted};
 use crate::bind::statement::BoundUpdate;
 use crate::bind::{Binder, ExprBinder};
 
@@ -41,12 +45,20 @@ impl Binder<'_> {
         self.require_updates(&target, &assignments);
         source = at.attach_subplans(source, assignments.iter_mut().map(|(_, value)| value));
         let returning = match &update.returning {
-            Some(items) => Some(self.returning(
-                items,
-                &scope,
-                table.columns.len(),
-                &target.computed_columns(),
-            )?),
+            Some(items) => {
+                let computed = target.computed_columns();
+                let mut row = ReturnedRow::new(scope.clone(), table.columns.len(), &computed);
+                self.add_row_version(&mut row, items, "new", identity)?;
+                // The executor overwrites the target's columns, so the source provides a copy.
+                let width = source.width();
+                if self.add_row_version(&mut row, items, "old", |value| shifted(value, width))? {
+                    let columns = source.types().into_iter().enumerate();
+                    let mut exprs = Vec::from_iter(columns.map(|(at, ty)| Expr::column(at, ty)));
+                    exprs.extend_from_within(..table.columns.len());
+                    source = Logical::Project { input: Box::new(source), exprs };
+                }
+                Some(self.returning(items, &row)?)
+            }
             None => None,
         };
         let mut policies = Vec::new();

@@ -1,6 +1,16 @@
 //! The calls that a cluster in format 3 binds differently, because its older instances lack them.
 
+use basalt_base::SqlResult;
 use basalt_base::format::FormatVersion;
+
+use crate::bind::Binder;
+
+impl Binder<'_> {
+    /// Fails with `0A000` in a cluster in format 3, whose older instances lack `feature`.
+    pub(in crate::bind) fn check_new_syntax(&self, feature: &str) -> SqlResult<()> {
+        self.exprs.cluster_format.check_feature(FormatVersion(4), feature)
+    }
+}
 
 /// Returns the text that stands for a call of `function` without arguments in a cluster of `format`,
 /// or `None` if the function itself can be called.

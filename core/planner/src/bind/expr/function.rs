@@ -19,6 +19,7 @@ use super::row_values::row_fields;
 use super::sequence::FUNCTIONS;
 use super::set_returning;
 use super::subquery::PendingMark;
+use crate::bind::dml::returning::merge_action;
 use crate::bind::query::row_functions::is_json_record_function;
 use crate::bind::{Binder, CATALOG_SCHEMA, ExprBinder, MARK_COLUMN, type_names};
 
@@ -191,6 +192,9 @@ impl Binder<'_> {
             return Ok(self.trigger_depth());
         }
         if let Some(value) = self.sql_defined_call(name, arguments, at)? {
+            return Ok(value);
+        }
+        if let Some(value) = self.plain_json_call(call, at)?.or_else(|| merge_action(call, at)) {
             return Ok(value);
         }
         let mut args = Vec::with_capacity(arguments.exprs.len());
@@ -497,6 +501,9 @@ impl Binder<'_> {
         let uncoerced = args.clone();
         let types: Vec<_> = args.iter().map(Expr::ty).collect();
         let aggregate = resolve_aggregate(&name.name, &types)?;
+        if function::LATER_OIDS.contains(&aggregate.oid) {
+            self.check_new_syntax(&format!("function {}", name.name))?;
+        }
         if aggregate.min_max_ordering().is_some() {
             check_sort_collation(aggregate.result)?;
             check_stored_order(aggregate.result)?;

@@ -16,6 +16,7 @@ pub(super) mod sequence;
 pub(super) mod set_returning;
 pub(super) mod sql_defined;
 pub(super) mod sql_function;
+pub(super) mod sql_json;
 pub(super) mod subquery;
 pub(super) mod system_columns;
 pub(super) mod user_aggregate;
@@ -116,6 +117,9 @@ impl Binder<'_> {
                 Ok(cast)
             }
             E::Function(call) => self.function(call, at),
+            E::Json(call, span) => {
+                self.json_expr(call, at).map_err(|error| self.with_position(error, *span))
+            }
             E::Case { operand, conditions, else_result, .. } => {
                 self.case(operand.as_deref(), conditions, else_result.as_deref(), at)
             }
@@ -139,6 +143,10 @@ impl Binder<'_> {
                 IsTest::True => self.is_truth(expr, Truth::True, *negated, at),
                 IsTest::False => self.is_truth(expr, Truth::False, *negated, at),
                 IsTest::Unknown => self.is_truth(expr, Truth::Unknown, *negated, at),
+                IsTest::Json { kind, has_unique_keys } => {
+                    let test = self.is_json(expr, *kind, *has_unique_keys, at)?;
+                    Ok(if *negated { Expr::Not(Box::new(test)) } else { test })
+                }
                 IsTest::Normalized(form) => {
                     let args = vec![self.expr(expr, at)?, Expr::literal(form)];
                     let test = self.exprs.call("is_normalized", args)?;

@@ -14,11 +14,11 @@ use basalt_sysviews::pg_catalog;
 use basalt_types::{Datum, SqlType};
 
 use super::row_values::column_ref;
-use crate::bind::scope::{Scope, ScopeColumn, ScopeTable, ambiguous};
+use crate::bind::scope::{Scope, ScopeTable, ambiguous};
 use crate::bind::{Binder, ExprBinder};
 use crate::row_identifier::identified_key;
 
-const XMAX: &str = "xmax";
+pub(in crate::bind) const XMAX: &str = "xmax";
 
 /// Returns a `0A000` error if an unresolved name would be a system column in PostgreSQL, and
 /// `None` otherwise.
@@ -181,12 +181,7 @@ impl Binder<'_> {
     }
 }
 
-/// Adds `xmax` to `scope`, which is that of the `RETURNING` clause of an `INSERT`.
-pub(in crate::bind) fn add_xmax(scope: &mut Scope) {
-    scope.columns.push(ScopeColumn::hidden(XMAX, SqlType::Xid));
-}
-
-/// Returns the index of the column that [`add_xmax`] has added to `scope`, if there is one.
+/// Returns the index of `xmax` in `scope`, if that is the scope of an `INSERT`'s `RETURNING` clause.
 fn xmax_position(scope: &Scope) -> Option<usize> {
     let last = scope.columns.len().checked_sub(1)?;
     let column = &scope.columns[last];

@@ -296,6 +296,7 @@ impl Binder<'_> {
             TableSource::Subquery { query, is_lateral: true } => {
                 self.as_from_item(|binder| binder.lateral(|b| b.derived(query, alias)))
             }
+            TableSource::JsonTable(table) => self.lateral(|binder| binder.json_table(table, alias)),
             TableSource::Join(join) if alias.is_none() => {
                 self.with_depth_check(|binder| binder.table_item(join))
             }

@@ -869,11 +869,10 @@ fn query_modifiers(query: &Query) -> QueryModifiers<'_> {
     }
 }
 
-/// Returns the `INSERT`, `UPDATE` or `DELETE` that is the body of a CTE, or `None` for any other
-/// body.
+/// Returns the data-modifying statement that is the body of a CTE, or `None` for any other body.
 pub(super) fn as_dml(query: &Query) -> Option<&ast::Statement> {
     match &query.body {
-        SetExpr::Dml(change) if !matches!(change, ast::Statement::Merge(_)) => Some(change),
+        SetExpr::Dml(change) => Some(change),
         _ => None,
     }
 }

@@ -749,6 +749,7 @@ fn figure_column_name(expr: &ast::Expr) -> Option<(String, bool)> {
             });
             last.or_else(|| figure_column_name(root))
         }
+        E::Json(call, _) => strong(call.name()),
         E::Extract { .. } => strong("extract"),
         E::Position { .. } => strong("position"),
         E::Overlay { .. } => strong("overlay"),
