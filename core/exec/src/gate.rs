@@ -52,6 +52,9 @@ impl<'p> GateExec<'p> {
 impl Operator for GateExec<'_> {
     fn expect_rows(&mut self, count: usize) {
         self.expected = Some(count);
+        if let Some(input) = &mut self.input {
+            input.expect_rows(count);
+        }
     }
 
     fn require_order(&mut self, order: &[SortKey]) {

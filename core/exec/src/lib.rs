@@ -35,7 +35,7 @@
 //! | `write`, [`packed_rows`] | the write pipeline, and the rows that `COPY` passes to it |
 //! | [`procedural`], `step` | statements that call user code or fire triggers |
 //! | [`global_index`] | lookups in global indexes, and their entries |
-//! | [`constraint_errors`], `lock_rows` | constraint violations and row locking |
+//! | [`constraint_errors`], `lock_rows`, `cursor_locks` | constraint violations and row locking |
 //! | [`constraint_locks`] | the locks that protect constraint checks until commit |
 //! | [`table_rewrite`], [`write_sorter`], [`constraint_queries`] | rewriting and validating rows for `ALTER TABLE` |
 //!
@@ -61,6 +61,7 @@ pub mod constraint_locks;
 pub mod constraint_queries;
 mod count_star;
 mod cte;
+mod cursor_locks;
 mod distinct;
 mod exchange;
 mod exclusion;

@@ -5,8 +5,9 @@
 //! locked. The input therefore runs as a top-N sort, which reads only the start of an index, and runs
 //! again with a larger N if too many of its rows were skipped.
 //!
-//! In a procedural statement or a cursor, the rows come from an internal statement that has ended.
-//! Another one locks them, and checks that they have not changed in between.
+//! In a procedural statement or a [cursor](crate::cursor_locks), the rows
+//! come from an internal statement that has ended. Another one locks them, and checks that they have
+//! not changed in between.
 
 use std::collections::BTreeSet;
 use std::task::{Poll, ready};
@@ -135,21 +136,6 @@ impl<'p> LockRowsExec<'p> {
         Ok(false)
     }
 
-    /// Returns the tables as the internal statement of [`LockRowsExec::delegate`] must lock them.
-    fn delegated_tables(&self, context: &ExecContext<'_>) -> SqlResult<Vec<LockedTable>> {
-        let (sql_runner, mut tables) = (context.sql_runner()?, self.tables.to_vec());
-        let plan = sql_runner.statement().procedural.as_ref();
-        for locked in &mut tables {
-            // The statement's own writes reach the transaction at times that must not matter.
-            let is_target = plan.is_some_and(|plan| plan.table(locked.table.id).is_some());
-            locked.own_changes = match locked.own_changes {
-                own if own == OwnChanges::Ignored || is_target => OwnChanges::Ignored,
-                _ => sql_runner.command_id()?.map_or(OwnChanges::Ignored, OwnChanges::After),
-            };
-        }
-        Ok(tables)
-    }
-
     /// Locks the table rows of `row`, and returns the status that [`LockPhase::Recheck`] describes.
     fn lock(&self, row: &Row, context: &ExecContext<'_>) -> SqlResult<Option<bool>> {
         let mut are_current = true;
@@ -166,7 +152,7 @@ impl<'p> LockRowsExec<'p> {
                 LockPhase::RecheckKeys => {
                     stored.is_current(locked, locking.mode == RowLock::KeyShare, context)?
                 }
-                LockPhase::Direct | LockPhase::Delegate => Some(true),
+                LockPhase::Direct | LockPhase::Delegate | LockPhase::Fetch => Some(true),
             };
             are_current &= is_current == Some(true);
             // A changed row is locked too, so that it cannot change again before the restart.
@@ -200,33 +186,62 @@ impl<'p> LockRowsExec<'p> {
     /// # Errors
     /// [`SqlError::statement_outdated`] if a row has changed since it was read. The locks are kept.
     fn delegate(&self, rows: Vec<Row>, context: &ExecContext<'_>) -> SqlResult<Vec<Row>> {
-        let waits_for_key = |locked: &LockedTable| {
-            (locked.locking.mode, locked.locking.wait) == (RowLock::KeyShare, WaitPolicy::Wait)
-        };
-        let (tables, mut statuses) = (&self.delegated_tables(context)?, Vec::new());
-        if tables.iter().any(waits_for_key) {
-            // `FOR KEY SHARE` ignores updates of other columns. If it has to wait for a row,
-            // however, PostgreSQL returns the version that it finds afterward.
-            let mut eager = tables.clone();
-            for locked in eager.iter_mut().filter(|locked| waits_for_key(locked)) {
-                locked.locking.wait = WaitPolicy::Skip;
-            }
-            for row in rows.chunks(1) {
-                let mut status = recheck(row, &eager, LockPhase::RecheckKeys, context)?;
-                if status.contains(&Datum::Null) {
-                    status = recheck(row, tables, LockPhase::Recheck, context)?;
-                }
-                statuses.extend(status);
-            }
-        } else {
-            statuses = recheck(&rows, tables, LockPhase::RecheckKeys, context)?;
-        }
+        let statuses = lock_delegated(&rows, self.tables, context)?;
         if statuses.contains(&Datum::Bool(false)) {
             return Err(SqlError::statement_outdated());
         }
         let locked = rows.into_iter().zip(statuses).filter(|(_, status)| !status.is_null());
         Ok(locked.map(|(row, _)| row).collect())
     }
+}
+
+/// Locks the `tables` of `rows`, which earlier statements have read, and returns the
+/// [status](LockPhase::Recheck) of each row.
+pub(crate) fn lock_delegated(
+    rows: &[Row],
+    tables: &[LockedTable],
+    context: &ExecContext<'_>,
+) -> SqlResult<Vec<Datum>> {
+    let waits_for_key = |locked: &LockedTable| {
+        (locked.locking.mode, locked.locking.wait) == (RowLock::KeyShare, WaitPolicy::Wait)
+    };
+    let (tables, mut statuses) = (&delegated_tables(tables, context)?, Vec::new());
+    if tables.iter().any(waits_for_key) {
+        // `FOR KEY SHARE` ignores updates of other columns. If it has to wait for a row,
+        // however, PostgreSQL returns the version that it finds afterward.
+        let mut eager = tables.clone();
+        for locked in eager.iter_mut().filter(|locked| waits_for_key(locked)) {
+            locked.locking.wait = WaitPolicy::Skip;
+        }
+        for row in rows.chunks(1) {
+            let mut status = recheck(row, &eager, LockPhase::RecheckKeys, context)?;
+            if status.contains(&Datum::Null) {
+                status = recheck(row, tables, LockPhase::Recheck, context)?;
+            }
+            statuses.extend(status);
+        }
+    } else {
+        statuses = recheck(rows, tables, LockPhase::RecheckKeys, context)?;
+    }
+    Ok(statuses)
+}
+
+/// Returns `tables` as the internal statement of [`lock_delegated`] must lock them.
+fn delegated_tables(
+    tables: &[LockedTable],
+    context: &ExecContext<'_>,
+) -> SqlResult<Vec<LockedTable>> {
+    let (sql_runner, mut tables) = (context.sql_runner()?, tables.to_vec());
+    let plan = sql_runner.statement().procedural.as_ref();
+    for locked in &mut tables {
+        // The statement's own writes reach the transaction at times that must not matter.
+        let is_target = plan.is_some_and(|plan| plan.table(locked.table.id).is_some());
+        locked.own_changes = match locked.own_changes {
+            own if own == OwnChanges::Ignored || is_target => OwnChanges::Ignored,
+            _ => sql_runner.command_id()?.map_or(OwnChanges::Ignored, OwnChanges::After),
+        };
+    }
+    Ok(tables)
 }
 
 /// Locks `rows` with an internal statement in `phase`, and returns the status of each.

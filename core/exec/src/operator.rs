@@ -12,7 +12,7 @@ use basalt_expr::context::{ColumnSource, NoRow};
 use basalt_plan::Physical;
 use basalt_plan::fragment::FragmentRef;
 use basalt_plan::logical::SortKey;
-use basalt_plan::physical::{TableScan, TopN};
+use basalt_plan::physical::{LockPhase, TableScan, TopN};
 use basalt_types::Datum;
 
 use super::ExecContext;
@@ -26,6 +26,7 @@ use super::sort::SortExec;
 use super::window::WindowExec;
 use crate::count_star::CountExec;
 use crate::cte::CteScanExec;
+use crate::cursor_locks::CursorLocksExec;
 use crate::exchange::{GatherExec, ReceiveExec};
 use crate::key_filter::KeyFilter;
 use crate::mark_join::MarkJoinExec;
@@ -183,8 +184,8 @@ pub trait Operator {
         self.next(context).map_ok(|rows| rows.map(BatchOutput::Rows))
     }
 
-    /// Tells the operator, before the first call of [`Operator::next`], that its consumer will read
-    /// at least `count` rows if there are that many.
+    /// Tells the operator that its consumer will read at least `count` further rows if there are that
+    /// many. Only a cursor repeats this call after the first call of [`Operator::next`].
     fn expect_rows(&mut self, _count: usize) {}
 
     /// Tells the operator, before the first call of [`Operator::next`], that its consumer will
@@ -409,6 +410,9 @@ pub fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
         Physical::Sort { input, keys, top } => {
             Box::new(SortExec::new(open(input), keys.into(), top.as_ref()))
         }
+        Physical::LockRows { input, tables, phase: LockPhase::Fetch, .. } => {
+            Box::new(CursorLocksExec::new(input, tables))
+        }
         Physical::LockRows { input, tables, top, phase } => {
             Box::new(LockRowsExec::new(input, tables, top.as_ref(), *phase))
         }
@@ -600,7 +604,9 @@ impl Operator for FilterExec<'_> {
             } else if context.slice.is_exhausted() {
                 return Poll::Pending;
             }
-            let mut retained = Vec::with_capacity(self.pending.len());
+            let row_at_a_time = self.row_at_a_time || context.is_row_by_row();
+            let mut retained =
+                Vec::with_capacity(if row_at_a_time { 1 } else { self.pending.len() });
             for row in self.pending.by_ref() {
                 match self.condition.eval_condition(&row, &context.eval) {
                     Ok(true) => retained.push(row),
@@ -615,7 +621,7 @@ impl Operator for FilterExec<'_> {
                         break;
                     }
                 }
-                if context.slice.check_steps() || self.row_at_a_time && !retained.is_empty() {
+                if context.slice.check_steps() || row_at_a_time && !retained.is_empty() {
                     break;
                 }
             }
@@ -673,7 +679,7 @@ impl Operator for ProjectExec<'_> {
         } else if context.slice.is_exhausted() {
             return Poll::Pending;
         }
-        if self.row_at_a_time
+        if (self.row_at_a_time || context.is_row_by_row())
             && let Some(row) = self.pending.next()
         {
             context.slice.check_steps();
@@ -791,6 +797,10 @@ fn row_count(
 impl Operator for LimitExec<'_> {
     fn expect_rows(&mut self, count: usize) {
         self.expected = count;
+        if let Some((skip, to_return)) = self.remaining {
+            let count = skip.saturating_add(to_return.min(count as u64));
+            self.input.expect_rows(usize::try_from(count).unwrap_or(usize::MAX));
+        }
     }
 
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {

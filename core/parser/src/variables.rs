@@ -11,6 +11,9 @@
 //! `CONFLICT ERROR` or `CONFLICT USE_VARIABLE` after the list selects how to resolve a name that
 //! matches both a variable and a column. The name of a variable may contain periods, and then
 //! matches a qualified name. `STORED` in place of that clause marks a statement of an SQL-standard body.
+//!
+//! `USING CURSOR` before a query, with or without variables, asks for a plan that computes its rows
+//! only as they are fetched.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::quote_identifier;
@@ -30,6 +33,8 @@ pub struct Variables {
     /// Whether the statement's names were resolved when the routine was created. `conflict` then has
     /// its default value.
     pub is_stored: bool,
+    /// Whether the statement has the prefix `USING CURSOR`.
+    pub is_lazy: bool,
 }
 
 /// The meaning of a name that is both a variable and a column.
@@ -67,6 +72,11 @@ impl Variables {
         format!("USING VARIABLES {scope} ({}) {conflict}{statement}", names.join(", "))
     }
 
+    /// Returns the text of `query`, which may declare variables, with the prefix `USING CURSOR`.
+    pub fn lazy_text(query: &str) -> String {
+        format!("USING CURSOR {query}")
+    }
+
     /// Returns the names of the two parameters that make `table` a relation. The first has its row
     /// type, and the second is an array of its rows as text.
     pub fn table_parameters(table: &str) -> [String; 2] {
@@ -81,6 +91,20 @@ impl Variables {
 
 /// Removes the prefix from the start of `tokens`, if there is one, and returns its variables.
 pub(crate) fn extract(tokens: &mut Vec<TokenWithSpan>) -> SqlResult<Option<Variables>> {
+    let mut words =
+        (0..tokens.len()).filter(|at| !matches!(tokens[*at].token, Token::Whitespace(_)));
+    let is_lazy = ["USING", "CURSOR"]
+        .into_iter()
+        .all(|word| words.next().is_some_and(|at| is_word(&tokens[at], word)));
+    if !is_lazy {
+        return extract_names(tokens);
+    }
+    let start = words.next().unwrap_or(tokens.len());
+    tokens.drain(..start);
+    Ok(Some(Variables { is_lazy, ..extract_names(tokens)?.unwrap_or_default() }))
+}
+
+fn extract_names(tokens: &mut Vec<TokenWithSpan>) -> SqlResult<Option<Variables>> {
     if !tokens.first().is_some_and(|first| is_word(first, "USING")) {
         return Ok(None);
     }

@@ -9,7 +9,7 @@ use basalt_expr::{Expr, SessionUse};
 use basalt_types::schema::TableDef;
 use basalt_types::{Datum, SqlType};
 
-use crate::logical::{LockedTable, OwnChanges};
+use crate::logical::{CteScan, LockedTable, OwnChanges};
 use crate::lower::add_limit;
 use crate::physical::{Access, Buckets, LockPhase, TableScan};
 use crate::procedural::PART_PARAM;
@@ -53,6 +53,16 @@ impl Physical {
             | Physical::LockRows { input, .. } => Some(input),
             Physical::Mark(mark) => Some(&mark.input),
             _ => None,
+        }
+    }
+
+    /// Returns the source of the rows that the projections and filters at the top of the plan process.
+    pub fn below_projections(&self) -> &Physical {
+        match self {
+            Physical::Project { input, .. } | Physical::Filter { input, .. } => {
+                input.below_projections()
+            }
+            source => source,
         }
     }
 
@@ -101,25 +111,102 @@ fn bucket_key(scan: &TableScan) -> Option<(TierBuckets, Vec<&Expr>)> {
 }
 
 impl Prepared {
-    /// Returns whether the statement is a query that calls user code, locks rows or uses its
+    /// Returns whether the statement is a query that calls a volatile routine, locks rows or uses its
     /// session, so that it can matter which of its rows are computed, and when.
     pub fn depends_on_demand(&self) -> bool {
-        let Plan::Query(plan) = &self.plan else { return false };
-        let uses_session = match self.access.effects.session_use {
-            None => false,
-            // Policies often read a setting, but a condition is not evaluated on demand.
-            Some(SessionUse::Reads) => {
-                std::iter::successors(Some(plan), |plan| plan.streamed_input()).any(|plan| {
-                    let Physical::Project { exprs, .. } = plan else { return false };
-                    exprs.iter().any(Expr::uses_session)
-                })
-            }
-            Some(_) => true,
+        let (Plan::Query(plan), effects) = (&self.plan, &self.access.effects) else { return false };
+        // Policies often read a setting, but in a condition that is evaluated only once.
+        let outputs_setting = || {
+            std::iter::successors(Some(plan), |plan| plan.streamed_input()).any(|plan| {
+                let Physical::Project { exprs, .. } = plan else { return false };
+                exprs.iter().any(Expr::uses_session)
+            })
         };
-        (uses_session
-            || self.procedural.is_some() && self.access.effects.is_volatile
-            || self.access.locks_any_rows())
+        (self.has_effects_on_demand()
+            || effects.inlines_volatile_query
+            || effects.session_use.is_some() && outputs_setting())
             && self.access.relations.direct_writes.is_empty()
+            && self.analyze.is_none()
+    }
+
+    /// Returns whether computing a row of the query can lock rows or have another side effect.
+    pub fn has_effects_on_demand(&self) -> bool {
+        let effects = &self.access.effects;
+        effects.calls_volatile_routine
+            || effects.uses_sequences
+            || effects.may_wait
+            || effects.session_use > Some(SessionUse::Reads)
+            || self.access.locks_any_rows()
+    }
+
+    /// Returns whether the query [depends on demand](Prepared::depends_on_demand), and may have
+    /// work left after its first `count` rows with the parameters `params`.
+    pub fn has_work_after(&self, count: usize, params: &[Datum]) -> bool {
+        let Some(plan) = self.plan.source().filter(|_| self.depends_on_demand()) else {
+            return false;
+        };
+        count == 0
+            || !self.has_at_most(plan, count, params)
+                && (self.access.effects.inlines_volatile_query
+                    || self.works_per_row(&mut plan.clone()))
+    }
+
+    /// Returns whether `plan`, which belongs to this statement, is certain to have at most `count`
+    /// rows. `count` is not 0.
+    fn has_at_most(&self, plan: &Physical, count: usize, params: &[Datum]) -> bool {
+        let is_within = |limit: &Expr| {
+            let value = match limit {
+                Expr::Param { index, .. } => params.get(*index),
+                limit => limit.as_constant(),
+            };
+            matches!(value, Some(Datum::Int8(limit)) if limit.unsigned_abs() <= count as u64)
+        };
+        match plan {
+            Physical::Values { rows } => rows.len() <= count,
+            Physical::Scan(scan) => scan.access.is_point(),
+            Physical::Aggregate(node) => node.keys.is_empty() && node.sets.is_none(),
+            Physical::Limit { limit: Some(limit), .. } if is_within(limit) => true,
+            Physical::Sort { input, .. } => self.has_at_most(input, count, params),
+            Physical::CteScan(scan) => match self.producer_of(scan) {
+                Some((owner, Plan::Query(source))) => owner.has_at_most(source, count, &[]),
+                other => matches!(other, Some((_, Plan::Point(_)))),
+            },
+            _ => plan.streamed_input().is_some_and(|input| self.has_at_most(input, count, params)),
+        }
+    }
+
+    /// Returns whether `plan`, which belongs to this statement, locks rows or makes calls after it
+    /// has returned its first row.
+    fn works_per_row(&self, plan: &mut Physical) -> bool {
+        let is_call =
+            |expr: &Expr| expr.calls_user_code() || expr.has_side_effects() || expr.uses_session();
+        match &*plan {
+            _ if self.has_at_most(plan, 1, &[]) => return false,
+            Physical::ProjectSet(expand) if self.has_at_most(&expand.input, 1, &[]) => {
+                return false;
+            }
+            Physical::Aggregate(_) => return false,
+            Physical::LockRows { .. } => return true,
+            Physical::CteScan(scan) => {
+                let Some((owner, Plan::Query(source))) = self.producer_of(scan) else {
+                    return false;
+                };
+                return owner.works_per_row(&mut source.clone());
+            }
+            _ => {}
+        }
+        plan.exprs_mut().into_iter().any(|expr| is_call(expr))
+            || plan.inputs_mut().into_iter().any(|input| self.works_per_row(input))
+    }
+
+    /// Returns the plan of the part or CTE that `scan` reads, and the statement to which it belongs.
+    /// Returns `None` for a part that reads CTEs, whose numbers are those of another statement.
+    fn producer_of(&self, scan: &CteScan) -> Option<(&Prepared, &Plan)> {
+        if let Some(at) = scan.param.checked_sub(PART_PARAM) {
+            let part = self.procedural.as_ref()?.parts.get(at)?;
+            return part.inputs.is_empty().then_some((&*part.statement, &part.statement.plan));
+        }
+        Some((self, &self.subqueries.get(scan.param.checked_sub(self.params.len())?)?.plan))
     }
 
     /// Returns whether all scans, apart from those of the tables for which `is_local` holds, are
@@ -145,15 +232,7 @@ impl Prepared {
             return matches!(plan, Physical::LockRows { .. })
                 || plan.streamed_input().is_some_and(|input| self.locks_on_demand(input));
         };
-        let parts = self.procedural.as_ref().map_or(&[][..], |procedural| &procedural.parts);
-        if let Some(part) = scan.param.checked_sub(PART_PARAM).and_then(|at| parts.get(at)) {
-            // The CTEs of a part have the numbers of the procedural statement, and are read
-            // completely.
-            let source = part.statement.plan.source().filter(|_| part.inputs.is_empty());
-            return source.is_some_and(|source| part.statement.locks_on_demand(source));
-        }
-        let cte = scan.param.checked_sub(self.params.len()).and_then(|at| self.subqueries.get(at));
-        cte.is_some_and(|cte| matches!(&cte.plan, Plan::Query(plan) if self.locks_on_demand(plan)))
+        matches!(self.producer_of(scan), Some((owner, Plan::Query(plan))) if owner.locks_on_demand(plan))
     }
 
     /// Returns the parameter numbers of the materialized CTEs that lock rows, and that no scan is

@@ -137,6 +137,9 @@ pub enum LockPhase {
     /// The node is in the remainder of a procedural statement, so it passes its rows to an internal
     /// statement.
     Delegate,
+    /// Like `Delegate`, in a [lazy](crate::procedural::LazyPlan) query. That cannot restart, so the
+    /// node finds the new version of a changed row itself.
+    Fetch,
     /// The node is that internal statement. For each input row, it outputs only whether the table
     /// rows are unchanged, or NULL if they are skipped.
     Recheck,

@@ -50,6 +50,8 @@ pub struct ProceduralPlan {
     pub is_row_by_row: bool,
     /// The last statement of the transaction whose writes are visible, or `None` for all so far.
     pub command_id: Option<u64>,
+    /// The further properties of a query that computes its rows only as they are fetched.
+    pub lazy: Option<LazyPlan>,
     /// Whether the statement is procedural only because it is [oversized](Prepared::as_oversized).
     /// It then does not lock the rows that it finds.
     pub is_oversized: bool,
@@ -60,6 +62,20 @@ impl ProceduralPlan {
     pub fn table(&self, id: TableId) -> Option<&Arc<ChangedTable>> {
         self.tables.iter().find(|changed| changed.table.id == id)
     }
+}
+
+/// The properties of a *lazy* query, which a cursor or portal suspends between its fetches.
+///
+/// Its remainder also has the row locks, the built-in functions with side effects and the select
+/// list. No internal statement is running between two of its rows, so others can use the transaction.
+#[derive(Clone, Copy, Debug)]
+pub struct LazyPlan {
+    /// Whether a fetch may read the query's snapshot, for a part or in a `STABLE` function.
+    pub has_late_reads: bool,
+    /// Whether those reads may reach several replica sets.
+    pub needs_global_snapshot: bool,
+    /// Whether the rows to lock can be read again without repeating a side effect.
+    pub has_repeatable_candidates: bool,
 }
 
 /// A subtree of a procedural statement that runs as a statement of its own.
@@ -75,6 +91,9 @@ pub struct Part {
     pub is_repeated: bool,
     /// Whether the part first runs with a small limit, because its consumer may stop early.
     pub is_paged: bool,
+    /// Whether the part runs when its [lazy](LazyPlan) query is opened, because it depends on no
+    /// outer row and no side effect.
+    pub is_early: bool,
 }
 
 /// A table or view that a procedural statement changes.
@@ -168,12 +187,42 @@ impl TableAccess {
 }
 
 impl Prepared {
+    /// Returns whether this is a [lazy](LazyPlan) query.
+    pub fn is_lazy(&self) -> bool {
+        self.procedural.as_ref().is_some_and(|plan| plan.lazy.is_some())
+    }
+
+    /// Returns this query as a procedural statement that returns only its first `count` rows.
+    pub fn first_rows(&self, count: u64) -> Prepared {
+        let mut limited = self.clone();
+        if let Plan::Query(plan) = &mut limited.plan {
+            *plan = plan.clone().first_rows(count);
+        }
+        limited.into_procedural(None)
+    }
+
+    /// Returns whether this query, a subquery or a part has an expression node that satisfies
+    /// `is_wanted`.
+    pub fn has_expr_node(&self, is_wanted: &dyn Fn(&Expr) -> bool) -> bool {
+        fn has_node(plan: &mut Physical, is_wanted: &dyn Fn(&Expr) -> bool) -> bool {
+            let mut is_found = false;
+            for expr in plan.exprs_mut() {
+                expr.walk(&mut |node| is_found |= is_wanted(node));
+            }
+            is_found || plan.inputs_mut().into_iter().any(|input| has_node(input, is_wanted))
+        }
+        let plans = self.subqueries.iter().map(|subquery| &subquery.plan).chain([&self.plan]);
+        let mut parts = self.procedural.iter().flat_map(|procedural| &procedural.parts);
+        plans.filter_map(Plan::source).any(|plan| has_node(&mut plan.clone(), is_wanted))
+            || parts.any(|part| part.statement.has_expr_node(is_wanted))
+    }
+
     /// Returns this query as a procedural statement with the given [`ProceduralPlan::command_id`].
     /// The result is never forwarded, so its plan need not correspond to its text.
     pub fn into_procedural(mut self, command_id: Option<u64>) -> Prepared {
         if let Some(procedural) = &mut self.procedural {
             Arc::make_mut(procedural).command_id = command_id;
-            self.query_id = 0;
+            (self.query_id, self.basis) = (0, Default::default());
             return self;
         }
         let scan =
@@ -183,7 +232,7 @@ impl Prepared {
             columns: self.columns.take(),
             ..self.internal(Plan::Query(Physical::CteScan(scan)), self.access.clone())
         };
-        self.access.is_internal = true;
+        (self.access.is_internal, self.basis) = (true, Default::default());
         self.access.relations.definition_reads = Default::default();
         let part = Part {
             arguments: (0..self.params.len()).collect(),
@@ -191,6 +240,7 @@ impl Prepared {
             inputs: Vec::new(),
             is_repeated: false,
             is_paged: false,
+            is_early: false,
         };
         let plan = ProceduralPlan { parts: vec![part], command_id, ..ProceduralPlan::default() };
         Prepared { procedural: Some(Arc::new(plan)), ..outer }

@@ -130,6 +130,11 @@ pub struct SideEffects {
     pub reads_statement_time: bool,
     /// Whether the statement calls a volatile function, so that two executions can differ.
     pub is_volatile: bool,
+    /// Whether the statement calls a routine that is declared `VOLATILE` and is not inlined.
+    pub calls_volatile_routine: bool,
+    /// Whether such a routine is inlined and reads tables, so that it uses the statement's snapshot
+    /// instead of a new one.
+    pub inlines_volatile_query: bool,
     /// Whether the statement calls `pg_export_snapshot`, which needs a global snapshot.
     pub exports_snapshot: bool,
     /// Whether the statement calls `pg_listening_channels`.

@@ -15,6 +15,7 @@
 //! | [`bind`], `system_relation` | name and type resolution |
 //! | `optimizer` | rewrites of logical plans, and the search by cost |
 //! | `prepare` | the entry point, which binds, optimizes and lowers a statement |
+//! | `parts`, `lazy`, `lifting` | the division of statements that run user code, and of the queries of cursors |
 //! | [`cache`] | the per-instance plan cache |
 //!
 //! # Invariants
@@ -31,6 +32,8 @@
 
 pub mod bind;
 pub mod cache;
+mod lazy;
+mod lifting;
 mod optimizer;
 mod parts;
 mod prepare;

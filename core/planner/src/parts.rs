@@ -10,7 +10,7 @@
 //! ```
 //!
 //! If the remainder may [stop early](Logical::streamed_input), it also keeps the operators that
-//! lock rows, and reads its part in pages.
+//! lock rows, and reads its part in pages. A [lazy](crate::lazy) query keeps more.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -26,6 +26,9 @@ use basalt_plan::{Logical, Physical, Plan, PointPlan, Prepared, TableAccess, low
 use basalt_types::SqlType;
 use basalt_types::schema::TableDef;
 
+use crate::lazy;
+use crate::lifting::lift_calls;
+
 /// A subtree that has been taken out of the plan.
 struct Subtree {
     plan: Logical,
@@ -33,9 +36,21 @@ struct Subtree {
     may_stop: bool,
 }
 
+/// The way in which the rows of a subtree are read.
+#[derive(Clone, Copy, Default)]
+struct Demand {
+    /// Whether the consumer may stop early.
+    may_stop: bool,
+    /// Whether each row is needed only when a cursor fetches it.
+    is_fetched: bool,
+}
+
 /// The parts of one statement so far.
 #[derive(Default)]
 pub struct Parts {
+    /// Whether the statement is a [lazy](crate::lazy) query.
+    pub is_lazy: bool,
+    is_in_subquery: Cell<bool>,
     subtrees: RefCell<Vec<Subtree>>,
     /// The number of plan nodes that have stayed in the remainder because of user code or locks.
     calls: Cell<usize>,
@@ -55,7 +70,9 @@ impl Parts {
     /// `may_stop` tells whether some of its rows may stay unread.
     pub fn in_subquery<T>(&self, param: usize, may_stop: bool, plan: impl FnOnce() -> T) -> T {
         self.may_stop.set(may_stop);
+        self.is_in_subquery.set(true);
         let (before, planned) = (self.calls.get(), plan());
+        self.is_in_subquery.set(false);
         self.may_stop.set(false);
         if self.calls.get() > before {
             self.calling_params.borrow_mut().push(param);
@@ -86,28 +103,39 @@ impl Parts {
     /// Takes the parts out of the optimized `plan`, and returns the remainder.
     pub fn divide(&self, mut plan: Logical) -> Physical {
         read_indexed_calls(&mut plan);
-        self.extract(&mut plan, self.may_stop.get());
+        let is_fetched = self.is_lazy && !self.is_in_subquery.get();
+        if is_fetched {
+            lazy::sink_sorts(&mut plan);
+        }
+        self.extract(&mut plan, Demand { may_stop: self.may_stop.get(), is_fetched });
         let mut remainder = lower(plan);
-        delegate_locks(&mut remainder);
+        delegate_locks(
+            &mut remainder,
+            if self.is_lazy { LockPhase::Fetch } else { LockPhase::Delegate },
+        );
         remainder
     }
 
-    /// Replaces the parts of `plan` with scans. `may_stop` tells whether its consumer may stop
-    /// early.
-    fn extract(&self, plan: &mut Logical, may_stop: bool) {
+    /// Replaces the parts of `plan` with scans.
+    fn extract(&self, plan: &mut Logical, Demand { may_stop, is_fetched }: Demand) {
         let keeps_locks = may_stop && plan.locks_on_demand() || plan.locks_after_changes();
-        if plan.calls_user_code() || self.outputs_call(plan) || keeps_locks {
+        let waits_for_fetch =
+            self.is_lazy && lazy::has_effects(plan) || is_fetched && lazy::computes_columns(plan);
+        if plan.calls_user_code() || self.outputs_call(plan) || keeps_locks || waits_for_fetch {
             self.calls.update(|calls| calls + 1);
-            lift_calls(plan);
+            lift_calls(plan, if self.is_lazy { lazy::is_effect } else { Expr::calls_user_code });
             if let Logical::Join(join) = plan {
                 // Only parts can read tables.
                 join.fallback = None;
             }
-            let mut may_stop = plan.streamed_input().is_some()
-                && (may_stop || matches!(plan, Logical::Limit { limit: Some(_), .. }));
+            let mut demand = Demand {
+                may_stop: plan.streamed_input().is_some()
+                    && (may_stop || matches!(plan, Logical::Limit { limit: Some(_), .. })),
+                is_fetched: is_fetched && lazy::fetched_input(plan).is_some(),
+            };
             // The streamed input is the first.
             for input in plan.inputs_mut() {
-                self.extract(input, std::mem::take(&mut may_stop));
+                self.extract(input, std::mem::take(&mut demand));
             }
             return;
         }
@@ -147,7 +175,8 @@ impl Parts {
             let mut statement =
                 Prepared { params, outer_params: bound.len(), ..procedural.internal(plan, access) };
             add_partitions(&mut statement, &[], &procedural.access.relations.direct_reads, catalog);
-            Part { statement: Arc::new(statement), arguments, inputs, is_repeated, is_paged }
+            let (statement, is_early) = (Arc::new(statement), false);
+            Part { statement, arguments, inputs, is_repeated, is_paged, is_early }
         };
         self.subtrees.take().into_iter().map(plan).collect()
     }
@@ -203,11 +232,25 @@ impl Subtree {
     }
 }
 
-fn delegate_locks(remainder: &mut Physical) {
-    if let Physical::LockRows { phase, .. } = remainder {
-        *phase = LockPhase::Delegate;
+fn delegate_locks(remainder: &mut Physical, delegated: LockPhase) {
+    if let Physical::LockRows { input, phase, .. } = remainder {
+        *phase = delegated;
+        // A cursor omits the rows that have changed, so a limit may need further ones.
+        if delegated == LockPhase::Fetch {
+            sort_all_rows(input);
+        }
     }
-    remainder.inputs_mut().into_iter().for_each(delegate_locks);
+    remainder.inputs_mut().into_iter().for_each(|input| delegate_locks(input, delegated));
+}
+
+/// Removes the limit from the sort that feeds `plan`, if there is one.
+fn sort_all_rows(plan: &mut Physical) {
+    match plan {
+        Physical::Sort { top, .. } => *top = None,
+        Physical::Project { input, .. } => sort_all_rows(input),
+        Physical::Mark(mark) => sort_all_rows(&mut mark.input),
+        _ => {}
+    }
 }
 
 /// Returns whether the snapshot determines the rows of `plan`, although not their order, and a
@@ -249,48 +292,6 @@ fn read_indexed_calls(plan: &mut Logical) {
         *conditions = substitute_index_exprs(table, std::mem::take(conditions));
     }
     plan.inputs_mut().into_iter().for_each(read_indexed_calls);
-}
-
-/// Rewrites the root of `plan` so that more of it can become a part.
-fn lift_calls(plan: &mut Logical) {
-    *plan = match std::mem::replace(plan, Logical::one_row()) {
-        Logical::Scan(scan) => filter_above(scan),
-        Logical::Limit { input, limit, offset }
-            if !limit.iter().chain(&offset).any(Expr::calls_user_code) =>
-        {
-            match *input {
-                Logical::Project { input, exprs } => Logical::Project {
-                    input: Box::new(Logical::Limit { input, limit, offset }),
-                    exprs,
-                },
-                other => Logical::Limit { input: Box::new(other), limit, offset },
-            }
-        }
-        other => other,
-    };
-}
-
-/// Moves the conditions of `scan` that call user code into a filter above it.
-fn filter_above(mut scan: Scan) -> Logical {
-    let mut conditions: Vec<Expr> =
-        scan.conditions.extract_if(.., |condition| condition.calls_user_code()).collect();
-    let column = |relation: &Relation, (at, column): (usize, &usize)| {
-        Expr::column(at, relation.column(*column).map_or(SqlType::Unknown, |found| found.1))
-    };
-    let exprs = scan.columns.iter().enumerate().map(|pair| column(&scan.relation, pair)).collect();
-    for condition in &mut conditions {
-        condition.rewrite(&mut |part| {
-            if let Expr::Column { index, .. } = part {
-                let known = scan.columns.iter().position(|column| column == index);
-                scan.columns.extend(known.is_none().then_some(*index));
-                *index = known.unwrap_or(scan.columns.len() - 1);
-            }
-        });
-    }
-    Logical::Project {
-        input: Box::new(Logical::Filter { input: Box::new(Logical::Scan(scan)), conditions }),
-        exprs,
-    }
 }
 
 /// Collects the CTEs that `plan` reads and does not define into `inputs`, and the correlated

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use basalt_base::{SqlResult, TableId};
+use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_catalog::ddl::generation_expr;
 use basalt_expr::Expr;
 use basalt_parser::{Source, Stmt};
@@ -28,6 +28,7 @@ use super::bind::{
     Returning, SUBQUERY_PARAM, SubqueryBody, finish_requirements, is_temporary,
 };
 use crate::bind::DdlBinder;
+use crate::lazy;
 use crate::optimizer::{Estimator, rewrite};
 use crate::parts::{Parts, add_partitions};
 
@@ -168,7 +169,14 @@ fn plan_statement(
         Stmt::Do(body) => binder.inline_block(body),
         Stmt::InRoutine(statement, variables) => {
             binder.variables = variables.clone();
-            binder.statement(statement)?
+            binder.needs_routine_context |= variables.is_lazy;
+            let bound = binder.statement(statement)?;
+            let is_query = matches!(bound, BoundStatement::Query { .. })
+                && binder.access.relations.direct_writes.is_empty();
+            if variables.is_lazy && !is_query {
+                return Err(SqlError::unsupported("USING CURSOR with this statement"));
+            }
+            bound
         }
         Stmt::Plugin(stmt) => {
             return Ok(without_rows(Plan::Plugin(stmt.clone()), &mut binder.access));
@@ -227,6 +235,7 @@ fn plan_statement(
     let subqueries = std::mem::take(&mut binder.subqueries);
     let mut planner = Planner::new(params.len(), subqueries, binder.outer_params, context.catalog);
     planner.is_oversized = reasons.is_oversized;
+    planner.parts.is_lazy = matches!(stmt, Stmt::InRoutine(_, variables) if variables.is_lazy);
     planner.routings = binder.routings()?;
     if !matches!(bound, BoundStatement::Explain { analyze: None, .. }) {
         binder.check_replica_identities()?;
@@ -426,10 +435,18 @@ impl<'a> Planner<'a> {
         if let Some(tables) =
             self.changed_tables.clone().filter(|_| !matches!(prepared.plan, Plan::Call(_)))
         {
-            let parts = self.parts.finish(&prepared, self.first_outer_param, self.catalog);
+            let mut parts = self.parts.finish(&prepared, self.first_outer_param, self.catalog);
+            let lazy =
+                self.parts.is_lazy.then(|| lazy::finish(&prepared, &mut parts, self.catalog));
             let (is_row_by_row, is_oversized) = (self.parts.has_calls(), self.is_oversized);
-            let plan =
-                ProceduralPlan { parts, tables, is_row_by_row, command_id: None, is_oversized };
+            let plan = ProceduralPlan {
+                parts,
+                tables,
+                is_row_by_row,
+                command_id: None,
+                lazy,
+                is_oversized,
+            };
             prepared.procedural = Some(Arc::new(plan));
         }
         prepared

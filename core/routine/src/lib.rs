@@ -15,6 +15,7 @@
 //! | `frames` | the routines that are running in a routine context |
 //! | `function` | one call of a function, trigger or PL/pgSQL procedure, with its role and settings |
 //! | `procedural` | statements that call functions or fire triggers, and deferred triggers |
+//! | `lazy_query` | the statements that open and fetch from a query with side effects |
 //! | `event_triggers` | schema changes and grants that fire event triggers |
 //! | `frontend` | a routine context's use of the [statement runner](basalt_session::runner) |
 //! | `snapshots` | the snapshot of such a statement, and its restart at READ COMMITTED |
@@ -44,6 +45,7 @@ mod event_triggers;
 mod frames;
 mod frontend;
 mod function;
+mod lazy_query;
 mod own_transaction;
 pub mod payload;
 mod procedural;

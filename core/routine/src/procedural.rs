@@ -11,8 +11,8 @@ use basalt_exec::procedural::{
 };
 use basalt_exec::table_rewrite::TableRewrite;
 use basalt_exec::{
-    CteRows, ExecContext, NullSink, Reader, RowSink, ScanPosition, ScanRequest, ScanSink, Slice,
-    SqlRunner, VirtualRows,
+    CteRows, ExecContext, Memory, NullSink, Reader, RowSink, ScanPosition, ScanRequest, ScanSink,
+    Slice, SqlRunner, VirtualRows,
 };
 use basalt_expr::context::NoRow;
 use basalt_expr::function::{Body, Function, Volatility};
@@ -63,6 +63,11 @@ impl RoutineContext<'_> {
             let tag = self.with_shared_snapshot(&mut snapshot, is_last, &mut batch);
             copy.snapshot = snapshot;
             return tag;
+        }
+        if prepared.is_lazy()
+            && let Some(step) = self.context.routines.lazy_step.take()
+        {
+            return self.run_lazy_step(step, prepared, params, rows);
         }
         let mut is_restart = false;
         let command_id = prepared.procedural.as_ref().and_then(|plan| plan.command_id);
@@ -143,21 +148,38 @@ impl RoutineContext<'_> {
             {
                 return self.doom(in_use);
             }
-            let transaction = self.context.transaction.as_deref();
-            let (user, database) = (self.context.user, self.context.database);
-            self.engine.redact(
-                user,
-                database,
-                transaction,
-                &prepared.access.relations.required,
-                error,
-            )
+            self.redact(prepared, error)
         })
+    }
+
+    /// Calls `body` with the procedural query `prepared`, which changes no table itself.
+    pub(crate) fn with_query<T>(
+        &mut self,
+        prepared: &Arc<Prepared>,
+        params: &[Datum],
+        memory: &Memory,
+        body: impl FnOnce(ProceduralStatement<'_>) -> SqlResult<T>,
+    ) -> SqlResult<T> {
+        let plan = prepared.procedural.as_deref().expect("the query is procedural");
+        self.frames.statements.push(prepared.clone());
+        let result = self.with_callbacks(prepared, params, |callbacks, eval| {
+            let (sql_runner, reader) = (callbacks, callbacks);
+            body(ProceduralStatement { prepared, plan, sql_runner, reader, eval, memory })
+        });
+        self.frames.statements.pop();
+        result.map_err(|error| self.redact(prepared, error))
+    }
+
+    /// Removes the values that the current user may not read from an `error` of `prepared`.
+    fn redact(&self, prepared: &Prepared, error: SqlError) -> SqlError {
+        let (context, required) = (&self.context, &prepared.access.relations.required);
+        let transaction = context.transaction.as_deref();
+        self.engine.redact(context.user, context.database, transaction, required, error)
     }
 
     /// Adds the definitions of the procedural statement `prepared` to the transaction, after its
     /// internal statements have read their rows.
-    fn check_own_definitions(&mut self, prepared: &Prepared) -> SqlResult<()> {
+    pub(crate) fn check_own_definitions(&mut self, prepared: &Prepared) -> SqlResult<()> {
         if let Some(wait) = self.engine.catalog_wait(self.interrupt) {
             self.block_on(wait)?;
         }

@@ -42,6 +42,16 @@ impl<'h> RoutineContext<'h> {
         command_id: Option<u64>,
         attempt: Attempt<'_, 'h, T>,
     ) -> SqlResult<T> {
+        self.with_snapshot_from(command_id, SnapshotExtent::Optimistic, attempt)
+    }
+
+    /// Like [`RoutineContext::with_snapshot`], where the first attempts have `first_extent`.
+    pub(crate) fn with_snapshot_from<T>(
+        &mut self,
+        command_id: Option<u64>,
+        first_extent: SnapshotExtent,
+        attempt: Attempt<'_, 'h, T>,
+    ) -> SqlResult<T> {
         let new_scope = |extent| SnapshotScope { command_id, ..SnapshotScope::new(extent) };
         if self.inherits_snapshot() {
             return attempt(self);
@@ -56,7 +66,7 @@ impl<'h> RoutineContext<'h> {
             let (lasting_calls, draft_steps) =
                 (transaction.lasting_calls.get(), self.draft_steps());
             let extent = if attempts < OPTIMISTIC_ATTEMPTS {
-                SnapshotExtent::Optimistic
+                first_extent
             } else {
                 SnapshotExtent::GlobalWanted
             };
@@ -120,6 +130,42 @@ impl<'h> RoutineContext<'h> {
         } else {
             *snapshot = scope.snapshot;
         }
+        result
+    }
+
+    /// Returns the snapshot of the innermost scope, for a cursor that outlives that scope. Leaders
+    /// retain it only if the cursor `has_late_reads`.
+    pub(crate) fn snapshot_for_cursor(
+        &mut self,
+        has_late_reads: bool,
+    ) -> SqlResult<StatementSnapshot> {
+        self.take_snapshots()?;
+        let is_inherited = self.inherits_snapshot();
+        let snapshot = self.innermost_snapshot()?;
+        // The calling statement and the cursor must not both take the global snapshot of one slot.
+        let is_contested = is_inherited && snapshot.extent() == SnapshotExtent::GlobalWanted;
+        Ok(if has_late_reads && !is_contested {
+            snapshot.to_fixed()
+        } else {
+            snapshot.with_newest_commits()
+        })
+    }
+
+    /// Runs one fetch of a cursor on its `snapshot`. Earlier fetches cannot run again, so there is no
+    /// restart.
+    pub(crate) fn with_cursor_snapshot<T>(
+        &mut self,
+        snapshot: &mut StatementSnapshot,
+        fetch: Attempt<'_, 'h, T>,
+    ) -> SqlResult<T> {
+        // The scopes that have a snapshot must come first.
+        self.take_snapshots()?;
+        let scope = SnapshotScope {
+            snapshot: Some(snapshot.clone()),
+            ..SnapshotScope::new(snapshot.extent())
+        };
+        let (result, scope) = self.in_scope(scope, fetch);
+        *snapshot = scope.snapshot.expect("a scope keeps its snapshot");
         result
     }
 

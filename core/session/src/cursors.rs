@@ -3,7 +3,7 @@
 //! The query reads the snapshot of its `DECLARE`, and its result is kept until the cursor is closed.
 //! The cursor is therefore insensitive to later changes, and any row can be fetched again. A large
 //! query stays [suspended](crate::producer) between fetches. Rows are locked, and volatile
-//! functions run, only when the rows are first fetched. A cursor is positioned before the first
+//! functions run, [only](crate::lazy_query) when the rows are first fetched. A cursor is positioned before the first
 //! row, on a row, or after the last row:
 //!
 //! ```text
@@ -18,21 +18,22 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::{SqlError, SqlResult, SqlState, UserId};
+use basalt_exec::memory::row_bytes;
 use basalt_exec::{Memory, RowSink};
 use basalt_parser::{CursorOptions, Fetch};
 use basalt_pgwire::{Encoding, Format};
 use basalt_plan::{Prepared, ResultColumn};
 use basalt_sysviews::virtual_table::CursorRow;
-use basalt_types::Datum;
+use basalt_types::{Datum, FormatSettings};
 
 use super::engine::{Engine, Tag};
 use super::execution::{self, Execution, RowDestination};
-use crate::cursor_settings::OpeningSettings;
-use crate::deferred_rows::{DeferredRows, EagerWork};
+use crate::lazy_query::LazyQuery;
 use crate::message_loop::{Session, execution};
 use crate::portal::PortalState;
 use crate::result_rows::ResultFormats;
+use crate::settings::SettingOverrides;
 use crate::spooled_rows::SpooledRows;
 
 /// The format and the client encoding in which result values are encoded.
@@ -44,6 +45,8 @@ pub(crate) struct WireFormat {
 
 /// The approximate cost of parsing a byte of SQL relative to skipping a byte of rows.
 const SKIP_TO_PARSE_COST_RATIO: usize = 64;
+/// The size of the rows, in bytes, up to which a lazy cursor without `SCROLL` can move backward.
+const SCROLLABLE_BYTES_MAX: usize = 1 << 20;
 /// The format and encoding of materialized rows that the session decodes itself.
 pub(crate) const BINARY: WireFormat =
     WireFormat { format: Format::Binary, encoding: Encoding::UTF8 };
@@ -57,8 +60,8 @@ pub(super) struct Cursor {
     pub options: CursorOptions,
     /// The rows that have been computed.
     pub rows: CursorRows,
-    /// The remaining rows, if they are computed on demand.
-    pub deferred: Option<Box<DeferredRows>>,
+    /// The query that computes the remaining rows, if it is lazy and has not ended.
+    pub lazy: Option<LazyQuery>,
     /// Whether computing a row has failed.
     pub has_failed: bool,
     /// The 1-based current row: 0 before the first row, and the row count plus one after the last.
@@ -75,10 +78,21 @@ pub(super) struct Cursor {
     pub is_pinned: bool,
     /// See [`CursorDefinition::query_loop`].
     pub query_loop: Option<LoopBatch>,
-    /// The work that was done for all rows when the cursor was opened, if there was any.
-    pub eager_work: Option<EagerWork>,
-    /// The session state that fetches check, or `None` if no change can affect the rows.
-    pub opening: Option<Box<OpeningSettings>>,
+    /// The state in which the query was opened, or `None` after the first fetch.
+    pub opening: Option<Box<Opening>>,
+}
+
+/// The inputs with which the query of a cursor was opened. PostgreSQL starts the query only at the
+/// first fetch, so it is opened again if the session has changed by then.
+#[derive(Debug)]
+pub(super) struct Opening {
+    pub plan: Arc<Prepared>,
+    pub params: Vec<Datum>,
+    /// The last statement of the transaction whose writes the cursor sees.
+    pub command_id: u64,
+    pub settings: SettingOverrides,
+    pub style: FormatSettings,
+    pub user: UserId,
 }
 
 /// The number of rows that a `FOR` loop over a query computes at a time.
@@ -110,7 +124,9 @@ pub enum CursorRows {
 /// A sink that keeps rows in memory, and charges them to an account.
 #[derive(Debug)]
 pub struct ValueRows {
-    pub(crate) rows: Vec<Vec<Datum>>,
+    rows: Vec<Vec<Datum>>,
+    /// The number of rows that preceded `rows`, and have been discarded.
+    discarded: usize,
     memory: Memory,
     /// The number of rows from earlier statements, which a restart does not discard.
     kept: usize,
@@ -118,7 +134,18 @@ pub struct ValueRows {
 
 impl ValueRows {
     pub(crate) fn new(memory: Memory) -> ValueRows {
-        ValueRows { rows: Vec::new(), memory, kept: 0 }
+        ValueRows { rows: Vec::new(), discarded: 0, memory, kept: 0 }
+    }
+
+    /// Discards the rows before row `number` if the rows take much memory, and returns whether it has.
+    pub(crate) fn discard_before(&mut self, number: usize) -> bool {
+        let count = number.saturating_sub(self.discarded + 1).min(self.rows.len());
+        if count == 0 || self.memory.used() <= SCROLLABLE_BYTES_MAX {
+            return false;
+        }
+        self.memory.release(self.rows.drain(..count).map(|row| row_bytes(&row)).sum());
+        self.discarded += count;
+        true
     }
 
     /// Prepares for the rows of another statement.
@@ -146,7 +173,7 @@ impl CursorRows {
     pub(crate) fn count(&self) -> u64 {
         match self {
             CursorRows::Spooled(rows) => rows.count(),
-            CursorRows::Values(ValueRows { rows, .. }) => rows.len() as u64,
+            CursorRows::Values(values) => (values.discarded + values.rows.len()) as u64,
         }
     }
 
@@ -157,7 +184,7 @@ impl CursorRows {
     ) -> SqlResult<Vec<Datum>> {
         match self {
             CursorRows::Spooled(rows) => rows.row(number as u64, columns).await,
-            CursorRows::Values(ValueRows { rows, .. }) => Ok(rows[number - 1].clone()),
+            CursorRows::Values(values) => Ok(values.rows[number - 1 - values.discarded].clone()),
         }
     }
 }
@@ -325,7 +352,7 @@ impl Cursor {
             text,
             options,
             rows,
-            deferred: None,
+            lazy: None,
             has_failed: false,
             position: 0,
             is_committed: false,
@@ -334,7 +361,6 @@ impl Cursor {
             serial: 0,
             is_pinned,
             query_loop,
-            eager_work: None,
             opening: None,
         }
     }

@@ -55,12 +55,6 @@ pub trait StatementEngine: 'static {
         None
     }
 
-    /// Returns whether the routine `oid` is declared `VOLATILE`.
-    fn is_volatile(&self, context: &SessionContext, oid: u32) -> bool {
-        let _ = (context, oid);
-        false
-    }
-
     /// Removes the values that `user` may not read from the `error` of a statement that has the
     /// requirements `required` and ran in `database` and `transaction`.
     fn redact(

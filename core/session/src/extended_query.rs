@@ -17,12 +17,9 @@ use super::engine::Engine;
 use super::execution::{self, RowDestination, complete};
 use super::spooled_rows::SpooledRows;
 use crate::client_frontend::{ClientFrontend, needs_finishing};
-use crate::cursor_settings::OpeningSettings;
-use crate::deferred_rows::{
-    DeferredRows, Demand, EagerWork, calls_per_row, deferred_functions, locks_per_row, with_limit,
-};
 use crate::engine::Tag;
 use crate::fairness::{TEXT_BYTES_PER_TURN, is_long_text};
+use crate::lazy_query::{self, LazyQuery};
 use crate::message_loop::{Session, execution};
 use crate::parameter_domains::{self, ParameterDomains};
 use crate::portal::{Portal, PortalState, cannot_run, exhausted_portal_tag};
@@ -375,118 +372,74 @@ impl<E: Engine> Session<E> {
         prepared: &Arc<Prepared>,
         wanted: usize,
     ) -> SqlResult<()> {
-        self.start_portal(name, prepared, wanted).await?;
-        let portal = self.portals.get_mut(name)?;
-        let statement = match &portal.state {
-            PortalState::Suspended { deferred: Some(deferred), .. } => &deferred.source,
-            _ => prepared,
-        };
-        // PostgreSQL too runs a statement that writes to its end at once.
-        let access = &prepared.access;
-        let may_change =
-            access.effects.session_use.is_some() && access.relations.direct_writes.is_empty();
-        portal.opening = may_change
-            .then(|| OpeningSettings::new(statement.clone(), &self.context, Some(wanted)));
-        Ok(())
-    }
-
-    /// Does the work of [`Session::suspend_portal`] that computes or defers the rows.
-    async fn start_portal(
-        &mut self,
-        name: &str,
-        prepared: &Arc<Prepared>,
-        wanted: usize,
-    ) -> SqlResult<()> {
         self.check_may_run(prepared)?;
-        if self.may_suspend(prepared) {
-            let Portal { params, formats, .. } = self.portals.get_mut(name)?;
-            let (prepared, params, formats) = (prepared.clone(), params.clone(), formats.clone());
-            let query = Query { prepared, params, formats, encoding: self.client.encoding };
-            let rows = Box::new(self.start_producer(Owner::Portal(name.to_owned()), query).await?);
-            self.client.statement_rows = rows.count();
-            let tag = Tag { command: "SELECT", rows: None };
-            self.portals.get_mut(name)?.state =
-                PortalState::Suspended { rows, deferred: None, tag };
-            return Ok(());
-        }
+        let (mut prepared, tag) = (prepared.clone(), Tag { command: "SELECT", rows: None });
         let mut rows = Box::new(SpooledRows::new(&self.client.spools));
-        let is_per_row = calls_per_row(prepared, &deferred_functions(&*self.engine, &self.context))
-            || locks_per_row(prepared, wanted);
-        let mut prepared = prepared.clone();
-        if is_per_row && self.block.is_none() {
-            // The portal ends with this statement's transaction.
-            prepared = with_limit(&prepared, wanted);
-        } else if is_per_row {
+        // Without a block, no other statement can run before the portal ends with its transaction.
+        let has_block = self.block.is_some();
+        if prepared.has_effects_on_demand() || has_block && prepared.depends_on_demand() {
             let params = self.portals.get_mut(name)?.params.clone();
-            let mut frontend = ClientFrontend { session: self, formats: &ResultFormats::default() };
-            let demand = Demand { rows: wanted, is_loop: false };
-            let deferred =
-                Box::pin(DeferredRows::open(&mut frontend, &prepared, &params, demand)).await?;
-            if let Some(opened) = &deferred {
-                opened.eager_work.map_or(Ok(()), |work| work.report(wanted, &mut frontend))?;
-                let tag = Tag { command: "SELECT", rows: None };
-                self.portals.get_mut(name)?.state = PortalState::Suspended { rows, deferred, tag };
-                return Ok(());
+            let frontend =
+                &mut ClientFrontend { session: self, formats: &ResultFormats::default() };
+            let lazy_plan =
+                Box::pin(lazy_query::plan(frontend, &prepared, &params, wanted)).await?;
+            match lazy_plan {
+                Some(plan) if has_block => {
+                    let lazy = Some(Box::pin(LazyQuery::open(frontend, &plan, &params)).await?);
+                    self.portals.get_mut(name)?.state = PortalState::Suspended { rows, lazy, tag };
+                    return Ok(());
+                }
+                Some(plan) => prepared = Arc::new(plan.first_rows(wanted as u64)),
+                None => {}
             }
         }
-        let effects_before = self.context.routines.side_effects.get();
+        if self.may_suspend(&prepared) {
+            let Portal { params, formats, .. } = self.portals.get_mut(name)?;
+            let (params, formats) = (params.clone(), formats.clone());
+            let query = Query { prepared, params, formats, encoding: self.client.encoding };
+            *rows = self.start_producer(Owner::Portal(name.to_owned()), query).await?;
+            self.client.statement_rows = rows.count();
+            self.portals.get_mut(name)?.state = PortalState::Suspended { rows, lazy: None, tag };
+            return Ok(());
+        }
         let Portal { params, formats, .. } = self.portals.get_mut(name)?;
         let to = RowDestination::Portal(&mut rows);
         let execution = execution(&self.context, &self.settings, &prepared, params, formats);
         let tag = execution::run(&mut self.client, &*self.engine, execution, to).await?;
-        let mut frontend = ClientFrontend { session: self, formats: &ResultFormats::default() };
-        let eager_work = EagerWork::of(&frontend, &prepared, effects_before, rows.count() as usize);
-        eager_work.map_or(Ok(()), |work| work.report(wanted, &mut frontend))?;
         self.client.statement_rows = tag.rows.unwrap_or(0);
-        self.portals.get_mut(name)?.state = PortalState::Suspended { rows, deferred: None, tag };
+        self.portals.get_mut(name)?.state = PortalState::Suspended { rows, lazy: None, tag };
         self.queue_channel_actions().await
     }
 
-    /// Computes further rows of the portal `name`, unless it has rows ready. Of deferred rows, it
-    /// computes at most `wanted`.
+    /// Computes further rows of the portal `name`, unless it has rows ready. A lazy query computes
+    /// `wanted` of them.
     pub(super) async fn compute_portal_rows(&mut self, name: &str, wanted: usize) -> SqlResult<()> {
-        if let Portal {
-            state: state @ PortalState::Suspended { .. }, opening: Some(opening), ..
-        } = self.portals.get_mut(name)?
-        {
-            opening.check(&self.context).inspect_err(|_| *state = PortalState::Failed)?;
-        }
         if self.producer.is_some() {
             self.produce_for_portal(name).await?;
         }
-        let state = &mut self.portals.get_mut(name)?.state;
-        let PortalState::Suspended { rows, deferred: Some(_), .. } = state else { return Ok(()) };
+        let Portal { state, formats, .. } = self.portals.get_mut(name)?;
+        let PortalState::Suspended { rows, lazy: Some(_), .. } = state else { return Ok(()) };
         if self.context.transaction.is_none() {
             return Err(in_failed_block());
         }
         if !rows.is_exhausted() {
             return Ok(());
         }
-        // After an error, the batch has used up its inputs, so the portal stays failed.
-        let PortalState::Suspended { deferred: Some(mut deferred), tag, .. } =
+        // The query cannot continue after an error, so the portal then stays failed.
+        let PortalState::Suspended { lazy: Some(lazy), tag, .. } =
             std::mem::replace(state, PortalState::Failed)
         else {
-            unreachable!("the portal has deferred rows");
+            unreachable!("the portal has a lazy query");
         };
-        // Earlier rows may have been sent, so the statement must not be repeated.
-        let without_retry = |error| SqlError { retry_reason: None, ..error };
         let mut rows = Box::new(SpooledRows::new(&self.client.spools));
-        // A batch can omit all of its rows.
-        while rows.count() == 0 {
-            let mut frontend = ClientFrontend { session: self, formats: &ResultFormats::default() };
-            let batch = Box::pin(deferred.next_batch(&mut frontend, wanted)).await;
-            let Some(batch) = batch.map_err(without_retry)? else { break };
-            *rows = SpooledRows::new(&self.client.spools);
-            let formats = &self.portals.get_mut(name)?.formats;
-            let execution = execution(&self.context, &self.settings, &batch, &[], formats);
-            let to = RowDestination::Portal(&mut rows);
-            execution::run(&mut self.client, &*self.engine, execution, to)
-                .await
-                .map_err(without_retry)?;
-            deferred.end_batch(rows.count() as usize);
-        }
-        let deferred = Some(deferred);
-        self.portals.get_mut(name)?.state = PortalState::Suspended { rows, deferred, tag };
+        let fetch = lazy.begin_fetch(&self.context, wanted);
+        let execution = execution(&self.context, &self.settings, &fetch, &[], formats);
+        let to = RowDestination::Portal(&mut rows);
+        let fetched = execution::run(&mut self.client, &*self.engine, execution, to).await;
+        let lazy = LazyQuery::end_fetch(&self.context, fetch);
+        // Earlier rows may have been sent, so the statement must not be repeated.
+        fetched.map_err(|error| SqlError { retry_reason: None, ..error })?;
+        *state = PortalState::Suspended { rows, lazy, tag };
         self.queue_channel_actions().await
     }
 

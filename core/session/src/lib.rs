@@ -25,7 +25,7 @@
 //! | `lifecycle`, `message_loop`, `client_stream` | the session task and message dispatch |
 //! | `simple_query`, `extended_query`, [`batch`], `query_text` | the query protocols |
 //! | `portal`, `cursors`, `parameter_domains` | prepared statements, portals and cursors |
-//! | `deferred_*`, `locking_query` | the work that waits for a fetch |
+//! | [`lazy_query`] | the queries whose locks and side effects wait for a fetch |
 //! | `planning`, `execution`, [`result_rows`], `spooled_rows` | planning, execution, and the encoding and buffering of results |
 //! | `streamed_rows`, `producer` | the rows that leave a running query, and the queries that wait for a fetch |
 //! | `replication`, `replication_client` | the commands of the replication protocol |
@@ -64,11 +64,7 @@ mod client_frontend;
 mod client_stream;
 mod context;
 mod copy;
-mod cursor_settings;
 pub mod cursors;
-mod deferred_condition;
-mod deferred_locks;
-mod deferred_rows;
 pub mod engine;
 mod execution;
 mod exported_snapshot;
@@ -79,9 +75,9 @@ pub mod functions;
 pub mod handle;
 pub mod horizon;
 mod identity;
+pub mod lazy_query;
 mod lifecycle;
 pub mod listen_notify;
-mod locking_query;
 mod login;
 mod message_loop;
 pub mod output_queue;

@@ -12,8 +12,7 @@ use basalt_types::Datum;
 use basalt_types::text_format::truncate_name;
 
 use super::engine::Tag;
-use crate::cursor_settings::OpeningSettings;
-use crate::deferred_rows::DeferredRows;
+use crate::lazy_query::LazyQuery;
 use crate::parameter_domains::ParameterDomains;
 use crate::plan_memory::StatementMemory;
 use crate::result_rows::ResultFormats;
@@ -166,8 +165,6 @@ pub(super) struct Portal {
     pub memory: Option<Box<Memory>>,
     pub formats: ResultFormats,
     pub state: PortalState,
-    /// The session state to check before a suspended portal continues, if its query uses any.
-    pub opening: Option<Box<OpeningSettings>>,
     /// The creation time, in microseconds since 2000-01-01.
     pub created_at: i64,
 }
@@ -179,12 +176,12 @@ pub(super) enum PortalState {
     /// The statement has run, and the rest of its `rows` are waiting for the next `Execute`.
     Suspended {
         rows: Box<SpooledRows>,
-        /// The rows after `rows`, if they are computed on demand.
-        deferred: Option<Box<DeferredRows>>,
+        /// The query that computes the rows after `rows`, if it is lazy and has not ended.
+        lazy: Option<LazyQuery>,
         tag: Tag,
     },
     Finished,
-    /// Computing a deferred row has failed.
+    /// Computing a row has failed.
     Failed,
 }
 

@@ -315,10 +315,8 @@ impl<E: Engine> Session<E> {
             |producer| matches!(&producer.owner, Owner::Portal(owner) if owner == name),
         );
         match &mut self.portals.get_mut(name)?.state {
-            // Deferred rows are computed by further statements.
-            PortalState::Suspended { deferred: Some(_), .. } => {
-                self.advance_producer(u64::MAX).await
-            }
+            // A fetch from a lazy query is a statement of the transaction.
+            PortalState::Suspended { lazy: Some(_), .. } => self.advance_producer(u64::MAX).await,
             PortalState::Suspended { rows, .. } if is_owner && rows.is_exhausted() => {
                 **rows = SpooledRows::new(&self.client.spools);
                 self.advance_producer(1).await

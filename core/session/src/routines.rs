@@ -15,6 +15,7 @@ use crate::cursors::Cursors;
 use crate::engine::{Engine, Notice};
 use crate::execution::{self, RowDestination};
 use crate::handle::SessionShared;
+use crate::lazy_query::LazyStep;
 use crate::message_loop::{Session, execution};
 use crate::portal::Statements;
 use crate::result_rows::ResultFormats;
@@ -34,8 +35,8 @@ pub struct SessionRoutines {
     pub cursors: RefCell<Cursors>,
     /// The portals of the extended protocol, as of the start of the client's statement.
     pub portals: RefCell<Vec<CursorRow>>,
-    /// The number of statements with effects other than their results that routines have run.
-    pub side_effects: Cell<u64>,
+    /// The request for the next statement with a lazy plan, or its reply.
+    pub lazy_step: RefCell<Option<LazyStep>>,
     pub temporary: RefCell<TempTables>,
     /// The state of a `COPY FROM` that fires triggers, between its `INSERT` statements.
     pub copy: RefCell<Option<Box<CopyEvents>>>,

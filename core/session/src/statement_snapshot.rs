@@ -16,13 +16,15 @@ use std::rc::{Rc, Weak};
 
 use basalt_base::{SnapshotRef, SnapshotSlot};
 
-/// One snapshot of a transaction. Dropping it frees its slot.
-#[derive(Debug)]
+/// One snapshot of a transaction. Dropping its last clone frees its slot.
+#[derive(Clone, Debug)]
 pub struct StatementSnapshot {
     /// The number of the last statement whose writes are visible.
     pub command_id: u64,
     pub(crate) slot: Option<Rc<SnapshotSlot>>,
     pub(crate) extent: SnapshotExtent,
+    /// Whether a leader must not advance its share, even if the rows that were read are unchanged.
+    pub(crate) is_fixed: bool,
 }
 
 /// The way in which a retained snapshot covers the replica sets.
@@ -41,6 +43,16 @@ impl StatementSnapshot {
         self.slot.is_some()
     }
 
+    pub fn extent(&self) -> SnapshotExtent {
+        self.extent
+    }
+
+    /// Returns the same snapshot for a cursor, which must not see the commits that the statements
+    /// between its fetches see.
+    pub fn to_fixed(&self) -> StatementSnapshot {
+        StatementSnapshot { is_fixed: true, ..self.clone() }
+    }
+
     /// Returns a snapshot with the same command ID that hides no commit of another transaction.
     pub fn with_newest_commits(&self) -> StatementSnapshot {
         StatementSnapshot { slot: None, ..*self }
@@ -55,20 +67,25 @@ pub(crate) struct SnapshotSlots {
 }
 
 impl SnapshotSlots {
-    /// Returns the slot above all that are in use.
+    /// Returns the first free slot. Cursors free theirs in any order.
     pub fn allocate(&mut self) -> Rc<SnapshotSlot> {
-        let index = self.current().slots_in_use;
+        let end = self.current().slots_in_use;
+        let free = (0..end).find(|at| self.slots[usize::from(*at)].strong_count() == 0);
+        let index = free.unwrap_or(end);
         self.generation = self.generation.wrapping_add(1);
         let slot = Rc::new(SnapshotSlot { index, generation: self.generation });
-        self.slots.push(Rc::downgrade(&slot));
+        match self.slots.get_mut(usize::from(index)) {
+            Some(free) => *free = Rc::downgrade(&slot),
+            None => self.slots.push(Rc::downgrade(&slot)),
+        }
         slot
     }
 
     /// Returns the reference of a statement that takes a new snapshot.
     pub fn current(&mut self) -> SnapshotRef {
         while self.slots.pop_if(|slot| slot.strong_count() == 0).is_some() {}
-        let slots_in_use =
-            u16::try_from(self.slots.len()).expect("the call depth bounds the slots");
+        let slots_in_use = u16::try_from(self.slots.len())
+            .expect("the limits on calls and cursors bound the slots");
         SnapshotRef { slots_in_use, ..SnapshotRef::NEWEST }
     }
 }

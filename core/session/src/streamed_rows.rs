@@ -27,9 +27,8 @@ pub(crate) fn is_streamable(prepared: &Prepared) -> bool {
         && prepared.procedural.is_none()
         && prepared.analyze.is_none()
         && access.relations.writes.is_empty()
-        && !access.locks_any_rows()
-        && !prepared.depends_on_demand()
-        && !(effects.may_wait || effects.has_lasting_effects || effects.exports_snapshot)
+        && !prepared.has_effects_on_demand()
+        && !(effects.has_lasting_effects || effects.exports_snapshot)
 }
 
 /// The receiver of released rows.

@@ -395,7 +395,7 @@ impl Transaction {
         let slots = &mut *self.snapshot_slots.borrow_mut();
         let slot = self.is_read_committed().then(|| slots.allocate());
         self.snapshot.set(slots.current());
-        StatementSnapshot { command_id: self.completed_statements(), slot, extent }
+        StatementSnapshot { command_id: self.completed_statements(), slot, extent, is_fixed: false }
     }
 
     /// Makes the queries until [`Transaction::leave_snapshot`] read `snapshot`.
@@ -403,6 +403,9 @@ impl Transaction {
         let (command_id, slot) = (snapshot.command_id, snapshot.slot.as_deref().copied());
         assert!(!self.reads_retained_snapshot(), "two snapshots are read at once");
         self.snapshot.update(|current| SnapshotRef { command_id, slot, ..current });
+        if snapshot.is_retained() {
+            self.keeps_snapshot.set(snapshot.is_fixed);
+        }
         match snapshot.extent {
             SnapshotExtent::GlobalWanted if slot.is_some() => self.wants_global_snapshot.set(true),
             SnapshotExtent::Global if slot.is_some() => self.take_global_snapshot(),
@@ -415,6 +418,9 @@ impl Transaction {
         if snapshot.is_retained() && self.has_global_snapshot() {
             snapshot.extent = SnapshotExtent::Global;
             self.drop_global_snapshot();
+        }
+        if snapshot.is_retained() {
+            self.keeps_snapshot.set(false);
         }
         self.wants_global_snapshot.set(false);
         self.snapshot.set(self.snapshot_slots.borrow_mut().current());

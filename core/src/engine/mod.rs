@@ -48,7 +48,6 @@ use basalt_session::{
 };
 use basalt_types::SqlType;
 use basalt_types::composite::ROW_ARRAY_OID_OFFSET;
-use basalt_types::function_def::FunctionVolatility;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::user_type::DomainDef;
 
@@ -194,15 +193,6 @@ impl StatementEngine for InstanceEngine {
         let state = self.instance.borrow();
         let ring = state.replicas.ring_for(context).ok()?;
         Some(ring.catalog.users.get(id)?.name.clone())
-    }
-
-    fn is_volatile(&self, context: &SessionContext, oid: u32) -> bool {
-        self.instance.borrow().replicas.ring_for(context).is_ok_and(|ring| {
-            ring.catalog
-                .functions
-                .callable(oid)
-                .is_some_and(|def| def.volatility == FunctionVolatility::Volatile)
-        })
     }
 
     fn redact(

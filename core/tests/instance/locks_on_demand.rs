@@ -53,31 +53,9 @@ fn only_the_rows_that_are_read_are_locked() {
 }
 
 #[test]
-fn work_that_cannot_wait_for_a_fetch_is_an_error_if_rows_stay_unread() {
+fn a_loop_cannot_alter_the_table_that_it_locks() {
     on_both(|cluster| {
         cluster.run(SETUP);
-        let locks = "select id from (select id from job limit 12 for update) j where id > 0";
-        let calls = "select id from job where id <= 12 and count_call() > 0";
-        for query in [locks, calls] {
-            let loop_until = |last: u32| {
-                format!(
-                    "do 'declare r record; n int = 0; begin for r in {query} loop n = n + 1; \
-                     exit when n = {last}; end loop; end'"
-                )
-            };
-            let (partial, whole) = (loop_until(5), loop_until(12));
-            let script = format!(
-                "a: {partial} => 0A000
-                 a: {whole} => DO
-                 a: begin; declare c cursor for {query}; fetch 5 from c; close c => 0A000"
-            );
-            run_case(cluster, &script);
-        }
-        run_case(
-            cluster,
-            &format!("a: begin; declare c cursor for {locks}; move all c; close c => CLOSE"),
-        );
-        run_case(cluster, &format!("a: begin; declare c cursor for {locks} => all of its 12 rows"));
         let alters = "c: do 'declare r record; begin for r in select id from job for update loop \
                       alter table job add if not exists note text; end loop; end' => 55006";
         run_case(cluster, alters);

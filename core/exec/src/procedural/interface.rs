@@ -52,6 +52,11 @@ impl ExecContext<'_> {
             .ok_or_else(|| SqlError::internal("the statement is not procedural"))
     }
 
+    /// Returns whether operators must compute only one row per call, because that may have effects.
+    pub(crate) fn is_row_by_row(&self) -> bool {
+        self.procedural.is_some() && self.slice.batch_rows() == 1
+    }
+
     /// Runs an internal statement on the SQL runner, and returns its rows with their memory
     /// reserved.
     pub(crate) fn fetch(&self, statement: &Arc<Prepared>) -> SqlResult<Vec<Row>> {

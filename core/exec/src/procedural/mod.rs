@@ -8,10 +8,12 @@
 //! |---|---|
 //! | `interface` | the SQL runner, and the data that passes through it |
 //! | `runner`, `part_rows` | subqueries and parts, which run on demand |
+//! | `suspended` | a lazy query between two fetches |
 
 mod interface;
 mod part_rows;
 mod runner;
+mod suspended;
 
 use std::task::{Poll, ready};
 
@@ -27,6 +29,7 @@ pub use interface::{
     DeferredTrigger, PendingWrites, ProceduralContext, ProceduralRunner, ProceduralStatement,
     TransitionTable, TriggerCall,
 };
+pub use suspended::SuspendedQuery;
 
 use crate::row_store::{RowStore, StoreSink};
 use crate::write::StatementWrites;
@@ -34,7 +37,7 @@ use crate::write::final_stages::FinalStages;
 use crate::write::statement::DmlExec;
 use crate::write::triggers::TriggerQueue;
 use crate::{CommandTag, ConstraintModes, NullSink, RowSink, open, poll_sink, send_rows};
-use runner::Runner;
+use runner::{RunState, Runner};
 
 impl ProceduralStatement<'_> {
     /// Runs the statement, and sends its result to `sink`. [`ProceduralStatement::finish`] must
@@ -56,7 +59,8 @@ impl ProceduralStatement<'_> {
         {
             return sink.row(&[expr.eval(&NoRow, &self.eval)?]).map(|()| CommandTag::Select(1));
         }
-        let runner = Runner::new(self);
+        let state = &RunState::new(self.prepared, self.eval.params);
+        let runner = Runner { statement: self, state };
         if self.prepared.analyze.is_none() {
             return runner.run(events, sink);
         }
@@ -64,7 +68,7 @@ impl ProceduralStatement<'_> {
             CommandTag::Select(count) => count,
             _ => 0,
         };
-        for line in explain::analyze_lines(self.prepared, &runner.instrumentation, count, false) {
+        for line in explain::analyze_lines(self.prepared, &state.instrumentation, count, false) {
             sink.row(&[Datum::text(line)])?;
         }
         Ok(CommandTag::Explain)
@@ -85,7 +89,8 @@ impl ProceduralStatement<'_> {
         let mut writes = StatementWrites::new(self.prepared, ConstraintModes::default());
         writes.events = events;
         let mut stages = FinalStages::default();
-        Runner::new(self).drive(|context| stages.advance(&mut writes, context))
+        let state = &RunState::new(self.prepared, self.eval.params);
+        Runner { statement: self, state }.drive(|context| stages.advance(&mut writes, context))
     }
 
     /// Runs a `TRUNCATE`, by calling `truncate` between its triggers.
@@ -93,7 +98,8 @@ impl ProceduralStatement<'_> {
     /// # Errors
     /// As [`ProceduralStatement::run`].
     pub fn around_truncate(self, truncate: impl FnOnce() -> SqlResult<()>) -> SqlResult<()> {
-        let (runner, mut triggers) = (Runner::new(self), TriggerQueue::default());
+        let state = &RunState::new(self.prepared, self.eval.params);
+        let (runner, mut triggers) = (Runner { statement: self, state }, TriggerQueue::default());
         for table in &self.plan.tables {
             let group = runner.drive(|context| {
                 Poll::Ready(triggers.begin_group(table, TriggerEvent::Truncate, &[], context))
@@ -105,7 +111,7 @@ impl ProceduralStatement<'_> {
     }
 }
 
-impl<'a> Runner<'a> {
+impl<'a> Runner<'a, '_> {
     fn run(&self, events: &mut StatementEvents, sink: &mut dyn RowSink) -> SqlResult<CommandTag> {
         let prepared = self.statement.prepared;
         // The internal statements that check constraints get the modes from their transaction.
@@ -151,7 +157,7 @@ impl<'a> Runner<'a> {
             if subquery.runs_after_main == after_main && !matches!(subquery.plan, Plan::Query(_)) {
                 let mut rows = RowStore::default();
                 self.run_plan(&subquery.plan, writes, &mut StoreSink { rows: &mut rows, memory })?;
-                self.cte_rows.set(param, rows)?;
+                self.state.cte_rows.set(param, rows)?;
             }
         }
         Ok(())

@@ -22,7 +22,7 @@ use basalt_types::Datum;
 
 use crate::memory::row_bytes;
 use crate::operator::Row;
-use crate::{ExecContext, Memory, RowSink, Spool};
+use crate::{ExecContext, Memory, RowSink, Spool, is_deferrable_error};
 
 /// The limits of the successive pages. The last page has none.
 const PAGE_ROWS: [u64; 3] = [64, 1_024, 16_384];
@@ -40,6 +40,10 @@ pub struct PartRows {
     first: usize,
     /// The encoded rows that follow `rows`.
     spool: Option<Spool>,
+    /// The error that follows all rows. Only a lazy query postpones one.
+    error: Option<SqlError>,
+    /// Whether a scan has asked for rows.
+    pub is_scanned: bool,
 }
 
 impl PartRows {
@@ -62,7 +66,14 @@ impl PartRows {
             rows: Vec::new(),
             first: 0,
             spool: None,
+            error: None,
+            is_scanned: false,
         }
+    }
+
+    /// Fetches the first page before a scan asks for it.
+    pub fn fetch_early(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
+        self.pages.map_or(Ok(()), |pages| self.fetch_page(pages, context))
     }
 
     /// Returns the memory that is reserved for the rows, in bytes.
@@ -76,11 +87,12 @@ impl PartRows {
         at: usize,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<Option<Vec<Row>>>> {
+        self.is_scanned = true;
         while at == self.first + self.rows.len() {
             if let Some(pages) = self.pages {
                 self.fetch_page(pages, context)?;
             } else if !ready!(self.read_block(context))? {
-                return Poll::Ready(Ok(None));
+                return Poll::Ready(self.error.clone().map_or(Ok(None), Err));
             }
         }
         let rows = self.rows[at - self.first..].iter_mut().take(context.slice.batch_rows());
@@ -102,8 +114,13 @@ impl PartRows {
             *plan = plan.clone().first_rows(*limit);
         }
         let mut sink = PartSink::new(context.memory, self.is_read_once);
-        sql_runner.read(&statement, &self.params, &mut sink)?;
-        let is_full = pages.first().is_some_and(|limit| sink.rows.len() as u64 == *limit);
+        let is_lazy = sql_runner.statement().is_lazy();
+        match sql_runner.read(&statement, &self.params, &mut sink) {
+            Err(error) if is_lazy && is_deferrable_error(&error) => self.error = Some(error),
+            result => result?,
+        }
+        let is_full = self.error.is_none()
+            && pages.first().is_some_and(|limit| sink.rows.len() as u64 == *limit);
         self.pages = is_full.then(|| &pages[1..]);
         self.spool = sink.spool.map(|(mut spool, block)| {
             spool.push_last(block.into_bytes());

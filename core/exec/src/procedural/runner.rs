@@ -21,35 +21,44 @@ use super::part_rows::PartRows;
 use crate::operator::{Row, open};
 use crate::subquery::SubqueryExec;
 use crate::time_slice::SLICE_ROWS;
-use crate::{CteRows, ExecContext, Slice, VirtualRows};
+use crate::{CteRows, ExecContext, Slice, VirtualRows, is_deferrable_error};
 
-pub struct Runner<'a> {
+/// A procedural statement while it has an SQL runner.
+pub struct Runner<'a, 'p> {
     pub statement: ProceduralStatement<'a>,
+    pub state: &'a RunState<'p>,
+}
+
+/// The results that a procedural statement has computed. A lazy query keeps them between fetches.
+pub struct RunState<'p> {
     /// The statement's parameters, followed by NULLs for its subqueries and correlated parameters.
     params: Vec<Datum>,
     /// The result of each scalar or `EXISTS` subquery, by position in [`Prepared::subqueries`].
     values: Vec<OnceCell<SqlResult<Datum>>>,
-    pub cte_rows: CteRows<'a>,
+    pub cte_rows: CteRows<'p>,
     /// The latest rows of each part.
     parts: Vec<RefCell<Option<PartRows>>>,
     pub instrumentation: Instrumentation,
 }
 
-impl<'a> Runner<'a> {
-    pub fn new(statement: ProceduralStatement<'a>) -> Runner<'a> {
-        let (prepared, mut params) = (statement.prepared, statement.eval.params.to_vec());
+impl<'p> RunState<'p> {
+    /// Creates the state of `prepared` with the parameter values `params`, before it has started.
+    pub fn new(prepared: &'p Prepared, params: &[Datum]) -> RunState<'p> {
         let count = prepared.params.len() + prepared.subqueries.len() + prepared.outer_params;
+        let mut params = params.to_vec();
         params.resize(count, Datum::Null);
-        Runner {
-            statement,
+        let parts = prepared.procedural.as_ref().map_or(0, |plan| plan.parts.len());
+        RunState {
             params,
             values: prepared.subqueries.iter().map(|_| OnceCell::new()).collect(),
             cte_rows: CteRows::of(prepared),
-            parts: statement.plan.parts.iter().map(|_| RefCell::default()).collect(),
+            parts: (0..parts).map(|_| RefCell::default()).collect(),
             instrumentation: Instrumentation::default(),
         }
     }
+}
 
+impl Runner<'_, '_> {
     /// Calls `advance` with new time slices until it is ready.
     pub fn drive<T>(
         &self,
@@ -60,12 +69,12 @@ impl<'a> Runner<'a> {
         let slice = Slice::new(SLICE_ROWS);
         let context = ExecContext {
             reader,
-            eval: EvalContext { params: &self.params, catalog: Some(self), ..eval },
+            eval: EvalContext { params: &self.state.params, catalog: Some(self), ..eval },
             memory,
             slice: &if plan.is_row_by_row { slice.row_by_row() } else { slice },
-            cte_rows: &self.cte_rows,
+            cte_rows: &self.state.cte_rows,
             virtual_cache: &VirtualRows::default(),
-            instrumentation: prepared.analyze.map(|_| &self.instrumentation),
+            instrumentation: prepared.analyze.map(|_| &self.state.instrumentation),
             kept_tables: None,
             interleaving: None,
             procedural: Some(self),
@@ -92,16 +101,33 @@ impl<'a> Runner<'a> {
         Ok(PartRows::new(part, statement, params, self.is_main_source(index)))
     }
 
+    /// Runs the [early](basalt_plan::procedural::Part::is_early) parts of a lazy query. One whose
+    /// arguments fail is left to the scan that needs it.
+    pub fn run_early_parts(&self, context: &ExecContext<'_>) -> SqlResult<()> {
+        for (index, part) in self.statement.plan.parts.iter().enumerate() {
+            if part.is_early && self.state.parts[index].borrow().is_none() {
+                let mut rows = match self.start_part(index, context) {
+                    Err(error) if is_deferrable_error(&error) => continue,
+                    rows => rows?,
+                };
+                rows.fetch_early(context)?;
+                self.state.parts[index].replace(Some(rows));
+            }
+        }
+        Ok(())
+    }
+
     fn part_batch(
         &self,
         index: usize,
         at: usize,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        let (part, result) = (&self.statement.plan.parts[index], &self.parts[index]);
+        let (part, result) = (&self.statement.plan.parts[index], &self.state.parts[index]);
         // A scan asks again after `Pending`, but only for the rows of a temporary file, which never
         // include the first.
-        if at == 0 && (part.is_repeated || result.borrow().is_none()) {
+        let is_stale = |rows: &PartRows| part.is_repeated && rows.is_scanned;
+        if at == 0 && result.borrow().as_ref().is_none_or(is_stale) {
             let previous = result.replace(Some(self.start_part(index, context)?));
             context.memory.release(previous.as_ref().map_or(0, PartRows::bytes));
         }
@@ -116,7 +142,7 @@ impl<'a> Runner<'a> {
     }
 }
 
-impl ProceduralContext for Runner<'_> {
+impl ProceduralContext for Runner<'_, '_> {
     fn sql_runner(&self) -> &dyn ProceduralRunner {
         self.statement.sql_runner
     }
@@ -135,7 +161,7 @@ impl ProceduralContext for Runner<'_> {
     }
 }
 
-impl CatalogFunctions for Runner<'_> {
+impl CatalogFunctions for Runner<'_, '_> {
     fn call(&self, function: &Function, args: &[Datum]) -> SqlResult<Datum> {
         self.functions().call(function, args)
     }
@@ -160,7 +186,7 @@ impl CatalogFunctions for Runner<'_> {
             };
             self.drive(|context| query.value(context))
         };
-        self.values[position].get_or_init(run).clone()
+        self.state.values[position].get_or_init(run).clone()
     }
 }
 

@@ -96,8 +96,7 @@ fn has_order(mut rows: &Logical, keys: &[SortKey]) -> bool {
     else {
         return false;
     };
-    let indexed = table.indexes.iter().flat_map(|index| &index.columns).map(|key| &key.column);
-    table.primary_key.iter().chain(indexed).any(|at| usize::from(*at) == columns[first])
+    crate::lifting::is_indexed(table, columns[first])
 }
 
 /// Removes the conditions with side effects from `scan`, and returns them as conditions on its

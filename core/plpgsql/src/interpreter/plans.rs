@@ -199,6 +199,7 @@ impl Interpreter<'_> {
             names,
             conflict: self.program.options.conflict,
             is_stored: self.program.options.is_stored,
+            is_lazy: false,
         };
         match self.sql_runner.prepare(&variables.declare_in(text), &types) {
             // A statement without a query may mention a name that happens to be a variable's.

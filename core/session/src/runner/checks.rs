@@ -42,7 +42,6 @@ pub fn check(caller: Caller, context: &mut SessionContext, prepared: &Prepared) 
         if !is_dml || context.is_remote || context.values.backend_pid == 0 {
             check_caller(caller, context, prepared)?;
         }
-        context.routines.side_effects.update(|count| count + u64::from(has_side_effects(prepared)));
     }
     check_populated(prepared)?;
     check_row_security(prepared, &context.settings)?;
@@ -112,18 +111,6 @@ pub fn check_caller(
         )),
         _ => Ok(()),
     }
-}
-
-fn has_side_effects(prepared: &Prepared) -> bool {
-    let access = &prepared.access;
-    !access.relations.writes.is_empty()
-        || access.effects.uses_sequences
-        || access.effects.has_lasting_effects
-        || access.effects.notifies
-        || matches!(
-            prepared.plan,
-            Plan::Ddl(..) | Plan::Access(_) | Plan::Session(SessionStmt::Notify { .. })
-        )
 }
 
 fn controls_transaction(stmt: &SessionStmt) -> bool {

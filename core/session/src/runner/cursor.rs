@@ -1,6 +1,10 @@
 //! Opening, fetching and closing [cursors](crate::cursors), in SQL and in PL/pgSQL.
 
+use std::sync::Arc;
+
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::Expr;
+use basalt_expr::function::Body;
 use basalt_parser::{CursorOptions, Fetch};
 use basalt_plan::Prepared;
 use basalt_types::Datum;
@@ -8,12 +12,11 @@ use basalt_types::Datum;
 use super::checks::{Caller, only_in_block};
 use super::frontend::Frontend;
 use crate::context::SessionContext;
-use crate::cursor_settings::OpeningSettings;
 use crate::cursors::{
-    Cursor, CursorDefinition, CursorRows, LoopBatch, ValueRows, duplicate, no_cursor,
+    Cursor, CursorDefinition, CursorRows, Opening, ValueRows, duplicate, no_cursor,
 };
-use crate::deferred_rows::{DeferredRows, Demand, EagerWork};
 use crate::engine::{StatementEngine, Tag};
+use crate::lazy_query::{self, LazyQuery};
 use crate::portal::cannot_run;
 
 /// The number of rows sent before yielding to other sessions.
@@ -70,51 +73,69 @@ pub async fn open_cursor(
 ) -> SqlResult<String> {
     let (routines, limit) = (frontend.context().routines.clone(), frontend.cursors_max());
     routines.cursors.borrow().check_new(name, limit)?;
-    // PostgreSQL too computes all rows of a holdable cursor, when its transaction commits.
     let (query, is_complete) = (&definition.query, definition.options.with_hold);
-    let first_rows = definition.query_loop.map(|batch| batch.computed_at(1));
-    let demand = Demand { rows: first_rows.unwrap_or(0), is_loop: first_rows.is_some() };
-    let deferred = if is_complete {
+    let first_rows = definition.query_loop.map_or(0, |batch| batch.computed_at(1));
+    // PostgreSQL too computes all rows of a holdable cursor, when its transaction commits.
+    let lazy_plan = if is_complete {
         None
     } else {
-        DeferredRows::open(frontend, query, params, demand).await?
+        lazy_query::plan(frontend, query, params, first_rows).await?
     };
-    let (rows, eager_work) = match &deferred {
-        Some(deferred) => {
-            (CursorRows::Values(ValueRows::new(frontend.memory())), deferred.eager_work)
-        }
-        None => {
-            let effects_before = routines.side_effects.get();
-            let rows = match name.filter(|_| !is_complete) {
-                Some(name) => frontend.open_cursor_rows(name, query, params).await?,
-                None => frontend.materialize(query, params).await?,
-            };
-            let eager_work = EagerWork::of(frontend, query, effects_before, rows.count() as usize);
-            (rows, eager_work.filter(|_| !is_complete))
-        }
-    };
-    // A loop usually reads all rows, so it fails only if it ends early.
-    if let Some(work) = eager_work.filter(|_| !demand.is_loop) {
-        work.report(0, frontend)?;
-    }
-    let is_committed = frontend.context().transaction.is_none();
-    // A loop fetches at once, and a commit completes a holdable cursor.
-    let may_change = !demand.is_loop || query.access.effects.session_use.is_some();
-    let opening = (may_change && !is_committed).then(|| {
-        let statement = deferred.as_ref().map_or(query, |deferred| &deferred.source);
-        OpeningSettings::new(statement.clone(), frontend.context(), first_rows)
+    let context = frontend.context();
+    let is_committed = context.transaction.is_none();
+    // A loop fetches at once.
+    let opening = context.transaction.as_ref().filter(|_| first_rows == 0).map(|transaction| {
+        Box::new(Opening {
+            plan: lazy_plan.as_ref().unwrap_or(query).clone(),
+            params: params.to_vec(),
+            command_id: transaction.completed_statements(),
+            settings: context.settings.borrow().overrides(),
+            style: context.values.style.clone(),
+            user: context.user,
+        })
     });
-    let cursor = Cursor {
-        opening,
-        deferred,
-        eager_work,
-        is_committed,
-        ..Cursor::new(definition, rows, frontend.engine().wall())
+    let (rows, lazy) = match (&lazy_plan, name.filter(|_| !is_complete)) {
+        (None, Some(name)) => (frontend.open_cursor_rows(name, query, params).await?, None),
+        (plan, _) => open_query(frontend, plan.as_ref().unwrap_or(query), params).await?,
     };
+    let created_at = frontend.engine().wall();
+    let cursor =
+        Cursor { opening, lazy, is_committed, ..Cursor::new(definition, rows, created_at) };
     let mut cursors = routines.cursors.borrow_mut();
     // The query's functions may have opened cursors too.
     cursors.check_new(name, limit)?;
     Ok(cursors.add(name, cursor))
+}
+
+/// Opens the query with `plan` if that is lazy, and otherwise computes all of its rows.
+async fn open_query(
+    frontend: &mut impl Frontend,
+    plan: &Arc<Prepared>,
+    params: &[Datum],
+) -> SqlResult<(CursorRows, Option<LazyQuery>)> {
+    if !plan.is_lazy() {
+        return Ok((frontend.materialize(plan, params).await?, None));
+    }
+    let lazy = LazyQuery::open(frontend, plan, params).await?;
+    Ok((CursorRows::Values(ValueRows::new(frontend.memory())), Some(lazy)))
+}
+
+/// Returns whether the query of `opening` could have other rows in the session's current state.
+fn is_outdated(opening: &Opening, context: &SessionContext) -> bool {
+    let has_other_settings = !context.settings.borrow().overrides().shares(&opening.settings);
+    let has_other_style = context.values.style != opening.style;
+    let has_other_user = context.user != opening.user;
+    let is_affected = |node: &Expr| match node {
+        Expr::Call { function, .. } => match &*function.name {
+            "current_user" | "current_role" => has_other_user,
+            "current_setting" => true,
+            _ if matches!(function.body, Body::User(_)) => true,
+            _ => has_other_style && node.depends_on_session(),
+        },
+        Expr::Param { .. } => false,
+        _ => has_other_style && node.depends_on_session(),
+    };
+    (has_other_settings || has_other_user) && opening.plan.has_expr_node(&is_affected)
 }
 
 /// Computes the remaining rows of the cursors that loops are reading, because their transaction is
@@ -125,16 +146,14 @@ pub async fn open_cursor(
 pub async fn hold_pinned_cursors(frontend: &mut impl Frontend) -> SqlResult<()> {
     let routines = frontend.context().routines.clone();
     let mut names = Vec::new();
-    for (name, cursor) in routines.cursors.borrow_mut().by_name.iter_mut() {
-        if cursor.is_pinned {
-            cursor.eager_work = None;
-            names.extend(cursor.deferred.is_some().then(|| name.clone()));
+    for (name, cursor) in &routines.cursors.borrow().by_name {
+        if cursor.is_pinned && cursor.lazy.is_some() {
+            names.push(name.clone());
         }
     }
     for name in names {
         let (name, mut cursor) = take(frontend.context(), &name)?;
         let computed = compute_rows(frontend, &name, &mut cursor, usize::MAX).await;
-        cursor.deferred = None;
         routines.cursors.borrow_mut().by_name.insert(name, cursor);
         computed?;
     }
@@ -188,11 +207,9 @@ pub async fn fetch_first(
 /// Closes the cursor `name`.
 ///
 /// # Errors
-/// 34000 if it does not exist, or 0A000 if it has done work for rows that were not fetched.
+/// 34000 if it does not exist.
 pub fn close_cursor(context: &SessionContext, name: &str) -> SqlResult<()> {
-    let (_, cursor) = take(context, name)?;
-    let fetched = cursor.query_loop.unwrap_or(LoopBatch::Single).computed_at(cursor.position);
-    cursor.eager_work.map_or(Ok(()), |work| work.check_at_close(fetched))
+    take(context, name).map(drop)
 }
 
 /// Executes `CLOSE ALL`. Fails with SQLSTATE 24000 if a loop is reading a cursor.
@@ -226,16 +243,7 @@ async fn advance(
     cursor: &mut Cursor,
     fetch: Fetch,
 ) -> SqlResult<Option<(usize, usize)>> {
-    let (needed, count) = (cursor.rows_needed(fetch), cursor.rows.count() as usize);
-    // A query that has been asked for more rows than it has is complete.
-    if let Some(opening) = cursor.opening.as_mut().filter(|_| !cursor.is_committed)
-        && opening.requested.is_none_or(|requested| requested < needed && requested <= count)
-    {
-        let checked = opening.check(frontend.context());
-        opening.requested = Some(needed);
-        cursor.has_failed |= checked.is_err();
-        checked?;
-    }
+    let needed = cursor.rows_needed(fetch);
     compute_rows(frontend, name, cursor, needed).await?;
     cursor.advance(fetch)
 }
@@ -250,23 +258,30 @@ async fn compute_rows(
     if cursor.has_failed {
         return Err(cannot_run(name));
     }
-    let (Some(deferred), CursorRows::Values(values)) = (&mut cursor.deferred, &mut cursor.rows)
-    else {
-        return Ok(());
-    };
     let computed: SqlResult<()> = async {
-        loop {
-            let known = values.rows.len();
-            let wanted = needed.saturating_sub(known);
-            let Some(batch) = deferred.next_batch(frontend, wanted).await? else { return Ok(()) };
-            values.keep();
-            frontend.collect(&batch, &[], values).await?;
-            deferred.end_batch(values.rows.len() - known);
+        if let Some(opening) = cursor.opening.take().filter(|_| !cursor.is_committed)
+            && is_outdated(&opening, frontend.context())
+        {
+            let plan = Prepared::clone(&opening.plan).into_procedural(Some(opening.command_id));
+            (cursor.rows, cursor.lazy) =
+                Box::pin(open_query(frontend, &Arc::new(plan), &opening.params)).await?;
         }
+        let wanted = needed.saturating_sub(cursor.rows.count() as usize);
+        let CursorRows::Values(values) = &mut cursor.rows else { return Ok(()) };
+        let Some(lazy) = cursor.lazy.take_if(|_| wanted > 0) else { return Ok(()) };
+        // As in PostgreSQL, only a cursor that is declared `SCROLL` is certain to move backward.
+        if cursor.options.scroll != Some(true) && values.discard_before(cursor.position) {
+            cursor.options.scroll = Some(false);
+        }
+        values.keep();
+        let fetch = lazy.begin_fetch(frontend.context(), wanted);
+        let fetched = frontend.collect(&fetch, &[], values).await;
+        cursor.lazy = LazyQuery::end_fetch(frontend.context(), fetch);
+        fetched
     }
     .await;
     computed.map_err(|error| {
-        // The batch has used up its inputs, so no later fetch could return the right rows.
+        // The query cannot continue, so no later fetch could return the right rows.
         cursor.has_failed = true;
         // A routine that is repeated opens its cursor again, but a client's `FETCH` cannot.
         let retry_reason = error.retry_reason.filter(|_| frontend.caller() != Caller::Client);

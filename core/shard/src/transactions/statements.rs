@@ -71,6 +71,8 @@ impl OpenTransaction {
     #[inline(always)]
     fn keeps_snapshot(&self, shard: &ShardReplica, progress: &TransactionProgress) -> bool {
         progress.keeps_snapshot
+            // At READ COMMITTED, a slot has no snapshot until its first read on this leader.
+            && (!self.is_read_committed || self.gc_pin.is_some())
             && progress.first_answered.is_some()
             && progress.completed_statements > 0
             && !self.is_snapshot_incomplete(shard)

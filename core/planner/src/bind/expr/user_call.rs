@@ -86,6 +86,8 @@ impl Binder<'_> {
         let SqlCall { def, args, checked_domain: domain, .. } = call;
         let name = format!("{}.{}", quote_identifier(&def.schema), quote_identifier(&def.name));
         self.calls_user_code = true;
+        self.access.effects.calls_volatile_routine |=
+            def.volatility == FunctionVolatility::Volatile;
         user_function::call(
             def.oid,
             name,

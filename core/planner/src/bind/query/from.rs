@@ -490,6 +490,7 @@ impl Binder<'_> {
         let (conditions, locking) = (Vec::new(), None);
         if self.in_volatile_call {
             self.volatile_reads.push(relation.id());
+            self.access.effects.inlines_volatile_query = true;
         }
         let lists_sequences =
             matches!(&relation, Relation::Virtual(of) if of.name == "pg_sequences");

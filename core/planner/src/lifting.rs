@@ -1,0 +1,70 @@
+//! Rewrites that move calls out of the operators that can become [parts](crate::parts).
+
+use basalt_expr::Expr;
+use basalt_plan::Logical;
+use basalt_plan::catalog::Relation;
+use basalt_plan::logical::Scan;
+use basalt_types::SqlType;
+use basalt_types::schema::TableDef;
+
+/// Rewrites the root of `plan` so that more of it can become a part. `is_call` selects the expressions
+/// that cannot.
+pub fn lift_calls(plan: &mut Logical, is_call: fn(&Expr) -> bool) {
+    *plan = match std::mem::replace(plan, Logical::one_row()) {
+        Logical::Scan(scan) => filter_above(scan, is_call),
+        Logical::Limit { input, limit, offset } if !limit.iter().chain(&offset).any(is_call) => {
+            match *input {
+                // As in PostgreSQL, the calls are also made for the rows that an offset skips.
+                Logical::Project { input, exprs }
+                    if offset.is_none() || !exprs.iter().any(is_call) =>
+                {
+                    Logical::Project {
+                        input: Box::new(Logical::Limit { input, limit, offset }),
+                        exprs,
+                    }
+                }
+                other => Logical::Limit { input: Box::new(other), limit, offset },
+            }
+        }
+        other => other,
+    };
+}
+
+/// Moves the conditions of `scan` that `is_call` selects into a filter above it.
+fn filter_above(mut scan: Scan, is_call: fn(&Expr) -> bool) -> Logical {
+    let has_index = |column: usize| match &scan.relation {
+        Relation::Table(table) => is_indexed(table, column),
+        Relation::Virtual(_) => false,
+    };
+    // A built-in function such as `nextval` also runs for the rows that later conditions reject.
+    let mut follows_effect = false;
+    let is_lifted = |condition: &mut Expr| {
+        let is_own_call = is_call(condition);
+        follows_effect |= is_own_call && !condition.calls_user_code();
+        is_own_call || follows_effect && !condition.columns().any(has_index)
+    };
+    let mut conditions: Vec<Expr> = scan.conditions.extract_if(.., is_lifted).collect();
+    let column = |relation: &Relation, (at, column): (usize, &usize)| {
+        Expr::column(at, relation.column(*column).map_or(SqlType::Unknown, |found| found.1))
+    };
+    let exprs = scan.columns.iter().enumerate().map(|pair| column(&scan.relation, pair)).collect();
+    for condition in &mut conditions {
+        condition.rewrite(&mut |part| {
+            if let Expr::Column { index, .. } = part {
+                let known = scan.columns.iter().position(|column| column == index);
+                scan.columns.extend(known.is_none().then_some(*index));
+                *index = known.unwrap_or(scan.columns.len() - 1);
+            }
+        });
+    }
+    Logical::Project {
+        input: Box::new(Logical::Filter { input: Box::new(Logical::Scan(scan)), conditions }),
+        exprs,
+    }
+}
+
+/// Returns whether `column` is part of the primary key or of an index of `table`.
+pub fn is_indexed(table: &TableDef, column: usize) -> bool {
+    let indexed = table.indexes.iter().flat_map(|index| &index.columns).map(|key| &key.column);
+    table.primary_key.iter().chain(indexed).any(|at| usize::from(*at) == column)
+}
