@@ -22,6 +22,13 @@ struct SupportCall {
     is_strict: bool,
 }
 
+/// The state of an aggregate after some of its inputs.
+struct TransitionState {
+    value: Datum,
+    /// Whether the next input that is not NULL becomes the state.
+    awaits_first_value: bool,
+}
+
 /// A sink for the only value of a query.
 struct SingleValue(Datum);
 
@@ -46,15 +53,53 @@ impl RoutineContext<'_> {
         types: &[SqlType],
         arguments: &[Datum],
     ) -> SqlResult<Datum> {
-        let (types, mut params) = (&types[1..], arguments[1..].to_vec());
-        if let Some(initial) = &aggregate.initial {
-            let ty = stored_name::type_name(types[0], -1);
-            let query = self.prepare(&format!("SELECT {}::{ty}", quote_literal(initial)), &[])?;
-            params[0] = self.query_value(&query, &[])?;
-        }
+        let mut state = self.initial_state(aggregate, types[1])?;
+        self.advance_state(aggregate, &types[1..], &mut state, &arguments[0])?;
+        self.final_value(aggregate, &types[1..], state.value)
+    }
+
+    /// Runs one [step](basalt_plan::window::WindowKind::UserAggregate) of a window aggregate. The
+    /// `arguments` are those of [`Self::call_aggregate`], except that the second is the result of
+    /// the previous step, if there is one. The result is an array of the aggregate's value and the
+    /// fields of its state.
+    pub(crate) fn step_aggregate(
+        &mut self,
+        aggregate: &AggregateDef,
+        types: &[SqlType],
+        arguments: &[Datum],
+    ) -> SqlResult<Datum> {
+        let previous: &[Datum] = if let Datum::Array(parts) = &arguments[1] { parts } else { &[] };
+        let mut state = match previous {
+            [_, value, Datum::Bool(awaits)] => {
+                TransitionState { value: value.clone(), awaits_first_value: *awaits }
+            }
+            _ => self.initial_state(aggregate, types[1])?,
+        };
+        self.advance_state(aggregate, &types[1..], &mut state, &arguments[0])?;
+        let result = self.final_value(aggregate, &types[1..], state.value.clone())?;
+        Ok(Datum::Array([result, state.value, Datum::Bool(state.awaits_first_value)].into()))
+    }
+
+    fn initial_state(&mut self, aggregate: &AggregateDef, ty: SqlType) -> SqlResult<TransitionState> {
+        let Some(initial) = &aggregate.initial else {
+            return Ok(TransitionState { value: Datum::Null, awaits_first_value: true });
+        };
+        let ty = stored_name::type_name(ty, -1);
+        let query = self.prepare(&format!("SELECT {}::{ty}", quote_literal(initial)), &[])?;
+        Ok(TransitionState { value: self.query_value(&query, &[])?, awaits_first_value: false })
+    }
+
+    /// Passes the array `rows` through the transition function, whose arguments have the `types`.
+    fn advance_state(
+        &mut self,
+        aggregate: &AggregateDef,
+        types: &[SqlType],
+        state: &mut TransitionState,
+        rows: &Datum,
+    ) -> SqlResult<()> {
         let transition = self.support_call(aggregate.transition, types)?;
-        let mut awaits_first_value = transition.is_strict && aggregate.initial.is_none();
-        let rows: &[Datum] = if let Datum::Array(rows) = &arguments[0] { rows } else { &[] };
+        let rows: &[Datum] = if let Datum::Array(rows) = rows { rows } else { &[] };
+        let mut params = vec![Datum::Null; types.len()];
         for row in rows {
             self.charge()?;
             let Datum::Record(inputs) = row else {
@@ -63,18 +108,29 @@ impl RoutineContext<'_> {
             if transition.is_strict && inputs.fields().iter().any(Datum::is_null) {
                 continue;
             }
+            params[0] = std::mem::replace(&mut state.value, Datum::Null);
             params[1..].clone_from_slice(inputs.fields());
-            params[0] = if std::mem::take(&mut awaits_first_value) {
+            state.value = if std::mem::take(&mut state.awaits_first_value) && transition.is_strict {
                 params[1].clone()
             } else {
                 self.query_value(&transition.query, &params)?
             };
         }
-        let Some(finalizer) = aggregate.finalizer else { return Ok(params.swap_remove(0)) };
-        params[1..].fill(Datum::Null);
-        let count = if aggregate.has_extra_arguments { params.len() } else { 1 };
-        let finalizer = self.support_call(finalizer, &types[..count])?;
-        self.query_value(&finalizer.query, &params[..count])
+        Ok(())
+    }
+
+    /// Applies the final function, if there is one. `types` are those of `state` and of the inputs.
+    fn final_value(
+        &mut self,
+        aggregate: &AggregateDef,
+        types: &[SqlType],
+        state: Datum,
+    ) -> SqlResult<Datum> {
+        let Some(finalizer) = aggregate.finalizer else { return Ok(state) };
+        let mut params = vec![state];
+        params.resize(if aggregate.has_extra_arguments { types.len() } else { 1 }, Datum::Null);
+        let finalizer = self.support_call(finalizer, &types[..params.len()])?;
+        self.query_value(&finalizer.query, &params)
     }
 
     /// Plans a call of the function `oid` with arguments of the `types`.

@@ -68,6 +68,9 @@ impl RoutineContext<'_> {
         }
         let Routine { def, program, .. } = &*self.routine(function.oid, 0)?;
         if let Some(aggregate) = &def.aggregate {
+            if body.is_set {
+                return self.step_aggregate(aggregate, &function.args, arguments);
+            }
             return self.call_aggregate(aggregate, &function.args, arguments);
         }
         let arguments = &*self.arguments_in_domains(def, &function.args, arguments)?;

@@ -14,6 +14,7 @@
 
 mod frame;
 mod moving_aggregate;
+mod user_aggregate;
 
 use std::collections::VecDeque;
 use std::task::{Poll, ready};
@@ -32,6 +33,7 @@ use super::operator::{BATCH_ROWS, BatchSize, ExecNode, Operator, Row, eval_exprs
 use crate::external_sort::KeyComparator;
 use frame::{FrameOffsets, FrameRows, Partition, WindowPosition};
 use moving_aggregate::MovingAggregate;
+use user_aggregate::UserAggregate;
 
 /// The length of the longest prefix of a partition that is computed by itself.
 const PREFIX_ROWS_MAX: usize = 16 * BATCH_ROWS;
@@ -81,7 +83,14 @@ impl PreviousKeys {
 struct PartitionProgress {
     call: usize,
     position: WindowPosition,
-    aggregate: Option<MovingAggregate>,
+    aggregates: AggregateStates,
+}
+
+/// The state that the current call keeps from one row to the next, depending on its kind.
+#[derive(Default)]
+struct AggregateStates {
+    built_in: Option<MovingAggregate>,
+    user_defined: UserAggregate,
 }
 
 impl<'p> WindowExec<'p> {
@@ -181,7 +190,7 @@ impl<'p> WindowExec<'p> {
                     partition: &self.partition,
                     position: progress.position,
                 };
-                let value = ready!(view.value(&mut progress.aggregate, context))?;
+                let value = ready!(view.value(&mut progress.aggregates, context))?;
                 let bytes = value.memory_bytes();
                 context.memory.reserve(bytes)?;
                 self.bytes += bytes;
@@ -190,6 +199,7 @@ impl<'p> WindowExec<'p> {
                 context.slice.charge_rows(1);
                 context.slice.check_steps();
             }
+            progress.aggregates.user_defined.reset(context);
             *progress =
                 PartitionProgress { call: progress.call + 1, ..PartitionProgress::default() };
         }
@@ -251,15 +261,20 @@ struct CallContext<'a> {
 impl CallContext<'_> {
     fn value(
         &self,
-        moving: &mut Option<MovingAggregate>,
+        states: &mut AggregateStates,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<Datum>> {
         match self.call.kind {
             WindowKind::Function(function) => Poll::Ready(self.function(function, context)),
             WindowKind::Aggregate(ref aggregate) => {
                 let frame = self.frame(context)?;
-                let moving = moving.get_or_insert_with(|| MovingAggregate::new(aggregate, &frame));
+                let new = || MovingAggregate::new(aggregate, &frame);
+                let moving = states.built_in.get_or_insert_with(new);
                 moving.value(self.call, frame, &self.partition.rows, context)
+            }
+            WindowKind::UserAggregate => {
+                let frame = self.frame(context)?;
+                states.user_defined.value(self.call, frame, &self.partition.rows, context)
             }
         }
     }

@@ -592,6 +592,7 @@ fn describe<'p>(plan: &'p Physical, children: Vec<Node<'p>>) -> Node<'p> {
                 let name = match &call.kind {
                     WindowKind::Aggregate(aggregate) => aggregate.name,
                     WindowKind::Function(function) => function.name(),
+                    WindowKind::UserAggregate => "user_aggregate",
                 };
                 format!("{name}({args}) OVER (?)")
             });

@@ -399,7 +399,7 @@ code_enum!(AggregatePhase { 1 = Single, 2 = Partial, 3 = Final, });
 code_struct!(AggregateCall { aggregate, args, distinct, filter, order });
 code_struct!(Windows { partition, order, calls });
 code_struct!(WindowCall { kind, args, filter, frame, ty });
-code_enum!(WindowKind { 1 = Function(function), 2 = Aggregate(aggregate), });
+code_enum!(WindowKind { 1 = Function(function), 2 = Aggregate(aggregate), 3 = UserAggregate, });
 code_enum!(WindowFunction {
     1 = RowNumber,
     2 = Rank,

@@ -144,7 +144,7 @@ impl Binder<'_> {
             return Err(overload::no_function(&shown, &types).with_undefined_function(&name.name));
         }
         if let Some(over) = &call.over {
-            return self.window_call(call, name, over, at);
+            return self.window_call(call, name, over, None, at);
         }
         let is_user_schema = name.schema.as_deref().is_some_and(|schema| schema != CATALOG_SCHEMA);
         let arguments = &call.args;

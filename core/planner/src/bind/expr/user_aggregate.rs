@@ -1,21 +1,23 @@
 //! Calls of user-defined aggregates.
 //!
 //! The executor runs no user code. A call therefore collects its inputs with `array_agg`, which
-//! also implements `DISTINCT`, `ORDER BY`, `FILTER` and `OVER`, and passes them to the runner:
+//! also implements `DISTINCT`, `ORDER BY` and `FILTER`, and passes them to the runner:
 //!
 //! ```text
 //!   cat(a, b ORDER BY c)      cat(array_agg(ROW(a, b) ORDER BY c), NULL::state, NULL::a, NULL::b)
 //! ```
 //!
-//! The NULLs tell the routine context the actual types of a polymorphic aggregate.
+//! The NULLs tell the routine context the actual types of a polymorphic aggregate. With `OVER`, the
+//! window operator makes such calls itself, for the rows that each frame adds.
 
 use basalt_ast::{self as ast, Arguments, QualifiedName};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::aggregate::{is_aggregate, resolve_aggregate};
+use basalt_expr::function::UserBody;
 use basalt_expr::window::is_window_function;
-use basalt_expr::{CastContext, Expr};
+use basalt_expr::{CastContext, Expr, user_function};
 use basalt_plan::logical::{AggregateCall, SortKey};
-use basalt_types::SqlType;
+use basalt_types::{SqlType, quote_identifier};
 
 use super::arguments::Notation;
 use super::function::is_built_in;
@@ -60,13 +62,20 @@ impl Binder<'_> {
         }
         at.user_aggregate_inputs = Some(def.types());
         let collector = QualifiedName::built_in("array_agg");
-        let rows = match &call.over {
-            Some(over) => self.window_call(call, &collector, over, at)?,
-            None => self.aggregate(call, &collector, arguments, at)?,
+        let args_with = |rows: Expr| -> Vec<Expr> {
+            let types = [aggregate.state].into_iter().chain(def.types());
+            [rows].into_iter().chain(types.map(Expr::null)).collect()
         };
-        let types = [aggregate.state].into_iter().chain(def.types());
-        let args = [rows].into_iter().chain(types.map(Expr::null)).collect();
-        Ok(Some(self.user_call(SqlCall { args, ..resolved }, result)))
+        let Some(over) = &call.over else {
+            let args = args_with(self.aggregate(call, &collector, arguments, at)?);
+            return Ok(Some(self.user_call(SqlCall { args, ..resolved }, result)));
+        };
+        self.calls_user_code = true;
+        let name = format!("{}.{}", quote_identifier(&def.schema), quote_identifier(&def.name));
+        let body = UserBody { row: result, is_set: true, domain: None };
+        let args = args_with(Expr::null(SqlType::TextArray));
+        let step = user_function::call(def.oid, name, args, body);
+        self.window_call(call, &collector, over, Some((step, result)), at).map(Some)
     }
 
     /// Binds the `array_agg` that collects the inputs of `call`, which are converted to `types`.

@@ -81,11 +81,14 @@ impl Binder<'_> {
         Ok(())
     }
 
+    /// Binds `call` with the window `over`. `step` is the [step](WindowKind::UserAggregate) of a
+    /// user-defined aggregate with the type of its result, and `name` then collects its inputs.
     pub(super) fn window_call(
         &mut self,
         call: &ast::Function,
         name: &QualifiedName,
         over: &Window,
+        step: Option<(Expr, SqlType)>,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         if at.in_aggregate {
@@ -115,9 +118,13 @@ impl Binder<'_> {
         let (partition, mut order) = self.window_keys(clauses, at)?;
         call.frame = self.frame(clauses, &mut order, at)?;
         at.flag_call_arguments(marks);
-        let ty = call.ty;
         let mut pending = PendingWindow { partition, order, call };
         let is_volatile = pending.exprs_mut().iter().any(|expr| is_volatile(expr));
+        if let Some((step, result)) = step {
+            (pending.call.kind, pending.call.ty) = (WindowKind::UserAggregate, result);
+            pending.call.args.push(step);
+        }
+        let ty = pending.call.ty;
         let existing = at
             .windows
             .iter_mut()
