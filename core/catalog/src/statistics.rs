@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::codec::{CodecResult, FormatVersion, Reader, Writer};
 use basalt_base::{CatalogVersion, TableId, Wire};
 use basalt_types::compare::compare;
 use basalt_types::schema::{ColumnIndex, TableDef};
@@ -34,6 +34,8 @@ pub struct TableStatistics {
     /// The columns as they were defined at that time. Empty if the sample had no rows.
     pub columns: Vec<Arc<ColumnStatistics>>,
     pub prefixes: Vec<PrefixStatistics>,
+    /// The time of the sample in microseconds since 2000-01-01 UTC. `None` in format 3.
+    pub sampled_at: Option<i64>,
 }
 
 // No estimate is NaN.
@@ -305,6 +307,7 @@ impl Wire for TableStatistics {
             prefix.columns.write(w);
             w.u64(prefix.distinct.to_bits());
         });
+        w.field_since(FormatVersion(4), &self.sampled_at);
     }
 
     fn read(r: &mut Reader) -> CodecResult<TableStatistics> {
@@ -315,7 +318,13 @@ impl Wire for TableStatistics {
             })
         };
         let rows = read_estimate(r, 0.0..=ROWS_MAX)?;
-        Ok(TableStatistics { rows, columns: Wire::read(r)?, prefixes: r.list(prefix)? })
+        let (columns, prefixes) = (Wire::read(r)?, r.list(prefix)?);
+        Ok(TableStatistics {
+            rows,
+            columns,
+            prefixes,
+            sampled_at: r.field_since(FormatVersion(4))?,
+        })
     }
 }
 

@@ -80,7 +80,11 @@ impl RoutineContext<'_> {
         Ok(Datum::Array([result, state.value, Datum::Bool(state.awaits_first_value)].into()))
     }
 
-    fn initial_state(&mut self, aggregate: &AggregateDef, ty: SqlType) -> SqlResult<TransitionState> {
+    fn initial_state(
+        &mut self,
+        aggregate: &AggregateDef,
+        ty: SqlType,
+    ) -> SqlResult<TransitionState> {
         let Some(initial) = &aggregate.initial else {
             return Ok(TransitionState { value: Datum::Null, awaits_first_value: true });
         };

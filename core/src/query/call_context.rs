@@ -123,6 +123,9 @@ impl<'a> CallContext<'a> {
             let table_bytes = |table| estimate_size(&state.replicas, &state.analyze, table, None);
             let index_bytes =
                 |table, index| estimate_size(&state.replicas, &state.analyze, table, Some(index));
+            let sampled_at = |table: TableId| state.analyze.tables.get(&table)?.sampled_at;
+            let wal = state.replication.persistence.wal();
+            let wal_segments = || wal.map_or_else(Vec::new, |wal| wal.segment_sizes());
             let ring = state.replicas.ring_for(context)?;
             let own = ring.instances.get(&state.env.instance_id());
             let ring_functions = RingFunctions {
@@ -133,6 +136,8 @@ impl<'a> CallContext<'a> {
                 search_path: &context.search_path,
                 started: state.env.collector.started,
                 table_bytes: &table_bytes,
+                sampled_at: &sampled_at,
+                wal_segments: &wal_segments,
             };
             SessionFunctions { context, catalog: Some(&ring_functions) }.call(function, args)
         })

@@ -31,11 +31,13 @@ pub(super) static ROWS: &[Function] = &[
     row(1349, "oidvectortypes", &[SqlType::OidVector], TEXT, type_names).stable(),
     // The age is always 0, because Basalt has no transaction ID wraparound.
     row(1181, "age", &[SqlType::Xid], INT4, |_, _| Ok(Datum::Int4(0))).stable(),
-    // These times are not tracked, and are also NULL in `pg_stat_all_tables`.
+    // Tables are never vacuumed, so these times are also NULL in `pg_stat_all_tables`.
     row(2781, "pg_stat_get_last_vacuum_time", &[SqlType::Oid], SqlType::TimestampTz, |_, _| Ok(Datum::Null)).stable().since(4),
     row(2782, "pg_stat_get_last_autovacuum_time", &[SqlType::Oid], SqlType::TimestampTz, |_, _| Ok(Datum::Null)).stable().since(4),
-    row(2783, "pg_stat_get_last_analyze_time", &[SqlType::Oid], SqlType::TimestampTz, |_, _| Ok(Datum::Null)).stable().since(4),
-    row(2784, "pg_stat_get_last_autoanalyze_time", &[SqlType::Oid], SqlType::TimestampTz, |_, _| Ok(Datum::Null)).stable().since(4),
+    Function::catalog(2783, "pg_stat_get_last_analyze_time", &[SqlType::Oid], SqlType::TimestampTz).since(4),
+    Function::catalog(2784, "pg_stat_get_last_autoanalyze_time", &[SqlType::Oid], SqlType::TimestampTz).since(4),
+    // The result has the text of each record, which the binder converts.
+    Function::catalog(3354, "pg_ls_waldir", &[], SqlType::TextArray).since(4),
     row(3939, "mxid_age", &[SqlType::Xid], INT4, |_, _| Ok(Datum::Int4(0))).stable().since(4),
     row(440, "num_nonnulls", &[ANY], INT4, |a, _| super::count(a.iter().filter(|v| !v.is_null()).count())).non_strict().variadic(),
     row(438, "num_nulls", &[ANY], INT4, |a, _| super::count(a.iter().filter(|v| v.is_null()).count())).non_strict().variadic(),

@@ -269,6 +269,7 @@ impl<'a> Estimator<'a> {
             rows: sampled.clone().map(|(statistics, _)| statistics.rows).sum(),
             columns: generalized.collect(),
             prefixes: Vec::new(),
+            sampled_at: None,
         };
         TableProfile { rows, statistics: Some(Arc::new(statistics)) }
     }

@@ -423,6 +423,12 @@ impl Wal {
         needed.map(|s| s.len).sum::<u64>() + current
     }
 
+    /// Returns the sequence number and the length in bytes of each segment file, oldest first.
+    pub fn segment_sizes(&self) -> Vec<(u64, u64)> {
+        let segments = self.tracker.sealed.iter().chain(&self.tracker.current).chain(&self.next);
+        segments.map(|segment| (segment.seq, segment.len)).collect()
+    }
+
     /// Returns the groups that retain the oldest needed segment, each with the index that it must
     /// release to free the segment. Empty if only the current segment is needed.
     pub fn pinned_by(&self) -> Vec<(GroupId, LogIndex)> {

@@ -57,6 +57,8 @@ const TABLE_IO_COLUMNS: &[VirtualColumn] = &[
 ];
 /// The position of `n_live_tup` in [`TABLE_STAT_COLUMNS`].
 const LIVE_ROWS_POSITION: usize = 11;
+/// The position of `last_analyze`, which `last_autoanalyze` follows.
+const LAST_ANALYZE_POSITION: usize = 17;
 
 pub(super) static TABLES: [VirtualTable; 9] = [
     table(
@@ -217,6 +219,8 @@ fn tables(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         row.resize(TABLE_STAT_COLUMNS.len(), Datum::Null);
         // No replica set reports a table whose creation has not committed.
         row[LIVE_ROWS_POSITION] = bigint(view.activity.rows.get(&id).map_or(0, |usage| usage.rows));
+        let sampled_at = view.statistics.get(&id).and_then(|statistics| statistics.sampled_at);
+        row[LAST_ANALYZE_POSITION..][..2].fill(sampled_at.map_or(Datum::Null, Datum::Timestamp));
         row
     };
     user_tables(view).map(|table| row(table.id, &table.schema, &table.name)).collect()

@@ -24,7 +24,7 @@ use basalt_catalog::canonical_form::Style;
 use basalt_catalog::catalog::Access;
 use basalt_catalog::ddl::{PG_NAMESPACE, namespaces};
 use basalt_catalog::replication::is_publishable;
-use basalt_catalog::roles::{ADMIN, READ_ALL_STATS};
+use basalt_catalog::roles::{ADMIN, MONITOR, READ_ALL_STATS};
 use basalt_cluster::ring::RingState;
 use basalt_expr::CatalogFunctions;
 use basalt_expr::function::Function;
@@ -52,6 +52,10 @@ pub struct RingFunctions<'a> {
     pub table_bytes: &'a dyn Fn(TableId) -> u64,
     /// Returns the part of that size that one secondary index takes.
     pub index_bytes: &'a dyn Fn(TableId, IndexId) -> u64,
+    /// Returns the time at which a table was last sampled, in microseconds since 2000-01-01 UTC.
+    pub sampled_at: &'a dyn Fn(TableId) -> Option<i64>,
+    /// Returns the sequence number and the size in bytes of each WAL segment of this instance.
+    pub wal_segments: &'a dyn Fn() -> Vec<(u64, u64)>,
     /// The address at which this instance accepts clients, as `host:port`.
     pub address: &'a str,
 }
@@ -84,6 +88,8 @@ impl<'a> RingFunctions<'a> {
             started: 0,
             table_bytes: &|_| 0,
             index_bytes: &|_, _| 0,
+            sampled_at: &|_| None,
+            wal_segments: &Vec::new,
             address: "",
         }
     }
@@ -157,6 +163,11 @@ impl<'a> RingFunctions<'a> {
                 self.serial_sequence(table, column)
             }
             ("pg_sequence_parameters", [Datum::Oid(oid)]) => self.sequence_parameters(*oid),
+            ("pg_ls_waldir", []) => self.wal_files(),
+            (
+                "pg_stat_get_last_analyze_time" | "pg_stat_get_last_autoanalyze_time",
+                [Datum::Oid(oid)],
+            ) => Ok((self.sampled_at)(TableId(*oid)).map_or(Datum::Null, Datum::Timestamp)),
             ("pg_get_viewdef", [Datum::Oid(oid), layout @ ..]) => {
                 Ok(self.view_definition(*oid, layout))
             }
@@ -336,6 +347,17 @@ impl<'a> RingFunctions<'a> {
         let SequenceDef { start, min, max, increment, cycle, cache, ty, .. } = sequence;
         let ty = ty.info().oid;
         Ok(Datum::text(format!("({start},{min},{max},{increment},{cycle},{cache},{ty})")))
+    }
+
+    /// Implements `pg_ls_waldir`. The names have the form that monitoring queries look for.
+    fn wal_files(&self) -> SqlResult<Datum> {
+        let rights = self.ring.catalog.rights(self.user);
+        if !rights.includes(MONITOR) {
+            let message = "permission denied for function pg_ls_waldir";
+            return Err(SqlError::new(SqlState::InsufficientPrivilege, message));
+        }
+        let record = |(number, bytes): (u64, u64)| Datum::text(format!("({number:024X},{bytes},)"));
+        Ok(Datum::Array((self.wal_segments)().into_iter().map(record).collect()))
     }
 
     fn user_name(&self, oid: u32) -> Datum {

@@ -90,7 +90,8 @@ fn table_statistics() -> RequestKind {
         histogram: vec![Datum::Int4(1), Datum::Int4(9)],
     };
     let prefixes = vec![PrefixStatistics { columns: vec![1, 2], distinct: 8.0 }];
-    let statistics = TableStatistics { rows: 16.0, columns: vec![column.into()], prefixes };
+    let statistics =
+        TableStatistics { rows: 16.0, columns: vec![column.into()], prefixes, sampled_at: None };
     let table = basalt_base::TableId(16_384);
     RequestKind::TableStatistics(table, statistics.into(), vec![((table, None), 4_096)])
 }

@@ -8,7 +8,7 @@ use basalt_base::SqlResult;
 use basalt_expr::{CastContext, Expr};
 use basalt_plan::{Logical, ResultColumn};
 use basalt_types::SqlType::{
-    self, Bool, Bytea, Int2Vector, Int8, Name, Oid, PgLsn, Text, TextArray, Xid,
+    self, Bool, Bytea, Int2Vector, Int8, Name, Oid, PgLsn, Text, TextArray, TimestampTz, Xid,
 };
 use basalt_types::composite::{CompositeField, CompositeType};
 
@@ -32,6 +32,7 @@ const SEQUENCE_PARAMETERS: Fields = &[
 /// The functions, each with its output columns.
 const RECORD_FUNCTIONS: &[(&str, Fields)] = &[
     ("pg_get_publication_tables", &[("relid", Oid), ("attrs", Int2Vector), ("qual", Text)]),
+    ("pg_ls_waldir", &[("name", Text), ("size", Int8), ("modification", TimestampTz)]),
     ("pg_sequence_parameters", SEQUENCE_PARAMETERS),
     (CREATE_SLOT, &[("slot_name", Name), ("lsn", PgLsn)]),
     ("pg_replication_slot_advance", &[("slot_name", Name), ("end_lsn", PgLsn)]),
