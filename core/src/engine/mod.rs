@@ -637,7 +637,7 @@ fn outcome(
 fn is_ready(state: &State, call: &Call<'_>, statement: &Statement<'_>) -> bool {
     let (prepared, transaction) = (call.prepared, call.context.transaction.as_ref());
     state.may_start_now(*statement)
-        && exported_snapshot::pending_export(call).is_none()
+        && exported_snapshot::pending_snapshot(call).is_none()
         && !needs_admission(call)
         && !may_overtake_releases(state, prepared)
         && !transaction.is_some_and(|own| {
@@ -790,8 +790,8 @@ async fn run_and_finish(
     remote_route: &Cell<Option<Route>>,
     rows: &mut dyn RowSink,
 ) -> ExecutionResult {
-    if exported_snapshot::pending_export(call).is_some()
-        && let Err(error) = boxed(|| exported_snapshot::prepare_export(instance, call)).await
+    if exported_snapshot::pending_snapshot(call).is_some()
+        && let Err(error) = boxed(|| exported_snapshot::take_pending_snapshot(instance, call)).await
     {
         return ExecutionResult::Remote(failed(error));
     }

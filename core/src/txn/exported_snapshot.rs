@@ -6,10 +6,12 @@
 //! the exporter's pins still protect the row versions and keep the buckets in place.
 
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState, TransactionId, TransactionProgress};
+use basalt_plan::Plan;
 use basalt_session::{Call, SharedSnapshot, Transaction};
 use basalt_shard::transactions::transaction_lost;
 
 use super::global_snapshot::{self, SnapshotKind, SnapshotRequest, call_expecting_done};
+use super::ring_reads::reads_ring_only;
 use super::shared_snapshot;
 use crate::message::ShardRequest;
 use crate::state::{InstanceHandle, State};
@@ -18,21 +20,34 @@ use crate::wait;
 /// The maximum number of attempts to take the snapshot for an export.
 const ATTEMPTS_MAX: u32 = 20;
 
-/// Returns the transaction of `call` if the statement exports its snapshot but it has none yet.
-pub fn pending_export<'c>(call: &'c Call<'_>) -> Option<&'c Transaction> {
+/// Returns the transaction of `call` if it has no snapshot yet, and the statement needs one without
+/// reading from it: because it exports the snapshot, or [begins](begins_repeatable_read) the reads.
+pub fn pending_snapshot<'c>(call: &'c Call<'_>) -> Option<&'c Transaction> {
     let transaction = call.context.transaction.as_deref()?;
-    let is_pending =
-        call.prepared.access.effects.exports_snapshot && !transaction.has_global_snapshot();
-    is_pending.then_some(transaction)
+    let needs_snapshot =
+        call.prepared.access.effects.exports_snapshot || begins_repeatable_read(call, transaction);
+    (needs_snapshot && !transaction.has_global_snapshot()).then_some(transaction)
 }
 
-/// Takes the global snapshot that the statement of `call` exports, if it needs one.
+/// Returns whether `call` is the first query of a `REPEATABLE READ` transaction, and reads no table.
+/// Clients run such a query to fix the snapshot, or to note the time or position of it.
+fn begins_repeatable_read(call: &Call<'_>, transaction: &Transaction) -> bool {
+    let (prepared, context) = (call.prepared, call.context);
+    prepared.access.relations.reads.is_empty()
+        && matches!(prepared.plan, Plan::Query(_))
+        && shared_snapshot::kind_for(context) == Some(SnapshotKind::ByStamp)
+        && reads_ring_only(prepared)
+        && !(context.is_remote || prepared.access.is_internal)
+        && !(transaction.has_read() || transaction.has_written() || transaction.has_locked())
+}
+
+/// Takes the [global snapshot](pending_snapshot) that the statement of `call` needs, if any.
 ///
 /// # Errors
 /// `0A000` if the transaction is at READ COMMITTED, has written or locked rows, or has its snapshot
 /// only on a follower. `40001` if rows that it has read have changed since.
-pub async fn prepare_export(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<()> {
-    let Some(transaction) = pending_export(call) else { return Ok(()) };
+pub async fn take_pending_snapshot(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<()> {
+    let Some(transaction) = pending_snapshot(call) else { return Ok(()) };
     if transaction.is_read_committed() {
         // Its later statements would have to read the exported snapshot instead of new ones.
         return Err(SqlError::unsupported("exporting a snapshot at READ COMMITTED")
