@@ -182,9 +182,10 @@ fn database_row(view: &VirtualTableContext<'_>, def: &DatabaseDef) -> Vec<Datum>
     for (_, counters) in view.activity.scans.iter().filter(|((table, _), _)| is_own(*table)) {
         read.add(*counters);
     }
-    // Each row that is read counts as one hit. The cache of cold tables is shared by all databases.
+    // Each row that is read counts as one hit, and so does each login, which reads the catalog. The
+    // cache of cold tables is shared by all databases.
     let misses = view.activity.cold.values().map(|cold| cold.cache_misses).sum();
-    row.extend([misses, read.rows, read.rows].map(bigint));
+    row.extend([misses, read.rows + counts.sessions, read.rows].map(bigint));
     row.resize(15, Datum::Null);
     row.push(bigint(counts.deadlocks));
     row.resize(23, Datum::Null);
