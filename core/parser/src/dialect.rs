@@ -225,7 +225,8 @@ impl Dialect for BasaltDialect {
             return Some(expr);
         }
         let other = self.prec_value(Precedence::PgOther);
-        let (op, precedence) = match &parser.peek_token_ref().token {
+        let (position, end) = qualified_prefix_operator(parser).unwrap_or((0, 0));
+        let (op, precedence) = match &parser.peek_nth_token_ref(position).token {
             Token::Minus => (UnaryOperator::Minus, COLLATE),
             Token::Plus => (UnaryOperator::Plus, COLLATE),
             Token::Tilde => (UnaryOperator::BitwiseNot, other),
@@ -234,7 +235,7 @@ impl Dialect for BasaltDialect {
             Token::CustomBinaryOperator(name) if name == "%%" || name == "%#" => {
                 // The syntax tree has no place for these operators of `hstore`.
                 let function = if name == "%%" { "hstore_to_array" } else { "hstore_to_matrix" };
-                parser.advance_token();
+                (0..=end).for_each(|_| parser.advance_token());
                 return Some(
                     parser.parse_subexpr(other).map(|operand| unary_call(function.into(), operand)),
                 );
@@ -248,8 +249,12 @@ impl Dialect for BasaltDialect {
             }
             _ => return None,
         };
-        parser.advance_token();
-        let operand = parser.parse_subexpr(precedence);
+        (0..=end).for_each(|_| parser.advance_token());
+        let operand = match end {
+            0 => parser.parse_subexpr(precedence),
+            // The operator is printed without `OPERATOR`, and may then bind more tightly.
+            _ => parser.parse_subexpr(other).map(|operand| Expr::Nested(Box::new(operand))),
+        };
         Some(operand.map(|operand| Expr::UnaryOp { op, expr: Box::new(operand) }))
     }
 
@@ -397,6 +402,18 @@ impl BasaltDialect {
             _ => None,
         }
     }
+}
+
+/// Recognizes `OPERATOR(pg_catalog.op)` or `OPERATOR(op)` without consuming it. Returns the positions
+/// of the operator and of the closing parenthesis among the upcoming tokens.
+fn qualified_prefix_operator(parser: &Parser) -> Option<(usize, usize)> {
+    let token = |nth: usize| &parser.peek_nth_token_ref(nth).token;
+    if crate::keyword_of(token(0)) != Keyword::OPERATOR || *token(1) != Token::LParen {
+        return None;
+    }
+    let is_built_in = matches!(token(2), Token::Word(schema) if is_word(schema, "pg_catalog"));
+    let position = if is_built_in && *token(3) == Token::Period { 4 } else { 2 };
+    (*token(position + 1) == Token::RParen).then_some((position, position + 1))
 }
 
 /// A precedence level whose operators are nonassociative.

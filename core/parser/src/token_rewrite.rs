@@ -507,7 +507,11 @@ impl<'a> TokenRewriter<'a> {
             _ => false,
         };
         let starts_body = |at| matches!(self.keyword(at), Keyword::RETURN | Keyword::BEGIN);
-        let is_in_signature = is_about_routine && !(0..at).any(starts_body);
+        // Further parentheses belong to a call in the default of a parameter.
+        let count = |token: &Token| (0..at).filter(|at| self.is(*at, token)).count();
+        let is_in_signature = is_about_routine
+            && !(0..at).any(starts_body)
+            && count(&Token::LParen) <= count(&Token::RParen) + 1;
         at > 0 && !self.is(at + 1, &Token::RArrow) && !is_in_signature
     }
 
