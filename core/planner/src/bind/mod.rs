@@ -78,6 +78,7 @@ use self::dml::DmlKind;
 use self::expr::subquery::{OuterScope, PendingMark};
 use self::expr::window::PendingWindow;
 use self::query::locking::LockingClause;
+use self::query::prelude::Prelude;
 
 /// The first parameter index reserved during binding for the results of uncorrelated subqueries.
 /// The statement's own parameters have lower indexes. The planner later renumbers the reserved ones
@@ -306,6 +307,8 @@ pub struct ExprBinder<'s> {
     /// The window function calls collected so far. Entry `i` is the placeholder column
     /// [`WINDOW_COLUMN`] + `i`.
     windows: Vec<PendingWindow>,
+    /// The queries that compute the frame offsets of `windows`.
+    frame_preludes: Vec<Prelude>,
     /// The definitions in the query's `WINDOW` clause.
     named_windows: &'s [NamedWindow],
     /// The set-returning function calls collected so far. Entry `i` is the placeholder column
@@ -343,6 +346,7 @@ impl<'s> ExprBinder<'s> {
             user_aggregate_inputs: None,
             is_default: false,
             windows: Vec::new(),
+            frame_preludes: Vec::new(),
             named_windows: &[],
             set_calls: Vec::new(),
             known_subqueries: None,

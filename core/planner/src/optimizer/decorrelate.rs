@@ -530,7 +530,7 @@ fn as_plain_join(join: &Join) -> Option<Logical> {
 
 /// Returns whether an expression may raise an error for some rows, such as an overflow. Sums and
 /// products of `numeric` values count as safe, because they overflow only beyond 131,072 digits.
-pub(super) fn can_fail(expr: &Expr) -> bool {
+pub fn can_fail(expr: &Expr) -> bool {
     use SqlType::{Float4, Float8, Int2, Int4, Int8, Numeric, Text};
     const SAFE: [&str; 6] =
         ["lower", "upper", "textcat", "numeric_add", "numeric_sub", "numeric_mul"];

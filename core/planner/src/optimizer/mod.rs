@@ -35,6 +35,7 @@ mod predicate_pushdown;
 mod search;
 
 pub use cardinality::Estimator;
+pub(crate) use decorrelate::can_fail;
 pub use late_projection::LateProjection;
 
 use std::cell::Cell;

@@ -85,6 +85,7 @@ impl Binder<'_> {
 
     fn bind_expr_node(&mut self, expr: &ast::Expr, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
         use ast::Expr as E;
+        let text = || expr.to_string();
         match expr {
             E::Identifier(ident) => self.column_or_variable(std::slice::from_ref(ident), at),
             E::CompoundIdentifier(parts) => self.column_or_variable(parts, at),
@@ -123,14 +124,14 @@ impl Binder<'_> {
             E::Case { operand, conditions, else_result, .. } => {
                 self.case(operand.as_deref(), conditions, else_result.as_deref(), at)
             }
-            E::Subquery(query) => self.shared(expr, at, |b, at| b.scalar_subquery(query, at)),
+            E::Subquery(query) => self.shared(text, at, |b, at| b.scalar_subquery(query, at)),
             E::ArraySubquery(query, span) => self
-                .shared(expr, at, |b, at| b.array_subquery(query, at))
+                .shared(text, at, |b, at| b.array_subquery(query, at))
                 .map_err(|error| self.with_position(error, *span)),
-            E::Exists(query) => self.shared(expr, at, |b, at| b.exists(query, at)),
-            E::InSubquery { expr, subquery, negated } => {
-                self.in_subquery(expr, &Operator::new("="), subquery, *negated, at)
-            }
+            E::Exists(query) => self.shared(text, at, |b, at| b.exists(query, at)),
+            E::InSubquery { expr, subquery, negated } => self.shared(text, at, |b, at| {
+                b.in_subquery(expr, &Operator::new("="), subquery, *negated, at)
+            }),
             _ => self.predicate(expr, at),
         }
     }
@@ -920,7 +921,10 @@ impl Binder<'_> {
                 ("=", false) | ("<>", true) => return self.in_subquery(left, op, query, all, at),
                 _ => match self.row_constructor(left, at)? {
                     Some(fields) => return self.quantified_row(fields, op, query, all, at),
-                    None => (self.expr(left, at)?, self.quantified_subquery(query, at)?),
+                    None => {
+                        let (value, text) = (self.expr(left, at)?, || format!("ARRAY({query})"));
+                        (value, self.shared(text, at, |b, at| b.quantified_subquery(query, at))?)
+                    }
                 },
             },
             _ => (self.expr(left, at)?, self.expr(right, at)?),
@@ -975,6 +979,7 @@ impl Binder<'_> {
     }
 }
 
+/// Returns whether `expr` is `ARRAY[]`, or consists of such constructors.
 fn is_empty_array(expr: &ast::Expr) -> bool {
-    matches!(expr.without_parens(), ast::Expr::Array(elements) if elements.is_empty())
+    matches!(expr.without_parens(), ast::Expr::Array(parts) if parts.iter().all(is_empty_array))
 }

@@ -24,7 +24,7 @@ use basalt_types::SqlType;
 
 use super::arguments::strip_void_params;
 use crate::bind::query::apply_column_aliases;
-use crate::bind::query::from::without_columns;
+use crate::bind::query::attach_subplans::without_columns;
 use crate::bind::query::record_functions::record_fields;
 use crate::bind::query::row_functions::{JsonRows, is_json_record_function};
 use crate::bind::scope::{Scope, ScopeColumn, ScopeTable};
@@ -198,15 +198,15 @@ impl Binder<'_> {
                 "You might be able to move the set-returning function into a LATERAL FROM item.",
             ));
         }
-        let is_in_list = matches!(at.clause, "SELECT" | "ORDER BY") && at.aggregates.is_some();
+        let is_in_list = matches!(at.clause, "SELECT" | "ORDER BY" | "DISTINCT ON") && at.aggregates.is_some();
         if !is_in_list && !at.allows_sets && at.clause != "GROUP BY" {
             return Err(srf_not_allowed(at.clause));
         }
         let rows = bind(self)?;
 
         let ty = rows.ty;
-        // `ORDER BY` and `GROUP BY` reuse an identical call from the select list.
-        let may_reuse = matches!(at.clause, "ORDER BY" | "GROUP BY");
+        // The clauses that compare expressions reuse an identical call from the select list.
+        let may_reuse = matches!(at.clause, "ORDER BY" | "GROUP BY" | "DISTINCT ON");
         let existing = at.set_calls.iter().position(|existing| may_reuse && *existing == rows);
         let place = existing.unwrap_or(at.set_calls.len());
         if existing.is_none() {

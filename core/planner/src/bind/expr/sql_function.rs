@@ -233,7 +233,15 @@ impl Binder<'_> {
         let resolution = self.resolution.take();
         let (scope, subqueries) = (Scope::default(), self.subqueries.len());
         let mut at = ExprBinder::new(&scope, "DEFAULT expressions");
-        let value = self.expr(default, &mut at);
+        let mut value = self.expr(default, &mut at);
+        if self.subqueries.len() > subqueries || !at.marks.is_empty() {
+            // A function that runs a query is allowed, but inlining it has made a subquery.
+            self.subqueries.truncate(subqueries);
+            at.marks.clear();
+            let saved = std::mem::replace(&mut self.forbids_inlining, true);
+            value = self.expr(default, &mut at);
+            self.forbids_inlining = saved;
+        }
         self.resolution = resolution;
         let value = value?;
         if at.reject_marks().is_err() || self.subqueries.len() > subqueries {
@@ -305,11 +313,20 @@ impl Binder<'_> {
             let arguments = vec![CorrelatedParam { param, value: Expr::bool(true) }];
             correlation = Correlation { arguments, is_correlated: true };
         }
-        if def.returns.is_set {
-            let array = self.bound_array_subquery(bound, correlation, at)?;
-            return self.srf_in_expr("unnest", vec![array], at);
+        let text = || {
+            // Arguments that read columns are compared as correlated values.
+            let fixed: Vec<&Expr> = args.iter().filter(|arg| !arg.reads_columns()).collect();
+            format!("{} {fixed:?}", def.oid)
+        };
+        if !def.returns.is_set {
+            return self.shared(text, at, |b, at| b.bound_scalar_subquery(bound, correlation, at));
         }
-        self.bound_scalar_subquery(bound, correlation, at)
+        let marks = at.marks.len();
+        let mut array = self.shared(text, at, |b, at| b.bound_array_subquery(bound, correlation, at))?;
+        // A key reuses the set of the select list only if it expands the same column.
+        at.flag_call_arguments(marks);
+        at.dedup_marks(marks, [&mut array]);
+        self.srf_in_expr("unnest", vec![array], at)
     }
 
     /// Charges against the statement's inlining limit the number of nodes that `expr`, part of a

@@ -80,7 +80,17 @@ pub(in crate::bind) struct PendingMark {
     /// then ignores guards from outside the call, because the function needs its value for every
     /// input row.
     pub is_call_argument: bool,
+    /// `None` unless the query compares expressions with each other.
+    source: Option<MarkSource>,
     pub ty: SqlType,
+}
+
+/// The origin of a [`PendingMark`], by which a grouping or sort key recognizes its copies.
+struct MarkSource {
+    text: String,
+    /// Whether the text occurs outside the select list. All its copies then have one value, even if
+    /// it is volatile.
+    is_compared: bool,
 }
 
 /// A bound subquery and its references to enclosing queries.
@@ -182,25 +192,28 @@ impl Binder<'_> {
         Ok(SubqueryBinding { bound, arguments, is_correlated })
     }
 
-    /// Binds `subquery` with `bind`. If it is uncorrelated and `at` [knows](ExprBinder::known_subqueries)
-    /// its text, returns the earlier result, so that a grouping key matches its copies.
+    /// Binds a subquery with `bind`, so that a grouping key matches its copies, which have the same
+    /// `text`. If it is uncorrelated and `at` [knows](ExprBinder::known_subqueries) that text, returns
+    /// the earlier result. Other copies are [merged](ExprBinder::dedup_marks) later.
     pub(super) fn shared(
         &mut self,
-        subquery: &ast::Expr,
+        text: impl FnOnce() -> String,
         at: &mut ExprBinder<'_>,
         bind: impl FnOnce(&mut Self, &mut ExprBinder<'_>) -> SqlResult<Expr>,
     ) -> SqlResult<Expr> {
-        let count = self.subqueries.len();
+        let (count, marks) = (self.subqueries.len(), at.marks.len());
         let value = bind(self, at)?;
-        let (Expr::Param { .. }, Some(known)) = (&value, &mut at.known_subqueries) else {
+        let Some(known) = &mut at.known_subqueries else { return Ok(value) };
+        let text = text();
+        charge(text.len() + 10 * known.len());
+        if let Some(mark) = at.marks[marks..].last_mut() {
+            mark.source = Some(MarkSource { text, is_compared: at.clause != "SELECT" });
             return Ok(value);
-        };
+        }
         let is_volatile = self.subqueries[count..].iter_mut().any(|added| match &mut added.body {
             SubqueryBody::Query(plan) => plan.is_volatile(),
             SubqueryBody::Dml { .. } => true,
         });
-        let text = subquery.to_string();
-        charge(text.len() + 10 * known.len());
         match known.iter().find(|(other, _)| *other == text) {
             // Each volatile subquery of the select list has its own value.
             Some((_, earlier)) if !is_volatile || at.clause != "SELECT" => {
@@ -235,14 +248,18 @@ impl Binder<'_> {
         query: &ast::Query,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Vec<Expr>> {
+        let row = self.shared(|| format!("ROW({query})"), at, |b, at| b.packed_row(query, at))?;
+        Ok(self.exprs.fields(&row)?.into_iter().map(|(_, field)| field).collect())
+    }
+
+    fn packed_row(&mut self, query: &ast::Query, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
         let mut inner = self.bind_subquery(query, at)?;
         let columns = std::mem::take(&mut inner.bound.columns);
         let fields = (0..columns.len()).map(|index| column_expr(&columns, index));
         let record = self.exprs.record(fields.collect())?;
         let (ty, exprs) = (record.ty(), vec![record]);
         inner.bound.plan = Logical::Project { input: Box::new(inner.bound.plan), exprs };
-        let row = self.subquery_expr(inner, SubqueryKind::Scalar, ty, at);
-        Ok(self.exprs.fields(&row)?.into_iter().map(|(_, field)| field).collect())
+        Ok(self.subquery_expr(inner, SubqueryKind::Scalar, ty, at))
     }
 
     /// Binds `ARRAY(SELECT …)`, which collects a single-column subquery into an array. No rows
@@ -381,6 +398,7 @@ impl Binder<'_> {
             arguments,
             guard: None,
             is_call_argument: false,
+            source: None,
             ty,
         })
     }
@@ -412,6 +430,7 @@ impl Binder<'_> {
             arguments,
             guard: None,
             is_call_argument: false,
+            source: None,
             ty: SqlType::Bool,
         }))
     }
@@ -432,7 +451,7 @@ impl Binder<'_> {
         param
     }
 
-    pub(super) fn new_correlated_param(&mut self, ty: SqlType) -> Expr {
+    pub(in crate::bind) fn new_correlated_param(&mut self, ty: SqlType) -> Expr {
         self.outer_params += 1;
         Expr::Param { index: OUTER_PARAM + self.outer_params - 1, ty }
     }
@@ -472,6 +491,7 @@ impl Binder<'_> {
             arguments,
             guard: None,
             is_call_argument: false,
+            source: None,
             ty,
         });
         Ok(if negated { Expr::Not(Box::new(found)) } else { found })
@@ -546,6 +566,7 @@ impl ExprBinder<'_> {
                     arguments: Vec::new(),
                     guard: None,
                     is_call_argument: true,
+                    source: None,
                     ty: part.ty(),
                 });
             }
@@ -553,20 +574,31 @@ impl ExprBinder<'_> {
         self.set_calls.append(&mut arrays);
     }
 
-    /// Merges identical pending subqueries, so that a subquery in `GROUP BY` matches its copy in
-    /// the select list. `exprs` must include every expression outside `self` that may contain their
-    /// placeholders.
+    /// Merges each pending subquery from index `first` on with an identical earlier one, so that a
+    /// subquery in `GROUP BY` matches its copy in the select list. `exprs` must include every
+    /// expression outside `self` that may contain their placeholders.
     pub(in crate::bind) fn dedup_marks<'e>(
         &mut self,
+        first: usize,
         exprs: impl IntoIterator<Item = &'e mut Expr>,
     ) {
-        let mut new_indexes: Vec<usize> = Vec::with_capacity(self.marks.len());
-        let mut unique: Vec<PendingMark> = Vec::with_capacity(self.marks.len());
-        for mut mark in std::mem::take(&mut self.marks) {
+        if self.marks.len() == first {
+            return;
+        }
+        let mut new_indexes: Vec<usize> = (0..first).collect();
+        let added = self.marks.split_off(first);
+        let mut unique = std::mem::take(&mut self.marks);
+        for mut mark in added {
             mark.exprs_mut().into_iter().for_each(|expr| renumber_marks(expr, &new_indexes));
             let existing = unique.iter_mut().position(|existing| existing.is_same(&mark));
             new_indexes.push(existing.unwrap_or(unique.len()));
-            unique.extend(existing.is_none().then_some(mark));
+            match existing.map(|at| &mut unique[at].source) {
+                Some(Some(source)) => {
+                    source.is_compared |= mark.source.is_some_and(|own| own.is_compared);
+                }
+                Some(None) => {}
+                None => unique.push(mark),
+            }
         }
         self.marks = unique;
         if self.marks.len() == new_indexes.len() {
@@ -630,8 +662,8 @@ fn renumber_marks(expr: &mut Expr, new_indexes: &[usize]) {
 }
 
 impl PendingMark {
-    /// Returns whether two nonvolatile subqueries are identical apart from the numbering of their
-    /// correlated parameters.
+    /// Returns whether one evaluation can serve both subqueries, because they are copies of a key, or
+    /// not volatile and identical apart from the numbering of their correlated parameters.
     fn is_same(&mut self, other: &PendingMark) -> bool {
         let values = |mark: &PendingMark| {
             mark.arguments.iter().map(|argument| argument.value.clone()).collect::<Vec<Expr>>()
@@ -640,6 +672,12 @@ impl PendingMark {
             == (other.ty, other.is_call_argument)
             && (&self.kind, &self.guard) == (&other.kind, &other.guard)
             && values(self) == values(other);
+        if let (true, Some(own), Some(theirs)) = (has_same_inputs, &self.source, &other.source)
+            && own.text == theirs.text
+            && (own.is_compared || theirs.is_compared)
+        {
+            return true;
+        }
         if !has_same_inputs
             || self.subquery.is_volatile()
             || values(self).iter().any(Expr::is_volatile)

@@ -76,7 +76,7 @@ impl Binder<'_> {
             let mut scratch = ExprBinder::new(at.scope, "SELECT");
             scratch.aggregates = Some(Vec::new());
             let (_, mut order) = self.window_keys(clauses, &mut scratch)?;
-            self.frame(clauses, &mut order, &scratch)?;
+            self.frame(clauses, &mut order, &mut scratch)?;
         }
         Ok(())
     }
@@ -303,7 +303,7 @@ impl Binder<'_> {
         &mut self,
         clauses: WindowClauses<'_>,
         order: &mut [SortKey],
-        at: &ExprBinder<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Frame> {
         let exclusion = clauses.frame.map_or(Exclusion::Nothing, |frame| frame.exclusion);
         let Some(frame_clause) = clauses.frame else {
@@ -347,7 +347,7 @@ impl Binder<'_> {
         bound: &WindowFrameBound,
         unit: FrameUnit,
         order: &[SortKey],
-        at: &ExprBinder<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<FrameBound> {
         let (distance, follows) = match bound {
             WindowFrameBound::CurrentRow => return Ok(FrameBound::Current),
@@ -362,7 +362,7 @@ impl Binder<'_> {
             FrameUnit::Groups => "GROUPS",
             FrameUnit::Range => return self.range_offset_bound(distance, follows, order, at),
         };
-        let distance = self.row_count(Some(distance), clause, at.scope)?;
+        let distance = self.row_count(Some(distance), clause, at.scope, &mut at.frame_preludes)?;
         let distance = distance.ok_or_else(|| SqlError::internal("a frame without its offset"))?;
         Ok(FrameBound::Offset(FrameOffset { distance, follows, limit: None }))
     }
@@ -375,7 +375,7 @@ impl Binder<'_> {
         distance: &ast::Expr,
         follows: bool,
         order: &[SortKey],
-        at: &ExprBinder<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<FrameBound> {
         let [key] = order else {
             return Err(windowing_error(
@@ -388,7 +388,7 @@ impl Binder<'_> {
             let message = "argument of RANGE must not contain variables";
             return Err(self.error_at(SqlState::InvalidColumnReference, message, *span));
         }
-        scratch.reject_marks()?;
+        let distance = self.without_input_row(distance, &mut scratch, &mut at.frame_preludes)?;
         let ty = offset_type(key.expr.ty(), distance.ty())?;
         let mut distance = self.exprs.coerce(distance, ty, -1, CastContext::Implicit)?;
         if key.expr.ty() == SqlType::Time {

@@ -6,7 +6,7 @@
 //! indexes:
 //!
 //! ```text
-//!   ProjectSet                   set-returning functions
+//!   ProjectSet, Mark             set-returning functions, and the subqueries that depend on them
 //!   └── Mark                     subqueries that depend on a window function
 //!       └── Window               one per distinct PARTITION BY and ORDER BY
 //!           └── Project          window keys that are expressions, computed once
@@ -25,9 +25,11 @@ use basalt_plan::Logical;
 use basalt_plan::logical::{AggregateCall, CorrelatedParam, Mark, ProjectSet, SetExpansion};
 use basalt_plan::window::{FrameBound, Windows};
 
+use super::prelude::Prelude;
 use crate::bind::expr::subquery::PendingMark;
 use crate::bind::expr::window::PendingWindow;
 use crate::bind::{AGGREGATE_COLUMN, Binder, ExprBinder, MARK_COLUMN, SET_COLUMN, WINDOW_COLUMN};
+use crate::optimizer::can_fail;
 
 /// The final column indexes of the results of subqueries, window functions and set-returning
 /// functions. Expressions refer to these results by placeholder indexes until the nodes that
@@ -36,6 +38,14 @@ struct PlaceholderMap {
     marks: Vec<usize>,
     windows: Vec<usize>,
     first_set: usize,
+}
+
+/// The place in the plan at which a subquery is evaluated, from the bottom up.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum MarkStage {
+    BeforeWindows,
+    AfterWindows,
+    AmongSets,
 }
 
 impl PlaceholderMap {
@@ -68,19 +78,7 @@ impl ExprBinder<'_> {
     ) -> Logical {
         let in_calls = calls.iter_mut().flat_map(AggregateCall::exprs_mut);
         let aggregate_inputs: Vec<&mut Expr> = keys.iter_mut().chain(in_calls).collect();
-        let mut below: BTreeSet<usize> =
-            aggregate_inputs.iter().flat_map(|expr| expr.columns()).collect();
-        for (at, set) in self.set_calls.iter().enumerate().rev() {
-            if below.contains(&(SET_COLUMN + at)) {
-                below.extend(set.array.columns());
-            }
-        }
-        // Iterate in reverse, because a subquery may depend on the results of earlier ones.
-        for (at, mark) in self.marks.iter_mut().enumerate().rev() {
-            if below.contains(&(MARK_COLUMN + at)) {
-                below.extend(mark.exprs_mut().iter().flat_map(|expr| expr.columns()));
-            }
-        }
+        let below = self.with_dependencies(aggregate_inputs.iter().flat_map(|expr| expr.columns()));
         if below.range(MARK_COLUMN..AGGREGATE_COLUMN).next().is_none() {
             return input;
         }
@@ -107,19 +105,48 @@ impl ExprBinder<'_> {
         marks.flat_map(PendingMark::exprs_mut).for_each(apply);
         self.windows.iter_mut().flat_map(PendingWindow::exprs_mut).for_each(apply);
         self.set_calls.iter_mut().chain(&mut sets).map(|sets| &mut sets.array).for_each(apply);
-        let input = marks_below.into_iter().fold(input, add_mark_node);
-        add_set_nodes(input, sets)
+        add_set_nodes(input, marks_below, sets)
     }
 
-    /// Returns whether a subquery of a join condition references both inputs. The left one has `split`
-    /// columns.
+    /// Returns `columns`, and all columns that the pending subqueries and sets among them need.
+    pub(super) fn with_dependencies(
+        &mut self,
+        columns: impl Iterator<Item = usize>,
+    ) -> BTreeSet<usize> {
+        let (mut found, mut pending) = (BTreeSet::new(), Vec::from_iter(columns));
+        while let Some(column) = pending.pop() {
+            if !found.insert(column) {
+                continue;
+            }
+            match column {
+                MARK_COLUMN..WINDOW_COLUMN => {
+                    pending.extend(columns_of(&mut self.marks[column - MARK_COLUMN]));
+                }
+                SET_COLUMN..AGGREGATE_COLUMN => {
+                    pending.extend(self.set_calls[column - SET_COLUMN].array.columns());
+                }
+                _ => {}
+            }
+        }
+        found
+    }
+
+    /// Returns the number of columns that follow the windows' results and that vary with the rows of
+    /// set-returning functions.
+    pub(super) fn expanded_column_count(&mut self) -> usize {
+        let stages = mark_stages(&mut self.marks);
+        self.set_calls.len() + stages.iter().filter(|of| **of == MarkStage::AmongSets).count()
+    }
+
+    /// Returns whether a subquery of a join condition references both inputs, or the result of
+    /// another subquery. The left input has `split` columns.
     pub(in crate::bind) fn has_mark_on_both_sides(&mut self, split: usize) -> bool {
         self.marks.iter_mut().any(|mark| {
             let guard = mark.guard.take();
             let columns: Vec<usize> =
                 mark.exprs_mut().iter().flat_map(|expr| expr.columns()).collect();
             mark.guard = guard;
-            columns.iter().any(|at| (split..MARK_COLUMN).contains(at))
+            columns.iter().any(|at| *at >= split)
                 && columns.iter().any(|at| !(split..MARK_COLUMN).contains(at))
         })
     }
@@ -137,11 +164,13 @@ impl ExprBinder<'_> {
         on: &mut Expr,
     ) -> SqlResult<((Logical, Logical), usize)> {
         let split = left.width();
-        // Drop the guards, because each subquery is evaluated before the join, when the other
-        // side's columns are not available.
-        self.marks.iter_mut().for_each(|mark| mark.guard = None);
+        // Each subquery is evaluated before the join, when the other side's columns are not available.
         let is_left = |mark: &mut PendingMark| {
-            mark.exprs_mut().iter().flat_map(|expr| expr.columns()).all(|at| at < split)
+            let guard = mark.guard.take();
+            let is_left = mark.exprs_mut().iter().flat_map(|expr| expr.columns()).all(|at| at < split);
+            let side = if is_left { 0..split } else { split..MARK_COLUMN };
+            mark.guard = guard.and_then(|guard| guard_within(guard, &side));
+            is_left
         };
         let is_left: Vec<bool> = self.marks.iter_mut().map(is_left).collect();
         let left_added = is_left.iter().filter(|is_left| **is_left).count();
@@ -206,36 +235,33 @@ impl ExprBinder<'_> {
     ) -> Logical {
         let (mut marks, mut windows) =
             (std::mem::take(&mut self.marks), std::mem::take(&mut self.windows));
-        let mut is_late: Vec<bool> = Vec::with_capacity(marks.len());
-        for mark in &mut marks {
-            is_late.push(depends_on_window(mark, &is_late));
-        }
-        let late = is_late.iter().filter(|late| **late).count();
-        let first_key = input.width() + marks.len() - late;
+        let stages = mark_stages(&mut marks);
+        let count_of = |stage: MarkStage| stages.iter().filter(|of| **of == stage).count();
+        let first_key = input.width() + count_of(MarkStage::BeforeWindows);
         let keys = keys_as_columns(&mut windows, first_key);
         let first_window = first_key + keys.len();
-        let count = windows.len();
+        let first_late = first_window + windows.len();
+        let first_expanded = first_late + count_of(MarkStage::AfterWindows);
         let (mut nodes, positions) = group_by_window(windows);
-        let first_late = first_window + count;
-        let (mut early_index, mut late_index) = (input.width(), first_late);
-        let mut next = |late: bool| {
-            let next_index = if late { &mut late_index } else { &mut early_index };
-            *next_index += 1;
-            *next_index - 1
+        let mut next_indexes = [input.width(), first_late, first_expanded];
+        let next = |stage: &MarkStage| {
+            next_indexes[*stage as usize] += 1;
+            next_indexes[*stage as usize] - 1
         };
         let columns_map = PlaceholderMap {
-            marks: is_late.iter().map(|late| next(*late)).collect(),
+            marks: stages.iter().map(next).collect(),
             windows: positions.into_iter().map(|position| first_window + position).collect(),
-            first_set: first_late + late,
+            first_set: first_expanded + count_of(MarkStage::AmongSets),
         };
         exprs.into_iter().for_each(|expr| columns_map.apply(expr));
         marks.iter_mut().flat_map(PendingMark::exprs_mut).for_each(|expr| columns_map.apply(expr));
         nodes.iter_mut().flat_map(Windows::exprs_mut).for_each(|expr| columns_map.apply(expr));
 
-        let (mut before, mut after) = (Vec::new(), Vec::new());
-        for (mark, late) in marks.into_iter().zip(is_late) {
-            if late { after.push(mark) } else { before.push(mark) }
+        let mut by_stage: [Vec<PendingMark>; 3] = Default::default();
+        for (mark, stage) in marks.into_iter().zip(stages) {
+            by_stage[stage as usize].push(mark);
         }
+        let [before, after, among_sets] = by_stage;
         input = before.into_iter().fold(input, add_mark_node);
         if let Some(mut having) = having {
             columns_map.apply(&mut having);
@@ -245,10 +271,11 @@ impl ExprBinder<'_> {
         for windows in nodes {
             input = Logical::Window { input: Box::new(input), windows };
         }
+        input = Prelude::run_before(std::mem::take(&mut self.frame_preludes), input);
         input = after.into_iter().fold(input, add_mark_node);
         let mut sets = std::mem::take(&mut self.set_calls);
         sets.iter_mut().for_each(|sets| columns_map.apply(&mut sets.array));
-        add_set_nodes(input, sets)
+        add_set_nodes(input, among_sets, sets)
     }
 }
 
@@ -308,28 +335,41 @@ fn split_below_aggregate<T>(
     (below, columns)
 }
 
-/// Returns `input` with a column appended for each of `sets`, in order. A set may read the columns of
-/// earlier ones. It is then expanded once for each of their rows, by a node of its own.
-fn add_set_nodes(mut input: Logical, sets: Vec<SetExpansion>) -> Logical {
-    let width = input.width();
-    let mut levels: Vec<usize> = Vec::with_capacity(sets.len());
-    for set in &sets {
-        let read = set.array.columns().filter_map(|column| levels.get(column.checked_sub(width)?));
-        levels.push(read.max().map_or(0, |level| level + 1));
+/// Returns `input` with a column appended for each of `marks` and then for each of `sets`. They may
+/// read each other's columns. A set that depends on another is expanded once for each of its rows,
+/// by a node of its own.
+fn add_set_nodes(
+    mut input: Logical,
+    mut marks: Vec<PendingMark>,
+    sets: Vec<SetExpansion>,
+) -> Logical {
+    if sets.is_empty() {
+        return marks.into_iter().fold(input, add_mark_node);
     }
-    let mut order: Vec<usize> = (0..sets.len()).collect();
+    let (width, first_set) = (input.width(), marks.len());
+    let in_sets = sets.iter().map(|set| set.array.columns().collect::<Vec<usize>>());
+    let reads: Vec<Vec<usize>> = marks.iter_mut().map(columns_of).chain(in_sets).collect();
+    let levels = evaluation_levels(&reads, width, first_set);
+    let mut order: Vec<usize> = (0..levels.len()).collect();
     order.sort_by_key(|at| levels[*at]);
-    let mut places: Vec<usize> = (0..width + sets.len()).collect();
-    order.iter().enumerate().for_each(|(place, at)| places[width + at] = width + place);
+    let mut places: Vec<usize> = (0..width + levels.len()).collect();
+    for (place, at) in order.iter().enumerate() {
+        places[width + at] = width + place;
+    }
+    let moved = |expr: &Expr| remap_columns(expr.clone(), |column| places[column]);
+    let mut marks: Vec<Option<PendingMark>> = marks.into_iter().map(Some).collect();
     for level in order.chunk_by(|a, b| levels[*a] == levels[*b]) {
-        let moved = |at: &usize| {
-            let array = remap_columns(sets[*at].array.clone(), |column| places[column]);
-            SetExpansion { array, ty: sets[*at].ty }
-        };
-        let sets = level.iter().map(moved).collect();
+        if level[0] < first_set {
+            for mut mark in level.iter().filter_map(|at| marks[*at].take()) {
+                mark.exprs_mut().into_iter().for_each(|expr| *expr = moved(expr));
+                input = add_mark_node(input, mark);
+            }
+            continue;
+        }
+        let expanded = level.iter().map(|at| &sets[at - first_set]);
         input = Logical::ProjectSet(ProjectSet {
             input: Box::new(input),
-            sets,
+            sets: expanded.map(|set| SetExpansion { array: moved(&set.array), ty: set.ty }).collect(),
             with_ordinality: false,
             keeps_empty: false,
         });
@@ -348,15 +388,60 @@ fn add_mark_node(input: Logical, mark: PendingMark) -> Logical {
     Logical::Mark(Mark { input, subquery, kind, arguments, guard, ty })
 }
 
-/// Returns whether the subquery `mark` uses the result of a window function, directly or through
-/// another subquery, and must therefore be evaluated after the window functions. `is_late` holds
-/// the answer for each earlier subquery.
-fn depends_on_window(mark: &mut PendingMark, is_late: &[bool]) -> bool {
-    let is_late_column = |at: usize| match at {
-        WINDOW_COLUMN..SET_COLUMN => true,
-        at => at.checked_sub(MARK_COLUMN).and_then(|at| is_late.get(at)) == Some(&true),
-    };
-    mark.exprs_mut().iter().any(|expr| expr.columns().any(is_late_column))
+/// Returns the level of the plan at which each of some subqueries and sets is evaluated. Subqueries
+/// have even levels, and sets odd ones. Entry `i` computes the column `width + i` from the columns
+/// `reads[i]`, and is a set from `first_set` on.
+fn evaluation_levels(reads: &[Vec<usize>], width: usize, first_set: usize) -> Vec<usize> {
+    let mut levels: Vec<usize> = (0..reads.len()).map(|at| usize::from(at >= first_set)).collect();
+    // Each pass settles at least one more level of nesting.
+    let mut has_changed = true;
+    while std::mem::take(&mut has_changed) {
+        for (at, columns) in reads.iter().enumerate() {
+            for read in columns.iter().filter_map(|column| column.checked_sub(width)) {
+                let available = levels[read] + usize::from(read >= first_set);
+                let needed = available + usize::from(at >= first_set);
+                has_changed |= needed > levels[at];
+                levels[at] = levels[at].max(needed);
+            }
+        }
+    }
+    levels
+}
+
+/// Returns the columns of the input row that `mark` reads.
+fn columns_of(mark: &mut PendingMark) -> Vec<usize> {
+    mark.exprs_mut().iter().flat_map(|expr| expr.columns()).collect()
+}
+
+/// Returns the earliest stage at which each of `marks` has the results that it uses, directly or
+/// through another subquery.
+fn mark_stages(marks: &mut [PendingMark]) -> Vec<MarkStage> {
+    let mut stages: Vec<MarkStage> = Vec::with_capacity(marks.len());
+    for mark in marks {
+        let stage_of = |column: usize| match column {
+            MARK_COLUMN..WINDOW_COLUMN => stages.get(column - MARK_COLUMN).copied(),
+            WINDOW_COLUMN..SET_COLUMN => Some(MarkStage::AfterWindows),
+            SET_COLUMN..AGGREGATE_COLUMN => Some(MarkStage::AmongSets),
+            _ => None,
+        };
+        let latest = columns_of(mark).into_iter().filter_map(stage_of).max();
+        stages.push(latest.unwrap_or(MarkStage::BeforeWindows));
+    }
+    stages
+}
+
+/// Returns the conditions of `guard` that read only `columns`, or `None` if it has none. A condition
+/// that can fail is omitted after any other one, which may have protected it.
+fn guard_within(guard: Expr, columns: &Range<usize>) -> Option<Expr> {
+    let (mut kept, mut has_omitted) = (Vec::new(), false);
+    for condition in guard.conjuncts() {
+        if condition.columns().all(|at| columns.contains(&at)) && !(has_omitted && can_fail(&condition)) {
+            kept.push(condition);
+        } else {
+            has_omitted = true;
+        }
+    }
+    (!kept.is_empty()).then(|| Expr::and(kept))
 }
 
 /// Replaces each window partition or sort key that is not a plain column with a new column,
@@ -423,4 +508,14 @@ fn group_by_window(windows: Vec<PendingWindow>) -> (Vec<Windows>, Vec<usize>) {
         |node: usize| nodes[..node].iter().map(|windows| windows.calls.len()).sum::<usize>();
     let positions = positions.into_iter().map(|(node, call)| before(node) + call).collect();
     (nodes, positions)
+}
+
+/// Returns the rows of `plan` without the columns in `omitted`.
+pub(in crate::bind) fn without_columns(plan: Logical, omitted: Range<usize>) -> Logical {
+    if omitted.is_empty() {
+        return plan;
+    }
+    let kept = plan.types().into_iter().enumerate().filter(|(at, _)| !omitted.contains(at));
+    let exprs = kept.map(|(at, ty)| Expr::column(at, ty)).collect();
+    Logical::Project { input: Box::new(plan), exprs }
 }

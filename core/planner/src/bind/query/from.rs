@@ -14,7 +14,6 @@
 //! ```
 
 use std::borrow::Cow;
-use std::ops::Range;
 
 use basalt_ast::{
     self as ast, Ident, JoinConstraint, JoinType, QualifiedName, Query, TableAlias, TableFactor,
@@ -33,6 +32,7 @@ use basalt_types::extension::ExtensionDef;
 use basalt_types::stored_name;
 use basalt_types::{Datum, SqlType};
 
+use super::attach_subplans::without_columns;
 use super::{apply_column_aliases, table_scope};
 use crate::bind::expr::arguments::strip_void_params;
 use crate::bind::expr::set_returning::{TableFunction, plain_arguments};
@@ -355,7 +355,8 @@ impl Binder<'_> {
         let empty_scope = Scope::default();
         let mut at = ExprBinder::new(&empty_scope, "TABLESAMPLE");
         let percent = self.expr(percent, &mut at)?;
-        at.reject_marks()?;
+        let mut preludes = Vec::new();
+        let percent = self.without_input_row(percent, &mut at, &mut preludes)?;
         let percent = self.exprs.coerce(percent, SqlType::Float8, -1, CastContext::Assignment)?;
         let percent = percent.fold();
         let is_out_of_range = |percent: &Datum| match percent {
@@ -370,7 +371,8 @@ impl Binder<'_> {
         let hundred = Expr::constant(Datum::Float8(100.0), SqlType::Float8);
         let random = self.exprs.binary("*", random, hundred)?;
         let condition = self.exprs.binary("<", random, percent)?;
-        Ok(Logical::Filter { input: Box::new(plan), conditions: vec![condition] })
+        let sample = Logical::Filter { input: Box::new(plan), conditions: vec![condition] };
+        Ok(super::prelude::Prelude::run_before(preludes, sample))
     }
 
     fn table_factor(
@@ -931,16 +933,6 @@ fn right_join(mut join: Join, mut columns: Vec<Expr>) -> Logical {
     }
 
     Logical::Project { input: Box::new(Logical::Join(join)), exprs: columns }
-}
-
-/// Returns the rows of `plan` without the columns in `omitted`.
-pub(in crate::bind) fn without_columns(plan: Logical, omitted: Range<usize>) -> Logical {
-    if omitted.is_empty() {
-        return plan;
-    }
-    let kept = plan.types().into_iter().enumerate().filter(|(at, _)| !omitted.contains(at));
-    let exprs = kept.map(|(at, ty)| Expr::column(at, ty)).collect();
-    Logical::Project { input: Box::new(plan), exprs }
 }
 
 fn cross_join(left: Logical, right: Logical) -> Logical {

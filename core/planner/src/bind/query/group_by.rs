@@ -17,7 +17,7 @@ use basalt_plan::GroupingSet;
 
 use super::{SelectList, check_target_count};
 use crate::bind::scope::ColumnLookup;
-use crate::bind::{Binder, ExprBinder};
+use crate::bind::{AGGREGATE_COLUMN, Binder, ExprBinder, SET_COLUMN, WINDOW_COLUMN};
 
 const SETS_MAX: usize = 4_096;
 const CUBE_MAX: usize = 12;
@@ -60,6 +60,7 @@ impl Binder<'_> {
                     let is_key = |index: &usize| outputs.exprs[*index].is_identical(&key);
                     let mut candidates = named.into_iter().chain(0..outputs.exprs.len());
                     let output = has_sets.then(|| candidates.find(is_key)).flatten();
+                    check_grouping_key(&key, at)?;
                     set.insert(self.add_group_key(key, output, &mut group_by)?);
                 }
             }
@@ -80,7 +81,7 @@ impl Binder<'_> {
     }
 
     /// Returns the index in `group_by` of `key`, which stands for `output`, appending it if it is
-    /// new. Rejects keys that contain aggregates or window functions.
+    /// new.
     fn add_group_key(
         &mut self,
         mut key: Expr,
@@ -89,15 +90,6 @@ impl Binder<'_> {
     ) -> SqlResult<usize> {
         let GroupBy { keys, outputs, .. } = group_by;
         self.unknown_to_text(&mut key)?;
-        let has = |columns: std::ops::Range<usize>| key.columns().any(|at| columns.contains(&at));
-        if has(crate::bind::WINDOW_COLUMN..crate::bind::SET_COLUMN) {
-            let message = "window functions are not allowed in GROUP BY";
-            return Err(SqlError::new(SqlState::WindowingError, message));
-        }
-        if has(crate::bind::AGGREGATE_COLUMN..usize::MAX) {
-            let message = "aggregate functions are not allowed in GROUP BY";
-            return Err(SqlError::new(SqlState::GroupingError, message));
-        }
         check_target_count(keys.len())?;
         let existing =
             (0..keys.len()).find(|at| outputs[*at] == output && keys[*at].is_identical(&key));
@@ -129,7 +121,11 @@ impl Binder<'_> {
             self.record_output_name(ident, index);
             return Ok((outputs.comparison_exprs(index), Some(index)));
         }
-        Ok((vec![self.expr(item, at)?], None))
+        // Grouping sets can repeat a key, and compare it with the select list.
+        let marks = at.marks.len();
+        let mut key = self.expr(item, at)?;
+        at.dedup_marks(marks, [&mut key]);
+        Ok((vec![key], None))
     }
 }
 
@@ -137,6 +133,20 @@ impl Binder<'_> {
 type KeyBinder<'b> = dyn FnMut(&[ast::Expr]) -> SqlResult<GroupingSet> + 'b;
 
 /// Returns the grouping sets that `item` stands for.
+/// Rejects a `key` of the clause `at` that needs the result of an aggregate or window function.
+fn check_grouping_key(key: &Expr, at: &mut ExprBinder<'_>) -> SqlResult<()> {
+    let needed = at.with_dependencies(key.columns());
+    if needed.range(WINDOW_COLUMN..SET_COLUMN).next().is_some() {
+        let message = "window functions are not allowed in GROUP BY";
+        return Err(SqlError::new(SqlState::WindowingError, message));
+    }
+    if needed.range(AGGREGATE_COLUMN..).next().is_some() {
+        let message = "aggregate functions are not allowed in GROUP BY";
+        return Err(SqlError::new(SqlState::GroupingError, message));
+    }
+    Ok(())
+}
+
 fn expand_item(item: &GroupItem, bind: &mut KeyBinder<'_>) -> SqlResult<Vec<GroupingSet>> {
     let mut bind_all = |groups: &[Vec<ast::Expr>]| -> SqlResult<Vec<GroupingSet>> {
         groups.iter().map(|group| bind(group)).collect()

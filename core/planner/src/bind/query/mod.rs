@@ -6,6 +6,7 @@ pub(super) mod attach_subplans;
 pub(super) mod from;
 pub(super) mod group_by;
 pub(super) mod locking;
+pub(super) mod prelude;
 pub(super) mod record_functions;
 pub(super) mod recursive_cte;
 pub(super) mod row_functions;
@@ -34,6 +35,7 @@ use basalt_plan::window::{Frame, FrameBound, FrameUnit, WindowCall, WindowKind, 
 use basalt_plan::{Logical, ResultColumn, SubqueryKind};
 use basalt_types::{Datum, SqlType, memcomparable};
 
+use self::prelude::Prelude;
 use self::values::{ValuesRow, values_plan};
 use super::dml::modifying_cte::WithClauseInfo;
 use super::scope::{Scope, ScopeColumn, ScopeTable};
@@ -61,12 +63,30 @@ pub(super) struct QueryModifiers<'q> {
     pub locks: &'q [ast::LockClause],
 }
 
-impl QueryModifiers<'_> {
-    fn is_empty(&self) -> bool {
-        self.order.is_empty()
-            && self.limit.is_none()
-            && self.offset.is_none()
-            && self.locks.is_empty()
+impl<'q> QueryModifiers<'q> {
+    /// Combines the clauses inside the parentheses of a query with the `outer` ones after them. The
+    /// parentheses have no effect: `(SELECT … LIMIT 1) ORDER BY a` sorts first.
+    ///
+    /// # Errors
+    /// `42601` if a clause occurs in both places.
+    fn merge(self, outer: QueryModifiers<'q>) -> SqlResult<QueryModifiers<'q>> {
+        let repeated = [
+            (!self.order.is_empty() && !outer.order.is_empty(), "ORDER BY"),
+            (self.offset.is_some() && outer.offset.is_some(), "OFFSET"),
+            (self.limit.is_some() && outer.limit.is_some(), "LIMIT"),
+        ];
+        if let Some((_, clause)) = repeated.iter().find(|(is_repeated, _)| *is_repeated) {
+            let message = format!("multiple {clause} clauses not allowed");
+            return Err(SqlError::new(SqlState::SyntaxError, message));
+        }
+        Ok(QueryModifiers {
+            order: if outer.order.is_empty() { self.order } else { outer.order },
+            limit: self.limit.or(outer.limit),
+            offset: self.offset.or(outer.offset),
+            with_ties: self.with_ties || outer.with_ties,
+            // The binder already knows the clauses of both. These only show that there are some.
+            locks: if outer.locks.is_empty() { self.locks } else { outer.locks },
+        })
     }
 }
 
@@ -80,17 +100,25 @@ impl Binder<'_> {
 
     /// Binds a query and leaves untyped output columns as `unknown`, for the caller to coerce.
     pub(super) fn untyped_query(&mut self, query: &Query) -> SqlResult<BoundQuery> {
+        self.modified_query(query, query_modifiers(query))
+    }
+
+    /// Binds `query` with `modifiers` in place of its own.
+    fn modified_query(
+        &mut self,
+        query: &Query,
+        modifiers: QueryModifiers<'_>,
+    ) -> SqlResult<BoundQuery> {
         self.with_depth_check(|binder| {
             let before = binder.ctes.len();
-            let bound = binder.query_with(query);
+            let bound = binder.query_with(query, modifiers);
             binder.ctes.truncate(before);
             bound
         })
     }
 
-    fn query_with(&mut self, query: &Query) -> SqlResult<BoundQuery> {
+    fn query_with(&mut self, query: &Query, modifiers: QueryModifiers<'_>) -> SqlResult<BoundQuery> {
         self.with_clause(query)?;
-        let modifiers = query_modifiers(query);
         self.with_row_locks(&query.locks, |binder| binder.body(&query.body, modifiers))
     }
 
@@ -269,11 +297,15 @@ impl Binder<'_> {
     ) -> SqlResult<BoundQuery> {
         match body {
             SetExpr::Select(select) => self.select(select, modifiers),
-            SetExpr::Query(query) if modifiers.is_empty() => self.untyped_query(query),
-            SetExpr::Query(query) => {
-                let bound = self.untyped_query(query)?;
-                self.apply_modifiers(bound, modifiers, false)
-            }
+            SetExpr::Query(query) => match query_modifiers(query).merge(modifiers) {
+                Ok(merged) => self.modified_query(query, merged),
+                // Release 0.2 has accepted such a definition.
+                Err(_) if self.has_resolved_names() => {
+                    let bound = self.untyped_query(query)?;
+                    self.apply_modifiers(bound, modifiers, false)
+                }
+                Err(error) => Err(error),
+            },
             SetExpr::Values(values) => {
                 let bound = self.values(values)?;
                 self.apply_modifiers(bound, modifiers, false)
@@ -432,6 +464,7 @@ impl Binder<'_> {
         if !modifiers.order.is_empty() {
             self.resolve_unknown(&mut bound)?;
             let scope = output_scope(&bound);
+            let mut at = ExprBinder::new(&scope, "ORDER BY");
             let mut keys = Vec::with_capacity(modifiers.order.len());
             for key in modifiers.order {
                 let item = key.expr.without_parens();
@@ -449,16 +482,16 @@ impl Binder<'_> {
                             "Add the expression/function to every SELECT, or move the UNION into a FROM clause.",
                         ));
                     }
-                    None => {
-                        let mut at = ExprBinder::new(&scope, "ORDER BY");
-                        let expr = self.expr(&key.expr, &mut at)?;
-                        at.reject_marks()?;
-                        expr
-                    }
+                    None => self.expr(&key.expr, &mut at)?,
                 };
                 keys.push(sort_key(expr, key)?);
             }
-            bound.plan = Logical::Sort { input: Box::new(bound.plan), keys };
+            let input = at.attach_subplans(bound.plan, keys.iter_mut().map(|key| &mut key.expr));
+            let added = bound.columns.len()..input.width();
+            bound.plan = Logical::Sort { input: Box::new(input), keys };
+            if !added.is_empty() {
+                bound.plan = attach_subplans::without_columns(bound.plan, added);
+            }
         }
         let scope = if is_set_operation { Scope::default() } else { output_scope(&bound) };
         let limit = self.limit_and_offset(modifiers, &scope)?;
@@ -486,8 +519,9 @@ impl Binder<'_> {
         modifiers: QueryModifiers<'_>,
         scope: &Scope,
     ) -> SqlResult<BoundLimit> {
-        let limit = self.row_count(modifiers.limit, "LIMIT", scope)?;
-        let offset = self.row_count(modifiers.offset, "OFFSET", scope)?;
+        let mut preludes = Vec::new();
+        let limit = self.row_count(modifiers.limit, "LIMIT", scope, &mut preludes)?;
+        let offset = self.row_count(modifiers.offset, "OFFSET", scope, &mut preludes)?;
         let max_rank = match (&limit, &offset) {
             (Some(limit), Some(offset)) if modifiers.with_ties => {
                 Some(self.exprs.binary("+", limit.clone(), offset.clone())?)
@@ -495,17 +529,18 @@ impl Binder<'_> {
             (Some(limit), None) if modifiers.with_ties => Some(limit.clone()),
             _ => None,
         };
-        Ok(BoundLimit { limit, offset, max_rank })
+        Ok(BoundLimit { limit, offset, max_rank, preludes })
     }
 
     /// Binds a row count and coerces it to `bigint`. `clause` names the clause, such as `LIMIT`, in
     /// error messages. Returns `None` if `expr` is `None`, and `42P10` if it references a column of
-    /// `scope`.
+    /// `scope`. The count can depend on new entries of `preludes`.
     pub(super) fn row_count(
         &mut self,
         expr: Option<&ast::Expr>,
         clause: &'static str,
         scope: &Scope,
+        preludes: &mut Vec<Prelude>,
     ) -> SqlResult<Option<Expr>> {
         let Some(expr) = expr else { return Ok(None) };
         let mut at = ExprBinder::new(scope, clause);
@@ -514,7 +549,7 @@ impl Binder<'_> {
             let message = format!("argument of {clause} must not contain variables");
             return Err(self.error_at(SqlState::InvalidColumnReference, message, *span));
         }
-        at.reject_marks()?;
+        let bound = self.without_input_row(bound, &mut at, preludes)?;
         let from = bound.ty();
         let int8 = self.exprs.coerce(bound, SqlType::Int8, -1, CastContext::Assignment);
         int8.map(Some).map_err(|error| {
@@ -678,6 +713,7 @@ pub(super) struct BoundLimit {
     offset: Option<Expr>,
     /// For `WITH TIES`, the highest rank to return: the limit plus the offset.
     max_rank: Option<Expr>,
+    preludes: Vec<Prelude>,
 }
 
 impl BoundLimit {
@@ -688,14 +724,13 @@ impl BoundLimit {
 
     /// Returns `plan` with the limit and offset applied.
     pub fn apply(self, plan: Logical) -> SqlResult<Logical> {
-        let BoundLimit { limit, offset, max_rank } = self;
-        if let (Some(limit), Some(max_rank)) = (&limit, max_rank) {
-            return rows_with_ties(plan, limit, offset, max_rank);
-        }
-        if limit.is_none() && offset.is_none() {
-            return Ok(plan);
-        }
-        Ok(Logical::Limit { input: Box::new(plan), limit, offset })
+        let BoundLimit { limit, offset, max_rank, preludes } = self;
+        let limited = match (limit, max_rank) {
+            (Some(limit), Some(max_rank)) => rows_with_ties(plan, &limit, offset, max_rank)?,
+            (None, _) if offset.is_none() => plan,
+            (limit, _) => Logical::Limit { input: Box::new(plan), limit, offset },
+        };
+        Ok(Prelude::run_before(preludes, limited))
     }
 }
 

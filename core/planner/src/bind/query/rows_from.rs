@@ -44,12 +44,14 @@ impl Binder<'_> {
                 )),
             }
         }
+        let has_subquery_of_set = at.expanded_column_count() > at.set_calls.len();
         let mut sets = std::mem::take(&mut at.set_calls);
         let is_nested = sets
             .iter()
             .flat_map(|set| set.array.columns())
             .any(|at| (SET_COLUMN..AGGREGATE_COLUMN).contains(&at));
         if is_nested
+            || has_subquery_of_set
             || !at.windows.is_empty()
             || at.aggregates.as_ref().is_some_and(|calls| !calls.is_empty())
         {

@@ -111,7 +111,7 @@ impl Binder<'_> {
         let mut direct = std::mem::take(&mut at.direct_arguments);
         let below_aggregate =
             below_aggregate.chain(grouping_calls.iter_mut().flatten()).chain(&mut direct);
-        at.dedup_marks(exprs.iter_mut().map(|expr| &mut **expr).chain(below_aggregate));
+        at.dedup_marks(0, exprs.iter_mut().map(|expr| &mut **expr).chain(below_aggregate));
         let is_grouped = group_by.is_some() || !calls.is_empty() || !grouping_calls.is_empty();
         let unlockable = [
             (is_distinct, "DISTINCT clause"),
@@ -148,7 +148,7 @@ impl Binder<'_> {
         for table in &at.grouped_tables {
             self.record_dependency(Dependency::PrimaryKey(*table));
         }
-        let set_count = at.set_calls.len();
+        let set_count = at.expanded_column_count();
         let items = order.iter_mut().map(|(item, _)| item).chain(distinct.items_mut());
         let extra_exprs = items.filter_map(OrderItem::expr_mut);
         plan = at.attach_subplans_with_having(
