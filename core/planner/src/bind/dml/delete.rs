@@ -31,8 +31,7 @@ impl Binder<'_> {
         }
         let returning = match &delete.returning {
             Some(items) => {
-                let mut row =
-                    ReturnedRow::new(scope, table.columns.len(), &target.computed_columns());
+                let mut row = ReturnedRow::new(scope, &target);
                 self.add_row_version(&mut row, items, "old", identity)?;
                 self.add_row_version(&mut row, items, "new", absent)?;
                 Some(self.returning(items, &row)?)

@@ -44,7 +44,7 @@ impl Binder<'_> {
         let returning = match &insert.returning {
             Some(items) => {
                 let width = table.columns.len();
-                let mut row = ReturnedRow::new(scope, width, &target.computed_columns());
+                let mut row = ReturnedRow::new(scope, &target);
                 // Only an upsert can update a row. It passes `xmax` and the old row after the new one.
                 let updates = matches!(on_conflict, BoundConflict::Update { .. });
                 let old = |value| if updates { shifted(value, width + 1) } else { absent(value) };

@@ -175,7 +175,7 @@ impl Binder<'_> {
         let position = |at: usize| 1 + at.checked_sub(target_offset).unwrap_or(3 * width + at);
         let columns = (0..scope.columns.len()).map(|at| scope_expr(&scope, at));
         let values = columns.map(|column| remap_columns(column, position)).collect();
-        let mut row = ReturnedRow { scope, values, target };
+        let mut row = ReturnedRow { scope, values, target, subquery_view: None };
         self.add_row_version(&mut row, items, "old", |value| shifted(value, width))?;
         self.add_row_version(&mut row, items, "new", |value| shifted(value, 2 * width))?;
         row.add_hidden(MERGE_ACTION, Expr::column(0, SqlType::Text));

@@ -8,7 +8,7 @@ use basalt_base::{SqlError, SqlResult};
 use basalt_expr::Expr;
 use basalt_plan::{Logical, RowQuery};
 
-use super::updatable_view::expand_columns;
+use super::updatable_view::{DmlTarget, expand_columns};
 use crate::bind::expr::row_values::column_ref;
 use crate::bind::query::from::scope_expr;
 use crate::bind::scope::{ColumnLookup, Scope, ScopeColumn, ScopeTable};
@@ -19,23 +19,27 @@ use crate::bind::{Binder, ExprBinder};
 pub(super) const MERGE_ACTION: &str = "merge_action";
 
 /// The columns that a `RETURNING` list can read.
-pub(super) struct ReturnedRow {
+pub(super) struct ReturnedRow<'t> {
     pub scope: Scope,
     /// The value of each column of `scope`, over the executor's row.
     pub values: Vec<Expr>,
     /// The index of the statement's target among the tables of `scope`.
     pub target: usize,
+    /// The target, if it is a view that computes columns with subqueries, which `values` lacks.
+    pub subquery_view: Option<&'t DmlTarget>,
 }
 
-impl ReturnedRow {
-    /// Creates a row whose first table is the target. The columns of `scope` from `width` on, as far
-    /// as there are `computed` values, belong to a view and are not in the executor's row.
-    pub fn new(scope: Scope, width: usize, computed: &[Expr]) -> ReturnedRow {
+impl<'t> ReturnedRow<'t> {
+    /// Creates a row whose first table is `target`. The columns that a view computes are not in the
+    /// executor's row.
+    pub fn new(scope: Scope, target: &'t DmlTarget) -> ReturnedRow<'t> {
+        let (width, computed) = (target.table.columns.len(), target.computed_columns());
         let mut values = Vec::from_iter((0..scope.columns.len()).map(|at| scope_expr(&scope, at)));
         for value in values.iter_mut().skip(width) {
-            expand_columns(value, width, computed);
+            expand_columns(value, width, &computed);
         }
-        ReturnedRow { scope, values, target: 0 }
+        let subquery_view = target.has_subquery_columns().then_some(target);
+        ReturnedRow { scope, values, target: 0, subquery_view }
     }
 
     /// Adds a column that belongs to no table.
@@ -95,7 +99,7 @@ impl Binder<'_> {
     /// PostgreSQL 15 keeps its meaning, as one in a trigger function does.
     pub(super) fn add_row_version(
         &mut self,
-        row: &mut ReturnedRow,
+        row: &mut ReturnedRow<'_>,
         items: &[SelectItem],
         name: &str,
         value: impl FnMut(Expr) -> Expr,
@@ -111,6 +115,9 @@ impl Binder<'_> {
         self.check_new_syntax("OLD or NEW in RETURNING")?;
         if self.resolution.is_some() {
             return Err(SqlError::unsupported("OLD or NEW in RETURNING in an SQL-standard body"));
+        }
+        if row.subquery_view.is_some() {
+            return Err(SqlError::unsupported("OLD or NEW of a view with a correlated subquery"));
         }
         let target = &row.scope.tables[row.target];
         let (first, range) = (target.first, target.first..target.first + target.count);
@@ -135,14 +142,18 @@ impl Binder<'_> {
     pub(super) fn returning(
         &mut self,
         items: &[SelectItem],
-        row: &ReturnedRow,
+        row: &ReturnedRow<'_>,
     ) -> SqlResult<BoundReturning> {
         let mut at = ExprBinder::new(&row.scope, "RETURNING");
         at.allows_marks = true;
         let (mut exprs, columns) = self.returning_list(items, &mut at)?;
         let mut query = None;
-        if !at.marks.is_empty() {
-            let RowQuery { arguments, plan } = self.row_query(&row.scope);
+        if !at.marks.is_empty() || row.subquery_view.is_some() {
+            let RowQuery { arguments, mut plan } = self.row_query(&row.scope);
+            if let Some(view) = row.subquery_view {
+                let params = arguments.iter().map(|argument| argument.param.clone()).collect();
+                *plan = self.row_with_computed_columns(view, params)?;
+            }
             let input = Box::new(at.attach_subplans(*plan, &mut exprs));
             let plan = Box::new(Logical::Project { input, exprs });
             exprs = arguments.iter().map(|argument| argument.value.clone()).collect();

@@ -34,7 +34,7 @@ use crate::bind::partition_recursion::own_rows;
 use crate::bind::privileges::TargetRelation;
 use crate::bind::query::from::scope_expr;
 use crate::bind::scope::Scope;
-use crate::bind::{Binder, ExprBinder};
+use crate::bind::{Binder, ExprBinder, MARK_COLUMN};
 
 /// The target of a DML statement: a base table, possibly reached through updatable views.
 pub(in crate::bind) struct DmlTarget {
@@ -60,8 +60,11 @@ struct ViewLayer {
     condition: Option<ast::Expr>,
     /// The base table's column indexes in the view's column order.
     order: Vec<ColumnIndex>,
-    /// The values of the columns that the view computes, over the columns of `source`.
+    /// The values of the columns that the view computes, over the columns of `source`. They are
+    /// NULLs if there are `subquery_items`.
     computed: Vec<Expr>,
+    /// The text of those columns if one needs a plan node for a subquery. Each use binds it again.
+    subquery_items: Vec<ast::Expr>,
 }
 
 impl DmlTarget {
@@ -96,7 +99,13 @@ impl DmlTarget {
         (table, alias)
     }
 
-    /// Returns the values of the computed columns, over the columns of the base table.
+    /// Returns whether a computed column needs a plan node for a subquery.
+    pub fn has_subquery_columns(&self) -> bool {
+        self.views.iter().any(|layer| !layer.subquery_items.is_empty())
+    }
+
+    /// Returns the values of the computed columns, over the columns of the base table. They are only
+    /// placeholders if there are [subqueries](DmlTarget::has_subquery_columns).
     pub fn computed_columns(&self) -> Vec<Expr> {
         let mut values = Vec::new();
         for mut value in self.views.iter().flat_map(|layer| &layer.computed).cloned() {
@@ -226,11 +235,15 @@ impl Binder<'_> {
             return Err(not_updatable(single));
         };
         let (source, alias) = target.under_alias(alias.as_ref());
-        let ViewColumns { visible, order, computed } = apply_view_names(view, &source, select);
+        let ViewColumns { visible, order, computed: items } = apply_view_names(view, &source, select);
         let computed = self.within_view(view, def, |binder| {
-            binder.computed_values(&computed, &source, alias.as_ref())
+            binder.computed_values(&items, &source, alias.as_ref())
         })?;
-        let computed = computed.map_err(not_updatable)?;
+        let (mut computed, mut subquery_items) = (computed.map_err(not_updatable)?, Vec::new());
+        if computed.iter().any(|value| value.columns().any(|at| at >= MARK_COLUMN)) {
+            computed = computed.iter().map(|value| Expr::null(value.ty())).collect();
+            subquery_items = items.into_iter().cloned().collect();
+        }
         let width = target.table.columns.len();
         if action != "delete from" && order.iter().all(|at| usize::from(*at) >= width) {
             return Err(not_updatable("that have no updatable columns"));
@@ -242,6 +255,7 @@ impl Binder<'_> {
             condition: select.selection.clone(),
             order: order.clone(),
             computed,
+            subquery_items,
         });
         (target.visible, target.order) = (visible, order);
         // Each level of views can double the size of the values.
@@ -250,10 +264,8 @@ impl Binder<'_> {
     }
 
     /// Binds the select list `items` of a view over the columns of `source`, which it calls
-    /// `alias`. The inner error is the reason why such a view is not updatable.
-    ///
-    /// # Errors
-    /// `0A000` if an item has a correlated subquery.
+    /// `alias`. The inner error is the reason why such a view is not updatable. The values can have
+    /// the placeholders of subqueries.
     fn computed_values(
         &mut self,
         items: &[&ast::Expr],
@@ -277,14 +289,51 @@ impl Binder<'_> {
             Err("that return window functions")
         } else if !at.set_calls.is_empty() {
             Err("that return set-returning functions")
-        } else if at.marks.is_empty() {
-            Ok(values)
         } else {
-            return Err(SqlError::unsupported(
-                "modifying a view that computes a column with a correlated subquery",
-            )
-            .with_hint("Modify the view's base tables instead."));
+            Ok(values)
         })
+    }
+
+    /// Returns the columns of the source of the view `layer`, which are the first ones of `plan`,
+    /// followed by those that the view computes.
+    fn with_layer_columns(&mut self, mut plan: Logical, layer: &ViewLayer) -> SqlResult<Logical> {
+        let (_, scope) = self.scan(Relation::Table(layer.source.clone()), layer.alias.as_ref())?;
+        let mut computed = layer.computed.clone();
+        if let Some(def) = layer.view.view().filter(|_| !layer.subquery_items.is_empty()) {
+            let mut at = ExprBinder::new(&scope, "SELECT");
+            at.allows_marks = true;
+            self.within_view(&layer.view, def, |binder| {
+                for (item, value) in layer.subquery_items.iter().zip(&mut computed) {
+                    let bound = binder.expr(item, &mut at)?;
+                    *value = binder.exprs.output(bound)?;
+                }
+                Ok(())
+            })?;
+            plan = at.attach_subplans(plan, &mut computed);
+        }
+        if plan.width() == scope.columns.len() && computed.is_empty() {
+            return Ok(plan);
+        }
+        let kept = (0..scope.columns.len()).map(|at| scope_expr(&scope, at));
+        Ok(Logical::Project { input: Box::new(plan), exprs: kept.chain(computed).collect() })
+    }
+
+    /// Returns a plan for one row of `values`, which start with the columns of `target`. The computed
+    /// ones among them are derived from those of the base table.
+    pub(super) fn row_with_computed_columns(
+        &mut self,
+        target: &DmlTarget,
+        values: Vec<Expr>,
+    ) -> SqlResult<Logical> {
+        let width = target.table.columns.len();
+        let mut plan = Logical::Values { width, rows: vec![values[..width].to_vec()] };
+        for layer in &target.views {
+            plan = self.with_layer_columns(plan, layer)?;
+        }
+        let types = plan.types();
+        let others = values.into_iter().skip(types.len());
+        let own = types.into_iter().enumerate().map(|(at, ty)| Expr::column(at, ty));
+        Ok(Logical::Project { input: Box::new(plan), exprs: own.chain(others).collect() })
     }
 
     /// Returns the relation to which DML on a view with this `query` is redirected, or `None`
@@ -340,11 +389,7 @@ impl Binder<'_> {
                 plan = Logical::Filter { input, conditions: condition.conjuncts() };
             }
             // This also removes the columns that subqueries in the condition have added.
-            if plan.width() > scope.columns.len() || !layer.computed.is_empty() {
-                let kept = (0..scope.columns.len()).map(|at| scope_expr(&scope, at));
-                let exprs = kept.chain(layer.computed.iter().cloned()).collect();
-                plan = Logical::Project { input: Box::new(plan), exprs };
-            }
+            plan = self.with_layer_columns(plan, layer)?;
             if layer.condition.is_some() {
                 plan = behind_barrier(plan, def);
             }
@@ -379,7 +424,7 @@ impl Binder<'_> {
         let Some(mut condition) = self.view_condition(layer, &mut at)? else { return Ok(None) };
         let width = target.table.columns.len();
         if scope.columns.len() > width {
-            if !at.marks.is_empty() {
+            if !at.marks.is_empty() || target.has_subquery_columns() {
                 let feature = "a check option with a subquery, over a view with computed columns";
                 return Err(SqlError::unsupported(feature));
             }

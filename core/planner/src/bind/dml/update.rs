@@ -46,8 +46,7 @@ impl Binder<'_> {
         source = at.attach_subplans(source, assignments.iter_mut().map(|(_, value)| value));
         let returning = match &update.returning {
             Some(items) => {
-                let computed = target.computed_columns();
-                let mut row = ReturnedRow::new(scope.clone(), table.columns.len(), &computed);
+                let mut row = ReturnedRow::new(scope.clone(), &target);
                 self.add_row_version(&mut row, items, "new", identity)?;
                 // The executor overwrites the target's columns, so the source provides a copy.
                 let width = source.width();
