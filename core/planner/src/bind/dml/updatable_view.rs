@@ -235,7 +235,8 @@ impl Binder<'_> {
             return Err(not_updatable(single));
         };
         let (source, alias) = target.under_alias(alias.as_ref());
-        let ViewColumns { visible, order, computed: items } = apply_view_names(view, &source, select);
+        let ViewColumns { visible, order, computed: items } =
+            apply_view_names(view, &source, select);
         let computed = self.within_view(view, def, |binder| {
             binder.computed_values(&items, &source, alias.as_ref())
         })?;

@@ -198,7 +198,8 @@ impl Binder<'_> {
                 "You might be able to move the set-returning function into a LATERAL FROM item.",
             ));
         }
-        let is_in_list = matches!(at.clause, "SELECT" | "ORDER BY" | "DISTINCT ON") && at.aggregates.is_some();
+        let is_in_list =
+            matches!(at.clause, "SELECT" | "ORDER BY" | "DISTINCT ON") && at.aggregates.is_some();
         if !is_in_list && !at.allows_sets && at.clause != "GROUP BY" {
             return Err(srf_not_allowed(at.clause));
         }

@@ -322,7 +322,8 @@ impl Binder<'_> {
             return self.shared(text, at, |b, at| b.bound_scalar_subquery(bound, correlation, at));
         }
         let marks = at.marks.len();
-        let mut array = self.shared(text, at, |b, at| b.bound_array_subquery(bound, correlation, at))?;
+        let mut array =
+            self.shared(text, at, |b, at| b.bound_array_subquery(bound, correlation, at))?;
         // A key reuses the set of the select list only if it expands the same column.
         at.flag_call_arguments(marks);
         at.dedup_marks(marks, [&mut array]);

@@ -167,7 +167,8 @@ impl ExprBinder<'_> {
         // Each subquery is evaluated before the join, when the other side's columns are not available.
         let is_left = |mark: &mut PendingMark| {
             let guard = mark.guard.take();
-            let is_left = mark.exprs_mut().iter().flat_map(|expr| expr.columns()).all(|at| at < split);
+            let is_left =
+                mark.exprs_mut().iter().flat_map(|expr| expr.columns()).all(|at| at < split);
             let side = if is_left { 0..split } else { split..MARK_COLUMN };
             mark.guard = guard.and_then(|guard| guard_within(guard, &side));
             is_left
@@ -369,7 +370,9 @@ fn add_set_nodes(
         let expanded = level.iter().map(|at| &sets[at - first_set]);
         input = Logical::ProjectSet(ProjectSet {
             input: Box::new(input),
-            sets: expanded.map(|set| SetExpansion { array: moved(&set.array), ty: set.ty }).collect(),
+            sets: expanded
+                .map(|set| SetExpansion { array: moved(&set.array), ty: set.ty })
+                .collect(),
             with_ordinality: false,
             keeps_empty: false,
         });
@@ -435,7 +438,9 @@ fn mark_stages(marks: &mut [PendingMark]) -> Vec<MarkStage> {
 fn guard_within(guard: Expr, columns: &Range<usize>) -> Option<Expr> {
     let (mut kept, mut has_omitted) = (Vec::new(), false);
     for condition in guard.conjuncts() {
-        if condition.columns().all(|at| columns.contains(&at)) && !(has_omitted && can_fail(&condition)) {
+        if condition.columns().all(|at| columns.contains(&at))
+            && !(has_omitted && can_fail(&condition))
+        {
             kept.push(condition);
         } else {
             has_omitted = true;

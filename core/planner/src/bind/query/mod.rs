@@ -117,7 +117,11 @@ impl Binder<'_> {
         })
     }
 
-    fn query_with(&mut self, query: &Query, modifiers: QueryModifiers<'_>) -> SqlResult<BoundQuery> {
+    fn query_with(
+        &mut self,
+        query: &Query,
+        modifiers: QueryModifiers<'_>,
+    ) -> SqlResult<BoundQuery> {
         self.with_clause(query)?;
         self.with_row_locks(&query.locks, |binder| binder.body(&query.body, modifiers))
     }
