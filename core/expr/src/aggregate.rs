@@ -17,6 +17,7 @@
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
+use std::sync::LazyLock;
 
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
 use basalt_types::{Array, Datum, Numeric, SqlType, compare, json, numeric, range};
@@ -24,7 +25,7 @@ use basalt_types::{Array, Datum, Numeric, SqlType, compare, json, numeric, range
 use super::Entry;
 use super::cast::{CastContext, can_coerce, float_overflow};
 use super::function::ANY;
-use crate::functions::{bit_string, money};
+use crate::functions::{bit_string, extensions, money};
 use crate::overload::{self, OverloadChoice};
 use crate::statistical_aggregates::{self, Moments, Statistic};
 use crate::typecheck::untyped_argument_error;
@@ -66,10 +67,25 @@ enum AggKind {
     /// for `JsonObject`, a key with its value.
     JsonArray,
     JsonObject,
+    /// An aggregate of an extension, which is defined by its [steps](AggregateSteps).
+    Provided,
+}
+
+/// The definition of an aggregate that has one argument and skips NULLs. Each function is also given
+/// the type of the result.
+#[derive(Debug)]
+pub struct AggregateSteps {
+    /// The type of a partial state.
+    pub state: SqlType,
+    /// Returns the state for a single value.
+    pub start: fn(SqlType, &Datum) -> SqlResult<Datum>,
+    /// Returns the state for the values of two states.
+    pub combine: fn(SqlType, &Datum, &Datum) -> SqlResult<Datum>,
+    pub finish: fn(SqlType, &Datum) -> SqlResult<Datum>,
 }
 
 /// One overload of a built-in aggregate function: an entry of [`AGGREGATES`].
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Aggregate {
     /// The OID in `pg_proc`, which also identifies the aggregate in serialized plans.
     pub oid: u32,
@@ -80,6 +96,7 @@ pub struct Aggregate {
     /// The argument type for which the entry was [specialized](Aggregate::specialize), if it was.
     pub input: Option<SqlType>,
     kind: AggKind,
+    steps: Option<&'static AggregateSteps>,
 }
 
 impl PartialEq for Aggregate {
@@ -95,7 +112,7 @@ const fn row(
     result: SqlType,
     kind: AggKind,
 ) -> Aggregate {
-    Aggregate { oid, name, args: Cow::Borrowed(args), result, input: None, kind }
+    Aggregate { oid, name, args: Cow::Borrowed(args), result, input: None, kind, steps: None }
 }
 
 const BOOL: SqlType = SqlType::Bool;
@@ -126,12 +143,18 @@ const ANY_MULTIRANGE: SqlType = SqlType::AnyMultirange;
 /// The number of inputs that `range_agg` collects at least before it merges them into its result.
 const PENDING_RANGES_MIN: usize = 64;
 
-/// All built-in aggregates.
+/// All aggregates, including those of extensions.
+pub static AGGREGATES: LazyLock<Vec<Aggregate>> = LazyLock::new(|| {
+    let provided = extensions::modules().flat_map(|module| module.aggregates);
+    BUILT_IN.iter().chain(provided).cloned().collect()
+});
+
+/// The aggregates that this module implements.
 ///
 /// A polymorphic entry is a template. Calls use a copy that is [specialized](Aggregate::specialize)
 /// for their argument type.
 #[rustfmt::skip]
-pub static AGGREGATES: &[Aggregate] = &[
+static BUILT_IN: &[Aggregate] = &[
     row(2803, "count", &[], INT8, AggKind::CountRows),
     row(2147, "count", &[ANY], INT8, AggKind::CountValues),
     row(2109, "sum", &[INT2], INT8, AggKind::SumInteger),
@@ -353,6 +376,23 @@ pub fn resolve_aggregate(name: &str, args: &[SqlType]) -> SqlResult<Entry<Aggreg
 }
 
 impl Aggregate {
+    /// Declares an aggregate of an extension.
+    pub(crate) const fn from_steps(
+        oid: u32,
+        name: &'static str,
+        args: &'static [SqlType],
+        result: SqlType,
+        steps: &'static AggregateSteps,
+    ) -> Aggregate {
+        let mut aggregate = row(oid, name, args, result, AggKind::Provided);
+        aggregate.steps = Some(steps);
+        aggregate
+    }
+
+    fn steps(&self) -> &'static AggregateSteps {
+        self.steps.expect("an aggregate of an extension has steps")
+    }
+
     /// Returns a copy of this entry with other types.
     pub(crate) fn with_types(
         &self,
@@ -413,6 +453,7 @@ impl Aggregate {
             | AggKind::SumMoney
             | AggKind::PercentileCont
             | AggKind::PercentileDisc
+            | AggKind::Provided
             | AggKind::JsonObject => true,
             // Bit strings can differ in length, and arrays in their dimensions.
             AggKind::BitAnd | AggKind::BitOr | AggKind::BitXor => self.result == SqlType::Bit,
@@ -496,6 +537,7 @@ impl Aggregate {
             // Ordered-set aggregates have no partial state, because they need all rows in order.
             AggKind::PercentileCont | AggKind::PercentileDisc | AggKind::Mode => Vec::new(),
             AggKind::StringAgg => vec![self.result, self.result],
+            AggKind::Provided => vec![self.steps().state],
             AggKind::JsonArray | AggKind::JsonObject => vec![TEXT],
         }
     }
@@ -587,6 +629,10 @@ impl Accumulator {
             }
             AggKind::StringAgg => self.add_string(value, args.get(1).unwrap_or(&Datum::Null))?,
             AggKind::Statistical(_) => self.add_to_statistic(value, args.get(1))?,
+            AggKind::Provided => {
+                let state = (self.aggregate.steps().start)(self.aggregate.result, value)?;
+                self.combine(&state)?;
+            }
             _ => self.combine(value)?,
         }
         self.count += 1;
@@ -806,6 +852,9 @@ impl Accumulator {
                 Ok(statistical_aggregates::mode(self.aggregate.result, &self.elements))
             }
             AggKind::StringAgg => self.joined(),
+            AggKind::Provided => {
+                (self.aggregate.steps().finish)(self.aggregate.result, &self.value)
+            }
             AggKind::JsonArray | AggKind::JsonObject => self.finish_json(),
             _ => Ok(self.value),
         }
@@ -892,6 +941,7 @@ impl Accumulator {
                 Datum::Interval(a),
                 Datum::Interval(b),
             ) => Datum::Interval(a.plus(*b)?),
+            (AggKind::Provided, a, b) => (self.aggregate.steps().combine)(ty, a, b)?,
             (AggKind::Min, a, b) if compare::compare(ty, b, a).is_lt() => value,
             (AggKind::Max, a, b) if compare::compare(ty, b, a).is_gt() => value,
             // Among equal values the last one wins, which is visible for `1.5` and `1.50`.

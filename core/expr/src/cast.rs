@@ -20,7 +20,7 @@ use basalt_types::{
 };
 
 use super::cast::CastContext::{Assignment, Explicit, Implicit};
-use crate::functions::extensions::hstore;
+use crate::functions::extensions;
 
 /// The syntactic context of a cast, which determines whether it is allowed. Each context also
 /// allows the casts of the preceding ones.
@@ -98,8 +98,6 @@ static CASTS: &[CastRule] = &[
     (SqlType::Inet, &[SqlType::Cidr], Assignment),
     (SqlType::Xid8, &[SqlType::Xid], Explicit),
     (SqlType::Citext, &[SqlType::Text, SqlType::Varchar], Implicit),
-    (SqlType::Hstore, &[SqlType::Json, SqlType::Jsonb], Explicit),
-    (SqlType::TextArray, &[SqlType::Hstore], Explicit),
     (SqlType::Bit, &[SqlType::Varbit], Implicit),
     (SqlType::Varbit, &[SqlType::Bit], Implicit),
     (SqlType::Bit, &[SqlType::Int4, SqlType::Int8], Explicit),
@@ -133,9 +131,11 @@ static CASTS: &[CastRule] = &[
 /// Iterates over the source, target and context of the casts that do not follow from a general
 /// rule, such as those for arrays, OID aliases and conversion through text.
 pub fn declared() -> impl Iterator<Item = (SqlType, SqlType, CastContext)> {
+    let provided = extensions::modules().flat_map(|module| module.casts);
     CASTS
         .iter()
         .flat_map(|(from, targets, context)| targets.iter().map(|to| (*from, *to, *context)))
+        .chain(provided.map(|cast| (cast.from, cast.to, cast.context)))
 }
 
 fn is_oid_or_integer(ty: SqlType) -> bool {
@@ -167,6 +167,9 @@ pub fn cast_context(from: SqlType, to: SqlType) -> Option<CastContext> {
     let listed = CASTS.iter().find(|(source, targets, _)| *source == from && targets.contains(&to));
     if let Some((_, _, context)) = listed {
         return Some(*context);
+    }
+    if let Some(cast) = extensions::declared_cast(from, to) {
+        return Some(cast.context);
     }
     let is_object = |ty: SqlType| ty.is_oid_alias() || ty.is_search_object();
     match (from.element(), to.element()) {
@@ -282,13 +285,14 @@ pub fn convert(
     if let Some(converted) = convert_number(&value, to)? {
         return Ok(converted);
     }
+    if matches!(value, Datum::Bytea(_) | Datum::Array(_))
+        && let Some(cast) = extensions::declared_cast(from, to)
+    {
+        return (cast.convert)(&value);
+    }
     match (value, to) {
         (value @ Datum::Record(_), SqlType::Record) => Ok(value),
         (Datum::Record(record), SqlType::Composite(to)) => convert_record(record, to, context),
-        (Datum::Bytea(pairs), SqlType::Json | SqlType::Jsonb) => {
-            hstore::to_json(&pairs).map(Datum::text)
-        }
-        (Datum::Array(array), SqlType::Hstore) => hstore::from_array(&array),
         (value @ Datum::Ranges(_), _) if to.is_multirange() => Ok(value),
         (value, SqlType::Bit) if is_integer_to_bits(from, to) => integer_to_bits(&value, -1),
         (Datum::Bytea(bits), SqlType::Int4 | SqlType::Int8) => bits_to_integer(&bits, to),

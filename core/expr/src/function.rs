@@ -184,7 +184,7 @@ impl std::fmt::Debug for Function {
 
 /// Returns the functions of all extensions, whether or not they are installed.
 pub fn of_extensions() -> impl Iterator<Item = &'static Function> {
-    functions::extensions::TABLES.iter().flat_map(|(_, table)| table.iter())
+    functions::extensions::modules().flat_map(|module| module.functions)
 }
 
 /// Returns the overloads of the function `name` in a database with the `installed` extensions.

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use basalt_types::SqlType;
-use basalt_types::extension::{Extension, ExtensionSet};
+use basalt_types::extension::{self, Extension, ExtensionSet};
 use basalt_types::sql_type::RANGE_FAMILIES;
 
 use super::function::{self, Function};
@@ -122,8 +122,6 @@ static COMPARABLE: &[(SqlType, SqlType)] = &[
     (SqlType::TsQuery, SqlType::TsQuery),
     (SqlType::Regconfig, SqlType::Regconfig),
     (SqlType::Regdictionary, SqlType::Regdictionary),
-    (SqlType::Citext, SqlType::Citext),
-    (SqlType::Hstore, SqlType::Hstore),
     (SqlType::Int4Multirange, SqlType::Int4Multirange),
     (SqlType::Int8Multirange, SqlType::Int8Multirange),
     (SqlType::NumMultirange, SqlType::NumMultirange),
@@ -278,7 +276,8 @@ pub fn named(name: &str, binary: bool, installed: ExtensionSet) -> impl Iterator
     let like = like_named(name).filter(|_| binary);
     let compared = op.into_iter().flat_map(|op| {
         let arrays = SqlType::ALL.into_iter().filter(|t| t.element().is_some() && !t.has_rows());
-        let pairs = COMPARABLE.iter().copied().chain(arrays.map(|t| (t, t)));
+        let provided = extension::types().filter(|def| def.is_ordered).map(|def| def.ty);
+        let pairs = COMPARABLE.iter().copied().chain(provided.chain(arrays).map(|t| (t, t)));
         pairs.map(move |(left, right)| {
             bool_operator(op.name(), left, right, OperatorAction::Compare(op))
         })
@@ -303,11 +302,7 @@ pub fn named(name: &str, binary: bool, installed: ExtensionSet) -> impl Iterator
 pub fn all(installed: ExtensionSet) -> impl Iterator<Item = Operator> {
     let others =
         CompareOp::ALL.map(CompareOp::name).into_iter().chain(["~~", "!~~", "~~*", "!~~*"]);
-    let by_type = BY_TYPE
-        .iter()
-        .chain(&extensions::TABLES)
-        .flat_map(|(operators, _)| *operators)
-        .map(|(name, _)| *name);
+    let by_type = declared().flat_map(|(operators, _)| operators).map(|(name, _)| *name);
     let names: BTreeSet<&str> =
         CALLS.iter().map(|call| call.0).chain(by_type).chain(others).collect();
     names
@@ -318,10 +313,7 @@ pub fn all(installed: ExtensionSet) -> impl Iterator<Item = Operator> {
 /// Returns the name of the operator that `function` implements, if any.
 pub fn name_of(function: &Function) -> Option<&'static str> {
     let listed = CALLS.iter().map(|(name, .., oid)| (*name, *oid));
-    let by_type = BY_TYPE
-        .iter()
-        .chain(&extensions::TABLES)
-        .flat_map(|(operators, _)| operators.iter().copied());
+    let by_type = declared().flat_map(|(operators, _)| operators.iter().copied());
     let listed_oid = function.listed_oid();
     listed.chain(by_type).find(|(_, oid)| *oid == listed_oid).map(|(name, _)| name)
 }
@@ -340,14 +332,39 @@ static BY_TYPE: [(TypeOperators, &[Function]); 7] = [
     (range::OPERATORS, range::ROWS),
 ];
 
+/// Returns the entries of [`BY_TYPE`], followed by one for each extension.
+fn declared() -> impl Iterator<Item = (TypeOperators, &'static [Function])> {
+    let provided = extensions::modules().map(|module| (module.operators, module.functions));
+    BY_TYPE.iter().copied().chain(provided)
+}
+
+/// Returns whether an `installed` extension has a binary operator `name` that accepts these operands
+/// without converting an array. It then takes precedence over the polymorphic operators of arrays
+/// and strings.
+pub fn is_provided(name: &str, operands: [SqlType; 2], installed: ExtensionSet) -> bool {
+    let fits = |(given, declared): (&SqlType, &SqlType)| match given.element() {
+        Some(_) => given == declared,
+        None => crate::cast::can_coerce(*given, *declared, crate::CastContext::Implicit),
+    };
+    let accepts = |function: &Function| {
+        function.args.len() == 2 && operands.iter().zip(function.args.iter()).all(fits)
+    };
+    let is_special = |ty: &SqlType| ty.element().is_some() || ty.provided().is_some();
+    operands.iter().any(is_special)
+        && installed.iter().map(extensions::module).any(|module| {
+            let mut named = module.operators.iter().filter(|(own, _)| *own == name);
+            named.any(|(_, oid)| module.functions.iter().any(|of| of.oid == *oid && accepts(of)))
+        })
+}
+
 /// Returns the operators in [`BY_TYPE`] and in the `installed` extensions that are called `name`. A polymorphic one has an overload
 /// for each range type.
 fn calls_by_type(name: &str, installed: ExtensionSet) -> impl Iterator<Item = Operator> {
-    let functions = BY_TYPE.iter().chain(&extensions::TABLES).flat_map(move |(operators, rows)| {
+    let functions = declared().flat_map(move |(operators, rows)| {
         let named = operators
             .iter()
             .filter(move |(candidate, oid)| *candidate == name && installed.provides(*oid));
-        named.filter_map(|(name, oid)| Some((*name, rows.iter().find(|row| row.oid == *oid)?)))
+        named.filter_map(move |(name, oid)| Some((*name, rows.iter().find(|row| row.oid == *oid)?)))
     });
     functions.flat_map(|(name, function)| {
         let count = if function.args[0].is_polymorphic() { RANGE_FAMILIES.len() } else { 1 };
@@ -402,7 +419,7 @@ mod tests {
 
     #[test]
     fn operators_by_type_have_functions() {
-        for (operators, rows) in BY_TYPE {
+        for (operators, rows) in declared() {
             for (name, oid) in operators {
                 assert!(rows.iter().any(|row| row.oid == *oid), "{name} {oid}");
             }

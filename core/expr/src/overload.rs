@@ -18,8 +18,7 @@
 use super::cast::{self, CastContext};
 use super::function::{self, ANY, ANY_ARRAY, Function};
 use super::operator::{self, Operator};
-pub use crate::functions::unsupported::is_unsupported;
-use crate::functions::unsupported::is_unsupported_in;
+pub use crate::functions::unsupported::{is_unsupported, is_unsupported_in};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::collation::Collation;
 use basalt_types::composite::{CompositeField, CompositeType};

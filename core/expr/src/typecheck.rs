@@ -167,12 +167,15 @@ impl ExprBuilder {
         if name == "#=" && self.is_populated_by_hstore(&left) {
             return self.populate_from_hstore(left, right);
         }
-        let (left, right) = match self.array_operator(name, left, right)? {
-            Ok(call) => return Ok(call),
-            Err(sides) => sides,
-        };
-        let (left, right) =
-            if name == "||" { self.coerce_concat_operands(left, right)? } else { (left, right) };
+        let mut sides = (left, right);
+        if !crate::operator::is_provided(name, [sides.0.ty(), sides.1.ty()], self.installed) {
+            sides = match self.array_operator(name, sides.0, sides.1)? {
+                Ok(call) => return Ok(call),
+                Err((left, right)) if name == "||" => self.coerce_concat_operands(left, right)?,
+                Err(sides) => sides,
+            };
+        }
+        let (left, right) = sides;
         let operator = self.operator(name, Some(left.ty()), right.ty())?;
         let (left, right) = self.coerce_operands(&operator, left, right)?;
         Ok(match operator.action {
@@ -200,8 +203,8 @@ impl ExprBuilder {
     fn coerce_concat_operands(&mut self, left: Expr, right: Expr) -> SqlResult<(Expr, Expr)> {
         let types = [left.ty(), right.ty()];
         let has_own_operator = |ty: &SqlType| {
-            use SqlType::{Bit, Hstore, Jsonb, TsQuery, TsVector, Varbit};
-            matches!(ty, Bit | Hstore | Jsonb | TsQuery | TsVector | Varbit)
+            use SqlType::{Bit, Jsonb, TsQuery, TsVector, Varbit};
+            matches!(ty, Bit | Jsonb | TsQuery | TsVector | Varbit)
         };
         if types.iter().any(has_own_operator) && types.contains(&SqlType::Unknown) {
             return Ok((left, right));

@@ -240,6 +240,12 @@ impl Dialect for BasaltDialect {
                     parser.parse_subexpr(other).map(|operand| unary_call(function.into(), operand)),
                 );
             }
+            Token::Sharp => {
+                // Nor does it have a place for this operator of `intarray`.
+                parser.advance_token();
+                let operand = parser.parse_subexpr(other);
+                return Some(operand.map(|operand| unary_call("icount".into(), operand)));
+            }
             Token::PGSquareRoot => (UnaryOperator::PGSquareRoot, other),
             Token::PGCubeRoot => (UnaryOperator::PGCubeRoot, other),
             // sqlparser would parse `NOT EXISTS (…)` as a single operand, ignoring the precedence

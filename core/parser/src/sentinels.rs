@@ -11,6 +11,7 @@
 //! | `a int UNIQUE NULLS NOT DISTINCT` | `a int COMMENT '$nulls not distinct' UNIQUE` |
 //! | `AS IDENTITY (SEQUENCE NAME s START 2)` | `AS IDENTITY (START 2) COMMENT '$sequence s'` |
 //! | `REFERENCES p (a) ON DELETE SET NULL (b)` | `REFERENCES p (a, "$set b") ON DELETE SET NULL` |
+//! | `INDEX ON t (a class (siglen = 8))` | `INDEX ON t (a class."$parameter siglen=8")` |
 //! | `PRIMARY KEY (a) WITH (fillfactor = 70)` | `PRIMARY KEY (a)` |
 
 use std::ops::Range;
@@ -34,6 +35,7 @@ pub const JSON: &str = "$json";
 pub const DISTINCT: &str = "$distinct";
 pub const NULLS_NOT_DISTINCT: &str = "$nulls not distinct";
 pub const SEQUENCE: &str = "$sequence ";
+const CLASS_PARAMETER: &str = "$parameter ";
 pub const SET_COLUMN: &str = "$set ";
 /// The first element of an `IN` list that sqlparser would otherwise parse as a subquery.
 pub const LIST: &str = "$list";
@@ -86,6 +88,15 @@ pub fn is_only(name: &ObjectName) -> bool {
     last.is_some_and(|ident| ident.quote_style == Some(ONLY_QUOTE))
 }
 
+/// Removes the parameter from the name of an operator `class`, and returns its name and value.
+pub fn take_class_parameter(class: &mut ObjectName) -> Option<(String, String)> {
+    let parameter = sentinel_name(class.0.last()?.as_ident()?)?.strip_prefix(CLASS_PARAMETER)?;
+    let (name, value) = parameter.rsplit_once('=')?;
+    let parameter = (name.to_owned(), value.to_owned());
+    class.0.pop();
+    Some(parameter)
+}
+
 /// The visible tokens of a statement, and the edits to apply to them.
 struct Encoder<'t> {
     tokens: Vec<&'t TokenWithSpan>,
@@ -99,7 +110,7 @@ struct Encoder<'t> {
 pub(crate) fn encode(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     let may_begin = |token: &TokenWithSpan| {
         token.token == Token::Mul
-            || ["ROWS", "DISTINCT", "TABLE"].iter().any(|word| is_word(token, word))
+            || ["ROWS", "DISTINCT", "TABLE", "INDEX"].iter().any(|word| is_word(token, word))
     };
     if !tokens.iter().any(may_begin) {
         return tokens;
@@ -107,6 +118,9 @@ pub(crate) fn encode(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     let is_visible = |token: &&TokenWithSpan| !matches!(token.token, Token::Whitespace(_));
     let mut encoder = Encoder::new(tokens.iter().filter(is_visible).collect());
     let defines_table = encoder.defines_table();
+    if encoder.has_words(0, &["CREATE"]) && (1..3).any(|at| encoder.has_words(at, &["INDEX"])) {
+        encoder.class_parameters();
+    }
     for at in 1..encoder.tokens.len() {
         encoder.query_clause(at);
         if defines_table {
@@ -192,6 +206,33 @@ impl<'t> Encoder<'t> {
                 self.edits.push((at + 2..at + 3, vec![sentinel(DISTINCT), Token::Comma]));
             }
             _ => {}
+        }
+    }
+
+    /// Encodes the `(name = value)` after each operator class of `CREATE INDEX`. No class has more
+    /// than one parameter.
+    fn class_parameters(&mut self) {
+        let Some(open) = (0..self.tokens.len()).find(|at| self.is(*at, &Token::LParen)) else {
+            return;
+        };
+        let (mut at, end) = (open + 1, self.closing(open).unwrap_or(open));
+        while at < end {
+            let close = self.closing(at).unwrap_or(at);
+            // The class follows a key, whereas the name of a function starts one.
+            let follows_key = at > open + 2 && !self.is(at - 2, &Token::Comma);
+            let is_class = self.identifier(at - 1).is_some_and(|name| name.ends_with("_ops"));
+            if close == at + 4
+                && follows_key
+                && is_class
+                && self.is(at + 2, &Token::Eq)
+                && let Some(name) = self.identifier(at + 1)
+                && let Token::Number(value, _) | Token::SingleQuotedString(value) =
+                    &self.tokens[at + 3].token
+            {
+                let parameter = sentinel(&format!("{CLASS_PARAMETER}{name}={value}"));
+                self.edits.push((at..close + 1, vec![Token::Period, parameter]));
+            }
+            at = close + 1;
         }
     }
 

@@ -183,6 +183,8 @@ pub struct CreateIndex {
 pub struct IndexColumn {
     pub key: OrderByExpr,
     pub operator_class: Option<QualifiedName>,
+    /// The parameter in parentheses after the operator class, such as `siglen = 256`.
+    pub class_parameter: Option<StorageParameter>,
 }
 
 /// `ALTER TABLE` with a list of actions.

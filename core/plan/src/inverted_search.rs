@@ -5,7 +5,7 @@
 
 use basalt_base::SqlResult;
 use basalt_expr::function::{Body, Function};
-use basalt_expr::{CompareOp, Expr};
+use basalt_expr::{CompareOp, Expr, operator};
 use basalt_types::inverted::{InvertedColumn, OperatorClass, Strategy, TermQuery};
 use basalt_types::schema::{ColumnIndex, IndexDef, TableDef};
 use basalt_types::{Datum, FormatSettings, SqlType};
@@ -106,28 +106,30 @@ impl<'a> Searchable<'a> {
     /// Returns the strategy for the operator that `function` implements if the indexed column is its
     /// left operand, and the strategy if it is the right one.
     fn strategies(&self, function: &Function) -> [Option<Strategy>; 2] {
-        let limits =
-            self.settings.search.thresholds.map(|limit| Some(Strategy::Similar(limit.get())));
-        // An index has the trigrams of `C.UTF-8`, which do not bound a similarity in the locale
-        // `C`.
-        let [similar, word, strict_word] =
-            limits.map(|limit| limit.filter(|_| function.oid == function.listed_oid()));
+        if let Some(strategies) = basalt_expr::extension_strategies(function, self.settings) {
+            return strategies;
+        }
         let (contains, contained) = (Some(Strategy::Contains), Some(Strategy::ContainedBy));
         match &*function.name {
             "ts_match_vq" | "ts_match_qv" => [Some(Strategy::Matches); 2],
-            "arraycontains" | "jsonb_contains" | "hs_contains" => [contains, contained],
-            "arraycontained" | "jsonb_contained" | "hs_contained" => [contained, contains],
+            "arraycontains" | "jsonb_contains" => [contains, contained],
+            "arraycontained" | "jsonb_contained" => [contained, contains],
             "arrayoverlap" => [Some(Strategy::Overlaps); 2],
-            "jsonb_exists" | "jsonb_exists_any" | "exist" | "exists_any" => {
-                [Some(Strategy::HasAnyKey), None]
-            }
-            "jsonb_exists_all" | "exists_all" => [Some(Strategy::HasAllKeys), None],
+            "jsonb_exists" | "jsonb_exists_any" => [Some(Strategy::HasAnyKey), None],
+            "jsonb_exists_all" => [Some(Strategy::HasAllKeys), None],
             "textregexeq" | "texticregexeq" => [Some(Strategy::Regex), None],
-            "similarity_op" => [similar; 2],
-            "word_similarity_op" => [None, word],
-            "word_similarity_commutator_op" => [word, None],
-            "strict_word_similarity_op" => [None, strict_word],
-            "strict_word_similarity_commutator_op" => [strict_word, None],
+            "network_sup" | "network_supeq" => [contains, contained],
+            "network_sub" | "network_subeq" => [contained, contains],
+            "network_overlap" => [Some(Strategy::Overlaps); 2],
+            _ if function.args.iter().any(|ty| ty.is_polymorphic()) => {
+                match operator::name_of(function) {
+                    Some("@>") => [contains, contained],
+                    Some("<@") => [contained, contains],
+                    // The index treats all bounds as inclusive, so adjacent ranges overlap.
+                    Some("&&" | "-|-") => [Some(Strategy::Overlaps); 2],
+                    _ => [None; 2],
+                }
+            }
             _ => [None; 2],
         }
     }
@@ -146,15 +148,16 @@ impl<'a> Searchable<'a> {
         strategy: Strategy,
         value: &'e Expr,
     ) -> Option<Search<'e>> {
-        let (indexed, is_cast) = match operand {
-            Expr::Cast { input, ty: SqlType::Text, .. } => (&**input, true),
-            operand => (operand, false),
+        let (indexed, cast_type) = match operand {
+            Expr::Cast { input, ty, .. } => (&**input, Some(*ty)),
+            operand => (operand, None),
         };
         let Expr::Column { index, .. } = indexed else { return None };
         let fits = |(at, column): &&(ColumnIndex, InvertedColumn)| {
             usize::from(*at) == *index
                 && column.class.supports(strategy)
-                && (!is_cast || column.class == OperatorClass::Trigrams)
+                && cast_type
+                    .is_none_or(|ty| column.class.definition().is_some_and(|def| def.input == ty))
                 && has_matching_terms(*column, strategy, value.ty())
         };
         let (_, column) = *self.columns.iter().find(fits)?;
@@ -172,7 +175,9 @@ fn has_matching_terms(column: InvertedColumn, strategy: Strategy, value: SqlType
             own == other || is_text(own) && is_text(other)
         }
         // A collation can make different strings equal.
-        (OperatorClass::Trigrams, _) if strategy == Strategy::Equals => {
+        (OperatorClass::Defined(_), _)
+            if strategy == Strategy::Equals && column.ty.info().category == 'S' =>
+        {
             is_text(column.ty) && is_text(value)
         }
         _ => true,

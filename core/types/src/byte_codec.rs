@@ -27,7 +27,8 @@ impl SqlType {
     /// format, which would be slow to convert or, for a long `tid`, does not exist.
     #[inline]
     pub fn is_stored_raw(self) -> bool {
-        matches!(self, SqlType::TsVector | SqlType::TsQuery | SqlType::Hstore | SqlType::Tid)
+        matches!(self, SqlType::TsVector | SqlType::TsQuery | SqlType::Tid)
+            || self.is_provided() && self != SqlType::Citext
     }
 
     /// Returns the codec of a type whose values are byte strings, or `None` for `bytea` itself and
@@ -47,8 +48,7 @@ impl SqlType {
             SqlType::Tid => &tid::CODEC,
             SqlType::TsVector => &crate::text_search::TSVECTOR,
             SqlType::TsQuery => &crate::text_search::TSQUERY,
-            SqlType::Hstore => &crate::text_search::HSTORE,
-            _ => return None,
+            _ => return self.provided()?.codec,
         })
     }
 }

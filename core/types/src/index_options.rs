@@ -22,6 +22,8 @@ pub struct IndexOptions {
     pub classes: Vec<u32>,
     /// The storage parameters, in the order in which they were set.
     pub parameters: Vec<RelationOption>,
+    /// For each declared key column, the parameter of its operator class. Empty if none has one.
+    pub class_parameters: Vec<Option<RelationOption>>,
 }
 
 /// A storage parameter of an index or a table, as `pg_class.reloptions` lists it.
@@ -40,7 +42,13 @@ pub enum TreeMethod {
     Brin,
 }
 
-wire_struct!(IndexOptions { method, classes, parameters });
+wire_struct!(IndexOptions {
+    method,
+    classes,
+    parameters,
+    #[since(4)]
+    class_parameters
+});
 wire_struct!(RelationOption { name, value });
 wire_enum!(TreeMethod {
     0 = Btree,
@@ -143,9 +151,12 @@ impl RelationOption {
         match (method, name.as_str()) {
             (HEAP, name) if HEAP_REALS.contains(&name) => self.check_real(),
             (HEAP, "vacuum_index_cleanup") if value.eq_ignore_ascii_case("auto") => Ok(()),
-            ("btree" | "hash" | "gist", "fillfactor") => self.check_integer(10..=100),
+            ("btree" | "hash" | "gist" | "spgist", "fillfactor") => self.check_integer(10..=100),
             ("gin", "gin_pending_list_limit") => self.check_integer(64..=i32::MAX),
             ("brin", "pages_per_range") => self.check_integer(1..=131_072),
+            ("hnsw", "m") => self.check_integer(2..=100),
+            ("hnsw", "ef_construction") => self.check_integer(4..=1_000),
+            ("ivfflat", "lists") => self.check_integer(1..=32_768),
             ("bloom", "length") => self.check_integer(1..=4_096),
             ("bloom", _) if matches!(column, Some(1..=32)) => self.check_integer(1..=4_095),
             (HEAP, name) if HEAP_BOOLEANS.contains(&name) => self.check_boolean(),
@@ -158,6 +169,15 @@ impl RelationOption {
                 _ => Err(self.invalid_value("enum")),
             },
             _ => Err(invalid(format!("unrecognized parameter \"{name}\""))),
+        }
+    }
+
+    /// Fails with 22023 unless this is a valid value for the parameter `known` of an operator class.
+    pub fn check_for_class(&self, known: &str) -> SqlResult<()> {
+        match self.name.as_str() {
+            name if name != known => Err(invalid(format!("unrecognized parameter \"{name}\""))),
+            "numranges" => self.check_integer(1..=252),
+            _ => self.check_integer(1..=2_024),
         }
     }
 
@@ -231,17 +251,23 @@ pub struct TreeClass {
 }
 
 impl TreeClass {
+    /// Returns all classes, including those of extensions.
+    pub fn all() -> impl Iterator<Item = &'static TreeClass> {
+        let manifests = crate::extension::manifests().iter();
+        TREE_CLASSES.iter().chain(manifests.flat_map(|manifest| manifest.tree_classes))
+    }
+
     pub fn by_oid(oid: u32) -> Option<&'static TreeClass> {
-        TREE_CLASSES.iter().find(|class| class.oid == oid)
+        TreeClass::all().find(|class| class.oid == oid)
     }
 
     pub fn by_name(method: TreeMethod, name: &str) -> Option<&'static TreeClass> {
-        TREE_CLASSES.iter().find(|class| class.method == method && class.name == name)
+        TreeClass::all().find(|class| class.method == method && class.name == name)
     }
 
     pub fn default_for(method: TreeMethod, ty: SqlType) -> Option<&'static TreeClass> {
         let input = class_input(ty);
-        TREE_CLASSES.iter().find(|of| of.method == method && of.is_default && of.input == input)
+        TreeClass::all().find(|of| of.method == method && of.is_default && of.input == input)
     }
 
     /// Returns whether the class can index a column of type `ty`.
@@ -274,7 +300,8 @@ fn class_input(ty: SqlType) -> u32 {
     input.info().oid
 }
 
-const fn class(
+/// Returns a class that is the default for its type.
+pub(crate) const fn class(
     method: TreeMethod,
     oid: u32,
     name: &'static str,
@@ -295,8 +322,8 @@ const fn extra(
     TreeClass { is_default: false, ..class(method, oid, name, family, input) }
 }
 
-/// All operator classes of the tree methods, including those of extensions.
-pub static TREE_CLASSES: &[TreeClass] = &[
+/// The operator classes of the tree methods that belong to no extension.
+static TREE_CLASSES: &[TreeClass] = &[
     class(Btree, 10_000, "array_ops", 397, 2_277),
     class(Btree, 10_002, "bit_ops", 423, 1_560),
     class(Btree, 10_003, "bool_ops", 424, 16),
@@ -398,6 +425,4 @@ pub static TREE_CLASSES: &[TreeClass] = &[
     class(Brin, 10_148, "timetz_minmax_ops", 4_058, 1_266),
     class(Brin, 10_156, "uuid_minmax_ops", 4_081, 2_950),
     class(Brin, 10_152, "varbit_minmax_ops", 4_080, 1_562),
-    class(Btree, 11_090, "citext_ops", 11_090, 11_000),
-    class(Hash, 11_091, "citext_ops", 11_091, 11_000),
 ];

@@ -60,6 +60,7 @@ pub mod extension;
 pub mod float;
 pub mod format_settings;
 pub mod function_def;
+mod gist_classes;
 pub mod global_index;
 pub mod identifier;
 pub mod index_options;

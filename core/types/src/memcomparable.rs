@@ -88,7 +88,7 @@ pub fn is_orderable(ty: SqlType) -> bool {
                 | SqlType::Void
                 | SqlType::Refcursor
         );
-        has_no_order || ty.is_signature_only()
+        has_no_order || ty.is_signature_only() || ty.provided().is_some_and(|def| !def.is_ordered)
     })
 }
 
@@ -712,8 +712,10 @@ mod tests {
                 "[aAäÄcChHsßeé\u{301}\u{ad} _\\-019あア]{0,4}".prop_map(Datum::text).boxed()
             }
             SqlType::Citext => "[aAäÄİ ]{0,3}".prop_map(Datum::text).boxed(),
-            SqlType::TsVector | SqlType::TsQuery | SqlType::Hstore => {
+            _ if ty.is_stored_raw() => {
                 let pattern = match ty {
+                    SqlType::Ltree => "([aé-]{1,2}\\.){0,2}[a-]",
+                    SqlType::Vector | SqlType::HalfVec => "\\[(-?[0-2](\\.5)?,){0,2}-?[01]\\]",
                     SqlType::TsVector => "([aé]{1,2}(:[1-3][AB]?)? ){0,3}",
                     SqlType::TsQuery => "(!?[aé]{1,2}( [&|] | <-> )){0,2}[ab]",
                     _ => "([aé]{1,2}=>(NULL|[ab]),){0,2}a=>b",

@@ -68,9 +68,9 @@ const fn row(
 }
 
 /// Declares [`SqlType`] from a table with one line per type: the variant, its encoding tag and its
-/// `pg_type` properties.
+/// `pg_type` properties. The line of an array of an extension's type ends with its element type.
 macro_rules! sql_types {
-    ($($(#[$doc:meta])* $name:ident = $tag:literal: $info:expr,)*) => {
+    ($($(#[$doc:meta])* $name:ident = $tag:literal: $info:expr $(=> $element:ident)?,)*) => {
         /// The type of a column, parameter or expression.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum SqlType {
@@ -115,6 +115,21 @@ macro_rules! sql_types {
                 match self {
                     $(SqlType::$name => Some(&TYPES[Position::$name as usize]),)*
                     SqlType::Collated(ty) => ty.base().built_in(),
+                    _ => None,
+                }
+            }
+
+            /// Returns whether this is a type of an extension, and not an array of one.
+            #[inline]
+            pub(crate) fn is_provided(self) -> bool {
+                matches!(self, $($(| SqlType::$element)?)*)
+            }
+
+            /// Returns the element type of an array of an extension's type.
+            #[inline(always)]
+            fn provided_element(self) -> Option<SqlType> {
+                match self {
+                    $($(SqlType::$name => Some(SqlType::$element),)?)*
                     _ => None,
                 }
             }
@@ -305,9 +320,9 @@ sql_types! {
     /// Text that is compared in lowercase. It belongs to an [extension](super::extension), as does
     /// `hstore`.
     Citext = 118: row(11_000, "citext", "citext", -1, 'S', false, 11_001),
-    CitextArray = 119: row(11_001, "_citext", "citext[]", -1, 'A', false, 0),
+    CitextArray = 119: row(11_001, "_citext", "citext[]", -1, 'A', false, 0) => Citext,
     Hstore = 120: row(11_100, "hstore", "hstore", -1, 'U', false, 11_101),
-    HstoreArray = 121: row(11_101, "_hstore", "hstore[]", -1, 'A', false, 0),
+    HstoreArray = 121: row(11_101, "_hstore", "hstore[]", -1, 'A', false, 0) => Hstore,
     /// The identifier of a row. See [`super::tid`].
     Tid = 122: row(27, "tid", "tid", 6, 'U', false, 1010),
     TidArray = 123: row(1010, "_tid", "tid[]", -1, 'A', false, 0),
@@ -319,6 +334,19 @@ sql_types! {
     PgSnapshotArray = 181: row(5039, "_pg_snapshot", "pg_snapshot[]", -1, 'A', false, 0),
     TxidSnapshot = 182: row(2970, "txid_snapshot", "txid_snapshot", -1, 'U', false, 2949),
     TxidSnapshotArray = 183: row(2949, "_txid_snapshot", "txid_snapshot[]", -1, 'A', false, 0),
+    /// A path of labels. It and the following types belong to [extensions](super::extension).
+    Ltree = 210: row(14_000, "ltree", "ltree", -1, 'U', false, 14_001),
+    LtreeArray = 211: row(14_001, "_ltree", "ltree[]", -1, 'A', false, 0) => Ltree,
+    Lquery = 212: row(14_006, "lquery", "lquery", -1, 'U', false, 14_007),
+    LqueryArray = 213: row(14_007, "_lquery", "lquery[]", -1, 'A', false, 0) => Lquery,
+    Ltxtquery = 214: row(14_012, "ltxtquery", "ltxtquery", -1, 'U', false, 14_013),
+    LtxtqueryArray = 215: row(14_013, "_ltxtquery", "ltxtquery[]", -1, 'A', false, 0) => Ltxtquery,
+    QueryInt = 216: row(14_100, "query_int", "query_int", -1, 'U', false, 14_101),
+    QueryIntArray = 217: row(14_101, "_query_int", "query_int[]", -1, 'A', false, 0) => QueryInt,
+    Vector = 218: row(14_500, "vector", "vector", -1, 'U', false, 14_501),
+    VectorArray = 219: row(14_501, "_vector", "vector[]", -1, 'A', false, 0) => Vector,
+    HalfVec = 220: row(14_506, "halfvec", "halfvec", -1, 'U', false, 14_507),
+    HalfVecArray = 221: row(14_507, "_halfvec", "halfvec[]", -1, 'A', false, 0) => HalfVec,
 }
 
 /// A range type with its multirange type and the type of their bounds.
@@ -370,7 +398,9 @@ impl SqlType {
             | SqlType::PgSnapshotArray
             | SqlType::TxidSnapshot
             | SqlType::TxidSnapshotArray => FormatVersion(3),
-            _ => FormatVersion::BASE,
+            _ => {
+                self.extension().map_or(FormatVersion::BASE, |extension| extension.manifest().since)
+            }
         }
     }
 
@@ -414,8 +444,6 @@ impl SqlType {
             SqlType::TsQueryArray => Some(SqlType::TsQuery),
             SqlType::RegconfigArray => Some(SqlType::Regconfig),
             SqlType::RegdictionaryArray => Some(SqlType::Regdictionary),
-            SqlType::CitextArray => Some(SqlType::Citext),
-            SqlType::HstoreArray => Some(SqlType::Hstore),
             SqlType::TidArray => Some(SqlType::Tid),
             SqlType::Int2Vector => Some(SqlType::Int2),
             SqlType::OidVector => Some(SqlType::Oid),
@@ -449,7 +477,7 @@ impl SqlType {
             SqlType::TsRangeArray => Some(SqlType::TsRange),
             SqlType::TstzRangeArray => Some(SqlType::TstzRange),
             SqlType::EnumArray(ty) => Some(SqlType::Enum(ty)),
-            _ => None,
+            _ => self.provided_element(),
         }
     }
 

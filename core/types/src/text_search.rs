@@ -1,9 +1,7 @@
-//! The SQL types and settings of text search, and the formats of `hstore`. The algorithms are in
-//! [`basalt_search`].
+//! The SQL types and settings of text search. The algorithms are in [`basalt_search`].
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 pub use basalt_search::dictionary::{Configuration, Dictionary};
-use basalt_search::hstore;
 pub use basalt_search::parser::TokenKind;
 use basalt_search::query::Query;
 use basalt_search::vector::{self, Vector};
@@ -34,16 +32,6 @@ pub(crate) static TSQUERY: ByteCodec = ByteCodec {
     format: |stored| Query::decode(stored).map(|query| query.to_text()).map_err(sql_error),
     receive: |bytes| Query::receive(bytes).and_then(|query| query.encode()).map_err(sql_error),
     send: |stored, out| Query::decode(stored).map(|query| query.send(out)).map_err(sql_error),
-};
-
-pub(crate) static HSTORE: ByteCodec = ByteCodec {
-    parse: |text| hstore::parse(text).map_err(sql_error),
-    format: |stored| hstore::pairs(stored).map(|pairs| hstore::to_text(&pairs)).map_err(sql_error),
-    receive: |bytes| hstore::pairs(bytes).map(hstore::build).map_err(sql_error),
-    send: |stored, out| {
-        out.extend_from_slice(stored);
-        Ok(())
-    },
 };
 
 impl SqlType {

@@ -4,7 +4,7 @@
 //! | type | modifier |
 //! |---|---|
 //! | `varchar(n)`, `char(n)` | n + 4, with n in characters |
-//! | `bit(n)`, `varbit(n)` | n |
+//! | `bit(n)`, `varbit(n)`, and the types of extensions, such as `vector(n)` | n |
 //! | `numeric(p,s)` | (p << 16 \| s & 0x7ff) + 4 |
 //! | `timestamp(p)`, `timestamptz(p)`, `time(p)`, `timetz(p)` | p |
 //! | `interval` with fields or a precision | see [`interval_fields`] |
@@ -26,6 +26,12 @@ pub fn apply(ty: SqlType, typmod: i32, value: Datum, explicit: bool) -> SqlResul
     match value {
         Datum::Bytea(bits) if typmod > 0 && matches!(ty, SqlType::Bit | SqlType::Varbit) => {
             bit_string::fit(ty, typmod as usize, &bits, explicit)
+        }
+        Datum::Bytea(bytes) if typmod >= 0 => {
+            if let Some(modifier) = ty.provided().and_then(|def| def.modifier) {
+                (modifier.enforce)(ty, typmod, &bytes)?;
+            }
+            Ok(Datum::Bytea(bytes))
         }
         Datum::Text(text) if ty == SqlType::Varchar || ty == SqlType::Bpchar => {
             fit_text(ty, typmod, text, explicit).map(Datum::Text)
@@ -99,6 +105,7 @@ pub fn format_type(ty: SqlType, typmod: i32) -> String {
     match ty {
         SqlType::Varchar | SqlType::Bpchar => format!("{name}({})", typmod - 4),
         SqlType::Bit | SqlType::Varbit => format!("{name}({typmod})"),
+        _ if ty.provided().is_some() => format!("{name}({typmod})"),
         SqlType::Numeric => match numeric::typmod_parts(typmod) {
             Some((precision, scale)) => format!("numeric({precision},{scale})"),
             None => name.into_owned(),

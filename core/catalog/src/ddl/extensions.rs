@@ -1,7 +1,6 @@
 //! `CREATE`, `ALTER` and `DROP EXTENSION`.
 
 use basalt_base::{SqlError, SqlResult, SqlState, wire_enum};
-use basalt_types::SqlType;
 use basalt_types::collation::Ctype;
 use basalt_types::extension::{Extension, ExtensionDef, ExtensionSet};
 use basalt_types::schema::{IndexMethod, TableDef};
@@ -180,9 +179,8 @@ impl<'a> Resolver<'a> {
         if let Some(name) = def.extension.views().iter().find(is_taken) {
             return Err(duplicate_relation(name));
         }
-        let name = def.extension.name();
-        let has_type = SqlType::from_oid(def.extension.first_oid()).is_some();
-        if has_type && self.catalog.types.get(&def.schema, name).is_some() {
+        let mut names = def.extension.manifest().types.iter().map(|provided| provided.ty.name());
+        if let Some(name) = names.find(|name| self.catalog.types.get(&def.schema, name).is_some()) {
             let message = format!("type \"{name}\" already exists");
             return Err(SqlError::new(SqlState::DuplicateObject, message));
         }

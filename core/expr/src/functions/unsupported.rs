@@ -1,7 +1,9 @@
 //! The names of PostgreSQL 15 functions that Basalt does not implement. Calling one reports an
 //! unsupported feature (0A000), whereas any other unknown name is an undefined function (42883).
 
-use basalt_types::extension::{Extension, ExtensionSet};
+use basalt_types::extension::ExtensionSet;
+
+use super::extensions::module;
 
 static NAMES: &str = include_str!("unsupported.txt");
 
@@ -12,9 +14,7 @@ pub fn is_unsupported(name: &str) -> bool {
 
 /// Returns whether `name` is a function of an `installed` extension that Basalt does not implement.
 pub fn is_unsupported_in(installed: ExtensionSet, name: &str) -> bool {
-    const CIPHERS: [&str; 6] =
-        ["armor", "dearmor", "decrypt", "decrypt_iv", "encrypt", "encrypt_iv"];
-    installed.contains(Extension::Pgcrypto) && (CIPHERS.contains(&name) || name.starts_with("pgp_"))
+    installed.iter().any(|extension| module(extension).unsupported.contains(&name))
 }
 
 #[cfg(test)]

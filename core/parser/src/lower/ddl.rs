@@ -272,8 +272,10 @@ impl Lowering<'_> {
             }),
             columns: self.list(&mut create.columns, |this, column| {
                 let key = this.sort_key(&mut column.column)?;
+                let class_parameter =
+                    column.operator_class.as_mut().and_then(crate::sentinels::take_class_parameter);
                 let class = column.operator_class.as_mut().map(|class| this.name(class));
-                Ok(IndexColumn { key, operator_class: class.transpose()? })
+                Ok(IndexColumn { key, operator_class: class.transpose()?, class_parameter })
             })?,
             include: self.idents(&mut create.include)?,
             nulls_not_distinct: create.nulls_distinct == Some(false),

@@ -6,12 +6,12 @@
 
 use basalt_ast::{self as ast, Operator, QualifiedName};
 use basalt_base::{SqlError, SqlResult};
-use basalt_expr::aggregate::{is_aggregate, resolve_aggregate};
+use basalt_expr::aggregate::{AGGREGATES, is_aggregate, resolve_aggregate};
 use basalt_expr::{CastContext, Expr, function, overload};
 use basalt_plan::catalog::Relation;
 use basalt_sysviews::virtual_table;
 use basalt_types::SqlType;
-use basalt_types::extension::{Extension, ExtensionDef, ExtensionSet};
+use basalt_types::extension::{self, Extension, ExtensionDef, ExtensionSet};
 
 use super::{Binder, ExprBinder};
 use crate::system_relation;
@@ -24,21 +24,21 @@ fn has_citext_variant(name: &str) -> bool {
                 .any(|of| of.name == name && Extension::of_oid(of.oid) == Some(Extension::Citext))
 }
 
-/// Returns the OID of the function or aggregate of `citext` that `name` means for arguments of the
-/// `types`, if it means one.
-pub(super) fn citext_variant(
+/// Returns the OID of the aggregate of any extension, or of the function of `citext`, that `name`
+/// means for arguments of the `types`, if it means one.
+pub(super) fn provided_variant(
     name: &str,
     types: &[SqlType],
     installed: ExtensionSet,
 ) -> Option<u32> {
+    if is_aggregate(name) {
+        let oid = resolve_aggregate(name, types).ok()?.oid;
+        return Extension::of_oid(oid).map(|_| oid);
+    }
     if !types.contains(&SqlType::Citext) {
         return None;
     }
-    let oid = if is_aggregate(name) {
-        resolve_aggregate(name, types).ok()?.oid
-    } else {
-        overload::resolve_function(name, types, installed).ok()?.oid
-    };
+    let oid = overload::resolve_function(name, types, installed).ok()?.oid;
     (Extension::of_oid(oid) == Some(Extension::Citext)).then_some(oid)
 }
 
@@ -120,7 +120,7 @@ impl Binder<'_> {
             return Ok(None);
         }
         let types = Vec::from_iter(self.trial_arguments(&call.args, at)?.iter().map(Expr::ty));
-        let oid = citext_variant(&name.name, &types, self.exprs.installed);
+        let oid = provided_variant(&name.name, &types, self.exprs.installed);
         Ok(oid.map(|oid| QualifiedName {
             span: name.span,
             ..QualifiedName::resolved(oid, &name.name)
@@ -165,9 +165,8 @@ impl Binder<'_> {
 
     /// Resolves `name` to the type of an installed extension, if it is one.
     pub(super) fn extension_type(&mut self, name: &QualifiedName) -> Option<SqlType> {
-        let extension = Extension::from_name(&name.name)?;
-        let ty = SqlType::from_oid(extension.first_oid());
-        let ty = ty.filter(|_| self.is_in_extension(name, extension))?;
+        let ty = extension::types().map(|def| def.ty).find(|ty| ty.name() == name.name)?;
+        ty.extension().filter(|extension| self.is_in_extension(name, *extension))?;
         self.record_reference(name, ty.info().oid);
         Some(ty)
     }
@@ -186,9 +185,16 @@ impl Binder<'_> {
             // `pgcrypto` has an alias of this function. A default that calls it does not depend on
             // the extension, and so must keep working without it.
             "gen_random_uuid" => true,
-            "citext" | "max" | "min" => installed.contains(Extension::Citext),
             "pg_stat_statements" => installed.contains(Extension::PgStatStatements),
-            _ => function::of_extensions().any(|of| of.name == name && installed.provides(of.oid)),
+            _ => {
+                let is_installed =
+                    |oid| Extension::of_oid(oid).is_some_and(|of| installed.contains(of));
+                function::of_extensions().any(|of| of.name == name && is_installed(of.oid))
+                    || AGGREGATES.iter().any(|of| of.name == name && is_installed(of.oid))
+                    || extension::types()
+                        .any(|of| of.ty.name() == name && is_installed(of.ty.info().oid))
+                    || overload::is_unsupported_in(installed, name)
+            }
         }
     }
 

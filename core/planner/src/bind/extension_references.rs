@@ -17,9 +17,9 @@ use basalt_ast::{Arguments, Expr, LikeKind, Operator, QualifiedName};
 use basalt_catalog::canonical_form::{binary, predicate_expansion};
 use basalt_expr::overload;
 use basalt_types::SqlType;
-use basalt_types::extension::Extension;
+use basalt_types::extension::{Extension, ExtensionSet};
 
-use super::extension::citext_variant;
+use super::extension::provided_variant;
 use super::implicit_casts::{CastWriter, make_casts_explicit, reads_column};
 
 impl CastWriter {
@@ -48,16 +48,16 @@ impl CastWriter {
         }
     }
 
-    /// Makes `name` a reference if it means the `citext` variant of a built-in function for the
+    /// Makes `name` a reference if it means an extension's variant of a built-in function for the
     /// `arguments`. The rewriter replaces the reference if a user-defined function took the call.
     pub fn qualify_function(&self, name: &mut QualifiedName, arguments: &Arguments) {
-        if name.oid().is_some() || !self.installed.contains(Extension::Citext) {
+        if name.oid().is_some() || self.installed == ExtensionSet::default() {
             return;
         }
         let types: Option<Vec<SqlType>> =
             arguments.exprs.iter().map(|argument| self.type_of(argument)).collect();
         if let Some(oid) =
-            types.and_then(|types| citext_variant(&name.name, &types, self.installed))
+            types.and_then(|types| provided_variant(&name.name, &types, self.installed))
         {
             name.schema = Some(format!("${oid}"));
         }

@@ -215,19 +215,19 @@ impl CastWriter {
         name: &str,
         right: Option<SqlType>,
     ) -> Option<[SqlType; 2]> {
-        use SqlType::{Bit, Bytea, Hstore, Jsonb, TsQuery, TsVector, Varbit};
+        use SqlType::{Bit, Bytea, Jsonb, TsQuery, TsVector, Varbit};
         let given = [self.type_of(left)?, right?];
         let is_string = |ty: SqlType| ty.info().category == 'S' || ty == SqlType::Unknown;
         // These operators are polymorphic, and are not in the table of operators.
-        let array = given.into_iter().find(|ty| ty.element().is_some() && !ty.is_vector());
+        let is_built_in = !basalt_expr::operator::is_provided(name, given, self.installed);
+        let array =
+            given.into_iter().find(|ty| is_built_in && ty.element().is_some() && !ty.is_vector());
         if let Some(array) = array.filter(|_| matches!(name, "||" | "@>" | "<@" | "&&")) {
             return Some(given.map(|ty| if ty == SqlType::Unknown { array } else { ty }));
         }
-        let is_other = |ty| {
-            !is_string(ty)
-                && !matches!(ty, Bit | Bytea | Hstore | Jsonb | TsQuery | TsVector | Varbit)
-        };
-        if name == "||" && given.into_iter().any(is_other) {
+        let is_other =
+            |ty| !is_string(ty) && !matches!(ty, Bit | Bytea | Jsonb | TsQuery | TsVector | Varbit);
+        if name == "||" && is_built_in && given.into_iter().any(is_other) {
             return Some(given.map(|ty| if is_string(ty) { SqlType::Text } else { ty }));
         }
         let operator =

@@ -195,6 +195,22 @@ fn modifier(ty: SqlType, modifiers: &[String], fields: Option<&str>) -> SqlResul
     }
 }
 
+/// Returns the typmod of a type `ty` of an extension for its `modifiers`, of which there is one at
+/// least.
+///
+/// # Errors
+/// `42601` if the type has no modifier, and `22023` if they are invalid.
+pub fn provided_modifier(ty: SqlType, modifiers: &[String]) -> SqlResult<i32> {
+    let Some(modifier) = ty.provided().and_then(|def| def.modifier) else {
+        let message = format!("type modifier is not allowed for type \"{}\"", ty.name());
+        return Err(SqlError::new(SqlState::SyntaxError, message));
+    };
+    let number = modifiers[0].parse::<i32>().ok().filter(|_| modifiers.len() == 1);
+    let number = number
+        .ok_or_else(|| SqlError::new(SqlState::InvalidParameterValue, "invalid type modifier"))?;
+    (modifier.validate)(ty, number).map(|()| number)
+}
+
 /// Returns the `42704` error for a type `name` that does not exist.
 pub fn undefined_type(name: &QualifiedName) -> SqlError {
     SqlError::new(SqlState::UndefinedObject, format!("type \"{}\" does not exist", name.display()))

@@ -66,7 +66,6 @@ use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::namespaces::{INFORMATION_SCHEMA, PG_CATALOG};
 use basalt_catalog::roles::ADMIN;
 use basalt_types::exclusion::Exclusion;
-use basalt_types::extension::Extension;
 use basalt_types::index_options::{IndexOptions, TreeMethod};
 use basalt_types::inverted::InvertedMethod;
 use basalt_types::schema::{ColumnIndex, Deferral, IndexColumn, IndexMethod, TableDef};
@@ -173,21 +172,16 @@ pub struct IndexInfo<'a> {
 }
 
 /// The options of a primary key's index.
-static NO_OPTIONS: IndexOptions =
-    IndexOptions { method: TreeMethod::Btree, classes: Vec::new(), parameters: Vec::new() };
+static NO_OPTIONS: IndexOptions = IndexOptions {
+    method: TreeMethod::Btree,
+    classes: Vec::new(),
+    parameters: Vec::new(),
+    class_parameters: Vec::new(),
+};
 
 /// Returns the OID of a table's access method.
 fn table_access_method(table: &basalt_types::schema::TableDef) -> u32 {
     if table.is_cold() { VINYL } else { HEAP }
-}
-
-/// Returns the OID of an access method in `pg_am`.
-fn inverted_method_oid(method: InvertedMethod) -> u32 {
-    match method {
-        InvertedMethod::Gin => 2742,
-        InvertedMethod::Gist => 783,
-        InvertedMethod::Bloom => Extension::Bloom.first_oid(),
-    }
 }
 
 /// Returns a table's user-visible indexes, starting with the primary key unless it is hidden.
@@ -276,6 +270,6 @@ impl IndexInfo<'_> {
     /// Returns the OID of the declared access method.
     fn method_oid(&self) -> u32 {
         let inverted = InvertedMethod::ALL.into_iter().find(|of| of.name() == self.method_name);
-        inverted.map_or(self.options.method.oid(), inverted_method_oid)
+        inverted.map_or(self.options.method.oid(), InvertedMethod::oid)
     }
 }

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use basalt_catalog::roles::ADMIN;
 use basalt_types::SqlType::{Bool, Name, Oid};
 use basalt_types::extension::Extension;
-use basalt_types::index_options::{TREE_CLASSES, TreeClass, TreeMethod};
+use basalt_types::index_options::{TreeClass, TreeMethod};
 use basalt_types::inverted::{InvertedMethod, OperatorClass};
 use basalt_types::schema::IndexMethod;
 use basalt_types::{Datum, SqlType, stored_name};
 
-use super::{IndexInfo, extensions, inverted_method_oid, table};
+use super::{IndexInfo, extensions, table};
 use crate::virtual_table::{VirtualTable, VirtualTableContext, text};
 
 pub(super) static TABLE: VirtualTable = table(
@@ -49,17 +49,18 @@ struct InvertedClass {
 
 impl InvertedClass {
     fn all() -> impl Iterator<Item = InvertedClass> {
-        use OperatorClass::{Elements, Hstore, Jsonb, JsonbPaths, Lexemes, Scalar, Trigrams};
+        use OperatorClass::{Elements, Jsonb, JsonbPaths, Lexemes, Scalar};
         let typed = [
             (Elements, SqlType::AnyArray),
             (Lexemes, SqlType::TsVector),
             (Jsonb, SqlType::Jsonb),
             (JsonbPaths, SqlType::Jsonb),
-            (Trigrams, SqlType::Text),
-            (Hstore, SqlType::Hstore),
         ];
+        let defined =
+            OperatorClass::all().filter_map(|class| Some((class, class.definition()?.input)));
         let typed = typed
             .into_iter()
+            .chain(defined)
             .chain(scalar_types().chain([SqlType::AnyEnum]).map(|ty| (Scalar, ty)));
         let all = typed.flat_map(|(class, ty)| {
             InvertedMethod::ALL.map(|method| InvertedClass { class, method, ty })
@@ -75,7 +76,7 @@ impl InvertedClass {
             OperatorClass::Lexemes => 10_073 - gist,
             OperatorClass::Jsonb => 10_090,
             OperatorClass::JsonbPaths => 10_091,
-            OperatorClass::Trigrams | OperatorClass::Hstore => first + 90 + gist,
+            OperatorClass::Defined(_) => self.class.declaration(self.method).map_or(0, |of| of.oid),
             OperatorClass::Scalar => {
                 let ty =
                     if self.ty == SqlType::Citext { SqlType::Text } else { self.ty.uncollated() };
@@ -91,8 +92,7 @@ impl InvertedClass {
 
 /// Returns the OIDs of the operator classes that belong to extensions.
 pub(super) fn of_extensions() -> impl Iterator<Item = u32> {
-    TREE_CLASSES
-        .iter()
+    TreeClass::all()
         .map(|class| class.oid)
         .chain(InvertedClass::all().map(InvertedClass::oid))
         .filter(|oid| Extension::of_oid(*oid).is_some())
@@ -116,17 +116,24 @@ fn inverted_class(ty: SqlType, method: IndexMethod, at: usize) -> Option<Inverte
     Some(InvertedClass { class: inverted.classes().nth(at)?, method: inverted.method, ty })
 }
 
-/// Returns the stored name of the operator class that [`operator_class`] finds, unless it is a default.
+/// Returns the stored name of the operator class that [`operator_class`] finds, with its parameter.
+/// Returns `None` for a default class without one.
 pub(super) fn explicit_class(ty: SqlType, index: &IndexInfo<'_>, at: usize) -> Option<String> {
     if index.method == IndexMethod::Tree {
         let default = TreeClass::default_for(index.options.method, ty);
         let class = index.options.class(at, ty).filter(|class| Some(*class) != default);
         return class.map(|class| class.name.to_owned());
     }
-    let found = inverted_class(ty, index.method, at).filter(|of| !of.class.is_default())?;
-    Some(match Extension::of_oid(found.oid()) {
+    let parameter = index.options.class_parameters.get(at).and_then(Option::as_ref);
+    let found = inverted_class(ty, index.method, at);
+    let found = found.filter(|of| parameter.is_some() || !of.class.is_default(of.method))?;
+    let name = match Extension::of_oid(found.oid()) {
         Some(_) => stored_name::reference(found.oid(), &found.name()),
         None => found.name(),
+    };
+    Some(match parameter {
+        Some(parameter) => format!("{name} ({}='{}')", parameter.name, parameter.value),
+        None => name,
     })
 }
 
@@ -147,13 +154,16 @@ fn rows(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         row.extend([Datum::Bool(is_default), Datum::Oid(0)]);
         Some(row)
     };
-    let trees = TREE_CLASSES
-        .iter()
+    let trees = TreeClass::all()
         .map(|of| row([of.oid, of.method.oid(), of.family, of.input], of.name, of.is_default));
     // Each class of inverted indexes is a family of its own.
     let inverted = InvertedClass::all().map(|of| {
-        let method = inverted_method_oid(of.method);
-        row([of.oid(), method, of.oid(), of.ty.info().oid], &of.name(), of.class.is_default())
+        let method = of.method.oid();
+        row(
+            [of.oid(), method, of.oid(), of.ty.info().oid],
+            &of.name(),
+            of.class.is_default(of.method),
+        )
     });
     trees.chain(inverted).flatten().collect()
 }

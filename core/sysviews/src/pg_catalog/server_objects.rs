@@ -262,8 +262,8 @@ fn access_methods(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         |oid, name: &str, kind| vec![Datum::Oid(oid), text(name), no_function(), letter(kind)];
     let mut rows = vec![row(HEAP, "heap", 't')];
     rows.extend(TreeMethod::ALL.map(|method| row(method.oid(), method.name(), 'i')));
-    for method in [InvertedMethod::Gist, InvertedMethod::Gin, InvertedMethod::Bloom] {
-        let oid = super::inverted_method_oid(method);
+    for method in InvertedMethod::ALL {
+        let oid = method.oid();
         if super::extensions::schema_of(&view.ring.catalog, oid).is_some() {
             rows.push(row(oid, method.name(), 'i'));
         }

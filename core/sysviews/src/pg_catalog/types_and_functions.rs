@@ -233,14 +233,15 @@ fn io(ty: SqlType) -> IoFunctionOids {
         SqlType::TsQuery => (3612, 3613, 3641, 3640, "tsquery"),
         SqlType::Regconfig => (3736, 3737, 3738, 3739, "regconfig"),
         SqlType::Regdictionary => (3771, 3772, 3773, 3774, "regdictionary"),
-        SqlType::Citext => (11_002, 11_003, 11_004, 11_005, "citext"),
-        SqlType::Hstore => (11_102, 11_103, 11_104, 11_105, "hstore_"),
         SqlType::Point => (117, 118, 2428, 2429, "point_"),
         ty if ty.is_multirange() => (4231, 4232, 4233, 4234, "multirange_"),
         ty if ty.subtype().is_some() => (3834, 3835, 3836, 3837, "range_"),
         SqlType::Int2Vector => (40, 41, 2410, 2411, "int2vector"),
         SqlType::OidVector => (54, 55, 2420, 2421, "oidvector"),
-        _ => return ARRAY_IO,
+        _ => {
+            let (Some(def), oid) = (ty.provided(), ty.info().oid) else { return ARRAY_IO };
+            (oid + 2, oid + 3, oid + 4, oid + 5, def.io_prefix)
+        }
     };
     IoFunctionOids { input, output, receive, send, prefix }
 }

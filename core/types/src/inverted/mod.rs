@@ -10,6 +10,7 @@
 //! too, so the caller must recheck the condition unless the query [is exact](Strategy::is_exact).
 
 mod class;
+mod codes;
 mod query;
 mod search;
 mod term;
@@ -19,7 +20,9 @@ mod tokens;
 mod tests;
 
 pub use class::{COLUMNS_MAX, InvertedIndex, InvertedMethod, OperatorClass};
+pub use codes::{code_term, split_code};
 pub use query::{TermQuery, TermSearch};
 pub use search::Strategy;
 pub use term::split_key;
 pub use tokens::InvertedColumn;
+pub(crate) use tokens::{key_token, tagged};

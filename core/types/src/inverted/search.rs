@@ -1,13 +1,13 @@
 //! The conversion of search conditions to queries on terms.
 
 use basalt_search::query::{Node, Operator, Query};
-use basalt_search::trigram::{self, Trigram};
 
 use super::class::OperatorClass;
 use super::query::{CONJUNCTS_MAX, DEPTH_MAX, TermQuery};
 use super::term::{TOKEN_BYTES_MAX, prefix, term};
-use super::tokens::{InvertedColumn, key_token, trigram_token};
+use super::tokens::{InvertedColumn, key_token};
 use crate::Datum;
+use crate::extension::Support;
 
 /// The operator of a search condition, with the indexed column as its left operand.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -28,10 +28,12 @@ pub enum Strategy {
     HasAllKeys,
     /// `LIKE` or `ILIKE`, with the default escape character.
     Like,
-    /// `~` or `~*`
+    /// `~` or `~*` with a pattern, or `?` with an array of patterns for paths.
     Regex,
     /// `%`, `%>` or `%>>`, with their threshold.
     Similar(f64),
+    /// `@` or `@@` with a [formula](crate::extension::formula).
+    Satisfies,
 }
 
 impl Strategy {
@@ -61,20 +63,18 @@ impl Strategy {
 impl OperatorClass {
     /// Returns whether an index with this class can search for a condition with `strategy`.
     pub fn supports(self, strategy: Strategy) -> bool {
-        use Strategy::{
-            ContainedBy, Contains, Equals, HasAllKeys, HasAnyKey, Like, Matches, Overlaps, Regex,
-            Similar,
-        };
+        use Strategy::{ContainedBy, Contains, Equals, HasAllKeys, HasAnyKey, Matches, Overlaps};
         match self {
             OperatorClass::Lexemes => strategy == Matches,
-            OperatorClass::Jsonb | OperatorClass::Hstore => {
+            OperatorClass::Jsonb => {
                 matches!(strategy, Contains | HasAnyKey | HasAllKeys)
             }
             OperatorClass::JsonbPaths => strategy == Contains,
             OperatorClass::Elements => {
                 matches!(strategy, Equals | Contains | ContainedBy | Overlaps)
             }
-            OperatorClass::Trigrams => matches!(strategy, Equals | Like | Regex | Similar(_)),
+            OperatorClass::Defined(_) => matches!(self.definition().map(|def| def.support),
+                Some(Support::Terms { supports, .. }) if supports(strategy)),
             OperatorClass::Scalar => strategy == Equals,
         }
     }
@@ -85,6 +85,15 @@ impl InvertedColumn {
     /// right operand `value` is true. Returns `None` if that can be any row. The class must
     /// [support](OperatorClass::supports) the strategy.
     pub fn query(self, strategy: Strategy, value: &Datum) -> Option<TermQuery> {
+        match self.class.definition().map(|def| def.support) {
+            Some(Support::Terms { query, .. }) if !value.is_null() => query(self, strategy, value),
+            _ => self.query_by_tokens(strategy, value),
+        }
+    }
+
+    /// Implements [`InvertedColumn::query`] for the operators that compare the tokens of `value`
+    /// with those of a row.
+    pub(crate) fn query_by_tokens(self, strategy: Strategy, value: &Datum) -> Option<TermQuery> {
         let found = match (strategy, value) {
             (_, Datum::Null) => return Some(TermQuery::NOTHING),
             (Strategy::Matches, Datum::Bytea(stored)) => match Query::decode(stored).ok()?.0 {
@@ -100,14 +109,6 @@ impl InvertedColumn {
             (Strategy::HasAnyKey, Datum::Array(keys)) => TermQuery::any(self.key_terms(keys)),
             (Strategy::HasAnyKey, Datum::Text(key)) => self.term(&key_token(key)),
             (Strategy::HasAllKeys, Datum::Array(keys)) => TermQuery::all(self.key_terms(keys)),
-            (Strategy::Like, Datum::Text(pattern)) => {
-                TermQuery::all(self.trigram_terms(trigram::required_by_like(pattern, Some('\\'))))
-            }
-            (Strategy::Regex, Datum::Text(pattern)) => {
-                let alternatives = trigram::required_by_regex(pattern)?.into_iter();
-                TermQuery::any(alternatives.map(|all| TermQuery::all(self.trigram_terms(all))))
-            }
-            (Strategy::Similar(threshold), Datum::Text(text)) => self.similar(text, threshold),
             _ => None,
         };
         match self.class {
@@ -118,7 +119,8 @@ impl InvertedColumn {
         }
     }
 
-    fn term(self, token: &[u8]) -> Option<TermQuery> {
+    /// Returns the query for the rows that have `token`.
+    pub(crate) fn term(self, token: &[u8]) -> Option<TermQuery> {
         Some(TermQuery::Term(term(self.position, token)))
     }
 
@@ -138,18 +140,6 @@ impl InvertedColumn {
             Datum::Text(key) => Some(self.term(&key_token(key))),
             _ => None,
         })
-    }
-
-    fn trigram_terms(self, trigrams: Vec<Trigram>) -> impl Iterator<Item = Option<TermQuery>> {
-        trigrams.into_iter().map(move |trigram| self.term(&trigram_token(trigram)))
-    }
-
-    /// No measure of similarity exceeds the share of the trigrams of `text` that a row has.
-    fn similar(self, text: &str, threshold: f64) -> Option<TermQuery> {
-        let terms: Vec<TermQuery> = self.trigram_terms(trigram::trigrams(text)).flatten().collect();
-        // Allow for the rounding of the similarity to single precision.
-        let needed = (threshold * terms.len().max(1) as f64 * (1.0 - 1e-6)).ceil();
-        TermQuery::at_least(needed as usize, terms)
     }
 
     /// `depth` counts the changes of the operator on the path from the root.

@@ -62,7 +62,8 @@ fn empty_arrays_are_contained_in_every_array() {
 #[test]
 fn trigrams_ignore_case() {
     let (types, rows) = ([SqlType::Text; 2], ["ΟΔΟΣ", "οδος", "word", "sword"]);
-    let find = |strategy, text| selected(OperatorClass::Trigrams, types, &rows, strategy, text);
+    let find =
+        |strategy, text| selected(crate::extension::trigram::CLASS, types, &rows, strategy, text);
     assert_eq!(find(Strategy::Like, "%δοσ"), Some(vec!["ΟΔΟΣ", "οδος"]));
     assert_eq!(find(Strategy::Regex, "^wor"), Some(vec!["word"]));
     assert_eq!(find(Strategy::Similar(0.8), "word"), Some(vec!["word"]));

@@ -4,13 +4,13 @@
 //! special case of each class: every `tsvector` has it, and so has an array without values and a
 //! `jsonb` value that is too large to parse.
 
-use basalt_search::hstore;
-use basalt_search::trigram::{self, Trigram};
 use basalt_search::vector::Vector;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::class::OperatorClass;
+use super::codes::code_entry;
 use super::term::term;
+use crate::extension::Support;
 use crate::json::{self, Json};
 use crate::{Datum, KeyOrder, SqlType, memcomparable};
 
@@ -24,12 +24,16 @@ pub struct InvertedColumn {
 }
 
 impl InvertedColumn {
-    /// Appends the terms of `value`, in any order and with duplicates. NULL has none.
+    /// Appends the terms of `value`, in any order and with duplicates. NULL has none. For a
+    /// vector index, it appends the term together with the code of `value`.
     pub fn add_terms(self, value: &Datum, terms: &mut Vec<Vec<u8>>) {
+        if self.class.metric().is_some() {
+            return terms.push(code_entry(self.ty, value));
+        }
         self.tokens(value, &mut |token| terms.push(term(self.position, token)));
     }
 
-    pub(super) fn tokens(self, value: &Datum, add: &mut dyn FnMut(&[u8])) {
+    pub(crate) fn tokens(self, value: &Datum, add: &mut dyn FnMut(&[u8])) {
         match (self.class, value) {
             (_, Datum::Null) => {}
             (OperatorClass::Lexemes, Datum::Bytea(vector)) => {
@@ -51,13 +55,10 @@ impl InvertedColumn {
                 }
                 values.for_each(|value| add(&scalar_token(ty, value)));
             }
-            (OperatorClass::Trigrams, Datum::Text(text)) => {
-                trigram::trigrams(text).into_iter().for_each(|of| add(&trigram_token(of)));
-            }
-            (OperatorClass::Hstore, Datum::Bytea(stored)) => {
-                for (key, value) in hstore::pairs(stored).unwrap_or_default() {
-                    add(&key_token(key));
-                    value.into_iter().for_each(|value| add(&tagged(b'S', value)));
+            (OperatorClass::Defined(_), value) => {
+                let support = self.class.definition().map(|def| def.support);
+                if let Some(Support::Terms { tokens, .. }) = support {
+                    tokens(self, value, add);
                 }
             }
             (_, value) => add(&scalar_token(self.ty, value)),
@@ -65,12 +66,13 @@ impl InvertedColumn {
     }
 }
 
-fn tagged(tag: u8, text: &str) -> Vec<u8> {
+/// Returns the token that consists of `tag` and `text`.
+pub(crate) fn tagged(tag: u8, text: &str) -> Vec<u8> {
     [&[tag], text.as_bytes()].concat()
 }
 
 /// Returns the token of a key, or of a string in a JSON array, which the operator `?` also finds.
-pub(super) fn key_token(key: &str) -> Vec<u8> {
+pub(crate) fn key_token(key: &str) -> Vec<u8> {
     tagged(b'K', key)
 }
 
@@ -79,13 +81,6 @@ fn scalar_token(ty: SqlType, value: &Datum) -> Vec<u8> {
     // A value without a key gets a part of one, which is the same for equal values.
     let _ = memcomparable::encode(ty, value, KeyOrder::ASCENDING, &mut token);
     token
-}
-
-/// Returns the token of a trigram. Letters with the same uppercase form are merged, such as the two
-/// lowercase sigmas, because a pattern that ignores case does not distinguish them.
-pub(super) fn trigram_token(trigram: Trigram) -> Vec<u8> {
-    let fold = |c: char| c.to_uppercase().flat_map(char::to_lowercase).next().unwrap_or(c);
-    String::from_iter(trigram.map(fold)).into_bytes()
 }
 
 /// Returns the token of a JSON scalar. Equal numbers have the same token whatever their scale.

@@ -3,8 +3,10 @@
 use basalt_base::{SqlError, SqlResult};
 use basalt_fiber::preemption::{Charging, charge};
 use basalt_search::lowercase;
-use basalt_types::{Datum, SqlType, compare};
+use basalt_types::inverted::Strategy;
+use basalt_types::{Datum, FormatSettings, SqlType, compare};
 
+use super::module::{Module, Strategies};
 use crate::context::EvalContext;
 use crate::function::{self, Body, Function, row};
 use crate::functions::{array, integer, text};
@@ -30,11 +32,13 @@ pub const FOLDING_FUNCTIONS: [&str; 6] = [
     "width_bucket",
 ];
 
-pub static OPERATORS: TypeOperators =
-    &[("~*", 11_010), ("~", 11_010), ("!~*", 11_011), ("!~", 11_011)];
+pub(super) static MODULE: Module =
+    Module { functions: ROWS, operators: OPERATORS, strategies, ..Module::EMPTY };
+
+static OPERATORS: TypeOperators = &[("~*", 11_010), ("~", 11_010), ("!~*", 11_011), ("!~", 11_011)];
 
 #[rustfmt::skip]
-pub static ROWS: &[Function] = &[
+static ROWS: &[Function] = &[
     row(11_010, "texticregexeq", &[CITEXT, TEXT], BOOL, |a, c| call("texticregexeq", a, c)),
     row(11_011, "texticregexne", &[CITEXT, TEXT], BOOL, |a, c| call("texticregexne", a, c)),
     row(FOLD, "citext_fold", &[CITEXT], TEXT, |a, _| fold(&a[0])),
@@ -55,6 +59,10 @@ pub static ROWS: &[Function] = &[
     row(11_028, "regexp_split_to_table", &[CITEXT, CITEXT], TEXTS, |a, c| regexp("regexp_split_to_array", 2, a, c)),
     row(11_029, "regexp_split_to_table", &[CITEXT, CITEXT, TEXT], TEXTS, |a, c| regexp("regexp_split_to_array", 2, a, c)),
 ];
+
+fn strategies(function: &Function, _: &FormatSettings) -> Strategies {
+    [(function.oid == 11_010).then_some(Strategy::Regex), None]
+}
 
 fn fold(value: &Datum) -> SqlResult<Datum> {
     charge(40);

@@ -6,10 +6,13 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_fiber::preemption::{self, Charging, charge};
 use basalt_search::hstore::{self, Pair, find};
 use basalt_types::array::ArrayDims;
+use basalt_types::inverted::Strategy::{ContainedBy, Contains, HasAllKeys, HasAnyKey};
 use basalt_types::json::{self, Json};
 use basalt_types::text_search::sql_error;
-use basalt_types::{Array, Datum, Record, SqlType, text_format};
+use basalt_types::{Array, Datum, FormatSettings, Record, SqlType, text_format};
 
+use super::module::{Cast, Module, Strategies, cast};
+use crate::cast::CastContext::Explicit;
 use crate::context::EvalContext;
 use crate::function::{Function, row};
 use crate::functions::text_search::arguments::{BOOL, TEXT, TEXTS, optional_text, string_set};
@@ -25,15 +28,24 @@ pub const POPULATE_RECORD: u32 = 11_145;
 /// The OID of the function that converts an `hstore` to the `bytea` by which it is sorted.
 pub const SORT_KEY: u32 = 11_142;
 
+pub(super) static MODULE: Module =
+    Module { functions: ROWS, operators: OPERATORS, casts: CASTS, strategies, ..Module::EMPTY };
+
+const CASTS: &[Cast] = &[
+    cast(HSTORE, SqlType::Json, Explicit, cast_to_json),
+    cast(HSTORE, SqlType::Jsonb, Explicit, cast_to_json),
+    cast(TEXTS, HSTORE, Explicit, |value| from_array(array(std::slice::from_ref(value), 0)?)),
+];
+
 #[rustfmt::skip]
-pub static OPERATORS: TypeOperators = &[
+static OPERATORS: TypeOperators = &[
     ("->", 11_110), ("->", 11_111), ("?", 11_113), ("?|", 11_115), ("?&", 11_116),
     ("-", 11_119), ("-", 11_120), ("-", 11_121), ("||", 11_122), ("@>", 11_123), ("<@", 11_124),
     ("%%", 11_134), ("%#", 11_135),
 ];
 
 #[rustfmt::skip]
-pub static ROWS: &[Function] = &[
+static ROWS: &[Function] = &[
     row(11_110, "fetchval", &[HSTORE, TEXT], TEXT, |a, _| Ok(value_of(&pairs(a, 0)?, &a[1]))),
     row(11_111, "slice_array", &[HSTORE, TEXTS], TEXTS, |a, _| {
         let pairs = pairs(a, 0)?;
@@ -74,6 +86,20 @@ pub static ROWS: &[Function] = &[
     row(SORT_KEY, "hstore_sort_key", &[HSTORE], SqlType::Bytea, |a, _| Ok(Datum::Bytea(hstore::sort_key(&pairs(a, 0)?).into()))),
     row(POPULATE_RECORD, "populate_record", &[RECORD, HSTORE, RECORD], RECORD, populate_record).non_strict(),
 ];
+
+fn strategies(function: &Function, _: &FormatSettings) -> Strategies {
+    match function.oid {
+        11_113 | 11_115 => [Some(HasAnyKey), None],
+        11_116 => [Some(HasAllKeys), None],
+        11_123 => [Some(Contains), Some(ContainedBy)],
+        11_124 => [Some(ContainedBy), Some(Contains)],
+        _ => [None; 2],
+    }
+}
+
+fn cast_to_json(value: &Datum) -> SqlResult<Datum> {
+    to_json(bytes(std::slice::from_ref(value), 0)?).map(Datum::text)
+}
 
 fn pairs(args: &[Datum], at: usize) -> SqlResult<Vec<Pair<'_>>> {
     hstore::pairs(bytes(args, at)?).map_err(sql_error)
@@ -170,7 +196,7 @@ fn from_arrays(args: &[Datum]) -> SqlResult<Datum> {
 }
 
 /// Converts an array of alternating keys and values, or one with a row for each pair.
-pub fn from_array(array: &Array) -> SqlResult<Datum> {
+fn from_array(array: &Array) -> SqlResult<Datum> {
     match array.lengths()[..] {
         [length] if length % 2 == 1 => wrong_shape("array must have even number of elements"),
         [] | [_] | [_, 2] => {

@@ -1,55 +1,63 @@
-//! The functions and operators of [extensions](basalt_types::extension). The OID of a function tells
-//! its extension.
+//! The functions, operators, casts and aggregates of [extensions](basalt_types::extension). Each
+//! extension declares them in a [`Module`]. The OID of a function tells its extension.
 
 mod citext;
+mod fuzzystrmatch;
 pub(crate) mod hstore;
+mod intarray;
+mod ltree;
+mod module;
 mod pgcrypto;
+mod pgstattuple;
+mod statement_statistics;
 mod trigram;
+mod unaccent;
 mod uuid;
+pub(crate) mod vector;
 
-use basalt_search::unaccent::unaccent;
-use basalt_types::{Datum, SqlType};
+use basalt_types::extension::Extension;
+use basalt_types::{FormatSettings, SqlType};
 
-use super::text;
-use super::text_search::inspection::{dictionary, lexize};
-use crate::function::{Function, row};
-use crate::operator::TypeOperators;
+pub(crate) use self::citext::{FOLD, FOLD_ARRAY, FOLDING_FUNCTIONS};
+use self::module::{Cast, Module, Strategies};
+use crate::function::Function;
 
-pub(crate) use citext::{FOLD, FOLD_ARRAY, FOLDING_FUNCTIONS};
+/// Returns the module of `extension`.
+pub(crate) fn module(extension: Extension) -> &'static Module {
+    match extension {
+        Extension::Citext => &citext::MODULE,
+        Extension::Hstore => &hstore::MODULE,
+        Extension::PgTrgm => &trigram::MODULE,
+        Extension::Pgcrypto => &pgcrypto::MODULE,
+        Extension::UuidOssp => &uuid::MODULE,
+        Extension::Unaccent => &unaccent::MODULE,
+        Extension::PgStatStatements => &statement_statistics::MODULE,
+        Extension::Ltree => &ltree::MODULE,
+        Extension::Intarray => &intarray::MODULE,
+        Extension::Fuzzystrmatch => &fuzzystrmatch::MODULE,
+        Extension::Pgstattuple => &pgstattuple::MODULE,
+        Extension::Vector => &vector::MODULE,
+        Extension::BtreeGin
+        | Extension::BtreeGist
+        | Extension::Bloom
+        | Extension::TsmSystemRows => &Module::EMPTY,
+    }
+}
 
-const TEXT: SqlType = SqlType::Text;
+/// Returns the modules of all extensions, whether or not they are installed.
+pub(crate) fn modules() -> impl Iterator<Item = &'static Module> {
+    Extension::ALL.into_iter().map(module)
+}
 
-/// The operators and the functions of each extension that has any.
-pub(crate) static TABLES: [(TypeOperators, &[Function]); 7] = [
-    (citext::OPERATORS, citext::ROWS),
-    (hstore::OPERATORS, hstore::ROWS),
-    (trigram::OPERATORS, trigram::ROWS),
-    (&[], pgcrypto::ROWS),
-    (&[], uuid::ROWS),
-    (&[], UNACCENT),
-    (&[], STATEMENT_STATISTICS),
-];
+/// Returns the cast from `from` to `to` that an extension declares, if any.
+#[inline]
+pub(crate) fn declared_cast(from: SqlType, to: SqlType) -> Option<&'static Cast> {
+    let casts = module(to.extension().or_else(|| from.extension())?).casts;
+    casts.iter().find(|cast| (cast.from, cast.to) == (from, to))
+}
 
-// PostgreSQL declares these stable, because its rules are in a file. Here they can be indexed.
-#[rustfmt::skip]
-static UNACCENT: &[Function] = &[
-    row(11_700, "unaccent", &[TEXT], TEXT, |a, _| Ok(Datum::text(unaccent(text(a, 0)?)))),
-    row(11_701, "unaccent", &[SqlType::Regdictionary, TEXT], TEXT, |a, _| {
-        Ok(match lexize(dictionary(a, 0)?, text(a, 1)?, false) {
-            Datum::Array(lexemes) if !lexemes.is_empty() => lexemes[0].clone(),
-            _ => a[1].clone(),
-        })
-    }),
-];
-
-// PostgreSQL has a single function, whose arguments default to 0.
-static STATEMENT_STATISTICS: &[Function] = &[
-    reset(11_800, &[]),
-    reset(11_801, &[SqlType::Oid]),
-    reset(11_802, &[SqlType::Oid, SqlType::Oid]),
-    reset(11_803, &[SqlType::Oid, SqlType::Oid, SqlType::Int8]),
-];
-
-const fn reset(oid: u32, args: &'static [SqlType]) -> Function {
-    Function::catalog(oid, "pg_stat_statements_reset", args, SqlType::Void).volatile()
+/// Returns the strategies for a call of `function`, or `None` if it belongs to no extension.
+pub fn strategies(function: &Function, settings: &FormatSettings) -> Option<Strategies> {
+    let extension = Extension::of_oid(function.listed_oid())?;
+    Some((module(extension).strategies)(function, settings))
 }

@@ -4,9 +4,11 @@ use std::borrow::Cow;
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_search::trigram::{self, Extent};
+use basalt_types::inverted::Strategy;
 use basalt_types::text_search::{THRESHOLD_SETTINGS, sql_error};
-use basalt_types::{Datum, SqlType, text_format};
+use basalt_types::{Datum, FormatSettings, SqlType, text_format};
 
+use super::module::{Module, Strategies};
 use crate::context::EvalContext;
 use crate::function::{self, Function, row};
 use crate::functions::text;
@@ -27,14 +29,17 @@ enum Measure {
 
 use Measure::{StrictWord, Whole, Word};
 
+pub(super) static MODULE: Module =
+    Module { functions: ROWS, operators: OPERATORS, strategies, ..Module::EMPTY };
+
 #[rustfmt::skip]
-pub static OPERATORS: TypeOperators = &[
+static OPERATORS: TypeOperators = &[
     ("%", 11_203), ("<%", 11_204), ("%>", 11_205), ("<<%", 11_206), ("%>>", 11_207),
     ("<->", 11_208), ("<<->", 11_209), ("<->>", 11_210), ("<<<->", 11_211), ("<->>>", 11_212),
 ];
 
 #[rustfmt::skip]
-pub static ROWS: &[Function] = &[
+static ROWS: &[Function] = &[
     row(11_200, "similarity", PAIR, FLOAT4, |a, c| Whole.of(a, c).map(Datum::Float4)),
     row(11_201, "word_similarity", PAIR, FLOAT4, |a, c| Word.of(a, c).map(Datum::Float4)),
     row(11_202, "strict_word_similarity", PAIR, FLOAT4, |a, c| StrictWord.of(a, c).map(Datum::Float4)),
@@ -55,6 +60,21 @@ pub static ROWS: &[Function] = &[
     row(11_214, "show_limit", &[], FLOAT4, |_, c| Ok(Datum::Float4(Whole.threshold(c) as f32))).stable(),
     row(11_215, "set_limit", &[FLOAT4], FLOAT4, set_limit).volatile(),
 ];
+
+/// An index has the trigrams of `C.UTF-8`, which do not bound a similarity in the locale `C`. The
+/// versions of the functions for that locale have other OIDs.
+fn strategies(function: &Function, settings: &FormatSettings) -> Strategies {
+    let [whole, word, strict_word] =
+        settings.search.thresholds.map(|limit| Some(Strategy::Similar(limit.get())));
+    match function.oid {
+        11_203 => [whole; 2],
+        11_204 => [None, word],
+        11_205 => [word, None],
+        11_206 => [None, strict_word],
+        11_207 => [strict_word, None],
+        _ => [None; 2],
+    }
+}
 
 /// Returns the argument `at`. In the locale `C`, its non-ASCII characters only separate words.
 fn letters<'a>(args: &'a [Datum], at: usize, context: &EvalContext) -> SqlResult<Cow<'a, str>> {

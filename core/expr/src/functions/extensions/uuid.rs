@@ -3,6 +3,7 @@
 use basalt_base::SqlResult;
 use basalt_types::{Datum, SqlType};
 
+use super::module::Module;
 use super::pgcrypto::hash;
 use crate::context::EvalContext;
 use crate::function::{Function, row};
@@ -12,8 +13,10 @@ use crate::functions::{text, unexpected};
 
 const UUID: SqlType = SqlType::Uuid;
 
+pub(super) static MODULE: Module = Module { functions: ROWS, ..Module::EMPTY };
+
 #[rustfmt::skip]
-pub static ROWS: &[Function] = &[
+static ROWS: &[Function] = &[
     row(11_400, "uuid_nil", &[], UUID, |_, _| Ok(Datum::Uuid([0; 16]))),
     row(11_401, "uuid_ns_dns", &[], UUID, |_, _| Ok(namespace(0))),
     row(11_402, "uuid_ns_url", &[], UUID, |_, _| Ok(namespace(1))),

@@ -19,7 +19,7 @@ use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;
 use basalt_types::SqlType;
 use basalt_types::index_options::IndexOptions;
-use basalt_types::inverted::InvertedIndex;
+use basalt_types::inverted::{InvertedIndex, OperatorClass};
 use basalt_types::schema::{ColumnDef, ColumnIndex, IndexMethod, TableRef};
 use basalt_types::stored_tree::StoredTree;
 
@@ -315,6 +315,7 @@ impl DdlBinder<'_, '_> {
         let draft = table_draft(&table);
         let mut columns = Vec::with_capacity(create.columns.len());
         let (mut classes, mut tree_classes) = (Vec::new(), Vec::new());
+        let mut class_parameters = Vec::new();
         for column in &create.columns {
             let key = self.without_own_collation(&column.key.expr, &table)?;
             let (name, expression) = match key.without_parens() {
@@ -346,6 +347,8 @@ impl DdlBinder<'_, '_> {
                 let name = class.as_ref().map(|class| class.name.as_str());
                 tree_classes.push(index_options::tree_class(tree_method, ty, name)?);
             }
+            let class = classes.last().copied().zip(inverted);
+            class_parameters.push(self.class_parameter(class, column.class_parameter.as_ref())?);
             let descending = is_descending(order)?;
             let nulls_first = order.nulls_first.unwrap_or(descending);
             columns.push(IndexKeyRequest { column: name, expression, descending, nulls_first });
@@ -364,6 +367,12 @@ impl DdlBinder<'_, '_> {
         if tree_classes.iter().all(|class| *class == 0) {
             tree_classes.clear();
         }
+        if class_parameters.iter().all(Option::is_none) {
+            class_parameters.clear();
+        }
+        let notice =
+            |class: &OperatorClass| super::gin_index::unserved_notice(&table, *class, inverted?);
+        let notices = classes.iter().filter_map(notice).collect();
         let request = CreateIndexRequest {
             schema,
             table: table.name.clone(),
@@ -379,10 +388,15 @@ impl DdlBinder<'_, '_> {
             method: inverted.map_or(IndexMethod::Tree, |method| {
                 IndexMethod::Inverted(InvertedIndex::new(&classes, method))
             }),
-            options: IndexOptions { method: tree_method, classes: tree_classes, parameters },
+            options: IndexOptions {
+                method: tree_method,
+                classes: tree_classes,
+                parameters,
+                class_parameters,
+            },
             expected_version: uses_column_indexes.then_some(table.version),
         };
-        Ok(Ddl::new("CREATE INDEX", DdlRequest::CreateIndex(request)))
+        Ok(Ddl { notices, ..Ddl::new("CREATE INDEX", DdlRequest::CreateIndex(request)) })
     }
 
     fn index_table(&mut self, create: &CreateIndex) -> SqlResult<(String, TableRef)> {

@@ -13,6 +13,12 @@ impl DdlBinder<'_, '_> {
     pub(super) fn extension_statement(&mut self, stmt: &ExtensionStmt) -> SqlResult<Ddl> {
         let (tag, request) = match stmt.clone() {
             ExtensionStmt::Create { name, schema, version, if_not_exists } => {
+                if let Some(extension) = Extension::from_name(&name) {
+                    let since = extension.manifest().since;
+                    self.exprs
+                        .cluster_format
+                        .check_feature(since, format_args!("extension {name}"))?;
+                }
                 let schema = match schema {
                     Some(schema) => schema,
                     None if self.extension_oid(&name).is_ok() => String::new(),

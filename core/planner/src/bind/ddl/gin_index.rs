@@ -1,12 +1,14 @@
-//! Binding of `CREATE INDEX` with `USING gin`, `gist` or `bloom`, all of which create an
+//! Binding of `CREATE INDEX` with the access methods, such as `gin` and `gist`, that create an
 //! [inverted index](basalt_types::inverted).
 
 use basalt_ast::{OrderByExpr, QualifiedName};
+use basalt_base::codec::FormatVersion;
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_parser::CreateIndex;
+use basalt_parser::{CreateIndex, StorageParameter};
 use basalt_types::SqlType;
-use basalt_types::extension::Extension;
+use basalt_types::index_options::RelationOption;
 use basalt_types::inverted::{InvertedMethod, OperatorClass};
+use basalt_types::schema::TableDef;
 
 use super::DdlBinder;
 
@@ -14,15 +16,6 @@ use super::DdlBinder;
 pub(super) fn lacks<T>(method: &str, feature: &str) -> SqlResult<T> {
     let message = format!("access method \"{method}\" does not support {feature}");
     Err(SqlError::new(SqlState::FeatureNotSupported, message))
-}
-
-/// Returns the error for a key of type `ty` that names no operator class and has no default one.
-fn no_default_class(method: InvertedMethod, ty: SqlType) -> SqlError {
-    let name = ty.sql_name();
-    if method == InvertedMethod::Gist && (ty.subtype().is_some() || ty == SqlType::Point) {
-        return SqlError::unsupported(format_args!("a GiST index on type {name}"));
-    }
-    missing_default_class(method.name(), ty)
 }
 
 /// Returns the 42704 error for a type without a default operator class for the method called
@@ -36,36 +29,73 @@ pub(super) fn missing_default_class(method: &str, ty: SqlType) -> SqlError {
     )
 }
 
+/// Returns the notice for an index of `table` that cannot serve the operators of its `class`.
+pub(super) fn unserved_notice(
+    table: &TableDef,
+    class: OperatorClass,
+    method: InvertedMethod,
+) -> Option<String> {
+    let (def, name) = (class.definition()?, class.declaration(method)?.name);
+    let on_disk =
+        (class.metric().is_some() && table.is_cold()).then_some("searches in a vinyl table");
+    let operators = def.unserved.or(on_disk)?;
+    Some(format!("an index with operator class \"{name}\" does not speed up {operators}"))
+}
+
 impl DdlBinder<'_, '_> {
+    /// Checks that the cluster's format has `class`, and returns the `parameter` that is given for it.
+    ///
+    /// # Errors
+    /// `22023` unless the class has such a parameter, and `0A000` if the format is too old.
+    pub(super) fn class_parameter(
+        &self,
+        class: Option<(OperatorClass, InvertedMethod)>,
+        parameter: Option<&StorageParameter>,
+    ) -> SqlResult<Option<RelationOption>> {
+        let format = self.exprs.cluster_format;
+        if let Some((class, _)) = class {
+            format.check_feature(class.since(), "this operator class")?;
+        }
+        let Some((name, value)) = parameter.cloned() else { return Ok(None) };
+        format.check_feature(FormatVersion(4), "a parameter of an operator class")?;
+        let known = class.and_then(|(class, method)| class.parameter(method)).ok_or_else(|| {
+            SqlError::new(SqlState::InvalidParameterValue, "operator class has no options")
+        })?;
+        let parameter = RelationOption { name, value };
+        parameter.check_for_class(known).map(|()| Some(parameter))
+    }
+
     /// Returns the access method of an inverted index, or `None` for a B-tree.
     ///
     /// # Errors
     /// `0A000` if the method is not supported or does not allow `UNIQUE` or `INCLUDE`, `42704` if
     /// its extension is not installed.
     pub(super) fn index_method(&self, create: &CreateIndex) -> SqlResult<Option<InvertedMethod>> {
-        let method = match create.method.as_deref() {
-            // Hash and BRIN indexes are built as B-trees, which support the same lookups.
-            None | Some("btree" | "hash" | "brin" | "tree") => return Ok(None),
-            Some("gin") => InvertedMethod::Gin,
-            Some("gist") => InvertedMethod::Gist,
-            Some("bloom") if self.exprs.installed.contains(Extension::Bloom) => {
-                InvertedMethod::Bloom
-            }
-            Some("bloom") => {
-                let message = "access method \"bloom\" does not exist";
-                return Err(SqlError::new(SqlState::UndefinedObject, message));
-            }
-            Some(other) => {
-                return Err(SqlError::unsupported(format_args!(
-                    "index method {}",
-                    other.to_uppercase()
-                )));
-            }
+        // Hash and BRIN indexes are built as B-trees, which support the same lookups.
+        let name = create.method.as_deref().unwrap_or("btree");
+        if matches!(name, "btree" | "hash" | "brin" | "tree") {
+            return Ok(None);
+        }
+        let Some(method) = InvertedMethod::ALL.into_iter().find(|method| method.name() == name)
+        else {
+            return Err(SqlError::unsupported(format_args!(
+                "index method {}",
+                name.to_uppercase()
+            )));
         };
+        if !self.exprs.installed.provides(method.oid()) {
+            let message = format!("access method \"{name}\" does not exist");
+            return Err(SqlError::new(SqlState::UndefinedObject, message));
+        }
+        if create.columns.len() > 1 && !method.is_multicolumn() {
+            return lacks(name, "multicolumn indexes");
+        }
         if create.unique {
             return lacks(method.name(), "unique indexes");
         }
-        if method != InvertedMethod::Gist && !create.include.is_empty() {
+        if !matches!(method, InvertedMethod::Gist | InvertedMethod::SpGist)
+            && !create.include.is_empty()
+        {
             return lacks(method.name(), "included columns");
         }
         Ok(Some(method))
@@ -90,7 +120,7 @@ impl DdlBinder<'_, '_> {
         if key.nulls_first.is_some() {
             return lacks(method.name(), "NULLS FIRST/LAST options");
         }
-        let mut classes = OperatorClass::ALL.into_iter().filter(|class| {
+        let mut classes = OperatorClass::all().filter(|class| {
             let is_visible = |extension| match name {
                 Some(name) => self.is_in_extension(name, extension),
                 None => self.exprs.installed.contains(extension),
@@ -98,8 +128,8 @@ impl DdlBinder<'_, '_> {
             class.exists_for(method) && class.extension(method).is_none_or(is_visible)
         });
         let Some(name) = name else {
-            let default = classes.find(|class| class.is_default() && class.accepts(ty));
-            return default.ok_or_else(|| no_default_class(method, ty));
+            let default = classes.find(|class| class.is_default(method) && class.accepts(ty));
+            return default.ok_or_else(|| missing_default_class(method.name(), ty));
         };
         match classes.find(|class| class.name(ty, method) == name.name) {
             Some(class) if class.accepts(ty) => Ok(class),

@@ -45,7 +45,14 @@ impl Binder<'_> {
             }
             (None, Err(error)) if error.state != SqlState::UndefinedObject => return Err(error),
             (None, Err(_)) if type_name.modifiers.is_empty() => type_name.name.clone(),
-            (None, Err(error)) => return Err(self.with_position(error, type_name.name.span)),
+            (None, Err(error)) => {
+                let Some(ty) = self.extension_type(&type_name.name) else {
+                    return Err(self.with_position(error, type_name.name.span));
+                };
+                let typmod = type_names::provided_modifier(ty, &type_name.modifiers)?;
+                let ty = if is_array { ty.array().unwrap_or(ty) } else { ty };
+                return Ok(ResolvedType { ty, typmod, domain: None });
+            }
         };
         let Some(def) = self.find_type(&name) else {
             let provided = self.extension_type(&name);

@@ -7,8 +7,8 @@ use basalt_types::inverted::InvertedMethod;
 use basalt_types::schema::IndexMethod;
 
 use super::RingFunctions;
+use crate::pg_catalog::IndexInfo;
 use crate::pg_catalog::deparse::find_index;
-use crate::pg_catalog::{IndexInfo, inverted_method_oid};
 
 impl RingFunctions<'_> {
     /// Evaluates a function that describes an index. Returns `None` for any other function.
@@ -38,14 +38,16 @@ impl RingFunctions<'_> {
 }
 
 fn of_method(method: u32, property: &str) -> Option<bool> {
-    let is_inverted = InvertedMethod::ALL.map(inverted_method_oid).contains(&method);
+    let inverted = InvertedMethod::ALL.into_iter().find(|inverted| inverted.oid() == method);
     let tree = TreeMethod::ALL.into_iter().find(|tree| tree.oid() == method);
     match property {
-        _ if tree.is_none() && !is_inverted => None,
+        _ if tree.is_none() && inverted.is_none() => None,
         "can_order" | "can_unique" | "can_exclude" | "can_include" => {
             Some(tree == Some(TreeMethod::Btree))
         }
-        "can_multi_col" => Some(tree != Some(TreeMethod::Hash)),
+        "can_multi_col" => Some(
+            tree != Some(TreeMethod::Hash) && inverted.is_none_or(InvertedMethod::is_multicolumn),
+        ),
         _ => None,
     }
 }

@@ -1,19 +1,17 @@
-//! The hash functions, bcrypt password hashes and the random generators of `pgcrypto`.
+//! The hash functions, password hashes and the random generators of `pgcrypto`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_types::{Datum, SqlType};
+use basalt_types::Datum;
 use base64::Engine;
 use base64::engine::{GeneralPurpose, general_purpose};
 use blowfish::Blowfish;
 
+use super::md5_crypt;
 use crate::context::EvalContext;
-use crate::function::{Function, row};
 use crate::functions::session::random_bytes;
 use crate::functions::{bytes, encode, integer, invalid_parameter, text};
 use crate::step_budget::StepBudget;
 
-const TEXT: SqlType = SqlType::Text;
-const BYTEA: SqlType = SqlType::Bytea;
 /// The most bytes that one call of `gen_random_bytes` returns.
 const RANDOM_BYTES_MAX: i64 = 1_024;
 /// The prefix of a bcrypt salt or hash. It is followed by a two-digit cost, `$` and the salt.
@@ -27,18 +25,6 @@ const BCRYPT_BASE64: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::BCRYPT,
     general_purpose::NO_PAD.with_decode_allow_trailing_bits(true),
 );
-
-#[rustfmt::skip]
-pub static ROWS: &[Function] = &[
-    row(11_300, "digest", &[TEXT, TEXT], BYTEA, |a, _| digest(a)),
-    row(11_301, "digest", &[BYTEA, TEXT], BYTEA, |a, _| digest(a)),
-    row(11_302, "hmac", &[TEXT, TEXT, TEXT], BYTEA, |a, _| hmac(a)),
-    row(11_303, "hmac", &[BYTEA, BYTEA, TEXT], BYTEA, |a, _| hmac(a)),
-    row(11_304, "gen_random_bytes", &[SqlType::Int4], BYTEA, generate).volatile(),
-    row(11_305, "crypt", &[TEXT, TEXT], TEXT, crypt),
-    row(11_306, "gen_salt", &[TEXT], TEXT, generate_salt).volatile(),
-    row(11_307, "gen_salt", &[TEXT, SqlType::Int4], TEXT, generate_salt).volatile(),
-];
 
 /// A hash algorithm.
 struct Algorithm {
@@ -68,16 +54,17 @@ pub fn hash(name: &str, data: &[u8]) -> SqlResult<Vec<u8>> {
 }
 
 /// Returns the bytes of the `text` or `bytea` argument at index `at`.
-fn data(args: &[Datum], at: usize) -> SqlResult<&[u8]> {
+pub(super) fn data(args: &[Datum], at: usize) -> SqlResult<&[u8]> {
     if let Datum::Text(text) = &args[at] { Ok(text.as_bytes()) } else { bytes(args, at) }
 }
 
-fn digest(args: &[Datum]) -> SqlResult<Datum> {
+/// Implements `digest`.
+pub(super) fn digest(args: &[Datum]) -> SqlResult<Datum> {
     Ok(Datum::Bytea(hash(text(args, 1)?, data(args, 0)?)?.into()))
 }
 
 /// Computes the HMAC of RFC 2104.
-fn hmac(args: &[Datum]) -> SqlResult<Datum> {
+pub(super) fn hmac(args: &[Datum]) -> SqlResult<Datum> {
     let (Algorithm { block_bytes, hash, .. }, key) = (algorithm(text(args, 2)?)?, data(args, 1)?);
     let mut key = if key.len() > *block_bytes { hash(key) } else { key.to_vec() };
     key.resize(*block_bytes, 0);
@@ -87,7 +74,8 @@ fn hmac(args: &[Datum]) -> SqlResult<Datum> {
     Ok(Datum::Bytea(keyed(0x5c, &keyed(0x36, data(args, 0)?)).into()))
 }
 
-fn generate(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
+/// Implements `gen_random_bytes`.
+pub(super) fn generate(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     let count = integer(args, 0)?;
     if !(1..=RANDOM_BYTES_MAX).contains(&count) {
         return Err(SqlError::new(
@@ -100,11 +88,14 @@ fn generate(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     Ok(Datum::Bytea(bytes.into()))
 }
 
-/// Hashes a password with the cost and salt at the start of a bcrypt salt or hash. Only the first
-/// 72 bytes of the password count.
-fn crypt(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
+/// Hashes a password with the algorithm and salt at the start of a salt or hash. For bcrypt, only
+/// the first 72 bytes of the password count.
+pub(super) fn crypt(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
+    if let Some(setting) = text(args, 1)?.strip_prefix(md5_crypt::PREFIX) {
+        return md5_crypt::hash(data(args, 0)?, setting, context.budget).map(Datum::text);
+    }
     let Some(setting) = text(args, 1)?.strip_prefix(BCRYPT_PREFIX) else {
-        return Err(SqlError::unsupported("crypt() with an algorithm other than bf"));
+        return Err(SqlError::unsupported("crypt() with an algorithm other than bf or md5"));
     };
     let (cost, salt) =
         parse_bcrypt(setting).ok_or_else(|| invalid_parameter("invalid salt".to_owned()))?;
@@ -145,10 +136,16 @@ fn format_bcrypt_salt(cost: i64, salt: [u8; 16]) -> String {
     format!("{BCRYPT_PREFIX}{cost:02}${}", BCRYPT_BASE64.encode(salt))
 }
 
-fn generate_salt(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
+/// Implements `gen_salt`.
+pub(super) fn generate_salt(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     match text(args, 0)?.to_ascii_lowercase().as_str() {
         "bf" => {}
-        name @ ("des" | "xdes" | "md5") => {
+        "md5" => {
+            let mut salt = [0; 8];
+            random_bytes(&mut salt, context)?;
+            return Ok(Datum::text(md5_crypt::format_salt(&salt)));
+        }
+        name @ ("des" | "xdes") => {
             return Err(SqlError::unsupported(format_args!("salt algorithm \"{name}\""))
                 .with_hint("Use bf."));
         }

@@ -1,0 +1,247 @@
+//! The built-in operator classes of GiST and SP-GiST, which are built as
+//! [inverted indexes](crate::inverted).
+//!
+//! A range or a network is an interval of integers. The integers are divided into *cells* on several
+//! levels, each 16 times as wide as those below. A row *occupies* the few cells that cover its
+//! interval on the lowest level at which a few suffice, and is *inside* their ancestors:
+//!
+//! ```text
+//!   level 2   │               inside               │                │
+//!   level 1   │      │ occupies │ occupies │       │                │
+//!   level 0                 ├───────────┤ the interval
+//! ```
+//!
+//! A search covers its own interval in the same way. An overlapping row is either inside one of
+//! these cells, or occupies one of them or one of their ancestors. Each of the terms is looked up
+//! directly, so a search for a narrow interval also has a narrow read set.
+
+use core::net::IpAddr;
+
+use crate::extension::{ClassDef, Declaration, Support, TokenSink};
+use crate::inet::Inet;
+use crate::inverted::InvertedMethod::{Gist, SpGist};
+use crate::inverted::Strategy::{ContainedBy, Contains, Equals, Overlaps};
+use crate::inverted::{InvertedColumn, Strategy, TermQuery};
+use crate::range::Bounds;
+use crate::{Datum, Numeric, SqlType};
+
+const RANGES: &[Declaration] = &[
+    Declaration::new(Gist, 10_078, "range_ops").by_default(),
+    Declaration::new(SpGist, 10_079, "range_ops").by_default(),
+];
+const MULTIRANGES: &[Declaration] =
+    &[Declaration::new(Gist, 10_082, "multirange_ops").by_default()];
+const NETWORKS: &[Declaration] = &[
+    Declaration::new(Gist, 10_017, "inet_ops"),
+    Declaration::new(SpGist, 10_018, "inet_ops").by_default(),
+];
+const POINTS: &[Declaration] = &[
+    Declaration::new(Gist, 10_061, "point_ops").by_default(),
+    Declaration::new(SpGist, 10_084, "quad_point_ops").by_default(),
+];
+const KD_POINTS: &[Declaration] = &[Declaration::new(SpGist, 10_085, "kd_point_ops")];
+const QUERIES: &[Declaration] = &[Declaration::new(Gist, 10_075, "tsquery_ops").by_default()];
+const STRINGS: &[Declaration] = &[Declaration::new(SpGist, 10_086, "text_ops").by_default()];
+
+/// The classes that belong to no extension.
+pub(crate) static CLASSES: &[ClassDef] = &[
+    ClassDef::new(7, SqlType::AnyRange, RANGES, BY_CELLS),
+    ClassDef::new(8, SqlType::AnyMultirange, MULTIRANGES, BY_CELLS),
+    ClassDef { coercible: &[SqlType::Cidr], ..ClassDef::new(9, SqlType::Inet, NETWORKS, BY_CELLS) },
+    ClassDef::inert(10, SqlType::Point, POINTS, "the operators of points"),
+    ClassDef::inert(11, SqlType::Point, KD_POINTS, "the operators of points"),
+    ClassDef::inert(12, SqlType::TsQuery, QUERIES, "@> or <@"),
+    ClassDef {
+        coercible: &[SqlType::Varchar],
+        unserved: Some("operators other than ="),
+        ..ClassDef::new(13, SqlType::Text, STRINGS, BY_STRING)
+    },
+];
+
+const BY_STRING: Support = Support::Terms {
+    supports: |strategy| strategy == Equals,
+    tokens: |_, value, add| {
+        if let Datum::Text(text) = value {
+            add(text.as_bytes());
+        }
+    },
+    query: InvertedColumn::query_by_tokens,
+};
+
+const BY_CELLS: Support = Support::Terms {
+    supports: |strategy| matches!(strategy, Equals | Contains | ContainedBy | Overlaps),
+    tokens,
+    query,
+};
+
+/// The base-2 logarithm of the number of cells that a cell of the next level contains.
+const LEVEL_BITS: usize = 4;
+/// The most cells that a row occupies for one interval.
+const OCCUPIED_CELLS_MAX: u128 = 4;
+/// The most cells with which a search covers one interval.
+const SEARCHED_CELLS_MAX: u128 = 8;
+/// The number of ranges in a multirange beyond which one interval stands for all of them.
+const INTERVALS_MAX: usize = 8;
+
+/// The kinds of tokens. The empty token stands for an empty range.
+const OCCUPIES: u8 = b'O';
+const INSIDE: u8 = b'I';
+
+/// A closed interval of the unsigned integers that have `bits` bits.
+#[derive(Clone, Copy)]
+struct Interval {
+    bits: usize,
+    first: u128,
+    last: u128,
+}
+
+impl Interval {
+    fn levels(self) -> std::ops::Range<usize> {
+        0..self.bits / LEVEL_BITS
+    }
+
+    fn cells(self, level: usize) -> std::ops::RangeInclusive<u128> {
+        self.first >> (level * LEVEL_BITS)..=self.last >> (level * LEVEL_BITS)
+    }
+
+    /// Returns the lowest level on which at most `count` cells cover the interval, or else the top.
+    fn level(self, count: u128) -> usize {
+        let is_enough =
+            |level: &usize| self.cells(*level).end() - self.cells(*level).start() < count;
+        self.levels().find(is_enough).unwrap_or(self.levels().end - 1)
+    }
+
+    /// Passes on a token of this `kind` for each cell of `level` that the interval touches.
+    fn add_tokens(self, kind: u8, level: usize, add: TokenSink<'_>) {
+        let bytes = (self.bits - level * LEVEL_BITS).div_ceil(8);
+        for cell in self.cells(level) {
+            // The number of bits separates the two families of addresses.
+            let header = [kind, self.bits as u8, level as u8 + 2];
+            add(&[&header[..], &cell.to_be_bytes()[16 - bytes..]].concat());
+        }
+    }
+}
+
+/// Maps a value of the subtype of a range to 64 bits. A greater value never gets a lesser result.
+fn position(value: &Datum) -> Option<u64> {
+    let signed = match value {
+        Datum::Int4(number) | Datum::Date(number) => i64::from(*number),
+        Datum::Int8(number) | Datum::Timestamp(number) => *number,
+        Datum::Numeric(Numeric::NaN) => i64::MAX,
+        Datum::Numeric(number) => {
+            // This also rounds a number that is out of range to zero or to infinity.
+            let float: f64 = number.to_string().parse().ok()?;
+            let magnitude = float.abs().to_bits().cast_signed();
+            if float < 0.0 { -magnitude } else { magnitude }
+        }
+        _ => return None,
+    };
+    Some(signed.cast_unsigned() ^ 1 << 63)
+}
+
+/// Returns the interval from the start of the range `lower` to the end of `upper`. It includes both
+/// bounds, so that adjacent ranges overlap.
+fn span(lower: &Bounds, upper: &Bounds) -> Interval {
+    let first = lower.lower.value.as_ref().and_then(position).unwrap_or(0);
+    let last = upper.upper.value.as_ref().and_then(position).unwrap_or(u64::MAX);
+    Interval { bits: 64, first: first.into(), last: last.max(first).into() }
+}
+
+fn network(stored: &[u8]) -> Option<Interval> {
+    let inet = Inet::from_bytes(stored).ok()?;
+    let (bits, first) = match inet.network() {
+        IpAddr::V4(address) => (32, u128::from(address.to_bits())),
+        IpAddr::V6(address) => (128, address.to_bits()),
+    };
+    let hosts = u128::MAX.checked_shr(128 - bits + u32::from(inet.bits)).unwrap_or(0);
+    Some(Interval { bits: bits as usize, first, last: first | hosts })
+}
+
+/// Returns intervals that cover a range, a multirange, a network or an element of a range.
+fn intervals(value: &Datum) -> Option<Vec<Interval>> {
+    Some(match value {
+        Datum::Ranges(ranges) if ranges.len() > INTERVALS_MAX => {
+            vec![span(ranges.first()?, ranges.last()?)]
+        }
+        Datum::Ranges(ranges) => ranges.iter().map(|range| span(range, range)).collect(),
+        Datum::Bytea(stored) => vec![network(stored)?],
+        element => {
+            let point = u128::from(position(element)?);
+            vec![Interval { bits: 64, first: point, last: point }]
+        }
+    })
+}
+
+fn tokens(_: InvertedColumn, value: &Datum, add: TokenSink<'_>) {
+    let intervals = intervals(value).unwrap_or_default();
+    if intervals.is_empty() {
+        add(&[]);
+    }
+    for interval in intervals {
+        let own = interval.level(OCCUPIED_CELLS_MAX);
+        for level in interval.levels().skip(own) {
+            interval.add_tokens(if level == own { OCCUPIES } else { INSIDE }, level, add);
+        }
+    }
+}
+
+fn query(column: InvertedColumn, strategy: Strategy, value: &Datum) -> Option<TermQuery> {
+    let mut intervals = intervals(value)?;
+    let mut terms = Vec::new();
+    match (strategy, intervals.first().copied()) {
+        (Contains, None) => return None,
+        (Equals, None) | (ContainedBy, _) => terms.push(column.term(&[])),
+        // A row that contains the value contains each of its points.
+        (Equals | Contains, Some(first)) => {
+            intervals = vec![Interval { last: first.first, ..first }]
+        }
+        _ => {}
+    }
+    let mut add = |token: &[u8]| terms.push(column.term(token));
+    for interval in intervals {
+        let own = interval.level(SEARCHED_CELLS_MAX);
+        if own > 0 {
+            interval.add_tokens(INSIDE, own, &mut add);
+        }
+        for level in interval.levels().skip(own) {
+            interval.add_tokens(OCCUPIES, level, &mut add);
+        }
+    }
+    TermQuery::any(terms)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::{CLASSES, Contains, InvertedColumn, Overlaps, SqlType};
+    use crate::inverted::OperatorClass;
+    use crate::text_format;
+
+    fn is_selected(strategy: super::Strategy, row: (i64, i64), operand: (i64, i64)) -> bool {
+        let (ty, class) = (SqlType::Int8Range, OperatorClass::Defined(CLASSES[0].tag));
+        let range = |(low, high)| text_format::parse(ty, -1, &format!("[{low},{high}]")).unwrap();
+        let (column, mut terms) = (InvertedColumn { position: 0, ty, class }, Vec::new());
+        column.add_terms(&range(row), &mut terms);
+        column.query(strategy, &range(operand)).unwrap().selects(&terms)
+    }
+
+    fn bounds() -> impl Strategy<Value = (i64, i64)> {
+        (any::<i64>(), any::<i64>(), 2..64_u32, 2..64_u32).prop_map(
+            |(start, length, a, b): (i64, i64, u32, u32)| {
+                (start >> a, (start >> a) + (length >> b).abs())
+            },
+        )
+    }
+
+    proptest! {
+        #[test]
+        fn searches_find_the_ranges_that_overlap_and_none_far_away(a in bounds(), b in bounds()) {
+            let gap = i128::from(a.0.max(b.0)) - i128::from(a.1.min(b.1));
+            let length = i128::from((a.1 - a.0).max(b.1 - b.0) + 2);
+            prop_assert!(gap > 0 || is_selected(Overlaps, a, b));
+            prop_assert!(gap < 16 * length || !is_selected(Overlaps, a, b));
+            prop_assert!(a.0 > b.0 || a.1 < b.1 || is_selected(Contains, a, b));
+        }
+    }
+}
