@@ -40,6 +40,8 @@ pub enum Command {
     Promote(PromoteArguments),
     /// Set the weight that determines a replica set's share of the buckets, or cancel its drain
     SetWeight(SetWeightArguments),
+    /// Move a bucket or the home of a database to a replica set, and keep it there
+    Move(MoveArguments),
     /// Recover a cluster after a replica set or the ring (the Raft group for metadata) has
     /// permanently lost its quorum
     Recover(RecoverArguments),
@@ -401,6 +403,24 @@ pub struct SetWeightArguments {
     pub replicaset: String,
     /// Weight from 1 to 1000. A new replica set has the weight 1
     pub weight: u32,
+    #[command(flatten)]
+    pub cluster: ClusterArguments,
+}
+
+#[derive(Args, Debug)]
+pub struct MoveArguments {
+    /// Bucket to move, as shown by basalt_stat_hot_buckets or bucket_id()
+    #[arg(long, value_name = "ID", required_unless_present = "database", conflicts_with = "database")]
+    pub bucket: Option<u16>,
+    /// Database whose home to move
+    #[arg(long, value_name = "NAME")]
+    pub database: Option<String>,
+    /// Name of the destination replica set, as shown by `basalt status`
+    #[arg(long, value_name = "NAME", required_unless_present = "unpin", conflicts_with = "unpin")]
+    pub to: Option<String>,
+    /// Let the governor place the bucket or home again, and cancel its move
+    #[arg(long)]
+    pub unpin: bool,
     #[command(flatten)]
     pub cluster: ClusterArguments,
 }

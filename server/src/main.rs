@@ -79,6 +79,7 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         Command::Status(arguments) => status::run(&arguments.cluster),
         Command::Expel(arguments) => membership::expel(&arguments),
         Command::Promote(arguments) => membership::promote(arguments),
+        Command::Move(arguments) => membership::move_buckets(arguments),
         Command::SetWeight(arguments) => membership::set_weight(arguments),
         Command::Recover(arguments) => membership::recover(&arguments),
         Command::Detach(arguments) => offline::detach(&arguments),

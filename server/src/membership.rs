@@ -1,16 +1,17 @@
 //! The commands that maintain a cluster's members: `basalt expel`, `promote`, `set-weight`,
-//! `recover` and `verify`.
+//! `move`, `recover` and `verify`.
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use basalt_core::Control;
+use basalt_core::base::BucketId;
+use basalt_core::{Control, MoveSubject};
 use basalt_core::message::{Body, Msg};
 use basalt_net::peer_client::PeerClient;
 
 use crate::arguments::{
-    ClusterArguments, ExpelArguments, PromoteArguments, RecoverArguments, SetWeightArguments,
+    ClusterArguments, ExpelArguments, MoveArguments, PromoteArguments, RecoverArguments, SetWeightArguments,
 };
 use crate::{peer_failover, print_stderr, print_stdout, secret, tls};
 
@@ -40,6 +41,18 @@ pub fn promote(PromoteArguments { instance, cluster }: PromoteArguments) -> Resu
 pub fn set_weight(arguments: SetWeightArguments) -> Result<ExitCode> {
     let SetWeightArguments { replicaset, weight, cluster } = arguments;
     let command = Control::SetWeight { replicaset, weight };
+    send_command(&cluster, Body::Control { request: 1, command })
+}
+
+/// Runs `basalt move`, which pins a bucket or a home to a replica set, or unpins it.
+pub fn move_buckets(arguments: MoveArguments) -> Result<ExitCode> {
+    let MoveArguments { bucket, database, to, unpin, cluster } = arguments;
+    let subject = match (bucket, database) {
+        (Some(bucket), _) => MoveSubject::Bucket(BucketId(bucket)),
+        (None, Some(database)) => MoveSubject::Home(database),
+        (None, None) => bail!("--bucket or --database is required"),
+    };
+    let command = Control::Move { subject, to: to.filter(|_| !unpin) };
     send_command(&cluster, Body::Control { request: 1, command })
 }
 

@@ -24,6 +24,7 @@
 //! | [`tiers`] | the definitions of tiers in the configuration, and their addition to the ring |
 //! | `replication_factor` | the only change of an existing tier |
 //! | [`homes`] | the buckets that keep the tables of a database together |
+//! | [`bucket_moves`], [`load`] | the moves of chosen buckets, and the load that causes some of them |
 //! | [`placement`] | assignment of instances to replica sets, and the ring's voters |
 //! | [`governor`] | the planner that moves the actual state toward the desired state |
 //! | [`activity`] | sessions and lock waits across the cluster |
@@ -46,6 +47,7 @@
 
 pub mod activity;
 pub mod admin;
+pub mod bucket_moves;
 pub mod bucket_owners;
 pub mod catalog_history;
 pub mod draft;
@@ -55,6 +57,7 @@ pub mod feed_position;
 pub mod governor;
 pub mod health;
 pub mod homes;
+pub mod load;
 pub mod parameters;
 pub mod password;
 pub mod placement;

@@ -35,6 +35,10 @@ pub const AUTO_OFFLINE_TIMEOUT: &str = "governor_auto_offline_timeout";
 /// The interval in seconds between leadership transfers that balance leaders across failure
 /// domains. 0 disables leader balancing.
 pub const BALANCE_LEADERS_PERIOD: &str = "governor_balance_leaders_period";
+/// The accesses per second below which a replica set does not count as overloaded.
+pub const BALANCE_LOAD_MIN: &str = "governor_balance_load_min";
+/// The number of seconds over which the load of replica sets is compared. 0 disables load balancing.
+pub const BALANCE_LOAD_PERIOD: &str = "governor_balance_load_period";
 /// The maximum number of buckets that one rebalancing step moves to another replica set.
 pub const BUCKETS_AT_ONCE: &str = "governor_buckets_at_once";
 /// The maximum lag, in log entries, at which a learner can be promoted to voter.
@@ -82,7 +86,7 @@ const fn parameter(
 }
 
 /// All parameters, sorted by name.
-pub static PARAMETERS: [Parameter; 21] = [
+pub static PARAMETERS: [Parameter; 23] = [
     parameter(
         LOGIN_ATTEMPTS_MAX,
         ValueKind::Number(0, 1_000_000),
@@ -154,6 +158,18 @@ pub static PARAMETERS: [Parameter; 21] = [
         ValueKind::Number(0, 86_400),
         "30",
         "Seconds between leadership transfers that balance leaders across failure domains; 0 disables them.",
+    ),
+    parameter(
+        BALANCE_LOAD_MIN,
+        ValueKind::Number(1, 1_000_000_000),
+        "2000",
+        "Accesses per second below which a replica set is not relieved of any load.",
+    ),
+    parameter(
+        BALANCE_LOAD_PERIOD,
+        ValueKind::Number(0, 3_600),
+        "30",
+        "Seconds for which a replica set must be overloaded before busy buckets and homes move; 0 disables load balancing.",
     ),
     parameter(
         BUCKETS_AT_ONCE,
@@ -232,6 +248,8 @@ impl Parameter {
     /// Returns whether `ALTER SYSTEM … FOR TIER` can give a tier its own value.
     pub fn is_per_tier(&self) -> bool {
         [
+            BALANCE_LOAD_MIN,
+            BALANCE_LOAD_PERIOD,
             BUCKETS_AT_ONCE,
             COPY_RATE_LIMIT,
             DEGRADED_WRITES,

@@ -29,6 +29,7 @@ use basalt_types::schema::TableDef;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::bucket_moves::BucketMove;
 use crate::bucket_owners::{BucketOwners, BucketRange};
 use crate::catalog_history::{CatalogChange, apply_change};
 use crate::draft_registry::{DraftEntry, DraftRegistry, ResolvedChange};
@@ -77,6 +78,8 @@ pub struct RingState {
     pub buckets: BucketOwners,
     /// The index of the entry that last moved buckets to each replica set.
     pub(crate) buckets_received_at: BTreeMap<GroupId, LogIndex>,
+    /// The [moves](crate::bucket_moves) that are pinned or recent, oldest first.
+    pub moves: Arc<Vec<BucketMove>>,
     /// The replica sets that store a copy of the global tables, in the order in which they got it.
     pub global_copies: Vec<GroupId>,
     /// For each source replica set, the `order` of its latest
@@ -421,6 +424,8 @@ impl RingState {
             RingEntry::SetBucketOwner { first, last, owner, source } => {
                 self.set_bucket_owner(*first, *last, *owner, *source)
             }
+            RingEntry::PinBuckets(moves) => self.pin_buckets(moves),
+            RingEntry::UnpinBuckets { first, at } => Ok(self.unpin_buckets(*first, *at)),
             RingEntry::AddGlobalCopy { set } => Ok(self.add_global_copy(*set)),
             RingEntry::RemoveGlobalCopy { set } => self.remove_global_copy(*set),
             RingEntry::SetMigrationDestinations { source, order, destinations } => {
@@ -913,6 +918,9 @@ impl RingState {
             let message = format!("parameter \"{key}\" cannot be set for a single tier");
             return Err(SqlError::new(SqlState::InvalidParameterValue, message));
         }
+        if [parameters::BALANCE_LOAD_MIN, parameters::BALANCE_LOAD_PERIOD].contains(&key) {
+            self.format().check_feature(BucketMove::FORMAT, "load balancing")?;
+        }
         let config_key = (key.to_owned(), tier.to_owned());
         let before = match value {
             Some(value) => {
@@ -975,6 +983,7 @@ impl RingState {
         self.migration_destinations.write(w);
         self.failing_services.write(w);
         self.buckets_received_at.write(w);
+        w.field_since(BucketMove::FORMAT, &self.moves);
     }
 
     pub fn decode_snapshot(bytes: Bytes) -> CodecResult<RingState> {
@@ -997,6 +1006,7 @@ impl RingState {
             migration_destinations: Wire::read(&mut r)?,
             failing_services: Wire::read(&mut r)?,
             buckets_received_at: Wire::read(&mut r)?,
+            moves: r.field_since(BucketMove::FORMAT)?,
             used_names: NameFilter::default(),
         };
         r.finish()?;

@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::format::{self, FormatVersion};
-use basalt_base::{GroupId, InstanceId, LogIndex, TransactionId, Wire, wire_struct};
+use basalt_base::{BucketId, GroupId, InstanceId, LogIndex, TransactionId, Wire, wire_struct};
 use basalt_catalog::roles::{Secret, Verifier};
 use basalt_runtime::Wall;
 use bytes::Bytes;
 use uuid::Uuid;
 
+use crate::bucket_moves::BucketMove;
 use crate::draft_registry::DraftEntry;
 use crate::slot_entry::SlotEntry;
 use crate::tiers::TierDefinitions;
@@ -133,6 +134,13 @@ pub enum RingEntry {
         /// move. They make a delayed entry harmless. Without them, the entry is unconditional.
         source: Option<(GroupId, LogIndex)>,
     },
+    /// Pins buckets to replica sets, all or none. Needs format 4.
+    PinBuckets(Vec<BucketMove>),
+    /// Ends the pin of the move that begins with the bucket `first` and was decided `at` that time.
+    UnpinBuckets {
+        first: BucketId,
+        at: Wall,
+    },
     /// Records that a replica set has received a copy of the global tables, which every later write
     /// to them must reach.
     AddGlobalCopy {
@@ -200,6 +208,8 @@ mod tag {
     pub const RECOVER_COMMITS: u8 = 83;
     pub const SET_BUCKET_OWNER_WITH_SOURCE: u8 = 84;
     pub const RENAME_CLUSTER: u8 = 94;
+    pub const PIN_BUCKETS: u8 = 95;
+    pub const UNPIN_BUCKETS: u8 = 96;
     pub const ADD_NOTIFIER: u8 = 28;
     pub const REMOVE_NOTIFIER: u8 = 29;
     pub const SET_FAILING_SERVICES: u8 = 50;
@@ -237,6 +247,8 @@ impl RingEntry {
             | RingEntry::Slot(_)
             | RingEntry::SetConfig { .. }
             | RingEntry::SetClusterVersion { .. }
+            | RingEntry::PinBuckets(_)
+            | RingEntry::UnpinBuckets { .. }
             | RingEntry::AddGlobalCopy { .. }
             | RingEntry::RemoveGlobalCopy { .. }
             | RingEntry::SetMigrationDestinations { .. }
@@ -266,6 +278,14 @@ impl Wire for RingEntry {
             RingEntry::RenameCluster { uuid, name } => {
                 w.require(FormatVersion(4));
                 put!(w, tag::RENAME_CLUSTER, uuid, name);
+            }
+            RingEntry::PinBuckets(moves) => {
+                w.require(BucketMove::FORMAT);
+                put!(w, tag::PIN_BUCKETS, moves);
+            }
+            RingEntry::UnpinBuckets { first, at } => {
+                w.require(BucketMove::FORMAT);
+                put!(w, tag::UNPIN_BUCKETS, first, at);
             }
             RingEntry::DefineTiers(tiers) => put!(w, tag::DEFINE_TIERS, tiers),
             RingEntry::AssignBuckets { set } => put!(w, tag::ASSIGN_BUCKETS, set),
@@ -334,6 +354,10 @@ impl Wire for RingEntry {
             tag::RECOVER_COMMITS => RingEntry::RecoverCommits(Wire::read(r)?),
             tag::RENAME_CLUSTER if r.format() >= FormatVersion(4) => {
                 RingEntry::RenameCluster { uuid: Wire::read(r)?, name: Wire::read(r)? }
+            }
+            tag::PIN_BUCKETS if r.format() >= BucketMove::FORMAT => RingEntry::PinBuckets(Wire::read(r)?),
+            tag::UNPIN_BUCKETS if r.format() >= BucketMove::FORMAT => {
+                RingEntry::UnpinBuckets { first: Wire::read(r)?, at: Wire::read(r)? }
             }
             tag::DEFINE_TIERS => RingEntry::DefineTiers(Wire::read(r)?),
             tag::ASSIGN_BUCKETS => RingEntry::AssignBuckets { set: Wire::read(r)? },

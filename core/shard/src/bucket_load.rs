@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use basalt_base::{BucketId, TableId};
 use basalt_cluster::activity::{ScanCounters, ScansByPath};
+use basalt_cluster::load::{AccessCounts, LoadWindow};
 use basalt_cluster::statistics::BucketRates;
 use basalt_exec::{ScanRequest, ScanSource};
 use basalt_runtime::Mono;
@@ -40,6 +41,10 @@ pub struct BucketLoad {
     previous: Counts,
     /// The starts of the previous and the current window, or `None` before the first.
     starts: Option<(Mono, Mono)>,
+    /// The accesses since [`BucketLoad::take_accesses`], whatever their table.
+    accesses: RefCell<AccessCounts>,
+    /// The measurement for load balancing.
+    pub window: LoadWindow,
     examined: Cell<u64>,
     scanned_buckets: Cell<u64>,
     scans: RefCell<ScansByPath>,
@@ -151,16 +156,27 @@ impl BucketLoad {
 
     fn sample_read(&self, table: TableId, bucket: BucketId) {
         self.count(table, bucket, |counts| counts.reads += SAMPLE_INTERVAL);
+        self.count_access(bucket);
         self.skipped_reads.set(self.next_gap());
     }
 
     pub fn record_writes(&mut self, mut writes: &[RowWrite]) {
         while let Some(write) = writes.get(self.skipped_writes) {
             self.count(write.table, write.bucket, |counts| counts.writes += SAMPLE_INTERVAL);
+            self.count_access(write.bucket);
             writes = &writes[self.skipped_writes + 1..];
             self.skipped_writes = self.next_gap();
         }
         self.skipped_writes -= writes.len();
+    }
+
+    fn count_access(&self, bucket: BucketId) {
+        *self.accesses.borrow_mut().entry(bucket).or_default() += SAMPLE_INTERVAL;
+    }
+
+    /// Returns the estimated reads and writes of each bucket since the previous call.
+    pub fn take_accesses(&mut self) -> AccessCounts {
+        self.accesses.take()
     }
 
     /// Records a wait for a row lock. Waits are not sampled.

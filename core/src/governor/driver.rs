@@ -93,13 +93,20 @@ fn plan(state: &mut State, term: Term) -> Vec<Step> {
     driver.update_reachability(now.mono, timeout, || governor::auto_offline_timeout(&ring.state));
     let is_balancing_due = governor::balancing_period(&ring.state)
         .is_some_and(|period| now.mono.since(driver.balanced_at) >= period);
-    let mut has_full_instance = false;
+    let (mut has_full_instance, mut load_steps) = (false, Vec::new());
     if now.mono.since(driver.room_checked_at) >= governor::FULL_LEADER_PERIOD {
         let instances = driver.instance_facts(now.mono);
         has_full_instance = instances.values().any(ObservedInstance::is_full);
         driver.room_checked_at = now.mono;
         driver.dirty |= has_full_instance;
         driver.update_drains(now.mono, &ring.state);
+        // A round that is in flight has not changed the ring yet, so it would be planned again.
+        let is_pinning = |step: &Step| matches!(step, Step::ProposeRing(RingEntry::PinBuckets(_)));
+        if (driver.has_load() || ring.state.pins().next().is_some()) && !driver.in_flight.iter().any(is_pinning) {
+            let view = GovernorView { now, ring: &ring.state, instances, groups: driver.group_facts() };
+            load_steps = governor::balance_load(&view);
+            driver.dirty |= !load_steps.is_empty();
+        }
     }
     let has_changes = driver.dirty || driver.planned_at != ring.applied || is_balancing_due;
     // A stalled leader plans nothing, but still tracks reachability above.
@@ -125,6 +132,7 @@ fn plan(state: &mut State, term: Term) -> Vec<Step> {
     };
     announce_home_spreads(driver, &view);
     let mut steps = governor::plan(&view);
+    steps.extend(load_steps);
     if has_full_instance {
         steps.extend(governor::replace_full_leaders(&view));
     }
@@ -138,6 +146,7 @@ fn plan(state: &mut State, term: Term) -> Vec<Step> {
     }
     steps.retain(|step| !driver.in_flight.iter().any(|other| same_step(step, other)));
     steps.iter().for_each(|step| warn_of_lost_decisions(&view, step));
+    steps.iter().for_each(|step| log_move(&view, driver, step));
     driver.in_flight.extend(steps.iter().cloned());
     steps
 }
@@ -165,6 +174,25 @@ fn announce_home_spreads(driver: &mut GovernorState, view: &GovernorView<'_>) {
             ),
             (_, None) => {}
         }
+    }
+}
+
+/// Logs `step` with its reason if it moves buckets, unless it repeats the previous such step.
+fn log_move(view: &GovernorView<'_>, driver: &mut GovernorState, step: &Step) {
+    if matches!(step, Step::ProposeRing(RingEntry::PinBuckets(_))) {
+        basalt_runtime::sometimes!("governor: buckets move by load");
+    }
+    if let Step::MoveBuckets { from, to, first, last } = *step
+        && driver.logged_moves.insert(from, step.clone()).as_ref() != Some(step)
+    {
+        let ring = view.ring;
+        tracing::info!(
+            buckets = ring.describe_buckets(BucketId(first), BucketId(last)),
+            from = ring.group_name(from),
+            to = ring.group_name(to),
+            reason = governor::reason_for_move(ring, BucketId(last), from, to),
+            "moving buckets"
+        );
     }
 }
 

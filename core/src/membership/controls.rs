@@ -1,12 +1,17 @@
-//! The operator's commands that tune a running cluster: `basalt set-weight` and `basalt promote`.
+//! The operator's commands that tune a running cluster: `basalt set-weight`, `promote` and `move`.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState};
-use basalt_cluster::RingEntry;
+use basalt_base::{BucketId, GroupId, InstanceId, SqlError, SqlResult, SqlState};
+use basalt_cluster::bucket_moves::{BucketMove, MoveReason};
+use basalt_cluster::homes::{Home, REPLICASETS_SETTING};
+use basalt_cluster::{RingEntry, RingState};
+use basalt_runtime::Wall;
 
 use super::shutdown::apply_in_ring;
 use crate::feed::slots::{sync_with_ring, with_ring};
+use crate::message::membership::MoveSubject;
 use crate::message::{RequestKind, ResponseKind};
 use crate::rpc::client;
 use crate::state::InstanceHandle;
@@ -16,6 +21,7 @@ use crate::wait;
 /// The interval at which a leadership transfer is requested again. It exceeds an election timeout,
 /// so that a transfer in progress can end.
 const TRANSFER_INTERVAL: Duration = Duration::from_millis(500);
+const ARRIVAL_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 fn unknown_name(kind: &str, name: &str) -> SqlError {
     SqlError::new(SqlState::UndefinedObject, format!("no {kind} has the name \"{name}\""))
@@ -89,4 +95,92 @@ async fn check_room(
     };
     let RpcOutcome::Response(ResponseKind::Failed(error)) = outcome else { return Ok(()) };
     Err(error.state)
+}
+
+/// Pins `subject` to the replica set `to`, or unpins it for `None`, and returns the reply for the
+/// operator. Waits for the buckets to arrive, for at most the leader wait timeout.
+pub async fn move_buckets(
+    instance: &InstanceHandle,
+    subject: &MoveSubject,
+    to: Option<&str>,
+) -> SqlResult<String> {
+    sync_with_ring(instance).await?;
+    let (first, last) = with_ring(instance, |ring| buckets_of(ring, subject))??;
+    let name = with_ring(instance, |ring| ring.describe_buckets(first, last))?;
+    let Some(to) = to else {
+        let pin = with_ring(instance, |ring| ring.pin_among(first, last).copied())?;
+        let pin = pin.ok_or_else(|| not_possible(format!("{name} is not pinned")))?;
+        apply_in_ring(instance, RingEntry::UnpinBuckets { first: pin.first, at: pin.at }).await?;
+        return Ok(format!("{name} is no longer pinned"));
+    };
+    let now = instance.borrow().env.now.wall;
+    let planned = with_ring(instance, |ring| plan_move(ring, first..=last, to, now))??;
+    let leader = instance.borrow().replicas.leader_of(planned.to).filter(|_| planned.from != planned.to);
+    if let Some(leader) = leader
+        && let Err(state @ (SqlState::DiskFull | SqlState::OutOfMemory)) =
+            check_room(instance, leader, planned.to).await
+    {
+        return Err(SqlError::new(state, format!("replica set {to} has no room for more rows")));
+    }
+    apply_in_ring(instance, RingEntry::PinBuckets(vec![planned])).await?;
+    let deadline = instance.borrow().env.leader_wait_deadline();
+    while !with_ring(instance, |ring| ring.has_arrived(&planned))? {
+        if instance.borrow().env.now.mono >= deadline {
+            return Ok(format!("{name} is pinned to replica set {to}, and is still moving there"));
+        }
+        wait::pause_for(instance, ARRIVAL_POLL_INTERVAL).await;
+    }
+    Ok(format!("{name} is on replica set {to}, and is pinned there"))
+}
+
+fn not_possible(message: String) -> SqlError {
+    SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
+}
+
+/// Returns the first and the last bucket of `subject`. Fails unless they can be placed by themselves.
+fn buckets_of(ring: &RingState, subject: &MoveSubject) -> SqlResult<(BucketId, BucketId)> {
+    ring.format().check_feature(BucketMove::FORMAT, "moving chosen buckets")?;
+    let homes = ring.homes();
+    match subject {
+        MoveSubject::Bucket(bucket) => {
+            if ring.buckets.range_of(*bucket).is_none() {
+                let message = format!("bucket {} does not exist", bucket.0);
+                return Err(SqlError::new(SqlState::UndefinedObject, message));
+            }
+            let Some(home) = homes.values().find(|home| home.buckets.contains(*bucket)) else {
+                return Ok((*bucket, *bucket));
+            };
+            let home = ring.describe_buckets(home.buckets.first(), home.buckets.last());
+            Err(not_possible(format!("bucket {} is a part of {home}", bucket.0))
+                .with_hint("Move the whole home with --database."))
+        }
+        MoveSubject::Home(name) => {
+            let home = homes.get(&ring.catalog.databases.require(name)?.id);
+            let home = home.ok_or_else(|| not_possible(format!("database {name} has no table in its home")))?;
+            Ok((home.buckets.first(), home.buckets.last()))
+        }
+    }
+}
+
+/// Returns the operator's move of `buckets` to the replica set `name`, which is decided `at` that
+/// time. Fails if the governor would not carry it out.
+fn plan_move(
+    ring: &RingState,
+    buckets: RangeInclusive<BucketId>,
+    name: &str,
+    at: Wall,
+) -> SqlResult<BucketMove> {
+    let (first, last) = buckets.into_inner();
+    let to = ring.replicaset_by_name(name).ok_or_else(|| unknown_name("replica set", name))?.id;
+    if !ring.may_rebalance(to) {
+        return Err(not_possible("rebalancing is paused".to_owned())
+            .with_hint("Run ALTER SYSTEM RESET governor_move_buckets."));
+    }
+    let is_fixed = |home: &Home| home.replica_sets.is_some() && home.buckets.contains(first);
+    if ring.homes().values().any(is_fixed) {
+        let message = format!("the setting {REPLICASETS_SETTING} places this home");
+        return Err(not_possible(message).with_hint("Reset it with ALTER DATABASE."));
+    }
+    let from = ring.buckets.range_of(first).map_or(to, |range| range.owner);
+    Ok(BucketMove { first, last, from, to, reason: MoveReason::Operator, at, is_pinned: true })
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId, LogIndex};
+use basalt_cluster::bucket_moves::BucketMove;
 use basalt_cluster::health::InstanceHealth;
 use basalt_cluster::topology::InstanceState;
 use basalt_consensus::group::Group;
@@ -14,6 +15,7 @@ use crate::cluster_clock;
 use crate::env::Env;
 use crate::message::{Body, GroupReport, Report};
 use crate::monitor::health;
+use crate::monitor::statistics::measure_load;
 use crate::phase::Phase;
 use crate::rebalance::migration::handover_timeout;
 use crate::replicas::Replicas;
@@ -77,6 +79,7 @@ impl State {
             return;
         }
         self.membership.reports.log_clock_changes(self.env.clock.offset_us());
+        measure_load(&self.env, &mut self.replicas);
         let report = self.report();
         let period = self.env.config.times.report;
         let has_learner =
@@ -138,7 +141,10 @@ impl State {
         let is_leaderless = self.replicas.leader_of(GroupId::RING).is_none();
         let leaderless_boot = self.rpc.own_boot(&self.replicas).filter(|_| is_leaderless);
         let from = self.env.instance_id();
-        Report { from, leaving, memory, disk, groups, health, clock, leaderless_boot, rows }
+        let has_load = self.replicas.cluster_format() >= BucketMove::FORMAT;
+        let led = self.replicas.shard.as_ref().filter(|shard| has_load && shard.leader_term().is_some());
+        let load = led.map(|shard| shard.load.window.load.clone());
+        Report { from, leaving, memory, disk, groups, health, clock, leaderless_boot, rows, load }
     }
 
     fn group_report(&self, group: &Group, applied: LogIndex) -> GroupReport {

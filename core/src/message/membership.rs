@@ -4,10 +4,12 @@
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::format::{FormatRange, FormatVersion};
 use basalt_base::{
-    CatalogVersion, GroupId, InstanceId, LogIndex, Term, Wire, wire_enum, wire_struct,
+    BucketId, CatalogVersion, GroupId, InstanceId, LogIndex, Term, Wire, wire_enum, wire_struct,
 };
+use basalt_cluster::bucket_moves::BucketMove;
 use basalt_cluster::governor::DiskUse;
 use basalt_cluster::health::{InstanceHealth, RowBytes};
+use basalt_cluster::load::ReplicasetLoad;
 use basalt_cluster::tiers::TierDefinitions;
 use basalt_consensus::raft;
 use basalt_runtime::Lane;
@@ -200,6 +202,8 @@ pub struct Report {
     /// The rows of the replica set that the sender leads, or `None` if it is the only one, and
     /// before format 4.
     pub rows: Option<RowBytes>,
+    /// The load of the replica set that the sender leads, if any. It is `None` before format 4.
+    pub load: Option<ReplicasetLoad>,
 }
 
 impl Report {
@@ -229,6 +233,7 @@ impl Report {
         w.field_since(cluster_clock::SINCE, &self.clock);
         w.field_since(BOOT_ID_SINCE, &self.leaderless_boot);
         w.field_since(InstanceHealth::FORMAT, &self.rows);
+        w.field_since(BucketMove::FORMAT, &self.load);
     }
 
     pub fn read(r: &mut Reader) -> CodecResult<Report> {
@@ -258,6 +263,7 @@ impl Report {
             clock: r.field_since(cluster_clock::SINCE)?,
             leaderless_boot: r.field_since(BOOT_ID_SINCE)?,
             rows: r.field_since(InstanceHealth::FORMAT)?,
+            load: r.field_since(BucketMove::FORMAT)?,
         })
     }
 }
@@ -391,6 +397,8 @@ pub enum Control {
     Promote { instance: String },
     /// Requests files for a debug bundle. The reply is a JSON object of their names and contents.
     Diagnose(DiagnosisScope),
+    /// Pins buckets to the named replica set, or unpins them for `None`.
+    Move { subject: MoveSubject, to: Option<String> },
 }
 
 wire_enum!(Control {
@@ -398,6 +406,21 @@ wire_enum!(Control {
     1 = Promote { instance },
     #[since(4)]
     2 = Diagnose(scope),
+    #[since(4)]
+    10 = Move { subject, to },
+});
+
+/// The buckets of a [`Control::Move`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MoveSubject {
+    Bucket(BucketId),
+    /// The home of the named database.
+    Home(String),
+}
+
+wire_enum!(MoveSubject {
+    0 = Bucket(bucket),
+    1 = Home(database),
 });
 
 /// The subject of a [`Control::Diagnose`] request.

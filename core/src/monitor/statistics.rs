@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use basalt_base::{SqlError, SqlState};
 use basalt_cluster::activity::Activity;
+use basalt_cluster::load::Epoch;
+use basalt_cluster::parameters;
 use basalt_cluster::statistics::StatementFilter;
 
 use crate::env::Env;
@@ -17,6 +19,8 @@ use crate::transport::pending_requests::RpcOutcome;
 
 /// The number of buckets that each instance reports.
 const HOT_BUCKETS: usize = 20;
+/// The period over which load is measured while load balancing is off.
+const IDLE_LOAD_PERIOD: Duration = Duration::from_secs(30);
 const RESET_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Discards the statements that match `filter` on all online instances. Returns a warning that
@@ -36,6 +40,20 @@ pub async fn reset(instance: &InstanceHandle, filter: StatementFilter) -> Option
     let message = format!("some instances did not answer in time: {names}");
     let detail = "Their statement statistics may not have been reset.";
     (!names.is_empty()).then(|| SqlError::new(SqlState::Warning, message).with_detail(detail))
+}
+
+/// Updates the load that this instance reports for its replica set, if an interval has ended.
+pub fn measure_load(env: &Env, replicas: &mut Replicas) {
+    let Some(ring) = &replicas.ring else { return };
+    let seconds = ring.state.tier_number(parameters::BALANCE_LOAD_PERIOD, replicas.own_tier(env));
+    let Some(shard) = &mut replicas.shard else { return };
+    let epoch = Epoch { term: shard.leader_term(), ownership: shard.ledger.revision() };
+    let period = if seconds == 0 { IDLE_LOAD_PERIOD } else { Duration::from_secs(seconds) };
+    if shard.load.window.is_due(env.now.mono, period, epoch) {
+        let counts = shard.load.take_accesses();
+        let homes: Vec<_> = ring.state.homes().values().map(|home| home.buckets).collect();
+        shard.load.window.end_interval(env.now.mono, epoch, counts, &homes);
+    }
 }
 
 impl MonitorState {

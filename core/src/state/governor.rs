@@ -8,6 +8,7 @@ use basalt_cluster::RingState;
 use basalt_cluster::governor::{DRAIN_STALL_TIME, DiskUse, HomeSpread};
 use basalt_cluster::governor::{ObservedGroup, ObservedInstance, RESTART_GRACE, Step};
 use basalt_cluster::health::{InstanceHealth, RowBytes};
+use basalt_cluster::load::ReplicasetLoad;
 use basalt_runtime::Mono;
 use basalt_runtime::memory::MemoryUse;
 
@@ -30,6 +31,10 @@ pub struct GovernorState {
     rows: BTreeMap<GroupId, (Mono, RowBytes)>,
     /// The databases whose homes have spread or are about to, as they were last logged.
     pub home_spreads: BTreeMap<DatabaseId, HomeSpread>,
+    /// The latest load from each instance that leads a replica set. A change causes no planning.
+    loads: BTreeMap<InstanceId, ReplicasetLoad>,
+    /// The last move from each replica set that was logged.
+    pub logged_moves: BTreeMap<GroupId, Step>,
     pub clocks: ClockSamples,
     pub in_flight: Vec<Step>,
     /// Whether the governor must plan again, because the reported cluster state changed, a step
@@ -138,6 +143,10 @@ impl GovernorState {
         (liveness.disk, liveness.health) = (report.disk, report.health);
         // Reachability is recomputed by `update_reachability`.
         liveness.leaving = report.leaving;
+        match report.load {
+            Some(load) => self.loads.insert(report.from, load),
+            None => self.loads.remove(&report.from),
+        };
         for group in report.groups {
             let known = self.groups.get_mut(&group.group);
             let is_current = known.as_ref().is_none_or(|(term, _)| group.term >= *term);
@@ -188,6 +197,11 @@ impl GovernorState {
             }
             self.drains.insert(set.id, DrainProgress { buckets, since, is_stalled });
         }
+    }
+
+    /// Returns whether any replica set has reported accesses.
+    pub fn has_load(&self) -> bool {
+        self.loads.values().any(|load| load.accesses > 0)
     }
 
     /// Returns the number of drains that have stalled.
@@ -280,6 +294,7 @@ impl GovernorState {
                 .filter(|limit| *limit > 0)
                 .min()
                 .unwrap_or(0),
+            load: facts.leader.filter(|leader| *id != GroupId::RING && self.is_reporting(*leader)).and_then(|leader| self.loads.get(&leader).cloned()),
             ..facts.clone()
         };
         self.groups.iter().map(|(id, (_, known))| (*id, facts(id, known))).collect()

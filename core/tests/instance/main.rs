@@ -63,6 +63,7 @@ mod isolation_under_load;
 mod job_queue;
 mod large_commit;
 mod live_copy;
+mod load_balancing;
 mod locks_on_demand;
 mod long_statements;
 mod lost_responses;

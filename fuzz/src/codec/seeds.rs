@@ -194,6 +194,7 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
                 clock: None,
                 leaderless_boot: None,
                 rows: None,
+                load: None,
             }),
         ),
         ("status", Body::StatusReply { request: 1, text: "ok".into() }),

@@ -107,6 +107,7 @@ pub fn cluster_alerts(view: &ClusterView<'_>) -> Vec<Alert> {
     alerts.extend(ring.instances.values().filter_map(|instance| expulsion_alert(view, instance)));
     add_machine_alerts(view, &mut alerts);
     add_home_alerts(view, &mut alerts);
+    add_load_alerts(view, &mut alerts);
     add_slot_alerts(view, &mut alerts);
     alerts.extend(upgrade_alert(view));
     alerts.sort();
@@ -585,6 +586,29 @@ pub fn subscription_alerts(activity: &Activity, catalog: &Catalog) -> Vec<Alert>
         .map(|def| format!("subscription {} is failing; see pg_stat_subscription_stats", def.name))
         .map(|text| Alert::new(AlertSeverity::Risk, text))
         .collect()
+}
+
+/// Adds notices for the hot spots that no move can remedy, and for pinned buckets that do not arrive.
+fn add_load_alerts(view: &ClusterView<'_>, alerts: &mut Vec<Alert>) {
+    const ARRIVAL_SECONDS_MAX: u64 = 60;
+    let ring = view.ring;
+    for tier in ring.tiers.values() {
+        for spot in crate::governor::oversized_hot_spots(ring, tier, |id| view.groups.get(&id)) {
+            let text = format!(
+                "{} alone has more than one replica set's share of the load, with {} accesses per \
+                 second; see basalt_stat_hot_buckets",
+                ring.describe_buckets(spot.first, spot.last),
+                spot.accesses
+            );
+            alerts.push(Alert::new(AlertSeverity::Notice, text));
+        }
+    }
+    let overdue = ring.pins().filter(|pin| pin.age_seconds(view.now) >= ARRIVAL_SECONDS_MAX);
+    for pin in overdue.filter(|pin| !ring.has_arrived(pin)) {
+        let (name, to) = (ring.describe_buckets(pin.first, pin.last), ring.group_name(pin.to));
+        let text = format!("{name} has not reached replica set {to}, which may lack the room");
+        alerts.push(Alert::new(AlertSeverity::Notice, text));
+    }
 }
 
 /// Returns an alert if the deletion of expired rows fails for any table.

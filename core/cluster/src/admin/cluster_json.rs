@@ -7,8 +7,12 @@ use serde_json::{Value, json};
 
 use super::ClusterView;
 use super::alerts::{self, Alert};
+use crate::bucket_moves::BucketMove;
 use crate::slots::{Slot, age_seconds};
 use crate::topology::{Instance, Replicaset};
+
+/// The number of recent moves of chosen buckets that are listed.
+const MOVES_MAX: usize = 20;
 
 /// Renders the cluster as one JSON object. Values that this instance does not know are `null`.
 pub fn cluster_json(view: &ClusterView<'_>) -> String {
@@ -32,6 +36,7 @@ pub fn cluster_json(view: &ClusterView<'_>) -> String {
         "plugins": plugins_json(view),
         "last_backup_seconds": ring.slots.last_backup.map(|stamp| age_seconds(stamp, view.now)),
         "slots": ring.slots.by_name.iter().map(|(name, of)| slot(view, name, of)).collect::<Vec<_>>(),
+        "moves": ring.moves.iter().rev().take(MOVES_MAX).map(|of| bucket_move(view, of)).collect::<Vec<_>>(),
         "schema": {
             "catalog_version": ring.catalog.version.0,
             "schema_version": ring.catalog.schema_version.0,
@@ -42,6 +47,19 @@ pub fn cluster_json(view: &ClusterView<'_>) -> String {
         "tiers": ring.tiers.values().map(|t| tier(view, t)).collect::<Vec<_>>(),
     })
     .to_string()
+}
+
+fn bucket_move(view: &ClusterView<'_>, planned: &BucketMove) -> Value {
+    let ring = view.ring;
+    json!({
+        "subject": ring.describe_buckets(planned.first, planned.last),
+        "from": ring.group_name(planned.from),
+        "to": ring.group_name(planned.to),
+        "reason": planned.reason.to_string(),
+        "age_seconds": planned.age_seconds(view.now),
+        "is_pinned": planned.is_pinned,
+        "has_arrived": ring.has_arrived(planned),
+    })
 }
 
 fn slot(view: &ClusterView<'_>, name: &str, slot: &Slot) -> Value {

@@ -112,6 +112,8 @@ pub struct ObservedGroup {
     pub rows: Option<RowBytes>,
     /// The lowest memory limit among the replicas, in bytes, or 0 if it is unknown.
     pub memory_limit: u64,
+    /// The load that the leader of a replica set has measured, if it reports one.
+    pub load: Option<crate::load::ReplicasetLoad>,
 }
 
 impl GovernorView<'_> {

@@ -28,7 +28,7 @@ const GATHER_PERCENT: u64 = 50;
 const ROOM_PERCENT: u64 = SPREAD_PERCENT / 2;
 /// The share of its memory limit at which a replica set stops a replacement that it has begun. It
 /// is below [`SPREAD_PERCENT`], so that an owner does not take back buckets that it has given away.
-const REPLACE_PERCENT: u64 = 55;
+pub(super) const REPLACE_PERCENT: u64 = 55;
 
 /// The least difference in memory use, in percentage points, for which buckets of a home move.
 const GAP_PERCENT: u64 = 10;
@@ -134,6 +134,19 @@ pub(super) fn next_replacement(candidates: &[Candidate]) -> Option<Transfer> {
         to: to.set,
         buckets: from.owned,
     })
+}
+
+/// Returns the transfer that brings a home to the replica set `to`, to which it is pinned, unless it
+/// is there or `to` lacks the room.
+pub(super) fn next_toward_pin(candidates: &[Candidate], to: GroupId) -> Option<Transfer> {
+    // This sum does not change while the home moves, so the move is not reversed halfway.
+    let missing: u64 = candidates.iter().filter(|set| set.set != to).map(|set| set.home_bytes).sum();
+    let has_room = |set: &Candidate| {
+        !set.is_leaving && !set.is_full && (set.bytes + missing) * 100 < set.limit * REPLACE_PERCENT
+    };
+    candidates.iter().find(|set| set.set == to && has_room(set))?;
+    let from = candidates.iter().find(|set| set.set != to && set.owned > 0)?;
+    Some(Transfer { from: from.set, to, buckets: from.owned })
 }
 
 /// Returns the next transfer that a home needs, if any. `candidates` must own all of its buckets.

@@ -27,6 +27,7 @@ pub mod cluster_view;
 mod global_copies;
 mod home_placement;
 mod leader_balancing;
+mod load_balancing;
 mod membership;
 mod rebalance;
 mod removal;
@@ -44,6 +45,8 @@ pub use home_placement::{HomeSpread, SPREAD_PERCENT, home_spreads};
 pub use leader_balancing::{
     FULL_LEADER_PERIOD, balance_leaders, balancing_period, replace_full_leaders,
 };
+pub use load_balancing::{balance_load, oversized_hot_spots};
+pub use rebalance::reason_for_move;
 pub use removal::{Removal, check_removal};
 
 use std::collections::BTreeSet;

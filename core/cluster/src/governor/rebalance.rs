@@ -12,10 +12,11 @@
 //! more. The others share the rest.
 //!
 //! The buckets of a [home](crate::homes) count toward their owner's share, but move only as
-//! [`home_placement`] decides.
+//! [`home_placement`] decides. [Pinned](crate::bucket_moves) buckets go to their destination first.
+//! Neither they nor busy buckets are chosen to even out the numbers.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::{BucketId, GroupId, TierBuckets};
 use basalt_catalog::tier::Tier;
@@ -84,7 +85,11 @@ fn plan_tier(view: &GovernorView<'_>, tier: &Tier, steps: &mut Vec<Step>) {
     let needed = shares.iter().map(bucket_files).max().unwrap_or(0) * STEP_DISK_DIVISOR;
     let is_full = |set| is_nearly_full(view, set) || available_disk(view, set) < needed;
     let homes = if tier.is_default { homes_in_use(ring) } else { Homes::new() };
-    let mut moves = plan_homes(view, &homes, &shares, is_full);
+    let hot = super::load_balancing::hot_buckets(view, tier);
+    let mut moves = plan_homes(view, &homes, &shares, &hot, is_full);
+    for next in plan_pins(ring, &homes, &shares).filter(|next| !is_full(next.transfer.to)) {
+        moves.entry(next.transfer.from).or_insert(next);
+    }
     // Excluding a full replica set raises the others' quotas, which can make another full replica
     // set a destination. Repeat until no destination is full.
     loop {
@@ -95,8 +100,7 @@ fn plan_tier(view: &GovernorView<'_>, tier: &Tier, steps: &mut Vec<Step>) {
         shares.remove(&excluded);
     }
     for transfer in pair_transfers(&shares) {
-        let mut own = ranges.iter().rev().filter(|range| range.owner == transfer.from);
-        if let Some(range) = own.find_map(|range| last_part_outside(*range, &homes)) {
+        if let Some(range) = spare_buckets(ring, transfer.from, &homes, &hot) {
             let spread_over = shares[&transfer.from].owned;
             moves.entry(transfer.from).or_insert(Move { transfer, range, spread_over });
         }
@@ -144,12 +148,13 @@ fn homes_in_use(ring: &RingState) -> Homes {
     homes
 }
 
-/// Returns the moves that `homes` need, by source. `is_full` tells whether a replica set can receive
-/// no more buckets.
+/// Returns the moves that `homes` need, by source. `hot` are the busy buckets, and `is_full` tells
+/// whether a replica set can receive no more.
 fn plan_homes(
     view: &GovernorView<'_>,
     homes: &Homes,
     shares: &Shares,
+    hot: &BTreeSet<BucketId>,
     is_full: impl Fn(GroupId) -> bool,
 ) -> BTreeMap<GroupId, Move> {
     let ranges = |home: &TierBuckets| view.ring.buckets.ranges_within(*home);
@@ -185,8 +190,14 @@ fn plan_homes(
             spread_over: owned(transfer.from),
         };
         let is_draining = candidates.iter().any(|set| set.is_leaving && set.owned > 0);
-        let replacement = home_placement::next_replacement(&candidates);
-        if let Some(transfer) = replacement.filter(|_| wanted.is_none() && !is_draining) {
+        let pin = view.ring.pin_among(home.first(), home.last());
+        let pin = pin.filter(|pin| pin.first != pin.last && wanted.is_none());
+        // A busy home does not move merely to even out the numbers of homes.
+        let may_move = |next: &Transfer| pin.is_none() && (owned(next.to) > 0 || !hot.contains(&home.first()));
+        let replacement = home_placement::next_replacement(&candidates).filter(may_move);
+        if let Some(transfer) = pin.and_then(|pin| home_placement::next_toward_pin(&candidates, pin.to)) {
+            moves.entry(transfer.from).or_insert(to_move(transfer));
+        } else if let Some(transfer) = replacement.filter(|_| wanted.is_none() && !is_draining) {
             replacements.push((owned(transfer.to) == 0, to_move(transfer)));
         } else if let Some(transfer) = home_placement::next_transfer(&candidates, *wanted) {
             moves.entry(transfer.from).or_insert(to_move(transfer));
@@ -197,6 +208,71 @@ fn plan_homes(
         moves.entry(next.transfer.from).or_insert(next);
     }
     moves
+}
+
+/// Returns the moves of the pinned buckets that have not arrived. A bucket of one of the `homes` stays
+/// with that home.
+fn plan_pins(ring: &RingState, homes: &Homes, shares: &Shares) -> impl Iterator<Item = Move> {
+    ring.pins().filter_map(move |pin| {
+        let is_in_home = homes.keys().any(|home| pin.overlaps(home.first(), home.last()));
+        shares.get(&pin.to).filter(|share| share.weight > 0 && !is_in_home)?;
+        let mut ranges = ring.buckets.ranges().iter();
+        let away = ranges.find(|range| range.owner != pin.to && pin.overlaps(range.first, range.last))?;
+        let range = BucketRange { first: away.first.max(pin.first), last: away.last.min(pin.last), ..*away };
+        let transfer = Transfer { from: range.owner, to: pin.to, buckets: range.count().into() };
+        Some(Move { transfer, range, spread_over: shares.get(&range.owner)?.owned })
+    })
+}
+
+/// Returns the last run of buckets that the replica set `from` may give away to even out the numbers.
+/// It has none of the `hot` buckets unless only those are left.
+fn spare_buckets(
+    ring: &RingState,
+    from: GroupId,
+    homes: &Homes,
+    hot: &BTreeSet<BucketId>,
+) -> Option<BucketRange> {
+    let pins = ring.pins().filter(|pin| pin.to == from && ring.accepts_buckets(from));
+    let pinned: BTreeSet<BucketId> = pins.flat_map(|pin| (pin.first.0..=pin.last.0).map(BucketId)).collect();
+    let ranges = ring.buckets.ranges_in(ring.buckets_in_tier_of(from));
+    let last_run = |is_kept: &dyn Fn(BucketId) -> bool| {
+        let mut own = ranges.iter().rev().filter(|range| range.owner == from);
+        own.find_map(|range| last_run_without(*range, homes, is_kept))
+    };
+    last_run(&|bucket| pinned.contains(&bucket) || hot.contains(&bucket))
+        .or_else(|| last_run(&|bucket| pinned.contains(&bucket)))
+}
+
+/// Returns the last run of buckets in `range` that are in none of `homes` and are not kept.
+fn last_run_without(
+    mut range: BucketRange,
+    homes: &Homes,
+    is_kept: &dyn Fn(BucketId) -> bool,
+) -> Option<BucketRange> {
+    loop {
+        let part = last_part_outside(range, homes)?;
+        let mut buckets = (part.first.0..=part.last.0).rev().map(BucketId);
+        if let Some(last) = buckets.find(|bucket| !is_kept(*bucket)) {
+            let first = buckets.take_while(|bucket| !is_kept(*bucket)).last().unwrap_or(last);
+            return Some(BucketRange { first, last, ..part });
+        }
+        if part.first == range.first {
+            return None;
+        }
+        range.last = BucketId(part.first.0 - 1);
+    }
+}
+
+/// Returns why the governor moves `bucket` from the replica set `from` to `to`, for the log.
+pub fn reason_for_move(ring: &RingState, bucket: BucketId, from: GroupId, to: GroupId) -> String {
+    match ring.pin_among(bucket, bucket).filter(|pin| pin.to == to) {
+        Some(pin) => pin.reason.to_string(),
+        None if !ring.accepts_buckets(from) => "the source is being drained".to_owned(),
+        None if ring.homes().values().any(|home| home.buckets.contains(bucket)) => {
+            "the placement of a home".to_owned()
+        }
+        None => "the source has more than its share of the buckets".to_owned(),
+    }
 }
 
 /// Returns the last run of buckets in `range` that are in none of `homes`, if there is one.
@@ -271,7 +347,7 @@ fn leader_memory(view: &GovernorView<'_>, set: GroupId) -> Option<MemoryUse> {
 
 /// Returns the memory of the lasting rows of `set`, and of those among them that are in `home`.
 /// Without a report of them, all of the leader's accounted memory stands in for both.
-fn lasting_bytes(view: &GovernorView<'_>, set: GroupId, home: TierBuckets) -> (u64, u64) {
+pub(super) fn lasting_bytes(view: &GovernorView<'_>, set: GroupId, home: TierBuckets) -> (u64, u64) {
     match view.groups.get(&set).and_then(|status| status.rows.as_ref()) {
         Some(rows) => (rows.total, rows.by_home.get(&home).copied().unwrap_or(0)),
         None => leader_memory(view, set).map_or((0, 0), |memory| (memory.counted, memory.counted)),
@@ -288,7 +364,7 @@ fn replicas<'v>(
 }
 
 /// Returns the lowest memory limit among the replicas of `set`, or 0 if none is known.
-fn lowest_limit(view: &GovernorView<'_>, set: GroupId) -> u64 {
+pub(super) fn lowest_limit(view: &GovernorView<'_>, set: GroupId) -> u64 {
     replicas(view, set).map(|replica| replica.memory.limit).min().unwrap_or(0)
 }
 

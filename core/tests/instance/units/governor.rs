@@ -51,6 +51,7 @@ fn report_of(from: u64, groups: Vec<GroupReport>) -> Report {
         clock: None,
         leaderless_boot: None,
         rows: None,
+        load: None,
     }
 }
 

@@ -409,6 +409,7 @@ fn every_body_round_trips() {
         clock: Some(ClockReading { mono_us: 7, local_epoch: -5, cluster_epoch: Some(6) }),
         leaderless_boot: Some(8),
         rows: Some(basalt_cluster::health::RowBytes { total: 9, ..Default::default() }),
+        load: Some(Default::default()),
         from: InstanceId(2),
         leaving: false,
         memory: MemoryUse { limit: 1 << 30, counted: 700, held: 800, resident: 900 },

@@ -283,6 +283,22 @@ function showReplication({ slots, last_backup_seconds: backup }) {
   ];
 }
 
+/** Returns the section about the buckets and homes that were moved by load or by an operator. */
+const showMoves = ({ moves }) =>
+  showTable(
+    "Moves",
+    ["Buckets", "From", "To", "Reason", "Age", "State"],
+    moves?.map(move => [
+      move.subject,
+      move.from,
+      move.to,
+      move.reason,
+      age(move.age_seconds),
+      move.is_pinned ? (move.has_arrived ? "pinned" : "moving") : "not pinned",
+    ]),
+    "The latest moves by load and by basalt move.",
+  );
+
 /** Returns the sections about `activity`. Row counts need a leader in every replica set. */
 const showActivity = (activity, hasRowCounts) => [
   showTable(
@@ -402,6 +418,7 @@ function show(history, source) {
       tiers.map(tier => showTier(tier, cluster, members.length > LISTED_INSTANCES_MAX)),
     ),
     showColdStorage(members, activity),
+    showMoves(cluster),
     showPlugins(cluster),
     showReplication(cluster),
     activity && showActivity(activity, hasLeaders),
