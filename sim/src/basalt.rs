@@ -92,6 +92,14 @@ impl Basalt {
         Some(Body::Control { request: 1, command })
     }
 
+    /// Returns the command that pins `bucket` to this instance's replica set, or `None` if there is
+    /// none.
+    pub fn pinning(&self, bucket: basalt_core::base::BucketId) -> Option<Body> {
+        let subject = basalt_core::MoveSubject::Bucket(bucket);
+        let command = Control::Move { subject, to: Some(self.instance.replicaset_name()?) };
+        Some(Body::Control { request: 1, command })
+    }
+
     /// Returns the report in `msg`, if it is the reply to a verification that has found damage.
     pub fn damage_report(msg: &Msg) -> Option<&str> {
         match &msg.body {

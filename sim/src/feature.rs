@@ -92,6 +92,7 @@ features! {
         Locks "locks" 6 [] "contended advisory locks, NOWAIT and SKIP LOCKED";
         Outbox "outbox" 5 [] "rows with transaction IDs, compared with pg_current_snapshot()";
         Expiry "expiry" 5 [] "rows that expire while they are renewed and referenced";
+        HotSpots "hot-spots" 5 [Sharded] "busy tenants that change, and buckets that move by load";
         Plugin "plugin" 7 [] "a plugin's procedures, routes and job during its upgrade";
     }
     Faults {
@@ -227,7 +228,7 @@ impl Feature {
             (SiteLoss | TierOutage, Buggify | SmallSlices) => true,
             // Only the fixed tables stay out of the tier that is down, and global tables have
             // copies in it.
-            (TierOutage, Shared | Programs | Plugin | Feed | Outbox | Expiry | GlobalTables) => {
+            (TierOutage, Shared | Programs | Plugin | Feed | Outbox | Expiry | HotSpots | GlobalTables) => {
                 true
             }
             // These are sized for the latencies and timeouts of a dense run.
@@ -260,6 +261,10 @@ impl Feature {
             (Backup | LiveCopy, Tiers | Plugin) => true,
             // A restored cluster deletes expired rows by itself, and the old format has no expiry.
             (Backup | Upgrade, Expiry) => true,
+            // The old format lacks the parameters, and a copy would inherit them.
+            (Upgrade | Backup | LiveCopy, HotSpots) => true,
+            // These expect their buckets to stay where they are.
+            (Outage | QuorumLoss | SiteLoss, HotSpots) => true,
             // The intruder or the operator would take one of the connections.
             (Passwords | Controls, FewConnections) => true,
             // These expect that nothing else moves a leader or changes a parameter.

@@ -33,6 +33,7 @@ const RUNTIME_FEATURES: &[Feature] = {
         Locks,
         Outbox,
         Expiry,
+        HotSpots,
         Keyless,
         GlobalIndex,
         GlobalTables,

@@ -95,6 +95,8 @@ const REGRESSIONS: &[(&str, &[Feature])] = &[
     ("feed: a copy is compared with the history", &[Feed, Backup]),
     ("feed: a copy is compared with the history", &[Feed, LiveCopy]),
     ("statement: forwarded result is streamed", &[Bank, Replicated, Failovers, Buggify]),
+    ("governor: buckets move by load", &[HotSpots, Paced]),
+    ("expiry: a row cannot be deleted", &[Expiry, Paced]),
     ("relay: envelope forwarded", &[Mixed, Permanent]),
     ("forwarded write: lost response is found in the log", &[Notifications, Failovers]),
     ("statement: global snapshot waits for a commit decision", &[Bank, Sharded, Delays]),

@@ -397,6 +397,12 @@ impl Instance {
         unfinished.iter().map(|handover| handover.to).collect()
     }
 
+    /// Returns the moves of chosen buckets in the local ring replica, oldest first.
+    pub fn bucket_moves(&self) -> std::sync::Arc<Vec<basalt_cluster::bucket_moves::BucketMove>> {
+        let state = self.state.borrow();
+        state.replicas.ring.as_ref().map(|ring| ring.state.moves.clone()).unwrap_or_default()
+    }
+
     /// Returns the name of this instance's replica set, once the local ring replica knows it.
     pub fn replicaset_name(&self) -> Option<String> {
         let state = self.state.borrow();

@@ -9,6 +9,7 @@
 //! - [`locks`]: clients that compete for advisory locks and row locks.
 //! - [`outbox`]: clients that compare rows with the snapshots of transaction IDs.
 //! - [`expiry`]: clients that renew rows while they expire.
+//! - [`hot_spots`]: clients whose load makes buckets move.
 //! - [`greedy`]: a client that asks for too much memory.
 //! - [`intruder`]: a client that guesses passwords.
 //! - [`operator`]: a client that requests checkpoints and limits the rate of copies.
@@ -26,6 +27,7 @@ pub mod feed;
 mod generate;
 pub mod greedy;
 mod history;
+pub mod hot_spots;
 pub mod intruder;
 pub mod locks;
 mod multi_statement;

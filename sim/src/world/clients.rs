@@ -8,7 +8,7 @@ use crate::plan::ClientPlan;
 use crate::plugin::clients as scripts;
 use crate::workload::operations::{self, Mailbox, Role};
 use crate::workload::{
-    Client, ClientAction, ClusterView, Input, Problem, expiry, greedy, intruder, locks, operator,
+    Client, ClientAction, ClusterView, Input, Problem, expiry, greedy, hot_spots, intruder, locks, operator,
     outbox, program, shared,
 };
 
@@ -40,6 +40,7 @@ impl World<'_> {
             .chain(locks::installer(plan, rng()))
             .chain(outbox::installer(plan, rng()))
             .chain(expiry::installer(plan, rng()))
+            .chain(hot_spots::installer(plan, rng()))
             .nth(self.endpoints.len());
         next.map(|client| self.add_endpoint(0, Some(client))).is_some()
     }
@@ -52,6 +53,7 @@ impl World<'_> {
         all.extend(program::clients(plan, root));
         all.extend(locks::clients(plan, &root.fork("locks")));
         all.extend(outbox::clients(plan, &root.fork("outbox")));
+        all.extend(hot_spots::clients(plan, &root.fork("hot-spots")));
         all.extend(expiry::clients(plan, &root.fork("expiry")));
         for spec in plan.plugin.iter().chain(&plan.feed) {
             let rng = root.fork(&format!("script/{}", spec.plugin));

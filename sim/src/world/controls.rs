@@ -1,8 +1,10 @@
-//! An operator who runs `basalt verify`, transfers leadership and changes the weights of replica
-//! sets during the faults. A command may be refused or lost, but must not harm a transaction. A
+//! An operator who runs `basalt verify`, transfers leadership, pins buckets and changes the weights
+//! of replica sets during the faults. A command may be refused or lost, but must not harm a transaction. A
 //! verification may report no damage except to files that a fault has corrupted.
 
 use basalt_core::Msg;
+use basalt_core::base::BucketId;
+use basalt_core::cluster::bucket_moves::MoveReason;
 use basalt_core::message::Body;
 use basalt_core::runtime::{Event, PeerAddr};
 
@@ -11,6 +13,7 @@ use super::phases::Phase;
 use crate::basalt::Basalt;
 use crate::check::Check;
 use crate::feature::Feature;
+use crate::workload::hot_spots::PERIOD_SECONDS;
 
 /// The number of samples from one command to the next.
 const INTERVAL_SAMPLES: u64 = 12;
@@ -37,8 +40,33 @@ impl World<'_> {
             // The other plans expect their buckets to stay where they are.
             if self.plan.has(Feature::Moves) && rng.below(2) == 0 {
                 self.command(host, |node| node.reweighting(1 + rng.below(3) as u32));
+            } else if self.plan.has(Feature::Moves) && rng.below(2) == 0 {
+                self.command(host, |node| node.pinning(BucketId(1 + rng.below(8) as u16)));
             } else {
                 self.command(host, Basalt::promotion);
+            }
+        }
+    }
+
+    /// Checks that load moves no bucket again before it has rested, and that the rounds of moves are a
+    /// period apart. A drain ends a rest early, and a wrong clock makes the times meaningless.
+    pub(super) fn check_moves_by_load(&mut self) {
+        let has = |feature| self.plan.has(feature);
+        if !has(Feature::HotSpots) || has(Feature::Clocks) || has(Feature::Membership) {
+            return;
+        }
+        let Some(process) = self.hosts.iter().find_map(|host| host.process.as_ref()) else { return };
+        let (all, has_tiers) = (process.node.instance.bucket_moves(), has(Feature::Tiers));
+        let moves: Vec<_> = all.iter().filter(|of| of.reason != MoveReason::Operator).collect();
+        for (at, later) in moves.iter().enumerate() {
+            let too_close = moves[..at].iter().find(|earlier| {
+                let is_repeated = earlier.overlaps(later.first, later.last);
+                let periods = if is_repeated { 20 } else { u64::from(earlier.at != later.at && !has_tiers) };
+                earlier.age_seconds(later.at) < periods * PERIOD_SECONDS
+            });
+            if let Some(earlier) = too_close {
+                self.fail(Check::Ownership, format!("{later:?} follows {earlier:?} too soon"));
+                return;
             }
         }
     }

@@ -445,6 +445,7 @@ impl<'a> World<'a> {
         self.retry_recovery();
         self.try_finalization();
         self.control_when_due();
+        self.check_moves_by_load();
         self.sample_disturbances();
         self.check_response_times();
         self.check_spared_response_times();
