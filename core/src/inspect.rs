@@ -83,7 +83,10 @@ pub async fn describe_locally(instance: &InstanceHandle, page: DescribeFormat) -
     let needs_activity = instance.borrow().replicas.ring.as_ref().is_some_and(|ring| {
         let catalog = &ring.state.catalog;
         catalog.databases.subscriptions().next().is_some()
-            || catalog.databases.stored_tables().any(|table| table.is_cold() || table.constraints.expiry.is_some())
+            || catalog
+                .databases
+                .stored_tables()
+                .any(|table| table.is_cold() || table.constraints.expiry.is_some())
     });
     let has_blocked_move = {
         let state = instance.borrow();

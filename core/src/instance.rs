@@ -468,7 +468,9 @@ async fn handle_control(instance: InstanceHandle, from: PeerAddr, request: u64, 
             controls::set_weight(&instance, &replicaset, weight).await
         }
         Control::Promote { instance: name } => controls::promote(&instance, &name).await,
-        Control::Move { subject, to } => controls::move_buckets(&instance, &subject, to.as_deref()).await,
+        Control::Move { subject, to } => {
+            controls::move_buckets(&instance, &subject, to.as_deref()).await
+        }
         Control::Diagnose(scope) => Ok(crate::diagnostics::collect(&instance, scope).await),
     };
     instance.borrow_mut().send(from, Lane::Fast, Body::CommandReply { request, outcome });

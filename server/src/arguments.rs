@@ -241,6 +241,10 @@ pub struct AdviseArguments {
     /// Database to examine. Defaults to that of the connection
     #[arg(long, value_name = "NAME")]
     pub database: Option<String>,
+    /// Number of cores, each with one replica set, for which to choose global indexes and predict
+    /// the speedup
+    #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..))]
+    pub cores: u16,
 }
 
 /// The option that names existing backups.
@@ -410,7 +414,12 @@ pub struct SetWeightArguments {
 #[derive(Args, Debug)]
 pub struct MoveArguments {
     /// Bucket to move, as shown by basalt_stat_hot_buckets or bucket_id()
-    #[arg(long, value_name = "ID", required_unless_present = "database", conflicts_with = "database")]
+    #[arg(
+        long,
+        value_name = "ID",
+        required_unless_present = "database",
+        conflicts_with = "database"
+    )]
     pub bucket: Option<u16>,
     /// Database whose home to move
     #[arg(long, value_name = "NAME")]

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use basalt_core::base::BucketId;
-use basalt_core::{Control, MoveSubject};
 use basalt_core::message::{Body, Msg};
+use basalt_core::{Control, MoveSubject};
 use basalt_net::peer_client::PeerClient;
 
 use crate::arguments::{
-    ClusterArguments, ExpelArguments, MoveArguments, PromoteArguments, RecoverArguments, SetWeightArguments,
+    ClusterArguments, ExpelArguments, MoveArguments, PromoteArguments, RecoverArguments,
+    SetWeightArguments,
 };
 use crate::{peer_failover, print_stderr, print_stdout, secret, tls};
 

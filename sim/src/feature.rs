@@ -228,9 +228,10 @@ impl Feature {
             (SiteLoss | TierOutage, Buggify | SmallSlices) => true,
             // Only the fixed tables stay out of the tier that is down, and global tables have
             // copies in it.
-            (TierOutage, Shared | Programs | Plugin | Feed | Outbox | Expiry | HotSpots | GlobalTables) => {
-                true
-            }
+            (
+                TierOutage,
+                Shared | Programs | Plugin | Feed | Outbox | Expiry | HotSpots | GlobalTables,
+            ) => true,
             // These are sized for the latencies and timeouts of a dense run.
             (Paced, Timeouts | Stalls | Outage | QuorumLoss | Arbiter | Tiers) => true,
             (Paced, _) => is_operations && !matches!(other, Mixed | MillionRows),

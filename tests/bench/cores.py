@@ -5,7 +5,8 @@
 
 64 unmodified clients connect to one URL. Each row gives the CPU time per transaction of one
 instance, and that of four instances as a multiple of it. In a home, the multiple is that of the
-busiest thread, which limits the rate. Messages exclude those of Raft.
+busiest thread, which limits the rate. Messages exclude those of Raft. The predicted multiple is that
+of `basalt advise`, which does not see the statements of functions.
 
 On a machine with fewer than eight cores, all Basalt servers run at the same time on one core, under
 SCHED_BATCH. They then meet the same noise, and their turns are as full as on a saturated machine.
@@ -48,6 +49,9 @@ SCHEMA = """
     CREATE TABLE stock (tenant int, id int, count int, PRIMARY KEY (tenant, id)) {by_tenant};
     CREATE TABLE sale (tenant int, id bigint, item int, PRIMARY KEY (tenant, id)) {by_tenant};
     INSERT INTO stock SELECT t, i, 0 FROM generate_series(1, 2000) t, generate_series(1, 10) i;
+    CREATE TABLE post (id int PRIMARY KEY, author int, title text);
+    INSERT INTO post SELECT g, g % 2000 + 1, 'title' FROM generate_series(1, 6000) g;
+    CREATE INDEX post_author ON post (author) INCLUDE (title);
     CREATE FUNCTION sell(t int, i int, s bigint) RETURNS int LANGUAGE plpgsql AS $$
         DECLARE result int;
         BEGIN
@@ -99,7 +103,7 @@ class Workload:
     placement: str
     script: str
     # The budgets: the ratio of CPU time, and the messages and log entries per transaction.
-    ratio: float
+    ratio: float | None
     messages: float | None = None
     entries: float | None = None
 
@@ -108,6 +112,13 @@ WORKLOADS = {
     "home-read": Workload("Home: read by key, busiest thread", "home", READ, 0.5),
     "home-tpcb": Workload("Home: TPC-B, busiest thread", "home", TPCB, 0.6),
     "read": Workload("Read by key", "sharded", READ, 1.3),
+    "index": Workload(
+        "Read by a covering global index",
+        "sharded",
+        "SELECT id, title FROM post WHERE author = :branch;\n",
+        None,
+        2,
+    ),
     "tenant": Workload("A tenant's transaction", "sharded", TENANT, 1.4),
     "tenant-function": Workload(
         "A tenant's function", "sharded", "SELECT sell(:branch, :item, :unique);\n", 1.3, 1.6
@@ -134,6 +145,10 @@ def load(url, placement):
     by_tenant = "DISTRIBUTED BY (tenant)" if placement == "sharded" else ""
     with psycopg.connect(url, autocommit=True) as db:
         db.execute(SCHEMA.format(by_tenant=by_tenant))
+        if placement == "sharded":
+            # An older server has only local indexes.
+            with contextlib.suppress(psycopg.errors.InvalidParameterValue):
+                db.execute("ALTER INDEX post_author SET (global)")
         db.execute("ANALYZE")
 
 
@@ -192,6 +207,20 @@ class Basalt:
         cpu = max(used) if is_limited_by_one_thread else sum(used)
         return cpu / 1000 / count, (after[1] - messages) / count, (after[2] - entries) / count
 
+    def predict(self, workload):
+        """Returns the ratio of CPU time that `basalt advise` predicts, or None if it cannot."""
+        self.node.admin("CREATE EXTENSION pg_stat_statements; SELECT pg_stat_statements_reset();\n")
+        pgbench(self.node.url(), workload, 10 * CLIENTS)
+        socket = self.node.directory / "admin.sock"
+        script = run(servers.BINARY, "advise", "--connect", socket, "--cores", CORES)
+        self.node.admin("DROP EXTENSION pg_stat_statements;\n")
+        speedup = re.search(r"cores: ([\d.]+) times", script)
+        # The prediction applies only if the advice keeps the distribution that was measured.
+        altered = re.findall(r"ALTER TABLE public\.(\w+)", script)
+        if not speedup or any(f" {table} " in workload.script for table in altered):
+            return None
+        return CORES / float(speedup[1])
+
 
 def shares_core():
     return len(os.sched_getaffinity(0)) < 2 * CORES
@@ -243,6 +272,8 @@ def main():
                 runs = [pool.submit(side.measure, workload, args.transactions) for side in sides]
                 results = [future.result() for future in runs]
                 add_row(table, workload, dict(zip(builds, zip(results[::2], results[1::2]))))
+                if placement == "sharded" and (ratio := sides[0].predict(workload)):
+                    table.add(workload.title, {"Four, predicted": ratio})
                 cpu = measure_postgres(postgres, workload, args.transactions)
                 table.add(workload.title, {"PostgreSQL, µs": cpu})
     table.publish()

@@ -36,7 +36,10 @@ pub struct BucketMove {
 pub enum MoveReason {
     Operator,
     /// The source had `percent` of its share of the load, and the buckets `accesses` per second.
-    Load { accesses: u64, percent: u64 },
+    Load {
+        accesses: u64,
+        percent: u64,
+    },
 }
 
 wire_struct!(BucketMove { first, last, from, to, reason, at, is_pinned });
@@ -106,7 +109,8 @@ impl RingState {
             return format!("bucket {}", first.0);
         }
         let homes = self.homes().into_iter();
-        let matching = homes.filter(|(_, home)| (home.buckets.first(), home.buckets.last()) == (first, last));
+        let matching =
+            homes.filter(|(_, home)| (home.buckets.first(), home.buckets.last()) == (first, last));
         let names: Vec<&str> = matching.map(|(id, _)| self.catalog.databases.name(id)).collect();
         if names.is_empty() {
             format!("buckets {} to {}", first.0, last.0)

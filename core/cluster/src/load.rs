@@ -75,9 +75,16 @@ impl LoadWindow {
 
     /// Ends the current interval at `now`, and updates the load. `counts` are the accesses in that
     /// interval, and `homes` the homes that contain tables.
-    pub fn end_interval(&mut self, now: Mono, epoch: Epoch, counts: AccessCounts, homes: &[TierBuckets]) {
+    pub fn end_interval(
+        &mut self,
+        now: Mono,
+        epoch: Epoch,
+        counts: AccessCounts,
+        homes: &[TierBuckets],
+    ) {
         let (start, known) = self.start.replace((now, epoch)).unwrap_or((now, epoch));
-        self.steady_intervals = if known == epoch { self.steady_intervals.saturating_add(1) } else { 0 };
+        self.steady_intervals =
+            if known == epoch { self.steady_intervals.saturating_add(1) } else { 0 };
         if self.intervals.len() == INTERVALS as usize {
             self.intervals.pop_front();
         }
@@ -97,7 +104,9 @@ impl LoadWindow {
         let mut by_spot = BTreeMap::<(BucketId, BucketId), u64>::new();
         for (bucket, count) in by_bucket {
             let home = homes.iter().find(|home| home.contains(bucket));
-            *by_spot.entry(home.map_or((bucket, bucket), |home| (home.first(), home.last()))).or_default() += count;
+            *by_spot
+                .entry(home.map_or((bucket, bucket), |home| (home.first(), home.last())))
+                .or_default() += count;
         }
         let period: Duration = self.intervals.iter().map(|(time, _)| *time).sum();
         let hot = by_spot.into_iter().filter(|(_, count)| count * 100 >= total * HOT_PERCENT);

@@ -355,7 +355,9 @@ impl Wire for RingEntry {
             tag::RENAME_CLUSTER if r.format() >= FormatVersion(4) => {
                 RingEntry::RenameCluster { uuid: Wire::read(r)?, name: Wire::read(r)? }
             }
-            tag::PIN_BUCKETS if r.format() >= BucketMove::FORMAT => RingEntry::PinBuckets(Wire::read(r)?),
+            tag::PIN_BUCKETS if r.format() >= BucketMove::FORMAT => {
+                RingEntry::PinBuckets(Wire::read(r)?)
+            }
             tag::UNPIN_BUCKETS if r.format() >= BucketMove::FORMAT => {
                 RingEntry::UnpinBuckets { first: Wire::read(r)?, at: Wire::read(r)? }
             }

@@ -102,8 +102,11 @@ fn plan(state: &mut State, term: Term) -> Vec<Step> {
         driver.update_drains(now.mono, &ring.state);
         // A round that is in flight has not changed the ring yet, so it would be planned again.
         let is_pinning = |step: &Step| matches!(step, Step::ProposeRing(RingEntry::PinBuckets(_)));
-        if (driver.has_load() || ring.state.pins().next().is_some()) && !driver.in_flight.iter().any(is_pinning) {
-            let view = GovernorView { now, ring: &ring.state, instances, groups: driver.group_facts() };
+        if (driver.has_load() || ring.state.pins().next().is_some())
+            && !driver.in_flight.iter().any(is_pinning)
+        {
+            let view =
+                GovernorView { now, ring: &ring.state, instances, groups: driver.group_facts() };
             load_steps = governor::balance_load(&view);
             driver.dirty |= !load_steps.is_empty();
         }

@@ -115,7 +115,8 @@ pub async fn move_buckets(
     };
     let now = instance.borrow().env.now.wall;
     let planned = with_ring(instance, |ring| plan_move(ring, first..=last, to, now))??;
-    let leader = instance.borrow().replicas.leader_of(planned.to).filter(|_| planned.from != planned.to);
+    let leader =
+        instance.borrow().replicas.leader_of(planned.to).filter(|_| planned.from != planned.to);
     if let Some(leader) = leader
         && let Err(state @ (SqlState::DiskFull | SqlState::OutOfMemory)) =
             check_room(instance, leader, planned.to).await
@@ -156,7 +157,8 @@ fn buckets_of(ring: &RingState, subject: &MoveSubject) -> SqlResult<(BucketId, B
         }
         MoveSubject::Home(name) => {
             let home = homes.get(&ring.catalog.databases.require(name)?.id);
-            let home = home.ok_or_else(|| not_possible(format!("database {name} has no table in its home")))?;
+            let home = home
+                .ok_or_else(|| not_possible(format!("database {name} has no table in its home")))?;
             Ok((home.buckets.first(), home.buckets.last()))
         }
     }

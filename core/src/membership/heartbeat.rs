@@ -142,7 +142,8 @@ impl State {
         let leaderless_boot = self.rpc.own_boot(&self.replicas).filter(|_| is_leaderless);
         let from = self.env.instance_id();
         let has_load = self.replicas.cluster_format() >= BucketMove::FORMAT;
-        let led = self.replicas.shard.as_ref().filter(|shard| has_load && shard.leader_term().is_some());
+        let led =
+            self.replicas.shard.as_ref().filter(|shard| has_load && shard.leader_term().is_some());
         let load = led.map(|shard| shard.load.window.load.clone());
         Report { from, leaving, memory, disk, groups, health, clock, leaderless_boot, rows, load }
     }

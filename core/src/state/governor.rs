@@ -294,7 +294,10 @@ impl GovernorState {
                 .filter(|limit| *limit > 0)
                 .min()
                 .unwrap_or(0),
-            load: facts.leader.filter(|leader| *id != GroupId::RING && self.is_reporting(*leader)).and_then(|leader| self.loads.get(&leader).cloned()),
+            load: facts
+                .leader
+                .filter(|leader| *id != GroupId::RING && self.is_reporting(*leader))
+                .and_then(|leader| self.loads.get(&leader).cloned()),
             ..facts.clone()
         };
         self.groups.iter().map(|(id, (_, known))| (*id, facts(id, known))).collect()

@@ -42,7 +42,8 @@ fn with_tenants(sets: usize) -> (World, Vec<Vec<Tenant>>) {
     let by_bucket: BTreeMap<u16, u16> = numbers.chunks(2).map(|pair| (pair[1], pair[0])).collect();
     let mut tenants = vec![Vec::new(); sets];
     for (bucket, tenant) in by_bucket {
-        tenants[owner(&world, BucketId(bucket)) as usize - 1].push((i32::from(tenant), BucketId(bucket)));
+        tenants[owner(&world, BucketId(bucket)) as usize - 1]
+            .push((i32::from(tenant), BucketId(bucket)));
     }
     (world, tenants)
 }
@@ -68,13 +69,15 @@ fn keep_busy(world: &mut World, statements: &[String], seconds: u64) {
 }
 
 fn updates(tenants: &[Tenant]) -> Vec<String> {
-    let update = |(tenant, _): &Tenant| format!("update stock set n = n + 1 where tenant = {tenant}");
+    let update =
+        |(tenant, _): &Tenant| format!("update stock set n = n + 1 where tenant = {tenant}");
     tenants.iter().map(update).collect()
 }
 
 /// Returns the number of the `tenants` on each of four replica sets.
 fn spread(world: &World, tenants: &[Tenant]) -> [usize; 4] {
-    [1, 2, 3, 4].map(|set| tenants.iter().filter(|(_, bucket)| owner(world, *bucket) == set).count())
+    [1, 2, 3, 4]
+        .map(|set| tenants.iter().filter(|(_, bucket)| owner(world, *bucket) == set).count())
 }
 
 fn move_to(world: &mut World, subject: MoveSubject, to: Option<&str>) -> SqlResult<String> {
@@ -136,7 +139,10 @@ fn operator_pins_a_bucket_until_its_replica_set_is_drained() {
     let subject = || MoveSubject::Bucket(bucket);
     let failure = |result: SqlResult<String>| result.unwrap_err().state;
     assert_eq!(failure(move_to(&mut world, subject(), Some("none"))), SqlState::UndefinedObject);
-    assert_eq!(failure(move_to(&mut world, subject(), None)), SqlState::ObjectNotInPrerequisiteState);
+    assert_eq!(
+        failure(move_to(&mut world, subject(), None)),
+        SqlState::ObjectNotInPrerequisiteState
+    );
     let missing = MoveSubject::Bucket(BucketId(3_001));
     assert_eq!(failure(move_to(&mut world, missing, Some("default_2"))), SqlState::UndefinedObject);
     let reply = move_to(&mut world, subject(), Some("default_2")).unwrap();
@@ -166,7 +172,9 @@ fn busy_homes_part_and_an_idle_one_takes_their_place() {
     session.world.run(Duration::from_secs(20));
     let owners = |world: &World| {
         let homes = ring(world, |ring| ring.homes());
-        Vec::from_iter(homes.values().map(|home| ring(world, |ring| ring.owner_of_all(home.buckets.first(), home.buckets.last()))))
+        Vec::from_iter(homes.values().map(|home| {
+            ring(world, |ring| ring.owner_of_all(home.buckets.first(), home.buckets.last()))
+        }))
     };
     let before = owners(&session.world);
     let partner = (1..4).find(|at| before[*at] == before[0]).unwrap();
@@ -180,7 +188,8 @@ fn busy_homes_part_and_an_idle_one_takes_their_place() {
     }
     let after = owners(&session.world);
     assert_ne!(after[0], after[partner], "{after:?}");
-    let counts = [1, 2].map(|set| after.iter().filter(|owner| **owner == Some(GroupId(set))).count());
+    let counts =
+        [1, 2].map(|set| after.iter().filter(|owner| **owner == Some(GroupId(set))).count());
     assert_eq!((counts, moves(&session.world)), ([2, 2], 1), "{after:?}");
     // An operator can overrule the governor.
     let name = format!("default_{}", after[partner].unwrap().0);

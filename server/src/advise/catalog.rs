@@ -7,7 +7,7 @@ use basalt_core::types::identifier::quote_identifier;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::schema::{Column, ColumnRef, ForeignKey, Placement, Relation, Table, Workload};
+use super::schema::{Column, ColumnRef, ForeignKey, Index, Placement, Relation, Table, Workload};
 use crate::shell::Connection;
 
 /// The alias that keeps the advisor's scans of tables out of the workload of its next run.
@@ -33,6 +33,14 @@ const COLUMNS: &str = "
 const UNIQUE_KEYS: &str = "
     SELECT indrelid::int8, indisprimary, (string_to_array(indkey::text, ' '))[1:indnkeyatts]::int2[]
     FROM pg_index WHERE indisunique ORDER BY indexrelid";
+const INDEXES: &str = "
+    SELECT i.indrelid::int8, c.relname, string_to_array(i.indkey::text, ' ')::int2[], i.indnkeyatts,
+        coalesce((SELECT option_value::bool FROM pg_options_to_table(c.reloptions)
+                  WHERE option_name = 'global'), false)
+    FROM pg_index i JOIN pg_class c ON c.oid = i.indexrelid JOIN pg_am a ON a.oid = c.relam
+    WHERE NOT i.indisunique AND NOT i.indisexclusion AND i.indisvalid AND i.indpred IS NULL
+        AND i.indexprs IS NULL AND a.amname IN ('btree', 'hash')
+    ORDER BY i.indexrelid";
 const FOREIGN_KEYS: &str = "
     SELECT conrelid::int8, conkey, confrelid::int8, confkey, 'n' IN (confdeltype, confupdtype)
     FROM pg_constraint WHERE contype = 'f' ORDER BY oid";
@@ -96,6 +104,16 @@ pub fn read_tables(connection: &mut Connection, tier: &str) -> Result<Vec<Table>
         }
         tables[at].unique_keys.push(key);
     }
+    for (oid, name, numbers, key_count, is_global) in
+        rows::<(u32, _, _, usize, _)>(connection, 5, INDEXES)?
+    {
+        let Some(&at) = roots.get(&oid) else { continue };
+        let mut key = columns(oid, numbers);
+        if (1..=key.len()).contains(&key_count) {
+            let included = key.split_off(key_count);
+            tables[at].indexes.push(Index { name, key, included, is_global });
+        }
+    }
     for (oid, own, referenced_oid, referenced, sets_null) in rows(connection, 5, FOREIGN_KEYS)? {
         let Some((&at, &parent)) = roots.get(&oid).zip(roots.get(&referenced_oid)) else {
             continue;
@@ -132,12 +150,15 @@ pub fn read_workload(connection: &mut Connection, tables: &[Table]) -> Result<Wo
     let mut workload = Workload::default();
     let Some(schema) = schema.single_value() else { return Ok(workload) };
     let query = format!(
-        "SELECT query, queryid IS NULL, sum(calls)::int8 FROM {schema}.pg_stat_statements
+        "SELECT query, queryid IS NULL, sum(calls)::int8, sum(rows)::int8
+         FROM {schema}.pg_stat_statements
          WHERE dbid = (SELECT oid FROM pg_database WHERE datname = current_database())
              AND strpos(query, '{OWN_QUERY_MARK}') = 0
          GROUP BY 1, 2 ORDER BY 1"
     );
-    for (text, is_hidden, calls) in rows::<(String, bool, u64)>(connection, 3, &query)? {
+    for (text, is_hidden, calls, row_count) in
+        rows::<(String, bool, u64, u64)>(connection, 4, &query)?
+    {
         if is_hidden {
             bail!(
                 "cannot read the statements of other roles: connect as a superuser or as a member \
@@ -145,6 +166,9 @@ pub fn read_workload(connection: &mut Connection, tables: &[Table]) -> Result<Wo
             );
         }
         workload.add(tables, &text, calls);
+        if let Some(added) = workload.statements.last_mut().filter(|last| last.text == text) {
+            added.rows = row_count;
+        }
     }
     Ok(workload)
 }

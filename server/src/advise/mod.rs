@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   catalog ──► tables ──► families ──┐
-//!      └──────► statements ───────────┴──► search ──► report
+//!      └──────► statements ───────────┴──► search ──► forecast ──► report
 //! ```
 //! Only [`catalog`] uses the connection, and it changes nothing. The approach, choosing keys by the
 //! share of single-partition transactions in a recorded workload, follows Pavlo et al., "Skew-Aware
@@ -10,6 +10,7 @@
 
 mod catalog;
 mod families;
+mod forecast;
 mod report;
 mod schema;
 mod search;
@@ -26,7 +27,7 @@ use crate::shell::{Connection, Target};
 use schema::{ColumnRef, Placement, Table, Workload};
 use search::Advice;
 
-/// Prints the recommended `ALTER TABLE` statements as an SQL script.
+/// Prints the recommended `ALTER TABLE` and `ALTER INDEX` statements as an SQL script.
 pub fn run(arguments: &AdviseArguments) -> Result<ExitCode> {
     let mut target = Target::from_socket_or_url(&arguments.connect)?;
     if let Some(database) = &arguments.database {
@@ -39,7 +40,10 @@ pub fn run(arguments: &AdviseArguments) -> Result<ExitCode> {
     let mut tables = catalog::read_tables(connection, &tier)?;
     let workload = catalog::read_workload(connection, &tables)?;
     print_stdout(&match advise_without_nulls(connection, &mut tables, &workload)? {
-        Some(advice) => report::script(&tables, &workload, &advice, &tier),
+        Some(mut advice) => {
+            forecast::add(&tables, &workload, &mut advice, arguments.cores);
+            report::script(&tables, &workload, &advice, &tier)
+        }
         None => "-- No table has a column that suits a distribution key.\n".to_owned(),
     });
     Ok(ExitCode::SUCCESS)

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use basalt_core::types::identifier::quote_identifier;
 
+use super::forecast::Forecast;
 use super::schema::{Placement, Relation, Table, Workload};
 use super::search::{Advice, GLOBAL_BYTES_MAX, GLOBAL_WRITES_PERCENT_MAX};
 
@@ -44,6 +45,14 @@ pub fn script(tables: &[Table], workload: &Workload, advice: &Advice, tier: &str
     let header = lines.len();
     for (table, placement) in tables.iter().zip(&advice.placements) {
         lines.extend(alterations(table, placement, tier));
+    }
+    for (table, index) in advice.forecast.iter().flat_map(|forecast| &forecast.new_global_indexes) {
+        let (table, index) = (&tables[*table], &tables[*table].indexes[*index]);
+        let column = quote_identifier(&table.columns[index.key[0]].name);
+        lines.push(comment(&format!("Lookups by {column} would otherwise ask every replica set.")));
+        let (schema, name) =
+            (quote_identifier(&table.root().schema), quote_identifier(&index.name));
+        lines.push(format!("ALTER INDEX {schema}.{name} SET (global);"));
     }
     if lines.len() == header {
         lines.push(comment("The tables are already distributed in this way."));
@@ -121,6 +130,10 @@ fn prediction(workload: &Workload, advice: &Advice) -> Vec<String> {
         // At worst, every statement that is not local is in another block.
         blocks => format!("That is at least {}% of {blocks} transactions.", local_percent(blocks)),
     });
+    if let Some(Forecast { cores, speedup, .. }) = &advice.forecast {
+        lines
+            .push(format!("Predicted on {cores} cores: {speedup:.1} times the throughput of one."));
+    }
     if workload.unknown_calls > 0 {
         let count = workload.unknown_calls;
         lines.push(format!("Another {count} executions could not be analyzed, and are left out."));

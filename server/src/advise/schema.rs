@@ -21,6 +21,31 @@ pub struct Column {
     pub has_nulls: bool,
 }
 
+impl Column {
+    /// Returns whether the type has enough values to fill many buckets.
+    pub fn has_many_values(&self) -> bool {
+        !["boolean", "enum", "\"char\""].contains(&&*self.hash_type)
+    }
+}
+
+/// A B-tree or hash index on plain columns that is neither unique nor partial.
+#[derive(Clone, Debug, Default)]
+pub struct Index {
+    pub name: String,
+    /// The key columns, of which there is at least one.
+    pub key: Vec<usize>,
+    pub included: Vec<usize>,
+    /// Whether it is declared `WITH (global)`.
+    pub is_global: bool,
+}
+
+impl Index {
+    /// Returns the columns whose change rewrites an entry.
+    pub fn stored_columns(&self) -> Vec<usize> {
+        [&self.key[..], &self.included].concat()
+    }
+}
+
 /// The distribution of a table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Placement {
@@ -71,6 +96,7 @@ pub struct Table {
     /// The columns of each unique index, including that of the primary key. Expressions are
     /// omitted.
     pub unique_keys: Vec<Vec<usize>>,
+    pub indexes: Vec<Index>,
     pub foreign_keys: Vec<ForeignKey>,
     pub bytes: u64,
     pub is_unlogged: bool,
@@ -120,6 +146,8 @@ pub struct Access {
 pub struct Statement {
     pub text: String,
     pub calls: u64,
+    /// The rows that all calls have returned or written.
+    pub rows: u64,
     pub accesses: Vec<Access>,
     /// The pairs of columns that the statement equates.
     pub joins: Vec<[ColumnRef; 2]>,

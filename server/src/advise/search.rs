@@ -13,6 +13,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::families::Families;
+use super::forecast::Forecast;
 use super::schema::{Access, AccessKind, ColumnRef, Placement, Statement, Table, Workload};
 
 /// The size of the largest table that is made global, and so copied to every replica set.
@@ -32,6 +33,8 @@ pub struct Advice {
     pub placements: Vec<Placement>,
     /// Whether each statement of the workload is local under these placements.
     pub is_local: Vec<bool>,
+    /// The [forecast](super::forecast::add), if one has been made.
+    pub forecast: Option<Forecast>,
 }
 
 /// The replica sets that a statement needs.
@@ -60,7 +63,7 @@ pub fn advise(tables: &[Table], workload: &Workload) -> Option<Advice> {
     anchor.sort_by_key(|of| tables[of.table].primary_key != [of.column]);
     let statements = workload.statements.iter();
     let is_local = statements.map(|of| search.is_local(search.reach(&best, of))).collect();
-    Some(Advice { anchor, placements: best.placements, is_local })
+    Some(Advice { anchor, placements: best.placements, is_local, forecast: None })
 }
 
 struct Layout {
@@ -115,7 +118,7 @@ impl<'a> Search<'a> {
             || table.primary_key.first() == Some(&column.column);
         is_identifier
             && !def.has_nulls
-            && !["boolean", "enum", "\"char\""].contains(&&*def.hash_type)
+            && def.has_many_values()
             && table.root().placement != Placement::OtherTier
     }
 

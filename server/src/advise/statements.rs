@@ -315,7 +315,7 @@ impl Walker<'_> {
         let writes = self.accesses.iter().filter(|access| access.kind != AccessKind::Read);
         let checks: Vec<Access> = writes.flat_map(|of| key_checks(self.tables, of)).collect();
         self.accesses.extend(checks);
-        Statement { text: text.to_owned(), calls: 0, accesses: self.accesses, joins }
+        Statement { text: text.to_owned(), calls: 0, rows: 0, accesses: self.accesses, joins }
     }
 }
 

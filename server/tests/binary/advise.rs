@@ -109,3 +109,23 @@ fn tables_with_serial_keys_are_distributed_by_tenant() {
     let error = run(&["advise", "--connect", url]).unwrap_err();
     assert!(error.contains("pg_read_all_stats"), "{error}");
 }
+
+#[test]
+fn index_that_is_mostly_read_becomes_global() {
+    let cluster = cluster();
+    let url = &cluster.url(0);
+    let sql = |script: &str| run(&["sql", url, "-c", script]).unwrap();
+    sql("CREATE TABLE post (id int PRIMARY KEY, author int, topic int);
+        CREATE INDEX by_author ON post (author);
+        CREATE INDEX by_topic ON post (topic);
+        INSERT INTO post SELECT g, g, g FROM generate_series(1, 100) g");
+    cluster.value("CREATE EXTENSION pg_stat_statements; SELECT pg_stat_statements_reset();");
+    sql(&"SELECT * FROM post WHERE author = 7; UPDATE post SET topic = 1 WHERE id = 7;".repeat(8));
+    let advise = || run(&["advise", "--connect", url, "--cores", "16"]).unwrap();
+    let script = advise();
+    let indexes = Vec::from_iter(script.lines().filter(|line| line.starts_with("ALTER INDEX")));
+    assert_eq!(indexes, ["ALTER INDEX public.by_author SET (global);"], "{script}");
+    assert!(script.contains("Predicted on 16 cores: "), "{script}");
+    cluster.value(&script);
+    assert!(advise().contains("already distributed"));
+}

@@ -70,8 +70,13 @@ async fn run(mut session: Session, client: u64) -> Result<(), Problem> {
     Ok(())
 }
 
-async fn increment(session: &mut Session, tenant: u64, known: &mut Increments) -> Result<(), Problem> {
-    let request = session.request(&format!("update spot set n = n + 1 where tenant = {tenant} returning n"));
+async fn increment(
+    session: &mut Session,
+    tenant: u64,
+    known: &mut Increments,
+) -> Result<(), Problem> {
+    let request =
+        session.request(&format!("update spot set n = n + 1 where tenant = {tenant} returning n"));
     session.connect().await?;
     let reply = match session.send(&request).await? {
         Ok(reply) => reply,
@@ -83,7 +88,8 @@ async fn increment(session: &mut Session, tenant: u64, known: &mut Increments) -
     (known.acknowledged, known.possible) = (known.acknowledged + 1, known.possible + 1);
     let value = reply.value().and_then(|value| value.parse::<u64>().ok());
     let rows = reply.results.last().map_or(&[][..], |result| &result.rows[..]);
-    let is_expected = value.is_some_and(|value| (known.acknowledged..=known.possible).contains(&value));
+    let is_expected =
+        value.is_some_and(|value| (known.acknowledged..=known.possible).contains(&value));
     if is_expected && rows.len() == 20 && rows.iter().all(|row| *row == rows[0]) {
         return Ok(());
     }

@@ -8,8 +8,8 @@ use crate::plan::ClientPlan;
 use crate::plugin::clients as scripts;
 use crate::workload::operations::{self, Mailbox, Role};
 use crate::workload::{
-    Client, ClientAction, ClusterView, Input, Problem, expiry, greedy, hot_spots, intruder, locks, operator,
-    outbox, program, shared,
+    Client, ClientAction, ClusterView, Input, Problem, expiry, greedy, hot_spots, intruder, locks,
+    operator, outbox, program, shared,
 };
 
 /// The time that a cluster gets to notice the loss of an instance and to replace the ring's leader.

@@ -55,13 +55,16 @@ impl World<'_> {
         if !has(Feature::HotSpots) || has(Feature::Clocks) || has(Feature::Membership) {
             return;
         }
-        let Some(process) = self.hosts.iter().find_map(|host| host.process.as_ref()) else { return };
+        let Some(process) = self.hosts.iter().find_map(|host| host.process.as_ref()) else {
+            return;
+        };
         let (all, has_tiers) = (process.node.instance.bucket_moves(), has(Feature::Tiers));
         let moves: Vec<_> = all.iter().filter(|of| of.reason != MoveReason::Operator).collect();
         for (at, later) in moves.iter().enumerate() {
             let too_close = moves[..at].iter().find(|earlier| {
                 let is_repeated = earlier.overlaps(later.first, later.last);
-                let periods = if is_repeated { 20 } else { u64::from(earlier.at != later.at && !has_tiers) };
+                let periods =
+                    if is_repeated { 20 } else { u64::from(earlier.at != later.at && !has_tiers) };
                 earlier.age_seconds(later.at) < periods * PERIOD_SECONDS
             });
             if let Some(earlier) = too_close {

@@ -140,7 +140,8 @@ pub(super) fn next_replacement(candidates: &[Candidate]) -> Option<Transfer> {
 /// is there or `to` lacks the room.
 pub(super) fn next_toward_pin(candidates: &[Candidate], to: GroupId) -> Option<Transfer> {
     // This sum does not change while the home moves, so the move is not reversed halfway.
-    let missing: u64 = candidates.iter().filter(|set| set.set != to).map(|set| set.home_bytes).sum();
+    let missing: u64 =
+        candidates.iter().filter(|set| set.set != to).map(|set| set.home_bytes).sum();
     let has_room = |set: &Candidate| {
         !set.is_leaving && !set.is_full && (set.bytes + missing) * 100 < set.limit * REPLACE_PERCENT
     };

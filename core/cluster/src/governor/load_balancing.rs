@@ -95,7 +95,8 @@ pub fn oversized_hot_spots<'a>(
     let steady = loads.iter().filter(|(_, _, load)| load.is_steady);
     let spots = steady.flat_map(|(_, _, load)| load.hot_spots.iter().copied());
     let is_oversized = |spot: &HotSpot| {
-        spot.accesses >= least && percent_of_share(spot.accesses, heaviest, total, weights) >= OVERLOAD_PERCENT
+        spot.accesses >= least
+            && percent_of_share(spot.accesses, heaviest, total, weights) >= OVERLOAD_PERCENT
     };
     spots.filter(is_oversized).collect()
 }
@@ -106,8 +107,12 @@ fn loads<'a>(
     tier: &Tier,
     group: impl Fn(GroupId) -> Option<&'a ObservedGroup>,
 ) -> Vec<(GroupId, u64, &'a ReplicasetLoad)> {
-    let sets = ring.replicasets.values().filter(|set| set.tier == tier.name && ring.accepts_buckets(set.id));
-    sets.filter_map(|set| Some((set.id, u64::from(set.weight), group(set.id)?.load.as_ref()?))).collect()
+    let sets = ring
+        .replicasets
+        .values()
+        .filter(|set| set.tier == tier.name && ring.accepts_buckets(set.id));
+    sets.filter_map(|set| Some((set.id, u64::from(set.weight), group(set.id)?.load.as_ref()?)))
+        .collect()
 }
 
 /// Returns `accesses` as a percentage of the share of `total` that `weight` has among `weights`.
@@ -144,7 +149,8 @@ fn plan_round(view: &GovernorView<'_>, tier: &Tier) -> Vec<BucketMove> {
     let period = ring.tier_number(parameters::BALANCE_LOAD_PERIOD, &tier.name);
     // The reports show the effect of a move only once it is complete and a period has passed.
     let is_recent = |pin: &BucketMove| {
-        let is_pending = pin.reason != MoveReason::Operator && ring.buckets.range_of(pin.first).is_some_and(|range| range.owner == pin.from);
+        let is_pending = pin.reason != MoveReason::Operator
+            && ring.buckets.range_of(pin.first).is_some_and(|range| range.owner == pin.from);
         tier.buckets.contains(pin.first) && (is_pending || pin.age_seconds(view.now.wall) < period)
     };
     if ring.pins().any(is_recent) || !loads.iter().all(|(_, _, load)| load.is_steady) {
@@ -171,7 +177,8 @@ fn plan_round(view: &GovernorView<'_>, tier: &Tier) -> Vec<BucketMove> {
                 && ring.pin_among(spot.first, spot.last).is_none()
                 && !fixed.any(|home| home.buckets.contains(spot.first))
         };
-        let bytes_in = |home: &Home| (home.buckets.first(), lasting_bytes(view, id, home.buckets).1);
+        let bytes_in =
+            |home: &Home| (home.buckets.first(), lasting_bytes(view, id, home.buckets).1);
         let (used, _) = lasting_bytes(view, id, tier.buckets);
         let has_room = !is_nearly_full(view, id) && available_disk(view, id) > 0;
         Participant {
@@ -180,7 +187,8 @@ fn plan_round(view: &GovernorView<'_>, tier: &Tier) -> Vec<BucketMove> {
             accesses: load.accesses,
             movable: load.hot_spots.iter().filter(may_move).copied().collect(),
             home_bytes: homes.values().map(bytes_in).collect(),
-            room: has_room.then(|| (lowest_limit(view, id) / 100 * REPLACE_PERCENT).saturating_sub(used)),
+            room: has_room
+                .then(|| (lowest_limit(view, id) / 100 * REPLACE_PERCENT).saturating_sub(used)),
         }
     };
     let sets: Vec<Participant> = loads.iter().map(participant).collect();
@@ -233,7 +241,8 @@ fn best_move(sets: &[Participant], percent: &dyn Fn(u64, u64) -> u64) -> Option<
             let has_room = |to: &usize| sets[*to].room >= Some(bytes_of(source, spot));
             let to = by_load.iter().rev().copied().find(has_room)?;
             let left = percent(source.accesses.saturating_sub(spot.accesses), source.weight);
-            let peak = left.max(percent(sets[to].accesses.saturating_add(spot.accesses), sets[to].weight));
+            let peak =
+                left.max(percent(sets[to].accesses.saturating_add(spot.accesses), sets[to].weight));
             Some((peak, Choice { from, to, spot }))
         });
         let (peak, choice) = outcomes.min_by_key(|(peak, choice)| (*peak, choice.spot.accesses))?;
@@ -251,7 +260,11 @@ mod tests {
     fn round(spots: &[&[u64]], change: impl Fn(&mut [Participant])) -> (Vec<u64>, usize) {
         let mut buckets = (1..).map(BucketId);
         let participant = |(id, spots): (u64, &&[u64])| {
-            let spot = |(accesses, first): (&u64, BucketId)| HotSpot { first, last: first, accesses: *accesses };
+            let spot = |(accesses, first): (&u64, BucketId)| HotSpot {
+                first,
+                last: first,
+                accesses: *accesses,
+            };
             Participant {
                 id: GroupId(id),
                 weight: 1,
@@ -265,7 +278,9 @@ mod tests {
         change(&mut sets);
         let mut loads: Vec<u64> = sets.iter().map(|set| set.accesses).collect();
         let (total, weights) = (loads.iter().sum(), sets.iter().map(|set| set.weight).sum());
-        let choices = choose_moves(sets, &|accesses, weight| percent_of_share(accesses, weight, total, weights));
+        let choices = choose_moves(sets, &|accesses, weight| {
+            percent_of_share(accesses, weight, total, weights)
+        });
         for Choice { from, to, spot } in &choices {
             loads[*from] -= spot.accesses;
             loads[*to] += spot.accesses;

@@ -193,9 +193,12 @@ fn plan_homes(
         let pin = view.ring.pin_among(home.first(), home.last());
         let pin = pin.filter(|pin| pin.first != pin.last && wanted.is_none());
         // A busy home does not move merely to even out the numbers of homes.
-        let may_move = |next: &Transfer| pin.is_none() && (owned(next.to) > 0 || !hot.contains(&home.first()));
+        let may_move =
+            |next: &Transfer| pin.is_none() && (owned(next.to) > 0 || !hot.contains(&home.first()));
         let replacement = home_placement::next_replacement(&candidates).filter(may_move);
-        if let Some(transfer) = pin.and_then(|pin| home_placement::next_toward_pin(&candidates, pin.to)) {
+        if let Some(transfer) =
+            pin.and_then(|pin| home_placement::next_toward_pin(&candidates, pin.to))
+        {
             moves.entry(transfer.from).or_insert(to_move(transfer));
         } else if let Some(transfer) = replacement.filter(|_| wanted.is_none() && !is_draining) {
             replacements.push((owned(transfer.to) == 0, to_move(transfer)));
@@ -217,8 +220,13 @@ fn plan_pins(ring: &RingState, homes: &Homes, shares: &Shares) -> impl Iterator<
         let is_in_home = homes.keys().any(|home| pin.overlaps(home.first(), home.last()));
         shares.get(&pin.to).filter(|share| share.weight > 0 && !is_in_home)?;
         let mut ranges = ring.buckets.ranges().iter();
-        let away = ranges.find(|range| range.owner != pin.to && pin.overlaps(range.first, range.last))?;
-        let range = BucketRange { first: away.first.max(pin.first), last: away.last.min(pin.last), ..*away };
+        let away =
+            ranges.find(|range| range.owner != pin.to && pin.overlaps(range.first, range.last))?;
+        let range = BucketRange {
+            first: away.first.max(pin.first),
+            last: away.last.min(pin.last),
+            ..*away
+        };
         let transfer = Transfer { from: range.owner, to: pin.to, buckets: range.count().into() };
         Some(Move { transfer, range, spread_over: shares.get(&range.owner)?.owned })
     })
@@ -233,7 +241,8 @@ fn spare_buckets(
     hot: &BTreeSet<BucketId>,
 ) -> Option<BucketRange> {
     let pins = ring.pins().filter(|pin| pin.to == from && ring.accepts_buckets(from));
-    let pinned: BTreeSet<BucketId> = pins.flat_map(|pin| (pin.first.0..=pin.last.0).map(BucketId)).collect();
+    let pinned: BTreeSet<BucketId> =
+        pins.flat_map(|pin| (pin.first.0..=pin.last.0).map(BucketId)).collect();
     let ranges = ring.buckets.ranges_in(ring.buckets_in_tier_of(from));
     let last_run = |is_kept: &dyn Fn(BucketId) -> bool| {
         let mut own = ranges.iter().rev().filter(|range| range.owner == from);
@@ -347,7 +356,11 @@ fn leader_memory(view: &GovernorView<'_>, set: GroupId) -> Option<MemoryUse> {
 
 /// Returns the memory of the lasting rows of `set`, and of those among them that are in `home`.
 /// Without a report of them, all of the leader's accounted memory stands in for both.
-pub(super) fn lasting_bytes(view: &GovernorView<'_>, set: GroupId, home: TierBuckets) -> (u64, u64) {
+pub(super) fn lasting_bytes(
+    view: &GovernorView<'_>,
+    set: GroupId,
+    home: TierBuckets,
+) -> (u64, u64) {
     match view.groups.get(&set).and_then(|status| status.rows.as_ref()) {
         Some(rows) => (rows.total, rows.by_home.get(&home).copied().unwrap_or(0)),
         None => leader_memory(view, set).map_or((0, 0), |memory| (memory.counted, memory.counted)),
