@@ -37,6 +37,14 @@ pub enum CodecError {
 /// The result of a decoding operation.
 pub type CodecResult<T> = Result<T, CodecError>;
 
+/// The first format in which nested values have the format of their frame.
+const NESTED_SINCE: FormatVersion = FormatVersion(4);
+
+/// Returns the format of the values that are nested in a frame of the format `outer`.
+fn nested_format(outer: FormatVersion) -> FormatVersion {
+    if outer >= NESTED_SINCE { outer } else { FormatVersion::BASE }
+}
+
 /// An encoder that appends fields to a growable buffer.
 #[derive(Debug, Default)]
 pub struct Writer {
@@ -85,6 +93,17 @@ impl Writer {
         if self.is_restartable {
             self.require(format);
         }
+    }
+
+    /// Writes the fields that `write` encodes as one byte string, which [`Reader::nested`] opens.
+    /// From format 4 on, they have the format of this writer, and can raise it.
+    pub fn nested(&mut self, write: impl FnOnce(&mut Writer)) {
+        let mut inner = Writer { buffer: Vec::new(), format: nested_format(self.format), ..*self };
+        write(&mut inner);
+        if inner.required >= NESTED_SINCE {
+            self.require(inner.required);
+        }
+        self.bytes(&inner.buffer);
     }
 
     /// Switches to the required format and discards the bytes from the offset `start` on. Returns
@@ -262,6 +281,11 @@ impl Reader {
     #[inline]
     pub fn format(&self) -> FormatVersion {
         self.format
+    }
+
+    /// Returns a reader of `bytes` that were written by [`Writer::nested`], and read from this one.
+    pub fn nested(&self, bytes: Bytes, subject: &'static str) -> Reader {
+        Reader { format: nested_format(self.format), ..Reader::new(bytes, subject) }
     }
 
     /// Returns a reader that applies `relocation` to the IDs of relations and to strings.

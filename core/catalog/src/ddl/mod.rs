@@ -278,11 +278,7 @@ const BATCH_TAG: u8 = 6;
 /// recurses.
 impl Wire for SchemaBatch {
     fn write(&self, w: &mut Writer) {
-        w.list(&self.0, |w, op| {
-            let mut member = Writer::new();
-            op.write(&mut member);
-            w.bytes(member.as_slice());
-        });
+        w.list(&self.0, |w, op| w.nested(|member| op.write(member)));
     }
 
     fn read(r: &mut Reader) -> CodecResult<SchemaBatch> {
@@ -291,7 +287,7 @@ impl Wire for SchemaBatch {
             if bytes.first() == Some(&BATCH_TAG) {
                 return r.unknown_tag(BATCH_TAG);
             }
-            let mut member = Reader::new(bytes, "schema change");
+            let mut member = r.nested(bytes, "schema change");
             let op = SchemaOp::read(&mut member)?;
             member.finish().map(|()| op)
         };
