@@ -151,9 +151,11 @@ fn index_spares_the_rows_that_have_not_expired() {
 fn trigger_that_does_not_return_is_canceled() {
     let mut world = replica_sets(1);
     let stall = "create or replace function log() returns trigger language plpgsql
-                 as $$ begin perform pg_sleep(1e6) where old.id = 1; return null; end $$;
+                 as $$ begin while old.id = 1 loop end loop; return null; end $$;
                  insert into s values (1, now()), (2, now())";
-    world.expect(0, A, &[(SCHEMA, "CREATE TRIGGER"), (stall, "INSERT 0 2")]);
+    world.expect(0, A, &[(SCHEMA, "CREATE TRIGGER")]);
+    world.turn_time = 100 * MS;
+    world.expect(0, A, &[(stall, "INSERT 0 2")]);
     world.run(Duration::from_secs(70));
     let error = "select last_error from basalt_stat_expiry";
     world.expect(0, A, &[(COUNTS, "<1 0 0>"), (error, "timeout")]);
