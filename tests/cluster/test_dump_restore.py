@@ -15,6 +15,7 @@ import pytest
 from tests.cluster.test_transfers import ACCOUNTS, INITIAL_BALANCE, Bank, check_total, workload
 from tests.harness.cluster import Cluster
 from tests.harness.process import run
+from tests.harness.replication import wait_for
 
 pytestmark = pytest.mark.needs("psql", "pg_dump", "pg_dumpall", "pg_restore")
 
@@ -119,6 +120,28 @@ def test_parallel_dump(source, target, tmp_path):
     restore = ["--jobs=3", "--exit-on-error", "--dbname", url(target.nodes[0]), tmp_path / "dump"]
     run("pg_restore", *restore)
     check_restored(source, target, bank)
+
+
+def test_expired_rows_stay_until_their_triggers_and_keys_are_restored(target, tmp_path):
+    schema = """
+        CREATE TABLE lease (id int PRIMARY KEY, ends timestamptz, holder int);
+        CREATE INDEX by_holder ON lease (holder) INCLUDE (ends) WITH (global);
+        CREATE TABLE part (lease int REFERENCES lease ON DELETE CASCADE);
+        INSERT INTO lease SELECT g, CASE WHEN g > 1 THEN now() END, g FROM generate_series(1, 9) g;
+        INSERT INTO part SELECT id FROM lease;
+        ALTER TABLE lease SET (expires_at = $$ends + interval '4 s'$$)"""
+    node, dump = target.nodes[0], tmp_path / "dump.sql"
+    with psycopg.connect(url(node), autocommit=True) as db:
+        db.execute(schema)
+        run("pg_dump", "--clean", "--file", dump, url(node))
+        text = dump.read_text()
+        assert "9\t" in text and "global" in text
+        # The rows expire before the restore has created the foreign key.
+        dump.write_text(text.replace("\n\\.\n", "\n\\.\nSELECT pg_sleep(3);\n"))
+        psql(node, dump)
+        wait_for(lambda: db.execute("SELECT * FROM part").fetchall(), [(1,)])
+        assert db.execute("SELECT id FROM lease WHERE holder IN (1, 2)").fetchall() == [(1,)]
+    target.command("verify")
 
 
 def test_clean_dump_replaces_an_earlier_restore(source, target, tmp_path):

@@ -137,6 +137,14 @@ def test_rows_are_copied_and_then_changed(urls, source, options):
         wait_equal(publisher, target, "emptied", "item", "keyless")
 
 
+def test_subscriber_receives_the_deletions_of_expired_rows(urls):
+    schema = "CREATE TABLE t (id int PRIMARY KEY, ends timestamptz)"
+    before = "INSERT INTO t SELECT generate_series(1, 50); ALTER TABLE t SET (expires_at = 'ends')"
+    with subscription(urls, "basalt", schema, before=before) as (publisher, target):
+        publisher.execute("UPDATE t SET ends = now() WHERE id > 5")
+        wait_for(lambda: value(target, "SELECT count(*) FROM t"), 5)
+
+
 @pytest.mark.parametrize("source", ["basalt", "postgres"])
 def test_row_filter_and_column_list(urls, source):
     schema = """
