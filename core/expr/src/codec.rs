@@ -306,6 +306,8 @@ fn decode(r: &mut Reader, depth: usize) -> CodecResult<Expr> {
     let Some(depth) = depth.checked_sub(1) else {
         return invalid("nesting is too deep");
     };
+    // Planning decodes a stored expression, such as a default, for each of its uses.
+    basalt_fiber::preemption::retain(size_of::<Expr>());
     let one = |r: &mut Reader| decode(r, depth).map(Box::new);
     Ok(match r.u8()? {
         CONSTANT => {

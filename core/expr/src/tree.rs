@@ -312,6 +312,8 @@ impl Expr {
 
     /// Creates a NULL constant of type `ty`.
     pub fn null(ty: SqlType) -> Expr {
+        // Planning makes one for each column that a row omits.
+        retain(size_of::<Expr>());
         Expr::Constant { value: Datum::Null, ty }
     }
 

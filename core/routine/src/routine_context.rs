@@ -692,7 +692,7 @@ impl SqlRunner for RoutineContext<'_> {
             temporary.borrow_mut().assign_schema(pid);
             self.context.settings.borrow_mut().mark_changed();
             self.apply_settings();
-            return self.engine.prepare(&self.context, sql, types);
+            return plan(self);
         }
         runner::describe(self.engine, &self.context, prepared)
     }

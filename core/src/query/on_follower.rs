@@ -263,8 +263,9 @@ impl State {
         if prepared.catalog_version == self.replicas.ring_for(context)?.catalog.version {
             return Ok(());
         }
-        match self.prepare(context, &prepared.text, &prepared.params) {
-            Ok(current)
+        // A costly statement is planned again by its session, in time slices.
+        match self.prepare_in_turn(context, &prepared.text, &prepared.params) {
+            Some(Ok(current))
                 if current.access.relations.definitions
                     == prepared.access.relations.definitions =>
             {

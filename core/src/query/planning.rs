@@ -39,6 +39,10 @@ const REFRESH_TIMEOUT_DIVISOR: u32 = 4;
 /// such attempts, followed by a slice of planning or of execution.
 const REPLAN_STEPS: u64 = ATTEMPT_STEPS / 4;
 
+/// The number of steps after which planning fails if it cannot yield. They take about a tenth of a
+/// second, and allocate at most 64 MB.
+const UNSLICED_STEPS: u64 = 8 * ATTEMPT_STEPS;
+
 /// The outcome of looking for a better plan within one turn.
 pub enum Specialization {
     Unchanged,
@@ -116,6 +120,9 @@ impl State {
     /// Plans a statement and checks the user's privileges, or fetches the plan from the cache.
     /// Plans are cached per user, and privilege changes bump the catalog version, so a cached plan
     /// needs no check.
+    ///
+    /// # Errors
+    /// Also `54001` after [`UNSLICED_STEPS`], because the caller cannot yield.
     pub fn prepare(
         &mut self,
         context: &SessionContext,
@@ -123,7 +130,15 @@ impl State {
         types: &[SqlType],
     ) -> SqlResult<Arc<Prepared>> {
         let key = plan_key(&self.replicas, context, sql, types)?;
-        self.prepare_for(context, &key, &[], u64::MAX).expect("planning has no limit")
+        self.prepare_for(context, &key, &[], UNSLICED_STEPS).unwrap_or_else(|| {
+            Err(SqlError::new(
+                SqlState::StatementTooComplex,
+                "statement is too complex to describe",
+            )
+            .with_hint(
+                "Simplify the statement, or run it without parameters and without a cursor.",
+            ))
+        })
     }
 
     /// Like [`State::prepare`], but returns `None` if planning is too costly for one turn. The

@@ -406,3 +406,35 @@ fn commit_observes_lock_timeout_while_it_waits_for_a_deferred_parent() {
         );
     });
 }
+
+#[test]
+fn short_text_that_expands_to_a_large_plan_is_charged_to_its_session() {
+    let mut world = privileges::with_ann(&[]);
+    let list = |count: usize, item: &dyn Fn(usize) -> String, separator: &str| {
+        Vec::from_iter((0..count).map(item)).join(separator)
+    };
+    let columns = list(1_200, &|at| format!("c{at} int"), ", ");
+    let setup = format!(
+        "create table wide ({columns}); grant all on wide to ann;
+         alter role ann set basalt.memory_limit = '16MB'"
+    );
+    world.expect(0, ConnId(1), &[(&setup, "ALTER ROLE")]);
+    let session = ConnId(3);
+    assert_eq!(privileges::log_in(&mut world, 0, session), Ok(()));
+    let doubled =
+        (0..20).fold("c0 = 1".to_owned(), |inner, _| format!("(({inner}, c1) < (true, c2))"));
+    let group =
+        |group: usize| format!("({})", list(100, &|at| format!("c{}", 100 * group + at), ", "));
+    for (sql, expected) in [
+        (
+            format!("select count(*) from wide group by cube ({})", list(12, &group, ", ")),
+            "SELECT 1",
+        ),
+        (format!("select {doubled} from wide"), "C53200"),
+        (format!("select {} from wide w", ["w"; 1_000].join(", ")), "C53200"),
+        (format!("insert into wide (c0) values {}", ["(1)"; 1_000].join(", ")), "C53200"),
+        (format!("begin; declare c cursor for select {doubled} from wide"), "C53200"),
+    ] {
+        world.expect(0, session, &[(&sql, expected), ("rollback", "ROLLBACK")]);
+    }
+}

@@ -54,12 +54,26 @@ pub fn describe(
         }
         SessionStmt::Declare { query, .. } => {
             let query = text_range(&prepared, query);
-            params = engine.prepare(context, query, &prepared.declared_params)?.params.clone();
+            let declared = &prepared.declared_params;
+            params = match engine.prepare_in_turn(context, query, declared) {
+                Some(planned) => planned?.params.clone(),
+                // No type has to be inferred, and the execution plans the query in time slices.
+                None if !has_untyped_parameter(query, declared) => declared.clone(),
+                None => engine.prepare(context, query, declared)?.params.clone(),
+            };
             None
         }
         _ => None,
     };
     Ok(Arc::new(Prepared { columns, params, ..Prepared::clone(&prepared) }))
+}
+
+/// Returns whether `sql` may have a parameter whose type is not among the `declared` ones.
+fn has_untyped_parameter(sql: &str, declared: &[SqlType]) -> bool {
+    let number =
+        |rest: &str| rest.split(|c: char| !c.is_ascii_digit()).next()?.parse::<usize>().ok();
+    declared.contains(&SqlType::Unknown)
+        || sql.split('$').skip(1).filter_map(number).any(|at| at > declared.len())
 }
 
 /// Executes `PREPARE name (types) AS sql`.
