@@ -9,7 +9,8 @@
 //! ```
 //!
 //! Each time slice runs on a fiber of its own, so a statement holds no stack between slices. An
-//! expression that outlasts the turn [yields](yield_turn) in the same way as it would wait.
+//! expression or an external sort that outlasts the turn [yields](yield_turn) in the same way as it
+//! would wait.
 //!
 //! Other tasks borrow the instance's [`State`](crate::state::State), so code on a fiber borrows it
 //! per call and never across a wait. The compiler cannot see these waits. The rule is instead
@@ -25,7 +26,7 @@ use basalt_fiber::{Fiber, Suspender};
 use basalt_session::Interrupt;
 
 use crate::state::InstanceHandle;
-use crate::wait::{next_turn, unless_interrupted};
+use crate::wait::{next_turn, suspend_once, unless_interrupted};
 
 /// The maximum number of statements that are on a fiber at once, per instance. Each stack takes two
 /// memory mappings, of which Linux allows a process 65,530 by default.
@@ -80,9 +81,12 @@ impl FiberConfig<'_> {
             let fiber = StatementFiber { config: self, suspender, was_forced: Cell::new(false) };
             // An operator may discard the error of an expression, but the statement must still end.
             let failure = OnceCell::new();
-            let scheduler = |usage| {
+            let scheduler = |usage: Usage| {
                 let wait = || {
                     fiber.wait(async {
+                        if usage.is_blocked {
+                            suspend_once().await;
+                        }
                         next_turn(self.instance).await;
                         Ok(())
                     })

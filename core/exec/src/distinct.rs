@@ -9,14 +9,12 @@
 //!   any other key ─────► sort by key ─► first of each key ─► sort by input position
 //! ```
 
-use std::task::{Poll, ready};
-
 use basalt_base::SqlResult;
 use basalt_types::{Datum, SqlType};
 
 use super::ExecContext;
 use super::operator::Row;
-use crate::external_sort::{KeyedRow, SortedRows, Sorter};
+use crate::external_sort::{SortedRows, Sorter};
 use crate::hash_table::KeyTable;
 
 /// A filter that passes the first row for each key, in input order, and spills under memory
@@ -35,24 +33,19 @@ pub struct SpillingDistinct {
 enum DistinctSpill {
     /// Rows are being added to the sort. The integer is the number of rows added so far.
     Collect(Sorter, i64),
-    Deduplicate {
-        by_key: SortedRows,
-        last: Datum,
-        found: OrderRestorer,
-    },
-    Emit(OrderRestorer),
+    Emit(SortedRows),
 }
 
 /// The sequence number given to an already emitted key in the external sort. Spilled rows are
 /// numbered from 1, so this marker sorts first and causes the rows with the same key to be dropped
 /// as duplicates.
-const ALREADY_EMITTED: Datum = Datum::Int8(0);
+const ALREADY_EMITTED: i64 = 0;
 
 impl SpillingDistinct {
     /// Records `key` and returns true if its row is the first with that key and should be emitted
     /// now. Returns false for a duplicate. While spilling, it also returns false for an unknown
     /// key: the row is built by calling `row` and, if it proves to be the first, is returned later
-    /// by [`Self::poll_spilled`].
+    /// by [`Self::next_spilled`].
     pub fn insert(
         &mut self,
         key: &[u8],
@@ -76,7 +69,7 @@ impl SpillingDistinct {
     pub fn mark_emitted(&mut self, key: &[u8], context: &ExecContext<'_>) -> SqlResult<()> {
         match self.spill.as_deref_mut() {
             Some(DistinctSpill::Collect(sorter, _)) => sorter.add(
-                vec![Datum::Bytea(key.into()), ALREADY_EMITTED],
+                vec![Datum::Bytea(key.into()), Datum::Int8(ALREADY_EMITTED)],
                 Row::new(),
                 context.memory,
             ),
@@ -97,106 +90,40 @@ impl SpillingDistinct {
         self.keys.into_keys()
     }
 
-    /// Starts or continues spilling under memory pressure. Must be called between batches, and is
-    /// ready when more rows can be added.
-    pub fn poll_ready(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
+    /// Starts or continues spilling under memory pressure. Must be called between batches.
+    pub fn make_room(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
         match self.spill.as_deref_mut() {
             None if context.memory.should_spill(self.bytes) => {
                 basalt_runtime::sometimes!("exec: distinct spills to disk");
                 let sorter = Sorter::by_keys([SqlType::Bytea, SqlType::Int8]);
                 self.spill = Some(Box::new(DistinctSpill::Collect(sorter, 0)));
-                Poll::Ready(Ok(()))
+                Ok(())
             }
-            Some(DistinctSpill::Collect(sorter, _)) => sorter.poll_ready(context),
-            _ => Poll::Ready(Ok(())),
+            Some(DistinctSpill::Collect(sorter, _)) => sorter.make_room(context),
+            _ => Ok(()),
         }
     }
 
     /// Returns the next batch of deduplicated spilled rows, or an empty batch at the end. Must be
     /// called after the last input row.
-    pub fn poll_spilled(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Vec<Row>>> {
-        loop {
-            let next = match self.spill.as_deref_mut() {
-                None => {
-                    self.clear_keys(context);
-                    return Poll::Ready(Ok(Vec::new()));
-                }
-                Some(DistinctSpill::Collect(sorter, _)) => {
-                    let by_key = ready!(sorter.poll_finish(context))?;
-                    self.disk_bytes = by_key.disk_bytes();
-                    self.clear_keys(context);
-                    DistinctSpill::Deduplicate {
-                        by_key,
-                        last: Datum::Null,
-                        found: OrderRestorer::default(),
-                    }
-                }
-                Some(DistinctSpill::Deduplicate { by_key, last, found }) => {
-                    ready!(found.poll_extend(by_key, context, |(mut keys, row)| {
-                        let number = keys.split_off(1);
-                        let key = keys.pop().unwrap_or(Datum::Null);
-                        let is_first = key != *last && number != [ALREADY_EMITTED];
-                        *last = key;
-                        Ok(is_first.then_some((number, row)))
-                    }))?;
-                    DistinctSpill::Emit(std::mem::take(found))
-                }
-                Some(DistinctSpill::Emit(rows)) => return rows.poll_batch(context),
-            };
-            self.spill = Some(Box::new(next));
-        }
-    }
-
-    fn clear_keys(&mut self, context: &ExecContext<'_>) {
+    pub fn next_spilled(&mut self, context: &ExecContext<'_>) -> SqlResult<Vec<Row>> {
         self.keys = KeyTable::default();
         context.memory.release(std::mem::take(&mut self.bytes));
+        if let Some(DistinctSpill::Collect(sorter, _)) = self.spill.as_deref_mut() {
+            let mut last = Datum::Null;
+            let firsts = sorter.select(context, |key, position, _| {
+                std::mem::replace(&mut last, key) != last && position != ALREADY_EMITTED
+            })?;
+            self.disk_bytes = sorter.disk_bytes();
+            self.spill = Some(Box::new(DistinctSpill::Emit(firsts)));
+        }
+        match self.spill.as_deref_mut() {
+            Some(DistinctSpill::Emit(rows)) => rows.next_batch(context),
+            _ => Ok(Vec::new()),
+        }
     }
 
     pub fn disk_bytes(&self) -> u64 {
         self.disk_bytes
-    }
-}
-
-/// An external sort that restores rows to input order by their sequence numbers.
-pub struct OrderRestorer {
-    sorter: Sorter,
-    sorted: Option<SortedRows>,
-}
-
-impl Default for OrderRestorer {
-    fn default() -> OrderRestorer {
-        OrderRestorer { sorter: Sorter::by_keys([SqlType::Int8]), sorted: None }
-    }
-}
-
-impl OrderRestorer {
-    /// Drains the output of another sort, `from`, into this one. `pick` returns each row with its
-    /// input sequence number as the sort key, or `None` to drop the row. Ready once `from` is
-    /// exhausted.
-    pub fn poll_extend(
-        &mut self,
-        from: &mut SortedRows,
-        context: &ExecContext<'_>,
-        pick: impl FnMut(KeyedRow) -> SqlResult<Option<KeyedRow>>,
-    ) -> Poll<SqlResult<()>> {
-        self.sorter.poll_extend(from, context, pick)
-    }
-
-    /// Returns the next batch in input order, or an empty batch at the end. All rows must have been
-    /// added.
-    pub fn poll_batch(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Vec<Row>>> {
-        let rows = match &mut self.sorted {
-            Some(rows) => rows,
-            None => {
-                let rows = ready!(self.sorter.poll_finish(context))?;
-                self.sorted.insert(rows)
-            }
-        };
-        if context.slice.is_exhausted() {
-            return Poll::Pending;
-        }
-        let batch = ready!(rows.poll_batch(context))?;
-        context.slice.charge_rows(batch.len());
-        Poll::Ready(Ok(batch))
     }
 }

@@ -18,11 +18,11 @@
 //!   level 1 1 1 0 0 0 0 ─► 1 1 1 1 ─► 2          and then 0, 0, …
 //! ```
 //!
-//! Hash aggregation, DISTINCT, set operations and hash joins also use this sorter to spill.
+//! Hash aggregation, DISTINCT, set operations and hash joins also use this sorter to spill. Any method
+//! that takes an [`ExecContext`] may suspend the statement's fiber.
 
 use std::cmp::Ordering;
 use std::rc::Rc;
-use std::task::{Poll, ready};
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_plan::logical::SortKey;
@@ -154,7 +154,6 @@ pub struct Sorter {
     /// The sorted runs on disk, in input order. Earlier runs have been through at least as many
     /// merge passes as later ones.
     runs: Vec<Run>,
-    writer: Option<Box<RunWriter>>,
     disk_bytes: u64,
 }
 
@@ -162,12 +161,6 @@ struct Run {
     rows: RowSpillFile,
     /// The number of merge passes that produced the run.
     level: u32,
-}
-
-/// A run that is being written to disk, and the source of its rows.
-struct RunWriter {
-    from: SortedSource,
-    to: Run,
 }
 
 impl Sorter {
@@ -186,7 +179,6 @@ impl Sorter {
             rows: Vec::new(),
             bytes: 0,
             runs: Vec::new(),
-            writer: None,
             disk_bytes: 0,
         }
     }
@@ -202,7 +194,7 @@ impl Sorter {
         self.disk_bytes
     }
 
-    /// Adds a row. The caller must call [`Sorter::poll_ready`] regularly, such as once per batch.
+    /// Adds a row. The caller must call [`Sorter::make_room`] regularly, such as once per batch.
     ///
     /// # Errors
     /// 53200 if the memory limit is exceeded and spilling is disabled.
@@ -231,26 +223,22 @@ impl Sorter {
     }
 
     /// Writes the in-memory rows to disk as a sorted run under memory pressure, and merges runs
-    /// when enough of them have been through the same number of merge passes. Ready when more rows
-    /// can be added.
-    pub fn poll_ready(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
-        if self.writer.is_none() && context.memory.should_spill(self.bytes) {
+    /// when enough of them have been through the same number of merge passes.
+    pub fn make_room(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
+        if context.memory.should_spill(self.bytes) {
             match self.truncation_limit() {
                 Some(limit) => self.truncate(limit, context.memory),
-                None => self.begin_run(context.memory)?,
+                None => self.spill_rows(context)?,
             }
         }
-        loop {
-            ready!(self.poll_write(context))?;
-            let Some(spill) = context.memory.spill() else { return Poll::Ready(Ok(())) };
-            let fan_in = spill.merge_fan_in();
-            let last = self.runs.last().map_or(0, |run| run.level);
-            let of_last_level = self.runs.iter().rev().take_while(|run| run.level == last);
-            if of_last_level.count() < fan_in {
-                return Poll::Ready(Ok(()));
+        while let (Some(last), Some(spill)) = (self.runs.last(), context.memory.spill()) {
+            let of_last_level = self.runs.iter().rev().take_while(|run| run.level == last.level);
+            if of_last_level.count() < spill.merge_fan_in() {
+                break;
             }
-            self.begin_merge(fan_in, context.memory)?;
+            self.merge_runs(spill.merge_fan_in(), context)?;
         }
+        Ok(())
     }
 
     /// Discards all but the first `count` rows in sort order and returns the first key of the last
@@ -274,114 +262,81 @@ impl Sorter {
 
     /// Finishes the input and returns the rows in sorted order, up to any top-N limit. Leaves the
     /// sorter empty.
-    pub fn poll_finish(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<SortedRows>> {
-        let is_on_disk = self.writer.is_some() || !self.runs.is_empty();
+    pub fn finish(&mut self, context: &ExecContext<'_>) -> SqlResult<SortedRows> {
         let source = match context.memory.spill() {
-            Some(spill) if is_on_disk => {
-                ready!(self.poll_reduce_runs(spill.merge_fan_in(), context))?;
-                SortedSource::Disk(RunMerger::new(
-                    std::mem::take(&mut self.runs),
-                    self.spec.clone(),
-                ))
+            Some(spill) if !self.runs.is_empty() => {
+                if !self.rows.is_empty() || !self.sorted.is_empty() {
+                    self.spill_rows(context)?;
+                }
+                // The final merge must be able to read all runs at once.
+                let fan_in = spill.merge_fan_in();
+                while self.runs.len() > fan_in {
+                    self.merge_runs(fan_in.min(self.runs.len() - fan_in + 1), context)?;
+                }
+                self.take_runs(self.runs.len(), context)?
             }
             _ => self.take_rows(),
         };
-        Poll::Ready(Ok(SortedRows {
+        Ok(SortedRows {
             source,
             spec: self.spec.clone(),
             remaining: self.limit.unwrap_or(usize::MAX),
             bytes: std::mem::take(&mut self.bytes),
             disk_bytes: self.disk_bytes,
-        }))
+        })
     }
 
-    /// Drains the output of another sort, `from`, into this sorter. `pick` returns each row with
-    /// its new sort keys, or `None` to drop the row. Ready once `from` is exhausted.
-    pub fn poll_extend(
+    /// Finishes a sort whose two keys are a value and the position of each row in its input. Passes
+    /// them to `is_kept` with each row in sorted order, and returns the kept rows in input order.
+    pub fn select(
         &mut self,
-        from: &mut SortedRows,
         context: &ExecContext<'_>,
-        mut pick: impl FnMut(KeyedRow) -> SqlResult<Option<KeyedRow>>,
-    ) -> Poll<SqlResult<()>> {
-        loop {
-            ready!(self.poll_ready(context))?;
-            let (mut rows, mut bytes) = (0, 0);
-            while rows < BATCH_ROWS && bytes < BATCH_BYTES {
-                if context.slice.is_exhausted() {
-                    return Poll::Pending;
-                }
-                let Some(keyed) = ready!(from.poll_next(context))? else {
-                    return Poll::Ready(Ok(()));
-                };
-                context.slice.charge_rows(1);
-                rows += 1;
-                if let Some((keys, row)) = pick(keyed)? {
-                    bytes += row_bytes(&row);
-                    self.add(keys, row, context.memory)?;
-                }
+        mut is_kept: impl FnMut(Datum, i64, &Row) -> bool,
+    ) -> SqlResult<SortedRows> {
+        let (mut sorted, mut kept) = (self.finish(context)?, Sorter::by_keys([SqlType::Int8]));
+        let (mut rows, mut bytes) = (0, 0);
+        while let Some((keys, row)) = sorted.next_row(context)? {
+            context.slice.spend(1)?;
+            let Ok([value, Datum::Int8(position)]) = <[Datum; 2]>::try_from(keys) else {
+                return Err(SqlError::internal("a spilled row has no position"));
+            };
+            if is_kept(value, position, &row) {
+                (rows, bytes) = (rows + 1, bytes + row_bytes(&row));
+                kept.add(vec![Datum::Int8(position)], row, context.memory)?;
+            }
+            if rows >= BATCH_ROWS || bytes >= BATCH_BYTES {
+                (rows, bytes) = (0, 0);
+                kept.make_room(context)?;
             }
         }
+        kept.finish(context)
     }
 
-    /// Writes the rows still in memory to disk as a sorted run, then merges runs until at most
-    /// `fan_in` remain, so that the final merge can read all of them at once.
-    fn poll_reduce_runs(
-        &mut self,
-        fan_in: usize,
-        context: &ExecContext<'_>,
-    ) -> Poll<SqlResult<()>> {
-        loop {
-            ready!(self.poll_write(context))?;
-            if !self.rows.is_empty() || !self.sorted.is_empty() {
-                self.begin_run(context.memory)?;
-            } else if self.runs.len() > fan_in {
-                let excess = self.runs.len() - fan_in;
-                self.begin_merge(fan_in.min(excess + 1), context.memory)?;
-            } else {
-                return Poll::Ready(Ok(()));
-            }
-        }
-    }
-
-    /// Starts merging the last `count` runs into one.
-    fn begin_merge(&mut self, count: usize, memory: &Memory) -> SqlResult<()> {
-        basalt_runtime::sometimes!("exec: sort merges runs on disk");
-        let some = self.runs.split_off(self.runs.len() - count);
-        let level = some.first().map_or(0, |run| run.level) + 1;
-        let from = SortedSource::Disk(RunMerger::new(some, self.spec.clone()));
-        let to = Run { rows: new_file(memory)?, level };
-        self.writer = Some(Box::new(RunWriter { from, to }));
-        Ok(())
-    }
-
-    /// Starts writing the in-memory rows as a new run.
-    fn begin_run(&mut self, memory: &Memory) -> SqlResult<()> {
+    /// Writes the in-memory rows as a new run.
+    fn spill_rows(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
         basalt_runtime::sometimes!("exec: sort spills a run");
-        let to = Run { rows: new_file(memory)?, level: 0 };
-        self.writer = Some(Box::new(RunWriter { from: self.take_rows(), to }));
+        let rows = self.take_rows().write(context)?;
+        context.memory.release(std::mem::take(&mut self.bytes));
+        self.disk_bytes += rows.bytes();
+        self.runs.push(Run { rows, level: 0 });
         Ok(())
     }
 
-    /// Continues writing the current run, if any. Ready when it is complete.
-    fn poll_write(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
-        let Some(writer) = &mut self.writer else { return Poll::Ready(Ok(())) };
-        let RunWriter { from, to } = &mut **writer;
-        loop {
-            if context.slice.is_exhausted() {
-                return Poll::Pending;
-            }
-            ready!(to.rows.poll_ready(context))?;
-            let Some((keys, row)) = ready!(from.poll_next(context))? else { break };
-            to.rows.add(row.iter().chain(&keys));
-            context.slice.charge_rows(1);
-        }
-        ready!(to.rows.poll_finish(context))?;
-        if to.level == 0 {
-            context.memory.release(std::mem::take(&mut self.bytes));
-            self.disk_bytes += to.rows.bytes();
-        }
-        self.runs.extend(self.writer.take().map(|writer| writer.to));
-        Poll::Ready(Ok(()))
+    /// Merges the last `count` runs into one.
+    fn merge_runs(&mut self, count: usize, context: &ExecContext<'_>) -> SqlResult<()> {
+        basalt_runtime::sometimes!("exec: sort merges runs on disk");
+        let level = self.runs[self.runs.len() - count].level + 1;
+        let rows = self.take_runs(count, context)?.write(context)?;
+        self.runs.push(Run { rows, level });
+        Ok(())
+    }
+
+    /// Removes the last `count` runs, and returns their rows as a sorted stream.
+    fn take_runs(&mut self, count: usize, context: &ExecContext<'_>) -> SqlResult<SortedSource> {
+        let runs = self.runs.drain(self.runs.len() - count..).map(|run| Some(run.rows)).collect();
+        let mut merger = RunMerger { spec: self.spec.clone(), runs, heads: Vec::new() };
+        (0..count).try_for_each(|number| merger.read_head(number, context))?;
+        Ok(SortedSource::Disk(merger))
     }
 
     /// Returns the top-N limit if truncating to it would discard enough rows to be worth a sort.
@@ -422,13 +377,6 @@ impl Sorter {
     }
 }
 
-fn new_file(memory: &Memory) -> SqlResult<RowSpillFile> {
-    let spill = memory
-        .spill()
-        .ok_or_else(|| SqlError::internal("cannot spill a sort run without temporary files"))?;
-    Ok(RowSpillFile::new(spill))
-}
-
 /// A stream of sorted rows, from memory or from disk.
 enum SortedSource {
     Memory(Box<dyn Iterator<Item = KeyedRow>>),
@@ -436,11 +384,25 @@ enum SortedSource {
 }
 
 impl SortedSource {
-    fn poll_next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<KeyedRow>>> {
+    fn next_row(&mut self, context: &ExecContext<'_>) -> SqlResult<Option<KeyedRow>> {
         match self {
-            SortedSource::Memory(rows) => Poll::Ready(Ok(rows.next())),
-            SortedSource::Disk(runs) => runs.poll_next(context),
+            SortedSource::Memory(rows) => Ok(rows.next()),
+            SortedSource::Disk(runs) => {
+                let Some((keyed, number)) = runs.heads.pop() else { return Ok(None) };
+                runs.read_head(number, context).map(|()| Some(keyed))
+            }
         }
+    }
+
+    /// Writes the rows to a new temporary file.
+    fn write(mut self, context: &ExecContext<'_>) -> SqlResult<RowSpillFile> {
+        let no_files = || SqlError::internal("cannot spill a sort run without temporary files");
+        let mut file = RowSpillFile::new(context.memory.spill().ok_or_else(no_files)?);
+        while let Some((keys, row)) = self.next_row(context)? {
+            context.slice.spend(1)?;
+            file.add(row.iter().chain(&keys), context)?;
+        }
+        file.finish(context).map(|()| file)
     }
 }
 
@@ -452,40 +414,23 @@ struct RunMerger {
     /// The merge candidates: the next row of each run, paired with the run's index. They are sorted
     /// in descending order, so that the next output row is last.
     heads: Vec<(KeyedRow, usize)>,
-    /// The indexes of the runs whose next row must be read into `heads`.
-    unread: Vec<usize>,
 }
 
 impl RunMerger {
-    fn new(runs: Vec<Run>, spec: Rc<SortSpec>) -> RunMerger {
-        let (heads, unread) = (Vec::with_capacity(runs.len()), (0..runs.len()).collect());
-        let runs = runs.into_iter().map(|run| Some(run.rows)).collect();
-        RunMerger { spec, runs, heads, unread }
-    }
-
-    fn poll_next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<KeyedRow>>> {
-        while let Some(number) = self.unread.last().copied() {
-            let row = match &mut self.runs[number] {
-                Some(run) => ready!(run.poll_next(context))?,
-                None => None,
-            };
-            self.unread.pop();
-            match row {
-                Some(values) => self.insert(self.spec.restore_row(values), number),
-                None => self.runs[number] = None,
-            }
-        }
-        let first = self.heads.pop();
-        self.unread.extend(first.as_ref().map(|(_, number)| *number));
-        Poll::Ready(Ok(first.map(|(keyed, _)| keyed)))
-    }
-
-    fn insert(&mut self, keyed: KeyedRow, number: usize) {
+    /// Adds the next row of the run at index `number` to the heads, or closes the run at its end.
+    fn read_head(&mut self, number: usize, context: &ExecContext<'_>) -> SqlResult<()> {
+        let run = self.runs[number].as_mut().expect("only an open run has a head");
+        let Some(values) = run.next_row(context)? else {
+            self.runs[number] = None;
+            return Ok(());
+        };
+        let keyed = self.spec.restore_row(values);
         let sorts_after = |(other, of): &(KeyedRow, usize)| {
             self.spec.compare(other, &keyed).then(of.cmp(&number)).is_gt()
         };
         let at = self.heads.partition_point(sorts_after);
         self.heads.insert(at, (keyed, number));
+        Ok(())
     }
 }
 
@@ -507,10 +452,10 @@ impl SortedRows {
     }
 
     /// Returns the next row with its keys, or `None` at the end.
-    pub fn poll_next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<KeyedRow>>> {
+    pub fn next_row(&mut self, context: &ExecContext<'_>) -> SqlResult<Option<KeyedRow>> {
         let next = match self.remaining {
             0 => None,
-            _ => ready!(self.source.poll_next(context))?,
+            _ => self.source.next_row(context)?,
         };
         self.remaining = self.remaining.saturating_sub(1);
         let released = match &next {
@@ -520,30 +465,24 @@ impl SortedRows {
         };
         self.bytes -= released;
         context.memory.release(released);
-        Poll::Ready(Ok(next))
+        Ok(next)
     }
 
     /// Returns the next batch of rows without their keys, or an empty batch at the end.
-    pub fn poll_batch(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Vec<Row>>> {
+    pub fn next_batch(&mut self, context: &ExecContext<'_>) -> SqlResult<Vec<Row>> {
+        context.slice.spend(0)?;
         let known = match &self.source {
             SortedSource::Memory(rows) => rows.size_hint().0.min(self.remaining),
             SortedSource::Disk(_) => 0,
         };
         let (mut batch, mut bytes) = (Vec::with_capacity(known.min(BATCH_ROWS)), 0);
         while batch.len() < BATCH_ROWS && bytes < BATCH_BYTES {
-            match self.poll_next(context) {
-                Poll::Ready(Ok(Some((_, row)))) => {
-                    // Rows of an in-memory sort need no byte limit, because they are already
-                    // allocated.
-                    bytes += if self.bytes == 0 { row_bytes(&row) } else { 0 };
-                    batch.push(row);
-                }
-                Poll::Ready(Ok(None)) => break,
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-                Poll::Pending if batch.is_empty() => return Poll::Pending,
-                Poll::Pending => break,
-            }
+            let Some((_, row)) = self.next_row(context)? else { break };
+            // Rows of an in-memory sort need no byte limit, because they are already allocated.
+            bytes += if self.bytes == 0 { row_bytes(&row) } else { 0 };
+            batch.push(row);
         }
-        Poll::Ready(Ok(batch))
+        context.slice.charge_rows(batch.len());
+        Ok(batch)
     }
 }

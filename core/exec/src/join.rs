@@ -131,8 +131,6 @@ pub struct HashJoinExec<'p> {
     bytes: usize,
     /// The sort-merge fallback, once the build side has exceeded the memory budget.
     sort_merge: Option<Box<SortMergeJoin<'p>>>,
-    /// The build rows that still have to be moved into the sort-merge fallback.
-    to_spill: VecDeque<Row>,
     /// Whether the left input is exhausted. Only tracked before the build and for the sort-merge
     /// fallback.
     left_done: bool,
@@ -150,7 +148,7 @@ pub struct HashJoinExec<'p> {
 }
 
 enum Resort {
-    Collect { sorter: Sorter, is_complete: bool },
+    Collect(Sorter),
     Emit(SortedRows),
 }
 
@@ -207,7 +205,6 @@ impl<'p> HashJoinExec<'p> {
             matcher: JoinMatcher::new(plan.kind, condition, plan.left_width, plan.right_width),
             bytes: 0,
             sort_merge: None,
-            to_spill: VecDeque::new(),
             left_done: false,
             is_started: false,
             vectorized: None,
@@ -285,27 +282,24 @@ impl<'p> HashJoinExec<'p> {
         if order.is_empty() {
             return Self::next_sort_merge(join, left, left_done, context);
         }
-        let resort = &mut **resort.get_or_insert_with(|| {
-            Box::new(Resort::Collect { sorter: Sorter::new(order, None), is_complete: false })
-        });
+        let resort = &mut **resort
+            .get_or_insert_with(|| Box::new(Resort::Collect(Sorter::new(order, None))));
         loop {
             match resort {
-                Resort::Collect { sorter, is_complete: true } => {
-                    *resort = Resort::Emit(ready!(sorter.poll_finish(context))?);
-                }
-                Resort::Collect { sorter, is_complete } => {
-                    ready!(sorter.poll_ready(context))?;
-                    let rows = ready!(Self::next_sort_merge(join, left, left_done, context))?;
-                    *is_complete = rows.is_none();
-                    for row in rows.into_iter().flatten() {
+                Resort::Collect(sorter) => {
+                    sorter.make_room(context)?;
+                    let Some(rows) = ready!(Self::next_sort_merge(join, left, left_done, context))?
+                    else {
+                        *resort = Resort::Emit(sorter.finish(context)?);
+                        continue;
+                    };
+                    for row in rows {
                         let (keys, row) = with_keys(row, order, context)?;
                         sorter.add(keys, row, context.memory)?;
                     }
                 }
-                Resort::Emit(_) if context.slice.is_exhausted() => return Poll::Pending,
                 Resort::Emit(rows) => {
-                    let batch = ready!(rows.poll_batch(context))?;
-                    context.slice.charge_rows(batch.len());
+                    let batch = rows.next_batch(context)?;
                     return Poll::Ready(Ok((!batch.is_empty()).then_some(batch)));
                 }
             }
@@ -329,11 +323,10 @@ impl<'p> HashJoinExec<'p> {
         while let Some(right) = &mut self.right {
             if self.sort_merge.is_none() && context.memory.should_spill(self.bytes) {
                 self.sort_merge = Some(Box::new(SortMergeJoin::new(self.plan)));
-                self.to_spill = std::mem::take(&mut self.matcher.right).into();
                 (self.table, self.rows) = (KeyTable::default(), Vec::new());
             }
             if let Some(sort_merge) = &mut self.sort_merge {
-                ready!(sort_merge.poll_add(false, &mut self.to_spill, context))?;
+                sort_merge.add_all(false, std::mem::take(&mut self.matcher.right), context)?;
                 context.memory.release(std::mem::take(&mut self.bytes));
             }
             let (table, rows, key) = (&mut self.table, &mut self.rows, &mut self.key);
@@ -375,7 +368,7 @@ impl<'p> HashJoinExec<'p> {
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<Option<Vec<Row>>>> {
         while !*left_done {
-            ready!(sort_merge.poll_add(true, &mut left.pending, context))?;
+            sort_merge.add_all(true, left.pending.drain(..), context)?;
             match ready!(left.operator.next(context))? {
                 Some(batch) => left.pending.extend(batch),
                 None => *left_done = true,

@@ -10,8 +10,8 @@ use basalt_types::{Datum, SqlType};
 
 use super::ExecContext;
 use super::operator::{ExecNode, Operator, Row, RowInput, rows_for_groups};
-use crate::distinct::{OrderRestorer, SpillingDistinct};
-use crate::external_sort::{KeyedRow, SortedRows, Sorter};
+use crate::distinct::SpillingDistinct;
+use crate::external_sort::{SortedRows, Sorter};
 use crate::key_encoding::group_key;
 
 /// Encodes a whole row as a grouping key, so that rows that are not distinct have equal keys.
@@ -63,7 +63,7 @@ impl Operator for DistinctExec<'_> {
 
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         while let Some(input) = &mut self.input {
-            ready!(self.distinct.poll_ready(context))?;
+            self.distinct.make_room(context)?;
             let Some(batch) = ready!(input.next(context))? else {
                 self.input = None;
                 break;
@@ -82,7 +82,7 @@ impl Operator for DistinctExec<'_> {
                 return Poll::Ready(Ok(Some(output)));
             }
         }
-        let spilled = ready!(self.distinct.poll_spilled(context))?;
+        let spilled = self.distinct.next_spilled(context)?;
         Poll::Ready(Ok((!spilled.is_empty()).then_some(spilled)))
     }
 
@@ -136,7 +136,7 @@ impl<'p> SetOpExec<'p> {
                 self.sorted = Some(SortedSetOp::new());
             }
             if let Some(sorted) = &mut self.sorted {
-                ready!(sorted.drain_counts(&mut self.counts, context))?;
+                sorted.drain_counts(&mut self.counts, context)?;
                 context.memory.release(std::mem::take(&mut self.bytes));
             }
             let has_more = ready!(right.consume_batch(context, |row| {
@@ -187,7 +187,7 @@ impl<'p> SetOpExec<'p> {
     fn next_sorted(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Vec<Row>>> {
         let Some(sorted) = &mut self.sorted else { return Poll::Ready(Ok(Vec::new())) };
         while let Some(left) = &mut self.left {
-            ready!(sorted.by_key.poll_ready(context))?;
+            sorted.by_key.make_room(context)?;
             let has_more = ready!(left.consume_batch(context, |row| {
                 sorted.add_left(row_key(self.types, &row)?, row, context)
             }))?;
@@ -195,7 +195,7 @@ impl<'p> SetOpExec<'p> {
                 self.left = None;
             }
         }
-        sorted.poll_batch(self.kind, self.all, context)
+        Poll::Ready(sorted.next_batch(self.kind, self.all, context))
     }
 }
 
@@ -207,7 +207,7 @@ impl Operator for SetOpExec<'_> {
             return Poll::Ready(Ok((!batch.is_empty()).then_some(batch)));
         }
         while let Some(left) = &mut self.left {
-            ready!(self.distinct.poll_ready(context))?;
+            self.distinct.make_room(context)?;
             let Some(batch) = ready!(left.operator.next(context))? else {
                 self.left = None;
                 break;
@@ -223,12 +223,12 @@ impl Operator for SetOpExec<'_> {
                 return Poll::Ready(Ok(Some(output)));
             }
         }
-        let spilled = ready!(self.distinct.poll_spilled(context))?;
+        let spilled = self.distinct.next_spilled(context)?;
         Poll::Ready(Ok((!spilled.is_empty()).then_some(spilled)))
     }
 
     fn disk_bytes(&self) -> u64 {
-        let sorted = self.sorted.as_ref().map_or(0, |sorted| sorted.disk_bytes);
+        let sorted = self.sorted.as_ref().map_or(0, |sorted| sorted.by_key.disk_bytes());
         self.distinct.disk_bytes() + sorted
     }
 }
@@ -239,11 +239,8 @@ impl Operator for SetOpExec<'_> {
 struct SortedSetOp {
     by_key: Sorter,
     left_rows: i64,
-    sorted: Option<SortedRows>,
-    matching: KeyMatchState,
-    output: OrderRestorer,
-    is_matching_done: bool,
-    disk_bytes: u64,
+    /// The result, once both inputs have been added.
+    output: Option<SortedRows>,
 }
 
 /// The matching state for the current key of the sorted rows.
@@ -289,32 +286,24 @@ impl SortedSetOp {
         SortedSetOp {
             by_key: Sorter::by_keys([SqlType::Bytea, SqlType::Int8]),
             left_rows: 0,
-            sorted: None,
-            matching: KeyMatchState::default(),
-            output: OrderRestorer::default(),
-            is_matching_done: false,
-            disk_bytes: 0,
+            output: None,
         }
     }
 
-    /// Moves `counts`, the number of right input rows per key, into the sort. Returns `Ready` once
-    /// the map is empty and more right rows can be added.
+    /// Moves `counts`, the number of right input rows per key, into the sort, and makes room for more.
     fn drain_counts(
         &mut self,
         counts: &mut BTreeMap<Vec<u8>, u64>,
         context: &ExecContext<'_>,
-    ) -> Poll<SqlResult<()>> {
-        loop {
-            ready!(self.by_key.poll_ready(context))?;
-            for _ in 0..context.slice.batch_rows() {
-                let Some((key, count)) = counts.pop_first() else { return Poll::Ready(Ok(())) };
-                self.add_right(key, count as i64, context)?;
-                context.slice.charge_rows(1);
-            }
-            if context.slice.is_exhausted() {
-                return Poll::Pending;
+    ) -> SqlResult<()> {
+        while let Some((key, count)) = counts.pop_first() {
+            context.slice.spend(1)?;
+            self.add_right(key, count as i64, context)?;
+            if counts.len().is_multiple_of(context.slice.batch_rows()) {
+                self.by_key.make_room(context)?;
             }
         }
+        self.by_key.make_room(context)
     }
 
     fn add_right(&mut self, key: Vec<u8>, count: i64, context: &ExecContext<'_>) -> SqlResult<()> {
@@ -329,31 +318,21 @@ impl SortedSetOp {
     }
 
     /// Returns the next result rows in the order of the left input, or an empty batch at the end.
-    fn poll_batch(
+    fn next_batch(
         &mut self,
         kind: SetKind,
         all: bool,
         context: &ExecContext<'_>,
-    ) -> Poll<SqlResult<Vec<Row>>> {
-        let by_key = match &mut self.sorted {
-            Some(sorted) => sorted,
-            None => {
-                let sorted = ready!(self.by_key.poll_finish(context))?;
-                self.disk_bytes = sorted.disk_bytes();
-                self.sorted.insert(sorted)
+    ) -> SqlResult<Vec<Row>> {
+        let output = match &mut self.output {
+            Some(output) => output,
+            output => {
+                let mut matching = KeyMatchState::default();
+                output.insert(self.by_key.select(context, |key, position, row| {
+                    matching.should_emit(key, position != 0, row, kind, all)
+                })?)
             }
         };
-        if !self.is_matching_done {
-            let matching = &mut self.matching;
-            ready!(self.output.poll_extend(by_key, context, |(mut keys, row): KeyedRow| {
-                let number = keys.split_off(1);
-                let key = keys.pop().unwrap_or(Datum::Null);
-                let is_left = number != [Datum::Int8(0)];
-                let is_picked = matching.should_emit(key, is_left, &row, kind, all);
-                Ok(is_picked.then_some((number, row)))
-            }))?;
-            self.is_matching_done = true;
-        }
-        self.output.poll_batch(context)
+        output.next_batch(context)
     }
 }

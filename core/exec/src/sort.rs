@@ -52,8 +52,6 @@ struct SortInput {
     limit: Option<usize>,
     /// The first sort key of the latest cutoff, or `None` before the first.
     cutoff: Option<Datum>,
-    /// Whether the input is exhausted.
-    input_done: bool,
 }
 
 impl SortInput {
@@ -170,7 +168,7 @@ impl<'p> SortExec<'p> {
     /// Starts to collect the input, or its current run.
     fn collect(&mut self) {
         let (sorter, limit) = (Sorter::new(&self.keys, self.limit()), self.limit());
-        self.stage = Stage::Collect(SortInput { sorter, limit, cutoff: None, input_done: false });
+        self.stage = Stage::Collect(SortInput { sorter, limit, cutoff: None });
     }
 
     /// Returns the next rows, which are none at the end.
@@ -185,23 +183,21 @@ impl<'p> SortExec<'p> {
                     rows.iter().try_for_each(|row| runs.admit(row).map(drop))?;
                     return Poll::Ready(Ok(rows));
                 }
-                Stage::Collect(state) if state.input_done => {
-                    self.stage = Stage::Emit(ready!(state.sorter.poll_finish(context))?);
-                }
                 Stage::Collect(state) => {
-                    ready!(state.sorter.poll_ready(context))?;
+                    state.sorter.make_room(context)?;
                     state.advance_cutoff(context.memory);
-                    state.input_done = !ready!(match &mut self.batches {
+                    let has_more = ready!(match &mut self.batches {
                         Some(batches) => state.add_batch(&self.keys, batches, context),
                         None => self
                             .input
                             .consume_batch(context, |row| state.add(&self.keys, row, context)),
                     })?;
+                    if !has_more {
+                        self.stage = Stage::Emit(state.sorter.finish(context)?);
+                    }
                 }
-                Stage::Emit(_) if context.slice.is_exhausted() => return Poll::Pending,
                 Stage::Emit(rows) => {
-                    let batch = ready!(rows.poll_batch(context))?;
-                    context.slice.charge_rows(batch.len());
+                    let batch = rows.next_batch(context)?;
                     if !batch.is_empty() {
                         return Poll::Ready(Ok(batch));
                     }

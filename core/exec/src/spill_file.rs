@@ -1,7 +1,5 @@
 //! Temporary files that hold spilled rows.
 
-use std::task::{Poll, ready};
-
 use basalt_base::codec::{Reader, Writer};
 use basalt_base::{SqlError, SqlResult, SqlState, Wire};
 use basalt_runtime::{DiskError, DiskErrorKind};
@@ -42,61 +40,43 @@ impl RowSpillFile {
         self.file.bytes()
     }
 
-    /// Flushes the write buffer if it is full. Returns `Ready` once another row can be added.
-    pub fn poll_ready(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
-        if self.block.len() < self.block_bytes {
-            return Poll::Ready(Ok(()));
-        }
-        self.poll_write(context)
-    }
-
-    /// Appends a row to the write buffer. [`RowSpillFile::poll_ready`] must have returned ready.
-    pub fn add<'v>(&mut self, values: impl Iterator<Item = &'v Datum> + Clone) {
+    /// Appends a row, and writes the buffer if that is then full.
+    pub fn add<'v>(
+        &mut self,
+        values: impl Iterator<Item = &'v Datum> + Clone,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
         self.block.varint(values.clone().count() as u64);
         values.for_each(|value| value.write(&mut self.block));
+        if self.block.len() >= self.block_bytes { self.write(context) } else { Ok(()) }
     }
 
-    /// Flushes the write buffer. Returns `Ready` once all writes have completed and reading can
-    /// start.
-    pub fn poll_finish(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
-        ready!(self.poll_write(context))?;
-        track_disk_wait(self.file.poll_written(), context)
+    /// Writes the buffer, and waits until all writes have completed and reading can start.
+    pub fn finish(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
+        if !self.block.is_empty() {
+            self.write(context)?;
+        }
+        context.slice.wait_for(|| self.file.poll_written())?.map_err(to_sql_error)
     }
 
     /// Returns the next row, or `None` at the end of the file.
-    pub fn poll_next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Row>>> {
+    pub fn next_row(&mut self, context: &ExecContext<'_>) -> SqlResult<Option<Row>> {
         if self.read.remaining() == 0 {
-            match ready!(track_disk_wait(self.file.poll_next(), context))? {
+            match context.slice.wait_for(|| self.file.poll_next())?.map_err(to_sql_error)? {
                 Some(block) => self.read = Reader::new(block, DECODE_CONTEXT),
-                None => return Poll::Ready(Ok(None)),
+                None => return Ok(None),
             }
         }
-        let row = Row::read(&mut self.read);
-        Poll::Ready(row.map(Some).map_err(|error| SqlError::internal(error.to_string())))
+        Row::read(&mut self.read).map(Some).map_err(|error| SqlError::internal(error.to_string()))
     }
 
     /// Submits the write buffer to the disk.
-    fn poll_write(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
-        if self.block.is_empty() {
-            return Poll::Ready(Ok(()));
-        }
-        ready!(track_disk_wait(self.file.poll_writable(), context))?;
+    fn write(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
+        context.slice.wait_for(|| self.file.poll_writable())?.map_err(to_sql_error)?;
         let next = Writer::with_capacity(self.block.len());
         let block = std::mem::replace(&mut self.block, next);
-        Poll::Ready(self.file.write(block.into_bytes()).map_err(to_sql_error))
+        self.file.write(block.into_bytes()).map_err(to_sql_error)
     }
-}
-
-/// Returns `polled` with any disk error converted to an SQL error. If the operation is still
-/// pending, marks the statement as blocked on I/O.
-fn track_disk_wait<T>(
-    polled: Poll<Result<T, DiskError>>,
-    context: &ExecContext<'_>,
-) -> Poll<SqlResult<T>> {
-    if polled.is_pending() {
-        context.memory.wait_for_disk();
-    }
-    polled.map_err(to_sql_error)
 }
 
 /// Converts a disk error to 53100 if the disk is full, and to 58030 otherwise.

@@ -303,7 +303,7 @@ impl<'p> Subplan<'p> {
             // These amounts include those of nested subplans.
             None => own.charge(
                 reserved_bytes.saturating_sub(run.reserved_bytes)
-                    + (slice.rows_charged() - rows_before) * ROW_BYTES,
+                    + slice.rows_charged().saturating_sub(rows_before) * ROW_BYTES,
             ),
         }
         slice.charge_rows(1);

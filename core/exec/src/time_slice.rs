@@ -14,10 +14,15 @@
 //!   Execution::advance ─► Sort ─► Filter ─► Scan     2 more; Sort still holds the first 2
 //! ```
 //!
-//! [`Poll::Pending`]: std::task::Poll::Pending
+//! Work that reads no input, such as writing or merging the runs of an external sort, is a plain loop
+//! instead. It [yields](Slice::spend) and [waits](Slice::wait_for) on the fiber, and its statement
+//! returns `Pending` at the next opportunity. Operators that read an input cannot do the same,
+//! because [many executions](crate::subplan) of one subplan take turns on a single stack.
 
 use std::cell::Cell;
+use std::task::Poll;
 
+use basalt_base::{SqlError, SqlResult};
 use basalt_expr::step_budget::{STEPS_MAX, StepBudget};
 use basalt_runtime::WorkKind;
 use basalt_runtime::cost_meter::TURN_NS_MAX;
@@ -59,7 +64,9 @@ pub struct Slice {
     remaining: Cell<usize>,
     batch: usize,
     work: StepBudget,
-    /// Whether the budget of evaluation steps is exhausted.
+    /// The number of evaluation steps that end the slice. It is 0 once the slice has been suspended.
+    steps_max: Cell<u64>,
+    /// Whether `steps_max` has been reached.
     steps_exhausted: Cell<bool>,
 }
 
@@ -81,7 +88,8 @@ impl Slice {
         let rows = rows.max(1);
         let (remaining, batch) = (Cell::new(rows), rows.min(BATCH_ROWS));
         let work = budget(TURN_STEPS.min(rows.min(SLICE_ROWS) as u64 * STEPS_PER_ROW));
-        Slice { rows, remaining, batch, work, steps_exhausted: Cell::default() }
+        let steps_max = Cell::new(if rows == usize::MAX { u64::MAX } else { SLICE_STEPS });
+        Slice { rows, remaining, batch, work, steps_max, steps_exhausted: Cell::default() }
     }
 
     /// Creates a slice without a budget, for running a statement to completion.
@@ -106,6 +114,47 @@ impl Slice {
         self.remaining.set(self.remaining.get().saturating_sub(rows));
     }
 
+    /// Charges `rows` that are about to be processed, after yielding on the fiber if the budget of rows
+    /// is used up.
+    ///
+    /// # Errors
+    /// As [`StepBudget::suspend`].
+    #[inline]
+    pub fn spend(&self, rows: usize) -> SqlResult<()> {
+        if self.remaining.get() == 0 {
+            self.suspend(false)?;
+        }
+        self.charge_rows(rows);
+        Ok(())
+    }
+
+    /// Calls `poll` until it is ready, and waits on the fiber for the completion that it has polled.
+    ///
+    /// # Errors
+    /// As [`StepBudget::suspend`], and XX000 if the statement has no fiber.
+    pub fn wait_for<T>(&self, mut poll: impl FnMut() -> Poll<T>) -> SqlResult<T> {
+        loop {
+            if let Poll::Ready(output) = poll() {
+                return Ok(output);
+            }
+            basalt_runtime::sometimes!("exec: a sort waits for the disk");
+            if !self.suspend(true)? {
+                return Err(SqlError::internal("the statement cannot wait for a temporary file"));
+            }
+        }
+    }
+
+    /// Ends the turn, and renews the budget of rows. The slice then counts as exhausted.
+    #[cold]
+    fn suspend(&self, is_blocked: bool) -> SqlResult<bool> {
+        // The scheduler charges the turn only in steps.
+        let rows = self.rows - self.remaining.replace(self.rows);
+        self.work.record(rows as u64 * WorkKind::Scan.unit_ns() / WorkKind::Evaluate.unit_ns());
+        self.steps_max.set(0);
+        self.steps_exhausted.set(true);
+        self.work.suspend(is_blocked)
+    }
+
     /// Charges the extra cost of rows that have `bytes` in total.
     pub fn charge_bytes(&self, bytes: usize) {
         self.charge_rows(bytes / BYTES_PER_ROW);
@@ -120,7 +169,7 @@ impl Slice {
         }
     }
 
-    /// Returns the number of rows charged so far, capped at the budget.
+    /// Returns the number of rows charged in the current turn, capped at the budget.
     pub fn rows_charged(&self) -> usize {
         self.rows - self.remaining.get()
     }
@@ -138,8 +187,7 @@ impl Slice {
     /// Ends the slice if its budget of evaluation steps is exhausted, and returns whether it is.
     /// Call this after each row, once the row's result has been saved.
     pub fn check_steps(&self) -> bool {
-        let is_unlimited = self.rows == usize::MAX;
-        self.steps_exhausted.set(!is_unlimited && self.work.spent() >= SLICE_STEPS);
+        self.steps_exhausted.set(self.work.spent() >= self.steps_max.get());
         self.steps_exhausted.get()
     }
 

@@ -57,7 +57,7 @@ pub struct StepBudget {
     retained: Cell<u64>,
     /// The state of an evaluation that has yielded or has computed a large value.
     memory: OnceCell<Box<RefCell<HeldMemory>>>,
-    limit: u64,
+    limit: Cell<u64>,
     overrun: Overrun,
 }
 
@@ -86,7 +86,7 @@ impl StepBudget {
     #[inline]
     pub fn new(limit: u64) -> StepBudget {
         let (spent, retained, memory) = Default::default();
-        StepBudget { spent, retained, memory, limit, overrun: Overrun::Fail }
+        StepBudget { spent, retained, memory, limit: Cell::new(limit), overrun: Overrun::Fail }
     }
 
     /// Creates a budget for an attempt that fails after `limit` steps of any kind, and that the
@@ -167,21 +167,38 @@ impl StepBudget {
     #[cold]
     fn end_turn(&self, steps: u64) -> SqlResult<()> {
         if self.overrun == Overrun::Yield && steps <= STEPS_MAX {
-            let stopped = |reason: preemption::StopReason| {
-                *reason.downcast::<SqlError>().expect("a scheduler fails with an SQL error")
-            };
-            self.memory().reservation = None;
-            let bytes = self.memory().values.used_bytes() + self.retained.get() as usize;
-            let usage = Usage { steps: self.spent(), bytes };
-            if let Some(reservation) = preemption::yield_turn(usage).map_err(stopped)? {
-                self.memory().reservation = Some(reservation);
-                self.spent.set(0);
-            }
+            self.suspend(false)?;
             if self.spent() <= STEPS_MAX {
                 return Ok(());
             }
         }
         Err(limit_exceeded())
+    }
+
+    /// Lets other tasks run, and returns whether the fiber's scheduler could do so. With
+    /// `is_blocked`, also waits until the task is woken.
+    ///
+    /// # Errors
+    /// The scheduler's error. A budget that does not yield fails with `54000`, and is then exceeded.
+    #[cold]
+    pub fn suspend(&self, is_blocked: bool) -> SqlResult<bool> {
+        if self.overrun != Overrun::Yield {
+            self.limit.set(0);
+            self.record(1);
+            return Err(limit_exceeded());
+        }
+        let stopped = |reason: preemption::StopReason| {
+            *reason.downcast::<SqlError>().expect("a scheduler fails with an SQL error")
+        };
+        self.memory().reservation = None;
+        let bytes = self.memory().values.used_bytes() + self.retained.get() as usize;
+        let usage = Usage { steps: self.spent(), bytes, is_blocked };
+        let Some(reservation) = preemption::yield_turn(usage).map_err(stopped)? else {
+            return Ok(false);
+        };
+        self.memory().reservation = Some(reservation);
+        self.spent.set(0);
+        Ok(true)
     }
 
     /// Runs the pure computation `work`, and charges the steps of its
@@ -202,7 +219,7 @@ impl StepBudget {
         work: impl FnOnce() -> SqlResult<T>,
     ) -> SqlResult<T> {
         self.retained.set(input_bytes.min(limits::VALUE_BYTES_MAX as u64));
-        let meter = |Usage { steps, bytes }| {
+        let meter = |Usage { steps, bytes, .. }| {
             self.retained.set(self.retained.get() + bytes as u64);
             self.charge(steps)
         };
@@ -228,7 +245,7 @@ impl StepBudget {
     /// Returns whether more steps than the limit have been charged since the last yield.
     #[inline]
     pub fn is_exceeded(&self) -> bool {
-        self.spent.get() > self.limit
+        self.spent.get() > self.limit.get()
     }
 
     /// Charges a sequential search of `length` elements. A short list is part of the cost of its row.

@@ -35,6 +35,9 @@ pub type StopReason = Box<dyn Any>;
 pub struct Usage {
     pub steps: u64,
     pub bytes: usize,
+    /// Whether the computation has polled an operation that is still pending. A scheduler then
+    /// resumes it only after its task has been woken.
+    pub is_blocked: bool,
 }
 
 /// The memory that a scheduler has reserved for a computation, until it is dropped. Calling it
@@ -64,9 +67,9 @@ thread_local! {
 
 /// Sets the usage that the meter has yet to receive, and returns its previous value.
 #[inline]
-fn replace_unreported(Usage { steps, bytes }: Usage) -> Usage {
+fn replace_unreported(Usage { steps, bytes, .. }: Usage) -> Usage {
     let steps = UNREPORTED.replace(steps as usize) as u64;
-    Usage { steps, bytes: UNREPORTED_BYTES.replace(bytes) }
+    Usage { steps, bytes: UNREPORTED_BYTES.replace(bytes), is_blocked: false }
 }
 
 /// A guard that restores the previous hooks.

@@ -17,10 +17,11 @@ use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::{NullSink, RowSink, SqlRunner};
-use basalt_fiber::preemption::{StopReason, with_scheduler};
+use basalt_fiber::preemption::{StopReason, Usage, with_scheduler};
 use basalt_fiber::{Fiber, Suspender};
 use basalt_parser::SessionStmt;
 use basalt_plan::{CallArguments, CallPlan, Plan, Prepared};
+use basalt_runtime::futures::suspend_once;
 use basalt_session::listen_notify::ChannelAction;
 use basalt_session::retry::{RetryPolicy, RetryScope, is_conflict, not_retried};
 use basalt_session::runner::{self, Caller};
@@ -91,12 +92,17 @@ impl RoutineContext<'_> {
         };
         let stacks = engine.fiber_stacks().ok_or_else(exhausted)?;
         let fiber = Fiber::new(&stacks, |suspender| {
-            let wait_for_turn = || {
-                suspender.wait(unless_interrupted(interrupt, wait::next_turn(engine)));
-                interrupt.check()
-            };
             let budget = context.memory.clone();
-            let scheduler = |usage| {
+            let scheduler = |usage: Usage| {
+                let wait_for_turn = || {
+                    suspender.wait(unless_interrupted(interrupt, async {
+                        if usage.is_blocked {
+                            suspend_once().await;
+                        }
+                        wait::next_turn(engine).await;
+                    }));
+                    interrupt.check()
+                };
                 engine
                     .yield_turn(&budget, usage, &wait_for_turn)
                     .map_err(|error| Box::new(error) as StopReason)

@@ -417,6 +417,7 @@ pub async fn run_attempt(
         if let Err(error) = interrupt.check() {
             break AttemptOutcome::Finished((Err(error), None));
         }
+        let began = instance.borrow().env.now.mono;
         match local_slice::run(instance, &attempt, interrupt, sink).await {
             Poll::Ready(AttemptOutcome::Large(outcome)) => {
                 let finish =
@@ -426,6 +427,7 @@ pub async fn run_attempt(
             Poll::Ready(end) => break end,
             Poll::Pending => {}
         }
+        let has_waited = instance.borrow().env.now.mono > began;
         let execution = attempt.get_mut().execution.as_deref();
         let waits_for_disk = execution.is_some_and(Execution::waits_for_disk);
         if waits_for_disk {
@@ -442,9 +444,9 @@ pub async fn run_attempt(
         if turn.await.is_none() {
             break AttemptOutcome::LeadershipLost;
         }
-        // With a reduced slice size, let time pass to simulate a full slice. A slice that ended in
-        // an I/O wait is exempt, because a sort waits several times for even the smallest run.
-        if attempt.get_mut().slice_rows < SLICE_ROWS && !waits_for_disk {
+        // With a reduced slice size, let time pass to simulate a full slice. A slice with an
+        // I/O wait is exempt, because a sort waits several times for even the smallest run.
+        if attempt.get_mut().slice_rows < SLICE_ROWS && !waits_for_disk && !has_waited {
             wait::pause(instance).await;
         }
     };

@@ -22,6 +22,7 @@ use basalt_expr::function::Function;
 use basalt_expr::regex::RegexCache;
 use basalt_expr::step_budget::StepBudget;
 use basalt_expr::{CatalogFunctions, EvalContext, SessionValues};
+use basalt_fiber::preemption::{Reservation, StopReason, Usage, with_scheduler};
 use basalt_plan::catalog::{Catalog, Relation, VirtualColumn, VirtualTable};
 use basalt_plan::selectivity::TableProfile;
 use basalt_plan::{Ddl, Physical, Plan, Prepared, layout_of};
@@ -295,18 +296,25 @@ impl TestDb {
         rng: &RefCell<Rng>,
         threshold: usize,
     ) -> TestResult {
-        let mut disk = ModelDisk::default();
+        let disk = RefCell::new(ModelDisk::default());
         let handle = DiskHandle::new(Executor::new().spawner());
         let memory = Memory::new(self.memory_limit, &Budget::unlimited());
         let memory = memory.with_spill(&SpillSpace::new(&handle, u64::MAX), threshold);
-        let mut work = || {
+        let work = || {
             for (id, op) in handle.take_ops() {
-                let result = disk.run(op).expect("no crash point is set");
+                let result = disk.borrow_mut().run(op).expect("no crash point is set");
                 handle.complete(id, result);
             }
         };
-        let ran = self.run_with(memory, prepared, params, rng, || Slice::new(100), &mut work);
+        let scheduler = |_: Usage| -> Result<Option<Reservation>, StopReason> {
+            work();
+            Ok(Some(Box::new(drop)))
+        };
+        let ran = with_scheduler(&scheduler, || {
+            self.run_with(memory, prepared, params, rng, || Slice::new(100), work)
+        });
         work();
+        let disk = disk.borrow();
         assert_eq!((disk.paths(), disk.open_files()), (Vec::new(), 0), "{}", prepared.text);
         ran
     }

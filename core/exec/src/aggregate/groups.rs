@@ -1,7 +1,5 @@
 //! The group table of a hash aggregation, and the per-group aggregate states.
 
-use std::task::{Poll, ready};
-
 use basalt_base::{SqlError, SqlResult};
 use basalt_expr::Expr;
 use basalt_expr::aggregate::Accumulator;
@@ -284,14 +282,10 @@ impl AggregateState {
     }
 
     /// Feeds the accumulator the arguments of a DISTINCT aggregate that were spilled to disk for
-    /// deduplication. Ready once all of them have been accumulated.
-    fn poll_spilled(
-        &mut self,
-        call: &AggregateCall,
-        context: &ExecContext<'_>,
-    ) -> Poll<SqlResult<()>> {
+    /// deduplication.
+    fn add_spilled(&mut self, call: &AggregateCall, context: &ExecContext<'_>) -> SqlResult<()> {
         while let Some(seen) = &mut self.seen {
-            let rest = ready!(seen.poll_spilled(context))?;
+            let rest = seen.next_spilled(context)?;
             if rest.is_empty() {
                 break;
             }
@@ -299,7 +293,7 @@ impl AggregateState {
                 self.accumulate(call, &mut args, context)?;
             }
         }
-        Poll::Ready(Ok(()))
+        Ok(())
     }
 
     fn finish(mut self, call: &AggregateCall) -> SqlResult<Datum> {
@@ -427,25 +421,25 @@ impl Group {
     }
 
     /// Lets the group's DISTINCT aggregates spill their sets of seen values to disk under memory
-    /// pressure. Ready when the group can accept more rows.
-    pub fn poll_ready(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
+    /// pressure.
+    pub fn make_room(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
         for seen in self.states.iter_mut().filter_map(|state| state.seen.as_mut()) {
-            ready!(seen.poll_ready(context))?;
+            seen.make_room(context)?;
         }
-        Poll::Ready(Ok(()))
+        Ok(())
     }
 
     /// Accumulates the DISTINCT arguments that were spilled. Must be called after the last input
     /// row.
-    pub fn poll_spilled(
+    pub fn add_spilled(
         &mut self,
         plan: &HashAggregate,
         context: &ExecContext<'_>,
-    ) -> Poll<SqlResult<()>> {
+    ) -> SqlResult<()> {
         for (call, state) in plan.calls.iter().zip(&mut self.states) {
-            ready!(state.poll_spilled(call, context))?;
+            state.add_spilled(call, context)?;
         }
-        Poll::Ready(Ok(()))
+        Ok(())
     }
 
     /// Returns the number of bytes spilled for DISTINCT aggregates.

@@ -34,9 +34,7 @@ use super::operator::{
 use crate::key_encoding::group_key;
 use crate::key_filter::KeyFilter;
 use crate::vectorized_plan::{BatchInput, BatchOutput};
-use groups::{
-    Group, GroupTable, Groups, allocate_group, has_key, new_group, set_count, set_prefix,
-};
+use groups::{GroupTable, Groups, allocate_group, has_key, new_group, set_count, set_prefix};
 use spill::{AggregateSpill, GroupMerger};
 use vectorized::BatchValues;
 
@@ -47,8 +45,6 @@ pub struct HashAggregateExec<'p> {
     size: BatchSize,
     /// The groups of earlier runs that have not been returned yet, and their size in bytes.
     ready: (Vec<Row>, usize),
-    /// Whether the input is exhausted.
-    input_done: bool,
     stage: Stage,
     /// The bytes spilled by the single group of an aggregation without keys.
     disk_bytes: u64,
@@ -115,7 +111,6 @@ impl<'p> HashAggregateExec<'p> {
             source,
             size: BatchSize::FULL,
             ready: (Vec::new(), 0),
-            input_done: false,
             stage,
             disk_bytes: 0,
         }
@@ -178,14 +173,11 @@ impl GroupBuilder {
         Ok(())
     }
 
-    /// Starts or continues spilling under memory pressure. Ready when more rows can be added.
-    fn poll_ready(
-        &mut self,
-        plan: &HashAggregate,
-        context: &ExecContext<'_>,
-    ) -> Poll<SqlResult<()>> {
+    /// Starts or continues spilling under memory pressure.
+    fn make_room(&mut self, plan: &HashAggregate, context: &ExecContext<'_>) -> SqlResult<()> {
         if is_one_group(plan) {
-            return self.poll_group(context, |group| group.poll_ready(context));
+            let group = self.groups.group(0)?;
+            return context.memory.track(&mut self.bytes, || group.make_room(context));
         }
         if self.spill.is_none() && context.memory.should_spill(self.bytes) {
             let freed = self.groups.drop_batch_ids();
@@ -193,19 +185,8 @@ impl GroupBuilder {
             self.bytes = self.bytes.saturating_sub(freed);
             self.spill = Some(AggregateSpill::new(self.bytes));
         }
-        let Some(spill) = &mut self.spill else { return Poll::Ready(Ok(())) };
-        spill.poll_ready(plan, &mut self.groups, &mut self.bytes, context)
-    }
-
-    /// Calls `poll` on the only group of an aggregation without GROUP BY and returns its result.
-    /// Memory that the call reserves or releases is counted in `self.bytes`.
-    fn poll_group(
-        &mut self,
-        context: &ExecContext<'_>,
-        poll: impl FnOnce(&mut Group) -> Poll<SqlResult<()>>,
-    ) -> Poll<SqlResult<()>> {
-        let group = self.groups.group(0)?;
-        context.memory.track(&mut self.bytes, || poll(group))
+        let Some(spill) = &mut self.spill else { return Ok(()) };
+        spill.make_room(plan, &mut self.groups, &mut self.bytes, context)
     }
 }
 
@@ -285,7 +266,7 @@ impl HashAggregateExec<'_> {
                 if !input.start_run(1) {
                     break;
                 }
-                (self.stage, self.input_done) = (Stage::Build(Box::default()), false);
+                self.stage = Stage::Build(Box::default());
             }
             self.ready.1 += groups.iter().map(|row| row_bytes(row)).sum::<usize>();
             self.ready.0.extend(groups);
@@ -299,26 +280,24 @@ impl HashAggregateExec<'_> {
     fn next_groups(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Vec<Row>>> {
         let plan = self.plan;
         if let Stage::Build(builder) = &mut self.stage {
-            while !self.input_done {
-                ready!(builder.poll_ready(plan, context))?;
-                self.input_done = !ready!(self.source.poll_add(plan, builder, context))?;
+            builder.make_room(plan, context)?;
+            while ready!(self.source.poll_add(plan, builder, context))? {
+                builder.make_room(plan, context)?;
             }
+            let GroupBuilder { groups, bytes, spill, .. } = &mut **builder;
             if is_one_group(plan) {
-                ready!(builder.poll_group(context, |group| group.poll_spilled(plan, context)))?;
-                self.disk_bytes = builder.groups.group(0)?.disk_bytes();
+                let group = groups.group(0)?;
+                context.memory.track(bytes, || group.add_spilled(plan, context))?;
+                self.disk_bytes = group.disk_bytes();
             }
-            self.stage = match &mut builder.spill {
+            let GroupTable { order, by_id, .. } = std::mem::take(groups);
+            let mut reserved = OutputReservation::default();
+            reserved.add(*bytes, by_id.len());
+            self.stage = match spill {
                 Some(spill) => {
-                    let merger =
-                        ready!(spill.poll_finish(&mut builder.groups, builder.bytes, context))?;
-                    Stage::Merge(Box::new(merger))
+                    Stage::Merge(Box::new(spill.finish(order, by_id, reserved, context)?))
                 }
-                None => {
-                    let GroupTable { order, by_id, .. } = std::mem::take(&mut builder.groups);
-                    let mut reserved = OutputReservation::default();
-                    reserved.add(builder.bytes, by_id.len());
-                    Stage::Emit(order, by_id, reserved)
-                }
+                None => Stage::Emit(order, by_id, reserved),
             };
         }
         if context.slice.is_exhausted() {
@@ -334,7 +313,7 @@ impl HashAggregateExec<'_> {
                 context.slice.charge_rows(batch.len());
                 batch
             }
-            Stage::Merge(groups) => ready!(groups.poll_batch(plan, context))?,
+            Stage::Merge(groups) => groups.next_batch(plan, context)?,
         };
         Poll::Ready(Ok(batch))
     }

@@ -12,7 +12,6 @@
 //!
 //! The right rows of any single key must fit in memory. The output is in key order.
 
-use std::collections::VecDeque;
 use std::task::{Poll, ready};
 
 use basalt_base::SqlResult;
@@ -75,24 +74,21 @@ impl<'p> SortMergeJoin<'p> {
     }
 
     /// Moves `rows`, which come from the left input if `is_left` is set and otherwise from the
-    /// right, into the external sort by join key. Ready when `rows` is empty and more can be added.
-    pub fn poll_add(
+    /// right, into the external sort by join key, and makes room for more.
+    pub fn add_all(
         &mut self,
         is_left: bool,
-        rows: &mut VecDeque<Row>,
+        rows: impl IntoIterator<Item = Row>,
         context: &ExecContext<'_>,
-    ) -> Poll<SqlResult<()>> {
-        loop {
-            ready!(self.sorter.poll_ready(context))?;
-            for _ in 0..BATCH_ROWS {
-                let Some(row) = rows.pop_front() else { return Poll::Ready(Ok(())) };
-                self.add(is_left, row, context)?;
-                context.slice.charge_rows(1);
-                if context.slice.check_steps() || context.slice.is_exhausted() {
-                    return Poll::Pending;
-                }
+    ) -> SqlResult<()> {
+        for (count, row) in rows.into_iter().enumerate() {
+            if count.is_multiple_of(BATCH_ROWS) {
+                self.sorter.make_room(context)?;
             }
+            context.slice.spend(1)?;
+            self.add(is_left, row, context)?;
         }
+        self.sorter.make_room(context)
     }
 
     /// Returns the next batch of joined rows, or `None` at the end. Both inputs must have been
@@ -112,7 +108,7 @@ impl<'p> SortMergeJoin<'p> {
             if context.slice.is_exhausted() {
                 return Poll::Pending;
             }
-            if self.matcher.current.is_none() && !ready!(self.next_left(context))? {
+            if self.matcher.current.is_none() && !self.next_left(context)? {
                 break;
             }
             self.matcher.join(self.matcher.right.len(), |n| n, context)?;
@@ -124,18 +120,16 @@ impl<'p> SortMergeJoin<'p> {
     /// Advances to the next left row, buffering the right rows of its key. Returns false at the
     /// end. Also returns true, without a left row, if unmatched right rows have filled the output
     /// batch.
-    fn next_left(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<bool>> {
+    fn next_left(&mut self, context: &ExecContext<'_>) -> SqlResult<bool> {
         if self.sorted.is_none() {
-            self.sorted = Some(ready!(self.sorter.poll_finish(context))?);
+            self.sorted = Some(self.sorter.finish(context)?);
         }
-        let Some(sorted) = &mut self.sorted else { return Poll::Ready(Ok(false)) };
+        let Some(sorted) = &mut self.sorted else { return Ok(false) };
         loop {
-            if context.slice.is_exhausted() {
-                return Poll::Pending;
-            }
-            let Some((mut keys, row)) = ready!(sorted.poll_next(context))? else {
+            context.slice.spend(0)?;
+            let Some((mut keys, row)) = sorted.next_row(context)? else {
                 self.matcher.clear_right();
-                return Poll::Ready(Ok(false));
+                return Ok(false);
             };
             let is_left = keys.pop() == Some(Datum::Bool(true));
             let key = keys.pop().unwrap_or(Datum::Null);
@@ -147,7 +141,7 @@ impl<'p> SortMergeJoin<'p> {
             let has_key = !matches!(&self.key, Datum::Bytea(key) if key.first() == Some(&NULL));
             if is_left {
                 self.matcher.begin(row);
-                return Poll::Ready(Ok(true));
+                return Ok(true);
             }
             context.slice.charge_rows(1);
             if self.plan.needs_one_match() && (!has_key || !self.matcher.right.is_empty()) {
@@ -159,7 +153,7 @@ impl<'p> SortMergeJoin<'p> {
             } else if self.plan.kind == JoinKind::Full {
                 add_unmatched(self.plan.left_width, &row, &mut self.matcher.ready);
                 if !self.matcher.has_capacity() {
-                    return Poll::Ready(Ok(true));
+                    return Ok(true);
                 }
             }
         }

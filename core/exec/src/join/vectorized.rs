@@ -292,7 +292,7 @@ impl<'p> VectorizedHashJoin<'p> {
         let Some(fallback) = &mut self.fallback else { return Poll::Ready(Ok(None)) };
         loop {
             let is_left = fallback.from == FallbackSource::Left;
-            ready!(fallback.join.poll_add(is_left, &mut fallback.rows, context))?;
+            fallback.join.add_all(is_left, fallback.rows.drain(..), context)?;
             let input = match fallback.from {
                 FallbackSource::Table(at) if at < self.table.len() => {
                     let end = self.table.len().min(at + BATCH_ROWS);
