@@ -18,6 +18,7 @@ pub mod dispatch;
 pub mod login;
 pub mod oversized;
 pub mod plugins;
+mod preparation;
 pub mod route_feedback;
 mod routines;
 pub mod steps;
@@ -66,7 +67,7 @@ use crate::publisher::walsender;
 use crate::query::attempt::StatementResult;
 use crate::query::distributed::deferred_fk;
 use crate::query::planning::{
-    Specialization, must_wait_for_catalog, needs_routine_context, planning_error, prepare_long,
+    Specialization, must_wait_for_catalog, planning_error, prepare_long,
     refresh_catalog, specialize,
 };
 use crate::query::route::Route;
@@ -279,8 +280,15 @@ impl StatementEngine for InstanceEngine {
     fn try_execute(&self, call: &Call<'_>, rows: &mut dyn RowSink) -> FastPathResult {
         let state = &mut *self.instance.borrow_mut();
         choose_snapshot(&state.replicas, call.context, call.prepared);
-        if needs_routine_context(call.prepared)
-            || definitions::may_postdate_snapshot(call.prepared, call.context)
+        match preparation::next_step(state, call, preparation::Step::Begin) {
+            Ok(preparation::Step::Dispatch) => {}
+            Ok(_) => return FastPathResult::MustWait,
+            Err(error) => {
+                state.security.audit_execution(&state.clients, call, None, Some(&error));
+                return FastPathResult::Done(failed(error));
+            }
+        }
+        if definitions::may_postdate_snapshot(call.prepared, call.context)
             || must_wait_for_catalog(&state.replicas, call.prepared)
         {
             return FastPathResult::MustWait;
@@ -291,15 +299,7 @@ impl StatementEngine for InstanceEngine {
             Specialization::TooCostly(_) => return FastPathResult::MustWait,
         };
         let call = &Call { prepared: better.as_ref().unwrap_or(call.prepared), ..*call };
-        let transaction = call.context.transaction.as_ref();
-        if transaction.is_some_and(|own| state.transactions.has_unfinished_rollback(own.id())) {
-            return FastPathResult::MustWait;
-        }
         let effects = SideEffects::default();
-        if let Err(error) = check_cluster_writable(&state.replicas, call.prepared, call.context) {
-            state.security.audit_execution(&state.clients, call, None, Some(&error));
-            return FastPathResult::Done(failed(error));
-        }
         match state.try_follower_read(&self.instance, statement_of(call, &effects), rows) {
             Some(Poll::Ready(result)) => {
                 let began = state.env.now.mono;
@@ -320,9 +320,6 @@ impl StatementEngine for InstanceEngine {
 
     fn execute<'a>(&'a self, call: &'a Call<'a>, rows: &'a mut dyn RowSink) -> Task<'a, Outcome> {
         boxed(move || async move {
-            if let Some(transaction) = &call.context.transaction {
-                self.wait_for_rollback(transaction).await;
-            }
             choose_snapshot(&self.instance.borrow().replicas, call.context, call.prepared);
             let Call { context, prepared, params, interrupt } = *call;
             let better = specialize(&self.instance, context, prepared, params, interrupt).await;
@@ -637,18 +634,10 @@ fn outcome(
 fn is_ready(state: &State, call: &Call<'_>, statement: &Statement<'_>) -> bool {
     let (prepared, transaction) = (call.prepared, call.context.transaction.as_ref());
     state.may_start_now(*statement)
-        && exported_snapshot::pending_snapshot(call).is_none()
-        && !needs_admission(call)
-        && !may_overtake_releases(state, prepared)
         && !transaction.is_some_and(|own| {
             own.needs_validation_after(state.replicas.own_group()) && !reads_ring_only(prepared)
         })
         && state.first_route(statement) == Route::One(state.replicas.own_group())
-}
-
-/// Returns whether a locking clause could find the locks of a transaction that has just ended.
-fn may_overtake_releases(state: &State, prepared: &Prepared) -> bool {
-    prepared.access.locking.strongest_lock.is_some() && state.has_unsent_releases()
 }
 
 /// Executes a statement within the current turn, if it needs no other instance and no wait.
@@ -726,14 +715,39 @@ async fn execute_any_size(
 /// Executes a statement on the asynchronous path, which may wait for locks, leaders or other
 /// instances.
 async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowSink) -> Outcome {
-    if let Err(error) =
-        check_cluster_writable(&instance.borrow().replicas, call.prepared, call.context)
-    {
-        return failed(error);
-    }
-    if needs_routine_context(call.prepared) {
-        let user_code = instance.borrow().user_code;
-        return user_code.execute(instance, call, rows).await;
+    use preparation::Step;
+    let mut step = Step::Begin;
+    loop {
+        let next = preparation::next_step(&instance.borrow(), call, step);
+        step = match next {
+            Ok(step) => step,
+            Err(error) => return failed(error),
+        };
+        let prepared = match step {
+            Step::Begin | Step::Dispatch => break,
+            Step::AwaitRollback => {
+                let transaction = call.context.transaction.as_ref().expect("it is rolling back");
+                commit::wait_for_rollback(instance, transaction.id()).await;
+                Ok(())
+            }
+            Step::RunUserCode => {
+                let user_code = instance.borrow().user_code;
+                return user_code.execute(instance, call, rows).await;
+            }
+            Step::TakeSnapshot => {
+                boxed(|| exported_snapshot::take_pending_snapshot(instance, call)).await.map(drop)
+            }
+            Step::AdmitSender => {
+                boxed(|| notify::admit_sender(instance, &call.context.channels, call.interrupt)).await
+            }
+            Step::AwaitReleases => {
+                next_turn(instance).await;
+                Ok(())
+            }
+        };
+        if let Err(error) = prepared {
+            return failed(error);
+        }
     }
     let began = instance.borrow().env.now.mono;
     let (effects, remote_route) = (SideEffects::default(), Cell::new(None));
@@ -773,11 +787,6 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowS
     outcome
 }
 
-/// Returns whether `call` may send the first notification of its session.
-fn needs_admission(call: &Call<'_>) -> bool {
-    call.prepared.access.effects.notifies && !call.context.channels.may_notify()
-}
-
 /// Runs the statement of `call` [wherever its rows are](steps::run), records its side
 /// `effects`, and sends its result to `rows`. Afterward, an autocommit statement releases its
 /// transaction-level advisory locks. A statement in a transaction
@@ -790,20 +799,6 @@ async fn run_and_finish(
     remote_route: &Cell<Option<Route>>,
     rows: &mut dyn RowSink,
 ) -> ExecutionResult {
-    if exported_snapshot::pending_snapshot(call).is_some()
-        && let Err(error) = boxed(|| exported_snapshot::take_pending_snapshot(instance, call)).await
-    {
-        return ExecutionResult::Remote(failed(error));
-    }
-    if needs_admission(call) {
-        let admit = || notify::admit_sender(instance, &call.context.channels, call.interrupt);
-        if let Err(error) = boxed(admit).await {
-            return ExecutionResult::Remote(failed(error));
-        }
-    }
-    if may_overtake_releases(&instance.borrow(), call.prepared) {
-        next_turn(instance).await;
-    }
     call.context.transaction.iter().for_each(|transaction| transaction.begin_reads());
     let ended = steps::run(instance, call, effects, remote_route, rows).await;
     let mut ended = ended.unwrap_or_else(|error| ExecutionResult::Remote(failed(error)));

@@ -1,0 +1,60 @@
+//! The checks that precede the [dispatch](super::dispatch) of a statement, as one function.
+//!
+//! `execute` carries out each step that it returns. `try_execute` continues only if there is none.
+
+use basalt_base::SqlResult;
+use basalt_session::Call;
+
+use crate::query::planning::needs_routine_context;
+use crate::state::State;
+use crate::read_only::check_cluster_writable;
+use crate::txn::exported_snapshot;
+
+/// The steps before a statement is dispatched, in their order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Step {
+    Begin,
+    /// Wait until a rollback to a savepoint has finished in the background.
+    AwaitRollback,
+    /// Leave the statement to a routine context, whose own statements take the remaining steps.
+    RunUserCode,
+    TakeSnapshot,
+    /// Prepare the instance for the first notification of the session.
+    AdmitSender,
+    /// Wait for a turn, because a locking clause could find the locks of an ended transaction.
+    AwaitReleases,
+    Dispatch,
+}
+
+/// Returns the first step after `done` that the statement of `call` needs.
+///
+/// # Errors
+/// As [`check_cluster_writable`].
+#[inline(always)]
+pub(super) fn next_step(state: &State, call: &Call<'_>, done: Step) -> SqlResult<Step> {
+    let Call { prepared, context, .. } = *call;
+    if done < Step::AwaitRollback
+        && let Some(transaction) = &context.transaction
+        && state.transactions.has_unfinished_rollback(transaction.id())
+    {
+        return Ok(Step::AwaitRollback);
+    }
+    check_cluster_writable(&state.replicas, prepared, context)?;
+    Ok(if needs_routine_context(prepared) {
+        Step::RunUserCode
+    } else if done < Step::TakeSnapshot && exported_snapshot::pending_snapshot(call).is_some() {
+        Step::TakeSnapshot
+    } else if done < Step::AdmitSender
+        && prepared.access.effects.notifies
+        && !context.channels.may_notify()
+    {
+        Step::AdmitSender
+    } else if done < Step::AwaitReleases
+        && prepared.access.locking.strongest_lock.is_some()
+        && state.has_unsent_releases()
+    {
+        Step::AwaitReleases
+    } else {
+        Step::Dispatch
+    })
+}
