@@ -298,7 +298,8 @@ impl Operator for CursorLocksExec<'_> {
                 return Poll::Ready(Ok(None));
             }
             let rows = self.lock_next(count.min(self.candidates.len()), context)?;
-            if !rows.is_empty() {
+            if let (Some(last), Some(procedural)) = (rows.last(), context.procedural) {
+                procedural.record_locked_row(self.tables, last);
                 self.expected = self.expected.saturating_sub(rows.len());
                 return Poll::Ready(Ok(Some(rows)));
             }

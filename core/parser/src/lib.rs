@@ -98,6 +98,7 @@ pub use span::Source;
 pub use split::{StatementSpan, StatementSplitter};
 pub use table_ast::*;
 pub use trigger_ast::{CreateTriggerStmt, TriggerStmt};
+pub use sentinels::CURRENT_OF;
 pub use variables::{VariableConflict, Variables};
 
 use basalt_ast::{Expr, QualifiedName, Query, Span};

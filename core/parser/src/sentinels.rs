@@ -41,6 +41,9 @@ pub const SET_COLUMN: &str = "$set ";
 pub const LIST: &str = "$list";
 /// The table name in the locking clause that precedes `FOR KEY SHARE` and `FOR NO KEY UPDATE`.
 pub const KEY_LOCK: &str = "$key";
+/// The function that wraps the cursor of `WHERE CURRENT OF`. It stays in the syntax tree, so it has
+/// ordinary quotes.
+pub const CURRENT_OF: &str = "$current of";
 /// The function that wraps the row count of `WITH TIES`.
 pub const WITH_TIES: &str = "$with ties";
 /// The name that precedes a `DROP INDEX` in place of its keyword `CONCURRENTLY`.

@@ -14,6 +14,7 @@
 //! | `((select …) union (select …))` in an expression | `(select * from ((select …) union (select …)) as "?")` |
 //! | `for no key update`, `for key share` | `for share of "$key" for update`, `… for share` |
 //! | `for update of a, b` | `for update of a for update of b` |
+//! | `where current of c` | `where "$current of"(c)` |
 //! | `delete from t *`, `update only t` | `delete from t`, `update [t]` |
 //! | `from only (t)`, `group by all a`, `for read only` | `from [t]`, `group by a`, removed |
 //! | `from f(x) as (a int)` | `from f(x) as f (a int)` |
@@ -49,7 +50,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan, Word};
 
 use super::keyword_of;
 use crate::sentinels::{
-    CONCURRENTLY, DROP_IDENTITY, DROP_IDENTITY_IF_EXISTS, EXCLUSIONS, KEY_LOCK, LIST, ONLY_QUOTE,
+    CONCURRENTLY, CURRENT_OF, DROP_IDENTITY, DROP_IDENTITY_IF_EXISTS, EXCLUSIONS, KEY_LOCK, LIST, ONLY_QUOTE,
     WITH_TIES, sentinel,
 };
 
@@ -311,6 +312,7 @@ impl<'a> TokenRewriter<'a> {
             Keyword::VALUES if at > 0 && self.is(at - 1, &Token::LParen) => self.values(at - 1),
             Keyword::WITH if at > 0 && self.is(at - 1, &Token::LParen) => self.insert_with(at - 1),
             Keyword::FOR => self.lock(at),
+            Keyword::OF if self.follows(at, &[Keyword::WHERE, Keyword::CURRENT]) => self.current_of(at),
             Keyword::DELETE if self.keyword(at + 1) == Keyword::FROM => self.star(at + 2),
             Keyword::UPDATE if at == 0 || self.is(at - 1, &Token::RParen) => self.star(at + 1),
             Keyword::ONLY if at > 0 && self.precedes_table(at - 1) => self.only(at),
@@ -372,6 +374,22 @@ impl<'a> TokenRewriter<'a> {
     fn follows(&self, at: usize, keywords: &[Keyword]) -> bool {
         let Some(first) = at.checked_sub(keywords.len()) else { return false };
         (first..at).map(|at| self.keyword(at)).eq(keywords.iter().copied())
+    }
+
+    /// Rewrites the `WHERE CURRENT OF` whose last keyword is at `at`, if it is the whole condition.
+    fn current_of(&mut self, at: usize) {
+        let is_last = matches!(self.tokens.get(at + 2), None | Some(Token::SemiColon | Token::RParen))
+            || self.keyword(at + 2) == Keyword::RETURNING;
+        if let (Some(Token::Word(cursor)), true) = (self.tokens.get(at + 1).copied(), is_last) {
+            self.replace(at - 1, vec![name(CURRENT_OF)]);
+            self.replace(at, vec![Token::LParen]);
+            // With quotes, a keyword can name the cursor.
+            let folded = match cursor.quote_style {
+                Some(_) => cursor.value.clone(),
+                None => cursor.value.to_ascii_lowercase(),
+            };
+            self.replace(at + 1, vec![name(&folded), Token::RParen]);
+        }
     }
 
     fn only(&mut self, at: usize) {

@@ -13,12 +13,12 @@
 //! ```
 //!
 //! A cursor is closed at the end of its transaction, unless it was declared `WITH HOLD` and the
-//! transaction commits. `WHERE CURRENT OF` is not supported.
+//! transaction commits.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, SqlState, UserId};
+use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_exec::memory::row_bytes;
 use basalt_exec::{Memory, RowSink};
 use basalt_parser::{CursorOptions, Fetch};
@@ -47,6 +47,7 @@ pub(crate) struct WireFormat {
 const SKIP_TO_PARSE_COST_RATIO: usize = 64;
 /// The size of the rows, in bytes, up to which a lazy cursor without `SCROLL` can move backward.
 const SCROLLABLE_BYTES_MAX: usize = 1 << 20;
+pub(crate) const INVALID_CURSOR_STATE: SqlState = SqlState::Other(*b"24000");
 /// The format and encoding of materialized rows that the session decodes itself.
 pub(crate) const BINARY: WireFormat =
     WireFormat { format: Format::Binary, encoding: Encoding::UTF8 };
@@ -283,6 +284,44 @@ impl Cursors {
         let cursor = self.by_name.get(name).ok_or_else(|| no_cursor(name))?;
         let format = if cursor.options.is_binary { Format::Binary } else { Format::Text };
         Ok((cursor.prepared.clone(), format))
+    }
+
+    /// Returns the key of the row of `table`, which is called `table_name`, on which the cursor
+    /// `name` is positioned.
+    ///
+    /// # Errors
+    /// 34000 if the cursor does not exist, 24000 if it is on no such row, and 0A000 if its query has
+    /// no locking clause.
+    pub(crate) fn current_key(
+        &self,
+        name: &Datum,
+        table: TableId,
+        table_name: &str,
+    ) -> SqlResult<Vec<Datum>> {
+        let Datum::Text(name) = name else {
+            return Err(SqlError::new(SqlState::NullValueNotAllowed, "cursor variable is null"));
+        };
+        let cursor = self.by_name.get(&**name).ok_or_else(|| no_cursor(name))?;
+        let invalid = |problem: &str| {
+            Err(SqlError::new(INVALID_CURSOR_STATE, format!("cursor \"{name}\" {problem}")))
+        };
+        if cursor.is_committed {
+            return invalid("is held from a previous transaction");
+        }
+        if !cursor.prepared.access.locks_any_rows() {
+            return Err(SqlError::unsupported("WHERE CURRENT OF a cursor that locks no rows")
+                .with_hint("Add FOR UPDATE to the query of the cursor."));
+        }
+        let is_on_last = cursor.position > 0 && cursor.position as u64 == cursor.rows.count();
+        let Some(lazy) = cursor.lazy.as_ref().filter(|_| is_on_last) else {
+            return invalid("is not positioned on a row");
+        };
+        let references = "FOR UPDATE/SHARE reference";
+        match &mut lazy.state.operators.locked_keys(table)[..] {
+            [key] => Ok(std::mem::take(key)),
+            [] => invalid(&format!("does not have a {references} to table \"{table_name}\"")),
+            _ => invalid(&format!("has multiple {references}s to table \"{table_name}\"")),
+        }
     }
 
     pub fn contains(&self, name: &str) -> bool {

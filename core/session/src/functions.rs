@@ -3,7 +3,8 @@
 //!
 //! [`SessionFunctions`] implements these and delegates all other functions to the catalog.
 
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_parser::CURRENT_OF;
+use basalt_base::{TableId, SqlError, SqlResult, SqlState};
 use basalt_catalog::roles::{ADMIN_NAME, role_denied};
 use basalt_expr::CatalogFunctions;
 use basalt_expr::function::{Function, named};
@@ -86,6 +87,10 @@ fn call(functions: &SessionFunctions<'_>, name: &str, args: &[Datum]) -> Option<
         }
         ("current_setting", [Datum::Text(setting), Datum::Bool(missing_ok)]) => {
             Some(current_setting(context, setting, *missing_ok))
+        }
+        (CURRENT_OF, [cursor, Datum::Oid(table), Datum::Text(name), Datum::Int4(at)]) => {
+            let key = context.routines.cursors.borrow().current_key(cursor, TableId(*table), name);
+            Some(key.map(|key| key.get(*at as usize).cloned().unwrap_or(Datum::Null)))
         }
         ("pg_client_encoding", []) => Some(current_setting(context, "client_encoding", false)),
         ("set_config", [setting, value, local]) => {

@@ -54,7 +54,7 @@ pub struct OpenQuery {
 pub(crate) struct LazyQuery {
     /// The statement that stands for each fetch. It has the query's columns and accesses.
     fetch: Arc<Prepared>,
-    state: Box<OpenQuery>,
+    pub state: Box<OpenQuery>,
 }
 
 /// Returns the lazy plan of `query`, or `None` if all of its rows can be computed at once. `count` is

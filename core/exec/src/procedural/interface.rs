@@ -6,6 +6,7 @@ use std::task::Poll;
 use basalt_base::{SqlError, SqlResult, UserId};
 use basalt_expr::EvalContext;
 use basalt_plan::exclusion::{ExclusionAction, ExclusionPlan};
+use basalt_plan::logical::LockedTable;
 use basalt_plan::procedural::{ChangedTable, ConflictTarget, ProceduralPlan, RowChange, Step};
 use basalt_plan::{Plan, Prepared, TableAccess};
 use basalt_types::Datum;
@@ -33,6 +34,9 @@ pub struct ProceduralStatement<'a> {
 /// A running procedural statement, as its operators and its write pipeline see it.
 pub trait ProceduralContext {
     fn sql_runner(&self) -> &dyn ProceduralRunner;
+
+    /// Records that a lazy query has locked the `tables` of `row`, after any earlier rows.
+    fn record_locked_row(&self, tables: &[LockedTable], row: &Row);
 
     /// Returns the batch that starts at row `at` of the part `param`, or `None` at its end. The
     /// outer `None` means that `param` is a CTE, whose rows are in [`ExecContext::cte_rows`].

@@ -7,11 +7,12 @@ use std::cell::{OnceCell, RefCell};
 use std::sync::Arc;
 use std::task::Poll;
 
-use basalt_base::SqlResult;
+use basalt_base::{SqlResult, TableId};
 use basalt_expr::context::NoRow;
 use basalt_expr::function::Function;
 use basalt_expr::{CatalogFunctions, EvalContext, Expr};
 use basalt_plan::explain::Instrumentation;
+use basalt_plan::logical::LockedTable;
 use basalt_plan::procedural::PART_PARAM;
 use basalt_plan::{Physical, Plan, Prepared, SubqueryKind};
 use basalt_types::Datum;
@@ -38,6 +39,8 @@ pub struct RunState<'p> {
     pub cte_rows: CteRows<'p>,
     /// The latest rows of each part.
     parts: Vec<RefCell<Option<PartRows>>>,
+    /// The key of the row that a lazy query has locked last, for each reference to a table.
+    pub locked_keys: RefCell<Vec<(TableId, Row)>>,
     pub instrumentation: Instrumentation,
 }
 
@@ -53,6 +56,7 @@ impl<'p> RunState<'p> {
             values: prepared.subqueries.iter().map(|_| OnceCell::new()).collect(),
             cte_rows: CteRows::of(prepared),
             parts: (0..parts).map(|_| RefCell::default()).collect(),
+            locked_keys: RefCell::default(),
             instrumentation: Instrumentation::default(),
         }
     }
@@ -145,6 +149,15 @@ impl Runner<'_, '_> {
 impl ProceduralContext for Runner<'_, '_> {
     fn sql_runner(&self) -> &dyn ProceduralRunner {
         self.statement.sql_runner
+    }
+
+    fn record_locked_row(&self, tables: &[LockedTable], row: &Row) {
+        let mut keys = self.state.locked_keys.borrow_mut();
+        keys.retain(|(id, _)| tables.iter().all(|locked| locked.table.id != *id));
+        for LockedTable { table, positions, .. } in tables {
+            let positions = table.primary_key.iter().filter_map(|at| positions[usize::from(*at)]);
+            keys.push((table.id, positions.map(|at| row[at].clone()).collect()));
+        }
     }
 
     fn batch_at(

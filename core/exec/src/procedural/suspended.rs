@@ -8,12 +8,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 
-use basalt_base::{SqlError, SqlResult};
+use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_plan::{Plan, Prepared};
 
 use super::interface::ProceduralStatement;
 use super::runner::{RunState, Runner};
-use crate::operator::{ExecNode, open_with_limit};
+use crate::operator::{ExecNode, Row, open_with_limit};
 use crate::{RowSink, next_batch, poll_sink};
 
 struct Progress<'p> {
@@ -59,6 +59,14 @@ impl SuspendedQuery {
     /// Returns the plan with which the query was opened.
     pub fn plan(&self) -> &Arc<Prepared> {
         self.0.borrow_owner()
+    }
+
+    /// Returns the key of the row that the query has locked last, for each of its references to `table`.
+    pub fn locked_keys(&self, table: TableId) -> Vec<Row> {
+        self.0.with_dependent(|_, progress| {
+            let keys = progress.state.locked_keys.borrow();
+            keys.iter().filter(|(id, _)| *id == table).map(|(_, key)| key.clone()).collect()
+        })
     }
 
     /// Sends at least `wanted` further rows to `sink`, or fewer if the query ends, and returns their

@@ -67,7 +67,6 @@ const CLAUSES: &[(&str, &str, &str)] = &[
     ("ALTER TYPE", "ALTER ATTRIBUTE", "ALTER TYPE … ATTRIBUTE"),
     ("CREATE TABLE", "COMPRESSION", "COMPRESSION"),
     ("CREATE TABLE", "OF", "a typed table"),
-    ("", "WHERE CURRENT OF", "WHERE CURRENT OF"),
     ("", "ROWS FROM (", "this form of ROWS FROM"),
     ("", "RETURNING WITH ( _ AS", "RETURNING WITH"),
     ("", "AT LOCAL", "AT LOCAL"),

@@ -13,7 +13,7 @@ use super::checks::{Caller, only_in_block};
 use super::frontend::Frontend;
 use crate::context::SessionContext;
 use crate::cursors::{
-    Cursor, CursorDefinition, CursorRows, Opening, ValueRows, duplicate, no_cursor,
+    Cursor, CursorDefinition, CursorRows, INVALID_CURSOR_STATE, Opening, ValueRows, duplicate, no_cursor,
 };
 use crate::engine::{StatementEngine, Tag};
 use crate::lazy_query::{self, LazyQuery};
@@ -23,7 +23,6 @@ use crate::portal::cannot_run;
 const CHUNK_ROWS: usize = 256;
 /// The size of the rows, in bytes, after which a chunk ends early.
 const CHUNK_BYTES: usize = 1 << 20;
-const INVALID_CURSOR_STATE: SqlState = SqlState::Other(*b"24000");
 
 /// Executes `DECLARE`, which creates the cursor `name` for the query `sql`. `declared` is the
 /// `DECLARE` statement itself, which supplies the types of `params`.

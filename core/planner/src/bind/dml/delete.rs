@@ -26,8 +26,7 @@ impl Binder<'_> {
             scope.append(right_scope)?;
         }
         if let Some(condition) = &delete.selection {
-            self.access.read(target.visible.id);
-            source = self.filter(source, &scope, condition, "WHERE")?;
+            source = self.filter_target(source, &scope, &target, condition)?;
         }
         let returning = match &delete.returning {
             Some(items) => {

@@ -1,6 +1,7 @@
 //! Binding shared by `INSERT`, `UPDATE` and `DELETE`: target tables, assignments and defaults.
 
 pub(super) mod copy;
+mod current_of;
 pub(super) mod delete;
 pub(super) mod field_assign;
 pub(super) mod foreign_key;

@@ -35,8 +35,7 @@ impl Binder<'_> {
             scope.append(right_scope)?;
         }
         if let Some(condition) = &update.selection {
-            self.access.read(visible.id);
-            source = self.filter(source, &scope, condition, "WHERE")?;
+            source = self.filter_target(source, &scope, &target, condition)?;
         }
         let mut at = ExprBinder::new(&scope, "UPDATE");
         at.allows_marks = true;

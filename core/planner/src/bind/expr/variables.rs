@@ -7,7 +7,7 @@ use basalt_ast::{self as ast, Access, Ident, Span, Star};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
 use basalt_parser::{VariableConflict, Variables};
-use basalt_types::SqlType;
+use basalt_types::{Datum, SqlType};
 
 use crate::bind::query::BoundQuery;
 use crate::bind::{Binder, ExprBinder};
@@ -55,6 +55,14 @@ impl Binder<'_> {
         }
         self.record_parameter(parts, position);
         self.variable(position)
+    }
+
+    /// Binds the name of a cursor, which may be that of a `refcursor` variable.
+    pub(in crate::bind) fn cursor_name(&mut self, name: &Ident) -> SqlResult<Expr> {
+        let position = self.variable_position(std::slice::from_ref(name));
+        let variable = position.map(|position| self.variable(position)).transpose()?;
+        let literal = || Expr::constant(Datum::text(name.value.as_str()), SqlType::Text);
+        Ok(variable.filter(|variable| variable.ty() == SqlType::Refcursor).unwrap_or_else(literal))
     }
 
     fn variable_position(&self, parts: &[Ident]) -> Option<usize> {
