@@ -16,7 +16,7 @@ use std::task::{Poll, ready};
 use basalt_base::SqlResult;
 use basalt_expr::Expr;
 use basalt_plan::Physical;
-use basalt_plan::logical::SortKey;
+use basalt_plan::logical::{JoinKind, SortKey};
 use basalt_plan::physical::{HashJoin, NestedLoop};
 
 use super::ExecContext;
@@ -26,7 +26,7 @@ use crate::Memory;
 use crate::external_sort::{SortedRows, Sorter, with_keys};
 use crate::hash_table::{KeyBatch, KeyTable};
 use crate::vectorized_plan::{BatchOutput, VECTORIZED_ROWS_MIN};
-use matcher::{JoinMatcher, join_key, reads_left_first};
+use matcher::{JoinMatcher, defers_right, join_key, reads_left_first};
 use sort_merge::SortMergeJoin;
 use vectorized::VectorizedHashJoin;
 
@@ -478,6 +478,7 @@ impl Operator for HashJoinExec<'_> {
 
 /// The nested loop join operator. It materializes the right input and tests every pair of rows.
 pub struct NestedLoopJoinExec<'p> {
+    kind: JoinKind,
     left: ProbeInput<'p>,
     /// The right input, or `None` once it has been materialized in `matcher`.
     right: Option<RowInput<'p>>,
@@ -488,6 +489,7 @@ impl<'p> NestedLoopJoinExec<'p> {
     pub fn new(plan: &'p NestedLoop) -> NestedLoopJoinExec<'p> {
         let condition = plan.condition.as_ref();
         NestedLoopJoinExec {
+            kind: plan.kind,
             left: ProbeInput::new(&plan.left, plan.rows),
             right: Some(RowInput::new(open(&plan.right))),
             matcher: JoinMatcher::new(plan.kind, condition, plan.left_width, plan.right_width),
@@ -518,6 +520,12 @@ impl NestedLoopJoinExec<'_> {
 
 impl Operator for NestedLoopJoinExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
+        if let Some(right) = self.right.as_ref().filter(|_| context.procedural.is_some())
+            && defers_right(self.kind, right.operator.plan())
+            && !ready!(self.left.has_row(context))?
+        {
+            return Poll::Ready(Ok(None));
+        }
         ready!(self.build(context))?;
         if self.matcher.may_skip_left(context) {
             return Poll::Ready(Ok(None));

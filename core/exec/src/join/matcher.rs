@@ -5,6 +5,8 @@ use std::collections::VecDeque;
 
 use basalt_base::SqlResult;
 use basalt_expr::Expr;
+use basalt_plan::Physical;
+use basalt_plan::procedural::PART_PARAM;
 use basalt_plan::logical::JoinKind;
 use basalt_plan::physical::HashJoin;
 use basalt_types::Datum;
@@ -215,10 +217,18 @@ pub fn may_skip_left(kind: JoinKind, context: &ExecContext<'_>) -> bool {
 /// Returns whether `join` should look for a left row before it builds its hash table, which it
 /// needs only if there is one.
 pub fn reads_left_first(join: &HashJoin, context: &ExecContext<'_>) -> bool {
+    if context.procedural.is_some() {
+        return defers_right(join.kind, &join.right);
+    }
     join.kind != JoinKind::Full
         && join.left.estimated_rows() < join.right.estimated_rows()
-        && context.procedural.is_none()
         && !context.reader.spans_replica_sets()
+}
+
+/// Returns whether a join of this `kind` in a procedural statement reads its `right` input only once it
+/// has a left row. Any input other than a part may call user code.
+pub fn defers_right(kind: JoinKind, right: &Physical) -> bool {
+    kind != JoinKind::Full && !matches!(right, Physical::CteScan(scan) if scan.param >= PART_PARAM)
 }
 
 /// Appends an unmatched right row to `ready`, with NULLs for the left columns.
