@@ -3,7 +3,7 @@
 
 use basalt_base::{LogIndex, SqlError, SqlResult, SqlState, TransactionId, TransactionProgress};
 use basalt_exec::{CommandTag, ConstraintLocks, ExecOutcome, RowOrder};
-use basalt_plan::WaitPolicy;
+use basalt_plan::{RowLock, WaitPolicy};
 use basalt_session::Interrupt;
 use basalt_shard::row_locks::{LockRequest, Locker, bucket_of, write_locks};
 use basalt_shard::transactions::{Transactions, read_conflict};
@@ -126,6 +126,13 @@ fn lock_rows(
         return None;
     }
     let written = writes.iter().flat_map(|write| write_locks(store, write));
+    if attempt.statement.waits_without_locks(writes) {
+        let unwritten = written.clone().map(|row| LockRequest { mode: RowLock::Instant, ..row });
+        if let Some(row) = transactions.locks.first_conflict(unwritten, attempt.lock_owner) {
+            attempt.statement.count_lockless_wait();
+            return Some(row);
+        }
+    }
     // As in PostgreSQL, a statement waits for its own rows before it checks foreign keys. It
     // may no longer need the parents afterward.
     let (selected, constraints) =

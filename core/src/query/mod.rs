@@ -29,6 +29,7 @@ pub mod finish_attempt;
 pub mod forward;
 pub mod forwarded_rows;
 pub mod forwarded_session;
+mod insert_order;
 pub mod internal_context;
 pub mod local;
 pub mod local_slice;

@@ -46,6 +46,8 @@ pub struct SideEffects {
     /// Whether an attempt has sent locks or writes to other replica sets. Later ones may have to
     /// wait for locks, and so visit them in order.
     pub has_sent_shares: Cell<bool>,
+    /// The number of times that the statement has waited [without locks](super::insert_order).
+    pub lockless_waits: Cell<u8>,
     /// Whether the statement belongs to a speculative [batch](crate::engine::batch), which may be
     /// undone.
     pub is_speculative: Cell<bool>,

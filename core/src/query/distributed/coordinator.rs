@@ -21,7 +21,7 @@ use std::time::Duration;
 use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_exec::{CommandTag, ConstraintModes, ExecOutcome, Execution, RowSink, Slice};
 use basalt_parser::SessionStmt;
-use basalt_plan::Plan;
+use basalt_plan::{Plan, RowLock};
 use basalt_session::retry::{RetryPolicy, RetryScope, is_conflict};
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::transactions::{read_conflict, with_conflict_of};
@@ -40,6 +40,7 @@ use crate::query::streaming::closed_outcome;
 use crate::state::{InstanceHandle, State};
 use crate::txn::definitions::check_definitions;
 use crate::txn::global_snapshot::{SnapshotKind, SnapshotRequest};
+use crate::txn::large_commit::is_large;
 use crate::txn::unsent_writes::UnsentWrites;
 use crate::txn::{commit, coordinator, global_snapshot, outcomes, shared_snapshot};
 use crate::wait::{self, next_turn};
@@ -410,15 +411,14 @@ async fn run_until_sent(
     }
 }
 
-/// Returns whether `statement` may try to send its [shares](super::shares) at once, which it does
-/// only once. A refusal rolls it back, which must lose nothing but its own locks and writes.
+/// Returns whether `statement` may try to send its [shares](super::shares) at once. A refusal rolls it
+/// back, which must lose nothing but its own locks and writes.
 fn may_send_at_once(statement: Statement<'_>, transaction: &Transaction) -> bool {
     let side_effects = statement.side_effects;
     // A second attempt reuses only the sequence values that were taken in advance.
     let would_skip_values = statement.prepared.access.effects.uses_sequences
         && side_effects.sequence_values.borrow().is_empty();
-    !side_effects.has_sent_shares.replace(true)
-        && !would_skip_values
+    !would_skip_values
         && side_effects.is_reversible()
         && !statement.prepared.access.effects.has_lasting_effects
         && !transaction.has_global_snapshot()
@@ -494,14 +494,23 @@ async fn attempt(
         }
     };
     interrupt.check()?;
+    let is_first = !statement.side_effects.has_sent_shares.get();
+    let is_lockless = statement.waits_without_locks(&outcome.writes)
+        && !is_large(&outcome.writes, instance.borrow().env.config.limits.entry_rows);
+    if is_lockless && !is_first {
+        statement.count_lockless_wait();
+        let rows = outcome.writes.iter().map(|write| (write.table, (write.bucket, write.key.clone())));
+        executor.wait_for_locks(&cache, rows.collect(), RowLock::Instant).await?;
+    }
     executor.lock_selected(&cache).await?;
+    statement.side_effects.has_sent_shares.set(true);
     let (locks, writes) = (std::mem::take(&mut outcome.locks), std::mem::take(&mut outcome.writes));
     let shares =
         executor.divide(&cache, locks, writes, std::mem::take(&mut outcome.orders)).await?;
     if let Some(unsent) = unsent.filter(|_| shares.may_go_with_commit()) {
-        statement.side_effects.has_sent_shares.set(true);
         *unsent = executor.leave_unsent(shares);
-    } else if may_send_at_once(statement, transaction) && executor.gains_by_sending_at_once(&shares)
+    } else if (is_lockless && shares.is_small() || is_first && executor.gains_by_sending_at_once(&shares))
+        && may_send_at_once(statement, transaction)
     {
         match executor.send_at_once(shares).await {
             // The attempt in order reports the conflict again if it is not a matter of waiting.

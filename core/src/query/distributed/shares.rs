@@ -45,6 +45,11 @@ impl Shares {
         self
     }
 
+    /// Returns whether each share can be sent in one request.
+    pub fn is_small(&self) -> bool {
+        self.is_small
+    }
+
     /// Returns whether the statement's commit can deliver the shares.
     pub fn may_go_with_commit(&self) -> bool {
         self.is_small && self.has_sharded_writes && !self.has_global_writes
