@@ -112,7 +112,9 @@ impl CteSource for CteRows<'_> {
             // Small batches would slow down the other scans, so only volatile functions get them.
             let limit =
                 scan.probable_rows.filter(|_| self.is_volatile && context.procedural.is_none());
-            let operator = cte.operator.insert(open_with_limit(plan, limit.is_some()));
+            let is_lazy =
+                context.procedural.is_some_and(|of| of.sql_runner().statement().is_lazy());
+            let operator = cte.operator.insert(open_with_limit(plan, limit.is_some() || is_lazy));
             limit.into_iter().for_each(|count| operator.start_small(count));
         }
         while scan.at == cte.rows.len() {

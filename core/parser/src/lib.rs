@@ -94,11 +94,11 @@ pub use parameterize::{Parameterized, parameterize};
 pub use partition_clauses::{AttachAction, AttachStmt, BoundClause, PartitionClauses};
 pub use plugin_ast::{PluginAction, PluginSetting, PluginStmt};
 pub use policy_ast::{PolicyAction, PolicyClauses, PolicyStmt};
+pub use sentinels::CURRENT_OF;
 pub use span::Source;
 pub use split::{StatementSpan, StatementSplitter};
 pub use table_ast::*;
 pub use trigger_ast::{CreateTriggerStmt, TriggerStmt};
-pub use sentinels::CURRENT_OF;
 pub use variables::{VariableConflict, Variables};
 
 use basalt_ast::{Expr, QualifiedName, Query, Span};

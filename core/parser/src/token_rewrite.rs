@@ -50,8 +50,8 @@ use sqlparser::tokenizer::{Token, TokenWithSpan, Word};
 
 use super::keyword_of;
 use crate::sentinels::{
-    CONCURRENTLY, CURRENT_OF, DROP_IDENTITY, DROP_IDENTITY_IF_EXISTS, EXCLUSIONS, KEY_LOCK, LIST, ONLY_QUOTE,
-    WITH_TIES, sentinel,
+    CONCURRENTLY, CURRENT_OF, DROP_IDENTITY, DROP_IDENTITY_IF_EXISTS, EXCLUSIONS, KEY_LOCK, LIST,
+    ONLY_QUOTE, WITH_TIES, sentinel,
 };
 
 use crate::TOKEN_STEPS;
@@ -312,7 +312,9 @@ impl<'a> TokenRewriter<'a> {
             Keyword::VALUES if at > 0 && self.is(at - 1, &Token::LParen) => self.values(at - 1),
             Keyword::WITH if at > 0 && self.is(at - 1, &Token::LParen) => self.insert_with(at - 1),
             Keyword::FOR => self.lock(at),
-            Keyword::OF if self.follows(at, &[Keyword::WHERE, Keyword::CURRENT]) => self.current_of(at),
+            Keyword::OF if self.follows(at, &[Keyword::WHERE, Keyword::CURRENT]) => {
+                self.current_of(at)
+            }
             Keyword::DELETE if self.keyword(at + 1) == Keyword::FROM => self.star(at + 2),
             Keyword::UPDATE if at == 0 || self.is(at - 1, &Token::RParen) => self.star(at + 1),
             Keyword::ONLY if at > 0 && self.precedes_table(at - 1) => self.only(at),
@@ -378,8 +380,9 @@ impl<'a> TokenRewriter<'a> {
 
     /// Rewrites the `WHERE CURRENT OF` whose last keyword is at `at`, if it is the whole condition.
     fn current_of(&mut self, at: usize) {
-        let is_last = matches!(self.tokens.get(at + 2), None | Some(Token::SemiColon | Token::RParen))
-            || self.keyword(at + 2) == Keyword::RETURNING;
+        let is_last =
+            matches!(self.tokens.get(at + 2), None | Some(Token::SemiColon | Token::RParen))
+                || self.keyword(at + 2) == Keyword::RETURNING;
         if let (Some(Token::Word(cursor)), true) = (self.tokens.get(at + 1).copied(), is_last) {
             self.replace(at - 1, vec![name(CURRENT_OF)]);
             self.replace(at, vec![Token::LParen]);

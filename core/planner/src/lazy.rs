@@ -15,7 +15,7 @@
 use basalt_expr::Expr;
 use basalt_expr::function::{Body, Function};
 use basalt_plan::catalog::{Catalog, Relation};
-use basalt_plan::logical::{Scan, SortKey, WORKING_TABLE};
+use basalt_plan::logical::{Scan, SetKind, SortKey, WORKING_TABLE};
 use basalt_plan::procedural::{LazyPlan, PART_PARAM, Part};
 use basalt_plan::{Logical, Physical, Prepared};
 use basalt_types::function_def::FunctionVolatility;
@@ -34,26 +34,45 @@ pub fn has_effects(plan: &mut Logical) -> bool {
         || plan.inputs_mut().into_iter().any(has_effects)
 }
 
-/// Returns the input of `plan` if it is worth computing that one row at a time.
-pub fn fetched_input(plan: &Logical) -> Option<&Logical> {
-    // A mark join would need an internal statement for each row.
-    plan.streamed_input().filter(|_| !matches!(plan, Logical::Mark(_)))
-}
-
 /// Returns whether the output of `plan` has a computed column, which may fail or depend on settings.
 pub fn computes_columns(plan: &Logical) -> bool {
     let is_computed = |expr: &Expr| {
         !matches!(expr, Expr::Column { .. } | Expr::Constant { .. } | Expr::Param { .. })
     };
-    matches!(plan, Logical::Project { exprs, .. } if exprs.iter().any(is_computed))
-        || fetched_input(plan).is_some_and(computes_columns)
+    match plan {
+        Logical::Project { exprs, .. } if exprs.iter().any(is_computed) => true,
+        Logical::SetOperation { left, right, .. } if fetched_inputs(plan) == 2 => {
+            computes_columns(left) || computes_columns(right)
+        }
+        // A mark join would need an internal statement for each row.
+        Logical::Mark(_) => false,
+        plan => plan.streamed_input().is_some_and(computes_columns),
+    }
 }
 
-/// Moves the sort of the fetched rows below their conditions and columns, if a key of the table has
-/// its order. PostgreSQL then reads an index, and evaluates those for one row at a time.
-pub fn sink_sorts(plan: &mut Logical) {
+/// Returns how many of the first inputs of `plan` it reads only as its own rows are fetched.
+pub fn fetched_inputs(plan: &Logical) -> usize {
+    match plan {
+        Logical::SetOperation { kind: SetKind::Union, all: true, .. } if !is_partition(plan) => 2,
+        plan => usize::from(plan.streamed_input().is_some()),
+    }
+}
+
+/// Returns whether the first rows of `plan` are those of a partition.
+fn is_partition(plan: &Logical) -> bool {
+    match plan {
+        Logical::Scan(Scan { relation: Relation::Table(table), .. }) => table.is_partition(),
+        Logical::SetOperation { left, .. } => is_partition(left),
+        plan => plan.streamed_input().is_some_and(is_partition),
+    }
+}
+
+/// Moves each sort below the effects of its input, if a key of the table has its order. If its rows
+/// are fetched, also moves it below their columns. PostgreSQL then reads an index, and evaluates those
+/// for one row at a time.
+pub fn sink_sorts(plan: &mut Logical, is_fetched: bool) {
     if let Logical::Sort { input, keys } = plan
-        && (has_effects(input) || computes_columns(input))
+        && (has_effects(input) || is_fetched && computes_columns(input))
         && has_key_order(input, keys)
     {
         lift_calls(input, is_effect);
@@ -64,13 +83,14 @@ pub fn sink_sorts(plan: &mut Logical) {
                 key.expr = exprs[at].clone();
             }
         }
-        for below in top.inputs_mut() {
+        if let Some(below) = top.inputs_mut().into_iter().next() {
             *below = Logical::Sort { input: Box::new(take(below)), keys: keys.clone() };
         }
         *plan = top;
     }
-    if plan.streamed_input().is_some() {
-        plan.inputs_mut().into_iter().take(1).for_each(sink_sorts);
+    let fetched = if is_fetched { fetched_inputs(plan) } else { 0 };
+    for (at, input) in plan.inputs_mut().into_iter().enumerate() {
+        sink_sorts(input, at < fetched);
     }
 }
 
@@ -95,7 +115,8 @@ fn stored_column(rows: &Logical, at: usize) -> Option<(&Scan, usize)> {
     match rows {
         Logical::Scan(scan) => Some((scan, scan.columns[at])),
         Logical::Project { input, exprs } => stored_column(input, exprs[at].column_position()?),
-        Logical::Filter { input, .. } => stored_column(input, at),
+        Logical::Filter { input, .. } | Logical::Barrier { input } => stored_column(input, at),
+        Logical::Mark(mark) if at < mark.input.width() => stored_column(&mark.input, at),
         _ => None,
     }
 }

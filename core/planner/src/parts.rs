@@ -37,7 +37,7 @@ struct Subtree {
 }
 
 /// The way in which the rows of a subtree are read.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 struct Demand {
     /// Whether the consumer may stop early.
     may_stop: bool,
@@ -104,8 +104,8 @@ impl Parts {
     pub fn divide(&self, mut plan: Logical) -> Physical {
         read_indexed_calls(&mut plan);
         let is_fetched = self.is_lazy && !self.is_in_subquery.get();
-        if is_fetched {
-            lazy::sink_sorts(&mut plan);
+        if self.is_lazy {
+            lazy::sink_sorts(&mut plan, is_fetched);
         }
         self.extract(&mut plan, Demand { may_stop: self.may_stop.get(), is_fetched });
         let mut remainder = lower(plan);
@@ -128,14 +128,15 @@ impl Parts {
                 // Only parts can read tables.
                 join.fallback = None;
             }
-            let mut demand = Demand {
-                may_stop: plan.streamed_input().is_some()
-                    && (may_stop || matches!(plan, Logical::Limit { limit: Some(_), .. })),
-                is_fetched: is_fetched && lazy::fetched_input(plan).is_some(),
-            };
+            let may_stop = plan.streamed_input().is_some()
+                && (may_stop || matches!(plan, Logical::Limit { limit: Some(_), .. }));
+            let fetched = if is_fetched { lazy::fetched_inputs(plan) } else { 0 };
             // The streamed input is the first.
-            for input in plan.inputs_mut() {
-                self.extract(input, std::mem::take(&mut demand));
+            for (at, input) in plan.inputs_mut().into_iter().enumerate() {
+                self.extract(
+                    input,
+                    Demand { may_stop: may_stop && at == 0, is_fetched: at < fetched },
+                );
             }
             return;
         }

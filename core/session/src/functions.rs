@@ -3,11 +3,11 @@
 //!
 //! [`SessionFunctions`] implements these and delegates all other functions to the catalog.
 
-use basalt_parser::CURRENT_OF;
-use basalt_base::{TableId, SqlError, SqlResult, SqlState};
+use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::roles::{ADMIN_NAME, role_denied};
 use basalt_expr::CatalogFunctions;
 use basalt_expr::function::{Function, named};
+use basalt_parser::CURRENT_OF;
 use basalt_parser::SetScope;
 use basalt_types::{Datum, SqlType, TextContext, text_format};
 

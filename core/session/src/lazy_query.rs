@@ -76,9 +76,17 @@ pub(crate) async fn plan(
     if !query.has_work_after(count, params) || !uses_leaders() {
         return Ok(None);
     }
+    replan(frontend, query).await.map(Some)
+}
+
+/// Returns the lazy plan of `query`, whether or not it needs one.
+pub(crate) async fn replan(
+    frontend: &mut impl Frontend,
+    query: &Prepared,
+) -> SqlResult<Arc<Prepared>> {
     let text = runner::text_to_replan(frontend.engine(), frontend.context(), query);
     let lazy = frontend.plan(&Variables::lazy_text(&text), &query.params).await?;
-    runner::check_same_shape(query, &lazy).map(|()| Some(lazy))
+    runner::check_same_shape(query, &lazy).map(|()| lazy)
 }
 
 impl LazyQuery {

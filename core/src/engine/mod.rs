@@ -67,8 +67,8 @@ use crate::publisher::walsender;
 use crate::query::attempt::StatementResult;
 use crate::query::distributed::deferred_fk;
 use crate::query::planning::{
-    Specialization, must_wait_for_catalog, planning_error, prepare_long,
-    refresh_catalog, specialize,
+    Specialization, must_wait_for_catalog, planning_error, prepare_long, refresh_catalog,
+    specialize,
 };
 use crate::query::route::Route;
 use crate::query::side_effects::SideEffects;
@@ -738,7 +738,8 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowS
                 boxed(|| exported_snapshot::take_pending_snapshot(instance, call)).await.map(drop)
             }
             Step::AdmitSender => {
-                boxed(|| notify::admit_sender(instance, &call.context.channels, call.interrupt)).await
+                boxed(|| notify::admit_sender(instance, &call.context.channels, call.interrupt))
+                    .await
             }
             Step::AwaitReleases => {
                 next_turn(instance).await;

@@ -6,8 +6,8 @@ use basalt_base::SqlResult;
 use basalt_session::Call;
 
 use crate::query::planning::needs_routine_context;
-use crate::state::State;
 use crate::read_only::check_cluster_writable;
+use crate::state::State;
 use crate::txn::exported_snapshot;
 
 /// The steps before a statement is dispatched, in their order.

@@ -6,9 +6,9 @@ use std::collections::VecDeque;
 use basalt_base::SqlResult;
 use basalt_expr::Expr;
 use basalt_plan::Physical;
-use basalt_plan::procedural::PART_PARAM;
 use basalt_plan::logical::JoinKind;
 use basalt_plan::physical::HashJoin;
+use basalt_plan::procedural::PART_PARAM;
 use basalt_types::Datum;
 
 use crate::ExecContext;

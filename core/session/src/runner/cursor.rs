@@ -3,17 +3,19 @@
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_exec::is_deferrable_error;
 use basalt_expr::Expr;
 use basalt_expr::function::Body;
 use basalt_parser::{CursorOptions, Fetch};
-use basalt_plan::Prepared;
+use basalt_plan::{Plan, Prepared};
 use basalt_types::Datum;
 
 use super::checks::{Caller, only_in_block};
 use super::frontend::Frontend;
 use crate::context::SessionContext;
 use crate::cursors::{
-    Cursor, CursorDefinition, CursorRows, INVALID_CURSOR_STATE, Opening, ValueRows, duplicate, no_cursor,
+    Cursor, CursorDefinition, CursorRows, INVALID_CURSOR_STATE, Opening, ValueRows, duplicate,
+    no_cursor,
 };
 use crate::engine::{StatementEngine, Tag};
 use crate::lazy_query::{self, LazyQuery};
@@ -83,7 +85,7 @@ pub async fn open_cursor(
     let context = frontend.context();
     let is_committed = context.transaction.is_none();
     // A loop fetches at once.
-    let opening = context.transaction.as_ref().filter(|_| first_rows == 0).map(|transaction| {
+    let mut opening = context.transaction.as_ref().filter(|_| first_rows == 0).map(|transaction| {
         Box::new(Opening {
             plan: lazy_plan.as_ref().unwrap_or(query).clone(),
             params: params.to_vec(),
@@ -94,7 +96,20 @@ pub async fn open_cursor(
         })
     });
     let (rows, lazy) = match (&lazy_plan, name.filter(|_| !is_complete)) {
-        (None, Some(name)) => (frontend.open_cursor_rows(name, query, params).await?, None),
+        (None, Some(name)) => {
+            let rows = frontend.open_cursor_rows(name, query, params).await;
+            match rows {
+                // The cursor may never reach the row that has caused the error.
+                Err(error) if is_deferrable_error(&error) && is_repeatable(query) => {
+                    let plan = Box::pin(lazy_query::replan(frontend, query)).await?;
+                    if let Some(opening) = &mut opening {
+                        opening.plan = plan.clone();
+                    }
+                    Box::pin(open_query(frontend, &plan, params)).await?
+                }
+                rows => (rows?, None),
+            }
+        }
         (plan, _) => open_query(frontend, plan.as_ref().unwrap_or(query), params).await?,
     };
     let created_at = frontend.engine().wall();
@@ -104,6 +119,14 @@ pub async fn open_cursor(
     // The query's functions may have opened cursors too.
     cursors.check_new(name, limit)?;
     Ok(cursors.add(name, cursor))
+}
+
+/// Returns whether `query` can run again after it has failed, because it has had no effects.
+fn is_repeatable(query: &Prepared) -> bool {
+    matches!(query.plan, Plan::Query(_))
+        && query.analyze.is_none()
+        && query.access.relations.writes.is_empty()
+        && !query.has_effects_on_demand()
 }
 
 /// Opens the query with `plan` if that is lazy, and otherwise computes all of its rows.

@@ -499,7 +499,8 @@ async fn attempt(
         && !is_large(&outcome.writes, instance.borrow().env.config.limits.entry_rows);
     if is_lockless && !is_first {
         statement.count_lockless_wait();
-        let rows = outcome.writes.iter().map(|write| (write.table, (write.bucket, write.key.clone())));
+        let rows =
+            outcome.writes.iter().map(|write| (write.table, (write.bucket, write.key.clone())));
         executor.wait_for_locks(&cache, rows.collect(), RowLock::Instant).await?;
     }
     executor.lock_selected(&cache).await?;
@@ -509,7 +510,8 @@ async fn attempt(
         executor.divide(&cache, locks, writes, std::mem::take(&mut outcome.orders)).await?;
     if let Some(unsent) = unsent.filter(|_| shares.may_go_with_commit()) {
         *unsent = executor.leave_unsent(shares);
-    } else if (is_lockless && shares.is_small() || is_first && executor.gains_by_sending_at_once(&shares))
+    } else if (is_lockless && shares.is_small()
+        || is_first && executor.gains_by_sending_at_once(&shares))
         && may_send_at_once(statement, transaction)
     {
         match executor.send_at_once(shares).await {
