@@ -110,7 +110,8 @@ pub struct Limits {
     /// The memory that one statement may use for rows and values, in bytes.
     pub statement_memory: usize,
     /// The statement memory use, in bytes, at which operators start spilling to temporary files.
-    /// The rest of `statement_memory` is reserved for operators that cannot spill.
+    /// The rest of `statement_memory` is reserved for operators that cannot spill. A transaction
+    /// spills its buffered writes at two thirds of this size.
     #[serde(default = "spill_from")]
     pub spill_from: usize,
     /// The maximum total size of temporary files, in bytes.

@@ -89,6 +89,24 @@ const LARGE_SESSION_BYTES_MIN: u64 = 1 << 20;
 const UNSYNCED_DIVISOR: u64 = 8;
 const UNSYNCED_BYTES_MIN: u64 = 1 << 20;
 
+/// The share of the memory limit, in percent, that a hint recommends for rows and indexes.
+const RECOMMENDED_ROWS_PERCENT: u64 = 70;
+
+/// Makes `error`, if it is for lack of memory, name the limit under which an instance could hold
+/// `row_bytes` of rows and indexes.
+pub fn with_size_hint(error: SqlError, row_bytes: u64) -> SqlError {
+    if error.state != SqlState::OutOfMemory {
+        return error;
+    }
+    let rows = row_bytes.div_ceil(1 << 20);
+    let limit = (rows * 100).div_ceil(RECOMMENDED_ROWS_PERCENT);
+    error.with_hint(format!(
+        "With the rows that the transaction has written so far, the tables need about {rows} MB. \
+         Start the instances with --memory {limit}M or more, add replica sets, or create the \
+         table with USING vinyl."
+    ))
+}
+
 /// Returns the estimated peak memory of parsing and planning `sql`, in bytes.
 pub fn planning_bytes(sql: &str) -> usize {
     let is_blank = |token: &str| token.trim_ascii().is_empty();
@@ -224,6 +242,18 @@ impl MemoryState {
         self.sample.pressure_until = env.now.mono + PRESSURE_DURATION;
     }
 
+    /// Tells a replica how much memory its deferred writes may take while readers retain the rows that
+    /// they replace.
+    pub fn limit_deferred_writes(&self, env: &Env, replicas: &mut Replicas) {
+        if replicas.shard.as_ref().is_some_and(|shard| shard.store.has_deferred_writes()) {
+            let current = self.usage(env, replicas);
+            let margin = current.limit / 100 * WRITE_MARGIN_PERCENT;
+            let room = current.available(MemoryDemand::Delete).saturating_sub(margin);
+            let (now, timeout) = (env.now.mono, env.config.times.leader_wait_timeout);
+            replicas.shard.iter_mut().for_each(|own| own.limit_deferred_writes(room, now, timeout));
+        }
+    }
+
     /// Returns whether a write was recently refused for lack of memory.
     pub fn is_under_pressure(&self, env: &Env) -> bool {
         env.now.mono < self.sample.pressure_until
@@ -252,7 +282,8 @@ fn admit_on(replica: &ReplicaMemory, replicas: &Replicas, wanted: MemoryRequest)
         return Ok(());
     }
     let counted = replicas.row_bytes();
-    let held = counted.saturating_add(replica.uncounted);
+    let promised = replicas.shard.as_ref().map_or(0, ShardReplica::promised_bytes);
+    let held = counted.saturating_add(replica.uncounted).saturating_add(promised);
     MemoryUse { limit: replica.limit, counted, held, resident: 0 }.admit(wanted).map_err(|error| {
         error.with_hint(
             "The quorum needs a replica with a lower --memory than the leader's. Raise it, or \
@@ -318,6 +349,9 @@ impl State {
                 (instance.used() as u64).min(current.limit / 100 * WORKING_PERCENT)
             }
         };
+        if wanted.demand == MemoryDemand::Growth {
+            current.held += self.replicas.shard.as_ref().map_or(0, ShardReplica::promised_bytes);
+        }
         current.admit(wanted).inspect_err(|_| {
             self.memory.begin_pressure(&self.env);
             self.revoke_for(wanted);
@@ -401,6 +435,7 @@ impl State {
         };
         let has_garbage = |shard: &ShardReplica| {
             shard.store.superseded() > GARBAGE_ROWS && shard.store.pins() == 0
+                || shard.store.has_unapplied_writes()
         };
         self.replication.snapshots.in_progress() > 0
             || self.memory.budgets.instance.has_revoked_sessions()

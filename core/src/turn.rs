@@ -105,6 +105,7 @@ impl State {
     pub fn run_maintenance(&mut self) {
         self.replicas.shard.iter_mut().for_each(ShardReplica::run_maintenance);
         self.memory.build_directories(&self.env, &mut self.replicas);
+        self.memory.limit_deferred_writes(&self.env, &mut self.replicas);
         self.enforce_budgets();
         self.expire_transactions();
         self.expire_streams();

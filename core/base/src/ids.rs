@@ -143,6 +143,8 @@ impl DatabaseId {
 impl TableId {
     /// The first OID for user tables. PostgreSQL reserves lower OIDs for system objects.
     pub const FIRST_USER: TableId = TableId(16_384);
+    /// The table in which a replica keeps the writes of a large transaction until its decision.
+    pub const DEFERRED_WRITES: TableId = TableId(0xFFFE_FFFE);
     /// The table that records the progress of a restore or of a live copy. No OID reaches its ID.
     pub const IMPORT_PROGRESS: TableId = TableId(0xFFFE_FFFF);
     /// The first of the IDs for the segments of the change feed.

@@ -5,8 +5,9 @@
 //! because the reply must wait for that index to commit. In a multi-statement transaction, it also
 //! records the read set.
 //!
-//! A read of a cold table fails if its rows are not in memory. The caller must then [take the
-//! wait](StoreReader::take_wait), and can repeat the read after it.
+//! A read fails if it needs cold rows or spilled writes that are not in memory, or deferred writes that
+//! are not applied yet. The caller must then [take the wait](StoreReader::take_wait), and can repeat
+//! the read after it.
 
 mod cold;
 mod index_only;
@@ -34,7 +35,7 @@ use basalt_plan::catalog::VirtualTable;
 use basalt_plan::{
     ColumnSet, ColumnsRead, PointPlan, RowLock, RowLocking, TableAccess, WaitPolicy,
 };
-use basalt_storage::cold::ColdWait;
+use basalt_storage::cold::{ColdWait, SpilledWrites};
 use basalt_storage::inline_key::Key;
 use basalt_storage::{
     AllVisibleRows, BucketScan, Fetch, IndexHit, KeyRange as StoredRange, Store, VisibleVersion,
@@ -299,7 +300,7 @@ impl<'a> StoreReader<'a> {
         };
         let ShardReplica { store, load, .. } = self.owner_of(&plan.table, bucket)?;
         let (table, key) = (plan.table.id, &buffer[..]);
-        if store.is_cold(table) {
+        if store.is_cold(table) || self.spilled_writes(table).is_some() {
             // Record the read only if it succeeds, because another path repeats it otherwise.
             let row = self.get_unvalidated(&plan.table, bucket, key)?;
             if let Some(own) = self.overlay {
@@ -332,7 +333,7 @@ impl<'a> StoreReader<'a> {
     }
 
     /// Like [`StoreReader::look_up`], but returns the result of `copy` for a row that is in memory.
-    /// `stored` returns the version in the store, and is not called for a cold table.
+    /// `stored` returns the version in the store, and is not called if files may have the row.
     #[inline(always)]
     fn look_up_with(
         &self,
@@ -348,7 +349,7 @@ impl<'a> StoreReader<'a> {
         {
             return Ok(row.map(copy));
         }
-        if store.is_cold(table.id) {
+        if store.is_cold(table.id) || self.spilled_writes(table.id).is_some() {
             return self.get_cold(store, table.id, bucket, key);
         }
         let Some(seen) = stored() else { return Ok(None) };
@@ -359,10 +360,8 @@ impl<'a> StoreReader<'a> {
     /// same reads.
     #[inline]
     fn get_existing(&self, table: &TableDef, probe: KeyProbe<'_>) -> SqlResult<Vec<usize>> {
-        let is_grouped = |shard: &&ShardReplica| {
-            probe.keys.len() >= GROUPED_KEYS_MIN && !shard.store.is_cold(table.id)
-        };
-        let Some(shard) = self.shard.filter(is_grouped) else {
+        let is_grouped = probe.keys.len() >= GROUPED_KEYS_MIN && !self.reads_files(table.id);
+        let Some(shard) = self.shard.filter(|_| is_grouped) else {
             return probe.filter(|bucket, key| Ok(self.get(table, bucket, key)?.is_some()));
         };
         let mut found = shard.store.get_many(table.id, probe.keys, self.snapshot_ts).into_iter();
@@ -406,6 +405,24 @@ impl<'a> StoreReader<'a> {
         self.overlay?.writes.store_with(table)
     }
 
+    /// Returns the writes to `table` that the transaction has spilled, if there are any.
+    #[inline(always)]
+    fn spilled_writes(&self, table: TableId) -> Option<&'a SpilledWrites> {
+        self.overlay.as_ref()?.writes.built_store()?.spilled_writes(table)
+    }
+
+    /// Returns whether `table` is cold or has spilled writes, so that a read of it may need the disk.
+    pub fn reads_files(&self, table: TableId) -> bool {
+        self.shard.is_some_and(|shard| shard.store.is_cold(table))
+            || self.spilled_writes(table).is_some()
+    }
+
+    /// Returns whether a read may have to wait even if its table is in memory.
+    pub fn may_wait(&self) -> bool {
+        self.shard.is_some_and(|shard| shard.store.has_unapplied_writes())
+            || self.overlay.is_some_and(|own| own.writes.has_spilled_writes())
+    }
+
     /// Returns whether `table` is an uncommitted definition of the reading transaction.
     fn is_own_definition(&self, table: &TableDef) -> bool {
         let own = self.overlay.and_then(|own| own.writes.table(table.id));
@@ -427,6 +444,9 @@ impl<'a> StoreReader<'a> {
             if dependency.table == table.id {
                 self.observe(dependency.index);
             }
+        }
+        if shard.store.has_unapplied_writes_in(table.id, self.snapshot_ts) {
+            return Err(self.fail(ColdWait::for_unapplied_writes().into()));
         }
         match shard.store.table(table.id) {
             Some(known) if known.version == table.version => Ok(shard),
@@ -470,7 +490,15 @@ impl Reader for StoreReader<'_> {
         self.owner_of(table, bucket)?;
         let newest =
             self.overlay.and_then(|own| own.writes.get(table.id, bucket, key, Timestamp::MAX));
-        Ok(newest.is_some_and(|newest| newest.ts > writes_ts_after(command_id)))
+        let written = match (newest, self.spilled_writes(table.id)) {
+            (None, Some(spilled)) => {
+                let newest = spilled.newest_version(bucket, key, Timestamp::MAX);
+                let newest = newest.map_err(|wait| self.fail(wait.into()))?;
+                newest.map(|(position, _)| Timestamp(position.0))
+            }
+            _ => newest.map(|newest| newest.ts),
+        };
+        Ok(written.is_some_and(|written| written > writes_ts_after(command_id)))
     }
 
     fn existing_keys(&self, table: &TableDef, probe: KeyProbe<'_>) -> SqlResult<Vec<usize>> {
@@ -486,7 +514,7 @@ impl Reader for StoreReader<'_> {
             reads.add_bucket(bucket);
             // A load in key order needs one lookup per bucket.
             let mut stores = self.own_store(table.id).into_iter().chain([&shard.store]);
-            let is_appended = !shard.store.is_cold(table.id)
+            let is_appended = !self.reads_files(table.id)
                 && stores.all(|store| store.is_past_last_key(table.id, bucket, first));
             for (at, (_, key)) in
                 keys.iter().enumerate().take(if is_appended { 1 } else { keys.len() })
@@ -551,7 +579,7 @@ impl Reader for StoreReader<'_> {
         if request.inverted_index().is_some() {
             return self.scan_inverted(shard, request, position, limit, rows).inspect(count);
         }
-        if store.is_cold(table) {
+        if self.reads_files(table) {
             return self.scan_cold(shard, request, position, limit, rows).inspect(count);
         }
         let after = position.after.take();

@@ -25,6 +25,7 @@
 //! several entries ([`write_intents`](ShardReplica::write_intents)).
 
 mod apply;
+mod deferred_writes;
 mod feed;
 mod format;
 mod format_history;
@@ -53,6 +54,7 @@ use crate::schema_change::ShardDraft;
 use crate::txn::ledger::{BucketChange, FinalVote, PreparedTransaction};
 use crate::txn::receipts::{Receipt, Receipts};
 use crate::txn::{HybridClock, Ledger, ReadSet, ShardEntry};
+use deferred_writes::DeferredProgress;
 use format_history::FormatHistory;
 
 /// The minimum garbage collection budget per turn, in superseded or dropped rows. It equals one
@@ -84,6 +86,9 @@ pub struct ShardReplica {
     pub feed: FeedLog,
     /// The disk reads that the feed needs before the next entry can be applied.
     pub replaced_rows: ReplacedRowReads,
+    /// The disk reads that the next deferred writes need before they can be applied.
+    pub deferred_reads: ReplacedRowReads,
+    deferred: DeferredProgress,
     /// The index of the last entry that was committed, emitted by Raft and applied.
     pub applied: LogIndex,
     /// The term of the entry at `applied`.
@@ -269,6 +274,8 @@ impl ShardReplica {
             load: BucketLoad::default(),
             feed: position.feed,
             replaced_rows: ReplacedRowReads::default(),
+            deferred_reads: ReplacedRowReads::default(),
+            deferred: DeferredProgress::default(),
             applied,
             applied_term,
             applied_at: position.applied_at,
@@ -575,6 +582,7 @@ impl ShardReplica {
         let Some(prepared) = ended else { return 0 };
         if !prepared.intents.is_empty() {
             self.store.decide_intents(index, commit);
+            self.deferred.ended = Some((index, transaction));
         } else if let Some(timestamp) = commit {
             self.store.apply(index, timestamp, &prepared.writes);
         }
@@ -733,9 +741,12 @@ impl ShardReplica {
 
     /// Returns whether the store has intents that a snapshot should wait for instead of copying
     /// them. This excludes a prepared transaction, whose primary participant may be unavailable for
-    /// a long time, and staged intents, which the log could not hold.
+    /// a long time, and staged intents or deferred writes, which the log could not hold.
     pub fn has_short_lived_intents(&self) -> bool {
-        let is_staged = || self.store.staged_since().is_some_and(|since| since <= self.applied);
+        let is_staged = || {
+            self.store.staged_since().is_some_and(|since| since <= self.applied)
+                || self.store.is_cold(TableId::DEFERRED_WRITES)
+        };
         let are_long_lived = self.store.has_undecided_intents()
             && (self.ledger.has_committed_intent_prepare() || is_staged());
         self.store.has_intents() && !are_long_lived
@@ -853,6 +864,7 @@ impl ShardReplica {
         self.ledger = position.ledger;
         self.clock.observe(position.applied_at.max(position.feed.clock()));
         (self.feed, self.replaced_rows) = (position.feed, ReplacedRowReads::default());
+        (self.deferred, self.deferred_reads) = Default::default();
         self.applied = index;
         (self.applied_term, self.intents_term) = (term, term);
         self.applied_at = position.applied_at;

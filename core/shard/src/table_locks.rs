@@ -92,6 +92,15 @@ impl TableLocks {
         requests.filter(move |request| request.transaction == transaction).map(|of| of.table)
     }
 
+    /// Returns the tables whose rows `transaction` may replace, according to its locks.
+    pub fn replaceable_by(&self, transaction: TransactionId) -> impl Iterator<Item = TableId> {
+        let may_replace = move |lock: &TableLock| {
+            lock.request.transaction == transaction && lock.request.mode >= TableLockMode::Redefine
+        };
+        let locked = self.locks.iter().filter(move |(_, locks)| locks.iter().any(may_replace));
+        locked.map(|(table, _)| *table)
+    }
+
     /// Returns the other transactions whose locks conflict with `request`, granted or not.
     pub fn conflicting_lockers(&self, request: TableRequest) -> Vec<TransactionId> {
         let holders = self.holders_against(None, request.table, request.mode);

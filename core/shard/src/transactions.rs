@@ -129,6 +129,8 @@ pub struct Transactions {
     holds: Vec<Weak<(TransactionId, Mono)>>,
     /// The maximum number of rows in one log entry, or `None` for [`TURN_ROWS`].
     entry_rows: Option<usize>,
+    /// Whether an open transaction may have enough writes to spill them.
+    may_spill: bool,
 }
 
 /// A guard that makes bucket handovers wait for a statement that runs for several turns, whose
@@ -623,7 +625,7 @@ impl Transactions {
     pub fn is_large(&self, id: TransactionId) -> bool {
         let is_large = |open: &OpenTransaction| {
             let entry_rows = self.entry_rows.unwrap_or(TURN_ROWS);
-            open.write_bytes > TURN_BYTES
+            open.write_bytes + open.spill.filled_bytes > TURN_BYTES
                 || open.writes.has_spilled_writes()
                 || open.writes.has_more_keys_than(entry_rows)
         };
@@ -645,6 +647,7 @@ impl Transactions {
     /// Discards a transaction's state and releases its locks and bucket pin.
     pub fn close(&mut self, id: TransactionId) {
         self.open.remove(&id);
+        self.may_spill &= !self.open.is_empty();
         self.bucket_pins.remove(&id);
         self.opening.remove(&id);
         self.locks.release(id);

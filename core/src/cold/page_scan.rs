@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use basalt_base::{BucketId, SqlResult, TableId, Timestamp};
 use basalt_shard::transactions::read_conflict;
-use basalt_shard::{TURN_BYTES, TURN_ROWS};
+use basalt_shard::{ShardReplica, TURN_BYTES, TURN_ROWS};
 use basalt_storage::Store;
 use basalt_storage::cold::{ColdWait, ScanPlan};
 use basalt_storage::lsm::{Access, Pins};
@@ -44,6 +44,12 @@ pub async fn read_page<T>(
     let mut pins = Pins::default();
     loop {
         wait::yield_if_slice_spent(instance).await;
+        // The callers' lists of buckets would be incomplete too.
+        let shard_lacks_rows = |shard: &ShardReplica| shard.store.has_unapplied_writes();
+        if instance.borrow().replicas.shard.as_ref().is_some_and(shard_lacks_rows) {
+            wait::pause(instance).await;
+            continue;
+        }
         let (mut page, result) = read()?;
         instance.borrow().env.charge_rows(page.examined);
         match page.wait.take().filter(|_| page.examined == 0) {

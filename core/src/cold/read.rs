@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
 
-use basalt_base::{SqlError, SqlResult, SqlState, Timestamp};
+use basalt_base::{SqlError, SqlResult, SqlState, Timestamp, TransactionId};
 use basalt_runtime::DiskErrorKind;
 use basalt_storage::cold::ColdWait;
 use basalt_storage::lsm::{Access, LsmError, Pins};
@@ -33,7 +33,7 @@ pub fn load(
     let state = &mut *instance.borrow_mut();
     let (loaded, resolver) = state.env.spawner.completion();
     let (space, retry_at) = (state.cold.space.clone(), state.env.now.mono + wait::RETRY_DELAY);
-    let pause = wait.needs_index.then(|| state.env.sleep_until(retry_at));
+    let pause = wait.needs_pause.then(|| state.env.sleep_until(retry_at));
     let instance = instance.clone();
     state.env.spawner.spawn(async move {
         if let Some(pause) = pause {
@@ -137,10 +137,11 @@ impl StatementFiber<'_> {
     }
 }
 
-/// Returns the position of a write to a cold table whose key already has a row, if there is any.
-/// Nothing else may write to the tables meanwhile.
+/// Returns the position of a write whose key already has a row in a cold table, or among the writes of
+/// the transaction `id`, if there is any. Nothing else may write to the tables meanwhile.
 pub async fn find_existing(
     instance: &InstanceHandle,
+    id: TransactionId,
     writes: &[RowWrite],
 ) -> SqlResult<Option<usize>> {
     let (mut checked, mut pins) = (0, Pins::default());
@@ -149,9 +150,20 @@ pub async fn find_existing(
         {
             let state = instance.borrow();
             let store = &state.replicas.shard.as_ref().ok_or_else(starting)?.store;
+            let own = state.transactions.writes_of(id).and_then(|own| own.built_store());
             for (at, write) in batch.take(CONCURRENT_READS) {
-                let reader = store.cold_reader(write.table, Timestamp::MAX, Access::Background);
-                match reader.and_then(Result::ok).map(|cold| cold.get(write.bucket, &write.key)) {
+                let RowWrite { table, bucket, ref key, .. } = *write;
+                if own.is_some_and(|own| own.get(table, bucket, key, Timestamp::MAX).is_some()) {
+                    return Ok(Some(at));
+                }
+                let spilled = own.and_then(|own| own.spilled_writes(table));
+                match spilled.map(|spilled| spilled.get(bucket, key, Timestamp::MAX)) {
+                    Some(Ok(Some(_))) => return Ok(Some(at)),
+                    Some(Err(more)) => wait.absorb(more),
+                    _ => {}
+                }
+                let reader = store.cold_reader(table, Timestamp::MAX, Access::Background);
+                match reader.and_then(Result::ok).map(|cold| cold.get(bucket, key)) {
                     Some(Ok(seen)) if seen.row.is_some() => return Ok(Some(at)),
                     Some(Err(more)) => wait.absorb(more),
                     _ => {}

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, TransactionId};
 use basalt_runtime::DiskErrorKind;
+use basalt_runtime::memory::{MemoryDemand, MemoryRequest, MemoryUse};
 use basalt_session::{Interrupt, SessionContext};
 use basalt_shard::transactions::{SpillLimits, SpillTask};
 use basalt_storage::cold::{Spill, SpillWork};
@@ -13,7 +14,7 @@ use basalt_storage::lsm::{Compaction, LsmError, Merge};
 
 use super::compaction::{BYTES_PER_KEY, next_slice};
 use super::read::read_error;
-use crate::env::Env;
+use crate::memory::with_size_hint;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 
@@ -25,19 +26,42 @@ const SLICE_FACTOR: usize = 4;
 /// Waits until the transaction `id` has no spill due, so that it may buffer more writes.
 ///
 /// # Errors
-/// `53100` or `58030` if the writes cannot be written to disk, or the error of `interrupt`.
+/// `53100` or `58030` if the writes cannot be written to disk, `53200` if their result would not fit in
+/// memory, or the error of `interrupt`.
 pub async fn wait_until_spilled(
     instance: &InstanceHandle,
     id: TransactionId,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    while instance.borrow().is_spill_due(id) {
+    if !is_spill_due(&instance.borrow(), id) {
+        return Ok(());
+    }
+    while is_spill_due(&instance.borrow(), id) {
         interrupt.check()?;
         let Some(task) = start(instance, id) else { break };
         wait::pause_for(instance, POLL_INTERVAL).await;
         task.error.take().map_or(Ok(()), Err)?;
     }
-    Ok(())
+    check_growth(&instance.borrow(), id)
+}
+
+/// Fails with SQLSTATE `53200` if the rows that the transaction `id` has spilled would not fit in memory
+/// even if everything but the current rows were freed. Its commit makes the exact check.
+fn check_growth(state: &State, id: TransactionId) -> SqlResult<()> {
+    let Some(store) = state.replicas.shard.as_ref().map(|shard| &shard.store) else {
+        return Ok(());
+    };
+    let bytes = u64::try_from(state.transactions.spilled_growth(id)).unwrap_or(0);
+    // The tables may be larger than they will be.
+    if bytes == 0 || store.has_intents() || store.retains_replaced_rows() {
+        return Ok(());
+    }
+    let in_memory = store.tables().filter(|table| !store.is_cold(table.id));
+    let stored: u64 = in_memory.map(|table| store.table_bytes(table.id)).sum();
+    let held = stored.saturating_sub(state.transactions.replaceable_bytes(store, id));
+    let kept = MemoryUse { limit: state.env.config.limits.memory, held, ..MemoryUse::default() };
+    let admitted = kept.admit(MemoryRequest { bytes, demand: MemoryDemand::Growth });
+    admitted.map_err(|error| with_size_hint(error, held + bytes))
 }
 
 /// Starts the tasks of transactions whose spilled writes need work that no write waits for, such as a
@@ -74,7 +98,7 @@ impl Spiller {
         loop {
             let next = {
                 let state = &mut *self.instance.borrow_mut();
-                let limits = spill_limits(&state.env);
+                let limits = spill_limits(state);
                 state.transactions.next_spill_work(&self.task, &state.cold.space, limits)
             };
             match next {
@@ -99,19 +123,21 @@ impl Spiller {
     async fn write(&self, table: TableId, mut spill: Spill) -> Result<(), LsmError> {
         let (space, limits) = {
             let state = self.instance.borrow();
-            (state.cold.space.clone(), spill_limits(&state.env))
+            (state.cold.space.clone(), spill_limits(&state))
         };
         let mut is_last = false;
         while !is_last {
             let budget = self.next_slice().await.filter(|_| !self.task.is_outdated());
             let scanned = budget.and_then(|budget| {
-                let transactions = &mut self.instance.borrow_mut().transactions;
-                Some(spill.scan(transactions.spilling_buffer(&self.task)?, budget, limits.writes))
+                let state = &mut *self.instance.borrow_mut();
+                let (transactions, shard) = state.transactions_and_shard().ok()?;
+                let buffer = transactions.spilling_buffer(&self.task)?;
+                Some(spill.scan(buffer, &shard.store, budget, limits.cold_writes))
             });
             match scanned {
                 None => return Ok(()),
                 Some(Ok(has_ended)) => is_last = has_ended,
-                Some(Err(wait)) => spill.hold(&wait.load(&space).await?),
+                Some(Err(wait)) => spill.hold(wait.load(&space).await?),
             }
             spill.write_rows(is_last).await?;
         }
@@ -145,23 +171,28 @@ impl Spiller {
     }
 }
 
-fn spill_limits(env: &Env) -> SpillLimits {
-    let limits = &env.config.limits;
-    SpillLimits { writes: limits.cold.spill_at, locks: limits.statement_memory as u64 / 3 }
+fn spill_limits(state: &State) -> SpillLimits {
+    let limits = &state.env.config.limits;
+    SpillLimits {
+        cold_writes: limits.cold.spill_at,
+        // The writes and the locks together stay below the limit of a transaction.
+        writes: limits.spill_from as u64 / 3 * 2,
+        locks: limits.statement_memory as u64 / 3,
+        free: state.memory.usage(&state.env, &state.replicas).available(MemoryDemand::Growth),
+    }
+}
+
+#[inline(always)]
+fn is_spill_due(state: &State, id: TransactionId) -> bool {
+    state.transactions.may_spill() && state.transactions.is_spill_due(id, spill_limits(state))
 }
 
 impl State {
-    fn is_spill_due(&self, id: TransactionId) -> bool {
-        self.transactions.is_spill_due(id, spill_limits(&self.env))
-    }
-
     /// Returns the transaction of `context` if it must spill before it buffers more writes.
     #[inline]
     pub fn transaction_to_spill(&self, context: &SessionContext) -> Option<TransactionId> {
-        let has_cold_tables =
-            self.replicas.shard.as_ref().is_some_and(|shard| shard.store.has_cold_tables());
-        let id = context.transaction.as_ref().filter(|_| has_cold_tables)?.id();
-        self.is_spill_due(id).then_some(id)
+        let id = context.transaction.as_ref().filter(|_| self.transactions.may_spill())?.id();
+        is_spill_due(self, id).then_some(id)
     }
 
     /// Converts the failure of a spill to the error that the waiting statement reports.

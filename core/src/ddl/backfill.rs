@@ -298,6 +298,8 @@ pub async fn fill(owners: Owners<'_>, writes: Vec<RowWrite>) -> SqlResult<()> {
         let state = owners.instance.borrow();
         (state.replicas.bucket_map.clone(), state.env.leader_wait_deadline())
     };
+    // A replica set may buffer the rows until the commit.
+    owners.transaction.count_written(writes.len(), writes.iter().map(size_of_write).sum());
     for same_bucket in writes.chunk_by(|a, b| a.bucket == b.bucket) {
         for group in map.owners(same_bucket[0].bucket) {
             by_group.entry(*group).or_default().extend_from_slice(same_bucket);

@@ -69,7 +69,7 @@ pub async fn commit(
         Ok(index) => {
             announce_commit(instance, transaction, index).await;
             txn::commit::forget(instance, transaction);
-            let deadline = propagate(instance).await;
+            let deadline = propagate(instance, interrupt).await;
             if wait.is_none() {
                 broadcast::wait_for_propagation(instance, deadline).await;
             }
@@ -212,7 +212,7 @@ async fn announce_commit(instance: &InstanceHandle, transaction: &Transaction, i
 }
 
 /// Waits briefly until the replica sets have the new schema, and returns the deadline of that wait.
-async fn propagate(instance: &InstanceHandle) -> Mono {
+async fn propagate(instance: &InstanceHandle, interrupt: &Interrupt) -> Mono {
     let deadline = propagation_deadline(instance);
     let (groups, version) = {
         let state = instance.borrow();
@@ -224,7 +224,8 @@ async fn propagate(instance: &InstanceHandle) -> Mono {
             state.replicas.bucket_map.groups().iter().filter(is_up).copied().collect();
         (groups, ring.catalog.schema_version)
     };
-    wait::join(groups.iter().map(|group| wait_for_schema(instance, *group, version, deadline)))
-        .await;
+    let reach = |group: &GroupId| wait_for_schema(instance, *group, version, deadline);
+    // This takes long if a replica set has to apply the transaction's deferred writes first.
+    wait::unless_interrupted(interrupt, wait::join(groups.iter().map(reach))).await;
     deadline
 }

@@ -13,17 +13,21 @@ use basalt_base::{
 use basalt_exec::constraint_errors;
 use basalt_plan::layout_of;
 use basalt_runtime::memory::{MemoryDemand, MemoryRequest};
+use basalt_session::Interrupt;
 use basalt_shard::ShardReplica;
 use basalt_shard::schema_change::{SchemaChange, ShardDraft, StorageOp};
 use basalt_shard::sequences::{self, SequenceRef};
 use basalt_shard::table_locks::TableRequest;
 use basalt_shard::transactions::{Transactions, transaction_lost};
+use basalt_shard::txn::entry::DEFERRED_WRITES_SINCE;
 use basalt_storage::Store;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::sequence::SequenceValue;
 use basalt_types::{RowRef, RowWrite};
 
+use crate::cold::read::find_existing;
+use crate::cold::spill::wait_until_spilled;
 use crate::env::Env;
 use crate::message::ResponseKind;
 use crate::message::ddl::{
@@ -42,9 +46,15 @@ const FIRST_DELAY: Duration = Duration::from_micros(500);
 const DELAY_GROWTH_DIVISOR: u32 = 4;
 /// The maximum number of values that one request takes from a sequence.
 const SEQUENCE_VALUES_MAX: u64 = 65_536;
+/// The share of the memory limit, in percent, up to which rewritten rows are stored beside the old ones.
+const DIRECT_FILL_PERCENT: u64 = 50;
 
 /// Executes `request` as the leader of this instance's replica set.
-pub async fn handle_request(instance: &InstanceHandle, request: DraftRequest) -> ResponseKind {
+pub async fn handle_request(
+    instance: &InstanceHandle,
+    request: DraftRequest,
+    interrupt: &Interrupt,
+) -> ResponseKind {
     if let DraftRequest::Lock { transaction, .. }
     | DraftRequest::AwaitUsers { transaction, .. }
     | DraftRequest::Install { transaction, .. }
@@ -55,8 +65,11 @@ pub async fn handle_request(instance: &InstanceHandle, request: DraftRequest) ->
     }
     let (until, mut delay) = (instance.borrow().env.now.mono + ATTEMPT_PERIOD, FIRST_DELAY);
     let duplicate = match &request {
-        DraftRequest::Fill { writes, .. } => {
-            crate::cold::read::find_existing(instance, writes).await
+        DraftRequest::Fill { transaction, writes } => {
+            match wait_until_spilled(instance, transaction.id, interrupt).await {
+                Ok(()) => find_existing(instance, transaction.id, writes).await,
+                Err(error) => Err(error),
+            }
         }
         _ => Ok(None),
     };
@@ -90,6 +103,23 @@ fn led_shard(replicas: &Replicas) -> SqlResult<&ShardReplica> {
     replicas.shard.as_ref().ok_or_else(transaction_lost)
 }
 
+/// Returns whether the transaction `id` must buffer its rewritten rows for the private `table` until it
+/// commits, because there may be no room for them before the old rows are freed.
+fn must_buffer_fill(state: &State, id: TransactionId, table: TableId) -> bool {
+    let Some(shard) = &state.replicas.shard else { return false };
+    let (store, transactions) = (&shard.store, &state.transactions);
+    let is_short = || {
+        store.bytes() > state.env.config.limits.memory / 100 * DIRECT_FILL_PERCENT
+            || basalt_runtime::buggify!("schema: rewritten rows are buffered")
+    };
+    // The feed must be able to tell rewritten rows from new ones.
+    let is_possible = shard.format() >= DEFERRED_WRITES_SINCE
+        && !shard.feed.is_recording()
+        && !store.is_cold(table);
+    transactions.buffers_fills(id, table)
+        || is_possible && transactions.replaceable_bytes(store, id) > 0 && is_short()
+}
+
 /// Returns the homes in which this replica set owns buckets, each with their number.
 fn owned_in_homes(replicas: &Replicas) -> SqlResult<Vec<(TierBuckets, u16)>> {
     let ledger = &led_shard(replicas)?.ledger;
@@ -119,8 +149,8 @@ fn await_users(
 }
 
 impl State {
-    /// Attempts `request` once. `duplicate` is the position of a filled row that a cold table already
-    /// has.
+    /// Attempts `request` once. `duplicate` is the position of a filled row that a cold table or the
+    /// transaction's buffer already has.
     fn attempt_draft_request(
         &mut self,
         request: &DraftRequest,
@@ -169,6 +199,9 @@ impl State {
                 true
             }
         };
+        if !matches!(request, DraftRequest::Lock { .. } | DraftRequest::AwaitUsers { .. }) {
+            status.is_queued = led_shard(&self.replicas)?.store.has_unapplied_writes();
+        }
         status.buckets = u16::try_from(self.replicas.owned_bucket_count()).unwrap_or(u16::MAX);
         status.global_copy = self
             .replicas
@@ -355,8 +388,8 @@ impl State {
         proposed.map(|_| false).map_err(|_| transaction_lost())
     }
 
-    /// Logs and applies rewritten rows, which must be in bucket and key order. They need no locks or write buffer, because their storage is
-    /// private. Returns `false` if they must wait for replication to catch up.
+    /// Logs and applies rewritten rows, which must be in bucket and key order. They need no locks,
+    /// because their storage is private, and are buffered only if memory is short. Returns `false` if they must wait for replication to catch up.
     ///
     /// # Errors
     /// `23505` if two rows have the same primary key, or `53200` if they do not fit in memory.
@@ -377,7 +410,9 @@ impl State {
             // Moving a table to the disk frees memory, so it may use the reserve of deletes.
             wanted.demand = MemoryDemand::Delete;
         }
-        let admitted = self.admit(wanted);
+        let is_buffered =
+            writes.first().is_some_and(|write| must_buffer_fill(self, progress.id, write.table));
+        let admitted = if is_buffered { Ok(()) } else { self.admit(wanted) };
         if admitted.is_err() && wanted.demand == MemoryDemand::Delete && self.is_reclaiming_memory()
         {
             return Ok(false);
@@ -391,10 +426,9 @@ impl State {
         let store = &led_shard(&self.replicas)?.store;
         let mut previous = None;
         for (at, RowWrite { table, bucket, key, row }) in writes.iter().enumerate() {
-            let is_stored = match store.is_cold(*table) {
-                true => duplicate == Some(at),
-                false => store.get(*table, *bucket, key, Timestamp::MAX).is_some(),
-            };
+            let is_stored = duplicate == Some(at)
+                || !store.is_cold(*table)
+                    && store.get(*table, *bucket, key, Timestamp::MAX).is_some();
             if is_stored || previous.replace((bucket, key)) == Some((bucket, key)) {
                 let table = store.table(*table).ok_or_else(transaction_lost)?;
                 let layout = layout_of(table);
@@ -406,6 +440,9 @@ impl State {
         self.env.charge_rows(writes.len());
         admitted?;
         self.disk_space.check(&self.env, &self.replicas, writes)?;
+        if is_buffered {
+            return self.transactions.buffer_fill(progress.id, writes).map(|()| true);
+        }
         let now = self.env.now;
         let shard = self.replicas.shard.as_mut().ok_or_else(transaction_lost)?;
         shard.fill(now, progress.id, writes).map(|_| true).map_err(|_| transaction_lost())

@@ -15,17 +15,21 @@ use crate::state::{InstanceHandle, State};
 use crate::transport::pending_requests::RpcOutcome;
 
 /// Waits until the replica set `group` has reached the schema `version`. Returns `false` if that is
-/// not confirmed by `deadline`.
+/// not confirmed by `deadline`, which moves while the replica set applies deferred writes.
 pub async fn wait_for_schema(
     instance: &InstanceHandle,
     group: GroupId,
     version: CatalogVersion,
-    deadline: Mono,
+    mut deadline: Mono,
 ) -> bool {
+    let timeout = deadline.since(instance.borrow().env.now.mono);
     loop {
         let request = ShardRequest::Draft(DraftRequest::WaitForSchema { version });
         match call_shard(instance, group, request, deadline).await {
             RpcOutcome::Response(ResponseKind::Draft(status)) if status.is_ready => return true,
+            RpcOutcome::Response(ResponseKind::Draft(status)) if status.is_queued => {
+                deadline = instance.borrow().env.now.mono + timeout;
+            }
             RpcOutcome::Response(ResponseKind::Draft(_)) => {}
             _ => return false,
         }

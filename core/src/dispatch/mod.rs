@@ -294,7 +294,7 @@ pub async fn dispatch(
             not_leader(instance, group)
         }
         RequestKind::Shard { request: ShardRequest::Draft(request), .. } => {
-            boxed(|| ddl::participant::handle_request(instance, request)).await
+            boxed(|| ddl::participant::handle_request(instance, request, interrupt)).await
         }
         RequestKind::Shard { request: ShardRequest::Sequence(request), .. } => {
             boxed(|| crate::query::remote_sequences::handle_request(instance, request, interrupt))

@@ -79,6 +79,19 @@ pub fn after_apply(instance: &InstanceHandle) {
     if let Some(wait) = shard.replaced_rows.wanted.take() {
         state.env.spawner.spawn(read_replaced_rows(instance.clone(), wait));
     }
+    if let Some(wait) = shard.deferred_reads.wanted.take() {
+        state.env.spawner.spawn(read_deferred_writes(instance.clone(), wait));
+    }
+}
+
+async fn read_deferred_writes(instance: InstanceHandle, wait: ColdWait) {
+    let loaded = cold::read::load(&instance, wait).await;
+    if loaded.is_err() {
+        wait::pause_for(&instance, READ_RETRY_DELAY).await;
+    }
+    let Some(shard) = &mut instance.borrow_mut().replicas.shard else { return };
+    shard.deferred_reads.is_waiting = false;
+    shard.deferred_reads.pins.absorb(loaded.unwrap_or_default());
 }
 
 async fn read_replaced_rows(instance: InstanceHandle, wait: ColdWait) {

@@ -99,7 +99,8 @@ wire_struct!(SequenceRequest { sequence, version, operation, ignores_read_only }
 pub struct DraftStatus {
     /// Whether the request is complete on this replica set.
     pub is_ready: bool,
-    /// Whether a requested lock still waits for another table lock, and so is not in force yet.
+    /// Whether a requested lock still waits for another table lock, and so is not in force yet. For
+    /// other requests, whether the replica set is applying deferred writes, which delays them.
     pub is_queued: bool,
     /// The transactions that were using the table before the lock was requested.
     pub users: Vec<TransactionId>,

@@ -26,7 +26,7 @@ use super::statement::Statement;
 use crate::fiber::{FiberConfig, StatementFiber, SuspendHooks};
 use crate::state::{InstanceHandle, State};
 
-/// The number of keys of a cold table whose existence one read checks.
+/// The number of keys whose existence one read checks if it may need the disk.
 const COLD_KEYS_PER_READ: usize = 8;
 
 /// Runs one time slice of `attempt`, and sends its result rows to `sink`. Returns the outcome if
@@ -210,7 +210,8 @@ impl<S: StoreAccess> Reader for LocalReader<'_, S> {
 
     fn existing_keys(&self, table: &TableDef, probe: KeyProbe<'_>) -> SqlResult<Vec<usize>> {
         // A read starts over after each wait for the disk, and pins all the blocks it has waited for.
-        let keys_per_read = if table.is_cold() { COLD_KEYS_PER_READ } else { usize::MAX };
+        let reads_files = self.with_store(|reader| reader.reads_files(table.id))?;
+        let keys_per_read = if reads_files { COLD_KEYS_PER_READ } else { usize::MAX };
         let mut found = Vec::new();
         for (chunk, keys) in probe.keys.chunks(keys_per_read).enumerate() {
             let existing =
@@ -232,7 +233,11 @@ impl<S: StoreAccess> Reader for LocalReader<'_, S> {
 
     fn lend_rows(&self, read: &mut dyn FnMut(Option<&dyn Reader>)) -> SqlResult<()> {
         self.fiber.possible_wait()?;
-        self.with_store(|reader| read(Some(reader)))
+        let lend = |reader: &StoreReader<'_>| (!reader.may_wait()).then(|| read(Some(reader)));
+        if self.with_store(lend)?.is_none() {
+            read(None);
+        }
+        Ok(())
     }
 
     fn parts(&self, _: &ScanRequest<'_>) -> usize {

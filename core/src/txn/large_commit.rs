@@ -13,7 +13,9 @@
 //! other transaction once it has its tables. Readers are not blocked.
 //!
 //! The writes that a transaction has [spilled](crate::cold::spill) come first. They are read from disk
-//! as they are logged, as *staged* intents that replicas can flush before the decision. The entries
+//! as they are logged. Those to cold tables become *staged* intents, which replicas can flush before
+//! the decision. Those to tables in memory are *deferred* unless there is ample room for intents:
+//! replicas keep them on disk, and apply them after the decision. The entries
 //! also carry the transaction's [history](super::history), which is read from its buffer in the
 //! same steps.
 //!
@@ -36,6 +38,7 @@ use basalt_session::Interrupt;
 use basalt_shard::feed::{EntryBuilder, LoggedWrites, RowVersion};
 use basalt_shard::row_locks::{LockRequest, write_locks};
 use basalt_shard::transactions::transaction_lost;
+use basalt_shard::txn::entry::DEFERRED_WRITES_SINCE;
 use basalt_shard::txn::receipts::Receipt;
 use basalt_shard::write_buffer::{WriteBuffer, statement_at};
 use basalt_shard::{ShardReplica, TURN_BYTES, TURN_ROWS};
@@ -48,7 +51,7 @@ use super::write_admission::{self, WriteDelay};
 use crate::cold;
 use crate::cold::spill::wait_until_spilled;
 use crate::env::Env;
-use crate::memory::wait_for_memory;
+use crate::memory::{wait_for_memory, with_size_hint};
 use crate::replicas::Replicas;
 use crate::replicas::leader::LockedTables;
 use crate::state::{InstanceHandle, State};
@@ -63,6 +66,9 @@ const ENTRIES_IN_FLIGHT_MAX: usize = 8;
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The number of rows that are checked or collected per turn.
 const ROWS_CHECKED_PER_TURN: usize = 8 * TURN_ROWS;
+/// Spilled writes become intents only if the free memory is this multiple of their size. The rest is
+/// for the keys of the intents and for the log.
+const INTENT_ROOM_FACTOR: u64 = 3;
 
 /// Returns whether `writes` exceed `entry_rows` rows or the byte limit of one log entry.
 pub fn is_large(writes: &[RowWrite], entry_rows: usize) -> bool {
@@ -95,6 +101,40 @@ pub enum LargeCommitError {
     Failed(SqlError),
 }
 
+/// The memory that the deferred writes of a commit will take, in bytes.
+#[derive(Clone, Copy)]
+struct DeferredGrowth {
+    /// The growth of the tables with the writes so far, after the replaced tables have been freed.
+    current: i64,
+    /// The highest value that `current` has had, or 0. It has been admitted.
+    peak: u64,
+    /// The estimated size of all tables after the commit.
+    total: u64,
+}
+
+impl DeferredGrowth {
+    /// Returns the initial state for the transaction `id`, or `None` if it defers no writes.
+    fn of(state: &State, id: TransactionId) -> Option<DeferredGrowth> {
+        let shard =
+            state.replicas.shard.as_ref().filter(|s| s.format() >= DEFERRED_WRITES_SINCE)?;
+        let (store, buffer) = (&shard.store, state.transactions.writes_of(id)?.built_store()?);
+        let in_memory = || buffer.tables().filter(|table| !store.is_cold(table.id));
+        let spilled = || in_memory().filter_map(|table| buffer.spilled_writes(table.id));
+        let bytes: u64 = spilled().map(|writes| writes.buffered_bytes()).sum();
+        let free = state.memory.usage(&state.env, &state.replicas).available(MemoryDemand::Growth);
+        let is_deferred = INTENT_ROOM_FACTOR * bytes > free
+            || bytes > 0 && basalt_runtime::buggify!("transaction: spilled writes are deferred");
+        let fenced = shard.drafts().get(&id).into_iter().flat_map(|draft| &draft.fenced);
+        let is_freed = |(table, storage): &(&TableId, &TableId)| {
+            table != storage && !store.is_cold(**table) && buffer.table_keys(**table) == 0
+        };
+        let freed: u64 = fenced.filter(is_freed).map(|(table, _)| store.table_bytes(*table)).sum();
+        let growth: i64 = spilled().map(|writes| writes.growth()).sum();
+        let total = store.bytes().saturating_sub(freed).saturating_add_signed(growth);
+        is_deferred.then_some(DeferredGrowth { current: -(freed as i64), peak: 0, total })
+    }
+}
+
 /// A large commit in progress, which holds exclusive write locks on its tables.
 pub struct LargeCommit<'a> {
     instance: &'a InstanceHandle,
@@ -106,6 +146,8 @@ pub struct LargeCommit<'a> {
     transaction: Option<TransactionProgress>,
     /// The spilled writes of that transaction.
     spilled: Vec<SpilledRows>,
+    /// The growth so far, if the spilled writes to tables in memory are deferred.
+    deferred: Option<DeferredGrowth>,
     builder: EntryBuilder,
     /// The entries that are not known to be committed, oldest first.
     in_flight: VecDeque<Completion<EntryOutcome>>,
@@ -143,6 +185,7 @@ impl<'a> LargeCommit<'a> {
                     interrupt,
                     transaction: None,
                     spilled: Vec::new(),
+                    deferred: None,
                     builder: EntryBuilder::for_intents(entry_rows),
                     in_flight: VecDeque::new(),
                     primary: None,
@@ -344,10 +387,14 @@ impl<'a> LargeCommit<'a> {
         Ok(())
     }
 
-    /// Appends the spilled writes of the transaction that `progress` identifies as staged intents.
+    /// Appends the spilled writes of the transaction that `progress` identifies.
     async fn stage(&mut self, progress: TransactionProgress) -> Result<(), LargeCommitError> {
         let entry_rows = self.instance.borrow().env.config.limits.entry_rows;
-        for mut rows in std::mem::take(&mut self.spilled) {
+        self.deferred = DeferredGrowth::of(&self.instance.borrow(), progress.id);
+        // Intents leave memory in log order, and only those of cold tables can do so early.
+        let mut spilled = std::mem::take(&mut self.spilled);
+        spilled.sort_by_key(|rows| !is_cold(&self.instance.borrow(), rows.table()));
+        for mut rows in spilled {
             let mut is_done = false;
             while !is_done {
                 let mut versions = Vec::new();
@@ -360,8 +407,9 @@ impl<'a> LargeCommit<'a> {
                 }
                 self.wait_for_window().await;
                 let newest = versions.iter().filter(|version| version.is_newest);
-                self.admit_staged(&Vec::from_iter(newest.map(|newest| newest.write.clone())))
-                    .await?;
+                let newest = Vec::from_iter(newest.map(|newest| newest.write.clone()));
+                self.admit_growth(&newest).await?;
+                self.admit_staged(&newest).await?;
                 self.build(|builder, scope, buffer| {
                     let buffer = buffer.ok_or_else(transaction_lost)?;
                     for SpilledVersion { write, position, is_newest } in versions {
@@ -387,9 +435,37 @@ impl<'a> LargeCommit<'a> {
         Ok(())
     }
 
+    /// Waits until the memory has room for the result of `writes`, if they are deferred.
+    async fn admit_growth(&mut self, writes: &[RowWrite]) -> Result<(), LargeCommitError> {
+        let Some(growth) = &mut self.deferred else { return Ok(()) };
+        let growth_in = |shard: &ShardReplica| shard.store.growth_of(writes);
+        growth.current += self.instance.borrow().replicas.shard.as_ref().map_or(0, growth_in);
+        let bytes = u64::try_from(growth.current).unwrap_or(0).saturating_sub(growth.peak);
+        if bytes > 0 {
+            let wanted = MemoryRequest { bytes, demand: MemoryDemand::Growth };
+            let admitted = wait_for_memory(self.instance, wanted, self.interrupt).await;
+            admitted
+                .map_err(|error| LargeCommitError::Failed(with_size_hint(error, growth.total)))?;
+            growth.peak += bytes;
+        }
+        Ok(())
+    }
+
+    /// Returns whether `writes`, which belong to one table, wait on disk until the decision.
+    fn defers(&self, state: &State, writes: &[RowWrite]) -> bool {
+        self.deferred.is_some() && writes.first().is_some_and(|write| !is_cold(state, write.table))
+    }
+
     /// Waits for a turn in which the write buffers, the memory and the log have room for `writes`.
     async fn admit_staged(&self, writes: &[RowWrite]) -> Result<(), LargeCommitError> {
-        let admitted = wait_for_memory(self.instance, Store::memory_for(writes), self.interrupt);
+        let mut wanted = Store::memory_for(writes);
+        let is_deferred = self.defers(&self.instance.borrow(), writes);
+        // Deferred writes only pass through the memory, but need room on the disk.
+        let needs_disk = is_deferred && wanted.demand == MemoryDemand::Growth;
+        if is_deferred {
+            wanted.demand = MemoryDemand::Delete;
+        }
+        let admitted = wait_for_memory(self.instance, wanted, self.interrupt);
         admitted.await.map_err(LargeCommitError::Failed)?;
         let deadline = self.instance.borrow().env.leader_wait_deadline();
         loop {
@@ -400,10 +476,12 @@ impl<'a> LargeCommit<'a> {
                     .disk_space
                     .check(&state.env, &state.replicas, writes)
                     .map_err(LargeCommitError::Failed)?;
-                if !state
-                    .cold
-                    .is_write_delayed(&state.replicas, writes.iter().map(|write| write.table))
-                {
+                if needs_disk && state.disk_space.is_low(&state.env, &state.replicas) {
+                    return Err(LargeCommitError::Failed(state.disk_space.full_error()));
+                }
+                let tables = writes.iter().map(|write| write.table);
+                let tables = tables.chain(is_deferred.then_some(TableId::DEFERRED_WRITES));
+                if !state.cold.is_write_delayed(&state.replicas, tables) {
                     return Ok(());
                 }
                 if state.cold.has_flush_failed && state.env.now.mono >= deadline {
@@ -423,6 +501,7 @@ impl<'a> LargeCommit<'a> {
         let state = &mut *self.instance.borrow_mut();
         self.assert_holds_locks(&state.replicas);
         let (now, spawner, id) = (state.env.now, state.env.spawner.clone(), progress.id);
+        let is_deferred = self.defers(state, &entry.writes);
         let (transactions, shard) =
             state.transactions_and_shard().map_err(LargeCommitError::Failed)?;
         if !transactions.contains(id) {
@@ -436,8 +515,13 @@ impl<'a> LargeCommit<'a> {
         if entry.is_empty() {
             return Ok(());
         }
-        let index = shard.write_staged_intents(now, &entry.writes, &entry.history);
+        // The first entry for each table has intents, which keep other writers away from it.
+        let index = match is_deferred && shard.store.has_intents_in(entry.writes[0].table) {
+            true => shard.defer_writes(now, &entry.writes, &entry.history),
+            false => shard.write_staged_intents(now, &entry.writes, &entry.history),
+        };
         let index = index.map_err(|_| LargeCommitError::LeadershipLost)?;
+        shard.promise_bytes(self.deferred.map_or(0, |growth| growth.peak));
         self.in_flight.push_back(shard.wait_committed(&spawner, index));
         Ok(())
     }
@@ -463,6 +547,10 @@ impl<'a> LargeCommit<'a> {
             }
         }
     }
+}
+
+fn is_cold(state: &State, table: TableId) -> bool {
+    state.replicas.shard.as_ref().is_some_and(|shard| shard.store.is_cold(table))
 }
 
 /// Locks the tables of an open transaction, validates it, and returns the lock guard and the

@@ -144,12 +144,15 @@ impl Owners<'_> {
         &self,
         group: GroupId,
         request: impl Fn() -> DraftRequest,
-        deadline: Mono,
+        mut deadline: Mono,
     ) -> SqlResult<DraftStatus> {
         loop {
             let status = self.call(group, request()).await?;
             if status.is_ready {
                 return Ok(status);
+            }
+            if status.is_queued {
+                deadline = self.instance.borrow().env.leader_wait_deadline();
             }
             if self.instance.borrow().env.now.mono >= deadline {
                 return Err(no_leader(group));

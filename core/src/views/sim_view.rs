@@ -445,6 +445,7 @@ impl Instance {
             && !shard.has_speculative_entries()
             && !shard.is_building_indexes()
             && !shard.is_loading()
+            && !(shard.store.has_deferred_writes() && shard.store.intents_decided_at().is_some())
             && wanted(shard.group.id(), shard.applied)
         {
             visit(shard.group.id(), shard.applied, shard.state_hash());

@@ -13,7 +13,8 @@
 //! A store has intents of at most one transaction, and no other transaction may write to a table
 //! that contains intents ([`Store::has_intents_in`]). An intent is therefore always the newest
 //! version of its key. The intents of a [cold table](crate::cold) can also be *staged* on disk, and
-//! those are not resolved individually.
+//! those are not resolved individually. Writes to a table in memory can be
+//! [deferred](crate::deferred_writes) instead.
 
 use std::collections::BTreeSet;
 
@@ -38,6 +39,8 @@ struct Decision {
 #[derive(Debug, Default)]
 pub(super) struct Intents {
     pub tables: BTreeSet<TableId>,
+    /// Whether the transaction also has [deferred writes](crate::deferred_writes).
+    pub has_deferred_writes: bool,
     decision: Option<Decision>,
     /// The keys with an unresolved intent, in log order.
     pub keys: SegmentedQueue<WrittenKey>,
@@ -139,10 +142,15 @@ impl Store {
         }
         let Some(intents) = &mut self.intents else { return true };
         intents.decision = Some(Decision { at: log_index, commit });
-        let tables = intents.tables.clone();
+        let (tables, is_deferred) = (intents.tables.clone(), intents.has_deferred_writes);
         if let Some(commit) = self.commit_of_intents() {
+            let deferred = if is_deferred { commit.ts } else { Timestamp(0) };
+            self.newest_deferred_commit = self.newest_deferred_commit.max(deferred);
             for table in tables {
-                self.change(table, |rows| rows.intents_committed(commit));
+                self.change(table, |rows| {
+                    rows.intents_committed(commit);
+                    rows.newest_deferred_commit = rows.newest_deferred_commit.max(deferred);
+                });
             }
         }
         true
@@ -197,6 +205,7 @@ impl Store {
             return 0;
         }
         let Some(mut intents) = self.intents.take() else { return 0 };
+        assert!(!intents.has_deferred_writes, "intents are resolved before the deferred writes");
         if let Some(decision) = intents.decision {
             assert!(
                 decision.at >= self.last_resolved_decision,

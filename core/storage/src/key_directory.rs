@@ -16,7 +16,8 @@
 //! has yet to reach.
 //!
 //! The directory of a cold table is a secondary index without columns, [`DIRECTORY_INDEX`], so it
-//! is flushed, spilled and compacted like any other.
+//! is flushed, spilled and compacted like any other. The spilled writes to a table in memory get such
+//! an index when a scan asks for it.
 
 use std::cell::Cell;
 
@@ -31,7 +32,12 @@ pub const DIRECTORY_INDEX: IndexId = IndexId(u32::MAX);
 
 /// Returns the definition of the [`DIRECTORY_INDEX`] of `table`, if it has one.
 pub fn directory_index(table: &TableDef) -> Option<IndexDef> {
-    (table.is_cold() && table.has_key_directory()).then(|| IndexDef {
+    (table.is_cold() && table.has_key_directory()).then(directory_definition)
+}
+
+/// Returns the definition of any [`DIRECTORY_INDEX`].
+pub fn directory_definition() -> IndexDef {
+    IndexDef {
         id: DIRECTORY_INDEX,
         name: "key directory".to_owned(),
         columns: Vec::new(),
@@ -44,7 +50,7 @@ pub fn directory_index(table: &TableDef) -> Option<IndexDef> {
         options: Default::default(),
         exclusion: None,
         is_invalid: false,
-    })
+    }
 }
 
 /// The progress of a backfill, which proceeds in bucket and key order.

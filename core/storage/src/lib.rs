@@ -13,7 +13,8 @@
 //! | [`posting_lists`], [`term_search`] | the entries of inverted indexes, and their search |
 //! | [`cold`] | tables whose rows are on disk |
 //! | `detached_bucket` | the rows of a migrated bucket, until they are freed |
-//! | `intents` | the provisional rows of large transactions |
+//! | `intents`, `deferred_writes` | the provisional rows of large transactions, in memory and on disk |
+//! | `growth` | estimates of the memory that the result of a transaction needs |
 //! | [`wal`] | the write-ahead log and its recovery |
 //! | [`snapshot`], `dropped_buckets` | Raft snapshots, taken without blocking writes |
 //! | [`spill`] | temporary files for operators that exceed their memory budget |
@@ -40,10 +41,12 @@ mod btree;
 mod bucket_trees;
 mod changed_keys;
 pub mod cold;
+mod deferred_writes;
 mod deque;
 mod detached_bucket;
 pub mod disk;
 mod dropped_buckets;
+mod growth;
 mod index_tree;
 pub mod inline_key;
 mod intents;

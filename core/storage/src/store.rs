@@ -212,6 +212,8 @@ pub struct Store {
     /// The log index of the latest commit or abort decision of a large transaction whose intents
     /// the store has started to resolve. Never above the commit index.
     pub(super) last_resolved_decision: LogIndex,
+    /// The timestamp of the newest commit with deferred writes, even if it was rolled back.
+    pub(super) newest_deferred_commit: Timestamp,
     /// The resolved large transactions that garbage collection has not finished, in log order.
     pub(super) large_writes: VecDeque<LargeWrite>,
     /// The memory, in bytes, used by the keys queued for rollback, intent resolution and garbage
@@ -592,12 +594,18 @@ impl Store {
         self.tables.get(&table).map(|table| (table.def(), table.layout()))
     }
 
-    /// Returns the tables that store relations, which excludes the segments of the change feed.
+    /// Returns the tables that store relations, which excludes the segments of the change feed and
+    /// the deferred writes.
     pub fn tables(&self) -> impl Iterator<Item = &TableRef> {
-        self.tables.values_before(TableId::FIRST_SEGMENT).map(Table::def)
+        self.relations().map(Table::def)
     }
 
-    /// Returns all tables, including the segments of the change feed.
+    fn relations(&self) -> impl Iterator<Item = &Table> {
+        let tables = self.tables.values_before(TableId::FIRST_SEGMENT);
+        tables.filter(|table| table.def().id != TableId::DEFERRED_WRITES)
+    }
+
+    /// Returns all tables, including those that [`Store::tables`] omits.
     pub fn tables_and_segments(&self) -> impl Iterator<Item = &TableRef> {
         self.tables.values().map(Table::def)
     }
@@ -978,6 +986,16 @@ impl Store {
                 self.queued_bytes += written_key.bytes();
                 self.reingested.push_back(written_key);
             }
+        }
+        self.work.add(WorkKind::Apply, writes.len());
+    }
+
+    /// Stores `writes` at the position `written`, which may precede that of earlier writes. Their keys
+    /// must be new. They cannot be rolled back, so this is meant for the write buffer of a transaction.
+    pub fn put_permanently(&mut self, written: AsOf, writes: &[RowWrite]) {
+        self.defer_directories(writes);
+        for run in sorted_runs(writes) {
+            self.change(run[0].table, |table| table.put_writes(written, run));
         }
         self.work.add(WorkKind::Apply, writes.len());
     }

@@ -128,6 +128,8 @@ pub struct Table {
     row_bytes: u64,
     newest_write: Timestamp,
     newest_key_changes: KeyChanges,
+    /// The timestamp of the newest commit that may have had deferred writes to this table.
+    pub(crate) newest_deferred_commit: Timestamp,
     /// Whether a key has ever had a tombstone.
     has_tombstones: bool,
     /// The number of versions that have been inserted, other than by loading a snapshot.
@@ -196,6 +198,7 @@ impl Table {
             row_bytes: 0,
             newest_write: Timestamp(0),
             newest_key_changes: KeyChanges::default(),
+            newest_deferred_commit: Timestamp(0),
             has_tombstones: false,
             write_count: 0,
             digests: RefCell::default(),

@@ -55,7 +55,9 @@ impl LoggedWrites {
                 let writes = take_intents();
                 return self.prepare(group, transaction, writes);
             }
-            Intents { writes, .. } | StagedIntents { writes, .. } => {
+            Intents { writes, .. }
+            | StagedIntents { writes, .. }
+            | DeferredWrites { writes, .. } => {
                 return self.pending.entry((group, None)).or_default().extend(writes);
             }
             Buckets(BucketChange::Arrive(part)) => return self.migrated.extend(part.rows),

@@ -85,7 +85,8 @@ pub struct ErrorCauses {
     has_several_sets: bool,
     /// Whether handovers abort the transactions that use their buckets, instead of waiting.
     has_impatient_moves: bool,
-    has_cold_tables: bool,
+    /// Whether tables can be cold, or writes can be spilled and then deferred.
+    has_flushes: bool,
     has_redundant_writes: bool,
     /// Whether a recovery from the loss of a quorum may invalidate reads without any write.
     has_recovery: bool,
@@ -128,7 +129,9 @@ impl ErrorCauses {
             buggify: plan.has(Feature::Buggify),
             has_several_sets: plan.topology.has_several_sets(),
             has_impatient_moves: plan.has(Feature::ImpatientMoves),
-            has_cold_tables: plan.limits.contains_key(&Limit::FlushBytes)
+            has_flushes: [Limit::FlushBytes, Limit::SpillBytes, Limit::StatementBytes]
+                .iter()
+                .any(|limit| plan.limits.contains_key(limit))
                 || plan.has(Feature::Maintenance),
             has_redundant_writes: plan.has(Feature::RedundantWrites),
             has_recovery: plan.has(Feature::QuorumLoss),
@@ -374,8 +377,8 @@ impl ErrorCauses {
             || request
                 .op
                 .is_none_or(|op| op.is_multi_statement() || matches!(op, Op::Message { .. }));
-        let is_flushed = self.has_cold_tables
-            && (error.contains("flushed") || error.contains("snapshot too old"));
+        let is_flushed =
+            self.has_flushes && (error.contains("flushed") || error.contains("snapshot too old"));
         // A snapshot that was taken while any schema change was committing cannot outlive a
         // conflict. The workers of subscriptions change the catalog without any client's request.
         let has_lost_snapshot = || {

@@ -1,9 +1,9 @@
-//! The state of a replica that reads the old versions of cold rows for the feed.
+//! The state of a replica that reads cold rows before it can apply an entry.
 
 use basalt_storage::cold::ColdWait;
 use basalt_storage::lsm::Pins;
 
-/// The disk reads for the rows that the next entry replaces.
+/// The disk reads for the rows that the next entry replaces, or for a stored entry itself.
 #[derive(Debug, Default)]
 pub struct ReplacedRowReads {
     /// The reads that have yet to be started.

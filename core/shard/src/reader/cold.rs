@@ -1,4 +1,4 @@
-//! Reads of cold tables, overlaid with the transaction's own writes.
+//! Reads of cold tables and of tables with spilled writes, overlaid with the transaction's own writes.
 //!
 //! A scan returns the rows that it finds in memory and ends its batch at the first missing block. It
 //! asks for a wait only if it has made no progress.
@@ -9,7 +9,7 @@
 
 use std::ops::RangeBounds;
 
-use basalt_base::{BucketId, IndexId, SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{BucketId, IndexId, LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp};
 use basalt_exec::storage_reader::BATCH_BYTES;
 use basalt_exec::{IndexUse, ScanPosition, ScanRequest, ScanSink, ScanSource};
 use basalt_plan::ColumnSet;
@@ -44,11 +44,12 @@ impl StoreReader<'_> {
         self.take_wait().map_or_else(|| result.map(Ok), |wait| Ok(Err(wait)))
     }
 
+    #[cold]
     pub(super) fn fail(&self, error: ColdError) -> SqlError {
         match error {
             ColdError::Wait(wait) => {
                 self.wait.replace(Some(Box::new(wait)));
-                SqlError::internal("a cold table was read where the statement cannot wait")
+                SqlError::internal("a table was read where the statement cannot wait")
             }
             ColdError::SnapshotTooOld => {
                 SqlError::new(SqlState::SerializationFailure, "snapshot too old")
@@ -69,7 +70,7 @@ impl StoreReader<'_> {
         Ok(reader)
     }
 
-    /// Returns the row of a cold `table` that the statement sees, unless its transaction has a buffered
+    /// Returns the row of `table` that the statement sees, unless its transaction has a buffered
     /// write to it.
     pub(super) fn get_cold(
         &self,
@@ -78,12 +79,15 @@ impl StoreReader<'_> {
         bucket: BucketId,
         key: &[u8],
     ) -> SqlResult<Option<Bytes>> {
-        if let Some(spilled) =
-            self.overlay.and_then(|own| own.writes.built_store()?.spilled_writes(table))
+        if let Some(spilled) = self.spilled_writes(table)
             && let Some(row) =
                 spilled.get(bucket, key, self.writes_ts()).map_err(|wait| self.fail(wait.into()))?
         {
             return Ok(row);
+        }
+        if !store.is_cold(table) {
+            let seen = store.get(table, bucket, key, self.snapshot_ts);
+            return Ok(seen.and_then(|seen| self.observe_row(&seen)).map(Bytes::copy_from_slice));
         }
         let seen = self.cold_reader(store, table)?.get(bucket, key);
         let seen = seen.map_err(|wait| self.fail(wait.into()))?;
@@ -91,8 +95,8 @@ impl StoreReader<'_> {
         Ok(seen.row)
     }
 
-    /// Implements [`Reader::scan`](basalt_exec::Reader::scan) for a cold table. `position` is
-    /// unchanged after an error.
+    /// Implements [`Reader::scan`](basalt_exec::Reader::scan) for a table that is read from
+    /// [files](StoreReader::reads_files). `position` is unchanged after an error.
     pub(super) fn scan_cold(
         &self,
         shard: &ShardReplica,
@@ -101,15 +105,17 @@ impl StoreReader<'_> {
         limit: usize,
         rows: &mut dyn ScanSink<'_>,
     ) -> SqlResult<usize> {
-        let cold = self.cold_reader(&shard.store, request.table.id)?;
         let (table, range) = (request.table.id, remaining_range(&request.range, None, false));
+        let cold = shard.store.is_cold(table).then(|| self.cold_reader(&shard.store, table));
+        let cold = cold.transpose()?;
         let from_keys = IndexOnlyRows::new(request, position);
         let is_index_only = from_keys.is_some();
         let replaced = match (request.source, position.index_use) {
             _ if is_index_only => None,
             (ScanSource::Index(index), IndexUse::Replaced) => Some(index),
             (ScanSource::Index(index), IndexUse::Optional) => {
-                let is_unselective = cold.is_unselective(index, range);
+                let is_unselective =
+                    cold.map_or(Ok(false), |cold| cold.is_unselective(index, range));
                 is_unselective.map_err(|wait| self.fail(wait.into()))?.then_some(index)
             }
             _ => None,
@@ -131,7 +137,8 @@ impl StoreReader<'_> {
         let scanned = whole_table.as_ref().unwrap_or(request);
         let scan =
             ColdScan { reader: self, shard, cold, request: scanned, position, is_index_only };
-        let (recorded, is_wanted) = (self.recorded_rows(request), &is_wanted);
+        let recorded = cold.and_then(|_| self.recorded_rows(request));
+        let is_wanted = &is_wanted;
         let (reader, cost, bytes, last) = (self, 0, 0, None);
         let mut batch =
             Batch { reader, rows, is_wanted, recorded, limit, cost, bytes, last, from_keys };
@@ -176,6 +183,9 @@ impl StoreReader<'_> {
 
 /// A function that accepts or rejects a row, given its primary key and the row.
 type RowFilter<'a> = dyn Fn(&[u8], &[u8]) -> bool + 'a;
+
+/// One step of a scan.
+type Scanned = Result<ColdEntry, ColdWait>;
 
 /// The output of one `scan` call.
 struct Batch<'b, 's> {
@@ -252,7 +262,8 @@ impl Batch<'_, '_> {
 struct ColdScan<'c> {
     reader: &'c StoreReader<'c>,
     shard: &'c ShardReplica,
-    cold: ColdReader<'c>,
+    /// The reader of the table, or `None` if that is in memory.
+    cold: Option<ColdReader<'c>>,
     request: &'c ScanRequest<'c>,
     position: &'c ScanPosition,
     is_index_only: bool,
@@ -284,6 +295,45 @@ impl<'c> ColdScan<'c> {
         self.reader.own_store(self.request.table.id)
     }
 
+    /// Scans the table's own rows in the part of the range that is left in `bucket`.
+    fn stored_rows(&self, bucket: BucketId) -> impl Iterator<Item = Scanned> + use<'c> {
+        let (table, range, plan) = (self.request.table.id, self.rest_of(Some(bucket)), self.plan());
+        let Some(cold) = self.cold else {
+            let rows = self.shard.store.scan(table, bucket, range, self.reader.snapshot_ts);
+            let rows = in_direction(rows, plan.is_backward);
+            return Either::Right(rows.map(move |(key, seen)| -> Scanned {
+                Ok(ColdEntry::of_row(bucket, key.to_key(), stored_row(seen)))
+            }));
+        };
+        Either::Left(cold.scan(bucket, range, plan))
+    }
+
+    /// Scans the rest of the range of `index` in `store`, in which the table is not cold, as of `at`.
+    /// Each entry comes with whether a version of its row is visible.
+    fn entries_in(
+        &self,
+        store: &'c Store,
+        index: IndexId,
+        at: Timestamp,
+    ) -> impl Iterator<Item = (ColdEntry, bool)> + use<'c> {
+        let (table, range) = (self.request.table.id, self.rest_of(None));
+        let backwards = self.position.backwards;
+        if index == DIRECTORY_INDEX && self.cold.is_none() {
+            let rows = store.scan_ordered(table, range, at, backwards, Fetch::Always);
+            return Either::Left(rows.map(|(bucket, key, seen)| {
+                (ColdEntry::of_row(bucket, key, stored_row(seen)), is_written(&seen))
+            }));
+        }
+        let hits =
+            in_direction(store.index_scan(table, index, range, at, Fetch::Always), backwards);
+        Either::Right(hits.map(|hit| {
+            let (bucket, key) = (hit.entry.bucket, hit.index_key.to_key());
+            let (primary_key_len, seen) =
+                (hit.entry.primary_key_bytes.into(), stored_row(hit.seen));
+            (ColdEntry { bucket, key, primary_key_len, seen }, is_written(&hit.seen))
+        }))
+    }
+
     fn bucket(&self, bucket: BucketId, batch: &mut Batch<'_, '_>) -> Result<bool, ColdWait> {
         let (table, range, plan) = (self.request.table.id, self.rest_of(Some(bucket)), self.plan());
         let own =
@@ -291,7 +341,7 @@ impl<'c> ColdScan<'c> {
         let own = own.into_iter().flat_map(|own| in_direction(own, plan.is_backward));
         let own = own.filter(|(_, seen)| is_written(seen));
         let own = own.map(|(key, seen)| ColdEntry::of_row(bucket, key.to_key(), own_row(seen)));
-        let stored = self.cold.scan(bucket, range, plan);
+        let stored = self.stored_rows(bucket);
         let stored = match self.own_writes() {
             Some(own) => Either::Left(own.with_spilled_rows(
                 self.own_version(table),
@@ -309,7 +359,11 @@ impl<'c> ColdScan<'c> {
         let first = self.position.after.as_ref().map_or(BucketId(0), |(bucket, _)| *bucket);
         let table = self.request.table.id;
         let own = self.own_writes().into_iter().flat_map(|own| own.buckets_from(table, first));
-        let buckets = self.cold.buckets_from(first).merge(own).dedup();
+        let stored = match self.cold {
+            Some(cold) => Either::Left(cold.buckets_from(first)),
+            None => Either::Right(self.shard.store.buckets_from(table, first)),
+        };
+        let buckets = stored.merge(own).dedup();
         let mut buckets = buckets.filter(|bucket| self.shard.ledger.owns(*bucket)).enumerate();
         while let Some((passed, bucket)) = buckets.next() {
             if passed > 0 {
@@ -320,8 +374,7 @@ impl<'c> ColdScan<'c> {
                 Ok(true) => {}
                 Err(mut wait) if batch.last.is_none() && !self.plan().spans_buckets => {
                     for (_, bucket) in buckets.take(BUCKET_LOOKAHEAD) {
-                        let mut rows =
-                            self.cold.scan(bucket, self.rest_of(Some(bucket)), self.plan());
+                        let mut rows = self.stored_rows(bucket);
                         rows.next().and_then(Result::err).into_iter().for_each(|w| wait.absorb(w));
                     }
                     return Err(wait);
@@ -341,7 +394,18 @@ impl<'c> ColdScan<'c> {
                 && ledger.owns(bucket)
                 && self.reader.overlay.is_none_or(|own| own.row(table, bucket, key).is_none())
         };
-        let stored = self.cold.index_scan(index, range, plan, is_wanted)?;
+        let stored = match self.cold {
+            Some(cold) => Either::Left(cold.index_scan(index, range, plan, is_wanted)?),
+            None => {
+                let entries = self.entries_in(&self.shard.store, index, self.reader.snapshot_ts);
+                Either::Right(entries.map(move |(entry, _)| -> Scanned {
+                    match is_wanted(entry.bucket, entry.primary_key()) {
+                        true => Ok(entry),
+                        false => Ok(ColdEntry { seen: ColdRow::ABSENT, ..entry }),
+                    }
+                }))
+            }
+        };
         let stored = match writes {
             Some(own) => Either::Left(own.with_spilled_index(
                 self.own_version(table),
@@ -353,17 +417,20 @@ impl<'c> ColdScan<'c> {
             )?),
             None => Either::Right(stored),
         };
-        let at = self.reader.writes_ts();
-        let own = writes.map(|own| own.index_scan(table, index, range, at, Fetch::Always));
-        let own = own.into_iter().flat_map(|own| in_direction(own, plan.is_backward));
-        let own = own.filter(|hit| is_written(&hit.seen)).map(|hit| ColdEntry {
-            bucket: hit.entry.bucket,
-            key: hit.index_key.to_key(),
-            primary_key_len: hit.entry.primary_key_bytes.into(),
-            seen: own_row(hit.seen),
+        let own = writes.filter(|own| own.bucket_count(table) > 0);
+        let own = own.map(|own| self.entries_in(own, index, self.reader.writes_ts()));
+        let own = own.into_iter().flatten().filter(|(_, is_visible)| *is_visible);
+        let own = own.map(|(mut entry, _)| {
+            // A position in the buffer is not an index of the log.
+            entry.seen.log_index = LogIndex(0);
+            entry
         });
         Ok(batch.add_all(stored, own, plan.is_backward)?)
     }
+}
+
+fn stored_row(seen: VisibleVersion<'_>) -> ColdRow {
+    ColdRow { row: seen.row.map(Bytes::copy_from_slice), log_index: seen.log_index }
 }
 
 fn own_row(seen: VisibleVersion<'_>) -> ColdRow {

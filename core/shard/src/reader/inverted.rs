@@ -75,7 +75,7 @@ impl<'s> InvertedScan<'s, '_> {
         rows: &mut dyn ScanSink<'s>,
     ) -> SqlResult<usize> {
         let query = &self.search.query;
-        let is_cold = self.shard.store.is_cold(self.request.table.id);
+        let is_cold = self.reader.reads_files(self.request.table.id);
         let limit = if is_cold { limit.min(COLD_BATCH_ROWS) } else { limit };
         let start = position.after.as_ref().map_or(&[][..], |(_, key)| key);
         let found = find_candidates(query, &self.sources()?, start, limit);

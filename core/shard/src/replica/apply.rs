@@ -93,11 +93,17 @@ impl ShardReplica {
     /// later entries must wait.
     fn resolve_intents(&mut self) -> bool {
         self.store.committed(self.applied);
-        // The feed has yet to read the rows that the intents replace.
-        if self.feed.is_recording() && self.store.intents_decided_at() > Some(self.applied) {
+        // The feed has yet to read the rows that the intents replace, or writes have yet to be stored.
+        if (self.feed.is_recording() || self.store.has_deferred_writes())
+            && self.store.intents_decided_at() > Some(self.applied)
+        {
             return true;
         }
         if self.store.can_resolve_intents() {
+            if self.store.has_deferred_writes() && !self.resolve_deferred_writes() {
+                return false;
+            }
+            self.deferred = Default::default();
             let resolved = self.store.resolve_intents(self.budget.rows);
             self.budget.spend(resolved, 0);
         }
@@ -172,6 +178,10 @@ impl ShardReplica {
             self.apply_buckets(entry);
         }
         let is_normal = entry.kind == EntryKind::Normal;
+        if is_normal && ShardEntry::is_deferred_writes(&entry.data) {
+            self.store.store_deferred_writes(entry.index, entry.data.clone());
+            self.budget.spend(1, entry.data.len());
+        }
         self.receipts.record(entry.index, ShardEntry::receipt(&entry.data).filter(|_| is_normal));
         if entry.kind == EntryKind::Normal && ShardEntry::is_schema(&entry.data) {
             self.apply_schema(&entry.data);
@@ -242,6 +252,11 @@ impl ShardReplica {
                 self.intents_term = entry.term;
                 self.store.put_staged_intents(index, &writes);
                 writes.len()
+            }
+            Ok(ShardEntry::DeferredWrites { .. }) => {
+                self.intents_term = entry.term;
+                self.store.announce_deferred_writes(index);
+                1
             }
             Ok(ShardEntry::Decision { commit }) => {
                 if let Some(timestamp) = commit {
@@ -326,6 +341,10 @@ impl ShardReplica {
         if self.last_release <= self.applied || self.last_release > keep {
             self.last_release = LogIndex(0);
             self.ledger.thaw();
+        }
+        self.deferred.ended.take_if(|(index, _)| *index > keep);
+        if !self.store.has_unapplied_writes() {
+            self.promise_bytes(0);
         }
         // For the same reason, a schema entry up to `keep` stays pending.
         if self.last_schema_entry > keep {

@@ -32,6 +32,7 @@ fn replacing_writes(entry: &ShardEntry) -> &[RowWrite] {
         | ShardEntry::Forwarded { writes: Some(writes), .. }
         | ShardEntry::Intents { writes, .. }
         | ShardEntry::StagedIntents { writes, .. }
+        | ShardEntry::DeferredWrites { writes, .. }
         | ShardEntry::Prepare { writes, .. } => writes,
         _ => &[],
     }
@@ -43,6 +44,7 @@ fn history_of(entry: &ShardEntry) -> Option<&WriteHistory> {
         | ShardEntry::Forwarded { history, .. }
         | ShardEntry::Intents { history, .. }
         | ShardEntry::StagedIntents { history, .. }
+        | ShardEntry::DeferredWrites { history, .. }
         | ShardEntry::Prepare { history, .. } => Some(history),
         _ => None,
     }
@@ -203,9 +205,11 @@ impl ShardReplica {
                 feed.commit(store, key(timestamp), &record);
             }
             Some(ShardEntry::Decision { commit: None }) => drop(feed.take_intents()),
-            Some(ShardEntry::Intents { .. } | ShardEntry::StagedIntents { .. }) => {
-                feed.stage_intents(store, at, changes)
-            }
+            Some(
+                ShardEntry::Intents { .. }
+                | ShardEntry::StagedIntents { .. }
+                | ShardEntry::DeferredWrites { .. },
+            ) => feed.stage_intents(store, at, changes),
             Some(ShardEntry::Fill { transaction, writes, .. }) => {
                 let insert = |write| RowChange {
                     write,

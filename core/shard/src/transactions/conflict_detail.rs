@@ -146,7 +146,7 @@ impl OpenTransaction {
                 .flat_map(|reads| reads.tables())
                 .any(|table| store.is_flushed_after(table, at)) =>
             {
-                conflict("a cold table that it read has since been written and flushed")
+                conflict("a table that it read has since been written, and the writes flushed")
             }
             None => read_conflict(),
         }

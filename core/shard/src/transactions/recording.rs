@@ -6,7 +6,7 @@ use basalt_storage::Store;
 use basalt_types::RowWrite;
 
 use super::{LOCK_BYTES, Transactions, transaction_lost, write_position};
-use crate::replica::ShardReplica;
+use crate::replica::{ShardReplica, TURN_BYTES};
 use crate::txn::ReadSet;
 
 impl Transactions {
@@ -145,7 +145,14 @@ impl Transactions {
         }
         open.writes.apply(write_position(number, part), writes);
         open.lock_writes(&mut self.locks, &shard.store, progress, writes);
-        open.spill.note_writes(&shard.store, writes);
+        let is_cold = |write: &RowWrite| shard.store.is_cold(write.table);
+        if open.writes.built_store().is_some()
+            || open.write_bytes > TURN_BYTES
+            || shard.store.has_cold_tables() && writes.iter().any(is_cold)
+        {
+            open.spill.note_writes(writes);
+            self.may_spill = true;
+        }
         Ok(())
     }
 }

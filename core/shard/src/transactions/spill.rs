@@ -1,5 +1,5 @@
-//! The policy by which open transactions [spill](basalt_storage::cold::Spill) their writes to cold
-//! tables, so that their size is not limited by memory.
+//! The policy by which open transactions [spill](basalt_storage::cold::Spill) their writes to disk,
+//! so that a transaction needs little memory besides that of its result.
 //!
 //! One task per transaction does the work. Further writes wait while a spill is due.
 //!
@@ -13,19 +13,29 @@ use std::rc::{Rc, Weak};
 use basalt_base::{SqlResult, TableId, Timestamp, TransactionId};
 use basalt_exec::constraint_locks::UNIQUE_VALUES;
 use basalt_plan::RowLock;
-use basalt_storage::Store;
 use basalt_storage::cold::{Spill, SpillWork};
 use basalt_storage::lsm::FileSpace;
+use basalt_storage::{AsOf, Store};
+use basalt_types::RowWrite;
 
 use super::spill_state::{SpillLimits, SpillTask};
-use super::{LOCK_BYTES, OpenTransaction, Transactions, conflict, write_position};
+use super::{
+    LOCK_BYTES, OpenTransaction, Transactions, conflict, transaction_lost, write_position,
+};
 use crate::replica::ShardReplica;
 use crate::row_locks::LockRequest;
+use crate::write_buffer::size_of_write;
 
 /// The memory that a buffered write takes outside its table, in bytes.
 const WRITE_OVERHEAD_BYTES: u64 = 128;
 /// A transaction that has too many locks spills at the usual size divided by this number.
 const LOCKED_SPILL_DIVISOR: u64 = 4;
+/// Buffered writes may take the memory that would be free without them, divided by this number. A
+/// commit that has spilled nothing needs room for two more copies of them.
+const FREE_MEMORY_DIVISOR: u64 = 4;
+/// However little memory is free, a transaction spills no less than the usual size divided by this
+/// number.
+const SMALLEST_SPILL_DIVISOR: u64 = 8;
 
 impl OpenTransaction {
     /// Checks that releasing locks has not let another transaction change a written row. Fails with
@@ -42,13 +52,26 @@ impl OpenTransaction {
         }
     }
 
-    /// Returns the table whose buffered writes must be spilled next, if any.
-    fn table_to_spill(&self, limit: u64) -> Option<TableId> {
+    /// Returns the table whose buffered writes must be spilled next, if any. The sizes in `limits` are
+    /// divided by `divisor`.
+    fn table_to_spill(&self, limits: SpillLimits, divisor: u64) -> Option<TableId> {
         let bytes = |(table, writes): (&TableId, &u64)| {
             (self.writes.store().table_bytes(*table) + writes * WRITE_OVERHEAD_BYTES, *table)
         };
+        let is_cold = |table| self.writes.table(table).is_some_and(|def| def.is_cold());
         let tables = || self.spill.writes.iter().map(bytes);
-        if tables().map(|(bytes, _)| bytes).sum::<u64>() >= limit {
+        let cold = || tables().filter(|(_, table)| is_cold(*table));
+        if cold().map(|(bytes, _)| bytes).sum::<u64>() >= limits.cold_writes / divisor {
+            return cold().max().map(|(_, table)| table);
+        }
+        let buffered: u64 = tables().map(|(bytes, _)| bytes).sum();
+        let free = limits.free.min(self.memory.budget().free() as u64);
+        // The reads and locks count against the same limit as the writes.
+        let others = (self.memory.used() as u64).saturating_sub(self.writes.bytes());
+        let allowed = (self.memory.limit() as u64).saturating_sub(others) / 3 * 2;
+        let share = allowed.min(free.saturating_add(buffered) / FREE_MEMORY_DIVISOR);
+        if buffered >= share.clamp(limits.writes / SMALLEST_SPILL_DIVISOR, limits.writes) / divisor
+        {
             return tables().max().map(|(_, table)| table);
         }
         let is_partly_spilled =
@@ -67,7 +90,70 @@ impl Transactions {
         let open = self.open.get(&id).filter(|open| !open.spill.writes.is_empty())?;
         let divisor = if self.has_too_many_locks(id, limits) { LOCKED_SPILL_DIVISOR } else { 1 };
         // A coordinator must know from the number and size of the writes that their commit is large.
-        open.table_to_spill(limits.writes / divisor).filter(|_| self.is_large(id))
+        open.table_to_spill(limits, divisor).filter(|_| self.is_large(id))
+    }
+
+    /// Returns `false`, in constant time, if no transaction has enough writes to spill them.
+    #[inline(always)]
+    pub fn may_spill(&self) -> bool {
+        self.may_spill
+    }
+
+    /// Returns the bytes in memory of the tables in `store` whose rows the transaction `id` may replace
+    /// or drop.
+    pub fn replaceable_bytes(&self, store: &Store, id: TransactionId) -> u64 {
+        let with_indexes = |table: TableId| {
+            let hidden = store.table(table).into_iter().flat_map(|table| table.index_tables());
+            hidden.map(|hidden| hidden.id).chain([table])
+        };
+        let tables = self.table_locks.replaceable_by(id).flat_map(with_indexes);
+        tables.filter(|table| !store.is_cold(*table)).map(|table| store.table_bytes(table)).sum()
+    }
+
+    /// Estimates the bytes by which the writes that the transaction `id` has spilled change the tables
+    /// in memory. Rewrites and the storage that they have replaced are not included.
+    pub fn spilled_growth(&self, id: TransactionId) -> i64 {
+        let open = self.open.get(&id);
+        let Some((open, buffer)) = open.and_then(|open| Some((open, open.writes.built_store()?)))
+        else {
+            return 0;
+        };
+        let is_counted = |table: &TableId| {
+            let is_current = !open.draft.storage.contains(table)
+                || open.draft.definitions.values().any(|definition| definition.id == *table);
+            is_current && !open.spill.filled.contains(table)
+        };
+        let tables = buffer.tables().map(|table| table.id).filter(is_counted);
+        tables.filter_map(|table| buffer.spilled_writes(table)).map(|writes| writes.growth()).sum()
+    }
+
+    /// Returns whether the rewritten rows for `table` go to the buffer of the transaction `id`.
+    pub fn buffers_fills(&self, id: TransactionId, table: TableId) -> bool {
+        self.open.get(&id).is_some_and(|open| open.spill.filled.contains(&table))
+    }
+
+    /// Buffers rewritten rows for a private table of the transaction `id`, so that they can be spilled
+    /// until the rows that they replace are freed. Their keys must be new. They precede all statements,
+    /// because a rollback abandons the whole table.
+    ///
+    /// # Errors
+    /// SQLSTATE `53200` if memory is exhausted, or `40001` if the transaction is no longer open.
+    pub fn buffer_fill(&mut self, id: TransactionId, writes: &[RowWrite]) -> SqlResult<()> {
+        let open = self.open.get_mut(&id).ok_or_else(transaction_lost)?;
+        if writes.iter().any(|write| open.writes.table(write.table).is_none()) {
+            return Err(transaction_lost());
+        }
+        let needed = open.writes.bytes() + Store::memory_for(writes).bytes;
+        open.memory.reserve((needed as usize).saturating_sub(open.memory.used()))?;
+        let log_index = write_position(0, 1);
+        open.writes
+            .store_mut()
+            .put_permanently(AsOf { ts: Timestamp(log_index.0), log_index }, writes);
+        open.spill.filled.extend(writes.first().map(|write| write.table));
+        open.spill.filled_bytes += writes.iter().map(size_of_write).sum::<usize>();
+        open.spill.note_writes(writes);
+        self.may_spill = true;
+        Ok(())
     }
 
     /// Returns whether the transaction `id` must spill before it buffers more writes or commits.
@@ -153,7 +239,9 @@ impl Transactions {
             basalt_runtime::sometimes!("cold: a transaction spills its writes");
             open.spill.writes.remove(&table);
         }
+        let before = open.writes.bytes();
         spill.install(open.writes.store_mut());
+        open.memory.release(before.saturating_sub(open.writes.bytes()) as usize);
     }
 
     /// Releases the locks that the transaction `id` has for its buffered writes to `table`.

@@ -1,18 +1,21 @@
-//! The state with which an open transaction tracks the spilling of its writes to cold tables.
+//! The state with which an open transaction tracks the spilling of its writes.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Weak;
 
 use basalt_base::{SqlError, TableId, Timestamp, TransactionId};
-use basalt_storage::Store;
 use basalt_types::RowWrite;
 
 /// The sizes, in bytes, at which a transaction frees memory.
 #[derive(Clone, Copy, Debug)]
 pub struct SpillLimits {
     /// The size of the buffered writes to cold tables at which they are spilled.
+    pub cold_writes: u64,
+    /// The size of all buffered writes at which they are spilled even if memory is plentiful.
     pub writes: u64,
+    /// The memory that is free for rows.
+    pub free: u64,
     /// The size of the locks at which those on spilled rows are released.
     pub locks: u64,
 }
@@ -37,8 +40,13 @@ impl SpillTask {
 /// The spilling of one transaction.
 #[derive(Debug, Default)]
 pub(super) struct SpillState {
-    /// The number of writes to each cold table since it was last spilled.
+    /// The number of writes to each table since it was last spilled. A transaction is counted only
+    /// once it has more than a few small writes, or writes to a cold table.
     pub writes: BTreeMap<TableId, u64>,
+    /// The private tables whose rewritten rows are buffered instead of logged at once.
+    pub filled: BTreeSet<TableId>,
+    /// The size of the keys and rows that were buffered for them, in bytes.
+    pub filled_bytes: usize,
     pub task: Weak<SpillTask>,
     /// Whether the transaction is committing, and so must not leave a table partly spilled.
     pub is_final: bool,
@@ -53,10 +61,10 @@ impl SpillState {
         self.task.upgrade().inspect(|task| task.is_outdated.set(true));
     }
 
-    /// Counts `writes`, which were just buffered. `store` has their tables.
-    pub fn note_writes(&mut self, store: &Store, writes: &[RowWrite]) {
-        for write in writes.iter().filter(|write| store.is_cold(write.table)) {
-            *self.writes.entry(write.table).or_default() += 1;
+    /// Counts `writes`, which were just buffered.
+    pub fn note_writes(&mut self, writes: &[RowWrite]) {
+        for of_table in writes.chunk_by(|a, b| a.table == b.table) {
+            *self.writes.entry(of_table[0].table).or_default() += of_table.len() as u64;
         }
         self.note_change();
     }
@@ -64,6 +72,7 @@ impl SpillState {
     /// Forgets the writes to `table`, which have been discarded.
     pub fn forget_table(&mut self, table: TableId) {
         self.writes.remove(&table);
+        self.filled.remove(&table);
         self.unlocked.remove(&table);
         self.note_change();
     }

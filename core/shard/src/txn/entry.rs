@@ -4,10 +4,10 @@
 //! format    u8       the first byte of every [frame](basalt_base::format)
 //! tag       u8       1 write · 2 schema · 3 intents · 4 decision · 5 prepare · 6 end · 7 forget ·
 //!                    8 buckets · 9 prepare intents · 20 forwarded · 60 staged intents ·
-//!                    210 fill · 211 feed · 212 format, which has no fields
+//!                    61 deferred writes (format 4) · 210 fill · 211 feed · 212 format, which has no fields
 //! write     timestamp u64, writes, history
 //! schema    catalog version varint, change bytes (a `SchemaChange`)
-//! intents, staged intents    writes, history
+//! intents, staged intents, deferred writes    writes, history
 //! decision  option<timestamp u64>
 //! prepare   transaction, primary participant varint, option<[`FinalVote`]>, writes, history
 //! end       option<timestamp u64>, transaction, list<group varint>, stamp u64
@@ -44,9 +44,13 @@ use crate::feed::{FeedChange, WriteHistory};
 
 const FORWARDED: u8 = 20;
 const STAGED_INTENTS: u8 = 60;
+const DEFERRED_WRITES: u8 = 61;
 const FILL: u8 = 210;
 const FEED: u8 = 211;
 const FORMAT: u8 = 212;
+
+/// The first format with [`ShardEntry::DeferredWrites`].
+pub const DEFERRED_WRITES_SINCE: FormatVersion = FormatVersion(4);
 
 /// An entry of a replica set's Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +73,11 @@ pub enum ShardEntry {
     },
     /// Like `Intents`, for rows of cold tables that replicas may flush before the decision.
     StagedIntents {
+        writes: Vec<RowWrite>,
+        history: WriteHistory,
+    },
+    /// Like `Intents`, for rows of tables in memory that replicas keep on disk until the decision.
+    DeferredWrites {
         writes: Vec<RowWrite>,
         history: WriteHistory,
     },
@@ -196,6 +205,30 @@ impl ShardEntry {
         with_history(w, history)
     }
 
+    /// Encodes a `DeferredWrites` entry from borrowed writes.
+    pub fn encode_deferred_writes(writes: &[RowWrite], history: &WriteHistory) -> Bytes {
+        let buffer = Vec::with_capacity(encoded_capacity(writes) + history.bytes() + 16);
+        let is_first_pass = std::cell::Cell::new(true);
+        let write = |w: &mut Writer| {
+            w.require(DEFERRED_WRITES_SINCE);
+            // The frame starts over in that format, so the first pass need not encode the writes.
+            if is_first_pass.replace(false) {
+                return;
+            }
+            w.u8(DEFERRED_WRITES);
+            w.list(writes, |w, write| write.write(w));
+            if !history.is_empty() {
+                history.write(w);
+            }
+        };
+        format::append_frame(buffer, write).into()
+    }
+
+    /// Returns whether an encoded entry, which may be empty, is a `DeferredWrites` entry.
+    pub fn is_deferred_writes(bytes: &[u8]) -> bool {
+        bytes.get(1) == Some(&DEFERRED_WRITES)
+    }
+
     /// Encodes an `Intents` entry from borrowed writes.
     pub fn encode_intents(writes: &[RowWrite], history: &WriteHistory) -> Bytes {
         let mut w = write_header(3, encoded_capacity(writes) + history.bytes() + 16);
@@ -251,6 +284,9 @@ impl ShardEntry {
             ShardEntry::Intents { writes, history } => Self::encode_intents(writes, history),
             ShardEntry::StagedIntents { writes, history } => {
                 Self::encode_staged_intents(writes, history)
+            }
+            ShardEntry::DeferredWrites { writes, history } => {
+                Self::encode_deferred_writes(writes, history)
             }
             ShardEntry::Decision { commit } => {
                 let mut w = write_header(4, 12);
@@ -324,6 +360,10 @@ impl ShardEntry {
                 ShardEntry::Intents { writes: Wire::read(&mut r)?, history: read_history(&mut r)? }
             }
             STAGED_INTENTS => ShardEntry::StagedIntents {
+                writes: Wire::read(&mut r)?,
+                history: read_history(&mut r)?,
+            },
+            DEFERRED_WRITES if r.format() >= DEFERRED_WRITES_SINCE => ShardEntry::DeferredWrites {
                 writes: Wire::read(&mut r)?,
                 history: read_history(&mut r)?,
             },
@@ -401,7 +441,11 @@ mod tests {
         assert_eq!(ShardEntry::timestamp(&entry.encode()), Some(Timestamp(0x0102)));
         let ShardEntry::Write { writes, history, .. } = entry else { unreachable!() };
         let staged = ShardEntry::StagedIntents { writes: writes.clone(), history: history.clone() };
+        let deferred =
+            ShardEntry::DeferredWrites { writes: writes.clone(), history: history.clone() };
         let intents = ShardEntry::Intents { writes, history };
+        assert_eq!(deferred.encode(), [&[4, 61], &intents.encode()[2..]].concat());
+        assert_eq!(ShardEntry::decode(deferred.encode()).unwrap(), deferred);
         assert_eq!(staged.encode(), [&[2, 60], &intents.encode()[2..]].concat());
         assert_eq!(ShardEntry::decode(staged.encode()).unwrap(), staged);
         let hex: String = intents.encode().iter().map(|b| format!("{b:02x}")).collect();

@@ -490,7 +490,7 @@ pub(super) fn newest_change_of_row(
     (bucket, key): RowLocation<'_>,
     revealed: Revealed,
 ) -> Timestamp {
-    if store.is_cold(table) {
+    if store.is_cold(table) || store.has_unapplied_writes_in(table, Timestamp::MAX) {
         return store.newest_write(table);
     }
     let changes = store.newest_key_changes(table);

@@ -239,7 +239,9 @@ impl ReadSet {
         at: Timestamp,
         is_seen: impl Fn(&(TableId, BucketId, &[u8])) -> bool,
     ) -> bool {
-        if store.has_cold_tables() && self.tables().any(|table| store.is_flushed_after(table, at)) {
+        if store.may_be_flushed_after(at)
+            && self.tables().any(|table| store.is_flushed_after(table, at))
+        {
             basalt_runtime::sometimes!("cold: reads are invalid because a flush has passed them");
             return false;
         }

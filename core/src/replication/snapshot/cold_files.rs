@@ -77,7 +77,8 @@ impl ColdState {
         if disk_space.is_low(env, replicas) {
             cost / 4
         } else if env.now.mono.since(self.changed_at) >= IDLE_AFTER {
-            cost.max(live / IDLE_GARBAGE_DIVISOR)
+            // Without cold tables, such as after deferred writes, no later garbage would free them.
+            if replicas.has_cold_tables() { cost.max(live / IDLE_GARBAGE_DIVISOR) } else { 0 }
         } else {
             (live / BUSY_GARBAGE_DIVISOR)
                 .max(BUSY_GARBAGE_INTERVALS * replicas.snapshot_interval(env))

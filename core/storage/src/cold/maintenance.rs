@@ -171,6 +171,9 @@ impl Store {
             if cold.staging.is_some() {
                 self.intents.get_or_insert_default().tables.insert(*id);
             }
+            if *id == TableId::DEFERRED_WRITES {
+                self.intents.get_or_insert_default().has_deferred_writes = true;
+            }
         }
         Ok(())
     }

@@ -32,8 +32,8 @@ pub struct ColdWait {
     blocks: Vec<Miss>,
     /// The lookups that are to find all their blocks in memory.
     lookups: Vec<PendingLookup>,
-    /// Whether the read needs an index that this replica is still building. No block helps then.
-    pub needs_index: bool,
+    /// Whether the read needs an index or rows that this replica is still adding. No block helps then.
+    pub needs_pause: bool,
 }
 
 #[derive(Debug)]
@@ -53,7 +53,13 @@ impl ColdWait {
     /// Returns the wait for an index that is still being built.
     pub(super) fn for_index() -> ColdWait {
         basalt_runtime::sometimes!("cold: a read waits for an index build");
-        ColdWait { needs_index: true, ..ColdWait::default() }
+        ColdWait { needs_pause: true, ..ColdWait::default() }
+    }
+
+    /// Returns the wait for a table with [unapplied writes](Store::has_unapplied_writes_in).
+    pub fn for_unapplied_writes() -> ColdWait {
+        basalt_runtime::sometimes!("cold: a read waits for deferred writes");
+        ColdWait { needs_pause: true, ..ColdWait::default() }
     }
 
     /// Returns the number of disk reads that can be started at once.
@@ -65,7 +71,7 @@ impl ColdWait {
     pub fn absorb(&mut self, other: ColdWait) {
         self.blocks.extend(other.blocks);
         self.lookups.extend(other.lookups);
-        self.needs_index |= other.needs_index;
+        self.needs_pause |= other.needs_pause;
     }
 
     /// Reads the blocks. The caller must keep the returned pins until its read has succeeded, even
@@ -245,15 +251,22 @@ impl Store {
         found.map(|seen| seen.row.map(Either::Right)).ok_or(NotCached)
     }
 
-    /// Returns whether a flush has evicted writes to `table` that are later than `at`. They are then
-    /// missing from [`Store::written_after`], so reads at `at` cannot be validated.
+    /// Returns whether writes to `table` that are later than `at` were deferred, or evicted by a
+    /// flush. They are then missing from [`Store::written_after`], so reads at `at` cannot be validated.
     pub fn is_flushed_after(&self, table: TableId, at: Timestamp) -> bool {
-        let cold = self.tables.get(&table).and_then(|table| table.cold.as_deref());
+        let Some(table) = self.tables.get(&table) else { return false };
         let is_committed_after = || self.commit_of_intents().is_some_and(|commit| commit.ts > at);
-        cold.is_some_and(|cold| {
-            cold.files.newest_flushed > at
-                || cold.with_flushed_intents().is_some() && is_committed_after()
-        })
+        table.newest_deferred_commit > at
+            || table.cold.as_deref().is_some_and(|cold| {
+                cold.files.newest_flushed > at
+                    || cold.with_flushed_intents().is_some() && is_committed_after()
+            })
+    }
+
+    /// Returns `false`, in constant time, if [`Store::is_flushed_after`] holds for no table.
+    #[inline]
+    pub fn may_be_flushed_after(&self, at: Timestamp) -> bool {
+        self.has_cold_tables() || self.newest_deferred_commit > at
     }
 }
 

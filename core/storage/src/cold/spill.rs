@@ -5,7 +5,7 @@
 
 use std::rc::Rc;
 
-use basalt_base::{BucketId, LogIndex, TableId};
+use basalt_base::{BucketId, LogIndex, TableId, Timestamp};
 use basalt_lsm::{
     Access, Compaction, Cursor, FileSpace, LsmError, Pins, RunWriter, ScanOptions, SortedFile, Tree,
 };
@@ -18,9 +18,14 @@ use super::read::ColdWait;
 use super::spilled_writes::{
     SpilledWrites, decode_key, unversioned_key, version_suffix, without_version,
 };
+use crate::growth::GrowthEstimate;
 use crate::inline_key::Key;
+use crate::key_directory::DIRECTORY_INDEX;
 use crate::store::Store;
 use crate::table::Table;
+
+/// One in this number of spilled rows is compared with the row that it replaces.
+const SAMPLE_INTERVAL: usize = 251;
 
 /// The next piece of work on the spilled writes to one table.
 #[derive(Debug)]
@@ -41,6 +46,9 @@ pub struct Spill {
     indexes: Vec<IndexChanges>,
     /// The memory of the collected index entries, in bytes.
     entry_bytes: u64,
+    growth: GrowthEstimate,
+    /// The blocks that have been read for the next row of the sample.
+    pins: Pins,
 }
 
 #[derive(Debug)]
@@ -59,7 +67,8 @@ impl SpilledWrites {
 
     /// Returns a copy with trees for exactly the indexes of `table`.
     fn with_indexes_of(&self, table: &Table) -> SpilledWrites {
-        let indexes = table.indexes().iter().map(|index| {
+        let directory = self.directory.get().map(|index| &**index);
+        let indexes = table.indexes().iter().chain(directory).map(|index| {
             let known = self.indexes.iter().find(|files| index.implements(&files.def));
             let new = || IndexFiles::new(index.def(), Identity::default(), self.versions > 0);
             known.cloned().unwrap_or_else(new)
@@ -93,9 +102,7 @@ impl Store {
         let indexes = result.indexes.iter().map(|index| IndexChanges::new(space, index)).collect();
         let rows = Some(RunWriter::new(space, &result.rows));
         let source = Source::Buffer { after: None, rows, written: Vec::new() };
-        let spill =
-            Spill { space: space.clone(), table: id, result, source, indexes, entry_bytes: 0 };
-        Some(SpillWork::Write(Box::new(spill)))
+        Some(SpillWork::Write(Box::new(Spill::new(space, id, result, source, indexes))))
     }
 
     /// Completes the [`SpillWork::Compact`] of the tree at position `at` of `table`.
@@ -118,6 +125,17 @@ impl Store {
 }
 
 impl Spill {
+    fn new(
+        space: &FileSpace,
+        table: TableId,
+        result: SpilledWrites,
+        source: Source,
+        indexes: Vec<IndexChanges>,
+    ) -> Spill {
+        let (space, growth, pins) = (space.clone(), GrowthEstimate::default(), Pins::default());
+        Spill { space, table, result, source, indexes, entry_bytes: 0, growth, pins }
+    }
+
     /// Starts the next step for an index of `table` that does not cover `spilled`, if there is one.
     fn of_new_index(table: &Table, spilled: &SpilledWrites, space: &FileSpace) -> Option<Spill> {
         let result = spilled.with_indexes_of(table);
@@ -126,22 +144,31 @@ impl Spill {
         let (rest, indexes) = (index.unbuilt_from.clone(), vec![IndexChanges::new(space, index)]);
         let all = ScanOptions::all(Access::Compaction, space.options().read_ahead_blocks);
         let rows = Cursor::new(&result.rows, ScanOptions { start: rest.clone()?, ..all });
-        let (space, source) = (space.clone(), Source::Spilled { rows, rest });
-        Some(Spill { space, table: table.def().id, result, source, indexes, entry_bytes: 0 })
+        Some(Spill::new(space, table.def().id, result, Source::Spilled { rows, rest }, indexes))
     }
 
     /// Examines up to `budget` more rows of the write buffer `store` or of its files, and returns whether
     /// that was the last of them. A step of an index build also ends when its entries take `bytes_max`.
-    /// The caller must then call [`Spill::write_rows`].
+    /// The caller must then call [`Spill::write_rows`]. `replica` has the committed rows.
     ///
     /// # Errors
     /// The next rows are on disk. Pass the loaded blocks to [`Spill::hold`].
-    pub fn scan(&mut self, store: &Store, budget: usize, bytes_max: u64) -> Result<bool, ColdWait> {
+    pub fn scan(
+        &mut self,
+        store: &Store,
+        replica: &Store,
+        budget: usize,
+        bytes_max: u64,
+    ) -> Result<bool, ColdWait> {
         let Some(table) = store.tables.get(&self.table) else { return Ok(true) };
-        let Spill { result, source, indexes, entry_bytes, .. } = self;
+        let stored = replica.tables.get(&self.table).filter(|stored| stored.cold.is_none());
+        let Spill { result, source, indexes, entry_bytes, growth, pins, .. } = self;
+        let directory = result.directory.get().cloned();
         let mut add_entries = |bucket: BucketId, key: &[u8], row: &[u8]| {
             for changes in indexes.iter_mut() {
-                let index = table.index(changes.index.def.id);
+                let id = changes.index.def.id;
+                let index =
+                    table.index(id).or(directory.as_deref().filter(|_| id == DIRECTORY_INDEX));
                 for entry in index.iter().flat_map(|index| index.keys_of(table.layout(), row, key))
                 {
                     *entry_bytes += ENTRY_BYTES + entry.len() as u64;
@@ -159,11 +186,24 @@ impl Spill {
                 let mut keys = buffered_after(table, from.as_ref());
                 for _ in 0..budget {
                     let Some((bucket, key, chain)) = keys.next() else { return Ok(true) };
-                    let key = key.to_key();
+                    let (key, newest) = (key.to_key(), chain.newest.row);
+                    if let Some(stored) = stored
+                        && growth.writes.is_multiple_of(SAMPLE_INTERVAL)
+                    {
+                        let key = key.as_slice();
+                        let own =
+                            table.spilled.as_ref().map(|own| own.get(bucket, key, Timestamp::MAX));
+                        let own = own.transpose()?.flatten();
+                        let old =
+                            own.as_ref().map_or(stored.newest_row(bucket, key), Option::as_deref);
+                        growth.sample(stored, key, old, newest);
+                        *pins = Pins::default();
+                    }
+                    growth.add(key.as_slice(), newest);
                     for version in chain.versions().rev() {
-                        let mut stored = unversioned_key(bucket, key.as_slice());
-                        stored.extend(version_suffix(spill as u32, version.log_index));
-                        rows.add(&stored, Some(version.row.unwrap_or_default()));
+                        let mut encoded = unversioned_key(bucket, key.as_slice());
+                        encoded.extend(version_suffix(spill as u32, version.log_index));
+                        rows.add(&encoded, Some(version.row.unwrap_or_default()));
                         version.row.map(|row| add_entries(bucket, key.as_slice(), row));
                         result.note_version(bucket, version.log_index);
                     }
@@ -199,9 +239,10 @@ impl Spill {
     }
 
     /// Keeps the blocks that were loaded for a wait in memory until they have been scanned.
-    pub fn hold(&mut self, pins: &Pins) {
-        if let Source::Spilled { rows, .. } = &mut self.source {
-            rows.hold(pins);
+    pub fn hold(&mut self, pins: Pins) {
+        match &mut self.source {
+            Source::Spilled { rows, .. } => rows.hold(&pins),
+            Source::Buffer { .. } => self.pins.absorb(pins),
         }
     }
 
@@ -223,7 +264,7 @@ impl Spill {
 
     /// Adds the new runs to the spilled writes in `store`, and frees the rows that were spilled.
     pub fn install(self, store: &mut Store) {
-        let Spill { table, mut result, source, indexes, .. } = self;
+        let Spill { table, mut result, source, indexes, growth, .. } = self;
         for IndexChanges { index, written, .. } in indexes {
             let files = result.indexes.iter_mut().find(|files| files.identity == index.identity);
             let files = files.expect("the spill began with this index");
@@ -235,6 +276,8 @@ impl Spill {
         let table = match source {
             Source::Buffer { written, .. } => {
                 result.rows.add_run(written);
+                result.growth.push(growth.growth());
+                result.buffered_bytes += store.table_bytes(table);
                 store.clear_table(table)
             }
             Source::Spilled { .. } => store.tables.get_mut(&table),

@@ -1,4 +1,4 @@
-//! The writes of an open transaction to a cold table that have been [spilled](super::Spill) to disk.
+//! The writes of an open transaction to a table that have been [spilled](super::Spill) to disk.
 //!
 //! They are LSM trees that only the leader has, and that end with the transaction. Reads consult the
 //! transaction's buffer, then these trees, and then the table.
@@ -13,9 +13,11 @@
 //! lowers the highest valid position of each spill. The spill number tells the rolled-back versions
 //! from later ones that reuse their positions.
 
+use std::cell::OnceCell;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::ops::Bound;
+use std::rc::Rc;
 
 use basalt_base::{BucketId, IndexId, LogIndex, TableId, Timestamp};
 use basalt_lsm::{Access, Cursor, Entry, Pins, ScanOptions, Tree, TreeKind, VERSION_BYTES};
@@ -26,7 +28,9 @@ use itertools::Either;
 use super::files::{BUCKET_BYTES, IndexFiles, indexed_row};
 use super::read::{ColdEntry, ColdRow, ColdWait, ScanPlan, scan_order};
 use crate::inline_key::Key;
+use crate::key_directory::{DIRECTORY_INDEX, directory_definition};
 use crate::ordered_map::KeyRange;
+use crate::secondary::SecondaryIndex;
 use crate::store::Store;
 use crate::table::Table;
 
@@ -47,6 +51,13 @@ pub struct SpilledWrites {
     pub(super) positions: Vec<(LogIndex, LogIndex)>,
     pub(super) buckets: BTreeSet<BucketId>,
     pub(super) versions: u64,
+    /// The memory that the writes took in the buffer, in bytes.
+    pub(super) buffered_bytes: u64,
+    /// For each spill, the estimated bytes by which it changes a table in memory, or 0 after a rollback
+    /// of any of its writes.
+    pub(super) growth: Vec<i64>,
+    /// The key directory of a table in memory, once a scan has asked for it. It has no entries itself.
+    pub(super) directory: OnceCell<Rc<SecondaryIndex>>,
 }
 
 /// The write that a transaction has spilled for a key: its row, or `None` for a delete.
@@ -95,6 +106,11 @@ pub(super) fn decode_key(encoded: &[u8]) -> (BucketId, Vec<u8>) {
     (TreeKind::Versions.bucket_of(encoded, &[]), key)
 }
 
+/// Returns the pseudo log index of the version in `entry`.
+fn position_of(entry: Entry<'_>) -> Option<LogIndex> {
+    entry.key.last_chunk().map(|position| LogIndex(!u64::from_be_bytes(*position)))
+}
+
 /// Returns the write in `entry`, unless it was rolled back. `positions` are those of its spills.
 fn valid_write(
     positions: &[(LogIndex, LogIndex)],
@@ -117,6 +133,9 @@ impl Default for SpilledWrites {
             positions,
             buckets,
             versions: 0,
+            buffered_bytes: 0,
+            growth: Vec::new(),
+            directory: OnceCell::new(),
         }
     }
 }
@@ -125,6 +144,23 @@ impl SpilledWrites {
     /// Returns the number of row versions, including those that were rolled back.
     pub(crate) fn versions(&self) -> u64 {
         self.versions
+    }
+
+    /// Returns the memory that the writes took before they were spilled, in bytes.
+    pub fn buffered_bytes(&self) -> u64 {
+        self.buffered_bytes
+    }
+
+    /// Estimates the bytes by which the writes change their table, or returns 0 if that is cold.
+    pub fn growth(&self) -> i64 {
+        self.growth.iter().sum()
+    }
+
+    /// Returns the index `id` of the buffered `table`. Asking for a key directory starts its build.
+    fn index_of<'a>(&'a self, table: &'a Table, id: IndexId) -> Option<&'a SecondaryIndex> {
+        let new = || Rc::new(SecondaryIndex::new(table.def(), &directory_definition()));
+        let directory = || (id == DIRECTORY_INDEX).then(|| &**self.directory.get_or_init(new));
+        table.index(id).or_else(directory)
     }
 
     /// Returns the buckets that may have writes, in ascending order from `first`.
@@ -141,6 +177,19 @@ impl SpilledWrites {
         key: &[u8],
         ts: Timestamp,
     ) -> Result<Option<SpilledRow>, ColdWait> {
+        Ok(self.newest_version(bucket, key, ts)?.map(|(_, row)| row))
+    }
+
+    /// Like [`SpilledWrites::get`], but also returns the position of the write.
+    pub fn newest_version(
+        &self,
+        bucket: BucketId,
+        key: &[u8],
+        ts: Timestamp,
+    ) -> Result<Option<(LogIndex, SpilledRow)>, ColdWait> {
+        if !self.buckets.contains(&bucket) {
+            return Ok(None);
+        }
         let start = unversioned_key(bucket, key);
         let Some(runs) = self.rows.with_versions_of(&start, Access::Lookup)? else {
             return Ok(None);
@@ -150,7 +199,7 @@ impl SpilledWrites {
         let mut versions = Cursor::new(&runs, options);
         while let Some(entry) = versions.peek()? {
             if let Some(write) = valid_write(&self.positions, entry, ts) {
-                return Ok(Some(write));
+                return Ok(position_of(entry).map(|position| (position, write)));
             }
             versions.step();
         }
@@ -204,7 +253,11 @@ impl Store {
         for table in self.tables.values_mut() {
             table.spilled.take_if(|spilled| {
                 let spills = &mut spilled.positions;
-                spills.iter_mut().for_each(|(_, highest)| *highest = position.min(*highest));
+                for ((_, highest), growth) in spills.iter_mut().zip(&mut spilled.growth) {
+                    if *highest > position {
+                        (*highest, *growth) = (position, 0);
+                    }
+                }
                 spills.iter().all(|(lowest, highest)| lowest > highest)
             });
         }
@@ -244,7 +297,7 @@ impl Store {
     /// The index does not cover the spilled writes yet.
     pub fn spilled_index(&self, table: TableId, id: IndexId) -> Result<Option<&Tree>, ColdWait> {
         let Some(spilled) = self.spilled_writes(table) else { return Ok(None) };
-        let index = self.tables.get(&table).and_then(|table| table.index(id));
+        let index = self.tables.get(&table).and_then(|table| spilled.index_of(table, id));
         let index = index.ok_or_else(ColdWait::for_index)?;
         let files = spilled.indexes.iter().find(|files| index.implements(&files.def));
         let files = files.filter(|files| files.unbuilt_from.is_none());
@@ -275,7 +328,7 @@ impl Store {
         else {
             return Ok(Either::Left(stored));
         };
-        let index = table.index(id).ok_or_else(ColdWait::for_index)?;
+        let index = spilled.index_of(table, id).ok_or_else(ColdWait::for_index)?;
         let tree = self.spilled_index(table.def().id, id)?.ok_or_else(ColdWait::for_index)?;
         let mut cursor = Cursor::new(tree, plan.options(&[], range, Access::Lookup));
         let mut next = move || -> Result<Option<Layer>, ColdWait> {
@@ -374,6 +427,10 @@ pub struct SpilledRows {
 }
 
 impl SpilledRows {
+    pub fn table(&self) -> TableId {
+        self.table
+    }
+
     /// Examines up to `budget` versions, and adds them to `versions` until the added keys and rows
     /// reach `bytes_max`. Returns whether no version is left.
     ///
@@ -390,10 +447,9 @@ impl SpilledRows {
             let Some(entry) = self.cursor.peek()? else { return Ok(true) };
             let unversioned = without_version(entry.key);
             if let Some(row) = valid_write(&self.positions, entry, Timestamp::MAX)
-                && let Some(position) = entry.key.last_chunk()
+                && let Some(position) = position_of(entry)
             {
-                let (position, is_newest) =
-                    (LogIndex(!u64::from_be_bytes(*position)), unversioned != self.last);
+                let is_newest = unversioned != self.last;
                 unversioned.clone_into(&mut self.last);
                 let (bucket, key) = decode_key(unversioned);
                 bytes += key.len() + row.as_ref().map_or(0, Bytes::len);

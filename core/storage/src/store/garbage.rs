@@ -58,6 +58,16 @@ impl Store {
         self.pins.iter().filter(|pin| pin.strong_count() > 0).count()
     }
 
+    /// Returns whether a snapshot scan holds a pin.
+    pub fn has_snapshot_scans(&self) -> bool {
+        self.scans.iter().any(|(_, scan)| scan.strong_count() > 0)
+    }
+
+    /// Returns whether a dropped object, or a row that a large transaction has replaced, is not freed.
+    pub fn retains_replaced_rows(&self) -> bool {
+        !self.pending_free.is_empty() || self.large_writes.iter().any(|of| !of.keys.is_empty())
+    }
+
     /// Returns whether the history of written keys must be kept for read validation
     /// ([`Store::written_after`]). This is the case while any pin other than a snapshot scan's
     /// exists.

@@ -60,7 +60,7 @@ impl Store {
 
     /// Returns the number of keys of all tables in `bucket`, including uncollected tombstones.
     pub fn bucket_keys(&self, bucket: BucketId) -> u64 {
-        self.tables.values_before(TableId::FIRST_SEGMENT).map(|table| table.keys_in(bucket)).sum()
+        self.relations().map(|table| table.keys_in(bucket)).sum()
     }
 
     /// Returns how a table's keys, including uncollected tombstones, are spread over its buckets.

@@ -1,0 +1,154 @@
+//! Applies the deferred writes of a large transaction: those that the replicas have kept on disk until
+//! its decision, because there is no memory for them beside the rows that they replace.
+//!
+//! Garbage is collected before each stored entry is applied, so the tables never take much more memory
+//! than they do before or after the transaction. Later log entries wait until all are applied.
+
+use std::time::Duration;
+
+use basalt_base::{LogIndex, TableId, TransactionId};
+use basalt_consensus::raft::ProposeError;
+use basalt_runtime::{Mono, Now, WorkKind};
+use basalt_types::RowWrite;
+use bytes::Bytes;
+
+use super::{GC_ROWS_PER_TURN_MAX, ShardReplica};
+use crate::feed::{ReplacedRowReads, WriteHistory};
+use crate::txn::ShardEntry;
+
+/// A replica's progress with the deferred writes of one transaction.
+#[derive(Debug, Default)]
+pub(super) struct DeferredProgress {
+    /// The log index of the last stored entry that has been applied.
+    applied: LogIndex,
+    /// The log index of the entry that has ended the transaction, with its ID, if it was prepared.
+    pub ended: Option<(LogIndex, TransactionId)>,
+    /// The memory in bytes that this replica has admitted as the leader, and the writes have yet to
+    /// take.
+    promised_bytes: u64,
+    /// The size of the store in bytes from which the writes wait until readers release the old rows.
+    bytes_max: Option<u64>,
+    is_held_back: bool,
+    held_back_since: Option<Mono>,
+}
+
+impl ShardReplica {
+    /// Like [`ShardReplica::write_intents`], for writes that replicas apply only after the decision.
+    /// Their tables must be in memory and have intents. The replica set must have the format
+    /// [`DEFERRED_WRITES_SINCE`](crate::txn::entry::DEFERRED_WRITES_SINCE).
+    ///
+    /// # Errors
+    /// Fails without any effect if this replica is not the leader.
+    pub fn defer_writes(
+        &mut self,
+        now: Now,
+        writes: &[RowWrite],
+        history: &WriteHistory,
+    ) -> Result<LogIndex, ProposeError> {
+        let index = self.append(now, ShardEntry::encode_deferred_writes(writes, history))?;
+        self.load.record_writes(writes);
+        self.intents_term = self.group.term();
+        self.intent_changes += history.changes_with(writes);
+        self.store.announce_deferred_writes(index);
+        Ok(index)
+    }
+
+    /// Returns the memory in bytes that other writes must leave for the deferred ones.
+    #[inline(always)]
+    pub fn promised_bytes(&self) -> u64 {
+        self.deferred.promised_bytes
+    }
+
+    /// Keeps `bytes` of memory for the deferred writes until they are applied or discarded. The store
+    /// must have the intents of their transaction.
+    pub fn promise_bytes(&mut self, bytes: u64) {
+        self.deferred.promised_bytes = bytes;
+    }
+
+    /// Lets deferred writes take `room` more bytes while the rows that they replace cannot be freed.
+    /// They wait for a snapshot scan until it ends, but for other readers only up to `timeout`,
+    /// because such a reader may in turn wait for them.
+    pub fn limit_deferred_writes(&mut self, room: u64, now: Mono, timeout: Duration) {
+        let (deferred, has_scans) = (&mut self.deferred, self.store.has_snapshot_scans());
+        if deferred.is_held_back && !has_scans {
+            deferred.held_back_since.get_or_insert(now);
+        }
+        let may_wait = has_scans || deferred.held_back_since.is_none_or(|at| now < at + timeout);
+        deferred.bytes_max = may_wait.then(|| self.store.bytes() + room);
+    }
+
+    /// Applies or discards the deferred writes within the turn's budget, and returns whether that is
+    /// done. Their decision must have been applied.
+    pub(super) fn resolve_deferred_writes(&mut self) -> bool {
+        if self.store.has_unapplied_writes() {
+            self.free_replaced_tables();
+            if !self.apply_deferred_writes() {
+                return false;
+            }
+        } else {
+            basalt_runtime::sometimes!("shard: deferred writes are discarded");
+        }
+        self.store.end_deferred_writes();
+        self.deferred_reads = ReplacedRowReads::default();
+        true
+    }
+
+    /// Empties the tables whose rows the committed transaction has rewritten or truncated.
+    /// They are fenced until they are replaced, which waits for the new rows.
+    fn free_replaced_tables(&mut self) {
+        let ended = self.deferred.ended.take();
+        let ended = ended.filter(|(index, _)| Some(*index) == self.store.intents_decided_at());
+        let Some(draft) = ended.and_then(|(_, id)| self.drafts.get(&id)) else { return };
+        let replaced = draft.fenced.iter().filter(|(table, storage)| table != storage);
+        let replaced: Vec<TableId> = replaced.map(|(table, _)| *table).collect();
+        for table in replaced {
+            if !self.store.is_cold(table) && !self.store.has_intents_in(table) {
+                basalt_runtime::sometimes!(
+                    "shard: a replaced table makes room for deferred writes"
+                );
+                self.store.truncate_table(table);
+            }
+        }
+    }
+
+    /// Applies stored entries within the turn's budget, and returns whether none is left.
+    fn apply_deferred_writes(&mut self) -> bool {
+        while !self.budget.is_spent() && !self.deferred_reads.is_waiting {
+            if self.store.gc(self.applied_at, GC_ROWS_PER_TURN_MAX) {
+                self.budget.rows = 0;
+                break;
+            }
+            let bytes = self.store.bytes();
+            self.deferred.is_held_back = self.store.retains_replaced_rows()
+                && self.deferred.bytes_max.is_some_and(|bytes_max| bytes >= bytes_max);
+            if self.deferred.is_held_back {
+                break;
+            }
+            match self.store.next_deferred_writes(self.deferred.applied) {
+                Ok(Some((index, entry))) => self.apply_stored_entry(index, entry),
+                Ok(None) => return true,
+                Err(wait) => {
+                    basalt_runtime::sometimes!("shard: deferred writes are read from disk");
+                    self.deferred_reads.wanted = Some(wait);
+                    self.deferred_reads.is_waiting = true;
+                }
+            }
+        }
+        false
+    }
+
+    fn apply_stored_entry(&mut self, index: LogIndex, entry: Bytes) {
+        let (entry_bytes, before) = (entry.len(), self.store.bytes());
+        let Ok(ShardEntry::DeferredWrites { writes, .. }) = ShardEntry::decode(entry) else {
+            panic!("stored log entry {index} has no deferred writes");
+        };
+        self.store.work().add(WorkKind::Code, entry_bytes);
+        self.store.apply_deferred_writes(&writes);
+        self.budget.spend(writes.len(), entry_bytes);
+        let taken = self.store.bytes().saturating_sub(before);
+        self.deferred.promised_bytes = self.deferred.promised_bytes.saturating_sub(taken);
+        self.deferred.applied = index;
+        // The blocks that were read ahead stay in the cache unless memory is short.
+        self.deferred_reads = ReplacedRowReads::default();
+    }
+}

@@ -1,0 +1,210 @@
+//! Tests of transactions on tables in memory whose writes do not fit beside the rows that they replace.
+
+use basalt_core::Limits;
+
+use super::cold_faults::cold_paths;
+use super::cold_tables::OTHER;
+use super::golden::Session;
+use super::*;
+
+const MEMORY: u64 = 8 << 20;
+/// The number of rows in the loaded table, which then takes 60% of the memory.
+const ROWS: u32 = 2_400;
+const TOTALS: &str = "select count(*), sum(v) from t";
+const LOADED: &str = "2400 | 0\n";
+const UPDATED: &str = "2400 | 2400\n";
+
+/// Returns a session on the leader of `replicas` instances with little memory, and the empty table `t`.
+fn small_replica_set(replicas: u8) -> Session {
+    let (mut world, statement_memory) = (World::new(), MEMORY as usize / 4);
+    for at in 0..replicas {
+        world.add_with(|config| {
+            config.replication_factor = replicas;
+            config.limits = Limits {
+                memory: MEMORY,
+                statement_memory,
+                spill_from: statement_memory / 4 * 3,
+                log_before_snapshot: MEMORY / 8,
+                buckets: 30,
+                cold: ColdLimits::for_memory(MEMORY),
+                ..config.limits.clone()
+            };
+        });
+        world.run(Duration::from_millis(if at == 0 { 100 } else { 0 }));
+    }
+    world.run(Duration::from_secs(3));
+    if world.leaders(GroupId(1)) != [0] {
+        world.transfer_leadership(GroupId(1), 0);
+    }
+    let mut session = Session::in_world(world);
+    let create = "create table t (id int primary key, v int, note text); create index on t (v)";
+    session.expect(create, "CREATE INDEX");
+    session
+}
+
+/// Returns one statement for every 50 IDs up to `rows`. `statement` gets the first and the last ID.
+fn in_batches(rows: u32, statement: impl Fn(u32, u32) -> String) -> String {
+    (1..rows).step_by(50).map(|first| statement(first, first + 49) + ";").collect()
+}
+
+fn inserts(rows: u32) -> String {
+    in_batches(rows, |first, last| {
+        format!(
+            "insert into t select g, 0, repeat('x', 2000) from generate_series({first}, {last}) g"
+        )
+    })
+}
+
+fn updates() -> String {
+    in_batches(ROWS, |first, last| {
+        format!("update t set v = v + 1 where id between {first} and {last}")
+    })
+}
+
+fn loaded_replica_set(replicas: u8) -> Session {
+    let mut session = small_replica_set(replicas);
+    session.expect(&format!("begin; {} commit", inserts(ROWS)), "COMMIT");
+    session.expect(TOTALS, LOADED);
+    session
+}
+
+fn store<T>(world: &World, at: usize, read: impl FnOnce(&basalt_storage::Store) -> T) -> T {
+    world.state(at, |state| read(&state.replicas.shard.as_ref().unwrap().store))
+}
+
+/// Runs the cluster turn by turn until `is_done` holds, and asserts that the rows always fit in memory.
+fn step_until(world: &mut World, is_done: impl Fn(&World) -> bool) {
+    let deadline = world.now + 60_000 * MS;
+    while !is_done(world) {
+        assert!(world.now < deadline, "{:?}", world.response(0, OTHER));
+        world.step();
+        for at in (0..world.nodes.len()).filter(|at| world.nodes[*at].instance.is_some()) {
+            let bytes = store(world, at, |store| store.bytes());
+            assert!(bytes <= MEMORY / 100 * 95, "instance {at} has {bytes} bytes");
+        }
+    }
+}
+
+/// Sends `sql` on the connection [`OTHER`], and runs the cluster until `is_done` holds.
+fn run_until(world: &mut World, sql: &str, is_done: impl Fn(&World) -> bool) {
+    world.connect(0, OTHER);
+    world.query(0, OTHER, sql);
+    step_until(world, is_done);
+}
+
+fn has_stored_entries(world: &World) -> bool {
+    store(world, 0, |store| store.table_keys(basalt_base::TableId::DEFERRED_WRITES) > 4)
+}
+
+/// Asserts that the replicas agree, and have nothing left of a large transaction.
+fn check_clean(world: &mut World) {
+    world.run(Duration::from_secs(8));
+    world.check_stores();
+    for at in 0..world.nodes.len() {
+        assert!(store(world, at, |store| !store.has_intents() && !store.has_cold_tables()));
+        assert_eq!(cold_paths(world, at), [""; 0], "on instance {at}");
+    }
+}
+
+#[test]
+fn table_of_most_of_the_memory_is_loaded_updated_and_emptied() {
+    let mut session = loaded_replica_set(3);
+    let update = format!("begin; {} commit", updates());
+    run_until(&mut session.world, &update, |world| world.is_ready(0, OTHER));
+    session.expect(TOTALS, UPDATED);
+    check_clean(&mut session.world);
+    session.world.transfer_leadership(GroupId(1), 2);
+    session.expect("select count(*) from t where v = 1", "\n2400\n");
+    let delete = |first, last| format!("delete from t where id between {first} and {last}");
+    session.expect(&format!("begin; {} commit; {TOTALS}", in_batches(ROWS, delete)), "\n0 |");
+    check_clean(&mut session.world);
+}
+
+#[test]
+fn spilled_writes_are_read_in_every_way_and_rolled_back() {
+    let mut session = loaded_replica_set(1);
+    session.run(&format!("begin; savepoint s; {}", updates()));
+    assert_ne!(cold_paths(&session.world, 0), [""; 0]);
+    session.expect("delete from t where id in (2, 2399)", "DELETE 2");
+    session.expect("select v from t where id = 7", "\n1\n");
+    session.expect("select count(*) from t where v = 0", "\n0\n");
+    session.expect("select count(*) from t where v = 1", "\n2398\n");
+    session.expect("select id, v from t order by id limit 2", "1 | 1\n3 | 1\n");
+    session.expect("select id, v from t order by id desc limit 2", "2400 | 1\n2398 | 1\n");
+    session.expect(TOTALS, "2398 | 2398\n");
+    session.expect("insert into t values (9, 0, '')", "ERROR 23505");
+    session.expect(&format!("rollback to s; {TOTALS}"), LOADED);
+    session.expect("commit", "COMMIT");
+    check_clean(&mut session.world);
+}
+
+#[test]
+fn readers_see_all_deferred_writes_or_none() {
+    let mut session = loaded_replica_set(1);
+    let update = format!("begin; {} commit", updates());
+    run_until(&mut session.world, &update, |world| store(world, 0, |s| s.has_unapplied_writes()));
+    session.expect("select count(*), min(v) from t", "2400 | 1\n");
+}
+
+#[test]
+fn crash_keeps_all_deferred_writes_or_none() {
+    let is_half_applied = |world: &World| {
+        store(world, 0, |store| store.has_unapplied_writes() && store.retains_replaced_rows())
+    };
+    let moments: [(&dyn Fn(&World) -> bool, &str); 2] =
+        [(&has_stored_entries, LOADED), (&is_half_applied, UPDATED)];
+    for replicas in [1, 3] {
+        for (is_due, totals) in moments {
+            let mut world = loaded_replica_set(replicas).world;
+            run_until(&mut world, &format!("begin; {} commit", updates()), is_due);
+            world.kill(0);
+            world.run(Duration::from_secs(3));
+            world.start(0);
+            check_clean(&mut world);
+            Session::in_world(world).expect(TOTALS, totals);
+        }
+    }
+}
+
+#[test]
+fn follower_that_restarts_during_the_commit_gets_all_writes() {
+    let mut session = loaded_replica_set(3);
+    run_until(&mut session.world, &format!("begin; {} commit", updates()), has_stored_entries);
+    session.world.kill(2);
+    session.world.start(2);
+    check_clean(&mut session.world);
+    session.world.transfer_leadership(GroupId(1), 2);
+    session.expect(TOTALS, UPDATED);
+}
+
+#[test]
+fn table_of_most_of_the_memory_is_rewritten_and_reloaded() {
+    let mut session = loaded_replica_set(3);
+    let change_key = "alter table t drop constraint t_pkey, add primary key";
+    // The rows with the same key are spilled at different times.
+    let number =
+        |first, last| format!("update t set v = id % 2399 where id between {first} and {last}");
+    session.expect(&in_batches(ROWS, number), "UPDATE 50");
+    session.expect(&format!("{change_key} (v)"), "ERROR 23505");
+    run_until(&mut session.world, &format!("{change_key} (v, id)"), |world| {
+        world.is_ready(0, OTHER)
+    });
+    assert!(session.world.received(0, OTHER, "ALTER TABLE"));
+    session.expect("select count(*) from t", "\n2400\n");
+    session.expect(&format!("begin; truncate t; {} commit", inserts(ROWS)), "COMMIT");
+    session.expect(TOTALS, LOADED);
+    check_clean(&mut session.world);
+}
+
+#[test]
+fn result_that_cannot_fit_fails_before_the_commit_and_names_a_limit() {
+    let mut world = small_replica_set(1).world;
+    run_until(&mut world, &format!("begin; {}", inserts(3 * ROWS)), |world| {
+        world.is_ready(0, OTHER)
+    });
+    let (response, _) = world.response(0, OTHER).unwrap();
+    assert!(response.contains("53200") && response.contains("with --memory 1"), "{response}");
+    assert!(response.matches("INSERT 0 50").count() < 2 * ROWS as usize / 50);
+    world.expect(0, OTHER, &[("rollback", "ROLLBACK")]);
+    check_clean(&mut world);
+}
