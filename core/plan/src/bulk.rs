@@ -66,7 +66,7 @@ impl Prepared {
     /// Converts an `INSERT` of one row of parameters to one that inserts many such rows. Its
     /// parameters are then `batches` values of type `bytea`, which contain encoded rows whose columns
     /// have the types in [`Prepared::declared_params`]. Returns `None` if the statement has another
-    /// form or is procedural, or if it may turn out to be [oversized](Prepared::as_oversized).
+    /// form or is procedural, or if it writes to a cold table.
     pub fn with_packed_rows(&self, batches: usize) -> Option<Prepared> {
         let Plan::Insert(insert) = &self.plan else { return None };
         let has_declared_types = self.params == self.declared_params;
@@ -139,7 +139,6 @@ impl Prepared {
         let mut batch = Prepared {
             params: self.params.repeat(count),
             basis: Default::default(),
-            oversized: None,
             ..self.clone()
         };
         (batch.access.is_merged, batch.access.is_internal) = (true, true);

@@ -150,9 +150,6 @@ pub struct Prepared {
     pub analyze: Option<AnalyzeOptions>,
     /// The rest of the plan of a statement that calls user-defined functions or fires triggers.
     pub procedural: Option<Arc<procedural::ProceduralPlan>>,
-    /// The plan with which a write to a cold table runs again if its changes do not fit in memory.
-    /// See [`Prepared::as_oversized`].
-    pub oversized: Option<Arc<Prepared>>,
 }
 
 /// The output options of `EXPLAIN ANALYZE`.

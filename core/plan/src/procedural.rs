@@ -15,7 +15,7 @@
 //! ```
 //!
 //! A statement is also procedural if one of its stages needs a statement of its own, as the check
-//! of an exclusion constraint does, or if it is [oversized](Prepared::as_oversized).
+//! of an exclusion constraint does, or if it is [oversized](Prepared::is_oversized).
 //!
 //! Each internal statement goes through the engine like a client's, so it works wherever its rows
 //! are. Those that read for the statement share its [snapshot](basalt_base::SnapshotRef).
@@ -32,6 +32,7 @@ use basalt_types::{Datum, RowLayout};
 use crate::exclusion::{ExclusionAction, ExclusionPlan};
 use crate::foreign_key::{ChildUse, KeyTask};
 use crate::logical::CteScan;
+use crate::physical::Access;
 use crate::{
     Arbiters, ColumnsRead, Insert, OnConflict, Physical, Plan, Prepared, RowLock, TableAccess,
 };
@@ -52,7 +53,7 @@ pub struct ProceduralPlan {
     pub command_id: Option<u64>,
     /// The further properties of a query that computes its rows only as they are fetched.
     pub lazy: Option<LazyPlan>,
-    /// Whether the statement is procedural only because it is [oversized](Prepared::as_oversized).
+    /// Whether the statement is procedural only because it is [oversized](Prepared::is_oversized).
     /// It then does not lock the rows that it finds.
     pub is_oversized: bool,
 }
@@ -246,25 +247,40 @@ impl Prepared {
         Prepared { procedural: Some(Arc::new(plan)), ..outer }
     }
 
-    /// Returns the procedural form of a write to a cold table, or `None` if it has none.
-    ///
-    /// An ordinary statement buffers all its changes. A procedural one keeps the rows of its source
-    /// in a temporary file and writes them in batches, which its transaction can spill. It is
-    /// slower, so it runs only after the ordinary statement has run out of memory.
-    pub fn as_oversized(&self) -> Option<Prepared> {
-        let procedural = Prepared::clone(self.oversized.as_ref()?);
-        let mut access = self.access.clone();
-        access.locking.locks_conflicts = procedural.access.locking.locks_conflicts;
-        Some(Prepared { text: self.text.clone(), query_id: self.query_id, access, ..procedural })
+    /// Returns whether the statement can change any number of rows, and could then run again in its
+    /// [oversized](Prepared::is_oversized) form.
+    pub fn may_be_oversized(&self) -> bool {
+        let source = match &self.plan {
+            Plan::Insert(plan) => &plan.source,
+            Plan::Update(plan) => &plan.source,
+            Plan::Delete(plan) => &plan.source,
+            _ => return false,
+        };
+        let unprojected: &Physical = match source {
+            Physical::Project { input, .. } => input,
+            source => source,
+        };
+        let is_listed = match unprojected {
+            Physical::Scan(scan) => matches!(scan.access, Access::Get { .. }),
+            source => matches!(source, Physical::Values { .. }),
+        };
+        let effects = &self.access.effects;
+        !(is_listed || effects.may_wait || effects.has_lasting_effects || effects.notifies)
+            && self.procedural.is_none()
+            && self.analyze.is_none()
+            && !self.access.is_internal
     }
 
-    /// Returns whether the statement is the result of [`Prepared::as_oversized`].
+    /// Returns whether the statement is procedural only because its changes do not fit in memory.
+    ///
+    /// An ordinary statement buffers all its changes. A procedural one keeps the rows of its source
+    /// in a temporary file and writes them in batches, which its transaction can spill.
     pub fn is_oversized(&self) -> bool {
         self.procedural.as_ref().is_some_and(|procedural| procedural.is_oversized)
     }
 
-    /// Returns whether the statement is only correct in a serializable transaction, because it
-    /// changes rows that it has found without locking them.
+    /// Returns whether the statement is only correct in a serializable transaction or under table
+    /// locks, because it changes rows that it has found without locking them.
     pub fn needs_serializable(&self) -> bool {
         self.is_oversized() && (self.has_modifying_cte() || !matches!(self.plan, Plan::Insert(_)))
     }
@@ -304,7 +320,6 @@ impl Prepared {
             basis: Default::default(),
             analyze: None,
             procedural: None,
-            oversized: None,
             routings: Vec::new(),
         };
         internal.access.relations.columns_read = ColumnsRead::for_statement(&internal);

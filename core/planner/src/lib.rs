@@ -42,5 +42,5 @@ mod system_relation;
 
 pub use bind::BindContext;
 pub use optimizer::join_order::pairs::connected_pairs;
-pub use prepare::{prepare, with_canonical_literals};
+pub use prepare::{prepare, prepare_oversized, with_canonical_literals};
 pub use system_relation::built_in_relation;

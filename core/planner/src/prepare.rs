@@ -11,13 +11,12 @@ use basalt_parser::{Source, Stmt};
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_plan::logical::{LockedTable, Scan, WORKING_TABLE};
 use basalt_plan::partition::Routing;
-use basalt_plan::physical::Access;
 use basalt_plan::procedural::{ChangedTable, ProceduralPlan};
 use basalt_plan::row_security::{PolicyCheck, PolicyTest};
 use basalt_plan::{
     CallArguments, CallPlan, ConflictUpdate, Delete, Explain, Insert, Logical, Merge, MergeAction,
     MergeClause, OnConflict, Physical, Plan, PointPlan, Prepared, ResultColumn, RowLock, RowQuery,
-    SideEffects, Subquery, SubqueryKind, TableAccess, Update, lower,
+    Subquery, SubqueryKind, TableAccess, Update, lower,
 };
 use basalt_types::SqlType;
 use basalt_types::schema::{ColumnIndex, TableRef};
@@ -42,16 +41,24 @@ pub fn prepare(
 ) -> SqlResult<Prepared> {
     params.iter().try_for_each(|ty| ty.check_defined())?;
     let plan = |reasons: ProceduralReasons| prepare_with(stmt, source, context, &params, &reasons);
-    let mut prepared = plan(ProceduralReasons::default())?;
+    let prepared = plan(ProceduralReasons::default())?;
     let lazy_ctes = prepared.partly_read_locking_ctes();
     if !lazy_ctes.is_empty() {
         return plan(ProceduralReasons { lazy_ctes, is_oversized: false });
     }
-    if may_be_oversized(&prepared) {
-        prepared.oversized =
-            Some(Arc::new(plan(ProceduralReasons { lazy_ctes, is_oversized: true })?));
-    }
     Ok(prepared)
+}
+
+/// Like [`prepare()`], but returns the [oversized](Prepared::is_oversized) form of a statement that
+/// [may have one](Prepared::may_be_oversized).
+pub fn prepare_oversized(
+    stmt: &Stmt,
+    source: &Source<'_>,
+    context: BindContext<'_>,
+    params: Vec<SqlType>,
+) -> SqlResult<Prepared> {
+    let reasons = ProceduralReasons { lazy_ctes: Vec::new(), is_oversized: true };
+    prepare_with(stmt, source, context, &params, &reasons)
 }
 
 /// Returns the text of a statement with its date and time literals in a form that has, under any
@@ -73,27 +80,8 @@ pub fn with_canonical_literals(
 struct ProceduralReasons {
     /// The parameter numbers of the CTEs that must lock only the rows that are read from them.
     lazy_ctes: Vec<usize>,
-    /// See [`Prepared::as_oversized`].
+    /// See [`Prepared::is_oversized`].
     is_oversized: bool,
-}
-
-/// Returns whether `prepared` can write any number of rows to a cold table, and can run again.
-fn may_be_oversized(prepared: &Prepared) -> bool {
-    let (table, source) = match &prepared.plan {
-        Plan::Insert(plan) => (&plan.table, &plan.source),
-        Plan::Update(plan) => (&plan.table, &plan.source),
-        Plan::Delete(plan) => (&plan.table, &plan.source),
-        _ => return false,
-    };
-    let SideEffects { may_wait, has_lasting_effects, notifies, .. } = prepared.access.effects;
-    let is_listed = match source {
-        Physical::Scan(scan) => matches!(scan.access, Access::Get { .. }),
-        source => matches!(source, Physical::Values { .. }),
-    };
-    prepared.writes_cold_rows_to(table)
-        && prepared.procedural.is_none()
-        && prepared.analyze.is_none()
-        && !(is_listed || may_wait || has_lasting_effects || notifies)
 }
 
 fn prepare_with(
@@ -162,7 +150,6 @@ fn plan_statement(
         basis: Default::default(),
         analyze: None,
         procedural: None,
-        oversized: None,
     };
     let bound = match stmt {
         Stmt::Sql(statement) => binder.statement(statement)?,
@@ -266,7 +253,6 @@ fn plan_statement(
         basis: Default::default(),
         analyze: None,
         procedural: None,
-        oversized: None,
     };
     let mut prepared = planner.statement(bound, prepared);
     prepared.access.is_long = matches!(prepared.plan, Plan::Query(_))

@@ -527,7 +527,6 @@ mod tests {
             basis: Default::default(),
             analyze: None,
             procedural: None,
-            oversized: None,
             routings: Vec::new(),
         };
         let options = CursorOptions { scroll, is_binary: false, with_hold: false };

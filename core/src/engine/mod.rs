@@ -8,7 +8,7 @@
 //! [`dispatch`] selects one of the [paths](crate::query) of a statement, and [`steps`] takes it. If
 //! the session's `read_preference` allows it, a query is first offered to
 //! [followers](crate::follower). Pipelined statements are forwarded as a [`batch`]. A statement
-//! whose writes do not fit in memory runs again as an [`oversized`] one.
+//! whose writes do not fit in memory runs as an [`oversized`] one.
 //!
 //! `routines`, [`plugins`] and [`subscriptions`] implement the traits of the crates that run user
 //! code.
@@ -674,7 +674,7 @@ fn try_execute_on_leader(
         }
     };
     let needs_other_path = |error: &SqlError| {
-        error.is_bucket_not_owned() || oversized::plan_after(call, error).is_some()
+        error.is_bucket_not_owned() || oversized::is_due_after(call, error)
     };
     if local_result.0.as_ref().is_err_and(needs_other_path) {
         rows.restart();
@@ -691,13 +691,16 @@ async fn execute_any_size(
     call: &Call<'_>,
     rows: &mut dyn RowSink,
 ) -> Outcome {
-    let plan = match oversized::plan_at_random(call).map(Arc::new) {
+    let is_expected = oversized::is_expected(&instance.borrow(), call);
+    let plan = if is_expected { boxed(|| oversized::plan(instance, call)).await } else { None };
+    let plan = match plan {
         Some(plan) => plan,
         None => {
             let outcome = execute(instance, call, rows).await;
-            let error = outcome.result.as_ref().err();
-            let plan = error.and_then(|error| oversized::plan_after(call, error)).map(Arc::new);
-            let Some(plan) = plan else { return outcome };
+            if !outcome.result.as_ref().is_err_and(|error| oversized::is_due_after(call, error)) {
+                return outcome;
+            }
+            let Some(plan) = boxed(|| oversized::plan(instance, call)).await else { return outcome };
             boxed(|| oversized::undo_attempt(instance, call)).await;
             plan
         }
@@ -707,6 +710,9 @@ async fn execute_any_size(
     if let Err(error) =
         check_cluster_writable(&instance.borrow().replicas, call.prepared, call.context)
     {
+        return failed(error);
+    }
+    if let Err(error) = boxed(|| oversized::lock_tables(instance, call, &plan)).await {
         return failed(error);
     }
     user_code.execute(instance, &Call { prepared: &plan, ..*call }, rows).await

@@ -1,32 +1,86 @@
-//! Statements that write more rows to a cold table than fit in memory.
+//! Statements whose changes do not fit in the memory of a statement.
 //!
-//! Such a statement first fails with 53200, and then runs again in its [procedural
-//! form](Prepared::as_oversized). That keeps the rows of its source in a temporary file, and the
-//! transaction [spills](crate::cold::spill) the writes of its batches.
+//! Such a statement runs in its [procedural form](Prepared::is_oversized). That keeps the rows of its
+//! source in a temporary file, and the transaction [spills](crate::cold::spill) the writes of its
+//! batches. The form is slower, so it is chosen in advance only for a statement over a whole table
+//! that is too large. Any other statement first fails with 53200, and then runs again.
 
-use basalt_base::{SqlError, SqlState};
-use basalt_plan::Prepared;
-use basalt_session::Call;
+use std::sync::Arc;
 
-use crate::state::InstanceHandle;
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_plan::physical::Access;
+use basalt_plan::{Physical, Plan, Prepared};
+use basalt_session::{Call, LockWait, StatementEngine};
+use basalt_types::lock_tag::TableLockMode;
+
+use super::InstanceEngine;
+use crate::query::planning::plan_oversized;
+use crate::state::{InstanceHandle, State};
 use crate::txn::commit;
 
-/// Returns the plan with which the statement of `call` should run again after `error`, if any.
-pub fn plan_after(call: &Call<'_>, error: &SqlError) -> Option<Prepared> {
-    (error.state == SqlState::OutOfMemory).then(|| plan(call))?
+/// The memory that a change takes in an ordinary statement besides its new row, in bytes.
+const CHANGE_BYTES: u64 = 96;
+
+/// Returns whether the statement of `call` should run again in its procedural form after `error`.
+pub fn is_due_after(call: &Call<'_>, error: &SqlError) -> bool {
+    error.state == SqlState::OutOfMemory && call.prepared.may_be_oversized()
 }
 
-/// Returns the oversized plan of `call` if the simulator has chosen to use it needlessly.
-pub fn plan_at_random(call: &Call<'_>) -> Option<Prepared> {
-    let is_chosen = call.prepared.oversized.is_some()
-        && basalt_runtime::buggify!("statement: written in batches");
-    is_chosen.then(|| plan(call))?
+/// Returns whether the statement of `call` should take its procedural form from the start.
+pub fn is_expected(state: &State, call: &Call<'_>) -> bool {
+    if !call.prepared.may_be_oversized() {
+        return false;
+    }
+    let limit = state.env.config.limits.statement_memory as u64;
+    known_bytes(state, call.prepared).is_some_and(|bytes| bytes > limit)
+        || !is_read_committed(call) && basalt_runtime::buggify!("statement: written in batches")
 }
 
-fn plan(call: &Call<'_>) -> Option<Prepared> {
-    let is_read_committed =
-        call.context.transaction.as_ref().is_some_and(|own| own.is_read_committed());
-    call.prepared.as_oversized().filter(|plan| !(is_read_committed && plan.needs_serializable()))
+/// Returns the memory that the changes of `prepared` take, if it makes one for each row of a table.
+/// Only the rows of this replica set count.
+fn known_bytes(state: &State, prepared: &Prepared) -> Option<u64> {
+    let mut source = prepared.plan.source()?;
+    while let Physical::Project { input, .. } = source {
+        source = input;
+    }
+    let Physical::Scan(scan) = source else { return None };
+    if scan.access != Access::Full || scan.filter.is_some() {
+        return None;
+    }
+    let (store, table) = (&state.replicas.shard.as_ref()?.store, scan.table.id);
+    let rows = if matches!(prepared.plan, Plan::Delete(_)) { 0 } else { store.table_size(table) };
+    Some(rows + store.table_keys(table) * CHANGE_BYTES)
+}
+
+fn is_read_committed(call: &Call<'_>) -> bool {
+    call.context.transaction.as_ref().is_some_and(|own| own.is_read_committed())
+}
+
+/// Returns the procedural form of the statement of `call`, or `None` if it cannot be planned.
+pub async fn plan(instance: &InstanceHandle, call: &Call<'_>) -> Option<Arc<Prepared>> {
+    plan_oversized(instance, call.context, call.prepared, call.interrupt).await.map(Arc::new)
+}
+
+/// Keeps other writers away from the tables of `plan` until the transaction of `call` ends, if neither
+/// row locks nor validation would protect the rows that it finds.
+///
+/// # Errors
+/// Those of `LOCK TABLE`.
+pub async fn lock_tables(
+    instance: &InstanceHandle,
+    call: &Call<'_>,
+    plan: &Prepared,
+) -> SqlResult<()> {
+    if !is_read_committed(call) || !plan.needs_serializable() {
+        return Ok(());
+    }
+    let (engine, context) = (InstanceEngine::new(instance.clone()), call.context);
+    let timeout = context.settings.borrow().timeouts().lock;
+    for table in &plan.access.relations.writes {
+        let (mode, wait) = (TableLockMode::ShareRowExclusive, LockWait::AtMost(timeout));
+        engine.lock_table(context, *table, mode, wait, call.interrupt).await?;
+    }
+    Ok(())
 }
 
 /// Discards the writes that the failed statement of `call` has buffered on some replica sets.

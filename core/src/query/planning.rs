@@ -11,14 +11,14 @@ use std::sync::Arc;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::time_slice::ATTEMPT_STEPS;
 use basalt_expr::step_budget::StepBudget;
-use basalt_parser::{SessionStmt, Stmt};
+use basalt_parser::{SessionStmt, Source, Stmt};
 use basalt_plan::basis::Basis;
 use basalt_plan::definition_reads::DefinitionReads;
 use basalt_plan::selectivity::KnownValues;
 use basalt_plan::{Plan, Prepared};
 use basalt_planner::bind::{BindContext, DefinitionContext};
 use basalt_planner::cache::{CacheKey, DeclaredTypes};
-use basalt_planner::{prepare, with_canonical_literals};
+use basalt_planner::{prepare, prepare_oversized, with_canonical_literals};
 use basalt_session::{Interrupt, SessionContext, is_long_text};
 use basalt_types::{Datum, SqlType};
 
@@ -400,9 +400,41 @@ pub async fn prepare_long(
     Ok(prepared)
 }
 
+/// Plans the [oversized](Prepared::is_oversized) form of `prepared` in time slices. Returns `None` if
+/// that fails, or if the text of the statement no longer has the same meaning.
+pub async fn plan_oversized(
+    instance: &InstanceHandle,
+    context: &SessionContext,
+    prepared: &Prepared,
+    interrupt: &Interrupt,
+) -> Option<Prepared> {
+    if !basalt_session::runner::is_current(prepared, prepared.catalog_version, context) {
+        return None;
+    }
+    let (state, sql, types) = (StateRef::Shared(instance), &prepared.text, &prepared.declared_params);
+    let work = || plan_with(prepare_oversized, state, context, sql, types, &[]);
+    let plan = long_text::run(instance, context, sql, interrupt, work).await.ok()?;
+    let types_of = |plan: &Prepared| -> Vec<SqlType> {
+        plan.columns.iter().flatten().map(|column| column.ty).collect()
+    };
+    (plan.params == prepared.params && types_of(&plan) == types_of(prepared)).then_some(plan)
+}
+
 /// Plans `sql` for the declared parameter `types` and the values `params`, and checks the user's
 /// privileges.
 fn plan(
+    state: StateRef<'_>,
+    context: &SessionContext,
+    sql: &Arc<str>,
+    types: &[SqlType],
+    params: &[Datum],
+) -> SqlResult<Prepared> {
+    plan_with(prepare, state, context, sql, types, params)
+}
+
+/// Like [`plan`], with the given entry point of the `planner`.
+fn plan_with(
+    planner: fn(&Stmt, &Source<'_>, BindContext<'_>, Vec<SqlType>) -> SqlResult<Prepared>,
     state: StateRef<'_>,
     context: &SessionContext,
     sql: &Arc<str>,
@@ -429,7 +461,7 @@ fn plan(
         style: &context.values.style,
         checks_function_bodies: context.settings.borrow().checks_function_bodies(),
     };
-    let mut plan = prepare(&parsed.stmt, &parsed.source(sql), bind, types.to_vec())?;
+    let mut plan = planner(&parsed.stmt, &parsed.source(sql), bind, types.to_vec())?;
     ring.catalog.check_statement(context.user, &plan.access.relations.required)?;
     plan.text = sql.clone();
     plan.search_path = context.search_path.clone();

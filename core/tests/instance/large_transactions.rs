@@ -208,3 +208,26 @@ fn result_that_cannot_fit_fails_before_the_commit_and_names_a_limit() {
     world.expect(0, OTHER, &[("rollback", "ROLLBACK")]);
     check_clean(&mut world);
 }
+
+#[test]
+fn single_statements_change_most_of_the_memory() {
+    let mut session = small_replica_set(1);
+    let rows = "select g id, 0 v, repeat('x', 2000) note from generate_series(1, 2400) g";
+    session.expect(&format!("create table copy as {rows}"), "SELECT 2400");
+    session.expect("drop table copy", "DROP TABLE");
+    session.world.run(Duration::from_secs(1));
+    session.expect(&format!("insert into t {rows}"), "INSERT 0 2400");
+    session.expect(TOTALS, LOADED);
+    session.expect("update t set v = v + 1 where note <> ''", "UPDATE 2400");
+    session.expect(TOTALS, UPDATED);
+    // A second reading of the table would take further values.
+    session.run("create sequence s");
+    session.expect("update t set v = nextval('s')", "UPDATE 2400");
+    session.expect("select min(v), max(v) from t", "1 | 2400\n");
+    session.expect("begin isolation level read committed; update t set v = 0", "UPDATE 2400");
+    session.world.connect(0, OTHER);
+    assert!(!session.world.returns(0, OTHER, "insert into t values (0, 0, '')", "INSERT"));
+    session.expect("commit", "COMMIT");
+    check_clean(&mut session.world);
+    session.expect(TOTALS, "2401 | 0\n");
+}

@@ -146,7 +146,6 @@ impl EncodedFragment {
         decoder.r.finish()?;
         let mut statement = Prepared {
             procedural: None,
-            oversized: None,
             routings: Vec::new(),
             text: "".into(),
             query_id: 0,

@@ -45,7 +45,6 @@ fn plan() -> Arc<Prepared> {
         basis: Default::default(),
         analyze: None,
         procedural: None,
-        oversized: None,
         routings: Vec::new(),
     })
 }
