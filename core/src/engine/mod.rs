@@ -673,9 +673,8 @@ fn try_execute_on_leader(
             _ => return FastPathResult::MustWait,
         }
     };
-    let needs_other_path = |error: &SqlError| {
-        error.is_bucket_not_owned() || oversized::is_due_after(call, error)
-    };
+    let needs_other_path =
+        |error: &SqlError| error.is_bucket_not_owned() || oversized::is_due_after(call, error);
     if local_result.0.as_ref().is_err_and(needs_other_path) {
         rows.restart();
         return FastPathResult::MustWait;
@@ -700,7 +699,9 @@ async fn execute_any_size(
             if !outcome.result.as_ref().is_err_and(|error| oversized::is_due_after(call, error)) {
                 return outcome;
             }
-            let Some(plan) = boxed(|| oversized::plan(instance, call)).await else { return outcome };
+            let Some(plan) = boxed(|| oversized::plan(instance, call)).await else {
+                return outcome;
+            };
             boxed(|| oversized::undo_attempt(instance, call)).await;
             plan
         }

@@ -411,7 +411,8 @@ pub async fn plan_oversized(
     if !basalt_session::runner::is_current(prepared, prepared.catalog_version, context) {
         return None;
     }
-    let (state, sql, types) = (StateRef::Shared(instance), &prepared.text, &prepared.declared_params);
+    let (state, sql, types) =
+        (StateRef::Shared(instance), &prepared.text, &prepared.declared_params);
     let work = || plan_with(prepare_oversized, state, context, sql, types, &[]);
     let plan = long_text::run(instance, context, sql, interrupt, work).await.ok()?;
     let types_of = |plan: &Prepared| -> Vec<SqlType> {
