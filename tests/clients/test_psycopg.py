@@ -166,7 +166,7 @@ def test_error_codes(connection):
         ("SELECT '{'::json", errors.InvalidTextRepresentation),
         ("CREATE TABLE unique_rows (id int PRIMARY KEY)", errors.DuplicateTable),
         ("DROP TABLE nowhere", errors.UndefinedTable),
-        ("CREATE TABLE nothing (id int PRIMARY KEY, v xml)", errors.FeatureNotSupported),
+        ("CREATE TABLE nothing (id int PRIMARY KEY, v box)", errors.FeatureNotSupported),
     ]:
         with pytest.raises(kind):
             connection.execute(sql)

@@ -92,8 +92,8 @@ def steps(section):
 
 
 def test_postgresql_with_downtime(migration):
-    migration.old.execute(f"{APPLICATION}; CREATE TABLE unsupported (document xml)")
-    with pytest.raises(RuntimeError, match="xml"):
+    migration.old.execute(f"{APPLICATION}; CREATE TABLE unsupported (area box)")
+    with pytest.raises(RuntimeError, match="box"):
         migration.run(*steps("Preparing"))
     # Nothing refers to the large object, so it must not stop the copy.
     migration.old.execute("DROP TABLE unsupported; SELECT lo_create(0)")

@@ -100,6 +100,7 @@ states! {
     BadCopyFileFormat = "22P04",
     UntranslatableCharacter = "22P05",
     DuplicateJsonObjectKeyValue = "22030",
+    InvalidXmlContent = "2200N",
     InvalidSqlJsonDatetimeArgument = "22031",
     InvalidSqlJsonSubscript = "22033",
     MoreThanOneSqlJsonItem = "22034",

@@ -108,6 +108,7 @@ static COMPARABLE: &[(SqlType, SqlType)] = &[
     (SqlType::Uuid, SqlType::Uuid),
     (SqlType::Oid, SqlType::Oid),
     (SqlType::Xid, SqlType::Xid),
+    (SqlType::Cid, SqlType::Cid),
     (SqlType::Jsonb, SqlType::Jsonb),
     (SqlType::Inet, SqlType::Inet),
     (SqlType::PgLsn, SqlType::PgLsn),

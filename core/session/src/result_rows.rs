@@ -316,7 +316,12 @@ pub fn may_have_text(ty: SqlType) -> bool {
         || (ty.is_stored_raw() && ty != SqlType::Tid)
         || matches!(
             ty,
-            SqlType::Json | SqlType::Jsonb | SqlType::Jsonpath | SqlType::Record | SqlType::Unknown
+            SqlType::Xml
+                | SqlType::Json
+                | SqlType::Jsonb
+                | SqlType::Jsonpath
+                | SqlType::Record
+                | SqlType::Unknown
         )
 }
 

@@ -121,6 +121,7 @@ pub fn encode_column(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult
 fn validate(ty: SqlType, value: Datum) -> SqlResult<Datum> {
     match (ty, &value) {
         (SqlType::Json, Datum::Text(text)) => json::check(text)?,
+        (SqlType::Xml, Datum::Text(text)) => crate::xml::check(text)?,
         (SqlType::Jsonb, Datum::Text(text)) => return Ok(Datum::text(json::canonical(text)?)),
         (SqlType::Jsonpath, Datum::Text(text)) => {
             return Ok(Datum::text(json::path::canonical(text)?));
@@ -176,7 +177,7 @@ fn decode_any(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
         SqlType::Int8 => Datum::Int8(i64::from_be_bytes(fixed(bytes)?)),
         SqlType::Float4 => Datum::Float4(f32::from_be_bytes(fixed(bytes)?)),
         SqlType::Float8 => Datum::Float8(f64::from_be_bytes(fixed(bytes)?)),
-        SqlType::Oid | SqlType::Xid => Datum::Oid(u32::from_be_bytes(fixed(bytes)?)),
+        SqlType::Oid | SqlType::Xid | SqlType::Cid => Datum::Oid(u32::from_be_bytes(fixed(bytes)?)),
         SqlType::Numeric => Datum::Numeric(decode_numeric(bytes)?),
         SqlType::Unknown
         | SqlType::Text
@@ -185,6 +186,7 @@ fn decode_any(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
         | SqlType::Name
         | SqlType::Json
         | SqlType::Citext
+        | SqlType::Xml
         | SqlType::Refcursor => Datum::text(decode_text(bytes)?),
         SqlType::Regconfig | SqlType::Regdictionary => {
             crate::text_search::object(ty, u32::from_be_bytes(fixed(bytes)?))
@@ -280,7 +282,9 @@ pub fn encode(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
         (SqlType::Int8, Datum::Int8(v)) => out.extend_from_slice(&v.to_be_bytes()),
         (SqlType::Float4, Datum::Float4(v)) => out.extend_from_slice(&v.to_be_bytes()),
         (SqlType::Float8, Datum::Float8(v)) => out.extend_from_slice(&v.to_be_bytes()),
-        (SqlType::Oid | SqlType::Xid, Datum::Oid(v)) => out.extend_from_slice(&v.to_be_bytes()),
+        (SqlType::Oid | SqlType::Xid | SqlType::Cid, Datum::Oid(v)) => {
+            out.extend_from_slice(&v.to_be_bytes())
+        }
         (
             SqlType::Enum(_) | SqlType::Regconfig | SqlType::Regdictionary,
             Datum::Object { oid, .. },
@@ -300,6 +304,7 @@ pub fn encode(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
             | SqlType::Name
             | SqlType::Json
             | SqlType::Citext
+            | SqlType::Xml
             | SqlType::Refcursor,
             Datum::Text(v),
         ) => out.extend_from_slice(v.as_bytes()),

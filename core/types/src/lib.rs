@@ -101,6 +101,7 @@ pub mod transaction_snapshot;
 pub mod trigger;
 pub mod typmod;
 pub mod user_type;
+mod xml;
 
 pub use array::Array;
 pub use datum::{Datum, Numeric};

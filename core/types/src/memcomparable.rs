@@ -86,6 +86,7 @@ pub fn is_orderable(ty: SqlType) -> bool {
                 | SqlType::PgSnapshot
                 | SqlType::TxidSnapshot
                 | SqlType::Void
+                | SqlType::Xml
                 | SqlType::Refcursor
         );
         has_no_order || ty.is_signature_only() || ty.provided().is_some_and(|def| !def.is_ordered)
@@ -227,9 +228,8 @@ fn encode_body(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
         (SqlType::Interval, Datum::Interval(v)) => {
             out.extend_from_slice(&(v.span() ^ i128::MIN).to_be_bytes());
         }
-        (SqlType::Oid | SqlType::Xid, Datum::Oid(v)) | (_, Datum::Object { oid: v, .. }) => {
-            out.extend_from_slice(&v.to_be_bytes())
-        }
+        (SqlType::Oid | SqlType::Xid | SqlType::Cid, Datum::Oid(v))
+        | (_, Datum::Object { oid: v, .. }) => out.extend_from_slice(&v.to_be_bytes()),
         (SqlType::Uuid, Datum::Uuid(v)) => out.extend_from_slice(v),
         (SqlType::Float8, Datum::Float8(v)) => out.extend_from_slice(&float_bits(*v).to_be_bytes()),
         // A `float4` is encoded as the `float8` with the same value.
@@ -413,7 +413,7 @@ fn decode_body(ty: SqlType, input: &mut KeyReader) -> SqlResult<Datum> {
             let span = i128::from_be_bytes(input.take()?) ^ i128::MIN;
             Datum::Interval(Interval::from_span(span))
         }
-        SqlType::Oid | SqlType::Xid => Datum::Oid(u32::from_be_bytes(input.take()?)),
+        SqlType::Oid | SqlType::Xid | SqlType::Cid => Datum::Oid(u32::from_be_bytes(input.take()?)),
         SqlType::Uuid => Datum::Uuid(input.take()?),
         SqlType::Float8 => Datum::Float8(float_from_bits(u64::from_be_bytes(input.take()?))),
         SqlType::Float4 => Datum::Float4(float_from_bits(u64::from_be_bytes(input.take()?)) as f32),
@@ -443,6 +443,7 @@ fn decode_body(ty: SqlType, input: &mut KeyReader) -> SqlResult<Datum> {
         | SqlType::JsonArray
         | SqlType::Jsonpath
         | SqlType::Void
+        | SqlType::Xml
         | SqlType::Refcursor
         | SqlType::Trigger
         | SqlType::EventTrigger
@@ -742,7 +743,7 @@ mod tests {
             .prop_map(Datum::Interval)
             .boxed(),
             SqlType::Uuid => any::<[u8; 16]>().prop_map(Datum::Uuid).boxed(),
-            SqlType::Oid | SqlType::Xid => any::<u32>().prop_map(Datum::Oid).boxed(),
+            SqlType::Oid | SqlType::Xid | SqlType::Cid => any::<u32>().prop_map(Datum::Oid).boxed(),
             SqlType::Char => "[a-z]?".prop_map(Datum::text).boxed(),
             SqlType::Jsonb => {
                 let scalar = r#"null|true|false|-?[1-9]|1\.50?|"[a\x01é]{0,2}""#;

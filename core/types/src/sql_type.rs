@@ -334,6 +334,8 @@ sql_types! {
     PgSnapshotArray = 181: row(5039, "_pg_snapshot", "pg_snapshot[]", -1, 'A', false, 0),
     TxidSnapshot = 182: row(2970, "txid_snapshot", "txid_snapshot", -1, 'U', false, 2949),
     TxidSnapshotArray = 183: row(2949, "_txid_snapshot", "txid_snapshot[]", -1, 'A', false, 0),
+    Xml = 184: row(142, "xml", "xml", -1, 'U', false, 143),
+    Cid = 185: row(29, "cid", "cid", 4, 'U', false, 1012),
     /// A path of labels. It and the following types belong to [extensions](super::extension).
     Ltree = 210: row(14_000, "ltree", "ltree", -1, 'U', false, 14_001),
     LtreeArray = 211: row(14_001, "_ltree", "ltree[]", -1, 'A', false, 0) => Ltree,
@@ -398,6 +400,7 @@ impl SqlType {
             | SqlType::PgSnapshotArray
             | SqlType::TxidSnapshot
             | SqlType::TxidSnapshotArray => FormatVersion(3),
+            SqlType::Xml | SqlType::Cid => FormatVersion(4),
             _ => {
                 self.extension().map_or(FormatVersion::BASE, |extension| extension.manifest().since)
             }

@@ -50,7 +50,7 @@ fn parse_plain(
         SqlType::Int2 => Datum::Int2(parse_integer(text, ty)?),
         SqlType::Int4 => Datum::Int4(parse_integer(text, ty)?),
         SqlType::Int8 => Datum::Int8(parse_integer(text, ty)?),
-        SqlType::Oid | SqlType::Xid => Datum::Oid(parse_oid(text)?),
+        SqlType::Oid | SqlType::Xid | SqlType::Cid => Datum::Oid(parse_oid(text)?),
         SqlType::Float4 => Datum::Float4(float::parse_f32(text)?),
         SqlType::Float8 => Datum::Float8(float::parse_f64(text)?),
         SqlType::Numeric => Datum::Numeric(Numeric::parse(text)?),
@@ -79,6 +79,7 @@ fn parse_plain(
         SqlType::Uuid => Datum::Uuid(parse_uuid(text)?),
         SqlType::Void => Datum::text(""),
         SqlType::Refcursor => Datum::Text(checked_text(text)?),
+        SqlType::Xml => Datum::Text(crate::xml::check(text).and_then(|()| checked_text(text))?),
         SqlType::Trigger
         | SqlType::EventTrigger
         | SqlType::AnyElement

@@ -328,7 +328,7 @@ async fn copies(client: &Client) {
 
 /// Checks that the error for an unsupported type names the type and the connection stays usable.
 async fn unsupported_types(client: &Client) {
-    for ty in ["polygon", "xml"] {
+    for ty in ["polygon", "box"] {
         let error = db_error(client.query(&format!("SELECT '1'::{ty}"), &[]).await);
         assert_eq!(
             (error.code().code(), error.message()),
