@@ -44,6 +44,7 @@ impl<E: Engine> Session<E> {
             self.statements().remove("");
         }
         self.engine.admit_text(sql)?;
+        self.settings.borrow().check_backslashes(sql)?;
         let find = || query_text::only_statement(sql);
         let range =
             if is_long_text(sql) { Box::pin(self.parse_in_slices("", find)).await } else { find() };

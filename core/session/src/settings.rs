@@ -103,6 +103,8 @@ pub struct Settings {
     /// The values of the reported settings as last sent to the client.
     reported: Vec<String>,
     timeouts: Timeouts,
+    /// Whether `standard_conforming_strings` is off.
+    has_escapes_in_strings: bool,
     routing: RoutingSettings,
     tracking: TrackingSettings,
     read_only: bool,
@@ -207,6 +209,7 @@ impl Settings {
             allowed_role: None,
             reported: Vec::new(),
             timeouts: Timeouts::default(),
+            has_escapes_in_strings: false,
             routing: RoutingSettings::default(),
             tracking: TrackingSettings::DEFAULT,
             read_only: false,
@@ -645,6 +648,21 @@ impl Settings {
         self.timeouts
     }
 
+    /// Fails with `0A000` if the statement `sql` has a backslash whose meaning the current value of
+    /// `standard_conforming_strings` would change. Old dumps turn that setting off, but rarely need to.
+    pub fn check_backslashes(&self, sql: &str) -> SqlResult<()> {
+        if !self.has_escapes_in_strings {
+            return Ok(());
+        }
+        // The body of a function can contain strings too.
+        let is_affected = |token: &str| token.starts_with(['\'', '$']) && token.contains('\\');
+        if basalt_parser::split::lexemes(sql).any(is_affected) {
+            let feature = "a backslash in a string while standard_conforming_strings is off";
+            return Err(SqlError::unsupported(feature).with_hint("Use the syntax E'...'."));
+        }
+        Ok(())
+    }
+
     /// Returns the settings for shard-aware drivers.
     pub fn routing(&self) -> RoutingSettings {
         self.routing
@@ -834,6 +852,8 @@ impl Settings {
         self.planner = planner;
         self.version += 1;
         self.timeouts = timeouts;
+        self.has_escapes_in_strings =
+            self.raw(definitions::position("standard_conforming_strings")) == "off";
         self.read_only = read_only;
         (self.is_read_committed, self.is_repeatable_read) = (is_read_committed, is_repeatable_read);
         self.is_replica_session =
@@ -1050,10 +1070,7 @@ mod tests {
                 "parameter \"port\" cannot be changed without restarting the server (SQLSTATE 55P02)",
             ),
             ("standard_conforming_strings = t", "on"),
-            (
-                "standard_conforming_strings = off",
-                "standard_conforming_strings \"off\" is not supported (SQLSTATE 0A000)",
-            ),
+            ("standard_conforming_strings = off", "off"),
             (
                 "row_security = maybe",
                 "parameter \"row_security\" requires a Boolean value (SQLSTATE 22023)",

@@ -76,6 +76,7 @@ impl<E: Engine> Session<E> {
         let start = range.start;
         let text = &sql[range];
         self.engine.admit_text(text)?;
+        self.settings.borrow().check_backslashes(text)?;
         self.check_not_aborted(text)?;
         let (prepared, constants) = match self.plan_parameterized(text) {
             Some(planned) => planned,

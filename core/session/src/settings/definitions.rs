@@ -408,8 +408,8 @@ static COMMON_SETTINGS: &[Setting] = &[
     reported(
         "standard_conforming_strings",
         "on",
-        SettingKind::Only { accepted: &["on", "true", "t", "1", "yes", "y"], canonical: "on" },
-        "Backslashes in plain strings are ordinary.",
+        SettingKind::Bool,
+        "Backslashes in plain strings are ordinary. If off, they are refused.",
     ),
     row("statement_timeout", "0", MILLISECONDS, "Maximum duration of a statement."),
     row(
