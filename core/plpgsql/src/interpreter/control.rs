@@ -316,7 +316,17 @@ impl Interpreter<'_> {
                 0 => items[0].clone(),
                 _ => Datum::Array(Array::new(inner, items.to_vec())),
             };
-            self.assign(&targets[0], Value::Plain(ty, item))?;
+            match (targets, item) {
+                ([target], item) => self.assign(target, Value::Plain(ty, item))?,
+                (_, Datum::Record(row)) => {
+                    self.assign_row(targets, row.ty(), Some(row.fields().to_vec()))?
+                }
+                _ => {
+                    for target in targets {
+                        self.assign(target, Value::null(SqlType::Text))?;
+                    }
+                }
+            }
             if !self.iterate(iteration)? {
                 break;
             }
@@ -348,6 +358,9 @@ impl Interpreter<'_> {
             return Err(SqlError::new(SqlState::ArraySubscriptError, message));
         }
         let [target] = targets else {
+            if slice == 0 && element.is_row() {
+                return Ok((array.clone(), element));
+            }
             return mismatch("cannot assign non-composite value to a row variable".into());
         };
         match (slice, self.types[target.slot].ty.element().is_some()) {
