@@ -277,6 +277,7 @@ impl Wire for ViewDef {
         self.base.write(w);
         self.options.write(w);
         w.field_since(FormatVersion(2), &self.base_columns);
+        w.field_since(FormatVersion(4), &self.origins);
     }
     fn read(r: &mut Reader) -> CodecResult<Self> {
         Ok(ViewDef {
@@ -286,6 +287,10 @@ impl Wire for ViewDef {
             base: Wire::read(r)?,
             options: Wire::read(r)?,
             base_columns: r.field_since(FormatVersion(2))?,
+            origins: {
+                let origins: Vec<(u32, u32)> = r.field_since(FormatVersion(4))?;
+                origins.into_iter().map(|(oid, column)| (r.relocate(oid), column)).collect()
+            },
         })
     }
 }

@@ -135,8 +135,23 @@ fn rules(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             letter('O'),
             Datum::Bool(true),
             text("<>"),
-            text("<>"),
+            Datum::text(rule_action(relation)),
         ]
     };
     views.map(rule).collect()
+}
+
+/// Returns the part of PostgreSQL's query tree for `view` that tells which column of which relation
+/// each of its columns shows. PostgREST finds the keys of a view in this way.
+fn rule_action(view: &TableDef) -> String {
+    let Some(def) = view.query() else { return "<>".to_owned() };
+    let mut origins = def.origins.clone();
+    if origins.is_empty() {
+        let origin = |number: &u32| def.base.filter(|_| *number > 0).map(|base| (base.0, *number));
+        origins.extend(def.base_columns.iter().map(|number| origin(number).unwrap_or_default()));
+    }
+    let entries = (1..).zip(origins).map(|(number, (relation, column)): (u32, _)| {
+        format!("{{TARGETENTRY :resno {number} :resorigtbl {relation} :resorigcol {column}}}")
+    });
+    format!("({{QUERY :commandType 1 :targetList ({})}})", Vec::from_iter(entries).join(" "))
 }

@@ -78,7 +78,7 @@ impl DdlBinder<'_, '_> {
         });
         let request = match stmt.is_view {
             true => {
-                let view = self.view_def(tree);
+                let view = self.view_def(tree, &bound.columns);
                 DdlRequest::CreateMaterializedView {
                     table: request,
                     view,

@@ -4,6 +4,7 @@
 //! with the search path or with later DDL.
 
 use basalt_ast::{QualifiedName, Query, Statement};
+use basalt_base::format::FormatVersion;
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::{CreateViewRequest, DdlRequest, TableAlteration};
 use basalt_parser::{CreateViewStmt, OnCommit, ViewChange, parse_query};
@@ -56,7 +57,7 @@ impl DdlBinder<'_, '_> {
         let (base, options) = (self.updatable_base(&*self.current_query(&query)?), stmt.options);
         let number = |column: &ResultColumn| column.origin.map_or(0, |(_, number)| number as u32);
         let base_columns = bound.columns.iter().map(number).collect();
-        let view = ViewDef { base, base_columns, options, ..self.view_def(query) };
+        let view = ViewDef { base, base_columns, options, ..self.view_def(query, &bound.columns) };
         view.validate_check_option()?;
         let request = CreateViewRequest {
             schema,
@@ -109,11 +110,17 @@ impl DdlBinder<'_, '_> {
         Ok(tree)
     }
 
-    pub(super) fn view_def(&self, query: StoredTree) -> ViewDef {
+    /// Returns the definition of a view whose `query` has the result `columns`.
+    pub(super) fn view_def(&self, query: StoredTree, columns: &[ResultColumn]) -> ViewDef {
+        let origin = |column: &ResultColumn| {
+            column.origin.map_or((0, 0), |(relation, number)| (relation.0, number.max(0) as u32))
+        };
+        let keeps_origins = self.exprs.cluster_format >= FormatVersion(4);
+        let origins = if keeps_origins { columns.iter().map(origin).collect() } else { Vec::new() };
         let FormatSettings { zone, date_order, .. } = self.context.style;
         let (zone, date_order) = (zone.name().to_owned(), *date_order);
         let (base_columns, options) = Default::default();
-        ViewDef { query, zone, date_order, base: None, base_columns, options }
+        ViewDef { query, zone, date_order, base: None, base_columns, origins, options }
     }
 
     pub(super) fn alter_view(
