@@ -83,12 +83,13 @@ impl TableRewrite {
         &self.into
     }
 
-    /// Returns whether a new value or a constraint calls a user-defined function that is not inlined.
+    /// Returns whether a new value or a constraint calls a user-defined function that is not inlined,
+    /// or a function with side effects such as `nextval`.
     pub fn calls_user_code(&self) -> bool {
         self.columns
             .iter()
             .chain(self.checks.iter().map(|check| &check.condition))
-            .any(Expr::calls_user_code)
+            .any(|expr| expr.calls_user_code() || expr.has_side_effects())
     }
 
     /// Returns whether a `row` that keeps its values satisfies the new definition. Decodes only the

@@ -239,8 +239,8 @@ impl RoutineContext<'_> {
         Some(SqlError::new(SqlState::ObjectInUse, message))
     }
 
-    /// Converts the encoded `rows` for the schema change `prepared`. Its functions can compute values, but
-    /// cannot run statements, because the transaction is in the middle of one. As in PostgreSQL,
+    /// Converts the encoded `rows` for the schema change `prepared`. Its functions can run queries, which
+    /// see the old tables, but cannot write, because the change has not copied all rows yet. As in PostgreSQL,
     /// those of an index run as the owner of the table, who may have written them.
     pub fn convert_rows(
         &mut self,
@@ -269,6 +269,8 @@ impl RoutineContext<'_> {
         rows: &[Bytes],
     ) -> SqlResult<Vec<RowWrite>> {
         self.frames.is_in_schema_change = true;
+        // The rollback of a query that fails must not undo the work of the schema change so far.
+        self.transaction()?.next_statement();
         let (slice, memory) =
             (&Slice::unlimited(), &self.engine.statement_memory(&self.context.memory));
         let (cte_rows, virtual_cache) = (&CteRows::default(), &VirtualRows::default());

@@ -579,10 +579,10 @@ impl RoutineContext<'_> {
         params: &[Datum],
         rows: &mut dyn RowSink,
     ) -> SqlResult<u64> {
-        if self.frames.is_in_schema_change {
+        if self.frames.is_in_schema_change && !only_reads(prepared) {
             // No handler may catch this error, because it would store a value that PostgreSQL does not.
             let error = SqlError::unsupported(
-                "running a statement in a function that a schema change calls for existing rows",
+                "changing or locking rows in a function that a schema change calls for existing rows",
             );
             return Err(self.doom(error));
         }
@@ -656,6 +656,13 @@ impl RoutineContext<'_> {
         let done = self.execute(prepared, params, &mut NullSink);
         done.and_then(|count| self.commit_durably().map(|()| count)).map_err(|e| self.abort(e))
     }
+}
+
+/// Returns whether `prepared` is a query that neither changes nor locks rows itself.
+fn only_reads(prepared: &Prepared) -> bool {
+    matches!(prepared.plan, Plan::Query(_) | Plan::Point(_))
+        && prepared.access.relations.writes.is_empty()
+        && !prepared.access.locks_any_rows()
 }
 
 /// Returns whether `transaction` has had effects that a rollback does not undo, and therefore must

@@ -199,6 +199,16 @@ impl Binder<'_> {
         Ok(value)
     }
 
+    /// Binds the default of a new column as the expression that fills the column in existing rows. A
+    /// function that runs a query is called instead of inlined, because no subquery can be planned.
+    pub(super) fn backfill_default(&mut self, column: &ColumnDef) -> SqlResult<Expr> {
+        let subqueries = self.subqueries.len();
+        self.standalone_default(column, "ADD COLUMN").or_else(|_| {
+            self.subqueries.truncate(subqueries);
+            self.without_inlining(|binder| binder.standalone_default(column, "ADD COLUMN"))
+        })
+    }
+
     /// Binds the default of a column in order to examine it. The result cannot be evaluated.
     pub(super) fn column_default(&mut self, column: &ColumnDef) -> SqlResult<Expr> {
         let (scope, subqueries) = (Scope::default(), self.subqueries.len());
