@@ -60,6 +60,14 @@ pub struct ColumnDef {
 }
 
 impl ColumnDef {
+    /// The name of the hidden column that holds `xmin`. It is a generated column whose expression is
+    /// volatile, so that every write stores a new value.
+    pub const ROW_VERSION: &str = "_row_version";
+
+    pub fn is_row_version(&self) -> bool {
+        self.hidden && self.name == ColumnDef::ROW_VERSION
+    }
+
     /// Creates a nullable column without a default.
     pub fn plain(name: impl Into<String>, ty: SqlType, typmod: i32) -> ColumnDef {
         ColumnDef {
@@ -151,6 +159,9 @@ pub struct ViewDef {
     /// For each column, the number of the column of `base` that it shows, or 0 if it is computed.
     /// It is empty for a view from release 0.1.
     pub base_columns: Vec<u32>,
+    /// For each column, the OID and column number of the relation column that it shows, or zeros if it
+    /// is computed. It is empty for a view from before format 4.
+    pub origins: Vec<(u32, u32)>,
     pub options: ViewOptions,
 }
 
@@ -703,7 +714,7 @@ impl TableDef {
     /// Returns whether `column` is a hidden column that holds an index expression or predicate.
     pub fn is_expression(&self, column: ColumnIndex) -> bool {
         let column = &self.columns[usize::from(column)];
-        column.hidden && column.generated.is_some()
+        column.hidden && column.generated.is_some() && !column.is_row_version()
     }
 
     /// Returns the names of all constraints, including that of a hidden primary key.

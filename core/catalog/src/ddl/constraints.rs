@@ -321,7 +321,7 @@ pub(super) fn drop_indexes(
     let used: BTreeSet<ColumnIndex> =
         indexed.chain(table.partition_columns().iter().copied()).collect();
     for (position, column) in table.columns.iter_mut().enumerate() {
-        if column.hidden && !used.contains(&(position as ColumnIndex)) {
+        if column.hidden && !column.is_row_version() && !used.contains(&(position as ColumnIndex)) {
             column.generated = None;
             column.calls.clear();
         }

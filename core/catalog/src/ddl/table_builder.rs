@@ -348,7 +348,11 @@ impl TableBuilder {
                     .iter()
                     .any(|index| index.columns.iter().any(|c| c.column == position))
         };
-        let hidden = table.columns.iter().enumerate().filter(|(_, column)| column.hidden);
+        let hidden = table
+            .columns
+            .iter()
+            .enumerate()
+            .filter(|(_, column)| column.hidden && !column.is_row_version());
         let hidden = hidden.map(|(position, _)| position as ColumnIndex);
         let unused: Vec<ColumnIndex> = hidden.filter(|position| !is_used(*position)).collect();
         unused.into_iter().for_each(|position| self.drop_column(position));

@@ -25,6 +25,7 @@ pub(super) static ROWS: &[Function] = &[
     row(16_313, "row_identifier_uuid", &[Tid, Int4], Uuid, |a, _| key_column(a, |v| matches!(v, Datum::Uuid(_)))),
     row(1319, "xideqint4", &[Xid, Int4], Bool, |a, _| is_same_xid(a).map(Datum::Bool)),
     row(3309, "xidneqint4", &[Xid, Int4], Bool, |a, _| is_same_xid(a).map(|is_same| Datum::Bool(!is_same))),
+    row(15_410, "basalt_row_version", &[], Xid, |_, c| row_version(c)).volatile().since(4),
 ];
 
 /// Returns the comparison `left op right`. If it compares `ctid` with a bound in the last block, that
@@ -51,6 +52,13 @@ pub(crate) fn compare_with_ctid(op: CompareOp, left: Expr, right: Expr) -> Expr 
         _ if is_ctid(&left) || is_ctid(&right) => compare(op, widen(left), widen(right)),
         _ => compare(op, left, right),
     }
+}
+
+/// Returns a random value for `xmin`. PostgreSQL reserves the transaction IDs below 3.
+fn row_version(context: &EvalContext) -> SqlResult<Datum> {
+    let mut random = [0; 4];
+    random_bytes(&mut random, context)?;
+    Ok(Datum::Oid(u32::from_be_bytes(random).max(3)))
 }
 
 fn hidden_key(context: &EvalContext) -> SqlResult<Datum> {

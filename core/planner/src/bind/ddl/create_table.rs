@@ -101,6 +101,7 @@ impl DdlBinder<'_, '_> {
         let is_partitioned = stmt.partitioning.by.is_some();
         table.options = storage_parameters::heap_options(&create.parameters, is_partitioned)?;
         table.expires_at = self.expiry(&create.parameters, &table)?;
+        table.columns.extend(self.row_version_column(&create.parameters)?);
         let from_parameters = storage_parameters::distribution(&create.parameters)?;
         if from_parameters.is_some() && stmt.distribution.is_some() {
             return Err(storage_parameters::conflicting_distributions());

@@ -8,23 +8,26 @@
 //!   WITH (distributed_globally = true)                DISTRIBUTED GLOBALLY
 //! ```
 //!
-//! `expires_at` sets the table's [expiry](super::expiry).
+//! `expires_at` sets the table's [expiry](super::expiry), and `row_versions` gives it the
+//! [column](ColumnDef::ROW_VERSION) behind `xmin`.
 //!
 //! PostgreSQL's own parameters tune its heap and autovacuum, so they are only recorded. Any other
 //! name is rejected, so that a misspelled parameter cannot silently select the default distribution.
 
 use basalt_ast::Ident;
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_catalog::ddl::{CreateTableRequest, TableAlteration};
+use basalt_catalog::ddl::{AddedColumn, CreateTableRequest, TableAlteration};
 use basalt_parser::{DistributedClause, ParameterChange, StorageParameter, parse_names};
 use basalt_types::index_options::{HEAP, RelationOption, check_parameters, is_heap_parameter};
-use basalt_types::schema::{Expiry, TableDef};
+use basalt_types::schema::{ColumnDef, Expiry, TableDef};
 use basalt_types::{Datum, SqlType, text_format};
 
 use super::DdlBinder;
 
 /// The parameters that select a distribution.
 const DISTRIBUTION: [&str; 3] = ["distributed_by", "distributed_globally", "tier"];
+
+const ROW_VERSIONS: &str = "row_versions";
 
 /// Returns the distribution that the storage `parameters` select, or `None` if they do not mention
 /// one. Fails with 22023 for a repeated or conflicting one.
@@ -80,7 +83,9 @@ pub(super) fn heap_options(
     }
     // There is no TOAST table to record its parameters.
     check_parameters(&toast, HEAP)?;
-    check_parameters(&own, if is_partitioned { "" } else { HEAP })?;
+    // Unlike Basalt's other parameters, `row_versions` is recorded as it is written.
+    let others = own.iter().filter(|option| option.name != ROW_VERSIONS || is_partitioned);
+    check_parameters(&Vec::from_iter(others.cloned()), if is_partitioned { "" } else { HEAP })?;
     Ok(own)
 }
 
@@ -107,6 +112,25 @@ impl DdlBinder<'_, '_> {
         if expiry.is_some() || removes_expiry {
             alterations.push(TableAlteration::SetExpiry(expiry));
         }
+        let has_versions = table.columns.iter().any(ColumnDef::is_row_version);
+        let is_mentioned =
+            set.iter().map(|(name, _)| name).chain(reset).any(|name| name == ROW_VERSIONS);
+        match self.row_version_column(set)? {
+            Some(column) if !has_versions => {
+                let added =
+                    AddedColumn { column, value: None, sequence: None, if_not_exists: false };
+                alterations.push(TableAlteration::AddColumn(added.into()));
+            }
+            None if has_versions && is_mentioned => {
+                let column = ColumnDef::ROW_VERSION.to_owned();
+                alterations.push(TableAlteration::DropColumn {
+                    column,
+                    if_exists: false,
+                    cascade: false,
+                });
+            }
+            _ => {}
+        }
         let set = heap_options(set, table.is_partitioned())?;
         let reset = Vec::from_iter(reset.iter().filter(|name| !has_effect(name)).cloned());
         reset.iter().try_for_each(|name| check_heap_name(name))?;
@@ -114,6 +138,23 @@ impl DdlBinder<'_, '_> {
             alterations.push(TableAlteration::SetOptions { set, reset });
         }
         Ok(alterations)
+    }
+
+    /// Returns the column that holds `xmin` if `parameters` turn `row_versions` on.
+    pub(super) fn row_version_column(
+        &mut self,
+        parameters: &[StorageParameter],
+    ) -> SqlResult<Option<ColumnDef>> {
+        let Some((_, value)) = parameters.iter().rfind(|(name, _)| name == ROW_VERSIONS) else {
+            return Ok(None);
+        };
+        self.check_new_syntax("the parameter row_versions")?;
+        if text_format::parse(SqlType::Bool, -1, value)? != Datum::Bool(true) {
+            return Ok(None);
+        }
+        let generated = Some(self.exprs.call("basalt_row_version", Vec::new())?.to_bytes());
+        let column = ColumnDef::plain(ColumnDef::ROW_VERSION, SqlType::Xid, -1);
+        Ok(Some(ColumnDef { hidden: true, generated, ..column }))
     }
 
     /// Like [`Self::parameter_alterations`], for one of several actions, which cannot change the
@@ -142,7 +183,7 @@ impl DdlBinder<'_, '_> {
 
 /// Fails with 22023 unless `name` is that of a parameter of PostgreSQL's heap or TOAST table.
 fn check_heap_name(name: &str) -> SqlResult<()> {
-    match is_heap_parameter(name.strip_prefix("toast.").unwrap_or(name)) {
+    match name == ROW_VERSIONS || is_heap_parameter(name.strip_prefix("toast.").unwrap_or(name)) {
         true => Ok(()),
         false => Err(invalid(format!("unrecognized parameter \"{name}\""))),
     }

@@ -1,20 +1,21 @@
-//! The system columns of tables. None of them is stored.
+//! The system columns of tables.
 //!
 //! | column | value |
 //! |---|---|
 //! | `tableoid` | a constant, or computed from the partition key |
 //! | `ctid` | [computed](basalt_types::tid) from the primary key |
 //! | `xmax` | only in `INSERT … RETURNING`: 0 for an inserted row, and 1 for an updated one |
-//! | `xmin` | only in the system catalogs: 1 |
+//! | `xmin` | [stored](ColumnDef::ROW_VERSION) in a table with `row_versions`, and 1 in the system catalogs |
 
 use basalt_ast::{Ident, Span};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::{CaseArm, CompareOp, Expr, HIDDEN_KEY, ROW_IDENTIFIER};
 use basalt_sysviews::pg_catalog;
+use basalt_types::schema::ColumnDef;
 use basalt_types::{Datum, SqlType};
 
 use super::row_values::column_ref;
-use crate::bind::scope::{Scope, ScopeTable, ambiguous};
+use crate::bind::scope::{ColumnLookup, Scope, ScopeTable, ambiguous};
 use crate::bind::{Binder, ExprBinder};
 use crate::row_identifier::identified_key;
 
@@ -39,7 +40,11 @@ pub(super) fn is_system_column(name: &str) -> bool {
 }
 
 pub(super) fn system_column(name: &str) -> SqlError {
-    SqlError::unsupported(format_args!("the system column {name}"))
+    let error = SqlError::unsupported(format_args!("the system column {name}"));
+    if name != "xmin" {
+        return error;
+    }
+    error.with_hint("Enable it for the table with ALTER TABLE ... SET (row_versions = true).")
 }
 
 impl Binder<'_> {
@@ -80,6 +85,14 @@ impl Binder<'_> {
         let scope = at.scope;
         if name == "ctid" {
             return self.row_identifier(scope, first, |_, index| column_ref(at, index, span));
+        }
+        if name == "xmin"
+            && let Some(entry) = scope.table_at(first).filter(|entry| is_stored(entry, scope))
+            && let ColumnLookup::Column(index) = scope.column_of(entry, ColumnDef::ROW_VERSION)
+            && scope.columns[index].qualified_only
+        {
+            self.require_system_column(scope, first);
+            return Some(Ok(column_ref(at, index, span)));
         }
         if name == XMAX
             && let Some(index) = xmax_position(scope)
