@@ -453,7 +453,7 @@ impl ExprBuilder {
     }
 
     /// Converts an expression of any type to the text that the type's output function produces.
-    fn cast_to_output_text(&mut self, expr: Expr) -> SqlResult<Expr> {
+    pub fn cast_to_output_text(&mut self, expr: Expr) -> SqlResult<Expr> {
         // A `bpchar` is already text, and a cast would strip its trailing blanks.
         if expr.ty().uncollated() == SqlType::Bpchar {
             return Ok(expr);

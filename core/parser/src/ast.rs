@@ -201,6 +201,7 @@ pub type FunctionName = (QualifiedName, Option<Vec<TypeName>>);
 pub enum FunctionStmt {
     Create(Box<CreateFunctionStmt>),
     CreateAggregate(Box<CreateAggregateStmt>),
+    Alias(Box<AliasStmt>),
     /// `DROP FUNCTION`.
     Drop {
         functions: Vec<FunctionName>,
@@ -225,6 +226,37 @@ pub enum FunctionStmt {
         name: Option<String>,
         kind: RoutineKind,
     },
+}
+
+/// A statement on a user-defined operator or cast.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AliasStmt {
+    pub name: AliasName,
+    pub action: AliasAction,
+}
+
+/// The identity of an operator or cast.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AliasName {
+    /// The symbol of an operator, or `None` for a cast.
+    pub symbol: Option<QualifiedName>,
+    /// The types of the operands, or the source and the target of the cast.
+    pub types: [TypeName; 2],
+}
+
+/// The action of an [`AliasStmt`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AliasAction {
+    /// `CREATE`. A cast without a function converts through text.
+    Create {
+        kind: basalt_types::function_def::AliasKind,
+        function: Option<QualifiedName>,
+    },
+    Drop {
+        if_exists: bool,
+        cascade: bool,
+    },
+    OwnerTo(RoleName),
 }
 
 /// `CREATE AGGREGATE`. The fields correspond to those of

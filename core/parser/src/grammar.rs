@@ -4,6 +4,7 @@
 mod access_method;
 mod acl;
 mod aggregate;
+mod alias;
 pub(crate) mod alter_index;
 mod alter_system;
 mod alter_table;
@@ -82,6 +83,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
         trigger::parse,
         policy::parse,
         function::parse,
+        alias::parse,
         role::parse_owned,
         database::parse,
     ] {

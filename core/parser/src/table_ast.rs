@@ -199,6 +199,8 @@ pub struct AlterTable {
 /// An action of `ALTER TABLE`.
 #[derive(Clone, Debug)]
 pub enum TableAction {
+    /// `REFRESH EXPRESSIONS`, which rebuilds the indexes that call user-defined functions.
+    RefreshExpressions,
     Rename(String),
     RenameColumn {
         from: Ident,

@@ -159,6 +159,14 @@ pub trait Catalog {
     fn extensions(&self) -> &[basalt_types::extension::ExtensionDef] {
         &[]
     }
+    /// Returns all user-defined operators and casts.
+    fn aliases(&self) -> Vec<Arc<FunctionDef>> {
+        Vec::new()
+    }
+    /// Returns the tables whose indexes must be rebuilt if the function with this OID changes.
+    fn tables_indexed_by(&self, _oid: u32) -> Vec<TableRef> {
+        Vec::new()
+    }
     /// Returns all overloads of the user-defined function with this name.
     fn functions(&self, schema: &str, name: &str) -> Vec<Arc<FunctionDef>> {
         let _ = (schema, name);

@@ -23,6 +23,9 @@ pub struct Ddl {
     pub temporary: Option<OnCommit>,
     /// The statement that revokes privileges afterward, for `DROP OWNED`.
     pub revoke: Option<String>,
+    /// The statements that afterward rebuild the indexes that call a replaced function, each with the
+    /// owner of its table, as whom it runs.
+    pub rebuilds: Vec<(UserId, String)>,
     /// The source and the options of each `LIKE` clause of `CREATE TABLE`, for event triggers.
     pub likes: Vec<(TableId, LikeOptions)>,
 }
@@ -49,7 +52,7 @@ impl Ddl {
 
     /// Returns whether generated statements follow the schema change.
     pub fn is_compound(&self) -> bool {
-        self.populate.is_some() || self.revoke.is_some()
+        self.populate.is_some() || self.revoke.is_some() || !self.rebuilds.is_empty()
     }
 
     /// Returns the request of a statement that administers replication.
@@ -87,6 +90,7 @@ impl Ddl {
             populate: None,
             temporary: None,
             revoke: None,
+            rebuilds: Vec::new(),
             likes: Vec::new(),
         }
     }

@@ -35,6 +35,8 @@ pub enum DefinitionKey {
     Type(u32),
     /// The partitions of a table.
     Partitions(TableId),
+    /// The user-defined operators and casts.
+    Aliases,
 }
 
 /// The result of a lookup.
@@ -61,6 +63,9 @@ impl DefinitionKey {
                 NameKind::Type => types.get(schema, name).cloned().map(Definition::Type),
                 NameKind::Collation => types.collation(schema, name).cloned().map(Definition::Type),
             },
+            DefinitionKey::Aliases => {
+                Some(Definition::Overloads(functions.aliases().cloned().collect()))
+            }
             DefinitionKey::Function(oid) => {
                 functions.callable(*oid).map(|found| Definition::Overloads(vec![found.clone()]))
             }

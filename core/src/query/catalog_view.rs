@@ -146,7 +146,17 @@ impl Catalog for CatalogView<'_> {
 
     fn functions(&self, schema: &str, name: &str) -> Vec<Arc<FunctionDef>> {
         self.record_name(NameKind::Function, schema, name);
-        self.ring.catalog.functions.named(schema, name).cloned().collect()
+        let named = self.ring.catalog.functions.named(schema, name);
+        named.filter(|def| def.alias.is_none()).cloned().collect()
+    }
+
+    fn aliases(&self) -> Vec<Arc<FunctionDef>> {
+        self.record(DefinitionKey::Aliases);
+        self.ring.catalog.functions.aliases().cloned().collect()
+    }
+
+    fn tables_indexed_by(&self, oid: u32) -> Vec<TableRef> {
+        self.ring.catalog.tables_indexed_by(oid)
     }
 
     fn table(&self, id: TableId) -> Option<TableRef> {

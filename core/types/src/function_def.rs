@@ -44,6 +44,27 @@ pub struct FunctionDef {
     pub hints: PlannerHints,
     /// The support functions of an aggregate, which has no body. `None` for any other routine.
     pub aggregate: Option<AggregateDef>,
+    /// The meaning of an operator or cast, which has no body. `None` for any other routine.
+    pub alias: Option<Alias>,
+}
+
+/// A user-defined operator or cast, which is another way to call a function. It is stored as a
+/// routine, so that it has an owner and dependencies like one. Its two parameters are the operands, or
+/// the source and the target of the cast.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Alias {
+    pub kind: AliasKind,
+    /// The OID of a built-in or user-defined function, or `None` for a cast through text.
+    pub function: Option<u32>,
+}
+
+/// The syntax that invokes an [`Alias`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AliasKind {
+    Operator,
+    ImplicitCast,
+    AssignmentCast,
+    ExplicitCast,
 }
 
 /// The way in which an aggregate computes its result (PostgreSQL manual, "User-Defined
@@ -263,6 +284,7 @@ impl FunctionDef {
             settings: Vec::new(),
             hints: PlannerHints::default(),
             aggregate: None,
+            alias: None,
         }
     }
 
@@ -309,9 +331,38 @@ impl FunctionDef {
         self.parameters.iter().filter(|parameter| parameter.mode != ParameterMode::Out)
     }
 
-    /// Returns `function` or `procedure`, for messages.
+    pub fn is_cast(&self) -> bool {
+        self.alias.is_some_and(|alias| alias.kind != AliasKind::Operator)
+    }
+
+    /// Returns `function`, `procedure`, `operator` or `cast`, for messages.
     pub fn noun(&self) -> &'static str {
-        if self.is_procedure { "procedure" } else { "function" }
+        match self.alias {
+            Some(_) if self.is_cast() => "cast",
+            Some(_) => "operator",
+            None if self.is_procedure => "procedure",
+            None => "function",
+        }
+    }
+
+    /// Returns the routine as a message about dependencies names it, such as `function f(integer)`.
+    pub fn description(&self) -> String {
+        match self.alias {
+            Some(_) if self.is_cast() => {
+                format!(
+                    "cast from {}",
+                    self.arguments(ArgumentStyle::TypesOnly).replace(", ", " to ")
+                )
+            }
+            Some(_) => format!("operator {}", self.signature()),
+            None => format!("function {}", self.signature()),
+        }
+    }
+
+    /// Iterates over the OIDs of the functions that an aggregate, operator or cast calls.
+    pub fn support_functions(&self) -> impl Iterator<Item = u32> {
+        let aliased = self.alias.and_then(|alias| alias.function);
+        self.aggregate.iter().flat_map(AggregateDef::functions).chain(aliased)
     }
 
     /// Iterates over the defaults of the parameters and the SQL-standard body.
@@ -508,6 +559,10 @@ wire_struct!(FunctionDef {
     aggregate,
     #[since(2)]
     tree,
+    #[since(4)]
+    alias,
 });
+wire_struct!(Alias { kind, function });
+wire_tags!(AliasKind { Operator = 0, ImplicitCast = 1, AssignmentCast = 2, ExplicitCast = 3 });
 wire_tags!(ParallelSafety { Unsafe = 0, Restricted = 1, Safe = 2 });
 wire_struct!(PlannerHints { cost, rows, parallel, is_leakproof });

@@ -103,6 +103,7 @@ impl Resolver<'_> {
             }
             TableAlteration::DropNotNull { column } => drop_not_null(table, column)?,
             TableAlteration::SetType(new) => self.set_type(builder, new)?,
+            TableAlteration::RefreshExpressions(new) => replace_expressions(builder, new)?,
             TableAlteration::AddIdentity { column, identity, sequence, options } => {
                 self.add_identity(builder, column, *identity, sequence.clone(), options)?;
             }
@@ -463,13 +464,7 @@ impl Resolver<'_> {
         if is_key {
             check_key(&[position], &table.columns)?;
         }
-        for (hidden, IndexExpression { value, ty, typmod, calls }) in expressions {
-            let Some(def) = builder.table.columns.get_mut(usize::from(*hidden)) else { continue };
-            (def.ty, def.typmod, def.generated) = (*ty, *typmod, Some(value.clone()));
-            def.calls.clone_from(calls);
-            check_key(&[*hidden], &builder.table.columns)?;
-            builder.convert(*hidden, ColumnValueSource::Null);
-        }
+        replace_expressions(builder, expressions)?;
         if let Some(value) = value {
             builder.convert(position, ColumnValueSource::Computed(value.clone()));
         }
@@ -629,6 +624,21 @@ impl Resolver<'_> {
     }
 }
 
+/// Replaces the `expressions` of hidden index columns, and has them computed again for all rows.
+fn replace_expressions(
+    builder: &mut TableBuilder,
+    expressions: &[(ColumnIndex, IndexExpression)],
+) -> SqlResult<()> {
+    for (hidden, IndexExpression { value, ty, typmod, calls }) in expressions {
+        let Some(def) = builder.table.columns.get_mut(usize::from(*hidden)) else { continue };
+        (def.ty, def.typmod, def.generated) = (*ty, *typmod, Some(value.clone()));
+        def.calls.clone_from(calls);
+        check_key(&[*hidden], &builder.table.columns)?;
+        builder.convert(*hidden, ColumnValueSource::Null);
+    }
+    Ok(())
+}
+
 /// Fails with 42809 if the action does not apply to this kind of relation.
 fn check_relation_kind(table: &TableDef, alteration: &TableAlteration) -> SqlResult<()> {
     let applies_to_kind = matches!(
@@ -643,7 +653,10 @@ fn check_relation_kind(table: &TableDef, alteration: &TableAlteration) -> SqlRes
         ))
         || matches!(
             (&table.kind, alteration),
-            (RelationKind::MaterializedView { .. }, TableAlteration::SetOptions { .. })
+            (
+                RelationKind::MaterializedView { .. },
+                TableAlteration::SetOptions { .. } | TableAlteration::RefreshExpressions(_)
+            )
         );
     if applies_to_kind || table.kind == RelationKind::Table {
         return Ok(());

@@ -132,6 +132,7 @@ fn routine(
         settings: Vec::new(),
         hints: Default::default(),
         aggregate: None,
+        alias: None,
         tree: None,
     })
 }

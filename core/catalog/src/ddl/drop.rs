@@ -148,7 +148,7 @@ impl<'a> Resolver<'a> {
             functions.push(def);
         }
         let description = match functions.as_slice() {
-            [one] => format!("function {}", one.signature()),
+            [one] => one.description(),
             _ => SEVERAL_OBJECTS.into(),
         };
         let dropped = DropSet { functions, ..DropSet::default() };
@@ -324,7 +324,7 @@ impl<'a> Resolver<'a> {
                     && let Some(name) = key_name(old, *id)
                     && dropped.insert(TableId(def.oid))
                 {
-                    let object = format!("function {}", def.signature());
+                    let object = def.description();
                     let depends_on = format!("constraint {name} on {}", describe_relation(old));
                     dependents.push(Dependent { object, depends_on });
                 }
@@ -432,7 +432,7 @@ impl<'a> Resolver<'a> {
             if let Some(depends_on) = self.describe_lost(dependencies::of_function(def), dropped)
                 && dropped.insert(TableId(def.oid))
             {
-                let object = format!("function {}", def.signature());
+                let object = def.description();
                 dependents.push(Dependent { object, depends_on });
                 found.push(def);
             }
@@ -736,7 +736,7 @@ impl<'a> Resolver<'a> {
             .filter(|def| dropped.iter().any(|schema| schema.name == def.schema))
             .collect();
         let named = named.chain(functions.iter().map(|def| Dependent {
-            object: format!("function {}", def.signature()),
+            object: def.description(),
             depends_on: format!("schema {}", def.schema),
         }));
         let extensions = catalog.extensions.iter();

@@ -1,30 +1,34 @@
 //! User-defined functions: their catalog storage, `CREATE FUNCTION` and
 //! `ALTER FUNCTION … OWNER TO`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{SqlError, SqlResult, SqlState, UserId, Wire};
 use basalt_expr::Expr;
-use basalt_types::function_def::{AggregateDef, FunctionDef, FunctionReturn, Parameter};
+use basalt_types::function_def::{FunctionDef, FunctionReturn, Parameter};
 use basalt_types::schema::{CheckDef, ColumnDef, TableRef};
 
 use super::namespaces::TEMPORARY_PREFIX;
 use super::{Resolver, SchemaOp, check_name};
 use crate::catalog::{Access, Catalog};
 
-/// All user-defined functions, by OID.
+/// All user-defined functions, operators and casts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Functions(BTreeMap<u32, Arc<FunctionDef>>);
+pub struct Functions {
+    by_oid: BTreeMap<u32, Arc<FunctionDef>>,
+    /// The OIDs of the operators and casts, which the binder looks through for every operator.
+    aliases: BTreeSet<u32>,
+}
 
 impl Functions {
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.by_oid.is_empty()
     }
 
     pub fn by_oid(&self, oid: u32) -> Option<&Arc<FunctionDef>> {
-        self.0.get(&oid)
+        self.by_oid.get(&oid)
     }
 
     /// Returns the user-defined function or the [built-in routine](super::built_in_routines) with this
@@ -34,7 +38,17 @@ impl Functions {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Arc<FunctionDef>> {
-        self.0.values()
+        self.by_oid.values()
+    }
+
+    /// Iterates over the functions, procedures and aggregates.
+    pub fn routines(&self) -> impl Iterator<Item = &Arc<FunctionDef>> {
+        self.iter().filter(|def| def.alias.is_none())
+    }
+
+    /// Iterates over the operators and casts.
+    pub fn aliases(&self) -> impl Iterator<Item = &Arc<FunctionDef>> {
+        self.aliases.iter().filter_map(|oid| self.by_oid(*oid))
     }
 
     /// Returns all overloads of the function `schema.name`.
@@ -44,11 +58,13 @@ impl Functions {
 
     /// Adds a function or replaces its definition.
     pub(crate) fn put(&mut self, def: Arc<FunctionDef>) {
-        self.0.insert(def.oid, def);
+        self.aliases.extend(def.alias.map(|_| def.oid));
+        self.by_oid.insert(def.oid, def);
     }
 
     pub(crate) fn remove(&mut self, oid: u32) {
-        self.0.remove(&oid);
+        self.aliases.remove(&oid);
+        self.by_oid.remove(&oid);
     }
 }
 
@@ -57,20 +73,22 @@ impl Functions {
 /// that is given as a string is resolved at run time and depends on nothing.
 pub fn bound_objects(def: &FunctionDef) -> impl Iterator<Item = u32> {
     let named = def.trees().flat_map(|tree| tree.objects()).map(|oid| oid.0);
-    let support = def.aggregate.iter().flat_map(AggregateDef::functions);
-    named.chain(def.domains().map(|domain| domain.oid)).chain(support)
+    named.chain(def.domains().map(|domain| domain.oid)).chain(def.support_functions())
 }
 
 impl Wire for Functions {
     fn write(&self, w: &mut Writer) {
-        w.varint(self.0.len() as u64);
-        for def in self.0.values() {
+        w.varint(self.by_oid.len() as u64);
+        for def in self.by_oid.values() {
             def.write(w);
         }
     }
     fn read(r: &mut Reader) -> CodecResult<Self> {
-        let all = r.list(Arc::<FunctionDef>::read)?.into_iter();
-        Ok(Functions(all.map(|def| (def.oid, def)).collect()))
+        let mut functions = Functions::default();
+        for def in r.list(Arc::<FunctionDef>::read)? {
+            functions.put(def);
+        }
+        Ok(functions)
     }
 }
 
@@ -105,8 +123,12 @@ impl Resolver<'_> {
                 (existing.oid, existing.owner)
             }
             Some(_) => {
-                let message =
-                    format!("function \"{}\" already exists with same argument types", def.name);
+                let message = match def.alias {
+                    Some(_) => format!("operator {} already exists", def.name),
+                    None => {
+                        format!("function \"{}\" already exists with same argument types", def.name)
+                    }
+                };
                 return Err(SqlError::new(SqlState::DuplicateFunction, message));
             }
             // The owner is the requesting user, because `def.owner` may come from a plan that was
@@ -180,6 +202,20 @@ fn input_types(def: &FunctionDef) -> impl Iterator<Item = u32> {
     def.inputs().map(Parameter::type_oid)
 }
 
+/// Returns whether the indexes of `table` can be rebuilt when a function that they call changes.
+fn can_rebuild_indexes(table: &TableRef) -> bool {
+    !table.is_partitioned() && !table.is_partition()
+}
+
+impl Catalog {
+    /// Returns the tables whose indexes must be rebuilt if the function `oid` changes.
+    pub fn tables_indexed_by(&self, oid: u32) -> Vec<TableRef> {
+        let calls = |column: &ColumnDef| column.hidden && column.calls.contains(&oid);
+        let tables = self.tables.referrers([oid]).filter(|table| can_rebuild_indexes(table));
+        tables.filter(|table| table.columns.iter().any(calls)).cloned().collect()
+    }
+}
+
 /// Fails with 0A000 if `new` can return other results than `existing`, and a stored expression has a
 /// copy of the old body that would stay in force.
 fn check_not_inlined(
@@ -210,8 +246,12 @@ fn check_not_inlined(
         check.calls.contains(&oid)
             && !Expr::from_bytes(check.condition.clone()).is_ok_and(is_called)
     };
-    let in_column = |column: &ColumnDef| column.generated.is_some() && column.calls.contains(&oid);
     let in_table = |table: &&TableRef| {
+        // The statement goes on to rebuild the indexes, whose expressions are hidden columns.
+        let is_rebuilt = |column: &ColumnDef| column.hidden && can_rebuild_indexes(table);
+        let in_column = |column: &ColumnDef| {
+            column.generated.is_some() && column.calls.contains(&oid) && !is_rebuilt(column)
+        };
         table.columns.iter().any(in_column) || table.constraints.checks.iter().any(in_check)
     };
     let mut domains = catalog.types.iter().filter_map(|def| def.domain());
@@ -237,6 +277,7 @@ fn check_replaceable(existing: &FunctionDef, new: &FunctionDef) -> SqlResult<()>
             .with_hint(format!("Use DROP {kind} {} first.", existing.signature())))
     };
     if existing.is_procedure != new.is_procedure
+        || existing.alias.is_some()
         || existing.aggregate.is_some() != new.aggregate.is_some()
     {
         let kind = if existing.aggregate.is_some() { "an aggregate" } else { "a" };

@@ -149,7 +149,7 @@ impl References {
     fn add_function(&mut self, def: &FunctionDef) {
         def.signature_types().for_each(|ty| self.add_type(ty));
         self.oids.extend(def.domains().map(|domain| domain.oid));
-        self.oids.extend(def.aggregate.iter().flat_map(|aggregate| aggregate.functions()));
+        self.oids.extend(def.support_functions());
         def.trees().for_each(|tree| self.add_tree(tree));
         self.oids
             .extend(def.returns.relation.iter().flat_map(|of| stored_name::referenced_oids(of)));

@@ -483,6 +483,8 @@ pub enum TableAlteration {
     ValidateConstraint(String),
     /// `ALTER CONSTRAINT … NOT VALID`, after which `VALIDATE CONSTRAINT` checks the rows again.
     InvalidateConstraint(String),
+    /// Replaces index expressions, each with the position of its hidden column, and computes them again.
+    RefreshExpressions(Vec<(ColumnIndex, IndexExpression)>),
     /// `ALTER CONSTRAINT`, which changes when a foreign key is checked.
     SetDeferral {
         constraint: String,
@@ -994,6 +996,8 @@ wire_enum!(TableAlteration {
     134 = SetOptions { set, reset },
     #[since(4)]
     160 = SetExpiry(expression),
+    #[since(4)]
+    170 = RefreshExpressions(expressions),
 });
 
 /// A statement about one trigger.

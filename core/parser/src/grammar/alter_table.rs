@@ -39,6 +39,8 @@ fn own_action(cursor: &mut Cursor<'_>) -> SqlResult<Option<TableAction>> {
         TableAction::Redundant
     } else if cursor.consume_keywords(&["SET", "UNLOGGED"]) {
         TableAction::SetUnlogged
+    } else if cursor.consume_keywords(&["REFRESH", "EXPRESSIONS"]) {
+        TableAction::RefreshExpressions
     } else if cursor.consume_keywords(&["CLUSTER", "ON"]) {
         TableAction::ClusterOn(cursor.name()?)
     } else if let Some(parameters) = parameters(cursor)? {

@@ -28,7 +28,6 @@ const STATEMENTS: &[&str] = &[
 /// The object types for which `CREATE`, `ALTER` and `DROP` are all unsupported.
 const OBJECTS: &[&str] = &[
     "ACCESS METHOD",
-    "CAST",
     "CONVERSION",
     "FOREIGN DATA WRAPPER",
     "FOREIGN TABLE",

@@ -35,6 +35,8 @@ pub(super) struct Resolution {
     /// The OID of each function, type and collation that is not built in.
     pub objects: BTreeMap<u32, u32>,
     pub relations: BTreeMap<u32, Relation>,
+    /// The function of each user-defined operator, by the first token of its right operand.
+    pub operators: BTreeMap<u32, QualifiedName>,
     /// The columns and parameters, by the first part of their names.
     pub references: BTreeMap<u32, Reference>,
     /// The `FROM` items that are used as a whole row.
@@ -277,6 +279,21 @@ impl Binder<'_> {
         if let Some(resolution) = &mut self.resolution {
             resolution.dependencies.push(dependency);
         }
+    }
+
+    /// Records that the operator before the operand `right` calls `function`.
+    pub(super) fn record_operator(
+        &mut self,
+        right: &ast::Expr,
+        function: &QualifiedName,
+    ) -> SqlResult<()> {
+        let Some(resolution) = &mut self.resolution else { return Ok(()) };
+        let span = right.span();
+        if span.is_empty() {
+            return Err(SqlError::unsupported("storing this operand of a user-defined operator"));
+        }
+        resolution.operators.insert(span.start, function.clone());
+        Ok(())
     }
 
     pub(super) fn record_relation(&mut self, name: &QualifiedName, relation: &Relation) {

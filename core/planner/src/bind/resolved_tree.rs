@@ -13,6 +13,7 @@
 //! | a string that is an enum or composite value | that value |
 //! | `GROUP BY name`, for an output column | `GROUP BY 1` |
 //! | an argument or operand of another type | its [implicit cast](super::implicit_casts) |
+//! | a user-defined operator | a call of its function |
 //! | an operator of an extension | a [reference](super::extension_references) |
 //! | a date or time, such as `'01/02/2020'` or `'today'` | `'2020-02-01'` |
 //!
@@ -61,6 +62,9 @@ impl Binder<'_> {
         definition: &mut Definition,
         mut resolution: Resolution,
     ) -> SqlResult<Vec<Dependency>> {
+        if !resolution.operators.is_empty() {
+            definition.visit(&mut |node| replace_operator(node, &resolution.operators));
+        }
         let mut literals = BTreeMap::new();
         for tracked in self.exprs.tracked_literals() {
             let needs = &mut resolution.dependencies;
@@ -134,6 +138,17 @@ impl Binder<'_> {
         let oid = stored_name::literal_oid(&stored).map(|(oid, _)| TableId(oid));
         dependencies.extend(oid.map(Dependency::Object));
         Some(Literal::Objects(stored, ty))
+    }
+}
+
+/// Replaces `node` with a call if it applies one of the user-defined `operators`.
+fn replace_operator(node: NodeMut<'_>, operators: &BTreeMap<u32, QualifiedName>) {
+    if let NodeMut::Expr(expr) = node
+        && let Expr::BinaryOp { left, right, .. } = &mut *expr
+        && let Some(name) = operators.get(&right.span().start)
+    {
+        let call = basalt_ast::Function::new(name.clone(), vec![left.take(), right.take()]);
+        *expr = Expr::Function(Box::new(call));
     }
 }
 

@@ -114,6 +114,29 @@ impl Binder<'_> {
         bound
     }
 
+    /// Runs `bind` so that it calls all user-defined functions.
+    pub(super) fn without_inlining<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
+        let saved = std::mem::replace(&mut self.forbids_inlining, true);
+        let bound = bind(self);
+        self.forbids_inlining = saved;
+        bound
+    }
+
+    /// Like [`Binder::computed_expression`], for an index. Every replica computes an inlined body by
+    /// itself, so a function that is only declared immutable is called by the writer instead.
+    fn indexed_expression(
+        &mut self,
+        expr: &ast::Expr,
+        table: &CreateTableRequest,
+        label: ExpressionLabel,
+    ) -> SqlResult<Expr> {
+        let bound = self.computed_expression(expr, table, label)?;
+        if is_immutable(&bound) && !self.calls_mutable_routine(&bound) {
+            return Ok(bound);
+        }
+        self.without_inlining(|binder| binder.computed_expression(expr, table, label))
+    }
+
     /// Returns whether `expr` calls a routine that is neither inlined nor declared `IMMUTABLE`.
     fn calls_mutable_routine(&self, expr: &Expr) -> bool {
         expr.has_call(|function| {
@@ -225,7 +248,7 @@ impl Binder<'_> {
         table: &CreateTableRequest,
     ) -> SqlResult<Expr> {
         let label = ExpressionLabel { singular: "index expression", plural: "index expressions" };
-        let bound = self.computed_expression(expr, table, label)?;
+        let bound = self.indexed_expression(expr, table, label)?;
         if !is_immutable(&bound) || self.calls_mutable_routine(&bound) {
             return Err(not_immutable("functions in index expression must be marked IMMUTABLE"));
         }
@@ -239,7 +262,7 @@ impl Binder<'_> {
         table: &CreateTableRequest,
     ) -> SqlResult<Expr> {
         let label = ExpressionLabel { singular: "index predicate", plural: "index predicates" };
-        let bound = self.computed_expression(expr, table, label)?;
+        let bound = self.indexed_expression(expr, table, label)?;
         let bound = self.exprs.condition("WHERE", bound);
         let bound = bound.map_err(|error| self.with_position(error, expr.span()))?;
         if !is_immutable(&bound) || self.calls_mutable_routine(&bound) {

@@ -13,7 +13,8 @@ use crate::context::SessionContext;
 use crate::engine::{StatementEngine, Tag};
 
 /// Completes the schema change `prepared`, which the engine has applied with the result `tag`.
-/// Registers a temporary table, and runs the statements that revoke privileges or fill a table.
+/// Registers a temporary table, and runs the statements that revoke privileges, rebuild indexes
+/// or fill a table.
 /// Returns `tag`, or `SELECT` with the row count if a new table was filled.
 pub async fn finish_ddl(
     frontend: &mut impl Frontend,
@@ -21,7 +22,9 @@ pub async fn finish_ddl(
     params: &[Datum],
     tag: Tag,
 ) -> SqlResult<Tag> {
-    let Plan::Ddl(Ddl { revoke, populate, .. }, _) = &prepared.plan else { return Ok(tag) };
+    let Plan::Ddl(Ddl { revoke, rebuilds, populate, .. }, _) = &prepared.plan else {
+        return Ok(tag);
+    };
     // The routine context has completed the statement before its last event triggers.
     if prepared.fires_event_triggers() {
         return Ok(tag);
@@ -30,6 +33,9 @@ pub async fn finish_ddl(
     context.routines.temporary.borrow_mut().register(prepared, context.transaction.is_some());
     if let Some(revoke) = revoke {
         run_generated(frontend, None, revoke, &[], &[]).await?;
+    }
+    for (owner, statement) in rebuilds {
+        run_generated(frontend, Some(*owner), statement, &[], &[]).await?;
     }
     let Some(populate) = populate else { return Ok(tag) };
     if let Some(clear) = &populate.clear {

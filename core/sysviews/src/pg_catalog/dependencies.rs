@@ -37,6 +37,8 @@ pub(super) const PG_DEFAULT_ACL: u32 = 826;
 const PG_DATABASE: u32 = 1262;
 const PG_LANGUAGE: u32 = 2612;
 const PG_OPCLASS: u32 = 2616;
+const PG_OPERATOR: u32 = 2617;
+const PG_CAST: u32 = 2605;
 pub(super) const PG_PUBLICATION: u32 = 6104;
 pub(super) const PG_PUBLICATION_REL: u32 = 6106;
 pub(super) const PG_PUBLICATION_NAMESPACE: u32 = 6237;
@@ -69,6 +71,15 @@ impl Address {
 
     pub fn column(table: &TableDef, position: u16) -> Address {
         Address { class: PG_CLASS, oid: table.id.0, column: table.attnum(position).into() }
+    }
+
+    fn of_function(def: &FunctionDef) -> Address {
+        let class = match def.alias {
+            Some(_) if def.is_cast() => PG_CAST,
+            Some(_) => PG_OPERATOR,
+            None => PG_PROC,
+        };
+        Address::new(class, def.oid)
     }
 
     pub fn of_type(def: &TypeDef) -> Address {
@@ -134,8 +145,8 @@ pub(super) fn shared_dependencies(view: &VirtualTableContext<'_>) -> Vec<Vec<Dat
     for def in catalog.types.with_collations() {
         objects.push((Address::of_type(def), def.owner, AclObject::Type(def.oid())));
     }
-    for def in catalog.functions.iter() {
-        objects.push((Address::new(PG_PROC, def.oid), def.owner, AclObject::Function(def.oid)));
+    for def in catalog.functions.iter().filter(|def| !def.is_cast()) {
+        objects.push((Address::of_function(def), def.owner, AclObject::Function(def.oid)));
     }
     for (oid, scope, _) in default_acls(catalog) {
         objects.push((Address::new(PG_DEFAULT_ACL, oid), scope.creator, AclObject::Default(scope)));
@@ -489,8 +500,10 @@ impl<'a> Dependencies<'a> {
     }
 
     pub fn add_function(&mut self, function: &FunctionDef) {
-        let own = Address::new(PG_PROC, function.oid);
-        self.add_schema(own, &function.schema);
+        let own = Address::of_function(function);
+        if !function.is_cast() {
+            self.add_schema(own, &function.schema);
+        }
         if function.body == FunctionBody::Plpgsql {
             self.add(own, Address::new(PG_LANGUAGE, PLPGSQL), 'n');
         }

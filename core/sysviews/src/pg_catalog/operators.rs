@@ -9,7 +9,7 @@ use basalt_expr::aggregate::AGGREGATES;
 use basalt_expr::operator::{self, Operator, OperatorAction};
 use basalt_expr::{CastContext, CompareOp, cast};
 use basalt_types::extension::Extension;
-use basalt_types::function_def::AggregateDef;
+use basalt_types::function_def::{AggregateDef, Alias, AliasKind, FunctionDef, Parameter};
 use basalt_types::{Datum, SqlType, quote_identifier};
 
 use super::PG_CATALOG_OID;
@@ -103,10 +103,33 @@ pub(super) fn operators(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         let function = if let OperatorAction::Call(called) = of.action { called.oid } else { 0 };
         [function, operand_oid(of.left)].into_iter().all(|oid| installed.provides(oid))
     };
-    all().filter(exists).map(row).collect()
+    let own = view.ring.catalog.functions.aliases().filter(|def| !def.is_cast());
+    all().filter(exists).map(row).chain(own.map(|def| user_operator_row(view, def))).collect()
 }
 
-/// Returns the rows of `pg_cast`. No cast is implemented by a function that SQL can call.
+/// Returns the OIDs of the two types of the operator or cast `def`.
+fn alias_types(def: &FunctionDef) -> [u32; 2] {
+    [0, 1].map(|at| def.parameters.get(at).map_or(0, Parameter::type_oid))
+}
+
+fn user_operator_row(view: &VirtualTableContext<'_>, def: &FunctionDef) -> Vec<Datum> {
+    let [left, right] = alias_types(def);
+    let mut row = vec![
+        Datum::Oid(def.oid),
+        text(def.name.as_str()),
+        Datum::Oid(super::schema_oid(&view.ring.catalog, &def.schema)),
+        Datum::Oid(def.owner.0),
+        letter('b'),
+        Datum::Bool(false),
+        Datum::Bool(false),
+    ];
+    row.extend([left, right, operand_oid(def.returns.ty), 0, 0].map(Datum::Oid));
+    row.push(named_function(view, def.alias.and_then(|alias| alias.function)));
+    row.extend([function(0, "-"), function(0, "-")]);
+    row
+}
+
+/// Returns the rows of `pg_cast`. No built-in cast is implemented by a function that SQL can call.
 pub(super) fn casts(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let (installed, mut rows) = (view.ring.catalog.installed_extensions(), Vec::new());
     for (oid, (from, to, context)) in (FIRST_OID..).zip(cast::declared()) {
@@ -123,6 +146,18 @@ pub(super) fn casts(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                     .concat(),
             );
         }
+    }
+    for def in view.ring.catalog.functions.aliases() {
+        let (context, called) = match def.alias {
+            Some(Alias { kind: AliasKind::ImplicitCast, function }) => ('i', function),
+            Some(Alias { kind: AliasKind::AssignmentCast, function }) => ('a', function),
+            Some(Alias { kind: AliasKind::ExplicitCast, function }) => ('e', function),
+            _ => continue,
+        };
+        let ([source, target], method) = (alias_types(def), called.map_or('i', |_| 'f'));
+        let mut row = Vec::from([def.oid, source, target, called.unwrap_or(0)].map(Datum::Oid));
+        row.extend([context, method].map(letter));
+        rows.push(row);
     }
     rows
 }

@@ -74,7 +74,7 @@ impl<'a> PrivilegeView<'a> {
 
     pub fn routines(&self) -> Vec<Vec<Datum>> {
         let mut rows = Vec::new();
-        for def in self.catalog.functions.iter() {
+        for def in self.catalog.functions.routines() {
             let specific = format!("{}_{}", def.name, def.oid);
             let database = self.view.database();
             let names = [database, &def.schema, &specific, database, &def.schema, &def.name];

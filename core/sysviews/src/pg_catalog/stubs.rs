@@ -179,7 +179,7 @@ pub(super) fn visible_types<'a>(view: &VirtualTableContext<'a>) -> Vec<&'a Arc<T
 
 /// Returns the user-defined functions that the current user owns or may execute.
 pub(super) fn visible_functions<'a>(view: &VirtualTableContext<'a>) -> Vec<&'a Arc<FunctionDef>> {
-    let (functions, rights) = (view.ring.catalog.functions.iter(), rights(view));
+    let (functions, rights) = (view.ring.catalog.functions.routines(), rights(view));
     functions.filter(|def| rights.can_see(&Securable::function(def))).collect()
 }
 

@@ -207,6 +207,8 @@ fn io(ty: SqlType) -> IoFunctionOids {
         SqlType::TxidSnapshot => (2939, 2940, 2941, 2942, "txid_snapshot_"),
         SqlType::Oid => (1798, 1799, 2418, 2419, "oid"),
         SqlType::Xid => (50, 51, 2440, 2441, "xid"),
+        SqlType::Cid => (52, 53, 2442, 2443, "cid"),
+        SqlType::Xml => (2893, 2894, 2898, 2899, "xml_"),
         SqlType::Tid => (48, 49, 2438, 2439, "tid"),
         SqlType::Char => (1245, 33, 2434, 2435, "char"),
         SqlType::Void => (2298, 2299, 3120, 3121, "void_"),
@@ -648,7 +650,7 @@ fn functions(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         Some(row)
     });
     let routines = built_in_routines::all().map(|def| user_function_row(catalog, def));
-    let own = catalog.functions.iter().map(|def| user_function_row(catalog, def));
+    let own = catalog.functions.routines().map(|def| user_function_row(catalog, def));
     built_in.chain(routines).chain(own).collect()
 }
 

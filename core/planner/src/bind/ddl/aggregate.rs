@@ -16,14 +16,14 @@ use super::DdlBinder;
 use super::routine_definition::invalid_definition;
 use crate::bind::expr::arguments::Notation;
 
-/// A function that an aggregate calls.
-struct SupportFunction {
-    oid: u32,
+/// A function that an aggregate, an operator or a cast calls.
+pub(super) struct SupportFunction {
+    pub oid: u32,
     is_strict: bool,
     /// The result type, or `None` if it is known only for one instance of the polymorphic types.
-    result: Option<SqlType>,
+    pub result: Option<SqlType>,
     /// The result type if each polymorphic type is its [`sample`].
-    sample_result: SqlType,
+    pub sample_result: SqlType,
 }
 
 impl DdlBinder<'_, '_> {
@@ -110,7 +110,7 @@ impl DdlBinder<'_, '_> {
     }
 
     /// Resolves the function `name` for arguments of the `types`, which may be polymorphic.
-    fn support_function(
+    pub(super) fn support_function(
         &mut self,
         name: &QualifiedName,
         types: &[SqlType],

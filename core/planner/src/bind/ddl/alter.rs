@@ -185,6 +185,7 @@ impl DdlBinder<'_, '_> {
                 return Ok(());
             }
             TableAction::Redundant => return Ok(()),
+            TableAction::RefreshExpressions => self.refresh_expressions(state)?,
         };
         state.alterations.push(alteration);
         Ok(())
@@ -232,28 +233,6 @@ impl DdlBinder<'_, '_> {
         self.check_constraints(std::slice::from_ref(column), &[], &mut state.draft)?;
         state.take_constraints(had_key, Validation::Immediate);
         Ok(())
-    }
-
-    /// Binds the default of a new column as the expression that fills the column in existing rows.
-    ///
-    /// # Errors
-    /// `0A000` if the default calls `nextval`.
-    fn backfill_default(&mut self, column: &ColumnDef) -> SqlResult<Expr> {
-        let value = self.standalone_default(column, "ADD COLUMN")?;
-        let mut calls_nextval = false;
-        value.walk(&mut |part| {
-            calls_nextval |=
-                matches!(part, Expr::Call { function, .. } if function.name == "nextval");
-        });
-        if calls_nextval {
-            return Err(SqlError::unsupported(
-                "ADD COLUMN with a default from an existing sequence",
-            )
-            .with_hint(
-                "Add the column without a default, populate it, and then set the default.",
-            ));
-        }
-        Ok(value)
     }
 
     fn drop_column(
@@ -409,7 +388,10 @@ impl DdlBinder<'_, '_> {
             conditions: self
                 .with_resolved_names(|binder| DdlBinder(binder).rebind_checks(state, at))?,
             expressions: self.with_resolved_names(|binder| {
-                DdlBinder(binder).rebind_index_expressions(state, at)
+                DdlBinder(binder).rebind_index_expressions(
+                    state,
+                    dependent_generated_columns(&state.table, at as ColumnIndex),
+                )
             })?,
         }))
     }
@@ -484,30 +466,47 @@ impl DdlBinder<'_, '_> {
         Ok(conditions)
     }
 
-    /// Binds the index expressions and predicates that reference the column at index `column` again,
-    /// for its new type. Returns each with the position of the hidden column that stores it.
+    /// Binds `REFRESH EXPRESSIONS`, which applies the current definitions of functions to the indexes.
+    fn refresh_expressions(&mut self, state: &AlterTableState) -> SqlResult<TableAlteration> {
+        self.check_new_syntax("REFRESH EXPRESSIONS")?;
+        if state.table.is_partitioned() || state.table.is_partition() {
+            return Err(SqlError::unsupported("REFRESH EXPRESSIONS with partitions"));
+        }
+        let columns = (0..).zip(&state.table.columns).filter(|(_, def)| !def.calls.is_empty());
+        let positions: Vec<ColumnIndex> = columns.map(|(position, _)| position).collect();
+        self.with_resolved_names(|binder| {
+            DdlBinder(binder).rebind_index_expressions(state, positions)
+        })
+        .map(TableAlteration::RefreshExpressions)
+    }
+
+    /// Binds the index expressions and predicates in the hidden columns at `positions` again, for the
+    /// current types of the other columns. Returns each with its position.
     fn rebind_index_expressions(
         &mut self,
         state: &AlterTableState,
-        column: usize,
+        positions: Vec<ColumnIndex>,
     ) -> SqlResult<Vec<(ColumnIndex, IndexExpression)>> {
         let names = |at: usize| {
             state.draft.columns.get(at).map_or_else(String::new, |c| quote_identifier(&c.name))
         };
         let mut expressions = Vec::new();
-        for position in dependent_generated_columns(&state.table, column as ColumnIndex) {
+        for position in positions {
             let def = &state.table.columns[usize::from(position)];
             // A visible column is here only if the statement drops its expression.
             let Some(old) = generation_expr(def)?.filter(|_| def.hidden) else { continue };
-            let mut rebind = |old: &Expr| -> SqlResult<Expr> {
-                let text = Deparser { column: &names, style: DeparseStyle::Definition }.text(old);
-                self.index_expression(&parse_expression(&text)?, &state.draft)
-            };
-            let new = match split_guard(old) {
-                (key, Some(predicate)) => add_guard(rebind(&key)?, rebind(&predicate)?),
-                (value, None) => rebind(&value)?,
-            };
-            let (value, calls) = (new.to_bytes(), def.calls.clone());
+            let (new, calls) = self.collect_function_calls(|binder| {
+                let mut rebind = |old: &Expr| -> SqlResult<Expr> {
+                    let text =
+                        Deparser { column: &names, style: DeparseStyle::Definition }.text(old);
+                    binder.index_expression(&parse_expression(&text)?, &state.draft)
+                };
+                Ok(match split_guard(old) {
+                    (key, Some(predicate)) => add_guard(rebind(&key)?, rebind(&predicate)?),
+                    (value, None) => rebind(&value)?,
+                })
+            })?;
+            let value = new.to_bytes();
             expressions
                 .push((position, IndexExpression { value, ty: new.ty(), typmod: -1, calls }));
         }
@@ -664,6 +663,7 @@ fn uses_column_indexes(alteration: &TableAlteration) -> bool {
     match alteration {
         TableAlteration::AddConstraint(_)
         | TableAlteration::SetType(_)
+        | TableAlteration::RefreshExpressions(_)
         | TableAlteration::SetExpiry(_) => true,
         TableAlteration::AddColumn(added) => added.column.generated.is_some(),
         _ => false,

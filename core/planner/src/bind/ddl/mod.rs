@@ -2,6 +2,7 @@
 //! request to the catalog, which makes the checks that depend on other objects.
 
 mod aggregate;
+mod alias;
 mod alter;
 mod alter_distribution;
 mod collation;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use basalt_ast::{Ident, QualifiedName, TypeName};
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::{SqlError, SqlResult, SqlState, UserId};
 use basalt_catalog::ddl::{DdlRequest, ObjectName};
 use basalt_expr::CastContext;
 use basalt_parser::parse_expression;
@@ -18,7 +18,7 @@ use basalt_types::function_def::{
     RoutineSetting,
 };
 use basalt_types::user_type::DomainDef;
-use basalt_types::{SqlType, stored_name};
+use basalt_types::{SqlType, quote_identifier, stored_name};
 
 use super::DdlBinder;
 use crate::bind::dml::procedure::{output_columns, parse_body};
@@ -28,6 +28,7 @@ impl DdlBinder<'_, '_> {
         match stmt {
             FunctionStmt::Create(create) => self.create_function(create),
             FunctionStmt::CreateAggregate(create) => self.create_aggregate(create),
+            FunctionStmt::Alias(stmt) => self.alias_statement(stmt),
             FunctionStmt::Drop { functions, if_exists, cascade, kind } => {
                 let (oids, notices) = self.functions_named(functions, *if_exists, *kind)?;
                 let cascade = *cascade;
@@ -48,7 +49,9 @@ impl DdlBinder<'_, '_> {
                 }
                 options.iter().try_for_each(|option| self.apply_option(&mut def, option))?;
                 self.route(&def)?;
-                Ok(Ddl::new(alter_tag(*kind), DdlRequest::CreateFunction { def, or_replace: true }))
+                let rebuilds = self.index_rebuilds(&def)?;
+                let request = DdlRequest::CreateFunction { def, or_replace: true };
+                Ok(Ddl { rebuilds, ..Ddl::new(alter_tag(*kind), request) })
             }
             FunctionStmt::Move { function, schema, name, kind } => {
                 let def = self.function_named(function, *kind)?;
@@ -243,8 +246,29 @@ impl DdlBinder<'_, '_> {
         check_pseudo_types(&def)?;
         self.check_body(&mut def)?;
         let tag = if def.is_procedure { "CREATE PROCEDURE" } else { "CREATE FUNCTION" };
+        let rebuilds = if stmt.or_replace { self.index_rebuilds(&def)? } else { Vec::new() };
         let request = DdlRequest::CreateFunction { def, or_replace: stmt.or_replace };
-        Ok(Ddl { temporary, ..Ddl::new(tag, request) })
+        Ok(Ddl { temporary, rebuilds, ..Ddl::new(tag, request) })
+    }
+
+    /// Returns the [statements](Ddl::rebuilds) that must follow if `new` replaces a function. An index
+    /// has a copy of an inlined body, or entries that the old body has computed.
+    fn index_rebuilds(&mut self, new: &FunctionDef) -> SqlResult<Vec<(UserId, String)>> {
+        let catalog = self.context.catalog;
+        let is_changed = |old: &Arc<FunctionDef>| {
+            old.types() == new.types()
+                && (old.query.trim(), &old.tree, old.is_strict)
+                    != (new.query.trim(), &new.tree, new.is_strict)
+        };
+        let old = catalog.functions(&new.schema, &new.name).into_iter().find(is_changed);
+        let mut statements = Vec::new();
+        for table in old.map_or_else(Vec::new, |old| catalog.tables_indexed_by(old.oid)) {
+            self.check_new_syntax("changing a function that an index uses")?;
+            let (schema, name) = (quote_identifier(&table.schema), quote_identifier(&table.name));
+            statements
+                .push((table.owner, format!("ALTER TABLE {schema}.{name} REFRESH EXPRESSIONS")));
+        }
+        Ok(statements)
     }
 
     /// Validates a body in SQL, and resolves the names in an SQL-standard one.

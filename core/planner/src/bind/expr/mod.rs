@@ -1,5 +1,6 @@
 //! Binding of scalar expressions: column references, literals, parameters, operators and casts.
 
+mod aliases;
 pub(super) mod arguments;
 pub(super) mod collation;
 mod format3;
@@ -478,7 +479,7 @@ impl Binder<'_> {
     ) -> SqlResult<Expr> {
         let bound = self.expr(right, at)?;
         let right_is_text = matches!(bound, Expr::Constant { ty: SqlType::Unknown, .. });
-        let mut value = self.binary_in_schema(op, &op.name, left, bound);
+        let mut value = self.any_binary(op, [left, bound], right, at);
         if op.name == "#=" {
             value = value.and_then(|row| self.with_field_checks(row));
         }

@@ -103,6 +103,7 @@ impl Binder<'_> {
     ) -> SqlResult<Expr> {
         // A parameter of the row type comes straight from a client or from `COPY`.
         let is_checked = value.ty() == ty && !matches!(value, Expr::Param { .. });
+        let value = self.with_user_cast(value, ty, context)?;
         let value = self.exprs.coerce(value, ty, typmod, context)?;
         if is_checked { Ok(value) } else { self.with_field_checks(value) }
     }

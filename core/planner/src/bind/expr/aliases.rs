@@ -1,0 +1,157 @@
+//! Binding of user-defined operators and casts, each of which becomes a call of its function.
+
+use std::sync::Arc;
+
+use basalt_ast::{self as ast, Arguments, Operator, QualifiedName};
+use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_expr::overload::{self, OverloadChoice};
+use basalt_expr::{CastContext, Expr, function, operator};
+use basalt_types::SqlType;
+use basalt_types::function_def::{AliasKind, FunctionDef};
+use basalt_types::stored_tree::Dependency;
+
+use super::arguments::Notation;
+use super::sql_function::call_signature;
+use crate::bind::{Binder, ExprBinder, is_temporary};
+
+impl Binder<'_> {
+    /// Returns the user-defined operators `symbol` in `schema`, or in the order of the search path.
+    pub(in crate::bind) fn user_operators(
+        &self,
+        schema: Option<&str>,
+        symbol: &str,
+    ) -> Vec<Arc<FunctionDef>> {
+        let mut found = self.context.catalog.aliases();
+        found.retain(|def| def.name == symbol);
+        if found.is_empty() {
+            return found;
+        }
+        let path: Vec<&str> = match schema {
+            Some(schema) => vec![schema],
+            None => self.schemas().filter(|schema| !is_temporary(schema)).collect(),
+        };
+        let position = |def: &FunctionDef| path.iter().position(|schema| *schema == def.schema);
+        found.retain(|def| position(def).is_some());
+        found.sort_by_key(|def| position(def));
+        found
+    }
+
+    /// Builds `left op right`, where `written` is the unbound right operand. A user-defined operator
+    /// applies if it has exactly the types of the operands, or if no built-in one accepts them.
+    pub(super) fn any_binary(
+        &mut self,
+        op: &Operator,
+        operands: [Expr; 2],
+        written: &ast::Expr,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
+        let chosen = self.choose_user_operator(op, &operands);
+        let [left, right] = operands;
+        let Some((def, is_exact)) = chosen else {
+            return self.binary_in_schema(op, &op.name, left, right);
+        };
+        if !is_exact {
+            match self.binary_in_schema(op, &op.name, left.clone(), right.clone()) {
+                Err(error) if error.state == SqlState::UndefinedFunction => {}
+                built_in => return built_in,
+            }
+        }
+        self.access.relations.definitions.push(def.version);
+        let (name, args) = (self.aliased_function(&def)?, vec![left, right]);
+        self.record_operator(written, &name)?;
+        match name.oid() {
+            Some(_) => {
+                let overloads = self.sql_functions(&name);
+                self.user_function_value(&name, &overloads, &Arguments::default(), args, at)
+            }
+            None => self.exprs.call(&name.name, args),
+        }
+    }
+
+    /// Returns the user-defined operator `op` that fits `operands` best, and whether it fits them
+    /// better than any built-in one.
+    fn choose_user_operator(
+        &self,
+        op: &Operator,
+        operands: &[Expr; 2],
+    ) -> Option<(Arc<FunctionDef>, bool)> {
+        if op.schema.is_none() && self.has_resolved_names() {
+            return None;
+        }
+        let mut overloads =
+            self.user_operators(op.schema.as_deref(), &op.name).into_iter().peekable();
+        overloads.peek()?;
+        let given = operands.each_ref().map(|operand| operand.ty().uncollated());
+        let assumed = match given {
+            [SqlType::Unknown, ty] | [ty, SqlType::Unknown] => [ty, ty],
+            types => types,
+        };
+        let mut candidates: Vec<(Arc<FunctionDef>, Vec<SqlType>)> = Vec::new();
+        for def in overloads {
+            // An earlier schema hides a later one that has the same signature.
+            if let Some(signature) = call_signature(&def, &given, Notation::default())
+                && candidates.iter().all(|(_, known)| *known != signature)
+            {
+                candidates.push((def, signature));
+            }
+        }
+        let OverloadChoice::One(def) = overload::choose_overload(candidates, &given, &assumed)
+        else {
+            return None;
+        };
+        let is_hidden = op.schema.is_none()
+            && operator::named(&op.name, true, self.exprs.installed)
+                .any(|built_in| (built_in.left, built_in.right) == (Some(assumed[0]), assumed[1]));
+        let is_exact = (def.types() == assumed || op.schema.is_some()) && !is_hidden;
+        Some((def, is_exact))
+    }
+
+    /// Returns the name of the function that the operator or cast `def` calls.
+    fn aliased_function(&self, def: &FunctionDef) -> SqlResult<QualifiedName> {
+        let oid = def.alias.and_then(|alias| alias.function).unwrap_or(0);
+        if let Some(called) = self.context.catalog.function_by_oid(oid) {
+            return Ok(QualifiedName::resolved(oid, &called.name));
+        }
+        let called = function::by_oid(oid).map(|called| QualifiedName::plain(&called.name));
+        called.ok_or_else(|| SqlError::internal(format!("{} has no function", def.description())))
+    }
+
+    /// Applies the user-defined cast from the type of `value` to `ty`, if there is one that `context`
+    /// allows. Otherwise returns `value` as it is.
+    pub(super) fn with_user_cast(
+        &mut self,
+        value: Expr,
+        ty: SqlType,
+        context: CastContext,
+    ) -> SqlResult<Expr> {
+        let types = [value.ty().uncollated(), ty.uncollated()];
+        if types[0] == types[1] || types[0] == SqlType::Unknown {
+            return Ok(value);
+        }
+        let applies = |def: &Arc<FunctionDef>| {
+            let needed = match def.alias.map(|alias| alias.kind) {
+                Some(AliasKind::ImplicitCast) => CastContext::Implicit,
+                Some(AliasKind::AssignmentCast) => CastContext::Assignment,
+                Some(AliasKind::ExplicitCast) => CastContext::Explicit,
+                Some(AliasKind::Operator) | None => return false,
+            };
+            needed <= context && def.types() == types && def.domains().next().is_none()
+        };
+        let Some(def) = self.context.catalog.aliases().into_iter().find(applies) else {
+            return Ok(value);
+        };
+        self.access.relations.definitions.push(def.version);
+        self.record_dependency(Dependency::Object(TableId(def.oid)));
+        if def.alias.is_some_and(|alias| alias.function.is_none()) {
+            let text = self.exprs.cast_to_output_text(value)?;
+            return self.exprs.coerce(text, ty, -1, CastContext::Explicit);
+        }
+        let name = self.aliased_function(&def)?;
+        let Some(called) = name.oid().and_then(|oid| self.context.catalog.function_by_oid(oid))
+        else {
+            return self.exprs.call(&name.name, vec![value]);
+        };
+        let call = self.sql_call(&name, &[called], vec![value], Notation::default())?;
+        Ok(self.user_call(call, types[1]))
+    }
+}
