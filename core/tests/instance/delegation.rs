@@ -210,6 +210,8 @@ fn messages(world: &mut World, sql: &str, params: &[u32]) -> f64 {
     let params: Vec<Option<&str>> = params.iter().map(|param| Some(param.as_str())).collect();
     let mut request = bytes::BytesMut::new();
     basalt_pgwire::client::extended_query(&mut request, sql, &params);
+    // The last notices about the previous transaction must not count.
+    world.run(Duration::from_millis(50));
     world.cost_of(0, vec![request.to_vec()]).messages
 }
 

@@ -6,7 +6,7 @@ use super::distributed::{bucket_of, one_account_per_set, served_buckets};
 use super::rebalance::start_migration;
 use super::transactions::{run_script, three_clients};
 use super::*;
-use basalt_core::message::{Response, ResponseKind, ShardRequest};
+use basalt_core::message::{Response, ResponseKind};
 
 const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);

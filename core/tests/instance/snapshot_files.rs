@@ -841,9 +841,9 @@ fn failed_wal_preallocation_does_not_stop_the_instance() {
     assert_eq!(world.nodes[0].stopped, None);
     world.connect(0, ConnId(50));
     assert!(world.returns(0, ConnId(50), "create table room (id int primary key)", "CREATE TABLE"));
-    // A segment holds about 120 of these inserts.
+    // The first segment has room for about 7 of these inserts, and the largest for 120.
     for id in 0..200 {
-        world.nodes[0].fail_wal_allocate = id < 80;
+        world.nodes[0].fail_wal_allocate = id < 5;
         let insert = format!("insert into room values ({id})");
         assert!(world.returns(0, ConnId(50), &insert, "INSERT 0 1"), "{id}");
     }
