@@ -2,8 +2,10 @@
 
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
-use std::task::Poll;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use pin_project_lite::pin_project;
 
 use crate::executor::Completion;
 
@@ -30,17 +32,52 @@ pub async fn suspend_once() {
     .await;
 }
 
+pin_project! {
+    /// A future that a function `poll` derives from two others.
+    struct Combined<A, B, P> {
+        #[pin]
+        first: A,
+        #[pin]
+        second: B,
+        poll: P,
+    }
+}
+
+impl<A, B, P, T> Future for Combined<A, B, P>
+where
+    P: FnMut(Pin<&mut A>, Pin<&mut B>, &mut Context<'_>) -> Poll<T>,
+{
+    type Output = T;
+
+    #[inline]
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        let this = self.project();
+        (this.poll)(this.first, this.second, context)
+    }
+}
+
+/// Returns a future that owns `first` and `second`, and calls `poll` with them when it is polled.
+///
+/// An `async` function could do the same, but it would have room for each argument twice, before and
+/// after pinning it. Nested combinators would then double the size of a task at every level.
+#[inline]
+pub fn combine<A, B, T>(
+    first: A,
+    second: B,
+    poll: impl FnMut(Pin<&mut A>, Pin<&mut B>, &mut Context<'_>) -> Poll<T>,
+) -> impl Future<Output = T> {
+    Combined { first, second, poll }
+}
+
 /// Waits for `future`, or returns `None` when `timer` fires first.
-pub async fn with_timeout<T>(
+pub fn with_timeout<T>(
     future: impl Future<Output = Option<T>>,
     timer: Completion<()>,
-) -> Option<T> {
-    let (mut future, mut timer) = (pin!(future), pin!(timer));
-    poll_fn(|context| match future.as_mut().poll(context) {
-        Poll::Pending => timer.as_mut().poll(context).map(|_| None),
+) -> impl Future<Output = Option<T>> {
+    combine(future, timer, |future, timer, context| match future.poll(context) {
+        Poll::Pending => timer.poll(context).map(|_| None),
         ended => ended,
     })
-    .await
 }
 
 /// Runs `futures` concurrently, and returns their outputs in input order.
@@ -63,14 +100,26 @@ pub async fn join<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Out
 
 /// Waits for `future` while also polling `background`, which never completes and is dropped
 /// afterward.
-pub async fn with_background<T>(
+pub fn with_background<T>(
     future: impl Future<Output = T>,
     background: impl Future<Output = Infallible>,
-) -> T {
-    let (mut future, mut background) = (pin!(future), pin!(background));
-    poll_fn(|context| match future.as_mut().poll(context) {
-        Poll::Pending => background.as_mut().poll(context).map(|never| match never {}),
+) -> impl Future<Output = T> {
+    combine(future, background, |future, background, context| match future.poll(context) {
+        Poll::Pending => background.poll(context).map(|never| match never {}),
         ended => ended,
     })
-    .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Spawner;
+
+    #[test]
+    fn combinators_hold_their_future_once() {
+        let large = || std::future::ready(Some([0_u8; 1_000]));
+        let timer = || Spawner::default().completion().0;
+        let nested = with_timeout(with_timeout(large(), timer()), timer());
+        assert!(size_of_val(&with_background(nested, std::future::pending())) < 1_100);
+    }
 }

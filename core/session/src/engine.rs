@@ -21,7 +21,7 @@ use basalt_exec::{CommandTag, RowSink};
 use basalt_pgwire::CancelKey;
 use basalt_pgwire::replication_command::Command;
 use basalt_plan::Prepared;
-use basalt_runtime::futures::Task;
+use basalt_runtime::futures::{Task, combine};
 use basalt_runtime::{Completion, Mono};
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::user_type::DomainDef;
@@ -660,16 +660,14 @@ impl Call<'_> {
 }
 
 /// Waits for `future`, or returns `None` as soon as `interrupt` is raised.
-pub async fn unless_interrupted<T>(
+pub fn unless_interrupted<T>(
     interrupt: &Interrupt,
     future: impl Future<Output = T>,
-) -> Option<T> {
-    let mut future = std::pin::pin!(future);
-    std::future::poll_fn(|context| match interrupt.reason() {
+) -> impl Future<Output = Option<T>> {
+    combine(future, interrupt, |future, interrupt, context| match interrupt.reason() {
         Some(_) => Poll::Ready(None),
-        None => future.as_mut().poll(context).map(Some),
+        None => future.poll(context).map(Some),
     })
-    .await
 }
 
 /// Returns the `57P03` error for an instance that has no catalog yet.

@@ -131,9 +131,9 @@ pub async fn route_commit(
         return outcome;
     }
     let check = |state: &State| validate_definitions(&state.replicas, transaction);
+    let unsent = UnsentWrites::default();
     let done =
-        coordinator::commit(instance, transaction, &UnsentWrites::default(), &check, interrupt)
-            .await;
+        wait::boxed(|| coordinator::commit(instance, transaction, &unsent, &check, interrupt)).await;
     Outcome { result: done.and_then(|()| committed()), barrier: None }
 }
 
@@ -178,7 +178,7 @@ async fn commit_in_one_phase(
         match (leads, is_full) {
             (true, false) if needs_several_entries(&instance.borrow(), progress.id) => {
                 let request = CommitRequest { progress, catalog, receipt: None };
-                let (result, wait) = finish_large(instance, &request, interrupt).await?;
+                let (result, wait) = wait::boxed(|| finish_large(instance, &request, interrupt)).await?;
                 return Some(instance.borrow_mut().commit_outcome(result, wait));
             }
             (true, false) => return Some(instance.borrow_mut().commit_locally(progress)),
@@ -449,7 +449,7 @@ pub async fn handle_commit(
         needs_several_entries(&state, progress.id)
     };
     let ended = match is_large {
-        true => finish_large(instance, &request, interrupt).await,
+        true => wait::boxed(|| finish_large(instance, &request, interrupt)).await,
         false => Some(instance.borrow_mut().commit_transaction(progress, request.receipt.as_ref())),
     };
     let Some((result, index)) = ended else { return ResponseKind::NeedsPrepare };

@@ -156,7 +156,8 @@ async fn prepare_and_decide(
             let valid = validate_prepared(instance, transaction, &readers, unsent, deadline);
             unless_interrupted(interrupt, valid).await.unwrap_or_else(|| interrupt.check())?;
         } else if has_to_prepare {
-            prepare(instance, transaction, &writers, primary, unsent, interrupt).await?;
+            wait::boxed(|| prepare(instance, transaction, &writers, primary, unsent, interrupt))
+                .await?;
         }
         assert!(unsent.is_empty(), "a participant has not received its writes or locks");
         // The responses have reported the schema changes that precede this transaction.
@@ -281,7 +282,8 @@ async fn prepare_writers(
         for (at, group) in writers.iter().enumerate() {
             let deadline = instance.borrow().env.leader_wait_deadline();
             let keepalives = send_keepalives(instance, transaction, primary, &writers[..at]);
-            readers.extend(wait::with_background(prepare(*group, deadline), keepalives).await?);
+            let prepared = Box::pin(wait::with_background(prepare(*group, deadline), keepalives));
+            readers.extend(prepared.await?);
         }
         return Ok(readers);
     }

@@ -48,7 +48,8 @@ pub async fn call(
     let mut outcome =
         client::call_leader_interruptible(instance, group, request, deadline, interrupt).await?;
     if is_in_doubt(&outcome) {
-        let response = unless_interrupted(interrupt, look_up(instance, group, id)).await??;
+        let lookup = wait::boxed(|| look_up(instance, group, id));
+        let response = unless_interrupted(interrupt, lookup).await??;
         outcome = RpcOutcome::Response(response);
     }
     if let RpcOutcome::Response(ResponseKind::LogPosition { term, committed }) = outcome {

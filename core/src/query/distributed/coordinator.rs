@@ -43,7 +43,7 @@ use crate::txn::global_snapshot::{SnapshotKind, SnapshotRequest};
 use crate::txn::large_commit::is_large;
 use crate::txn::unsent_writes::UnsentWrites;
 use crate::txn::{commit, coordinator, global_snapshot, outcomes, shared_snapshot};
-use crate::wait::{self, next_turn};
+use crate::wait::{self, boxed, next_turn};
 
 /// The number of optimistic attempts before a query takes a global snapshot.
 const OPTIMISTIC_ATTEMPTS: u32 = 2;
@@ -78,7 +78,7 @@ pub async fn run(
         let had_snapshot = transaction.has_global_snapshot();
         let result = if transaction.is_read_committed() && !had_snapshot {
             let result =
-                run_read_committed(instance, statement, transaction, interrupt, rows).await;
+                boxed(|| run_read_committed(instance, statement, transaction, interrupt, rows)).await;
             // Release the snapshots of a failed statement, because the transaction may stay open.
             // After a conflict, the owner of a retained snapshot restarts, and needs the locks.
             result.inspect_err(|error| {
@@ -87,9 +87,9 @@ pub async fn run(
                 }
             })
         } else if transaction.is_read_committed() && !is_read_only(statement.prepared) {
-            lock_on_global_snapshot(instance, statement, transaction, interrupt, rows).await
+            boxed(|| lock_on_global_snapshot(instance, statement, transaction, interrupt, rows)).await
         } else {
-            run_in_transaction(instance, statement, transaction, interrupt, rows).await
+            boxed(|| run_in_transaction(instance, statement, transaction, interrupt, rows)).await
         };
         if result
             .as_ref()
@@ -123,18 +123,18 @@ pub async fn run(
             && (!is_optimistic || retry.retries() == 0 && is_paged(statement, rows))
         {
             let tables = statement.prepared.access.tables().collect();
-            run_on_global_snapshot(instance, statement, &transaction, interrupt, tables, rows).await
+            boxed(|| run_on_global_snapshot(instance, statement, &transaction, interrupt, tables, rows)).await
         } else if !is_query && statement.context.settings.borrow().is_read_committed() {
             transaction.enter_statement(true);
-            run_read_committed(instance, statement, &transaction, interrupt, rows).await
+            boxed(|| run_read_committed(instance, statement, &transaction, interrupt, rows)).await
         } else if retry.retries() == 0
             && !is_query
             && !statement.prepared.access.effects.has_lasting_effects
         {
             let unsent = Some(&mut unsent);
-            run_until_sent(instance, statement, &transaction, interrupt, unsent, rows).await
+            boxed(|| run_until_sent(instance, statement, &transaction, interrupt, unsent, rows)).await
         } else {
-            run_until_valid(instance, statement, &transaction, interrupt, rows).await
+            boxed(|| run_until_valid(instance, statement, &transaction, interrupt, rows)).await
         };
         let done = match result {
             Ok(outcome) => {
@@ -147,7 +147,7 @@ pub async fn run(
                     Ok(Some(state.replicas.catalog_version()))
                 };
                 let done =
-                    coordinator::commit(instance, &transaction, &unsent, &check, interrupt).await;
+                    boxed(|| coordinator::commit(instance, &transaction, &unsent, &check, interrupt)).await;
                 done.map(|()| outcome.tag)
             }
             Err(error) => {
@@ -219,7 +219,8 @@ async fn run_in_transaction(
                 Err(error) => Err(error),
             }
         } else if may_take_snapshot && (is_report || retry.retries() >= OPTIMISTIC_ATTEMPTS) {
-            run_on_global_snapshot(instance, statement, transaction, interrupt, Vec::new(), rows)
+            let all = Vec::new();
+            boxed(|| run_on_global_snapshot(instance, statement, transaction, interrupt, all, rows))
                 .await
         } else {
             match run_until_valid(instance, statement, transaction, interrupt, rows).await {
