@@ -7,20 +7,28 @@
 //! order.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-/// The ID of a spawned task.
+use slab::Slab;
+
+/// The ID of a spawned task. IDs increase in the order of spawning.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct TaskId(pub u64);
+pub struct TaskId {
+    number: u64,
+    /// The task's key in the slab, which a later task may reuse.
+    slot: usize,
+}
 
 struct Task {
+    number: u64,
     /// The type name of the task's future, which is the path of its `async` function or block.
     name: &'static str,
-    future: Pin<Box<dyn Future<Output = ()>>>,
+    /// The future, or `None` while it is being polled, when it may spawn other tasks.
+    future: Option<Pin<Box<dyn Future<Output = ()>>>>,
 }
 
 impl std::fmt::Debug for Task {
@@ -41,8 +49,8 @@ struct ExecutorState {
 #[derive(Clone, Debug, Default)]
 pub struct Spawner {
     shared: Rc<ExecutorState>,
-    /// Tasks that were spawned but not yet moved into the executor.
-    spawned: Rc<RefCell<Vec<(TaskId, Task)>>>,
+    /// The unfinished tasks.
+    tasks: Rc<RefCell<Slab<Task>>>,
     next: Rc<Cell<u64>>,
 }
 
@@ -50,10 +58,9 @@ impl Spawner {
     /// Spawns a task. It is first polled in the current turn, after the tasks that are already
     /// ready.
     pub fn spawn<F: Future<Output = ()> + 'static>(&self, task: F) -> TaskId {
-        let id = TaskId(self.next.get());
-        self.next.set(id.0 + 1);
-        let task = Task { name: std::any::type_name::<F>(), future: Box::pin(task) };
-        self.spawned.borrow_mut().push((id, task));
+        let number = self.next.replace(self.next.get() + 1);
+        let task = Task { number, name: std::any::type_name::<F>(), future: Some(Box::pin(task)) };
+        let id = TaskId { number, slot: self.tasks.borrow_mut().insert(task) };
         self.shared.ready.borrow_mut().push_back(id);
         id
     }
@@ -76,7 +83,13 @@ impl Spawner {
 #[derive(Default)]
 pub struct Executor {
     spawner: Spawner,
-    tasks: BTreeMap<TaskId, Task>,
+}
+
+impl Drop for Executor {
+    fn drop(&mut self) {
+        // The tasks hold spawners, so they would keep each other alive.
+        drop(self.spawner.tasks.take());
+    }
 }
 
 impl Executor {
@@ -90,12 +103,12 @@ impl Executor {
 
     /// Returns the number of unfinished tasks.
     pub fn len(&self) -> usize {
-        self.tasks.len() + self.spawner.spawned.borrow().len()
+        self.spawner.tasks.borrow().len()
     }
 
-    /// Iterates over the names of the unfinished tasks, oldest first.
+    /// Iterates over the names of the unfinished tasks.
     pub fn names(&self) -> impl Iterator<Item = &'static str> {
-        self.tasks.values().map(|task| task.name)
+        Vec::from_iter(self.spawner.tasks.borrow().iter().map(|(_, task)| task.name)).into_iter()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -111,15 +124,18 @@ impl Executor {
     pub fn poll_one(&mut self) -> bool {
         let next = self.spawner.shared.ready.borrow_mut().pop_front();
         let Some(id) = next else { return false };
-        self.adopt_spawned();
+        let (tasks, shared) = (&self.spawner.tasks, &self.spawner.shared);
         // The task may have finished since it was queued, for example if it was woken twice.
-        let Some(task) = self.tasks.get_mut(&id) else { return true };
-        self.spawner.shared.current.set(Some(id));
-        let mut context = Context::from_waker(Waker::noop());
-        let outcome = task.future.as_mut().poll(&mut context);
-        self.spawner.shared.current.set(None);
-        if outcome.is_ready() {
-            self.tasks.remove(&id);
+        let mut future = match tasks.borrow_mut().get_mut(id.slot) {
+            Some(task) if task.number == id.number => task.future.take().expect("polls do not nest"),
+            _ => return true,
+        };
+        shared.current.set(Some(id));
+        let outcome = future.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        shared.current.set(None);
+        match outcome {
+            Poll::Ready(()) => drop(tasks.borrow_mut().remove(id.slot)),
+            Poll::Pending => tasks.borrow_mut()[id.slot].future = Some(future),
         }
         true
     }
@@ -127,10 +143,6 @@ impl Executor {
     /// Polls until no task is ready.
     pub fn run_until_stalled(&mut self) {
         while self.poll_one() {}
-    }
-
-    fn adopt_spawned(&mut self) {
-        self.tasks.extend(self.spawner.spawned.borrow_mut().drain(..));
     }
 }
 
@@ -223,6 +235,26 @@ mod tests {
         executor.run_until_stalled();
         assert_eq!(*log.borrow(), vec![Some(2), Some(1)]);
         assert!(executor.is_empty());
+    }
+
+    #[test]
+    fn a_late_wakeup_does_not_poll_the_next_task_in_the_slot() {
+        let mut executor = Executor::new();
+        let (spawner, polls) = (executor.spawner(), Rc::new(Cell::new(0)));
+        let (mut completion, resolver) = spawner.completion::<()>();
+        spawner.spawn(std::future::poll_fn(move |context| {
+            assert!(Pin::new(&mut completion).poll(context).is_pending());
+            Poll::Ready(())
+        }));
+        executor.run_until_stalled();
+        let counter = polls.clone();
+        spawner.spawn(std::future::poll_fn(move |_| {
+            counter.set(counter.get() + 1);
+            Poll::Pending
+        }));
+        drop(resolver);
+        executor.run_until_stalled();
+        assert_eq!(polls.get(), 1);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 mod follower;
 mod shard;
 
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ use crate::replicas::ring_replica::ProposalOutcome;
 use crate::rpc::stream_sender;
 use crate::state::{InstanceHandle, State};
 use crate::transport::frames::Urgency;
-use crate::transport::inflight_requests;
+use crate::transport::inflight_requests::{self, InflightKey};
 use crate::txn::forwarded_write::reject_outdated_write;
 use crate::txn::{commit, follower_read_index, forwarded_write};
 use crate::wait::{boxed, with_background, with_timeout};
@@ -46,23 +46,19 @@ pub fn spawn_request(
 ) {
     // Register the request before its task runs, because a cancellation can arrive in this turn.
     let (interrupted, waker) = state.env.spawner.completion();
-    let interrupt = state.rpc.inflight.begin(&from, request.id, state.env.now.mono, waker);
-    state.env.spawner.spawn(handle_request(
-        instance.clone(),
-        from,
-        request,
-        interrupt,
-        interrupted,
-    ));
+    let registration = state.rpc.inflight.begin(&from, request.id, state.env.now.mono, waker);
+    let task = handle_request(instance.clone(), from, request, registration, interrupted);
+    state.env.spawner.spawn(task);
 }
 
 async fn handle_request(
     instance: InstanceHandle,
     from: PeerAddr,
     Request { id, kind, .. }: Request,
-    interrupt: Rc<Interrupt>,
+    registration: (InflightKey, Rc<Interrupt>),
     interrupted: Completion<()>,
 ) {
+    let (key, interrupt) = registration;
     // A waiting request notices its interrupt only when its task is polled. Until then it would
     // stay in a lock queue, and could acquire the lock for a statement that has already failed.
     let wake_on_interrupt = async {
@@ -82,8 +78,7 @@ async fn handle_request(
             admitted.await;
         }
     }
-    let running = pin!(dispatch(&instance, kind, &interrupt));
-    let response = with_background(running, wake_on_interrupt).await;
+    let response = with_background(dispatch(&instance, kind, &interrupt), wake_on_interrupt).await;
     let kind = inflight_requests::retryable_if_disconnected(response, &interrupt);
     if interrupt.reason() == Some(InterruptReason::Disconnected)
         && matches!(kind, ResponseKind::NotLeader(_))
@@ -91,7 +86,7 @@ async fn handle_request(
         // The caller assumes that the request had no effect, but it may have buffered some writes.
         instance.borrow_mut().abort_transactions_of(&from);
     }
-    instance.borrow_mut().rpc.inflight.end(&from, id);
+    instance.borrow_mut().rpc.inflight.end(key);
     if is_retransmitted {
         instance.borrow_mut().rpc.request_dedup.keep_response(&from, id, &kind);
     }

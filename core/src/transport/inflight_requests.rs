@@ -6,13 +6,13 @@
 //! cancel it. A caller that is still alive is told that the request was not executed and retries,
 //! so its client sees only a delay.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use basalt_base::SqlState;
 use basalt_runtime::{Mono, PeerAddr, Resolver};
 use basalt_session::{Interrupt, InterruptReason};
+use slab::Slab;
 
 use crate::message::ResponseKind;
 
@@ -24,6 +24,8 @@ pub const KEEPALIVE_TIMEOUT: Duration = KEEPALIVE_INTERVAL.saturating_mul(3);
 
 #[derive(Debug)]
 struct InflightRequest {
+    from: PeerAddr,
+    id: u64,
     since: Mono,
     interrupt: Rc<Interrupt>,
     /// Wakes the task that executes the request. `None` once it has been interrupted.
@@ -39,31 +41,35 @@ impl InflightRequest {
     }
 }
 
-/// The incoming requests being executed, by caller address and request ID.
+/// The registration of an incoming request, which [`InflightRequests::end`] takes back.
+#[derive(Debug)]
+pub struct InflightKey(usize);
+
+/// The incoming requests being executed. Nearly all end without being looked up by their caller and
+/// ID, so there is no index for that.
 #[derive(Debug, Default)]
 pub struct InflightRequests {
-    running: BTreeMap<(PeerAddr, u64), InflightRequest>,
+    running: Slab<InflightRequest>,
     next_keepalive: Mono,
 }
 
 impl InflightRequests {
-    /// Registers that the request `id` from the peer `from` starts executing at `now`. Returns the
-    /// interrupt that is raised to cancel the request, at which point `waker` is resolved.
+    /// Registers that the request `id` from the peer `from` starts executing at `now`. Returns its
+    /// key, and the interrupt that is raised to cancel it, at which point `waker` is resolved.
     pub fn begin(
         &mut self,
         from: &PeerAddr,
         id: u64,
         now: Mono,
         waker: Resolver<()>,
-    ) -> Rc<Interrupt> {
+    ) -> (InflightKey, Rc<Interrupt>) {
         let interrupt = Rc::new(Interrupt::default());
         if self.running.is_empty() {
             self.next_keepalive = now + KEEPALIVE_INTERVAL;
         }
-        let running =
-            InflightRequest { since: now, interrupt: interrupt.clone(), waker: Some(waker) };
-        self.running.insert((from.clone(), id), running);
-        interrupt
+        let (from, waker) = (from.clone(), Some(waker));
+        let running = InflightRequest { from, id, since: now, interrupt: interrupt.clone(), waker };
+        (InflightKey(self.running.insert(running)), interrupt)
     }
 
     /// Returns whether no requests are being executed.
@@ -71,8 +77,12 @@ impl InflightRequests {
         self.running.is_empty()
     }
 
-    pub fn end(&mut self, from: &PeerAddr, id: u64) {
-        self.running.remove(&(from.clone(), id));
+    pub fn end(&mut self, key: InflightKey) {
+        self.running.remove(key.0);
+        if self.running.is_empty() {
+            // Searches visit every slot that has been used since.
+            self.running.clear();
+        }
     }
 
     /// Returns the number of requests being executed.
@@ -82,15 +92,17 @@ impl InflightRequests {
 
     /// Interrupts a request that its caller has canceled.
     pub fn cancel(&mut self, from: &PeerAddr, id: u64) {
-        if let Some(running) = self.running.get_mut(&(from.clone(), id)) {
+        let mut all = self.running.iter_mut().map(|(_, running)| running);
+        if let Some(running) = all.find(|running| running.id == id && running.from == *from) {
             running.raise(InterruptReason::Cancelled);
         }
     }
 
     /// Interrupts all requests from `peer`, because the link to it has failed.
     pub fn link_down(&mut self, peer: &PeerAddr) {
-        let of_peer = self.running.range_mut((peer.clone(), 0)..=(peer.clone(), u64::MAX));
-        of_peer.for_each(|(_, running)| running.raise(InterruptReason::Disconnected));
+        for (_, running) in self.running.iter_mut().filter(|(_, running)| running.from == *peer) {
+            running.raise(InterruptReason::Disconnected);
+        }
     }
 
     /// Returns the caller address and request ID of each long-running request for which a keepalive
@@ -101,7 +113,7 @@ impl InflightRequests {
         }
         self.next_keepalive = now + KEEPALIVE_INTERVAL;
         let old = self.running.iter().filter(|(_, r)| r.since + KEEPALIVE_INTERVAL <= now);
-        old.map(|(key, _)| key.clone()).collect()
+        old.map(|(_, running)| (running.from.clone(), running.id)).collect()
     }
 
     /// Returns the time at which [`InflightRequests::due_keepalives`] must be called next.

@@ -20,7 +20,7 @@
 //! which [`RequestKind::is_retransmitted`] holds is therefore sent again under the same ID until it
 //! ends. If the recipient has already responded, it repeats its response.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId};
@@ -80,6 +80,8 @@ pub struct PendingRequests {
     copies: BTreeMap<u64, (Mono, Box<RequestKind>)>,
     /// The time at which to retransmit requests, and to ask again for missing boot IDs.
     resend_at: Mono,
+    /// A time that is not after any deadline in `waiting`, so that most turns need not search them.
+    expires_at: Mono,
 }
 
 /// The interval at which a request is retransmitted or a boot ID is requested. A restarting peer
@@ -97,7 +99,7 @@ const RETRANSMITTED_BYTES_MAX: usize = 16 << 10;
 pub struct RequestDedup {
     /// This process's boot ID. Only requests that carry it are executed.
     pub boot: BootId,
-    seen: BTreeMap<PeerAddr, (BTreeSet<u64>, VecDeque<u64>)>,
+    seen: BTreeMap<PeerAddr, SeenIds>,
     /// The latest responses to requests that their callers retransmit, oldest first.
     responses: VecDeque<(PeerAddr, Response)>,
 }
@@ -107,6 +109,40 @@ const RESPONSES_MAX: usize = 64;
 
 /// The number of request IDs remembered per sender.
 pub const DEDUP_WINDOW: usize = 16_384;
+/// The number of a sender's processes whose request IDs are remembered.
+const DEDUP_PROCESSES_MAX: usize = 4;
+/// The distance between two request IDs from which on they belong to different processes.
+const PROCESS_ID_DISTANCE: u64 = 1 << 40;
+
+/// The highest request IDs of each recent process of one sender, in ascending order. The process that
+/// has sent the latest request is first. No list is empty.
+#[derive(Debug, Default)]
+struct SeenIds(Vec<VecDeque<u64>>);
+
+impl SeenIds {
+    /// Adds `id`, and returns whether it is new. IDs nearly always arrive in order, and are appended.
+    fn insert(&mut self, id: u64) -> bool {
+        let is_near = |last: &u64| last.abs_diff(id) < PROCESS_ID_DISTANCE;
+        match self.0.iter().position(|ids| ids.back().is_some_and(is_near)) {
+            Some(position) => self.0[..=position].rotate_right(1),
+            None => {
+                self.0.truncate(DEDUP_PROCESSES_MAX - 1);
+                self.0.insert(0, VecDeque::new());
+            }
+        }
+        let ids = &mut self.0[0];
+        let is_highest = ids.back().is_none_or(|last| *last < id);
+        let found = if is_highest { Err(ids.len()) } else { ids.binary_search(&id) };
+        let Err(position) = found else { return false };
+        if ids.len() < DEDUP_WINDOW {
+            ids.insert(position, id);
+        } else if position > 0 {
+            ids.pop_front();
+            ids.insert(position - 1, id);
+        }
+        true
+    }
+}
 
 impl RequestDedup {
     pub fn new(boot: BootId) -> RequestDedup {
@@ -132,21 +168,14 @@ impl RequestDedup {
 
     /// Records the request `id` from `from`, and returns whether this is its first delivery.
     pub fn is_new(&mut self, from: &PeerAddr, id: u64) -> bool {
-        if !self.seen.contains_key(from) {
-            self.seen.insert(from.clone(), Default::default());
-        }
-        let Some((ids, order)) = self.seen.get_mut(from) else { return true };
-        if !ids.insert(id) {
+        let is_new = match self.seen.get_mut(from) {
+            Some(seen) => seen.insert(id),
+            None => self.seen.entry(from.clone()).or_default().insert(id),
+        };
+        if !is_new {
             basalt_runtime::sometimes!("requests: duplicate delivery");
-            return false;
         }
-        order.push_back(id);
-        if order.len() > DEDUP_WINDOW
-            && let Some(oldest) = order.pop_front()
-        {
-            ids.remove(&oldest);
-        }
-        true
+        is_new
     }
 }
 
@@ -161,6 +190,7 @@ impl PendingRequests {
             boots: BTreeMap::new(),
             copies: BTreeMap::new(),
             resend_at: Mono::NEVER,
+            expires_at: Mono::NEVER,
         }
     }
 
@@ -194,6 +224,8 @@ impl PendingRequests {
             deadline,
             resolver,
         };
+        self.expires_at =
+            if self.waiting.is_empty() { deadline } else { self.expires_at.min(deadline) };
         self.waiting.insert(self.next, pending);
         (Request { id: self.next, boot, kind }, completion)
     }
@@ -266,6 +298,7 @@ impl PendingRequests {
     pub fn link_down(&mut self, peer: InstanceId, deadline: Mono) {
         for pending in self.waiting.values_mut().filter(|w| w.to == peer) {
             pending.deadline = pending.deadline.min(deadline);
+            self.expires_at = self.expires_at.min(deadline);
         }
     }
 
@@ -276,6 +309,7 @@ impl PendingRequests {
             if pending.group == group && pending.to != leader && !pending.survives_leader_change {
                 let deadline = if pending.is_ring_proposal { later } else { soon };
                 pending.deadline = pending.deadline.min(deadline);
+                self.expires_at = self.expires_at.min(deadline);
             }
         }
     }
@@ -284,17 +318,23 @@ impl PendingRequests {
     pub fn abandon_followers(&mut self, is_silent: impl Fn(InstanceId) -> bool, now: Mono) {
         for pending in self.waiting.values_mut().filter(|w| w.is_for_follower && is_silent(w.to)) {
             pending.deadline = pending.deadline.min(now);
+            self.expires_at = self.expires_at.min(now);
         }
     }
 
     /// Ends the requests whose deadlines have passed.
     pub fn expire(&mut self, now: Mono) {
+        if now < self.expires_at {
+            return;
+        }
         let expired: Vec<u64> =
             self.waiting.iter().filter(|(_, w)| w.deadline <= now).map(|(id, _)| *id).collect();
         for id in expired {
             self.end_if_unaddressed(id);
             self.end(id, RpcOutcome::Unknown);
         }
+        let deadlines = self.waiting.values().map(|pending| pending.deadline);
+        self.expires_at = deadlines.min().unwrap_or(Mono::NEVER);
     }
 
     /// Records that a request without a boot ID has been sent at `now`.
@@ -367,9 +407,9 @@ impl PendingRequests {
         self.waiting.get(&id).is_some_and(|pending| pending.is_interrupted)
     }
 
-    /// Returns the earliest time at which a request expires or must be resent.
+    /// Returns the earliest time at which a request may expire or must be resent.
     pub fn next_wake(&self) -> Mono {
-        self.waiting.values().map(|pending| pending.deadline).fold(self.resend_at, Mono::min)
+        if self.waiting.is_empty() { self.resend_at } else { self.resend_at.min(self.expires_at) }
     }
 
     /// Returns the recipient of each pending request.

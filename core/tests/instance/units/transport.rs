@@ -15,8 +15,8 @@ mod inflight_requests {
         let mut inflight = InflightRequests::default();
         assert_eq!(inflight.next_wake(), Mono::NEVER);
         let waker = || basalt_runtime::Spawner::default().completion().1;
-        let long = inflight.begin(&a, 1, at(0), waker());
-        let short = inflight.begin(&b, 7, at(900), waker());
+        let (long_key, long) = inflight.begin(&a, 1, at(0), waker());
+        let (short_key, short) = inflight.begin(&b, 7, at(900), waker());
         assert_eq!(inflight.next_wake(), at(1000));
         assert_eq!(inflight.due_keepalives(at(999)), []);
         assert_eq!(inflight.due_keepalives(at(1000)), [(a.clone(), 1)]);
@@ -25,9 +25,9 @@ mod inflight_requests {
         assert!(long.reason().is_some() && short.reason().is_none());
         inflight.cancel(&b, 7);
         assert_eq!(short.reason(), Some(InterruptReason::Cancelled));
-        inflight.end(&a, 1);
+        inflight.end(long_key);
         assert_eq!(inflight.due_keepalives(at(2100)), [(b.clone(), 7)]);
-        inflight.end(&b, 7);
+        inflight.end(short_key);
         assert_eq!(inflight.next_wake(), Mono::NEVER);
     }
 }
@@ -50,6 +50,17 @@ mod pending_requests {
         }
         assert!((8..8 + DEDUP_WINDOW as u64).all(|id| !dedup.is_new(&a, id)));
         assert!(dedup.is_new(&a, 7), "state per sender is bounded");
+    }
+
+    #[test]
+    fn duplicates_are_detected_out_of_order_and_across_a_restart_of_the_sender() {
+        let mut dedup = RequestDedup::new(BootId(1));
+        let (sender, first_process, second_process) = (PeerAddr::new("a:1"), 1_u64 << 60, 1 << 50);
+        assert!((0..DEDUP_WINDOW as u64).all(|id| dedup.is_new(&sender, first_process + 2 * id)));
+        let late = [second_process + 9, second_process + 3, first_process + 99, second_process + 5];
+        assert!(late.iter().all(|id| dedup.is_new(&sender, *id)));
+        assert!(late.iter().all(|id| !dedup.is_new(&sender, *id)));
+        assert!(!dedup.is_new(&sender, first_process + 100));
     }
 }
 
