@@ -632,6 +632,17 @@ impl ShardReplica {
         reader: Option<TransactionId>,
         reads: impl Iterator<Item = (&'r ReadSet, Timestamp)> + Clone,
     ) -> Option<TransactionId> {
+        // Most transactions read a few keys, none of which has a prepared write. Their cost must not
+        // grow with the number of prepared transactions.
+        let is_unwritten = |(table, bucket, key): (TableId, basalt_base::BucketId, &[u8])| {
+            self.ledger.writer_of(table, bucket, key).is_none()
+        };
+        let is_unaffected = |(reads, _): (&ReadSet, Timestamp)| {
+            reads.listed_rows().is_some_and(|mut rows| rows.all(is_unwritten))
+        };
+        if reads.clone().all(is_unaffected) {
+            return None;
+        }
         let mut others = self.ledger.prepared().filter(|(id, _)| Some(*id) != reader);
         let touches = |prepared: &PreparedTransaction| {
             self.store.work().add(WorkKind::Validate, prepared.writes.len());

@@ -188,6 +188,8 @@ pub struct Ledger {
     pub history: CommitHistory,
     /// The keys written by prepared transactions.
     writers: BTreeMap<PreparedKey, TransactionId>,
+    /// The number of prepared writes in each table that has any.
+    written_tables: BTreeMap<TableId, usize>,
     /// The prepared transaction that owns the store's intents, if any.
     large: Option<(TransactionId, Rc<PreparedTransaction>)>,
     /// The replica set's Raft group. The first replica set of a cluster starts with the global
@@ -310,12 +312,20 @@ impl Ledger {
             assert!(indexed.is_some(), "prepared transaction {id:?} is not indexed");
             for write in &prepared.writes {
                 self.writers.remove(&location(write));
+                let count = self.written_tables.get_mut(&write.table).expect("the write is counted");
+                *count -= 1;
+                if *count == 0 {
+                    self.written_tables.remove(&write.table);
+                }
             }
             self.large.take_if(|(large, _)| *large == id);
         }
         if let Some(TwoPhaseRecord::Prepared(prepared)) = &record {
             self.prepared.insert(id, prepared.clone());
-            self.writers.extend(prepared.writes.iter().map(|write| (location(write), id)));
+            for write in &prepared.writes {
+                self.writers.insert(location(write), id);
+                *self.written_tables.entry(write.table).or_default() += 1;
+            }
             if !prepared.intents.is_empty() {
                 assert!(self.large.is_none(), "two transactions have prepared intents");
                 self.large = Some((id, prepared.clone()));
@@ -357,12 +367,7 @@ impl Ledger {
     /// Returns the tables that prepared transactions write, possibly with duplicates. The cost does
     /// not depend on the number of rows.
     pub fn prepared_tables(&self) -> impl Iterator<Item = TableId> {
-        let first_from = |table: u32| {
-            let from = (TableId(table), BucketId(0), Key::new(&[]));
-            self.writers.range(from..).next().map(|((table, ..), _)| *table)
-        };
-        let small =
-            std::iter::successors(first_from(0), move |table| first_from(table.0.checked_add(1)?));
+        let small = self.written_tables.keys().copied();
         small.chain(self.large.iter().flat_map(|(_, prepared)| prepared.intents.iter().copied()))
     }
 

@@ -159,6 +159,12 @@ impl ReadSet {
         self.points.is_empty() && self.index.is_none()
     }
 
+    /// Returns the rows that were looked up, or `None` if there are also ranges or too many lookups.
+    pub fn listed_rows(&self) -> Option<impl Iterator<Item = (TableId, BucketId, &[u8])>> {
+        let rows = self.points.iter().map(|read| (read.table, read.bucket, read.key.as_slice()));
+        self.index.is_none().then_some(rows)
+    }
+
     /// Returns whether any read of `table` is recorded.
     pub fn has_read(&self, table: TableId) -> bool {
         self.points.iter().any(|read| read.table == table)
