@@ -127,7 +127,9 @@ impl Executor {
         let (tasks, shared) = (&self.spawner.tasks, &self.spawner.shared);
         // The task may have finished since it was queued, for example if it was woken twice.
         let mut future = match tasks.borrow_mut().get_mut(id.slot) {
-            Some(task) if task.number == id.number => task.future.take().expect("polls do not nest"),
+            Some(task) if task.number == id.number => {
+                task.future.take().expect("polls do not nest")
+            }
             _ => return true,
         };
         shared.current.set(Some(id));

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId};
 use basalt_consensus::group::commit_waiters::EntryOutcome;
 use basalt_planner::bind::is_temporary;
 use basalt_session::{Interrupt, SessionContext};
@@ -30,6 +30,7 @@ use crate::replicas::Replicas;
 use crate::rpc::client;
 use crate::state::InstanceHandle;
 use crate::state::query::QueryState;
+use crate::state::query::sequence_calls::{WaitingCall, distribute};
 use crate::transport::pending_requests::RpcOutcome;
 use crate::txn::table_admission::wait_for_tables;
 use crate::txn::table_owners::Owners;
@@ -221,8 +222,59 @@ async fn call_owner(
         let ignores_read_only = is_worker(context) || is_temporary(&table.schema);
         let request =
             SequenceRequest { sequence, version: table.version, operation, ignores_read_only };
-        (state.replicas.bucket_map.owner(row_location(table)?.0), ShardRequest::Sequence(request))
+        (state.replicas.bucket_map.owner(row_location(table)?.0), request)
     };
+    let SequenceOperation::Next { count } = operation else {
+        return wait::boxed(|| send(instance, group, request, deadline)).await;
+    };
+    loop {
+        let values = {
+            let state = &mut *instance.borrow_mut();
+            let (values, resolver) = state.env.spawner.completion();
+            let key = (sequence, request.version, request.ignores_read_only);
+            let call = WaitingCall { count: count.min(VALUES_MAX), resolver };
+            if state.query.sequence_calls.push(key, call) {
+                state.env.spawner.spawn(send_for_all(instance.clone(), group, request, deadline));
+            }
+            values
+        };
+        // Each request serves at least its first call, so the others do not wait forever.
+        if let Some(values) = values.await {
+            return values;
+        }
+    }
+}
+
+/// Sends one request like `request` for all [calls](crate::state::query::sequence_calls) of `nextval`
+/// that wait for its sequence.
+async fn send_for_all(
+    instance: InstanceHandle,
+    group: GroupId,
+    request: SequenceRequest,
+    deadline: LeaderDeadline,
+) {
+    let key = (request.sequence, request.version, request.ignores_read_only);
+    let calls = instance.borrow_mut().query.sequence_calls.take(key);
+    match calls.len() {
+        0 => return,
+        1 => {}
+        _ => {
+            basalt_runtime::sometimes!("statement: several sessions share a request for nextval");
+        }
+    }
+    let operation = SequenceOperation::Next { count: calls.iter().map(|call| call.count).sum() };
+    let values = send(&instance, group, SequenceRequest { operation, ..request }, deadline).await;
+    distribute(calls, values);
+}
+
+/// Sends `request` to the leader of `group`. Has the result and the errors of [`call_owner`].
+async fn send(
+    instance: &InstanceHandle,
+    group: GroupId,
+    request: SequenceRequest,
+    deadline: LeaderDeadline,
+) -> SqlResult<Vec<i64>> {
+    let request = ShardRequest::Sequence(request);
     match client::call_leader(instance, group, RequestKind::Shard { group, request }, deadline)
         .await
     {

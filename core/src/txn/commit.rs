@@ -133,7 +133,8 @@ pub async fn route_commit(
     let check = |state: &State| validate_definitions(&state.replicas, transaction);
     let unsent = UnsentWrites::default();
     let done =
-        wait::boxed(|| coordinator::commit(instance, transaction, &unsent, &check, interrupt)).await;
+        wait::boxed(|| coordinator::commit(instance, transaction, &unsent, &check, interrupt))
+            .await;
     Outcome { result: done.and_then(|()| committed()), barrier: None }
 }
 
@@ -178,7 +179,8 @@ async fn commit_in_one_phase(
         match (leads, is_full) {
             (true, false) if needs_several_entries(&instance.borrow(), progress.id) => {
                 let request = CommitRequest { progress, catalog, receipt: None };
-                let (result, wait) = wait::boxed(|| finish_large(instance, &request, interrupt)).await?;
+                let (result, wait) =
+                    wait::boxed(|| finish_large(instance, &request, interrupt)).await?;
                 return Some(instance.borrow_mut().commit_outcome(result, wait));
             }
             (true, false) => return Some(instance.borrow_mut().commit_locally(progress)),

@@ -23,6 +23,7 @@ fn record(body: &Body) -> bool {
             ShardRequest::Apply { .. } => "apply",
             ShardRequest::RollBackTo { .. } => "roll back",
             ShardRequest::Decide { .. } => "decide",
+            ShardRequest::Sequence(_) => "sequence",
             ShardRequest::Outcomes(_) if request.has_end() => "end",
             ShardRequest::Outcomes(notices)
                 if matches!(notices[0], OutcomeNotice::Delivered { .. }) =>
@@ -58,6 +59,62 @@ fn transfer_with_a_log_row_sends_the_minimum_of_requests() {
         assert_eq!(requests(&mut world, "insert into history values (2)", "INSERT 0 1"), [""; 0]);
         assert_eq!(requests(&mut world, "commit", "COMMIT"), ["prepare", "end", "delivered"]);
     }
+}
+
+/// Sends one statement on each of `sessions` of the instance `at` in the same turn, and returns the
+/// requests that the instance sent for them.
+fn simultaneous_requests(
+    world: &mut World,
+    at: usize,
+    sessions: &[ConnId],
+    sql: impl Fn(usize) -> String,
+) -> Vec<&'static str> {
+    world.nodes[at].drops_outgoing = record;
+    SENT.take();
+    let query = |(number, conn): (usize, &ConnId)| {
+        let sql = sql(number);
+        let message = [b"Q", &(sql.len() as u32 + 5).to_be_bytes()[..], sql.as_bytes(), b"\0"];
+        Event::Bytes { conn: *conn, bytes: message.concat().into() }
+    };
+    world.push(at, 0, NodeInput::Events(sessions.iter().enumerate().map(query).collect()));
+    world.run(Duration::from_millis(500));
+    world.nodes[at].drops_outgoing = |_| false;
+    SENT.take()
+}
+
+#[test]
+fn simultaneous_inserts_share_one_request_for_their_serial_keys() {
+    let mut world = replica_sets(3);
+    world.expect(0, A, &[("create table visit (id serial primary key, n int)", "CREATE TABLE")]);
+    let (sessions, mut sent) = (Vec::from_iter((100..108).map(ConnId)), Vec::new());
+    for at in 0..3 {
+        for session in &sessions {
+            world.connect(at, *session);
+        }
+        let insert = |number| format!("insert into visit (n) values ({number})");
+        sent.extend(simultaneous_requests(&mut world, at, &sessions, insert));
+    }
+    // One of the instances owns the sequence.
+    assert_eq!(sent.iter().filter(|name| **name == "sequence").count(), 2, "{sent:?}");
+    let keys = "select '<' || count(*) || ' to ' || max(id) || '>' from visit";
+    world.expect(0, A, &[(keys, "<24 to 24>")]);
+}
+
+#[test]
+fn simultaneous_commits_share_the_requests_for_their_outcomes() {
+    let mut world = replica_sets(3);
+    let sessions = Vec::from_iter((100..108).map(ConnId));
+    world.expect(0, A, &[("create table item (id int primary key)", "CREATE TABLE")]);
+    for (session, first) in sessions.iter().zip((0..).step_by(30)) {
+        world.connect(0, *session);
+        let insert = format!("insert into item select generate_series({first}, {first} + 29)");
+        world.expect(0, *session, &[("begin", "BEGIN"), (&insert, "INSERT 0 30")]);
+    }
+    let sent = simultaneous_requests(&mut world, 0, &sessions, |_| "commit".to_owned());
+    let count = |kind: &str| sent.iter().filter(|name| **name == kind).count();
+    assert_eq!(count("prepare"), 16, "{sent:?}");
+    // The votes can arrive in two turns.
+    assert!((2..=4).contains(&count("end")) && (2..=4).contains(&count("delivered")), "{sent:?}");
 }
 
 #[test]

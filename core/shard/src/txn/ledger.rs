@@ -312,7 +312,8 @@ impl Ledger {
             assert!(indexed.is_some(), "prepared transaction {id:?} is not indexed");
             for write in &prepared.writes {
                 self.writers.remove(&location(write));
-                let count = self.written_tables.get_mut(&write.table).expect("the write is counted");
+                let count =
+                    self.written_tables.get_mut(&write.table).expect("the write is counted");
                 *count -= 1;
                 if *count == 0 {
                     self.written_tables.remove(&write.table);

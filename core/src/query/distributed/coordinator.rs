@@ -78,7 +78,8 @@ pub async fn run(
         let had_snapshot = transaction.has_global_snapshot();
         let result = if transaction.is_read_committed() && !had_snapshot {
             let result =
-                boxed(|| run_read_committed(instance, statement, transaction, interrupt, rows)).await;
+                boxed(|| run_read_committed(instance, statement, transaction, interrupt, rows))
+                    .await;
             // Release the snapshots of a failed statement, because the transaction may stay open.
             // After a conflict, the owner of a retained snapshot restarts, and needs the locks.
             result.inspect_err(|error| {
@@ -87,7 +88,8 @@ pub async fn run(
                 }
             })
         } else if transaction.is_read_committed() && !is_read_only(statement.prepared) {
-            boxed(|| lock_on_global_snapshot(instance, statement, transaction, interrupt, rows)).await
+            boxed(|| lock_on_global_snapshot(instance, statement, transaction, interrupt, rows))
+                .await
         } else {
             boxed(|| run_in_transaction(instance, statement, transaction, interrupt, rows)).await
         };
@@ -123,7 +125,10 @@ pub async fn run(
             && (!is_optimistic || retry.retries() == 0 && is_paged(statement, rows))
         {
             let tables = statement.prepared.access.tables().collect();
-            boxed(|| run_on_global_snapshot(instance, statement, &transaction, interrupt, tables, rows)).await
+            boxed(|| {
+                run_on_global_snapshot(instance, statement, &transaction, interrupt, tables, rows)
+            })
+            .await
         } else if !is_query && statement.context.settings.borrow().is_read_committed() {
             transaction.enter_statement(true);
             boxed(|| run_read_committed(instance, statement, &transaction, interrupt, rows)).await
@@ -132,7 +137,8 @@ pub async fn run(
             && !statement.prepared.access.effects.has_lasting_effects
         {
             let unsent = Some(&mut unsent);
-            boxed(|| run_until_sent(instance, statement, &transaction, interrupt, unsent, rows)).await
+            boxed(|| run_until_sent(instance, statement, &transaction, interrupt, unsent, rows))
+                .await
         } else {
             boxed(|| run_until_valid(instance, statement, &transaction, interrupt, rows)).await
         };
@@ -146,8 +152,10 @@ pub async fn run(
                     check_definitions(&state.replicas, statement.prepared, statement.context)?;
                     Ok(Some(state.replicas.catalog_version()))
                 };
-                let done =
-                    boxed(|| coordinator::commit(instance, &transaction, &unsent, &check, interrupt)).await;
+                let done = boxed(|| {
+                    coordinator::commit(instance, &transaction, &unsent, &check, interrupt)
+                })
+                .await;
                 done.map(|()| outcome.tag)
             }
             Err(error) => {

@@ -2,6 +2,7 @@
 
 pub mod delegation;
 pub mod held_writes;
+pub mod sequence_calls;
 pub mod shared_resources;
 pub mod waiting_readers;
 
@@ -18,6 +19,7 @@ use basalt_shard::write_buffer::WriteBuffer;
 
 use self::delegation::Delegation;
 use self::held_writes::HeldWrites;
+use self::sequence_calls::SequenceCalls;
 use self::shared_resources::StatementResources;
 use self::waiting_readers::WaitingReaders;
 
@@ -35,6 +37,7 @@ pub struct QueryState {
     pub(crate) hidden_keys: RefCell<KeySequence>,
     pub held_writes: BTreeMap<TransactionId, HeldWrites>,
     pub delegation: Delegation,
+    pub sequence_calls: SequenceCalls,
     pub snapshot_readers: WaitingReaders,
 }
 
@@ -49,6 +52,7 @@ impl QueryState {
             hidden_keys: RefCell::default(),
             held_writes: BTreeMap::new(),
             delegation: Delegation::default(),
+            sequence_calls: SequenceCalls::default(),
             snapshot_readers: WaitingReaders::default(),
         }
     }
