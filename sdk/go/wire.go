@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"os"
+	"strings"
 	"sync/atomic"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -108,12 +109,17 @@ func (w *wire) reset() {
 
 // mayHaveExecuted reports whether the server can have started a statement since reset.
 func (w *wire) mayHaveExecuted() bool {
+	err := asPgError(w.brokenBy())
+	if err != nil && err.Code == "57P01" && strings.HasPrefix(err.Detail, "The session was idle") &&
+		!w.receivedBindComplete.Load() {
+		// A draining server has closed the session before it read the request.
+		return false
+	}
 	if executes := w.sentExecutes.Load(); w.sentQuery.Load() || executes != 1 {
 		return w.sentQuery.Load() || executes > 0
 	}
 	// A server that announces a shutdown or an idle timeout instead of answering Bind never reads
 	// the Execute after it.
-	err := asPgError(w.brokenBy())
 	return err == nil || err.Code != "57P01" && err.Code != "57P05" || w.receivedBindComplete.Load()
 }
 

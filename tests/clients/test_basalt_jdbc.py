@@ -86,6 +86,23 @@ def test_bank_survives_killed_leaders(cluster, workloads):
     print(drivers.check_bank(cluster, workloads))
 
 
+def test_stopping_leader_fails_and_repeats_no_write(cluster, workloads):
+    cluster.reset_tables()
+    with drivers.Program(workloads, "writes", cluster.live().url()) as program:
+        program.send(100)
+        program.expect("done")
+        for replica_set in ("default_1", "default_2"):
+            leader = cluster.leader_of(replica_set)
+            program.send(500)
+            leader.stop()
+            program.expect("done")
+            leader.start()
+            leader.wait_ready(drivers.TIMEOUT_SECONDS)
+    cluster.wait_online(len(cluster.nodes), drivers.TIMEOUT_SECONDS)
+    total = drivers.ACCOUNTS * drivers.OPENING_BALANCE + 1100
+    assert cluster.query("SELECT sum(balance) FROM account") == [(total,)]
+
+
 def test_hung_leader_is_abandoned(cluster, workloads):
     """A paused process keeps its connections open, so only the topology shows its failure."""
     leader = cluster.leader_of("default_3")

@@ -22,6 +22,10 @@ use crate::listen_notify::Notification;
 use crate::output_queue::{CommitBarrier, OutputSegment};
 use crate::spooled_rows::SpooledRows;
 
+/// The detail with which a draining instance closes a session. Drivers rely on this text to repeat a
+/// request that has crossed the error.
+const DRAINED_DETAIL: &str = "The session was idle, and no further request was executed.";
+
 /// The size at which buffered replies are moved to the output queue while more are being written.
 const SUBMIT_BYTES: usize = 64 << 10;
 /// The size of the spooled rows that are sent before yielding to other sessions.
@@ -151,7 +155,7 @@ impl ClientStream {
                     && !self.request_in_progress
                     && !self.in_block =>
                 {
-                    self.fatal(&InterruptReason::Shutdown.error());
+                    self.fatal(&InterruptReason::Shutdown.error().with_detail(DRAINED_DETAIL));
                     return None;
                 }
                 None => {}

@@ -150,6 +150,7 @@ fn open_transaction_finishes_while_idle_sessions_are_closed() {
         // This outlasts the time after which the governor would mark a silent instance Offline.
         world.run(Duration::from_secs(8));
         assert!(world.received(stopping, idle, "57P01"));
+        assert!(world.received(stopping, idle, "DThe session was idle"));
         assert!(health(&mut world, stopping).contains(r#""ready":false"#));
         let statements = [("update t set n = 1 where id = 2", "UPDATE 1"), ("commit", "COMMIT")];
         world.expect(client, busy, &statements);

@@ -11,6 +11,7 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import org.postgresql.PGStatement;
+import org.postgresql.util.PSQLException;
 
 /**
  * A plain, prepared or callable statement that follows its connection from session to session.
@@ -211,10 +212,9 @@ final class RoutedStatement extends Handler {
             throw e;
           }
           boolean isLost = session.isClosed() && !isTimeout(e);
-          // A session that idle_session_timeout has ended never read the statement. Neither this
-          // nor
-          // a refusal proves anything about a batch, which PgJDBC can commit in parts.
-          boolean isUnread = isLost && "57P05".equals(e.getSQLState()) && !isBatch;
+          // A session that was ended while idle never read the statement. Neither this nor a
+          // refusal proves anything about a batch or a script, which PgJDBC can commit in parts.
+          boolean isUnread = isLost && wasIdle(e) && !isBatch && !texts.get(0).isScript;
           boolean isDeclined = "57P03".equals(e.getSQLState()) && session.isIdle() && !isBatch;
           if (execution.mayCommit && session.isClosed() && !isUnread) {
             throw RoutedConnection.outcomeUnknown(e);
@@ -236,6 +236,15 @@ final class RoutedStatement extends Handler {
         clearBatch();
       }
     }
+  }
+
+  /** Returns whether the server has ended an idle session, after a timeout or in a drain. */
+  private static boolean wasIdle(SQLException error) {
+    var message = error instanceof PSQLException server ? server.getServerErrorMessage() : null;
+    return "57P05".equals(error.getSQLState())
+        || "57P01".equals(error.getSQLState())
+            && message != null
+            && String.valueOf(message.getDetail()).startsWith("The session was idle");
   }
 
   private static boolean isTimeout(Throwable error) {

@@ -20,6 +20,9 @@ final class Sql {
   /** Whether the text is one query or data change, which neither starts nor ends a transaction. */
   boolean isQuery;
 
+  /** Whether the text has several statements. */
+  boolean isScript;
+
   boolean mayCommit;
   boolean changesSchema;
 
@@ -42,6 +45,7 @@ final class Sql {
       }
     }
     isQuery = statements == 1 && QUERIES.contains(token(0));
+    isScript = statements > 1;
     readsBackendPid = tokens.contains("pg_backend_pid");
     tokens = null;
   }

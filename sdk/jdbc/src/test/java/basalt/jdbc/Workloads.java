@@ -36,6 +36,7 @@ public final class Workloads {
     switch (args[0]) {
       case "keyed" -> repeat(url, 1, Workloads::keyed);
       case "bank" -> repeat(url, 4, Workloads::transfer);
+      case "writes" -> writes(url);
       default -> reads(url);
     }
   }
@@ -119,6 +120,18 @@ public final class Workloads {
     } catch (SQLException e) {
       System.out.println(
           (Retry.OUTCOME_UNKNOWN.equals(e.getSQLState()) ? "unknown " : "failed ") + id);
+    }
+  }
+
+  /** Makes as many writes in autocommit mode as each input line says, without any retry. */
+  private static void writes(String url) throws SQLException {
+    try (var connection = DriverManager.getConnection(url)) {
+      for (var input = new Scanner(System.in); input.hasNextInt(); ) {
+        for (int left = input.nextInt(); left > 0; left--) {
+          run(connection, ADD, 1, account());
+        }
+        System.out.println("done");
+      }
     }
   }
 
