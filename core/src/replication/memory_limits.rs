@@ -175,10 +175,12 @@ pub fn refuses_entries(state: &State, group: GroupId, is_catching_up: bool) -> b
         return false;
     }
     let Some(free) = capacity.checked_sub(shard.store.bytes()) else { return true };
+    let log_bytes = shard.group.node().log_bytes() as u64;
+    let has_backlog = is_catching_up && shard.group.committed() > shard.applied;
+    // A log above its own limit is being compacted, so that refusal ends by itself.
     limits.is_leader_too_large
-        || is_catching_up
-            && shard.group.committed() > shard.applied
-            && shard.group.node().log_bytes() as u64 > free / BACKLOG_DIVISOR
+        || log_bytes > free + state.memory.log_limit(&state.env)
+        || has_backlog && log_bytes > free / BACKLOG_DIVISOR
 }
 
 /// Waits, with a timeout, until this follower knows whether the rows of `leader` fit, unless their

@@ -269,7 +269,7 @@ impl Monitor {
         self.replicas.process_started(host);
     }
 
-    /// See [`RaftCheck::record_rollback`].
+    /// Records that the disk of `member` was rolled back, which voids its acknowledgments.
     pub fn record_rollback(&mut self, member: basalt_core::base::InstanceId) {
         self.raft.record_rollback(member);
     }
