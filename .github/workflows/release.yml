@@ -77,4 +77,9 @@ jobs:
           sed -i "s|^  repository: .*|  repository: ${IMAGE,,}|" server/deploy/helm/values.yaml
           helm package server/deploy/helm --version "$version" --app-version "$version" \
               --destination dist/archives
+      - name: Add the installer
+        run: |
+          url=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/$GITHUB_REF_NAME
+          sed -e "s|^url=$|url=$url|" -e "s|^version=$|version=${GITHUB_REF_NAME#v}|" \
+              server/deploy/install.sh > dist/archives/install.sh
       - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." dist/archives/*

@@ -1,8 +1,12 @@
-"""The release archive, and the unit and shell completions in it."""
+"""The release archive, its installer, and the unit and shell completions in it."""
 
+import functools
+import http.server
 import os
 import re
+import shutil
 import subprocess
+import threading
 
 import pytest
 
@@ -18,8 +22,8 @@ def run(*command, **options):
 
 
 @pytest.fixture(scope="module")
-def prefix(tmp_path_factory):
-    """Builds the archive and returns the directory into which it has been unpacked."""
+def archive(tmp_path_factory):
+    """Builds the archive and returns its path."""
     directory = tmp_path_factory.mktemp("release")
     # Compressing the real binary would take many seconds.
     stand_in = directory / "server"
@@ -31,8 +35,13 @@ def prefix(tmp_path_factory):
     archive = directory / printed.strip()
     assert archive.read_bytes() == (directory / "first" / archive.name).read_bytes()
     run("sha256sum", "--check", f"{archive.name}.sha256", cwd=archive.parent)
-    prefix = directory / "prefix"
-    prefix.mkdir()
+    return archive
+
+
+@pytest.fixture(scope="module")
+def prefix(archive, tmp_path_factory):
+    """Returns the directory into which the archive has been unpacked."""
+    prefix = tmp_path_factory.mktemp("prefix")
     run("tar", "-xf", archive, "-C", prefix, "--strip-components=1")
     version = run(prefix / "bin/basalt", "version").split()[1]
     assert archive.name == f"basalt-{version}-linux-{os.uname().machine}.tar.gz"
@@ -45,6 +54,53 @@ def test_archive_has_the_files_that_the_guide_and_the_unit_name(prefix):
     ).read_text()
     paths = set(re.findall(r"/usr/local/([\w./-]*\w)", text))
     assert len(paths) >= 4 and [path for path in paths if not (prefix / path).exists()] == []
+
+
+@pytest.fixture
+def install(archive, tmp_path):
+    """Serves a copy of the archive in `site`, and returns a function that runs the installer."""
+    shutil.copytree(archive.parent, tmp_path / "site")
+    handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=tmp_path / "site")
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
+        threading.Thread(target=server.serve_forever).start()
+
+        def install(version=archive.name.split("-")[1]):
+            url = f"http://127.0.0.1:{server.server_port}"
+            command = ["sh", DEPLOY / "install.sh", "--url", url, "--version", version]
+            environment = {"HOME": str(tmp_path / "my home"), "PATH": "/usr/bin:/bin"}
+            return subprocess.run(command, capture_output=True, text=True, env=environment)
+
+        yield install
+        server.shutdown()
+
+
+def files_in(directory):
+    return {path.relative_to(directory) for path in directory.rglob("*")}
+
+
+@pytest.mark.needs("curl")
+def test_installer_provides_a_server_that_runs_the_demo(install, prefix, tmp_path):
+    installed = tmp_path / "my home/.local"
+    for _ in range(2):
+        done = install()
+        assert done.returncode == 0 and f"{installed}/bin/basalt demo" in done.stdout, done.stderr
+    assert files_in(installed) == files_in(prefix)
+    query = re.search(r"```sql\n(.*?)```", (ROOT / "README.md").read_text(), re.S)[1]
+    assert "Toronto" in run(installed / "bin/basalt", "demo", input=query)
+
+
+@pytest.mark.needs("curl")
+@pytest.mark.parametrize("fault", ["damaged archive", "empty checksum", "unknown version"])
+def test_installer_installs_nothing_after_a_bad_download(install, archive, tmp_path, fault):
+    if fault == "damaged archive":
+        # Unpacking ignores this, so only the checksum can detect it.
+        (tmp_path / "site" / archive.name).write_bytes(archive.read_bytes() + bytes(1))
+    elif fault == "empty checksum":
+        (tmp_path / "site" / f"{archive.name}.sha256").write_text("")
+    done = install("0.0.1") if fault == "unknown version" else install()
+    cause = "could not download" if fault == "unknown version" else "does not match its checksum"
+    assert done.returncode == 1 and cause in done.stderr
+    assert files_in(tmp_path / "my home/.local") == set()
 
 
 def test_bash_completes_commands_and_flags(prefix):
