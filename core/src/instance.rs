@@ -27,6 +27,7 @@ use basalt_session::audit::AuditLog;
 use basalt_storage::wal::{Wal, WalEvent};
 use uuid::Uuid;
 
+use crate::clients::assignment::ProcessClients;
 use crate::config::Config;
 use crate::engine::{plugins, subscriptions};
 use crate::env::Env;
@@ -97,16 +98,14 @@ impl Instance {
             .is_some_and(|ring| plugin::http::has_enabled_plugin(&ring.state.catalog.plugins))
     }
 
-    /// Returns the one of `neighbors`, the other instances of this process, that should serve the
-    /// client of the shared port that has sent `startup`, or `None` for this instance. `number`
-    /// counts those clients.
+    /// Returns the one of the other instances in `clients` that should serve the client of the shared
+    /// port that has sent `startup`, or `None` for this instance.
     pub fn assign_session(
         &self,
         startup: &basalt_pgwire::Startup,
-        neighbors: &[PeerAddr],
-        number: usize,
+        clients: &ProcessClients,
     ) -> Option<PeerAddr> {
-        self.state.borrow().assign_session(startup, neighbors, number)
+        self.state.borrow().assign_session(startup, clients)
     }
 
     /// Returns whether the turn that has just ended has sent replies whose statements are timed, so

@@ -119,6 +119,7 @@ pub use basalt_sysviews as sysviews;
 pub use basalt_types as types;
 
 pub use crate::backup_service::stream::Message as StreamMessage;
+pub use crate::clients::assignment::ProcessClients;
 pub use crate::message::Msg;
 pub use crate::message::membership::{Control, DiagnosisScope, MoveSubject};
 pub use config::{ColdLimits, Config, Limits, Times};

@@ -167,6 +167,11 @@ impl<P: Platform, M: 'static> Clients<P, M> {
         }
     }
 
+    /// Returns the number of open connections.
+    pub fn count(&self) -> usize {
+        self.slots.len()
+    }
+
     /// Returns the protection of the connection `conn`, or `None` if it has been closed.
     pub fn transport(&mut self, conn: ConnId) -> Option<&Transport> {
         self.slots.get_mut(conn).map(|client| &client.transport)

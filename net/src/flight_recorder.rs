@@ -19,6 +19,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use basalt_core::ProcessClients;
 use basalt_core::pgwire::Startup;
 use basalt_core::runtime::PeerAddr;
 use basalt_core::runtime::{
@@ -150,13 +151,8 @@ where
         self.machine.measures_turn()
     }
 
-    fn assign_session(
-        &self,
-        startup: &Startup,
-        neighbors: &[PeerAddr],
-        number: usize,
-    ) -> Option<PeerAddr> {
-        self.machine.assign_session(startup, neighbors, number)
+    fn assign_session(&self, startup: &Startup, clients: &ProcessClients) -> Option<PeerAddr> {
+        self.machine.assign_session(startup, clients)
     }
 
     fn report_saturation(&self, percent: u8) {

@@ -1,10 +1,10 @@
 //! Implements the reactor's `Machine` and `Wire` traits for the database instance.
 
-use basalt_core::Instance;
 use basalt_core::base::codec::CodecResult;
 use basalt_core::message::Msg;
 use basalt_core::pgwire::Startup;
 use basalt_core::runtime::{Effects, Event, Now, PeerAddr, TurnWork};
+use basalt_core::{Instance, ProcessClients};
 use bytes::Bytes;
 use uuid::Uuid;
 
@@ -33,13 +33,8 @@ impl Machine for Instance {
         Instance::measures_turn(self)
     }
 
-    fn assign_session(
-        &self,
-        startup: &Startup,
-        neighbors: &[PeerAddr],
-        number: usize,
-    ) -> Option<PeerAddr> {
-        Instance::assign_session(self, startup, neighbors, number)
+    fn assign_session(&self, startup: &Startup, clients: &ProcessClients) -> Option<PeerAddr> {
+        Instance::assign_session(self, startup, clients)
     }
 
     fn report_saturation(&self, percent: u8) {

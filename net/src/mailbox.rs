@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use basalt_core::runtime::PeerAddr;
 use rtrb::{Consumer, Producer, RingBuffer};
@@ -83,6 +83,8 @@ struct Neighbor<M> {
     incoming: Consumer<Vec<Mail<M>>>,
     notifier: Notifier,
     has_exited: bool,
+    /// The neighbor's [`Neighbors::clients`].
+    clients: Arc<AtomicUsize>,
 }
 
 /// One instance's mailboxes to and from the other instances of its process, and its own doorbell.
@@ -94,13 +96,17 @@ pub struct Neighbors<M> {
     unsent: Vec<usize>,
     pending: Arc<PendingSenders>,
     doorbell: Arc<Doorbell>,
+    /// The number of this instance's clients, including those that are on their way to it.
+    clients: Arc<AtomicUsize>,
+    /// The part of `clients` that has arrived.
+    counted_clients: usize,
 }
 
 impl<M> Neighbors<M> {
     /// Creates an empty set, for the only instance of a process.
     pub fn none() -> Neighbors<M> {
-        let (all, positions, unsent, pending, doorbell) = Default::default();
-        Neighbors { all, positions, unsent, pending, doorbell }
+        let (all, positions, unsent, pending, doorbell, clients) = Default::default();
+        Neighbors { all, positions, unsent, pending, doorbell, clients, counted_clients: 0 }
     }
 
     /// Connects the instances with the given advertised addresses pairwise. Returns each instance's
@@ -115,8 +121,9 @@ impl<M> Neighbors<M> {
                 let (to_right, from_left) = RingBuffer::new(MAILBOX_FRAMES);
                 let (to_left, from_right) = RingBuffer::new(MAILBOX_FRAMES);
                 let notifiers = (sets[left].next_notifier(), sets[right].next_notifier());
-                sets[left].add(&addresses[right], to_right, from_right, notifiers.1);
-                sets[right].add(&addresses[left], to_left, from_left, notifiers.0);
+                let clients = (sets[left].clients.clone(), sets[right].clients.clone());
+                sets[left].add(&addresses[right], to_right, from_right, notifiers.1, clients.1);
+                sets[right].add(&addresses[left], to_left, from_left, notifiers.0, clients.0);
             }
         }
         sets
@@ -134,10 +141,19 @@ impl<M> Neighbors<M> {
         outgoing: Producer<Vec<Mail<M>>>,
         incoming: Consumer<Vec<Mail<M>>>,
         notifier: Notifier,
+        clients: Arc<AtomicUsize>,
     ) {
         self.positions.insert(address.clone(), self.all.len());
-        let (address, frame) = (address.clone(), Vec::new());
-        self.all.push(Neighbor { address, frame, outgoing, incoming, notifier, has_exited: false });
+        let (address, frame, has_exited) = (address.clone(), Vec::new(), false);
+        self.all.push(Neighbor {
+            address,
+            frame,
+            outgoing,
+            incoming,
+            notifier,
+            has_exited,
+            clients,
+        });
     }
 
     pub fn doorbell(&self) -> &Arc<Doorbell> {
@@ -146,6 +162,21 @@ impl<M> Neighbors<M> {
 
     pub fn addresses(&self) -> impl Iterator<Item = &PeerAddr> {
         self.all.iter().map(|neighbor| &neighbor.address)
+    }
+
+    /// Returns each neighbor with its number of clients, including those that are on their way.
+    pub fn client_counts(&self) -> Vec<(PeerAddr, usize)> {
+        let count = |neighbor: &Neighbor<M>| neighbor.clients.load(Ordering::Relaxed);
+        self.all.iter().map(|neighbor| (neighbor.address.clone(), count(neighbor))).collect()
+    }
+
+    /// Tells the neighbors that this instance has `count` clients, apart from those in its mailboxes.
+    pub fn publish_client_count(&mut self, count: usize) {
+        let before = std::mem::replace(&mut self.counted_clients, count);
+        if count != before {
+            // Wrapping arithmetic makes the difference correct even if it is negative.
+            self.clients.fetch_add(count.wrapping_sub(before), Ordering::Relaxed);
+        }
     }
 
     /// Queues `msg` for an instance in this process, until [`Neighbors::flush`]. Returns whether it
@@ -170,6 +201,7 @@ impl<M> Neighbors<M> {
         let Some(position) = self.positions.get(to).copied().filter(can_take) else {
             return Err(client);
         };
+        self.all[position].clients.fetch_add(1, Ordering::Relaxed);
         self.push(position, Mail::Client(Box::new(client)));
         self.flush();
         Ok(())
@@ -221,6 +253,7 @@ impl<M> Neighbors<M> {
             while let Ok(frame) = neighbor.incoming.pop() {
                 frames += 1;
                 for mail in frame {
+                    self.counted_clients += usize::from(matches!(mail, Mail::Client(_)));
                     take(&neighbor.address, mail);
                 }
             }
@@ -275,6 +308,22 @@ mod tests {
         assert_eq!(got, (0..5).map(|k| (addresses[2].clone(), k)).collect::<Vec<_>>());
         assert_eq!(ends, [addresses[2].clone()]);
         assert!(!second.has_pending());
+    }
+
+    #[test]
+    fn a_client_counts_from_its_handover_until_it_leaves() {
+        let addresses = ["a:1", "b:2"].map(PeerAddr::new);
+        let mut sets = Neighbors::<usize>::connect(&addresses);
+        let (mut second, mut first) = (sets.pop().unwrap(), sets.pop().unwrap());
+        let (socket, (remote, received)) = (Box::new(()), Default::default());
+        assert!(first.hand_over(&addresses[1], Handover { socket, remote, received }).is_ok());
+        second.publish_client_count(2);
+        assert_eq!(first.client_counts(), [(addresses[1].clone(), 3)]);
+        second.receive(|_, _| {}, |_| {});
+        for count in [3, 0] {
+            second.publish_client_count(count);
+            assert_eq!(first.client_counts()[0].1, count);
+        }
     }
 
     fn received(neighbors: &mut Neighbors<usize>) -> Vec<usize> {

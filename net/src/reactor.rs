@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use basalt_core::ProcessClients;
 use basalt_core::base::{ConnId, OpId};
 use basalt_core::plugin::abi::network::{NetworkRequest, NetworkResult};
 use basalt_core::plugin::abi::protocol::{Reply, decode, encode};
@@ -450,6 +451,7 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
         // The neighbors can work during the system calls that follow.
         self.neighbors.flush();
         self.clients.flush(&mut self.events);
+        self.neighbors.publish_client_count(self.clients.count());
         self.links.flush(&mut self.events);
         let ended = self.platform.now().mono;
         self.turn_ended = self.machine.measures_turn().then_some(ended);
@@ -519,9 +521,13 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
     ) {
         let Greeting { received, startup } = greeting;
         let server = startup.and_then(|startup| {
-            let neighbors: Vec<PeerAddr> = self.neighbors.addresses().cloned().collect();
             self.assigned_sessions = self.assigned_sessions.wrapping_add(1);
-            self.machine.assign_session(&startup, &neighbors, self.assigned_sessions)
+            let clients = ProcessClients {
+                own: self.clients.count(),
+                neighbors: self.neighbors.client_counts(),
+                assigned: self.assigned_sessions,
+            };
+            self.machine.assign_session(&startup, &clients)
         });
         if let Some(server) = server {
             match self.platform.detach(halves.0, halves.1) {

@@ -1,5 +1,6 @@
 //! The interface between the reactor and the state machine that it drives.
 
+use basalt_core::ProcessClients;
 use basalt_core::base::codec::CodecResult;
 use basalt_core::pgwire::Startup;
 use basalt_core::runtime::{Effects, Event, Now, PeerAddr, TurnWork};
@@ -34,15 +35,9 @@ pub trait Machine: 'static {
         false
     }
 
-    /// Returns the one of `neighbors` that should serve the client of the [shared
-    /// port](crate::shared_port) that has sent `startup`, or `None` for this machine. `number`
-    /// counts those clients.
-    fn assign_session(
-        &self,
-        _startup: &Startup,
-        _neighbors: &[PeerAddr],
-        _number: usize,
-    ) -> Option<PeerAddr> {
+    /// Returns the one of the neighbors in `clients` that should serve the client of the [shared
+    /// port](crate::shared_port) that has sent `startup`, or `None` for this machine.
+    fn assign_session(&self, _startup: &Startup, _clients: &ProcessClients) -> Option<PeerAddr> {
         None
     }
 

@@ -1,5 +1,6 @@
 """Tests of the PostgreSQL port that the instances of one process share."""
 
+import contextlib
 import os
 import socket
 import struct
@@ -79,6 +80,27 @@ def test_client_is_served_where_its_database_is(node, distant, sslmode):
         db.cancel()
         assert b"user request" in db.pgconn.get_result().error_message
         assert db.pgconn.get_result() is None
+
+
+def test_a_core_with_its_own_home_takes_no_sessions_of_another(node, distant):
+    with contextlib.ExitStack() as stack:
+        sessions = [stack.enter_context(connect(node, distant)) for _ in range(12)]
+        assert {value(db, INSTANCE) for db in sessions} == {2}
+
+
+def test_an_idle_core_takes_the_further_sessions_of_a_home():
+    cluster = Cluster(1)
+    cluster.nodes[0].use_cores(sorted(os.sched_getaffinity(0))[:2])
+    with cluster, contextlib.ExitStack() as stack:
+        cluster.wait_balanced()
+        first = stack.enter_context(connect(cluster.live()))
+        first.execute("CREATE TABLE t (id int PRIMARY KEY)")
+        sessions = [first] + [stack.enter_context(connect(cluster.live())) for _ in range(11)]
+        instances = [value(db, INSTANCE) for db in sessions]
+        assert set(instances[:6]) == {instances[0]} and instances[0] not in instances[8:]
+        for number, db in enumerate(sessions):
+            db.execute("INSERT INTO t VALUES (%s)", [number])
+        assert value(first, "SELECT count(*) FROM t") == 12
 
 
 def test_shard_aware_driver_gets_the_instance_that_it_dials(node, distant):

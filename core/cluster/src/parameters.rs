@@ -46,6 +46,8 @@ pub const CATCH_UP_LAG_MAX: &str = "governor_catch_up_lag_max";
 /// The number of seconds for which a rebalancing step waits for the transactions that use its
 /// buckets before it aborts them.
 pub const HANDOVER_TIMEOUT: &str = "governor_handover_timeout";
+/// The number of sessions from which the leader of a home is relieved by the other cores.
+pub const HOME_LEADER_SESSIONS: &str = "home_leader_sessions";
 /// The failure domain in which the leaders of a tier's replica sets are gathered, if any.
 pub const LEADER_DOMAIN: &str = "leader_domain";
 /// Whether buckets are rebalanced automatically to replica sets that own less than their share.
@@ -86,7 +88,7 @@ const fn parameter(
 }
 
 /// All parameters, sorted by name.
-pub static PARAMETERS: [Parameter; 23] = [
+pub static PARAMETERS: [Parameter; 24] = [
     parameter(
         LOGIN_ATTEMPTS_MAX,
         ValueKind::Number(0, 1_000_000),
@@ -194,6 +196,12 @@ pub static PARAMETERS: [Parameter; 23] = [
         ValueKind::Bool,
         "true",
         "Enables automatic rebalancing of buckets across replica sets.",
+    ),
+    parameter(
+        HOME_LEADER_SESSIONS,
+        ValueKind::Number(0, 1_000_000),
+        "8",
+        "Number of sessions from which the leader of a home leaves further ones to the idle cores of its process.",
     ),
     parameter(
         LEADER_DOMAIN,

@@ -918,6 +918,9 @@ impl RingState {
             let message = format!("parameter \"{key}\" cannot be set for a single tier");
             return Err(SqlError::new(SqlState::InvalidParameterValue, message));
         }
+        if key == parameters::HOME_LEADER_SESSIONS {
+            self.format().check_feature(FormatVersion(4), key)?;
+        }
         if [parameters::BALANCE_LOAD_MIN, parameters::BALANCE_LOAD_PERIOD].contains(&key) {
             self.format().check_feature(BucketMove::FORMAT, "load balancing")?;
         }

@@ -1,60 +1,120 @@
 //! The choice of the instance that serves a client of a process's shared port.
+//!
+//! A statement costs least on the leader of its rows, so the sessions of a home go there. But sockets
+//! and the protocol are about half of a short statement's cost. Once the leader has enough sessions,
+//! further ones therefore go to the cores that have no home of their own, and forward their statements.
+//! Dragonfly and Valkey divide the work of their threads in a similar way.
 
+use basalt_base::{DatabaseId, InstanceId};
+use basalt_cluster::parameters::HOME_LEADER_SESSIONS;
 use basalt_pgwire::Startup;
 use basalt_runtime::PeerAddr;
 
+use crate::replicas::Replicas;
 use crate::state::State;
 
 /// The startup parameters by which a shard-aware driver is recognized.
 const EXACT_INSTANCE_SETTINGS: [&str; 2] = ["pico_query_metadata", "routing_notices"];
 
+/// The relative CPU time of a short statement on a leader that has its session.
+const LOCAL_COST: usize = 10;
+/// That of the same statement if it is forwarded, on the session's instance and on the leader.
+const SENDER_COST: usize = 14;
+const LEADER_COST: usize = 5;
+
+/// The clients of the instances of one process.
+#[derive(Clone, Debug, Default)]
+pub struct ProcessClients {
+    /// The number of open connections of the instance that chooses.
+    pub own: usize,
+    /// The other instances, each with its number of open connections.
+    pub neighbors: Vec<(PeerAddr, usize)>,
+    /// The number of clients that have been assigned so far.
+    pub assigned: usize,
+}
+
+/// An online instance of the process.
+#[derive(Clone, Copy)]
+struct Candidate<'a> {
+    id: InstanceId,
+    /// The address, or `None` for this instance.
+    address: Option<&'a PeerAddr>,
+    sessions: usize,
+}
+
 impl State {
-    /// Returns the one of `neighbors`, the other instances of this process, that should serve the
-    /// session of `startup`, or `None` for this instance.
+    /// Returns the one of the neighbors in `clients` that should serve the session of `startup`, or
+    /// `None` for this instance.
     ///
-    /// That is the leader that has all rows of the session's database, if it is in the process.
-    /// Otherwise the online instances take turns, by the `number` of the connection.
-    pub fn assign_session(
-        &self,
-        startup: &Startup,
-        neighbors: &[PeerAddr],
-        number: usize,
-    ) -> Option<PeerAddr> {
+    /// If the leader that has all rows of the session's database is in the process, that is this
+    /// leader or an instance that relieves it. Otherwise the online instances take turns.
+    pub fn assign_session(&self, startup: &Startup, clients: &ProcessClients) -> Option<PeerAddr> {
         // A shard-aware driver has chosen this instance.
         if startup.settings.iter().any(|(name, _)| EXACT_INSTANCE_SETTINGS.contains(&&**name)) {
             return None;
         }
         let ring = &self.replicas.ring.as_ref()?.state;
         let database = ring.catalog.databases.by_name(&startup.database)?.id;
-        // A pool can connect before the first table is created, and stay for good.
-        let is_empty = ring.catalog.databases.objects(database).tables.stored().next().is_none();
-        let future_home = ring.tiers.values().find_map(|tier| tier.home_of(database));
-        let future_home = future_home.filter(|_| is_empty && ring.uses_homes());
-        // The home's leader has a copy of the global tables.
-        let mut tables = ring.catalog.databases.objects(database).tables.stored();
-        let owner = self.replicas.sole_owner(database).or_else(|| match future_home {
-            Some(home) => self.replicas.bucket_map.sole_owner_of(home),
-            None if tables.all(|table| table.is_at_home() || table.is_global()) => {
-                self.replicas.home_owner(database)
-            }
-            None => None,
+        let neighbors = clients.neighbors.iter().filter_map(|(address, sessions)| {
+            let id = self.rpc.instance_at(&self.replicas, address)?;
+            (ring.instances.get(&id)?.is_online() && !self.rpc.broken_links.contains(address))
+                .then_some(Candidate { id, address: Some(address), sessions: *sessions })
         });
-        let leader = owner.and_then(|group| self.replicas.leader_of(group));
-        if leader == Some(self.env.instance_id()) {
-            return None;
+        let own = Candidate { id: self.env.instance_id(), address: None, sessions: clients.own };
+        let candidates: Vec<Candidate<'_>> = neighbors.chain([own]).collect();
+        let leader = home_leader(&self.replicas, database)
+            .and_then(|id| candidates.iter().copied().find(|candidate| candidate.id == id));
+        let Some(leader) = leader else {
+            return candidates[clients.assigned % candidates.len()].address.cloned();
+        };
+        let is_full = leader.sessions as u64 >= ring.config_number(HOME_LEADER_SESSIONS);
+        if !is_full || startup.is_replication || !gains_by_forwarding(&self.replicas, database) {
+            return leader.address.cloned();
         }
-        let mut online = Vec::new();
-        for address in neighbors.iter().filter(|at| !self.rpc.broken_links.contains(at)) {
-            let instance = self
-                .rpc
-                .instance_at(&self.replicas, address)
-                .and_then(|id| ring.instances.get(&id));
-            match instance.filter(|instance| instance.is_online()) {
-                Some(instance) if Some(instance.id) == leader => return Some(address.clone()),
-                Some(_) => online.push(address),
-                None => {}
-            }
-        }
-        online.get(number % (online.len() + 1)).copied().cloned()
+        let homes = self.replicas.ring.as_ref()?.homes().keys();
+        let busy: Vec<InstanceId> = homes
+            .filter_map(|home| self.replicas.leader_of(self.replicas.home_owner(*home)?))
+            .chain([leader.id])
+            .collect();
+        let idle: Vec<Candidate<'_>> =
+            candidates.into_iter().filter(|candidate| !busy.contains(&candidate.id)).collect();
+        choose(leader, &idle).address.cloned()
     }
+}
+
+/// Returns the leader of the replica set that has or will have all rows of `database`, if any.
+fn home_leader(replicas: &Replicas, database: DatabaseId) -> Option<InstanceId> {
+    let ring = &replicas.ring.as_ref()?.state;
+    // A pool can connect before the first table is created, and stay for good.
+    let is_empty = ring.catalog.databases.objects(database).tables.stored().next().is_none();
+    let future_home = ring.tiers.values().find_map(|tier| tier.home_of(database));
+    let future_home = future_home.filter(|_| is_empty && ring.uses_homes());
+    // The home's leader has a copy of the global tables.
+    let mut tables = ring.catalog.databases.objects(database).tables.stored();
+    let owner = replicas.sole_owner(database).or_else(|| match future_home {
+        Some(home) => replicas.bucket_map.sole_owner_of(home),
+        None if tables.all(|table| table.is_at_home() || table.is_global()) => {
+            replicas.home_owner(database)
+        }
+        None => None,
+    });
+    replicas.leader_of(owner?)
+}
+
+/// Returns whether `database` has tables, and none of them has triggers. In a transaction block, each
+/// statement of a trigger would be forwarded separately, and cost the leader more than the session.
+fn gains_by_forwarding(replicas: &Replicas, database: DatabaseId) -> bool {
+    replicas.ring.as_ref().is_some_and(|ring| {
+        let mut tables = ring.state.catalog.databases.objects(database).tables.stored().peekable();
+        tables.peek().is_some() && tables.all(|table| table.constraints.triggers.is_empty())
+    })
+}
+
+/// Returns the one of `leader` and the `idle` instances that leaves the busiest core with the least
+/// work, if all sessions are equally active.
+fn choose<'a>(leader: Candidate<'a>, idle: &[Candidate<'a>]) -> Candidate<'a> {
+    let forwarding: usize = idle.iter().map(|candidate| candidate.sessions).sum();
+    let on_leader = (leader.sessions + 1) * LOCAL_COST + forwarding * LEADER_COST;
+    let least = idle.iter().copied().min_by_key(|candidate| candidate.sessions);
+    least.filter(|least| (least.sessions + 1) * SENDER_COST <= on_leader).unwrap_or(leader)
 }

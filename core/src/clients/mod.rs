@@ -1,7 +1,7 @@
 //! Client connection handling: admission, rejection, and moving bytes between connections and
 //! sessions.
 
-mod assignment;
+pub mod assignment;
 
 use std::rc::Rc;
 use std::time::Duration;

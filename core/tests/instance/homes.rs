@@ -278,15 +278,14 @@ fn a_growing_home_spreads_without_waiting_for_the_balancing_of_leaders() {
     assert!(world.state(0, |state| state.replicas.bucket_map.sole_owner_of(home)).is_none());
 }
 
-#[test]
-fn the_shared_port_leads_to_the_home_unless_a_table_is_sharded() {
-    let mut world = cluster();
+/// Returns the number of sessions that each instance has once the second has assigned `count` clients
+/// of the default database, as if `instances` were one process.
+fn assign_sessions(world: &World, instances: &[usize], count: usize) -> [usize; 3] {
     let address = |at| {
         world.state(at, |state| {
             state.rpc.address_of(&state.replicas, state.env.instance_id()).unwrap()
         })
     };
-    let neighbors = [0, 2].map(address);
     let (user, database) = ("admin".into(), "basalt".into());
     let startup = basalt_pgwire::Startup {
         user,
@@ -296,17 +295,39 @@ fn the_shared_port_leads_to_the_home_unless_a_table_is_sharded() {
         settings: Vec::new(),
         is_replication: false,
     };
-    for (clause, is_always_home) in [("globally", true), ("by (id)", false)] {
-        let sql =
-            format!("create table t_{is_always_home} (id int primary key) distributed {clause}");
-        world.expect(1, A, &[(&sql, "CREATE TABLE")]);
-        let assign =
-            |number| world.state(1, |state| state.assign_session(&startup, &neighbors, number));
-        assert_eq!(
-            (0..3).all(|number| assign(number).as_ref() == neighbors.first()),
-            is_always_home
-        );
+    let mut sessions = [0; 3];
+    for assigned in 0..count {
+        let others = instances.iter().filter(|at| **at != 1);
+        let neighbors = others.map(|at| (address(*at), sessions[*at])).collect();
+        let clients = basalt_core::ProcessClients { own: sessions[1], neighbors, assigned };
+        let chosen = world.state(1, |state| state.assign_session(&startup, &clients));
+        sessions[(0..3).find(|at| Some(address(*at)) == chosen).unwrap_or(1)] += 1;
     }
+    sessions
+}
+
+#[test]
+fn the_shared_port_leads_to_the_home_unless_a_table_is_sharded() {
+    let mut world = cluster();
+    for (number, clause, sessions) in [(1, "globally", [3, 0, 0]), (2, "by (id)", [1, 1, 1])] {
+        let sql = format!("create table t_{number} (id int primary key) distributed {clause}");
+        world.expect(1, A, &[(&sql, "CREATE TABLE")]);
+        assert_eq!(assign_sessions(&world, &[0, 1, 2], 3), sessions);
+    }
+}
+
+#[test]
+fn idle_cores_take_the_further_sessions_of_a_home() {
+    let mut world = cluster();
+    assert_eq!(assign_sessions(&world, &[0, 1, 2], 20), [20, 0, 0], "a table has a trigger");
+    world.expect(1, A, &[("drop trigger audit on member", "DROP TRIGGER")]);
+    assert_eq!(assign_sessions(&world, &[0, 1, 2], 8), [8, 0, 0]);
+    assert_eq!(assign_sessions(&world, &[0, 1, 2], 20), [8, 6, 6]);
+    // A single other core must not become the bottleneck.
+    let [leader, other, _] = assign_sessions(&world, &[0, 1], 64);
+    assert!(leader.abs_diff(other) <= 8, "{leader} and {other}");
+    world.expect(1, A, &[("alter system set home_leader_sessions = 16", "ALTER SYSTEM")]);
+    assert_eq!(assign_sessions(&world, &[0, 1, 2], 20), [16, 2, 2]);
 }
 
 /// A reader at a home has no global snapshot, so it relies on the leader's old snapshot.
