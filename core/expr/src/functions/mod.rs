@@ -103,6 +103,11 @@ pub(super) static TABLES: &[&[Function]] = &[
 
 /// Returns the internal error for an argument whose datum does not match its declared type.
 fn unexpected(args: &[Datum], at: usize) -> SqlError {
+    // A client can call the functions that implement assignments with NULLs that the binder avoids.
+    if matches!(args.get(at), Some(Datum::Null)) {
+        let message = format!("function argument {} must not be null", at + 1);
+        return SqlError::new(SqlState::NullValueNotAllowed, message);
+    }
     SqlError::internal(format!("function argument {at} has unexpected value {:?}", args.get(at)))
 }
 
