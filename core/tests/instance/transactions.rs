@@ -803,6 +803,22 @@ fn transaction_that_only_reads_keeps_its_first_snapshot() {
 }
 
 #[test]
+fn repeatable_read_takes_its_snapshot_at_a_query_without_tables() {
+    run_local_and_forwarded(
+        "a: begin isolation level repeatable read => BEGIN
+         a: select 1 => 1
+         b: update t set v = v + 1 => UPDATE 3
+         a: select sum(v) from t => 60
+         a: commit => COMMIT
+         a: begin isolation level repeatable read => BEGIN
+         a: select 1 => 1
+         b: update t set v = 0 where id = 2 => UPDATE 1
+         a: update t set v = v + 1 where id = 3 returning v => 32
+         a: commit => COMMIT",
+    );
+}
+
+#[test]
 fn child_that_changes_its_key_locks_its_parent_only_for_a_pending_check() {
     for deferral in ["", "initially deferred"] {
         run_local_and_forwarded(&format!(
