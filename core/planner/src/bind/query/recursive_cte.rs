@@ -6,7 +6,7 @@
 //!                           term               rows of the previous iteration
 //! ```
 
-use basalt_ast::{Cte, Node, SetExpr, SetOperator};
+use basalt_ast::{Cte, Node, Query, SetExpr, SetOperator};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::{CastContext, overload};
 use basalt_plan::Logical;
@@ -21,19 +21,29 @@ impl Binder<'_> {
     /// # Errors
     /// `42P19` if the self-reference appears more than once or inside an uncorrelated subquery.
     pub(super) fn recursive_cte(&mut self, cte: &Cte, name: &str) -> SqlResult<Option<BoundQuery>> {
-        let SetExpr::SetOperation { left, op: SetOperator::Union, all, right } = &cte.query.body
+        let mut query: &Query = &cte.query;
+        while let SetExpr::Query(inner) = &query.body
+            && query.with.is_none()
+            && query.order_by.is_empty()
+            && query.limit.is_none()
+            && query.offset.is_none()
+            && query.locks.is_empty()
+        {
+            query = inner;
+        }
+        let SetExpr::SetOperation { left, op: SetOperator::Union, all, right } = &query.body
         else {
             return Ok(None);
         };
-        if !cte.query.order_by.is_empty() || cte.query.limit.is_some() || cte.query.offset.is_some()
+        if !query.order_by.is_empty() || query.limit.is_some() || query.offset.is_some()
         {
             return Err(SqlError::unsupported("ORDER BY or LIMIT in a recursive query"));
         }
-        if !cte.query.locks.is_empty() {
+        if !query.locks.is_empty() {
             return Err(SqlError::unsupported("FOR UPDATE/SHARE in a recursive query"));
         }
         let before = self.ctes.len();
-        let bound = self.with_clause(&cte.query).and_then(|()| {
+        let bound = self.with_clause(query).and_then(|()| {
             let mut first =
                 self.with_depth_check(|binder| binder.body(left, QueryModifiers::default()))?;
             self.resolve_unknown(&mut first)?;
