@@ -146,6 +146,51 @@ def test_catalog_columns_have_the_types_of_postgresql():
     assert {name: ours.get(name) for name in expected} == expected
 
 
+FUNCTIONS = """
+    SELECT proname, oidvectortypes(proargtypes), prokind, coalesce(aggkind = 'o', false)
+    FROM pg_proc LEFT JOIN pg_aggregate ON aggfnoid = oid
+    WHERE prorettype::regtype::text !~ 'trigger' AND 'internal'::regtype <> ALL (proargtypes::oid[])
+"""
+# The type that a call passes for each pseudo-type.
+ACTUAL_TYPES = {"anyarray": "int[]", "anycompatiblearray": "int[]", "anyenum": "mood"}
+ACTUAL_TYPES |= {"anyrange": "int4range", "anymultirange": "int4multirange", "cstring": "text"}
+ACTUAL_TYPES |= dict.fromkeys(['"any"', "anyelement", "anynonarray", "anycompatible"], "int")
+# The functions that the manual lists as not callable.
+NOT_CALLABLE = re.compile(
+    r"(array|domain|enum|multirange|range|record|hstore)_in|(citext|regconfig|regdictionary)in"
+    r"|unknown\w+|void_\w+|plpgsql_\w+"
+)
+
+
+def call_with_nulls(name, types, kind, is_ordered_set):
+    values = [f"NULL::{ACTUAL_TYPES.get(of, of)}" for of in types.split(", ") if of]
+    if name == "array_fill":  # It takes an element, but is listed with the type of its result.
+        values[0] = "NULL::int"
+    clause = f"WITHIN GROUP (ORDER BY {values.pop()})" if is_ordered_set else ""
+    arguments = ", ".join(values) or ("*" if kind == "a" and not clause else "")
+    return f'SELECT "{name}"({arguments}) {"OVER ()" if kind == "w" else clause}'
+
+
+def test_every_function_can_be_called():
+    with Cluster(1) as cluster:
+        cluster.nodes[0].admin(f"ALTER ROLE {USER} SUPERUSER;\n")
+        with psycopg.connect(cluster.nodes[0].url(), autocommit=True) as db:
+            for (name,) in db.execute("SELECT name FROM pg_available_extensions").fetchall():
+                db.execute(f'CREATE EXTENSION IF NOT EXISTS "{name}" CASCADE')
+            db.execute("CREATE TYPE mood AS ENUM ('ok')")
+            functions, failures = db.execute(FUNCTIONS).fetchall(), []
+            for function in functions:
+                try:
+                    db.execute(call := call_with_nulls(*function))
+                except psycopg.Error as error:
+                    # Other errors come from a function that has been called.
+                    is_called = not error.sqlstate.startswith(("42", "0A", "XX"))
+                    if not is_called and not NOT_CALLABLE.fullmatch(function[0]):
+                        failures.append(f"{call}: {error}")
+    assert len(functions) > 1500
+    assert not failures, "\n".join(failures)
+
+
 def test_event_trigger_notifies_of_committed_schema_changes():
     """PostgREST and PostGraphile reload their copies of the schema on such a notification."""
     with Cluster(1) as cluster:

@@ -1,0 +1,39 @@
+"""Runs the generators that compare Basalt with PostgreSQL: briefly, and in full if optional."""
+
+import pytest
+
+from tests.differential import places, schema_changes
+from tests.differential.sessions import TOPOLOGIES, basalt_urls, postgres_url
+
+pytestmark = pytest.mark.needs("initdb", "psql")
+
+
+def in_full(*values):
+    return pytest.param(*values, marks=pytest.mark.optional)
+
+
+@pytest.fixture(scope="module")
+def postgres():
+    with postgres_url() as url:
+        yield url
+
+
+@pytest.mark.parametrize(
+    ("topology", "shares"), [("three", 12), *(in_full(topology, 1) for topology in TOPOLOGIES)]
+)
+def test_each_expression_works_in_each_place(postgres, topology, shares):
+    with basalt_urls(topology) as urls:
+        differences, counts = places.compare(postgres, urls, places.combinations((1, shares)))
+    assert not differences, "\n".join(differences)
+    assert counts["succeeded"] > counts.total() * 0.7
+
+
+@pytest.mark.parametrize(
+    ("topology", "executions"), [("home", 2000), in_full("home", 20_000), in_full("three", 20_000)]
+)
+def test_cached_statements_follow_schema_changes(postgres, topology, executions):
+    with basalt_urls(topology) as urls:
+        differences, counts = schema_changes.compare(postgres, urls, executions)
+    assert not differences, "\n".join(differences)
+    assert counts["successful executions"] > executions * 0.8
+    assert counts["schema changes"] > 10 * counts["refused schema changes"]
