@@ -25,6 +25,12 @@ def pytest_addoption(parser):
         metavar="PROGRAM,...",
         help="fail instead of skipping when one of these programs is missing; 'all' means any",
     )
+    add(
+        "--placement",
+        choices=["home", "sharded"],
+        default="sharded",
+        help="the placement of the applications' tables",
+    )
     add("--update", action="store_true", help="rewrite the expected and generated files")
     add(
         "--suite-filter",

@@ -39,24 +39,26 @@ def server_url(pytestconfig):
     if url := pytestconfig.getoption("url"):
         yield url
         return
-    with Cluster(2, factor=1) as cluster:
+    with Cluster(2, factor=1, placement=pytestconfig.getoption("placement")) as cluster:
         cluster.wait_balanced()
-        # These applications are written for PostgreSQL's default isolation level.
-        cluster.live().admin(
-            f"ALTER ROLE {USER} SUPERUSER;\n"
-            f"ALTER ROLE {USER} SET default_transaction_isolation = 'read committed';\n"
-        )
+        cluster.live().admin(f"ALTER ROLE {USER} SUPERUSER;\n")
         yield cluster.live().url()
 
 
 @pytest.fixture
 def database(server_url, request):
-    """Yields a new database, which is named after the test."""
+    """Yields a new database, which is named after the test.
+
+    It has the default isolation level, unless the test is marked `read_committed`.
+    """
     url = urllib.parse.urlsplit(server_url)
     name = request.node.name
     with psycopg.connect(server_url, autocommit=True) as connection:
         # Synapse refuses to start in a database with another locale.
         locale = "TEMPLATE template0 LOCALE 'C'" if "synapse" in name else ""
         connection.execute(f"CREATE DATABASE {name} {locale}")
+        if request.node.get_closest_marker("read_committed"):
+            level = "default_transaction_isolation = 'read committed'"
+            connection.execute(f"ALTER DATABASE {name} SET {level}")
         yield Database(url.username, url.password or "", url.hostname, url.port, name)
         connection.execute(f"DROP DATABASE {name} WITH (FORCE)")

@@ -14,6 +14,13 @@ def test_procrastinate(database, tmp_path):
 
 
 @pytest.mark.optional
+def test_procrastinate_workers(database, tmp_path):
+    run_python("procrastinate", "procrastinate_workers", database, tmp_path)
+    statuses = "SELECT status::text, attempts, count(*) FROM procrastinate_jobs GROUP BY 1, 2"
+    assert database.rows(statuses) == [("succeeded", 1, 1000)]
+
+
+@pytest.mark.optional
 def test_pgqueuer(database, tmp_path):
     pgq, env = install_application("pgqueuer") / "pgq", {"PGDSN": database.url()}
     run(pgq, "install", env=env)

@@ -31,12 +31,10 @@ impl Binder<'_> {
         {
             query = inner;
         }
-        let SetExpr::SetOperation { left, op: SetOperator::Union, all, right } = &query.body
-        else {
+        let SetExpr::SetOperation { left, op: SetOperator::Union, all, right } = &query.body else {
             return Ok(None);
         };
-        if !query.order_by.is_empty() || query.limit.is_some() || query.offset.is_some()
-        {
+        if !query.order_by.is_empty() || query.limit.is_some() || query.offset.is_some() {
             return Err(SqlError::unsupported("ORDER BY or LIMIT in a recursive query"));
         }
         if !query.locks.is_empty() {
