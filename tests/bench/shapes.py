@@ -3,10 +3,10 @@
     cargo build --profile dist -p basalt-server
     tests/python -m tests.bench.shapes [--users 50000] [--replica-sets 3] [--only TEXT]
 
-The shapes are the statements of shapes.sql, and those that recorded.py takes from applications.
-Each is prepared, as a driver does. Prints the server's CPU time per execution on one replica set,
-and the rows that it examines there and on several. Fails if any result differs. Needs postgres,
-initdb, pg_dump and psql on PATH.
+The shapes are the statements of shapes.sql and tracker.sql, and those that recorded.py takes from
+applications. Each is prepared, as a driver does. Prints the server's CPU time per execution on one
+replica set, and the rows that it examines there and on several. Fails if any result differs. Needs
+postgres, initdb, pg_dump and psql on PATH.
 """
 
 import argparse
@@ -17,17 +17,19 @@ import re
 import statistics
 import sys
 
-from tests.bench import cpu, recorded, shop
+from tests.bench import cpu, recorded, shop, tracker
 from tests.bench.results import Table
 
 SLOW_RATIO = 3
 # PostgreSQL settles on a plan after five executions, and Basalt builds key directories on demand.
 WARM_UP_RUNS = 7
+# The file of statements for each module that loads tables.
+SCHEMAS = {"shop": (shop, "shapes.sql"), "tracker": (tracker, "tracker.sql")}
 
 
-def shop_shapes():
-    """Yields each statement of shapes.sql with the text of its arguments."""
-    lines = pathlib.Path(__file__).with_suffix(".sql").read_text().splitlines()
+def read_shapes(name):
+    """Yields each statement of the file `name` with the text of its arguments."""
+    lines = pathlib.Path(__file__).with_name(name).read_text().splitlines()
     text = " ".join(line.strip() for line in lines if not line.startswith("--"))
     for statement in filter(None, map(str.strip, text.split(";"))):
         query, _, arguments = statement.partition(" \\bind ")
@@ -61,10 +63,23 @@ class Measurement:
 def measure(database, query, arguments, seconds):
     """Prepares and repeats `query`. It is not timed if `seconds` is 0."""
     connection, pids, values = database.connection, database.pids(), parse_arguments(arguments)
+    query, is_member = re.subn(r"^\\member ", "", query)
+    if is_member:
+        connection.execute(f"SET ROLE {tracker.ROLE}")
     connection.execute(f"PREPARE shape AS {query}")
+    is_write = re.search(r"\b(INSERT|UPDATE|DELETE)\b", query)
+
+    def undone(action):
+        """Returns the result of `action`, and rolls back any writes."""
+        if not is_write:
+            return action()
+        connection.pgconn.exec_(b"BEGIN")
+        result = action()
+        connection.pgconn.exec_(b"ROLLBACK")
+        return result
 
     def execute():
-        return connection.pgconn.exec_prepared(b"shape", values)
+        return undone(lambda: connection.pgconn.exec_prepared(b"shape", values))
 
     for _ in range(2 if database.cluster else WARM_UP_RUNS):
         execute()
@@ -75,9 +90,10 @@ def measure(database, query, arguments, seconds):
         examined = shop.rows_examined(database.cluster) - before
     else:
         rows, statement = sorted_rows(execute()), f"EXECUTE shape ({arguments})"
-        examined = shop.rows_examined_by_postgres(connection, statement.removesuffix("()"))
+        statement = statement.removesuffix("()")
+        examined = undone(lambda: shop.rows_examined_by_postgres(connection, statement))
     microseconds = cpu.microseconds(execute, pids, seconds, runs=3) if seconds else 0
-    connection.execute("DEALLOCATE shape")
+    connection.execute("DEALLOCATE shape; RESET ROLE")
     return Measurement(rows, examined, microseconds)
 
 
@@ -130,6 +146,7 @@ def main():
     parser.add_argument("--replica-sets", type=int, default=3, help="of the sharded cluster")
     parser.add_argument("--seconds", type=float, default=0.1, help="per statement and server")
     parser.add_argument("--only", default="", help="a text that the statements must contain")
+    parser.add_argument("--schemas", nargs="*", choices=SCHEMAS, default=list(SCHEMAS))
     parser.add_argument("--applications", nargs="*", default=list(recorded.PROGRAMS))
     options = parser.parse_args()
     # The servers inherit this single core. An instance with a spare one would poll its socket while
@@ -148,11 +165,12 @@ def main():
         shop.basalt(options.replica_sets) as sharded,
     ):
         databases = [postgres, one, sharded][: 3 if options.replica_sets > 1 else 2]
-        for database in databases:
-            shop.load(database, options.users)
         print("        rows examined           CPU microseconds")
         print("PostgreSQL  Basalt Sharded  PostgreSQL  Basalt  ratio")
-        compare_all(databases, shop_shapes())
+        for schema, statements in map(SCHEMAS.get, options.schemas):
+            for database in databases:
+                schema.load(database, options.users)
+            compare_all(databases, read_shapes(statements))
         own = len(results)
         for application in options.applications:
             with recorded.grown(application, databases, options.users) as (copies, shapes):

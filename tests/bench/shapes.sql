@@ -80,6 +80,8 @@ SELECT o.id, u.name FROM orders o JOIN users u ON u.id = o.user_id
     ORDER BY o.created_at DESC LIMIT 20;
 SELECT o.id, u.name FROM orders o JOIN users u ON u.id = o.user_id WHERE u.country = 'us'
     ORDER BY o.id DESC LIMIT 20;
+SELECT o.id, u.name FROM orders o JOIN users u ON u.id = o.user_id WHERE u.country = $1
+    ORDER BY o.created_at DESC LIMIT 20 \bind 'us';
 SELECT u.id, e.id FROM users u JOIN orders o ON o.user_id = u.id JOIN items i ON i.order_id = o.id
     JOIN products p ON p.id = i.product_id JOIN events e ON e.user_id = u.id WHERE p.sku = $1
     \bind 'sku77';
