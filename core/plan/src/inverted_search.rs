@@ -5,10 +5,14 @@
 
 use basalt_base::SqlResult;
 use basalt_expr::function::{Body, Function};
+use basalt_expr::operator::OperatorAction;
 use basalt_expr::{CompareOp, Expr, operator};
 use basalt_types::inverted::{InvertedColumn, OperatorClass, Strategy, TermQuery};
 use basalt_types::schema::{ColumnIndex, IndexDef, TableDef};
 use basalt_types::{Datum, FormatSettings, SqlType};
+
+/// The number of values in a list beyond which an index is not searched for each.
+const LIST_LENGTH_MAX: usize = 1_024;
 
 /// A function that evaluates an operand for a search in the given column.
 pub type Evaluate<'a> = dyn Fn(&Expr, InvertedColumn) -> SqlResult<Datum> + 'a;
@@ -20,6 +24,12 @@ pub enum Search<'e> {
         column: InvertedColumn,
         strategy: Strategy,
         value: &'e Expr,
+    },
+    /// The same comparison with any element of a row-independent `array`.
+    AnyElement {
+        column: InvertedColumn,
+        strategy: Strategy,
+        array: &'e Expr,
     },
     All(Vec<Search<'e>>),
     Any(Vec<Search<'e>>),
@@ -34,6 +44,21 @@ impl Search<'_> {
         Ok(match self {
             Search::Column { column, strategy, value } => {
                 column.query(*strategy, &evaluate(value, *column)?)
+            }
+            Search::AnyElement { column, strategy, array } => {
+                let of_array = InvertedColumn { class: OperatorClass::Elements, ..*column };
+                match (evaluate(array, of_array)?, array.ty().element()) {
+                    (Datum::Array(values), Some(ty)) if values.len() <= LIST_LENGTH_MAX => {
+                        let mut queries = Vec::with_capacity(values.len());
+                        for value in values.iter() {
+                            let value = evaluate(&Expr::constant(value.clone(), ty), *column)?;
+                            queries.push(column.query(*strategy, &value));
+                        }
+                        TermQuery::any(queries)
+                    }
+                    (Datum::Null, _) => Some(TermQuery::NOTHING),
+                    _ => None,
+                }
             }
             Search::All(searches) => TermQuery::all(queries(searches)?),
             Search::Any(searches) => TermQuery::any(queries(searches)?),
@@ -57,6 +82,7 @@ impl Search<'_> {
             Search::Column { column, strategy, value } => {
                 value.as_constant().is_some_and(|value| column.query(*strategy, value).is_none())
             }
+            Search::AnyElement { .. } => false,
             Search::All(searches) => searches.iter().all(Search::is_futile),
             Search::Any(searches) => searches.iter().any(Search::is_futile),
         }
@@ -93,6 +119,20 @@ impl<'a> Searchable<'a> {
                 let [left, right] = &args[..] else { return None };
                 self.either_way([left, right], self.strategies(function))
             }
+            Expr::InList { input, list, negated: false } if list.len() <= LIST_LENGTH_MAX => {
+                let equal = |value: &'e Expr| self.column_search(input, Strategy::Equals, value);
+                list.iter().map(equal).collect::<Option<_>>().map(Search::Any)
+            }
+            Expr::AnyArray { left, op, array, all: false } => {
+                let strategy = match op {
+                    OperatorAction::Compare(CompareOp::Eq) => Strategy::Equals,
+                    OperatorAction::Like { negated: false, .. } => Strategy::Like,
+                    OperatorAction::Call(function) => self.strategies(function)[0]?,
+                    _ => return None,
+                };
+                let column = self.indexed_column(left, strategy, array.ty().element()?)?;
+                is_fixed(array).then_some(Search::AnyElement { column, strategy, array })
+            }
             _ => None,
         }
     }
@@ -117,6 +157,8 @@ impl<'a> Searchable<'a> {
             "arrayoverlap" => [Some(Strategy::Overlaps); 2],
             "jsonb_exists" | "jsonb_exists_any" => [Some(Strategy::HasAnyKey), None],
             "jsonb_exists_all" => [Some(Strategy::HasAllKeys), None],
+            "jsonb_path_exists_opr" => [Some(Strategy::PathExists), None],
+            "jsonb_path_match_opr" => [Some(Strategy::PathMatches), None],
             "textregexeq" | "texticregexeq" => [Some(Strategy::Regex), None],
             "network_sup" | "network_supeq" => [contains, contained],
             "network_sub" | "network_subeq" => [contained, contains],
@@ -148,6 +190,18 @@ impl<'a> Searchable<'a> {
         strategy: Strategy,
         value: &'e Expr,
     ) -> Option<Search<'e>> {
+        let column = self.indexed_column(operand, strategy, value.ty())?;
+        is_fixed(value).then_some(Search::Column { column, strategy, value })
+    }
+
+    /// Returns the column that `operand` reads, if it can be searched with `strategy` for a value of
+    /// type `ty`.
+    fn indexed_column(
+        &self,
+        operand: &Expr,
+        strategy: Strategy,
+        ty: SqlType,
+    ) -> Option<InvertedColumn> {
         let (indexed, cast_type) = match operand {
             Expr::Cast { input, ty, .. } => (&**input, Some(*ty)),
             operand => (operand, None),
@@ -157,13 +211,15 @@ impl<'a> Searchable<'a> {
             usize::from(*at) == *index
                 && column.class.supports(strategy)
                 && cast_type
-                    .is_none_or(|ty| column.class.definition().is_some_and(|def| def.input == ty))
-                && has_matching_terms(*column, strategy, value.ty())
+                    .is_none_or(|cast| column.class.definition().is_some_and(|def| def.input == cast))
+                && has_matching_terms(*column, strategy, ty)
         };
-        let (_, column) = *self.columns.iter().find(fits)?;
-        let is_fixed = value.is_row_independent() && !value.is_volatile();
-        is_fixed.then_some(Search::Column { column, strategy, value })
+        self.columns.iter().find(fits).map(|(_, column)| *column)
     }
+}
+
+fn is_fixed(value: &Expr) -> bool {
+    value.is_row_independent() && !value.is_volatile()
 }
 
 /// Returns whether an operand of type `value` has the same terms as the equal values of `column`.

@@ -11,6 +11,7 @@
 
 mod class;
 mod codes;
+mod json_path;
 mod query;
 mod search;
 mod term;

@@ -8,6 +8,7 @@ use super::term::{TOKEN_BYTES_MAX, prefix, term};
 use super::tokens::{InvertedColumn, key_token};
 use crate::Datum;
 use crate::extension::Support;
+use crate::json::path;
 
 /// The operator of a search condition, with the indexed column as its left operand.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -26,6 +27,10 @@ pub enum Strategy {
     HasAnyKey,
     /// `?&`
     HasAllKeys,
+    /// `@?`
+    PathExists,
+    /// `@@` with a `jsonpath`.
+    PathMatches,
     /// `LIKE` or `ILIKE`, with the default escape character.
     Like,
     /// `~` or `~*` with a pattern, or `?` with an array of patterns for paths.
@@ -64,6 +69,9 @@ impl OperatorClass {
     /// Returns whether an index with this class can search for a condition with `strategy`.
     pub fn supports(self, strategy: Strategy) -> bool {
         use Strategy::{ContainedBy, Contains, Equals, HasAllKeys, HasAnyKey, Matches, Overlaps};
+        if matches!(strategy, Strategy::PathExists | Strategy::PathMatches) {
+            return matches!(self, OperatorClass::Jsonb | OperatorClass::JsonbPaths);
+        }
         match self {
             OperatorClass::Lexemes => strategy == Matches,
             OperatorClass::Jsonb => {
@@ -109,6 +117,12 @@ impl InvertedColumn {
             (Strategy::HasAnyKey, Datum::Array(keys)) => TermQuery::any(self.key_terms(keys)),
             (Strategy::HasAnyKey, Datum::Text(key)) => self.term(&key_token(key)),
             (Strategy::HasAllKeys, Datum::Array(keys)) => TermQuery::all(self.key_terms(keys)),
+            (Strategy::PathExists, Datum::Text(text)) => {
+                self.item_query(&path::parse(text).ok()?.root, None, None)
+            }
+            (Strategy::PathMatches, Datum::Text(text)) => {
+                self.predicate_query(&path::parse(text).ok()?.root, None)
+            }
             _ => None,
         };
         match self.class {

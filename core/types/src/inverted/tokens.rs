@@ -84,7 +84,7 @@ fn scalar_token(ty: SqlType, value: &Datum) -> Vec<u8> {
 }
 
 /// Returns the token of a JSON scalar. Equal numbers have the same token whatever their scale.
-fn json_scalar_token(scalar: &Json) -> Vec<u8> {
+pub(super) fn json_scalar_token(scalar: &Json) -> Vec<u8> {
     match scalar {
         Json::String(text) => tagged(b'S', text),
         Json::Number(digits) if digits.contains('.') => {
@@ -109,6 +109,12 @@ fn json_tokens(json: &Json, add: &mut dyn FnMut(&[u8])) {
         Json::String(text) => add(&key_token(text)),
         scalar => add(&json_scalar_token(scalar)),
     }
+}
+
+/// Returns the token that [`path_tokens`] adds for a `scalar` to which `keys` lead.
+pub(super) fn path_token(keys: &[&str], scalar: &Json) -> [u8; 8] {
+    let path = keys.iter().fold(0, |path, key| xxh3_64_with_seed(key.as_bytes(), path));
+    xxh3_64_with_seed(&json_scalar_token(scalar), path).to_be_bytes()
 }
 
 /// Adds a token for each scalar in `json`. `path` is the hash of the keys that lead to `json`.
