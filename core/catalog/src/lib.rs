@@ -12,6 +12,7 @@
 //! | [`event_triggers`] | event triggers, and the commands that fire them |
 //! | [`roles`] | roles, their attributes and memberships |
 //! | [`statistics`] | the distribution of a table's values, for the optimizer and `pg_stats` |
+//! | [`term_statistics`] | the frequencies of the parts of arrays and documents |
 //! | [`tier`] | the classes of instances in which tables are placed |
 //! | [`transaction_ids`] | the table with which a database tracks its transaction IDs |
 //! | [`index_deparse`] | index keys and generated columns as SQL text |
@@ -44,6 +45,7 @@ pub mod replication;
 pub mod roles;
 pub mod statistics;
 pub mod stored_tree;
+pub mod term_statistics;
 pub mod tier;
 pub mod transaction_ids;
 pub mod unique_aliases;

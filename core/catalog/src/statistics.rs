@@ -14,6 +14,11 @@ use basalt_types::compare::compare;
 use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::{Datum, SqlType, memcomparable};
 
+use crate::term_statistics::TermStatistics;
+
+/// The first format that has [`TermStatistics`].
+pub const TERMS_SINCE: FormatVersion = FormatVersion(4);
+
 const COMMON_VALUES_MAX: usize = 32;
 const HISTOGRAM_BOUNDS_MAX: usize = 64;
 /// The size in bytes above which a sampled value is counted as unique instead of being kept.
@@ -101,6 +106,7 @@ pub struct ColumnStatistics {
     /// Ascending bounds that divide the other values into groups of equal size. There are either
     /// none or at least two.
     pub histogram: Vec<Datum>,
+    pub terms: TermStatistics,
 }
 
 impl ColumnStatistics {
@@ -161,7 +167,7 @@ pub struct TableSample {
 impl Eq for TableSample {}
 
 basalt_base::wire_struct!(TableSample { version, buckets, rows, scanned_rows, columns, prefixes });
-basalt_base::wire_struct!(ColumnSample { values, nulls, omitted, bytes });
+basalt_base::wire_struct!(ColumnSample { values, nulls, omitted, bytes, #[since(4)] terms });
 
 impl TableSample {
     /// Returns the number of sampled rows.
@@ -187,6 +193,7 @@ impl TableSample {
             column.nulls = column.nulls.saturating_add(other.nulls);
             column.omitted = column.omitted.saturating_add(other.omitted);
             column.bytes = column.bytes.saturating_add(other.bytes);
+            column.terms = column.terms.merge(&other.terms);
         }
         for (hashes, other) in self.prefixes.iter_mut().zip(other.prefixes) {
             hashes.extend(other);
@@ -203,6 +210,7 @@ pub struct ColumnSample {
     /// The number of values that are too large to keep, or have no sort order.
     omitted: u32,
     bytes: u64,
+    pub terms: TermStatistics,
 }
 
 impl ColumnSample {
@@ -267,6 +275,7 @@ impl ColumnSample {
             distinct: if grows { -(distinct / population.rows).min(1.0) } else { distinct.round() },
             common: common.iter().map(with_fraction).collect(),
             histogram: histogram(&others, groups.len() - common.len()),
+            terms: self.terms,
         }
     }
 }
@@ -340,6 +349,7 @@ impl Wire for ColumnStatistics {
             w.u64(fraction.to_bits());
         });
         self.histogram.write(w);
+        w.field_since(TERMS_SINCE, &self.terms);
     }
 
     fn read(r: &mut Reader) -> CodecResult<ColumnStatistics> {
@@ -351,6 +361,7 @@ impl Wire for ColumnStatistics {
             distinct: read_estimate(r, -1.0..=ROWS_MAX)?,
             common: r.list(|r| Ok((Wire::read(r)?, read_estimate(r, 0.0..=1.0)?)))?,
             histogram: Wire::read(r)?,
+            terms: r.field_since(TERMS_SINCE)?,
         })
     }
 }

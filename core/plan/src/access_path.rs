@@ -30,6 +30,9 @@ use crate::spans::{
 /// The assumed number of distinct values in the first column of a composite primary key, when the
 /// paths of a table without statistics are compared. Such a column is often a tenant.
 const ASSUMED_TENANTS: f64 = 10.0;
+/// The largest cost of a search of an inverted index, as a share of that of a sequential scan. The
+/// condition costs much more than reading a row, and the index has it tested for fewer rows.
+const SEARCH_SHARE_MAX: f64 = 0.9;
 
 /// The structure through which a scan finds its rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -666,6 +669,9 @@ impl<'a> Costing<'a> {
             // The reader itself replaces an unselective range of a cold index with a table scan.
             run = run.min(self.table_rows / 2.0);
         }
+        if let Access::Inverted { buckets, .. } = access {
+            run = run.min(self.table_rows * self.in_bucket(buckets, 0) * SEARCH_SHARE_MAX);
+        }
         if let Some(provided) = &provided {
             // The sort needs all rows that tie with its last one in the provided columns.
             let columns = order.iter().take(provided.columns);
@@ -754,10 +760,23 @@ impl<'a> Costing<'a> {
                 return if is_unique { rows.min(self.ranges(access)) / 2.0 } else { rows };
             }
             Access::Inverted { conditions, buckets, .. } => {
-                SEARCH / conditions.len() as f64 * self.in_bucket(buckets, 0)
+                let rarest = conditions.iter().map(|of| self.searched(of)).fold(1.0, f64::min);
+                rarest / conditions.len() as f64 * self.in_bucket(buckets, 0)
             }
         };
         self.table_rows * fraction
+    }
+
+    /// Returns the fraction of rows that an inverted index finds for `condition`.
+    fn searched(&self, condition: &Expr) -> f64 {
+        match condition {
+            Expr::Or(branches) => branches.iter().map(|branch| self.searched(branch)).sum(),
+            Expr::InList { list, .. } => SEARCH * list.len() as f64,
+            Expr::AnyArray { array, .. } => self.selectivity.of_search(condition).unwrap_or_else(|| {
+                SEARCH * self.scan.values.list_length(std::slice::from_ref(&**array))
+            }),
+            _ => self.selectivity.of_search(condition).unwrap_or(SEARCH),
+        }
     }
 
     /// Returns the fraction of rows in `buckets`, among those that have given values in the first

@@ -4,6 +4,7 @@
 //! executor recognizes them again and converts them to a [`TermQuery`].
 
 use basalt_base::SqlResult;
+use basalt_catalog::term_statistics::term_columns;
 use basalt_expr::function::{Body, Function};
 use basalt_expr::operator::OperatorAction;
 use basalt_expr::{CompareOp, Expr, operator};
@@ -99,6 +100,13 @@ pub struct Searchable<'a> {
 impl<'a> Searchable<'a> {
     pub fn new(table: &TableDef, index: &IndexDef, settings: &'a FormatSettings) -> Searchable<'a> {
         Searchable { columns: index.inverted_columns(table), settings }
+    }
+
+    /// Creates a recognizer for the [terms that statistics count](term_columns) in the column of type
+    /// `ty` at position `at`.
+    pub fn for_statistics(at: usize, ty: SqlType) -> Searchable<'static> {
+        let columns = term_columns(ty).map(|column| (at as ColumnIndex, column)).collect();
+        Searchable { columns, settings: FormatSettings::defaults() }
     }
 
     /// Returns a search that finds at least the rows that satisfy `condition`, which is over the

@@ -8,23 +8,26 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use basalt_base::TableId;
+use basalt_base::{SqlError, SqlState, TableId};
 use basalt_catalog::ddl::is_guarded;
 use basalt_catalog::statistics::{ColumnStatistics, PrefixStatistics, TableStatistics};
+use basalt_catalog::term_statistics::term_columns;
 use basalt_expr::context::{NoRow, with_detached_context};
 use basalt_expr::operator::OperatorAction;
 use basalt_expr::{CompareOp, EvalContext, Expr};
 use basalt_types::compare::compare;
+use basalt_types::inverted::{InvertedColumn, Strategy};
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef};
 use basalt_types::{Datum, SqlType};
 
+use crate::inverted_search::Searchable;
 use crate::logical::Series;
 use crate::loose_bounds::{PatternSyntax, needs_rounding};
 use crate::spans::{KeyValues, Restriction, Span, equal_value, is_key_compatible, list_length};
 
 /// The number of rows below which a table is small. It is also assumed if the size is unknown.
 pub const SMALL_TABLE_ROWS: f64 = 1_000.0;
-/// The fraction of the rows that a text search or an inverted index is assumed to select.
+/// The fraction of the rows that a search for terms is assumed to select without statistics.
 pub const SEARCH: f64 = 0.01;
 const DEFAULT_DISTINCT: f64 = 200.0;
 const DEFAULT_NULL_FRACTION: f64 = 0.005;
@@ -297,8 +300,36 @@ impl Selectivity<'_> {
         fixed * self.range(&next, &Bounds { lower, upper }).min(of_pattern)
     }
 
+    /// Returns the fraction of rows that satisfy `condition` if it searches for the terms of a
+    /// column, as `tags @> '{7}'` does. Returns `None` for any other condition.
+    pub fn of_search(self, condition: &Expr) -> Option<f64> {
+        let (at, ty) = searched_column(condition)?;
+        let evaluate = |value: &Expr, _: InvertedColumn| {
+            let unknown = || SqlError::new(SqlState::InvalidParameterValue, "value is not known");
+            self.values.value_of(value).ok_or_else(unknown)
+        };
+        let query = match condition {
+            Expr::AnyArray { left, op: OperatorAction::Compare(CompareOp::Eq), array, all: false }
+                if array.column_position() == Some(at) && ty.element() == Some(left.ty()) =>
+            {
+                let column = term_columns(ty).next()?;
+                let list = evaluate(left, column).map(|value| Datum::Array([value].into()));
+                list.map(|list| column.query(Strategy::Contains, &list))
+            }
+            _ => Searchable::for_statistics(at, ty).search(condition)?.query(&evaluate),
+        };
+        let Ok(query) = query else { return Some(SEARCH) };
+        let (query, column) = (query?, (self.column)(at));
+        let known = column.statistics.as_ref().and_then(|known| known.terms.fraction(&query));
+        let of_rows = |fraction: f64| fraction * (1.0 - column.null_fraction);
+        Some(known.map_or(SEARCH, |fraction| of_rows(fraction).max(1.0 / column.rows.max(1.0))))
+    }
+
     /// Estimates a condition that is not a [`Restriction`].
     fn of_other(self, condition: &Expr) -> f64 {
+        if let Some(fraction) = self.of_search(condition) {
+            return fraction;
+        }
         let equality = |left: &Expr, right: &Expr| {
             let (left, right) = (Box::new(left.clone()), Box::new(right.clone()));
             self.of(&Expr::Compare { op: CompareOp::Eq, left, right })
@@ -444,6 +475,21 @@ impl Selectivity<'_> {
         let lower = vec![Bound { value: &start, is_inclusive: true }];
         let upper = vec![Bound { value: &end, is_inclusive: false }];
         Some(self.range(column, &Bounds { lower, upper }))
+    }
+}
+
+/// Returns the position and type of an operand of `condition` that is a column with terms.
+pub fn searched_column(condition: &Expr) -> Option<(usize, SqlType)> {
+    let with_terms = |operand: &Expr| {
+        let at = operand.column_position()?;
+        term_columns(operand.ty()).next().map(|_| (at, operand.ty()))
+    };
+    match condition {
+        Expr::Call { args, .. } if condition.ty() == SqlType::Bool => {
+            args.iter().find_map(with_terms)
+        }
+        Expr::AnyArray { left, array, .. } => with_terms(left).or_else(|| with_terms(array)),
+        _ => None,
     }
 }
 

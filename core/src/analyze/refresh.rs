@@ -23,7 +23,7 @@ use crate::wait;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The time after which an instance asks again for new statistics that have not arrived.
 const ASK_INTERVAL: Duration = Duration::from_secs(10);
-/// The number of columns whose statistics are sent to other instances. Each has at most about 13
+/// The number of columns whose statistics are sent to other instances. Each has at most about 16
 /// kB.
 const PUBLISHED_COLUMNS_MAX: usize = 128;
 

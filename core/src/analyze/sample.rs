@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use basalt_base::codec::Writer;
 use basalt_base::{BucketId, TableId, Timestamp, Wire};
-use basalt_catalog::statistics::{ColumnSample, TableSample};
+use basalt_catalog::statistics::{ColumnSample, TERMS_SINCE, TableSample};
+use basalt_catalog::term_statistics::TermCounter;
 use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_plan::layout_of;
 use basalt_shard::ShardReplica;
@@ -49,6 +50,8 @@ struct Sampler {
     scanned_rows: u64,
     sampled_rows: u64,
     columns: Vec<ColumnSample>,
+    /// The counter of each column, or none while the cluster's format lacks term statistics.
+    terms: Vec<TermCounter>,
     /// The hashes of the sampled values of each key prefix.
     prefixes: BTreeMap<Vec<ColumnIndex>, Vec<u64>>,
 }
@@ -81,8 +84,11 @@ pub async fn sample_table(
         let state = instance.borrow();
         let ShardReplica { store, ledger, .. } = state.replicas.shard.as_ref()?;
         let table = store.table(id).filter(|table| state.replicas.scale_of(table).is_some())?;
-        let sampler =
+        let mut sampler =
             Sampler::new(table.clone(), store.table_keys(id), store.bucket_count(id) as u64, scope);
+        if state.replicas.cluster_format() >= TERMS_SINCE {
+            sampler.terms.extend(table.columns.iter().map(|column| TermCounter::new(column.ty)));
+        }
         (sampler, if table.is_global() { 1 } else { ledger.owned_count(table.buckets()) as u64 })
     };
     let mut pins = Pins::default();
@@ -101,7 +107,10 @@ pub async fn sample_table(
             Pause::Done => break,
         }
     }
-    let Sampler { table, stride, scanned_rows, columns, prefixes, .. } = sampler;
+    let Sampler { table, stride, scanned_rows, mut columns, terms, prefixes, .. } = sampler;
+    for (column, counter) in columns.iter_mut().zip(terms) {
+        column.terms = counter.finish();
+    }
     let (rows, prefixes) = (scanned_rows * stride, prefixes.into_values().collect());
     Some(TableSample { version: table.version, buckets, rows, scanned_rows, columns, prefixes })
 }
@@ -133,6 +142,7 @@ impl Sampler {
             scanned_rows: 0,
             sampled_rows: 0,
             columns: table.columns.iter().map(|_| ColumnSample::default()).collect(),
+            terms: Vec::new(),
             prefixes: key_prefixes(&table).map(|key| (key, Vec::new())).collect(),
             table,
         }
@@ -204,6 +214,9 @@ impl Sampler {
                 key.iter().for_each(|at| values[usize::from(*at)].write(&mut encoded));
                 hashes.push(xxh3_64(&encoded.into_vec()));
                 cost += key.len();
+            }
+            for (counter, value) in self.terms.iter_mut().zip(&values) {
+                cost += counter.add(value);
             }
             for ((sample, column), value) in
                 self.columns.iter_mut().zip(&self.table.columns).zip(values)

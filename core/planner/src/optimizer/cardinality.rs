@@ -17,7 +17,9 @@ use basalt_plan::basis::{Basis, Guard};
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_plan::cost::{DEFAULT_LIMIT, clamp_rows};
 use basalt_plan::logical::{Join, JoinKind, Scan, SetKind, WORKING_TABLE};
-use basalt_plan::selectivity::{ColumnProfile, SMALL_TABLE_ROWS, Selectivity, TableProfile};
+use basalt_plan::selectivity::{
+    ColumnProfile, SMALL_TABLE_ROWS, Selectivity, TableProfile, searched_column,
+};
 use basalt_plan::spans::{Restriction, is_key_compatible};
 use basalt_types::Datum;
 use basalt_types::schema::{ColumnIndex, TableDef};
@@ -169,6 +171,15 @@ impl<'a> Estimator<'a> {
             if let Some((column, _)) = Restriction::of(condition) {
                 by_column.entry(column).or_default().push(condition);
             }
+            condition.walk(&mut |part| {
+                let Some((at, _)) = searched_column(part) else { return };
+                let column = profile.column(table, at);
+                if column.statistics.as_ref().is_some_and(|known| known.terms.is_skewed())
+                    && self.depends_on_statement_params(part)
+                {
+                    self.add_guard(Guard::Rows { conditions: vec![part.clone()], column });
+                }
+            });
         }
         for (at, conditions) in by_column {
             let column = profile.column(table, at);

@@ -88,6 +88,7 @@ fn table_statistics() -> RequestKind {
         distinct: -0.5,
         common: vec![(Datum::Int4(7), 0.125)],
         histogram: vec![Datum::Int4(1), Datum::Int4(9)],
+        terms: Default::default(),
     };
     let prefixes = vec![PrefixStatistics { columns: vec![1, 2], distinct: 8.0 }];
     let statistics =
