@@ -33,6 +33,8 @@ const ASSUMED_TENANTS: f64 = 10.0;
 /// The largest cost of a search of an inverted index, as a share of that of a sequential scan. The
 /// condition costs much more than reading a row, and the index has it tested for fewer rows.
 const SEARCH_SHARE_MAX: f64 = 0.9;
+/// The assumed fraction of a table's rows that change between its sample and the use of a plan.
+const UNSAMPLED: f64 = 0.01;
 
 /// The structure through which a scan finds its rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -754,8 +756,10 @@ impl<'a> Costing<'a> {
                 } else if predicate_reads_first_key(table, def) {
                     // The predicate and the span are not independent, so their product is too low.
                     rows.max(self.result_rows)
-                } else {
+                } else if def.is_partial {
                     rows
+                } else {
+                    rows.max(self.unsampled_rows(spans, &columns) * self.ranges(access))
                 };
                 return if is_unique { rows.min(self.ranges(access)) / 2.0 } else { rows };
             }
@@ -765,6 +769,25 @@ impl<'a> Costing<'a> {
             }
         };
         self.table_rows * fraction
+    }
+
+    /// Returns the number of rows that one value of the key on `columns` may have gained since the
+    /// table was sampled, if `spans` list such values.
+    ///
+    /// A status that was absent from the sample can be common by now, whereas a column with many
+    /// values spreads the new rows among them. This only raises the cost of the path and not its
+    /// number of rows, because a status such as "pending" more often is still absent.
+    fn unsampled_rows(&self, spans: &[Span], columns: &[ColumnIndex]) -> f64 {
+        let fixed = &columns[..fixed_columns(spans).min(columns.len())];
+        let (mut changed, mut values) = (0.0, 1.0);
+        for at in fixed {
+            let column = (self.selectivity.column)(usize::from(*at));
+            if column.statistics.is_none() || spans.iter().any(Span::has_bounds) {
+                return 0.0;
+            }
+            (changed, values) = (column.added_fraction + UNSAMPLED, values * column.distinct);
+        }
+        self.table_rows * changed / values
     }
 
     /// Returns the fraction of rows that an inverted index finds for `condition`.
