@@ -27,7 +27,7 @@
 //! | [`key_encoding`], `key_ranges` | the keys and key ranges that a scan reads |
 //! | `join`, `apply`, `mark_join`, `hash_table` | joins |
 //! | `aggregate`, `distinct`, `set_op`, `window` | grouping, set operations and windows |
-//! | `sort`, `external_sort`, `spill_file` | sorting and spilling |
+//! | `sort`, `adaptive_sort`, `external_sort`, `spill_file` | sorting and spilling |
 //! | `subquery`, `cte`, `recursive_cte`, `project_set` | subqueries, CTEs, set-returning functions |
 //! | `vectorized`, `vectorized_plan` | column-at-a-time execution |
 //! | `exchange`, [`motion`], `prefetch` | running fragments, moving their rows, and batching remote reads |
@@ -53,6 +53,7 @@
 //! This crate must not know about Raft, commits or the wire protocol, or how a [`Reader`]
 //! obtains its rows.
 
+mod adaptive_sort;
 mod aggregate;
 mod apply;
 pub mod budget;

@@ -24,6 +24,7 @@ use super::memory::row_bytes;
 use super::scan::{SeriesScanExec, TableScanExec, VirtualScanExec};
 use super::sort::SortExec;
 use super::window::WindowExec;
+use crate::adaptive_sort::AdaptiveSortExec;
 use crate::count_star::CountExec;
 use crate::cte::CteScanExec;
 use crate::cursor_locks::CursorLocksExec;
@@ -406,6 +407,9 @@ pub fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
         Physical::Window { input, windows } => Box::new(WindowExec::new(input, windows)),
         Physical::Distinct { input, columns, rows } => {
             Box::new(DistinctExec::new(open(input), columns, *rows))
+        }
+        Physical::Sort { input, keys, top: Some(top @ TopN { alternative: Some(other), .. }) } => {
+            Box::new(AdaptiveSortExec::new(input, keys, top, other))
         }
         Physical::Sort { input, keys, top } => {
             Box::new(SortExec::new(open(input), keys.into(), top.as_ref()))

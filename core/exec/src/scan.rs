@@ -343,6 +343,7 @@ impl<'p> TableScanExec<'p> {
         found: &mut dyn ScanSink<'s>,
         context: &ExecContext<'s>,
     ) -> SqlResult<bool> {
+        context.slice.check_meter()?;
         let counted = context
             .instrumentation
             .and_then(|counts| Some((counts, context.reader.coordinator()?)));
@@ -515,6 +516,7 @@ impl<'p> TableScanExec<'p> {
         let table = self.stored_table();
         let (rows, page_rows) = (self.next_rows(), self.page_rows());
         let record = |rows, buckets| {
+            context.slice.charge_read(|| self.plan.read_cost(rows));
             context.instrumentation.inspect(|counts| counts.add_examined(self.plan, rows, buckets));
         };
         match &mut self.state {

@@ -52,6 +52,8 @@ struct SortInput {
     limit: Option<usize>,
     /// The first sort key of the latest cutoff, or `None` before the first.
     cutoff: Option<Datum>,
+    /// The number of rows that the input has returned.
+    received: usize,
 }
 
 impl SortInput {
@@ -75,6 +77,7 @@ impl SortInput {
 
     fn add(&mut self, keys: &[SortKey], row: Row, context: &ExecContext<'_>) -> SqlResult<()> {
         let keyed = with_keys(row, keys, context)?;
+        self.received += 1;
         if self.sorter.first_key(&keyed).is_some_and(|value| self.excludes(&keys[0], value)) {
             return Ok(());
         }
@@ -89,13 +92,15 @@ impl SortInput {
         input: &mut BatchInput<'_>,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<bool>> {
-        let width = input.types().len();
+        let (width, mut excluded) = (input.types().len(), 0);
         let found = input.next_with(context, |batch, eval| {
             let values = vectorized::eval(&keys[0].expr, batch, eval)?;
             let is_needed = |row: &u32| !self.excludes(&keys[0], &values.datum(*row as usize));
             let rows: Vec<u32> = (0..batch.len() as u32).filter(is_needed).collect();
+            excluded = batch.len() - rows.len();
             batch.take(&rows).to_rows(width)
         });
+        self.received += excluded;
         let Some(BatchOutput::Batch(rows) | BatchOutput::Rows(rows)) = ready!(found)? else {
             return Poll::Ready(Ok(false));
         };
@@ -168,7 +173,27 @@ impl<'p> SortExec<'p> {
     /// Starts to collect the input, or its current run.
     fn collect(&mut self) {
         let (sorter, limit) = (Sorter::new(&self.keys, self.limit()), self.limit());
-        self.stage = Stage::Collect(SortInput { sorter, limit, cutoff: None });
+        self.stage = Stage::Collect(SortInput { sorter, limit, cutoff: None, received: 0 });
+    }
+
+    /// Collects the next batch of the input. Returns the number of rows so far, or `None` once the sort
+    /// needs no more for its first output.
+    pub fn collect_batch(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<usize>>> {
+        if matches!(self.stage, Stage::New) {
+            self.start(0, context)?;
+        }
+        let Stage::Collect(state) = &mut self.stage else { return Poll::Ready(Ok(None)) };
+        state.sorter.make_room(context)?;
+        state.advance_cutoff(context.memory);
+        let has_more = ready!(match &mut self.batches {
+            Some(batches) => state.add_batch(&self.keys, batches, context),
+            None => self.input.consume_batch(context, |row| state.add(&self.keys, row, context)),
+        })?;
+        if has_more {
+            return Poll::Ready(Ok(Some(state.received)));
+        }
+        self.stage = Stage::Emit(state.sorter.finish(context)?);
+        Poll::Ready(Ok(None))
     }
 
     /// Returns the next rows, which are none at the end.
@@ -183,19 +208,7 @@ impl<'p> SortExec<'p> {
                     rows.iter().try_for_each(|row| runs.admit(row).map(drop))?;
                     return Poll::Ready(Ok(rows));
                 }
-                Stage::Collect(state) => {
-                    state.sorter.make_room(context)?;
-                    state.advance_cutoff(context.memory);
-                    let has_more = ready!(match &mut self.batches {
-                        Some(batches) => state.add_batch(&self.keys, batches, context),
-                        None => self
-                            .input
-                            .consume_batch(context, |row| state.add(&self.keys, row, context)),
-                    })?;
-                    if !has_more {
-                        self.stage = Stage::Emit(state.sorter.finish(context)?);
-                    }
-                }
+                Stage::Collect(_) => _ = ready!(self.collect_batch(context))?,
                 Stage::Emit(rows) => {
                     let batch = rows.next_batch(context)?;
                     if !batch.is_empty() {

@@ -22,7 +22,7 @@
 use std::cell::Cell;
 use std::task::Poll;
 
-use basalt_base::{SqlError, SqlResult};
+use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::step_budget::{STEPS_MAX, StepBudget};
 use basalt_runtime::WorkKind;
 use basalt_runtime::cost_meter::TURN_NS_MAX;
@@ -68,6 +68,26 @@ pub struct Slice {
     steps_max: Cell<u64>,
     /// Whether `steps_max` has been reached.
     steps_exhausted: Cell<bool>,
+    /// The meter of the plan that is running, if it has one.
+    meter: Cell<Option<ReadMeter>>,
+}
+
+/// The [cost](basalt_plan::cost) of the reads of a plan that may be abandoned for another.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReadMeter {
+    pub spent: f64,
+    /// The cost beyond which further reads fail.
+    pub limit: f64,
+}
+
+impl ReadMeter {
+    pub fn new(limit: f64) -> ReadMeter {
+        ReadMeter { spent: 0.0, limit }
+    }
+
+    pub fn is_exceeded(self) -> bool {
+        self.spent > self.limit
+    }
 }
 
 impl Slice {
@@ -89,7 +109,7 @@ impl Slice {
         let (remaining, batch) = (Cell::new(rows), rows.min(BATCH_ROWS));
         let work = budget(TURN_STEPS.min(rows.min(SLICE_ROWS) as u64 * STEPS_PER_ROW));
         let steps_max = Cell::new(if rows == usize::MAX { u64::MAX } else { SLICE_STEPS });
-        Slice { rows, remaining, batch, work, steps_max, steps_exhausted: Cell::default() }
+        Slice { rows, remaining, batch, work, steps_max, steps_exhausted: Cell::default(), meter: Cell::default() }
     }
 
     /// Creates a slice without a budget, for running a statement to completion.
@@ -153,6 +173,30 @@ impl Slice {
         self.steps_max.set(0);
         self.steps_exhausted.set(true);
         self.work.suspend(is_blocked)
+    }
+
+    /// Runs `work`, and adds the cost of its reads to `meter` and to any enclosing one.
+    pub(crate) fn metered<T>(&self, meter: &mut ReadMeter, work: impl FnOnce() -> T) -> T {
+        let (before, outer) = (meter.spent, self.meter.replace(Some(*meter)));
+        let done = work();
+        *meter = self.meter.replace(outer).expect("the meter stays in place during its work");
+        self.charge_read(|| meter.spent - before);
+        done
+    }
+
+    /// Adds the `cost` of a read to the meter of the running plan, if it has one.
+    pub(crate) fn charge_read(&self, cost: impl FnOnce() -> f64) {
+        if let Some(meter) = self.meter.get() {
+            self.meter.set(Some(ReadMeter { spent: meter.spent + cost(), ..meter }));
+        }
+    }
+
+    /// Fails if the running plan has exceeded its meter. The owner of the meter handles the error.
+    pub(crate) fn check_meter(&self) -> SqlResult<()> {
+        if self.meter.get().is_some_and(ReadMeter::is_exceeded) {
+            return Err(SqlError::new(SqlState::ProgramLimitExceeded, "plan has read too much"));
+        }
+        Ok(())
     }
 
     /// Charges the extra cost of rows that have `bytes` in total.

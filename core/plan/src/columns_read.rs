@@ -124,6 +124,9 @@ impl ColumnsRead {
         {
             self.add_scans(&fallback.join);
         }
+        if let Some(alternative) = plan.alternative() {
+            self.add_scans(&alternative.plan);
+        }
         match plan {
             Physical::Scan(scan) => self.add_scan(scan),
             plan => plan.inputs().into_iter().for_each(|input| self.add_scans(input)),

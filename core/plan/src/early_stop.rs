@@ -95,7 +95,7 @@ impl Physical {
 }
 
 /// Returns the tier and the distribution key of the only bucket that `scan` reads, if it has one.
-fn bucket_key(scan: &TableScan) -> Option<(TierBuckets, Vec<&Expr>)> {
+pub(crate) fn bucket_key(scan: &TableScan) -> Option<(TierBuckets, Vec<&Expr>)> {
     let key = match &scan.access {
         Access::Get { keys } if scan.access.is_point() => {
             let value = |column| scan.table.primary_key.iter().position(|key| key == column);

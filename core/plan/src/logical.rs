@@ -14,6 +14,7 @@ use crate::RowLocking;
 use crate::access_path::ScanChoice;
 use crate::catalog::Relation;
 use crate::partition::Routing;
+use crate::physical::Switch;
 
 /// A node of a logical plan. Each variant defines the layout of its output rows.
 #[derive(Clone, Debug, PartialEq)]
@@ -70,6 +71,13 @@ pub enum Logical {
     /// value, through an error or a side effect, may move from above into the input.
     Barrier {
         input: Box<Logical>,
+    },
+    /// The rows of `input`, which `alternative` also computes. The search puts this node below a top-N
+    /// sort that may [switch](Switch) between the two.
+    Alternatives {
+        input: Box<Logical>,
+        alternative: Box<Logical>,
+        switch: Switch,
     },
     /// LIMIT and OFFSET. The expressions are row-independent and of type int8. `None` means that
     /// the clause is absent.
@@ -462,6 +470,7 @@ impl Logical {
             | Logical::Sort { input, .. }
             | Logical::Barrier { input }
             | Logical::LockRows { input, .. }
+            | Logical::Alternatives { input, .. }
             | Logical::Limit { input, .. } => input.width(),
             Logical::SetOperation { left, .. } => left.width(),
         }
@@ -507,6 +516,7 @@ impl Logical {
             | Logical::Sort { input, .. }
             | Logical::Barrier { input }
             | Logical::LockRows { input, .. }
+            | Logical::Alternatives { input, .. }
             | Logical::Limit { input, .. } => input.types(),
             Logical::SetOperation { left, .. } => left.types(),
         }
@@ -579,6 +589,7 @@ impl Logical {
             Logical::RecursiveCte(recursion) => vec![&mut recursion.first, &mut recursion.next],
             Logical::Join(join) => vec![&mut join.left, &mut join.right],
             Logical::Mark(mark) => vec![&mut mark.input, &mut mark.subquery],
+            Logical::Alternatives { input, alternative, .. } => vec![input, alternative],
             Logical::SetOperation { left, right, .. } => vec![left, right],
         }
     }
@@ -613,6 +624,7 @@ impl Logical {
             | Logical::RecursiveCte(_)
             | Logical::Distinct { .. }
             | Logical::Barrier { .. }
+            | Logical::Alternatives { .. }
             | Logical::LockRows { .. }
             | Logical::SetOperation { .. } => Vec::new(),
         };

@@ -12,12 +12,14 @@ use super::logical::{
     WORKING_TABLE,
 };
 use super::physical::{
-    AggregatePhase, DependentJoin, HashAggregate, HashFallback, HashJoin, LockPhase, MarkJoin,
-    NestedLoop, Physical, PhysicalProjectSet, RecursiveUnion, TableScan, TopN, VirtualScan,
+    AggregatePhase, Alternative, DependentJoin, HashAggregate, HashFallback, HashJoin, LockPhase, MarkJoin,
+    NestedLoop, Physical, PhysicalProjectSet, RecursiveUnion, Switch, TableScan, TopN, VirtualScan,
 };
 use super::window::Windows;
 use crate::access_path::PathChooser;
 use crate::catalog::Relation;
+use crate::early_stop::bucket_key;
+use crate::fragment::nodes_of;
 use crate::selectivity::SMALL_TABLE_ROWS;
 use crate::{RowLocking, access_path};
 
@@ -67,8 +69,8 @@ pub fn lower(plan: Logical) -> Physical {
             let phase = LockPhase::Direct;
             Physical::LockRows { input: Box::new(lower(*input)), tables, top: None, phase }
         }
-        Logical::Barrier { input } => lower(*input),
-        Logical::Limit { input, limit, offset } => add_limit(lower(*input), limit, offset),
+        Logical::Barrier { input } | Logical::Alternatives { input, .. } => lower(*input),
+        Logical::Limit { input, limit, offset } => lower_limit(*input, limit, offset),
         Logical::SetOperation { kind, all, left, right } => {
             let types = left.types();
             let (left, right) = (Box::new(lower(*left)), Box::new(lower(*right)));
@@ -202,9 +204,51 @@ pub fn plain_columns(exprs: &[Expr]) -> Option<Vec<usize>> {
 pub(crate) fn add_limit(input: Physical, limit: Option<Expr>, offset: Option<Expr>) -> Physical {
     let mut input = Box::new(input);
     if let (Some(top), Some(limit)) = (sort_limit_mut(&mut input), &limit) {
-        *top = Some(TopN { limit: limit.clone(), offset: offset.clone() });
+        *top = Some(TopN { limit: limit.clone(), offset: offset.clone(), alternative: None });
     }
     Physical::Limit { input, limit, offset }
+}
+
+/// Lowers a limit, whose top-N sort gets the alternative plan for its input if there is one.
+fn lower_limit(mut input: Logical, limit: Option<Expr>, offset: Option<Expr>) -> Physical {
+    let alternative = take_alternative(&mut input);
+    let mut plan = add_limit(lower(input), limit, offset);
+    if let (Some((other, switch)), Physical::Limit { input, .. }) = (alternative, &mut plan) {
+        let other = lower(other);
+        let is_colocated = is_colocated(&other, input);
+        if let Some(Some(top)) = sort_limit_mut(input) {
+            top.alternative = Some(Arc::new(Alternative { plan: other, switch, is_colocated }));
+        }
+    }
+    plan
+}
+
+/// Takes the alternative plan for the input of the sort that [`sort_limit_mut`] will find in `plan`.
+fn take_alternative(plan: &mut Logical) -> Option<(Logical, Switch)> {
+    match plan {
+        Logical::Project { input, .. } | Logical::Barrier { input } => take_alternative(input),
+        Logical::Mark(mark) => take_alternative(&mut mark.input),
+        Logical::Sort { input, .. } => match &mut **input {
+            Logical::Alternatives { alternative, switch, .. } => {
+                Some((std::mem::replace(&mut **alternative, Logical::one_row()), *switch))
+            }
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// Returns whether a replica set that has all rows which `chosen` reads also has those of `other`.
+fn is_colocated(other: &Physical, chosen: &Physical) -> bool {
+    let chosen = nodes_of(chosen);
+    nodes_of(other).into_iter().all(|node| {
+        let Physical::Scan(scan) = node else { return true };
+        let key = bucket_key(scan);
+        let has_key = |own: &&Physical| matches!(own, Physical::Scan(own) if bucket_key(own) == key);
+        scan.table.is_global()
+            || scan.table.is_at_home()
+            || key.is_some() && chosen.iter().any(has_key)
+    })
 }
 
 /// Finds the sort that feeds a LIMIT and returns its `top` field, so that the caller can make it a

@@ -14,7 +14,7 @@ use super::logical::{
 };
 use super::window::Windows;
 use crate::catalog::VirtualTable;
-use crate::cost::{Estimate, is_batched_range};
+use crate::cost::{self, Estimate, is_batched_range};
 use crate::spans::{Span, fixed_columns};
 
 /// A node of a physical plan. Output rows have the same layout as in the logical plan.
@@ -97,6 +97,32 @@ pub const TOP_ROWS_MAX: u64 = 16 * 1_024;
 pub struct TopN {
     pub limit: Expr,
     pub offset: Option<Expr>,
+    /// The other plan for the input of the sort. It is not sent with a fragment.
+    pub alternative: Option<Arc<Alternative>>,
+}
+
+/// A second plan for the input of a top-N sort.
+///
+/// Such a sort either reads a key in order until it has enough rows, or reads all matches. The first
+/// is cheap if there are many matches, and the second if there are few. The optimizer chooses by its
+/// estimate, and the sort switches if that proves wrong.
+#[derive(Debug, PartialEq)]
+pub struct Alternative {
+    /// A plan without motions, locks, CTE scans or volatile functions.
+    pub plan: Physical,
+    pub switch: Switch,
+    /// Whether the plan reads no replica set other than those of the chosen plan.
+    pub is_colocated: bool,
+}
+
+/// The direction in which a top-N sort can switch, with the costs that decide when it does.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Switch {
+    /// The chosen plan is ordered. It is abandoned once its reads have cost this much.
+    ToUnordered { cost_max: f64 },
+    /// The alternative is ordered, and has this estimate. It is tried once the chosen plan has found
+    /// so many matches that the alternative should cost a fraction of the reads so far.
+    ToOrdered(Estimate),
 }
 
 /// A table scan that outputs the table columns listed in `columns`.
@@ -481,6 +507,13 @@ impl Physical {
         key.iter().zip(&table.primary_key).all(is_scalar).then_some((scan, key))
     }
 
+    /// Returns the other plan for the input of a top-N sort, if the node has one. It is not among the
+    /// [inputs](Physical::inputs).
+    pub fn alternative(&self) -> Option<&Alternative> {
+        let Physical::Sort { top: Some(top), .. } = self else { return None };
+        top.alternative.as_deref()
+    }
+
     /// Returns the child nodes, left before right.
     pub fn inputs(&self) -> Vec<&Physical> {
         match self {
@@ -706,6 +739,17 @@ impl TableScan {
             Access::Full => Vec::new(),
         };
         of_access.into_iter().chain(&mut self.filter).collect()
+    }
+
+    /// Returns the cost of a read that has examined this many `rows`.
+    pub fn read_cost(&self, rows: usize) -> f64 {
+        let per_row = match (self.access.is_sequential(), self.is_index_only) {
+            (true, _) => 1.0,
+            (false, true) => cost::INDEX_ONLY_ROW,
+            (false, false) if self.table.is_cold() => cost::INDEX_ROW + cost::BLOCK_READ,
+            (false, false) => cost::INDEX_ROW,
+        };
+        cost::RESTART + rows as f64 * per_row
     }
 
     /// Returns whether a coordinator that runs the scan once per outer row fetches its rows itself,

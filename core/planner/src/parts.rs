@@ -262,6 +262,7 @@ fn has_fixed_rows(plan: &mut Logical) -> bool {
         Logical::Project { .. }
         | Logical::Filter { .. }
         | Logical::Barrier { .. }
+        | Logical::Alternatives { .. }
         | Logical::Sort { .. }
         | Logical::Join(_)
         | Logical::SetOperation { kind: SetKind::Union, all: true, .. } => {

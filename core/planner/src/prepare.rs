@@ -292,7 +292,10 @@ fn collect_partitions(plan: &mut Logical, found: &mut BTreeSet<TableId>) {
 fn uses_global_index(plan: &Physical) -> bool {
     match plan {
         Physical::Scan(scan) => scan.access.uses_global_index(),
-        plan => plan.inputs().into_iter().any(uses_global_index),
+        plan => {
+            let alternative = plan.alternative().map(|alternative| &alternative.plan);
+            plan.inputs().into_iter().chain(alternative).any(uses_global_index)
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use basalt_types::{Datum, SqlType};
 use super::partitioning::Partitioning;
 use super::planner::{Demand, Locus, Output, Planner, gather, keep_or_gather, wrap};
 use super::shipping::Mobility;
-use crate::physical::{Physical, TableScan};
+use crate::physical::{Physical, TableScan, TopN};
 use crate::selectivity::{ColumnProfile, KnownValues, Selectivity};
 
 /// The size in bytes up to which the coordinator reads a table itself in a correlated subplan.
@@ -69,7 +69,9 @@ impl Planner<'_> {
             Physical::Sort { input, keys, top } => {
                 let mut output = self.place(input, &Demand::All);
                 if top.is_some() && output.is_sharded() && mobility == Mobility::Anywhere {
-                    let (keys, top) = (keys.clone(), top.clone());
+                    // The alternative has no motions, so only the coordinator can run it.
+                    let top = top.clone().map(|top| TopN { alternative: None, ..top });
+                    let keys = keys.clone();
                     wrap(input, |input| Physical::Sort { input, keys, top });
                 }
                 gather(input, &mut output, &Demand::All);

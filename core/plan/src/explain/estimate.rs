@@ -57,7 +57,7 @@ pub fn of_node(plan: &Physical, inputs: &[Estimate]) -> Estimate {
             first.streamed(cost::TOP_N_ROW, first.rows)
         }
         Physical::Sort { top: None, .. } => first.sorted(),
-        Physical::Sort { top: Some(TopN { limit, offset }), .. } => {
+        Physical::Sort { top: Some(TopN { limit, offset, .. }), .. } => {
             let wanted = count(limit) + offset.as_ref().map_or(0.0, count);
             first.consumed(cost::TOP_N_ROW, first.rows.min(wanted))
         }

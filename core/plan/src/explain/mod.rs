@@ -53,8 +53,8 @@ use basalt_types::schema::{ColumnIndex, Distribution, TableDef};
 use crate::cost::{self, Estimate};
 use crate::logical::{CorrelatedParam, JoinKind, MarkKind, SetKind, SortKey, WORKING_TABLE};
 use crate::physical::{
-    Access, AggregatePhase, Buckets, DependentJoin, HashAggregate, HashJoin, MarkJoin, Motion,
-    MotionKind, NestedLoop, Physical, Sender, TableScan,
+    Access, AggregatePhase, Alternative, Buckets, DependentJoin, HashAggregate, HashJoin, MarkJoin, Motion,
+    MotionKind, NestedLoop, Physical, Sender, Switch, TableScan,
 };
 use crate::window::WindowKind;
 use crate::{AnalyzeOptions, Explain, Plan, PointPlan, Prepared, SubqueryKind};
@@ -165,6 +165,8 @@ struct Node<'p> {
     title: String,
     /// The corresponding plan node, if there is one.
     plan: Option<&'p Physical>,
+    /// The plan to which this node, or an omitted sort above it, may switch.
+    alternative: Option<&'p Alternative>,
     actual: Option<NodeStats>,
     /// The estimate and the width of a row in bytes, unless `COSTS` is off.
     estimate: Option<(Estimate, usize)>,
@@ -195,6 +197,7 @@ impl<'p> Node<'p> {
         Node {
             title: title.into(),
             plan,
+            alternative: None,
             actual,
             estimate: None,
             carrier: None,
@@ -287,6 +290,17 @@ impl<'p> Node<'p> {
             let nodes = crate::fragment::nodes_of(right).into_iter();
             let examined: u64 = nodes.map(|node| actual.stats(node).examined).sum();
             self.notes.push(("Switched To", format!("hash join, which examined {examined} rows")));
+        }
+        if let Some(Alternative { plan, switch, .. }) = self.alternative {
+            let nodes = crate::fragment::nodes_of(plan);
+            let examined: u64 = nodes.iter().map(|node| actual.stats(node).examined).sum();
+            let name = match switch {
+                Switch::ToUnordered { .. } => "sort of all matches",
+                Switch::ToOrdered(_) => "ordered scan",
+            };
+            if nodes.iter().any(|node| actual.stats(node).loops > 0) {
+                self.notes.push(("Switched To", format!("{name}, which examined {examined} rows")));
+            }
         }
         self.moved = self.carrier.map(|carrier| actual.traffic(carrier));
         self.children.iter_mut().for_each(|child| child.add_actual(actual));
@@ -530,8 +544,9 @@ fn subtree(plan: &Physical, is_joined: bool) -> Node<'_> {
         Physical::Sort { keys, .. } => {
             let presorted = plan.presorted_keys();
             node.children[0].require_order(presorted);
+            node.alternative = plan.alternative();
             if presorted.len() == keys.len() {
-                return node.children.swap_remove(0);
+                return Node { alternative: node.alternative, ..node.children.swap_remove(0) };
             }
         }
         Physical::Aggregate(group) if !group.natural_order().is_empty() => node.group_in_order(),

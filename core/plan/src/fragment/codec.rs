@@ -379,7 +379,7 @@ code_struct!(CorrelatedParam { param, value });
 code_struct!(PhysicalProjectSet { input, arrays, with_ordinality, keeps_empty });
 code_enum!(SetKind { 1 = Union, 2 = Intersect, 3 = Except, });
 code_struct!(SortKey { expr, descending, nulls_first });
-code_struct!(TopN { limit, offset });
+code_struct!(TopN { limit, offset; alternative = None });
 
 impl Code for crate::GroupingSet {
     fn put(&self, e: &mut Encoder<'_>) {

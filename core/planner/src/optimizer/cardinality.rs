@@ -329,6 +329,7 @@ impl<'a> Estimator<'a> {
             | Logical::Window { input, .. }
             | Logical::Sort { input, .. }
             | Logical::Barrier { input }
+            | Logical::Alternatives { input, .. }
             | Logical::Limit { input, limit: None, .. }
             | Logical::LockRows { input, .. } => self.rows(input),
             Logical::Mark(mark) => self.rows(&mark.input),
@@ -482,6 +483,7 @@ impl<'a> Estimator<'a> {
             | Logical::Sort { input, .. }
             | Logical::Barrier { input }
             | Logical::LockRows { input, .. }
+            | Logical::Alternatives { input, .. }
             | Logical::Limit { input, .. }
             | Logical::Distinct { input, .. }
             | Logical::SetOperation { left: input, .. }

@@ -104,6 +104,7 @@ fn prune_to(plan: Logical, needed: &[bool]) -> (Logical, ColumnMap) {
             (Logical::Sort { input: Box::new(input), keys }, moves)
         }
         Logical::LockRows { input, tables } => prune_locks(*input, tables, needed),
+        Logical::Alternatives { .. } => unreachable!("the search runs after column pruning"),
         Logical::Barrier { input } => {
             let (input, moves) = prune_to(*input, needed);
             (Logical::Barrier { input: Box::new(input) }, moves)

@@ -47,6 +47,8 @@ const CONCENTRATION_MIN: f64 = 10.0;
 /// a scan. The outer side is then often underestimated, and the inner side repeats much of its
 /// work.
 const LOOKUP_SAFETY_FACTOR: f64 = 16.0;
+/// The additional cost per expected row of hashing a filtered scan, if the join may stop early.
+const FILTERED_BUILD_RISK: f64 = 2.0 * cost::INDEX_ROW;
 /// The factor by which rounding errors can make equal costs differ.
 const ROUNDING_FACTOR: f64 = 1.0 + 1e-12;
 
@@ -427,6 +429,13 @@ impl Graph {
     fn is_scan(&self, set: InputSet) -> bool {
         self.single_input(set)
             .is_some_and(|(at, _)| matches!(self.inputs[at].plan, Logical::Scan(_)))
+    }
+
+    /// Returns whether `set` has only one input, which is a scan with conditions.
+    fn is_filtered_scan(&self, set: InputSet) -> bool {
+        self.single_input(set).is_some_and(|(at, _)| {
+            matches!(&self.inputs[at].plan, Logical::Scan(scan) if !scan.conditions.is_empty())
+        })
     }
 
     /// Returns how the inputs `left` and `right` are joined, or `None` if they cannot be in this
@@ -835,10 +844,16 @@ impl Enumerator<'_> {
                 .penalized_unless(settings.enable_hashjoin),
             false => outer.nested_loop(inner, rows).penalized_unless(settings.enable_nestloop),
         };
+        // Lookups give way to a hash table if there are too many, but a hash table has no way out if
+        // its filter passes more rows than expected.
+        let risk = match fraction.filter(|fraction| *fraction < 1.0) {
+            Some(_) if graph.is_filtered_scan(sides[1]) => inner.rows * FILTERED_BUILD_RISK,
+            _ => 0.0,
+        };
         let (joined, fraction) = (joined.delayed(motion), fraction.unwrap_or(1.0));
         let with_lookup =
             |cost| outer.dependent_join(cost, rows).penalized_unless(settings.enable_nestloop);
-        let is_better = |cost| with_lookup(cost).cost_of(fraction) < joined.cost_of(fraction);
+        let is_better = |cost| with_lookup(cost).cost_of(fraction) < joined.cost_of(fraction) + risk;
         let is_uncertain = !graph.is_scan(sides[0]) && !graph.is_scan(sides[1]);
         let margin = if is_uncertain { LOOKUP_SAFETY_FACTOR } else { 1.0 };
         // A lookup that costs as much as the whole input is too risky, because each unexpected

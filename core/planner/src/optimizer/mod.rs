@@ -13,6 +13,7 @@
 //! A [search](search) by cost then chooses access paths, join orders and join methods, and expands
 //! partitioned tables.
 
+mod alternatives;
 mod cardinality;
 mod column_pruning;
 mod constant_propagation;

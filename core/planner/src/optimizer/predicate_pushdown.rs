@@ -93,6 +93,7 @@ fn push(plan: Logical, conditions: Vec<Expr>) -> Logical {
             let right = Box::new(push(*right, right_conditions));
             filter(Logical::SetOperation { kind, all, left, right }, above)
         }
+        Logical::Alternatives { .. } => unreachable!("the search runs after predicate pushdown"),
         Logical::Barrier { input } => push_barrier(*input, conditions),
         // As in PostgreSQL, a subquery locks only the rows that pass the outer query's conditions.
         Logical::LockRows { input, tables } => {

@@ -37,6 +37,7 @@ use basalt_plan::{Logical, plain_columns, reads_arguments};
 use basalt_types::schema::{ColumnIndex, TableDef, TableRef};
 use basalt_types::{Datum, KeyOrder, SqlType};
 
+use super::alternatives::plan_with_alternative;
 use super::cardinality::{Estimator, joined_rows};
 use super::lookup::push_to_scans;
 use super::{hashed_scan, join_order, partition_expansion};
@@ -178,6 +179,12 @@ impl Search<'_> {
         self.steps.get() < STEPS_MAX
             || matches!(plan, Logical::Scan(Scan { relation: Relation::Table(table), .. })
                 if !table.is_partitioned())
+    }
+
+    /// Returns whether the node that is being planned belongs to a subplan, which a replica set may
+    /// run for each of its rows.
+    pub fn is_repeated(&self) -> bool {
+        self.repetition.borrow().is_some()
     }
 
     /// Returns the number of executions that would share a hash table of the rows of `plan`.
@@ -538,7 +545,10 @@ impl Search<'_> {
                 is_ordered,
             };
         }
-        let Planned { estimate, is_ordered: is_presorted } = self.plan(input, &below);
+        let Planned { estimate, is_ordered: is_presorted } = match goal.is_limit {
+            true => plan_with_alternative(self, input, &below),
+            false => self.plan(input, &below),
+        };
         let estimate =
             if is_presorted { estimate } else { estimate.consumed(sort_row, estimate.rows) };
         Planned { estimate, is_ordered }
@@ -627,7 +637,11 @@ impl Search<'_> {
         let needs_order = !is_constant(&input, column);
         let order = Vec::from_iter(needs_order.then(|| (*index, key.order())));
         let goal = Goal { order, fraction, ..Goal::ALL };
-        let planned = Some(self.plan(&mut input, &goal)).filter(|planned| planned.is_ordered)?;
+        let planned = match needs_order {
+            true => plan_with_alternative(self, &mut input, &goal),
+            false => self.plan(&mut input, &goal),
+        };
+        planned.is_ordered.then_some(())?;
         let first = Logical::Limit {
             input: if needs_order {
                 Box::new(Logical::Sort { input, keys: vec![key] })

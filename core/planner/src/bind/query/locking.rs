@@ -223,6 +223,7 @@ fn expose(plan: &mut Logical, catalog: &dyn Catalog) -> SqlResult<Vec<LockedTabl
         | Logical::Aggregate(_)
         | Logical::Distinct { .. }
         | Logical::SetOperation { .. }
+        | Logical::Alternatives { .. }
         | Logical::LockRows { .. } => Ok(Vec::new()),
     }
 }

@@ -1,0 +1,101 @@
+//! The second plan of a top-N sort, to which it can [switch](Switch) if an estimate proves wrong.
+//!
+//! ```text
+//!   Limit 20                                  chosen:       Scan post, by its key   tags @> $1
+//!   └─ Sort by id                     ──►     alternative:  Scan post, by its index on tags
+//!      └─ Scan post  tags @> $1
+//! ```
+//!
+//! An ordered plan is abandoned once it has cost as much as its alternative would, so the query
+//! costs about twice the better of the two at most.
+
+use basalt_plan::Logical;
+use basalt_plan::access_path::{path_through, substitute_index_exprs};
+use basalt_plan::catalog::Relation;
+use basalt_plan::cost;
+use basalt_plan::logical::{JoinKind, Scan};
+use basalt_plan::physical::Switch;
+
+use super::search::{Goal, Planned, Search};
+
+/// The least cost after which a switch can pay for the start of another plan.
+const SWITCH_COST_MIN: f64 = 1_000.0;
+/// The fraction of its rows for which an ordered alternative is planned. It is tried only if there are
+/// far more rows than expected.
+const FEW_ROWS: f64 = 1e-6;
+
+/// Plans the `input` of a top-N sort for `goal`, and adds an alternative if a switch can pay.
+pub fn plan_with_alternative(search: &Search<'_>, input: &mut Logical, goal: &Goal) -> Planned {
+    let is_possible = !basalt_runtime::probe::is_reference()
+        && !search.is_repeated()
+        && search.may_try_again(input)
+        && may_run_twice(input);
+    let written = is_possible.then(|| input.clone());
+    let planned = search.plan(input, goal);
+    let Some(mut alternative) = written else { return planned };
+    let switch = match planned.is_ordered {
+        true if may_reject_rows(input) => plan_unordered(search, &mut alternative, planned, goal),
+        true => None,
+        false => plan_ordered(search, &mut alternative, goal),
+    };
+    if let Some(switch) = switch {
+        let chosen = Box::new(std::mem::replace(input, Logical::one_row()));
+        *input = Logical::Alternatives { input: chosen, alternative: Box::new(alternative), switch };
+    }
+    planned
+}
+
+/// Plans `plan` for all its rows. Returns `None` if the `ordered` plan cannot cost much more.
+fn plan_unordered(
+    search: &Search<'_>,
+    plan: &mut Logical,
+    ordered: Planned,
+    goal: &Goal,
+) -> Option<Switch> {
+    let all = search.plan(plan, &Goal::ALL).estimate;
+    // The ordered plan also gets its expected cost, or two plans of equal cost would both run.
+    let cost_max = all.total + all.rows * cost::TOP_N_ROW + goal.cost(ordered.estimate, true);
+    let cost_max = cost_max.max(SWITCH_COST_MIN);
+    let pays = ordered.estimate.total > 2.0 * cost_max
+        || basalt_runtime::buggify!("optimizer: a cheap ordered plan has an alternative");
+    pays.then_some(Switch::ToUnordered { cost_max })
+}
+
+/// Plans `plan` for its first rows in the order of `goal`. Returns `None` if no key has that order.
+fn plan_ordered(search: &Search<'_>, plan: &mut Logical, goal: &Goal) -> Option<Switch> {
+    let mut goal = goal.clone();
+    goal.fraction = FEW_ROWS;
+    let Planned { estimate, is_ordered } = search.plan(plan, &goal);
+    let pays = estimate.total > SWITCH_COST_MIN
+        || basalt_runtime::buggify!("optimizer: a cheap ordered plan is an alternative");
+    (is_ordered && pays).then_some(Switch::ToOrdered(estimate))
+}
+
+/// Returns whether `plan` can be abandoned at any read, and leaves no trace if it is.
+fn may_run_twice(plan: &mut Logical) -> bool {
+    fn reads_cte(plan: &mut Logical) -> bool {
+        matches!(plan, Logical::CteScan(_)) || plan.inputs_mut().into_iter().any(reads_cte)
+    }
+    !(plan.is_volatile()
+        || plan.calls_user_code()
+        || plan.strongest_lock().is_some()
+        || reads_cte(plan))
+}
+
+/// Returns whether the chosen `plan` may read many rows for each one that it outputs.
+fn may_reject_rows(plan: &mut Logical) -> bool {
+    match plan {
+        Logical::Scan(Scan { relation: Relation::Table(table), conditions, choice, .. }) => {
+            let conditions = substitute_index_exprs(table, conditions.clone());
+            let path = choice.and_then(|choice| path_through(table, choice.key, &conditions));
+            path.is_some_and(|path| (0..conditions.len()).any(|at| !path.enforced.contains(&at)))
+        }
+        Logical::Filter { input, conditions } => {
+            conditions.iter().any(|condition| condition.reads_columns()) || may_reject_rows(input)
+        }
+        Logical::Join(join) => join.kind != JoinKind::Left || may_reject_rows(&mut join.left),
+        Logical::Mark(mark) => may_reject_rows(&mut mark.input),
+        Logical::Aggregate(_) | Logical::Distinct { .. } => true,
+        _ => plan.inputs_mut().into_iter().any(may_reject_rows),
+    }
+}
