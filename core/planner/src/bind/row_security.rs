@@ -231,7 +231,8 @@ impl Binder<'_> {
         commands: impl Iterator<Item = PolicyCommand>,
     ) -> SqlResult<Logical> {
         let scope = policy_scope(&secured.table)?;
-        let mut at = ExprBinder::new(&scope, "POLICY");
+        // As in any other filter, a stable function is called once, and its result can bound a key.
+        let mut at = ExprBinder::new(&scope, "WHERE");
         let mut all: Vec<Alternatives<'_>> = Vec::new();
         for next in commands.flat_map(|command| self.applicable(secured, command, Clause::Using)) {
             // A policy for all commands need not be evaluated once for each.

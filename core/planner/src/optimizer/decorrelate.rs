@@ -339,11 +339,11 @@ struct ScanCost {
 }
 
 impl ScanCost {
-    /// Returns the cost that a join would save for each outer row. Lookups are left to stop at
-    /// their first match, whereas any other scan has to read all its rows to find that there is
-    /// none.
+    /// Returns the cost that a join would save for each outer row. A lookup stops at its first
+    /// match, so a join is certain to save only a part of its start. Any other scan has to read all
+    /// its rows to find that there is no match.
     fn per_row(&self) -> f64 {
-        if self.is_lookup { 0.0 } else { self.estimate.total }
+        if self.is_lookup { cost::RESTART / 8.0 } else { self.estimate.total }
     }
 }
 
