@@ -24,6 +24,7 @@
 use std::collections::BTreeSet;
 
 use basalt_expr::aggregate::Accumulator;
+use basalt_expr::operator::OperatorAction;
 use basalt_expr::tree::{CaseArm, Truth};
 use basalt_expr::{CompareOp, Expr};
 use basalt_fiber::preemption::charge;
@@ -31,7 +32,8 @@ use basalt_plan::access_path::{CostedPath, PathChooser, substitute_index_exprs};
 use basalt_plan::catalog::Relation;
 use basalt_plan::cost::Estimate;
 use basalt_plan::logical::{
-    AggregateCall, CorrelatedParam, Join, JoinKind, LogicalAggregate, Mark, MarkKind, Scan,
+    AggregateCall, CorrelatedParam, Join, JoinKind, LogicalAggregate, Mark, MarkKind, ProjectSet, Scan,
+    SetExpansion,
 };
 use basalt_plan::{Logical, cost, is_hashable, plain_columns, reads_arguments};
 use basalt_types::schema::ColumnIndex;
@@ -63,8 +65,9 @@ fn decorrelate_limited(plan: Logical, wanted: f64, estimator: &Estimator<'_>) ->
             exprs,
         },
         Logical::Filter { input, conditions } => {
-            let (input, conditions) =
+            let (mut input, mut conditions) =
                 decorrelate_marks(*input, conditions, f64::INFINITY, estimator);
+            conditions.retain(|condition| join_identifiers(&mut input, condition).is_none());
             match conditions.is_empty() {
                 true => input,
                 false => Logical::Filter { input: Box::new(input), conditions },
@@ -250,6 +253,48 @@ fn as_semi_join(mark: &Mark, conditions: &[Expr]) -> Option<(Logical, usize)> {
     }
     let join = Logical::Join(Join::new(kind, (*mark.input).clone(), plan, on));
     Some((with_column(join, width, Expr::bool(kind == JoinKind::Semi)), at))
+}
+
+/// Replaces `input` with its semi-join to a list of row identifiers, if `condition` compares `ctid`
+/// with such a list. The join can look up the primary keys that the identifiers contain.
+fn join_identifiers(input: &mut Logical, condition: &Expr) -> Option<()> {
+    let (ctid, values) = match condition {
+        Expr::AnyArray { left, op: OperatorAction::Compare(CompareOp::Eq), array, all: false } => {
+            (&**left, std::slice::from_ref(&**array))
+        }
+        Expr::InList { input, list, negated: false } => (&**input, &list[..]),
+        _ => return None,
+    };
+    let identifier = Expr::column(0, SqlType::Tid);
+    let (mut keys, mut exprs): (Vec<&Expr>, Vec<Expr>) = identified_key(ctid, &identifier).unzip();
+    let is_fixed = |value: &Expr| value.is_row_independent() && !value.is_volatile();
+    if keys.is_empty() || !values.iter().all(is_fixed) {
+        return None;
+    }
+    let identifiers = match values {
+        [array] if array.ty() == SqlType::TidArray => Logical::ProjectSet(ProjectSet {
+            input: Box::new(Logical::one_row()),
+            sets: vec![SetExpansion { array: array.clone(), ty: SqlType::Tid }],
+            with_ordinality: false,
+            keeps_empty: false,
+        }),
+        _ => {
+            let rows = values.iter().map(|value| vec![value.clone()]).collect();
+            Logical::Values { width: 1, rows }
+        }
+    };
+    keys.push(ctid);
+    exprs.push(identifier.clone());
+    let equal = |(at, (key, value)): (usize, (&Expr, &Expr))| Expr::Compare {
+        op: CompareOp::Eq,
+        left: Box::new(key.clone()),
+        right: Box::new(Expr::column(at, value.ty())),
+    };
+    let on = (input.width()..).zip(keys.into_iter().zip(&exprs)).map(equal).collect();
+    let right = Logical::Project { input: Box::new(identifiers), exprs };
+    let left = std::mem::replace(input, Logical::one_row());
+    *input = Logical::Join(Join::new(JoinKind::Semi, left, right, on));
+    Some(())
 }
 
 /// Returns whether `keys NOT IN (matches)`, which is the negation of `mark`, equals an anti join.
