@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use std::task::{Poll, ready};
 
 use basalt_base::{SqlError, SqlResult, TableId};
-use basalt_plan::{Physical, Plan, Prepared, SubqueryKind};
+use basalt_plan::fragment::nodes_of;
+use basalt_plan::{Physical, Plan, Prepared, Subquery, SubqueryKind};
 
 use crate::operator::{ExecNode, Operator, Row, open, open_with_limit};
 use crate::row_store::RowStore;
@@ -31,6 +32,18 @@ pub trait CteSource {
     ) -> Poll<SqlResult<()>>;
 
     fn changed_rows(&self) -> &ChangedRows;
+}
+
+/// Returns whether `subquery` of `prepared` is a CTE that computes its rows as its scans ask for them.
+/// The order of writes, locks and other effects must not depend on the order in which scans start.
+pub(crate) fn is_on_demand(prepared: &Prepared, subquery: &Subquery) -> bool {
+    let (Plan::Query(plan), SubqueryKind::Rows) = (&subquery.plan, subquery.kind) else {
+        return false;
+    };
+    let access = &prepared.access;
+    let locks_rows = |node: &&Physical| matches!(node, Physical::LockRows { .. });
+    access.relations.writes.is_empty() && !access.locks_any_rows()
+        || !access.effects.is_volatile && !nodes_of(plan).iter().any(locks_rows)
 }
 
 /// The materialized CTEs of one execution of a statement.
@@ -109,12 +122,15 @@ impl CteSource for CteRows<'_> {
     ) -> Poll<SqlResult<()>> {
         let cte = &mut *self.get(scan.param)?.borrow_mut();
         if let Some(plan) = cte.plan.take() {
-            // Small batches would slow down the other scans, so only volatile functions get them.
-            let limit =
-                scan.probable_rows.filter(|_| self.is_volatile && context.procedural.is_none());
+            // A join that starts with small batches is not vectorized, which would slow down the
+            // other scans. It is worth that only to save the calls of volatile functions.
+            let has_join = || nodes_of(plan).iter().any(|node| node.inputs().len() > 1);
+            let limit = scan.probable_rows.filter(|_| context.procedural.is_none());
+            let limit = limit.filter(|_| self.is_volatile || !has_join());
             let is_lazy =
                 context.procedural.is_some_and(|of| of.sql_runner().statement().is_lazy());
-            let operator = cte.operator.insert(open_with_limit(plan, limit.is_some() || is_lazy));
+            let is_limited = limit.is_some() && self.is_volatile || is_lazy;
+            let operator = cte.operator.insert(open_with_limit(plan, is_limited));
             limit.into_iter().for_each(|count| operator.start_small(count));
         }
         while scan.at == cte.rows.len() {

@@ -11,8 +11,8 @@
 //!                          └── Reader: get, scan
 //! ```
 //!
-//! Uncorrelated subqueries run before the main statement, and so do the CTEs of a statement that
-//! writes or locks rows. Other CTEs run on demand. As in PostgreSQL, a data-modifying CTE that is
+//! Uncorrelated subqueries run before the main statement, and so do the CTEs that write or lock
+//! rows. Other CTEs run on demand. As in PostgreSQL, a data-modifying CTE that is
 //! never referenced runs last. All of them read the same snapshot and share one write set per
 //! table. Foreign keys are checked at the end.
 //!
@@ -668,12 +668,7 @@ impl<'p> Execution<'p> {
     ) -> Poll<SqlResult<()>> {
         while let Some(subquery) = self.prepared.subqueries.get(self.next_subquery) {
             let param = self.prepared.params.len() + self.next_subquery;
-            // The order of writes and locks must not depend on the order in which scans start.
-            let access = &self.prepared.access;
-            let is_on_demand = subquery.kind == SubqueryKind::Rows
-                && access.relations.writes.is_empty()
-                && !access.locks_any_rows()
-                && is_query(subquery);
+            let is_on_demand = cte::is_on_demand(self.prepared, subquery);
             if subquery.runs_after_main == after_main && !is_on_demand {
                 match ready!(self.run_subquery(param, subquery, reader, eval, slice)) {
                     Ok(value) => self.params[param] = value,

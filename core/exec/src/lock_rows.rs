@@ -42,6 +42,8 @@ pub struct LockRowsExec<'p> {
     tried: BTreeSet<Vec<u8>>,
     /// The number of further rows that the consumer is certain to read.
     expected: usize,
+    /// The argument of [`Operator::start_small`], if it was called.
+    probable: Option<usize>,
 }
 
 /// One execution of the input.
@@ -62,13 +64,17 @@ impl<'p> LockRowsExec<'p> {
         phase: LockPhase,
     ) -> LockRowsExec<'p> {
         let (pending, tried) = (Vec::new().into_iter(), BTreeSet::new());
-        LockRowsExec { plan, tables, top, phase, run: None, pending, tried, expected: 0 }
+        LockRowsExec { plan, tables, top, phase, run: None, pending, tried, expected: 0, probable: None }
     }
 
     fn start_run(&mut self, limit: Option<u64>) {
         let mut input = open_with_limit(self.plan, self.expected < usize::MAX);
         let limit = limit.filter(|limit| *limit <= TOP_ROWS_MAX);
         input.expect_rows(self.expected);
+        // A later run needs more rows than the first one had.
+        if let Some(count) = self.probable.take() {
+            input.start_small(count);
+        }
         if let Some(limit) = limit {
             input.keep_first(limit as usize);
         }
@@ -272,6 +278,10 @@ fn recheck(
 impl Operator for LockRowsExec<'_> {
     fn expect_rows(&mut self, count: usize) {
         self.expected = count;
+    }
+
+    fn start_small(&mut self, count: usize) {
+        self.probable = Some(count);
     }
 
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {

@@ -336,6 +336,8 @@ struct Planner<'a> {
     parts: Parts,
     /// The partitions that the plans scan in place of partitioned tables.
     partitions: RefCell<BTreeSet<TableId>>,
+    /// The parameters that the optimized plans and expressions read.
+    used_params: RefCell<BTreeSet<usize>>,
 }
 
 impl<'a> Planner<'a> {
@@ -369,6 +371,7 @@ impl<'a> Planner<'a> {
             is_oversized: false,
             parts: Parts::default(),
             partitions: RefCell::default(),
+            used_params: RefCell::default(),
         }
     }
 
@@ -408,6 +411,7 @@ impl<'a> Planner<'a> {
         };
         prepared.plan = plan;
         prepared.columns = columns;
+        self.remove_unused_subqueries(&mut prepared);
         self.partitions.borrow().iter().for_each(|id| prepared.access.read_indirectly(*id));
         prepared.access.effects.is_volatile = self.is_volatile.get();
         prepared.converts_params = self.converts_params.get()
@@ -439,6 +443,25 @@ impl<'a> Planner<'a> {
             prepared.procedural = Some(Arc::new(plan));
         }
         prepared
+    }
+
+    /// Empties the subqueries whose results the optimizer has pruned, such as a column of a view. They
+    /// keep their places, which determine the numbers of the parameters.
+    fn remove_unused_subqueries(&self, prepared: &mut Prepared) {
+        let used = self.used_params.borrow();
+        for (param, subquery) in (self.statement_params..).zip(&mut prepared.subqueries) {
+            if subquery.kind != SubqueryKind::Rows && !used.contains(&param) {
+                subquery.plan = Plan::Query(Physical::Values { rows: Vec::new() });
+            }
+        }
+    }
+
+    fn record_used_params(&self, expr: &Expr) {
+        expr.walk(&mut |part| {
+            if let Expr::Param { index, .. } = part {
+                self.used_params.borrow_mut().insert(*index);
+            }
+        });
     }
 
     /// Returns whether `prepared` has an `ON CONFLICT` clause that may not write a row that it finds.
@@ -662,6 +685,7 @@ impl<'a> Planner<'a> {
         });
         let mut plan = rewrite(plan, &self.estimator, &self.next_param);
         collect_partitions(&mut plan, &mut self.partitions.borrow_mut());
+        plan.rewrite_exprs(&mut |expr| self.record_used_params(expr));
         plan
     }
 
@@ -706,6 +730,7 @@ impl<'a> Planner<'a> {
     fn expr(&self, mut expr: Expr) -> Expr {
         self.renumber(&mut expr);
         self.is_volatile.update(|found| found || expr.is_volatile());
+        self.record_used_params(&expr);
         expr.fold()
     }
 
