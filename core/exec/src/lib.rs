@@ -26,7 +26,7 @@
 //! | `scan`, `count` | scans and their fast paths |
 //! | [`key_encoding`], `key_ranges` | the keys and key ranges that a scan reads |
 //! | `join`, `apply`, `mark_join`, `hash_table` | joins |
-//! | `aggregate`, `distinct`, `set_op`, `window` | grouping, set operations and windows |
+//! | `aggregate`, `distinct`, `append`, `set_op`, `window` | grouping, set operations and windows |
 //! | `sort`, `adaptive_sort`, `external_sort`, `spill_file` | sorting and spilling |
 //! | `subquery`, `cte`, `recursive_cte`, `project_set` | subqueries, CTEs, set-returning functions |
 //! | `vectorized`, `vectorized_plan` | column-at-a-time execution |
@@ -55,6 +55,7 @@
 
 mod adaptive_sort;
 mod aggregate;
+mod append;
 mod apply;
 pub mod budget;
 pub mod constraint_errors;

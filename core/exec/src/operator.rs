@@ -25,13 +25,14 @@ use super::scan::{SeriesScanExec, TableScanExec, VirtualScanExec};
 use super::sort::SortExec;
 use super::window::WindowExec;
 use crate::adaptive_sort::AdaptiveSortExec;
+use crate::append::AppendExec;
 use crate::count_star::CountExec;
 use crate::cte::CteScanExec;
 use crate::cursor_locks::CursorLocksExec;
 use crate::exchange::{GatherExec, ReceiveExec};
 use crate::key_filter::KeyFilter;
 use crate::mark_join::MarkJoinExec;
-use crate::ordered::{Merge, Runs};
+use crate::ordered::Runs;
 use crate::prefetch::{Lookahead, announce_nextval};
 use crate::project_set::ProjectSetExec;
 use crate::recursive_cte::RecursiveUnionExec;
@@ -426,13 +427,7 @@ pub fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
                 (open_with_limit(input, true), limit.as_ref(), offset.as_ref());
             Box::new(LimitExec { input, limit, offset, remaining: None, expected })
         }
-        Physical::Append { left, right } => Box::new(AppendExec {
-            inputs: [Some(open(left)), Some(open(right))],
-            order: Vec::new(),
-            size: BatchSize::FULL,
-            kept: None,
-            merge: None,
-        }),
+        Physical::Append { left, right } => Box::new(AppendExec::new(plan, [&**left, &**right])),
         Physical::SetOperation { kind, all, left, right, types } => {
             Box::new(SetOpExec::new(*kind, *all, open(left), open(right), types))
         }
@@ -834,63 +829,6 @@ impl Operator for LimitExec<'_> {
             if !batch.is_empty() {
                 return Poll::Ready(Ok(Some(batch)));
             }
-        }
-        Poll::Ready(Ok(None))
-    }
-}
-
-struct AppendExec<'p> {
-    inputs: [Option<ExecNode<'p>>; 2],
-    /// The order in which the inputs must be merged. If it is empty, one follows the other.
-    order: Vec<SortKey>,
-    size: BatchSize,
-    /// The argument of [`Operator::keep_first`], if it was called.
-    kept: Option<usize>,
-    merge: Option<Merge<'p>>,
-}
-
-impl<'p> AppendExec<'p> {
-    fn start_merge(&mut self) -> Merge<'p> {
-        let sorted = |input| -> Box<dyn Operator + 'p> {
-            let mut sort = SortExec::new(input, self.order.clone().into(), None);
-            sort.start_small(self.size.rows());
-            self.kept.into_iter().for_each(|wanted| sort.keep_first(wanted));
-            Box::new(sort)
-        };
-        let inputs = self.inputs.iter_mut().filter_map(Option::take).map(sorted).collect();
-        Merge::new(inputs, &self.order, self.size)
-    }
-}
-
-impl Operator for AppendExec<'_> {
-    fn start_small(&mut self, count: usize) {
-        self.size = BatchSize::starting_at(count);
-        if self.order.is_empty() {
-            self.inputs.iter_mut().flatten().for_each(|input| input.start_small(count));
-        }
-    }
-
-    fn require_order(&mut self, order: &[SortKey]) {
-        self.order = order.to_vec();
-    }
-
-    fn keep_first(&mut self, wanted: usize) {
-        self.kept = Some(wanted);
-    }
-
-    fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        if self.merge.is_none() && !self.order.is_empty() {
-            self.merge = Some(self.start_merge());
-        }
-        if let Some(merge) = &mut self.merge {
-            return merge.next(context);
-        }
-        for input in &mut self.inputs {
-            let Some(open) = input else { continue };
-            if let Some(batch) = ready!(open.next(context))? {
-                return Poll::Ready(Ok(Some(batch)));
-            }
-            *input = None;
         }
         Poll::Ready(Ok(None))
     }

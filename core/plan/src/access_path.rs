@@ -6,6 +6,7 @@
 //! A [small](SMALL_TABLE_ROWS) table is planned as if nothing were known about it. Any path is
 //! cheap then, but a key keeps the read set narrow and stays cheap when the table grows.
 
+use basalt_base::TableId;
 use basalt_catalog::ddl::{generation_expr, split_guard};
 use basalt_expr::operator::OperatorAction;
 use basalt_expr::tree::Truth;
@@ -60,6 +61,18 @@ pub struct ScanChoice {
     pub table_rows: f64,
     /// See [`CostedPath::refined_ranges_max`].
     pub refined_ranges_max: u32,
+    pub partition: Option<RangePartition>,
+}
+
+/// The place of a scanned table among the range partitions of the table that the query names.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct RangePartition {
+    pub parent: TableId,
+    /// The position of the parent's partition that is or contains the table. All keys of a partition
+    /// are less than those of later ones.
+    pub position: u32,
+    /// The position of the partition key among the columns of the scanned table.
+    pub column: ColumnIndex,
 }
 
 /// An access path and the conditions that it enforces.

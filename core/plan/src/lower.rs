@@ -159,6 +159,7 @@ fn lower_scan(scan: Scan) -> Physical {
         table_rows: choice.map_or(SMALL_TABLE_ROWS, |choice| choice.table_rows),
         is_ordered: choice.is_some_and(|choice| choice.is_ordered),
         is_paged: false,
+        partition: choice.and_then(|choice| choice.partition),
         claim_mode: locking.and_then(RowLocking::skipping_mode),
         is_unvalidated: is_unvalidated || locking.and_then(RowLocking::skipping_mode).is_some(),
         table,

@@ -7,7 +7,7 @@
 //! ```text
 //!   Sort by author, count               sorts the rows of one author at a time
 //!   └─ Aggregate by author, tag         outputs the groups of one author at a time
-//!      └─ Append                        merges its inputs
+//!      └─ Append                        merges its inputs, or reads range partitions in turn
 //!         ├─ Scan post_2025             merges its key ranges and replica sets
 //!         └─ Scan post_2026
 //! ```
@@ -15,6 +15,7 @@
 //! A sort stays in the plan even if it has nothing left to do, because distributed planning may put
 //! a motion below it, which provides no order.
 
+use basalt_base::TableId;
 use basalt_expr::Expr;
 use basalt_types::SqlType;
 
@@ -44,7 +45,56 @@ fn within(order: &[SortKey], width: usize) -> Vec<SortKey> {
     order.iter().take_while(is_within).cloned().collect()
 }
 
+/// The range partitions from which the rows of a plan come.
+#[derive(Clone, Copy)]
+enum PartitionSpan {
+    /// The plan reads only the storage of a partitioned table itself, which has no rows.
+    Empty,
+    /// The first and the last [position](crate::access_path::RangePartition) in one table.
+    Of(TableId, u32, u32),
+}
+
 impl Physical {
+    /// Returns the positions of the inputs of an `Append` in the sequence in which their sorted rows
+    /// follow each other in `order`, or `None` if they must be merged.
+    pub fn input_sequence(&self, order: &[SortKey]) -> Option<[usize; 2]> {
+        let (Physical::Append { left, right }, [key, ..]) = (self, order) else { return None };
+        let column = key.expr.column_position()?;
+        let span = |input: &Physical| input.partition_span(column, key.expr.ty());
+        match (span(left)?, span(right)?) {
+            (PartitionSpan::Of(a, _, last), PartitionSpan::Of(b, first, _)) => {
+                (a == b && last < first).then_some(if key.descending { [1, 0] } else { [0, 1] })
+            }
+            _ => Some([0, 1]),
+        }
+    }
+
+    /// Returns the partitions of the plan's rows if the output `column` of type `ty` is their key.
+    fn partition_span(&self, column: usize, ty: SqlType) -> Option<PartitionSpan> {
+        match self {
+            Physical::Scan(scan) if scan.table.is_partitioned() => Some(PartitionSpan::Empty),
+            Physical::Scan(scan) => {
+                let place = scan.partition?;
+                let is_key = scan.columns.get(column) == Some(&place.column)
+                    && scan.table.columns[usize::from(place.column)].ty == ty;
+                is_key.then_some(PartitionSpan::Of(place.parent, place.position, place.position))
+            }
+            Physical::Filter { input, .. } => input.partition_span(column, ty),
+            Physical::Project { input, exprs } => {
+                input.partition_span(exprs.get(column)?.column_position()?, ty)
+            }
+            Physical::Append { left, right } => {
+                match (left.partition_span(column, ty)?, right.partition_span(column, ty)?) {
+                    (PartitionSpan::Empty, span) | (span, PartitionSpan::Empty) => Some(span),
+                    (PartitionSpan::Of(a, first, last), PartitionSpan::Of(b, start, end)) => {
+                        (a == b).then_some(PartitionSpan::Of(a, first.min(start), last.max(end)))
+                    }
+                }
+            }
+            _ => None,
+        }
+    }
+
     /// Returns the leading part of `order` that this node preserves, as an order of its first
     /// input, or of both inputs of an `Append`. A scan keeps the positions of its output.
     pub fn input_order(&self, order: &[SortKey]) -> Vec<SortKey> {

@@ -13,6 +13,7 @@ use super::logical::{
     SortKey,
 };
 use super::window::Windows;
+use crate::access_path::RangePartition;
 use crate::catalog::VirtualTable;
 use crate::cost::{self, Estimate, is_batched_range};
 use crate::spans::{Span, fixed_columns};
@@ -153,6 +154,8 @@ pub struct TableScan {
     pub is_ordered: bool,
     /// Whether a coordinator fetches the rows in pages, so that its consumer can stop the scan.
     pub is_paged: bool,
+    /// The table's place in the order of its parent's partitions, if it has one.
+    pub partition: Option<RangePartition>,
 }
 
 /// The role of a [`Physical::LockRows`] node in its statement.

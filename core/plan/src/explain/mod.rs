@@ -333,6 +333,7 @@ impl<'p> Node<'p> {
         let Some(plan) = self.plan.filter(|_| !order.is_empty()) else { return };
         let mut inputs = 1;
         match plan {
+            Physical::Append { .. } if plan.input_sequence(order).is_some() => inputs = 2,
             Physical::Append { .. } => (self.title, inputs) = ("Merge Append".into(), 2),
             Physical::Aggregate(_) => self.group_in_order(),
             Physical::Scan(scan) if !scan.access.is_sequential() => {

@@ -334,6 +334,7 @@ code_struct!(TableScan {
     is_unvalidated = false,
     estimate = Default::default(),
     table_rows = 0.0,
+    partition = None,
     is_paged = false
 } if fits_table);
 code_enum!(Access {

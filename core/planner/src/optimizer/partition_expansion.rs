@@ -14,13 +14,15 @@
 //! have no partition. A statement thus reads a table whose definition changes whenever a partition
 //! for its keys appears, and so is not run with a stale plan or serialized before the new rows.
 
+use basalt_catalog::ddl::partition_bounds::same_column;
 use basalt_expr::Expr;
 use basalt_plan::Logical;
+use basalt_plan::access_path::RangePartition;
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_plan::logical::Scan;
 use basalt_plan::partition::{ColumnSource, column_sources};
 use basalt_types::Datum;
-use basalt_types::partition::PartitionBound;
+use basalt_types::partition::{Partition, PartitionBound};
 use basalt_types::schema::{TableDef, TableRef};
 
 use super::partition_pruning::Pruner;
@@ -47,6 +49,7 @@ pub fn plan_partitions(search: &Search<'_>, plan: &mut Logical, goal: &Goal) -> 
     let (mut startup, mut run, mut is_ordered) = (0.0, 0.0, true);
     let finish = |(gate, mut branch): (Expr, Logical)| {
         let planned = plan_branch(search, &mut branch, goal);
+        place_in_order(&mut branch, &table);
         let is_certain = gate.as_constant().is_some();
         let share = if is_certain { 1.0 } else { 1.0 / gated as f64 };
         startup += share * planned.estimate.startup;
@@ -59,6 +62,27 @@ pub fn plan_partitions(search: &Search<'_>, plan: &mut Logical, goal: &Goal) -> 
     };
     *plan = union_all(branches.into_iter().map(finish).collect());
     Planned { estimate: basalt_plan::cost::Estimate::new(rows, startup, run), is_ordered }
+}
+
+/// Records the place of the scans of `branch` in the order of the partitions of `parent`, if that is
+/// the order of one of its columns.
+fn place_in_order(branch: &mut Logical, parent: &TableDef) {
+    let Logical::Scan(Scan { relation: Relation::Table(leaf), choice: Some(choice), .. }) = branch
+    else {
+        return branch.inputs_mut().into_iter().for_each(|input| place_in_order(input, parent));
+    };
+    let (partitions, leaf) = (&parent.partitioning.partitions, &**leaf);
+    let contains_leaf = |partition: &Partition| {
+        partition.table == leaf.id || leaf.partitioning.ancestors.contains(&partition.table)
+    };
+    if let (&[key], Some(position)) =
+        (parent.partition_columns(), partitions.iter().position(contains_leaf))
+        && matches!(partitions[position].bound, PartitionBound::Range { .. })
+        && !parent.columns[usize::from(key)].hidden
+    {
+        let (position, column) = (position as u32, same_column(parent, key, leaf));
+        choice.partition = Some(RangePartition { parent: parent.id, position, column });
+    }
 }
 
 /// Plans the scan of one leaf, or of a partitioned table's own storage, below any projections.

@@ -448,6 +448,7 @@ impl Search<'_> {
             estimate,
             table_rows: profile.rows,
             refined_ranges_max: best.refined_ranges_max,
+            partition: None,
         });
         (Planned { estimate, is_ordered }, best.rank)
     }
