@@ -23,7 +23,7 @@
 //! | [`operator`], [`time_slice`] | the operator interface and time slices |
 //! | [`budget`], [`memory`] | the hierarchy of memory budgets, and the accounts in it |
 //! | [`storage_reader`], [`sink`] | the source of stored rows and the destination of results |
-//! | `scan`, `count` | scans and their fast paths |
+//! | `scan`, `count`, `block_sample` | scans and their fast paths |
 //! | [`key_encoding`], `key_ranges` | the keys and key ranges that a scan reads |
 //! | `join`, `apply`, `mark_join`, `hash_table` | joins |
 //! | `aggregate`, `distinct`, `append`, `set_op`, `window` | grouping, set operations and windows |
@@ -57,6 +57,7 @@ mod adaptive_sort;
 mod aggregate;
 mod append;
 mod apply;
+mod block_sample;
 pub mod budget;
 pub mod constraint_errors;
 pub mod constraint_locks;

@@ -25,6 +25,7 @@ use bytes::Bytes;
 
 use self::global::{EntryReads, GlobalScan};
 use super::ExecContext;
+use crate::block_sample::{BlockSample, SKIPPED_PER_ROW};
 use super::operator::{
     BATCH_ROWS, BatchSize, COSTLY_BATCH_ROWS_MIN, DeferredError, FilterProgress, Operator, Row,
 };
@@ -67,6 +68,7 @@ pub struct TableScanExec<'p> {
     order: Option<(Vec<SortKey>, ProvidedOrder)>,
     /// The number of leading rows that remain to be [skipped](Operator::skip_first).
     to_skip: usize,
+    sample: Option<BlockSample>,
     size: BatchSize,
     progress: FilterProgress,
     /// Whether each batch ends with a [marker](Merge::with_markers) for its last examined row.
@@ -173,6 +175,7 @@ impl<'p> TableScanExec<'p> {
             deferred_error: DeferredError::default(),
             order: None,
             to_skip: 0,
+            sample: None,
             size: BatchSize::FULL,
             progress: FilterProgress::default(),
             has_markers: false,
@@ -207,6 +210,7 @@ impl<'p> TableScanExec<'p> {
             if self.state.is_done() && self.targets.is_empty() {
                 return Poll::Ready(Ok(None));
             }
+            self.advance_sample(context)?;
             if context.interleaving.is_some() {
                 ready!(self.poll_next_read(context))?;
             }
@@ -233,6 +237,22 @@ impl<'p> TableScanExec<'p> {
             }
         }
         Poll::Ready(self.process_rows(context).map(|rows| Some(BatchOutput::Rows(rows))))
+    }
+
+    /// Selects the next block if the scan reads a sample, and has finished the current one.
+    fn advance_sample(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
+        if matches!(self.state, ScanState::New)
+            && self.order.is_none()
+            && let Some((sample, rest)) = BlockSample::of(self.plan, context)?
+        {
+            (self.sample, self.residual, self.to_skip) = (Some(sample), Some(Box::new(rest)), 0);
+        }
+        if let Some(sample) = self.sample.as_mut().filter(|sample| sample.unread == 0)
+            && self.to_skip == 0
+        {
+            self.to_skip = sample.next_gap(context);
+        }
+        Ok(())
     }
 
     /// Requests the rows of the next batch of an [interleaved](crate::subplan) execution, and
@@ -553,11 +573,12 @@ impl<'p> TableScanExec<'p> {
                     // The keys suffice to count the rows.
                     let columns = position.index_only.replace(ColumnSet::NONE);
                     let mut counter = RowCounter::default();
-                    let limit = context.slice.batch_rows().min(self.to_skip);
+                    let per_row = if self.sample.is_some() { SKIPPED_PER_ROW } else { 1 };
+                    let limit = (context.slice.batch_rows() * per_row).min(self.to_skip);
                     let examined = context.reader.scan(request, position, limit, &mut counter)?;
                     (position.index_only, self.to_skip) = (columns, self.to_skip - counter.0);
-                    context.slice.charge_rows(examined.max(1));
-                    record(examined, 0);
+                    context.slice.charge_rows((examined / per_row).max(1));
+                    record(if self.sample.is_some() { 0 } else { examined }, 0);
                     return Ok(true);
                 }
                 position.claim_mode = self.plan.claim_mode;
@@ -567,8 +588,12 @@ impl<'p> TableScanExec<'p> {
                 }
                 position.page_rows = page_rows;
                 let rows = if self.parses_documents { rows.min(DOCUMENT_BATCH_ROWS) } else { rows };
+                let rows = self.sample.as_ref().map_or(rows, |sample| rows.min(sample.unread));
                 let limit = context.slice.batch_rows().min(rows);
                 let examined = context.reader.scan(request, position, limit, found)?;
+                if let Some(sample) = &mut self.sample {
+                    sample.unread = sample.unread.saturating_sub(examined);
+                }
                 let counted = found.counter().map_or(0, |count| *count);
                 record(examined.max(counted), std::mem::take(&mut position.buckets));
                 if !position.done && examined > 0 {

@@ -29,6 +29,8 @@ use crate::spans::{KeyValues, Restriction, Span, equal_value, is_key_compatible,
 pub const SMALL_TABLE_ROWS: f64 = 1_000.0;
 /// The fraction of the rows that a search for terms is assumed to select without statistics.
 pub const SEARCH: f64 = 0.01;
+/// The function that is the condition of `TABLESAMPLE SYSTEM`. Its argument is the percentage.
+pub const SAMPLE_BLOCKS: &str = "basalt_sample_blocks";
 const DEFAULT_DISTINCT: f64 = 200.0;
 const DEFAULT_NULL_FRACTION: f64 = 0.005;
 /// The number of elements that an unknown array is assumed to have.
@@ -335,6 +337,12 @@ impl Selectivity<'_> {
             self.of(&Expr::Compare { op: CompareOp::Eq, left, right })
         };
         match condition {
+            Expr::Call { function, args } if &*function.name == SAMPLE_BLOCKS => {
+                match args.first().and_then(|percent| self.values.value_of(percent)) {
+                    Some(Datum::Float8(percent)) if percent.is_finite() => percent / 100.0,
+                    _ => OPEN_RANGE,
+                }
+            }
             _ if condition.is_row_independent() => match self.values.value_of(condition) {
                 Some(value) => f64::from(value == Datum::Bool(true)),
                 None => 0.5,

@@ -146,6 +146,7 @@ pub(super) static ROWS: &[Function] = &[
     row(1194, "log10", &[FLOAT8], FLOAT8, |a, _| float_log(a, f64::log10)),
     row(320, "width_bucket", &[FLOAT8, FLOAT8, FLOAT8, INT4], INT4, |a, _| float_bucket(a)),
     row(1610, "pi", &[], FLOAT8, |_, _| Ok(Datum::Float8(std::f64::consts::PI))),
+    row(16_357, "basalt_sample_blocks", &[FLOAT8], SqlType::Bool, is_sampled).volatile().since(4),
     row(1598, "random", &[], FLOAT8, |_, context| random(context)).volatile(),
     row(1724, "numeric_add", &[NUMERIC, NUMERIC], NUMERIC, |a, _| numeric_binary(a, Numeric::add)),
     row(1725, "numeric_sub", &[NUMERIC, NUMERIC], NUMERIC, |a, _| numeric_binary(a, Numeric::subtract)),
@@ -396,6 +397,13 @@ fn float_log(args: &[Datum], log: fn(f64) -> f64) -> SqlResult<Datum> {
         return domain_error("a negative number");
     }
     Ok(Datum::Float8(log(value)))
+}
+
+/// Implements the condition of `TABLESAMPLE SYSTEM`, whose argument is the percentage. It selects single
+/// rows, unless a scan recognizes it and selects whole blocks instead.
+fn is_sampled(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
+    let percent = float(args, 0)?;
+    Ok(Datum::Bool(matches!(random(context)?, Datum::Float8(drawn) if drawn * 100.0 < percent)))
 }
 
 /// Returns a uniformly distributed value in [0, 1) with 53 random bits.

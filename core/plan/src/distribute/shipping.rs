@@ -7,9 +7,10 @@ use basalt_expr::function::Body;
 use crate::physical::Physical;
 
 /// The volatile functions that have no side effect, and so may be called on any instance.
-const RANDOM_FUNCTIONS: [&str; 8] = [
+const RANDOM_FUNCTIONS: [&str; 9] = [
     "basalt_hidden_key",
     "basalt_row_version",
+    crate::selectivity::SAMPLE_BLOCKS,
     "random",
     "gen_random_bytes",
     "gen_random_uuid",

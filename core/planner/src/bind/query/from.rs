@@ -286,7 +286,7 @@ impl Binder<'_> {
                 let (plan, scope) =
                     self.as_from_item(|binder| binder.table_factor(name, alias, *is_only))?;
                 match sample {
-                    Some(sample) => Ok((self.table_sample(plan, &sample.percent)?, scope)),
+                    Some(sample) => Ok((self.table_sample(plan, sample)?, scope)),
                     None => Ok((plan, scope)),
                 }
             }
@@ -349,12 +349,12 @@ impl Binder<'_> {
         self.aliased(bound?, name, alias)
     }
 
-    /// Applies `TABLESAMPLE … (percent)` as a random filter on `plan`. Rows are sampled
-    /// independently for both `BERNOULLI` and `SYSTEM`.
-    fn table_sample(&mut self, plan: Logical, percent: &ast::Expr) -> SqlResult<Logical> {
+    /// Applies `TABLESAMPLE … (percent)` as a random filter on `plan`. A scan applies that of `SYSTEM`
+    /// to blocks of rows.
+    fn table_sample(&mut self, plan: Logical, sample: &ast::TableSample) -> SqlResult<Logical> {
         let empty_scope = Scope::default();
         let mut at = ExprBinder::new(&empty_scope, "TABLESAMPLE");
-        let percent = self.expr(percent, &mut at)?;
+        let percent = self.expr(&sample.percent, &mut at)?;
         let mut preludes = Vec::new();
         let percent = self.without_input_row(percent, &mut at, &mut preludes)?;
         let percent = self.exprs.coerce(percent, SqlType::Float8, -1, CastContext::Assignment)?;
@@ -367,10 +367,14 @@ impl Binder<'_> {
             let message = "sample percentage must be between 0 and 100";
             return Err(SqlError::new(SqlState::InvalidTablesampleArgument, message));
         }
-        let random = self.exprs.call("random", Vec::new())?;
-        let hundred = Expr::constant(Datum::Float8(100.0), SqlType::Float8);
-        let random = self.exprs.binary("*", random, hundred)?;
-        let condition = self.exprs.binary("<", random, percent)?;
+        let condition = if !sample.is_bernoulli && self.context.catalog.cluster_format().0 >= 4 {
+            self.exprs.call(basalt_plan::selectivity::SAMPLE_BLOCKS, vec![percent])?
+        } else {
+            let random = self.exprs.call("random", Vec::new())?;
+            let hundred = Expr::constant(Datum::Float8(100.0), SqlType::Float8);
+            let random = self.exprs.binary("*", random, hundred)?;
+            self.exprs.binary("<", random, percent)?
+        };
         let sample = Logical::Filter { input: Box::new(plan), conditions: vec![condition] };
         Ok(super::prelude::Prelude::run_before(preludes, sample))
     }
