@@ -39,4 +39,19 @@ impl LargeValues {
         self.values.push((datum.clone(), bytes));
         Ok(())
     }
+
+    /// Releases `datum` if only the account shares it, so that its owner can change it in place.
+    pub fn release_unshared(&mut self, datum: &Datum) {
+        let Some(at) = self.values.iter().position(|(known, _)| known.shares_memory_with(datum))
+        else {
+            return;
+        };
+        let (known, bytes) = self.values.swap_remove(at);
+        drop(known);
+        if datum.is_shared() {
+            self.values.push((datum.clone(), bytes));
+        } else {
+            self.memory.release(bytes);
+        }
+    }
 }

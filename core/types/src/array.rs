@@ -187,11 +187,7 @@ impl Growth {
     #[inline]
     pub fn add(&mut self, source_bytes: usize, element: Datum) -> SqlResult<Datum> {
         self.0 += element.nested_bytes().saturating_sub(source_bytes);
-        if self.0 > limits::VALUE_BYTES_MAX {
-            let message = "requested length too large";
-            return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
-        }
-        Ok(element)
+        check_bytes(self.0).map(|()| element)
     }
 }
 
@@ -202,22 +198,49 @@ pub fn too_many_elements() -> SqlError {
     SqlError::new(SqlState::ProgramLimitExceeded, message)
 }
 
-/// An immutable array value that is cheap to clone. Dereferences to all of its elements in
+/// An array value that is cheap to clone. Dereferences to all of its elements in
 /// row-major order.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct Array(ArrayRepr);
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 enum ArrayRepr {
     /// An empty array, or a one-dimensional one whose subscripts start at 1.
     List(Arc<[Datum]>),
+    /// Any other array, or a list whose elements have been [assigned](Array::set_element).
     Shaped(Arc<ShapedArray>),
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Debug)]
 struct ShapedArray {
     lengths: ArrayDims,
-    elements: Box<[Datum]>,
+    elements: Vec<Datum>,
+    /// The sums of [`Datum::memory_bytes`] and of [`Datum::nested_bytes`] over the elements.
+    memory_bytes: usize,
+    data_bytes: usize,
+}
+
+impl ShapedArray {
+    fn new(lengths: ArrayDims, elements: Vec<Datum>) -> Arc<ShapedArray> {
+        let memory_bytes = elements.iter().map(Datum::memory_bytes).sum();
+        let data_bytes = elements.iter().map(Datum::nested_bytes).sum();
+        Arc::new(ShapedArray { lengths, elements, memory_bytes, data_bytes })
+    }
+}
+
+impl PartialEq for Array {
+    fn eq(&self, other: &Array) -> bool {
+        self[..] == other[..]
+            && (self.is_list() && other.is_list() || self.lengths() == other.lengths())
+    }
+}
+
+/// Fails with 54000 if a value of this many `bytes` exceeds the size limit.
+fn check_bytes(bytes: usize) -> SqlResult<()> {
+    if bytes > limits::VALUE_BYTES_MAX {
+        return Err(SqlError::new(SqlState::ProgramLimitExceeded, "requested length too large"));
+    }
+    Ok(())
 }
 
 impl Deref for Array {
@@ -269,10 +292,23 @@ impl Array {
         assert_eq!(lengths.element_count(), elements.len(), "elements of an array of {lengths:?}");
         match lengths.len() {
             0 | 1 if lengths.starts_at_one() => Array(ArrayRepr::List(elements.into())),
-            _ => Array(ArrayRepr::Shaped(Arc::new(ShapedArray {
-                lengths,
-                elements: elements.into(),
-            }))),
+            _ => Array(ArrayRepr::Shaped(ShapedArray::new(lengths, elements))),
+        }
+    }
+
+    /// Returns the sum of [`Datum::memory_bytes`] over the elements.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        match &self.0 {
+            ArrayRepr::List(elements) => elements.iter().map(Datum::memory_bytes).sum(),
+            ArrayRepr::Shaped(shaped) => shaped.memory_bytes,
+        }
+    }
+
+    /// Returns the sum of [`Datum::nested_bytes`] over the elements.
+    pub(crate) fn data_bytes(&self) -> usize {
+        match &self.0 {
+            ArrayRepr::List(elements) => elements.iter().map(Datum::nested_bytes).sum(),
+            ArrayRepr::Shaped(shaped) => shaped.data_bytes,
         }
     }
 
@@ -296,7 +332,10 @@ impl Array {
     /// Returns whether the elements alone determine the array, because it has at most one
     /// dimension, whose subscripts start at 1.
     pub fn is_list(&self) -> bool {
-        matches!(self.0, ArrayRepr::List(_))
+        match &self.0 {
+            ArrayRepr::List(_) => true,
+            ArrayRepr::Shaped(shaped) => shaped.lengths.len() == 1 && shaped.lengths.starts_at_one(),
+        }
     }
 
     /// Returns the first subscript of the outermost dimension, or 1 for an empty array.
@@ -330,6 +369,11 @@ impl Array {
     /// Returns the element at `subscripts`, or `None` if a subscript is out of range
     /// or their number differs from the number of dimensions.
     pub fn get_at(&self, subscripts: &[i32]) -> Option<&Datum> {
+        self.offset_of(subscripts).map(|at| &self[at])
+    }
+
+    /// Returns the position in row-major order of the element at `subscripts`, if there is one.
+    fn offset_of(&self, subscripts: &[i32]) -> Option<usize> {
         let lengths = self.lengths();
         if subscripts.len() != lengths.len() {
             return None;
@@ -343,7 +387,7 @@ impl Array {
             }
             at += index * lengths.stride(dimension);
         }
-        self.get(at)
+        (at < self.len()).then_some(at)
     }
 
     /// Returns the array slice `a[first:last]...`. `bounds` holds inclusive bounds for
@@ -376,6 +420,42 @@ impl Array {
         }
         let bounds: Vec<_> = subscripts.iter().map(|at| (Some(*at), Some(*at))).collect();
         self.with_slice(&bounds, &[element])
+    }
+
+    /// Like [`Array::with_element`], but changes the array itself. That takes amortized constant time
+    /// unless another value shares the elements, or the array grows at its start.
+    ///
+    /// Errors: as [`Array::with_element`]. The array then keeps its value.
+    pub fn set_element(&mut self, subscripts: &[i32], element: Datum) -> SqlResult<()> {
+        let old = self.lengths();
+        let (lengths, at) = match (self.offset_of(subscripts), subscripts, old.lower_bounds()) {
+            (Some(at), ..) => (old, at),
+            (None, &[subscript], &[first]) if subscript > first => {
+                let at = subscript.abs_diff(first) as usize;
+                (ArrayDims::new(&[at + 1])?.starting_at(&[first])?, at)
+            }
+            _ => {
+                let changed = self.with_element(subscripts, element)?;
+                check_bytes(changed.data_bytes())?;
+                *self = changed;
+                return Ok(());
+            }
+        };
+        if let ArrayRepr::List(elements) = &self.0 {
+            self.0 = ArrayRepr::Shaped(ShapedArray::new(old, elements.to_vec()));
+        }
+        let ArrayRepr::Shaped(shaped) = &mut self.0 else { unreachable!("the list was converted") };
+        let added = (at + 1).saturating_sub(shaped.elements.len());
+        let replaced = shaped.elements.get(at).unwrap_or(&Datum::Null);
+        let memory_bytes = shaped.memory_bytes + added * size_of::<Datum>() + element.memory_bytes()
+            - replaced.memory_bytes();
+        let data_bytes = shaped.data_bytes + added + element.nested_bytes() - replaced.nested_bytes();
+        check_bytes(data_bytes)?;
+        let shaped = Arc::make_mut(shaped);
+        shaped.elements.extend(std::iter::repeat_n(Datum::Null, added));
+        shaped.elements[at] = element;
+        (shaped.lengths, shaped.memory_bytes, shaped.data_bytes) = (lengths, memory_bytes, data_bytes);
+        Ok(())
     }
 
     /// Returns a copy with the slice at the inclusive `bounds` replaced by `values`. An

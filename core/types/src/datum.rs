@@ -98,7 +98,7 @@ impl Datum {
             + match self {
                 Datum::Text(text) | Datum::Object { name: text, .. } => text.len(),
                 Datum::Bytea(bytes) => bytes.len(),
-                Datum::Array(elements) => elements.iter().map(Datum::memory_bytes).sum(),
+                Datum::Array(array) => array.memory_bytes(),
                 Datum::Record(record) => record.memory_bytes(),
                 Datum::Ranges(ranges) => ranges.iter().map(Bounds::memory_bytes).sum(),
                 Datum::Numeric(Numeric::Large(number)) => large_numeric_bytes(number),
@@ -158,7 +158,7 @@ impl Datum {
     #[inline(never)]
     fn element_bytes(&self) -> usize {
         match self {
-            Datum::Array(elements) => elements.iter().map(Datum::nested_bytes).sum(),
+            Datum::Array(array) => array.data_bytes(),
             Datum::Ranges(ranges) => ranges.iter().map(Bounds::data_bytes).sum(),
             _ => 0,
         }

@@ -212,9 +212,49 @@ impl Interpreter<'_> {
                 return self.charge_memory(&datum);
             }
         }
+        if let ([Selector::Subscripts(subscripts)], Value::Plain(ty, Datum::Array(_))) =
+            (path.as_slice(), &self.values[*slot])
+            && let (Some(ty), None) = (ty.element(), &self.types[*slot].domain)
+            && !subscripts.iter().any(|subscript| subscript.is_slice)
+        {
+            let element = Type { ty, typmod: self.types[*slot].typmod, domain: None };
+            return self.assign_element(*slot, &element, subscripts, value);
+        }
         let value =
             if path.is_empty() { value } else { self.replace_part(current.clone(), path, value)? };
         self.assign_variable(*slot, value)
+    }
+
+    /// Assigns an element of type `ty` in the array variable `slot`, without copying the other elements.
+    fn assign_element(
+        &mut self,
+        slot: Slot,
+        ty: &Type,
+        subscripts: &[Subscript],
+        value: Value,
+    ) -> SqlResult<()> {
+        let mut indexes = Vec::with_capacity(subscripts.len());
+        for subscript in subscripts {
+            indexes.extend(self.subscript(subscript.upper.as_ref())?);
+        }
+        let element = self.cast(value, ty)?.to_datum();
+        let Value::Plain(_, datum) = &mut self.values[slot] else {
+            unreachable!("an expression cannot change a variable")
+        };
+        if let Some(account) = &mut *self.trace.outermost().large_values.borrow_mut() {
+            account.release_unshared(datum);
+        }
+        let Datum::Array(array) = datum else { unreachable!("the variable has an array") };
+        let assigned = array.set_element(&indexes, element);
+        self.charge_memory(&self.values[slot].to_datum()).and(assigned)
+    }
+
+    /// Evaluates a subscript or a bound of a slice in an assignment, unless it is omitted.
+    fn subscript(&mut self, sql: Option<&Sql>) -> SqlResult<Option<i32>> {
+        let Some(sql) = sql else { return Ok(None) };
+        let message = "array subscript in assignment must not be null";
+        let missing = || SqlError::new(SqlState::NullValueNotAllowed, message);
+        self.integer(sql)?.ok_or_else(missing).map(Some)
     }
 
     /// Assigns the columns of a row to `targets`, or the whole row if that is one row variable. A
@@ -297,14 +337,9 @@ impl Interpreter<'_> {
         };
         let (is_slice, mut bounds) = (subscripts.iter().any(|of| of.is_slice), Vec::new());
         for subscript in subscripts {
-            let mut bound = |sql: &Option<_>| {
-                let value = sql.as_ref().map(|sql| self.integer(sql)).transpose()?;
-                let message = "array subscript in assignment must not be null";
-                let missing = || SqlError::new(SqlState::NullValueNotAllowed, message);
-                value.map(|value| value.ok_or_else(missing)).transpose()
-            };
-            let lower = if subscript.is_slice { bound(&subscript.lower)? } else { Some(1) };
-            bounds.push((lower, bound(&subscript.upper)?));
+            let lower =
+                if subscript.is_slice { self.subscript(subscript.lower.as_ref())? } else { Some(1) };
+            bounds.push((lower, self.subscript(subscript.upper.as_ref())?));
         }
         let array = match whole {
             Value::Plain(_, Datum::Array(array)) => array.clone(),
