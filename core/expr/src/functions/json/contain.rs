@@ -8,6 +8,7 @@ use basalt_types::Datum;
 use basalt_types::json::{Json, parse_canonical, unescape};
 
 use super::super::{elements, text};
+use super::extract::Members;
 use super::{BOOL, JSONB, TEXT, TEXTS, extract};
 use crate::context::EvalContext;
 use crate::function::{Function, row};
@@ -63,6 +64,9 @@ fn top_level_strings(json: &str) -> SqlResult<Vec<String>> {
 }
 
 fn contains(container: &str, contained: &str, context: &EvalContext) -> SqlResult<Datum> {
+    if contained.starts_with('{') {
+        return text_contains(container, contained, context).map(Datum::Bool);
+    }
     let (container, contained) = (parse_canonical(container)?, parse_canonical(contained)?);
     let found = match (&container, &contained) {
         // As a special case at the top level only, an array contains a scalar that is one of its
@@ -75,12 +79,48 @@ fn contains(container: &str, contained: &str, context: &EvalContext) -> SqlResul
     Ok(Datum::Bool(found))
 }
 
+/// Like [`deep_contains`], for canonical text. Only the arrays that are compared are parsed.
+fn text_contains(container: &str, contained: &str, context: &EvalContext) -> SqlResult<bool> {
+    let kind = extract::kind(contained);
+    if kind != extract::kind(container) {
+        return Ok(false);
+    }
+    match kind {
+        "object" => {}
+        "array" => {
+            return deep_contains(&parse_canonical(container)?, &parse_canonical(contained)?, context);
+        }
+        "number" => return Ok(without_trailing_zeros(container) == without_trailing_zeros(contained)),
+        _ => return Ok(container == contained),
+    }
+    // Both objects have their keys in the same order, so one pass finds all of them.
+    let (mut all, mut wanted) = (Members::of(container), Members::of(contained));
+    while let Some((key, part)) = wanted.next_member()? {
+        let value = loop {
+            match all.next_member()? {
+                Some((name, value)) if name == key => break value,
+                Some(_) => {}
+                None => return Ok(false),
+            }
+        };
+        if !text_contains(value, part, context)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Returns the `digits` of a canonical number, which has no exponent, in a form in which equal numbers
+/// are identical.
+fn without_trailing_zeros(digits: &str) -> &str {
+    if digits.contains('.') { digits.trim_end_matches('0').trim_end_matches('.') } else { digits }
+}
+
 /// A scalar of canonical `jsonb`, in a form in which equal values are identical.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum ScalarKey<'a> {
     Null,
     Bool(bool),
-    /// A number without trailing zeros in its fraction. Canonical numbers have no exponent.
     Number(&'a str),
     String(&'a str),
 }
@@ -90,10 +130,7 @@ impl ScalarKey<'_> {
         Some(match json {
             Json::Null => ScalarKey::Null,
             Json::Bool(value) => ScalarKey::Bool(*value),
-            Json::Number(digits) if digits.contains('.') => {
-                ScalarKey::Number(digits.trim_end_matches('0').trim_end_matches('.'))
-            }
-            Json::Number(digits) => ScalarKey::Number(digits),
+            Json::Number(digits) => ScalarKey::Number(without_trailing_zeros(digits)),
             Json::String(text) => ScalarKey::String(text),
             Json::Array(_) | Json::Object(_) => return None,
         })

@@ -13,7 +13,7 @@ pub fn malformed() -> SqlError {
 
 /// Returns the type of a JSON value, as named by `json_typeof`.
 pub fn kind(json: &str) -> &'static str {
-    match json.trim_start().bytes().next() {
+    match json.trim_ascii_start().bytes().next() {
         Some(b'{') => "object",
         Some(b'[') => "array",
         Some(b'"') => "string",
@@ -26,49 +26,78 @@ pub fn kind(json: &str) -> &'static str {
 /// Returns the value of `key` in an object, or the last such value if the key is repeated. Returns
 /// `None` if the key is missing or `json` is not an object.
 pub fn field<'a>(json: &'a str, key: &str) -> SqlResult<Option<&'a str>> {
-    let Some(fields) = fields(json)? else { return Ok(None) };
-    for (name, value) in fields.into_iter().rev() {
-        let is_match =
-            if name.contains('\\') { unescape(name)? == key } else { strip_quotes(name) == key };
-        if is_match {
-            return Ok(Some(value));
-        }
+    let (mut members, mut found) = (Members::of(json), None);
+    while let Some(value) = members.find(key)? {
+        found = Some(value);
     }
-    Ok(None)
+    Ok(found)
 }
 
-/// Strips the quotes from a JSON string that has no escapes.
-fn strip_quotes(string: &str) -> &str {
-    &string[1..string.len() - 1]
+/// Like [`field`], for `jsonb`. Its keys are unique, so the rest of the object is not read.
+pub fn unique_field<'a>(json: &'a str, key: &str) -> SqlResult<Option<&'a str>> {
+    Members::of(json).find(key)
 }
 
 /// Returns the key/value pairs of an object in order, or `None` if `json` is not an object. Keys
 /// keep their quotes and escapes.
 pub fn fields(json: &str) -> SqlResult<Option<Vec<(&str, &str)>>> {
-    let mut scanner = Scanner { rest: json.trim() };
-    if !scanner.accept(b'{') {
+    if kind(json) != "object" {
         return Ok(None);
     }
-    let mut fields = Vec::new();
-    if scanner.accept(b'}') {
-        return Ok(Some(fields));
-    }
-    loop {
-        let name = scanner.value()?;
-        if !scanner.accept(b':') {
-            return Err(malformed());
-        }
+    let (mut members, mut fields) = (Members::of(json), Vec::new());
+    while let Some(member) = members.next_member()? {
         retain(2 * size_of::<&str>());
-        fields.push((name, scanner.value()?));
-        if !scanner.accept(b',') {
-            return Ok(Some(fields));
+        fields.push(member);
+    }
+    Ok(Some(fields))
+}
+
+/// A cursor over the members of an object.
+pub struct Members<'a> {
+    scanner: Scanner<'a>,
+    has_next: bool,
+}
+
+impl<'a> Members<'a> {
+    /// Creates a cursor that has no members unless `json` is an object.
+    pub fn of(json: &'a str) -> Members<'a> {
+        let mut scanner = Scanner { text: json, at: 0 };
+        let has_next = scanner.accept(b'{') && !scanner.accept(b'}');
+        Members { scanner, has_next }
+    }
+
+    /// Returns the next key, with its quotes and escapes, and its value.
+    #[inline]
+    pub fn next_member(&mut self) -> SqlResult<Option<(&'a str, &'a str)>> {
+        if !self.has_next {
+            return Ok(None);
         }
+        let name = self.scanner.value().filter(|name| name.starts_with('"'));
+        let value = self.scanner.accept(b':').then(|| self.scanner.value()).flatten();
+        self.has_next = self.scanner.accept(b',');
+        name.zip(value).map(Some).ok_or_else(malformed)
+    }
+
+    /// Advances to the next member with `key`, and returns its value.
+    fn find(&mut self, key: &str) -> SqlResult<Option<&'a str>> {
+        while let Some((name, value)) = self.next_member()? {
+            let written = &name.as_bytes()[1..name.len() - 1];
+            // An escape is longer than its character.
+            let is_match = match written.len() >= key.len() && written.contains(&b'\\') {
+                true => unescape(name)? == key,
+                false => written == key.as_bytes(),
+            };
+            if is_match {
+                return Ok(Some(value));
+            }
+        }
+        Ok(None)
     }
 }
 
 /// Returns the elements of an array, or `None` if `json` is not an array.
 pub fn elements(json: &str) -> SqlResult<Option<Vec<&str>>> {
-    let mut scanner = Scanner { rest: json.trim() };
+    let mut scanner = Scanner { text: json, at: 0 };
     if !scanner.accept(b'[') {
         return Ok(None);
     }
@@ -78,7 +107,7 @@ pub fn elements(json: &str) -> SqlResult<Option<Vec<&str>>> {
     }
     loop {
         retain(size_of::<&str>());
-        values.push(scanner.value()?);
+        values.push(scanner.value().ok_or_else(malformed)?);
         if !scanner.accept(b',') {
             return Ok(Some(values));
         }
@@ -106,66 +135,71 @@ pub fn index(step: &str) -> Option<i64> {
 
 /// A cursor that consumes values from the start of valid JSON text.
 struct Scanner<'a> {
-    rest: &'a str,
+    text: &'a str,
+    /// The offset of the first byte that has not been consumed.
+    at: usize,
 }
 
 impl<'a> Scanner<'a> {
+    /// Skips whitespace, and returns the next byte without consuming it.
+    #[inline]
+    fn peek(&mut self) -> Option<u8> {
+        let bytes = self.text.as_bytes();
+        while self.at < bytes.len() && bytes[self.at] <= b' ' {
+            self.at += 1;
+        }
+        bytes.get(self.at).copied()
+    }
+
+    #[inline]
     fn accept(&mut self, wanted: u8) -> bool {
-        let rest = self.rest.trim_start();
-        if rest.as_bytes().first() != Some(&wanted) {
-            return false;
-        }
-        self.rest = &rest[1..];
-        true
+        let is_next = self.peek() == Some(wanted);
+        self.at += usize::from(is_next);
+        is_next
     }
 
-    /// Consumes the next value and returns its text.
-    fn value(&mut self) -> SqlResult<&'a str> {
-        let rest = self.rest.trim_start();
-        let end = match rest.as_bytes().first() {
-            Some(b'"') => string_end(rest.as_bytes(), 0),
-            Some(b'{' | b'[') => nested_end(rest.as_bytes()),
-            Some(_) => rest.find([',', ']', '}', ' ', '\t', '\n', '\r', ':']).or(Some(rest.len())),
-            None => None,
-        };
-        let (value, after) = end.and_then(|at| rest.split_at_checked(at)).ok_or_else(malformed)?;
-        charge(15);
-        self.rest = after;
-        Ok(value)
-    }
-}
-
-/// Returns the offset just past the JSON string whose opening quote is at `start` in `bytes`, or
-/// `None` if the string is unterminated.
-fn string_end(bytes: &[u8], start: usize) -> Option<usize> {
-    let mut at = start + 1;
-    while at < bytes.len() {
-        charge(1);
-        match bytes[at] {
-            b'"' => return Some(at + 1),
-            b'\\' => at += 2,
-            _ => at += 1,
-        }
-    }
-    None
-}
-
-/// Returns the offset just past the object or array at the start of `bytes`.
-fn nested_end(bytes: &[u8]) -> Option<usize> {
-    let (mut depth, mut at) = (0usize, 0);
-    while at < bytes.len() {
-        charge(1);
-        match bytes[at] {
-            b'"' => {
-                at = string_end(bytes, at)?;
-                continue;
+    /// Consumes the next value and returns its text, or `None` if the text is not valid.
+    #[inline]
+    fn value(&mut self) -> Option<&'a str> {
+        let (first, start, bytes) = (self.peek()?, self.at, self.text.as_bytes());
+        self.at = match first {
+            b'"' | b'{' | b'[' => value_end(bytes, start)?,
+            _ => {
+                let mut end = start;
+                while end < bytes.len() && !matches!(bytes[end], b',' | b']' | b'}' | ..=b' ') {
+                    end += 1;
+                }
+                end
             }
-            b'{' | b'[' => depth += 1,
-            b'}' | b']' if depth == 1 => return Some(at + 1),
-            b'}' | b']' => depth = depth.checked_sub(1)?,
-            _ => {}
+        };
+        charge(15 + (self.at - start) % CHARGED_BYTES);
+        self.text.get(start..self.at)
+    }
+}
+
+/// The number of bytes of a long value that are scanned between two preemption points.
+const CHARGED_BYTES: usize = 1_024;
+
+/// Returns the offset just past the string, object or array at `start` in `bytes`, or `None` if it is
+/// unterminated.
+fn value_end(bytes: &[u8], start: usize) -> Option<usize> {
+    let (mut depth, mut at, mut in_string) = (0_usize, start, false);
+    while at < bytes.len() {
+        let stop = bytes.len().min(at + CHARGED_BYTES);
+        while at < stop {
+            let byte = bytes[at];
+            at += 1;
+            match (byte, in_string) {
+                (b'"', true) if depth == 0 => return Some(at),
+                (b'"', _) => in_string = !in_string,
+                (b'\\', _) => at += 1,
+                (b'{' | b'[', false) => depth += 1,
+                (b'}' | b']', false) if depth == 1 => return Some(at),
+                (b'}' | b']', false) => depth = depth.checked_sub(1)?,
+                _ => {}
+            }
         }
-        at += 1;
+        charge(CHARGED_BYTES);
     }
     None
 }

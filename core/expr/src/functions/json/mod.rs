@@ -56,9 +56,9 @@ pub(super) const TABLES: [&[Function]; 7] =
 #[rustfmt::skip]
 static ROWS: &[Function] = &[
     row(3947, "json_object_field", &[JSON, TEXT], JSON, |a, _| as_json(extract::field(text(a, 0)?, text(a, 1)?)?)),
-    row(3478, "jsonb_object_field", &[JSONB, TEXT], JSONB, |a, _| as_json(extract::field(text(a, 0)?, text(a, 1)?)?)),
+    row(3478, "jsonb_object_field", &[JSONB, TEXT], JSONB, |a, _| as_json(extract::unique_field(text(a, 0)?, text(a, 1)?)?)),
     row(3948, "json_object_field_text", &[JSON, TEXT], TEXT, |a, _| as_text(extract::field(text(a, 0)?, text(a, 1)?)?)),
-    row(3214, "jsonb_object_field_text", &[JSONB, TEXT], TEXT, |a, _| as_text(extract::field(text(a, 0)?, text(a, 1)?)?)),
+    row(3214, "jsonb_object_field_text", &[JSONB, TEXT], TEXT, |a, _| as_text(extract::unique_field(text(a, 0)?, text(a, 1)?)?)),
     row(3949, "json_array_element", &[JSON, INT4], JSON, |a, _| as_json(extract::element(text(a, 0)?, integer(a, 1)?)?)),
     row(3215, "jsonb_array_element", &[JSONB, INT4], JSONB, |a, _| as_json(jsonb_element(text(a, 0)?, integer(a, 1)?)?)),
     row(3950, "json_array_element_text", &[JSON, INT4], TEXT, |a, _| as_text(extract::element(text(a, 0)?, integer(a, 1)?)?)),
@@ -98,9 +98,12 @@ fn as_json(part: Option<&str>) -> SqlResult<Datum> {
 /// Converts a JSON value to `text` as `->>` does: a string is unquoted and unescaped, and JSON null
 /// becomes SQL NULL.
 fn as_text(part: Option<&str>) -> SqlResult<Datum> {
-    match part.map(str::trim) {
+    match part.map(str::trim_ascii) {
         None | Some("null") => Ok(Datum::Null),
-        Some(part) if part.starts_with('"') => Ok(Datum::text(unescape(part)?)),
+        Some(part) if part.contains('\\') && part.starts_with('"') => {
+            Ok(Datum::text(unescape(part)?))
+        }
+        Some(part) if part.starts_with('"') => Ok(Datum::text(&part[1..part.len() - 1])),
         Some(part) => Ok(Datum::text(part)),
     }
 }
