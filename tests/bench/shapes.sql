@@ -82,6 +82,9 @@ SELECT o.id, u.name FROM orders o JOIN users u ON u.id = o.user_id WHERE u.count
     ORDER BY o.id DESC LIMIT 20;
 SELECT o.id, u.name FROM orders o JOIN users u ON u.id = o.user_id WHERE u.country = $1
     ORDER BY o.created_at DESC LIMIT 20 \bind 'us';
+SELECT o.id, u.name FROM orders o JOIN users u ON u.id = o.user_id
+    WHERE u.tenant = (SELECT tenant FROM users WHERE id = $1) ORDER BY o.created_at DESC LIMIT 20
+    \bind 3;
 SELECT u.id, e.id FROM users u JOIN orders o ON o.user_id = u.id JOIN items i ON i.order_id = o.id
     JOIN products p ON p.id = i.product_id JOIN events e ON e.user_id = u.id WHERE p.sku = $1
     \bind 'sku77';

@@ -133,7 +133,7 @@ def rows(users):
         "usage": f"""i, timestamp '2024-01-01' + i * 63072000 / {users} * interval '1 second',
             {account}, 'metric' || i % 5, i * 7919 % 10000 / 100.0""",
         "files": f"i, 1 + i % {keys}, 1 + i % {accounts}",
-        "tasks": f"i, i % {keys}, CASE WHEN i > {users} THEN 'new' ELSE 's' || i % 3 END",
+        "tasks": f"i, i % {keys}, CASE WHEN i > {users} THEN 'new' ELSE 's' || i % 10 / 9 END",
     }
     counts = {"accounts": accounts, "memberships": keys * 3, "comments": users * 2}
     counts["files"] = users * 4 // 5

@@ -167,7 +167,14 @@ pub struct TableSample {
 impl Eq for TableSample {}
 
 basalt_base::wire_struct!(TableSample { version, buckets, rows, scanned_rows, columns, prefixes });
-basalt_base::wire_struct!(ColumnSample { values, nulls, omitted, bytes, #[since(4)] terms });
+basalt_base::wire_struct!(ColumnSample {
+    values,
+    nulls,
+    omitted,
+    bytes,
+    #[since(4)]
+    terms
+});
 
 impl TableSample {
     /// Returns the number of sampled rows.

@@ -43,7 +43,11 @@ pub struct AdaptiveSortExec<'p> {
 enum Stage<'p> {
     New,
     /// The unordered plan runs until the `ordered` one would find its `wanted` rows much sooner.
-    Watch { ordered: Estimate, wanted: f64, meter: ReadMeter },
+    Watch {
+        ordered: Estimate,
+        wanted: f64,
+        meter: ReadMeter,
+    },
     Attempt(Box<Attempt<'p>>),
     Emit(VecDeque<Vec<Row>>),
     Finish,
@@ -108,7 +112,9 @@ impl<'p> AdaptiveSortExec<'p> {
         let (wanted, reader) = (top_rows(self.top, context)?, context.reader);
         // A statement that was routed to one replica set by its keys cannot read the others.
         let may_switch = (1..=TOP_ROWS_MAX).contains(&wanted)
-            && (self.alternative.is_colocated || reader.is_remote() || !reader.spans_replica_sets());
+            && (self.alternative.is_colocated
+                || reader.is_remote()
+                || !reader.spans_replica_sets());
         let stage = match self.alternative.switch {
             _ if !may_switch => Stage::Finish,
             Switch::ToUnordered { cost_max } => return Ok(self.attempt(self.chosen, cost_max)),

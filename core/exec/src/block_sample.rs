@@ -28,7 +28,10 @@ pub struct BlockSample {
 impl BlockSample {
     /// Returns the sample that `plan` asks for, and the rest of its filter. Returns `None` if it asks
     /// for none, or if the filter must select single rows because the scan cannot skip any.
-    pub fn of(plan: &TableScan, context: &ExecContext<'_>) -> SqlResult<Option<(BlockSample, Expr)>> {
+    pub fn of(
+        plan: &TableScan,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<(BlockSample, Expr)>> {
         let conditions = match &plan.filter {
             Some(Expr::And(conditions)) => &conditions[..],
             filter => filter.as_slice(),

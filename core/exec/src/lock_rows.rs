@@ -64,7 +64,17 @@ impl<'p> LockRowsExec<'p> {
         phase: LockPhase,
     ) -> LockRowsExec<'p> {
         let (pending, tried) = (Vec::new().into_iter(), BTreeSet::new());
-        LockRowsExec { plan, tables, top, phase, run: None, pending, tried, expected: 0, probable: None }
+        LockRowsExec {
+            plan,
+            tables,
+            top,
+            phase,
+            run: None,
+            pending,
+            tried,
+            expected: 0,
+            probable: None,
+        }
     }
 
     fn start_run(&mut self, limit: Option<u64>) {

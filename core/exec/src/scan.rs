@@ -25,10 +25,10 @@ use bytes::Bytes;
 
 use self::global::{EntryReads, GlobalScan};
 use super::ExecContext;
-use crate::block_sample::{BlockSample, SKIPPED_PER_ROW};
 use super::operator::{
     BATCH_ROWS, BatchSize, COSTLY_BATCH_ROWS_MIN, DeferredError, FilterProgress, Operator, Row,
 };
+use crate::block_sample::{BlockSample, SKIPPED_PER_ROW};
 use crate::key_encoding::{self, KeyCoercion, coerce_key};
 use crate::key_ranges::{PrefixedRange, ScannedKey, add_candidate_values};
 use crate::ordered::Merge;

@@ -808,9 +808,11 @@ impl<'a> Costing<'a> {
         match condition {
             Expr::Or(branches) => branches.iter().map(|branch| self.searched(branch)).sum(),
             Expr::InList { list, .. } => SEARCH * list.len() as f64,
-            Expr::AnyArray { array, .. } => self.selectivity.of_search(condition).unwrap_or_else(|| {
-                SEARCH * self.scan.values.list_length(std::slice::from_ref(&**array))
-            }),
+            Expr::AnyArray { array, .. } => {
+                self.selectivity.of_search(condition).unwrap_or_else(|| {
+                    SEARCH * self.scan.values.list_length(std::slice::from_ref(&**array))
+                })
+            }
             _ => self.selectivity.of_search(condition).unwrap_or(SEARCH),
         }
     }

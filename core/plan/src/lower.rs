@@ -12,8 +12,9 @@ use super::logical::{
     WORKING_TABLE,
 };
 use super::physical::{
-    AggregatePhase, Alternative, DependentJoin, HashAggregate, HashFallback, HashJoin, LockPhase, MarkJoin,
-    NestedLoop, Physical, PhysicalProjectSet, RecursiveUnion, Switch, TableScan, TopN, VirtualScan,
+    AggregatePhase, Alternative, DependentJoin, HashAggregate, HashFallback, HashJoin, LockPhase,
+    MarkJoin, NestedLoop, Physical, PhysicalProjectSet, RecursiveUnion, Switch, TableScan, TopN,
+    VirtualScan,
 };
 use super::window::Windows;
 use crate::access_path::PathChooser;
@@ -245,7 +246,8 @@ fn is_colocated(other: &Physical, chosen: &Physical) -> bool {
     nodes_of(other).into_iter().all(|node| {
         let Physical::Scan(scan) = node else { return true };
         let key = bucket_key(scan);
-        let has_key = |own: &&Physical| matches!(own, Physical::Scan(own) if bucket_key(own) == key);
+        let has_key =
+            |own: &&Physical| matches!(own, Physical::Scan(own) if bucket_key(own) == key);
         scan.table.is_global()
             || scan.table.is_at_home()
             || key.is_some() && chosen.iter().any(has_key)

@@ -311,9 +311,12 @@ impl Selectivity<'_> {
             self.values.value_of(value).ok_or_else(unknown)
         };
         let query = match condition {
-            Expr::AnyArray { left, op: OperatorAction::Compare(CompareOp::Eq), array, all: false }
-                if array.column_position() == Some(at) && ty.element() == Some(left.ty()) =>
-            {
+            Expr::AnyArray {
+                left,
+                op: OperatorAction::Compare(CompareOp::Eq),
+                array,
+                all: false,
+            } if array.column_position() == Some(at) && ty.element() == Some(left.ty()) => {
                 let column = term_columns(ty).next()?;
                 let list = evaluate(left, column).map(|value| Datum::Array([value].into()));
                 list.map(|list| column.query(Strategy::Contains, &list))

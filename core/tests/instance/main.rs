@@ -125,6 +125,7 @@ mod type_lifetimes;
 mod units;
 mod upgrades;
 mod verify;
+mod work_avoidance;
 mod world;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -334,7 +334,9 @@ impl Array {
     pub fn is_list(&self) -> bool {
         match &self.0 {
             ArrayRepr::List(_) => true,
-            ArrayRepr::Shaped(shaped) => shaped.lengths.len() == 1 && shaped.lengths.starts_at_one(),
+            ArrayRepr::Shaped(shaped) => {
+                shaped.lengths.len() == 1 && shaped.lengths.starts_at_one()
+            }
         }
     }
 
@@ -447,14 +449,17 @@ impl Array {
         let ArrayRepr::Shaped(shaped) = &mut self.0 else { unreachable!("the list was converted") };
         let added = (at + 1).saturating_sub(shaped.elements.len());
         let replaced = shaped.elements.get(at).unwrap_or(&Datum::Null);
-        let memory_bytes = shaped.memory_bytes + added * size_of::<Datum>() + element.memory_bytes()
-            - replaced.memory_bytes();
-        let data_bytes = shaped.data_bytes + added + element.nested_bytes() - replaced.nested_bytes();
+        let memory_bytes =
+            shaped.memory_bytes + added * size_of::<Datum>() + element.memory_bytes()
+                - replaced.memory_bytes();
+        let data_bytes =
+            shaped.data_bytes + added + element.nested_bytes() - replaced.nested_bytes();
         check_bytes(data_bytes)?;
         let shaped = Arc::make_mut(shaped);
         shaped.elements.extend(std::iter::repeat_n(Datum::Null, added));
         shaped.elements[at] = element;
-        (shaped.lengths, shaped.memory_bytes, shaped.data_bytes) = (lengths, memory_bytes, data_bytes);
+        (shaped.lengths, shaped.memory_bytes, shaped.data_bytes) =
+            (lengths, memory_bytes, data_bytes);
         Ok(())
     }
 

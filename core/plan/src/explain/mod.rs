@@ -53,8 +53,8 @@ use basalt_types::schema::{ColumnIndex, Distribution, TableDef};
 use crate::cost::{self, Estimate};
 use crate::logical::{CorrelatedParam, JoinKind, MarkKind, SetKind, SortKey, WORKING_TABLE};
 use crate::physical::{
-    Access, AggregatePhase, Alternative, Buckets, DependentJoin, HashAggregate, HashJoin, MarkJoin, Motion,
-    MotionKind, NestedLoop, Physical, Sender, Switch, TableScan,
+    Access, AggregatePhase, Alternative, Buckets, DependentJoin, HashAggregate, HashJoin, MarkJoin,
+    Motion, MotionKind, NestedLoop, Physical, Sender, Switch, TableScan,
 };
 use crate::window::WindowKind;
 use crate::{AnalyzeOptions, Explain, Plan, PointPlan, Prepared, SubqueryKind};

@@ -40,7 +40,8 @@ pub fn plan_with_alternative(search: &Search<'_>, input: &mut Logical, goal: &Go
     };
     if let Some(switch) = switch {
         let chosen = Box::new(std::mem::replace(input, Logical::one_row()));
-        *input = Logical::Alternatives { input: chosen, alternative: Box::new(alternative), switch };
+        *input =
+            Logical::Alternatives { input: chosen, alternative: Box::new(alternative), switch };
     }
     planned
 }

@@ -32,8 +32,8 @@ use basalt_plan::access_path::{CostedPath, PathChooser, substitute_index_exprs};
 use basalt_plan::catalog::Relation;
 use basalt_plan::cost::Estimate;
 use basalt_plan::logical::{
-    AggregateCall, CorrelatedParam, Join, JoinKind, LogicalAggregate, Mark, MarkKind, ProjectSet, Scan,
-    SetExpansion,
+    AggregateCall, CorrelatedParam, Join, JoinKind, LogicalAggregate, Mark, MarkKind, ProjectSet,
+    Scan, SetExpansion,
 };
 use basalt_plan::{Logical, cost, is_hashable, plain_columns, reads_arguments};
 use basalt_types::schema::ColumnIndex;

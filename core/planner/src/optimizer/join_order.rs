@@ -853,7 +853,8 @@ impl Enumerator<'_> {
         let (joined, fraction) = (joined.delayed(motion), fraction.unwrap_or(1.0));
         let with_lookup =
             |cost| outer.dependent_join(cost, rows).penalized_unless(settings.enable_nestloop);
-        let is_better = |cost| with_lookup(cost).cost_of(fraction) < joined.cost_of(fraction) + risk;
+        let is_better =
+            |cost| with_lookup(cost).cost_of(fraction) < joined.cost_of(fraction) + risk;
         let is_uncertain = !graph.is_scan(sides[0]) && !graph.is_scan(sides[1]);
         let margin = if is_uncertain { LOOKUP_SAFETY_FACTOR } else { 1.0 };
         // A lookup that costs as much as the whole input is too risky, because each unexpected

@@ -337,8 +337,11 @@ impl Interpreter<'_> {
         };
         let (is_slice, mut bounds) = (subscripts.iter().any(|of| of.is_slice), Vec::new());
         for subscript in subscripts {
-            let lower =
-                if subscript.is_slice { self.subscript(subscript.lower.as_ref())? } else { Some(1) };
+            let lower = if subscript.is_slice {
+                self.subscript(subscript.lower.as_ref())?
+            } else {
+                Some(1)
+            };
             bounds.push((lower, self.subscript(subscript.upper.as_ref())?));
         }
         let array = match whole {

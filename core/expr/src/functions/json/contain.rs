@@ -88,9 +88,15 @@ fn text_contains(container: &str, contained: &str, context: &EvalContext) -> Sql
     match kind {
         "object" => {}
         "array" => {
-            return deep_contains(&parse_canonical(container)?, &parse_canonical(contained)?, context);
+            return deep_contains(
+                &parse_canonical(container)?,
+                &parse_canonical(contained)?,
+                context,
+            );
         }
-        "number" => return Ok(without_trailing_zeros(container) == without_trailing_zeros(contained)),
+        "number" => {
+            return Ok(without_trailing_zeros(container) == without_trailing_zeros(contained));
+        }
         _ => return Ok(container == contained),
     }
     // Both objects have their keys in the same order, so one pass finds all of them.

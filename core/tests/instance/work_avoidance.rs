@@ -1,0 +1,186 @@
+//! Tests of the work that plans avoid: wrong estimates that they recover from, conditions that
+//! indexes serve, and rows that nothing needs.
+
+use super::distributed::replica_sets;
+use super::golden::Session;
+
+/// `k = 7`, `tags @> '{7}'` and `doc @> '{"a": 7}'` each match four rows. Half of the rows have the tag
+/// -1, but they all come last in key order.
+const NOTES: &str = "
+    create table notes (id int primary key, k int, tags int[], doc jsonb);
+    create index on notes (k);
+    create index on notes using gin (tags);
+    create index on notes using gin (doc);
+    insert into notes select g, g % 3000, array[g % 3000, -1 - (g <= 6000)::int],
+        jsonb_build_object('a', g % 3000, 'b', jsonb_build_array('s' || g % 3000, true))
+    from generate_series(1, 12000) g";
+
+/// Creates tables with `setup` on this many replica sets, and samples them.
+fn analyzed(set_count: usize, setup: &str) -> Session {
+    let mut session = Session::in_world(replica_sets(set_count));
+    session.examine(setup);
+    session.examine("analyze");
+    session
+}
+
+/// Checks that `sql` outputs the lines `expected` and examines at most `limit` rows and buckets.
+#[track_caller]
+fn check(session: &mut Session, sql: &str, expected: &str, limit: u64) {
+    let (result, examined) = session.examine(sql);
+    let rows = result.lines().skip(1).take(result.lines().count().saturating_sub(2));
+    assert_eq!(rows.collect::<Vec<_>>().join(" "), expected, "{sql}");
+    if examined > limit {
+        let plan = session.run(&format!("explain analyze {sql}"));
+        panic!("{sql}\nexamined {examined} rows\n{plan}");
+    }
+}
+
+#[test]
+fn frequencies_of_terms_decide_between_an_inverted_index_and_an_ordered_scan() {
+    for set_count in [1, 3] {
+        let mut session = analyzed(set_count, NOTES);
+        for condition in [
+            "tags @> '{7}'",
+            "tags && '{7, 5000}'",
+            "k = 7 or tags @> '{7}'",
+            r#"doc @> '{"a": 7}'"#,
+            "doc @? '$.a ? (@ == 7)'",
+            r#"doc @@ '$.b[*] == "s7"'"#,
+            r#"doc @> any (array['{"a": 7}', '{"a": -1}']::jsonb[])"#,
+        ] {
+            let sql = format!("select id from notes where {condition} order by id limit 20");
+            check(&mut session, &sql, "7 3007 6007 9007", 30);
+        }
+        session.examine("prepare q as select id from notes where tags @> $1 order by id limit 2");
+        check(&mut session, "execute q ('{7}')", "7 3007", 30);
+        check(&mut session, "execute q ('{-2}')", "1 2", 100);
+    }
+}
+
+#[test]
+fn ordered_scan_that_finds_too_few_rows_gives_way_to_its_alternative() {
+    let setup = "create table tasks (id int primary key, state int); create index on tasks (state);
+        insert into tasks select g, g / 11701 from generate_series(1, 12000) g";
+    for set_count in [1, 3] {
+        let mut session = analyzed(set_count, setup);
+        let first = "select id from tasks where state = 1 order by id limit 2 offset 1";
+        session.expect(&format!("explain {first}"), "in key order");
+        session.expect(&format!("explain analyze {first}"), "Switched To: sort of all matches");
+        check(&mut session, first, "11702 11703", 3_000);
+        check(&mut session, "select min(id) from tasks where state = 1", "11701", 3_000);
+        let last = "select id from tasks where state = 1 order by id desc limit 2";
+        check(&mut session, last, "12000 11999", 100);
+    }
+}
+
+/// Half of the users are in country 0, and have the newest orders. A quarter are in country 1, and have
+/// the oldest.
+const ORDERS: &str = "
+    create table users (id int primary key, country int);
+    create table orders (id int primary key, buyer int);
+    create index on users (country);
+    create index on orders (buyer);
+    insert into users select g, case when g > 6000 then 0 when g <= 3000 then 1 else g end
+    from generate_series(1, 12000) g;
+    insert into orders select g, (g + 1) / 2 from generate_series(1, 24000) g";
+
+fn newest_orders(country: u32) -> String {
+    format!(
+        "select o.id from orders o join users u on u.id = o.buyer
+        where u.country = (select {country}) order by o.id desc limit 2"
+    )
+}
+
+#[test]
+fn sort_that_finds_many_rows_tries_an_ordered_scan() {
+    let mut session = analyzed(1, ORDERS);
+    session.expect(&format!("explain analyze {}", newest_orders(0)), "Switched To: ordered scan");
+    check(&mut session, &newest_orders(0), "24000 23999", 7_000);
+    // The attempt fails, and the sort continues.
+    session.expect(&format!("explain analyze {}", newest_orders(1)), "Switched To: ordered scan");
+    check(&mut session, &newest_orders(1), "6000 5999", 36_000);
+    check(&mut session, &newest_orders(4_000), "8000 7999", 10);
+}
+
+#[test]
+fn value_that_the_sample_lacks_is_not_preferred_to_a_selective_key() {
+    let setup = "create table tasks (id int primary key, owner int, status text);
+        create index on tasks (status); create index on tasks (owner);
+        insert into tasks select g, g % 3000, case when g % 20 = 0 then 'open' else 'done' end
+        from generate_series(1, 12000) g";
+    let mut session = analyzed(1, setup);
+    session.examine(
+        "insert into tasks select g, g % 3000, 'new' from generate_series(12001, 12900) g",
+    );
+    check(&mut session, "select id from tasks where status = 'new' and owner = 7", "12007", 10);
+    check(&mut session, "select id from tasks where status = 'lost' order by id limit 1", "", 10);
+}
+
+#[test]
+fn policy_with_a_stable_function_or_a_small_subquery_reads_few_rows() {
+    let setup = format!(
+        "{NOTES}; create role member; grant select on notes to member;
+        create function me() returns int stable language plpgsql as 'begin return 7; end';
+        alter table notes enable row level security;
+        create policy own on notes using (k = me())"
+    );
+    let mut session = analyzed(1, &setup);
+    let shared = "explain select count(*) from notes n
+        where id = 1 or exists (select from notes m where m.id = n.k and m.k = 7)";
+    session.expect(shared, "Hash Left Join");
+    session.examine("set role member");
+    check(&mut session, "select count(*) from notes", "4", 10);
+}
+
+#[test]
+fn rows_that_nothing_needs_are_not_read() {
+    let mut session = analyzed(1, NOTES);
+    for (sql, expected) in [
+        (
+            "select id from notes where ctid = any (array(select ctid from notes where k = 7))
+            order by id",
+            "7 3007 6007 9007",
+        ),
+        (
+            "with c as materialized (select id from notes order by id)
+            update notes set k = k where id = (select id from c limit 1) returning id",
+            "1",
+        ),
+        (
+            "select id from notes n where not exists (select from notes m where m.id = -n.k)
+            order by id limit 1 for update skip locked",
+            "1",
+        ),
+        ("select id from (select id, (select sum(k) from notes) from notes) n where id = 5", "5"),
+    ] {
+        check(&mut session, sql, expected, 70);
+    }
+}
+
+#[test]
+fn system_sample_reads_only_its_blocks() {
+    let mut session = analyzed(1, NOTES);
+    let total = "select sum((select count(*) from notes tablesample system (10) where id > -g))
+        between 18000 and 30000 from generate_series(1, 20) g";
+    check(&mut session, total, "t", u64::MAX);
+    check(&mut session, "select count(*) from notes tablesample system (100)", "12000", u64::MAX);
+    let plan = session.run("explain analyze select id from notes tablesample system (0)");
+    assert!(plan.contains("actual rows=0") && !plan.contains("Rows Examined"), "{plan}");
+}
+
+#[test]
+fn range_partitions_are_read_in_turn() {
+    let mut setup = "create table log (at int, n int) partition by range (at);".to_owned();
+    for start in (0..2_400).step_by(100) {
+        let bounds = format!("from ({start}) to ({})", start + 100);
+        setup += &format!("create table log_{start} partition of log for values {bounds};");
+    }
+    setup +=
+        "create index on log (at); insert into log select g, g from generate_series(0, 2399) g";
+    let mut session = analyzed(1, &setup);
+    check(&mut session, "select n from log order by at desc limit 2", "2399 2398", 4);
+    check(&mut session, "select n from log order by at limit 2 offset 99", "99 100", 210);
+    check(&mut session, "select max(at) - min(at) from log", "2399", 4);
+    session.examine("create table rest partition of log default; insert into log values (-1, -1)");
+    check(&mut session, "select n from log order by at limit 2", "-1 0", 20);
+}
