@@ -31,10 +31,11 @@ const SKEW_MIN: u32 = 4;
 
 /// Returns the ways in which values of type `ty` are split into terms. There are none for a scalar.
 pub fn term_columns(ty: SqlType) -> impl Iterator<Item = InvertedColumn> {
-    use OperatorClass::{Elements, Hstore, Jsonb, JsonbPaths, Lexemes};
+    use OperatorClass::{Elements, Jsonb, JsonbPaths, Lexemes};
+    let hstore = (ty == SqlType::Hstore).then(|| OperatorClass::all().find(|of| of.accepts(ty)));
     // Paths come first, because they tell more about a containment than keys and values do.
-    let classes = (0..).zip([JsonbPaths, Jsonb, Elements, Lexemes, Hstore]);
-    let accepted = classes.filter(move |(_, class)| class.accepts(ty));
+    let classes = [JsonbPaths, Jsonb, Elements, Lexemes].into_iter().chain(hstore.flatten());
+    let accepted = (0_u8..).zip(classes).filter(move |(_, class)| class.accepts(ty));
     accepted.map(move |(position, class)| InvertedColumn { position, ty, class })
 }
 

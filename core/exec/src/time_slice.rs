@@ -109,7 +109,15 @@ impl Slice {
         let (remaining, batch) = (Cell::new(rows), rows.min(BATCH_ROWS));
         let work = budget(TURN_STEPS.min(rows.min(SLICE_ROWS) as u64 * STEPS_PER_ROW));
         let steps_max = Cell::new(if rows == usize::MAX { u64::MAX } else { SLICE_STEPS });
-        Slice { rows, remaining, batch, work, steps_max, steps_exhausted: Cell::default(), meter: Cell::default() }
+        Slice {
+            rows,
+            remaining,
+            batch,
+            work,
+            steps_max,
+            steps_exhausted: Cell::default(),
+            meter: Cell::default(),
+        }
     }
 
     /// Creates a slice without a budget, for running a statement to completion.

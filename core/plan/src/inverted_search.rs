@@ -218,8 +218,9 @@ impl<'a> Searchable<'a> {
         let fits = |(at, column): &&(ColumnIndex, InvertedColumn)| {
             usize::from(*at) == *index
                 && column.class.supports(strategy)
-                && cast_type
-                    .is_none_or(|cast| column.class.definition().is_some_and(|def| def.input == cast))
+                && cast_type.is_none_or(|cast| {
+                    column.class.definition().is_some_and(|def| def.input == cast)
+                })
                 && has_matching_terms(*column, strategy, ty)
         };
         self.columns.iter().find(fits).map(|(_, column)| *column)
