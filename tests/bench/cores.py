@@ -212,7 +212,7 @@ class Basalt:
         self.node.admin("CREATE EXTENSION pg_stat_statements; SELECT pg_stat_statements_reset();\n")
         pgbench(self.node.url(), workload, 10 * CLIENTS)
         socket = self.node.directory / "admin.sock"
-        script = run(servers.BINARY, "advise", "--connect", socket, "--cores", CORES)
+        script = run(servers.BINARY, "advise", "--connect", socket, f"--cores={CORES}")
         self.node.admin("DROP EXTENSION pg_stat_statements;\n")
         speedup = re.search(r"cores: ([\d.]+) times", script)
         # The prediction applies only if the advice keeps the distribution that was measured.

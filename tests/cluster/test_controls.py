@@ -1,5 +1,6 @@
-"""An operator's controls on real servers: weights, leadership transfers and the WAL directory."""
+"""An operator's controls on real servers: weights, moves, leadership transfers and the WAL directory."""
 
+import json
 import time
 
 import psycopg
@@ -68,3 +69,18 @@ def test_a_separate_wal_recovers_a_crash_and_is_required(tmp_path):
         node.start()
         node.wait_ready()
         assert node.value("SELECT count(*) FROM t") == "1000"
+
+
+def test_a_moved_bucket_appears_in_the_log_and_on_the_cluster_page():
+    with Cluster(2, 1) as cluster:
+        node = cluster.nodes[0]
+        cluster.wait_balanced()
+        load(node)
+        reply = cluster.command("move", "--bucket", "7", "--to", "default_2")
+        assert "bucket 7 is on replica set default_2" in reply
+        assert node.value("SELECT count(*) FROM t") == "1000"
+        logs = "".join(member.log.read_text() for member in cluster.nodes)
+        assert any("bucket 7" in line and "operator" in line for line in logs.splitlines())
+        cluster.command("move", "--bucket", "7", "--unpin")
+        (move,) = json.loads(node.get("/api/v1/cluster"))["moves"]
+        assert (move["subject"], move["to"], move["is_pinned"]) == ("bucket 7", "default_2", False)

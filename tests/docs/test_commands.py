@@ -69,6 +69,7 @@ def run(command, directory):
         "docs/tutorial.md",
         "docs/cluster/cold-tables.md",
         "docs/sql/partitioning.md",
+        "docs/sql/row-expiry.md",
         "docs/sql/collations.md",
         "docs/sql/databases.md",
         "docs/sql/plpgsql.md",
