@@ -24,7 +24,7 @@
 //! | [`tiers`] | the definitions of tiers in the configuration, and their addition to the ring |
 //! | `replication_factor` | the only change of an existing tier |
 //! | [`homes`] | the buckets that keep the tables of a database together |
-//! | [`bucket_moves`], [`load`] | the moves of chosen buckets, and the load that causes some of them |
+//! | [`bucket_moves`], `pins`, [`load`] | the moves of chosen buckets, and the load that causes some of them |
 //! | [`placement`] | assignment of instances to replica sets, and the ring's voters |
 //! | [`governor`] | the planner that moves the actual state toward the desired state |
 //! | [`activity`] | sessions and lock waits across the cluster |
@@ -60,6 +60,7 @@ pub mod homes;
 pub mod load;
 pub mod parameters;
 pub mod password;
+mod pins;
 pub mod placement;
 pub mod replication_activity;
 mod replication_factor;
