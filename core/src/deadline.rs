@@ -1,8 +1,9 @@
 //! The limits on a statement's waits for a leader and for other obstacles that should end soon.
 //!
-//! A statement can also wait legitimately for any length of time, as for a row lock. A deadline that
-//! was fixed at its start would have passed by then, and the next hiccup would fail the statement at
-//! once. Code that waits more than once therefore keeps one of these types instead of a time:
+//! A statement can also wait legitimately for any length of time, as for a row lock. A deadline
+//! that was fixed at its start would have passed by then, and the next hiccup would fail the
+//! statement at once. Code that waits more than once therefore keeps one of these types instead of
+//! a time:
 //!
 //! | type | waits for | time that does not count |
 //! |---|---|---|
@@ -48,8 +49,8 @@ impl LeaderDeadline {
         }
     }
 
-    /// Records an attempt that has ended at `now` without a result. `alive_since` is its start if it
-    /// was answered. Otherwise it is the time at which silence would have ended it, which only a
+    /// Records an attempt that has ended at `now` without a result. `alive_since` is its start if
+    /// it was answered. Otherwise it is the time at which silence would have ended it, which only a
     /// leader's keepalives let it outlast.
     pub fn record_attempt(&mut self, alive_since: Mono, now: Mono) {
         if now >= alive_since + EXECUTION_MIN {

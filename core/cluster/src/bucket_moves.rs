@@ -49,7 +49,8 @@ impl BucketMove {
         self.first <= last && first <= self.last
     }
 
-    /// Returns the whole seconds between the decision and `now`, also if the clock has been set back.
+    /// Returns the whole seconds between the decision and `now`, also if the clock has been set
+    /// back.
     pub fn age_seconds(&self, now: Wall) -> u64 {
         now.0.abs_diff(self.at.0) / 1_000_000
     }

@@ -65,8 +65,8 @@ pub struct Epoch {
 }
 
 impl LoadWindow {
-    /// Returns whether the current interval of a measurement over `period` is over at `now`. A change
-    /// of the `epoch` makes the load unsteady at once.
+    /// Returns whether the current interval of a measurement over `period` is over at `now`. A
+    /// change of the `epoch` makes the load unsteady at once.
     pub fn is_due(&mut self, now: Mono, period: Duration, epoch: Epoch) -> bool {
         let (start, known) = *self.start.get_or_insert((now, epoch));
         self.load.is_steady &= known == epoch;

@@ -392,8 +392,12 @@ impl<'p> TableScanExec<'p> {
                 EntryReads::Ranges { ranges, backwards } => {
                     let position = ScanPosition { backwards, ..ScanPosition::default() };
                     let table = global.hidden.definition();
-                    ScanState::of_ranges(ranges, position, |source, range| {
-                        ScanRequest { table, source, range, skips_validation: false, filter: None }
+                    ScanState::of_ranges(ranges, position, |source, range| ScanRequest {
+                        table,
+                        source,
+                        range,
+                        skips_validation: false,
+                        filter: None,
                     })
                 }
             },

@@ -1,8 +1,8 @@
 //! The transactions that delete expired rows.
 //!
-//! Each row has a `DELETE` of its own, so one that fails, as for a foreign key, is rolled back alone.
-//! A transaction of several rows gives up a lock wait at once, and its rows are then tried one by
-//! one. Clients therefore wait only briefly for expiry, and hardly ever deadlock with it.
+//! Each row has a `DELETE` of its own, so one that fails, as for a foreign key, is rolled back
+//! alone. A transaction of several rows gives up a lock wait at once, and its rows are then tried
+//! one by one. Clients therefore wait only briefly for expiry, and hardly ever deadlock with it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,8 +31,8 @@ const LOCKED_ROWS_MAX: usize = 4;
 /// So do custom settings, whose names have a period.
 const INHERITED_SETTINGS: [&str; 2] = ["search_path", "timezone"];
 
-/// Returns the table `id`, and a session of the role that has declared its expiry: its owner, or the
-/// owner of the partitioned table from which it inherits.
+/// Returns the table `id`, and a session of the role that has declared its expiry: its owner, or
+/// the owner of the partitioned table from which it inherits.
 pub fn open_session(
     engine: &dyn RoutineEngine,
     id: TableId,
@@ -136,8 +136,8 @@ impl<'a> Deleter<'a> {
         Ok(deleted)
     }
 
-    /// Deletes a prefix of `keys` in one transaction. After an error, it has been rolled back or its
-    /// outcome is unknown.
+    /// Deletes a prefix of `keys` in one transaction. After an error, it has been rolled back or
+    /// its outcome is unknown.
     fn run_batch(
         &self,
         context: &mut RoutineContext<'_>,

@@ -1,7 +1,7 @@
 //! The search for expired rows in the local replica.
 //!
-//! If the time of expiry grows with the first column of an index, a pass follows that index and ends
-//! at the first row that has not expired. Otherwise it reads the whole table.
+//! If the time of expiry grows with the first column of an index, a pass follows that index and
+//! ends at the first row that has not expired. Otherwise it reads the whole table.
 
 use std::sync::Arc;
 

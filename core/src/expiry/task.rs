@@ -42,8 +42,8 @@ impl Task<'_> {
         self.interrupt.check()
     }
 
-    /// Shows `error` in the table's progress, and logs the first of a series, unless it will go away
-    /// by itself.
+    /// Shows `error` in the table's progress, and logs the first of a series, unless it will go
+    /// away by itself.
     pub fn record_error(self, error: &SqlError) {
         if is_transient(error) {
             return;

@@ -1,4 +1,5 @@
-//! Tests of row expiry that need several sessions or a fault. `scripts/row_expiry.txt` has the rest.
+//! Tests of row expiry that need several sessions or a fault. `scripts/row_expiry.txt` has the
+//! rest.
 
 use basalt_runtime::Inspect;
 
@@ -24,8 +25,8 @@ fn deleted_rows(world: &World, at: usize) -> u64 {
     world.state(at, |state| state.expiry.progress().iter().map(|table| table.rows_deleted).sum())
 }
 
-/// Creates [`SCHEMA`] through node `at`, with 3,000 rows that expire in 2 seconds and 100 that never
-/// do.
+/// Creates [`SCHEMA`] through node `at`, with 3,000 rows that expire in 2 seconds and 100 that
+/// never do.
 fn fill(world: &mut World, at: usize) {
     let insert = "insert into s select g, case when g <= 3000 then now() + interval '2 s' end
                   from generate_series(1, 3100) g";

@@ -25,7 +25,8 @@ fn owner(world: &World, bucket: BucketId) -> u64 {
 /// A tenant with 20 rows of the table `stock`, and its bucket.
 type Tenant = (i32, BucketId);
 
-/// Returns `sets` replica sets, and for each the tenants that it owns, which are in different buckets.
+/// Returns `sets` replica sets, and for each the tenants that it owns, which are in different
+/// buckets.
 fn with_tenants(sets: usize) -> (World, Vec<Vec<Tenant>>) {
     let mut world = replica_sets(sets);
     let setup = "create table stock (tenant int, id int, n int, primary key (tenant, id))

@@ -2,8 +2,9 @@
 //!
 //! Both use one estimate of CPU time. A statement has the cost that it would have on one instance,
 //! plus that of each request to another replica set, plus that of each further replica set in its
-//! commit. With an even load, `n` cores are then `n × local / (local + overhead)` times as fast as one.
-//! The constants are microseconds from `tests/bench/cores.py`, of which only the ratios matter.
+//! commit. With an even load, `n` cores are then `n × local / (local + overhead)` times as fast as
+//! one. The constants are microseconds from `tests/bench/cores.py`, of which only the ratios
+//! matter.
 
 use super::schema::{Access, AccessKind, Index, Placement, Statement, Table, Workload};
 use super::search::Advice;
@@ -110,7 +111,8 @@ impl Model<'_> {
             * (BLOCK_REQUEST_US * self.workload.blocks as f64 + statements.map(cost).sum::<f64>())
     }
 
-    /// Returns the overhead of one call of `statement` if no bucket belongs to its session's instance.
+    /// Returns the overhead of one call of `statement` if no bucket belongs to its session's
+    /// instance.
     /// `is_local` tells whether its rows are on the replica set that its transaction uses anyway.
     fn statement_overhead_us(&self, statement: &Statement, is_local: bool) -> f64 {
         let rows = statement.rows as f64 / statement.calls.max(1) as f64;
@@ -158,7 +160,8 @@ impl Model<'_> {
         all.filter(|columns| kind.writes_any(columns)).count() as f64
     }
 
-    /// Iterates over the nonunique indexes of `table` that are or will be distributed by their own key.
+    /// Iterates over the nonunique indexes of `table` that are or will be distributed by their own
+    /// key.
     fn global_indexes(&self, table: usize) -> impl Iterator<Item = &Index> {
         let indexes = self.tables[table].indexes.iter().enumerate();
         let declared = indexes
@@ -179,7 +182,8 @@ mod tests {
     const BY_AUTHOR: &str = "SELECT * FROM post WHERE author = $1";
     const INSERT: &str = "INSERT INTO post VALUES ($1, $2)";
 
-    /// Returns the number of new global indexes and the speedup. Each statement has `rows` per call.
+    /// Returns the number of new global indexes and the speedup. Each statement has `rows` per
+    /// call.
     fn forecast(statements: &[(u64, &str)], rows: u64, cores: u16) -> (usize, f64) {
         let mut tables = testing::tables("post 900: *id author");
         tables[0].indexes.push(Index { key: vec![1], ..Index::default() });

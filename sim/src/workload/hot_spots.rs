@@ -17,7 +17,8 @@ const TENANTS_PER_CLIENT: u64 = 4;
 const BUSY_NS: u64 = 4 * SECOND_NS;
 const PAUSE_NS: u64 = SECOND_NS / 20;
 
-/// Returns the client that creates the table and speeds up load balancing, if `plan` has this workload.
+/// Returns the client that creates the table and speeds up load balancing, if `plan` has this
+/// workload.
 pub fn installer(plan: &Plan, rng: Rng) -> Option<Client> {
     let statements = [
         format!("alter system set governor_balance_load_period = {PERIOD_SECONDS}"),

@@ -1,6 +1,6 @@
 //! An operator who runs `basalt verify`, transfers leadership, pins buckets and changes the weights
-//! of replica sets during the faults. A command may be refused or lost, but must not harm a transaction. A
-//! verification may report no damage except to files that a fault has corrupted.
+//! of replica sets during the faults. A command may be refused or lost, but must not harm a
+//! transaction. A verification may report no damage except to files that a fault has corrupted.
 
 use basalt_core::Msg;
 use basalt_core::base::BucketId;
@@ -48,8 +48,9 @@ impl World<'_> {
         }
     }
 
-    /// Checks that load moves no bucket again before it has rested, and that the rounds of moves are a
-    /// period apart. A drain ends a rest early, and a wrong clock makes the times meaningless.
+    /// Checks that load moves no bucket again before it has rested, and that the rounds of moves
+    /// are a period apart. A drain ends a rest early, and a wrong clock makes the times
+    /// meaningless.
     pub(super) fn check_moves_by_load(&mut self) {
         let has = |feature| self.plan.has(feature);
         if !has(Feature::HotSpots) || has(Feature::Clocks) || has(Feature::Membership) {

@@ -4,12 +4,13 @@
 //!   busy tenants   8 │ 0 │ 0 │ 0   ──►   2 │ 2 │ 2 │ 2      in one round of six moves
 //! ```
 //!
-//! A round only [pins](crate::bucket_moves) buckets to other replica sets. [Rebalancing](super::rebalance)
-//! moves them, and sends idle buckets in return. Three rules keep buckets from moving back and forth:
+//! A round only [pins](crate::bucket_moves) buckets to other replica sets.
+//! [Rebalancing](super::rebalance) moves them, and sends idle buckets in return. Three rules keep
+//! buckets from moving back and forth:
 //!
 //! - A round needs a whole period in which no bucket of the tier has moved.
-//! - It needs a replica set with [`OVERLOAD_PERCENT`] of its share, and each move must lower the load
-//!   of the busier of the two replica sets.
+//! - It needs a replica set with [`OVERLOAD_PERCENT`] of its share, and each move must lower the
+//!   load of the busier of the two replica sets.
 //! - A bucket that has moved rests for [`REST_PERIODS`].
 
 use std::cmp::Reverse;
@@ -80,8 +81,8 @@ pub(super) fn hot_buckets(view: &GovernorView<'_>, tier: &Tier) -> BTreeSet<Buck
     spots.flat_map(|spot| (spot.first.0..=spot.last.0).map(BucketId)).collect()
 }
 
-/// Returns the hot spots of `tier` that no move can remedy, because each alone overloads any replica
-/// set. `group` returns the status of a replica set.
+/// Returns the hot spots of `tier` that no move can remedy, because each alone overloads any
+/// replica set. `group` returns the status of a replica set.
 pub fn oversized_hot_spots<'a>(
     ring: &RingState,
     tier: &Tier,
@@ -207,8 +208,8 @@ fn plan_round(view: &GovernorView<'_>, tier: &Tier) -> Vec<BucketMove> {
     choose_moves(sets.clone(), &percent).into_iter().map(to_move).collect()
 }
 
-/// Returns the moves of one round. `percent` converts the accesses and the weight of a replica set to
-/// a percentage of its share.
+/// Returns the moves of one round. `percent` converts the accesses and the weight of a replica set
+/// to a percentage of its share.
 fn choose_moves(mut sets: Vec<Participant>, percent: &dyn Fn(u64, u64) -> u64) -> Vec<Choice> {
     let mut choices = Vec::new();
     while choices.len() < MOVES_MAX
@@ -225,13 +226,14 @@ fn choose_moves(mut sets: Vec<Participant>, percent: &dyn Fn(u64, u64) -> u64) -
     choices
 }
 
-/// Returns the memory that must be free for `spot` of `owner`. A single bucket is exchanged for another.
+/// Returns the memory that must be free for `spot` of `owner`. A single bucket is exchanged for
+/// another.
 fn bytes_of(owner: &Participant, spot: HotSpot) -> u64 {
     owner.home_bytes.get(&spot.first).copied().unwrap_or(0)
 }
 
-/// Returns the move that best closes the gap between the busiest replica set that any move helps and
-/// the least busy one that has room.
+/// Returns the move that best closes the gap between the busiest replica set that any move helps
+/// and the least busy one that has room.
 fn best_move(sets: &[Participant], percent: &dyn Fn(u64, u64) -> u64) -> Option<Choice> {
     let mut by_load: Vec<usize> = (0..sets.len()).collect();
     by_load.sort_by_key(|at| Reverse(percent(sets[*at].accesses, sets[*at].weight)));
@@ -255,8 +257,8 @@ fn best_move(sets: &[Participant], percent: &dyn Fn(u64, u64) -> u64) -> Option<
 mod tests {
     use super::*;
 
-    /// Returns the accesses of each replica set after one round, and the number of moves. `spots` has
-    /// the accesses to the buckets of each, and `change` adjusts the participants.
+    /// Returns the accesses of each replica set after one round, and the number of moves. `spots`
+    /// has the accesses to the buckets of each, and `change` adjusts the participants.
     fn round(spots: &[&[u64]], change: impl Fn(&mut [Participant])) -> (Vec<u64>, usize) {
         let mut buckets = (1..).map(BucketId);
         let participant = |(id, spots): (u64, &&[u64])| {

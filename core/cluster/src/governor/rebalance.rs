@@ -35,8 +35,8 @@ const STEP_BYTES_MAX: u64 = 128 << 20;
 /// The concurrent steps together bring a destination at most its memory limit divided by this
 /// number, because its memory use is checked only between steps.
 const STEP_MEMORY_DIVISOR: u64 = 16;
-/// The concurrent steps together bring a destination at most its available disk space divided by this
-/// number, because the rows pass through the WAL and are not compacted yet.
+/// The concurrent steps together bring a destination at most its available disk space divided by
+/// this number, because the rows pass through the WAL and are not compacted yet.
 const STEP_DISK_DIVISOR: u64 = 4;
 
 /// Plans giving the buckets of each new tier to its first replica set that has the global tables.
@@ -213,8 +213,8 @@ fn plan_homes(
     moves
 }
 
-/// Returns the moves of the pinned buckets that have not arrived. A bucket of one of the `homes` stays
-/// with that home.
+/// Returns the moves of the pinned buckets that have not arrived. A bucket of one of the `homes`
+/// stays with that home.
 fn plan_pins(ring: &RingState, homes: &Homes, shares: &Shares) -> impl Iterator<Item = Move> {
     ring.pins().filter_map(move |pin| {
         let is_in_home = homes.keys().any(|home| pin.overlaps(home.first(), home.last()));
@@ -232,8 +232,8 @@ fn plan_pins(ring: &RingState, homes: &Homes, shares: &Shares) -> impl Iterator<
     })
 }
 
-/// Returns the last run of buckets that the replica set `from` may give away to even out the numbers.
-/// It has none of the `hot` buckets unless only those are left.
+/// Returns the last run of buckets that the replica set `from` may give away to even out the
+/// numbers. It has none of the `hot` buckets unless only those are left.
 fn spare_buckets(
     ring: &RingState,
     from: GroupId,

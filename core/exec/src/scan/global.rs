@@ -35,7 +35,10 @@ pub(super) struct GlobalScan<'p> {
 pub(super) enum EntryReads {
     Keys(Vec<RowLocation>),
     /// Ascending ranges, and the direction in which they are read.
-    Ranges { ranges: Vec<PrefixedRange>, backwards: bool },
+    Ranges {
+        ranges: Vec<PrefixedRange>,
+        backwards: bool,
+    },
 }
 
 impl<'p> GlobalScan<'p> {
