@@ -15,7 +15,7 @@ use crate::tree::{
     Cte, Distinct, Exclusion, ExplainOption, Expr, Function, GroupItem, Insert, IsTest, Join,
     JoinConstraint, JoinType, LikeKind, LockClause, LockStrength, LockWait, MergeAction,
     MergeClause, MergeMatch, NamedWindow, OnConflict, Operator, OrderByExpr, Overriding, Query,
-    Select, SelectItem, SetExpr, SetOperator, SortOrder, Star, Statement, TableAlias, TableFactor,
+    SampleMethod, Select, SelectItem, SetExpr, SetOperator, SortOrder, Star, Statement, TableAlias, TableFactor,
     TableSource, TableWithJoins, TargetTable, TrimSide, TypeName, Value, Window, WindowFrame,
     WindowFrameBound, WindowFrameUnits, WindowSpec, With,
 };
@@ -551,7 +551,11 @@ impl Print for TableFactor {
             put!(w, if omits_keyword { " " } else { " AS " }, alias);
         }
         if let TableSource::Table { sample: Some(sample), .. } = &self.source {
-            let method = if sample.is_bernoulli { "BERNOULLI" } else { "SYSTEM" };
+            let method = match sample.method {
+                SampleMethod::System => "SYSTEM",
+                SampleMethod::Bernoulli => "BERNOULLI",
+                SampleMethod::SystemRows => "system_rows",
+            };
             put!(w, " TABLESAMPLE ", method, " (", sample.percent, ")");
         }
     }

@@ -359,7 +359,7 @@ structs! {
     TableWithJoins { relation, joins }
     Join as Join { kind, relation, constraint }
     TableFactor as Table { source, alias }
-    TableSample { is_bernoulli, percent }
+    TableSample { method, percent }
     TableAlias { name, columns }
     ColumnAlias { name, data_type }
     ResolvedValue { type_oid, is_array, bytes, text }
@@ -382,6 +382,7 @@ structs! {
 
 enums! {
     // The tag 0 marks the text of release 0.1: see `StoredTree::text_of_release_0_1`.
+    SampleMethod { 0 = System, 1 = Bernoulli, 2 = SystemRows }
     Definition { 1 = Expr(expr), 2 = Query(query), 3 = Body(statements) }
     Referent {
         0 = Column { owner, id }, 1 = AliasedColumn { owner, id }, 2 = Relation(oid),

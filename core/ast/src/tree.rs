@@ -476,11 +476,21 @@ pub enum TableSource {
     JsonTable(Box<JsonTable>),
 }
 
-/// `TABLESAMPLE {BERNOULLI | SYSTEM} (percent)`.
+/// `TABLESAMPLE method (size)`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableSample {
-    pub is_bernoulli: bool,
+    pub method: SampleMethod,
+    /// A percentage, or the number of rows for [`SampleMethod::SystemRows`].
     pub percent: Expr,
+}
+
+/// The way in which `TABLESAMPLE` chooses rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SampleMethod {
+    System,
+    Bernoulli,
+    /// The method of the extension `tsm_system_rows`.
+    SystemRows,
 }
 
 /// `AS name (columns)`.

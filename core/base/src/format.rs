@@ -157,6 +157,15 @@ pub fn begin_base_format(capacity: usize) -> Writer {
     w
 }
 
+/// Like [`begin_base_format`], for a frame whose fields all exist in `format`.
+pub fn begin_format(format: FormatVersion) -> Writer {
+    let mut w = Writer::new();
+    w.require(format);
+    w.restart_in_required_format(0);
+    w.u8(w.format().0);
+    w
+}
+
 /// Returns a reader of the fields of `frame`. `subject` names the frame in errors.
 ///
 /// # Errors

@@ -81,6 +81,7 @@ mod lock_rows;
 mod mark_join;
 pub mod memory;
 pub mod motion;
+pub mod nearest;
 pub mod operator;
 mod ordered;
 pub mod packed_rows;

@@ -31,6 +31,7 @@ use super::operator::{
 use crate::block_sample::{BlockSample, SKIPPED_PER_ROW};
 use crate::key_encoding::{self, KeyCoercion, coerce_key};
 use crate::key_ranges::{PrefixedRange, ScannedKey, add_candidate_values};
+use crate::nearest::{NearestScan, Progress};
 use crate::ordered::Merge;
 use crate::storage_reader::{
     BATCH_BYTES, KeyRange, PageRows, Prefetch, RowCounter, ScanPosition, ScanRequest, ScanSink,
@@ -101,6 +102,7 @@ enum ScanState<'p> {
     },
     /// The ranges or replica sets are each in the required order, and have scans of their own.
     Merge(Box<Merge<'p>>),
+    Nearest(Box<NearestScan<'p>>),
 }
 
 impl<'p> ScanState<'p> {
@@ -126,7 +128,7 @@ impl<'p> ScanState<'p> {
         match self {
             ScanState::Keys { keys, at } => *at >= keys.len(),
             ScanState::Range { position, others, .. } => position.done && others.len() == 0,
-            ScanState::New | ScanState::Merge(_) => false,
+            ScanState::New | ScanState::Merge(_) | ScanState::Nearest(_) => false,
         }
     }
 
@@ -148,7 +150,7 @@ impl<'p> ScanState<'p> {
         match self {
             ScanState::Keys { keys, .. } => keys.len() > 1,
             ScanState::Range { others, .. } => others.len() > 0,
-            ScanState::New | ScanState::Merge(_) => false,
+            ScanState::New | ScanState::Merge(_) | ScanState::Nearest(_) => false,
         }
     }
 }
@@ -215,15 +217,16 @@ impl<'p> TableScanExec<'p> {
                 ready!(self.poll_next_read(context))?;
             }
             let (mut consume, mut step) = (Some(consume), Ok(ScanStep::End));
-            let is_cold = self.plan.table.is_cold();
+            let may_wait = self.plan.table.is_cold() || matches!(self.plan.access, Access::Nearest { .. });
             let mut read = |lender: Option<&dyn crate::Reader>| {
                 let context = ExecContext { reader: lender.unwrap_or(context.reader), ..*context };
                 if let Some(consume) = consume.take() {
                     step = self.read_batch(&context, consume);
                 }
             };
-            // A cold read may wait for the disk, which `lend_rows` does not allow.
-            if is_cold {
+            // A cold read may wait for the disk, and the evaluation of a distance may yield, neither of
+            // which `lend_rows` allows.
+            if may_wait {
                 read(None)
             } else {
                 context.reader.lend_rows(&mut read)?
@@ -547,6 +550,24 @@ impl<'p> TableScanExec<'p> {
             ScanState::New | ScanState::Merge(_) => {
                 Err(SqlError::internal("table scan was not started"))
             }
+            ScanState::Nearest(search) => {
+                match search.step(found, context)? {
+                    Progress::Continues => {}
+                    Progress::Finished => self.state = ScanState::Keys { keys: Vec::new(), at: 0 },
+                    Progress::Abandoned => {
+                        let request = ScanRequest {
+                            table,
+                            source: ScanSource::new(None, search.bucket),
+                            range: KeyRange::default(),
+                            skips_validation: self.plan.is_unvalidated,
+                            filter: None,
+                        };
+                        let (position, others) = (ScanPosition::default(), Vec::new().into_iter());
+                        self.state = ScanState::Range { request, prefix: Vec::new(), position, others };
+                    }
+                }
+                Ok(true)
+            }
             ScanState::Keys { keys, at } => {
                 if *at >= keys.len() {
                     return Ok(false);
@@ -761,6 +782,21 @@ fn start<'p>(
             let def = &table.indexes[*index];
             let key = ScannedKey { table, index: Some(def.id), columns: &def.columns };
             key.ranges(spans, buckets, skipped, context)?
+        }
+        Access::Nearest { index, distance, top, buckets } => {
+            let bucket = match buckets {
+                Buckets::One(values) => match crate::key_ranges::bucket_of(table, values, context)? {
+                    None => return Ok(ScanState::Keys { keys: Vec::new(), at: 0 }),
+                    bucket => bucket,
+                },
+                _ => None,
+            };
+            if let Some(mut search) = NearestScan::start(plan, &table.indexes[*index], distance, top, context)? {
+                search.bucket = bucket;
+                return Ok(ScanState::Nearest(Box::new(search)));
+            }
+            let (source, prefix) = (ScanSource::new(None, bucket), Vec::new());
+            vec![PrefixedRange { source, prefix, range: KeyRange::default() }]
         }
         Access::Inverted { index, conditions, buckets } => {
             let found = search(table, &table.indexes[*index], conditions, buckets, context)?;

@@ -83,7 +83,6 @@ pub use context::{CatalogFunctions, ColumnSource, EvalContext, ParamFailure, Ses
 pub use function::{Function, Volatility};
 pub use functions::domain::{DOMAIN_CHECK, violation as domain_violation};
 pub use functions::extensions::strategies as extension_strategies;
-pub use functions::extensions::vector::metric as vector_metric;
 pub use functions::hash::{is_partition_hashable, partition_hash};
 pub use functions::json::standard::options as json_query_options;
 pub use functions::system_columns::{HIDDEN_KEY, ROW_IDENTIFIER};

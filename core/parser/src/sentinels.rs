@@ -12,6 +12,7 @@
 //! | `AS IDENTITY (SEQUENCE NAME s START 2)` | `AS IDENTITY (START 2) COMMENT '$sequence s'` |
 //! | `REFERENCES p (a) ON DELETE SET NULL (b)` | `REFERENCES p (a, "$set b") ON DELETE SET NULL` |
 //! | `INDEX ON t (a class (siglen = 8))` | `INDEX ON t (a class."$parameter siglen=8")` |
+//! | `TABLESAMPLE system_rows (n)` | `TABLESAMPLE SYSTEM ("$row count"(n))` |
 //! | `PRIMARY KEY (a) WITH (fillfactor = 70)` | `PRIMARY KEY (a)` |
 
 use std::ops::Range;
@@ -29,6 +30,7 @@ const SENTINEL_QUOTE: char = '`';
 pub const ONLY_QUOTE: char = '[';
 
 pub const ROWS_FROM: &str = "$rows from";
+pub const ROW_COUNT: &str = "$row count";
 pub const FIELDS: &str = "$fields";
 /// The function that stands for an [SQL/JSON call](crate::sql_json).
 pub const JSON: &str = "$json";
@@ -113,7 +115,7 @@ struct Encoder<'t> {
 pub(crate) fn encode(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     let may_begin = |token: &TokenWithSpan| {
         token.token == Token::Mul
-            || ["ROWS", "DISTINCT", "TABLE", "INDEX"].iter().any(|word| is_word(token, word))
+            || ["ROWS", "DISTINCT", "TABLE", "INDEX", "TABLESAMPLE"].iter().any(|word| is_word(token, word))
     };
     if !tokens.iter().any(may_begin) {
         return tokens;
@@ -205,10 +207,22 @@ impl<'t> Encoder<'t> {
                 self.fields(at);
             }
             Token::Word(_) if self.has_words(at, &["ROWS", "FROM"]) => self.rows_from(at),
+            Token::Word(_) if self.has_words(at, &["TABLESAMPLE"]) => self.sample_method(at + 1),
             Token::Word(_) if self.has_words(at, &["GROUP", "BY", "DISTINCT"]) => {
                 self.edits.push((at + 2..at + 3, vec![sentinel(DISTINCT), Token::Comma]));
             }
             _ => {}
+        }
+    }
+
+    /// Encodes the method of `TABLESAMPLE` whose name starts at `at`, if it is `system_rows`.
+    fn sample_method(&mut self, at: usize) {
+        let open = self.after_name(at);
+        if self.identifier(open - 1).is_some_and(|name| name == "system_rows")
+            && let Some(close) = self.closing(open)
+        {
+            let start = vec![Token::make_keyword("SYSTEM"), Token::LParen, sentinel(ROW_COUNT)];
+            self.edits.extend([(at..open, start), (close..close + 1, vec![Token::RParen; 2])]);
         }
     }
 

@@ -47,6 +47,9 @@ pub enum ScanKey {
     Directory,
     /// The index at this position in the table.
     Index(usize),
+    /// The same rows as `Sequential`, of which the index at this position finds the
+    /// [nearest](crate::nearest) for the `LIMIT` above the scan.
+    Nearest(usize),
 }
 
 /// The optimizer's decision for a scan.
@@ -228,7 +231,7 @@ pub fn substitute_in_output(table: &TableDef, conditions: &[Expr], expr: Expr) -
 /// columns, and should have been passed through [`substitute_index_exprs`].
 pub fn path_through(table: &TableDef, key: ScanKey, conditions: &[Expr]) -> Option<AccessPath> {
     match key {
-        ScanKey::Sequential => {
+        ScanKey::Sequential | ScanKey::Nearest(_) => {
             let access = match one_bucket(table, conditions) {
                 Some(buckets) => Access::KeyRange { spans: vec![Span::default()], buckets },
                 None => Access::Full,
@@ -381,6 +384,7 @@ pub fn matching_key_order(
     let (keys, fixed): (Vec<(ColumnIndex, KeyOrder)>, usize) = match access {
         Access::Get { .. }
         | Access::Inverted { .. }
+        | Access::Nearest { .. }
         | Access::KeyRange { buckets: Buckets::Listed(_), .. } => return None,
         Access::Index { index, spans, buckets: Buckets::FromGlobalIndex } => {
             let def = Some(&table.indexes[*index]).filter(|def| !def.unique)?;
@@ -736,7 +740,7 @@ impl<'a> Costing<'a> {
                 };
                 spans.iter().map(|span| span.prefix.iter().map(of_column).product::<f64>()).sum()
             }
-            Access::Inverted { .. } | Access::Full => 1.0,
+            Access::Inverted { .. } | Access::Nearest { .. } | Access::Full => 1.0,
         }
     }
 
@@ -753,7 +757,7 @@ impl<'a> Costing<'a> {
         };
         let fraction = match access {
             Access::Get { .. } => return self.ranges(access),
-            Access::Full => 1.0,
+            Access::Nearest { .. } | Access::Full => 1.0,
             Access::KeyRange { spans, buckets } => {
                 in_spans(spans, &table.primary_key) * self.in_bucket(buckets, fixed_columns(spans))
             }

@@ -104,6 +104,7 @@ pub(crate) fn bucket_key(scan: &TableScan) -> Option<(TierBuckets, Vec<&Expr>)> 
         }
         Access::KeyRange { buckets: Buckets::One(key), .. }
         | Access::Index { buckets: Buckets::One(key), .. }
+        | Access::Nearest { buckets: Buckets::One(key), .. }
         | Access::Inverted { buckets: Buckets::One(key), .. } => key.iter().collect(),
         _ => return None,
     };

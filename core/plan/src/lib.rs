@@ -63,6 +63,7 @@ pub mod inverted_search;
 pub mod logical;
 pub mod loose_bounds;
 mod lower;
+pub mod nearest;
 pub mod normalize;
 mod order;
 pub mod partition;

@@ -214,7 +214,14 @@ pub(crate) fn add_limit(input: Physical, limit: Option<Expr>, offset: Option<Exp
 /// Lowers a limit, whose top-N sort gets the alternative plan for its input if there is one.
 fn lower_limit(mut input: Logical, limit: Option<Expr>, offset: Option<Expr>) -> Physical {
     let alternative = take_alternative(&mut input);
-    let mut plan = add_limit(lower(input), limit, offset);
+    let input = match limit.clone() {
+        Some(limit) => {
+            let top = TopN { limit, offset: offset.clone(), alternative: None };
+            crate::nearest::lower_input(input, top, lower)
+        }
+        None => lower(input),
+    };
+    let mut plan = add_limit(input, limit, offset);
     if let (Some((other, switch)), Physical::Limit { input, .. }) = (alternative, &mut plan) {
         let other = lower(other);
         let is_colocated = is_colocated(&other, input);

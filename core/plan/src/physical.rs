@@ -202,6 +202,14 @@ pub enum Access {
         conditions: Vec<Expr>,
         buckets: Buckets,
     },
+    /// A search of an inverted index for the `top` rows that pass the scan's filter and have the least
+    /// `distance`, which is over the table's columns. It can [find other rows too](crate::nearest).
+    Nearest {
+        index: usize,
+        distance: Box<Expr>,
+        top: Box<TopN>,
+        buckets: Buckets,
+    },
     Full,
 }
 
@@ -229,7 +237,7 @@ impl Access {
             Access::KeyRange { spans, .. } | Access::Index { spans, .. } => {
                 fixed_columns(spans) > 0
             }
-            Access::Full => false,
+            Access::Nearest { .. } | Access::Full => false,
         }
     }
 
@@ -241,6 +249,7 @@ impl Access {
             Access::Full
                 | Access::Index { buckets: Buckets::All, .. }
                 | Access::Inverted { buckets: Buckets::All, .. }
+                | Access::Nearest { buckets: Buckets::All, .. }
                 | Access::KeyRange { buckets: Buckets::All | Buckets::InKeyOrder, .. }
         )
     }
@@ -739,6 +748,14 @@ impl TableScan {
                 conditions.iter_mut().chain(values).collect()
             }
             Access::Inverted { conditions, .. } => conditions.iter_mut().collect(),
+            Access::Nearest { distance, top, buckets, .. } => {
+                let mut exprs = vec![&mut **distance];
+                exprs.extend(top.exprs_mut());
+                if let Buckets::One(values) = buckets {
+                    exprs.extend(values);
+                }
+                exprs
+            }
             Access::Full => Vec::new(),
         };
         of_access.into_iter().chain(&mut self.filter).collect()

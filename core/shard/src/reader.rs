@@ -12,6 +12,7 @@
 mod cold;
 mod index_only;
 mod inverted;
+mod nearest;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

@@ -22,6 +22,10 @@ use crate::ordered_map::map_entry_bytes;
 
 /// The size in bytes above which a block is split.
 const BLOCK_BYTES_MAX: usize = 384;
+/// The like size for the long entries of a vector index, which are read in bulk, and the size from
+/// which an entry counts as long.
+const LARGE_BLOCK_BYTES_MAX: usize = 3_072;
+const LONG_ENTRY_BYTES: usize = 54;
 /// The most blocks that are examined for an estimate.
 const ESTIMATED_BLOCKS_MAX: usize = 64;
 
@@ -132,7 +136,8 @@ impl PostingLists {
         }
         self.bytes -= block_bytes(start, block);
         new.insert(block, at);
-        let upper = split(block, at);
+        let is_long = new.size() >= LONG_ENTRY_BYTES;
+        let upper = split(block, at, if is_long { LARGE_BLOCK_BYTES_MAX } else { BLOCK_BYTES_MAX });
         self.bytes += block_bytes(start, block);
         if let Some((first, _)) = Posting::read(&upper) {
             self.insert_block(&[term, first.primary_key].concat(), upper);
@@ -205,11 +210,11 @@ impl PostingLists {
     }
 }
 
-/// Returns the upper part of `block` if that is too large, and otherwise nothing. The entry at the
-/// offset `inserted` is new. If it is the last, it starts the new block, so that ascending keys fill
-/// their blocks.
-fn split(block: &mut Vec<u8>, inserted: usize) -> Vec<u8> {
-    if block.len() <= BLOCK_BYTES_MAX {
+/// Returns the upper part of `block` if that exceeds `bytes_max`, and otherwise nothing. The entry
+/// at the offset `inserted` is new. If it is the last, it starts the new block, so that ascending keys
+/// fill their blocks.
+fn split(block: &mut Vec<u8>, inserted: usize, bytes_max: usize) -> Vec<u8> {
+    if block.len() <= bytes_max {
         return Vec::new();
     }
     let last = postings(block).last().map_or(0, |(at, _)| at);
@@ -234,6 +239,19 @@ pub struct PostingCursor<'a> {
 }
 
 impl<'a> PostingCursor<'a> {
+    /// Returns the entry at which the cursor is positioned, and moves to the next one.
+    #[inline]
+    pub fn advance(&mut self) -> Option<Posting<'a>> {
+        if self.rest.is_empty() {
+            let term = self.term.as_slice();
+            let following = self.following.as_mut()?;
+            self.rest = following.next_if(|(start, _)| start.as_slice().starts_with(term))?.1;
+        }
+        let (posting, rest) = Posting::read(self.rest)?;
+        self.rest = rest;
+        Some(posting)
+    }
+
     /// Moves to the first entry whose primary key is not less than `target`, and returns it.
     pub fn seek(&mut self, target: &[u8]) -> Option<Posting<'a>> {
         let (lists, term) = (self.lists, self.term.as_slice());

@@ -128,6 +128,7 @@ pub struct Estimator {
     coarse_weight: f32,
     /// The amount that is added to a coarse estimate of the cosine.
     coarse_margin: f32,
+    #[cfg(target_arch = "x86_64")]
     has_popcnt: bool,
 }
 
@@ -147,10 +148,6 @@ impl Estimator {
         });
         // The planes add up to a slightly shorter vector, which would bias the estimates.
         let projection = 1.0 - distance::inner_product(&residual, &rotated) as f32;
-        #[cfg(target_arch = "x86_64")]
-        let has_popcnt = std::arch::is_x86_feature_detected!("popcnt");
-        #[cfg(not(target_arch = "x86_64"))]
-        let has_popcnt = false;
         Estimator {
             metric,
             norm,
@@ -159,7 +156,8 @@ impl Estimator {
             coarse_weight: if norm > 0.0 { 1.0 / (weights[0] * length) } else { 0.0 },
             // The variance of the product of two vectors of signs is (π/2)² - 1 per dimension.
             coarse_margin: COARSE_MARGIN * 1.21 / length.sqrt(),
-            has_popcnt,
+            #[cfg(target_arch = "x86_64")]
+            has_popcnt: std::arch::is_x86_feature_detected!("popcnt"),
         }
     }
 

@@ -388,8 +388,20 @@ impl Lowering<'_> {
             ));
         };
         unsupported(&[(sample.seed.is_some(), "TABLESAMPLE … REPEATABLE")])?;
-        let is_bernoulli = *method == Bernoulli;
-        Ok(Box::new(TableSample { is_bernoulli, percent: self.expr(&mut size.value)? }))
+        if let sql::Expr::Function(call) = &mut size.value
+            && call_sentinel(call) == Some(sentinels::ROW_COUNT)
+        {
+            let Ok([count]) = <[Expr; 1]>::try_from(self.function(call)?.args.exprs) else {
+                return Err(syntax_error("tablesample method system_rows requires 1 argument"));
+            };
+            let method = basalt_ast::SampleMethod::SystemRows;
+            return Ok(Box::new(TableSample { method, percent: count }));
+        }
+        let method = match method {
+            Bernoulli => basalt_ast::SampleMethod::Bernoulli,
+            _ => basalt_ast::SampleMethod::System,
+        };
+        Ok(Box::new(TableSample { method, percent: self.expr(&mut size.value)? }))
     }
 
     /// Converts an alias. Its columns can have types only if `allows_types` is set.

@@ -226,6 +226,7 @@ fn fixed_values(scan: &TableScan, component: usize, column: ColumnIndex) -> Vec<
         }
         Access::KeyRange { buckets: Buckets::One(values), .. }
         | Access::Inverted { buckets: Buckets::One(values), .. }
+        | Access::Nearest { buckets: Buckets::One(values), .. }
         | Access::Index { buckets: Buckets::One(values), .. } => {
             values.get(component).map(without_casts).into_iter().collect()
         }

@@ -827,8 +827,13 @@ fn table_scan(scan: &TableScan) -> Node<'_> {
     let ensured: Vec<String> = searched.iter().map(|e| format_expr(e, &names)).collect();
     let condition = (!ensured.is_empty()).then(|| ensured.join(" AND "));
     let filter = scan.filter.as_ref().map(|filter| format_expr(filter, &names));
+    let distance = match &scan.access {
+        Access::Nearest { distance, .. } => Some(format_expr(distance, &names)),
+        _ => None,
+    };
     Node::new(scan_title(&title, &table.name, &scan.alias), columns)
         .note_some("Index Cond", condition)
+        .note_some("Order By", distance)
         .note_some("Filter", filter)
         .note("Buckets", scan_buckets(table, &scan.access))
         .note_some("Placement", placement(table))
@@ -884,6 +889,7 @@ fn scan_buckets(table: &TableDef, access: &Access) -> String {
         Access::Get { .. } => by_distribution(table, "one"),
         Access::KeyRange { buckets, .. }
         | Access::Index { buckets, .. }
+        | Access::Nearest { buckets, .. }
         | Access::Inverted { buckets, .. } => match buckets {
             Buckets::All => "all".to_owned(),
             Buckets::InKeyOrder => "all, in key order".to_owned(),

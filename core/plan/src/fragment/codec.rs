@@ -48,9 +48,13 @@ pub struct Encoder<'a> {
 }
 
 impl<'a> Encoder<'a> {
-    /// Creates an encoder that passes a copy of each expression through `bind`.
-    pub fn new(inputs: Vec<&'a Motion>, bind: &'a mut dyn FnMut(&mut Expr)) -> Encoder<'a> {
-        Encoder { w: basalt_base::format::begin_base_format(0), tables: Vec::new(), inputs, bind }
+    /// Creates an encoder for `format` that passes a copy of each expression through `bind`.
+    pub fn new(
+        format: basalt_base::codec::FormatVersion,
+        inputs: Vec<&'a Motion>,
+        bind: &'a mut dyn FnMut(&mut Expr),
+    ) -> Encoder<'a> {
+        Encoder { w: basalt_base::format::begin_format(format), tables: Vec::new(), inputs, bind }
     }
 
     /// Encodes `plan` as a [`Plan::Query`].
@@ -114,15 +118,17 @@ macro_rules! code_struct {
     };
 }
 
-/// Implements [`Code`] for an enum. The function after `else` encodes the unlisted variants.
+/// Implements [`Code`] for an enum. The function after `else` encodes the unlisted variants. A
+/// variant with `since` exists only from that format on.
 macro_rules! code_enum {
     ($name:ident {
-        $($tag:literal = $variant:ident $({ $($field:ident),* })? $(($one:ident))?,)*
+        $($tag:literal $(since $since:literal)? = $variant:ident $({ $($field:ident),* })? $(($one:ident))?,)*
     } $(else $other:ident)?) => {
         impl Code for $name {
             fn put(&self, e: &mut Encoder<'_>) {
                 match self {
                     $($name::$variant $({ $($field),* })? $(($one))? => {
+                        $(e.w.require(basalt_base::codec::FormatVersion($since));)?
                         e.w.u8($tag);
                         $($($field.put(e);)*)?
                         $($one.put(e);)?
@@ -132,7 +138,7 @@ macro_rules! code_enum {
             }
             fn get(d: &mut Decoder<'_>) -> CodecResult<Self> {
                 Ok(match d.r.u8()? {
-                    $($tag => {
+                    $($tag $(if d.r.format() >= basalt_base::codec::FormatVersion($since))? => {
                         $($(let $field = Code::get(d)?;)*)?
                         $(let $one = Code::get(d)?;)?
                         $name::$variant $({ $($field),* })? $(($one))?
@@ -280,7 +286,7 @@ fn put_unsupported(plan: &Plan, _: &mut Encoder<'_>) {
 
 fn fits_table(scan: &TableScan) -> bool {
     let has_index = match scan.access {
-        Access::Index { index, .. } | Access::Inverted { index, .. } => {
+        Access::Index { index, .. } | Access::Inverted { index, .. } | Access::Nearest { index, .. } => {
             index < scan.table.indexes.len()
         }
         _ => true,
@@ -343,6 +349,7 @@ code_enum!(Access {
     3 = Index { index, spans, buckets },
     4 = Full,
     110 = Inverted { index, conditions, buckets },
+    111 since 4 = Nearest { index, distance, top, buckets },
 });
 code_enum!(Buckets { 1 = All, 2 = One(values), 3 = PerValue, 4 = FromGlobalIndex, 5 = Listed(buckets), 6 = InKeyOrder, });
 code_struct!(Span { prefix, lower, upper, pattern, syntax, is_not_null, refinement });

@@ -16,7 +16,7 @@ mod codec;
 
 use std::sync::Arc;
 
-use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::codec::{CodecResult, FormatVersion, Reader, Writer};
 use basalt_base::{CatalogVersion, TableId, Wire, wire_struct};
 use basalt_expr::{Expr, ParamFailure};
 use basalt_types::schema::TableRef;
@@ -110,10 +110,20 @@ impl<'p> FragmentRef<'p> {
         self.nodes().into_iter().filter_map(motion).collect()
     }
 
+    /// Returns the oldest format that can represent the fragment.
+    fn format(self) -> FormatVersion {
+        let is_nearest = |node: &Physical| match node {
+            Physical::Scan(scan) => matches!(scan.access, crate::physical::Access::Nearest { .. }),
+            _ => false,
+        };
+        let has_nearest = self.nodes().into_iter().any(is_nearest);
+        if has_nearest { crate::nearest::SINCE } else { FormatVersion::BASE }
+    }
+
     /// Encodes the fragment, passing each of its expressions through `binder`.
     pub fn encode(self, binder: &mut dyn Binder) -> EncodedFragment {
         let mut bind = |expr: &mut Expr| binder.bind(expr);
-        let mut encoder = Encoder::new(self.inputs(), &mut bind);
+        let mut encoder = Encoder::new(self.format(), self.inputs(), &mut bind);
         match self {
             FragmentRef::Motion(motion) => {
                 encoder.put_query(&motion.input);

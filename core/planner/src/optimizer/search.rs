@@ -513,6 +513,10 @@ impl Search<'_> {
         let fraction = (wanted.max(1.0) / self.estimator.rows(input)).min(1.0);
         let below = Goal { fraction, is_limit: true, ..Goal::ALL };
         let estimate = self.plan(input, &below).estimate.limited(wanted);
+        let catalog = self.estimator.catalog;
+        if catalog.planner_settings().enable_indexscan && catalog.cluster_format() >= basalt_plan::nearest::SINCE {
+            basalt_plan::nearest::choose(input, wanted);
+        }
         Planned { estimate, is_ordered: goal.order.is_empty() }
     }
 

@@ -25,6 +25,7 @@ use basalt_types::{RowLayout, RowRef};
 use bytes::Bytes;
 
 use super::StoreReader;
+use super::nearest::VectorScan;
 use crate::replica::ShardReplica;
 use crate::txn::ReadSource;
 
@@ -60,6 +61,13 @@ impl StoreReader<'_> {
         rows: &mut dyn ScanSink<'s>,
     ) -> SqlResult<usize> {
         let index = request.inverted_index().expect("the source is an inverted index");
+        let def = request.table.indexes.iter().find(|def| def.id == index);
+        if let Some(&[column]) = def.map(|def| def.inverted_columns(request.table)).as_deref()
+            && let Some(metric) = column.1.class.metric()
+        {
+            let scan = VectorScan { reader: self, shard, request, index, column, metric };
+            return scan.run(position, rows);
+        }
         let (search, definition) = (TermSearch::decode(&request.range.start)?, OnceCell::new());
         InvertedScan { reader: self, shard, request, index, search, definition }
             .run(position, limit, rows)

@@ -4,7 +4,7 @@ use basalt_search::trigram::{self, Trigram};
 
 use super::manifest::{ClassDef, Declaration, Manifest, Support, TokenSink};
 use crate::inverted::InvertedMethod::{Gin, Gist};
-use crate::inverted::Strategy::{Equals, Like, Regex, Similar};
+use crate::inverted::Strategy::{Equals, Like, MostSimilar, Regex, Similar};
 use crate::inverted::{InvertedColumn, OperatorClass, Strategy, TermQuery};
 use crate::{Datum, SqlType};
 
@@ -26,7 +26,7 @@ const DECLARATIONS: &[Declaration] = &[
 ];
 
 const SUPPORT: Support = Support::Terms {
-    supports: |strategy| matches!(strategy, Equals | Like | Regex | Similar(_)),
+    supports: |strategy| matches!(strategy, Equals | Like | Regex | Similar(_) | MostSimilar),
     tokens,
     query,
 };

@@ -1,6 +1,7 @@
 //! The conversion of search conditions to queries on terms.
 
 use basalt_search::query::{Node, Operator, Query};
+use basalt_vector::code::Metric;
 
 use super::class::OperatorClass;
 use super::query::{CONJUNCTS_MAX, DEPTH_MAX, TermQuery};
@@ -39,6 +40,10 @@ pub enum Strategy {
     Similar(f64),
     /// `@` or `@@` with a [formula](crate::extension::formula).
     Satisfies,
+    /// A distance of vectors, by which rows are ordered.
+    Nearest(Metric),
+    /// One minus a similarity of trigrams, by which rows are ordered.
+    MostSimilar,
 }
 
 impl Strategy {
@@ -81,8 +86,11 @@ impl OperatorClass {
             OperatorClass::Elements => {
                 matches!(strategy, Equals | Contains | ContainedBy | Overlaps)
             }
-            OperatorClass::Defined(_) => matches!(self.definition().map(|def| def.support),
-                Some(Support::Terms { supports, .. }) if supports(strategy)),
+            OperatorClass::Defined(_) => match self.definition().map(|def| def.support) {
+                Some(Support::Terms { supports, .. }) => supports(strategy),
+                Some(Support::Nearest(metric)) => strategy == Strategy::Nearest(metric),
+                Some(Support::Nothing) | None => false,
+            },
             OperatorClass::Scalar => strategy == Equals,
         }
     }

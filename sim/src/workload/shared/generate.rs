@@ -26,6 +26,14 @@ const TRANSACTIONS_PER_CLIENT: usize = 70;
 /// A condition for each operator class of an inverted index.
 const SEARCH: &str = "[[to_tsvector('simple', body) @@ '[[w$f & v$a;;w$f <-> v$b | v$a;;v:* & !w$f]]';;\
     tags [[&&;;<@;;@>]] '{$f,$a}';;data @> '{\"n\": $f}';;data ? 'k$a';;body like '%w$f v%']]";
+/// A condition for the GiST indexes of ranges and paths.
+const SPATIAL: &str = "[[int4range(v, v + 3) [[&&;;<@;;@>;;-|-]] int4range($a, $a + $n);;\
+    text2ltree(replace(body, ' ', '.')) [[<@ 'w$f';;~ '*.v$a']]]]";
+/// The clauses of a search for the nearest rows.
+const NEAREST: &str = "[[;;where folder = $f]] \
+    order by [[$VECTOR <-> '[$n,$i,300]';;body <-> 'w$f v$a']], id limit $f";
+/// The vector of an item. Its last element keeps all angles so small that an index misses no row.
+const VECTOR: &str = "(array[coalesce(v, 0), id, 300])::vector";
 /// A join condition with a second part that uses the left side, the right side, both or neither.
 const JOIN: &str = "i.folder [[=;;=;;<]] a.zone [[and;;and;;or]] \
     [[a.id;;nullif(a.id, $b);;i.v;;i.v - a.id;;$b]] $COMPARE $a";
@@ -67,6 +75,9 @@ impl Template {
         let mut text = format!("{}\n{}", self.tags, self.body.replace("\n    ", " "));
         for (name, value) in [
             ("$SEARCH", SEARCH),
+            ("$SPATIAL", SPATIAL),
+            ("$NEAREST", NEAREST),
+            ("$VECTOR", VECTOR),
             ("$JOIN", JOIN),
             ("$COMPARE", "[[<;;<=;;=;;<>;;>=;;>]]"),
             ("$STORAGE", "<<$ENGINE [[$GLOBAL;;$TIER]]~~>>"),

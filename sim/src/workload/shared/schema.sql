@@ -114,6 +114,14 @@ alter table booking add foreign key [[(seat, place) references seat (id, place);
 <<create index on item using gin [[(data jsonb_path_ops);;(data);;(data, tags)]]~~>>;
 <<create index on item using gin (tags)~~>>
 
+--: search !upgrade
+create extension if not exists pg_trgm schema pg_catalog;
+create extension if not exists ltree schema pg_catalog;
+create extension if not exists vector schema pg_catalog;
+<<create index on item using [[gist;;spgist]] (int4range(v, v + 3))~~>>;
+<<create index on item using gist (text2ltree(replace(body, ' ', '.')))~~>>;
+<<create index on item using [[hnsw;;ivfflat]] (($VECTOR) vector_l2_ops)~~>>
+
 --: triggers
 create function revise() returns trigger language plpgsql as $$
     begin new.rev := new.rev + 1; return new; end $$;

@@ -338,6 +338,13 @@ select id from item where $SEARCH
 insert into item select $i, null, $n, '{$f}', 'w$f v$a', '{"n": $f}'
     where not exists (select from item where $SEARCH)
 
+--: search !upgrade any-level
+select id, v from item [[where $SPATIAL;;$NEAREST]]
+
+--: search !upgrade item=*
+update item set v = $n where [[id = $i;;$SPATIAL;;id in (select id from item $NEAREST)]];
+select id, v from item [[where $SPATIAL;;$NEAREST]]
+
 --: statement-snapshots any-level frequent
 select v + <<[[others;;others_later]]~~others>>(id) = 600 as holds from account where id = $a
 

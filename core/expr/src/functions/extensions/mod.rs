@@ -13,7 +13,7 @@ mod statement_statistics;
 mod trigram;
 mod unaccent;
 mod uuid;
-pub(crate) mod vector;
+mod vector;
 
 use basalt_types::extension::Extension;
 use basalt_types::{FormatSettings, SqlType};

@@ -72,6 +72,9 @@ fn strategies(function: &Function, settings: &FormatSettings) -> Strategies {
         11_205 => [word, None],
         11_206 => [None, strict_word],
         11_207 => [strict_word, None],
+        11_208 => [Some(Strategy::MostSimilar); 2],
+        11_209 | 11_211 => [None, Some(Strategy::MostSimilar)],
+        11_210 | 11_212 => [Some(Strategy::MostSimilar), None],
         _ => [None; 2],
     }
 }

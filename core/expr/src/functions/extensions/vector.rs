@@ -6,11 +6,12 @@ use basalt_fiber::preemption::{Charging, charge};
 use basalt_types::SqlType::{Bit, Float4Array, Float8, Float8Array, HalfVec, Int4, Int4Array};
 use basalt_types::SqlType::{NumericArray, Vector};
 use basalt_types::extension::vector::{check_dimensions, elements, precision, to_datum};
-use basalt_types::{Datum, SqlType, bit_string};
+use basalt_types::inverted::Strategy;
+use basalt_types::{Datum, FormatSettings, SqlType, bit_string};
 use basalt_vector::code::Metric;
 use basalt_vector::distance;
 
-use super::module::{Cast, Module, cast};
+use super::module::{Cast, Module, Strategies, cast};
 use crate::aggregate::{Aggregate, AggregateSteps};
 use crate::cast::CastContext::{Assignment, Implicit};
 use crate::function::{Function, row};
@@ -22,6 +23,7 @@ pub(super) static MODULE: Module = Module {
     operators: OPERATORS,
     casts: CASTS,
     aggregates: AGGREGATES,
+    strategies,
     ..Module::EMPTY
 };
 
@@ -34,14 +36,14 @@ const OPERATORS: TypeOperators = &[
     ("<~>", 14_560), ("<%>", 14_561),
 ];
 
-/// Returns the metric that `function` computes, if it is a distance that an index can serve.
-pub fn metric(function: &Function) -> Option<Metric> {
-    match function.oid {
-        14_520 | 14_540 => Some(Metric::Euclidean),
-        14_521 | 14_541 => Some(Metric::NegativeInnerProduct),
-        14_522 | 14_542 => Some(Metric::Cosine),
-        _ => None,
-    }
+fn strategies(function: &Function, _: &FormatSettings) -> Strategies {
+    let metric = match function.oid {
+        14_520 | 14_540 => Metric::Euclidean,
+        14_521 | 14_541 => Metric::NegativeInnerProduct,
+        14_522 | 14_542 => Metric::Cosine,
+        _ => return [None; 2],
+    };
+    [Some(Strategy::Nearest(metric)); 2]
 }
 
 /// Declares the functions of each type, given its first OID, its name and that of its norm.

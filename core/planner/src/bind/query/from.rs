@@ -286,6 +286,9 @@ impl Binder<'_> {
                 let (plan, scope) =
                     self.as_from_item(|binder| binder.table_factor(name, alias, *is_only))?;
                 match sample {
+                    Some(sample) if sample.method == ast::SampleMethod::SystemRows => {
+                        Ok((self.sample_rows(plan, &sample.percent)?, scope))
+                    }
                     Some(sample) => Ok((self.table_sample(plan, sample)?, scope)),
                     None => Ok((plan, scope)),
                 }
@@ -367,7 +370,7 @@ impl Binder<'_> {
             let message = "sample percentage must be between 0 and 100";
             return Err(SqlError::new(SqlState::InvalidTablesampleArgument, message));
         }
-        let condition = if !sample.is_bernoulli && self.context.catalog.cluster_format().0 >= 4 {
+        let condition = if sample.method == ast::SampleMethod::System && self.context.catalog.cluster_format().0 >= 4 {
             self.exprs.call(basalt_plan::selectivity::SAMPLE_BLOCKS, vec![percent])?
         } else {
             let random = self.exprs.call("random", Vec::new())?;

@@ -11,6 +11,7 @@ pub(super) mod record_functions;
 pub(super) mod recursive_cte;
 pub(super) mod row_functions;
 pub(super) mod rows_from;
+mod sample_rows;
 pub(super) mod search_and_cycle;
 pub(super) mod select;
 pub(super) mod values;
