@@ -25,7 +25,9 @@ use bytes::Bytes;
 
 use crate::ExecContext;
 use crate::operator::top_rows;
-use crate::storage_reader::{BATCH_BYTES, KeyRange, ScanPosition, ScanRequest, ScanSink, ScanSource};
+use crate::storage_reader::{
+    BATCH_BYTES, KeyRange, ScanPosition, ScanRequest, ScanSink, ScanSource,
+};
 
 /// The number of rows in the first page of a vector index, at least and for each wanted row. Most
 /// searches need no second page, for which the codes would be scanned again.
@@ -160,7 +162,11 @@ impl<'p> NearestScan<'p> {
     }
 
     /// Examines the next candidates or, at the end of the search, passes a batch of rows to `found`.
-    pub fn step(&mut self, found: &mut dyn ScanSink<'_>, context: &ExecContext<'_>) -> SqlResult<Progress> {
+    pub fn step(
+        &mut self,
+        found: &mut dyn ScanSink<'_>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Progress> {
         if self.is_complete {
             let mut bytes = 0;
             while bytes < BATCH_BYTES
@@ -169,7 +175,11 @@ impl<'p> NearestScan<'p> {
                 found.add_shared(&row);
                 bytes += row.len();
             }
-            return Ok(if self.nearest.is_empty() { Progress::Finished } else { Progress::Continues });
+            return Ok(if self.nearest.is_empty() {
+                Progress::Finished
+            } else {
+                Progress::Continues
+            });
         }
         let Some(start) = self.next_search() else { return Ok(Progress::Abandoned) };
         let request = ScanRequest {
@@ -196,7 +206,8 @@ impl<'p> NearestScan<'p> {
     fn next_search(&self) -> Option<Vec<u8>> {
         if let Datum::Bytea(vector) = &self.origin {
             let is_small = basalt_runtime::buggify!("vector search: a page is small");
-            let first = if is_small { 2 } else { PAGE_ROWS_MIN.max(PAGE_ROWS_PER_ROW * self.wanted) };
+            let first =
+                if is_small { 2 } else { PAGE_ROWS_MIN.max(PAGE_ROWS_PER_ROW * self.wanted) };
             // A chunk whose first page was not enough gets larger ones.
             let is_first = VectorPosition::of(&self.position).ok()?.last.is_none();
             let page_rows = if is_first { first } else { first + 3 * self.candidates };
@@ -206,7 +217,8 @@ impl<'p> NearestScan<'p> {
                 page_rows: page_rows.min(PAGE_ROWS_MAX) as u32,
             }));
         }
-        let query = self.column.query(Strategy::Similar(*THRESHOLDS.get(self.round)?), &self.origin)?;
+        let query =
+            self.column.query(Strategy::Similar(*THRESHOLDS.get(self.round)?), &self.origin)?;
         Some(encode(&TermSearch { query, is_exact: false }))
     }
 

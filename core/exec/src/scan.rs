@@ -217,7 +217,8 @@ impl<'p> TableScanExec<'p> {
                 ready!(self.poll_next_read(context))?;
             }
             let (mut consume, mut step) = (Some(consume), Ok(ScanStep::End));
-            let may_wait = self.plan.table.is_cold() || matches!(self.plan.access, Access::Nearest { .. });
+            let may_wait =
+                self.plan.table.is_cold() || matches!(self.plan.access, Access::Nearest { .. });
             let mut read = |lender: Option<&dyn crate::Reader>| {
                 let context = ExecContext { reader: lender.unwrap_or(context.reader), ..*context };
                 if let Some(consume) = consume.take() {
@@ -563,7 +564,8 @@ impl<'p> TableScanExec<'p> {
                             filter: None,
                         };
                         let (position, others) = (ScanPosition::default(), Vec::new().into_iter());
-                        self.state = ScanState::Range { request, prefix: Vec::new(), position, others };
+                        self.state =
+                            ScanState::Range { request, prefix: Vec::new(), position, others };
                     }
                 }
                 Ok(true)
@@ -785,13 +787,16 @@ fn start<'p>(
         }
         Access::Nearest { index, distance, top, buckets } => {
             let bucket = match buckets {
-                Buckets::One(values) => match crate::key_ranges::bucket_of(table, values, context)? {
+                Buckets::One(values) => match crate::key_ranges::bucket_of(table, values, context)?
+                {
                     None => return Ok(ScanState::Keys { keys: Vec::new(), at: 0 }),
                     bucket => bucket,
                 },
                 _ => None,
             };
-            if let Some(mut search) = NearestScan::start(plan, &table.indexes[*index], distance, top, context)? {
+            if let Some(mut search) =
+                NearestScan::start(plan, &table.indexes[*index], distance, top, context)?
+            {
                 search.bucket = bucket;
                 return Ok(ScanState::Nearest(Box::new(search)));
             }

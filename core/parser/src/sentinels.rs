@@ -115,7 +115,9 @@ struct Encoder<'t> {
 pub(crate) fn encode(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     let may_begin = |token: &TokenWithSpan| {
         token.token == Token::Mul
-            || ["ROWS", "DISTINCT", "TABLE", "INDEX", "TABLESAMPLE"].iter().any(|word| is_word(token, word))
+            || ["ROWS", "DISTINCT", "TABLE", "INDEX", "TABLESAMPLE"]
+                .iter()
+                .any(|word| is_word(token, word))
     };
     if !tokens.iter().any(may_begin) {
         return tokens;

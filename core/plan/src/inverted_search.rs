@@ -148,7 +148,9 @@ impl<'a> Searchable<'a> {
     /// Returns the indexed column and the value from which `distance` measures its distance, if the
     /// index can find the rows for which that is least.
     pub fn ordering<'e>(&self, distance: &'e Expr) -> Option<(InvertedColumn, &'e Expr)> {
-        let Search::Column { column, strategy, value } = self.search(distance)? else { return None };
+        let Search::Column { column, strategy, value } = self.search(distance)? else {
+            return None;
+        };
         matches!(strategy, Strategy::Nearest(_) | Strategy::MostSimilar).then_some((column, value))
     }
 

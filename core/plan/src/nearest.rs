@@ -108,20 +108,29 @@ fn serving_index(scan: &Scan, key: Expr) -> Option<(usize, Expr)> {
 /// index can do that at less cost than the path that has been chosen.
 pub fn choose(input: &mut Logical, wanted: f64) {
     let Some((scan, key)) = sorted_scan(input) else { return };
-    let Some(((index, _), choice)) = serving_index(scan, key).zip(scan.choice.as_mut()) else { return };
+    let Some(((index, _), choice)) = serving_index(scan, key).zip(scan.choice.as_mut()) else {
+        return;
+    };
     let (rows, total) = (choice.estimate.rows.max(1.0), choice.table_rows.max(1.0));
     let candidates = (CANDIDATES_MIN + CANDIDATES_PER_ROW * wanted) * total / rows;
     let search = total * ENTRY + candidates.min(total) * (cost::INDEX_ROW + DISTANCE);
     // As for other keys, the plan for a small table must stay cheap when the table grows.
     let is_small = total < SMALL_TABLE_ROWS && choice.key == ScanKey::Sequential;
-    if wanted <= NEAREST_ROWS_MAX as f64 && (is_small || search < choice.estimate.total + rows * DISTANCE) {
-        (choice.key, choice.is_ordered, choice.is_index_only) = (ScanKey::Nearest(index), false, false);
+    if wanted <= NEAREST_ROWS_MAX as f64
+        && (is_small || search < choice.estimate.total + rows * DISTANCE)
+    {
+        (choice.key, choice.is_ordered, choice.is_index_only) =
+            (ScanKey::Nearest(index), false, false);
     }
 }
 
 /// Lowers the `input` of a `LIMIT` with `lower`, and gives its scan the search that has been
 /// [chosen](choose), if any.
-pub(crate) fn lower_input(mut input: Logical, top: TopN, lower: fn(Logical) -> Physical) -> Physical {
+pub(crate) fn lower_input(
+    mut input: Logical,
+    top: TopN,
+    lower: fn(Logical) -> Physical,
+) -> Physical {
     // The expressions can have changed since the choice, so the index is matched again.
     let search = sorted_scan(&mut input).and_then(|(scan, key)| {
         let is_chosen = matches!(scan.choice?.key, ScanKey::Nearest(_));
@@ -136,7 +145,8 @@ pub(crate) fn lower_input(mut input: Logical, top: TopN, lower: fn(Logical) -> P
             Access::KeyRange { buckets, .. } => buckets.clone(),
             _ => Buckets::All,
         };
-        *access = Access::Nearest { index, distance: Box::new(distance), top: Box::new(top), buckets };
+        *access =
+            Access::Nearest { index, distance: Box::new(distance), top: Box::new(top), buckets };
     }
     plan
 }

@@ -53,8 +53,8 @@ pub fn type_name(ty: SqlType, typmod: i32) -> String {
         SqlType::Composite(of) if !of.is_anonymous() => reference(of.oid(), &of.shape().name),
         SqlType::CompositeArray(of) => reference(of.oid(), &of.shape().name) + "[]",
         ty if ty.extension().is_some() => match ty.element() {
-            Some(element) => type_name(element, -1) + "[]",
-            None => reference(ty.info().oid, &ty.name()),
+            Some(element) => type_name(element, typmod) + "[]",
+            None => reference(ty.info().oid, &ty.name()) + &typmod::provided_suffix(typmod),
         },
         ty => typmod::format_type(ty, typmod),
     }

@@ -84,6 +84,11 @@ fn fit_text(ty: SqlType, typmod: i32, text: Arc<str>, explicit: bool) -> SqlResu
     Ok(prefix.into())
 }
 
+/// Returns the text that follows the name of an extension's type with this modifier, such as `(3)`.
+pub fn provided_suffix(typmod: i32) -> String {
+    if typmod < 0 { String::new() } else { format!("({typmod})") }
+}
+
 /// Formats a type and its modifier like PostgreSQL's `format_type`, for example
 /// `character varying(3)`.
 pub fn format_type(ty: SqlType, typmod: i32) -> String {
@@ -105,7 +110,7 @@ pub fn format_type(ty: SqlType, typmod: i32) -> String {
     match ty {
         SqlType::Varchar | SqlType::Bpchar => format!("{name}({})", typmod - 4),
         SqlType::Bit | SqlType::Varbit => format!("{name}({typmod})"),
-        _ if ty.provided().is_some() => format!("{name}({typmod})"),
+        _ if ty.provided().is_some() => format!("{name}{}", provided_suffix(typmod)),
         SqlType::Numeric => match numeric::typmod_parts(typmod) {
             Some((precision, scale)) => format!("numeric({precision},{scale})"),
             None => name.into_owned(),

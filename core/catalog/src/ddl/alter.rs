@@ -459,7 +459,8 @@ impl Resolver<'_> {
                 check.condition.clone_from(condition);
             }
         }
-        let keys = table.indexes.iter().flat_map(|index| &index.columns).map(|c| c.column);
+        let trees = table.indexes.iter().filter(|index| index.is_tree());
+        let keys = trees.flat_map(|index| &index.columns).map(|c| c.column);
         let is_key = table.primary_key.iter().copied().chain(keys).any(|key| key == position);
         if is_key {
             check_key(&[position], &table.columns)?;

@@ -458,7 +458,10 @@ impl Resolver<'_> {
         let include = include.collect::<SqlResult<Vec<ColumnIndex>>>()?;
         let positions: Vec<ColumnIndex> = columns.iter().map(|c| c.column).collect();
         let all: Vec<ColumnDef> = table.columns.iter().chain(&new).cloned().collect();
-        check_key(&positions, &all)?;
+        match request.method {
+            IndexMethod::Tree => check_key(&positions, &all)?,
+            IndexMethod::Inverted(_) => check_key_length(&positions)?,
+        }
         let part = index_columns_name(request);
         let name = match (&request.exclusion, request.name.as_deref()) {
             (Some(exclusion), name) => {
@@ -754,14 +757,19 @@ pub(super) fn check_positions(positions: &[ColumnIndex], columns: &[ColumnDef]) 
     Ok(())
 }
 
-/// Rejects a key that has too many columns or a column whose type has no sort order.
-pub(super) fn check_key(positions: &[ColumnIndex], columns: &[ColumnDef]) -> SqlResult<()> {
+fn check_key_length(positions: &[ColumnIndex]) -> SqlResult<()> {
     if positions.len() > INDEX_COLUMNS_MAX {
         return Err(SqlError::new(
             SqlState::TooManyColumns,
             format!("cannot use more than {INDEX_COLUMNS_MAX} columns in an index"),
         ));
     }
+    Ok(())
+}
+
+/// Rejects a key that has too many columns or a column whose type has no sort order.
+pub(super) fn check_key(positions: &[ColumnIndex], columns: &[ColumnDef]) -> SqlResult<()> {
+    check_key_length(positions)?;
     for &k in positions {
         let ty = columns[usize::from(k)].ty;
         if !memcomparable::is_orderable(ty) {

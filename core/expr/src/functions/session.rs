@@ -114,12 +114,17 @@ fn format_type(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
             None => "???".into(),
         }));
     };
+    let modifier = given.and_then(|m| i32::try_from(m).ok()).unwrap_or(-1);
     if ty.extension().is_some()
         && let Some(name) = user_type_name(oid, context)?
     {
-        return Ok(Datum::Text(name));
+        // The name may be qualified, and the modifier precedes the brackets of an array.
+        let (element, brackets) = name.split_at(name.trim_end_matches("[]").len());
+        return Ok(Datum::text(format!(
+            "{element}{}{brackets}",
+            typmod::provided_suffix(modifier)
+        )));
     }
-    let modifier = given.and_then(|m| i32::try_from(m).ok()).unwrap_or(-1);
     // With a NULL type modifier, PostgreSQL shows `bpchar` as `character`, and `bit` unquoted.
     let plain = given.is_none();
     let shown = if plain { ty.sql_name().into_owned() } else { typmod::format_type(ty, modifier) };

@@ -592,6 +592,8 @@ fn operator(op: &BinaryOperator) -> SqlResult<Operator> {
         B::LtCaret => "<^",
         B::GtCaret => ">^",
         B::QuestionDash => "?-",
+        B::Spaceship => "<=>",
+        B::At => "@",
         B::Custom(name) => return Ok(Operator { schema: None, name: name.clone().into() }),
         B::PGCustomBinaryOperator(parts) => {
             // Without a schema, the operator would be printed bare, with another precedence.

@@ -78,8 +78,8 @@ pub fn index_name(scan: &TableScan) -> Option<&str> {
         Access::Get { .. } | Access::KeyRange { .. } | Access::Full => {
             Some(&scan.table.primary_key_name)
         }
-        Access::Index { index, .. } | Access::Inverted { index, .. } | Access::Nearest { index, .. } => {
-            Some(&scan.table.indexes[*index].name)
-        }
+        Access::Index { index, .. }
+        | Access::Inverted { index, .. }
+        | Access::Nearest { index, .. } => Some(&scan.table.indexes[*index].name),
     }
 }

@@ -286,9 +286,9 @@ fn put_unsupported(plan: &Plan, _: &mut Encoder<'_>) {
 
 fn fits_table(scan: &TableScan) -> bool {
     let has_index = match scan.access {
-        Access::Index { index, .. } | Access::Inverted { index, .. } | Access::Nearest { index, .. } => {
-            index < scan.table.indexes.len()
-        }
+        Access::Index { index, .. }
+        | Access::Inverted { index, .. }
+        | Access::Nearest { index, .. } => index < scan.table.indexes.len(),
         _ => true,
     };
     has_index && scan.columns.iter().all(|at| usize::from(*at) < scan.table.columns.len())

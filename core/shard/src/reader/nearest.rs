@@ -76,11 +76,17 @@ pub(super) struct VectorScan<'s, 'r> {
 impl<'s> VectorScan<'s, '_> {
     /// Implements [`Reader::scan`](basalt_exec::Reader::scan), except that the size of the page limits
     /// the rows. `position` is unchanged after an error.
-    pub fn run(&self, position: &mut ScanPosition, rows: &mut dyn ScanSink<'s>) -> SqlResult<usize> {
-        let (search, mut at) = (decode::<VectorSearch>(&self.request.range.start)?, VectorPosition::of(position)?);
+    pub fn run(
+        &self,
+        position: &mut ScanPosition,
+        rows: &mut dyn ScanSink<'s>,
+    ) -> SqlResult<usize> {
+        let (search, mut at) =
+            (decode::<VectorSearch>(&self.request.range.start)?, VectorPosition::of(position)?);
         let estimator = Estimator::new(self.metric, &elements(self.column.1.ty, &search.vector));
         let limit = estimator.rank(f64::from_bits(search.cutoff));
-        let mut page = Page { candidates: Vec::new(), capacity: search.page_rows.max(1) as usize, limit };
+        let mut page =
+            Page { candidates: Vec::new(), capacity: search.page_rows.max(1) as usize, limit };
         let own_writes = self.reader.own_store(self.request.table.id);
         let store = if at.reads_own_writes { own_writes } else { Some(&self.shard.store) };
         let lists = store.and_then(|store| store.posting_lists(self.request.table.id, self.index));
@@ -122,7 +128,13 @@ impl<'s> VectorScan<'s, '_> {
 
     /// Fills `page` from the current chunk of `lists`, and returns the bytes of the entries that it has
     /// read. For the first page, it also determines the end of the chunk.
-    fn fill<'a>(&self, page: &mut Page<'a>, lists: &'a PostingLists, estimator: &Estimator, at: &mut VectorPosition) -> usize {
+    fn fill<'a>(
+        &self,
+        page: &mut Page<'a>,
+        lists: &'a PostingLists,
+        estimator: &Estimator,
+        at: &mut VectorPosition,
+    ) -> usize {
         let only = self.request.source.bucket().filter(|_| !self.request.table.is_global());
         let is_small = basalt_runtime::buggify!("vector search: a chunk is small");
         let budget = match at.last {
@@ -145,7 +157,9 @@ impl<'s> VectorScan<'s, '_> {
             }
             let bound = estimator.bound(split_code(posting.primary_key).0, page.limit);
             let candidate = Candidate { bound, posting };
-            if bound <= page.limit && last.is_none_or(|last| candidate.compare(last_bound, last).is_gt()) {
+            if bound <= page.limit
+                && last.is_none_or(|last| candidate.compare(last_bound, last).is_gt())
+            {
                 page.candidates.push(candidate);
                 if page.candidates.len() >= 2 * page.capacity {
                     page.trim();
@@ -162,13 +176,16 @@ impl<'s> VectorScan<'s, '_> {
     /// Returns the row that the statement sees, if `entry` belongs to that version. A row that the
     /// transaction has written is returned only for an entry that `is_own`.
     fn row(&self, entry: Posting<'_>, is_own: bool) -> SqlResult<Option<&'s [u8]>> {
-        let (table, bucket, (code, key)) = (self.request.table, entry.bucket, split_code(entry.primary_key));
+        let (table, bucket, (code, key)) =
+            (self.request.table, entry.bucket, split_code(entry.primary_key));
         let (store, at) = (&self.shard.store, self.reader.snapshot_ts);
         let written = self.reader.overlay.and_then(|own| own.row(table.id, bucket, key));
         let row = match written {
             _ if written.is_some() != is_own || !self.shard.ledger.owns(bucket) => None,
             Some(row) => row,
-            None => store.get(table.id, bucket, key, at).and_then(|found| self.reader.observe_row(&found)),
+            None => store
+                .get(table.id, bucket, key, at)
+                .and_then(|found| self.reader.observe_row(&found)),
         };
         let Some(row) = row else { return Ok(None) };
         if !is_own && store.has_entries_of_one_version(table.id, bucket, key) {
@@ -183,7 +200,9 @@ impl<'s> VectorScan<'s, '_> {
 
     /// Adds the whole index to the read set.
     fn record(&self) {
-        let Some(own) = self.reader.overlay.filter(|_| !self.request.skips_validation) else { return };
+        let Some(own) = self.reader.overlay.filter(|_| !self.request.skips_validation) else {
+            return;
+        };
         let (table, term) = (self.request.table, code_term());
         let columns = self.reader.columns_with_index(table, self.index);
         let source = ReadSource { table: table.id, index: Some(self.index), columns };

@@ -7,7 +7,7 @@ use basalt_fiber::preemption::{Charging, retain};
 use basalt_types::array::check_element_count;
 use basalt_types::extension::intarray::formula;
 use basalt_types::inverted::Strategy::{ContainedBy, Contains, Overlaps, Satisfies};
-use basalt_types::{Datum, FormatSettings, SqlType};
+use basalt_types::{Array, Datum, FormatSettings, SqlType};
 
 use super::module::{Module, Strategies};
 use crate::function::{Function, row};
@@ -116,7 +116,8 @@ fn sort(args: &[Datum], direction: &str) -> SqlResult<Datum> {
     } else if !direction.eq_ignore_ascii_case("asc") && numbers.len() > 1 {
         return Err(invalid_parameter("second parameter must be \"ASC\" or \"DESC\""));
     }
-    array(args, 0)?.with_elements(numbers.into_iter().map(Datum::Int4).collect()).map(Datum::Array)
+    let elements = numbers.into_iter().map(Datum::Int4).collect();
+    Ok(Datum::Array(Array::new(array(args, 0)?.lengths(), elements)))
 }
 
 fn position(numbers: &[i32], wanted: i64) -> SqlResult<Datum> {

@@ -129,7 +129,8 @@ fn initial_sound(word: &[u8]) -> (&'static str, usize) {
         [b'A', b'E', ..] => ("E", 2),
         [b'G' | b'K' | b'P', b'N', ..] => ("N", 2),
         [b'W', b'R', ..] => ("R", 2),
-        [b'W', b'H' | b'A' | b'E' | b'I' | b'O' | b'U', ..] => ("W", 2),
+        [b'W', b'H', ..] => ("H", 2),
+        [b'W', b'A' | b'E' | b'I' | b'O' | b'U', ..] => ("W", 2),
         [b'X', ..] => ("S", 1),
         [vowel @ (b'A' | b'E' | b'I' | b'O' | b'U'), ..] => (letter_text(*vowel), 1),
         _ => ("", 0),
@@ -148,10 +149,10 @@ fn next_sound(before: &[u8], rest: &[u8]) -> (&'static str, usize) {
     let ends_at = |at: usize| !rest.get(at).is_some_and(u8::is_ascii_alphabetic);
     match (back(1), rest) {
         (last, [letter, ..]) if last == *letter && last != b'C' => ("", 1),
-        (b'M', [b'B', ..]) | (b'C', [b'K', ..]) | (_, [b'T', b'C', b'H', ..]) => ("", 1),
+        (b'M', [b'B', ..]) | (b'C', [b'K', ..]) => ("", 1),
         (_, [b'C', b'I', b'A', ..]) => ("X", 2),
-        (b'S', [b'C', b'E' | b'I' | b'Y', ..]) => ("", 2),
-        (_, [b'C', b'E' | b'I' | b'Y', ..]) => ("S", 2),
+        (b'S', [b'C', b'E' | b'I' | b'Y', ..]) => ("", 1),
+        (_, [b'C', b'E' | b'I' | b'Y', ..]) => ("S", 1),
         (b'S', [b'C', b'H', ..]) | (_, [b'C', b'H', b'R', ..]) => ("K", 2),
         (_, [b'C' | b'S', b'H', ..]) => ("X", 2),
         (_, [b'D', b'G', b'E' | b'I' | b'Y', ..]) => ("J", 2),
