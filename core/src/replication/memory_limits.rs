@@ -28,8 +28,8 @@ const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 const FULL_PERCENT: u64 = 90;
 /// The share of its capacity, in percent, from which a follower keeps its log short.
 const PRESSURE_PERCENT: u64 = 75;
-/// The log of a follower that catches up may take its free capacity divided by this number, because
-/// rows take more memory than their entries.
+/// The entries that a follower has yet to apply may take its free capacity divided by this number,
+/// because each is also buffered for the WAL, and its rows take still more memory.
 const BACKLOG_DIVISOR: u64 = 4;
 /// A snapshot file below the memory limit divided by this number is assumed to fit.
 const SMALL_SNAPSHOT_DIVISOR: u64 = 16;
@@ -175,12 +175,12 @@ pub fn refuses_entries(state: &State, group: GroupId, is_catching_up: bool) -> b
         return false;
     }
     let Some(free) = capacity.checked_sub(shard.store.bytes()) else { return true };
-    let log_bytes = shard.group.node().log_bytes() as u64;
+    let (log_bytes, allowed) = (shard.group.node().log_bytes() as u64, free / BACKLOG_DIVISOR);
     let has_backlog = is_catching_up && shard.group.committed() > shard.applied;
     // A log above its own limit is being compacted, so that refusal ends by itself.
     limits.is_leader_too_large
-        || log_bytes > free + state.memory.log_limit(&state.env)
-        || has_backlog && log_bytes > free / BACKLOG_DIVISOR
+        || log_bytes > allowed + state.memory.log_limit(&state.env)
+        || has_backlog && log_bytes > allowed
 }
 
 /// Waits, with a timeout, until this follower knows whether the rows of `leader` fit, unless their
