@@ -76,6 +76,46 @@ def test_first_ports_of_a_process_outlive_its_first_instance():
         assert "default_2_1" in cluster.command("status")
 
 
+def metric(node, name):
+    return int(re.search(rf"^basalt_{name} (\d+)", node.get("/metrics"), re.M)[1])
+
+
+def load_megabytes(db, count):
+    db.execute("CREATE TABLE t (id int PRIMARY KEY, v text)")
+    rows = "SELECT %s * 1000 + g, repeat('x', 1000) FROM generate_series(1, 1000) g"
+    for batch in range(count):
+        db.execute(f"INSERT INTO t {rows}", [batch])
+
+
+def test_table_rewrite_does_not_spread_a_home():
+    cluster = Cluster(2, factor=1)
+    for node in cluster.nodes:
+        node.flags = [*node.flags, "--memory=64M"]
+    with cluster, psycopg.connect(cluster.live().url(), autocommit=True) as db:
+        cluster.wait_balanced()
+        cluster.live().admin("ALTER SYSTEM SET default_placement = home;\n")
+        load_megabytes(db, 24)
+        with db.transaction():
+            db.execute("ALTER TABLE t ALTER id TYPE bigint")
+            assert max(metric(node, "memory_tracked_bytes") for node in cluster.nodes) > 39 << 20
+            db.execute("SELECT pg_sleep(2)")
+            assert [metric(node, "migration_rows_total") for node in cluster.nodes] == [0, 0]
+
+
+def test_follower_with_a_lower_limit_stops_and_resumes():
+    cluster = Cluster(3, factor=3)
+    for node, limit in zip(cluster.nodes, ["256M", "256M", "64M"]):
+        node.flags = [*node.flags, f"--memory={limit}"]
+    small = cluster.nodes[2]
+    with cluster, psycopg.connect(cluster.live().url(), autocommit=True) as db:
+        load_megabytes(db, 70)
+        wait_until(lambda: "has stopped replicating" in cluster.command("status"))
+        assert metric(small, "memory_tracked_bytes") < 64 << 20
+        for bound in (40_000, 10_000):
+            db.execute("DELETE FROM t WHERE id > %s", [bound])
+        wait_until(lambda: "Nothing needs attention" in cluster.command("status"))
+
+
 def test_instances_of_one_process_join_different_replica_sets():
     cluster = Cluster(1, factor=2)
     node = cluster.nodes[0]

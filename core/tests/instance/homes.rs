@@ -567,14 +567,11 @@ fn is_whole(world: &World) -> bool {
 }
 
 #[test]
-fn a_temporary_peak_does_not_spread_a_home() {
+fn a_temporary_table_does_not_spread_a_home() {
     for factor in [1, 3] {
         let mut world = small_cluster(factor);
         grow(&mut world, "t", 27);
         let sent = metric(&mut world, 0, "basalt_migration_rows_total");
-        world.expect(0, B, &[("begin; alter table t alter id type bigint", "ALTER TABLE")]);
-        world.run(Duration::from_secs(3));
-        world.expect(0, B, &[("rollback", "ROLLBACK")]);
         world.expect(0, A, &[("create temp table scratch (like t)", "CREATE TABLE")]);
         grow(&mut world, "scratch", 38);
         world.run(Duration::from_secs(3));

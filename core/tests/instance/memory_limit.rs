@@ -123,7 +123,11 @@ fn small_follower_stops_at_its_limit_and_resumes_when_the_rows_fit() {
         let refusal = super::controls::ask(&mut world, Body::Control { request: 1, command });
         // A replica that has not caught up since its restart is not online.
         let message = refusal.unwrap_err().message;
-        assert!(message.ends_with("is out of memory") || is_absent && message.ends_with("is not online"), "{message}");
+        assert!(
+            message.ends_with("is out of memory")
+                || is_absent && message.ends_with("is not online"),
+            "{message}"
+        );
         if is_raised {
             set_memory(&world, 2, 8 * SMALL_LIMIT);
         } else {
