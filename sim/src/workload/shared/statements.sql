@@ -234,6 +234,14 @@ update item set v = v % 20 + 1 where id = $i;
 fetch all from c;
 close c
 
+--: account=*
+declare c cursor for select id, v[[;;, (select count(*) from item where v > a.id)]] from account a
+    order by id [[;;desc]] [[;;limit 4]] for update of a;
+fetch $f from c;
+update account set v = v where current of c returning id;
+fetch $f from c;
+close c
+
 --: item=$i
 insert into item values ($i, $f, $n, '{$f,$a}', 'w$f v$a', '{"n": $f, "k$a": 0}')
     [[;;on conflict do nothing]] returning id, v
