@@ -37,7 +37,7 @@ PLANNER_SETTINGS = ["seqscan", "bitmapscan", "sort", "hashjoin", "mergejoin", "m
 COLUMNS = [
     "v", "v", "w('c', t.id)", "w('d', v)", "nextval('s')", "total()", "old_total()",
     "case when v > 1 then w('e', t.id) end", "(select w('q', k) from u where u.id = t.id)",
-    "(select count(*) from u where u.id > t.id)", "(select w('o', 7))", "60 / (t.id - 9)",
+    "(select count(*) from u where u.id > t.id)", "60 / (t.id - 9)",
 ]  # fmt: skip
 CONDITIONS = [
     "true", "true", "v > 0", "w('f', t.id) % 2 = 0", "v <> 2 and w('g', v) < 4",
@@ -63,12 +63,14 @@ def query(rng):
     return rng.choice([
         inner, inner, inner,
         f"select id, w('p', id) as c from (select * from ({inner}) y offset 0) z where w('r', id) <> 4",
-        f"with z as materialized ({inner}) select * from z",
+        # A materialized CTE without effects is computed in advance, with its errors.
+        f"with z as materialized ({inner.replace('60 /', '60 *')}) select * from z",
         f"({inner}) union all select g, w('n', g), 0 from generate_series(1, 3) g".replace(locking, ""),
         "select t.id, l.c from (select id, v from t order by id offset 0) t,"
         " lateral (select w('l', t.id) as c offset 0) l where w('m', l.c) > 2",
         f"select t.id, {columns} from (select g, g % 4 from generate_series(1, 7) g) t (id, v)"
         f" where {condition}{bounds}",
+        f"select (select w('o', 7)) as a, id from t where {condition} order by {order}",
         "select sum(w('s', id)) as a from t where id = 3 having w('t', count(*)::int) > 0",
     ])  # fmt: skip
 
