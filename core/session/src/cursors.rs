@@ -29,6 +29,7 @@ use basalt_types::{Datum, FormatSettings};
 
 use super::engine::{Engine, Tag};
 use super::execution::{self, Execution, RowDestination};
+use crate::filter_settings::FilterSettings;
 use crate::lazy_query::LazyQuery;
 use crate::message_loop::{Session, execution};
 use crate::portal::PortalState;
@@ -81,6 +82,9 @@ pub(super) struct Cursor {
     pub query_loop: Option<LoopBatch>,
     /// The state in which the query was opened, or `None` after the first fetch.
     pub opening: Option<Box<Opening>>,
+    /// The number of rows that fetches have asked for, and the settings of the first of them.
+    pub requested: usize,
+    pub filter_settings: FilterSettings,
 }
 
 /// The inputs with which the query of a cursor was opened. PostgreSQL starts the query only at the
@@ -401,6 +405,8 @@ impl Cursor {
             is_pinned,
             query_loop,
             opening: None,
+            requested: 0,
+            filter_settings: FilterSettings::default(),
         }
     }
 

@@ -19,6 +19,7 @@ use super::spooled_rows::SpooledRows;
 use crate::client_frontend::{ClientFrontend, needs_finishing};
 use crate::engine::Tag;
 use crate::fairness::{TEXT_BYTES_PER_TURN, is_long_text};
+use crate::filter_settings::FilterSettings;
 use crate::lazy_query::{self, LazyQuery};
 use crate::message_loop::{Session, execution};
 use crate::parameter_domains::{self, ParameterDomains};
@@ -387,13 +388,21 @@ impl<E: Engine> Session<E> {
             match lazy_plan {
                 Some(plan) if has_block => {
                     let lazy = Some(Box::pin(LazyQuery::open(frontend, &plan, &params)).await?);
-                    self.portals.get_mut(name)?.state = PortalState::Suspended { rows, lazy, tag };
+                    let portal = self.portals.get_mut(name)?;
+                    portal.filter_settings = FilterSettings::of(&plan, &self.context);
+                    portal.state = PortalState::Suspended { rows, lazy, tag };
                     return Ok(());
                 }
                 Some(plan) => prepared = Arc::new(plan.first_rows(wanted as u64)),
                 None => {}
             }
         }
+        // Without a block, a change could only come from the query itself.
+        self.portals.get_mut(name)?.filter_settings = if has_block {
+            FilterSettings::of(&prepared, &self.context)
+        } else {
+            FilterSettings::default()
+        };
         if self.may_suspend(&prepared) {
             let Portal { params, formats, .. } = self.portals.get_mut(name)?;
             let (params, formats) = (params.clone(), formats.clone());
@@ -415,6 +424,11 @@ impl<E: Engine> Session<E> {
     /// Computes further rows of the portal `name`, unless it has rows ready. A lazy query computes
     /// `wanted` of them.
     pub(super) async fn compute_portal_rows(&mut self, name: &str, wanted: usize) -> SqlResult<()> {
+        if let Portal { state: state @ PortalState::Suspended { .. }, filter_settings, .. } =
+            self.portals.get_mut(name)?
+        {
+            filter_settings.check(&self.context).inspect_err(|_| *state = PortalState::Failed)?;
+        }
         if self.producer.is_some() {
             self.produce_for_portal(name).await?;
         }

@@ -53,7 +53,7 @@ pub struct OpenQuery {
 #[derive(Debug)]
 pub(crate) struct LazyQuery {
     /// The statement that stands for each fetch. It has the query's columns and accesses.
-    fetch: Arc<Prepared>,
+    pub fetch: Arc<Prepared>,
     pub state: Box<OpenQuery>,
 }
 

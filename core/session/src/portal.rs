@@ -12,6 +12,7 @@ use basalt_types::Datum;
 use basalt_types::text_format::truncate_name;
 
 use super::engine::Tag;
+use crate::filter_settings::FilterSettings;
 use crate::lazy_query::LazyQuery;
 use crate::parameter_domains::ParameterDomains;
 use crate::plan_memory::StatementMemory;
@@ -165,6 +166,8 @@ pub(super) struct Portal {
     pub memory: Option<Box<Memory>>,
     pub formats: ResultFormats,
     pub state: PortalState,
+    /// The settings to check before a suspended portal continues.
+    pub filter_settings: FilterSettings,
     /// The creation time, in microseconds since 2000-01-01.
     pub created_at: i64,
 }

@@ -46,7 +46,8 @@ fn suspended_portal_calls_functions_for_the_fetched_rows() {
         assert_eq!(session.run(list), "NOTICE p\nDO");
         session.run("rollback; begin");
         let filter = Some("select id from inv where log_call(id) > 0");
-        assert_eq!(fetch(session, filter, 2), Err("0A000".to_owned()));
+        assert_eq!(fetch(session, filter, 2), Ok(2));
+        assert_eq!(session.run("delete from calls"), "DELETE 2");
     }
 }
 

@@ -18,6 +18,7 @@ use crate::cursors::{
     no_cursor,
 };
 use crate::engine::{StatementEngine, Tag};
+use crate::filter_settings::FilterSettings;
 use crate::lazy_query::{self, LazyQuery};
 use crate::portal::cannot_run;
 
@@ -288,7 +289,17 @@ async fn compute_rows(
             (cursor.rows, cursor.lazy) =
                 Box::pin(open_query(frontend, &Arc::new(plan), &opening.params)).await?;
         }
-        let wanted = needed.saturating_sub(cursor.rows.count() as usize);
+        let count = cursor.rows.count() as usize;
+        if cursor.requested == 0 {
+            let query = cursor.lazy.as_ref().map_or(&cursor.prepared, |lazy| &lazy.fetch);
+            cursor.filter_settings = FilterSettings::of(query, frontend.context());
+        }
+        // A query that has been asked for more rows than it has is complete.
+        if cursor.requested < needed && cursor.requested <= count && !cursor.is_committed {
+            cursor.filter_settings.check(frontend.context())?;
+        }
+        cursor.requested = cursor.requested.max(needed);
+        let wanted = needed.saturating_sub(count);
         let CursorRows::Values(values) = &mut cursor.rows else { return Ok(()) };
         let Some(lazy) = cursor.lazy.take_if(|_| wanted > 0) else { return Ok(()) };
         // As in PostgreSQL, only a cursor that is declared `SCROLL` is certain to move backward.

@@ -241,7 +241,9 @@ impl Binder<'_> {
         // omitted. So must `nextval`, which also runs for the rows that are skipped.
         let calls_after_locking = locks_rows
             && exprs.iter().any(Expr::calls_user_code)
-            && !exprs.iter().any(|expr| self.calls_volatile_routine(expr) || expr.has_side_effects());
+            && !exprs
+                .iter()
+                .any(|expr| self.calls_volatile_routine(expr) || expr.has_side_effects());
         if may_defer || calls_after_locking {
             let mut is_late: Vec<bool> = exprs.iter().map(Expr::is_volatile).collect();
             let compared = keys.iter().flat_map(|key| key.expr.columns());
