@@ -62,10 +62,12 @@ def query(rng):
     inner = f"select t.id, {columns} from t where {condition} order by {order}{bounds}{locking}"
     return rng.choice([
         inner, inner, inner,
-        f"select id, w('p', id) as c from (select * from ({inner}) y offset 0) z where w('r', id) <> 4",
+        f"select id, w('p', id) as c from (select * from ({inner}) y offset 0) z"
+        " where w('r', id) <> 4",
         # A materialized CTE without effects is computed in advance, with its errors.
         f"with z as materialized ({inner.replace('60 /', '60 *')}) select * from z",
-        f"({inner}) union all select g, w('n', g), 0 from generate_series(1, 3) g".replace(locking, ""),
+        f"({inner.replace(locking, '')}) union all"
+        " select g, w('n', g), 0 from generate_series(1, 3) g",
         "select t.id, l.c from (select id, v from t order by id offset 0) t,"
         " lateral (select w('l', t.id) as c offset 0) l where w('m', l.c) > 2",
         f"select t.id, {columns} from (select g, g % 4 from generate_series(1, 7) g) t (id, v)"
