@@ -377,7 +377,10 @@ impl State {
         if let Some((used, _)) = self.admission().blocked_table(Some(progress.id), uses) {
             return Ok(Some(LockConflict::TableLock(used)));
         }
-        if let Some(row) = self.transactions.first_blocked(progress, rows.iter().cloned()) {
+        let is_private = tables.iter().all(|id| self.transactions.is_private(progress.id, *id));
+        if !is_private
+            && let Some(row) = self.transactions.first_blocked(progress, rows.iter().cloned())
+        {
             return Ok(Some(LockConflict::Row(row)));
         }
         let tables: Vec<TableId> = tables.iter().copied().collect();

@@ -231,3 +231,14 @@ fn single_statements_change_most_of_the_memory() {
     check_clean(&mut session.world);
     session.expect(TOTALS, "2401 | 0\n");
 }
+
+#[test]
+fn rows_of_a_truncated_table_are_not_locked() {
+    let mut session = small_replica_set(1);
+    for level in ["serializable", "read committed"] {
+        session.run(&format!("begin isolation level {level}; truncate t"));
+        session.expect(&inserts(100), "INSERT 0 50");
+        assert_eq!(session.world.state(0, |state| state.transactions.locks.count()), 0);
+        session.expect(&format!("commit; {TOTALS}"), "100 | 0\n");
+    }
+}

@@ -21,6 +21,11 @@ impl Transactions {
         self.open.get(&id)?.draft.definitions.get(&table)
     }
 
+    /// Returns whether the stored `table` is private to the uncommitted DDL of the transaction `id`.
+    pub fn is_private(&self, id: TransactionId, table: TableId) -> bool {
+        self.open.get(&id).is_some_and(|open| open.draft.is_private(table))
+    }
+
     /// Keeps buckets from leaving this replica set until the transaction `id` ends. Its snapshot
     /// follows new commits again, because it must see the rows that its schema changes write.
     pub fn pin_buckets_for_draft(&mut self, id: TransactionId) {

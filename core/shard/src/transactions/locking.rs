@@ -8,6 +8,9 @@
 //! A serializable transaction can leave written rows unlocked, because validation detects their
 //! changes. It must still not overwrite a row that another transaction has locked, so it checks
 //! them against the lock table when it commits.
+//!
+//! No transaction locks the rows that it writes to a table that it has created, truncated or
+//! rewritten, because no other transaction can reach them.
 
 use std::collections::BTreeSet;
 
@@ -139,7 +142,7 @@ impl OpenTransaction {
             false => WRITE_LOCKS_MAX.saturating_sub(locks.held_by(progress.id)),
         };
         let locker = Locker::for_statement(*progress);
-        for write in writes {
+        for write in writes.iter().filter(|write| !self.draft.is_private(write.table)) {
             write_locks(store, write).for_each(|request| match capacity {
                 0 => self.has_unlocked_writes = true,
                 _ => {
