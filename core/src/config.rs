@@ -159,6 +159,10 @@ pub struct ColdLimits {
     pub stage_at: u64,
     /// The size of a transaction's buffered writes to cold tables at which they are spilled to disk.
     pub spill_at: u64,
+    /// The size of the rows in memory above which large transactions keep no second copy of any. The
+    /// replicas then defer spilled writes, and a rewrite buffers its rows.
+    #[serde(default = "never")]
+    pub defer_at: u64,
     /// The largest size of the block cache. It is smaller while other uses need the memory.
     pub cache: u64,
     /// The size of a block before compression.
@@ -180,6 +184,7 @@ impl ColdLimits {
             write_buffer,
             stage_at: write_buffer / 2,
             spill_at: (memory / 16).clamp(4 << 20, 64 << 20),
+            defer_at: memory / 2,
             cache: memory / 100 * 40,
             block: 8 << 10,
             partition_blocks: 32,
@@ -195,6 +200,7 @@ impl ColdLimits {
             write_buffer: 256 << 10,
             stage_at: 128 << 10,
             spill_at: 4 << 20,
+            defer_at: never(),
             cache: 4 << 10,
             block: 256,
             partition_blocks: 4,
@@ -202,6 +208,10 @@ impl ColdLimits {
             slice_keys: 16,
         }
     }
+}
+
+fn never() -> u64 {
+    u64::MAX
 }
 
 fn catch_up_log() -> u64 {

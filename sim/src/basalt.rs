@@ -374,6 +374,9 @@ fn limits(identity: &NodeConfig) -> Limits {
     };
     let statement_memory = size(Limit::StatementBytes, default.statement_memory);
     let log_before_snapshot = limit(Limit::LogBeforeSnapshotBytes, default.log_before_snapshot);
+    let cold = identity.limits.get(&Limit::FlushBytes).map_or(default.cold, |bytes| {
+        cold_limits(*bytes, identity.limits.get(&Limit::ColdSpillBytes).copied())
+    });
     Limits {
         memory: limit(Limit::MemoryBytes, default.memory),
         uncommitted: limit(Limit::UncommittedBytes, default.uncommitted),
@@ -398,9 +401,7 @@ fn limits(identity: &NodeConfig) -> Limits {
         page_rows: size(Limit::PageRows, default.page_rows),
         buckets: u16::try_from(limit(Limit::Buckets, default.buckets.into()))
             .expect("the count fits"),
-        cold: identity.limits.get(&Limit::FlushBytes).map_or(default.cold, |bytes| {
-            cold_limits(*bytes, identity.limits.get(&Limit::ColdSpillBytes).copied())
-        }),
+        cold: ColdLimits { defer_at: limit(Limit::DeferBytes, cold.defer_at), ..cold },
     }
 }
 

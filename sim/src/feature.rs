@@ -168,7 +168,7 @@ features! {
         SmallSlices "small-slices" 25 [] "time slices of a few rows, often beside a greedy client";
         SmallEntries "small-entries" 45 [] "log entries of a few rows";
         SmallFiles "small-files" 35 [] "frequent snapshots and new WAL segments";
-        QuerySpills "query-spills" 20 [] "sorts and joins that spill a few rows";
+        QuerySpills "query-spills" 20 [] "queries and transactions that spill early";
         WriteSpills "write-spills" 50 [ColdTables] "transactions that spill a few rows";
         ImpatientMoves "impatient-moves" 30 [Moves] "handovers that abort transactions";
         SlowCpu "slow-cpu" 25 [Paced] "processors that are several times slower";

@@ -57,6 +57,8 @@ pub enum Limit {
     FlushBytes,
     /// The size at which a transaction spills its writes to cold tables.
     ColdSpillBytes,
+    /// The size of the rows in memory above which spilled writes to them are deferred.
+    DeferBytes,
     TickMs,
     ElectionTicks,
     HeartbeatTicks,

@@ -46,8 +46,6 @@ const FIRST_DELAY: Duration = Duration::from_micros(500);
 const DELAY_GROWTH_DIVISOR: u32 = 4;
 /// The maximum number of values that one request takes from a sequence.
 const SEQUENCE_VALUES_MAX: u64 = 65_536;
-/// The share of the memory limit, in percent, up to which rewritten rows are stored beside the old ones.
-const DIRECT_FILL_PERCENT: u64 = 50;
 
 /// Executes `request` as the leader of this instance's replica set.
 pub async fn handle_request(
@@ -108,16 +106,13 @@ fn led_shard(replicas: &Replicas) -> SqlResult<&ShardReplica> {
 fn must_buffer_fill(state: &State, id: TransactionId, table: TableId) -> bool {
     let Some(shard) = &state.replicas.shard else { return false };
     let (store, transactions) = (&shard.store, &state.transactions);
-    let is_short = || {
-        store.bytes() > state.env.config.limits.memory / 100 * DIRECT_FILL_PERCENT
-            || basalt_runtime::buggify!("schema: rewritten rows are buffered")
-    };
+    let is_short = store.bytes() > state.env.config.limits.cold.defer_at;
     // The feed must be able to tell rewritten rows from new ones.
     let is_possible = shard.format() >= DEFERRED_WRITES_SINCE
         && !shard.feed.is_recording()
         && !store.is_cold(table);
     transactions.buffers_fills(id, table)
-        || is_possible && transactions.replaceable_bytes(store, id) > 0 && is_short()
+        || is_short && is_possible && transactions.replaceable_bytes(store, id) > 0
 }
 
 /// Returns the homes in which this replica set owns buckets, each with their number.
@@ -441,6 +436,7 @@ impl State {
         admitted?;
         self.disk_space.check(&self.env, &self.replicas, writes)?;
         if is_buffered {
+            basalt_runtime::sometimes!("schema: rewritten rows are buffered");
             return self.transactions.buffer_fill(progress.id, writes).map(|()| true);
         }
         let now = self.env.now;

@@ -123,7 +123,7 @@ impl DeferredGrowth {
         let bytes: u64 = spilled().map(|writes| writes.buffered_bytes()).sum();
         let free = state.memory.usage(&state.env, &state.replicas).available(MemoryDemand::Growth);
         let is_deferred = INTENT_ROOM_FACTOR * bytes > free
-            || bytes > 0 && basalt_runtime::buggify!("transaction: spilled writes are deferred");
+            || bytes > 0 && store.bytes() > state.env.config.limits.cold.defer_at;
         let fenced = shard.drafts().get(&id).into_iter().flat_map(|draft| &draft.fenced);
         let is_freed = |(table, storage): &(&TableId, &TableId)| {
             table != storage && !store.is_cold(**table) && buffer.table_keys(**table) == 0
@@ -514,6 +514,9 @@ impl<'a> LargeCommit<'a> {
         transactions.check_writes(shard, &entry.writes, id).map_err(LargeCommitError::Failed)?;
         if entry.is_empty() {
             return Ok(());
+        }
+        if is_deferred {
+            basalt_runtime::sometimes!("transaction: spilled writes are deferred");
         }
         // The first entry for each table has intents, which keep other writers away from it.
         let index = match is_deferred && shard.store.has_intents_in(entry.writes[0].table) {

@@ -129,7 +129,7 @@ impl ErrorCauses {
             buggify: plan.has(Feature::Buggify),
             has_several_sets: plan.topology.has_several_sets(),
             has_impatient_moves: plan.has(Feature::ImpatientMoves),
-            has_flushes: [Limit::FlushBytes, Limit::SpillBytes, Limit::StatementBytes]
+            has_flushes: [Limit::FlushBytes, Limit::DeferBytes]
                 .iter()
                 .any(|limit| plan.limits.contains_key(limit))
                 || plan.has(Feature::Maintenance),
