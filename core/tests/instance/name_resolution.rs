@@ -106,7 +106,7 @@ fn added_column_cannot_capture_a_stored_name() {
 }
 
 #[test]
-fn inlined_function_cannot_be_changed() {
+fn inlined_function_can_be_changed_only_in_an_index() {
     let replace = "a: create or replace function f(int) returns bool immutable return $1 >";
     run_on_one_and_three(&format!(
         "{replace} 0 => CREATE FUNCTION
@@ -114,7 +114,7 @@ fn inlined_function_cannot_be_changed() {
          {replace} 0 => CREATE FUNCTION
          {replace} 1 => 0A000
          a: alter table t drop constraint c; create index i on t (f(v)) => CREATE INDEX
-         {replace} 1 => 0A000
+         {replace} 2 => CREATE FUNCTION
          a: drop index i; create domain d int check (f(value)) => CREATE DOMAIN
          {replace} 1 => 0A000
          a: drop domain d => DROP DOMAIN
@@ -187,7 +187,7 @@ fn printed_definitions_keep_their_tokens() {
            a: create view w3 as select "e"'1\t2' a; table w3 => t2
            a: select pg_get_viewdef('w3') => ('1\t2'::text)::e
            a: create view w4 as select $1$a$1$ => 42601
-           a: create view w4 as select 0x10 => 42601
+           a: create view w4 as select 0x1g => 42601
            a: create view w4 as select "$1".a from u "$1" => 42939
            a: select u&"a" from (select 1 u, 2 a) q => 0A000
            a: create function f() returns int begin atomic select 7 as case; end; select f() => 7

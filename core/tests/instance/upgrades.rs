@@ -170,6 +170,36 @@ fn additions_of_format_3_are_refused_until_the_upgrade_is_finalized() {
 }
 
 #[test]
+fn newer_sql_is_refused_until_the_upgrade_is_finalized() {
+    let previous = FormatRange { oldest: FormatVersion::BASE, newest: FormatVersion::PREVIOUS };
+    let mut world = World::new();
+    world.add_with(|config| config.formats = previous);
+    world.run(Duration::from_secs(1));
+    restart_with(&mut world, 0, FormatRange::RELEASE);
+    world.connect(0, CONN);
+    let schema = "create table t (id int primary key, v int); create domain d int;
+                  create function f(int) returns int immutable return $1; create index on t (f(id));
+                  create view w as select id from t";
+    world.expect(0, CONN, &[(schema, "CREATE VIEW")]);
+    let statements = [
+        ("select json_array(1), '1' is json", "SELECT 1"),
+        ("select * from json_table('1', '$' columns (a int))", "SELECT 1"),
+        ("select any_value(1)", "SELECT 1"),
+        ("select uuidv7(), 'a'::xml", "SELECT 1"),
+        ("update t set v = 1 returning old.v", "UPDATE 0"),
+        ("merge into t using w on true when not matched by source then delete", "MERGE 0"),
+        ("create domain e d", "CREATE DOMAIN"),
+        ("alter table t alter v type d", "ALTER TABLE"),
+        ("alter table t set (row_versions = true)", "ALTER TABLE"),
+        ("create cast (text as int) with inout", "CREATE CAST"),
+        ("create or replace function f(int) returns int immutable return -$1", "CREATE FUNCTION"),
+    ];
+    world.expect(0, CONN, &statements.map(|(sql, _)| (sql, "basalt upgrade finalize")));
+    finalize(&mut world).unwrap();
+    world.expect(0, CONN, &statements);
+}
+
+#[test]
 fn unknown_request_gets_an_error() {
     let mut world = three_instances();
     let reply = command(&mut world, 0, Body::Unsupported { request: Some(9) });

@@ -73,5 +73,5 @@ SELECT '{'::json;
 SELECT 'x'::uuid;
 INSERT INTO kind (id, v) VALUES (4, 'longer');
 INSERT INTO kind (id, i2) VALUES (4, 40000);
-CREATE TABLE missing (id int PRIMARY KEY, v xml);
+CREATE TABLE missing (id int PRIMARY KEY, v box);
 DROP TABLE kind;
