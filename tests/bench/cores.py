@@ -5,8 +5,8 @@
 
 64 unmodified clients connect to one URL. Each row gives the CPU time per transaction of one
 instance, and that of four instances as a multiple of it. In a home, the multiple is that of the
-busiest thread, which limits the rate. Messages exclude those of Raft. The predicted multiple is that
-of `basalt advise`, which does not see the statements of functions.
+busiest thread, which limits the rate. Messages exclude those of Raft. The predicted multiple is
+that of `basalt advise`, which does not see the statements of functions.
 
 On a machine with fewer than eight cores, all Basalt servers run at the same time on one core, under
 SCHED_BATCH. They then meet the same noise, and their turns are as full as on a saturated machine.

@@ -1,4 +1,4 @@
-"""An operator's controls on real servers: weights, moves, leadership transfers and the WAL directory."""
+"""An operator's controls on real servers: weights, moves, leadership and the WAL directory."""
 
 import json
 import time

@@ -31,7 +31,7 @@ pub fn preserves_keys(
             && columns.clone().all(|column| column != key)
     };
     table.primary_key.iter().all(|key| is_preserved(*key))
-        && table.indexes.iter().all(|index| index.entry_columns().all(&is_preserved))
+        && table.indexes.iter().all(|index| index.entry_columns().all(is_preserved))
 }
 
 impl Prepared {

@@ -50,7 +50,7 @@ fn is_blind(prepared: &Prepared) -> bool {
         && !access.effects.is_volatile
         && update.assignments.iter().all(|(column, value)| is_adjustment(value, *column))
         && !update.table.primary_key.iter().any(|column| is_assigned(*column))
-        && !update.table.indexes.iter().flat_map(|index| index.entry_columns()).any(&is_assigned)
+        && !update.table.indexes.iter().flat_map(|index| index.entry_columns()).any(is_assigned)
 }
 
 /// Returns whether the new `value` of `column` is independent of the row, or only adds to its old

@@ -66,11 +66,11 @@ fn started() -> Attempts {
 #[test]
 fn lost_work_postpones_the_deadline_a_limited_number_of_times() {
     let mut attempts = started();
-    let mut deadline_after = |now| {
+    let deadline_after = |now| {
         attempts.record(Deposed(SET), second(now));
         attempts.deadline.at()
     };
-    assert_eq!([2, 3, 4, 5, 6].map(&mut deadline_after), [12, 13, 14, 15, 15].map(second));
+    assert_eq!([2, 3, 4, 5, 6].map(deadline_after), [12, 13, 14, 15, 15].map(second));
 }
 
 #[test]
