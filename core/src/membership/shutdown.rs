@@ -38,6 +38,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time after the drain at which requests stop waiting for the log. The rest of
 /// [`SHUTDOWN_TIMEOUT`] is left for sending their errors.
 const INTERRUPT_AFTER: Duration = Duration::from_millis(2500);
+/// How long a former leader keeps redirecting requests while the ring does not name its successor.
+const REDIRECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long an expelled instance waits for its sessions to close.
 const EXPEL_TIMEOUT: Duration = Duration::from_millis(500);
 /// The time in which another instance of the process must list its sessions, unless it has exited.
@@ -149,7 +151,8 @@ async fn leave(instance: &InstanceHandle, followers_known_at: Mono) {
             // A participant that misses an outcome keeps its rows locked for the in-doubt timeout.
             let idle = state.clients.count() == 0
                 && state.rpc.inflight.is_idle()
-                && !state.rpc.outcomes.has_pending_commits();
+                && !state.rpc.outcomes.has_pending_commits()
+                && (now >= began + REDIRECT_TIMEOUT || !is_successor_unannounced(state));
             // Services stop last, because the requests in progress may need them.
             if is_drained && idle {
                 state.plugins.close();
@@ -165,6 +168,15 @@ async fn leave(instance: &InstanceHandle, followers_known_at: Mono) {
     notify::withdraw(instance).await;
     super::shutdown_file::write(instance).await;
     instance.borrow_mut().env.stop(StopReason::Shutdown);
+}
+
+/// Returns whether the ring still names this instance as the leader of its replica set, although
+/// another one leads. Requests then still arrive, and their outcome would be unknown after an exit.
+fn is_successor_unannounced(state: &State) -> bool {
+    let (own_id, group) = (state.env.instance_id(), state.replicas.own_group());
+    let set = state.replicas.ring.as_ref().and_then(|ring| ring.state.replicasets.get(&group));
+    set.is_some_and(|set| set.current_master == Some(own_id))
+        && state.replicas.leader_of(group) != Some(own_id)
 }
 
 /// Stops an expelled instance, after terminating its sessions with SQLSTATE `57P01`.

@@ -126,6 +126,11 @@ fn rolling_restart_fails_no_transaction_and_pauses_briefly() {
     for at in 0..NODES {
         world.push(at, 0, NodeInput::Event(Box::new(Event::Shutdown)));
         let stopping = run_until(world, terminals, |world| world.nodes[at].stopped.is_some());
+        let is_listed = world.state(at, |state| {
+            let mut sets = state.replicas.ring.as_ref().unwrap().state.replicasets.values();
+            sets.any(|set| set.current_master == Some(state.env.instance_id()))
+        });
+        assert!(!is_listed, "node {at} has stopped while requests are still sent to it");
         world.kill(at);
         let peer = PeerAddr::new(world.nodes[at].config.address.as_str());
         for other in (0..NODES).filter(|other| *other != at) {
@@ -141,7 +146,6 @@ fn rolling_restart_fails_no_transaction_and_pauses_briefly() {
         }
         let starting = run_until(world, terminals, |world| world.state(at, State::is_ready));
         pauses_ms.push([stopping, absent, starting].map(|pause| pause / MS));
-        println!("node {at}: {:?}", pauses_ms[at]);
     }
     let transactions: usize = terminals.iter().map(|terminal| terminal.transactions).sum();
     println!("{transactions} transactions; ms while stopping, absent, starting: {pauses_ms:?}");
