@@ -28,6 +28,8 @@ use crate::time_slice::ReadMeter;
 /// The share of the unordered plan's cost so far that an attempt may cost. It starts when it is
 /// expected to need half of that.
 const ATTEMPT_SHARE: f64 = 0.5;
+/// The cost before which the unordered plan is left alone, because it is likely to end soon.
+const WATCHED_COST_MIN: f64 = 4_000.0;
 
 /// The operator for a top-N sort that has an alternative.
 pub struct AdaptiveSortExec<'p> {
@@ -138,7 +140,8 @@ impl Operator for AdaptiveSortExec<'_> {
                     let cost_max = meter.spent * ATTEMPT_SHARE;
                     let is_due = |matches: usize| {
                         let fraction = *wanted / matches.max(1) as f64;
-                        fraction < 1.0 && 2.0 * ordered.cost_of(fraction) < cost_max
+                        let is_cheaper = fraction < 1.0 && 2.0 * ordered.cost_of(fraction) < cost_max;
+                        is_cheaper && meter.spent >= WATCHED_COST_MIN
                             || basalt_runtime::buggify!("exec: an ordered plan is tried early")
                     };
                     match ready!(found)?.map(is_due) {

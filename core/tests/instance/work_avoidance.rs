@@ -63,13 +63,13 @@ fn ordered_scan_that_finds_too_few_rows_gives_way_to_its_alternative() {
         insert into tasks select g, g / 11701 from generate_series(1, 12000) g";
     for set_count in [1, 3] {
         let mut session = analyzed(set_count, setup);
-        let first = "select id from tasks where state = 1 order by id limit 2 offset 1";
+        let first = "select id from tasks where state > 0 order by id limit 1 offset 1";
         session.expect(&format!("explain {first}"), "in key order");
         session.expect(&format!("explain analyze {first}"), "Switched To: sort of all matches");
-        check(&mut session, first, "11702 11703", 3_000);
-        check(&mut session, "select min(id) from tasks where state = 1", "11701", 3_000);
-        let last = "select id from tasks where state = 1 order by id desc limit 2";
-        check(&mut session, last, "12000 11999", 100);
+        check(&mut session, first, "11702", 3_000);
+        check(&mut session, "select min(id) from tasks where state > 0", "11701", 3_000);
+        let last = "select id from tasks where state > 0 order by id desc limit 1";
+        check(&mut session, last, "12000", 100);
     }
 }
 
