@@ -1,4 +1,5 @@
-//! A top-N sort that switches between an ordered and an unordered [plan](Alternative) for its input.
+//! A top-N sort that switches between an ordered and an unordered [plan](Alternative) for its
+//! input.
 //!
 //! ```text
 //!   chosen: unordered ──► Watch ── many matches ──┐
@@ -140,7 +141,8 @@ impl Operator for AdaptiveSortExec<'_> {
                     let cost_max = meter.spent * ATTEMPT_SHARE;
                     let is_due = |matches: usize| {
                         let fraction = *wanted / matches.max(1) as f64;
-                        let is_cheaper = fraction < 1.0 && 2.0 * ordered.cost_of(fraction) < cost_max;
+                        let is_cheaper =
+                            fraction < 1.0 && 2.0 * ordered.cost_of(fraction) < cost_max;
                         is_cheaper && meter.spent >= WATCHED_COST_MIN
                             || basalt_runtime::buggify!("exec: an ordered plan is tried early")
                     };

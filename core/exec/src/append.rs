@@ -1,7 +1,8 @@
 //! `UNION ALL`, which also combines the partitions of a table.
 //!
 //! An input is opened when its rows are needed. If the consumer requires an order, the inputs are
-//! merged, unless they are range partitions that [follow each other](Physical::input_sequence) in it.
+//! merged, unless they are range partitions that [follow each other](Physical::input_sequence) in
+//! it.
 
 use std::task::{Poll, ready};
 
@@ -21,7 +22,8 @@ pub struct AppendExec<'p> {
     inputs: [Option<&'p Physical>; 2],
     /// The order that the consumer requires, if any.
     order: Vec<SortKey>,
-    /// The arguments of [`Operator::start_small`] and [`Operator::keep_first`], if they were called.
+    /// The arguments of [`Operator::start_small`] and [`Operator::keep_first`], if they were
+    /// called.
     probable: Option<usize>,
     kept: Option<usize>,
     source: Source<'p>,

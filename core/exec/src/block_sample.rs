@@ -26,8 +26,8 @@ pub struct BlockSample {
 }
 
 impl BlockSample {
-    /// Returns the sample that `plan` asks for, and the rest of its filter. Returns `None` if it asks
-    /// for none, or if the filter must select single rows because the scan cannot skip any.
+    /// Returns the sample that `plan` asks for, and the rest of its filter. Returns `None` if it
+    /// asks for none, or if the filter must select single rows because the scan cannot skip any.
     pub fn of(
         plan: &TableScan,
         context: &ExecContext<'_>,
@@ -52,8 +52,8 @@ impl BlockSample {
         Ok(Some((sample, Expr::and(rest.iter().cloned()))))
     }
 
-    /// Draws the blocks after the current one, and returns the number of rows to skip. The next block
-    /// is [unread](BlockSample::unread) if one of them was selected.
+    /// Draws the blocks after the current one, and returns the number of rows to skip. The next
+    /// block is [unread](BlockSample::unread) if one of them was selected.
     pub fn next_gap(&mut self, context: &ExecContext<'_>) -> usize {
         let mut rng = context.eval.rng.borrow_mut();
         let is_selected = |_: &usize| (rng.next_u64() as f64) < self.fraction * u64::MAX as f64;

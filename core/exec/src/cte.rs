@@ -34,8 +34,9 @@ pub trait CteSource {
     fn changed_rows(&self) -> &ChangedRows;
 }
 
-/// Returns whether `subquery` of `prepared` is a CTE that computes its rows as its scans ask for them.
-/// The order of writes, locks and other effects must not depend on the order in which scans start.
+/// Returns whether `subquery` of `prepared` is a CTE that computes its rows as its scans ask for
+/// them. The order of writes, locks and other effects must not depend on the order in which scans
+/// start.
 pub(crate) fn is_on_demand(prepared: &Prepared, subquery: &Subquery) -> bool {
     let (Plan::Query(plan), SubqueryKind::Rows) = (&subquery.plan, subquery.kind) else {
         return false;

@@ -620,7 +620,9 @@ impl<'p> TableScanExec<'p> {
                 let examined = context.reader.scan(request, position, limit, found)?;
                 // Another replica set has examined a whole page, and returned only its matches.
                 if page_rows.is_some_and(|page| page.counts_rejected) && !position.done {
-                    context.slice.charge_read(|| self.plan.read_cost(limit.saturating_sub(examined)));
+                    context
+                        .slice
+                        .charge_read(|| self.plan.read_cost(limit.saturating_sub(examined)));
                 }
                 if let Some(sample) = &mut self.sample {
                     sample.unread = sample.unread.saturating_sub(examined);

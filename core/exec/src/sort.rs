@@ -176,8 +176,8 @@ impl<'p> SortExec<'p> {
         self.stage = Stage::Collect(SortInput { sorter, limit, cutoff: None, received: 0 });
     }
 
-    /// Collects the next batch of the input. Returns the number of rows so far, or `None` once the sort
-    /// needs no more for its first output.
+    /// Collects the next batch of the input. Returns the number of rows so far, or `None` once the
+    /// sort needs no more for its first output.
     pub fn collect_batch(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<usize>>> {
         if matches!(self.stage, Stage::New) {
             self.start(0, context)?;

@@ -71,8 +71,8 @@ pub struct ScanChoice {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct RangePartition {
     pub parent: TableId,
-    /// The position of the parent's partition that is or contains the table. All keys of a partition
-    /// are less than those of later ones.
+    /// The position of the parent's partition that is or contains the table. All keys of a
+    /// partition are less than those of later ones.
     pub position: u32,
     /// The position of the partition key among the columns of the scanned table.
     pub column: ColumnIndex,

@@ -102,7 +102,8 @@ impl<'a> Searchable<'a> {
         Searchable { columns: index.inverted_columns(table), settings }
     }
 
-    /// Creates a recognizer for the [terms that statistics count](term_columns) in the column of type
+    /// Creates a recognizer for the [terms that statistics count](term_columns) in the column of
+    /// type
     /// `ty` at position `at`.
     pub fn for_statistics(at: usize, ty: SqlType) -> Searchable<'static> {
         let columns = term_columns(ty).map(|column| (at as ColumnIndex, column)).collect();
@@ -211,8 +212,8 @@ impl<'a> Searchable<'a> {
         is_fixed(value).then_some(Search::Column { column, strategy, value })
     }
 
-    /// Returns the column that `operand` reads, if it can be searched with `strategy` for a value of
-    /// type `ty`.
+    /// Returns the column that `operand` reads, if it can be searched with `strategy` for a value
+    /// of type `ty`.
     fn indexed_column(
         &self,
         operand: &Expr,

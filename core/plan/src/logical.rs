@@ -72,8 +72,8 @@ pub enum Logical {
     Barrier {
         input: Box<Logical>,
     },
-    /// The rows of `input`, which `alternative` also computes. The search puts this node below a top-N
-    /// sort that may [switch](Switch) between the two.
+    /// The rows of `input`, which `alternative` also computes. The search puts this node below a
+    /// top-N sort that may [switch](Switch) between the two.
     Alternatives {
         input: Box<Logical>,
         alternative: Box<Logical>,

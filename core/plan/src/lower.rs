@@ -232,7 +232,8 @@ fn lower_limit(mut input: Logical, limit: Option<Expr>, offset: Option<Expr>) ->
     plan
 }
 
-/// Takes the alternative plan for the input of the sort that [`sort_limit_mut`] will find in `plan`.
+/// Takes the alternative plan for the input of the sort that [`sort_limit_mut`] will find in
+/// `plan`.
 fn take_alternative(plan: &mut Logical) -> Option<(Logical, Switch)> {
     match plan {
         Logical::Project { input, .. } | Logical::Barrier { input } => take_alternative(input),

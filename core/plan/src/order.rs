@@ -55,8 +55,8 @@ enum PartitionSpan {
 }
 
 impl Physical {
-    /// Returns the positions of the inputs of an `Append` in the sequence in which their sorted rows
-    /// follow each other in `order`, or `None` if they must be merged.
+    /// Returns the positions of the inputs of an `Append` in the sequence in which their sorted
+    /// rows follow each other in `order`, or `None` if they must be merged.
     pub fn input_sequence(&self, order: &[SortKey]) -> Option<[usize; 2]> {
         let (Physical::Append { left, right }, [key, ..]) = (self, order) else { return None };
         let column = key.expr.column_position()?;

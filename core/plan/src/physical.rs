@@ -104,9 +104,9 @@ pub struct TopN {
 
 /// A second plan for the input of a top-N sort.
 ///
-/// Such a sort either reads a key in order until it has enough rows, or reads all matches. The first
-/// is cheap if there are many matches, and the second if there are few. The optimizer chooses by its
-/// estimate, and the sort switches if that proves wrong.
+/// Such a sort either reads a key in order until it has enough rows, or reads all matches. The
+/// first is cheap if there are many matches, and the second if there are few. The optimizer chooses
+/// by its estimate, and the sort switches if that proves wrong.
 #[derive(Debug, PartialEq)]
 pub struct Alternative {
     /// A plan without motions, locks, CTE scans or volatile functions.
@@ -121,8 +121,8 @@ pub struct Alternative {
 pub enum Switch {
     /// The chosen plan is ordered. It is abandoned once its reads have cost this much.
     ToUnordered { cost_max: f64 },
-    /// The alternative is ordered, and has this estimate. It is tried once the chosen plan has found
-    /// so many matches that the alternative should cost a fraction of the reads so far.
+    /// The alternative is ordered, and has this estimate. It is tried once the chosen plan has
+    /// found so many matches that the alternative should cost a fraction of the reads so far.
     ToOrdered(Estimate),
 }
 
@@ -519,8 +519,8 @@ impl Physical {
         key.iter().zip(&table.primary_key).all(is_scalar).then_some((scan, key))
     }
 
-    /// Returns the other plan for the input of a top-N sort, if the node has one. It is not among the
-    /// [inputs](Physical::inputs).
+    /// Returns the other plan for the input of a top-N sort, if the node has one. It is not among
+    /// the [inputs](Physical::inputs).
     pub fn alternative(&self) -> Option<&Alternative> {
         let Physical::Sort { top: Some(top), .. } = self else { return None };
         top.alternative.as_deref()

@@ -445,8 +445,8 @@ impl<'a> Planner<'a> {
         prepared
     }
 
-    /// Empties the subqueries whose results the optimizer has pruned, such as a column of a view. They
-    /// keep their places, which determine the numbers of the parameters.
+    /// Empties the subqueries whose results the optimizer has pruned, such as a column of a view.
+    /// They keep their places, which determine the numbers of the parameters.
     fn remove_unused_subqueries(&self, prepared: &mut Prepared) {
         let used = self.used_params.borrow();
         for (param, subquery) in (self.statement_params..).zip(&mut prepared.subqueries) {

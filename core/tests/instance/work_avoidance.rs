@@ -4,7 +4,8 @@
 use super::distributed::replica_sets;
 use super::golden::Session;
 
-/// `k = 7`, `tags @> '{7}'` and `doc @> '{"a": 7}'` each match four rows. Half of the rows have the tag
+/// `k = 7`, `tags @> '{7}'` and `doc @> '{"a": 7}'` each match four rows. Half of the rows have the
+/// tag
 /// -1, but they all come last in key order.
 const NOTES: &str = "
     create table notes (id int primary key, k int, tags int[], doc jsonb);
@@ -73,8 +74,8 @@ fn ordered_scan_that_finds_too_few_rows_gives_way_to_its_alternative() {
     }
 }
 
-/// Half of the users are in country 0, and have the newest orders. A quarter are in country 1, and have
-/// the oldest.
+/// Half of the users are in country 0, and have the newest orders. A quarter are in country 1, and
+/// have the oldest.
 const ORDERS: &str = "
     create table users (id int primary key, country int);
     create table orders (id int primary key, buyer int);

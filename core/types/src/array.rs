@@ -424,8 +424,8 @@ impl Array {
         self.with_slice(&bounds, &[element])
     }
 
-    /// Like [`Array::with_element`], but changes the array itself. That takes amortized constant time
-    /// unless another value shares the elements, or the array grows at its start.
+    /// Like [`Array::with_element`], but changes the array itself. That takes amortized constant
+    /// time unless another value shares the elements, or the array grows at its start.
     ///
     /// Errors: as [`Array::with_element`]. The array then keeps its value.
     pub fn set_element(&mut self, subscripts: &[i32], element: Datum) -> SqlResult<()> {

@@ -399,8 +399,8 @@ fn float_log(args: &[Datum], log: fn(f64) -> f64) -> SqlResult<Datum> {
     Ok(Datum::Float8(log(value)))
 }
 
-/// Implements the condition of `TABLESAMPLE SYSTEM`, whose argument is the percentage. It selects single
-/// rows, unless a scan recognizes it and selects whole blocks instead.
+/// Implements the condition of `TABLESAMPLE SYSTEM`, whose argument is the percentage. It selects
+/// single rows, unless a scan recognizes it and selects whole blocks instead.
 fn is_sampled(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     let percent = float(args, 0)?;
     Ok(Datum::Bool(matches!(random(context)?, Datum::Float8(drawn) if drawn * 100.0 < percent)))

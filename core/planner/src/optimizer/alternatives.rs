@@ -20,8 +20,8 @@ use super::search::{Goal, Planned, Search};
 
 /// The least cost after which a switch can pay for the start of another plan.
 const SWITCH_COST_MIN: f64 = 1_000.0;
-/// The fraction of its rows for which an ordered alternative is planned. It is tried only if there are
-/// far more rows than expected.
+/// The fraction of its rows for which an ordered alternative is planned. It is tried only if there
+/// are far more rows than expected.
 const FEW_ROWS: f64 = 1e-6;
 
 /// Plans the `input` of a top-N sort for `goal`, and adds an alternative if a switch can pay.

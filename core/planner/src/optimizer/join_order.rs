@@ -844,8 +844,8 @@ impl Enumerator<'_> {
                 .penalized_unless(settings.enable_hashjoin),
             false => outer.nested_loop(inner, rows).penalized_unless(settings.enable_nestloop),
         };
-        // Lookups give way to a hash table if there are too many, but a hash table has no way out if
-        // its filter passes more rows than expected.
+        // Lookups give way to a hash table if there are too many, but a hash table has no way out
+        // if its filter passes more rows than expected.
         let risk = match fraction.filter(|fraction| *fraction < 1.0) {
             Some(_) if graph.is_filtered_scan(sides[1]) => inner.rows * FILTERED_BUILD_RISK,
             _ => 0.0,

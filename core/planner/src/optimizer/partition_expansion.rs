@@ -64,8 +64,8 @@ pub fn plan_partitions(search: &Search<'_>, plan: &mut Logical, goal: &Goal) -> 
     Planned { estimate: basalt_plan::cost::Estimate::new(rows, startup, run), is_ordered }
 }
 
-/// Records the place of the scans of `branch` in the order of the partitions of `parent`, if that is
-/// the order of one of its columns.
+/// Records the place of the scans of `branch` in the order of the partitions of `parent`, if that
+/// is the order of one of its columns.
 fn place_in_order(branch: &mut Logical, parent: &TableDef) {
     let Logical::Scan(Scan { relation: Relation::Table(leaf), choice: Some(choice), .. }) = branch
     else {

@@ -225,7 +225,8 @@ impl Interpreter<'_> {
         self.assign_variable(*slot, value)
     }
 
-    /// Assigns an element of type `ty` in the array variable `slot`, without copying the other elements.
+    /// Assigns an element of type `ty` in the array variable `slot`, without copying the other
+    /// elements.
     fn assign_element(
         &mut self,
         slot: Slot,

@@ -53,8 +53,8 @@ impl InvertedColumn {
         }
     }
 
-    /// Like [`InvertedColumn::predicate_query`], for the values in which `path` selects an item. The
-    /// item must equal `scalar` if that is given.
+    /// Like [`InvertedColumn::predicate_query`], for the values in which `path` selects an item.
+    /// The item must equal `scalar` if that is given.
     pub(super) fn item_query<'p>(
         self,
         path: &'p Node,

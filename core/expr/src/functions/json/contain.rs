@@ -116,8 +116,8 @@ fn text_contains(container: &str, contained: &str, context: &EvalContext) -> Sql
     Ok(true)
 }
 
-/// Returns the `digits` of a canonical number, which has no exponent, in a form in which equal numbers
-/// are identical.
+/// Returns the `digits` of a canonical number, which has no exponent, in a form in which equal
+/// numbers are identical.
 fn without_trailing_zeros(digits: &str) -> &str {
     if digits.contains('.') { digits.trim_end_matches('0').trim_end_matches('.') } else { digits }
 }

@@ -180,8 +180,8 @@ impl<'a> Scanner<'a> {
 /// The number of bytes of a long value that are scanned between two preemption points.
 const CHARGED_BYTES: usize = 1_024;
 
-/// Returns the offset just past the string, object or array at `start` in `bytes`, or `None` if it is
-/// unterminated.
+/// Returns the offset just past the string, object or array at `start` in `bytes`, or `None` if it
+/// is unterminated.
 fn value_end(bytes: &[u8], start: usize) -> Option<usize> {
     let (mut depth, mut at, mut in_string) = (0_usize, start, false);
     while at < bytes.len() {

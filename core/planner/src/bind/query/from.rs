@@ -352,8 +352,8 @@ impl Binder<'_> {
         self.aliased(bound?, name, alias)
     }
 
-    /// Applies `TABLESAMPLE … (percent)` as a random filter on `plan`. A scan applies that of `SYSTEM`
-    /// to blocks of rows.
+    /// Applies `TABLESAMPLE … (percent)` as a random filter on `plan`. A scan applies that of
+    /// `SYSTEM` to blocks of rows.
     fn table_sample(&mut self, plan: Logical, sample: &ast::TableSample) -> SqlResult<Logical> {
         let empty_scope = Scope::default();
         let mut at = ExprBinder::new(&empty_scope, "TABLESAMPLE");
