@@ -159,8 +159,8 @@ pub struct ColdLimits {
     pub stage_at: u64,
     /// The size of a transaction's buffered writes to cold tables at which they are spilled to disk.
     pub spill_at: u64,
-    /// The size of the rows in memory above which large transactions keep no second copy of any. The
-    /// replicas then defer spilled writes, and a rewrite buffers its rows.
+    /// The size of the rows in memory above which large transactions keep no second copy of any.
+    /// The replicas then defer spilled writes, and a rewrite buffers its rows.
     #[serde(default = "never")]
     pub defer_at: u64,
     /// The largest size of the block cache. It is smaller while other uses need the memory.

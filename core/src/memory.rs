@@ -91,6 +91,14 @@ const UNSYNCED_BYTES_MIN: u64 = 1 << 20;
 
 /// The share of the memory limit, in percent, that a hint recommends for rows and indexes.
 const RECOMMENDED_ROWS_PERCENT: u64 = 70;
+/// The start of that hint.
+const SIZE_HINT: &str =
+    "With the rows that the transaction has written so far, the tables need about";
+
+/// Returns whether `error` says that the result of a transaction does not fit in memory.
+pub fn has_size_hint(error: &SqlError) -> bool {
+    error.fields.hint.as_ref().is_some_and(|hint| hint.starts_with(SIZE_HINT))
+}
 
 /// Makes `error`, if it is for lack of memory, name the limit under which an instance could hold
 /// `row_bytes` of rows and indexes.
@@ -101,9 +109,8 @@ pub fn with_size_hint(error: SqlError, row_bytes: u64) -> SqlError {
     let rows = row_bytes.div_ceil(1 << 20);
     let limit = (rows * 100).div_ceil(RECOMMENDED_ROWS_PERCENT);
     error.with_hint(format!(
-        "With the rows that the transaction has written so far, the tables need about {rows} MB. \
-         Start the instances with --memory {limit}M or more, add replica sets, or create the \
-         table with USING vinyl."
+        "{SIZE_HINT} {rows} MB. Start the instances with --memory {limit}M or more, add replica \
+         sets, or create the table with USING vinyl."
     ))
 }
 
@@ -242,8 +249,8 @@ impl MemoryState {
         self.sample.pressure_until = env.now.mono + PRESSURE_DURATION;
     }
 
-    /// Tells a replica how much memory its deferred writes may take while readers retain the rows that
-    /// they replace.
+    /// Tells a replica how much memory its deferred writes may take while readers retain the rows
+    /// that they replace.
     pub fn limit_deferred_writes(&self, env: &Env, replicas: &mut Replicas) {
         if replicas.shard.as_ref().is_some_and(|shard| shard.store.has_deferred_writes()) {
             let current = self.usage(env, replicas);

@@ -5,9 +5,9 @@
 //! because the reply must wait for that index to commit. In a multi-statement transaction, it also
 //! records the read set.
 //!
-//! A read fails if it needs cold rows or spilled writes that are not in memory, or deferred writes that
-//! are not applied yet. The caller must then [take the wait](StoreReader::take_wait), and can repeat
-//! the read after it.
+//! A read fails if it needs cold rows or spilled writes that are not in memory, or deferred writes
+//! that are not applied yet. The caller must then [take the wait](StoreReader::take_wait), and can
+//! repeat the read after it.
 
 mod cold;
 mod index_only;
@@ -412,7 +412,8 @@ impl<'a> StoreReader<'a> {
         self.overlay.as_ref()?.writes.built_store()?.spilled_writes(table)
     }
 
-    /// Returns whether `table` is cold or has spilled writes, so that a read of it may need the disk.
+    /// Returns whether `table` is cold or has spilled writes, so that a read of it may need the
+    /// disk.
     pub fn reads_files(&self, table: TableId) -> bool {
         self.shard.is_some_and(|shard| shard.store.is_cold(table))
             || self.spilled_writes(table).is_some()

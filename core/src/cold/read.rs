@@ -137,8 +137,8 @@ impl StatementFiber<'_> {
     }
 }
 
-/// Returns the position of a write whose key already has a row in a cold table, or among the writes of
-/// the transaction `id`, if there is any. Nothing else may write to the tables meanwhile.
+/// Returns the position of a write whose key already has a row in a cold table, or among the writes
+/// of the transaction `id`, if there is any. Nothing else may write to the tables meanwhile.
 pub async fn find_existing(
     instance: &InstanceHandle,
     id: TransactionId,

@@ -26,8 +26,8 @@ const SLICE_FACTOR: usize = 4;
 /// Waits until the transaction `id` has no spill due, so that it may buffer more writes.
 ///
 /// # Errors
-/// `53100` or `58030` if the writes cannot be written to disk, `53200` if their result would not fit in
-/// memory, or the error of `interrupt`.
+/// `53100` or `58030` if the writes cannot be written to disk, `53200` if their result would not
+/// fit in memory, or the error of `interrupt`.
 pub async fn wait_until_spilled(
     instance: &InstanceHandle,
     id: TransactionId,
@@ -45,8 +45,8 @@ pub async fn wait_until_spilled(
     check_growth(&instance.borrow(), id)
 }
 
-/// Fails with SQLSTATE `53200` if the rows that the transaction `id` has spilled would not fit in memory
-/// even if everything but the current rows were freed. Its commit makes the exact check.
+/// Fails with SQLSTATE `53200` if the rows that the transaction `id` has spilled would not fit in
+/// memory even if everything but the current rows were freed. Its commit makes the exact check.
 fn check_growth(state: &State, id: TransactionId) -> SqlResult<()> {
     let Some(store) = state.replicas.shard.as_ref().map(|shard| &shard.store) else {
         return Ok(());

@@ -101,8 +101,8 @@ fn led_shard(replicas: &Replicas) -> SqlResult<&ShardReplica> {
     replicas.shard.as_ref().ok_or_else(transaction_lost)
 }
 
-/// Returns whether the transaction `id` must buffer its rewritten rows for the private `table` until it
-/// commits, because there may be no room for them before the old rows are freed.
+/// Returns whether the transaction `id` must buffer its rewritten rows for the private `table`
+/// until it commits, because there may be no room for them before the old rows are freed.
 fn must_buffer_fill(state: &State, id: TransactionId, table: TableId) -> bool {
     let Some(shard) = &state.replicas.shard else { return false };
     let (store, transactions) = (&shard.store, &state.transactions);
@@ -144,8 +144,8 @@ fn await_users(
 }
 
 impl State {
-    /// Attempts `request` once. `duplicate` is the position of a filled row that a cold table or the
-    /// transaction's buffer already has.
+    /// Attempts `request` once. `duplicate` is the position of a filled row that a cold table or
+    /// the transaction's buffer already has.
     fn attempt_draft_request(
         &mut self,
         request: &DraftRequest,
@@ -384,7 +384,8 @@ impl State {
     }
 
     /// Logs and applies rewritten rows, which must be in bucket and key order. They need no locks,
-    /// because their storage is private, and are buffered only if memory is short. Returns `false` if they must wait for replication to catch up.
+    /// because their storage is private, and are buffered only if memory is short. Returns `false`
+    /// if they must wait for replication to catch up.
     ///
     /// # Errors
     /// `23505` if two rows have the same primary key, or `53200` if they do not fit in memory.

@@ -1,9 +1,9 @@
 //! Statements whose changes do not fit in the memory of a statement.
 //!
-//! Such a statement runs in its [procedural form](Prepared::is_oversized). That keeps the rows of its
-//! source in a temporary file, and the transaction [spills](crate::cold::spill) the writes of its
-//! batches. The form is slower, so it is chosen in advance only for a statement over a whole table
-//! that is too large. Any other statement first fails with 53200, and then runs again.
+//! Such a statement runs in its [procedural form](Prepared::is_oversized). That keeps the rows of
+//! its source in a temporary file, and the transaction [spills](crate::cold::spill) the writes of
+//! its batches. The form is slower, so it is chosen in advance only for a statement over a whole
+//! table that is too large. Any other statement first fails with 53200, and then runs again.
 
 use std::sync::Arc;
 
@@ -14,6 +14,7 @@ use basalt_session::{Call, LockWait, StatementEngine};
 use basalt_types::lock_tag::TableLockMode;
 
 use super::InstanceEngine;
+use crate::memory::has_size_hint;
 use crate::query::planning::plan_oversized;
 use crate::state::{InstanceHandle, State};
 use crate::txn::commit;
@@ -23,7 +24,9 @@ const CHANGE_BYTES: u64 = 96;
 
 /// Returns whether the statement of `call` should run again in its procedural form after `error`.
 pub fn is_due_after(call: &Call<'_>, error: &SqlError) -> bool {
-    error.state == SqlState::OutOfMemory && call.prepared.may_be_oversized()
+    error.state == SqlState::OutOfMemory
+        && !has_size_hint(error)
+        && call.prepared.may_be_oversized()
 }
 
 /// Returns whether the statement of `call` should take its procedural form from the start.
@@ -61,8 +64,8 @@ pub async fn plan(instance: &InstanceHandle, call: &Call<'_>) -> Option<Arc<Prep
     plan_oversized(instance, call.context, call.prepared, call.interrupt).await.map(Arc::new)
 }
 
-/// Keeps other writers away from the tables of `plan` until the transaction of `call` ends, if neither
-/// row locks nor validation would protect the rows that it finds.
+/// Keeps other writers away from the tables of `plan` until the transaction of `call` ends, if
+/// neither row locks nor validation would protect the rows that it finds.
 ///
 /// # Errors
 /// Those of `LOCK TABLE`.

@@ -43,6 +43,9 @@ const REPLAN_STEPS: u64 = ATTEMPT_STEPS / 4;
 /// second, and allocate at most 64 MB.
 const UNSLICED_STEPS: u64 = 8 * ATTEMPT_STEPS;
 
+/// An entry point of the planner.
+type Planner = fn(&Stmt, &Source<'_>, BindContext<'_>, Vec<SqlType>) -> SqlResult<Prepared>;
+
 /// The outcome of looking for a better plan within one turn.
 pub enum Specialization {
     Unchanged,
@@ -400,8 +403,8 @@ pub async fn prepare_long(
     Ok(prepared)
 }
 
-/// Plans the [oversized](Prepared::is_oversized) form of `prepared` in time slices. Returns `None` if
-/// that fails, or if the text of the statement no longer has the same meaning.
+/// Plans the [oversized](Prepared::is_oversized) form of `prepared` in time slices. Returns `None`
+/// if that fails, or if the text of the statement no longer has the same meaning.
 pub async fn plan_oversized(
     instance: &InstanceHandle,
     context: &SessionContext,
@@ -433,9 +436,9 @@ fn plan(
     plan_with(prepare, state, context, sql, types, params)
 }
 
-/// Like [`plan`], with the given entry point of the `planner`.
+/// Like [`plan`], with the given `planner`.
 fn plan_with(
-    planner: fn(&Stmt, &Source<'_>, BindContext<'_>, Vec<SqlType>) -> SqlResult<Prepared>,
+    planner: Planner,
     state: StateRef<'_>,
     context: &SessionContext,
     sql: &Arc<str>,

@@ -13,11 +13,10 @@
 //! other transaction once it has its tables. Readers are not blocked.
 //!
 //! The writes that a transaction has [spilled](crate::cold::spill) come first. They are read from disk
-//! as they are logged. Those to cold tables become *staged* intents, which replicas can flush before
-//! the decision. Those to tables in memory are *deferred* unless there is ample room for intents:
-//! replicas keep them on disk, and apply them after the decision. The entries
-//! also carry the transaction's [history](super::history), which is read from its buffer in the
-//! same steps.
+//! as they are logged. Those to cold tables become *staged* intents, which replicas can flush
+//! before the decision. Those to tables in memory are *deferred* unless there is ample room for
+//! intents: replicas keep them on disk, and apply them after the decision. The entries also carry
+//! the transaction's [history](super::history), which is read from its buffer in the same steps.
 //!
 //! If the statement is canceled or the leader changes before the decision is logged, the intents
 //! are aborted, either by this leader ([`abort_orphaned_intents`]) or by the next leader's
@@ -66,8 +65,8 @@ const ENTRIES_IN_FLIGHT_MAX: usize = 8;
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The number of rows that are checked or collected per turn.
 const ROWS_CHECKED_PER_TURN: usize = 8 * TURN_ROWS;
-/// Spilled writes become intents only if the free memory is this multiple of their size. The rest is
-/// for the keys of the intents and for the log.
+/// Spilled writes become intents only if the free memory is this multiple of their size. The rest
+/// is for the keys of the intents and for the log.
 const INTENT_ROOM_FACTOR: u64 = 3;
 
 /// Returns whether `writes` exceed `entry_rows` rows or the byte limit of one log entry.

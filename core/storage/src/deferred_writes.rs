@@ -2,8 +2,9 @@
 //!
 //! An [intent](crate::intents) takes memory beside the row that it replaces, so a transaction that
 //! updates a whole table would need room for two copies of it. If there is no such room, only the
-//! first log entry for each table has intents. A replica stores the other entries unopened in a hidden
-//! [cold table](crate::cold), and applies them one by one once the transaction has committed:
+//! first log entry for each table has intents. A replica stores the other entries unopened in a
+//! hidden [cold table](crate::cold), and applies them one by one once the transaction has
+//! committed:
 //!
 //! ```text
 //!   log        I  W  W  W  …  W  D            I: intents    W: deferred writes    D: the decision
@@ -11,9 +12,10 @@
 //!   readers    see the old rows  │ wait, unless their snapshot precedes D        │ see the new rows
 //! ```
 //!
-//! The intents keep other writers and bucket moves away from the tables, and they are what a rollback
-//! or a new leader acts on. Only committed entries are stored, so the hidden table is never rolled
-//! back. A snapshot contains it like any other cold table, and none is taken while it is applied.
+//! The intents keep other writers and bucket moves away from the tables, and they are what a
+//! rollback or a new leader acts on. Only committed entries are stored, so the hidden table is
+//! never rolled back. A snapshot contains it like any other cold table, and none is taken while it
+//! is applied.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -34,7 +36,8 @@ use crate::table::Table;
 const READ_AHEAD_BLOCKS: usize = 4;
 
 impl Store {
-    /// Applies the log entry at `log_index`, which has deferred writes and may not be committed yet.
+    /// Applies the log entry at `log_index`, which has deferred writes and may not be committed
+    /// yet.
     pub fn announce_deferred_writes(&mut self, log_index: LogIndex) {
         if self.advance_applied(log_index) {
             self.intents.get_or_insert_default().has_deferred_writes = true;
@@ -54,8 +57,8 @@ impl Store {
         self.ingest_rows(log_index, &[RowWrite { table, bucket, key, row: Some(entry) }]);
     }
 
-    /// Returns whether the transaction with intents has deferred writes that are neither applied nor
-    /// discarded.
+    /// Returns whether the transaction with intents has deferred writes that are neither applied
+    /// nor discarded.
     #[inline(always)]
     pub fn has_deferred_writes(&self) -> bool {
         self.intents.as_ref().is_some_and(|intents| intents.has_deferred_writes)

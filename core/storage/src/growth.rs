@@ -1,5 +1,5 @@
-//! Estimates of the memory by which writes change their tables, once the rows that they replace have
-//! been freed.
+//! Estimates of the memory by which writes change their tables, once the rows that they replace
+//! have been freed.
 
 use basalt_base::BucketId;
 use basalt_types::RowWrite;

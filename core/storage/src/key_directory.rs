@@ -16,8 +16,8 @@
 //! has yet to reach.
 //!
 //! The directory of a cold table is a secondary index without columns, [`DIRECTORY_INDEX`], so it
-//! is flushed, spilled and compacted like any other. The spilled writes to a table in memory get such
-//! an index when a scan asks for it.
+//! is flushed, spilled and compacted like any other. The spilled writes to a table in memory get
+//! such an index when a scan asks for it.
 
 use std::cell::Cell;
 

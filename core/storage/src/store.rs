@@ -990,8 +990,9 @@ impl Store {
         self.work.add(WorkKind::Apply, writes.len());
     }
 
-    /// Stores `writes` at the position `written`, which may precede that of earlier writes. Their keys
-    /// must be new. They cannot be rolled back, so this is meant for the write buffer of a transaction.
+    /// Stores `writes` at the position `written`, which may precede that of earlier writes. Their
+    /// keys must be new. They cannot be rolled back, so this is meant for the write buffer of a
+    /// transaction.
     pub fn put_permanently(&mut self, written: AsOf, writes: &[RowWrite]) {
         self.defer_directories(writes);
         for run in sorted_runs(writes) {

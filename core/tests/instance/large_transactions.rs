@@ -1,4 +1,5 @@
-//! Tests of transactions on tables in memory whose writes do not fit beside the rows that they replace.
+//! Tests of transactions on tables in memory whose writes do not fit beside the rows that they
+//! replace.
 
 use basalt_core::Limits;
 
@@ -14,7 +15,8 @@ const TOTALS: &str = "select count(*), sum(v) from t";
 const LOADED: &str = "2400 | 0\n";
 const UPDATED: &str = "2400 | 2400\n";
 
-/// Returns a session on the leader of `replicas` instances with little memory, and the empty table `t`.
+/// Returns a session on the leader of `replicas` instances with little memory, and the empty table
+/// `t`.
 fn small_replica_set(replicas: u8) -> Session {
     let (mut world, statement_memory) = (World::new(), MEMORY as usize / 4);
     for at in 0..replicas {
@@ -72,7 +74,8 @@ fn store<T>(world: &World, at: usize, read: impl FnOnce(&basalt_storage::Store) 
     world.state(at, |state| read(&state.replicas.shard.as_ref().unwrap().store))
 }
 
-/// Runs the cluster turn by turn until `is_done` holds, and asserts that the rows always fit in memory.
+/// Runs the cluster turn by turn until `is_done` holds, and asserts that the rows always fit in
+/// memory.
 fn step_until(world: &mut World, is_done: impl Fn(&World) -> bool) {
     let deadline = world.now + 60_000 * MS;
     while !is_done(world) {
@@ -149,12 +152,14 @@ fn readers_see_all_deferred_writes_or_none() {
 #[test]
 fn crash_keeps_all_deferred_writes_or_none() {
     let is_half_applied = |world: &World| {
-        store(world, 0, |store| store.has_unapplied_writes() && store.retains_replaced_rows())
+        let writes = store(world, 0, |s| s.tables().map(|t| s.table_writes(t.id)).max());
+        store(world, 0, |s| s.has_unapplied_writes()) && writes > Some(u64::from(ROWS) * 3 / 2)
     };
-    let moments: [(&dyn Fn(&World) -> bool, &str); 2] =
-        [(&has_stored_entries, LOADED), (&is_half_applied, UPDATED)];
     for replicas in [1, 3] {
-        for (is_due, totals) in moments {
+        for (is_committed, totals) in [(false, LOADED), (true, UPDATED)] {
+            let is_due = |world: &World| {
+                if is_committed { is_half_applied(world) } else { has_stored_entries(world) }
+            };
             let mut world = loaded_replica_set(replicas).world;
             run_until(&mut world, &format!("begin; {} commit", updates()), is_due);
             world.kill(0);

@@ -74,7 +74,8 @@ pub(super) fn add_to(plan: &mut Plan, rng: &mut Rng) {
     if plan.has(Feature::SmallFiles) {
         plan.limits.extend(SMALL_FILES);
     }
-    // Transactions spill at the same size as queries. In the other runs, their writes become intents.
+    // Transactions spill at the same size as queries. In the other runs, their writes become
+    // intents.
     if plan.has(Feature::QuerySpills) && !plan.seed.is_multiple_of(3) {
         plan.limits.insert(Limit::DeferBytes, 0);
     }

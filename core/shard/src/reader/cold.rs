@@ -1,4 +1,5 @@
-//! Reads of cold tables and of tables with spilled writes, overlaid with the transaction's own writes.
+//! Reads of cold tables and of tables with spilled writes, overlaid with the transaction's own
+//! writes.
 //!
 //! A scan returns the rows that it finds in memory and ends its batch at the first missing block. It
 //! asks for a wait only if it has made no progress.
@@ -308,8 +309,8 @@ impl<'c> ColdScan<'c> {
         Either::Left(cold.scan(bucket, range, plan))
     }
 
-    /// Scans the rest of the range of `index` in `store`, in which the table is not cold, as of `at`.
-    /// Each entry comes with whether a version of its row is visible.
+    /// Scans the rest of the range of `index` in `store`, in which the table is not cold, as of
+    /// `at`. Each entry comes with whether a version of its row is visible.
     fn entries_in(
         &self,
         store: &'c Store,

@@ -93,7 +93,8 @@ impl ShardReplica {
     /// later entries must wait.
     fn resolve_intents(&mut self) -> bool {
         self.store.committed(self.applied);
-        // The feed has yet to read the rows that the intents replace, or writes have yet to be stored.
+        // The feed has yet to read the rows that the intents replace, or writes have yet to be
+        // stored.
         if (self.feed.is_recording() || self.store.has_deferred_writes())
             && self.store.intents_decided_at() > Some(self.applied)
         {

@@ -1,8 +1,9 @@
-//! Applies the deferred writes of a large transaction: those that the replicas have kept on disk until
-//! its decision, because there is no memory for them beside the rows that they replace.
+//! Applies the deferred writes of a large transaction: those that the replicas have kept on disk
+//! until its decision, because there is no memory for them beside the rows that they replace.
 //!
-//! Garbage is collected before each stored entry is applied, so the tables never take much more memory
-//! than they do before or after the transaction. Later log entries wait until all are applied.
+//! Garbage is collected before each stored entry is applied, so the tables never take much more
+//! memory than they do before or after the transaction. Later log entries wait until all are
+//! applied.
 
 use std::time::Duration;
 
@@ -26,16 +27,17 @@ pub(super) struct DeferredProgress {
     /// The memory in bytes that this replica has admitted as the leader, and the writes have yet to
     /// take.
     promised_bytes: u64,
-    /// The size of the store in bytes from which the writes wait until readers release the old rows.
+    /// The size of the store in bytes from which the writes wait until readers release the old
+    /// rows.
     bytes_max: Option<u64>,
     is_held_back: bool,
     held_back_since: Option<Mono>,
 }
 
 impl ShardReplica {
-    /// Like [`ShardReplica::write_intents`], for writes that replicas apply only after the decision.
-    /// Their tables must be in memory and have intents. The replica set must have the format
-    /// [`DEFERRED_WRITES_SINCE`](crate::txn::entry::DEFERRED_WRITES_SINCE).
+    /// Like [`ShardReplica::write_intents`], for writes that replicas apply only after the
+    /// decision. Their tables must be in memory and have intents. The replica set must have the
+    /// format [`DEFERRED_WRITES_SINCE`](crate::txn::entry::DEFERRED_WRITES_SINCE).
     ///
     /// # Errors
     /// Fails without any effect if this replica is not the leader.
@@ -59,15 +61,15 @@ impl ShardReplica {
         self.deferred.promised_bytes
     }
 
-    /// Keeps `bytes` of memory for the deferred writes until they are applied or discarded. The store
-    /// must have the intents of their transaction.
+    /// Keeps `bytes` of memory for the deferred writes until they are applied or discarded. The
+    /// store must have the intents of their transaction.
     pub fn promise_bytes(&mut self, bytes: u64) {
         self.deferred.promised_bytes = bytes;
     }
 
-    /// Lets deferred writes take `room` more bytes while the rows that they replace cannot be freed.
-    /// They wait for a snapshot scan until it ends, but for other readers only up to `timeout`,
-    /// because such a reader may in turn wait for them.
+    /// Lets deferred writes take `room` more bytes while the rows that they replace cannot be
+    /// freed. They wait for a snapshot scan until it ends, but for other readers only up to
+    /// `timeout`, because such a reader may in turn wait for them.
     pub fn limit_deferred_writes(&mut self, room: u64, now: Mono, timeout: Duration) {
         let (deferred, has_scans) = (&mut self.deferred, self.store.has_snapshot_scans());
         if deferred.is_held_back && !has_scans {
@@ -77,8 +79,8 @@ impl ShardReplica {
         deferred.bytes_max = may_wait.then(|| self.store.bytes() + room);
     }
 
-    /// Applies or discards the deferred writes within the turn's budget, and returns whether that is
-    /// done. Their decision must have been applied.
+    /// Applies or discards the deferred writes within the turn's budget, and returns whether that
+    /// is done. Their decision must have been applied.
     pub(super) fn resolve_deferred_writes(&mut self) -> bool {
         if self.store.has_unapplied_writes() {
             self.free_replaced_tables();
@@ -121,7 +123,9 @@ impl ShardReplica {
             let bytes = self.store.bytes();
             self.deferred.is_held_back = self.store.retains_replaced_rows()
                 && self.deferred.bytes_max.is_some_and(|bytes_max| bytes >= bytes_max);
-            if self.deferred.is_held_back {
+            let is_full = self.leader_term.is_none()
+                && self.row_bytes_max.is_some_and(|bytes_max| bytes > bytes_max);
+            if self.deferred.is_held_back || is_full {
                 break;
             }
             match self.store.next_deferred_writes(self.deferred.applied) {

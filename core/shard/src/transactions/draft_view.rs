@@ -21,7 +21,8 @@ impl Transactions {
         self.open.get(&id)?.draft.definitions.get(&table)
     }
 
-    /// Returns whether the stored `table` is private to the uncommitted DDL of the transaction `id`.
+    /// Returns whether the stored `table` is private to the uncommitted DDL of the transaction
+    /// `id`.
     pub fn is_private(&self, id: TransactionId, table: TableId) -> bool {
         self.open.get(&id).is_some_and(|open| open.draft.is_private(table))
     }

@@ -52,8 +52,8 @@ impl OpenTransaction {
         }
     }
 
-    /// Returns the table whose buffered writes must be spilled next, if any. The sizes in `limits` are
-    /// divided by `divisor`.
+    /// Returns the table whose buffered writes must be spilled next, if any. The sizes in `limits`
+    /// are divided by `divisor`.
     fn table_to_spill(&self, limits: SpillLimits, divisor: u64) -> Option<TableId> {
         let bytes = |(table, writes): (&TableId, &u64)| {
             (self.writes.store().table_bytes(*table) + writes * WRITE_OVERHEAD_BYTES, *table)
@@ -99,8 +99,8 @@ impl Transactions {
         self.may_spill
     }
 
-    /// Returns the bytes in memory of the tables in `store` whose rows the transaction `id` may replace
-    /// or drop.
+    /// Returns the bytes in memory of the tables in `store` whose rows the transaction `id` may
+    /// replace or drop.
     pub fn replaceable_bytes(&self, store: &Store, id: TransactionId) -> u64 {
         let with_indexes = |table: TableId| {
             let hidden = store.table(table).into_iter().flat_map(|table| table.index_tables());
@@ -110,8 +110,8 @@ impl Transactions {
         tables.filter(|table| !store.is_cold(*table)).map(|table| store.table_bytes(table)).sum()
     }
 
-    /// Estimates the bytes by which the writes that the transaction `id` has spilled change the tables
-    /// in memory. Rewrites and the storage that they have replaced are not included.
+    /// Estimates the bytes by which the writes that the transaction `id` has spilled change the
+    /// tables in memory. Rewrites and the storage that they have replaced are not included.
     pub fn spilled_growth(&self, id: TransactionId) -> i64 {
         let open = self.open.get(&id);
         let Some((open, buffer)) = open.and_then(|open| Some((open, open.writes.built_store()?)))
@@ -132,9 +132,9 @@ impl Transactions {
         self.open.get(&id).is_some_and(|open| open.spill.filled.contains(&table))
     }
 
-    /// Buffers rewritten rows for a private table of the transaction `id`, so that they can be spilled
-    /// until the rows that they replace are freed. Their keys must be new. They precede all statements,
-    /// because a rollback abandons the whole table.
+    /// Buffers rewritten rows for a private table of the transaction `id`, so that they can be
+    /// spilled until the rows that they replace are freed. Their keys must be new. They precede all
+    /// statements, because a rollback abandons the whole table.
     ///
     /// # Errors
     /// SQLSTATE `53200` if memory is exhausted, or `40001` if the transaction is no longer open.

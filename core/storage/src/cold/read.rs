@@ -32,7 +32,8 @@ pub struct ColdWait {
     blocks: Vec<Miss>,
     /// The lookups that are to find all their blocks in memory.
     lookups: Vec<PendingLookup>,
-    /// Whether the read needs an index or rows that this replica is still adding. No block helps then.
+    /// Whether the read needs an index or rows that this replica is still adding. No block helps
+    /// then.
     pub needs_pause: bool,
 }
 
@@ -252,7 +253,8 @@ impl Store {
     }
 
     /// Returns whether writes to `table` that are later than `at` were deferred, or evicted by a
-    /// flush. They are then missing from [`Store::written_after`], so reads at `at` cannot be validated.
+    /// flush. They are then missing from [`Store::written_after`], so reads at `at` cannot be
+    /// validated.
     pub fn is_flushed_after(&self, table: TableId, at: Timestamp) -> bool {
         let Some(table) = self.tables.get(&table) else { return false };
         let is_committed_after = || self.commit_of_intents().is_some_and(|commit| commit.ts > at);

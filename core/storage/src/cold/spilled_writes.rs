@@ -53,10 +53,11 @@ pub struct SpilledWrites {
     pub(super) versions: u64,
     /// The memory that the writes took in the buffer, in bytes.
     pub(super) buffered_bytes: u64,
-    /// For each spill, the estimated bytes by which it changes a table in memory, or 0 after a rollback
-    /// of any of its writes.
+    /// For each spill, the estimated bytes by which it changes a table in memory, or 0 after a
+    /// rollback of any of its writes.
     pub(super) growth: Vec<i64>,
-    /// The key directory of a table in memory, once a scan has asked for it. It has no entries itself.
+    /// The key directory of a table in memory, once a scan has asked for it. It has no entries
+    /// itself.
     pub(super) directory: OnceCell<Rc<SecondaryIndex>>,
 }
 

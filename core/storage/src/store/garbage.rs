@@ -63,7 +63,8 @@ impl Store {
         self.scans.iter().any(|(_, scan)| scan.strong_count() > 0)
     }
 
-    /// Returns whether a dropped object, or a row that a large transaction has replaced, is not freed.
+    /// Returns whether a dropped object, or a row that a large transaction has replaced, is not
+    /// freed.
     pub fn retains_replaced_rows(&self) -> bool {
         !self.pending_free.is_empty() || self.large_writes.iter().any(|of| !of.keys.is_empty())
     }
