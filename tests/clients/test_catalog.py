@@ -157,7 +157,7 @@ ACTUAL_TYPES |= {"anyrange": "int4range", "anymultirange": "int4multirange", "cs
 ACTUAL_TYPES |= dict.fromkeys(['"any"', "anyelement", "anynonarray", "anycompatible"], "int")
 # The functions that the manual lists as not callable.
 NOT_CALLABLE = re.compile(
-    r"(array|domain|enum|multirange|range|record|hstore)_in|(citext|regconfig|regdictionary)in"
+    r"(array|domain|enum|multirange|range|record)_in|(citext|regconfig|regdictionary)in"
     r"|unknown\w+|void_\w+|plpgsql_\w+"
 )
 

@@ -338,6 +338,16 @@ impl ExprBuilder {
             return self.populate_from_hstore(take(base), take(pairs));
         }
         let mut name = name;
+        if args.len() == 1
+            && let Some((ty, function)) = crate::functions::type_io::of_extension(name, self.installed)
+        {
+            let Some(function) = function else {
+                let text = self.coerce(args.remove(0), SqlType::Text, -1, CastContext::Implicit)?;
+                return self.coerce(text, ty, -1, CastContext::Explicit);
+            };
+            let value = self.coerce(args.remove(0), ty, -1, CastContext::Implicit)?;
+            (name, args) = (function, vec![value, Expr::null(SqlType::Oid)]);
+        }
         if let Some(function) =
             args.first().and_then(|arg| crate::functions::type_io::polymorphic(name, arg.ty()))
             && args.len() == 1 + usize::from(function == name)

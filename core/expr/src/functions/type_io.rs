@@ -4,6 +4,7 @@
 //! calls of functions that also take the OID of the value's type.
 
 use basalt_base::{SqlError, SqlResult};
+use basalt_types::extension::ExtensionSet;
 use basalt_types::{Datum, SqlType, binary_format, text_format};
 
 use super::{integer, text};
@@ -178,8 +179,6 @@ pub(super) static ROWS: &[Function] = &[
     send!(3774, "regdictionarysend", Regdictionary),
     output!(11_003, "citextout", Citext),
     send!(11_005, "citextsend", Citext),
-    output!(11_103, "hstore_out", Hstore),
-    send!(11_105, "hstore_send", Hstore),
     input!(117, "point_in", Point),
     output!(118, "point_out", Point),
     send!(2429, "point_send", Point),
@@ -210,6 +209,23 @@ pub(crate) fn polymorphic(name: &str, ty: SqlType) -> Option<&'static str> {
         "send" if is_accepted => Some("basalt_send"),
         _ => None,
     }
+}
+
+/// Returns the type of an `installed` extension whose input, output or send function is `name`, with
+/// the function that implements it. That is `None` for the input function, which is a cast.
+pub(crate) fn of_extension(
+    name: &str,
+    installed: ExtensionSet,
+) -> Option<(SqlType, Option<&'static str>)> {
+    let actions = [("in", None), ("out", Some("basalt_output")), ("send", Some("basalt_send"))];
+    let (prefix, function) = actions
+        .into_iter()
+        .find_map(|(suffix, function)| Some((name.strip_suffix(suffix)?, function)))?;
+    let ty = SqlType::ALL.into_iter().find(|ty| {
+        ty.provided().is_some_and(|def| def.io_prefix == prefix)
+            && ty.extension().is_some_and(|extension| installed.contains(extension))
+    })?;
+    Some((ty, function))
 }
 
 /// Returns the built-in type whose OID is the second of `args`.
