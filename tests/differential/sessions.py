@@ -4,6 +4,7 @@ import contextlib
 import dataclasses
 import itertools
 import os
+import tempfile
 import urllib.parse
 
 from psycopg import pq
@@ -14,6 +15,7 @@ from tests.harness.postgres import Postgres
 # The number of replica sets, and the placement of tables.
 TOPOLOGIES = {"one": (1, None), "home": (2, "home"), "three": (3, "sharded")}
 UNSUPPORTED = "0A000"
+MEMORY_DIRECTORY = "/dev/shm"
 
 _database_numbers = itertools.count()
 
@@ -95,11 +97,25 @@ class Session:
         return Outcome.of(self._connection.exec_prepared(name.encode(), encoded))
 
 
+def in_memory(create):
+    """Returns the server that `create` makes, with its files in memory unless `TMPDIR` is set.
+
+    Statements run one at a time, so syncing a real disk would take most of the time.
+    """
+    saved = tempfile.tempdir
+    if "TMPDIR" not in os.environ and os.path.isdir(MEMORY_DIRECTORY):
+        tempfile.tempdir = MEMORY_DIRECTORY
+    try:
+        return create()
+    finally:
+        tempfile.tempdir = saved
+
+
 @contextlib.contextmanager
 def basalt_urls(topology):
     """Starts a cluster, and yields a superuser's URL for each of its instances."""
     count, placement = TOPOLOGIES[topology]
-    with Cluster(count, factor=1, placement=placement) as cluster:
+    with in_memory(lambda: Cluster(count, factor=1, placement=placement)) as cluster:
         cluster.wait_balanced()
         cluster.live().admin(f"ALTER ROLE {USER} SUPERUSER;\n")
         try:
@@ -112,7 +128,7 @@ def basalt_urls(topology):
 @contextlib.contextmanager
 def postgres_url():
     # Basalt sorts text by code point, so PostgreSQL needs the same collation.
-    with Postgres(locale="C.UTF-8", settings=["jit=off"]) as postgres:
+    with in_memory(lambda: Postgres(locale="C.UTF-8", settings=["jit=off"])) as postgres:
         yield postgres.url()
 
 

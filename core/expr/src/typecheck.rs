@@ -339,7 +339,8 @@ impl ExprBuilder {
         }
         let mut name = name;
         if args.len() == 1
-            && let Some((ty, function)) = crate::functions::type_io::of_extension(name, self.installed)
+            && let Some((ty, function)) =
+                crate::functions::type_io::of_extension(name, self.installed)
         {
             let Some(function) = function else {
                 let text = self.coerce(args.remove(0), SqlType::Text, -1, CastContext::Implicit)?;
