@@ -5,9 +5,9 @@
 
 TEXTS has a different text on each line, such as the definitions of WordNet. They are embedded with
 all-MiniLM-L6-v2, and those after the rows are the queries. Recall is the share of the exact
-neighbors that a search returns. pgvector gets the least `hnsw.ef_search` at which that reaches 0.95.
-All times are the CPU time of all server processes. Needs postgres with pgvector 0.8, initdb and psql
-on PATH.
+neighbors that a search returns. pgvector gets the least `hnsw.ef_search` at which that reaches
+0.95. All times are the CPU time of all server processes. Needs postgres with pgvector 0.8, initdb
+and psql on PATH.
 """
 
 import argparse

@@ -4,18 +4,19 @@ import psycopg
 import pytest
 
 from tests.harness import optional_dependencies
+from tests.harness.cluster import Cluster
 
 pytestmark = pytest.mark.optional
 
 
-@pytest.fixture(scope="module", autouse=True)
-def extension(url):
+@pytest.fixture(scope="module")
+def url():
+    """Yields the URL of a separate cluster, because only a superuser may create the extension."""
     optional_dependencies.install("pgvector")
     optional_dependencies.install("sqlalchemy")
-    with psycopg.connect(url, autocommit=True) as connection:
-        connection.execute("CREATE EXTENSION vector")
-        yield
-        connection.execute("DROP EXTENSION vector")
+    with Cluster(1) as cluster:
+        cluster.nodes[0].admin("CREATE EXTENSION vector;\n")
+        yield cluster.nodes[0].url()
 
 
 @pytest.fixture
