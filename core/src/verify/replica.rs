@@ -8,6 +8,7 @@ use basalt_shard::ShardReplica;
 use basalt_storage::Fetch;
 use basalt_storage::{AsOf, Store};
 use basalt_types::RowWrite;
+use basalt_types::inverted::split_key;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::cold::page_scan::{PageScan, read_page};
@@ -158,8 +159,9 @@ pub fn check_indexes(
     for index in table.iter().flat_map(|table| &table.indexes) {
         for key in store.index_keys(write.table, index.id, row, &write.key) {
             let is_missing = if let Some(lists) = store.posting_lists(write.table, index.id) {
-                let mut cursor = lists.cursor(&key[..key.len() - write.key.len()]);
-                cursor.seek(&write.key).is_none_or(|found| *found.primary_key != *write.key)
+                // In a vector index, a code lies between the term and the primary key.
+                let (term, rest) = split_key(&key);
+                lists.cursor(term).seek(rest).is_none_or(|found| found.primary_key != rest)
             } else {
                 let range = (Bound::Included(&key[..]), Bound::Included(&key[..]));
                 store.index_scan(write.table, index.id, range, at, Fetch::Always).next().is_none()

@@ -274,6 +274,18 @@ fn intact_inverted_indexes_are_not_reported_as_damaged() {
 }
 
 #[test]
+fn intact_vector_indexes_are_not_reported_as_damaged() {
+    let mut world = with_table("");
+    let create = "create table x (id int primary key, v vector(2)); \
+        create index on x using hnsw (v vector_l2_ops); \
+        insert into x select g, case when g > 1 then array[g, g % 7] end \
+        from generate_series(1, 500) g";
+    world.expect(0, A, &[("create extension vector", "CREATE EXTENSION")]);
+    world.expect(0, A, &[(create, "INSERT 0 500")]);
+    verify(&mut world).unwrap();
+}
+
+#[test]
 fn a_damaged_file_is_found() {
     let mut session = super::golden::Session::new();
     session.load();
