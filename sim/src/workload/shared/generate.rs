@@ -25,7 +25,8 @@ use crate::feature::{Feature, Features};
 const TRANSACTIONS_PER_CLIENT: usize = 70;
 /// A condition for each operator class of an inverted index.
 const SEARCH: &str = "[[to_tsvector('simple', body) @@ '[[w$f & v$a;;w$f <-> v$b | v$a;;v:* & !w$f]]';;\
-    tags [[&&;;<@;;@>]] '{$f,$a}';;data @> '{\"n\": $f}';;data ? 'k$a';;body like '%w$f v%']]";
+    tags [[&&;;<@;;@>]] '{$f,$a}';;data @> '{\"n\": $f}';;data ? 'k$a';;\
+    data @? '$.n ? (@ == $f)';;body like '%w$f v%']]";
 /// A condition for the GiST indexes of ranges and paths.
 const SPATIAL: &str = "[[int4range(v, v + 3) [[&&;;<@;;@>;;-|-]] int4range($a, $a + $n);;\
     text2ltree(replace(body, ' ', '.')) [[<@ 'w$f';;~ '*.v$a']]]]";

@@ -336,7 +336,7 @@ select count(*) = 0 as holds from (select id from clash union all select id from
     where id = b.seat and place = b.place)) s
 
 --: search any-level
-select id, body from item where $SEARCH
+select id, body from item where $SEARCH [[;;order by id limit $f]]
 
 --: search item=*
 update item set body = 'w$f v$b', tags = '{$b}', data = '{"n": $b}' where [[id = $i;;$SEARCH]];
