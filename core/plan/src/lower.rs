@@ -205,7 +205,10 @@ pub fn plain_columns(exprs: &[Expr]) -> Option<Vec<usize>> {
 /// Returns a plan that applies `limit` and `offset` to `input`, and tells its sort about them.
 pub(crate) fn add_limit(input: Physical, limit: Option<Expr>, offset: Option<Expr>) -> Physical {
     let mut input = Box::new(input);
-    if let (Some(top), Some(limit)) = (sort_limit_mut(&mut input), &limit) {
+    // The sort evaluates its own copy of the counts, which must have the same values.
+    if let (Some(top), Some(limit)) = (sort_limit_mut(&mut input), &limit)
+        && !offset.iter().chain([limit]).any(Expr::is_volatile)
+    {
         *top = Some(TopN { limit: limit.clone(), offset: offset.clone(), alternative: None });
     }
     Physical::Limit { input, limit, offset }

@@ -525,8 +525,13 @@ impl Binder<'_> {
         scope: &Scope,
     ) -> SqlResult<BoundLimit> {
         let mut preludes = Vec::new();
-        let limit = self.row_count(modifiers.limit, "LIMIT", scope, &mut preludes)?;
-        let offset = self.row_count(modifiers.offset, "OFFSET", scope, &mut preludes)?;
+        let mut limit = self.row_count(modifiers.limit, "LIMIT", scope, &mut preludes)?;
+        let mut offset = self.row_count(modifiers.offset, "OFFSET", scope, &mut preludes)?;
+        if modifiers.with_ties {
+            // The counts become part of a condition on each row.
+            offset = offset.map(|count| self.prelude_if_volatile(count, &mut preludes));
+            limit = limit.map(|count| self.prelude_if_volatile(count, &mut preludes));
+        }
         let max_rank = match (&limit, &offset) {
             (Some(limit), Some(offset)) if modifiers.with_ties => {
                 Some(self.exprs.binary("+", limit.clone(), offset.clone())?)

@@ -65,4 +65,16 @@ impl Binder<'_> {
         preludes.push(Prelude { plan, param: param.clone() });
         Ok(param)
     }
+
+    /// Returns an expression with the result of `value` that may be evaluated repeatedly. If `value`
+    /// is volatile, that is the parameter of a new entry of `preludes`, which runs after the others.
+    pub(super) fn prelude_if_volatile(&mut self, value: Expr, preludes: &mut Vec<Prelude>) -> Expr {
+        if !value.is_volatile() {
+            return value;
+        }
+        let param = self.new_correlated_param(value.ty());
+        let plan = Logical::Project { input: Box::new(Logical::one_row()), exprs: vec![value] };
+        preludes.insert(0, Prelude { plan, param: param.clone() });
+        param
+    }
 }
