@@ -118,7 +118,12 @@ impl Prepared {
         let (Plan::Query(plan), effects) = (&self.plan, &self.access.effects) else { return false };
         // Policies often read a setting, but in a condition that is evaluated only once.
         let outputs_setting = || {
-            std::iter::successors(Some(plan), |plan| plan.streamed_input()).any(|plan| {
+            // A lazy plan computes the select list after a sort that has the order of a key.
+            let mut nodes = std::iter::successors(Some(plan), |plan| match plan {
+                Physical::Sort { input, .. } => Some(&**input),
+                _ => plan.streamed_input(),
+            });
+            nodes.any(|plan| {
                 let Physical::Project { exprs, .. } = plan else { return false };
                 exprs.iter().any(Expr::uses_session)
             })

@@ -18,7 +18,7 @@ use crate::cursors::{
     no_cursor,
 };
 use crate::engine::{StatementEngine, Tag};
-use crate::filter_settings::FilterSettings;
+use crate::filter_settings::{FilterSettings, reads_role};
 use crate::lazy_query::{self, LazyQuery};
 use crate::portal::cannot_run;
 
@@ -150,7 +150,7 @@ fn is_outdated(opening: &Opening, context: &SessionContext) -> bool {
     let has_other_user = context.user != opening.user;
     let is_affected = |node: &Expr| match node {
         Expr::Call { function, .. } => match &*function.name {
-            "current_user" | "current_role" => has_other_user,
+            name if reads_role(name) => has_other_user,
             "current_setting" => true,
             _ if matches!(function.body, Body::User(_)) => true,
             _ => has_other_style && node.depends_on_session(),
