@@ -65,6 +65,8 @@ pub struct Relations {
     /// Whether the statement writes or locks rows, but only of temporary tables, and changes no
     /// definition.
     pub changes_only_temporary_tables: bool,
+    /// Whether the statement may update a column of a primary key.
+    pub changes_keys: bool,
     /// The privileges that the statement needs, in the order in which they are checked.
     pub required: Vec<Required>,
     /// The catalog version of each referenced table's definition. If these are equal on two

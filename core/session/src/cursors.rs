@@ -85,6 +85,17 @@ pub(super) struct Cursor {
     /// The number of rows that fetches have asked for, and the settings of the first of them.
     pub requested: usize,
     pub filter_settings: FilterSettings,
+    pub current_key: KeyState,
+}
+
+/// The validity of the key under which a cursor has locked its current row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum KeyState {
+    Valid,
+    /// A statement that may change it has started after this many completed statements.
+    Changing(u64),
+    /// The row may have another key now, and another row may have this one.
+    Stale,
 }
 
 /// The inputs with which the query of a cursor was opened. PostgreSQL starts the query only at the
@@ -290,12 +301,29 @@ impl Cursors {
         Ok((cursor.prepared.clone(), format))
     }
 
+    /// Updates the [`KeyState`] of each cursor before `statement`, which follows `completed`
+    /// statements of its transaction.
+    pub(crate) fn track_key_changes(&mut self, statement: &Prepared, completed: u64) {
+        let relations = &statement.access.relations;
+        for cursor in self.by_name.values_mut() {
+            let is_affected = relations.changes_keys
+                && cursor.prepared.access.tables().any(|table| relations.writes.contains(&table));
+            cursor.current_key = match cursor.current_key {
+                KeyState::Changing(before) if before < completed => KeyState::Stale,
+                KeyState::Valid | KeyState::Changing(_) if is_affected => {
+                    KeyState::Changing(completed)
+                }
+                state => state,
+            };
+        }
+    }
+
     /// Returns the key of the row of `table`, which is called `table_name`, on which the cursor
     /// `name` is positioned.
     ///
     /// # Errors
     /// 34000 if the cursor does not exist, 24000 if it is on no such row, and 0A000 if its query has
-    /// no locking clause.
+    /// no locking clause or the key may belong to another row.
     pub(crate) fn current_key(
         &self,
         name: &Datum,
@@ -320,6 +348,17 @@ impl Cursors {
         let Some(lazy) = cursor.lazy.as_ref().filter(|_| is_on_last) else {
             return invalid("is not positioned on a row");
         };
+        let query = lazy.state.operators.plan();
+        // Above a sort or join, the current row is not the one that was locked last.
+        if !query.plan.source().is_some_and(|plan| query.locks_on_demand(plan)) {
+            return Err(SqlError::unsupported(
+                "WHERE CURRENT OF a cursor that locks rows in advance",
+            ));
+        }
+        if cursor.current_key == KeyState::Stale {
+            return Err(SqlError::unsupported("WHERE CURRENT OF after an update of a primary key")
+                .with_hint("Change the key in the last statement before the next fetch."));
+        }
         let references = "FOR UPDATE/SHARE reference";
         match &mut lazy.state.operators.locked_keys(table)[..] {
             [key] => Ok(std::mem::take(key)),
@@ -407,6 +446,7 @@ impl Cursor {
             opening: None,
             requested: 0,
             filter_settings: FilterSettings::default(),
+            current_key: KeyState::Valid,
         }
     }
 

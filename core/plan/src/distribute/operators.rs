@@ -184,7 +184,10 @@ pub fn selectivity(condition: &Expr) -> f64 {
 fn limit_demand(limit: Option<&Expr>, offset: Option<&Expr>, mobility: Mobility) -> Demand {
     let Some(limit) = limit else { return Demand::All };
     // Each replica set would compute another value of a volatile count.
-    if mobility != Mobility::Anywhere || limit.is_volatile() || offset.is_some_and(Expr::is_volatile) {
+    if mobility != Mobility::Anywhere
+        || limit.is_volatile()
+        || offset.is_some_and(Expr::is_volatile)
+    {
         return Demand::Unknown;
     }
     let Some(offset) = offset else { return Demand::First(limit.clone()) };

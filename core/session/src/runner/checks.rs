@@ -48,6 +48,13 @@ pub fn check(caller: Caller, context: &mut SessionContext, prepared: &Prepared) 
     if reads_session_views(prepared) {
         context.objects = Rc::new(context.routines.objects());
     }
+    // A statement with `WHERE CURRENT OF` is among those that read the connection.
+    if (prepared.access.relations.changes_keys || prepared.access.effects.reads_connection)
+        && let Some(transaction) = &context.transaction
+    {
+        let completed = transaction.completed_statements();
+        context.routines.cursors.borrow_mut().track_key_changes(prepared, completed);
+    }
     check_writable(context, prepared)
 }
 

@@ -14,8 +14,8 @@ use super::checks::{Caller, only_in_block};
 use super::frontend::Frontend;
 use crate::context::SessionContext;
 use crate::cursors::{
-    Cursor, CursorDefinition, CursorRows, INVALID_CURSOR_STATE, Opening, ValueRows, duplicate,
-    no_cursor,
+    Cursor, CursorDefinition, CursorRows, INVALID_CURSOR_STATE, KeyState, Opening, ValueRows,
+    duplicate, no_cursor,
 };
 use crate::engine::{StatementEngine, Tag};
 use crate::filter_settings::{FilterSettings, reads_role};
@@ -307,6 +307,7 @@ async fn compute_rows(
             cursor.options.scroll = Some(false);
         }
         values.keep();
+        cursor.current_key = KeyState::Valid;
         let fetch = lazy.begin_fetch(frontend.context(), wanted);
         let fetched = frontend.collect(&fetch, &[], values).await;
         cursor.lazy = LazyQuery::end_fetch(frontend.context(), fetch);

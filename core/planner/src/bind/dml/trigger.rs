@@ -56,6 +56,9 @@ impl Binder<'_> {
         keys: Option<&ForeignKeyPlan>,
     ) -> SqlResult<Option<Vec<Arc<ChangedTable>>>> {
         let changes = std::mem::take(&mut self.changes);
+        self.access.relations.changes_keys = changes.iter().any(|(table, kind)| {
+            matches!(kind, DmlKind::Update(_)) && kind.writes_any(&table.primary_key)
+        });
         let is_replica_session = self.context.catalog.is_replica_session();
         let fires = |table: &TableRef, def: &TriggerDef| {
             let mut kinds = changes.iter().filter(|(changed, _)| changed.id == table.id);
