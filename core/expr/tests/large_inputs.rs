@@ -40,7 +40,7 @@ const SINGLE_PASS: &str = "
     array_prepend array_set_element array_set_slice array_slice array_upper ascii bpcharout
     bpcharsend byteain byteasend cardinality char_length character_length charin citextout
     citextsend concat concat_ws domain_check elem_contained_by_multirange generate_subscripts
-    get_byte hstore_send icount inlined_call inlined_cast isempty json::name json::text json_build_array
+    get_byte icount inlined_call inlined_cast isempty json::name json::text json_build_array
     json_out json_send json_typeof jsonb::name jsonb::text jsonb_out jsonb_send jsonb_typeof
     lower_inc lower_inf multirange_adjacent_multirange multirange_adjacent_range
     multirange_after_multirange multirange_after_range multirange_before_multirange
