@@ -14,8 +14,8 @@ use basalt_plan::Prepared;
 use basalt_routine::{RoutineContext, RoutineEngine};
 use basalt_session::settings::{LoginInfo, Settings};
 use basalt_session::{SessionContext, session_values};
-use basalt_types::schema::{TableDef, TableRef};
-use basalt_types::{Datum, SqlType, quote_identifier};
+use basalt_types::schema::{ForeignKeyDef, TableDef, TableRef};
+use basalt_types::{Datum, SqlType, quote_identifier, stored_name};
 
 use super::task::{Task, is_transient};
 
@@ -97,7 +97,9 @@ impl<'a> Deleter<'a> {
         if current != Some(table.version) {
             return Err(SqlError::table_changed());
         }
-        Ok(Deleter { task, statement: prepared?, time })
+        let statement = prepared?;
+        check_code_owners(context, table, &statement)?;
+        Ok(Deleter { task, statement, time })
     }
 
     /// Deletes the rows with `keys` that are still expired, and returns their number.
@@ -198,15 +200,51 @@ fn ends_task(error: &SqlError) -> bool {
         || matches!(error.state, SqlState::AdminShutdown | SqlState::ReadOnlySqlTransaction)
 }
 
-/// Returns the text of [`Deleter::statement`].
+/// Fails with `42501` if `statement`, which deletes from `table`, can run code that a role has chosen
+/// which cannot become the current user. That role could otherwise take over the user's privileges
+/// at will, by attaching a trigger to its partition or referencing table.
+fn check_code_owners(
+    context: &RoutineContext<'_>,
+    table: &TableRef,
+    statement: &Prepared,
+) -> SqlResult<()> {
+    let catalog = context.engine.ring()?.catalog.clone();
+    let user = context.context.user;
+    // Only a procedural statement calls user code. An update evaluates defaults and constraints.
+    let changed = statement.procedural.iter().flat_map(|plan| &plan.tables);
+    let with_code = changed.filter(|changed| {
+        !changed.triggers.is_empty()
+            || changed.table.constraints.foreign_keys.iter().any(ForeignKeyDef::updates_rows)
+    });
+    let with_policies = statement.access.relations.secured_table.is_some().then_some(table);
+    for reached in with_code.map(|changed| &changed.table).chain(with_policies) {
+        // A partition has the triggers and constraints of its ancestors.
+        let ancestors = reached.partitioning.ancestors.iter();
+        let ancestors = ancestors.filter_map(|id| catalog.databases.table(*id));
+        let mut tables = std::iter::once(reached).chain(ancestors);
+        if let Some(foreign) = tables.find(|of| !catalog.users.is_member(of.owner, user)) {
+            let (name, role) = (&foreign.name, catalog.users.name(user));
+            let message = format!(
+                "cannot run code of table \"{name}\", whose owner is not a member of role \"{role}\""
+            );
+            return Err(SqlError::new(SqlState::InsufficientPrivilege, message));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the text of [`Deleter::statement`]. It is [stored text](stored_name), so no function or
+/// operator on the search path can take the place of a built-in one.
 fn delete_statement(table: &TableDef) -> SqlResult<String> {
     let expires_at = expiry_text(table)?.ok_or_else(SqlError::table_changed)?;
-    let (schema, name) = (quote_identifier(&table.schema), quote_identifier(&table.name));
-    let mut sql = format!("DELETE FROM {schema}.{name} AS t WHERE ");
+    let name = stored_name::reference(table.id.0, &table.name);
+    let mut sql = format!("DELETE FROM {name} AS t WHERE ");
     for (number, at) in (1..).zip(&table.primary_key) {
         // A hidden key can be named only with its table.
-        let column = quote_identifier(&table.columns[usize::from(*at)].name);
-        sql += &format!("t.{column} = ${number} AND ");
+        let def = &table.columns[usize::from(*at)];
+        let column = quote_identifier(&def.name);
+        let equals = stored_name::operator("=", def.ty.uncollated());
+        sql += &format!("t.{column} {equals} ${number} AND ");
     }
     let time = table.primary_key.len() + 1;
     let expires_at =

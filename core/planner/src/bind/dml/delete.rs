@@ -26,7 +26,12 @@ impl Binder<'_> {
             scope.append(right_scope)?;
         }
         if let Some(condition) = &delete.selection {
-            source = self.filter_target(source, &scope, &target, condition)?;
+            // Only stored text names its table by OID.
+            source = if delete.table.name.oid().is_some() {
+                self.with_resolved_names(|of| of.filter_target(source, &scope, &target, condition))?
+            } else {
+                self.filter_target(source, &scope, &target, condition)?
+            };
         }
         let returning = match &delete.returning {
             Some(items) => {
