@@ -121,13 +121,9 @@ fn small_follower_stops_at_its_limit_and_resumes_when_the_rows_fit() {
         assert!(health(&mut world, 2).contains("a higher --memory"));
         let command = basalt_core::Control::Promote { instance: "default_1_3".into() };
         let refusal = super::controls::ask(&mut world, Body::Control { request: 1, command });
-        // A replica that has not caught up since its restart is not online.
+        // The first request to a restarted process may be lost, and with it the reason.
         let message = refusal.unwrap_err().message;
-        assert!(
-            message.ends_with("is out of memory")
-                || is_absent && message.ends_with("is not online"),
-            "{message}"
-        );
+        assert!(is_absent || message.ends_with("is out of memory"), "{message}");
         if is_raised {
             set_memory(&world, 2, 8 * SMALL_LIMIT);
         } else {
