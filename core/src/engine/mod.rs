@@ -713,7 +713,8 @@ async fn execute_any_size(
     {
         return failed(error);
     }
-    if let Err(error) = boxed(|| oversized::lock_tables(instance, call, &plan)).await {
+    let lock_tables = || oversized::lock_tables(InstanceEngine::new(instance.clone()), call, &plan);
+    if let Err(error) = boxed(lock_tables).await {
         return failed(error);
     }
     user_code.execute(instance, &Call { prepared: &plan, ..*call }, rows).await

@@ -13,7 +13,6 @@ use basalt_plan::{Physical, Plan, Prepared};
 use basalt_session::{Call, LockWait, StatementEngine};
 use basalt_types::lock_tag::TableLockMode;
 
-use super::InstanceEngine;
 use crate::memory::has_size_hint;
 use crate::query::planning::plan_oversized;
 use crate::state::{InstanceHandle, State};
@@ -70,14 +69,14 @@ pub async fn plan(instance: &InstanceHandle, call: &Call<'_>) -> Option<Arc<Prep
 /// # Errors
 /// Those of `LOCK TABLE`.
 pub async fn lock_tables(
-    instance: &InstanceHandle,
+    engine: impl StatementEngine,
     call: &Call<'_>,
     plan: &Prepared,
 ) -> SqlResult<()> {
     if !is_read_committed(call) || !plan.needs_serializable() {
         return Ok(());
     }
-    let (engine, context) = (InstanceEngine::new(instance.clone()), call.context);
+    let context = call.context;
     let timeout = context.settings.borrow().timeouts().lock;
     for table in &plan.access.relations.writes {
         let (mode, wait) = (TableLockMode::ShareRowExclusive, LockWait::AtMost(timeout));
