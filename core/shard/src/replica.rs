@@ -54,7 +54,6 @@ use crate::schema_change::ShardDraft;
 use crate::txn::ledger::{BucketChange, FinalVote, PreparedTransaction};
 use crate::txn::receipts::{Receipt, Receipts};
 use crate::txn::{HybridClock, Ledger, ReadSet, ShardEntry};
-use deferred_writes::DeferredProgress;
 use format_history::FormatHistory;
 
 /// The minimum garbage collection budget per turn, in superseded or dropped rows. It equals one
@@ -173,6 +172,23 @@ impl ApplyBudget {
         self.rows = self.rows.saturating_sub(rows.max(1));
         self.bytes = self.bytes.saturating_sub(bytes);
     }
+}
+
+/// A replica's progress with the deferred writes of one transaction.
+#[derive(Debug, Default)]
+struct DeferredProgress {
+    /// The log index of the last stored entry that has been applied.
+    applied: LogIndex,
+    /// The log index of the entry that has ended the transaction, with its ID, if it was prepared.
+    ended: Option<(LogIndex, TransactionId)>,
+    /// The memory in bytes that this replica has admitted as the leader, and the writes have yet to
+    /// take.
+    promised_bytes: u64,
+    /// The size of the store in bytes from which the writes wait until readers release the old
+    /// rows.
+    bytes_max: Option<u64>,
+    is_held_back: bool,
+    held_back_since: Option<Mono>,
 }
 
 /// The sizes of the leader's log entries that are not yet known to be committed.

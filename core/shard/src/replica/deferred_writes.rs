@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use basalt_base::{LogIndex, TableId, TransactionId};
+use basalt_base::{LogIndex, TableId};
 use basalt_consensus::raft::ProposeError;
 use basalt_runtime::{Mono, Now, WorkKind};
 use basalt_types::RowWrite;
@@ -16,23 +16,6 @@ use bytes::Bytes;
 use super::{GC_ROWS_PER_TURN_MAX, ShardReplica};
 use crate::feed::{ReplacedRowReads, WriteHistory};
 use crate::txn::ShardEntry;
-
-/// A replica's progress with the deferred writes of one transaction.
-#[derive(Debug, Default)]
-pub(super) struct DeferredProgress {
-    /// The log index of the last stored entry that has been applied.
-    applied: LogIndex,
-    /// The log index of the entry that has ended the transaction, with its ID, if it was prepared.
-    pub ended: Option<(LogIndex, TransactionId)>,
-    /// The memory in bytes that this replica has admitted as the leader, and the writes have yet to
-    /// take.
-    promised_bytes: u64,
-    /// The size of the store in bytes from which the writes wait until readers release the old
-    /// rows.
-    bytes_max: Option<u64>,
-    is_held_back: bool,
-    held_back_since: Option<Mono>,
-}
 
 impl ShardReplica {
     /// Like [`ShardReplica::write_intents`], for writes that replicas apply only after the
