@@ -17,7 +17,7 @@
 //! |---|---|
 //! | `name` | identifiers, qualified names and their positions in the text |
 //! | `tree` | the nodes |
-//! | `json` | the nodes of SQL/JSON syntax |
+//! | `json` | the methods and the text of the SQL/JSON nodes |
 //! | `print`, `writer` | conversion of a node to SQL text, and the layout of that text |
 //! | `walk` | traversal of a tree |
 //! | `stored` | the encoding of a [`Definition`], and the traversal that changes one |
@@ -44,7 +44,6 @@ mod tree;
 mod walk;
 mod writer;
 
-pub use json::*;
 pub use name::{CATALOG_SCHEMA, Ident, QualifiedName, Referent, Span};
 pub use stored::{Definition, NodeMut, Visit};
 pub use tree::*;

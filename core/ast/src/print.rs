@@ -15,9 +15,9 @@ use crate::tree::{
     Cte, Distinct, Exclusion, ExplainOption, Expr, Function, GroupItem, Insert, IsTest, Join,
     JoinConstraint, JoinType, LikeKind, LockClause, LockStrength, LockWait, MergeAction,
     MergeClause, MergeMatch, NamedWindow, OnConflict, Operator, OrderByExpr, Overriding, Query,
-    SampleMethod, Select, SelectItem, SetExpr, SetOperator, SortOrder, Star, Statement, TableAlias, TableFactor,
-    TableSource, TableWithJoins, TargetTable, TrimSide, TypeName, Value, Window, WindowFrame,
-    WindowFrameBound, WindowFrameUnits, WindowSpec, With,
+    SampleMethod, Select, SelectItem, SetExpr, SetOperator, SortOrder, Star, Statement, TableAlias,
+    TableFactor, TableSource, TableWithJoins, TargetTable, TrimSide, TypeName, Value, Window,
+    WindowFrame, WindowFrameBound, WindowFrameUnits, WindowSpec, With,
 };
 use crate::writer::{
     ITEM_INDENT, List, Print, QUERY_INDENT, SqlWriter, commas, enclosed, joined, optional,

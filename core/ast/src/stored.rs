@@ -8,7 +8,6 @@ use std::borrow::Cow;
 use basalt_base::Wire;
 use basalt_base::codec::{CodecResult, Reader, Writer};
 
-use crate::json::*;
 use crate::name::{Ident, QualifiedName, Referent, Span};
 use crate::tree::*;
 

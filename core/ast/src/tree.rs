@@ -5,7 +5,6 @@
 
 use std::borrow::Cow;
 
-use crate::json::{JsonExpr, JsonKind, JsonTable};
 use crate::name::{CATALOG_SCHEMA, Ident, QualifiedName, Span};
 
 /// The maximum number of expressions and set operations on one path through a parsed tree. A chain
@@ -911,4 +910,131 @@ impl TypeName {
         let modifiers = Vec::new();
         TypeName { name, modifiers, interval_fields: None, is_array: false, column: None }
     }
+}
+
+/// An SQL/JSON constructor or query function.
+///
+/// A call without clauses, such as `json_value(a, '$.b')`, is an ordinary [`Function`],
+/// because it may also mean a user-defined function. See the PostgreSQL 17 manual, section 9.16.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JsonExpr {
+    /// `JSON_OBJECT(key : value, …)`.
+    Object { members: Vec<JsonMember>, options: JsonOptions },
+    /// `JSON_ARRAY(value, …)`.
+    Array { elements: Vec<JsonValue>, options: JsonOptions },
+    /// `JSON(text)`.
+    Parse { value: Expr, has_unique_keys: bool },
+    /// `JSON_SERIALIZE(value RETURNING type)`.
+    Serialize { value: Expr, returning: Option<TypeName> },
+    /// `JSON_EXISTS`, `JSON_VALUE` or `JSON_QUERY`.
+    Query { input: JsonInput, extraction: JsonExtraction },
+}
+
+/// A value of a constructor.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JsonValue {
+    pub expr: Expr,
+    /// Whether `FORMAT JSON` follows, so that a string is parsed instead of quoted.
+    pub is_formatted: bool,
+}
+
+/// `key : value`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JsonMember {
+    pub key: Expr,
+    pub value: JsonValue,
+}
+
+/// The clauses of a constructor.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct JsonOptions {
+    /// True for `ABSENT ON NULL`, and false for `NULL ON NULL`.
+    pub omits_nulls: bool,
+    pub has_unique_keys: bool,
+    pub returning: Option<TypeName>,
+}
+
+/// `document, path PASSING variables`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JsonInput {
+    pub document: Expr,
+    pub path: Expr,
+    pub variables: Vec<JsonVariable>,
+}
+
+/// `value AS name` in a `PASSING` clause.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JsonVariable {
+    pub value: JsonValue,
+    pub name: Ident,
+}
+
+/// The way in which the items that a path finds become an SQL value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JsonExtraction {
+    pub function: JsonFunction,
+    pub returning: Option<TypeName>,
+    pub wrapper: JsonWrapper,
+    pub omits_quotes: bool,
+    pub on_empty: Option<JsonBehavior>,
+    pub on_error: Option<JsonBehavior>,
+}
+
+/// An SQL/JSON query function.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JsonFunction {
+    Exists,
+    Value,
+    Query,
+}
+
+/// The cases in which `JSON_QUERY` collects the items in an array.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JsonWrapper {
+    Never,
+    /// When there are several items.
+    Conditional,
+    Always,
+}
+
+/// The action before `ON EMPTY` or `ON ERROR`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JsonBehavior {
+    Error,
+    Null,
+    True,
+    False,
+    Unknown,
+    EmptyArray,
+    EmptyObject,
+    Default(Expr),
+}
+
+/// The kind of value that `IS JSON` requires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JsonKind {
+    Any,
+    Scalar,
+    Array,
+    Object,
+}
+
+/// `JSON_TABLE(input COLUMNS (columns) ERROR ON ERROR)`. The names of paths are not kept.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JsonTable {
+    pub input: JsonInput,
+    pub columns: Vec<JsonColumn>,
+    /// Whether an error in the path of the rows is raised. Otherwise there are no rows.
+    pub raises_errors: bool,
+}
+
+/// An item of a `COLUMNS` clause.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JsonColumn {
+    /// `name FOR ORDINALITY`.
+    Ordinality(Ident),
+    /// `name type PATH path …`. The type is that which `extraction` returns.
+    Value { name: Ident, path: String, extraction: Box<JsonExtraction> },
+    /// `NESTED PATH path COLUMNS (columns)`.
+    Nested { path: String, columns: Vec<JsonColumn> },
 }
