@@ -200,8 +200,8 @@ fn ends_task(error: &SqlError) -> bool {
         || matches!(error.state, SqlState::AdminShutdown | SqlState::ReadOnlySqlTransaction)
 }
 
-/// Fails with `42501` if `statement`, which deletes from `table`, can run code that a role has chosen
-/// which cannot become the current user. That role could otherwise take over the user's privileges
+/// Fails with `42501` if `statement`, which deletes from `table`, can run code of a table whose
+/// owner cannot become the current user. That owner could otherwise take over the user's privileges
 /// at will, by attaching a trigger to its partition or referencing table.
 fn check_code_owners(
     context: &RoutineContext<'_>,

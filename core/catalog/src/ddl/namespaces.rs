@@ -84,6 +84,12 @@ impl Namespaces {
             return Err(SqlError::new(SqlState::ReservedName, message)
                 .with_detail("The prefix \"pg_\" is reserved for system schemas."));
         }
+        // Its objects would take the place of those of an extension in views and other stored text.
+        if basalt_types::stored_name::qualifier_oid(name).is_some() {
+            let message = format!("unacceptable schema name \"{name}\"");
+            return Err(SqlError::new(SqlState::ReservedName, message)
+                .with_detail("A dollar sign followed by a number is reserved for the system."));
+        }
         if is_built_in(name) || self.get(name).is_some() {
             let message = format!("schema \"{name}\" already exists");
             return Err(SqlError::new(SqlState::DuplicateSchema, message));

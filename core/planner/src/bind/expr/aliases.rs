@@ -75,12 +75,7 @@ impl Binder<'_> {
         op: &Operator,
         operands: &[Expr; 2],
     ) -> Option<(Arc<FunctionDef>, bool)> {
-        // An OID stands for an extension, even if a schema has that name.
-        let is_built_in = match op.schema.as_deref() {
-            Some(schema) => basalt_types::stored_name::qualifier_oid(schema).is_some(),
-            None => self.has_resolved_names(),
-        };
-        if is_built_in {
+        if op.schema.is_none() && self.has_resolved_names() {
             return None;
         }
         let mut overloads =
