@@ -140,7 +140,8 @@ def test_rows_bypass_the_instance_of_the_url(tmp_path):
         url = admin_url(source)
         source.live().admin(
             "CREATE TABLE t (id int PRIMARY KEY, v text) DISTRIBUTED BY (id);\n"
-            f"INSERT INTO t SELECT g, repeat('x', 8000) FROM generate_series(1, {size // 8000}) g;\n"
+            "INSERT INTO t SELECT g, repeat('x', 8000)\n"
+            f"FROM generate_series(1, {size // 8000}) g;\n"
             "ANALYZE t;\n"
         )
         expected, before = source.live().value(digest), peer_bytes(source)
