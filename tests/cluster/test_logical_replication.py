@@ -298,7 +298,8 @@ def test_statement_trigger_fires_only_for_truncate(urls):
     with subscription(urls, "postgres", "CREATE TABLE t (id int PRIMARY KEY)") as (source, target):
         log_changes(target, "t")
         target.execute("""
-            CREATE TRIGGER whole AFTER INSERT OR DELETE OR TRUNCATE ON t EXECUTE FUNCTION log_event();
+            CREATE TRIGGER whole AFTER INSERT OR DELETE OR TRUNCATE ON t
+                EXECUTE FUNCTION log_event();
             ALTER TABLE t ENABLE REPLICA TRIGGER whole""")
         source.execute("INSERT INTO t VALUES (1); DELETE FROM t; TRUNCATE t")
         wait_for(lambda: rows(target, "log"), ["(INSERT)", "(TRUNCATE)"])
