@@ -74,6 +74,8 @@ def run(command, directory):
         "docs/sql/databases.md",
         "docs/sql/plpgsql.md",
         "docs/sql/text-search.md",
+        "docs/sql/vector-search.md",
+        "docs/sql/extensions.md",
         "docs/operating/monitoring.md",
     ],
 )
