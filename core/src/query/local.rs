@@ -156,10 +156,10 @@ pub async fn run(
     let mut locks = None;
     loop {
         let spilling = instance.borrow().transaction_to_spill(statement.context);
-        if let Some(id) = spilling {
-            if let Err(error) = spill::wait_until_spilled(instance, id, interrupt).await {
-                return Some((Err(error), None));
-            }
+        if let Some(id) = spilling
+            && let Err(error) = spill::wait_until_spilled(instance, id, interrupt).await
+        {
+            return Some((Err(error), None));
         }
         if let Err(error) = statement.begin_attempt(instance, interrupt).await {
             return Some((Err(error), None));
