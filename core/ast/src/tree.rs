@@ -917,6 +917,7 @@ impl TypeName {
 /// A call without clauses, such as `json_value(a, '$.b')`, is an ordinary [`Function`],
 /// because it may also mean a user-defined function. See the PostgreSQL 17 manual, section 9.16.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "`Expr::Json` boxes the whole node")]
 pub enum JsonExpr {
     /// `JSON_OBJECT(key : value, …)`.
     Object { members: Vec<JsonMember>, options: JsonOptions },
