@@ -578,7 +578,7 @@ pub enum ConstraintRequest {
     },
     Unique(UniqueRequest),
     /// An exclusion constraint or a deferrable key.
-    Exclusion(CreateIndexRequest),
+    Exclusion(Box<CreateIndexRequest>),
     /// A `CHECK` constraint. If `is_validated` is false (`NOT VALID`), existing rows are not
     /// checked.
     Check {

@@ -598,7 +598,7 @@ impl AlterTableState {
             requests.push(ConstraintRequest::PrimaryKey { name, columns, include });
         }
         requests.extend(draft.uniques.drain(..).map(ConstraintRequest::Unique));
-        requests.extend(draft.indexes.drain(..).map(ConstraintRequest::Exclusion));
+        requests.extend(draft.indexes.drain(..).map(Box::new).map(ConstraintRequest::Exclusion));
         let check = |check| ConstraintRequest::Check { check, is_validated };
         requests.extend(draft.checks.drain(..).map(check));
         let key = |key| ConstraintRequest::ForeignKey { key, is_validated };
