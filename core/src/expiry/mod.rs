@@ -18,6 +18,7 @@ mod scan;
 mod task;
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -136,7 +137,15 @@ fn update_tables(state: &mut State) {
     }
     (state.expiry.derived_from, state.expiry.next_update) = (source, now + UPDATE_INTERVAL);
     let mut known = std::mem::take(&mut state.expiry.tables);
+    let searched = state.expiry.declared.take();
     let Some(ring) = state.replicas.ring.as_ref().filter(|_| source.is_some()) else { return };
+    let databases = &ring.state.catalog.databases;
+    // The cost of a schema change must not grow with the number of other tables.
+    let mut declared: BTreeSet<TableId> = match searched {
+        Some((old, ids)) => &ids | &databases.tables_changed_since(&old),
+        None => databases.relations().map(|table| table.id).collect(),
+    };
+    declared.retain(|id| databases.table(*id).is_some_and(|of| of.constraints.expiry.is_some()));
     let (replicaset, due) = (state.replicas.own_group(), now);
     let new = |table| {
         let progress = ExpiryProgress {
@@ -152,14 +161,12 @@ fn update_tables(state: &mut State) {
         };
         Rc::new(RefCell::new(TableExpiry { progress, due, pass: None, is_restored: false }))
     };
-    let expiring = ring.state.catalog.databases.relations().filter(|table| {
-        table.constraints.expiry.is_some()
-            && !table.is_partitioned()
-            && is_responsible(state, table)
-    });
+    let expiring = declared.iter().filter_map(|id| databases.table(*id));
+    let expiring = expiring.filter(|table| !table.is_partitioned() && is_responsible(state, table));
     let tables =
         expiring.map(|table| (table.id, known.remove(&table.id).unwrap_or_else(|| new(table.id))));
     state.expiry.tables = tables.collect();
+    state.expiry.declared = Some((databases.clone(), declared));
     state.expiry.next_due = due;
 }
 

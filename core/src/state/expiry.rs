@@ -1,10 +1,11 @@
 //! The tables whose expired rows an instance deletes, and its progress in each.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use basalt_base::{CatalogVersion, LogIndex, TableId};
+use basalt_catalog::databases::Databases;
 use basalt_cluster::expiry_activity::ExpiryProgress;
 use basalt_exec::ScanPosition;
 use basalt_runtime::Mono;
@@ -17,6 +18,8 @@ pub struct ExpiryState {
     /// The catalog version from which `tables` was derived, and the index in the ring's log of the
     /// bucket map, or `None` if the instance may not delete rows.
     pub(crate) derived_from: Option<(CatalogVersion, LogIndex)>,
+    /// The catalog that was last searched, and all its tables that have an expiry.
+    pub(crate) declared: Option<(Databases, BTreeSet<TableId>)>,
     /// The time before which `tables` is not derived again.
     pub(crate) next_update: Mono,
     /// The interrupts of the running tasks, each with the time at which it is raised.
