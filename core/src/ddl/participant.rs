@@ -438,7 +438,10 @@ impl State {
         self.disk_space.check(&self.env, &self.replicas, writes)?;
         if is_buffered {
             basalt_runtime::sometimes!("schema: rewritten rows are buffered");
-            return self.transactions.buffer_fill(progress.id, writes).map(|()| true);
+            let (transactions, shard) = self.transactions_and_shard()?;
+            // Validation would otherwise take an earlier copy of the global tables for a later one.
+            transactions.allow_global_writes(shard, progress.id)?;
+            return transactions.buffer_fill(progress.id, writes).map(|()| true);
         }
         let now = self.env.now;
         let shard = self.replicas.shard.as_mut().ok_or_else(transaction_lost)?;
