@@ -8,7 +8,7 @@ use super::manifest::{ClassDef, Declaration, Manifest, Support, TypeDef};
 use crate::byte_codec::ByteCodec;
 use crate::inverted::InvertedMethod::{Gin, Gist};
 use crate::inverted::{InvertedColumn, OperatorClass, Strategy, TermQuery};
-use crate::{Datum, SqlType};
+use crate::{Datum, SqlType, binary_format};
 
 pub(super) const MANIFEST: Manifest = Manifest {
     types: &[TypeDef::new(SqlType::QueryInt, "bqarr_", &CODEC).unordered()],
@@ -19,17 +19,21 @@ pub(super) const MANIFEST: Manifest = Manifest {
     ..Manifest::new("intarray", "1.5", "functions, operators and indexes for arrays of integers")
 };
 
-/// A value is stored as the text that was given. As in PostgreSQL, it has no binary format of its
-/// own.
+/// A value is stored as its text format, so that different spellings have the same bytes. As in
+/// PostgreSQL, it has no binary format of its own.
 const CODEC: ByteCodec = ByteCodec {
-    parse: |text| formula(text.as_bytes()).map(|_| text.into()),
-    format: |stored| Ok(formula(stored)?.to_text(i32::to_string)),
-    receive: |bytes| formula(bytes).map(|_| bytes.into()),
+    parse: |text| normalize(text.as_bytes()),
+    format: |stored| binary_format::decode_text(stored).map(str::to_owned),
+    receive: normalize,
     send: |stored, out| {
         out.extend_from_slice(stored);
         Ok(())
     },
 };
+
+fn normalize(text: &[u8]) -> SqlResult<Vec<u8>> {
+    Ok(formula(text)?.to_text(i32::to_string).into())
+}
 
 const DECLARATIONS: &[Declaration] = &[
     Declaration::new(Gin, 14_190, "gin__int_ops"),

@@ -68,13 +68,13 @@ const LTREE: ByteCodec = codec!(|text| Ok(path::encode(&path::parse(text)?)), |s
     Ok(path::labels(stored)?.join("."))
 });
 const LQUERY: ByteCodec =
-    codec!(|text| Pattern::decode(text.as_bytes()).map(|_| text.into()), |stored| {
-        Ok(Pattern::decode(stored)?.to_text())
-    });
+    codec!(|text| Ok(Pattern::decode(text.as_bytes())?.to_text().into()), stored_text);
 const LTXTQUERY: ByteCodec =
-    codec!(|text| text_query(text.as_bytes()).map(|_| text.into()), |stored| {
-        Ok(text_query(stored)?.to_text(|word| word.to_string()))
-    });
+    codec!(|text| Ok(text_query(text.as_bytes())?.to_text(Word::to_string).into()), stored_text);
+
+fn stored_text(stored: &[u8]) -> SqlResult<String> {
+    binary_format::decode_text(stored).map(str::to_owned)
+}
 
 fn received_text(bytes: &[u8]) -> SqlResult<&str> {
     match bytes.split_first() {

@@ -1,5 +1,5 @@
 //! The types `lquery` and `ltxtquery`, which are patterns for paths. A value of either is stored as
-//! the text that was given.
+//! its text format, so that different spellings of a pattern have the same bytes.
 
 use std::borrow::Cow;
 use std::fmt;
