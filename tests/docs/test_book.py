@@ -63,7 +63,7 @@ def test_links_resolve(book):
         )
     ]
     assert (book / "index.html", "CHANGELOG.html#known-limitations") in links
-    assert (book / "internals/architecture.html", f"{SOURCE_URL}/core/base/src/lib.rs") in links
+    assert (book / "internals/crates.html", f"{SOURCE_URL}/core/base/src/lib.rs") in links
     assert [(page, link) for page, link in links if not is_alive(link, page, book)] == []
 
 
