@@ -31,7 +31,7 @@ use crate::storage_reader::{
 
 /// The number of rows in the first page of a vector index, at least and for each wanted row. Most
 /// searches need no second page, for which the codes would be scanned again.
-const PAGE_ROWS_MIN: usize = 96;
+const PAGE_ROWS_MIN: usize = 64;
 const PAGE_ROWS_PER_ROW: usize = 6;
 const PAGE_ROWS_MAX: usize = 2_048;
 /// The number of candidates per chunk of a vector index beyond which a scan of the table is cheaper.

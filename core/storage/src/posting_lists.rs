@@ -15,17 +15,18 @@ use std::ops::Bound::{Included, Unbounded};
 
 use basalt_base::BucketId;
 use basalt_runtime::memory::allocation_bytes;
-use basalt_types::inverted::split_key;
+use basalt_types::inverted::{CODE_TERM, split_key};
 
 use crate::inline_key::Key;
 use crate::ordered_map::map_entry_bytes;
 
 /// The size in bytes above which a block is split.
 const BLOCK_BYTES_MAX: usize = 384;
-/// The like size for the long entries of a vector index, which are read in bulk, and the size from
-/// which an entry counts as long.
-const LARGE_BLOCK_BYTES_MAX: usize = 3_072;
-const LONG_ENTRY_BYTES: usize = 54;
+/// The like size for a vector index. A search reads all its entries, and each block begins with a
+/// cache miss.
+const CODE_BLOCK_BYTES_MAX: usize = 12_288;
+/// The least size of an entry that has a code. Other indexes use its term for an empty token.
+const CODE_ENTRY_BYTES_MIN: usize = 54;
 /// The most blocks that are examined for an estimate.
 const ESTIMATED_BLOCKS_MAX: usize = 64;
 
@@ -40,7 +41,7 @@ pub struct Posting<'a> {
 
 impl<'a> Posting<'a> {
     /// Returns the first entry of `block` and the rest of the block, or `None` if it is empty.
-    #[inline]
+    #[inline(always)]
     fn read(block: &'a [u8]) -> Option<(Posting<'a>, &'a [u8])> {
         let (len, rest) = block.split_first_chunk()?;
         let (primary_key, rest) = rest.split_at(usize::from(u16::from_le_bytes(*len)));
@@ -136,8 +137,9 @@ impl PostingLists {
         }
         self.bytes -= block_bytes(start, block);
         new.insert(block, at);
-        let is_long = new.size() >= LONG_ENTRY_BYTES;
-        let upper = split(block, at, if is_long { LARGE_BLOCK_BYTES_MAX } else { BLOCK_BYTES_MAX });
+        let has_codes = term == CODE_TERM && new.size() >= CODE_ENTRY_BYTES_MIN;
+        let upper =
+            split(block, at, if has_codes { CODE_BLOCK_BYTES_MAX } else { BLOCK_BYTES_MAX });
         self.bytes += block_bytes(start, block);
         if let Some((first, _)) = Posting::read(&upper) {
             self.insert_block(&[term, first.primary_key].concat(), upper);
@@ -240,16 +242,20 @@ pub struct PostingCursor<'a> {
 
 impl<'a> PostingCursor<'a> {
     /// Returns the entry at which the cursor is positioned, and moves to the next one.
-    #[inline]
+    #[inline(always)]
     pub fn advance(&mut self) -> Option<Posting<'a>> {
         if self.rest.is_empty() {
-            let term = self.term.as_slice();
-            let following = self.following.as_mut()?;
-            self.rest = following.next_if(|(start, _)| start.as_slice().starts_with(term))?.1;
+            self.rest = self.next_block()?;
         }
         let (posting, rest) = Posting::read(self.rest)?;
         self.rest = rest;
         Some(posting)
+    }
+
+    #[cold]
+    fn next_block(&mut self) -> Option<&'a [u8]> {
+        let (term, following) = (self.term.as_slice(), self.following.as_mut()?);
+        Some(following.next_if(|(start, _)| start.as_slice().starts_with(term))?.1.as_slice())
     }
 
     /// Moves to the first entry whose primary key is not less than `target`, and returns it.

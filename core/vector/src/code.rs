@@ -27,9 +27,9 @@ const ROTATION_ROUNDS: usize = 4;
 /// The number of bits with which a query represents each element.
 const PLANES: usize = 4;
 /// The number of standard deviations by which a bound allows for the error of its estimate.
-const MARGIN: f32 = 2.0;
+const MARGIN: f32 = 1.5;
 /// The like margin of the coarse estimate, which uses only the signs of the query.
-const COARSE_MARGIN: f32 = 2.75;
+const COARSE_MARGIN: f32 = 2.25;
 
 /// A measure of distance that codes can bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,7 +161,7 @@ impl Estimator {
         }
     }
 
-    /// Returns the value with which [bounds](Estimator::bound) are compared in place of `distance`.
+    /// Returns the value with which [bounds](Estimator::next_within) are compared in place of `distance`.
     /// It is infinite for NaN, which sorts last.
     pub fn rank(&self, distance: f64) -> f32 {
         let rank = if self.metric == Metric::Euclidean { distance * distance } else { distance };
@@ -170,28 +170,55 @@ impl Estimator {
         if rank.is_nan() { f32::INFINITY } else { rank }
     }
 
-    /// Returns a number that is very likely at most the [rank](Estimator::rank) of the distance
-    /// between the query and the vector with this `code`. Any result above `limit` may be too low,
-    /// but is still above `limit`. The empty code, which stands for NULL, has an infinite bound.
+    /// Advances `entries` past the next one whose bound is at most `limit`, and returns that bound and
+    /// entry. Each item of `entries` is a code and the entry that it belongs to.
+    ///
+    /// The *bound* of a code is very likely at most the [rank](Estimator::rank) of the distance between
+    /// its vector and the query. That of the empty code, which stands for NULL, is infinite.
     #[allow(unsafe_code, reason = "the baseline of x86-64 has no instruction that counts bits")]
-    #[inline(never)]
-    pub fn bound(&self, code: &[u8], limit: f32) -> f32 {
+    pub fn next_within<'a, T>(
+        &self,
+        entries: &mut impl Iterator<Item = (&'a [u8], T)>,
+        limit: f32,
+    ) -> Option<(f32, T)> {
         #[cfg(target_arch = "x86_64")]
         if self.has_popcnt {
             // SAFETY: The processor has the only feature that the function needs.
-            return unsafe { self.bound_with_popcnt(code, limit) };
+            return unsafe { self.next_within_by_popcnt(entries, limit) };
         }
-        self.portable_bound(code, limit)
+        self.portable_next_within(entries, limit)
     }
 
     #[cfg(target_arch = "x86_64")]
     #[target_feature(enable = "popcnt")]
-    fn bound_with_popcnt(&self, code: &[u8], limit: f32) -> f32 {
-        self.portable_bound(code, limit)
+    fn next_within_by_popcnt<'a, T>(
+        &self,
+        entries: &mut impl Iterator<Item = (&'a [u8], T)>,
+        limit: f32,
+    ) -> Option<(f32, T)> {
+        self.portable_next_within(entries, limit)
     }
 
     #[inline(always)]
-    fn portable_bound(&self, code: &[u8], limit: f32) -> f32 {
+    fn portable_next_within<'a, T>(
+        &self,
+        entries: &mut impl Iterator<Item = (&'a [u8], T)>,
+        limit: f32,
+    ) -> Option<(f32, T)> {
+        // A closure would be compiled without the features of the caller. This is compiled with the
+        // caller's crate, whose development build would not inline iterator adapters either.
+        loop {
+            let (code, entry) = entries.next()?;
+            let bound = self.bound(code, limit);
+            if bound <= limit {
+                return Some((bound, entry));
+            }
+        }
+    }
+
+    /// Returns the bound of `code`. A result above `limit` may be too low, but is still above `limit`.
+    #[inline(always)]
+    fn bound(&self, code: &[u8], limit: f32) -> f32 {
         let Some((header, signs)) = code.split_first_chunk::<HEADER_BYTES>() else {
             return f32::INFINITY;
         };
@@ -210,8 +237,8 @@ impl Estimator {
             return coarse;
         }
         let mut product = first * self.weights[0];
-        for (plane, weight) in self.planes.iter().zip(self.weights).skip(1) {
-            product += sign_product(plane, signs) * weight;
+        for plane in 1..PLANES {
+            product += sign_product(&self.planes[plane], signs) * self.weights[plane];
         }
         coarse.max(self.rank_at(product * scale + MARGIN * deviation, norm))
     }
@@ -234,9 +261,10 @@ impl Estimator {
 /// Returns the inner product of two vectors of signs.
 #[inline(always)]
 fn sign_product(plane: &[u64], signs: &[[u8; 8]]) -> f32 {
-    let mut different = 0_u32;
-    for (own, other) in plane.iter().zip(signs) {
-        different += (own ^ u64::from_le_bytes(*other)).count_ones();
+    let (mut different, mut rest) = (0_u32, (plane, signs));
+    while let ([own, plane @ ..], [other, signs @ ..]) = rest {
+        different = different.wrapping_add((own ^ u64::from_le_bytes(*other)).count_ones());
+        rest = (plane, signs);
     }
     (plane.len() as i32 * 64 - 2 * different.cast_signed()) as f32
 }
@@ -262,7 +290,7 @@ mod tests {
                 too_high += usize::from(bound > exact);
                 slack += (exact - bound) / 500.0;
             }
-            assert!(too_high <= 25 && slack < 0.12, "{dimensions}: {too_high}, {slack}");
+            assert!(too_high <= 50 && slack < 0.09, "{dimensions}: {too_high}, {slack}");
         }
     }
 

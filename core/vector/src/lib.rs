@@ -16,7 +16,7 @@
 //! # Boundaries
 //!
 //! This crate depends on no other crate of Basalt. It is separate so that every profile can compile
-//! its loops with vectorization, which is also why its public functions are not generic.
+//! its loops over elements with vectorization, which is also why those functions are not generic.
 
 pub mod code;
 pub mod distance;

@@ -13,10 +13,10 @@ use basalt_exec::nearest::{VectorPosition, VectorSearch, decode, encode};
 use basalt_exec::storage_reader::BATCH_BYTES;
 use basalt_exec::{ScanPosition, ScanRequest, ScanSink};
 use basalt_plan::layout_of;
-use basalt_storage::posting_lists::{Posting, PostingLists};
+use basalt_storage::posting_lists::{Posting, PostingCursor, PostingLists};
 use basalt_types::RowRef;
 use basalt_types::extension::vector::elements;
-use basalt_types::inverted::{InvertedColumn, code_term, split_code};
+use basalt_types::inverted::{CODE_TERM, InvertedColumn, split_code};
 use basalt_types::memcomparable::prefix_end;
 use basalt_types::schema::ColumnIndex;
 use basalt_vector::code::{Estimator, Metric};
@@ -41,6 +41,10 @@ impl Candidate<'_> {
     fn compare(&self, bound: f32, entry: &[u8]) -> Ordering {
         self.bound.total_cmp(&bound).then_with(|| self.posting.primary_key.cmp(entry))
     }
+
+    fn order(&self, other: &Self) -> Ordering {
+        self.compare(other.bound, other.posting.primary_key)
+    }
 }
 
 /// The candidates with the least bounds in a part of a chunk.
@@ -52,12 +56,48 @@ struct Page<'a> {
 }
 
 impl Page<'_> {
-    /// Sorts the candidates and drops those that exceed the capacity.
+    /// Drops the candidates that exceed the capacity.
     fn trim(&mut self) {
-        self.candidates.sort_by(|a, b| a.compare(b.bound, b.posting.primary_key));
-        self.candidates.truncate(self.capacity);
-        if let Some(last) = self.candidates.get(self.capacity - 1) {
+        if self.candidates.len() >= self.capacity {
+            let (_, last, _) =
+                self.candidates.select_nth_unstable_by(self.capacity - 1, Candidate::order);
             self.limit = last.bound;
+            self.candidates.truncate(self.capacity);
+        }
+    }
+}
+
+/// The entries of one chunk, each with its code.
+struct Chunk<'a, 'e> {
+    cursor: PostingCursor<'a>,
+    /// The only bucket to search, if there is one.
+    bucket: Option<BucketId>,
+    /// The size of the entries that have been read, and the size at which the chunk ends.
+    bytes: usize,
+    bytes_max: usize,
+    /// The entry at which the chunk ends, if an earlier page has determined it.
+    end: Option<&'e [u8]>,
+    /// The first entry after the chunk, once it has been reached.
+    following: Option<&'a [u8]>,
+}
+
+impl<'a> Iterator for Chunk<'a, '_> {
+    type Item = (&'a [u8], Posting<'a>);
+
+    // This is the innermost loop of a search.
+    #[inline(always)]
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            let posting = self.cursor.advance()?;
+            let entry = posting.primary_key;
+            if self.bytes >= self.bytes_max || self.end.is_some_and(|end| entry >= end) {
+                self.following = Some(entry);
+                return None;
+            }
+            self.bytes += entry.len();
+            if self.bucket.is_none_or(|only| only == posting.bucket) {
+                return Some((split_code(entry).0, posting));
+            }
         }
     }
 }
@@ -135,31 +175,20 @@ impl<'s> VectorScan<'s, '_> {
         estimator: &Estimator,
         at: &mut VectorPosition,
     ) -> usize {
-        let only = self.request.source.bucket().filter(|_| !self.request.table.is_global());
+        let bucket = self.request.source.bucket().filter(|_| !self.request.table.is_global());
         let is_small = basalt_runtime::buggify!("vector search: a chunk is small");
-        let budget = match at.last {
+        let bytes_max = match at.last {
             Some(_) => usize::MAX,
             None if is_small => 200,
             None => CHUNK_BYTES,
         };
         let (last, last_bound) = (at.last.as_deref(), f32::from_bits(at.last_bound));
-        let (term, mut bytes, mut rest) = (code_term(), 0, None);
-        let mut cursor = lists.cursor(&term);
+        let (mut cursor, end) = (lists.cursor(CODE_TERM), at.end.as_deref());
         cursor.seek(&at.start);
-        while let Some(posting) = cursor.advance() {
-            if bytes >= budget || at.end.as_deref().is_some_and(|end| posting.primary_key >= end) {
-                rest = Some(Bytes::copy_from_slice(posting.primary_key));
-                break;
-            }
-            bytes += posting.primary_key.len();
-            if only.is_some_and(|only| only != posting.bucket) {
-                continue;
-            }
-            let bound = estimator.bound(split_code(posting.primary_key).0, page.limit);
+        let mut chunk = Chunk { cursor, bucket, bytes: 0, bytes_max, end, following: None };
+        while let Some((bound, posting)) = estimator.next_within(&mut chunk, page.limit) {
             let candidate = Candidate { bound, posting };
-            if bound <= page.limit
-                && last.is_none_or(|last| candidate.compare(last_bound, last).is_gt())
-            {
+            if last.is_none_or(|last| candidate.compare(last_bound, last).is_gt()) {
                 page.candidates.push(candidate);
                 if page.candidates.len() >= 2 * page.capacity {
                     page.trim();
@@ -167,8 +196,10 @@ impl<'s> VectorScan<'s, '_> {
             }
         }
         page.trim();
+        page.candidates.sort_unstable_by(Candidate::order);
+        let Chunk { bytes, following, .. } = chunk;
         if at.last.is_none() {
-            at.end = rest;
+            at.end = following.map(Bytes::copy_from_slice);
         }
         bytes
     }
@@ -194,7 +225,7 @@ impl<'s> VectorScan<'s, '_> {
         basalt_runtime::sometimes!("vector search: a row has the entries of several versions");
         let ((position, column), layout, mut terms) = (self.column, layout_of(table), Vec::new());
         column.add_terms(&RowRef::new(&layout, row)?.datum(usize::from(position))?, &mut terms);
-        let own_code = split_code(&terms[0][code_term().len()..]).0;
+        let own_code = split_code(&terms[0][CODE_TERM.len()..]).0;
         Ok((own_code == code).then_some(row))
     }
 
@@ -203,9 +234,9 @@ impl<'s> VectorScan<'s, '_> {
         let Some(own) = self.reader.overlay.filter(|_| !self.request.skips_validation) else {
             return;
         };
-        let (table, term) = (self.request.table, code_term());
+        let table = self.request.table;
         let columns = self.reader.columns_with_index(table, self.index);
         let source = ReadSource { table: table.id, index: Some(self.index), columns };
-        own.reads.borrow_mut().add_range(source, &term, prefix_end(&term).as_deref());
+        own.reads.borrow_mut().add_range(source, CODE_TERM, prefix_end(CODE_TERM).as_deref());
     }
 }

@@ -9,14 +9,11 @@
 
 use basalt_vector::code;
 
-use super::term::term;
 use crate::extension::vector;
 use crate::{Datum, SqlType};
 
-/// Returns the term of all entries of a vector index.
-pub fn code_term() -> Vec<u8> {
-    term(0, &[])
-}
+/// The term of all entries of a vector index, which is that of an empty token in the first column.
+pub const CODE_TERM: &[u8] = &[1, 0];
 
 /// Returns the part of the entry for `value`, which has type `ty`, that precedes the primary key. NULL
 /// has an empty code.
@@ -25,11 +22,11 @@ pub(super) fn code_entry(ty: SqlType, value: &Datum) -> Vec<u8> {
         Datum::Bytea(stored) => code::encode(&vector::precision(ty).decode(stored)),
         _ => Vec::new(),
     };
-    [&code_term()[..], &(code.len() as u16).to_be_bytes()[..], &code[..]].concat()
+    [CODE_TERM, &(code.len() as u16).to_be_bytes()[..], &code[..]].concat()
 }
 
 /// Splits the part of an entry that follows the term into the code and the primary key.
-#[inline]
+#[inline(always)]
 pub fn split_code(rest: &[u8]) -> (&[u8], &[u8]) {
     let (length, rest) = rest.split_first_chunk().expect("an entry of a vector index has a code");
     rest.split_at(usize::from(u16::from_be_bytes(*length)))

@@ -21,7 +21,7 @@ mod tokens;
 mod tests;
 
 pub use class::{COLUMNS_MAX, InvertedIndex, InvertedMethod, OperatorClass};
-pub use codes::{code_term, split_code};
+pub use codes::{CODE_TERM, split_code};
 pub use query::{TermQuery, TermSearch};
 pub use search::Strategy;
 pub use term::split_key;
