@@ -161,7 +161,7 @@ impl Basalt {
 fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
     use ShardRequest::*;
     let request = match kind {
-        RequestKind::Statement { .. } | RequestKind::Batch { .. } => {
+        RequestKind::Statement { .. } | RequestKind::Batch { .. } | RequestKind::Call { .. } => {
             return Some(ProtocolStep::Statement);
         }
         RequestKind::Write { request, .. } if matches!(**request, RequestKind::Call { .. }) => {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use basalt_base::{CatalogVersion, TableId};
+use basalt_base::{CatalogVersion, TableId, wire_enum, wire_tags};
 use basalt_catalog::catalog::Catalog;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::{TableDef, TableRef};
@@ -20,6 +20,8 @@ pub enum NameKind {
     Type,
     Collation,
 }
+
+wire_tags!(NameKind { Relation = 1, Function = 2, Type = 3, Collation = 4 });
 
 /// One lookup in the catalog of a database.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +40,14 @@ pub enum DefinitionKey {
     /// The user-defined operators and casts.
     Aliases,
 }
+
+wire_enum!(DefinitionKey {
+    1 = Name { kind, name, schema },
+    2 = Function(oid),
+    3 = Type(oid),
+    4 = Partitions(table),
+    5 = Aliases,
+});
 
 /// The result of a lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -150,6 +160,11 @@ impl DefinitionReads {
 
     fn results(&self) -> impl Iterator<Item = (&DefinitionKey, &Definition)> {
         self.parts.iter().flat_map(|part| part.iter())
+    }
+
+    /// Returns the keys of the lookups. A key can appear more than once.
+    pub fn keys(&self) -> Vec<DefinitionKey> {
+        self.results().map(|(key, _)| key.clone()).collect()
     }
 
     /// Returns whether all results are known to hold in the catalog `version`.

@@ -136,4 +136,7 @@ pub use session_changes::SessionChanges;
 pub use sessions::{SessionCounters, SessionLimits, Sessions};
 pub use settings::SERVER_VERSION;
 pub use statement_timing::FinishedStatement;
-pub use transaction::{AssignedId, RoutineState, SharedSnapshot, Transaction, ViolatedKey};
+pub use transaction::delegation::DelegatedProgress;
+pub use transaction::{
+    AssignedId, RoutineState, SharedSnapshot, Transaction, ViolatedKey,
+};

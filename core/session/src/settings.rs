@@ -135,7 +135,7 @@ pub struct Settings {
 }
 
 /// The values assigned with `SET` and `SET LOCAL`.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SettingOverrides {
     current: Rc<SettingValues>,
     /// The values that will apply after the transaction ends, if they differ from the current ones.

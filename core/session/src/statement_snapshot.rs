@@ -81,6 +81,11 @@ impl SnapshotSlots {
         slot
     }
 
+    /// Makes the following slots differ from those of an allocator that has started from zero.
+    pub fn skip_generations(&mut self) {
+        self.generation |= 1 << 31;
+    }
+
     /// Returns the reference of a statement that takes a new snapshot.
     pub fn current(&mut self) -> SnapshotRef {
         while self.slots.pop_if(|slot| slot.strong_count() == 0).is_some() {}

@@ -1,6 +1,8 @@
 //! The state that a transaction keeps on its coordinator: its statements, its participants and the
 //! work that it has deferred. Its reads and writes are stored with the rows.
 
+pub(crate) mod delegation;
+
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};

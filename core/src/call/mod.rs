@@ -5,10 +5,13 @@
 //! transaction of its own, which is repeated after a conflict.
 //!
 //! [`body`] executes a procedure once, in any language. A [`routed`] statement runs, with its user
-//! code, at the leader of its rows.
+//! code, at the leader of its rows, also [`in_block`].
 
 pub mod body;
+pub mod in_block;
 pub mod routed;
+mod routed_statement;
+mod work;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::table_rewrite::TableRewrite;
@@ -30,6 +33,8 @@ use basalt_types::function_def::FunctionBody;
 use basalt_types::{Datum, RowWrite};
 use bytes::Bytes;
 
+use self::routed_statement::as_notice;
+use self::work::{Work, run_as_statement};
 use crate::ddl::concurrent_index;
 use crate::engine::{InstanceEngine, plugins, subscriptions};
 use crate::errors::{failed, not_retried, outcome_unknown};
@@ -149,9 +154,10 @@ async fn run_procedural(
             if call.context.routines.has_committed.get() { result_not_sent(&error) } else { error }
         })?;
         let output = done.tag(call.prepared);
-        let notices = done.notices.into_iter().map(routed::as_notice).collect();
+        let notices = done.notices.into_iter().map(as_notice).collect();
         return Ok(Called { output, notices, barrier: None });
     }
+    let before = routed::completed_statements(call);
     let mut statement = |routine_context: &mut RoutineContext<'_>| {
         rows.restart();
         let tag = routine_context.run_procedural(
@@ -161,7 +167,7 @@ async fn run_procedural(
             copy.as_deref_mut(),
         )?;
         let returned = tag.rows.filter(|_| call.prepared.columns.is_some());
-        routed::review(instance, routine_context, call, &[], returned.unwrap_or(0));
+        routed::review(instance, routine_context, call, &[], returned.unwrap_or(0), before);
         Ok(tag)
     };
     let called = run_in_routine_context(instance, call, &mut statement).await;
@@ -225,9 +231,6 @@ fn run_between_event_triggers(
 fn result_not_sent(error: &SqlError) -> SqlError {
     outcome_unknown().with_detail(format!("The result cannot be sent: {}.", error.message))
 }
-
-/// One attempt at the work of a statement.
-type Work<'w, T> = &'w mut dyn FnMut(&mut RoutineContext<'_>) -> SqlResult<T>;
 
 /// Runs `work` as the statement `call`. After an error, leaves its notices with the session.
 async fn run_in_routine_context<T>(
@@ -307,11 +310,10 @@ async fn run(
             Box::pin(query_arguments(instance, &Call { prepared, ..*call })).await?
         }
     };
-    if is_autocommit
-        && routed::destination(&instance.borrow(), call, &arguments).is_some()
+    if routed::destination(&instance.borrow(), call, &arguments).is_some()
         && let Some(mut done) = Box::pin(routed::send(instance, call, &arguments)).await?
     {
-        let notices = done.notices.into_iter().map(routed::as_notice).collect();
+        let notices = done.notices.into_iter().map(as_notice).collect();
         return Ok(Called { output: done.rows.pop().unwrap_or_default(), notices, barrier: None });
     }
     if is_autocommit
@@ -320,13 +322,14 @@ async fn run(
         && remote_call::is_needed(manager, &plan.procedure)
         && let Some(done) = Box::pin(remote_call::send(manager, call, plan, &arguments)).await?
     {
-        let notices = done.notices.into_iter().map(routed::as_notice).collect();
+        let notices = done.notices.into_iter().map(as_notice).collect();
         return Ok(Called { output: done.outputs, notices, barrier: None });
     }
+    let before = routed::completed_statements(call);
     run_in_routine_context(instance, call, &mut |routine_context| {
         routine_context.frames.current.owns_transaction = is_autocommit;
         body::run(instance, routine_context, plan, &arguments)
-            .inspect(|_| routed::review(instance, routine_context, call, &arguments, 1))
+            .inspect(|_| routed::review(instance, routine_context, call, &arguments, 1, before))
     })
     .await
 }
@@ -434,36 +437,4 @@ fn run_transaction<T>(
             return Err(error);
         }
     }
-}
-
-/// Runs `work` as one statement of the current transaction.
-fn run_as_statement<T>(
-    routine_context: &mut RoutineContext<'_>,
-    work: Work<'_, T>,
-) -> SqlResult<T> {
-    let transaction = routine_context.transaction()?;
-    let done = transaction.completed_statements();
-    let notifications = routine_context.context.channels.statement_actions.borrow().count();
-    let cursors = routine_context.context.routines.cursors.borrow().mark();
-    let settings = routine_context.context.settings.borrow().overrides();
-    let lasting_calls = transaction.lasting_calls.get();
-    let statements = routine_context.context.routines.statements.borrow().clone();
-    let output = work(routine_context);
-    routine_context.report_released_snapshots(&transaction);
-    routine_context.settle().and(output).map_err(|error| {
-        transaction.roll_back_to(done);
-        routine_context.engine.rollback_to_savepoint(&transaction);
-        routine_context.context.channels.statement_actions.borrow_mut().truncate(notifications);
-        routine_context.context.routines.cursors.borrow_mut().close_since(cursors);
-        if error.is_table_changed() {
-            if transaction.lasting_calls.get() != lasting_calls {
-                return not_retried();
-            }
-            // The session repeats the statement.
-            routine_context.context.routines.statements.replace(statements);
-            routine_context.notices.clear();
-            routine_context.context.settings.borrow_mut().rollback_to_savepoint(settings);
-        }
-        error
-    })
 }

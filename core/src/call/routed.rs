@@ -11,36 +11,35 @@
 //! rows, and so survives a lost response. That works only for a commit on one replica set. If it
 //! turns out to need another one, or to change its session, the leader rolls it back and the
 //! client's instance runs it instead. The route therefore never affects the result.
+//!
+//! A statement [of a transaction block](super::in_block) is routed by the same predictions.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
-use basalt_base::{GroupId, SqlError, SqlResult, SqlState, wire_struct};
-use basalt_exec::{BoundedRows, CommandTag, SqlRunner, key_encoding};
-use basalt_parser::ForwardMode;
+use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
+use basalt_exec::{SqlRunner, key_encoding};
 use basalt_plan::{CallPlan, Plan, Prepared};
 use basalt_plugin_runtime as plugin;
-use basalt_routine::must_be_serializable;
 use basalt_routine::payload::{decode, encode};
-use basalt_routine::{RoutineContext, is_fatal};
-use basalt_session::follower_reads::ReadPreference;
-use basalt_session::{Call, Interrupt, Notice, SessionSequences, Tag, Transaction, runner};
+use basalt_routine::{RoutineContext, is_fatal, must_be_serializable};
+use basalt_session::{Call, Interrupt, Notice, Transaction};
 use basalt_shard::txn::receipts::{Receipt, WriteId};
 use basalt_types::bucket::bucket_of;
-use basalt_types::function_def::FunctionBody;
 use basalt_types::{Datum, SqlType};
 use bytes::Bytes;
 
-use super::body;
-use crate::engine::{InstanceEngine, plugins};
+use super::in_block;
+use super::routed_statement::{
+    RoutedResult, accept, accept_error, delegation_key, describe, loses_severity, needs_session,
+    resolve_routed, run,
+};
+use crate::engine::InstanceEngine;
 use crate::errors::{no_leader, outcome_unknown};
 use crate::message::{ForwardedStatement, RequestKind, ResponseKind};
 use crate::query::distributed::deferred_fk;
-use crate::query::forward;
-use crate::query::forwarded_session::{ResolvedStatement, resolve};
-use crate::query::planning::specialize;
-use crate::query::side_effects::SideEffects;
-use crate::state::query::delegation::{ARGUMENTS_MAX, Predictor, StatementKey};
+use crate::query::forwarded_session::ResolvedStatement;
+use crate::state::query::delegation::{ARGUMENTS_MAX, Predictor};
 use crate::state::{InstanceHandle, State};
 use crate::transport::pending_requests::RpcOutcome;
 use crate::txn::definitions::validate_definitions;
@@ -50,79 +49,10 @@ use crate::wait::{self, unless_interrupted};
 /// The maximum size of a result that is logged, in bytes.
 const LOGGED_BYTES_MAX: usize = 4 << 10;
 
-/// The maximum size of the rows of a routed statement, in bytes. One that has more is sent back.
-const RESULT_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of rows that a statement returns if it is worth delegating.
 const RESULT_ROWS_MAX: u64 = 100;
 /// The size of the longest string that can be a predictor, in bytes.
 const KEY_BYTES_MAX: usize = 1 << 10;
-
-/// The response to a routed statement.
-#[derive(Default)]
-pub struct RoutedResult {
-    /// The result rows. A `CALL` has one, with its output parameters.
-    pub rows: Vec<Vec<Datum>>,
-    /// The number of rows in the command tag.
-    count: u64,
-    pub notices: Vec<SqlError>,
-    sequences: SessionSequences,
-    has_written: bool,
-    /// The error with which the statement has failed, in which case only `notices` and
-    /// `sequences` apply.
-    error: Option<SqlError>,
-}
-
-wire_struct!(RoutedResult { rows, count, notices, sequences, has_written, error });
-
-impl RoutedResult {
-    /// Returns the command tag of this result of the procedural statement `prepared`.
-    pub fn tag(&self, prepared: &Prepared) -> Tag {
-        command_of(prepared).map_or_else(Tag::default, |tag| tag(self.count).into())
-    }
-}
-
-/// Returns the constructor of the command tag of `prepared`, if it is a query or DML.
-fn command_of(prepared: &Prepared) -> Option<fn(u64) -> CommandTag> {
-    match &prepared.plan {
-        Plan::Query(_) => Some(CommandTag::Select),
-        Plan::Insert(_) => Some(CommandTag::Insert),
-        Plan::Update(_) => Some(CommandTag::Update),
-        Plan::Delete(_) => Some(CommandTag::Delete),
-        Plan::Merge(_) => Some(CommandTag::Merge),
-        _ => None,
-    }
-}
-
-/// Restores the severity of a notice that has been sent to another instance.
-pub fn as_notice(message: SqlError) -> Notice {
-    let is_warning = message.state.code().starts_with("01");
-    Notice { severity: if is_warning { "WARNING" } else { "NOTICE" }, message }
-}
-
-fn loses_severity(notice: &Notice) -> bool {
-    as_notice(notice.message.clone()).severity != notice.severity
-}
-
-/// Returns the key under which the verdict on delegating `call` is kept, or `None` if a statement
-/// of its kind or with its settings is never delegated.
-fn delegation_key(call: &Call<'_>) -> Option<StatementKey> {
-    let Call { prepared, context, .. } = call;
-    let is_supported = match &prepared.plan {
-        // All `DO` blocks have the same query ID.
-        Plan::Call(plan) => plan.procedure.oid != 0 && plan.procedure.body != FunctionBody::Plugin,
-        _ => command_of(prepared).is_some() && prepared.analyze.is_none(),
-    };
-    let settings = context.settings.borrow();
-    // A plan without a query ID has been derived from that of its text.
-    let is_allowed = is_supported
-        && prepared.query_id != 0
-        && context.transaction.is_none()
-        && !context.is_remote
-        && !runner::needs_session_instance(prepared)
-        && prepared.access.forward.unwrap_or(settings.routing().forward) == ForwardMode::On
-        && settings.read_preference() == ReadPreference::Leader;
-    is_allowed.then_some((context.database, prepared.query_id))
-}
 
 /// Returns whether this instance leads the replica set that has all tables of the database.
 fn is_local_database(state: &State, call: &Call<'_>) -> bool {
@@ -158,13 +88,14 @@ fn is_remote(state: &State, group: GroupId) -> bool {
 
 /// Notes whether `call` is worth delegating. Its work has just succeeded on `routine_context`, in a
 /// transaction that has yet to commit, and has returned `rows` rows. `arguments` are those of a
-/// `CALL`.
+/// `CALL`, and `statements_before` is the result of [`completed_statements`] before the work.
 pub(super) fn review(
     instance: &InstanceHandle,
     routine_context: &RoutineContext<'_>,
     call: &Call<'_>,
     arguments: &[Datum],
     rows: u64,
+    statements_before: u64,
 ) {
     let state = &mut *instance.borrow_mut();
     if is_local_database(state, call) {
@@ -177,7 +108,13 @@ pub(super) fn review(
     let transaction = routine_context.context.transaction.as_deref();
     let used = transaction
         .filter(|_| rows <= RESULT_ROWS_MAX && !needs_session(routine_context))
-        .and_then(|own| sole_replica_set(own, state.replicas.own_group()));
+        .and_then(|own| sole_replica_set(own, state.replicas.own_group()))
+        .filter(|used| {
+            call.context.transaction.as_deref().is_none_or(|block| {
+                block.progress(*used).last_statement > statements_before
+                    && in_block::is_possible(state, call, block, *used)
+            })
+        });
     let Some(used) = used else { return state.query.delegation.record_execution(key, &[]) };
     if state.replicas.sole_owner(call.context.database) == Some(used) {
         return state.query.delegation.choose(key, Predictor::Home);
@@ -201,6 +138,11 @@ pub(super) fn review(
     }
 }
 
+/// Returns the number of statements that the transaction block of `call` has completed, if any.
+pub(super) fn completed_statements(call: &Call<'_>) -> u64 {
+    call.context.transaction.as_ref().map_or(0, |block| block.completed_statements())
+}
+
 /// Returns the replica set on which `transaction` could have run alone, if there is one. `own` is
 /// that of this instance.
 fn sole_replica_set(transaction: &Transaction, own: GroupId) -> Option<GroupId> {
@@ -211,19 +153,14 @@ fn sole_replica_set(transaction: &Transaction, own: GroupId) -> Option<GroupId> 
     transaction.participants().into_iter().all(may_move).then_some(used)
 }
 
-/// Returns whether the routines of `routine_context` have had effects that only their session can
-/// complete.
-fn needs_session(routine_context: &RoutineContext<'_>) -> bool {
-    routine_context.frames.has_used_session
-        || routine_context.context.channels.statement_actions.borrow().count() > 0
-        || routine_context.notices.iter().any(loses_severity)
-}
-
-/// Returns the replica set that the autocommit statement `call` should be sent to, or `None` if
+/// Returns the replica set that the statement `call` should be sent to, or `None` if
 /// this instance should run it. `arguments` are those of a `CALL`.
 pub fn destination(state: &State, call: &Call<'_>, arguments: &[Datum]) -> Option<GroupId> {
+    let block = call.context.transaction.as_deref();
     let destination = match &call.prepared.plan {
-        Plan::Call(plan) if plan.route.is_some() => remote_owner(state, plan, arguments),
+        Plan::Call(plan) if plan.route.is_some() && block.is_none() => {
+            remote_owner(state, plan, arguments)
+        }
         _ if is_local_database(state, call) => None,
         _ => {
             let predictor = state.query.delegation.predictor(delegation_key(call)?)?;
@@ -235,8 +172,10 @@ pub fn destination(state: &State, call: &Call<'_>, arguments: &[Datum]) -> Optio
     let converts_rows = prepared.procedural.is_some()
         && prepared.columns.is_some()
         && context.settings.borrow().client_encoding().converts();
-    (!converts_rows && context.routines.cursors.borrow().rows().next().is_none())
-        .then_some(destination)
+    let is_possible = !converts_rows
+        && context.routines.cursors.borrow().rows().next().is_none()
+        && block.is_none_or(|block| in_block::is_possible(state, call, block, destination));
+    is_possible.then_some(destination)
 }
 
 /// Returns the owner of the row that a procedure's route names, or `None` if this instance leads
@@ -258,7 +197,7 @@ fn remote_owner(state: &State, plan: &CallPlan, arguments: &[Datum]) -> Option<G
         .then_some(owner)
 }
 
-/// Runs an autocommit statement at its [`destination`]. Returns `None` if nothing has happened and
+/// Runs a statement at its [`destination`]. Returns `None` if nothing has happened and
 /// this instance must run it.
 ///
 /// # Errors
@@ -269,49 +208,28 @@ pub async fn send(
     arguments: &[Datum],
 ) -> SqlResult<Option<RoutedResult>> {
     let deadline = instance.borrow().env.leader_wait_deadline();
-    // The leader does not know why a statement was canceled.
-    let explain = |error: SqlError| {
-        let cause = call.interrupt.check().err();
-        cause.filter(|_| error.state == SqlState::QueryCanceled).unwrap_or(error)
-    };
     loop {
         call.interrupt.check()?;
         let Some(group) = destination(&instance.borrow(), call, arguments) else {
             return Ok(None);
         };
+        if let Some(block) = &call.context.transaction {
+            return in_block::send(instance, call, block, group, arguments).await;
+        }
         if instance.borrow().env.now.mono >= deadline {
             return Err(no_leader(group));
         }
-        let Ok(mut statement) = forward::describe(instance, group, call, &SideEffects::default())
-        else {
-            return Ok(None);
-        };
-        statement.sequences = Some(call.context.sequences.borrow().clone());
+        let Some(statement) = describe(instance, group, call) else { return Ok(None) };
         let request =
             RequestKind::Call { group, statement, arguments: encode(&arguments.to_vec()) };
         match forwarded_write::call(instance, group, request, deadline, call.interrupt).await {
             Some(RpcOutcome::Response(ResponseKind::Payload(result))) => {
-                let mut result: RoutedResult = decode(result).map_err(|_| outcome_unknown())?;
-                call.context.sequences.replace(std::mem::take(&mut result.sequences));
+                let result: RoutedResult = decode(result).map_err(|_| outcome_unknown())?;
                 call.context.routines.has_committed.set(result.has_written);
-                if let Some(key) = delegation_key(call) {
-                    instance.borrow_mut().query.delegation.record_success(key);
-                }
-                let Some(error) = result.error.take() else { return Ok(Some(result)) };
-                let notices = result.notices.into_iter().map(as_notice);
-                call.context.routines.notices.borrow_mut().extend(notices);
-                return Err(explain(error));
+                return accept(instance, call, result);
             }
             Some(RpcOutcome::Response(ResponseKind::Failed(error))) => {
-                if error.is_bucket_not_owned() || error.is_other_release() {
-                    basalt_runtime::sometimes!("routine: a routed call returns to its sender");
-                    if let Some(key) = delegation_key(call) {
-                        let state = &mut *instance.borrow_mut();
-                        state.query.delegation.record_return(key, state.env.now.mono);
-                    }
-                    return Ok(None);
-                }
-                return Err(explain(error));
+                return accept_error(instance, call, error);
             }
             Some(RpcOutcome::Response(ResponseKind::LogPosition { .. })) => {}
             None | Some(RpcOutcome::Unknown) => return Err(outcome_unknown()),
@@ -332,25 +250,9 @@ pub async fn serve(
     interrupt: &Interrupt,
 ) -> ResponseKind {
     let served = async {
-        let ResolvedStatement { context, prepared, params } =
-            resolve(instance, statement, interrupt).await?;
-        let better = specialize(instance, &context, &prepared, &params, interrupt).await;
-        let prepared = better.unwrap_or(prepared);
         let arguments: Vec<Datum> = decode(arguments)?;
-        let can_run = match &prepared.plan {
-            Plan::Call(plan) => {
-                plan.procedure.inputs().count() == arguments.len()
-                    && (plan.procedure.body != FunctionBody::Plugin
-                        || plugin::procedure::is_available(
-                            &plugins::manager(instance),
-                            &plan.procedure,
-                        ))
-            }
-            _ => prepared.procedural.is_some() && command_of(&prepared).is_some(),
-        };
-        if !can_run {
-            return Err(SqlError::bucket_not_owned());
-        }
+        let ResolvedStatement { context, prepared, params } =
+            resolve_routed(instance, statement, &arguments, interrupt).await?;
         let values = if prepared.procedural.is_some() { &params } else { &arguments };
         let engine = InstanceEngine::new(instance.clone());
         RoutineContext::run(&engine, interrupt, Rc::unwrap_or_clone(context), |routine_context| {
@@ -420,23 +322,11 @@ fn attempt(
     let settings = routine_context.context.settings.clone();
     let (version, overrides) = (settings.borrow().version(), settings.borrow().overrides());
     routine_context.begin(!must_be_serializable(prepared) && settings.borrow().is_read_committed());
-    let mut rows = BoundedRows::new(RESULT_BYTES_MAX, SqlError::bucket_not_owned);
-    let mut outputs = None;
-    let count = match &prepared.plan {
-        Plan::Call(plan) => {
-            routine_context.frames.current.owns_transaction = true;
-            body::run(instance, routine_context, plan, values)
-                .map(|row| outputs = Some(row))
-                .map(|()| 0)
-        }
-        _ => {
-            basalt_runtime::sometimes!("routine: a statement is delegated to its leader");
-            routine_context
-                .run_procedural(prepared, values, &mut rows, None)
-                .map(|tag| tag.rows.unwrap_or(0))
-        }
-    };
-    let count = count.and_then(|count| routine_context.fire_deferred(true).map(|()| count));
+    if matches!(prepared.plan, Plan::Call(_)) {
+        routine_context.frames.current.owns_transaction = true;
+    }
+    let output = run(instance, routine_context, prepared, values);
+    let output = output.and_then(|output| routine_context.fire_deferred(true).map(|()| output));
     if settings.borrow().has_reset()
         || settings.borrow().version() != version
             && !settings.borrow().overrides().lasts_like(&overrides)
@@ -447,7 +337,7 @@ fn attempt(
     if settings.borrow().version() != version {
         routine_context.apply_settings();
     }
-    let count = count?;
+    let output = output?;
     if needs_session(routine_context) {
         return Err(SqlError::bucket_not_owned());
     }
@@ -464,11 +354,9 @@ fn attempt(
         }
         checked?;
     }
-    let notices = routine_context.notices.drain(..).map(|notice| notice.message).collect();
-    let sequences = routine_context.context.sequences.borrow().clone();
     let has_written = transaction.has_written();
-    let (rows, error) = (outputs.map_or_else(|| rows.into_rows(), |row| vec![row]), None);
-    let result = encode(&RoutedResult { rows, count, notices, sequences, has_written, error });
+    let result = RoutedResult::new(routine_context, Ok(output));
+    let result = encode(&RoutedResult { has_written, ..result });
     if !has_written {
         return routine_context.commit_durably().map(|()| ResponseKind::Payload(result));
     }

@@ -9,6 +9,7 @@ use basalt_base::{DatabaseId, InstanceId};
 use basalt_cluster::parameters::HOME_LEADER_SESSIONS;
 use basalt_pgwire::Startup;
 use basalt_runtime::PeerAddr;
+use basalt_types::schema::Deferral;
 
 use crate::replicas::Replicas;
 use crate::state::State;
@@ -101,12 +102,16 @@ fn home_leader(replicas: &Replicas, database: DatabaseId) -> Option<InstanceId> 
     replicas.leader_of(owner?)
 }
 
-/// Returns whether `database` has tables, and none of them has triggers. In a transaction block, each
-/// statement of a trigger would be forwarded separately, and cost the leader more than the session.
+/// Returns whether `database` has tables, and none of them has a deferrable trigger. Those fire at
+/// the session, so each of their statements would be forwarded, and cost the leader more than the
+/// session does.
 fn gains_by_forwarding(replicas: &Replicas, database: DatabaseId) -> bool {
     replicas.ring.as_ref().is_some_and(|ring| {
         let mut tables = ring.state.catalog.databases.objects(database).tables.stored().peekable();
-        tables.peek().is_some() && tables.all(|table| table.constraints.triggers.is_empty())
+        tables.peek().is_some()
+            && tables.flat_map(|table| table.constraints.triggers.iter()).all(|trigger| {
+                trigger.constraint.is_none_or(|deferral| deferral == Deferral::NotDeferrable)
+            })
     })
 }
 

@@ -166,6 +166,10 @@ pub async fn dispatch(
                 boxed(|| crate::call::routed::serve(instance, &statement, arguments, id, interrupt))
                     .await
             }
+            None if instance.borrow().serves_group(group) && statement.transaction.is_some() => {
+                boxed(|| crate::call::in_block::serve(instance, &statement, arguments, interrupt))
+                    .await
+            }
             _ => not_leader(instance, group),
         },
         RequestKind::Plugin(request) => {

@@ -171,23 +171,22 @@ pub async fn call_instance_interruptible(
     deadline: Mono,
     interrupt: &Interrupt,
 ) -> Option<RpcOutcome> {
+    let is_statement = is_statement(&kind);
     let Some((guard, completion)) = start_request(instance, to, group, kind, deadline) else {
         return Some(note_redirect(instance, to, group, RpcOutcome::NotExecuted));
     };
     let mut completion = pin!(completion);
     if let Some(outcome) = wait::unless_interrupted(interrupt, &mut completion).await {
-        return Some(note_redirect(instance, to, group, outcome.unwrap_or(RpcOutcome::Unknown)));
+        let outcome = outcome.unwrap_or(RpcOutcome::Unknown);
+        if is_statement && matches!(outcome, RpcOutcome::Unknown) {
+            guard.send_cancel(&mut instance.borrow_mut());
+        }
+        return Some(note_redirect(instance, to, group, outcome));
     }
     let timer = {
         let state = &mut *instance.borrow_mut();
         state.rpc.requests.interrupt(guard.id);
-        state.rpc.send_to(
-            &mut state.env,
-            &state.replicas,
-            guard.to,
-            Lane::Fast,
-            Body::CancelRequest { request: guard.id },
-        );
+        guard.send_cancel(state);
         let at = state.env.now.mono + CANCEL_TIMEOUT;
         state.env.deadline(at)
     };
@@ -203,23 +202,24 @@ pub async fn call_instance(
     kind: RequestKind,
     deadline: Mono,
 ) -> RpcOutcome {
-    let is_statement = matches!(kind, RequestKind::Statement { .. } | RequestKind::Batch { .. });
+    let is_statement = is_statement(&kind);
     let Some((guard, completion)) = start_request(instance, to, group, kind, deadline) else {
         return note_redirect(instance, to, group, RpcOutcome::NotExecuted);
     };
     let outcome = completion.await.unwrap_or(RpcOutcome::Unknown);
     if is_statement && matches!(outcome, RpcOutcome::Unknown) {
-        // The statement could otherwise keep running, and its session can no longer cancel it.
-        let state = &mut *instance.borrow_mut();
-        state.rpc.send_to(
-            &mut state.env,
-            &state.replicas,
-            to,
-            Lane::Fast,
-            Body::CancelRequest { request: guard.id },
-        );
+        guard.send_cancel(&mut instance.borrow_mut());
     }
     note_redirect(instance, to, group, outcome)
+}
+
+/// Returns whether `kind` is a statement that commits nothing. If its response is lost, it must be
+/// canceled, because it could keep running and its session can no longer cancel it.
+fn is_statement(kind: &RequestKind) -> bool {
+    matches!(
+        kind,
+        RequestKind::Statement { .. } | RequestKind::Batch { .. } | RequestKind::Call { .. }
+    )
 }
 
 /// Sends a request to `to`, a follower of `group` that may be this instance, without retrying.
@@ -328,15 +328,21 @@ struct RequestGuard<'a> {
     id: u64,
 }
 
+impl RequestGuard<'_> {
+    /// Asks the recipient to stop the request.
+    fn send_cancel(&self, state: &mut State) {
+        let State { rpc, env, replicas, .. } = state;
+        rpc.send_to(env, replicas, self.to, Lane::Fast, Body::CancelRequest { request: self.id });
+    }
+}
+
 impl Drop for RequestGuard<'_> {
     fn drop(&mut self) {
         // The borrow fails only while the whole instance is being dropped, when no cancellation can
         // be sent.
         let Ok(mut state) = self.instance.try_borrow_mut() else { return };
-        let State { rpc, env, replicas, .. } = &mut *state;
-        if rpc.requests.cancel(self.id) {
-            let cancel = Body::CancelRequest { request: self.id };
-            rpc.send_to(env, replicas, self.to, Lane::Fast, cancel);
+        if state.rpc.requests.cancel(self.id) {
+            self.send_cancel(&mut state);
         }
     }
 }

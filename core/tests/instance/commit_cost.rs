@@ -17,6 +17,7 @@ fn record(body: &Body) -> bool {
     let Body::Request(Request { kind, .. }) = body else { return false };
     let name = match kind {
         RequestKind::Statement { .. } | RequestKind::Write { .. } => "execute",
+        RequestKind::Call { .. } => "call",
         RequestKind::Shard { request, .. } => match request {
             ShardRequest::Validate { .. } => "validate",
             ShardRequest::Prepare { .. } => "prepare",

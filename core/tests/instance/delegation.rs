@@ -135,11 +135,7 @@ fn a_statement_that_times_out_keeps_its_notices() {
 #[test]
 fn a_setting_is_reset_to_the_default_of_its_session() {
     let mut world = cluster();
-    let database = world.state(0, |state| {
-        let databases = &state.replicas.ring.as_ref().unwrap().state.catalog.databases;
-        let names = (0..20).map(|n| format!("tenant_{n}"));
-        names.take_while(|name| databases.by_name(name).is_some()).last().unwrap()
-    });
+    let database = database_of(&world);
     let set_default = format!("alter database {database} set app.who = 'guest'");
     world.expect(0, A, &[(&set_default, "ALTER DATABASE")]);
     world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: A })));
@@ -251,4 +247,174 @@ fn a_routed_function_survives_rare_mispredictions_but_not_frequent_ones() {
     }
     assert!(sell(second, second) > 4.0);
     world.expect(0, A, &[("select '<' || sum(sold) || '>' from stock", "<104>")]);
+}
+
+const LEVELS: [&str; 2] = ["serializable", "read committed"];
+const COUNT: &str = "select '<' || count(*) || '>' from log";
+
+/// Returns a [`cluster`] whose client is in a transaction block at the isolation `level`, and has
+/// inserted one item. Further insertions are delegated.
+fn cluster_in_block(level: &str) -> World {
+    let mut world = cluster();
+    let begin = format!("begin isolation level {level}");
+    world.expect(0, A, &[(&begin, "BEGIN")]);
+    assert!(requests(&mut world, &insert("plain"), "<1>").len() > 1);
+    world
+}
+
+/// Returns the name of the database of the client of a [`cluster`].
+fn database_of(world: &World) -> String {
+    world.state(0, |state| {
+        let databases = &state.replicas.ring.as_ref().unwrap().state.catalog.databases;
+        let names = (0..20).map(|n| format!("tenant_{n}"));
+        names.take_while(|name| databases.by_name(name).is_some()).last().unwrap()
+    })
+}
+
+#[test]
+fn a_statement_of_a_block_takes_one_request() {
+    for level in LEVELS {
+        let mut world = cluster_in_block(level);
+        assert_eq!(requests(&mut world, &insert("notice"), "item 2"), ["call"]);
+        world.expect(0, A, &[("savepoint s", "SAVEPOINT")]);
+        assert_eq!(requests(&mut world, &insert("plain"), "<3>"), ["call"]);
+        world.expect(0, A, &[(&insert("error"), "no item"), ("rollback to s", "ROLLBACK")]);
+        world.expect(0, A, &[(COUNT, "<2>"), ("select '<' || lastval() || '>'", "<4>")]);
+        world.expect(0, A, &[("call add('plain', null)", "3CCALL")]);
+        assert_eq!(requests(&mut world, "call add('plain', null)", "4CCALL"), ["call"]);
+        for _ in 0..2 {
+            assert_eq!(requests(&mut world, "select twice(21)", "42"), [""; 0]);
+        }
+        world.expect(0, A, &[("commit", "COMMIT"), (COUNT, "<4>"), ("begin", "BEGIN")]);
+        assert_eq!(requests(&mut world, &insert("plain"), "<7>"), ["call"]);
+        world.expect(0, A, &[("rollback", "ROLLBACK"), (COUNT, "<4>"), ("begin", "BEGIN")]);
+        world.expect(0, A, &[(&insert("plain"), "<8>"), ("commit", "COMMIT"), (COUNT, "<5>")]);
+    }
+}
+
+#[test]
+fn a_statement_of_a_block_returns_if_it_leaves_state_to_its_session() {
+    for (kind, check, expected) in [
+        ("notify", "commit", "itemsnew"),
+        ("setting", "show app.last", "set"),
+        ("local", "show app.once", "set"),
+        ("lock", "select 'is ' || pg_advisory_unlock(7)", "is true"),
+    ] {
+        let mut world = cluster_in_block("serializable");
+        world.expect(0, A, &[("listen items", "LISTEN")]);
+        assert_eq!(requests(&mut world, &insert(kind), "<3>")[0], "call");
+        world.expect(0, A, &[(check, expected), (COUNT, "<2>")]);
+    }
+}
+
+#[test]
+fn a_delegated_statement_leaves_its_deferred_work_to_the_commit() {
+    let schema = "
+        create table child (item int references item initially deferred);
+        create function refuse() returns trigger language plpgsql as
+          'begin raise exception ''refused at the commit''; end';
+        create constraint trigger late after delete on log initially deferred
+          for each row execute function refuse();
+        create function act(kind int) returns int language plpgsql as $$
+          declare rows refcursor := 'rows';
+          begin
+            insert into log values (kind);
+            if kind = 1 then insert into child values (99); end if;
+            if kind = 2 then delete from log; end if;
+            if kind = 3 then open rows for select '<' || count(*) || '>' from log; end if;
+            return kind;
+          end $$";
+    for (kind, next, expected) in
+        [(1, "commit", "23503"), (2, "commit", "refused at the commit"), (3, "fetch rows", "<2>")]
+    {
+        let mut world = cluster();
+        world.expect(0, A, &[(schema, "CREATE FUNCTION"), ("begin; select act(0)", "SELECT 1")]);
+        assert_eq!(requests(&mut world, &format!("select act({kind})"), "SELECT 1")[0], "call");
+        world.expect(0, A, &[(next, expected)]);
+    }
+}
+
+#[test]
+fn a_delegated_statement_has_the_modes_and_the_time_of_its_transaction() {
+    let schema = "create function modes() returns text language plpgsql as $$ begin
+          insert into log values (0);
+          return concat_ws('/', current_setting('transaction_isolation'),
+            current_setting('app.who'), now() = current_setting('app.began')::timestamptz);
+        end $$";
+    for level in LEVELS {
+        let mut world = cluster();
+        let begin = format!(
+            "begin isolation level {level}; set local app.who = 'ann';
+             select set_config('app.began', now()::text, true)"
+        );
+        let expected = format!("{level}/ann/t");
+        world.expect(
+            0,
+            A,
+            &[(schema, "CREATE"), (&begin, "SELECT"), ("select modes()", &expected)],
+        );
+        assert_eq!(requests(&mut world, "select modes()", &expected), ["call"]);
+        world.expect(0, A, &[("set transaction read only", "SET"), ("select modes()", "25006")]);
+    }
+}
+
+#[test]
+fn a_transaction_depends_on_the_definitions_of_its_delegated_statements() {
+    const B: ConnId = ConnId(2);
+    let schema = "create function indirect(n int) returns int language plpgsql as
+        'begin insert into log values (twice(n)); return n; end'";
+    let mut world = cluster();
+    let database = database_of(&world);
+    world.connect_to(1, B, &database);
+    world.expect(0, A, &[(schema, "CREATE"), ("begin; select indirect(1); commit", "COMMIT")]);
+    world.expect(0, A, &[("begin", "BEGIN")]);
+    assert_eq!(requests(&mut world, "select indirect(2)", "SELECT 1"), ["call"]);
+    let replace = "create or replace function twice(n int) returns int language plpgsql as
+        'begin return n; end'";
+    world.expect(1, B, &[(replace, "CREATE FUNCTION")]);
+    world.expect(0, A, &[("commit", "40001")]);
+}
+
+#[test]
+fn a_statement_of_a_block_runs_once_if_its_response_is_lost() {
+    for level in LEVELS {
+        let mut world = cluster_in_block(level);
+        world.nodes[1].drops_outgoing = |body| matches!(body, Body::Response(_));
+        world.query(0, A, &insert("plain"));
+        world.run(Duration::from_millis(100));
+        world.nodes[1].drops_outgoing = |_| false;
+        world.run(Duration::from_secs(5));
+        assert!(world.received(0, A, "<3>"));
+        world.expect(0, A, &[("commit", "COMMIT"), (COUNT, "<2>")]);
+    }
+}
+
+#[test]
+fn a_block_continues_after_a_delegated_statement_times_out() {
+    let mut world = cluster_in_block("read committed");
+    world.expect(0, A, &[("savepoint s; set statement_timeout = 20", "SET")]);
+    world.turn_time = MS;
+    world.expect(0, A, &[(&insert("slow"), "57014")]);
+    assert!(world.received(0, A, "starting"));
+    world.expect(0, A, &[("rollback to s", "ROLLBACK"), (&insert("plain"), "<3>")]);
+    world.expect(0, A, &[("commit", "COMMIT"), (COUNT, "<2>")]);
+}
+
+#[test]
+fn the_function_of_a_tenant_in_a_block_is_sent_to_its_rows() {
+    let mut world = replica_sets(3);
+    world.expect(0, A, &[(TENANTS, "CREATE PROCEDURE")]);
+    let ids = super::distributed::one_account_per_set(&world, 3);
+    let mut sell = |tenant, other| {
+        world.expect(0, A, &[("begin", "BEGIN")]);
+        let count = messages(&mut world, "select sell(0, $1, $2)", &[tenant, other]);
+        world.expect(0, A, &[("commit", "COMMIT")]);
+        count
+    };
+    for tenant in 0..40 {
+        sell(tenant, tenant);
+    }
+    assert_eq!(sell(ids[1], ids[1]), 2.0);
+    assert!(sell(ids[1], ids[2]) > 4.0);
+    world.expect(0, A, &[("select '<' || sum(sold) || '>' from stock", "<84>")]);
 }

@@ -319,8 +319,11 @@ fn the_shared_port_leads_to_the_home_unless_a_table_is_sharded() {
 #[test]
 fn idle_cores_take_the_further_sessions_of_a_home() {
     let mut world = cluster();
-    assert_eq!(assign_sessions(&world, &[0, 1, 2], 20), [20, 0, 0], "a table has a trigger");
-    world.expect(1, A, &[("drop trigger audit on member", "DROP TRIGGER")]);
+    let deferred = "create constraint trigger late after insert on member initially deferred
+        for each row execute function audit()";
+    world.expect(1, A, &[(deferred, "CREATE TRIGGER")]);
+    assert_eq!(assign_sessions(&world, &[0, 1, 2], 20), [20, 0, 0]);
+    world.expect(1, A, &[("drop trigger late on member", "DROP TRIGGER")]);
     assert_eq!(assign_sessions(&world, &[0, 1, 2], 8), [8, 0, 0]);
     assert_eq!(assign_sessions(&world, &[0, 1, 2], 20), [8, 6, 6]);
     // A single other core must not become the bottleneck.

@@ -30,8 +30,15 @@ const PENALTY: u8 = 8;
 const SCORE_TO_CHOOSE: u8 = 12;
 const SCORE_MAX: u8 = 64;
 
-/// A statement's database and query ID, which ignores its literals.
-pub type StatementKey = (DatabaseId, i64);
+/// The executions that share a verdict.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct StatementKey {
+    pub database: DatabaseId,
+    /// The query ID, which ignores the statement's literals.
+    pub query_id: i64,
+    /// Whether the statement is in a transaction block, where it can leave more to its session.
+    pub is_in_block: bool,
+}
 
 /// A rule that names the replica set of an execution before it runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
