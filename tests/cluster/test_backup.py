@@ -315,6 +315,12 @@ def test_verify_with_the_cluster_finds_the_loss_of_the_newest_object(tmp_path):
         assert "is intact" in basalt(*verify)
         with pytest.raises(Exception, match="no backup reaches that time"):
             basalt(*verify, *sockets(cluster))
+        node = cluster.live()
+        assert "has lost its newest objects" in cluster.command("status")
+        assert "\nbasalt_backup_damaged 1\n" in node.get("/metrics")
+        basalt("backup", "--incremental", f"--to={tmp_path}", *sockets(cluster))
+        basalt(*verify, *sockets(cluster))
+        assert "\nbasalt_backup_damaged 0\n" in node.get("/metrics")
 
 
 def test_password_in_a_wrong_address_is_not_printed(tmp_path):

@@ -61,6 +61,7 @@ ALERTS = {
         "basalt_statements_total": ("0+1000x30", "0+1000x30"),
     },
     "BackupOld": {"basalt_last_backup_timestamp_seconds": ("0x1600", "1x1600")},
+    "BackupDamaged": {"basalt_backup_damaged": ("0x30", "1x30")},
     "CommitTimesAhead": {"basalt_commit_time_lead_seconds": ("0x30", "86400-60x30")},
     "ReplicationSlotLag": {"basalt_replication_slot_lag_seconds": ("60x30", "100000x30")},
     "ReplicationSlotLost": {"basalt_replication_slots_lost": ("0x30", "1x30")},

@@ -47,6 +47,10 @@ pub enum Request {
     },
     /// Writes copied rows, and returns the address of the best instance for similar ones.
     Load(Load),
+    /// Records the outcome of a verification of the cluster's backups, for its alerts.
+    RecordVerification {
+        has_failed: bool,
+    },
 }
 
 /// The arguments of [`Request::Read`].
@@ -242,6 +246,8 @@ wire_enum!(Request {
     8 = Copy { task },
     #[since(2)]
     9 = Load(load),
+    #[since(4)]
+    26 = RecordVerification { has_failed },
 });
 wire_struct!(Read {
     slot,

@@ -1,5 +1,6 @@
 //! The ring entries that change [replication slots](crate::slots).
 
+use basalt_base::format::FormatVersion;
 use basalt_base::{GroupId, Timestamp, TransactionId, wire_enum, wire_struct};
 
 /// The use of a slot by one session.
@@ -75,6 +76,15 @@ pub enum SlotEntry {
     CloseCopy {
         source: String,
     },
+    /// Records whether a verification has found the backups damaged or incomplete.
+    RecordVerification {
+        has_failed: bool,
+    },
+}
+
+impl SlotEntry {
+    /// The first format with [`SlotEntry::RecordVerification`].
+    pub const VERIFICATION_SINCE: FormatVersion = FormatVersion(4);
 }
 
 wire_struct!(SlotLease { id, pid });
@@ -93,4 +103,6 @@ wire_enum!(SlotEntry {
     11 = CloseCopy { source },
     #[since(4)]
     12 = RecordClockError { since, until },
+    #[since(4)]
+    13 = RecordVerification { has_failed },
 });

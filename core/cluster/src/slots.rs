@@ -99,6 +99,8 @@ pub struct SlotRegistry {
     /// later time because the cluster's time had been set back. They are in ascending order of
     /// their ends.
     pub clock_errors: Vec<(Timestamp, Timestamp)>,
+    /// Whether the last verification of the backups has failed.
+    pub has_failed_verification: bool,
 }
 
 /// The number of periods with wrong stamps that are remembered.
@@ -217,6 +219,10 @@ impl SlotRegistry {
             SlotEntry::RecordBackup { stamp } => {
                 self.last_backup = self.last_backup.max(Some(*stamp));
                 return Ok(true);
+            }
+            SlotEntry::RecordVerification { has_failed } => {
+                let before = std::mem::replace(&mut self.has_failed_verification, *has_failed);
+                return Ok(before != *has_failed);
             }
             SlotEntry::RecordClockError { since, until } => {
                 let is_new = *until > self.clock_error_end();
@@ -360,4 +366,6 @@ wire_struct!(SlotRegistry {
     restore,
     #[since(4)]
     clock_errors,
+    #[since(4)]
+    has_failed_verification,
 });

@@ -141,6 +141,12 @@ async fn handle(
                 client.propose(SlotEntry::RecordBackup { stamp }).await?;
             }
         }
+        Request::RecordVerification { has_failed } => {
+            let format = client.instance.borrow().replicas.cluster_format();
+            if format >= SlotEntry::VERIFICATION_SINCE {
+                client.propose(SlotEntry::RecordVerification { has_failed }).await?;
+            }
+        }
         Request::Apply(request) => apply(client, request).await?,
         Request::FinishRestore => client.propose(SlotEntry::FinishRestore).await?,
     }

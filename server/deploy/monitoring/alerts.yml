@@ -207,6 +207,12 @@ groups:
         annotations:
           summary: The last backup is more than a day old
           description: Check the job that runs basalt backup.
+      - alert: BasaltBackupDamaged
+        expr: max by (job) (basalt_backup_damaged) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A backup is damaged or has lost its newest objects
+          description: Take a new backup, and run basalt backup verify --connect again.
       - alert: BasaltCommitTimesAhead
         expr: max by (job) (basalt_commit_time_lead_seconds) > 60
         labels: {severity: warning}

@@ -37,7 +37,14 @@ pub fn run_backup(arguments: BackupArguments) -> Result<ExitCode> {
         Some(BackupCommand::Verify { from, keys, backup, connect }) => {
             // The cluster is asked first, because it records a backup only after it is stored.
             let recorded = connect.as_deref().map(recorded_backup).transpose()?.flatten();
-            verify(&mut open(&from, &keys.identity)?, backup, recorded)
+            let reported_to = connect.filter(|_| backup.is_none() && recorded.is_some());
+            let verified = verify(&mut open(&from, &keys.identity)?, backup, recorded);
+            if let Some(address) = reported_to
+                && let Err(error) = record_verification(address, verified.is_err())
+            {
+                eprintln!("warning: the cluster has not recorded the result: {error}");
+            }
+            verified
         }
         Some(BackupCommand::Prune { from, keep }) => prune(&mut open(&from, &[])?, keep.into()),
         None => create(&arguments),
@@ -166,6 +173,13 @@ fn recorded_backup(address: &str) -> Result<Option<RecordedBackup>> {
     let described = complete(session.execute(Request::Describe.encode()))?;
     let Description { cluster, .. } = decode(described).map_err(with_hint)?;
     Ok(Some(RecordedBackup { cluster, end_micros }))
+}
+
+/// Tells the cluster at the admin socket or URL `address` whether a verification has failed.
+fn record_verification(address: String, has_failed: bool) -> Result<()> {
+    let arguments = SessionArguments { connect: vec![address], jobs: 1 };
+    let mut session = ClusterSession::open(&arguments, "basalt backup")?;
+    complete(session.execute(Request::RecordVerification { has_failed }.encode())).map(drop)
 }
 
 /// Fails unless one of `backups` reaches the end of the `recorded` one. A backup that has lost its

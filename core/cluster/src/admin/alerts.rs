@@ -220,6 +220,11 @@ fn add_slot_alerts(view: &ClusterView<'_>, alerts: &mut Vec<Alert>) {
         );
         alerts.push(Alert::new(AlertSeverity::Risk, text));
     }
+    if slots.has_failed_verification {
+        let text = "a backup is damaged or has lost its newest objects: take a new one, and run \
+                    `basalt backup verify --connect` again";
+        alerts.push(Alert::new(AlertSeverity::Risk, text.to_owned()));
+    }
     let age = slots.last_backup.map(|stamp| age_seconds(stamp, view.now));
     if let Some(age) = age.filter(|age| *age > BACKUP_SECONDS_MAX) {
         alerts.push(Alert::new(

@@ -110,6 +110,7 @@ pub struct FeedMetrics {
     /// The Unix time as of which the newest backup restores the cluster, or 0.
     pub last_backup_seconds: u64,
     pub stamp_lead_seconds: u64,
+    pub has_failed_verification: bool,
 }
 
 impl FeedMetrics {
@@ -123,6 +124,7 @@ impl FeedMetrics {
             lag_seconds: all().map(|slot| slot.lag_seconds(now)).max().unwrap_or(0),
             last_backup_seconds: slots.last_backup.map_or(0, |stamp| stamp.micros() / 1_000_000),
             stamp_lead_seconds: slots.stamp_lead_seconds(now),
+            has_failed_verification: slots.has_failed_verification,
         }
     }
 }
@@ -318,6 +320,9 @@ static HEALTH_METRICS: &[UnlabeledMetric] = &[
     }),
     gauge("commit_time_lead_seconds", "Time by which commit times are in the future.", |m| {
         m.feed.stamp_lead_seconds
+    }),
+    gauge("backup_damaged", "1 if the last verification of the backups has failed.", |m| {
+        u64::from(m.feed.has_failed_verification)
     }),
     gauge("expiry_failing_tables", "Tables with expired rows that cannot be deleted.", |m| {
         m.failing_expiries
