@@ -1,6 +1,40 @@
 //! Tests of objects that share a name, and of stored definitions that must keep their meaning.
 
+use basalt_catalog::ddl::{Namespace, SchemaOp};
+
+use super::golden::Session;
 use super::transactional_ddl::run_on_one_and_three;
+
+#[test]
+fn schema_of_an_earlier_release_cannot_replace_the_objects_of_an_extension() {
+    use basalt_types::SqlType;
+    use basalt_types::extension::Extension;
+
+    let mut session = Session::new();
+    let mut oids = vec![Extension::Citext.first_oid(), SqlType::Citext.info().oid];
+    oids.dedup();
+    session.expect("create extension citext; create table t (a citext, b citext)", "CREATE TABLE");
+    session.expect("insert into t values ('a', 'A')", "INSERT 0 1");
+    session.expect("create view v as select a = b as same, 'x'::citext as x from t", "CREATE VIEW");
+    let never = "create function never(citext, citext) returns bool language sql as 'select false'";
+    session.expect(never, "CREATE FUNCTION");
+    for oid in &oids {
+        // No statement can create such a schema anymore.
+        let id = basalt_base::NamespaceId(1_000_000 + oid);
+        let schema = Namespace { id, name: format!("${oid}"), owner: basalt_catalog::roles::ADMIN };
+        let instance = session.world.nodes[0].instance.as_ref().unwrap().state().clone();
+        std::sync::Arc::make_mut(&mut instance.borrow_mut().replicas.ring.as_mut().unwrap().state.catalog)
+            .apply(&SchemaOp::PutNamespace(schema));
+        let objects = format!(
+            r#"create operator "${oid}".= (function = never, leftarg = citext, rightarg = citext);
+            create type "${oid}".citext as enum ('y')"#
+        );
+        session.expect(&objects, "CREATE TYPE");
+    }
+    session.expect("select * from v", "\nt | x\n");
+    session.expect(&format!(r#"alter schema "${}" rename to s"#, oids[0]), "ALTER SCHEMA");
+    session.expect("select a operator(s.=) b from t", "\nf\n");
+}
 
 #[test]
 fn temporary_schema_is_searched_where_the_path_lists_it() {

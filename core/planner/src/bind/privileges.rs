@@ -469,7 +469,7 @@ impl Binder<'_> {
         if let Err(error) = self.check_database(name) {
             self.privileges.schema_denial.borrow_mut().get_or_insert(error);
         }
-        if let Some(schema) = &name.schema {
+        if let Some(schema) = name.schema.as_ref().filter(|_| name.oid().is_none()) {
             self.require_usage_of(schema, name.span);
         }
     }

@@ -28,12 +28,18 @@ impl<'a> Binder<'a> {
     }
 
     /// Resolves `pg_temp` to the session's temporary schema. Other schema names are returned
-    /// unchanged.
+    /// unchanged, but a qualifier that stands for an OID becomes a name that no schema has. An
+    /// earlier release may have created a schema with that name, whose objects must not take the
+    /// place of the referenced ones.
     pub(super) fn resolve_schema_alias<'n>(&self, schema: &'n str) -> &'n str
     where
         'a: 'n,
     {
-        if schema == TEMPORARY_SCHEMA { self.temporary_schema() } else { schema }
+        match schema {
+            TEMPORARY_SCHEMA => self.temporary_schema(),
+            _ if basalt_types::stored_name::qualifier_oid(schema).is_some() => "",
+            _ => schema,
+        }
     }
 
     /// Returns the schema in which to create the table `name`, and its `ON COMMIT` action (`None`

@@ -27,7 +27,7 @@ impl Binder<'_> {
             return found;
         }
         let path: Vec<&str> = match schema {
-            Some(schema) => vec![schema],
+            Some(schema) => vec![self.resolve_schema_alias(schema)],
             None => self.schemas().filter(|schema| !is_temporary(schema)).collect(),
         };
         let position = |def: &FunctionDef| path.iter().position(|schema| *schema == def.schema);

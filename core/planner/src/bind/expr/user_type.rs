@@ -162,7 +162,7 @@ impl Binder<'_> {
         }
         self.require_schema_usage(name);
         let schema = name.schema.as_deref().or_else(|| self.type_schema(&name.name))?;
-        catalog.user_type(schema, &name.name)
+        catalog.user_type(schema, &name.name).filter(|_| name.oid().is_none())
     }
 
     /// Returns the first schema of the search path with a user-defined type or row type `name`.
