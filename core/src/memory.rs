@@ -21,7 +21,7 @@
 //!
 //! A follower cannot refuse a write, but it stops taking log entries while its disk is behind, and
 //! gets them later from the leader's WAL. [`memory_limits`](crate::replication::memory_limits)
-//! protects a follower whose limit is lower than its leader's.
+//! stops a replica whose limit is too low for the rows in its log.
 //!
 //! The block cache of cold tables counts as free memory, because it shrinks when other uses grow.
 
@@ -256,8 +256,7 @@ impl MemoryState {
             let current = self.usage(env, replicas);
             let margin = current.limit / 100 * WRITE_MARGIN_PERCENT;
             let room = current.available(MemoryDemand::Delete).saturating_sub(margin);
-            let (now, timeout) = (env.now.mono, env.config.times.leader_wait_timeout);
-            replicas.shard.iter_mut().for_each(|own| own.limit_deferred_writes(room, now, timeout));
+            replicas.shard.iter_mut().for_each(|own| own.limit_deferred_writes(room));
         }
     }
 
@@ -279,17 +278,15 @@ impl MemoryState {
     }
 }
 
-/// Checks that the other `replica` has room for the local rows and the growth `wanted`.
+/// Checks that the other `replica` has room for the local rows and the allocation `wanted`.
 ///
 /// # Errors
 /// `53200`.
 #[cold]
 fn admit_on(replica: &ReplicaMemory, replicas: &Replicas, wanted: MemoryRequest) -> SqlResult<()> {
-    if wanted.demand == MemoryDemand::Delete {
-        return Ok(());
-    }
     let counted = replicas.row_bytes();
     let promised = replicas.shard.as_ref().map_or(0, ShardReplica::promised_bytes);
+    let promised = if wanted.demand == MemoryDemand::Growth { promised } else { 0 };
     let held = counted.saturating_add(replica.uncounted).saturating_add(promised);
     MemoryUse { limit: replica.limit, counted, held, resident: 0 }.admit(wanted).map_err(|error| {
         error.with_hint(

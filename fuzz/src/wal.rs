@@ -31,6 +31,7 @@ const CONFIG: WalConfig = WalConfig {
     first_segment_bytes: 4096,
     spare_segments: 1,
     allocation_step_bytes: 1536,
+    recovered_bytes_max: u64::MAX,
 };
 /// The group for the record that is appended after recovery.
 const GROUP: GroupId = GroupId(77);

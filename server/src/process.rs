@@ -184,6 +184,10 @@ fn stop_error(outcome: Option<Outcome>) -> anyhow::Error {
             anyhow!("this instance was rejected: {text}")
         }
         Some(Ok(StopReason::IncompatibleRelease(text))) => anyhow!("{text}"),
+        Some(Ok(StopReason::OutOfMemory)) => anyhow!(
+            "the rows and the log in the data directory do not fit in --memory; the data is \
+             intact, so start this instance with a higher limit"
+        ),
         Some(Ok(StopReason::Shutdown)) => anyhow!("an instance stopped during startup"),
         Some(Ok(StopReason::Expelled)) => anyhow!("this instance was expelled from its cluster"),
         None => anyhow!("an instance stopped unexpectedly"),

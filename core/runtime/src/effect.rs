@@ -41,6 +41,9 @@ pub enum StopReason {
     /// This release is too old or too new for the cluster. The data directory is intact, and the
     /// text tells the operator which release to start.
     IncompatibleRelease(String),
+    /// The rows or the log in the data directory do not fit in the memory limit. The directory is
+    /// intact.
+    OutOfMemory,
 }
 
 /// An action for the host to perform. Effects execute at the end of their turn, in order for each

@@ -222,6 +222,7 @@ impl Trace {
             StopReason::IncompatibleRelease(text) => (9, text.as_str()),
             StopReason::LostEntries(text) => (5, text.as_str()),
             StopReason::NeedsPeer(text) => (6, text.as_str()),
+            StopReason::OutOfMemory => (7, ""),
         };
         self.number(tag);
         self.bytes(text.as_bytes());

@@ -146,8 +146,11 @@ pub struct ShardReplica {
     /// Whether committed entries wait while this replica is not the leader, because its cold tables
     /// must first be flushed or repaired.
     pub is_apply_paused: bool,
-    /// The bytes of the store above which committed entries wait in the same way, if any.
-    pub row_bytes_max: Option<u64>,
+    /// The bytes of the store above which log entries with rows wait, and index builds stop. Only
+    /// the writes that this replica has admitted as the leader are exempt.
+    pub row_bytes_max: u64,
+    /// Whether the last attempt to apply the log has stopped at `row_bytes_max`.
+    is_out_of_memory: bool,
     /// Whether the rows of the snapshot at `applied` are still being loaded. The store is then
     /// empty, and no entry is applied.
     is_loading: bool,
@@ -188,7 +191,6 @@ struct DeferredProgress {
     /// rows.
     bytes_max: Option<u64>,
     is_held_back: bool,
-    held_back_since: Option<Mono>,
 }
 
 /// The sizes of the leader's log entries that are not yet known to be committed.
@@ -320,7 +322,8 @@ impl ShardReplica {
             intents_term: applied_term,
             snapshot_is_due: false,
             is_apply_paused: false,
-            row_bytes_max: None,
+            row_bytes_max: u64::MAX,
+            is_out_of_memory: false,
             is_loading: false,
             budget: ApplyBudget::PER_TURN,
         }
@@ -851,7 +854,8 @@ impl ShardReplica {
     pub fn needs_maintenance(&self) -> bool {
         // A small `index_rows` imitates a large table, so such a build only advances in turns that
         // occur anyway.
-        let is_build_urgent = self.is_building_indexes() && self.index_rows >= SLICE_ROWS;
+        let is_build_urgent = self.index_builds.iter().any(|build| !build.is_suspended())
+            && self.index_rows >= SLICE_ROWS;
         self.has_garbage || self.is_listing_keys || is_build_urgent
     }
 

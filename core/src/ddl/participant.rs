@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use basalt_base::{
-    BucketId, LogIndex, SqlError, SqlResult, TableId, TierBuckets, Timestamp, TransactionId,
-    TransactionProgress,
+    BucketId, LogIndex, SqlError, SqlResult, SqlState, TableId, TierBuckets, Timestamp,
+    TransactionId, TransactionProgress,
 };
 use basalt_exec::constraint_errors;
 use basalt_plan::layout_of;
@@ -304,6 +304,11 @@ impl State {
             self.transactions.claim(id, draft.id, one.committed.is_some());
         }
         let shard = led_shard(&self.replicas)?;
+        if definitions().any(|(_, draft)| shard.has_suspended_build_of(draft.id)) {
+            return Err(SqlError::new(SqlState::OutOfMemory, "out of memory")
+                .with_detail("The index has outgrown the free memory while it was built.")
+                .with_hint("Delete rows, or start the instances with more --memory."));
+        }
         if !is_at_rest
             || is_ring_behind
             || shard.has_pending_schema_change()
@@ -340,9 +345,9 @@ impl State {
         }
         // The build was admitted on an estimate. The rollback frees an index that has proved too
         // large.
-        if has_built_index
-            && self.memory.usage(&self.env, &self.replicas).available(MemoryDemand::Growth) == 0
-        {
+        let available =
+            self.memory.usage(&self.env, &self.replicas).available(MemoryDemand::Growth);
+        if has_built_index && (available == 0 || self.memory.replica.smallest_needed.is_some()) {
             self.admit(MemoryRequest { bytes: 1, demand: MemoryDemand::Growth })?;
         }
         for Installation { table, draft, .. } in tables {

@@ -38,7 +38,8 @@ pub async fn start_groups(
     restarted: bool,
 ) -> Result<(), BootError> {
     let segment_bytes = instance.borrow().env.config.limits.wal_segment;
-    let mut config = WalConfig::new(segment_bytes);
+    let recovered_bytes_max = recoverable_bytes(instance);
+    let mut config = WalConfig { recovered_bytes_max, ..WalConfig::new(segment_bytes) };
     if basalt_runtime::buggify!("wal: segments in four pieces") {
         config.allocation_step_bytes = segment_bytes / 4;
     }
@@ -53,6 +54,13 @@ pub async fn start_groups(
         disk.close(file).await?;
     }
     started
+}
+
+/// Returns the bytes that the recovered rows and log entries may take together. An instance whose
+/// memory was full can also have one snapshot interval of entries that were only on its disk.
+fn recoverable_bytes(instance: &InstanceHandle) -> u64 {
+    let limits = &instance.borrow().env.config.limits;
+    limits.memory.saturating_add(limits.log_before_snapshot)
 }
 
 /// Loads the snapshots of the ring and the replica set, and starts both groups from the recovered
@@ -85,6 +93,8 @@ async fn start_recovered(
     // An earlier attempt of this process may have loaded files that have since been moved aside.
     instance.borrow_mut().cold.snapshot_files.clear();
     let work = instance.borrow().env.work.clone();
+    let log_bytes: u64 = data_log.iter().map(|entry| entry.data.len() as u64).sum();
+    let bytes_max = recoverable_bytes(instance).saturating_sub(log_bytes);
     let load_shard = async |index| match index {
         index if index == ORIGIN => {
             let ledger = Ledger::new(identity.group);
@@ -93,7 +103,7 @@ async fn start_recovered(
                 ShardSnapshotState { ledger, ..ShardSnapshotState::default() },
             ))
         }
-        index => file::load_shard(instance, identity.group, index).await,
+        index => file::load_shard(instance, identity.group, index, bytes_max).await,
     };
     let (data, (store, position)) =
         load_snapshot(disk, identity.group, &data, identity.group_founder, load_shard).await?;
@@ -141,8 +151,9 @@ async fn start_recovered(
     let (applied, term) = (data.meta.index, data.meta.term);
     let index_rows = state.env.config.limits.slice_rows;
     let group = begin(&data, data_log);
-    state.replicas.shard =
-        Some(ShardReplica::new(group, store, applied, term, position, index_rows));
+    let mut shard = ShardReplica::new(group, store, applied, term, position, index_rows);
+    shard.row_bytes_max = state.env.config.limits.memory;
+    state.replicas.shard = Some(shard);
     Ok(())
 }
 
@@ -329,6 +340,7 @@ fn classify_wal_error(damage: WalError) -> BootError {
              remove the file `{}` to start without them",
             shutdown_file::FILE
         )),
+        WalError::TooLarge => BootError::Stop(StopReason::OutOfMemory),
         foreign @ WalError::Foreign { .. } => {
             BootError::Stop(StopReason::Unusable(foreign.to_string()))
         }
@@ -342,6 +354,7 @@ fn classify_snapshot_error(damage: SnapshotError) -> BootError {
             unusable(&format!("the snapshot that the WAL depends on is missing: {}", error.message))
         }
         SnapshotError::Disk(error) => BootError::Disk(error),
+        SnapshotError::TooLarge => BootError::Stop(StopReason::OutOfMemory),
         newer @ SnapshotError::NewerVersion(_) => {
             BootError::Stop(StopReason::IncompatibleRelease(newer.to_string()))
         }

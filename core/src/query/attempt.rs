@@ -358,13 +358,14 @@ impl WriteAdmission<'_> {
     }
 }
 
-/// Returns whether `attempt` runs on a follower that has since installed a Raft snapshot or applied
-/// a bucket migration, neither of which keeps old row versions.
-pub fn has_lost_follower_snapshot(replicas: &Replicas, attempt: &StatementAttempt<'_>) -> bool {
-    let (Some(_), Some(shard)) = (attempt.follower, &replicas.shard) else { return false };
-    let is_replaced = |pin: &SnapshotPin| !shard.store.owns_pin(&pin.gc_pin);
-    shard.ledger.changes() != attempt.bucket_changes
-        || attempt.snapshot_pin.as_ref().is_some_and(is_replaced)
+/// Returns whether the row versions that `attempt` reads may be gone, because its pin was revoked
+/// for lack of memory, or because its follower has installed a Raft snapshot or applied a bucket
+/// migration.
+pub fn has_lost_snapshot(replicas: &Replicas, attempt: &StatementAttempt<'_>) -> bool {
+    let Some(shard) = &replicas.shard else { return false };
+    let is_lost = |pin: &SnapshotPin| !shard.store.owns_pin(&pin.gc_pin);
+    attempt.follower.is_some() && shard.ledger.changes() != attempt.bucket_changes
+        || attempt.snapshot_pin.as_ref().is_some_and(is_lost)
 }
 
 /// Returns the version of each table that the statement reads or writes, or `None` for a table that

@@ -36,7 +36,7 @@ use basalt_shard::sequences::LeadershipLost;
 use basalt_shard::transactions;
 
 use super::attempt::{
-    AttemptOutcome, StatementAttempt, StatementResult, has_lost_follower_snapshot, table_versions,
+    AttemptOutcome, StatementAttempt, StatementResult, has_lost_snapshot, table_versions,
 };
 use super::finish_attempt::{buffer_large_writes, commit_large, in_doubt_conflict};
 use super::local_slice;
@@ -514,7 +514,7 @@ impl State {
             basalt_runtime::sometimes!("statement: leadership lost between two slices");
             return Some(AttemptOutcome::LeadershipLost);
         }
-        if has_lost_follower_snapshot(&self.replicas, attempt) {
+        if has_lost_snapshot(&self.replicas, attempt) {
             basalt_runtime::sometimes!("follower: snapshot lost between two slices");
             return Some(AttemptOutcome::Outdated);
         }

@@ -1,8 +1,7 @@
-//! Keeps each replica within its memory limit when the limits of a replica set differ.
+//! Keeps each replica within its memory limit, although it cannot refuse a committed write.
 //!
-//! A follower cannot refuse a write, so with equal limits the leader's admission protects all
-//! replicas. Otherwise the replicas, which learn each other's limits from their probes, divide the
-//! work:
+//! With equal limits, the leader's admission protects all replicas. Otherwise the replicas, which
+//! learn each other's limits from their probes, divide the work:
 //!
 //! ```text
 //!   limits   256 │ 64 │ 64    the quorum needs a small replica: the leader admits rows for 64
@@ -11,11 +10,16 @@
 //! A full follower keeps its rows and its vote, but takes no entries. The leader keeps no log for
 //! it, and offers it snapshots. It accepts one once the rows fit again, because the log would lead
 //! it through their peak.
+//!
+//! In any role, a replica stops applying its log when its rows reach the limit, as they can after a
+//! restart with a lower one. If old row versions are the cause, their readers lose their snapshots.
+//! Otherwise the replica is full too.
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId};
+use basalt_shard::ShardReplica;
 
 use crate::message::membership::ReplicaMemory;
 use crate::state::{InstanceHandle, State};
@@ -35,6 +39,9 @@ const BACKLOG_DIVISOR: u64 = 4;
 const SMALL_SNAPSHOT_DIVISOR: u64 = 16;
 /// The number of probe intervals for which a larger one waits for the leader's first probe.
 const AWAITED_PROBES: u32 = 4;
+/// Old snapshots may keep the log waiting for the leader wait timeout divided by this number, so
+/// that the statements which wait for the log do not time out.
+const READER_GRACE_DIVISOR: u32 = 4;
 
 /// Returns the most bytes of rows that `replica` holds as a follower.
 fn capacity_of(replica: ReplicaMemory) -> u64 {
@@ -47,8 +54,10 @@ pub fn advance(state: &mut State) {
     if now < state.memory.replica.next_update {
         return;
     }
+    let is_stuck = relieve_waiting_log(state);
     let Some(shard) = &state.replicas.shard else { return };
     if state.replicas.cluster_format() < ReplicaMemory::SINCE {
+        log_transition(std::mem::replace(&mut state.memory.replica.is_full, is_stuck), is_stuck);
         return;
     }
     state.memory.replica.next_update = now + UPDATE_INTERVAL;
@@ -82,7 +91,7 @@ pub fn advance(state: &mut State) {
         None => limits.is_leader_too_large && is_dispensable,
     };
     let rows = state.replicas.row_bytes();
-    let is_full = limits.is_leader_too_large || exceeds(rows);
+    let is_full = limits.is_leader_too_large || exceeds(rows) || is_stuck;
     log_transition(std::mem::replace(&mut limits.is_full, is_full), is_full);
     if exceeds(rows / PRESSURE_PERCENT * 100) {
         state.memory.begin_pressure(&state.env);
@@ -91,9 +100,29 @@ pub fn advance(state: &mut State) {
     let is_full = is_full && !state.replication.snapshots.fetching.contains_key(&group);
     state.rpc.reachability.own_memory = Some(ReplicaMemory { is_full, ..own });
     if let Some(shard) = &mut state.replicas.shard {
-        shard.row_bytes_max = capacity;
+        shard.row_bytes_max = capacity.unwrap_or(own.limit);
     }
     serve_full_followers(state);
+}
+
+/// Revokes the old snapshots of readers if the log has been waiting for memory. Returns whether it
+/// has gone on waiting although nothing else is about to free memory.
+fn relieve_waiting_log(state: &mut State) -> bool {
+    let (now, waiting) = (state.env.now.mono, &mut state.memory.replica.waiting);
+    let is_waiting =
+        |shard: &&mut ShardReplica| shard.is_out_of_memory() || shard.holds_back_deferred_writes();
+    let Some(shard) = state.replicas.shard.as_mut().filter(is_waiting) else {
+        *waiting = None;
+        return false;
+    };
+    waiting.take_if(|(applied, _)| *applied != shard.applied);
+    let (_, since) = *waiting.get_or_insert((shard.applied, now));
+    let grace = state.env.config.times.leader_wait_timeout / READER_GRACE_DIVISOR;
+    if now >= since + grace {
+        basalt_runtime::sometimes!("memory: old snapshots are revoked for the log");
+        state.transactions.revoke_old_snapshots(shard);
+    }
+    now >= since + grace * 2 && shard.is_out_of_memory() && !shard.store.has_snapshot_scans()
 }
 
 fn log_transition(was_full: bool, is_full: bool) {
@@ -156,6 +185,11 @@ fn serve_full_followers(state: &mut State) {
         if (is_outdated || newest <= follower.matched) && *checkpoint <= newest {
             *checkpoint = shard.applied;
         }
+        // The entries that make room may be ones that the follower has but cannot reach, and it
+        // installs only a snapshot that is ahead of them. An entry without an effect ensures that.
+        if follower.matched == shard.group.last_index() && rows < capacity / 16 * 15 {
+            let _ = shard.forget_decisions(state.env.now, Vec::new());
+        }
         if newest > follower.matched && shard.group.node().log_start() <= follower.matched {
             shard.group.compact(newest);
             shard.group.retain_in_wal(newest);
@@ -168,12 +202,14 @@ fn serve_full_followers(state: &mut State) {
 #[inline]
 pub fn refuses_entries(state: &State, group: GroupId, is_catching_up: bool) -> bool {
     let limits = &state.memory.replica;
-    let (Some(capacity), Some(shard)) = (limits.capacity, &state.replicas.shard) else {
-        return false;
-    };
+    let Some(shard) = &state.replicas.shard else { return false };
     if shard.group.id() != group || basalt_runtime::canary!(OverfillFollower) {
         return false;
     }
+    if shard.is_out_of_memory() {
+        return true;
+    }
+    let Some(capacity) = limits.capacity else { return false };
     let Some(free) = capacity.checked_sub(shard.store.bytes()) else { return true };
     let (log_bytes, allowed) = (shard.group.node().log_bytes() as u64, free / BACKLOG_DIVISOR);
     let has_backlog = is_catching_up && shard.group.committed() > shard.applied;

@@ -166,9 +166,8 @@ pub struct MemoryView {
     pub row_bytes: u64,
     /// The limit of the whole instance.
     pub limit: u64,
-    /// The applied index of the replica set. It is `None` without one, and on a new leader, which
-    /// must apply the entries of earlier terms whatever they need.
-    pub applied: Option<u64>,
+    /// Whether the replica has loaded its rows and applied no entry after its snapshot.
+    pub has_only_snapshot: bool,
 }
 
 impl Instance {
@@ -180,11 +179,11 @@ impl Instance {
             session_limit: state.env.config.limits.working_memory as u64,
             row_bytes: state.replicas.row_bytes(),
             limit: state.env.config.limits.memory,
-            applied: (state.replicas.shard.as_ref())
-                .filter(|shard| {
-                    !shard.group.is_leader() || shard.applied_term == shard.group.term()
-                })
-                .map(|shard| shard.applied.0),
+            has_only_snapshot: (state.replicas.shard.as_ref()).is_some_and(|shard| {
+                !shard.is_loading()
+                    && shard.applied == shard.group.node().snapshot().index
+                    && !shard.has_speculative_entries()
+            }),
         }
     }
 

@@ -712,11 +712,16 @@ impl Table {
 
     /// Inserts up to `budget` index entries for loaded rows and returns how many.
     pub fn fill_loaded(&mut self, budget: usize) -> usize {
-        let fill = |filled, index: &mut SecondaryIndex| filled + index.fill_loaded(budget - filled);
         let terms = self.load_terms(budget);
-        let keys =
-            self.directory.as_mut().map_or(0, |directory| directory.entries.fill(budget - terms));
-        self.indexes.iter_mut().fold(terms + keys, fill)
+        terms + self.fill_queued(budget - terms)
+    }
+
+    /// Inserts up to `budget` queued entries into the ordered indexes and returns how many. More
+    /// rows may be loaded once none is left.
+    pub fn fill_queued(&mut self, budget: usize) -> usize {
+        let fill = |filled, index: &mut SecondaryIndex| filled + index.fill_loaded(budget - filled);
+        let keys = self.directory.as_mut().map_or(0, |directory| directory.entries.fill(budget));
+        self.indexes.iter_mut().fold(keys, fill)
     }
 
     /// Adds loaded rows to the inverted indexes until about `budget` entries are inserted, and

@@ -150,6 +150,41 @@ fn readers_see_all_deferred_writes_or_none() {
 }
 
 #[test]
+fn reader_that_retains_the_replaced_rows_loses_its_snapshot() {
+    const READER: ConnId = ConnId(77);
+    let sleeping = "select 'sum=' || sum(v), count(pg_sleep(case id when 1 then 20 else 0 end)) from t";
+    for (replicas, at, begin, outcome) in [
+        (1, 0, "begin; select count(*) from t", Some("C40001")),
+        (
+            3,
+            2,
+            "set read_preference = replica; begin read only; select count(*) from t",
+            Some("C40001"),
+        ),
+        (1, 0, sleeping, None),
+    ] {
+        let mut world = loaded_replica_set(replicas).world;
+        world.connect(at, READER);
+        world.query(at, READER, begin);
+        world.run(Duration::from_millis(100));
+        assert!(store(&world, at, |store| store.pins() > 0), "{:?}", world.response(at, READER));
+        let end = world.now + 15_000 * MS;
+        run_until(&mut world, &format!("begin; {} commit", updates()), |world| world.now > end);
+        assert!(world.received(0, OTHER, "COMMIT"), "{:?}", world.response(0, OTHER));
+        assert!(store(&world, at, |store| !store.has_intents()));
+        match outcome {
+            Some(error) => world.expect(at, READER, &[(TOTALS, error)]),
+            None => {
+                // The statement starts again, and sums the new rows.
+                world.run(Duration::from_secs(30));
+                assert!(world.received(0, READER, "sum=2400"), "{:?}", world.response(0, READER));
+            }
+        }
+        check_clean(&mut world);
+    }
+}
+
+#[test]
 fn crash_keeps_all_deferred_writes_or_none() {
     let is_half_applied = |world: &World| {
         let writes = store(world, 0, |s| s.tables().map(|t| s.table_writes(t.id)).max());

@@ -520,6 +520,8 @@ fn an_index_that_would_not_fit_is_refused() {
     assert!(world.returns(0, LONG, "create index by_v on t (v)", "53200"));
     assert!(world.returns(0, LONG, "insert into t values (40000, 1)", "INSERT 0 1"));
     instance.borrow_mut().env.config.limits.memory = 1 << 30;
+    // The replica adopts the limit during housekeeping.
+    world.run(Duration::from_millis(200));
     assert!(world.returns(0, LONG, "create index by_v on t (v)", "CREATE INDEX"));
     world.check_stores();
 }

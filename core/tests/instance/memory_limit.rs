@@ -2,6 +2,7 @@
 //! logs them, and a follower with a lower limit stops before it exceeds it.
 
 use super::operations::{health, metric, status};
+use super::world::change_limits;
 use super::*;
 
 const CONN: ConnId = ConnId(7);
@@ -302,6 +303,126 @@ fn an_index_that_does_not_fit_fails_and_leaves_room_for_writes() {
         world.expect(0, CONN, &[("create index on t (id desc)", "CREATE INDEX")]);
         world.check_stores();
     }
+}
+
+fn row_bytes(world: &World, at: usize) -> u64 {
+    let is_running = world.nodes[at].instance.is_some();
+    if is_running { world.state(at, |state| state.replicas.row_bytes()) } else { 0 }
+}
+
+/// Runs the cluster for `seconds`, and asserts after each turn that the rows of every instance are
+/// within its limit, apart from the last entry or time slice.
+fn run_within_limits(world: &mut World, seconds: u64) {
+    let end = world.now + seconds * 1_000 * MS;
+    while world.now < end && !world.queue.is_empty() {
+        world.step();
+        for (at, node) in world.nodes.iter().enumerate() {
+            let (bytes, limit) = (row_bytes(world, at), node.config.limits.memory);
+            assert!(bytes <= limit + limit / 16, "instance {at} has {bytes} of {limit} bytes");
+        }
+    }
+}
+
+/// Inserts `batches` of 50 rows with `value`, an expression of `g`.
+fn insert_batches(world: &mut World, batches: usize, value: &str) {
+    let insert = format!("insert into t (v) select {value} from generate_series(1, 50) g");
+    for _ in 0..batches {
+        world.exchange(0, CONN, super::transaction_budgets::simple_query(&insert));
+        assert!(world.received(0, CONN, "INSERT 0 50"), "{:?}", world.response(0, CONN));
+    }
+    world.run(Duration::from_secs(1));
+}
+
+#[test]
+fn index_that_outgrows_its_estimate_is_rolled_back_within_every_limit() {
+    for (count, small) in [(1, vec![0]), (3, vec![0, 1, 2]), (3, vec![1, 2])] {
+        let mut world = with_small_replicas(count, &small);
+        // The estimate reads only the first rows.
+        let create =
+            "drop table t; create table t (id serial primary key, v text) distributed globally";
+        world.expect(0, CONN, &[(create, "CREATE TABLE")]);
+        insert_batches(&mut world, 6, "''");
+        insert_batches(&mut world, 50, "repeat(md5(random()::text), 60)");
+        change_limits(&mut world, |limits| limits.statement_memory = 1 << 30);
+        world.query(0, CONN, "create index on t (v)");
+        run_within_limits(&mut world, 10);
+        assert!(world.received(0, CONN, "C53200"), "{count}: {:?}", world.response(0, CONN));
+        let insert = "insert into t (v) values ('')";
+        world.expect(0, CONN, &[(insert, "0 1"), ("create index on t (id desc)", "CREATE INDEX")]);
+        assert!((0..usize::from(count)).all(|at| has_caught_up(&world, at)));
+        world.check_stores();
+    }
+}
+
+#[test]
+fn small_follower_without_room_for_an_index_resumes_when_it_is_dropped() {
+    let mut world = with_small_replicas(3, &[2]);
+    insert_batches(&mut world, 50, "repeat(md5(random()::text), 60)");
+    world.query(0, CONN, "create index i on t (v)");
+    run_within_limits(&mut world, 8);
+    assert!(world.received(0, CONN, "CREATE INDEX"), "{:?}", world.response(0, CONN));
+    assert_eq!(metric(&mut world, 2, "basalt_replica_full"), 1);
+    world.query(0, CONN, "drop index i");
+    run_within_limits(&mut world, 15);
+    assert!(has_caught_up(&world, 2), "{}", status(&mut world));
+    world.check_stores();
+}
+
+#[test]
+fn restart_with_a_limit_below_the_rows_keeps_to_it_and_loses_nothing() {
+    for (count, lowered) in [(1, vec![0]), (3, vec![2]), (3, vec![0, 1, 2])] {
+        // The rows are in the snapshot, or in a log that fits, or in one that does not.
+        for (snapshot_batches, log_batches, exits) in
+            [(48, 0, true), (24, 10, false), (0, 48, true)]
+        {
+            let mut world = with_small_replicas(count, &[]);
+            change_limits(&mut world, |limits| limits.log_before_snapshot = 4 * SMALL_LIMIT);
+            insert_batches(&mut world, snapshot_batches, "repeat('x', 5000)");
+            world.expect(0, CONN, &[("checkpoint", "CHECKPOINT")]);
+            insert_batches(&mut world, log_batches, "repeat('x', 5000)");
+            let restart = |world: &mut World, memory| {
+                for at in lowered.iter().copied() {
+                    world.kill(at);
+                    let limits = &mut world.nodes[at].config.limits;
+                    (limits.memory, limits.log_before_snapshot) = (memory, memory / 4);
+                    world.start(at);
+                }
+                run_within_limits(world, 10);
+            };
+            restart(&mut world, SMALL_LIMIT / 8 * 7);
+            for at in lowered.iter().copied() {
+                let case = format!("{at} of {count}, {log_batches} batches in the log");
+                if exits {
+                    assert_eq!(world.nodes[at].stopped, Some(StopReason::OutOfMemory), "{case}");
+                } else {
+                    assert!(health(&mut world, at).contains("a higher --memory"), "{case}");
+                }
+            }
+            restart(&mut world, 8 * SMALL_LIMIT);
+            let rows = format!("rows={}", 50 * (snapshot_batches + log_batches));
+            world.connect(0, ConnId(8));
+            world.expect(0, ConnId(8), &[("select 'rows=' || count(*) from t", &rows)]);
+            world.check_stores();
+        }
+    }
+}
+
+#[test]
+fn full_instance_whose_memory_is_mostly_indexes_restarts_with_the_same_limit() {
+    let mut world = with_small_replicas(1, &[]);
+    let indexes = "create index on t (id);".repeat(8);
+    let insert = "insert into t (v) select null from generate_series(1, 30000)";
+    world.expect(0, CONN, &[(insert, "INSERT"), (&indexes, "CREATE INDEX")]);
+    world.run(Duration::from_secs(3));
+    world.expect(0, CONN, &[("checkpoint", "CHECKPOINT")]);
+    let bytes = row_bytes(&world, 0);
+    world.kill(0);
+    world.nodes[0].config.limits.memory = bytes / 85 * 100;
+    world.start(0);
+    run_within_limits(&mut world, 3);
+    assert_eq!(world.nodes[0].stopped, None);
+    assert!(has_caught_up(&world, 0));
+    world.check_stores();
 }
 
 /// Returns the bytes of the rows, logs and WAL buffers of node `at`.

@@ -23,8 +23,10 @@ fn schema_of_an_earlier_release_cannot_replace_the_objects_of_an_extension() {
         let id = basalt_base::NamespaceId(1_000_000 + oid);
         let schema = Namespace { id, name: format!("${oid}"), owner: basalt_catalog::roles::ADMIN };
         let instance = session.world.nodes[0].instance.as_ref().unwrap().state().clone();
-        std::sync::Arc::make_mut(&mut instance.borrow_mut().replicas.ring.as_mut().unwrap().state.catalog)
-            .apply(&SchemaOp::PutNamespace(schema));
+        std::sync::Arc::make_mut(
+            &mut instance.borrow_mut().replicas.ring.as_mut().unwrap().state.catalog,
+        )
+        .apply(&SchemaOp::PutNamespace(schema));
         let objects = format!(
             r#"create operator "${oid}".= (function = never, leftarg = citext, rightarg = citext);
             create type "${oid}".citext as enum ('y')"#

@@ -35,11 +35,13 @@ pub fn check(
     Ok(())
 }
 
-/// Checks that the rows of `host` have not grown in a turn that began beyond its limit. The entry
-/// that crosses the limit is allowed, because a follower cannot know its size in advance.
+/// Checks that the rows of `host` have not grown in a turn that began beyond its limit, and that it
+/// has loaded no snapshot beyond it. The entry or the slice of an index that crosses the limit is
+/// allowed, because a replica cannot know its size in advance.
 pub fn check_rows(host: u16, before: MemoryView, after: MemoryView) -> Result<(), String> {
-    let has_applied = before.applied.zip(after.applied).is_some_and(|(old, new)| old < new);
-    if has_applied && before.row_bytes > after.limit && after.row_bytes > before.row_bytes {
+    let has_grown = before.row_bytes > after.limit && after.row_bytes > before.row_bytes;
+    let has_loaded = after.has_only_snapshot && !before.has_only_snapshot;
+    if has_grown || has_loaded && before.row_bytes <= after.limit && after.row_bytes > after.limit {
         let MemoryView { row_bytes, limit, .. } = after;
         return Err(format!(
             "the rows of n{} have grown to {row_bytes} of {limit} bytes",

@@ -336,13 +336,12 @@ impl World<'_> {
         self.schedule_wake(node, now_ns);
     }
 
-    /// Restarts `node` with `percent` of its memory limit, or with enough for its present rows.
+    /// Restarts `node` with `percent` of its memory limit, which may be too little for its rows.
     fn lower_memory(&mut self, node: u16, percent: u64) {
         let machine = &mut self.hosts[usize::from(node)];
         let Some(process) = &machine.process else { return };
-        let memory = process.node.instance.memory_view();
-        let limit = (memory.limit * percent / 100).max(memory.row_bytes / 4 * 5);
-        machine.config.limits.insert(Limit::MemoryBytes, limit.min(memory.limit));
+        let limit = process.node.instance.memory_view().limit * percent / 100;
+        machine.config.limits.insert(Limit::MemoryBytes, limit);
         self.kill_and_restart(node);
     }
 

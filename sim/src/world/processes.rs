@@ -121,6 +121,8 @@ impl World<'_> {
             StopReason::Unusable(_) | StopReason::IncompatibleRelease(_) | StopReason::Expelled => {
                 return;
             }
+            // Follow the error's advice, and restart with the limit of the other replicas.
+            StopReason::OutOfMemory => machine.config.limits.clone_from(&self.plan.limits),
             StopReason::DiskFailed(_) | StopReason::LostEntries(_) | StopReason::Rejected(_) => {
                 self.stopped_after_healing(host, &format!("{reason:?}"))
             }
@@ -149,6 +151,9 @@ impl World<'_> {
                     [FaultKind::Expel, FaultKind::LateJoin, FaultKind::ProcessMoved];
                 fault.kind.damage() != Damage::None || membership_faults.contains(&fault.kind)
             }),
+            StopReason::OutOfMemory => {
+                self.hosts[usize::from(host)].config.limits != self.plan.limits
+            }
             _ => true,
         }
     }

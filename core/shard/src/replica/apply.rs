@@ -62,6 +62,7 @@ impl ShardReplica {
     /// Applies queued entries within the turn's budget and releases the replies for committed
     /// entries.
     pub fn advance(&mut self) {
+        self.is_out_of_memory = false;
         if self.is_loading || !self.continue_rollback() {
             return;
         }
@@ -72,6 +73,17 @@ impl ShardReplica {
             self.speculate();
             self.release_committed();
         }
+    }
+
+    /// Returns whether log entries wait because their rows or an index do not fit in memory.
+    #[inline]
+    pub fn is_out_of_memory(&self) -> bool {
+        self.is_out_of_memory
+    }
+
+    /// Returns whether the store may not grow.
+    pub(super) fn exceeds_row_limit(&self) -> bool {
+        self.store.bytes() > self.row_bytes_max && !basalt_runtime::canary!(OverfillFollower)
     }
 
     /// Continues rolling back speculative writes after a step-down. Returns `false` if more remain.
@@ -120,22 +132,21 @@ impl ShardReplica {
             basalt_runtime::sometimes!("cold: a follower pauses applying its log");
             return false;
         }
-        if self.row_bytes_max.is_some_and(|bytes| self.store.bytes() > bytes)
-            && self.leader_term.is_none()
-            && next.index > self.speculated
-            && !basalt_runtime::canary!(OverfillFollower)
-        {
+        if next.index > self.speculated && self.lacks_memory_for(next) {
+            self.is_out_of_memory = true;
             return false;
         }
         let is_change = next.kind == EntryKind::Normal && ShardEntry::is_schema(&next.data);
         let starts_large_transaction =
             ShardEntry::is_intents(&next.data) && !self.store.has_intents();
-        if is_change && self.waits_for_index_build(&next.data) {
-            basalt_runtime::sometimes!("shard: a schema entry waits for an index build");
-            return false;
-        }
         if starts_large_transaction && self.snapshot_is_due && next.index > self.speculated {
             basalt_runtime::sometimes!("shard: a large transaction waits for a snapshot");
+            return false;
+        }
+        if let Some(data) = is_change.then(|| next.data.clone())
+            && self.waits_for_index_build(&data)
+        {
+            basalt_runtime::sometimes!("shard: a schema entry waits for an index build");
             return false;
         }
         if !self.record_next_entry() {
@@ -144,6 +155,12 @@ impl ShardReplica {
         let Some(entry) = self.backlog.pop_front() else { return false };
         self.apply(&entry);
         true
+    }
+
+    fn lacks_memory_for(&self, entry: &Entry) -> bool {
+        self.exceeds_row_limit()
+            && entry.kind == EntryKind::Normal
+            && ShardEntry::adds_rows(&entry.data)
     }
 
     fn apply(&mut self, entry: &Entry) {
@@ -380,6 +397,10 @@ impl ShardReplica {
                 let is_change =
                     ShardEntry::is_schema(&entry.data) || ShardEntry::is_buckets(&entry.data);
                 if is_change || self.waits_for_intents(&entry) {
+                    break;
+                }
+                if self.lacks_memory_for(&entry) {
+                    self.is_out_of_memory = true;
                     break;
                 }
                 basalt_runtime::sometimes!("shard: new leader applies its log tail");

@@ -5,11 +5,9 @@
 //! memory than they do before or after the transaction. Later log entries wait until all are
 //! applied.
 
-use std::time::Duration;
-
 use basalt_base::{LogIndex, TableId};
 use basalt_consensus::raft::ProposeError;
-use basalt_runtime::{Mono, Now, WorkKind};
+use basalt_runtime::{Now, WorkKind};
 use basalt_types::RowWrite;
 use bytes::Bytes;
 
@@ -51,15 +49,14 @@ impl ShardReplica {
     }
 
     /// Lets deferred writes take `room` more bytes while the rows that they replace cannot be
-    /// freed. They wait for a snapshot scan until it ends, but for other readers only up to
-    /// `timeout`, because such a reader may in turn wait for them.
-    pub fn limit_deferred_writes(&mut self, room: u64, now: Mono, timeout: Duration) {
-        let (deferred, has_scans) = (&mut self.deferred, self.store.has_snapshot_scans());
-        if deferred.is_held_back && !has_scans {
-            deferred.held_back_since.get_or_insert(now);
-        }
-        let may_wait = has_scans || deferred.held_back_since.is_none_or(|at| now < at + timeout);
-        deferred.bytes_max = may_wait.then(|| self.store.bytes() + room);
+    /// freed.
+    pub fn limit_deferred_writes(&mut self, room: u64) {
+        self.deferred.bytes_max = Some(self.store.bytes() + room);
+    }
+
+    /// Returns whether deferred writes wait for readers to release the rows that they replace.
+    pub fn holds_back_deferred_writes(&self) -> bool {
+        self.deferred.is_held_back
     }
 
     /// Applies or discards the deferred writes within the turn's budget, and returns whether that
@@ -106,9 +103,8 @@ impl ShardReplica {
             let bytes = self.store.bytes();
             self.deferred.is_held_back = self.store.retains_replaced_rows()
                 && self.deferred.bytes_max.is_some_and(|bytes_max| bytes >= bytes_max);
-            let is_full = self.leader_term.is_none()
-                && self.row_bytes_max.is_some_and(|bytes_max| bytes > bytes_max);
-            if self.deferred.is_held_back || is_full {
+            self.is_out_of_memory = self.exceeds_row_limit();
+            if self.deferred.is_held_back || self.is_out_of_memory {
                 break;
             }
             match self.store.next_deferred_writes(self.deferred.applied) {

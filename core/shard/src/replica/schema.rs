@@ -68,6 +68,11 @@ impl ShardReplica {
         self.index_builds.iter().any(|build| build.table.id == table)
     }
 
+    /// Returns whether the build of an index of `table` has run out of memory.
+    pub fn has_suspended_build_of(&self, table: TableId) -> bool {
+        self.index_builds.iter().any(|build| build.table.id == table && build.is_suspended())
+    }
+
     /// Proposes `change`, after which the replica set is at the schema version `version`.
     ///
     /// # Errors
@@ -141,16 +146,14 @@ impl ShardReplica {
             {
                 return None;
             }
-            // A draft keeps its tables until their index builds end.
             let is_committed = ring.drafts.committed.contains_key(&id);
-            if !draft.tables.iter().any(|table| self.is_building_index_of(*table)) {
-                finished.insert(id);
-                swaps.extend(draft.fenced.iter().filter(|(id, to)| is_committed && id != to));
-            } else if is_committed {
+            if is_committed && draft.tables.iter().any(|table| self.is_building_index_of(*table)) {
                 // The ring forgets a commit once its participants have reached its version. The
                 // draft would then look aborted, and its old rows would get the new definition.
                 return None;
             }
+            finished.insert(id);
+            swaps.extend(draft.fenced.iter().filter(|(id, to)| is_committed && id != to));
         }
         let version = ring.catalog.schema_version;
         if version < self.schema || version == self.schema && finished.is_empty() {
@@ -225,8 +228,10 @@ impl ShardReplica {
         takes_part: bool,
         ops: &mut Vec<StorageOp>,
     ) {
+        // The definition cancels the index build of an aborted draft.
+        let is_same = |stored: &TableRef| stored == table && !self.is_building_index_of(table.id);
         match self.store.table(table.id) {
-            Some(stored) if stored.version == table.version && (is_claimed || stored == table) => {
+            Some(stored) if stored.version == table.version && (is_claimed || is_same(stored)) => {
                 return;
             }
             // This replica set took no part in the change, so it has none of the table's rows. It
@@ -273,13 +278,18 @@ impl ShardReplica {
         Ok(Arc::new(table))
     }
 
-    /// Returns whether the committed schema entry `data` changes a table whose index this replica
-    /// is still building. The leader proposed it after its own build had ended.
-    pub(super) fn waits_for_index_build(&self, data: &bytes::Bytes) -> bool {
-        self.is_building_indexes() && {
-            let (_, SchemaChange(ops)) = decode_schema_entry(data);
-            self.index_builds.iter().any(|build| ops.iter().any(|op| op.changes(build.table.id)))
+    /// Returns whether the committed schema entry `data` needs an index that this replica is still
+    /// building. The leader proposed it after its own build had ended.
+    pub(super) fn waits_for_index_build(&mut self, data: &bytes::Bytes) -> bool {
+        if !self.is_building_indexes() {
+            return false;
         }
+        let (_, SchemaChange(ops)) = decode_schema_entry(data);
+        for build in &mut self.index_builds {
+            build.is_awaited = build.is_canceled_by(&ops) == Some(false);
+            self.is_out_of_memory |= build.is_awaited && build.is_suspended();
+        }
+        self.index_builds.iter().any(|build| build.is_awaited)
     }
 
     /// Applies the committed schema entry `data`.
@@ -291,6 +301,11 @@ impl ShardReplica {
             self.schema
         );
         self.schema = version;
+        for build in self.index_builds.extract_if(.., |build| build.is_canceled_by(&ops).is_some())
+        {
+            basalt_runtime::sometimes!("index: a build is canceled");
+            self.store.abandon_index(build.table.id);
+        }
         for op in ops {
             match op {
                 StorageOp::PutTable(table) => self.store.create_table(table),
@@ -318,7 +333,8 @@ impl ShardReplica {
     /// Advances the index builds by about `rows` rows in total.
     pub(super) fn build_indexes(&mut self, rows: usize) {
         let share = (rows / self.index_builds.len().max(1)).max(1);
-        self.index_builds.retain(|build| !build.advance(&mut self.store, share));
+        let bytes_max = self.row_bytes_max;
+        self.index_builds.retain_mut(|build| !build.advance(&mut self.store, share, bytes_max));
     }
 }
 

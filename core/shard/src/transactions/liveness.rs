@@ -53,6 +53,26 @@ impl Transactions {
         open.unanswered >= UNANSWERED_MAX
     }
 
+    /// Frees the row versions that only snapshots from before the last applied write need. Their
+    /// transactions are aborted, but one at READ COMMITTED only loses those snapshots.
+    pub fn revoke_old_snapshots(&mut self, shard: &mut ShardReplica) {
+        let newest = shard.applied_at;
+        shard.store.revoke_readers_before(newest);
+        let mut aborted = Vec::new();
+        for (id, open) in self.open.iter_mut() {
+            let is_old = open.snapshot_ts < newest;
+            let parked = open.retained.parked.iter_mut();
+            let mut old_parked = parked.filter(|parked| parked.snapshot_ts < newest).peekable();
+            if open.is_read_committed {
+                old_parked.for_each(|parked| parked.gc_pin = None);
+                open.gc_pin.take_if(|_| is_old);
+            } else if is_old || old_parked.peek().is_some() {
+                aborted.push(*id);
+            }
+        }
+        aborted.into_iter().for_each(|id| self.close(id));
+    }
+
     /// Aborts the transaction with the oldest snapshot if too many writes follow that snapshot.
     /// When memory is short, a lower limit applies, and `garbage_bytes_max` is the size of the old
     /// versions that a snapshot may retain. A transaction that is still in its first statement is

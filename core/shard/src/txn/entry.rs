@@ -251,6 +251,12 @@ impl ShardEntry {
         bytes.get(1) == Some(&FEED)
     }
 
+    /// Returns whether applying an encoded entry, which may be empty, can add row versions.
+    pub fn adds_rows(bytes: &[u8]) -> bool {
+        let is_commit = matches!(bytes.get(1..3), Some([6, 1]));
+        is_commit || matches!(bytes.get(1), Some(&(1 | 3 | 8 | FORWARDED | FILL | STAGED_INTENTS)))
+    }
+
     /// Returns whether an encoded entry, which may be empty, has intents.
     pub fn is_intents(bytes: &[u8]) -> bool {
         matches!(bytes.get(1), Some(&(3 | STAGED_INTENTS)))

@@ -98,7 +98,7 @@ struct FragmentRunner<'a> {
 struct FragmentSnapshot {
     progress: TransactionProgress,
     at: Timestamp,
-    _hold: GcPin,
+    gc_pin: GcPin,
     _buckets: BucketHold,
     term: Option<Term>,
     /// The definition version (`Store::definition_epoch`) of each table when the fragment started.
@@ -450,6 +450,7 @@ fn checked_shard<'a>(
     let shard = replicas.shard.as_ref().filter(|shard| shard.leader_term() == snapshot.term);
     let shard = shard
         .filter(|_| transactions.is_latest_attempt(snapshot.progress))
+        .filter(|shard| shard.store.owns_pin(&snapshot.gc_pin))
         .ok_or_else(transaction_lost)?;
     let mut versions = snapshot.table_versions.iter();
     if versions.any(|(table, version)| shard.store.definition_epoch(*table) != *version) {
@@ -524,7 +525,7 @@ impl State {
             progress,
             at,
             table_versions: tables.iter().map(|table| version(table.id)).collect(),
-            _hold: shard.store.pin(AsOf::ts(at)),
+            gc_pin: shard.store.pin(AsOf::ts(at)),
             _buckets: self.transactions.hold_buckets(progress.id, self.env.now.mono),
             term: shard.leader_term(),
             ownership_changes: shard.ledger.changes(),

@@ -21,6 +21,9 @@ use crate::wait::next_turn;
 const READ_BYTES: usize = 4 << 20;
 /// The size of one read if only the first chunk is needed.
 const META_READ_BYTES: usize = 64 << 10;
+/// The share of the memory for rows, in percent, above which a load inserts index entries at once.
+/// Sorting all of them first is faster, but takes up to twice their memory.
+const SORTING_PERCENT: u64 = 75;
 
 /// Loads the ring's snapshot at `index`, which a mark in the WAL refers to.
 pub async fn load_ring(disk: &DiskHandle, index: LogIndex) -> Result<RingState, SnapshotError> {
@@ -43,14 +46,18 @@ async fn read_ring(reader: &mut SnapshotReader) -> Result<Bytes, SnapshotError> 
 
 /// Loads the snapshot file of the replica set `group` at the log index `index`. Returns a store
 /// with its rows, and the rest of the shard's state.
+///
+/// # Errors
+/// [`SnapshotError::TooLarge`] as soon as the rows exceed `bytes_max` or the memory limit.
 pub async fn load_shard(
     instance: &InstanceHandle,
     group: GroupId,
     index: LogIndex,
+    bytes_max: u64,
 ) -> Result<(Store, ShardSnapshotState), SnapshotError> {
     let disk = instance.borrow().env.disk.clone();
     let mut reader = SnapshotReader::open(disk, group, index, READ_BYTES).await?;
-    let loaded = read_shard(instance, &mut reader).await;
+    let loaded = read_shard(instance, &mut reader, bytes_max).await;
     let closed = reader.close().await;
     let loaded = loaded?;
     closed?;
@@ -60,6 +67,7 @@ pub async fn load_shard(
 async fn read_shard(
     instance: &InstanceHandle,
     reader: &mut SnapshotReader,
+    bytes_max: u64,
 ) -> Result<(Store, ShardSnapshotState), SnapshotError> {
     let first = first_chunk(reader).await?;
     let (load, store, position) = begin_load(&first, &instance.borrow())?;
@@ -73,7 +81,10 @@ async fn read_shard(
         }
     }
     instance.borrow_mut().cold.retain_snapshot_files(load.meta().index, files);
-    Ok((read_rows(instance, reader, UnloadedStore { store, load }, &|| {}).await?, position))
+    Ok((
+        read_rows(instance, reader, UnloadedStore { store, load }, bytes_max, &|| {}).await?,
+        position,
+    ))
 }
 
 /// Loads the rows of a snapshot that this instance has fetched. Calls `keep_alive` in each turn.
@@ -85,30 +96,47 @@ pub async fn load_fetched(
     let (disk, meta) = (instance.borrow().env.disk.clone(), unloaded.load.meta());
     let mut reader = SnapshotReader::open(disk, meta.group, meta.index, READ_BYTES).await?;
     let loaded = match first_chunk(&mut reader).await {
-        Ok(_) => read_rows(instance, &mut reader, unloaded, keep_alive).await,
+        Ok(_) => read_rows(instance, &mut reader, unloaded, u64::MAX, keep_alive).await,
         Err(error) => Err(error),
     };
     let closed = reader.close().await;
     loaded.and_then(|store| closed.map(|()| store))
 }
 
-/// Loads the chunks that follow the first and builds the indexes, one time slice per turn.
+/// Loads the chunks that follow the first and builds the indexes, one time slice per turn. Fails as
+/// soon as they exceed `bytes_max` or the memory limit.
 async fn read_rows(
     instance: &InstanceHandle,
     reader: &mut SnapshotReader,
     UnloadedStore { mut store, mut load }: UnloadedStore,
+    bytes_max: u64,
     keep_alive: &dyn Fn(),
 ) -> Result<Store, SnapshotError> {
+    let (rows, bytes_max) = {
+        let limits = &instance.borrow().env.config.limits;
+        (limits.slice_rows.max(1), bytes_max.min(limits.memory))
+    };
+    let check_size = |store: &Store| {
+        if store.bytes() > bytes_max { Err(SnapshotError::TooLarge) } else { Ok(()) }
+    };
     while let Some(chunk) = reader.next_chunk().await? {
         load.chunk(&mut store, &chunk)?;
-        keep_alive();
-        next_turn(instance).await;
+        let is_short = store.bytes() > bytes_max / 100 * SORTING_PERCENT;
+        loop {
+            keep_alive();
+            next_turn(instance).await;
+            if !is_short || load.compact_indexes(&mut store, rows) {
+                break;
+            }
+        }
+        check_size(&store)?;
     }
-    let rows = instance.borrow().env.config.limits.slice_rows.max(1);
     while !load.fill_indexes(&mut store, rows) {
+        check_size(&store)?;
         keep_alive();
         next_turn(instance).await;
     }
+    check_size(&store)?;
     load.finish(&mut store);
     Ok(store)
 }

@@ -205,6 +205,7 @@ pub async fn load_installed(instance: &InstanceHandle, group: GroupId) {
     match (loaded, &mut state.replicas.shard) {
         (Ok(store), Some(shard)) => shard.finish_loading(store),
         (Ok(_), None) => {}
+        (Err(SnapshotError::TooLarge), _) => state.env.stop(StopReason::OutOfMemory),
         (Err(error), _) => {
             let message = format!("could not load the snapshot from the leader: {error}");
             state.env.stop(StopReason::DiskFailed(DiskError { kind: DiskErrorKind::Io, message }));

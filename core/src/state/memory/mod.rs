@@ -37,7 +37,10 @@ pub struct ReplicaLimits {
     pub capacity: Option<u64>,
     /// Whether the leader's rows exceed `capacity`.
     pub is_leader_too_large: bool,
-    /// Whether the leader's rows or the local ones exceed `capacity`.
+    /// The applied index at which the replica waits for memory, and the time since which it has.
+    pub waiting: Option<(LogIndex, Mono)>,
+    /// Whether the leader's rows or the local ones exceed `capacity`, or the log has long waited
+    /// for memory.
     pub is_full: bool,
     /// The index of the newest snapshot, and the memory that its rows take in bytes.
     pub snapshot: (LogIndex, u64),

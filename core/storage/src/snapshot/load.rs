@@ -119,6 +119,18 @@ impl SnapshotLoad {
         Ok(())
     }
 
+    /// Inserts up to `budget` of the index entries that wait for the last chunk, which take less
+    /// memory in their trees. Returns `true` when none is left. No chunk may be added before that.
+    pub fn compact_indexes(&self, store: &mut Store, budget: usize) -> bool {
+        let tables: Vec<TableId> = store.tables().map(|table| table.id).collect();
+        let mut filled = 0;
+        for id in tables {
+            filled += store.change(id, |table| table.fill_queued(budget - filled)).unwrap_or(0);
+        }
+        store.work().add(basalt_runtime::WorkKind::Apply, filled);
+        filled < budget
+    }
+
     /// Continues the restore after the last chunk: inserts up to `budget` index entries or, once
     /// the indexes are complete, one chunk of intents. Returns `true` when no work remains.
     pub fn fill_indexes(&mut self, store: &mut Store, budget: usize) -> bool {

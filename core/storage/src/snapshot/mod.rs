@@ -41,6 +41,9 @@ pub enum SnapshotError {
     NewerVersion(CodecError),
     #[error("the snapshot cannot be read or written: {}", .0.message)]
     Disk(DiskError),
+    /// The snapshot is intact, but needs more memory than the reader has.
+    #[error("the rows of the snapshot do not fit in memory")]
+    TooLarge,
 }
 
 impl From<DiskError> for SnapshotError {

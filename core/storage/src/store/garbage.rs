@@ -42,7 +42,17 @@ impl Store {
         retained
     }
 
-    /// Returns whether `pin` was created by this store.
+    /// Revokes the pins of the readers whose snapshots precede `at`, so that their row versions can
+    /// be freed. Each reader must check [`Store::owns_pin`] before it reads on.
+    pub fn revoke_readers_before(&mut self, at: Timestamp) {
+        let scans = &self.scans;
+        self.pins.retain(|pin| {
+            pin.upgrade().is_none_or(|held| held.ts >= at)
+                || scans.iter().any(|(_, scan)| scan.ptr_eq(pin))
+        });
+    }
+
+    /// Returns whether `pin` was created by this store, and has not been revoked.
     pub fn owns_pin(&self, pin: &GcPin) -> bool {
         self.pins.iter().any(|known| pin.is(known))
     }

@@ -26,6 +26,7 @@ const SMALL: WalConfig = WalConfig {
     first_segment_bytes: 4096,
     spare_segments: 1,
     allocation_step_bytes: 1536,
+    recovered_bytes_max: u64::MAX,
 };
 
 /// The state that recovery is expected to return for one Raft group. Unlike the WAL, this model
@@ -527,6 +528,7 @@ fn preallocation_keeps_up_with_large_batches() {
         first_segment_bytes: 64 << 10,
         spare_segments: 1,
         allocation_step_bytes: 1 << 10,
+        recovered_bytes_max: u64::MAX,
     };
     let mut disk = ModelDisk::default();
     let (mut wal, _) = recover_with(&mut disk, OWNER, config).unwrap();
@@ -913,6 +915,7 @@ fn transient_read_error_loses_no_batch() {
         first_segment_bytes: 16 << 20,
         spare_segments: 1,
         allocation_step_bytes: 16 << 20,
+        recovered_bytes_max: u64::MAX,
     };
     let mut disk = ModelDisk::default();
     let (mut wal, _) = recover_with(&mut disk, OWNER, config).unwrap();

@@ -83,6 +83,8 @@ pub struct WalConfig {
     /// The bytes zero-filled per step when a segment is preallocated. Batches are written between
     /// steps. Steps grow if the batches are larger, so that the segment is ready in time.
     pub allocation_step_bytes: u64,
+    /// The most bytes of log entries that recovery loads into memory.
+    pub recovered_bytes_max: u64,
 }
 
 impl WalConfig {
@@ -98,6 +100,7 @@ impl WalConfig {
             },
             spare_segments: 2,
             allocation_step_bytes: 1 << 20,
+            recovered_bytes_max: u64::MAX,
         }
     }
 }
@@ -159,6 +162,9 @@ pub enum WalError {
     Foreign { at: WalPosition, found: WalOwner },
     #[error("{at} was written by another version ({source}); run that one")]
     OtherVersion { at: WalPosition, source: CodecError },
+    /// The log is intact, but its entries exceed [`WalConfig::recovered_bytes_max`].
+    #[error("the entries of the log do not fit in memory")]
+    TooLarge,
     #[error("the log cannot be read: {}", .0.message)]
     Disk(DiskError),
 }

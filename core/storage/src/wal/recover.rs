@@ -65,10 +65,14 @@ pub async fn recover(
 ) -> Result<(Wal, RecoveredWal), WalError> {
     disk.run(DiskOp::MakeDir { dir: WAL_DIR.into() }).await?;
     disk.sync_dir(ROOT_DIR).await?;
-    let mut replay = Replay::read(&disk, owner, EntryRetention::Uncovered).await?;
+    let bytes_max = config.recovered_bytes_max;
+    let mut replay = Replay::read(&disk, owner, EntryRetention::Uncovered, bytes_max).await?;
     replay.check_reaches(durable)?;
     if replay.lacks_entries() {
-        replay = Replay::read(&disk, owner, EntryRetention::All).await?;
+        if replay.has_discarded {
+            return Err(WalError::TooLarge);
+        }
+        replay = Replay::read(&disk, owner, EntryRetention::All, u64::MAX).await?;
     }
     // Sync the names first, because a patch erases the start of a recycled segment. If its rename
     // were then lost, the oldest segment would appear to be corrupt.
@@ -87,7 +91,7 @@ pub async fn recover(
 /// # Errors
 /// As [`recover`] with the same `durable`.
 pub async fn check(disk: &DiskHandle, owner: WalOwner, durable: Lsn) -> Result<Lsn, WalError> {
-    let replay = Replay::read(disk, owner, EntryRetention::Uncovered).await?;
+    let replay = Replay::read(disk, owner, EntryRetention::Uncovered, u64::MAX).await?;
     replay.check_reaches(durable).map(|()| replay.last_lsn())
 }
 
@@ -99,7 +103,7 @@ pub async fn entries_after(
     group: GroupId,
     mark: LogIndex,
 ) -> Result<Vec<LogEntry>, WalError> {
-    let mut replay = Replay::read(disk, owner, EntryRetention::All).await?;
+    let mut replay = Replay::read(disk, owner, EntryRetention::All, u64::MAX).await?;
     let mut found = replay.groups.remove(&group).unwrap_or_default();
     if found.missing_to() > mark {
         let at = WalPosition { segment_seq: replay.previous_seq.unwrap_or(1), offset: 0 };
@@ -143,6 +147,11 @@ enum EntryRetention {
 struct Replay {
     owner: WalOwner,
     retention: EntryRetention,
+    /// The limit on the bytes of the entries in memory, and an upper bound on those bytes.
+    bytes_max: u64,
+    bytes_bound: u64,
+    /// Whether entries have been discarded because of `bytes_max`.
+    has_discarded: bool,
     /// The log's salt, or `None` before the first batch.
     salt: Option<u64>,
     groups: BTreeMap<GroupId, GroupReplay>,
@@ -168,10 +177,13 @@ fn corrupt<T>(at: WalPosition, reason: impl Into<String>) -> Result<T, WalError>
 }
 
 impl Replay {
-    fn new(owner: WalOwner, retention: EntryRetention) -> Replay {
+    fn new(owner: WalOwner, retention: EntryRetention, bytes_max: u64) -> Replay {
         Replay {
             owner,
             retention,
+            bytes_max,
+            bytes_bound: 0,
+            has_discarded: false,
             salt: None,
             groups: BTreeMap::new(),
             tracker: RetentionTracker::default(),
@@ -186,16 +198,18 @@ impl Replay {
     }
 
     /// Replays all WAL segments in order, validating them and checking that they belong to `owner`,
-    /// and returns the resulting state. `retained` selects the log entries to keep in memory.
+    /// and returns the resulting state. `retained` selects the log entries to keep in memory,
+    /// which may take `bytes_max`.
     async fn read(
         disk: &DiskHandle,
         owner: WalOwner,
         retained: EntryRetention,
+        bytes_max: u64,
     ) -> Result<Replay, WalError> {
         let names = disk.list(WAL_DIR).await?;
         let mut seqs: Vec<u64> = names.iter().filter_map(|name| segment_seq(name)).collect();
         seqs.sort_unstable();
-        let mut replay = Replay::new(owner, retained);
+        let mut replay = Replay::new(owner, retained, bytes_max);
         match replay.segments(disk, &seqs).await {
             // The apparent corruption may be caused by the skipped segments, so report the disk
             // error.
@@ -245,7 +259,7 @@ impl Replay {
             tracker,
             previous_seq: seqs.last().copied(),
             read_error: Some(error),
-            ..Replay::new(self.owner, self.retention)
+            ..Replay::new(self.owner, self.retention, self.bytes_max)
         };
     }
 
@@ -279,6 +293,26 @@ impl Replay {
             }
             content.skip(taken);
             end += taken as u64;
+            self.limit_entries(taken as u64);
+        }
+    }
+
+    /// Discards the longest log if the entries in memory exceed their limit after `read` more bytes
+    /// of the WAL. A later snapshot mark may show that they are not needed.
+    fn limit_entries(&mut self, read: u64) {
+        self.bytes_bound += read;
+        if self.bytes_bound <= self.bytes_max {
+            return;
+        }
+        let bytes = |group: &GroupReplay| -> u64 {
+            group.recovered.entries.iter().map(|entry| entry.data.len() as u64).sum()
+        };
+        self.bytes_bound = self.groups.values().map(bytes).sum();
+        if self.bytes_bound > self.bytes_max
+            && let Some(longest) = self.groups.values_mut().max_by_key(|group| bytes(group))
+        {
+            longest.recovered.entries.clear();
+            self.has_discarded = true;
         }
     }
 
