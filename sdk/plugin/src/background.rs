@@ -5,7 +5,9 @@ use std::fmt;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
+use crate::ServiceId;
 use crate::fiber::Signal;
+use crate::runtime::context_of;
 use crate::time::Instant;
 
 /// The reason why a wait ended without a cancellation.
@@ -23,6 +25,46 @@ impl fmt::Display for Error {
 }
 
 impl std::error::Error for Error {}
+
+/// The outcome of [`cancel_jobs_by_tag`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct JobCancellationResult {
+    /// The number of jobs that were canceled.
+    pub n_total: u32,
+    /// The number of those jobs that were still running when the time had passed.
+    pub n_timeouts: u32,
+}
+
+/// Calls [`PicoContext::register_job`](crate::PicoContext::register_job) for `service`.
+///
+/// # Errors
+/// `55000` unless the caller is code of that service.
+pub fn register_job<F>(service: &ServiceId, job: F) -> Result<(), crate::Error>
+where
+    F: FnOnce(CancellationToken) + 'static,
+{
+    context_of(service)?.register_job(job)
+}
+
+/// Like [`register_job`], for a job that can be canceled by its `tag`.
+pub fn register_tagged_job<F>(service: &ServiceId, job: F, tag: &str) -> Result<(), crate::Error>
+where
+    F: FnOnce(CancellationToken) + 'static,
+{
+    context_of(service)?.register_tagged_job(job, tag)
+}
+
+/// Cancels the jobs of `service` that have `tag`, and waits up to `timeout` for them to return.
+///
+/// # Errors
+/// `55000` if that is not a running service of this plugin.
+pub fn cancel_jobs_by_tag(
+    service: &ServiceId,
+    tag: &str,
+    timeout: Duration,
+) -> Result<JobCancellationResult, crate::Error> {
+    Ok(context_of(service)?.jobs().cancel(Some(tag), timeout))
+}
 
 /// The means by which a job learns that it should return.
 ///
@@ -94,8 +136,8 @@ impl Jobs {
         CancellationToken(job)
     }
 
-    /// Cancels the jobs with `tag`, or all jobs. Returns whether they have ended within `timeout`.
-    pub fn cancel(&self, tag: Option<&str>, timeout: Duration) -> bool {
+    /// Cancels the jobs with `tag`, or all jobs, and waits up to `timeout` for them to end.
+    pub fn cancel(&self, tag: Option<&str>, timeout: Duration) -> JobCancellationResult {
         let mut jobs: Vec<Rc<Job>> = self.0.borrow().iter().filter_map(Weak::upgrade).collect();
         jobs.retain(|job| tag.is_none_or(|tag| tag == job.tag));
         for job in &jobs {
@@ -103,6 +145,7 @@ impl Jobs {
             job.changed.wake();
         }
         let deadline = Some(Instant::now() + timeout);
-        jobs.iter().all(|job| job.changed.wait_until(deadline, || !job.is_running.get()))
+        let late = jobs.iter().filter(|job| !job.changed.wait_until(deadline, || !job.is_running.get()));
+        JobCancellationResult { n_total: jobs.len() as u32, n_timeouts: late.count() as u32 }
     }
 }

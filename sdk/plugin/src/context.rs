@@ -175,9 +175,9 @@ impl PicoContext {
     /// # Errors
     /// `57014` if some are still running after `timeout`.
     pub fn cancel_tagged_jobs(&self, tag: &str, timeout: Duration) -> Result<(), Error> {
-        match self.0.jobs.cancel(Some(tag), timeout) {
-            true => Ok(()),
-            false => Err(Error::with_sqlstate(
+        match self.0.jobs.cancel(Some(tag), timeout).n_timeouts {
+            0 => Ok(()),
+            _ => Err(Error::with_sqlstate(
                 "57014",
                 format!("jobs with the tag \"{tag}\" did not end in time"),
             )),
@@ -188,6 +188,10 @@ impl PicoContext {
     /// default. After that, they are unwound.
     pub fn set_jobs_shutdown_timeout(&self, timeout: Duration) {
         self.0.jobs_shutdown_timeout.set(timeout);
+    }
+
+    pub(crate) fn jobs(&self) -> &Jobs {
+        &self.0.jobs
     }
 
     pub(crate) fn stop_jobs(&self) {

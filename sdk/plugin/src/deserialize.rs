@@ -145,6 +145,14 @@ mod tests {
     }
 
     #[test]
+    fn uuid_of_picodata_is_read_from_a_row_and_written_as_text() {
+        use crate::system::tarantool::uuid::Uuid;
+        let (id, _): (Uuid, i64) = read(["a", "b"], [Value::Uuid([0xab; 16]), Value::Int(1)]).unwrap();
+        assert_eq!(id, Uuid::from_bytes([0xab; 16]));
+        assert_eq!(serde_json::to_string(&id).unwrap(), "\"abababab-abab-abab-abab-abababababab\"");
+    }
+
+    #[test]
     fn structs_are_read_by_name_or_else_by_position() {
         let half = || Value::Numeric("0.5".into());
         assert_eq!(read(["b", "a"], [half(), Value::Int(1)]), Ok(Pair { a: 1, b: Some(0.5) }));

@@ -1,6 +1,9 @@
 //! Information about the instance and the cluster.
 
+use std::sync::OnceLock;
+
 use basalt_plugin_abi::protocol::{HostCall, Info, Reply};
+use basalt_plugin_abi::{MAJOR_VERSION, MINOR_VERSION};
 
 use crate::Error;
 use crate::runtime::{call, unexpected};
@@ -43,6 +46,22 @@ pub fn cluster_uuid() -> Result<String, Error> {
 /// Returns the version of the server.
 pub fn server_version() -> Result<String, Error> {
     Ok(info()?.server_version)
+}
+
+/// Returns the [version of the server](server_version) under Picodata's name. It is empty if it has
+/// only been requested from threads other than an instance's.
+pub fn picodata_version() -> &'static str {
+    static VERSION: OnceLock<String> = OnceLock::new();
+    match VERSION.get() {
+        Some(version) => version,
+        None => server_version().map_or("", |version| VERSION.get_or_init(|| version).as_str()),
+    }
+}
+
+/// Returns the version of the interface between a plugin and the server, such as `1.0.0`.
+pub fn rpc_version() -> &'static str {
+    static VERSION: OnceLock<String> = OnceLock::new();
+    VERSION.get_or_init(|| format!("{MAJOR_VERSION}.{MINOR_VERSION}.0"))
 }
 
 impl InstanceInfo {

@@ -59,6 +59,7 @@
 
 pub mod background;
 mod context;
+mod decimal;
 mod deserialize;
 mod error;
 pub mod fiber;
@@ -69,6 +70,7 @@ pub mod log;
 mod rpc;
 #[doc(hidden)]
 pub mod runtime;
+mod serde_uuid;
 mod service;
 pub mod sql;
 mod table;
@@ -87,12 +89,13 @@ pub use basalt_plugin_macros::migration_validator;
 /// Marks the `fn(&mut ServiceRegistry)` that lists a plugin's services. A plugin has exactly one.
 pub use basalt_plugin_macros::service_registrar;
 pub use context::PicoContext;
+pub use decimal::Decimal;
 pub use error::{CallbackResult, Error, ErrorBox, error_code};
 pub use service::{MigrationValidator, Service, ServiceId, ServiceRegistry};
 pub use sql::Transaction;
 pub use table::{Access, Row, Table};
 pub use time::Timestamp;
-pub use value::{Column, Columns, Decimal};
+pub use value::{Column, Columns};
 
 /// The names that most plugins need.
 pub mod prelude {
@@ -170,7 +173,7 @@ pub mod authentication {
 pub mod system {
     /// Clocks, errors, fibers, logging and value types. There are no spaces, tuples or Lua.
     pub mod tarantool {
-        pub use crate::{fiber, log, time};
+        pub use crate::{fiber, log, say_debug, say_error, say_info, say_verbose, say_warn, time};
 
         /// Errors.
         pub mod error {
@@ -189,7 +192,7 @@ pub mod system {
 
         /// The `uuid` type.
         pub mod uuid {
-            pub use ::uuid::Uuid;
+            pub use crate::serde_uuid::Uuid;
         }
 
         /// The `numeric` type.

@@ -60,6 +60,18 @@ pub(crate) fn current_context() -> Result<PicoContext, Error> {
     Ok(find(crate::internal::info()?.service.unwrap_or_default())?.context.clone())
 }
 
+/// Returns the context of this plugin's service `id`, or `55000` if it is not running.
+pub(crate) fn context_of(id: &crate::ServiceId) -> Result<PicoContext, Error> {
+    let has_id = |context: &&PicoContext| {
+        (context.plugin_name(), context.service_name(), context.plugin_version())
+            == (id.plugin(), id.service(), id.version())
+    };
+    let found = SERVICES.with(|services| {
+        services.borrow().values().map(|running| &running.context).find(has_id).cloned()
+    });
+    found.ok_or_else(|| Error::with_sqlstate("55000", "the service is not running"))
+}
+
 fn find(number: u32) -> Result<Rc<Running>, Error> {
     let found = SERVICES.with(|services| services.borrow().get(&number).cloned());
     found.ok_or_else(|| Error::with_sqlstate(sqlstate::NOT_AVAILABLE, "the service is not running"))

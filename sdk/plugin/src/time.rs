@@ -2,6 +2,7 @@
 //!
 //! They advance only while a fiber is paused. Outside the plugin's fibers, they read zero.
 
+use std::fmt;
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
@@ -32,6 +33,41 @@ impl Timestamp {
             _ => Timestamp(0),
         }
     }
+}
+
+impl fmt::Display for Timestamp {
+    /// Writes the time in UTC as in RFC 3339, such as `2024-02-29T23:59:59.5Z`.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (seconds, micros) = (self.0.div_euclid(1_000_000), self.0.rem_euclid(1_000_000));
+        let (year, month, day) = civil_date(seconds.div_euclid(86_400));
+        let time = seconds.rem_euclid(86_400);
+        let (hour, minute, second) = (time / 3_600, time / 60 % 60, time % 60);
+        let fraction = format!(".{micros:06}");
+        let fraction = fraction.trim_end_matches('0').trim_end_matches('.');
+        write!(f, "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}Z")
+    }
+}
+
+/// Returns the Gregorian year, month and day that is `days` after 1970-01-01.
+fn civil_date(days: i64) -> (i64, i64, i64) {
+    /// The number of days after which the calendar repeats.
+    const DAYS_PER_400_YEARS: i64 = 146_097;
+    let is_leap = |year: i64| year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
+    let mut year = 1970 + 400 * days.div_euclid(DAYS_PER_400_YEARS);
+    let mut day = days.rem_euclid(DAYS_PER_400_YEARS);
+    while day >= 365 + i64::from(is_leap(year)) {
+        day -= 365 + i64::from(is_leap(year));
+        year += 1;
+    }
+    let mut month = 1;
+    for length in [31, 28 + i64::from(is_leap(year)), 31, 30, 31, 30, 31, 31, 30, 31, 30] {
+        if day < length {
+            break;
+        }
+        day -= length;
+        month += 1;
+    }
+    (year, month, day + 1)
 }
 
 impl Add<Duration> for Timestamp {
@@ -119,4 +155,21 @@ pub fn monotonic64() -> u64 {
 /// Returns `time` in microseconds, rounded up.
 pub(crate) fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_nanos().div_ceil(1_000)).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timestamp_is_displayed_in_utc() {
+        for (micros, text) in [
+            (0, "1970-01-01T00:00:00Z"),
+            (-1, "1969-12-31T23:59:59.999999Z"),
+            (1_709_251_199_500_000, "2024-02-29T23:59:59.5Z"),
+            (4_107_542_400_000_000, "2100-03-01T00:00:00Z"),
+        ] {
+            assert_eq!(Timestamp(micros).to_string(), text);
+        }
+    }
 }

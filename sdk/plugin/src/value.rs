@@ -1,13 +1,10 @@
 //! The Rust types of SQL values.
 
-use std::fmt;
-
 use basalt_plugin_abi::protocol::{Value, ValueKind};
-use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::runtime::next_column;
-use crate::{Error, Timestamp};
+use crate::{Decimal, Error, Timestamp, serde_uuid};
 
 /// A Rust type that represents an SQL value.
 ///
@@ -21,7 +18,7 @@ use crate::{Error, Timestamp};
 /// | `serde_json::Value` | `json`, `jsonb` |
 /// | `Vec<u8>` | `bytea` |
 /// | [`Timestamp`] | `timestamptz`, `timestamp` |
-/// | `uuid::Uuid` | `uuid` |
+/// | `uuid::Uuid`, [`tarantool::uuid::Uuid`](crate::system::tarantool::uuid::Uuid) | `uuid` |
 /// | `Vec<T>` | an array |
 /// | `Option<T>` | a value that may be null |
 pub trait Column: Sized {
@@ -52,18 +49,6 @@ pub trait Columns: Sized {
     /// # Errors
     /// As [`Column::from_value`].
     fn take_from(values: &mut impl Iterator<Item = Value>) -> Result<Self, Error>;
-}
-
-/// A `numeric` value in decimal notation. It has no arithmetic: compute in SQL, or parse the text
-/// with a library.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct Decimal(pub String);
-
-impl fmt::Display for Decimal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
 }
 
 fn mismatch<T>(value: &Value) -> Error {
@@ -121,6 +106,8 @@ column!(serde_json::Value, Text, |own| Value::Text(own.to_string()),
 column!(Vec<u8>, Bytes, |own| Value::Bytes(own.clone()), Value::Bytes(bytes) => Ok(bytes));
 column!(Timestamp, Timestamp, |own| Value::Timestamp(own.0), Value::Timestamp(us) => Ok(Timestamp(us)));
 column!(Uuid, Uuid, |own| Value::Uuid(own.into_bytes()), Value::Uuid(bytes) => Ok(Uuid::from_bytes(bytes)));
+column!(serde_uuid::Uuid, Uuid, |own| Value::Uuid(own.into_bytes()),
+    Value::Uuid(bytes) => Ok(serde_uuid::Uuid::from_bytes(bytes)));
 
 impl Column for Value {
     const KIND: ValueKind = ValueKind::Any;
