@@ -205,6 +205,10 @@ impl Print for OnConflict {
         }
         let Some(update) = &self.update else { return " DO NOTHING".print(w) };
         let condition = optional(" WHERE ", &update.selection);
+        if update.assignments.is_empty() {
+            put!(w, " DO REPLACE", condition);
+            return;
+        }
         put!(w, " DO UPDATE SET ", commas(&update.assignments), condition);
     }
 }

@@ -100,6 +100,7 @@ pub enum ConflictTarget {
 /// `DO UPDATE SET assignments WHERE selection`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConflictUpdate {
+    /// The assignments. There are none for `DO REPLACE`, which a stored tree cannot contain.
     pub assignments: Vec<Assignment>,
     pub selection: Option<Expr>,
 }

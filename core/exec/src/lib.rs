@@ -115,7 +115,7 @@ pub use cte::{CteRows, CteSource};
 pub use join::KeptTables;
 pub use memory::Memory;
 pub use prefetch::announce_inserted_nextval;
-pub use sink::{BoundedRows, Flow, NullSink, RowSink};
+pub use sink::{BoundedRows, Flow, NullSink, RowBuffer, RowSink};
 pub use spool::{Spool, SpoolSpace};
 pub use sql_runner::SqlRunner;
 pub use storage_reader::{

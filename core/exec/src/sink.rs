@@ -6,6 +6,8 @@ use basalt_base::SqlResult;
 use basalt_types::schema::ColumnIndex;
 use basalt_types::{Datum, RowRef};
 
+use crate::memory::Memory;
+
 /// A consumer of result rows. The session's implementation encodes each row for the wire as it
 /// arrives.
 pub trait RowSink {
@@ -75,6 +77,25 @@ impl RowSink for NullSink {
     }
 
     fn restart(&mut self) {}
+}
+
+/// A sink that keeps all rows, and charges them to `memory`.
+pub struct RowBuffer {
+    pub rows: Vec<Vec<Datum>>,
+    pub memory: Memory,
+}
+
+impl RowSink for RowBuffer {
+    fn row(&mut self, values: &[Datum]) -> SqlResult<()> {
+        self.memory.reserve_row(values)?;
+        self.rows.push(values.to_vec());
+        Ok(())
+    }
+
+    fn restart(&mut self) {
+        self.rows.clear();
+        self.memory.shrink_to(0);
+    }
 }
 
 /// A sink that keeps rows up to a total size.

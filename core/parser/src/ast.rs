@@ -14,8 +14,8 @@ use basalt_types::sequence::SequenceOptions;
 
 use super::Source;
 use crate::access_ast::AccessStmt;
-use crate::forward_option::ForwardMode;
 use crate::identifiers::QualifiedName;
+use crate::picodata::{Block, ForwardMode, ReadPreference};
 use crate::table_ast::{ColumnOption, OnCommit, StorageParameter, TableStmt};
 
 /// A parsed statement and its location in the query text.
@@ -26,6 +26,10 @@ pub struct ParsedStatement {
     pub range: Range<usize>,
     /// The value of `OPTION (FORWARD = …)`, or `None` if the statement has no such clause.
     pub forward: Option<ForwardMode>,
+    /// The value of `OPTION (READ_PREFERENCE = …)`, or `None` if there is no such clause.
+    pub read_preference: Option<ReadPreference>,
+    /// Whether the statement has a clause of Picodata that release 0.2 does not parse.
+    pub needs_format_4: bool,
 }
 
 impl ParsedStatement {
@@ -73,6 +77,8 @@ impl Drop for ParsedStatement {
 pub enum Stmt {
     /// `DO`, with its PL/pgSQL block.
     Do(String),
+    /// `DO`, with a block in Picodata's dialect.
+    Block(Block),
     /// A query, a DML statement, or an `EXPLAIN` of either.
     Sql(Box<Statement>),
     /// A DDL statement parsed by sqlparser.
@@ -319,6 +325,7 @@ pub enum RoutineOption {
 pub struct CreateFunctionStmt {
     pub name: QualifiedName,
     pub or_replace: bool,
+    pub if_not_exists: bool,
     pub parameters: Vec<ParameterStmt>,
     pub returns: Option<ReturnsStmt>,
     pub options: Vec<RoutineOption>,

@@ -23,7 +23,7 @@
 //! | `grammar`, `token_cursor` | Basalt's own grammar and its token cursor |
 //! | `dialect`, `error` | the sqlparser dialect, and conversion of its errors |
 //! | `ddl_options` | Basalt's clauses at the end of a DDL statement |
-//! | `forward_option` | `OPTION (FORWARD = …)` at the end of a query or DML statement |
+//! | `picodata` | the syntax of Picodata that PostgreSQL rejects |
 //! | `token_rewrite`, `table_query`, `select_into` | rewrites into syntax that sqlparser accepts |
 //! | `conflict_target`, `insert_overriding`, `subscripts` | clauses that sqlparser lacks |
 //! | `sentinels` | further clauses, encoded as syntax that sqlparser accepts |
@@ -54,7 +54,6 @@ mod ddl_options;
 mod dialect;
 mod error;
 mod event_trigger_ast;
-mod forward_option;
 mod grammar;
 pub mod identifiers;
 mod insert_overriding;
@@ -63,6 +62,7 @@ mod lower;
 mod normalize;
 mod parameterize;
 mod partition_clauses;
+mod picodata;
 mod plugin_ast;
 mod policy_ast;
 mod recursion_clauses;
@@ -88,10 +88,10 @@ pub use cache::parse_cached;
 pub use database_ast::{DatabaseChange, DatabaseOptions, DatabaseStmt};
 pub use error::offset_error_position;
 pub use event_trigger_ast::{EventTriggerAction, EventTriggerStmt};
-pub use forward_option::ForwardMode;
 pub use normalize::{normalize, query_id};
 pub use parameterize::{Parameterized, parameterize};
 pub use partition_clauses::{AttachAction, AttachStmt, BoundClause, PartitionClauses};
+pub use picodata::{Block, BlockStep, ForwardMode, ReadPreference, StepKind};
 pub use plugin_ast::{PluginAction, PluginSetting, PluginStmt};
 pub use policy_ast::{PolicyAction, PolicyClauses, PolicyStmt};
 pub use sentinels::CURRENT_OF;
@@ -179,40 +179,57 @@ fn multiple_commands() -> SqlError {
 pub fn parse_statement_at(text: &str, span: StatementSpan) -> SqlResult<ParsedStatement> {
     let StatementSpan { range, end, has_semicolon } = span;
     let parsed = parse_statement_text(&text[range.start..end], has_semicolon);
-    let (stmt, forward) = parsed.map_err(|e| offset_error_position(e, text, range.start))?;
-    Ok(ParsedStatement { stmt, range, forward })
+    let (stmt, clauses) = parsed.map_err(|e| offset_error_position(e, text, range.start))?;
+    let picodata::StatementOptions { forward, read_preference, .. } = clauses.options;
+    let needs_format_4 = clauses.needs_format_4;
+    Ok(ParsedStatement { stmt, range, forward, read_preference, needs_format_4 })
 }
 
 /// Parses `text` as exactly one statement, which must end with a semicolon if and only if
-/// `has_semicolon` is set. Also returns the value of its `FORWARD` option.
-fn parse_statement_text(text: &str, has_semicolon: bool) -> SqlResult<(Stmt, Option<ForwardMode>)> {
+/// `has_semicolon` is set. Also returns the clauses that it has in Picodata's dialect.
+fn parse_statement_text(text: &str, has_semicolon: bool) -> SqlResult<(Stmt, picodata::Clauses)> {
     let source = Source::new(text);
-    let mut tokens = lexer::tokens(&source)?;
+    let (mut stmt, mut clauses) =
+        match parse_tokens(lexer::tokens(&source)?, &source, has_semicolon) {
+            Ok(stmt) => (stmt, picodata::Clauses::default()),
+            Err(error) if picodata::may_explain(&error) => {
+                let translated = picodata::translate(lexer::tokens(&source)?, &source)?;
+                let (tokens, clauses) = translated.ok_or(error)?;
+                (parse_tokens(tokens, &source, has_semicolon)?, clauses)
+            }
+            Err(error) => return Err(error),
+        };
+    picodata::finish(&mut stmt, &mut clauses)?;
+    Ok((stmt, clauses))
+}
+
+/// Parses the `tokens` of one statement in PostgreSQL's dialect.
+fn parse_tokens(
+    mut tokens: Vec<TokenWithSpan>,
+    source: &Source<'_>,
+    has_semicolon: bool,
+) -> SqlResult<Stmt> {
     let variables = variables::extract(&mut tokens)?;
-    let mut tokens = table_query::expand(tokens, &source)?;
-    let forward = forward_option::extract(&mut tokens, &source)?;
+    let tokens = table_query::expand(tokens, source)?;
     if partition_clauses::may_apply(&tokens, "ALTER")
-        && let Some(stmt) = parse_attach(&tokens, &source)?
+        && let Some(stmt) = parse_attach(&tokens, source)?
     {
-        return Ok((stmt, forward));
+        return Ok(stmt);
     }
-    let (tokens, partitioning) = extract_partitioning(tokens, &source)?;
-    let tokens = subscripts::encode_targets(encode_clauses(tokens), &source);
+    let (tokens, partitioning) = extract_partitioning(tokens, source)?;
+    let tokens = subscripts::encode_targets(encode_clauses(tokens), source);
     let (tokens, overriding) = insert_overriding::extract(tokens);
-    let (tokens, conflict_targets) = conflict_target::extract(tokens, &source)?;
-    let (tokens, into) = select_into::extract(tokens, &source)?;
+    let (tokens, conflict_targets) = conflict_target::extract(tokens, source)?;
+    let (tokens, into) = select_into::extract(tokens, source)?;
     let tokens = List::from(tokens);
-    let mut cursor = Cursor::new(bounded_parser(&tokens)?, &tokens, &source);
-    let explain_error = |error| grammar::unsupported::clause(error, &tokens, &source);
+    let mut cursor = Cursor::new(bounded_parser(&tokens)?, &tokens, source);
+    let explain_error = |error| grammar::unsupported::clause(error, &tokens, source);
     let inserts = InsertClauses { overriding, conflict_targets };
     let mut stmt = parse_one(&mut cursor, inserts).map_err(explain_error)?;
     if let Stmt::Ddl(ddl) = &mut stmt {
         ddl.partitioning = partitioning;
     }
     if let Some(into) = into {
-        if forward.is_some() {
-            return Err(SqlError::unsupported("the FORWARD option in SELECT INTO"));
-        }
         stmt = select_into::into_create_table_as(stmt, into)?;
     }
     stmt = match (variables, stmt) {
@@ -228,7 +245,7 @@ fn parse_statement_text(text: &str, has_semicolon: bool) -> SqlResult<(Stmt, Opt
         (None, stmt) => stmt,
     };
     if cursor.consume_token(&Token::SemiColon) == has_semicolon && cursor.at_end() {
-        return Ok((stmt, forward));
+        return Ok(stmt);
     }
     Err(explain_error(cursor.unexpected()))
 }

@@ -63,7 +63,7 @@ const DISABLING_KEYWORDS: &[&str] = &[
 ];
 /// Keywords after which no literal is replaced, because numbers may be output positions or row
 /// counts.
-const STOP_KEYWORDS: &[&str] = &["FETCH", "FOR", "LIMIT", "OFFSET", "ORDER"];
+const STOP_KEYWORDS: &[&str] = &["FETCH", "FOR", "LIMIT", "OFFSET", "OPTION", "ORDER"];
 /// Keywords after which an operand is expected, so that the scanner takes the next word for a
 /// column name rather than an alias.
 const OPERAND_PREFIX_KEYWORDS: &[&str] = &[

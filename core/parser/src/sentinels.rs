@@ -48,6 +48,8 @@ pub const KEY_LOCK: &str = "$key";
 pub const CURRENT_OF: &str = "$current of";
 /// The function that wraps the row count of `WITH TIES`.
 pub const WITH_TIES: &str = "$with ties";
+/// The only column that the `DO UPDATE` for `DO REPLACE` assigns.
+pub const REPLACE: &str = "$replace";
 /// The name that precedes a `DROP INDEX` in place of its keyword `CONCURRENTLY`.
 pub const CONCURRENTLY: &str = "$concurrently";
 /// The defaults that an `ALTER COLUMN` sets in place of the actions with these words.

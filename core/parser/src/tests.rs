@@ -49,6 +49,7 @@ fn shape(stmt: &Stmt) -> String {
         Stmt::Copy(s) => format!("Copy {s:?}"),
         Stmt::InRoutine(statement, variables) => format!("{variables:?} {statement}"),
         Stmt::Plugin(s) => format!("{s:?}"),
+        Stmt::Block(block) => format!("{block:?}"),
         Stmt::Do(body) => format!("Do({body:?})"),
     }
 }

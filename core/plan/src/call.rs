@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use basalt_expr::Expr;
+use basalt_parser::StepKind;
+use basalt_types::SqlType;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::TableRef;
 
@@ -16,7 +18,22 @@ pub struct CallPlan {
     /// The statements of a procedure in SQL. Each is planned when it is about to run, because it
     /// may depend on the schema changes of an earlier one.
     pub statements: Vec<String>,
+    /// The steps of a `DO` block in Picodata's dialect, which has no `statements`.
+    pub steps: Vec<BlockStep>,
     pub route: Option<CallRoute>,
+}
+
+/// One statement of a [block](basalt_parser::Block).
+#[derive(Clone, Debug)]
+pub struct BlockStep {
+    pub kind: StepKind,
+    /// The statement, with a prefix that declares its variables.
+    pub sql: String,
+    /// The types of the block's parameters, followed by those of the variables in scope.
+    pub types: Vec<SqlType>,
+    /// A query that takes a row of the step as its parameters, and returns it with the column types
+    /// of the block. `None` if the row already has them.
+    pub casts: Option<String>,
 }
 
 /// The computation of the values of a procedure's input parameters. It reads no tables.

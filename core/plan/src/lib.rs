@@ -79,7 +79,7 @@ pub mod window;
 
 pub use arbiters::{Arbiter, Arbiters};
 pub use bulk::preserves_keys;
-pub use call::{CallArguments, CallPlan, CallRoute};
+pub use call::{BlockStep, CallArguments, CallPlan, CallRoute};
 pub use columns_read::{ColumnSet, ColumnsRead};
 pub use copy::Copy;
 pub use ddl::{Ddl, OnCommit, Populate};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use basalt_base::{CatalogVersion, TableId};
 use basalt_catalog::access::Required;
 use basalt_expr::SessionUse;
-use basalt_parser::ForwardMode;
+use basalt_parser::{ForwardMode, ReadPreference};
 use basalt_types::schema::TableDef;
 
 use crate::definition_reads::DefinitionReads;
@@ -22,6 +22,8 @@ pub struct TableAccess {
     pub has_styled_literal: bool,
     /// The statement's `FORWARD` option, which overrides the session's setting.
     pub forward: Option<ForwardMode>,
+    /// The statement's `READ_PREFERENCE` option, which overrides the setting outside a transaction.
+    pub read_preference: Option<ReadPreference>,
     /// Whether the statement was planned with `session_replication_role` set to `replica`.
     pub is_replica_session: bool,
     /// Whether the statement is a schema change or grant for which planning has found no event

@@ -154,6 +154,7 @@ fn plan_statement(
     let bound = match stmt {
         Stmt::Sql(statement) => binder.statement(statement)?,
         Stmt::Do(body) => binder.inline_block(body),
+        Stmt::Block(block) => binder.block(block)?,
         Stmt::InRoutine(statement, variables) => {
             binder.variables = variables.clone();
             binder.needs_routine_context |= variables.is_lazy;
@@ -402,9 +403,9 @@ impl<'a> Planner<'a> {
                 (self.query(plan, allows_point_plan), Some(columns))
             }
             BoundStatement::Call(call) => {
-                let BoundCall { procedure, arguments, statements, route, columns } = call;
+                let BoundCall { procedure, arguments, statements, steps, route, columns } = call;
                 let arguments = self.call_arguments(arguments, &prepared);
-                let plan = CallPlan { procedure, arguments, statements, route };
+                let plan = CallPlan { procedure, arguments, statements, steps, route };
                 (Plan::Call(Box::new(plan)), columns)
             }
             change => self.change(change),

@@ -15,6 +15,7 @@
 //! | `frames` | the routines that are running in a routine context |
 //! | `function` | one call of a function, trigger or PL/pgSQL procedure, with its role and settings |
 //! | `procedural` | statements that call functions or fire triggers, and deferred triggers |
+//! | `block` | `DO` blocks in Picodata's dialect |
 //! | `lazy_query` | the statements that open and fetch from a query with side effects |
 //! | `event_triggers` | schema changes and grants that fire event triggers |
 //! | `frontend` | a routine context's use of the [statement runner](basalt_session::runner) |
@@ -39,6 +40,7 @@
 //! subscriptions.
 
 mod aggregate;
+mod block;
 mod domains;
 mod engine;
 mod event_triggers;

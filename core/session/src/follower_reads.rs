@@ -9,17 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId};
-
-/// The value of the `read_preference` setting.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum ReadPreference {
-    #[default]
-    Leader,
-    /// The nearest follower, or the leader if no follower can serve the read.
-    Replica,
-    /// The nearest replica, which may be the leader.
-    Any,
-}
+pub use basalt_parser::ReadPreference;
 
 /// The value of the `max_staleness` setting: how far a follower may be behind its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

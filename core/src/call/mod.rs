@@ -107,6 +107,15 @@ fn execute<'a>(
         });
     }
     match &call.prepared.plan {
+        Plan::Call(plan) if !plan.steps.is_empty() => Box::pin(async move {
+            let mut block = |routine_context: &mut RoutineContext<'_>| {
+                rows.restart();
+                routine_context
+                    .run_block(call.prepared, &plan.steps, call.params, &mut *rows)
+                    .map(|()| Tag { command: "DO", rows: None })
+            };
+            outcome(run_in_routine_context(instance, call, &mut block).await)
+        }),
         Plan::Call(plan) => Box::pin(async move {
             let Called { output, notices, barrier } = match run(instance, call, plan).await {
                 Ok(called) => called,

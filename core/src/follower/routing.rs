@@ -116,7 +116,10 @@ pub fn follower_policy(
     prepared: &Prepared,
 ) -> Option<FollowerPolicy> {
     let settings = context.settings.borrow();
-    let (preference, access) = (settings.read_preference(), &prepared.access);
+    let access = &prepared.access;
+    // The statements of a transaction share a snapshot, so they cannot choose its replicas.
+    let option = access.read_preference.filter(|_| context.transaction.is_none());
+    let preference = option.unwrap_or(settings.read_preference());
     let kind = if exclusive_target(context).is_some() {
         reads_rows(replicas, prepared).then_some(SnapshotKind::Exclusive)?
     } else if preference == ReadPreference::Leader

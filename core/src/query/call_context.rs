@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use basalt_base::{LogIndex, SqlError, SqlResult, TableId};
+use basalt_base::{GroupId, LogIndex, SqlError, SqlResult, TableId};
 use basalt_expr::CatalogFunctions;
 use basalt_expr::function::Function;
 use basalt_session::Transaction;
@@ -132,6 +132,8 @@ impl<'a> CallContext<'a> {
                 ring: &ring,
                 index_bytes: &index_bytes,
                 address: own.map_or("", |own| own.endpoints.pg.as_str()),
+                instance: Some(state.env.instance_id()),
+                ring_leader: state.replicas.leader_of(GroupId::RING),
                 user: context.user,
                 search_path: &context.search_path,
                 started: state.env.collector.started,

@@ -1,6 +1,7 @@
 //! Statement planning on an instance: the plan cache, privilege checks, and refreshing a stale
 //! catalog.
 
+use basalt_base::format::FormatVersion;
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::replication_request::ReplicationRequest;
 use basalt_cluster::draft::is_draft_version;
@@ -451,6 +452,9 @@ fn plan_with(
     let Some(parsed) = basalt_parser::parse_cached(sql)? else {
         return Err(SqlError::internal("cannot plan an empty statement"));
     };
+    if parsed.needs_format_4 {
+        ring.format().check_feature(FormatVersion(4), "this syntax of Picodata")?;
+    }
     let is_definition = matches!(parsed.stmt, Stmt::Ddl(_) | Stmt::Definition(..));
     let written_path = is_definition.then(|| context.settings.borrow().search_path());
     let began = context.transaction.as_ref().map(|transaction| transaction.began());
@@ -471,6 +475,7 @@ fn plan_with(
     plan.search_path = context.search_path.clone();
     plan.query_id = basalt_parser::query_id(sql);
     plan.access.forward = parsed.forward;
+    plan.access.read_preference = parsed.read_preference;
     plan.access.is_replica_session = catalog.is_replica_session;
     if matches!(plan.plan, Plan::Ddl(..) | Plan::Access(_)) {
         plan.plan_event_triggers(&ring.catalog);

@@ -244,6 +244,21 @@ fn instance(view: &VirtualTableContext<'_>, i: &Instance) -> Vec<Datum> {
     ]
 }
 
+/// Returns the UUID of the instance `id` as text, or NULL if there is no such instance.
+pub(crate) fn instance_uuid(ring: &RingState, id: Option<InstanceId>) -> Datum {
+    text_or_null(id.and_then(|id| ring.instances.get(&id)).map(|found| found.uuid.to_string()))
+}
+
+/// Returns the `name` that is derived from the instance with `uuid`, or NULL if there is none.
+pub(crate) fn instance_name<'r>(
+    ring: &'r RingState,
+    uuid: &str,
+    name: impl FnOnce(&'r Instance) -> Option<&'r str>,
+) -> Datum {
+    let has_uuid = |found: &&Instance| found.uuid.to_string().eq_ignore_ascii_case(uuid);
+    text_or_null(ring.instances.values().find(has_uuid).and_then(name))
+}
+
 /// Formats an instance state as JSON with its name and incarnation, such as `["Online", 1]`.
 fn state(state: &IncarnationState) -> Datum {
     json_text(&json!([state.state.name(), state.incarnation]))

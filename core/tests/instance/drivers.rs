@@ -313,6 +313,10 @@ fn routes_are_counted_announced_and_restricted() {
             assert_eq!(are_refused, [route >= allowed; 2], "{mode}: {sql}");
         }
     }
+    for (mode, is_refused) in [("on", false), ("off", true)] {
+        let block = format!("do $$ begin {}; end $$ option (forward = {mode})", statements[1]);
+        assert_eq!(session.answer(world, &block) == "55000", is_refused, "{block}");
+    }
     session.run(world, "set forward = off; select count(*) from _pico_instance");
     session.run(world, "select * from account option (forward = on)");
     assert_eq!(session.answer(world, "select 1 option (forward = maybe)"), "42601");

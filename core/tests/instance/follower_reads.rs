@@ -122,6 +122,22 @@ fn strict_read_sees_a_write_after_one_round_trip() {
 }
 
 #[test]
+fn option_of_a_query_overrides_the_read_preference() {
+    let (mut world, [prefers_followers, prefers_leader, _]) = one_set();
+    for (client, preference, count) in
+        [(prefers_followers, "leader", 0), (prefers_leader, "any", 1)]
+    {
+        client.expect(
+            &mut world,
+            &format!("{POINT} option (read_preference = {preference})"),
+            "SELECT 1",
+        );
+        assert_eq!(metrics(&world, client.at).follower_reads, count, "{preference}");
+    }
+    assert_released(&mut world);
+}
+
+#[test]
 fn draining_follower_finishes_its_transactions_and_opens_no_more() {
     let (mut world, [.., leader]) = one_set();
     let settings = [("read_preference", "replica")];

@@ -46,7 +46,6 @@ fn ddl_clauses_are_rejected() {
          a: create table z (a int) distkey (a) => 42601
          a: create table z (a int auto_increment) => 42601
          a: create table z (a int identity) => 42601
-         a: create table z (a int primary key desc) => 42601
          a: create table z (a int, unique k (a)) => 42601
          a: create table z (a int, unique (a) using hash) => 42601
          a: create table z (a int, unique (a int4_ops)) => 42601

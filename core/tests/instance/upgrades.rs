@@ -192,6 +192,15 @@ fn newer_sql_is_refused_until_the_upgrade_is_finalized() {
         ("alter table t alter v type d", "ALTER TABLE"),
         ("alter table t set (row_versions = true)", "ALTER TABLE"),
         ("create cast (text as int) with inout", "CREATE CAST"),
+        ("select total(v), group_concat(v::text) from t", "SELECT 1"),
+        ("select bucket_id from t", "SELECT 0"),
+        ("select col_1 from (select 1 + 1) as q", "SELECT 1"),
+        ("select pico_instance_uuid()", "SELECT 1"),
+        ("select 1 option (sql_motion_row_max = 1)", "SELECT 1"),
+        ("insert into t select 1, 1 where false on conflict do replace", "INSERT 0 0"),
+        ("delete from t indexed by t_pkey", "DELETE 0"),
+        ("do $$ begin let a = (select 1); end $$", "DO"),
+        ("create procedure p() as $$ delete from t $$", "CREATE PROCEDURE"),
         ("create or replace function f(int) returns int immutable return -$1", "CREATE FUNCTION"),
     ];
     world.expect(0, CONN, &statements.map(|(sql, _)| (sql, "basalt upgrade finalize")));

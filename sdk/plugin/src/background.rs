@@ -145,7 +145,8 @@ impl Jobs {
             job.changed.wake();
         }
         let deadline = Some(Instant::now() + timeout);
-        let late = jobs.iter().filter(|job| !job.changed.wait_until(deadline, || !job.is_running.get()));
+        let late =
+            jobs.iter().filter(|job| !job.changed.wait_until(deadline, || !job.is_running.get()));
         JobCancellationResult { n_total: jobs.len() as u32, n_timeouts: late.count() as u32 }
     }
 }

@@ -147,7 +147,8 @@ mod tests {
     #[test]
     fn uuid_of_picodata_is_read_from_a_row_and_written_as_text() {
         use crate::system::tarantool::uuid::Uuid;
-        let (id, _): (Uuid, i64) = read(["a", "b"], [Value::Uuid([0xab; 16]), Value::Int(1)]).unwrap();
+        let (id, _): (Uuid, i64) =
+            read(["a", "b"], [Value::Uuid([0xab; 16]), Value::Int(1)]).unwrap();
         assert_eq!(id, Uuid::from_bytes([0xab; 16]));
         assert_eq!(serde_json::to_string(&id).unwrap(), "\"abababab-abab-abab-abab-abababababab\"");
     }

@@ -167,6 +167,12 @@ pub(super) static ROWS: &[Function] = &[
     Function::catalog(4098, "regrolein", &[TEXT], REGROLE),
     Function::catalog(4092, "regroleout", &[OID], REGROLE),
     Function::catalog(16_340, "_pico_bucket", &[TEXT], SqlType::Json),
+    Function::catalog(16_320, "pico_instance_uuid", &[], TEXT).since(4),
+    Function::catalog(16_321, "pico_instance_name", &[TEXT], TEXT).since(4),
+    Function::catalog(16_322, "pico_replicaset_name", &[TEXT], TEXT).since(4),
+    Function::catalog(16_323, "pico_tier_name", &[TEXT], TEXT).since(4),
+    Function::catalog(16_324, "pico_raft_leader_id", &[], INT8).since(4),
+    Function::catalog(16_325, "pico_raft_leader_uuid", &[], TEXT).since(4),
     Function::catalog(16_341, "bucket_id", &[REGCLASS, ANY], INT4).non_strict().variadic(),
     Function::catalog(6121, "pg_relation_is_publishable", &[OID], BOOL),
 ];

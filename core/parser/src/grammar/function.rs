@@ -12,6 +12,7 @@ use crate::ast::{
     CreateFunctionStmt, Definition, FunctionName, FunctionStmt, FunctionText, ParameterStmt,
     ReturnsStmt, RoutineKind, RoutineOption, SetValue,
 };
+use crate::ddl_options;
 use crate::token_cursor::Cursor;
 
 /// The first keywords of multiword type names, which must not be mistaken for parameter names.
@@ -82,7 +83,10 @@ fn create(
         && cursor.consume_keyword("RETURNS");
     let returns = has_result.then(|| returns(cursor)).transpose()?;
     let (mut options, mut language, mut body) = (Vec::new(), None, None);
-    while !cursor.at_end() && cursor.peek().token != Token::SemiColon {
+    while !cursor.at_end()
+        && cursor.peek().token != Token::SemiColon
+        && !ddl_options::is_next(cursor)
+    {
         if cursor.consume_keyword("LANGUAGE") {
             language = Some(language_name(cursor)?);
         } else if let Some(option) = option(cursor)? {
@@ -105,6 +109,7 @@ fn create(
     Ok(CreateFunctionStmt {
         name,
         or_replace,
+        if_not_exists: false,
         parameters,
         returns,
         options,

@@ -12,7 +12,7 @@ use sqlparser::tokenizer::Location;
 
 use super::{InsertClauses, Lowering, reject, syntax_error, unsupported};
 use crate::error::offset_position;
-use crate::sentinels::{is_only, sentinel_name};
+use crate::sentinels::{REPLACE, is_only, name_sentinel, sentinel_name};
 use crate::span::Source;
 
 impl Lowering<'_> {
@@ -137,10 +137,20 @@ impl Lowering<'_> {
         };
         let update = match &mut clause.action {
             sql::OnConflictAction::DoNothing => None,
-            sql::OnConflictAction::DoUpdate(update) => Some(ConflictUpdate {
-                assignments: self.assignments(&mut update.assignments)?,
-                selection: self.optional(update.selection.as_mut())?,
-            }),
+            sql::OnConflictAction::DoUpdate(update) => {
+                let is_replace = matches!(&update.assignments[..], [only]
+                    if matches!(&only.target, sql::AssignmentTarget::ColumnName(name)
+                        if name_sentinel(name) == Some(REPLACE)));
+                let assignments = if is_replace {
+                    Vec::new()
+                } else {
+                    self.assignments(&mut update.assignments)?
+                };
+                Some(ConflictUpdate {
+                    assignments,
+                    selection: self.optional(update.selection.as_mut())?,
+                })
+            }
         };
         Ok(OnConflict { target, update })
     }

@@ -31,6 +31,7 @@ mod extension_references;
 mod implicit_casts;
 mod name_precedence;
 mod partition_recursion;
+mod picodata;
 mod privileges;
 mod query;
 mod release_0_1;
@@ -256,6 +257,8 @@ struct BoundCte {
     /// The number of trailing columns that `*` omits. `SEARCH` and `CYCLE` add such columns to the
     /// working table.
     hidden_columns: usize,
+    /// The [numbers and positions](picodata::unnamed_expressions) of the columns without a name.
+    expressions: Vec<(u16, usize)>,
 }
 
 /// An uncorrelated subquery or CTE, which can be evaluated independently of the main query.

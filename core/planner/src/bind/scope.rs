@@ -25,6 +25,8 @@ pub struct ScopeColumn {
     pub qualified_only: bool,
     /// The privilege that a reference to the column needs, if any.
     pub required: Option<Required>,
+    /// The `n` of the name `col_n`, which Picodata gives to a subquery's expression without an alias.
+    pub expression_number: Option<u16>,
 }
 
 impl ScopeColumn {
@@ -38,6 +40,7 @@ impl ScopeColumn {
             domain: None,
             qualified_only: true,
             required: None,
+            expression_number: None,
         }
     }
 }

@@ -35,6 +35,7 @@ pub(super) fn draft_scope(table: &CreateTableRequest) -> SqlResult<Scope> {
         domain: None,
         qualified_only: column.hidden,
         required: None,
+        expression_number: None,
     };
     let mut scope = Scope::default();
     let entry = ScopeTable { name: table.name.clone(), ..ScopeTable::default() };

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_exec::{Memory, NullSink, RowSink};
+use basalt_exec::{NullSink, RowBuffer, RowSink};
 use basalt_parser::{Fetch, split_statements};
 use basalt_plan::Plan;
 use basalt_types::function_def::FunctionDef;
@@ -17,25 +17,6 @@ use crate::ast::{
 };
 use crate::sql_runner::OpenCursor;
 use crate::value::Value;
-
-/// A sink that keeps all rows.
-pub struct RowBuffer {
-    pub rows: Vec<Vec<Datum>>,
-    pub memory: Memory,
-}
-
-impl RowSink for RowBuffer {
-    fn row(&mut self, values: &[Datum]) -> SqlResult<()> {
-        self.memory.reserve_row(values)?;
-        self.rows.push(values.to_vec());
-        Ok(())
-    }
-
-    fn restart(&mut self) {
-        self.rows.clear();
-        self.memory.shrink_to(0);
-    }
-}
 
 /// The rows of a `FOR` loop over a query.
 pub enum LoopRows {

@@ -78,11 +78,8 @@ impl Settings {
 
     /// Recomputes the cached values of `read_preference` and `max_staleness`.
     pub(super) fn refresh_replica_settings(&mut self) {
-        self.read_preference = match &*self.raw(position("read_preference")) {
-            "replica" => ReadPreference::Replica,
-            "any" => ReadPreference::Any,
-            _ => ReadPreference::Leader,
-        };
+        self.read_preference =
+            ReadPreference::from_name(&self.raw(position("read_preference"))).unwrap_or_default();
         self.max_staleness = match self.raw(position("max_staleness")).parse::<i64>() {
             Ok(-1) => Staleness::Unbounded,
             Ok(millis @ 1..) => Staleness::AtMost(Duration::from_millis(millis.cast_unsigned())),

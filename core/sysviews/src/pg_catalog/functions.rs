@@ -19,7 +19,9 @@ mod sizes;
 pub(super) mod stored_text;
 mod type_sizes;
 
-use basalt_base::{DatabaseId, IndexId, SqlError, SqlResult, SqlState, TableId, UserId};
+use basalt_base::{
+    DatabaseId, IndexId, InstanceId, SqlError, SqlResult, SqlState, TableId, UserId,
+};
 use basalt_catalog::canonical_form::Style;
 use basalt_catalog::catalog::Access;
 use basalt_catalog::ddl::{PG_NAMESPACE, namespaces};
@@ -35,7 +37,7 @@ use basalt_types::{Datum, quote_identifier};
 
 use super::deparse::{constraint_definition, index_definition, view_definition};
 use super::{PUBLIC_COMMENT, acl, schema_oid};
-use crate::system_tables::bucket_ranges;
+use crate::system_tables::{bucket_ranges, instance_name, instance_uuid};
 use crate::virtual_table;
 
 /// Evaluates catalog functions for one session, using its user and search path.
@@ -58,6 +60,10 @@ pub struct RingFunctions<'a> {
     pub wal_segments: &'a dyn Fn() -> Vec<(u64, u64)>,
     /// The address at which this instance accepts clients, as `host:port`.
     pub address: &'a str,
+    /// This instance, or `None` if the evaluator only names objects.
+    pub instance: Option<InstanceId>,
+    /// The leader of the ring, or `None` if this instance knows of none.
+    pub ring_leader: Option<InstanceId>,
 }
 
 impl CatalogFunctions for RingFunctions<'_> {
@@ -91,6 +97,8 @@ impl<'a> RingFunctions<'a> {
             sampled_at: &|_| None,
             wal_segments: &Vec::new,
             address: "",
+            instance: None,
+            ring_leader: None,
         }
     }
 
@@ -237,6 +245,22 @@ impl<'a> RingFunctions<'a> {
             // All databases are in one tablespace.
             ("pg_tablespace_size", [_]) => {
                 Ok(self.size_of_all(self.ring.catalog.databases.relations()))
+            }
+            ("pico_instance_uuid", []) => Ok(instance_uuid(self.ring, self.instance)),
+            ("pico_raft_leader_uuid", []) => Ok(instance_uuid(self.ring, self.ring_leader)),
+            ("pico_raft_leader_id", []) => Ok(self
+                .ring_leader
+                .map_or(Datum::Null, |leader| crate::virtual_table::bigint(leader.0))),
+            ("pico_instance_name", [Datum::Text(uuid)]) => {
+                Ok(instance_name(self.ring, uuid, |instance| Some(instance.name.as_str())))
+            }
+            ("pico_tier_name", [Datum::Text(uuid)]) => {
+                Ok(instance_name(self.ring, uuid, |instance| Some(instance.tier.as_str())))
+            }
+            ("pico_replicaset_name", [Datum::Text(uuid)]) => {
+                Ok(instance_name(self.ring, uuid, |of| {
+                    self.ring.replicasets.get(&of.replicaset).map(|set| set.name.as_str())
+                }))
             }
             ("inet_server_addr", []) => Ok(self.server_address().0),
             ("inet_server_port", []) => Ok(self.server_address().1),

@@ -296,6 +296,20 @@ call retry($a, $b)
 --: routines alone account=$a account=$b
 call commit_transfer($a, $b)
 
+-- Picodata's dialect.
+--: !upgrade account=$a account=$b
+do $$ begin let rest = (select v - $n from account where id = $a);
+    if rest > 60 then update account set v = rest where id = $a;
+    update account set v = v + $n where id = $b; end if;
+    return query select rest::bigint as n; return query select v from account where id = $b; end $$
+
+--: !upgrade any-level folder=$f
+insert into folder values ($f, $n) on conflict [[<<do replace~~(id) do update set n = excluded.n>>;;(id)
+    do update set n = <<n~~folder.n>> + 1]] returning n
+
+--: !upgrade any-level
+select <<group_concat(v::text~~string_agg(v::text, ','>> order by id) as v from item where folder = $f
+
 --: routines item=*
 select [[put($i, $n);;sweep($f)]]
 

@@ -24,7 +24,8 @@ impl DdlBinder<'_, '_> {
     ) -> SqlResult<()> {
         match &constraint.kind {
             ConstraintKind::PrimaryKey(key) => {
-                let columns = self.key_columns(&key.columns, "primary key", table)?;
+                let named = self.key_without_bucket(&key.columns, &table.columns)?;
+                let columns = self.key_columns(named, "primary key", table)?;
                 set_primary_key(table, constraint, columns, &key.include)
             }
             ConstraintKind::Unique { key, .. } => {
@@ -92,12 +93,20 @@ impl DdlBinder<'_, '_> {
         constraints: &[Constraint],
         table: &mut CreateTableRequest,
     ) -> SqlResult<()> {
+        let mut implied = Vec::new();
+        for column in columns {
+            implied.extend(self.unsigned_check(column)?.map(|condition| Constraint {
+                name: None,
+                kind: ConstraintKind::Check { condition, no_inherit: false },
+                deferral: Deferral::NotDeferrable,
+            }));
+        }
         let options = columns.iter().flat_map(|column| &column.options);
         let of_columns = options.filter_map(|option| match option {
             ColumnOption::Constraint(constraint) => Some(&**constraint),
             _ => None,
         });
-        for Constraint { name, kind, .. } in of_columns.chain(constraints) {
+        for Constraint { name, kind, .. } in implied.iter().chain(of_columns).chain(constraints) {
             let ConstraintKind::Check { condition, no_inherit } = kind else { continue };
             if *no_inherit {
                 return Err(SqlError::unsupported("CHECK with NO INHERIT")

@@ -129,12 +129,13 @@ impl DdlBinder<'_, '_> {
             return Err(self.error_at(SqlState::DuplicateColumn, message, column.name.span));
         }
         let serial = serial_type(&column.data_type);
-        let ResolvedType { ty, typmod, domain } = match serial {
-            Some(ty) => ResolvedType { ty, typmod: type_names::NO_TYPMOD, domain: None },
-            None => self
-                .resolve_type(&column.data_type)
-                .map_err(|error| self.with_position(error, column.name.span))?,
-        };
+        let ResolvedType { ty, typmod, domain } =
+            match serial.or(self.unsigned_type(&column.data_type)) {
+                Some(ty) => ResolvedType { ty, typmod: type_names::NO_TYPMOD, domain: None },
+                None => self
+                    .resolve_type(&column.data_type)
+                    .map_err(|error| self.with_position(error, column.name.span))?,
+            };
         let index = table.columns.len() as ColumnIndex;
         table.columns.push(ColumnDef { domain, ..ColumnDef::plain(name, ty, typmod) });
         if let Some(ty) = serial {

@@ -244,8 +244,15 @@ impl DdlBinder<'_, '_> {
         };
         stmt.options.iter().try_for_each(|option| self.apply_option(&mut def, option))?;
         check_pseudo_types(&def)?;
-        self.check_body(&mut def)?;
         let tag = if def.is_procedure { "CREATE PROCEDURE" } else { "CREATE FUNCTION" };
+        let is_same = |old: &Arc<FunctionDef>| old.types() == def.types();
+        if stmt.if_not_exists
+            && self.context.catalog.functions(&def.schema, &def.name).iter().any(is_same)
+        {
+            let notice = format!("procedure \"{}\" already exists, skipping", def.name);
+            return Ok(Ddl::no_op(tag, vec![notice]));
+        }
+        self.check_body(&mut def)?;
         let rebuilds = if stmt.or_replace { self.index_rebuilds(&def)? } else { Vec::new() };
         let request = DdlRequest::CreateFunction { def, or_replace: stmt.or_replace };
         Ok(Ddl { temporary, rebuilds, ..Ddl::new(tag, request) })

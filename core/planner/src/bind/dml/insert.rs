@@ -298,6 +298,8 @@ impl Binder<'_> {
     ) -> SqlResult<BoundConflict> {
         let table = &target.visible;
         let Some(conflict) = &insert.on_conflict else { return Ok(BoundConflict::Error) };
+        let expanded = self.expand_replace(conflict, table)?;
+        let conflict = expanded.as_ref().unwrap_or(conflict);
         let keys = conflict.target.as_ref().map(|target| self.arbiters(table, alias, target));
         let keys = match keys.transpose() {
             // A dump creates functions before unique indexes, which PostgreSQL infers only at run

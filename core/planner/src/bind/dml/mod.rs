@@ -176,9 +176,11 @@ impl Binder<'_> {
         if matches!(value, ast::Expr::Default(_)) {
             return self.default_in(column, at);
         }
-        let bound = self.expr(value, at)?;
-        self.record_conversion(value, column.ty);
-        self.assign(bound, column).map_err(|error| self.with_position(error, value.span()))
+        let assigned = self.expr(value, at).and_then(|bound| {
+            self.record_conversion(value, column.ty);
+            self.assign(bound, column).map_err(|error| self.with_position(error, value.span()))
+        });
+        assigned.or_else(|error| self.untyped_array(value, column, error, at))
     }
 
     /// Binds the default of a column as an expression that needs no plan around it.

@@ -82,6 +82,7 @@ impl Binder<'_> {
             uses: 0,
             required: Vec::new(),
             hidden_columns: 0,
+            expressions: Vec::new(),
         })
     }
 }

@@ -15,7 +15,7 @@ use basalt_parser::{
     split_statements,
 };
 use basalt_plan::catalog::Relation;
-use basalt_plan::{CallRoute, ResultColumn};
+use basalt_plan::{BlockStep, CallRoute, ResultColumn};
 use basalt_types::SqlType;
 use basalt_types::function_def::{
     FunctionBody, FunctionDef, FunctionReturn, Parameter, ParameterMode, ROUTE_BY,
@@ -36,6 +36,7 @@ pub struct BoundCall {
     /// The values of the input parameters.
     pub arguments: Vec<Expr>,
     pub statements: Vec<String>,
+    pub steps: Vec<BlockStep>,
     pub route: Option<CallRoute>,
     /// The output parameters, or `None` if there are none.
     pub columns: Option<Vec<ResultColumn>>,
@@ -98,6 +99,7 @@ impl Binder<'_> {
         Ok(BoundStatement::Call(BoundCall {
             arguments: inputs.map(|(value, _)| value).collect(),
             statements: body_statements(&def)?,
+            steps: Vec::new(),
             // The route is only an optimization, so a call survives the loss of its table.
             route: self.route(&def).ok().flatten(),
             columns: (!columns.is_empty()).then_some(columns),
@@ -162,6 +164,7 @@ impl Binder<'_> {
             procedure,
             arguments,
             statements,
+            steps: Vec::new(),
             route: None,
             columns: None,
         })

@@ -79,6 +79,9 @@ impl Binder<'_> {
         call: &ast::Function,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
+        if let Some(value) = self.picodata_aggregate(call, at)? {
+            return Ok(value);
+        }
         let variant = self.overloaded_citext_function(call, at)?;
         let name = variant.as_ref().unwrap_or(&call.name);
         let aggregate = self.user_aggregate_value(call, name, at);

@@ -88,8 +88,8 @@ impl Binder<'_> {
         use ast::Expr as E;
         let text = || expr.to_string();
         match expr {
-            E::Identifier(ident) => self.column_or_variable(std::slice::from_ref(ident), at),
-            E::CompoundIdentifier(parts) => self.column_or_variable(parts, at),
+            E::Identifier(ident) => self.name(std::slice::from_ref(ident), at),
+            E::CompoundIdentifier(parts) => self.name(parts, at),
             E::Value(value, span) => self.value(value, *span),
             E::Default(span) => {
                 let message = "DEFAULT is not allowed in this context";
@@ -135,6 +135,11 @@ impl Binder<'_> {
             }),
             _ => self.predicate(expr, at),
         }
+    }
+
+    /// Binds a possibly qualified name.
+    fn name(&mut self, parts: &[Ident], at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
+        self.column_or_variable(parts, at).or_else(|error| self.picodata_column(parts, error, at))
     }
 
     fn predicate(&mut self, expr: &ast::Expr, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
@@ -867,6 +872,9 @@ impl Binder<'_> {
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         if chain.iter().all(|access| matches!(access, Access::Index(_))) {
+            if let Some(element) = self.system_table_element(&value, chain, at)? {
+                return Ok(element);
+            }
             let mut subscripts = Vec::with_capacity(chain.len());
             for access in chain {
                 if let Access::Index(index) = access {

@@ -485,6 +485,7 @@ fn function_scope(
         domain: None,
         qualified_only: false,
         required: None,
+        expression_number: None,
     });
     let mut scope = Scope::default();
     let table = ScopeTable { name, is_scalar, ..ScopeTable::default() };

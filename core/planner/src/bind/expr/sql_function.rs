@@ -738,6 +738,7 @@ pub(super) fn parameter_scope(def: &FunctionDef) -> SqlResult<Scope> {
         domain: None,
         qualified_only: false,
         required: None,
+        expression_number: None,
     };
     let columns: Vec<ScopeColumn> = def.inputs().enumerate().map(column).collect();
     let table = ScopeTable { name: def.name.clone(), ..ScopeTable::default() };

@@ -118,7 +118,7 @@ impl Binder<'_> {
 
     /// Binds a system column of the innermost enclosing query in whose scope `bind` finds it.
     /// Returns `None` if there is no such query.
-    pub(super) fn outer_system_column(
+    pub(in crate::bind) fn outer_system_column(
         &mut self,
         bind: impl Fn(&mut Self, &mut ExprBinder<'_>) -> Option<SqlResult<Expr>>,
     ) -> Option<SqlResult<Expr>> {

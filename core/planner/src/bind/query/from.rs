@@ -39,6 +39,7 @@ use crate::bind::expr::set_returning::{TableFunction, plain_arguments};
 use crate::bind::expr::sql_function::NamedCall;
 use crate::bind::expr::subquery::OuterScope;
 use crate::bind::partition_recursion::own_rows;
+use crate::bind::picodata::{number_expressions, unnamed_expressions};
 use crate::bind::scope::{ColumnLookup, Scope, ScopeColumn, ScopeTable, ambiguous};
 use crate::bind::{Binder, BoundQuery, ExprBinder};
 
@@ -399,6 +400,7 @@ impl Binder<'_> {
                 self.reference_cte(at).map_err(|error| self.with_position(error, name.span))?;
             let (plan, mut scope) = self.aliased(bound, &name.name, alias)?;
             scope.omit_from_star(self.ctes[at].hidden_columns);
+            number_expressions(&mut scope, &self.ctes[at].expressions);
             return Ok((plan, scope));
         }
         if let (None, Some(bound)) = (&name.schema, self.transition_table(&name.name)?) {
@@ -525,7 +527,10 @@ impl Binder<'_> {
     ) -> SqlResult<(Logical, Scope)> {
         let item = alias.map_or(String::new(), |alias| alias.name.value.clone());
         let bound = self.inside_from_item(&item, |b| b.with_depth_check(|b| b.query(query)))?;
-        self.aliased(bound, &item, alias)
+        let expressions = unnamed_expressions(query, bound.columns.len());
+        let (plan, mut scope) = self.aliased(bound, &item, alias)?;
+        number_expressions(&mut scope, &expressions);
+        Ok((plan, scope))
     }
 
     pub(in crate::bind) fn aliased(
@@ -806,6 +811,7 @@ impl Binder<'_> {
                 domain: None,
                 qualified_only,
                 required,
+                expression_number: None,
             });
         }
         if exprs.len() == width {
@@ -848,6 +854,7 @@ impl Binder<'_> {
                 domain,
                 qualified_only: false,
                 required: None,
+                expression_number: None,
             });
             exprs.push(value);
         }
@@ -1048,7 +1055,16 @@ pub(in crate::bind) fn scope_columns(relation: &Relation) -> Vec<ScopeColumn> {
             let number = i16::try_from(index + removed + 1).unwrap_or(i16::MAX);
             let origin = Some((relation.id(), number));
             let name = name.to_owned();
-            Some(ScopeColumn { name, ty, typmod, origin, domain, qualified_only, required: None })
+            Some(ScopeColumn {
+                name,
+                ty,
+                typmod,
+                origin,
+                domain,
+                qualified_only,
+                required: None,
+                expression_number: None,
+            })
         })
         .collect()
 }

@@ -208,8 +208,11 @@ impl Binder<'_> {
             Some(false) if relations <= COPIED_RELATIONS_MAX => usize::MAX,
             Some(false) | None => 1,
         };
+        let expressions =
+            crate::bind::picodata::unnamed_expressions(&cte.query, bound.columns.len());
         let bound = Rc::new(bound);
         Ok(BoundCte {
+            expressions,
             name,
             bound,
             outermost,
@@ -865,6 +868,7 @@ fn output_scope(bound: &BoundQuery) -> Scope {
         domain: column.domain,
         qualified_only: false,
         required: None,
+        expression_number: None,
     });
     Scope { columns: columns.collect(), tables: Vec::new(), star: Vec::new() }
 }
@@ -929,6 +933,7 @@ fn reserved_name(name: String) -> BoundCte {
     BoundCte {
         name,
         unbound: Some(error),
+        expressions: Vec::new(),
         bound: BoundQuery { plan: Logical::one_row(), columns: Vec::new() }.into(),
         outermost: usize::MAX,
         is_volatile: false,

@@ -113,6 +113,7 @@ impl Binder<'_> {
             uses: 0,
             required: Vec::new(),
             hidden_columns,
+            expressions: Vec::new(),
         });
         let next = self.with_depth_check(|binder| binder.body(term, QueryModifiers::default()));
         let uses = self.ctes.pop().map_or(0, |table| table.uses);
