@@ -11,6 +11,7 @@
 //! | [`sql_text`] | SQL text | planning is deterministic |
 //! | [`sql_tree`] | choices for a query generator | as above; most queries reach the binder |
 //! | `cluster` | features, a seed and shifts of faults | all checks of the simulator pass |
+//! | `programs` | choices for tables, their surroundings and statements | a cluster replies as the reference does |
 //! | [`wal`] | WAL segments | recovery is idempotent, and the recovered log accepts appends |
 //! | [`cold`] | blocks and manifests of cold tables | decoded values round-trip |
 //! | [`codec`] | messages, log entries, snapshots, recordings | decoded values round-trip |

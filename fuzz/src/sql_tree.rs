@@ -22,10 +22,10 @@ pub fn run(data: &[u8]) {
 
 /// Returns the query or the transaction that `data` selects.
 pub fn statements(data: &[u8]) -> String {
-    let input = &mut Unstructured::new(data);
-    let choices = (0..data.len() / 2).filter_map(|_| u16::arbitrary(input).ok()).collect();
+    let Ok(mut rng) = SeededRng::arbitrary(&mut Unstructured::new(data)) else {
+        return String::new();
+    };
     CONTEXT.with(|(grammars, tables)| {
-        let mut rng = SeededRng::guided(choices);
         let is_query = rng.percent(75);
         let mut generator = Generator::new(rng, grammars, tables);
         if is_query { generator.statement() } else { generator.transaction() }.to_string()
@@ -43,13 +43,12 @@ fn grammars() -> Grammars {
 
 /// Describes two tables of the [fixed catalog](crate::schema) to the generator.
 fn tables() -> [Table; 2] {
-    let column = |name: &str, ty| TableColumn { name: name.to_owned(), ty, declared: ty };
+    let column = |name: &str, ty| TableColumn { name: name.to_owned(), ty };
     let table = |name: &str, others: Vec<TableColumn>| Table {
         name: name.to_owned(),
         columns: [column("id", "int4")].into_iter().chain(others).collect(),
         has_key: true,
-        definition: Vec::new(),
-        rows: Vec::new(),
+        ..Table::default()
     };
     let is_stored = |name: &&str| {
         SqlType::ALL.into_iter().any(|ty| ty.name() == *name && memcomparable::is_orderable(ty))

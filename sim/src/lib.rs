@@ -11,6 +11,7 @@
 //! 5. [`sweep`] runs many seeds in parallel, [`shrink`] minimizes a failing plan, [`mutants`]
 //!    plants bugs to verify that the checks detect them, and [`failure_report`] describes a failure.
 //!
+//! [`comparison`] runs generated SQL without faults, and compares the replies with PostgreSQL's.
 //! [`scale`] runs one fixed scenario on thousands of instances, with a much lighter host.
 //! [`replay`] needs no seed: it replays the recorded inputs of a real instance.
 //!
@@ -20,6 +21,7 @@
 pub mod basalt;
 pub mod check;
 pub mod clock;
+pub mod comparison;
 mod copies;
 pub mod determinism;
 pub mod disk;

@@ -45,7 +45,8 @@ struct Machine {
 pub struct Cluster {
     pub now_ns: u64,
     rng: Rng,
-    buckets: u16,
+    /// The limits of the instances that start from now on.
+    pub limits: Limits,
     replication_factor: u8,
     machines: Vec<Machine>,
     /// The blocks of all cold files, which [`Cluster::check_stores`] reads instead of the disks.
@@ -70,7 +71,12 @@ impl Cluster {
         Cluster {
             now_ns: 0,
             rng: Rng::from_u64(seed),
-            buckets,
+            limits: Limits {
+                wal_segment: 64 << 10,
+                log_before_snapshot: 256 << 10,
+                buckets,
+                ..Limits::default()
+            },
             replication_factor,
             machines: Vec::new(),
             archive: Archive::default(),
@@ -99,7 +105,7 @@ impl Cluster {
     }
 
     fn boot(&mut self, node: u16) {
-        let (config, mut seed) = (config(node, self.buckets, self.replication_factor), [0; 32]);
+        let (config, mut seed) = (config(node, self.limits.clone(), self.replication_factor), [0; 32]);
         self.rng.fill(&mut seed);
         let instance = &mut self.machines[usize::from(node)].instance;
         instance.insert(Instance::new(config, seed)).archive_cold_files(&self.archive);
@@ -335,9 +341,8 @@ impl Cluster {
     }
 }
 
-/// Returns the configuration of instance `node`, with production timeouts and small files.
-fn config(node: u16, buckets: u16, replication_factor: u8) -> Config {
-    let limits = Limits::default();
+/// Returns the configuration of instance `node`, with production timeouts.
+fn config(node: u16, limits: Limits, replication_factor: u8) -> Config {
     Config {
         address: format!("{node}:3301"),
         pg_address: format!("{node}:4327"),
@@ -354,7 +359,7 @@ fn config(node: u16, buckets: u16, replication_factor: u8) -> Config {
         replication_factor,
         parameters: [("default_placement".into(), "sharded".into())].into(),
         failure_domain: [("DC".to_owned(), format!("dc{}", node % DCS + 1))].into(),
-        limits: Limits { wal_segment: 64 << 10, log_before_snapshot: 256 << 10, buckets, ..limits },
+        limits,
         times: Times::production(),
     }
 }

@@ -4,13 +4,16 @@
 #[cfg(target_os = "linux")]
 mod interpose;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use basalt_core::plugin::abi::simulation::SimulationSpec;
+use basalt_core::runtime::probe::Canary;
 use basalt_sim::check::Check;
+use basalt_sim::comparison::{Case, Servers, Summary};
 use basalt_sim::determinism::{ECHO_PREFIX, EventWindow, compare, run_digest};
 use basalt_sim::failure_report::{self, Bundle};
 use basalt_sim::faults;
@@ -24,7 +27,7 @@ use basalt_sim::plan::{Plan, Recipe};
 use basalt_sim::replay::{ReplayReport, recordings};
 use basalt_sim::run::{Verdict, run, run_recorded};
 use basalt_sim::shrink::{ShrinkLimits, ShrinkResult};
-use basalt_sim::sweep::{SweepSummary, sweep};
+use basalt_sim::sweep::{SweepSummary, map_in_parallel, sweep};
 use basalt_sqlgen::program::Kind;
 use clap::{Args, Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -54,6 +57,9 @@ enum CliCommand {
     },
     /// Runs a range of seeds in parallel.
     Sweep(SweepOptions),
+    /// Runs generated SQL without faults, and compares the replies with those of PostgreSQL or of a
+    /// reference instance.
+    Sql(SqlOptions),
     /// Finds a smaller plan that fails the same check.
     Shrink {
         #[command(flatten)]
@@ -164,6 +170,32 @@ struct SweepOptions {
 }
 
 #[derive(Args)]
+struct SqlOptions {
+    /// Range of seeds, as A..B with B excluded.
+    #[arg(long, value_parser = seed_range)]
+    seeds: (u64, u64),
+    /// Compare with this PostgreSQL 15 server, as [USER[:PASSWORD]@]HOST:PORT[/DATABASE]. The user
+    /// must be a superuser, and the database must have the locale C.UTF-8.
+    #[arg(long, value_name = "URL")]
+    postgres: Option<String>,
+    /// Test the real cluster with these instances, separated by commas, instead of a simulated one.
+    #[arg(long, value_name = "URLS", value_delimiter = ',')]
+    instances: Vec<String>,
+    /// Kinds or groups of statements to leave out, separated by commas.
+    #[arg(long, value_delimiter = ',')]
+    omit_sql: Vec<String>,
+    /// Enable the canary (planted bug) with this name. May be repeated.
+    #[arg(long)]
+    canary: Vec<String>,
+    /// Maximum number of runs for shrinking the first mismatch of each kind.
+    #[arg(long, default_value_t = 200)]
+    shrink_runs: usize,
+    /// List the triples that were not covered, and fail if they are over 5% of all.
+    #[arg(long)]
+    thorough: bool,
+}
+
+#[derive(Args)]
 struct PlanOptions {
     /// Kinds or groups of statements to leave out of generated SQL, separated by commas.
     #[arg(long, value_delimiter = ',')]
@@ -243,6 +275,7 @@ fn main() -> ExitCode {
             run_one(&source, trace.as_deref(), report.as_deref(), &bundles)
         }
         CliCommand::Sweep(options) => run_sweep(&options),
+        CliCommand::Sql(options) => compare_programs(&options),
         CliCommand::Shrink { source, runs, bundles } => run_shrink(&source, runs, &bundles),
         CliCommand::Mutants { seeds, detections, only, jobs } => {
             run_mutants(Search { runs_max: seeds, detections }, &only, jobs)
@@ -303,10 +336,47 @@ fn check_canary_names(canaries: &[String]) -> Result<(), String> {
     unknown.map_or(Ok(()), |name| Err(format!("unknown canary {name}; see basalt-sim list")))
 }
 
-fn make_plan(options: &PlanOptions, seed: u64) -> Result<Plan, String> {
-    if let Some(name) = options.omit_sql.iter().find(|name| Kind::named(name).is_empty()) {
+fn kinds_named(names: &[String]) -> Result<BTreeSet<Kind>, String> {
+    if let Some(name) = names.iter().find(|name| Kind::named(name).is_empty()) {
         return Err(format!("unknown statement kind {name}; see basalt-sim list"));
     }
+    Ok(names.iter().flat_map(|name| Kind::named(name)).collect())
+}
+
+fn compare_programs(options: &SqlOptions) -> Result<u8, String> {
+    check_canary_names(&options.canary)?;
+    let (omitted, (from, to)) = (kinds_named(&options.omit_sql)?, options.seeds);
+    let servers = Servers {
+        postgres: options.postgres.clone(),
+        instances: options.instances.clone(),
+        canaries: options.canary.iter().filter_map(|name| Canary::by_name(name)).collect(),
+    };
+    // A worker thread has the stack size that an instance needs.
+    let mut summaries = map_in_parallel(std::iter::once(from..to), 1, |seeds| {
+        let mut summary = Summary::default();
+        for seed in seeds {
+            let case = Case::new(seed, &omitted);
+            let outcome = servers.compare(&case);
+            let is_new = summary.add(seed, &outcome);
+            if let Some(mismatch) = outcome.mismatch.filter(|_| is_new) {
+                let shrunk = servers.shrink(&case, mismatch, options.shrink_runs);
+                print_line!("-- seed {seed}: {}\n{}", shrunk.symptom, shrunk.script);
+            }
+        }
+        summary
+    });
+    let summary = summaries.remove(0);
+    if options.thorough {
+        print_line!("{}", summary.gaps().join("\n"));
+    }
+    print_line!("{summary}");
+    let (covered, possible) = summary.coverage();
+    let has_gaps = options.thorough && covered * 100 < possible * 95;
+    Ok(u8::from(has_gaps || !summary.mismatches.is_empty()))
+}
+
+fn make_plan(options: &PlanOptions, seed: u64) -> Result<Plan, String> {
+    kinds_named(&options.omit_sql)?;
     check_canary_names(&options.canary)?;
     let recipe = Recipe {
         with: options.with.iter().chain(options.preset.features).copied().collect(),

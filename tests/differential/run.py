@@ -1,7 +1,7 @@
 """Runs random statements on PostgreSQL 15 and Basalt, and prints a script for each difference.
 
     cargo build --profile dist -p basalt-server
-    tests/python -m tests.differential.run [--queries 1000000] [--seed 1] [--only program]
+    tests/python -m tests.differential.run [--queries 1000000] [--seed 1] [--only query]
 
 Starts PostgreSQL and a Basalt cluster of three replica sets, or as many as --replica-sets says.
 With --move-buckets, a further replica set keeps joining and leaving, so that buckets move all the
@@ -84,7 +84,7 @@ def main():
     # Basalt sorts text by code point, so PostgreSQL needs the same collation.
     with Postgres(locale="C.UTF-8") as postgres, cluster:
         wait_until_balanced(cluster)
-        # Programs create schemas and roles, so they need a superuser.
+        # The tester creates schemas and roles, so it needs a superuser.
         cluster.live().admin(f"ALTER USER admin WITH PASSWORD '{PASSWORD}';\n")
         basalt = f"postgresql://admin:{PASSWORD}@127.0.0.1:{cluster.live().pg}/basalt"
         cargo = ["cargo", "run", "--quiet", "--release", "-p", "basalt-differential", "--"]

@@ -6,6 +6,7 @@ use basalt_catalog::stored_tree;
 use basalt_parser::{Stmt, parse_only};
 use basalt_sqlgen::expression::{Generator, Grammars};
 use basalt_sqlgen::grammar::Grammar;
+use basalt_sqlgen::program;
 use basalt_sqlgen::rng::SeededRng;
 use basalt_sqlgen::schema::{self, Table};
 use basalt_types::quote_identifier;
@@ -45,7 +46,7 @@ fn tree(text: &str) -> Option<Definition> {
 fn generated_statements_survive_printing_and_encoding() {
     let (grammars, mut count) = (grammars(), 0);
     for seed in 0..1_000 {
-        let tables = schema::tables(&grammars, seed / 100);
+        let tables = program::tables(seed / 100);
         let mut generator = generator(&grammars, &tables, seed);
         let text = format!("{};{}", generator.statement(), generator.transaction());
         for span in basalt_parser::split_statements(&text).unwrap() {
@@ -77,7 +78,7 @@ fn decoding_rejects_deep_and_malformed_trees() {
 #[test]
 fn corrupt_trees_decode_and_print_without_panic() {
     let (grammars, catalog) = (grammars(), basalt_catalog::catalog::Catalog::default());
-    let tables = schema::tables(&grammars, 0);
+    let tables = program::tables(0);
     for seed in 0..50 {
         let parsed = tree(&generator(&grammars, &tables, seed).statement().to_string());
         let Some(mut stored) = parsed.map(|parsed| stored_tree::encode(&parsed, Vec::new())) else {
@@ -135,12 +136,12 @@ fn rename_everything(session: &mut Session, tables: &[Table], first: usize) {
 fn generated_views_survive_renames_and_dumps() {
     let (grammars, mut count) = (grammars(), 0);
     for round in 0..4 {
-        let (mut session, tables) = (Session::new(), schema::tables(&grammars, round));
+        let (mut session, tables) = (Session::new(), program::tables(round));
         execute(&mut session, "CREATE SCHEMA s; SET search_path = s");
         for statement in schema::EXTENSIONS.iter().chain(&schema::PRELUDE) {
             execute(&mut session, statement);
         }
-        for statement in tables.iter().flat_map(|table| table.definition.iter().chain(&table.rows))
+        for statement in tables.iter().flat_map(|table| &table.definition)
         {
             session.run(statement);
         }

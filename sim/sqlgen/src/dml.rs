@@ -135,6 +135,7 @@ impl Generator<'_> {
     pub fn key_condition(&mut self) -> String {
         let (first, second) = (self.rng.between(1, 16), self.rng.between(1, 24));
         match self.rng.below(6) {
+            0..3 if self.parameter == Some("int4") => "x.id = $1".to_owned(),
             0..3 => format!("x.id = {first}"),
             3 => format!("x.id in ({first}, {second})"),
             4 => format!("x.id between {first} and {}", first + 3),

@@ -33,6 +33,8 @@ pub struct Source {
     pub columns: Vec<Column>,
     /// Whether the first column is a unique key.
     pub has_key: bool,
+    /// Whether an expression may read the item's row as a whole.
+    pub has_whole_row: bool,
 }
 
 /// The scope of one `SELECT` that encloses the expression being generated.
@@ -103,6 +105,10 @@ pub struct Generator<'a> {
     /// Whether the statement is part of a program, whose later statements read the values that it
     /// stores. No difference can be excused then, so equal values must also print identically.
     pub is_stateful: bool,
+    /// Whether expressions may call the routines that a program creates first.
+    pub calls_routines: bool,
+    /// The type of `$1`, if the statement has a parameter.
+    pub parameter: Option<Type>,
     /// The number of `FROM` items so far that read a table or a common table expression.
     pub scans: usize,
     aliases: usize,
@@ -121,6 +127,8 @@ impl<'a> Generator<'a> {
             is_edge: false,
             is_outermost: false,
             is_stateful: false,
+            calls_routines: false,
+            parameter: None,
             scans: 0,
             aliases: 0,
         }
@@ -157,6 +165,9 @@ impl<'a> Generator<'a> {
             0..25 => self.leaf(ty),
             25..33 if !self.is_edge => self.subquery_value(ty, depth - 1),
             33..45 if self.allows_window => self.window_call(ty, depth - 1),
+            45..49 if self.calls_routines => {
+                tree!["same((", self.value(ty, depth - 1), format!(")::{ty})")]
+            }
             _ => self.rule_value(ty, depth - 1),
         };
         // Grouping and sorting may return any of several equal values, such as 2 and 2.00.
@@ -207,6 +218,16 @@ impl<'a> Generator<'a> {
         {
             return call;
         }
+        if self.parameter == Some(ty) && self.rng.percent(30) {
+            return "$1".into();
+        }
+        if self.is_stateful
+            && !is_grouped
+            && self.rng.percent(8)
+            && let Some(row) = self.whole_row(ty)
+        {
+            return row.into();
+        }
         // Prefer columns of the innermost query, but sometimes generate a correlated reference.
         let nearest = self.scopes.len().saturating_sub(1);
         // An aggregate over only outer columns would belong to the outer query.
@@ -219,6 +240,20 @@ impl<'a> Generator<'a> {
             return self.rng.pick(&fitting).clone().into();
         }
         types::constant(ty, self.is_edge, &mut self.rng).into()
+    }
+
+    /// Generates a value of type `ty` from the whole row of a `FROM` item, or returns `None` if
+    /// there is no such value.
+    fn whole_row(&mut self, ty: Type) -> Option<String> {
+        let sources = self.scopes.last()?.sources.iter();
+        let alias = &self.rng.choose(sources.filter(|source| source.has_whole_row))?.alias;
+        match ty {
+            "text" => Some(format!("{alias}.*::text")),
+            "jsonb" => Some(format!("to_jsonb({alias}.*)")),
+            "bool" => Some(format!("(to_jsonb({alias}.*) is null)")),
+            "int4" => Some(format!("length(to_jsonb({alias}.*)::text)")),
+            _ => None,
+        }
     }
 
     /// Generates an aggregate call of type `ty`, or returns `None` if no aggregate has that type.

@@ -45,7 +45,7 @@ const TOTAL: &[(&str, &[&str])] = &[
     ("tsquery", &["{tsquery} && {tsquery}", "{tsquery} || {tsquery}", "!! {tsquery}", "{tsquery} <-> {tsquery}"]),
     ("int2", &["(- {int2})", "({int4} % 5)::int2", "abs({int2})"]),
     ("int4", &["{int4} % 100 + {int4} % 100", "{int4} % 10 - {int4} % 7", "{int4} % 10 * 3", "abs({int4} % 50)", "length({text})", "{bool}::int4",
-        "cardinality({int4[]})", "({int4[]})[1]", "{date} - date '2024-01-01'", "extract(year from {date})::int4", "strpos({text}, 'b')",
+        "cardinality({int4[]})", "({int4[]})[1]", "({int4[]})[{int4} % 2 << 1]", "{date} - date '2024-01-01'", "extract(year from {date})::int4", "strpos({text}, 'b')",
         "array_length({int4[]}, 1)", "{int4} & 6", "{int4} / 3", "{int2} + 1", "({pair}).n", "lower({int4multirange})", "length({varbit})"]),
     ("int8", &["{int8} % 1000 + {int4}", "{int4}::int8", "{int8} / 2", "{int8} % 9 * 2"]),
     ("numeric", &["{numeric} + {numeric}", "{numeric} - {numeric}", "{int4}::numeric", "round({numeric}, 1)", "abs({numeric})", "{numeric} / 4",

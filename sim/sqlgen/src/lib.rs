@@ -1,4 +1,5 @@
-//! A deterministic generator of SQL, shared by the simulator and the differential tester.
+//! A deterministic generator of SQL, shared by the simulator, the fuzzers and the differential
+//! tester.
 //!
 //! The generator does not predict results. Its users run the same SQL on two databases and compare
 //! the replies, so it only has to produce statements whose results SQL defines completely.
@@ -7,13 +8,13 @@
 //! |---|---|
 //! | [`types`], [`grammar`] | sample values, and typed expression rules |
 //! | [`expression`], [`query`], [`dml`] | single statements over given tables |
-//! | [`schema`] | random tables for single statements |
+//! | [`schema`] | the description of a table, and the types that all tables may use |
 //! | [`tree`](mod@tree) | statement text in a form that can be shrunk |
-//! | [`program`] | sessions of DDL, DML, privileges, settings and transaction control |
+//! | [`program`] | tables with their surroundings, and the sessions that use and change them |
 //!
 //! # Invariants
 //!
-//! - The output depends only on the seed.
+//! - The output depends only on the seed, or on the input of a fuzzer.
 //! - This crate performs no I/O and does not depend on the database that it tests.
 
 pub mod dml;

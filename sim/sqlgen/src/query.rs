@@ -297,7 +297,15 @@ impl Generator<'_> {
 
     fn set_function(&mut self) -> (Tree, Source) {
         let alias = self.alias("f");
-        match self.rng.below(6) {
+        match self.rng.below(7) {
+            6 => {
+                let (condition, columns) = (self.value("bool", 0), "(c1 int4, c2 text)");
+                let rest = format!(" then '[{{\"c1\": 1}}, {{}}]'::jsonb end) as {alias}{columns}");
+                (
+                    tree!["jsonb_to_recordset(case when ", condition, rest],
+                    source(&alias, &["int4", "text"], false),
+                )
+            }
             4 => {
                 let (numbers, words) = (self.value("int4[]", 1), self.value("text[]", 0));
                 let names = format!(")) with ordinality as {alias}(c1, c2, c3)");
@@ -421,5 +429,6 @@ impl Generator<'_> {
 /// `has_key` is whether `c1` is unique.
 pub fn source(alias: &str, types: &[Type], has_key: bool) -> Source {
     let column = |(at, ty): (usize, &Type)| Column { text: format!("{alias}.c{}", at + 1), ty };
-    Source { alias: alias.into(), columns: types.iter().enumerate().map(column).collect(), has_key }
+    let columns = types.iter().enumerate().map(column).collect();
+    Source { alias: alias.into(), columns, has_key, has_whole_row: true }
 }

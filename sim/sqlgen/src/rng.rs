@@ -1,35 +1,43 @@
 //! Seeded random choices.
 
+use arbitrary::{Arbitrary, Unstructured};
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
 
 /// A deterministic random number generator, defined by a seed and a stream number.
 pub struct SeededRng {
     random: ChaCha8Rng,
-    /// The choices that are made before any random one.
-    choices: std::vec::IntoIter<u16>,
+    /// The unused input of a fuzzer, which makes the choices until it is exhausted.
+    input: std::vec::IntoIter<u8>,
+}
+
+/// Takes all remaining input. Each choice consumes its own bytes, so a fuzzer can vary them one by one.
+impl<'a> Arbitrary<'a> for SeededRng {
+    fn arbitrary(input: &mut Unstructured<'a>) -> arbitrary::Result<SeededRng> {
+        let bytes = input.bytes(input.len())?.to_vec();
+        Ok(SeededRng { input: bytes.into_iter(), ..SeededRng::new(0, 0) })
+    }
 }
 
 impl SeededRng {
     pub fn new(seed: u64, stream: u64) -> SeededRng {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         random.set_stream(stream);
-        SeededRng { random, choices: Default::default() }
-    }
-
-    /// Returns a generator that starts with `choices`, so that a fuzzer can vary them one by one.
-    pub fn guided(choices: Vec<u16>) -> SeededRng {
-        SeededRng { choices: choices.into_iter(), ..SeededRng::new(0, 0) }
-    }
-
-    /// Returns an independent generator whose seed is drawn from this one.
-    pub fn fork(&mut self) -> SeededRng {
-        SeededRng::new(self.random.next_u64(), 0)
+        SeededRng { random, input: Default::default() }
     }
 
     /// Returns a number in `0..end`. Panics if `end` is 0.
     pub fn below(&mut self, end: usize) -> usize {
-        self.choices.next().map_or_else(|| self.random.next_u32() as usize, usize::from) % end
+        let mut input = Unstructured::new(self.input.as_slice());
+        if input.is_empty() {
+            return self.random.next_u32() as usize % end;
+        }
+        let choice = input.choose_index(end).expect("the range is not empty");
+        let consumed = self.input.len() - input.len();
+        for _ in 0..consumed {
+            self.input.next();
+        }
+        choice
     }
 
     /// Returns a number in `first..=last`.

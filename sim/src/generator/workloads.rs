@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use basalt_core::runtime::Rng;
 use basalt_sqlgen::program::{self, Kind};
+use basalt_sqlgen::rng::SeededRng;
 
 use crate::feature::Dimension;
 use crate::feature::Feature::*;
@@ -88,8 +89,12 @@ fn mixed_clients(plan: &Plan, rng: &mut Rng) -> Vec<ClientPlan> {
 }
 
 fn programs(plan: &Plan, rng: &mut Rng) -> SqlPlan {
-    let omitted: BTreeSet<Kind> =
+    let mut omitted: BTreeSet<Kind> =
         plan.recipe.omitted_sql.iter().flat_map(|name| Kind::named(name)).collect();
+    // A statement on a large table would outlast the timeouts of a run with faults or small slices.
+    omitted.extend((!plan.has(Calm) || plan.has(SmallSlices)).then_some(Kind::LargeTable));
+    // A snapshot that exists on only one follower cannot serve functions.
+    omitted.extend(plan.has(FollowerReads).then_some(Kind::ReadOnly));
     let checks_outage = plan.has(CatalogOutage);
     let clients = if rng.below(4) == 0 && !checks_outage { rng.range(2, 3) } else { 1 };
     let markers = match rng.below(3) {
@@ -111,7 +116,7 @@ fn programs(plan: &Plan, rng: &mut Rng) -> SqlPlan {
             rng.range(1_000, 5_000)
         },
         programs: (0..clients)
-            .map(|_| program::generate(rng.next_u64(), length as usize, &omitted))
+            .map(|_| program::generate(SeededRng::new(rng.next_u64(), 0), length as usize, &omitted))
             .collect(),
     }
 }

@@ -4,37 +4,67 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use basalt_core::pgwire::client::{self, Client, ClientEvent, Login};
-use basalt_sqlgen::program::Reply;
+use basalt_sqlgen::program::{Reply, Request};
 use bytes::{Bytes, BytesMut};
 
 use super::serial::Database;
 use crate::workload::wire;
 
-/// A session in the database `basalt_sim`.
+/// The settings of each session. Compiling the generated queries would take longer than running them.
+const SETTINGS: [(&str, &str); 4] = [
+    ("timezone", "UTC"),
+    ("jit", "off"),
+    ("synchronous_commit", "off"),
+    ("statement_timeout", "20s"),
+];
+
+/// A session on a server that speaks PostgreSQL's protocol.
 pub struct Postgres {
     stream: TcpStream,
     client: Client,
 }
 
 impl Postgres {
-    /// Connects to `address` as `postgres` without a password, and drops the schema and the role
-    /// that an earlier replay has left.
-    pub fn connect(address: &str) -> Result<Postgres, String> {
+    /// Opens a session at `url`, which is `[postgresql://][USER[:PASSWORD]@]HOST:PORT[/DATABASE]`.
+    /// The defaults are `postgres` and `basalt_sim`.
+    pub fn open(url: &str) -> Result<Postgres, String> {
+        let url = url.trim_start_matches("postgresql://");
+        let (user, rest) = url.rsplit_once('@').unwrap_or(("postgres", url));
+        let (user, password) =
+            user.split_once(':').map_or((user, None), |(user, password)| (user, Some(password)));
+        let (address, database) = rest.split_once('/').unwrap_or((rest, "basalt_sim"));
         let stream = TcpStream::connect(address)
+            .and_then(|stream| stream.set_nodelay(true).map(|()| stream))
             .map_err(|error| format!("could not connect to {address}: {error}"))?;
-        let client = Client::new(Login {
-            user: "postgres",
-            database: "basalt_sim",
-            password: None,
-            nonce: "",
-        });
+        let nonce = format!("{:?}", stream.local_addr().map(|address| address.port()).ok());
+        let client = Client::new(Login { user, database, password, nonce: &nonce });
         let (mut postgres, mut startup) = (Postgres { stream, client }, BytesMut::new());
-        postgres.client.startup(&mut startup);
+        let names = [("user", user), ("database", database)];
+        client::startup_packet(&mut startup, 0, &[&names[..], &SETTINGS[..]].concat());
         postgres.exchange(&startup)?;
-        postgres.execute("set synchronous_commit = off; drop schema if exists shared cascade; drop role if exists sim_tenant")?;
+        Ok(postgres)
+    }
+
+    /// Opens a session for the shared workload, and drops the schema and the role that an earlier
+    /// replay has left.
+    pub fn connect(url: &str) -> Result<Postgres, String> {
+        let mut postgres = Postgres::open(url)?;
+        postgres.execute("drop schema if exists shared cascade; drop role if exists sim_tenant")?;
         // Unlike Basalt, PostgreSQL needs an extension for `=` in a GiST exclusion constraint.
         postgres.execute("create extension if not exists btree_gist schema pg_catalog")?;
         Ok(postgres)
+    }
+
+    /// Runs `request` as a simple query, and returns its reply.
+    pub fn run(&mut self, request: &Request) -> Result<Reply, String> {
+        self.reply_to(&wire::encode(request, false))
+    }
+
+    fn reply_to(&mut self, request: &[u8]) -> Result<Reply, String> {
+        match self.exchange(request)? {
+            ClientEvent::Reply(reply) => Ok(wire::decode(reply)),
+            other => Err(format!("PostgreSQL answered with {other:?}")),
+        }
     }
 
     fn exchange(&mut self, request: &[u8]) -> Result<ClientEvent, String> {
@@ -50,7 +80,9 @@ impl Postgres {
             let bytes = Bytes::copy_from_slice(
                 &buffer[..length.ok_or("the connection to PostgreSQL was lost")?],
             );
-            self.client.receive(bytes, &mut BytesMut::new()).map_err(|error| error.to_string())?;
+            let mut response = BytesMut::new();
+            self.client.receive(bytes, &mut response).map_err(|error| error.to_string())?;
+            self.stream.write_all(&response).map_err(|error| error.to_string())?;
         }
     }
 }
@@ -59,9 +91,6 @@ impl Database for Postgres {
     fn query(&mut self, text: &str) -> Result<Reply, String> {
         let mut request = BytesMut::new();
         client::query(&mut request, text);
-        match self.exchange(&request)? {
-            ClientEvent::Reply(reply) => Ok(wire::decode(reply)),
-            other => Err(format!("PostgreSQL answered {text} with {other:?}")),
-        }
+        self.reply_to(&request)
     }
 }

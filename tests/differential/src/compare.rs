@@ -172,12 +172,6 @@ static KNOWN_DIFFERENCES: &[KnownDifference] = &[
         applies: |_, basalt, _| is_unsupported_feature(basalt),
     },
     KnownDifference {
-        reason: "PostgreSQL refuses to change a table with a pending deferred check, which Basalt runs first",
-        applies: |postgres, _, _| {
-            error_matches(postgres, |message| message.ends_with("has pending trigger events"))
-        },
-    },
-    KnownDifference {
         reason: "PostgreSQL exceeds the statement timeout",
         applies: |postgres, _, _| postgres.sqlstate() == Some(CANCELED),
     },
@@ -427,10 +421,8 @@ mod tests {
 
     #[test]
     fn internal_errors_are_never_explained() {
-        let pending = "cannot ALTER TABLE \"t\" because it has pending trigger events";
-        for postgres in [failed("55006", pending), failed(CANCELED, "statement timeout")] {
-            assert!(is_explained(&postgres, &failed("22012", "division by zero")));
-            assert!(!is_explained(&postgres, &failed("XX001", "invalid row header")));
-        }
+        let postgres = failed(CANCELED, "statement timeout");
+        assert!(is_explained(&postgres, &failed("22012", "division by zero")));
+        assert!(!is_explained(&postgres, &failed("XX001", "invalid row header")));
     }
 }

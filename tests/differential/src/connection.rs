@@ -6,7 +6,6 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use basalt_sqlgen::program::{Reply, Request, ResultSet, SqlError};
 use bytes::{Bytes, BytesMut};
 use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
 use postgres_protocol::message::backend::{ErrorResponseBody, Message, RowDescriptionBody};
@@ -39,8 +38,6 @@ pub struct QueryResponse {
     /// The raw `DataRow` contents: the length and text of each column value.
     pub rows: Vec<Bytes>,
     pub tag: String,
-    /// The primary message of each notice.
-    pub notices: Vec<String>,
     pub failure: Option<Failure>,
 }
 
@@ -163,56 +160,7 @@ impl Connection {
                 Message::DataRow(body) => response.rows.push(body.buffer_bytes().clone()),
                 Message::CommandComplete(body) => response.tag = body.tag()?.into(),
                 Message::ErrorResponse(body) => response.failure = Some(failure(&body)?),
-                Message::NoticeResponse(body) => {
-                    let message = body.fields().find(|field| Ok(field.type_() == b'M'))?;
-                    let text = message.as_ref().map_or(&[][..], |field| field.value_bytes());
-                    response.notices.push(String::from_utf8_lossy(text).into_owned());
-                }
                 Message::ReadyForQuery(_) => return Ok(response),
-                _ => {}
-            }
-        }
-    }
-
-    /// Sends a program's request as a simple query, without waiting for the reply.
-    pub fn send_request(&mut self, request: &Request) -> Result<()> {
-        self.send(|buffer| {
-            frontend::query(&request.text, buffer)?;
-            if let Some(data) = &request.copy_data {
-                frontend::CopyData::new(data.as_bytes())?.write(buffer);
-                frontend::copy_done(buffer);
-            }
-            Ok(())
-        })
-    }
-
-    /// Reads the reply to a program's request.
-    pub fn read_reply(&mut self) -> Result<Reply> {
-        let (mut reply, mut result) = (Reply::default(), ResultSet::default());
-        loop {
-            match self.receive()? {
-                Message::RowDescription(body) => {
-                    let columns = columns(&body)?.into_iter();
-                    result.columns = columns.map(|column| (column.name, column.type_oid)).collect();
-                }
-                Message::DataRow(body) => result.rows.push(QueryResponse::values(body.buffer())),
-                Message::CopyData(body) => {
-                    result.rows.push(vec![Some(String::from_utf8_lossy(body.data()).into_owned())]);
-                }
-                Message::CommandComplete(body) => {
-                    result.tag = body.tag()?.into();
-                    reply.results.push(std::mem::take(&mut result));
-                }
-                Message::NotificationResponse(body) => {
-                    reply.notifications.push(body.message()?.into())
-                }
-                Message::ErrorResponse(body) => {
-                    let Failure { sqlstate, message } = failure(&body)?;
-                    reply.error = Some(SqlError { sqlstate, message });
-                }
-                Message::ReadyForQuery(body) => {
-                    return Ok(Reply { status: body.status(), ..reply });
-                }
                 _ => {}
             }
         }

@@ -17,7 +17,7 @@ use clap::ValueEnum;
 
 use crate::connection::{Connection, QueryResponse};
 
-pub const TABLES: [&str; 4] = ["item", "child", "tag", "heap"];
+const TABLES: [&str; 4] = ["item", "child", "tag", "heap"];
 /// The role that runs the statements. Policies do not apply to a superuser.
 const ROLE: &str = "differential_client";
 /// The statements that restore the initial rows.
@@ -125,7 +125,7 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// Returns the outcome of a statement, or of a `DO` block that reports its result in notices.
+    /// Returns the outcome of a statement.
     pub fn of(response: &QueryResponse) -> Outcome {
         if let Some(sqlstate) = response.sqlstate() {
             return Outcome::Failure(sqlstate.into());
@@ -134,9 +134,7 @@ impl Outcome {
             let values = QueryResponse::values(row).into_iter().map(Option::unwrap_or_default);
             format!("({})", values.collect::<Vec<_>>().join(","))
         };
-        let mut lines: Vec<String> = if response.tag == "DO" {
-            response.notices.clone()
-        } else if response.columns.is_empty() {
+        let mut lines: Vec<String> = if response.columns.is_empty() {
             response.tag.rsplit(' ').take(1).map(String::from).collect()
         } else {
             response.rows.iter().map(record).collect()

@@ -6,19 +6,16 @@
 //! ```
 //!
 //! Each [`round`] creates random tables on both servers and runs a few thousand test cases against
-//! them: queries, expressions over boundary values, and DML transactions. It then runs some
-//! [programs](program) with DDL, privileges, settings and transaction blocks. A case with a
+//! them: queries, expressions over boundary values, and DML transactions. A case with a
 //! difference is shrunk for as long as it shows the same difference, and cases that shrink to the
 //! same shape are grouped. All SQL comes from [`basalt_sqlgen`] and is determined by the seed.
 //!
-//! Two further modes use the small tables of [`fixture`]: [`metamorphic`] tests of DML, and
-//! [schedules](schedule) of concurrent transactions.
+//! Another mode runs [schedules](schedule) of concurrent transactions on the tables of [`fixture`].
+//! Whole programs with DDL, routines and privileges are compared by `basalt-sim sql`.
 
 mod compare;
 mod connection;
 mod fixture;
-mod metamorphic;
-mod program;
 mod report;
 mod round;
 mod schedule;
@@ -29,11 +26,9 @@ use std::process::ExitCode;
 use anyhow::Result;
 use basalt_sqlgen::expression::Grammars;
 use basalt_sqlgen::grammar::Grammar;
-use basalt_sqlgen::program::Kind;
 use clap::{Parser, ValueEnum};
 
 use fixture::Variant;
-use program::Programs;
 use report::Report;
 use round::{CaseKind, Servers};
 
@@ -59,22 +54,9 @@ struct Options {
     /// Number of test cases per round, which share one set of tables
     #[arg(long, default_value_t = 2000)]
     round: u64,
-    /// Number of programs per round
-    #[arg(long, default_value_t = 10)]
-    programs: u64,
-    /// Kinds or groups of statements to leave out of programs, separated by commas
-    #[arg(long, value_delimiter = ',', value_parser = known_kinds)]
-    without: Vec<String>,
-    /// Maximum number of runs for shrinking a program
-    #[arg(long, default_value_t = 150)]
-    shrink_runs: usize,
-    /// Variants of the tables for metamorphic tests and schedules, separated by commas
+    /// Variants of the tables for schedules, separated by commas
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Variant::value_variants().to_vec())]
     variants: Vec<Variant>,
-}
-
-fn known_kinds(name: &str) -> Result<String, &'static str> {
-    if Kind::named(name).is_empty() { Err("see basalt-sim list") } else { Ok(name.to_owned()) }
 }
 
 fn main() -> Result<ExitCode> {
@@ -89,28 +71,17 @@ fn main() -> Result<ExitCode> {
         catalog: Grammar::from_catalog(&catalog),
     };
     let mut report = Report::new(options.queries, options.seconds);
-    let omitted = options.without.iter().flat_map(|name| Kind::named(name)).collect();
-    let mut programs =
-        Programs::new([&options.postgres, &options.basalt], omitted, options.shrink_runs);
     let mut seed = options.seed;
     let mut outcome = Ok(());
     while outcome.is_ok() && !report.is_finished() {
         let kinds = options.only.map_or(CaseKind::MIX.to_vec(), |kind| vec![kind]);
         outcome = match options.only {
-            Some(CaseKind::Program) => Ok(()),
-            Some(CaseKind::Metamorphic) => {
-                metamorphic::run(&mut servers, &options.variants, seed, &mut report)
-            }
             Some(CaseKind::Schedule) => {
                 let variant = options.variants[seed as usize % options.variants.len()];
                 schedule::run([&options.postgres, &options.basalt], variant, seed, &mut report)
             }
             _ => round::run(&mut servers, &grammars, seed, &kinds, options.round, &mut report),
         };
-        if options.only.is_none_or(|kind| kind == CaseKind::Program) {
-            let seeds = seed * options.programs..(seed + 1) * options.programs;
-            outcome = outcome.and_then(|()| programs.run(seeds, &mut report));
-        }
         report.progress(seed);
         seed += 1;
     }

@@ -37,8 +37,8 @@ pub struct Report {
     seconds_max: u64,
     started: Instant,
     groups: BTreeMap<String, (u64, Finding)>,
-    /// The count and the smallest script of each group of unexplained differences in programs.
-    program_groups: BTreeMap<String, (u64, String)>,
+    /// The count and the smallest script of each group of unexplained differences in schedules.
+    schedule_groups: BTreeMap<String, (u64, String)>,
     /// The number of explained differences, by reason and normalized Basalt error message.
     explained: BTreeMap<(&'static str, String), u64>,
 }
@@ -53,7 +53,7 @@ impl Report {
             seconds_max,
             started: Instant::now(),
             groups: BTreeMap::new(),
-            program_groups: BTreeMap::new(),
+            schedule_groups: BTreeMap::new(),
             explained: BTreeMap::new(),
         }
     }
@@ -105,13 +105,13 @@ impl Report {
         self.groups.entry(key).or_insert((0, finding)).0 += 1;
     }
 
-    /// Counts a difference in a program under `key`. Calls `script` only for the first in a group.
-    pub fn add_program(
+    /// Counts a difference in a schedule under `key`. Calls `script` only for the first in a group.
+    pub fn add_schedule(
         &mut self,
         key: &str,
         script: impl FnOnce() -> Result<String>,
     ) -> Result<()> {
-        match self.program_groups.entry(normalize(key)) {
+        match self.schedule_groups.entry(normalize(key)) {
             Entry::Occupied(mut group) => group.get_mut().0 += 1,
             Entry::Vacant(group) => _ = group.insert((1, script()?)),
         }
@@ -121,8 +121,8 @@ impl Report {
     /// Returns the number of unexplained differences, and the number of their groups.
     fn totals(&self) -> (u64, usize) {
         let of_cases = self.groups.values().map(|(count, _)| count);
-        let of_programs = self.program_groups.values().map(|(count, _)| count);
-        (of_cases.chain(of_programs).sum(), self.groups.len() + self.program_groups.len())
+        let of_schedules = self.schedule_groups.values().map(|(count, _)| count);
+        (of_cases.chain(of_schedules).sum(), self.groups.len() + self.schedule_groups.len())
     }
 
     /// Returns whether the statement limit or the time limit has been reached.
@@ -193,7 +193,7 @@ impl Display for Report {
             }
             writeln!(f)?;
         }
-        for (key, (count, script)) in &self.program_groups {
+        for (key, (count, script)) in &self.schedule_groups {
             writeln!(f, "== {count} x {key}\n{script}")?;
         }
         for ((reason, message), count) in &self.explained {

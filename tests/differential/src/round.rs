@@ -5,6 +5,7 @@ use std::fmt::Write;
 
 use anyhow::{Context, Result};
 use basalt_sqlgen::expression::{Generator, Grammars, Scope};
+use basalt_sqlgen::program;
 use basalt_sqlgen::rng::SeededRng;
 use basalt_sqlgen::schema::{self, EDGE_ROWS, EXTENSIONS, PRELUDE, Table};
 use basalt_sqlgen::tree;
@@ -23,6 +24,12 @@ const ATTEMPTS_MAX: usize = 160;
 const SHRINK_BATCH: usize = 16;
 /// Disables JIT, because PostgreSQL would spend longer compiling these queries than running them.
 const SETTINGS: [&str; 1] = ["set jit = off"];
+/// The statements that replace the schema in which a round creates its tables.
+const NEW_SCHEMA: [&str; 3] = [
+    "drop schema if exists generated cascade",
+    "create schema generated",
+    "set search_path = generated, public",
+];
 /// The statement timeouts for PostgreSQL and Basalt, in that order.
 const TIMEOUTS: [&str; 2] = ["set statement_timeout = '1s'", "set statement_timeout = '10s'"];
 
@@ -31,10 +38,6 @@ pub enum CaseKind {
     Query,
     Expression,
     Change,
-    /// A whole program, which does not use the tables of a round.
-    Program,
-    /// DML on variants of the same tables. Runs only on request.
-    Metamorphic,
     /// Interleaved transactions, each set of which counts as one statement. Runs only on request.
     Schedule,
 }
@@ -62,14 +65,15 @@ impl Servers {
             Servers { postgres: Connection::open(postgres)?, basalt: Connection::open(basalt)? };
         let edge = schema::edge();
         let setup = [
-            "drop table if exists a, b, c, edge",
+            "drop schema if exists generated cascade",
+            "drop table if exists edge",
             "drop domain if exists small_number",
             "drop type if exists mood, pair",
             "drop collation if exists nocase",
         ];
         let texts = setup.iter().chain(&SETTINGS).chain(&EXTENSIONS).chain(&PRELUDE);
         let texts = texts.map(|text| text.to_string());
-        for text in texts.chain(edge.definition).chain(edge.rows) {
+        for text in texts.chain(edge.definition) {
             for response in servers.run(std::slice::from_ref(&text))?.remove(0) {
                 anyhow::ensure!(
                     response.failure.is_none(),
@@ -158,12 +162,10 @@ pub fn run(
     cases: u64,
     report: &mut Report,
 ) -> Result<()> {
-    let tables = schema::tables(grammars, seed);
+    let tables = program::tables(seed);
     let edge = [schema::edge()];
-    let mut setup = vec!["drop table if exists a, b, c".to_string()];
-    setup.extend(
-        tables.iter().flat_map(|table| table.definition.iter().chain(&table.rows).cloned()),
-    );
+    let mut setup = Vec::from(NEW_SCHEMA.map(str::to_owned));
+    setup.extend(tables.iter().flat_map(|table| table.definition.clone()));
     let setup = Case(Tree::list(";\n", setup.into_iter().map(Tree::from).collect()));
     check(servers, &setup, false, &[], report)?;
     let known: Vec<&Table> = tables.iter().chain(&edge).collect();
@@ -205,9 +207,7 @@ fn generate_case(kind: CaseKind, mut generator: Generator<'_>) -> Case {
         CaseKind::Query => generator.statement(),
         CaseKind::Expression => expression(&mut generator),
         CaseKind::Change => return Case(generator.transaction()),
-        CaseKind::Program | CaseKind::Metamorphic | CaseKind::Schedule => {
-            unreachable!("these run outside of rounds")
-        }
+        CaseKind::Schedule => unreachable!("schedules run outside of rounds"),
     };
     Case(Tree::list(";\n", vec![statement]))
 }
@@ -279,7 +279,7 @@ fn record_verdict(
     let text = case.texts(is_transaction).join(";\n");
     let mut script = String::new();
     for table in tables.iter().filter(|table| mentions(&text, &table.name)) {
-        for line in table.definition.iter().chain(&table.rows) {
+        for line in &table.definition {
             writeln!(script, "{line};")?;
         }
     }

@@ -435,7 +435,7 @@ pub fn run(urls: [&str; 2], variant: Variant, seed: u64, report: &mut Report) ->
             Verdict::Explained(reason) => {
                 report.record_explained(reason, &QueryResponse::default())
             }
-            Verdict::Different { key, transcript } => report.add_program(&key, || {
+            Verdict::Different { key, transcript } => report.add_schedule(&key, || {
                 let (tables, enter) = (variant.definitions(seed), variant.enter());
                 Ok(format!("{tables}{enter}; {RESET};\n{}", comparison.shrink(&key, transcript)?))
             })?,

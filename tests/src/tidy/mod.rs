@@ -191,6 +191,7 @@ const LAYERED_CRATES: [LayeredCrate; 5] = [
             "oracle",
             "generator",
             "run",
+            "comparison",
             "scale",
             "shrink",
             "timeline",

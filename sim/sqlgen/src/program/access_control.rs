@@ -18,26 +18,12 @@ const PRIVILEGES: [&str; 10] = [
     "all",
 ];
 
-/// The kinds that run under another role. None adds anything to the model that later statements
-/// rely on, because a missing privilege may make it fail.
-const KINDS_UNDER_ROLE: [Kind; 17] = [
-    Kind::Query,
-    Kind::Lookup,
-    Kind::LockingRead,
-    Kind::CallFunction,
-    Kind::CopyTo,
-    Kind::Insert,
-    Kind::Upsert,
-    Kind::Update,
-    Kind::Delete,
-    Kind::Merge,
-    Kind::CopyFrom,
-    Kind::ViewDml,
-    Kind::Truncate,
-    Kind::CreateIndex,
-    Kind::Refresh,
-    Kind::Comment,
-    Kind::Grant,
+/// The kinds that run under another role, besides the [repeatable](Kind::is_repeatable) ones. None
+/// adds anything to the model that later statements rely on, because it may lack a privilege.
+#[rustfmt::skip]
+const KINDS_UNDER_ROLE: [Kind; 8] = [
+    Kind::Repeat, Kind::CopyTo, Kind::CopyFrom, Kind::Truncate, Kind::CreateIndex, Kind::Refresh,
+    Kind::Comment, Kind::Grant,
 ];
 
 impl Builder {
@@ -106,12 +92,18 @@ impl Builder {
             _ => ("set session authorization", "reset session authorization"),
         };
         let allows_ddl = kind != Kind::SetLocalRole || self.allows(Kind::DdlInTransaction);
-        let fits = |kind: Kind| KINDS_UNDER_ROLE.contains(&kind) && (allows_ddl || !kind.is_ddl());
+        let fits = |kind: Kind| {
+            kind.is_repeatable()
+                || KINDS_UNDER_ROLE.contains(&kind) && (allows_ddl || !kind.is_ddl())
+        };
+        self.pick_relation(|table| table.properties.contains(&Kind::Policy));
+        self.is_under_role = true;
         let mut statements = vec![Statement::new(kind, format!("{set} {role}"))];
-        for _ in 0..self.rng.between(1, 4) {
+        for _ in 0..self.rng.between(2, 6) {
             let work = self.pick_kind(fits).and_then(|kind| self.statements(kind));
             statements.extend(work.into_iter().flatten());
         }
+        self.is_under_role = false;
         statements.push(Statement::new(kind, reset));
         Some(statements)
     }

@@ -11,25 +11,30 @@ use super::{Comparison, Namespace, Reply, Request};
 /// The relations of the program, as `c`, and their schemas, as `n`.
 ///
 /// The conditions on OIDs here and below do not change any result. They discard built-in objects
-/// before the joins, which would take thousands of the simulator's small time slices.
+/// before the joins, which would take thousands of the simulator's small time slices. The indexes
+/// and constraints of partitions are left out, because PostgreSQL renames them in a rewrite.
 const RELATIONS: &str = "pg_class c join pg_namespace n on n.oid = c.relnamespace \
-                         and c.oid >= 16384 and starts_with(n.nspname, 'app_')";
+                         and c.oid >= 16384 and starts_with(n.nspname, 'app_') \
+                         and not (c.relispartition and c.relkind in ('i', 'I'))";
 
 /// The queries that give the same results on Basalt and PostgreSQL. `{relations}` stands for
 /// [`RELATIONS`]. The first query must list the qualified name and the kind of each relation.
-const PORTABLE: [&str; 11] = [
+const PORTABLE: [&str; 13] = [
     "select n.nspname || '.' || c.relname as relation, c.relkind, \
      substring(pg_get_userbyid(c.relowner)::text from '^app_.*') as owner, \
-     obj_description(c.oid, 'pg_class') from {relations}",
+     obj_description(c.oid, 'pg_class'), c.relrowsecurity, c.relispartition from {relations}",
+    "select c.relname, t.tgname, t.tgtype, t.tginitdeferred from {relations} \
+     join pg_trigger t on t.tgrelid = c.oid and not t.tgisinternal",
+    "select c.relname, p.polname from {relations} join pg_policy p on p.polrelid = c.oid",
     "select c.relname, a.attname, format_type(a.atttypid, a.atttypmod), a.attnotnull, a.atthasdef, \
      a.attidentity, a.attgenerated, col_description(c.oid, a.attnum), \
      a.attcollation > 951 as has_icu_collation from {relations} \
-     join pg_attribute a on a.attrelid = c.oid where c.relkind in ('r', 'v', 'm', 'c') \
+     join pg_attribute a on a.attrelid = c.oid where c.relkind in ('r', 'p', 'v', 'm', 'c') \
      and a.attnum > 0 and a.attrelid >= 16384 and not a.attisdropped order by c.relname, a.attnum",
     "select k.conname, k.contype, k.convalidated, k.condeferred, k.confupdtype, k.confdeltype, \
      nullif(k.conrelid, 0)::regclass::text, nullif(k.confrelid, 0)::regclass::text as parent \
      from pg_constraint k join pg_namespace n on n.oid = k.connamespace \
-     where starts_with(n.nspname, 'app_')",
+     where starts_with(n.nspname, 'app_') and k.conparentid = 0",
     "select c.relname, i.indrelid::regclass::text, i.indisunique, i.indisprimary, i.indisvalid, \
      i.indnatts, i.indpred is not null as is_partial from {relations} \
      join pg_index i on i.indexrelid = c.oid",

@@ -11,14 +11,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use super::kind::Placement;
-use super::model::{Model, Object, ObjectKind, Relation};
+use super::model::{Model, Object, ObjectKind, Relation, words};
+use super::repetition::Repeatable;
 use super::session_state::{LISTEN, SHOW_COUNTER};
-use super::{Ending, Group, Kind, Program, Statement, Step, Transaction};
+use super::{Ending, Group, Kind, Program, Statement, Step, Transaction, templates};
 use crate::expression::{Generator, Grammars};
 use crate::grammar::Grammar;
 use crate::rng::SeededRng;
 use crate::schema::{PRELUDE, Table};
 use crate::tree::Tree;
+use crate::types::Type;
 
 static GRAMMARS: LazyLock<Grammars> = LazyLock::new(|| Grammars {
     total: Grammar::total().without_json_numerics(),
@@ -33,11 +35,13 @@ const SAVEPOINT_DEPTH_MAX: usize = 2;
 const KIND_ATTEMPTS: usize = 20;
 /// The percentage of programs that use cold tables.
 const COLD_PROGRAMS_PERCENT: usize = 40;
+/// The percentage of new tables that get each of the properties that are kinds of DDL.
+const PROPERTY_PERCENT: usize = 16;
 
-/// Generates the program for `seed`, with about `length` transactions and none of the `omitted`
-/// kinds. The statements that create the first types and tables cannot be omitted.
-pub fn generate(seed: u64, length: usize, omitted: &BTreeSet<Kind>) -> Program {
-    let mut builder = Builder::new(seed, omitted);
+/// Generates a program with about `length` transactions and none of the `omitted` kinds. The
+/// statements that create the first types, routines and tables cannot be omitted.
+pub fn generate(rng: SeededRng, length: usize, omitted: &BTreeSet<Kind>) -> Program {
+    let mut builder = Builder::new(rng, omitted);
     builder.add_opening();
     for _ in 0..length {
         builder.add_transaction();
@@ -45,42 +49,75 @@ pub fn generate(seed: u64, length: usize, omitted: &BTreeSet<Kind>) -> Program {
     Program { transactions: builder.transactions }
 }
 
+/// Generates three tables for single statements. They need only the types of [`PRELUDE`], and have
+/// no routines, serial columns or partitions.
+pub fn tables(seed: u64) -> Vec<Table> {
+    use Kind::*;
+    #[rustfmt::skip]
+    const KINDS: [Kind; 13] = [
+        Load, Distribution, GlobalTable, ColdTable, Keyless, ForeignKey, ReferentialAction,
+        DeferredKey, CreateIndex, UniqueIndex, ExpressionIndex, PartialIndex, InvertedIndex,
+    ];
+    let omitted = Kind::ALL.iter().copied().filter(|kind| !KINDS.contains(kind)).collect();
+    let mut builder = Builder::new(SeededRng::new(seed, 0), &omitted);
+    let create = |at: usize| {
+        let mut statements = builder.create_table();
+        builder.is_focus_fixed = true;
+        for kind in [CreateIndex, InvertedIndex] {
+            statements.extend(builder.statements(kind).into_iter().flatten());
+        }
+        let definition = statements.into_iter().map(|statement| statement.text).collect();
+        Table { definition, ..builder.model.relations[at].to_table() }
+    };
+    (0..3).map(create).collect()
+}
+
 /// The state of the generation of one program.
 pub(super) struct Builder {
     pub rng: SeededRng,
-    /// The source of the choices about engines, or `None` if the program has no cold tables. It is
-    /// separate from `rng`, so that such a program does not depend on these choices.
-    engines: Option<SeededRng>,
     pub model: Model,
     /// The weight of each kind in this program. Omitted kinds have no entry.
     weights: BTreeMap<Kind, usize>,
     /// The table that was chosen last. It is preferred, so that consecutive statements interact.
-    focus: Option<String>,
+    pub focus: Option<String>,
+    /// Whether no other table may be chosen.
+    pub is_focus_fixed: bool,
+    /// Whether the statements run under a role, so that policies apply to them.
+    pub is_under_role: bool,
+    /// The type of `$1` while a prepared statement or a routine is generated.
+    pub parameter: Option<Type>,
+    pub repeatable: Vec<Repeatable>,
     transactions: Vec<Transaction>,
 }
 
 impl Builder {
-    fn new(seed: u64, omitted: &BTreeSet<Kind>) -> Builder {
-        let mut rng = SeededRng::new(seed, 0);
+    fn new(mut rng: SeededRng, omitted: &BTreeSet<Kind>) -> Builder {
         let mut weights = BTreeMap::new();
         for kind in Kind::ALL {
             let factors: &[usize] =
                 if kind.placement() == Placement::Part { &[1] } else { &[0, 1, 1, 1, 1, 4] };
-            let is_about_engines = matches!(kind, Kind::ColdTable | Kind::SetEngine);
-            let weight = if is_about_engines { 1 } else { kind.weight() * rng.pick(factors) };
+            let weight = kind.weight() * rng.pick(factors);
             if weight > 0 && !omitted.contains(kind) {
                 weights.insert(*kind, weight);
             }
         }
-        let mut engines = SeededRng::new(seed, 1);
-        let engines = engines.percent(COLD_PROGRAMS_PERCENT).then_some(engines);
-        let model = Model::default();
-        Builder { rng, engines, model, weights, focus: None, transactions: Vec::new() }
-    }
-
-    /// Does the same as [`Builder::sometimes`] for a choice about engines.
-    pub fn sometimes_cold(&mut self, kind: Kind, chance: usize) -> bool {
-        self.engines.as_mut().is_some_and(|rng| rng.percent(chance)) && self.allows(kind)
+        if omitted.contains(&Kind::DeferredKey) {
+            weights.remove(&Kind::DeferredTrigger);
+        }
+        if !rng.percent(COLD_PROGRAMS_PERCENT) {
+            weights.retain(|kind, _| !matches!(kind, Kind::ColdTable | Kind::SetEngine));
+        }
+        Builder {
+            rng,
+            model: Model::default(),
+            weights,
+            focus: None,
+            is_focus_fixed: false,
+            is_under_role: false,
+            parameter: None,
+            repeatable: Vec::new(),
+            transactions: Vec::new(),
+        }
     }
 
     pub fn allows(&self, kind: Kind) -> bool {
@@ -96,6 +133,8 @@ impl Builder {
         let kinds = [Kind::Enum, Kind::Domain, Kind::Composite, Kind::Collation];
         let mut statements: Vec<Statement> =
             kinds.into_iter().zip(PRELUDE).map(|(kind, text)| Statement::new(kind, text)).collect();
+        let routines = self.expand(Kind::Prelude, &[], &Vec::new()).into_iter();
+        statements.extend(routines.map(|tree| Statement::new(Kind::Prelude, tree.to_string())));
         for _ in 0..self.rng.between(2, 3) {
             statements.extend(self.create_table());
         }
@@ -111,9 +150,7 @@ impl Builder {
         match self.rng.below(100) {
             0..28 if self.allows(Kind::Block) => self.add_block(),
             28..35 if self.allows(Kind::MultiStatement) => self.add_multi_statement(),
-            35..40 if self.allows(Kind::Disconnect) => {
-                self.transactions.push(Transaction::Reconnect)
-            }
+            35..39 if self.allows(Kind::Disconnect) => self.push(Transaction::Reconnect, 0),
             _ => self.add_autocommit(),
         }
     }
@@ -128,7 +165,9 @@ impl Builder {
                 return self.push(Transaction::Probe(statements), 0);
             }
             let audit_chance = if kind.is_ddl() && kind.may_fail() { 20 } else { 2 };
-            for statement in statements {
+            let is_repeated = kind.is_ddl() && self.sometimes(Kind::Repeat, 50);
+            let repeated = if is_repeated { self.repeat() } else { None };
+            for statement in statements.into_iter().chain(repeated.into_iter().flatten()) {
                 self.push(Transaction::Single(statement), audit_chance);
             }
             return;
@@ -188,7 +227,8 @@ impl Builder {
             return "begin".to_owned();
         }
         let level = *self.rng.pick(&["read committed", "repeatable read", "serializable"]);
-        let mode = if !changes_model && self.rng.percent(20) { ", read only" } else { "" };
+        let is_read_only = !changes_model && self.sometimes(Kind::ReadOnly, 20);
+        let mode = if is_read_only { ", read only" } else { "" };
         format!("begin isolation level {level}{mode}")
     }
 
@@ -274,13 +314,47 @@ impl Builder {
     /// Generates a statement of `kind` and any that must accompany it, and updates the model.
     /// Returns `None` if the model lacks the objects that the statement needs.
     pub fn statements(&mut self, kind: Kind) -> Option<Vec<Statement>> {
-        match kind.group() {
-            Group::Query | Group::Dml => self.read_or_write(kind),
-            Group::Ddl => self.ddl(kind),
-            Group::Access => Some(vec![Statement::new(kind, self.access_control(kind)?)]),
-            Group::Session | Group::SideEffect => self.session_statements(kind),
-            Group::Feature => None,
+        let mut statements = match kind.group() {
+            _ if kind == Kind::Repeat => return self.repeat(),
+            _ if Kind::CALLERS.contains(&kind) => return self.called_through(kind),
+            _ if templates::defines(kind) => self.templated(kind)?,
+            Group::Query | Group::Dml => self.read_or_write(kind)?,
+            Group::Ddl => self.ddl(kind)?,
+            Group::Access => vec![Statement::new(kind, self.access_control(kind)?)],
+            Group::Session | Group::SideEffect => self.session_statements(kind)?,
+            Group::Feature => return None,
+        };
+        if Kind::PROPERTIES.contains(&kind) {
+            let table = self.focus.clone().expect("a property is added to the table in focus");
+            self.table_mut(&table).properties.insert(kind);
         }
+        if kind.is_repeatable() {
+            statements[0].context = self.properties_in(&statements[0].text);
+            if self.parameter.is_none() {
+                self.remember(&statements[0]);
+            }
+        }
+        Some(statements)
+    }
+
+    /// Generates the DDL that gives the new table `name` a random set of properties.
+    pub fn surroundings(&mut self, name: &str) -> Vec<Statement> {
+        let mut statements = Vec::new();
+        (self.focus, self.is_focus_fixed) = (Some(name.to_owned()), true);
+        for kind in Kind::PROPERTIES.iter().filter(|kind| kind.is_ddl()) {
+            if self.sometimes(*kind, PROPERTY_PERCENT) {
+                statements.extend(self.statements(*kind).into_iter().flatten());
+            }
+        }
+        self.is_focus_fixed = false;
+        statements
+    }
+
+    /// Returns the properties that affect a statement on the first relation that `text` names.
+    pub fn properties_in(&self, text: &str) -> Vec<Kind> {
+        let relation = words(text).find_map(|word| self.model.relation_named(word));
+        let properties = relation.into_iter().flat_map(|relation| &relation.properties).copied();
+        properties.filter(|kind| *kind != Kind::Policy || self.is_under_role).collect()
     }
 
     /// Adds `transaction` with the statements that observe its side effects. If it writes, an audit
@@ -290,6 +364,9 @@ impl Builder {
         let single = |kind, text| Transaction::Single(Statement::new(kind, text));
         let listen = has(Kind::Notify).then(|| single(Kind::Notify, LISTEN));
         let show = has(Kind::SetConfig).then(|| single(Kind::SetConfig, SHOW_COUNTER));
+        if transaction.ends_session() {
+            self.model.objects.retain(|object| object.kind != ObjectKind::PreparedStatement);
+        }
         let is_audited = transaction.writes() && self.rng.percent(audit_chance);
         self.transactions.extend(listen.into_iter().chain([transaction]).chain(show));
         self.transactions.extend(is_audited.then_some(Transaction::Audit));
@@ -300,6 +377,9 @@ impl Builder {
         let relations = &self.model.relations;
         let fitting = || (0..relations.len()).filter(|at| fits(&relations[*at]));
         let focused = fitting().find(|at| Some(&relations[*at].name) == self.focus.as_ref());
+        if self.is_focus_fixed {
+            return focused;
+        }
         let at = focused.filter(|_| self.rng.percent(55)).or_else(|| self.rng.choose(fitting()))?;
         self.focus = Some(relations[at].name.clone());
         Some(at)
@@ -320,7 +400,8 @@ impl Builder {
     }
 
     /// Calls `write` with new generators over `tables` until it produces a statement that reads at
-    /// most `scans_max` tables, which bounds the size of its joins.
+    /// most `scans_max` tables, which bounds the size of its joins. A large table is joined with at
+    /// most one other, which is small.
     pub fn bounded(
         &mut self,
         tables: &[Table],
@@ -328,10 +409,19 @@ impl Builder {
         write: impl Fn(&mut Generator<'_>) -> Tree,
     ) -> Tree {
         loop {
-            let mut generator = Generator::new(self.rng.fork(), &GRAMMARS, tables);
-            generator.is_stateful = true;
+            let calls_routines = self.sometimes(Kind::RoutineCall, 50);
+            // The generator borrows the source of choices, so that a fuzzer steers it too.
+            let rng = std::mem::replace(&mut self.rng, SeededRng::new(0, 0));
+            let mut generator = Generator::new(rng, &GRAMMARS, tables);
+            (generator.is_stateful, generator.calls_routines) = (true, calls_routines);
+            generator.parameter = self.parameter;
             let tree = write(&mut generator);
-            if generator.scans <= scans_max && generator.alias_count() <= 2 * scans_max {
+            let (scans, aliases, text) = (generator.scans, generator.alias_count(), tree.to_string());
+            self.rng = generator.rng;
+            let relations = words(&text).filter_map(|word| self.model.relation_named(word));
+            let large = relations.filter(|relation| relation.is_large()).count();
+            let is_affordable = large == 0 || large == 1 && scans <= 2;
+            if is_affordable && scans <= scans_max && aliases <= 2 * scans_max {
                 return tree;
             }
         }

@@ -98,6 +98,10 @@ kinds! {
     CopyTo "copy-to" Query Anywhere 3 Safe " to stdout";
     Cursor "cursor" Query InBlock 8 Safe "fetch forward ";
     HeldCursor "held-cursor" Query Alone 2 Safe " with hold ";
+    UnorderedLimit "unordered-limit" Query Anywhere 6 Safe "select count(*) from (";
+    FailingExpression "failing-expression" Query Anywhere 5 Risky "100 / ";
+    RoutineQuery "routine-query" Query Anywhere 6 Safe "total(";
+    SystemValue "system-value" Query Anywhere 5 Safe "tableoid";
     Error "error" Query Part 1 Risky "select 1 / 0";
 
     Load "load" Dml Part 1 Safe " from generate_series(1, ";
@@ -110,8 +114,16 @@ kinds! {
     Merge "merge" Dml Anywhere 6 Risky "merge into ";
     ModifyingCte "modifying-cte" Dml Anywhere 4 Risky "with changed as ";
     CopyFrom "copy-from" Dml Anywhere 5 Risky " from stdin";
-    ViewDml "view-dml" Dml Anywhere 6 Risky "delete from view";
+    ViewDml "view-dml" Dml Anywhere 12 Risky "delete from via";
+    WritingFunction "writing-function" Dml Anywhere 10 Risky "noted(";
+    FailingWrite "failing-write" Dml Anywhere 5 Risky " returning 100 / ";
+    InsertSelect "insert-select" Dml Anywhere 6 Risky " order by x.id";
+    RowAssignment "row-assignment" Dml Anywhere 5 Risky ") = (select ";
+    SeveralWrites "several-writes" Dml Anywhere 6 Risky "with moved as ";
+    InferredConflict "inferred-conflict" Dml Anywhere 10 Risky " on conflict ((";
+    MergeQuery "merge-query" Dml Anywhere 6 Risky " using (select ";
 
+    Prelude "prelude" Ddl Part 1 Safe "create aggregate ";
     CreateTable "create-table" Ddl Anywhere 8 Safe "create table ";
     CreateTableAs "create-table-as" Ddl Anywhere 2 Safe "create table snap";
     DropTable "drop-table" Ddl Anywhere 4 Safe "drop table ";
@@ -144,9 +156,22 @@ kinds! {
     ExpressionIndex "expression-index" Ddl Anywhere 3 Safe "((id % 5))";
     PartialIndex "partial-index" Ddl Anywhere 2 Safe ") where id > ";
     InvertedIndex "inverted-index" Ddl Anywhere 3 Safe " using gin ";
+    FunctionIndex "function-index" Ddl Anywhere 2 Safe "(opaque(";
+    ArbiterIndex "arbiter-index" Ddl Anywhere 1 Safe "((id + 1))";
+    FunctionCheck "function-check" Ddl Anywhere 1 Risky "all_below(";
+    FunctionDefault "function-default" Ddl Anywhere 1 Safe " add column given";
+    Exclusion "exclusion" Ddl Anywhere 1 Safe " exclude using ";
+    DroppedColumn "dropped-column" Ddl Anywhere 1 Safe " drop column gone";
+    RowTrigger "row-trigger" Ddl Anywhere 2 Safe "create trigger audit";
+    ChangingTrigger "changing-trigger" Ddl Anywhere 1 Safe "create trigger overwrite";
+    StatementTrigger "statement-trigger" Ddl Anywhere 1 Safe " referencing ";
+    DeferredTrigger "deferred-trigger" Ddl Anywhere 1 Safe "create constraint trigger ";
+    Policy "policy" Ddl Anywhere 1 Safe "create policy ";
+    Analyze "analyze" Ddl Anywhere 2 Safe "analyze ";
     DropIndex "drop-index" Ddl Anywhere 3 Safe "drop index ";
     RenameIndex "rename-index" Ddl Anywhere 1 Risky " rename to idx";
     CreateView "create-view" Ddl Anywhere 4 Safe "create view ";
+    UpdatableView "updatable-view" Ddl Anywhere 2 Safe "create view via";
     ReplaceView "replace-view" Ddl Anywhere 3 Safe "create or replace view ";
     DropView "drop-view" Ddl Anywhere 2 Safe "drop view ";
     MaterializedView "materialized-view" Ddl Anywhere 2 Safe "create materialized view ";
@@ -158,6 +183,7 @@ kinds! {
     Schema "schema" Ddl Anywhere 3 Safe "drop schema ";
     Sequence "sequence" Ddl Anywhere 3 Safe "alter sequence ";
     Function "function" Ddl Anywhere 4 Safe "create or replace function ";
+    InRoutine "in-routine" Ddl Alone 40 Risky "create function routine";
     Comment "comment" Ddl Anywhere 2 Safe "comment on ";
 
     CreateRole "create-role" Access Anywhere 2 Safe "create role ";
@@ -172,14 +198,15 @@ kinds! {
     DefaultPrivileges "default-privileges" Access Anywhere 1 Safe "alter default privileges ";
     AlterOwner "alter-owner" Access Anywhere 1 Safe " owner to ";
 
-    SetRole "set-role" Session Alone 8 Safe "set role ";
+    SetRole "set-role" Session Alone 16 Safe "set role ";
     SetLocalRole "set-local-role" Session InBlock 6 Safe "set local role ";
     SessionAuthorization "session-authorization" Session Alone 1 Safe "set session authorization ";
     Set "set" Session Anywhere 6 Safe "set timezone ";
     SetLocal "set-local" Session InBlock 5 Safe "set local timezone ";
     SetConstraints "set-constraints" Session InBlock 3 Risky "set constraints all deferred";
     LockTable "lock-table" Session InBlock 2 Safe "lock table ";
-    Prepare "prepare" Session Alone 8 Safe "execute plan";
+    Prepare "prepare" Session Alone 30 Safe "prepare plan";
+    Repeat "repeat" Session Anywhere 40 Risky "";
     TemporaryTable "temporary-table" Session Alone 2 Safe "create temporary table ";
 
     Nextval "nextval" SideEffect Alone 3 Safe "count(nextval(";
@@ -189,7 +216,7 @@ kinds! {
     Notify "notify" SideEffect Anywhere 3 Safe "pg_notify(";
     AdvisoryLock "advisory-lock" SideEffect Alone 3 Safe "pg_advisory_unlock(";
 
-    Block "block" Feature Part 1 Safe "begin";
+    Block "block" Feature Part 1 Safe "begin;";
     DdlInTransaction "ddl-in-transaction" Feature Part 1 Safe "begin;\nalter table ";
     MultiStatement "multi-statement" Feature Part 1 Safe " \\; ";
     Savepoint "savepoint" Feature Part 1 Safe "rollback to savepoint ";
@@ -197,14 +224,45 @@ kinds! {
     Disconnect "disconnect" Feature Part 1 Safe "\\connect";
     IsolationLevel "isolation-level" Feature Part 1 Safe "begin isolation level ";
     Distribution "distribution" Feature Part 1 Safe " distributed by (";
+    GlobalTable "global-table" Feature Part 1 Safe " distributed globally";
+    Keyless "keyless" Feature Part 1 Safe "constraint keyless";
+    Partitions "partitions" Feature Part 1 Safe " partition of ";
+    LargeTable "large-table" Feature Part 1 Safe "generate_series(1, 1100)";
+    NameClash "name-clash" Feature Part 1 Safe ", x text";
+    RoutineCall "routine-call" Feature Part 1 Safe "same((";
+    ReadOnly "read-only" Feature Part 1 Safe ", read only";
     ColdTable "cold-table" Feature Part 1 Safe " using vinyl";
     ForeignKey "foreign-key" Feature Part 1 Safe " references ";
     SelfReference "self-reference" Feature Part 1 Safe "nullif(g / 2, 0)";
     ReferentialAction "referential-action" Feature Part 1 Safe " on delete cascade";
-    DeferredKey "deferred-key" Feature Part 1 Safe " initially deferred";
+    DeferredKey "deferred-key" Feature Part 1 Safe " deferrable initially deferred";
 }
 
 impl Kind {
+    /// The properties that a table draws independently. A property that is a kind of DDL can also be
+    /// added later.
+    #[rustfmt::skip]
+    pub const PROPERTIES: &'static [Kind] = {
+        use Kind::*;
+        &[
+            Distribution, GlobalTable, ColdTable, Keyless, Partitions, LargeTable, ForeignKey,
+            CreateIndex, UniqueIndex, ExpressionIndex, PartialIndex, FunctionIndex, ArbiterIndex,
+            AddGeneratedColumn, FunctionCheck, FunctionDefault, Exclusion, DroppedColumn,
+            RowTrigger, ChangingTrigger, StatementTrigger, DeferredTrigger, Policy, UpdatableView,
+            Analyze,
+        ]
+    };
+    /// The indirect ways to run a [repeatable](Kind::is_repeatable) statement.
+    pub const CALLERS: &'static [Kind] = &[Kind::InRoutine, Kind::Prepare, Kind::Repeat];
+
+    /// Returns whether the kind is one query or DML statement that can be prepared, and be part of a
+    /// routine.
+    pub fn is_repeatable(self) -> bool {
+        matches!(self.group(), Group::Query | Group::Dml)
+            && self.placement() == Placement::Anywhere
+            && !matches!(self, Kind::CopyTo | Kind::CopyFrom)
+    }
+
     /// Returns the kind called `name`, or all kinds of the group called `name`. The result is empty
     /// if the name is unknown.
     pub fn named(name: &str) -> Vec<Kind> {

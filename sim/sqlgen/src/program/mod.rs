@@ -6,6 +6,10 @@
 //!                            └────────────────────── shrink ◄──────────────────────┘
 //! ```
 //!
+//! Most bugs need several ordinary things at once. A program therefore draws each
+//! [property](Kind::PROPERTIES) of a table independently of the others, and a statement independently
+//! of its table and of its [caller](Kind::CALLERS).
+//!
 //! A program is plain data. Many of its statements fail on purpose, and shrinking removes arbitrary
 //! parts of it, so a runner must take the outcome of each transaction from the database's replies.
 //!
@@ -24,20 +28,23 @@ mod builder;
 mod kind;
 mod model;
 mod reads_and_writes;
+mod repetition;
 mod reply;
 mod request;
 mod schema_objects;
 mod session_state;
 mod shrink;
 mod table_ddl;
+mod templates;
 #[cfg(test)]
 mod tests;
 
 use serde::{Deserialize, Serialize};
 
 use crate::tree::Tree;
-pub use builder::generate;
+pub use builder::{generate, tables};
 pub use kind::{Group, Kind};
+pub use model::words;
 pub use reply::{Difference, Reply, ResultSet, SqlError};
 pub use request::{Namespace, Purpose, Request, Requests};
 pub use shrink::shrink;
@@ -111,6 +118,10 @@ pub struct Statement {
     /// The input of a `COPY FROM STDIN`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy_data: Option<String>,
+    /// The [properties](Kind::PROPERTIES) of the first table that a query or DML names, and its
+    /// [callers](Kind::CALLERS). It is empty after deserialization.
+    #[serde(skip)]
+    pub context: Vec<Kind>,
     /// The structure of `text`, which lets shrinking simplify its expressions. It is `None` for
     /// simple statements and after deserialization.
     #[serde(skip)]
@@ -127,14 +138,15 @@ impl PartialEq for Statement {
 impl Statement {
     /// Creates a statement whose rows may be returned in any order.
     pub fn new(kind: Kind, text: impl Into<String>) -> Statement {
-        let comparison = Comparison::Unordered;
-        Statement { kind, text: text.into(), comparison, copy_data: None, tree: None }
+        let (comparison, context) = (Comparison::Unordered, Vec::new());
+        Statement { kind, text: text.into(), comparison, copy_data: None, context, tree: None }
     }
 
     fn from_tree(kind: Kind, tree: Tree) -> Statement {
         let comparison =
             if tree.is_ordered() { Comparison::Ordered } else { Comparison::Unordered };
-        Statement { kind, text: tree.to_string(), comparison, copy_data: None, tree: Some(tree) }
+        let plain = Statement::new(kind, tree.to_string());
+        Statement { comparison, tree: Some(tree), ..plain }
     }
 
     fn compared(self, comparison: Comparison) -> Statement {

@@ -4,6 +4,9 @@
 //! The model is never used to judge a result. If it is wrong, statements fail on both databases,
 //! which only wastes them.
 
+use std::collections::BTreeSet;
+
+use super::Kind;
 use crate::schema::{Table, TableColumn};
 use crate::types::Type;
 
@@ -70,8 +73,12 @@ pub struct Relation {
     pub uses: Vec<String>,
     /// A view's `SELECT` without its `WHERE` clause, as long as the names in it are valid.
     pub projection: Option<String>,
-    /// Whether the relation is a view that selects plain columns of a table.
+    /// Whether the relation is a view that selects all columns of a table.
     pub is_updatable_view: bool,
+    /// The [properties](Kind::PROPERTIES) that the table, or the source of the view, was given.
+    pub properties: BTreeSet<Kind>,
+    /// Whether the table has ever had a column whose values come from a sequence.
+    pub has_serial_column: bool,
     pub primary_key: PrimaryKey,
     /// Whether `id` has a unique constraint in addition to any primary key.
     pub has_unique_id: bool,
@@ -91,6 +98,8 @@ impl Relation {
             uses: Vec::new(),
             projection: None,
             is_updatable_view: false,
+            properties: BTreeSet::new(),
+            has_serial_column: false,
             primary_key: PrimaryKey::Missing,
             has_unique_id: false,
             has_other_unique_key: false,
@@ -102,19 +111,26 @@ impl Relation {
         self.kind == RelationKind::Table
     }
 
+    pub fn is_large(&self) -> bool {
+        self.properties.contains(&Kind::LargeTable)
+    }
+
+    pub fn is_partitioned(&self) -> bool {
+        self.properties.contains(&Kind::Partitions)
+    }
+
     /// Returns the relation in the form that the generators of queries and DML take.
     pub fn to_table(&self) -> Table {
         let column = |column: &Column| TableColumn {
             name: column.name.clone(),
             ty: column.ty,
-            declared: column.ty,
         };
         Table {
             name: self.name.clone(),
             columns: self.columns.iter().map(column).collect(),
             has_key: self.is_table(),
+            has_whole_row: !self.has_serial_column,
             definition: Vec::new(),
-            rows: Vec::new(),
         }
     }
 
@@ -139,6 +155,10 @@ pub enum ObjectKind {
     Schema,
     Role,
     PreparedStatement,
+    /// A function around one generated statement.
+    Routine,
+    /// A label that was added to the type `mood`.
+    Label,
 }
 
 /// A named object other than a relation.
@@ -180,6 +200,26 @@ impl Model {
         self.relations.iter().filter(|relation| relation.is_table()).count()
     }
 
+    /// Returns the relation that `word` names without a schema, if any.
+    pub fn relation_named(&self, word: &str) -> Option<&Relation> {
+        self.relations.iter().find(|relation| split_name(&relation.name).1 == word)
+    }
+
+    /// Describes the objects that the SQL `text` names, as far as the generator has relied on them.
+    pub fn definitions(&self, text: &str) -> Vec<String> {
+        let named: BTreeSet<&str> = words(text).collect();
+        let mut definitions = Vec::new();
+        for table in named.iter().filter_map(|word| self.relation_named(word)) {
+            let risks = [table.has_other_unique_key, table.has_foreign_key, table.has_serial_column];
+            definitions.push(format!("{} {risks:?}", table.name));
+            let columns = table.columns.iter().filter(|column| named.contains(&*column.name));
+            definitions.extend(columns.map(|column| format!("{} {}", column.name, column.ty)));
+        }
+        let objects = self.objects.iter().filter(|object| named.contains(&*object.name));
+        definitions.extend(objects.map(|object| object.name.clone()));
+        definitions
+    }
+
     /// Returns whether a view depends on the relation or column `name`.
     pub fn is_used_by_view(&self, name: &str) -> bool {
         self.relations.iter().any(|relation| relation.uses.iter().any(|used| used == name))
@@ -217,12 +257,19 @@ impl Model {
             relation.projection = None;
             rename(&mut relation.name);
             relation.uses.iter_mut().for_each(rename);
-            for column in &mut relation.columns {
+            // A view keeps the names of its own columns.
+            let is_table = relation.is_table();
+            for column in relation.columns.iter_mut().filter(|_| is_table) {
                 rename(&mut column.name);
                 column.parent.iter_mut().for_each(rename);
             }
         }
     }
+}
+
+/// Returns the identifiers, keywords and numbers in the SQL `text`.
+pub fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|letter: char| !letter.is_alphanumeric() && letter != '_')
 }
 
 /// Splits a relation's name into its schema prefix, which is empty or ends with a dot, and the rest.

@@ -9,8 +9,10 @@ use crate::tree;
 use crate::tree::{Role, Tree};
 use crate::types::{self, Type};
 
-/// The maximum number of rows that one statement loads into a table.
+/// The maximum number of rows that one statement loads into a table that is not large.
 const LOADED_ROWS_MAX: usize = 24;
+/// The sizes of large tables. The server changes its methods at up to 1,000 rows.
+const LARGE_SIZES: [usize; 3] = [70, 300, 1_100];
 
 impl Builder {
     /// Generates the statements of a `kind` of query or DML. Returns `None` if there is no suitable
@@ -51,8 +53,9 @@ impl Builder {
             Kind::CopyFrom => self.copy_from()?,
             Kind::ViewDml => {
                 let at = self.pick_relation(|relation| relation.is_updatable_view)?;
-                let (view, key) = (&self.model.relations[at].name, self.rng.between(1, 12));
-                Statement::new(kind, format!("delete from {view} where a1 = {key}"))
+                let changes = [Change::Insert, Change::Upsert, Change::Update, Change::Delete];
+                let change = *self.rng.pick(&changes);
+                self.change_relation(kind, change, at)?
             }
             _ => unreachable!("{kind:?} is not chosen as a query or DML"),
         };
@@ -130,9 +133,17 @@ impl Builder {
         // MERGE checks uniqueness after each row, so its success can depend on the order of rows.
         let is_safe = |table: &Relation| change != Change::Merge || !table.has_other_unique_key;
         let at = self.pick_relation(|table| table.is_table() && is_safe(table))?;
+        self.change_relation(kind, change, at)
+    }
+
+    /// Generates a `change` of the relation at index `at`. Returns `None` if all tables are large.
+    fn change_relation(&mut self, kind: Kind, change: Change, at: usize) -> Option<Statement> {
         let target = self.model.relations[at].to_table();
-        let keyed = self.model.relations.iter().filter(|relation| relation.is_table());
-        let tables: Vec<Table> = keyed.map(Relation::to_table).collect();
+        let small = self.model.relations.iter().filter(|table| table.is_table() && !table.is_large());
+        let tables: Vec<Table> = small.map(Relation::to_table).collect();
+        if tables.is_empty() {
+            return None;
+        }
         let tree = self.bounded(&tables, 1, |generator| generator.change(change, &target));
         Some(Statement::from_tree(kind, tree))
     }
@@ -167,7 +178,11 @@ impl Builder {
         };
         let values = Tree::Node(Role::Plain, table.columns[1..].iter().map(value).collect());
         let insert = format!("insert into {} ({}) select g", table.name, table.column_list());
-        let rows = self.rng.between(6, LOADED_ROWS_MAX);
+        let rows = if table.is_large() {
+            *self.rng.pick(&LARGE_SIZES)
+        } else {
+            self.rng.between(6, LOADED_ROWS_MAX)
+        };
         let conflict = if kind == Kind::Refill { " on conflict do nothing" } else { "" };
         let from = format!(" from generate_series(1, {rows}) as g{conflict}");
         Statement::from_tree(kind, tree![insert, values, from])

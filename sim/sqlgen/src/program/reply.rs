@@ -6,9 +6,10 @@ use super::{Comparison, SERIAL_PREFIX};
 
 /// The number of rows that a description of a result shows.
 const ROWS_SHOWN: usize = 6;
-/// The SQLSTATE classes of errors that depend on a row: cardinality violations, data exceptions and
-/// constraint violations. If several rows cause such errors, any of them may be reported.
-const ROW_ERROR_CLASSES: [&str; 3] = ["21", "22", "23"];
+/// The SQLSTATE classes of errors that depend on a row: cardinality violations, data exceptions, and
+/// violations of constraints and check options. If several rows cause such errors or violate a
+/// policy, any of them may be reported.
+const ROW_ERROR_CLASSES: [&str; 4] = ["21", "22", "23", "44"];
 
 /// The text of each column of a row, with `None` for NULL.
 type Row = Vec<Option<String>>;
@@ -78,7 +79,9 @@ impl Reply {
     pub fn difference(&self, actual: &Reply, comparison: Comparison) -> Option<Difference> {
         let is_row_error = |reply: &Reply| {
             let state = reply.sqlstate().unwrap_or_default();
+            let is_policy = |error: &SqlError| error.message.contains("row-level security policy");
             ROW_ERROR_CLASSES.iter().any(|class| state.starts_with(class))
+                || reply.error.as_ref().is_some_and(is_policy)
         };
         if self.sqlstate() != actual.sqlstate() && !(is_row_error(self) && is_row_error(actual)) {
             let (expected, actual) = (self.to_string(), actual.to_string());

@@ -29,6 +29,7 @@ impl Namespace {
             copy_data: None,
             comparison: Comparison::Unordered,
             purpose: Purpose::Other,
+            context: Vec::new(),
         }
     }
 
@@ -69,6 +70,7 @@ impl Namespace {
             copy_data: statement.copy_data.clone(),
             comparison: statement.comparison,
             purpose: Purpose::Statement(statement.kind),
+            context: statement.context.clone(),
             ..self.request(&statement.text)
         }
     }
@@ -102,6 +104,8 @@ pub struct Request {
     pub copy_data: Option<String>,
     pub comparison: Comparison,
     pub purpose: Purpose,
+    /// The [context](Statement::context) of the statement.
+    pub context: Vec<Kind>,
 }
 
 /// The actions of `ALTER TABLE` that change a distribution, each with an action that PostgreSQL runs
@@ -125,7 +129,12 @@ impl Request {
 /// Formats the request as input for psql.
 impl Display for Request {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        write!(f, "{};", self.text.replace(SEPARATOR, " \\; "))?;
+        // Every second piece is the body of a routine, whose separators must stay.
+        let escape = |(at, piece): (usize, &str)| {
+            if at.is_multiple_of(2) { piece.replace(SEPARATOR, " \\; ") } else { piece.to_owned() }
+        };
+        let pieces: Vec<String> = self.text.split("$$").enumerate().map(escape).collect();
+        write!(f, "{};", pieces.join("$$"))?;
         self.copy_data.iter().try_for_each(|data| write!(f, "\n{data}\\."))
     }
 }

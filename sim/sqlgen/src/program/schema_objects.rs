@@ -3,7 +3,8 @@
 use super::Kind;
 use super::Statement;
 use super::builder::Builder;
-use super::model::{Column, Object, ObjectKind, Relation, RelationKind};
+use super::model::{Column, Object, ObjectKind, Relation, RelationKind, words};
+use crate::schema::Table;
 use crate::tree::Tree;
 use crate::types::{self, Type};
 
@@ -92,21 +93,36 @@ impl Builder {
         let mut relation = Relation::new(name.clone(), kind, columns);
         if kind != RelationKind::Snapshot {
             let names = source.columns.iter().map(|column| column.name.clone());
-            let words: Vec<&str> = query.split(|c: char| !c.is_alphanumeric()).collect();
-            let used = names.filter(|name| words.contains(&name.as_str()));
+            let used = names.filter(|name| words(&query).any(|word| word == name));
             relation.uses = used.chain([from.clone()]).collect();
         }
         let is_over_table = kind == RelationKind::View && source.is_table() && !is_grouped;
-        relation.is_updatable_view =
-            is_over_table && projection.contains(&format!(" x.{} as a2", column.name));
+        relation.properties = source.properties.clone();
         relation.projection = is_over_table.then_some(projection);
         self.model.relations.push(relation);
         Some(format!("create {} {name} as {query}", keyword(kind)))
     }
 
+    /// Generates a view of all columns and some rows of a table, through which DML can change it.
+    pub fn updatable_view(&mut self) -> Option<String> {
+        let at = self.pick_table()?;
+        let (table, name) = (self.model.relations[at].clone(), self.model.fresh_name("via"));
+        let mut view = Relation::new(name.clone(), RelationKind::View, table.columns.clone());
+        let columns = table.columns.iter().map(|column| column.name.clone());
+        view.uses = columns.chain([table.name.clone()]).collect();
+        (view.is_updatable_view, view.properties) = (true, table.properties.clone());
+        view.properties.insert(Kind::UpdatableView);
+        self.model.relations.push(view);
+        let barrier = *self.rng.pick(&["", "", " with (security_barrier)"]);
+        let check = *self.rng.pick(&["", "", " with check option"]);
+        let select = format!("select {} from {}", table.column_list(), table.name);
+        Some(format!("create view {name}{barrier} as {select} where id % 3 <> 0{check}"))
+    }
+
     /// Generates an expression of type `ty`, without subqueries, over `source` under the alias `x`.
-    fn expression_over(&mut self, source: &Relation, ty: Type) -> Tree {
-        let tables = [source.to_table()];
+    pub fn expression_over(&mut self, source: &Relation, ty: Type) -> Tree {
+        // A view of a whole row would also show the serial columns that are added later.
+        let tables = [Table { has_whole_row: false, ..source.to_table() }];
         self.bounded(&tables, 0, |generator| {
             generator.with_scope(vec![tables[0].source("x")], |generator| generator.value(ty, 1))
         })
@@ -128,6 +144,10 @@ impl Builder {
     }
 
     fn enum_ddl(&mut self) -> Option<String> {
+        if self.rng.percent(40) {
+            let label = self.model.add_object(ObjectKind::Label, "label", None);
+            return Some(format!("alter type mood add value '{label}' before 'ok'"));
+        }
         let Some(Object { name, table, .. }) = self.existing(ObjectKind::Enum) else {
             let name = self.model.add_object(ObjectKind::Enum, "color", None);
             return Some(format!("create type {name} as enum ('red', 'green')"));
@@ -139,7 +159,6 @@ impl Builder {
                 self.model.remove(&name);
                 Some(format!("drop type {name}"))
             }
-            3 => Some(format!("alter type mood add value '{label}' before 'ok'")),
             _ => Some(format!("alter type {name} add value '{label}' after 'red'")),
         }
     }

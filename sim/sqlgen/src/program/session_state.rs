@@ -1,5 +1,5 @@
-//! Generation of the statements that use a session's state: settings, prepared statements and
-//! temporary tables, and functions with side effects.
+//! Generation of the statements that use a session's state: settings, temporary tables, and
+//! functions with side effects.
 //!
 //! Side effects are placed under conditions on stored rows. A database that evaluates a function
 //! for a row that does not qualify, or more than once, then leaves a visible trace.
@@ -13,14 +13,18 @@ pub const LISTEN: &str = "listen app_events";
 /// The query that shows the counter that [`Kind::SetConfig`] increments.
 pub const SHOW_COUNTER: &str = "select coalesce(current_setting('test.calls', true), '')";
 
-/// The settings that change results, with the values to try.
-const SETTINGS: [(&str, &[&str]); 7] = [
+/// The settings that change results or plans, with the values to try.
+const SETTINGS: [(&str, &[&str]); 11] = [
     ("timezone", &["'Asia/Tokyo'", "'America/New_York'", "default"]),
     ("timezone", &["'Europe/Berlin'", "'UTC'"]),
     ("datestyle", &["'German'", "'SQL, DMY'", "'ISO, MDY'"]),
     ("intervalstyle", &["'iso_8601'", "'postgres_verbose'", "default"]),
     ("bytea_output", &["'escape'", "default"]),
     ("extra_float_digits", &["0", "default"]),
+    ("enable_seqscan", &["off", "on"]),
+    ("enable_indexscan", &["off", "on"]),
+    ("enable_hashjoin", &["off", "on"]),
+    ("enable_nestloop", &["off", "on"]),
     ("search_path", &["app_main, public", "app_main"]),
 ];
 
@@ -44,7 +48,6 @@ impl Builder {
                 let mode = *self.rng.pick(&["share", "exclusive", "access exclusive"]);
                 vec![format!("lock table {} in {mode} mode", self.pick_table_name()?)]
             }
-            Kind::Prepare => self.prepared_statement()?,
             Kind::TemporaryTable => vec![
                 "create temporary table scratch (id int8 primary key)".to_owned(),
                 format!("insert into scratch select g {}", self.qualifying_rows()?),
@@ -56,7 +59,7 @@ impl Builder {
                 let insert = "insert into harness_app_.numbered (previous) values";
                 vec![
                     format!("{insert} (null)"),
-                    format!("{insert} (lastval()) returning previous < id"),
+                    format!("{insert} {}(lastval()) returning previous < id", self.rng.pick(&["", "(0), "])),
                 ]
             }
             Kind::SetConfig => {
@@ -79,28 +82,6 @@ impl Builder {
             _ => unreachable!("{kind:?} does not use session state"),
         };
         Some(texts.into_iter().map(|text| Statement::new(kind, text)).collect())
-    }
-
-    /// Generates the execution of a prepared statement, which is usually old enough for the schema
-    /// to have changed since it was prepared.
-    fn prepared_statement(&mut self) -> Option<Vec<String>> {
-        let mut texts = Vec::new();
-        let name = match self.pick_object(ObjectKind::PreparedStatement) {
-            Some(prepared) if self.rng.percent(70) => prepared.name,
-            _ => {
-                let at = self.pick_table()?;
-                let table = self.model.relations[at].clone();
-                let name = self.model.add_object(ObjectKind::PreparedStatement, "plan", None);
-                // The casts keep the result's types the same when the columns' types change.
-                let column = &self.rng.pick(&table.columns).name;
-                let select =
-                    format!("select id::int8, {column}::text as value from {}", table.name);
-                texts.push(format!("prepare {name} (int4) as {select} where id >= $1"));
-                name
-            }
-        };
-        texts.push(format!("execute {name}({})", self.rng.below(12)));
-        Some(texts)
     }
 
     /// Generates statements that reset a sequence, change it for each qualifying row and read it.

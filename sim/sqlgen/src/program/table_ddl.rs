@@ -72,6 +72,7 @@ impl Builder {
                 format!("alter table {old} set schema {schema}")
             }
             Kind::Truncate => return self.truncate(),
+            Kind::UpdatableView => self.updatable_view()?,
             Kind::Composite => return Some(self.composite_ddl()),
             Kind::CreateIndex | Kind::UniqueIndex | Kind::ExpressionIndex | Kind::PartialIndex => {
                 self.create_index(kind)?
@@ -94,6 +95,11 @@ impl Builder {
             | Kind::Comment => self.schema_object(kind)?,
             _ => {
                 let table = self.pick_table_name()?;
+                let excludes_partitions =
+                    matches!(kind, Kind::AddSerialColumn | Kind::AddUniqueColumn | Kind::Redistribute);
+                if excludes_partitions && self.table_mut(&table).is_partitioned() {
+                    return None;
+                }
                 let text = format!("alter table {table} {}", self.alter_action(kind, &table)?);
                 let set_engine = self.set_engine(&table);
                 return Some(set_engine.into_iter().chain([Statement::new(kind, text)]).collect());
@@ -104,9 +110,15 @@ impl Builder {
 
     /// Sometimes generates a statement that moves `table` to an engine.
     fn set_engine(&mut self, table: &str) -> Option<Statement> {
-        let method = if self.sometimes_cold(Kind::ColdTable, 60) { "vinyl" } else { "heap" };
+        let method = if self.sometimes(Kind::ColdTable, 60) { "vinyl" } else { "heap" };
         let text = format!("alter table {table} set access method {method}");
-        self.sometimes_cold(Kind::SetEngine, 25).then(|| Statement::new(Kind::SetEngine, text))
+        if !self.sometimes(Kind::SetEngine, 25) || self.table_mut(table).is_partitioned() {
+            return None;
+        }
+        let properties = &mut self.table_mut(table).properties;
+        properties.remove(&Kind::ColdTable);
+        properties.extend((method == "vinyl").then_some(Kind::ColdTable));
+        Some(Statement::new(Kind::SetEngine, text))
     }
 
     /// Returns the model of the table called `name`, which must exist.
@@ -115,50 +127,82 @@ impl Builder {
         relations.find(|relation| relation.name == name).expect("the table is in the model")
     }
 
-    /// Generates a `CREATE TABLE`, usually followed by the `INSERT` that loads the table.
+    /// Generates a `CREATE TABLE` with its surroundings, and usually the `INSERT` that loads it.
     pub fn create_table(&mut self) -> Vec<Statement> {
         let schema = self.pick_object(ObjectKind::Schema).filter(|_| self.rng.percent(50));
         let prefix = schema.map_or(String::new(), |schema| format!("{}.", schema.name));
         let name = format!("{prefix}{}", self.model.fresh_name("tab"));
         let id = Column { is_key: true, is_required: true, ..Column::new("id".into(), "int4") };
-        self.model.relations.push(Relation::new(name.clone(), RelationKind::Table, vec![id]));
+        let (at, mut table) =
+            (self.model.relations.len(), Relation::new(name.clone(), RelationKind::Table, vec![id]));
+        for (kind, chance) in [(Kind::Partitions, 25), (Kind::ColdTable, 60), (Kind::LargeTable, 8)] {
+            table.properties.extend(self.sometimes(kind, chance).then_some(kind));
+        }
+        let is_partitioned = table.is_partitioned();
+        // The type of a partition key cannot change.
+        table.columns[0].is_constrained = is_partitioned;
+        let engine = if table.properties.contains(&Kind::ColdTable) { COLD_ENGINE } else { "" };
         let mut parts = vec!["id int4 not null".to_owned()];
+        if self.sometimes(Kind::NameClash, 15) {
+            // Statements use this name as the alias of the table.
+            parts.push("x text".to_owned());
+            table.columns.push(Column { is_key: true, ..Column::new("x".into(), "text") });
+        }
+        self.model.relations.push(table);
         for _ in 0..self.rng.between(1, 4) {
             parts.push(self.new_column(&name, true));
         }
         if self.sometimes(Kind::ForeignKey, 50) {
             parts.extend(self.referencing_column(&name));
         }
-        if self.rng.percent(15) {
+        if self.sometimes(Kind::AddSerialColumn, 15) && !is_partitioned {
             parts.push(self.serial_column(&name));
         }
         let (keys, distribution) = self.keys_and_distribution(&name);
-        let engine = if self.sometimes_cold(Kind::ColdTable, 60) { COLD_ENGINE } else { "" };
-        let parts = parts.join(", ");
-        let text = format!("create table {name} ({parts}, {keys}){engine}{distribution}");
+        let strategy = *self.rng.pick(&["range", "list", "hash"]);
+        let storage =
+            if is_partitioned { format!(" partition by {strategy} (id)") } else { engine.into() };
+        let text = format!("create table {name} ({}, {keys}){storage}{distribution}", parts.join(", "));
         let mut statements = vec![Statement::new(Kind::CreateTable, text)];
-        if self.sometimes(Kind::Load, 95) {
-            statements.push(self.load(Kind::Load, self.model.relations.len() - 1));
+        if is_partitioned {
+            let bindings = vec![
+                ("TABLE", name.clone().into()),
+                ("NEW", self.model.fresh_name("").into()),
+                ("NUMBER", self.rng.between(1, 12).to_string().into()),
+                ("ENGINE", engine.into()),
+            ];
+            let partitions = self.expand(Kind::Partitions, &[strategy], &bindings).into_iter();
+            statements.extend(partitions.map(|tree| Statement::from_tree(Kind::CreateTable, tree)));
         }
-        statements
+        let load = self.sometimes(Kind::Load, 95).then(|| self.load(Kind::Load, at));
+        let surroundings = self.surroundings(&name);
+        // Statistics need rows, but PostgreSQL cannot alter a table that has checks pending.
+        let (after, before): (Vec<_>, Vec<_>) = surroundings.into_iter().partition(|statement| {
+            statement.kind == Kind::Analyze || statement.kind == Kind::UniqueIndex
+        });
+        statements.into_iter().chain(before).chain(load).chain(after).collect()
     }
 
     /// Generates the constraints that make `id` unique in the new table `name`, and its
     /// distribution clause, which may be empty.
     fn keys_and_distribution(&mut self, name: &str) -> (String, String) {
-        let is_explicit = self.sometimes(Kind::Distribution, 60);
+        let is_explicit = self.sometimes(Kind::Distribution, 75);
+        let (may_be_keyless, may_be_global) =
+            (self.allows(Kind::Keyless), self.allows(Kind::GlobalTable));
         let (choice, fresh) = (self.rng.below(10), self.model.fresh_name(""));
         let table = self.table_mut(name);
         match choice {
-            0 | 1 => {
+            0 | 1 if may_be_keyless => {
                 table.has_unique_id = true;
-                ("unique (id)".to_owned(), String::new())
+                table.properties.insert(Kind::Keyless);
+                (format!("constraint keyless{fresh} unique (id)"), String::new())
             }
             2 | 3 if is_explicit => {
                 let part = format!("col{fresh}");
                 let column = Column::new(part.clone(), "int4");
                 table.columns.push(Column { is_key: true, is_required: true, ..column });
                 table.primary_key = PrimaryKey::Fixed;
+                table.properties.insert(Kind::Distribution);
                 let keys = match choice {
                     2 => format!("{part} int4 default 1, primary key ({part}, id), unique (id)"),
                     _ => format!("{part} int4 not null default 1, primary key (id)"),
@@ -167,7 +211,8 @@ impl Builder {
             }
             _ => {
                 table.primary_key = PrimaryKey::Named(format!("pk{fresh}"));
-                let is_global = is_explicit && choice < 6;
+                let is_global = is_explicit && may_be_global && choice < 6;
+                table.properties.extend(is_global.then_some(Kind::GlobalTable));
                 let distribution = if is_global { " distributed globally" } else { "" };
                 (format!("constraint pk{fresh} primary key (id)"), distribution.to_owned())
             }
@@ -177,7 +222,7 @@ impl Builder {
     /// Adds a column to the model of `table`, and returns its definition. Unless the table
     /// `is_new`, the definition is valid for any existing rows.
     fn new_column(&mut self, table: &str, is_new: bool) -> String {
-        let common = ["int4", "int4", "text", "text", "timestamp", "timestamptz"];
+        let common = ["int4", "int4", "text", "text", "timestamp", "timestamptz", "mood"];
         let info = match self.rng.percent(55) {
             true => types::find(self.rng.pick::<Type>(&common)).expect("the type is known"),
             false => self.rng.pick(TYPES),
@@ -186,7 +231,7 @@ impl Builder {
         let mut text = format!("{} {}", column.name, self.rng.pick(info.columns));
         column.is_distinct = ["int4", "text"].contains(&column.ty) && self.rng.percent(35);
         match self.rng.below(10) {
-            0..5 if column.is_distinct && is_new => {
+            0..5 if column.is_distinct && is_new && !self.table_mut(table).is_partitioned() => {
                 self.table_mut(table).has_other_unique_key = true;
                 text.push_str(" unique");
             }
@@ -229,6 +274,7 @@ impl Builder {
             self.rng.choose(others)?.name.clone()
         };
         self.table_mut(table).has_foreign_key = true;
+        self.table_mut(table).properties.insert(Kind::ForeignKey);
         let mut clause = format!("references {parent} (id)");
         if self.sometimes(Kind::ReferentialAction, 70) {
             clause.push_str(self.rng.pick::<&str>(&REFERENTIAL_ACTIONS));
@@ -243,6 +289,7 @@ impl Builder {
     fn serial_column(&mut self, table: &str) -> String {
         const FORMS: [&str; 4] =
             ["serial", "bigserial", "serial unique", "int8 generated by default as identity"];
+        self.table_mut(table).has_serial_column = true;
         let name = self.model.add_object(ObjectKind::HiddenColumn, SERIAL_PREFIX, Some(table));
         format!("{name} {}", self.rng.pick(&FORMS))
     }
@@ -379,13 +426,14 @@ impl Builder {
             id.ty = "int8";
             return Some("alter column id type int8".to_owned());
         }
-        let (model, mut rng) = (self.model.clone(), self.rng.fork());
+        let (model, choice) = (self.model.clone(), self.rng.below(CONVERSIONS.len()));
         let column = self.pick_column(table, |column| !model.is_used_by_view(&column.name))?;
-        let conversion = rng.choose(CONVERSIONS.iter().filter(|conversion| {
+        let fitting: Vec<&Conversion> = Vec::from_iter(CONVERSIONS.iter().filter(|conversion| {
             conversion.from.is_none_or(|ty| ty == column.ty)
                 && (conversion.keeps_rules || !column.is_constrained)
                 && (conversion.is_injective || !column.is_distinct)
-        }))?;
+        }));
+        let conversion = fitting.get(choice % fitting.len().max(1))?;
         column.ty = conversion.to;
         let clause = conversion.clause.replace("{}", &column.name);
         Some(format!("alter column {} type {clause}", column.name))
@@ -460,7 +508,7 @@ impl Builder {
 
     /// Generates the columns of a unique key of `table`, which the rows may violate.
     fn unique_key(&mut self, table: &str) -> Option<String> {
-        let includes_id = self.rng.percent(40);
+        let includes_id = self.rng.percent(40) || self.table_mut(table).is_partitioned();
         self.table_mut(table).has_other_unique_key |= !includes_id;
         let column = self.pick_column(table, |column| types::is_ordered(column.ty))?;
         column.is_constrained |= !column.is_distinct;

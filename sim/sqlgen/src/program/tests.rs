@@ -2,12 +2,19 @@
 
 use std::collections::BTreeSet;
 
+use arbitrary::{Arbitrary, Unstructured};
+
 use super::*;
+use crate::rng::SeededRng;
 
 const LENGTH: usize = 60;
 
 fn program(seed: u64) -> Program {
-    generate(seed, LENGTH, &BTreeSet::new())
+    without(seed, &BTreeSet::new())
+}
+
+fn without(seed: u64, omitted: &BTreeSet<Kind>) -> Program {
+    generate(SeededRng::new(seed, 0), LENGTH, omitted)
 }
 
 /// Returns the requests of `transaction` as text. The requests in `failing` fail.
@@ -33,6 +40,18 @@ fn programs_depend_only_on_the_seed() {
 }
 
 #[test]
+fn late_input_of_a_fuzzer_changes_only_the_end_of_a_program() {
+    let guided = |late: u8| {
+        let early = (0..3_000u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 24) as u8);
+        let input: Vec<u8> = early.chain([late; 50]).collect();
+        let rng = SeededRng::arbitrary(&mut Unstructured::new(&input)).unwrap();
+        generate(rng, 4 * LENGTH, &BTreeSet::new()).transactions
+    };
+    let (first, second) = (guided(30), guided(77));
+    assert!(first[..20] == second[..20] && first != second);
+}
+
+#[test]
 fn every_kind_is_generated() {
     let mut missing: BTreeSet<Kind> = Kind::ALL.iter().copied().collect();
     for transaction in (0..100).flat_map(|seed| program(seed).transactions) {
@@ -42,6 +61,9 @@ fn every_kind_is_generated() {
             if statement.text.contains(statement.kind.keyword()) {
                 missing.remove(&statement.kind);
             }
+            if statement.context.contains(&Kind::Repeat) {
+                missing.remove(&Kind::Repeat);
+            }
         }
     }
     assert_eq!(missing, BTreeSet::new());
@@ -49,10 +71,11 @@ fn every_kind_is_generated() {
 
 #[test]
 fn omitted_kinds_are_not_generated() {
-    let opening = [Kind::Enum, Kind::Domain, Kind::Composite, Kind::Collation, Kind::CreateTable];
+    use Kind::{Collation, Composite, CreateTable, Domain, Enum, Prelude};
+    let opening = [Enum, Domain, Composite, Collation, Prelude, CreateTable];
     for kind in Kind::ALL.iter().filter(|kind| !opening.contains(kind)) {
         let omitted = BTreeSet::from([*kind]);
-        for transaction in (0..4).flat_map(|seed| generate(seed, LENGTH, &omitted).transactions) {
+        for transaction in (0..4).flat_map(|seed| without(seed, &omitted).transactions) {
             let has_kind = transaction.statements().iter().any(|other| other.kind == *kind);
             let has_feature =
                 kind.group() == Group::Feature && script(&transaction).contains(kind.keyword());
@@ -64,7 +87,7 @@ fn omitted_kinds_are_not_generated() {
 #[test]
 fn ddl_can_be_kept_out_of_transactions() {
     let omitted = Kind::named("ddl-in-transaction").into_iter().collect();
-    for transaction in (0..30).flat_map(|seed| generate(seed, LENGTH, &omitted).transactions) {
+    for transaction in (0..30).flat_map(|seed| without(seed, &omitted).transactions) {
         let is_single = matches!(transaction, Transaction::Single(_));
         assert!(is_single || !transaction.has_ddl(), "{}", script(&transaction));
     }

@@ -1,0 +1,353 @@
+//! The comparison of generated programs on two servers, without faults.
+//!
+//! Most wrong answers need no fault and no second client, only the right combination of a statement,
+//! a table and a placement. A run on the light host is far cheaper than a whole simulation, so it can
+//! try many more combinations.
+//!
+//! ```text
+//!   seed or fuzzer ──► Case ──► a simulated cluster, or a real one ──► transcript ──┐
+//!                       ▲ └───► PostgreSQL, or the reference ────────► transcript ──┴──► Mismatch
+//!                       └──────────────────────── shrink ◄─────────────────────────────────┘
+//! ```
+//!
+//! The reference is one instance without plan cache, shortcuts and optional rewrites. It shares the
+//! parser, the binder and the write pipeline with the cluster, so only PostgreSQL finds their bugs.
+
+mod accepted;
+mod server;
+mod summary;
+
+use std::collections::BTreeSet;
+use std::fmt::Write;
+
+use arbitrary::{Arbitrary, Unstructured};
+use basalt_core::runtime::probe::{self, Canary};
+use basalt_sqlgen::program::audit::{self, Audience};
+use basalt_sqlgen::program::{
+    self, Comparison, Difference, Group, Kind, Namespace, Program, Purpose, Reply, Request,
+    Requests, Transaction, words,
+};
+use basalt_sqlgen::rng::SeededRng;
+
+use crate::run::catch_panic;
+use server::{Deployment, Remote, Server, Simulated};
+pub use summary::Summary;
+
+/// The number of transactions per program.
+const LENGTH: usize = 100;
+const INT4_ARRAY_OID: u32 = 1007;
+const FIRST_USER_OID: u32 = 16384;
+
+/// A program, and the cluster on which it runs.
+#[derive(Clone)]
+pub struct Case {
+    /// The seed, which keeps the program's names apart from those of other programs on a real server.
+    seed: u64,
+    deployment: Deployment,
+    program: Program,
+}
+
+impl Case {
+    /// Generates the case of `seed`, without statements of the `omitted` kinds.
+    pub fn new(seed: u64, omitted: &BTreeSet<Kind>) -> Case {
+        Case { seed, ..Case::generate(SeededRng::new(seed, 0), omitted) }
+    }
+
+    fn generate(mut rng: SeededRng, omitted: &BTreeSet<Kind>) -> Case {
+        let deployment = Deployment::generate(&mut rng);
+        Case { seed: 0, deployment, program: program::generate(rng, LENGTH, omitted) }
+    }
+}
+
+impl<'a> Arbitrary<'a> for Case {
+    fn arbitrary(input: &mut Unstructured<'a>) -> arbitrary::Result<Case> {
+        Ok(Case::generate(input.arbitrary()?, &BTreeSet::new()))
+    }
+}
+
+/// Compares the case that a fuzzer's `input` selects with the reference. Panics with a script if
+/// they differ.
+pub fn fuzz(input: &[u8]) {
+    let Ok(case) = Case::arbitrary(&mut Unstructured::new(input)) else { return };
+    let servers = Servers::default();
+    if let Some(mismatch) = servers.compare(&case).mismatch {
+        panic!("{}", servers.shrink(&case, mismatch, 200).script);
+    }
+}
+
+/// One request of a run, and its result.
+struct Exchange {
+    /// The index of the request's transaction in the program.
+    transaction: usize,
+    request: Request,
+    /// The reply, or else why the server has given none.
+    reply: Result<Reply, String>,
+    /// The ways in which the server has executed the request, from [`server::PATHS`].
+    paths: Vec<&'static str>,
+}
+
+/// A difference that has no accepted reason.
+pub struct Mismatch {
+    /// A short description, which is the same for similar mismatches and is kept by shrinking.
+    pub symptom: String,
+    /// The statements up to the mismatch as input for psql, with both replies in comments.
+    pub script: String,
+    transaction: usize,
+}
+
+/// The result of the comparison of one case.
+#[derive(Default)]
+pub struct Outcome {
+    pub mismatch: Option<Mismatch>,
+    /// The exchanges of the cluster on which both servers agree.
+    agreed: Vec<Exchange>,
+    /// The reason of each accepted difference.
+    accepted: Vec<&'static str>,
+}
+
+/// The two servers that are compared.
+#[derive(Default)]
+pub struct Servers {
+    /// The URL of PostgreSQL, or `None` for the reference.
+    pub postgres: Option<String>,
+    /// The URLs of the instances of a real cluster. If there are none, a cluster is simulated.
+    pub instances: Vec<String>,
+    /// The bugs that are planted in the simulated cluster.
+    pub canaries: Vec<Canary>,
+}
+
+impl Servers {
+    /// Runs `case` on both servers, and compares their replies up to the first difference after which
+    /// their contents may differ.
+    pub fn compare(&self, case: &Case) -> Outcome {
+        probe::begin_run(self.canaries.clone(), None);
+        let actual = record(case, || match self.instances.as_slice() {
+            [] => Ok(Box::new(Simulated::start(&case.deployment)?)),
+            urls => Ok(Box::new(Remote::new(urls, false, case))),
+        });
+        probe::begin_reference();
+        let expected = record(case, || match &self.postgres {
+            None => Ok(Box::new(Simulated::start(&case.deployment.reference())?)),
+            Some(url) => Ok(Box::new(Remote::new(std::slice::from_ref(url), true, case))),
+        });
+        probe::begin_run(Vec::new(), None);
+        self.judge(case, expected, actual)
+    }
+
+    fn judge(&self, case: &Case, expected: Vec<Exchange>, actual: Vec<Exchange>) -> Outcome {
+        let (mut outcome, mut script) = (Outcome::default(), String::new());
+        let (oracle, deployment) = (self.oracle_name(), &case.deployment);
+        for (expected, actual) in expected.into_iter().zip(actual) {
+            let (request, transaction) = (&actual.request, actual.transaction);
+            let Some(difference) = self.difference(request, &expected.reply, &actual.reply) else {
+                if !is_audit(case, transaction) {
+                    let error = actual.reply.iter().filter(|reply| reply.error.is_some());
+                    let _ = writeln!(script, "{request}");
+                    script.extend(error.map(|reply| format!("-- {reply}\n")));
+                }
+                outcome.agreed.push(actual);
+                continue;
+            };
+            let describe = |reply: &Result<Reply, String>| match reply {
+                Ok(Reply { error: Some(error), .. }) => {
+                    format!("{} {}", error.sqlstate, error.message)
+                }
+                Ok(_) => format!("success ({})", difference.aspect),
+                Err(problem) => format!("no reply: {problem}"),
+            };
+            let results = [describe(&expected.reply), describe(&actual.reply)];
+            let role = if is_under_role(&script) { "" } else { "as superuser" };
+            let source = format!("{role}\n{}\n{}", request.text, definition_of(request, &script));
+            if let Some(reason) = accepted::reason(&results, &source) {
+                outcome.accepted.push(reason);
+                if is_harmless(&expected, &actual) {
+                    continue;
+                }
+                break;
+            }
+            let Difference { expected, actual, .. } = &difference;
+            let script = format!(
+                "-- {deployment}\n{script}{request}\n-- {oracle}: {expected}\n-- Basalt: {actual}\n"
+            );
+            let symptom = summary::shape(&format!("{oracle}: {}; Basalt: {}", results[0], results[1]));
+            outcome.mismatch = Some(Mismatch { symptom, script, transaction });
+            break;
+        }
+        outcome
+    }
+
+    fn oracle_name(&self) -> &'static str {
+        if self.postgres.is_some() { "PostgreSQL" } else { "reference" }
+    }
+
+    fn difference(
+        &self,
+        request: &Request,
+        expected: &Result<Reply, String>,
+        actual: &Result<Reply, String>,
+    ) -> Option<Difference> {
+        // The reference would agree with an internal error, or with the refusal of a valid statement.
+        let is_suspect = |reply: &Reply| {
+            reply.error.as_ref().is_some_and(|error| {
+                error.sqlstate.starts_with("XX")
+                    || self.postgres.is_none()
+                        && error.sqlstate == "0A000"
+                        && error.message.ends_with(" is not supported")
+            })
+        };
+        match (expected, actual) {
+            (Ok(expected), Ok(actual)) if !is_suspect(actual) => {
+                // Nothing interrupts this client, so its sequences have no gaps.
+                let is_sequence = request.comparison == Comparison::SequenceValue;
+                let rule = if is_sequence { Comparison::Unordered } else { request.comparison };
+                expected.difference(actual, rule)
+            }
+            _ => {
+                let [expected, actual] = [expected, actual]
+                    .map(|reply| reply.as_ref().map_or_else(String::clone, Reply::to_string));
+                Some(Difference { aspect: "outcome", expected, actual })
+            }
+        }
+    }
+
+    /// Returns the mismatch of the smallest variant of `case` that has the symptom of `mismatch`,
+    /// among at most `runs` variants.
+    pub fn shrink(&self, case: &Case, mut mismatch: Mismatch, mut runs: usize) -> Mismatch {
+        let mut best = case.clone();
+        best.program.transactions.truncate(mismatch.transaction + 1);
+        let mut fails = |candidate: &Case| {
+            let Some(remaining) = runs.checked_sub(1) else { return false };
+            runs = remaining;
+            let found = self.compare(candidate).mismatch;
+            let same = found.filter(|found| found.symptom == mismatch.symptom);
+            same.map(|found| mismatch = found).is_some()
+        };
+        let single = Case { deployment: best.deployment.reference(), ..best.clone() };
+        if self.instances.is_empty() && fails(&single) {
+            best = single;
+        }
+        program::shrink(&best.program, &mut |program| {
+            fails(&Case { program: program.clone(), seed: best.seed, deployment: best.deployment })
+        });
+        mismatch
+    }
+}
+
+/// Returns whether the transaction at index `at` is an audit. One follows the end of the program.
+fn is_audit(case: &Case, at: usize) -> bool {
+    let transactions = &case.program.transactions;
+    transactions.get(at).map_or(at > transactions.len(), |found| *found == Transaction::Audit)
+}
+
+/// Returns the line of `script` that defines the routine or prepared statement that `request` runs.
+fn definition_of<'a>(request: &Request, script: &'a str) -> &'a str {
+    let name = words(&request.text).find(|word| word.starts_with("routine") || word.starts_with("plan"));
+    let names = |line: &&str| words(line).any(|word| Some(word) == name);
+    script.lines().find(names).unwrap_or_default()
+}
+
+/// Returns whether a role other than the superuser may be current at the end of `script`.
+fn is_under_role(script: &str) -> bool {
+    let sets = |line: &str| {
+        line.starts_with("set ") && (line.contains(" role") || line.contains(" authorization"))
+    };
+    let resets = |line: &str| line.starts_with("reset ") || line.contains("new session");
+    let last = script.lines().rfind(|line| sets(line) || resets(line));
+    last.is_some_and(|line| sets(line) && !line.contains(" none"))
+}
+
+/// Returns whether both servers still have the same contents, although their replies differ.
+fn is_harmless(expected: &Exchange, actual: &Exchange) -> bool {
+    let (Ok(first), Ok(second)) = (&expected.reply, &actual.reply) else { return false };
+    let is_query =
+        matches!(actual.request.purpose, Purpose::Statement(kind) if kind.group() == Group::Query);
+    first.status == second.status && (is_query || first.error.is_some() && second.error.is_some())
+}
+
+/// Runs the program of `case` and a final audit on the server that `start` returns. If the server
+/// fails, the last exchange has no reply.
+fn record(case: &Case, start: impl FnOnce() -> Result<Box<dyn Server>, String>) -> Vec<Exchange> {
+    basalt_core::types::interned::reset();
+    let namespace = Namespace::numbered(case.seed);
+    let mut recorder =
+        Recorder { pending: namespace.session_setup(), namespace, at: 0, exchanges: Vec::new() };
+    let repeat = format!("basalt-sim sql --seeds {}..{}", case.seed, case.seed + 1);
+    let result = catch_panic(repeat, || recorder.run(&mut *start()?, &case.program));
+    if let Err(problem) = result.and_then(|result| result) {
+        let (transaction, request) = (recorder.at, recorder.pending);
+        recorder.exchanges.push(Exchange { transaction, request, reply: Err(problem), paths: vec![] });
+    }
+    recorder.exchanges
+}
+
+/// A client that runs a program and keeps the replies.
+struct Recorder {
+    namespace: Namespace,
+    /// The index of the current transaction.
+    at: usize,
+    /// The latest request.
+    pending: Request,
+    exchanges: Vec<Exchange>,
+}
+
+impl Recorder {
+    fn run(&mut self, server: &mut dyn Server, program: &Program) -> Result<(), String> {
+        server.connect()?;
+        for request in self.namespace.database_setup() {
+            server.require(&request)?;
+        }
+        self.send(server, self.namespace.session_setup())?;
+        let ending = [Transaction::Reconnect, Transaction::Audit];
+        for (at, transaction) in program.transactions.iter().chain(&ending).enumerate() {
+            self.at = at;
+            let (mut requests, mut status) = (Requests::new(transaction, &self.namespace, None), b'I');
+            while let Some(request) = requests.next(status) {
+                status = self.send(server, request)?.status;
+            }
+            if *transaction == Transaction::Audit {
+                self.audit(server)?;
+            } else if transaction.ends_session() {
+                server.connect()?;
+                // The comment tells the reader of a script that a new session begins.
+                let setup = self.namespace.session_setup().text;
+                self.send(server, self.namespace.request(&format!("/* new session */ {setup}")))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn audit(&mut self, server: &mut dyn Server) -> Result<(), String> {
+        let mut queries = audit::catalog_queries(&self.namespace, Audience::BasaltAndPostgres);
+        let relations = self.send(server, queries.remove(0))?;
+        queries.extend(audit::table_queries(&self.namespace, &relations));
+        queries.into_iter().try_for_each(|query| self.send(server, query).map(drop))
+    }
+
+    fn send(&mut self, server: &mut dyn Server, request: Request) -> Result<Reply, String> {
+        self.pending = request.clone();
+        let (mut reply, paths) = server.run(&request)?;
+        // Basalt describes an array of a domain as an array of its base type.
+        for (_, oid) in reply.results.iter_mut().flat_map(|result| &mut result.columns) {
+            *oid = if *oid == INT4_ARRAY_OID { FIRST_USER_OID } else { *oid };
+        }
+        let exchange = Exchange { transaction: self.at, request, reply: Ok(reply.clone()), paths };
+        self.exchanges.push(exchange);
+        Ok(reply)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn planted_bug_shrinks_to_a_short_script() {
+        let servers = Servers { canaries: vec![Canary::LoseLastRow], ..Servers::default() };
+        let mut cases = (0..10).map(|seed| Case::new(seed, &BTreeSet::new()));
+        let (mismatch, case) =
+            cases.find_map(|case| Some((servers.compare(&case).mismatch?, case))).unwrap();
+        assert!(Servers::default().compare(&case).mismatch.is_none());
+        let script = servers.shrink(&case, mismatch, 200).script;
+        assert!(script.lines().count() <= 15, "{script}");
+    }
+}

@@ -1,0 +1,206 @@
+//! The servers on which a program can run: a cluster on the light host, or a real server.
+
+use std::fmt::{self, Display, Formatter};
+
+use basalt_core::ColdLimits;
+use basalt_core::runtime::probe;
+use basalt_sqlgen::program::{Namespace, Reply, Request};
+use basalt_sqlgen::rng::SeededRng;
+
+use super::Case;
+use crate::light_cluster::Cluster;
+use crate::oracle::postgres::Postgres;
+use crate::oracle::serial::Database;
+use crate::workload::{SECOND_NS, wire};
+
+/// The number of buckets, which one, two or three replica sets can share equally.
+const BUCKETS: u16 = 12;
+/// The ways in which a simulated cluster can execute a statement. Several can apply at once.
+pub const PATHS: [&str; 5] = [LOCAL, FORWARDED, "distributed", "sliced", IN_BLOCK];
+const LOCAL: &str = "local";
+const FORWARDED: &str = "forwarded";
+const IN_BLOCK: &str = "in-block";
+/// The coverage marks that reveal the remaining paths.
+const MARKS: [(&str, &str); 2] = [
+    ("statement: over several replica sets", "distributed"),
+    ("statement: more than one slice", "sliced"),
+];
+/// The query that lists the statements that remove a program's objects, schemas first.
+const CLEANUP: &str = "\
+    select 'drop schema ' || nspname || ' cascade' as text, 1 from pg_namespace \
+    where starts_with(nspname, 'app_') or nspname = 'harness_app_' union all \
+    select 'drop role ' || rolname, 2 from pg_roles where starts_with(rolname, 'app_') order by 2";
+
+/// A database with one session. The methods fail if the server does not reply.
+pub trait Server {
+    /// Replaces the session with a new one, possibly on another instance.
+    fn connect(&mut self) -> Result<(), String>;
+
+    /// Returns the reply to `request`, and the [`PATHS`] that it is known to have taken.
+    fn run(&mut self, request: &Request) -> Result<(Reply, Vec<&'static str>), String>;
+
+    /// Runs `request`, and also fails if the reply is an error.
+    fn require(&mut self, request: &Request) -> Result<Reply, String> {
+        let (reply, _) = self.run(request)?;
+        if reply.error.is_none() { Ok(reply) } else { Err(format!("{request} fails: {reply}")) }
+    }
+}
+
+/// The topology and the limits of a simulated cluster.
+#[derive(Clone, Copy)]
+pub struct Deployment {
+    /// The number of replica sets, of one instance each.
+    instances: u16,
+    has_home: bool,
+    /// The rows per time slice, per log entry and per page, or `None` for the production sizes.
+    sizes: Option<[usize; 3]>,
+    /// Whether queries spill, and cold tables are flushed, after a few kilobytes.
+    spills: bool,
+    uses_extended_protocol: bool,
+    /// The seed of the instances, and of the choice among them.
+    seed: u64,
+}
+
+impl Deployment {
+    pub fn generate(rng: &mut SeededRng) -> Deployment {
+        let sizes = [8 << rng.below(4), rng.between(2, 16), rng.between(2, 16)];
+        Deployment {
+            instances: *rng.pick(&[1, 2, 2, 3, 3]),
+            has_home: rng.percent(35),
+            sizes: rng.percent(60).then_some(sizes),
+            spills: rng.percent(40),
+            uses_extended_protocol: rng.percent(50),
+            seed: rng.below(256) as u64,
+        }
+    }
+
+    /// Returns the simplest deployment that has the same catalog.
+    pub fn reference(self) -> Deployment {
+        Deployment { instances: 1, sizes: None, spills: false, uses_extended_protocol: false, ..self }
+    }
+}
+
+impl Display for Deployment {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let placement = if self.has_home { "home" } else { "sharded" };
+        write!(f, "replica sets: {}, default_placement: {placement}", self.instances)?;
+        if let Some([slice, entry, page]) = self.sizes {
+            write!(f, ", rows per slice: {slice}, per entry: {entry}, per page: {page}")?;
+        }
+        f.write_str(if self.spills { ", early spills" } else { "" })?;
+        f.write_str(if self.uses_extended_protocol { ", extended protocol" } else { "" })
+    }
+}
+
+/// A cluster on the light host.
+pub struct Simulated {
+    cluster: Cluster,
+    deployment: Deployment,
+    rng: SeededRng,
+}
+
+impl Simulated {
+    /// Starts a cluster, and waits until its buckets are balanced.
+    pub fn start(deployment: &Deployment) -> Result<Simulated, String> {
+        let Deployment { instances, seed, .. } = *deployment;
+        let mut cluster = Cluster::new(seed, BUCKETS, 1);
+        let limits = &mut cluster.limits;
+        if let Some(sizes) = deployment.sizes {
+            [limits.slice_rows, limits.entry_rows, limits.page_rows] = sizes;
+        }
+        if deployment.spills {
+            (limits.spill_from, limits.cold) = (8 << 10, ColdLimits::tiny());
+        }
+        for node in 0..instances {
+            cluster.grow_to(node + 1);
+            cluster.wait_for(|cluster| Ok(cluster.is_ready(node).then_some(())))?;
+        }
+        cluster.connect(0)?;
+        let is_balanced = format!(
+            "select count(*) = {instances} from (select from _pico_bucket \
+             group by current_replicaset_name \
+             having sum(bucket_id_end - bucket_id_start + 1) = {}) as shares",
+            BUCKETS / instances
+        );
+        while cluster.query(&is_balanced)?.single_value() != Some("t") {
+            cluster.run_for(SECOND_NS / 4)?;
+            if cluster.now_ns > 120 * SECOND_NS {
+                return Err("the buckets are not balanced".to_owned());
+            }
+        }
+        let mut server = Simulated { cluster, deployment: *deployment, rng: SeededRng::new(seed, 0) };
+        if deployment.has_home {
+            let request = Namespace::numbered(0).request("alter system set default_placement = home");
+            server.require(&request)?;
+        }
+        Ok(server)
+    }
+}
+
+impl Server for Simulated {
+    fn connect(&mut self) -> Result<(), String> {
+        self.cluster.connect(self.rng.below(self.deployment.instances.into()) as u16)
+    }
+
+    fn run(&mut self, request: &Request) -> Result<(Reply, Vec<&'static str>), String> {
+        let (marks_before, messages) = (probe::marks_reached(), self.cluster.rpc_messages);
+        self.cluster.send_bytes(wire::encode(request, self.deployment.uses_extended_protocol));
+        let reply = wire::decode(self.cluster.wait_for(Cluster::take_reply)?);
+        let marks = probe::marks_reached();
+        let reached = MARKS.iter().filter(|(mark, _)| marks.get(mark) != marks_before.get(mark));
+        let mut paths: Vec<&'static str> = reached.map(|(_, path)| *path).collect();
+        if !paths.contains(&"distributed") {
+            paths.push(if self.cluster.rpc_messages == messages { LOCAL } else { FORWARDED });
+        }
+        paths.extend((reply.status != b'I').then_some(IN_BLOCK));
+        Ok((reply, paths))
+    }
+}
+
+/// A real server, on which the program's objects are removed before and after the run.
+pub struct Remote {
+    /// The URL of each instance.
+    urls: Vec<String>,
+    is_postgres: bool,
+    namespace: Namespace,
+    rng: SeededRng,
+    session: Option<Postgres>,
+}
+
+impl Remote {
+    pub fn new(urls: &[String], is_postgres: bool, case: &Case) -> Remote {
+        let (namespace, rng) = (Namespace::numbered(case.seed), SeededRng::new(case.seed, 1));
+        Remote { urls: urls.to_vec(), is_postgres, namespace, rng, session: None }
+    }
+
+    fn clean_up(&mut self) -> Result<(), String> {
+        let objects = self.require(&self.namespace.request(CLEANUP))?;
+        let session = self.session.as_mut().expect("the server has replied");
+        for row in objects.results.iter().flat_map(|result| &result.rows) {
+            session.query(row[0].as_deref().unwrap_or_default())?;
+        }
+        Ok(())
+    }
+}
+
+impl Server for Remote {
+    fn connect(&mut self) -> Result<(), String> {
+        let is_first = self.session.take().is_none();
+        self.session = Some(Postgres::open(self.rng.pick::<String>(&self.urls))?);
+        if is_first { self.clean_up() } else { Ok(()) }
+    }
+
+    fn run(&mut self, request: &Request) -> Result<(Reply, Vec<&'static str>), String> {
+        let request = if self.is_postgres { request.for_postgres() } else { request.clone() };
+        let session = self.session.as_mut().ok_or("there is no session")?;
+        Ok((session.run(&request)?, Vec::new()))
+    }
+}
+
+impl Drop for Remote {
+    fn drop(&mut self) {
+        // The first connection cleans up. If it fails, the next run of this seed tries again.
+        self.session = None;
+        let _ = self.connect();
+    }
+}
