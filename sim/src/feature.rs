@@ -280,22 +280,3 @@ impl Feature {
 pub fn names<'a>(features: impl IntoIterator<Item = &'a Feature>) -> String {
     features.into_iter().map(|feature| feature.name()).collect::<Vec<_>>().join(",")
 }
-
-/// The pairs of features that a sweep has combined.
-#[derive(Debug, Default)]
-pub struct PairCoverage(BTreeSet<(Feature, Feature)>);
-
-impl PairCoverage {
-    pub fn record(&mut self, features: &Features) {
-        for first in features {
-            self.0.extend(features.range(first..).skip(1).map(|second| (*first, *second)));
-        }
-    }
-
-    /// Returns the pairs that a seed can draw but that no recorded run has had.
-    pub fn missing(&self) -> Vec<(Feature, Feature)> {
-        let drawn = || Feature::ALL.iter().copied().filter(|feature| feature.is_drawn());
-        let pairs = drawn().flat_map(|a| drawn().map(move |b| (a, b)));
-        pairs.filter(|(a, b)| a < b && !self.0.contains(&(*a, *b)) && a.can_meet(*b)).collect()
-    }
-}

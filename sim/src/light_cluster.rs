@@ -105,7 +105,8 @@ impl Cluster {
     }
 
     fn boot(&mut self, node: u16) {
-        let (config, mut seed) = (config(node, self.limits.clone(), self.replication_factor), [0; 32]);
+        let (config, mut seed) =
+            (config(node, self.limits.clone(), self.replication_factor), [0; 32]);
         self.rng.fill(&mut seed);
         let instance = &mut self.machines[usize::from(node)].instance;
         instance.insert(Instance::new(config, seed)).archive_cold_files(&self.archive);

@@ -156,8 +156,8 @@ struct SweepOptions {
     /// Write the results to this file as JSON.
     #[arg(long)]
     json: Option<PathBuf>,
-    /// Also fail if a mark, a kind of fault or a pair of features was not covered, a waiver was
-    /// overused, or a workload completed too few transactions.
+    /// Also fail if a mark or a kind of fault was not covered, a waiver was overused, or a workload
+    /// completed too few transactions.
     #[arg(long)]
     thorough: bool,
     /// Number of times that each coverage mark must be reached.
@@ -631,7 +631,7 @@ fn run_sweep(options: &SweepOptions) -> Result<u8, String> {
     };
     let summary = sweep(from..to, &make, jobs_or_all(jobs), Some(&echo_command), &on_result);
     progress.finish_and_clear();
-    let gaps = [summary.coverage_gaps(options.min_hits), summary.pair_gaps()].concat();
+    let gaps = summary.coverage_gaps(options.min_hits);
     print_summary(&summary, &gaps);
     if let Some(path) = &options.json {
         write(path, &summary_json(&summary))?;

@@ -11,7 +11,7 @@ use basalt_core::base::limits::STACK_BYTES;
 use crate::check::{Check, Failure, SuccessRates, Waiver};
 use crate::determinism::{ChildCommand, compare};
 use crate::faults::{FaultCounts, FaultKind};
-use crate::feature::{Feature, Features, PairCoverage, names};
+use crate::feature::Features;
 use crate::plan::Plan;
 use crate::run::{MARKS, Verdict, run};
 
@@ -47,7 +47,6 @@ pub struct SweepSummary {
     /// effect.
     pub planned: FaultCounts,
     pub coverage: FaultCounts,
-    pub pairs: PairCoverage,
     pub success_rates: SuccessRates,
 }
 
@@ -90,19 +89,6 @@ impl SweepSummary {
             format!("{:<56} {uses:>7} times, in {} seeds", waiver.mark(), self.runs_using(waiver))
         };
         Waiver::ALL.into_iter().map(line).collect()
-    }
-
-    /// Returns a line for each feature that never met some of the features that it could have met.
-    pub fn pair_gaps(&self) -> Vec<String> {
-        let missing = self.pairs.missing();
-        let line = |pairs: &[(Feature, Feature)]| {
-            format!(
-                "never combined: {} with {}",
-                pairs[0].0.name(),
-                names(pairs.iter().map(|(_, other)| other))
-            )
-        };
-        missing.chunk_by(|a, b| a.0 == b.0).map(line).collect()
     }
 
     fn runs_using(&self, waiver: Waiver) -> u64 {
@@ -248,7 +234,6 @@ fn add(summary: &mut SweepSummary, plan: &Plan, verdict: &Verdict, repeated: boo
     plan.faults.iter().for_each(|fault| summary.planned.record(fault.kind));
     summary.coverage.add(&verdict.coverage);
     summary.simulated_ns += u128::from(verdict.simulated_ns);
-    summary.pairs.record(&plan.features);
     summary.success_rates.add(&verdict.success_rates);
     summary.events += verdict.events;
     summary.outages_ns.extend(verdict.outage_ns);

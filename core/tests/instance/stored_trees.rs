@@ -141,8 +141,7 @@ fn generated_views_survive_renames_and_dumps() {
         for statement in schema::EXTENSIONS.iter().chain(&schema::PRELUDE) {
             execute(&mut session, statement);
         }
-        for statement in tables.iter().flat_map(|table| &table.definition)
-        {
+        for statement in tables.iter().flat_map(|table| &table.definition) {
             session.run(statement);
         }
         let mut views = Vec::new();

@@ -89,10 +89,12 @@ pub fn without_distribution(text: &str) -> String {
 /// Returns the `edge` table, which has a column of each type and is filled with boundary values.
 pub fn edge() -> Table {
     let mut columns = vec![TableColumn { name: "id".into(), ty: "int4" }];
-    columns.extend(TYPES.iter().enumerate().map(|(at, row)| TableColumn {
-        name: format!("c{}", at + 2),
-        ty: row.name,
-    }));
+    columns.extend(
+        TYPES
+            .iter()
+            .enumerate()
+            .map(|(at, row)| TableColumn { name: format!("c{}", at + 2), ty: row.name }),
+    );
     let declared: Vec<String> =
         columns[1..].iter().map(|column| format!("{} {}", column.name, column.ty)).collect();
     let row = |id: usize| {

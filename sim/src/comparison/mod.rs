@@ -169,7 +169,8 @@ impl Servers {
             let script = format!(
                 "-- {deployment}\n{script}{request}\n-- {oracle}: {expected}\n-- Basalt: {actual}\n"
             );
-            let symptom = summary::shape(&format!("{oracle}: {}; Basalt: {}", results[0], results[1]));
+            let symptom =
+                summary::shape(&format!("{oracle}: {}; Basalt: {}", results[0], results[1]));
             outcome.mismatch = Some(Mismatch { symptom, script, transaction });
             break;
         }
@@ -241,7 +242,8 @@ fn is_audit(case: &Case, at: usize) -> bool {
 
 /// Returns the line of `script` that defines the routine or prepared statement that `request` runs.
 fn definition_of<'a>(request: &Request, script: &'a str) -> &'a str {
-    let name = words(&request.text).find(|word| word.starts_with("routine") || word.starts_with("plan"));
+    let name =
+        words(&request.text).find(|word| word.starts_with("routine") || word.starts_with("plan"));
     let names = |line: &&str| words(line).any(|word| Some(word) == name);
     script.lines().find(names).unwrap_or_default()
 }
@@ -275,7 +277,12 @@ fn record(case: &Case, start: impl FnOnce() -> Result<Box<dyn Server>, String>) 
     let result = catch_panic(repeat, || recorder.run(&mut *start()?, &case.program));
     if let Err(problem) = result.and_then(|result| result) {
         let (transaction, request) = (recorder.at, recorder.pending);
-        recorder.exchanges.push(Exchange { transaction, request, reply: Err(problem), paths: vec![] });
+        recorder.exchanges.push(Exchange {
+            transaction,
+            request,
+            reply: Err(problem),
+            paths: vec![],
+        });
     }
     recorder.exchanges
 }
@@ -300,7 +307,8 @@ impl Recorder {
         let ending = [Transaction::Reconnect, Transaction::Audit];
         for (at, transaction) in program.transactions.iter().chain(&ending).enumerate() {
             self.at = at;
-            let (mut requests, mut status) = (Requests::new(transaction, &self.namespace, None), b'I');
+            let (mut requests, mut status) =
+                (Requests::new(transaction, &self.namespace, None), b'I');
             while let Some(request) = requests.next(status) {
                 status = self.send(server, request)?.status;
             }

@@ -76,7 +76,13 @@ impl Deployment {
 
     /// Returns the simplest deployment that has the same catalog.
     pub fn reference(self) -> Deployment {
-        Deployment { instances: 1, sizes: None, spills: false, uses_extended_protocol: false, ..self }
+        Deployment {
+            instances: 1,
+            sizes: None,
+            spills: false,
+            uses_extended_protocol: false,
+            ..self
+        }
     }
 }
 
@@ -128,9 +134,11 @@ impl Simulated {
                 return Err("the buckets are not balanced".to_owned());
             }
         }
-        let mut server = Simulated { cluster, deployment: *deployment, rng: SeededRng::new(seed, 0) };
+        let mut server =
+            Simulated { cluster, deployment: *deployment, rng: SeededRng::new(seed, 0) };
         if deployment.has_home {
-            let request = Namespace::numbered(0).request("alter system set default_placement = home");
+            let request =
+                Namespace::numbered(0).request("alter system set default_placement = home");
             server.require(&request)?;
         }
         Ok(server)

@@ -1,31 +1,16 @@
 //! Draws the features of a seed.
 
-use std::sync::LazyLock;
-
 use basalt_core::runtime::Rng;
 
 use crate::faults::budget::shuffle;
 use crate::feature::Feature::{self, *};
-use crate::feature::{Dimension, Features, PairCoverage};
+use crate::feature::{Dimension, Features};
 use crate::plan::Recipe;
 
 /// The numbers of workloads and of fault families at which no more are drawn. More workloads would
 /// make a run slow, and more faults would let few transactions commit.
 const WORKLOADS_MAX: usize = 2;
 const FAULT_FAMILIES_MAX: usize = 3;
-/// One in this many seeds starts from the next of the [`PAIRS`], because two rare features would
-/// otherwise hardly ever meet.
-const PAIR_EVERY: u64 = 3;
-
-/// The pairs of features that one run can have, in a fixed random order. Common features are left
-/// out, because they meet all others anyway.
-static PAIRS: LazyLock<Vec<(Feature, Feature)>> = LazyLock::new(|| {
-    let mut pairs = PairCoverage::default().missing();
-    let is_common = |feature: &Feature| feature.needs().is_empty() && feature.percent() >= 35;
-    pairs.retain(|(first, second)| !is_common(first) && !is_common(second));
-    shuffle(&mut pairs, &mut Rng::from_u64(0));
-    pairs
-});
 
 struct Selection {
     chosen: Features,
@@ -82,7 +67,7 @@ impl Selection {
 }
 
 /// Draws features that satisfy `recipe`, or names a required feature that cannot be added.
-pub(super) fn draw(recipe: &Recipe, seed: u64, rng: &mut Rng) -> Result<Features, String> {
+pub(super) fn draw(recipe: &Recipe, rng: &mut Rng) -> Result<Features, String> {
     let required: Features = recipe.with.iter().flat_map(|feature| feature.with_needs()).collect();
     let is_forbidden = |feature: &Feature| {
         recipe.without.contains(feature) || !feature.is_drawn() && !required.contains(feature)
@@ -93,11 +78,6 @@ pub(super) fn draw(recipe: &Recipe, seed: u64, rng: &mut Rng) -> Result<Features
         if !selection.add(feature) {
             return Err(format!("feature {} conflicts with the other options", feature.name()));
         }
-    }
-    if seed.is_multiple_of(PAIR_EVERY) {
-        let (first, second) = PAIRS[(seed / PAIR_EVERY % PAIRS.len() as u64) as usize];
-        selection.add(first);
-        selection.add(second);
     }
     let of = |dimension| move |feature: Feature| feature.dimension() == dimension;
     selection.draw(of(Dimension::Mode), false, usize::MAX, rng);
@@ -126,20 +106,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ten_thousand_seeds_combine_every_pair_that_the_rules_allow() {
-        let mut coverage = PairCoverage::default();
-        for seed in 500_000..510_000 {
-            let features = draw(&Recipe::default(), seed, &mut Rng::from_u64(seed)).unwrap();
+    fn every_run_has_a_workload_and_every_feature_is_drawn() {
+        let mut drawn = Features::new();
+        for seed in 0..5_000 {
+            let features = draw(&Recipe::default(), &mut Rng::from_u64(seed)).unwrap();
             assert!(features.iter().any(|feature| feature.is_workload()), "{features:?}");
-            coverage.record(&features);
+            drawn.extend(features);
         }
-        assert_eq!(coverage.missing(), []);
-        assert!(PAIRS.len() as u64 * PAIR_EVERY <= 10_000, "{} pairs", PAIRS.len());
+        assert_eq!(drawn, Feature::ALL.iter().copied().filter(|one| one.is_drawn()).collect());
     }
 
     #[test]
     fn contradictory_recipe_is_refused() {
-        let is_refused = |recipe| draw(&recipe, 0, &mut Rng::from_u64(0)).is_err();
+        let is_refused = |recipe| draw(&recipe, &mut Rng::from_u64(0)).is_err();
         assert!(is_refused(Recipe::with(&[Calm, Disks])));
         assert!(is_refused(Recipe { without: [Sharded].into(), ..Recipe::with(&[Moves]) }));
         assert!(Feature::ALL.iter().all(|feature| !is_refused(Recipe::only(&[*feature]))));

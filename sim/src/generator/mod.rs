@@ -49,7 +49,7 @@ pub const PRESETS: &[Preset] = &[
 /// Fails if `recipe` contradicts itself.
 pub fn generate(recipe: &Recipe, seed: u64) -> Result<Plan, String> {
     let root = &Rng::from_u64(seed).fork(&format!("plan/{}", crate::feature::names(&recipe.with)));
-    let features = features::draw(recipe, seed, &mut root.fork("features"))?;
+    let features = features::draw(recipe, &mut root.fork("features"))?;
     let mut plan = Plan {
         format: FORMAT,
         seed,

@@ -116,7 +116,9 @@ fn programs(plan: &Plan, rng: &mut Rng) -> SqlPlan {
             rng.range(1_000, 5_000)
         },
         programs: (0..clients)
-            .map(|_| program::generate(SeededRng::new(rng.next_u64(), 0), length as usize, &omitted))
+            .map(|_| {
+                program::generate(SeededRng::new(rng.next_u64(), 0), length as usize, &omitted)
+            })
             .collect(),
     }
 }

@@ -416,7 +416,8 @@ impl Builder {
             (generator.is_stateful, generator.calls_routines) = (true, calls_routines);
             generator.parameter = self.parameter;
             let tree = write(&mut generator);
-            let (scans, aliases, text) = (generator.scans, generator.alias_count(), tree.to_string());
+            let (scans, aliases, text) =
+                (generator.scans, generator.alias_count(), tree.to_string());
             self.rng = generator.rng;
             let relations = words(&text).filter_map(|word| self.model.relation_named(word));
             let large = relations.filter(|relation| relation.is_large()).count();

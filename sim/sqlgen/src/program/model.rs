@@ -121,10 +121,7 @@ impl Relation {
 
     /// Returns the relation in the form that the generators of queries and DML take.
     pub fn to_table(&self) -> Table {
-        let column = |column: &Column| TableColumn {
-            name: column.name.clone(),
-            ty: column.ty,
-        };
+        let column = |column: &Column| TableColumn { name: column.name.clone(), ty: column.ty };
         Table {
             name: self.name.clone(),
             columns: self.columns.iter().map(column).collect(),
@@ -210,7 +207,8 @@ impl Model {
         let named: BTreeSet<&str> = words(text).collect();
         let mut definitions = Vec::new();
         for table in named.iter().filter_map(|word| self.relation_named(word)) {
-            let risks = [table.has_other_unique_key, table.has_foreign_key, table.has_serial_column];
+            let risks =
+                [table.has_other_unique_key, table.has_foreign_key, table.has_serial_column];
             definitions.push(format!("{} {risks:?}", table.name));
             let columns = table.columns.iter().filter(|column| named.contains(&*column.name));
             definitions.extend(columns.map(|column| format!("{} {}", column.name, column.ty)));

@@ -139,7 +139,8 @@ impl Builder {
     /// Generates a `change` of the relation at index `at`. Returns `None` if all tables are large.
     fn change_relation(&mut self, kind: Kind, change: Change, at: usize) -> Option<Statement> {
         let target = self.model.relations[at].to_table();
-        let small = self.model.relations.iter().filter(|table| table.is_table() && !table.is_large());
+        let small =
+            self.model.relations.iter().filter(|table| table.is_table() && !table.is_large());
         let tables: Vec<Table> = small.map(Relation::to_table).collect();
         if tables.is_empty() {
             return None;

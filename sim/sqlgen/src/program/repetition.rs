@@ -74,13 +74,17 @@ impl Builder {
             (name, definition, "execute ")
         } else {
             let name = self.model.add_object(ObjectKind::Routine, "routine", None);
-            let bindings =
-                vec![("NAME", name.clone().into()), ("TYPE", parameter.into()), ("STATEMENT", body)];
+            let bindings = vec![
+                ("NAME", name.clone().into()),
+                ("TYPE", parameter.into()),
+                ("STATEMENT", body),
+            ];
             let definition = self.expand(caller, &facts_of(kind, &text), &bindings).pop()?;
             (name, definition, "select * from ")
         };
         context.push(caller);
-        let call = Statement { context, ..Statement::new(kind, format!("{call}{name}({ARGUMENT})")) };
+        let call =
+            Statement { context, ..Statement::new(kind, format!("{call}{name}({ARGUMENT})")) };
         let source = format!("{name} {text}");
         let definitions = self.model.definitions(&source);
         let repeatable =

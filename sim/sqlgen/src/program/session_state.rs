@@ -59,7 +59,10 @@ impl Builder {
                 let insert = "insert into harness_app_.numbered (previous) values";
                 vec![
                     format!("{insert} (null)"),
-                    format!("{insert} {}(lastval()) returning previous < id", self.rng.pick(&["", "(0), "])),
+                    format!(
+                        "{insert} {}(lastval()) returning previous < id",
+                        self.rng.pick(&["", "(0), "])
+                    ),
                 ]
             }
             Kind::SetConfig => {

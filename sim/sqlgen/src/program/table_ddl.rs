@@ -95,8 +95,10 @@ impl Builder {
             | Kind::Comment => self.schema_object(kind)?,
             _ => {
                 let table = self.pick_table_name()?;
-                let excludes_partitions =
-                    matches!(kind, Kind::AddSerialColumn | Kind::AddUniqueColumn | Kind::Redistribute);
+                let excludes_partitions = matches!(
+                    kind,
+                    Kind::AddSerialColumn | Kind::AddUniqueColumn | Kind::Redistribute
+                );
                 if excludes_partitions && self.table_mut(&table).is_partitioned() {
                     return None;
                 }
@@ -133,9 +135,12 @@ impl Builder {
         let prefix = schema.map_or(String::new(), |schema| format!("{}.", schema.name));
         let name = format!("{prefix}{}", self.model.fresh_name("tab"));
         let id = Column { is_key: true, is_required: true, ..Column::new("id".into(), "int4") };
-        let (at, mut table) =
-            (self.model.relations.len(), Relation::new(name.clone(), RelationKind::Table, vec![id]));
-        for (kind, chance) in [(Kind::Partitions, 25), (Kind::ColdTable, 60), (Kind::LargeTable, 8)] {
+        let (at, mut table) = (
+            self.model.relations.len(),
+            Relation::new(name.clone(), RelationKind::Table, vec![id]),
+        );
+        for (kind, chance) in [(Kind::Partitions, 25), (Kind::ColdTable, 60), (Kind::LargeTable, 8)]
+        {
             table.properties.extend(self.sometimes(kind, chance).then_some(kind));
         }
         let is_partitioned = table.is_partitioned();
@@ -162,7 +167,8 @@ impl Builder {
         let strategy = *self.rng.pick(&["range", "list", "hash"]);
         let storage =
             if is_partitioned { format!(" partition by {strategy} (id)") } else { engine.into() };
-        let text = format!("create table {name} ({}, {keys}){storage}{distribution}", parts.join(", "));
+        let text =
+            format!("create table {name} ({}, {keys}){storage}{distribution}", parts.join(", "));
         let mut statements = vec![Statement::new(Kind::CreateTable, text)];
         if is_partitioned {
             let bindings = vec![

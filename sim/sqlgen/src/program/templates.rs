@@ -95,7 +95,8 @@ impl Builder {
         let column = self.rng.choose(columns().filter(|column| !column.is_key))?;
         let integer = self.rng.choose(columns().filter(|column| is_integer(column)))?;
         let others = self.model.relations.iter();
-        let other = self.rng.choose(others.filter(|other| other.is_table() && !other.is_large()))?;
+        let other =
+            self.rng.choose(others.filter(|other| other.is_table() && !other.is_large()))?;
         let other = other.name.clone();
         let rest: String = columns().skip(1).map(|column| format!(", x.{}", column.name)).collect();
         Some(vec![
@@ -127,7 +128,8 @@ impl Builder {
                 let choice = self.rng.choose(inside.split(";;")).unwrap_or_default();
                 text = [before, choice, after].concat();
             }
-            trees.push(substitute(&text.split_whitespace().collect::<Vec<_>>().join(" "), bindings));
+            trees
+                .push(substitute(&text.split_whitespace().collect::<Vec<_>>().join(" "), bindings));
         }
         trees
     }
