@@ -41,6 +41,8 @@ const CATALOG_BYTES_MAX: usize = FORWARDED_BYTES_MAX - (8 << 20);
 /// The catalog is measured again once the changes amount to its size divided by this number, so
 /// the total cost of measuring is proportional to the size of the changes.
 const MEASUREMENT_DIVISOR: usize = 64;
+/// The least size of the changes between two measurements of a catalog that is far below its limit.
+const UNMEASURED_BYTES_MIN: usize = 64 << 10;
 
 /// Returns whether `version` belongs to the catalog of a draft.
 pub fn is_draft_version(version: CatalogVersion) -> bool {
@@ -275,7 +277,7 @@ impl Replay<'_> {
                 .with_hint("Drop unused objects, or shorten comments and defaults."));
         }
         let free = CATALOG_BYTES_MAX.saturating_sub(bytes);
-        Ok((free / TABLE_COPIES).min(bytes / MEASUREMENT_DIVISOR))
+        Ok((free / TABLE_COPIES).min((bytes / MEASUREMENT_DIVISOR).max(UNMEASURED_BYTES_MIN)))
     }
 }
 

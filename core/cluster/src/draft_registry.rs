@@ -13,6 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 use basalt_base::{
     CatalogVersion, DatabaseId, GroupId, LogIndex, Timestamp, TransactionId, wire_enum, wire_struct,
@@ -138,7 +139,8 @@ pub struct CommittedDraft {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DraftRegistry {
     pub open: BTreeMap<TransactionId, OpenDraft>,
-    pub committed: BTreeMap<TransactionId, CommittedDraft>,
+    /// Shared, because a migration has thousands of them, and each draft copies the registry.
+    pub committed: Arc<BTreeMap<TransactionId, CommittedDraft>>,
     /// The highest version that was reserved for a table definition. No two definitions share a
     /// version, even if one of them is never committed.
     last_version: u64,
@@ -192,8 +194,17 @@ impl DraftRegistry {
         let version = CatalogVersion(self.last_version.max(catalog.0 + 1));
         self.open.remove(&commit.transaction);
         let participants = commit.participants.clone();
-        self.committed.insert(commit.transaction, CommittedDraft { version, participants, stamp });
+        let committed = CommittedDraft { version, participants, stamp };
+        Arc::make_mut(&mut self.committed).insert(commit.transaction, committed);
         version
+    }
+
+    /// Deletes the commit decisions of `transactions`.
+    pub(crate) fn forget(&mut self, transactions: &[TransactionId]) {
+        let committed = Arc::make_mut(&mut self.committed);
+        for transaction in transactions {
+            committed.remove(transaction);
+        }
     }
 }
 

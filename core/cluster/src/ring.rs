@@ -890,7 +890,7 @@ impl RingState {
                 return Ok(done_if(self.drafts.open.remove(transaction).is_some()));
             }
             DraftEntry::Forget { transactions } => {
-                self.drafts.committed.retain(|id, _| !transactions.contains(id));
+                self.drafts.forget(transactions);
             }
         }
         Ok(Applied::Done)

@@ -12,6 +12,7 @@ use basalt_base::{
 };
 use basalt_exec::constraint_errors;
 use basalt_plan::layout_of;
+use basalt_runtime::Mono;
 use basalt_runtime::memory::{MemoryDemand, MemoryRequest};
 use basalt_session::Interrupt;
 use basalt_shard::ShardReplica;
@@ -75,6 +76,7 @@ pub async fn handle_request(
         Ok(duplicate) => duplicate,
         Err(error) => return ResponseKind::Failed(error),
     };
+    let mut awaited = None;
     loop {
         yield_if_slice_spent(instance).await;
         if !instance.borrow().is_shard_leader() {
@@ -91,10 +93,32 @@ pub async fn handle_request(
             Ok(status) if status.is_ready || instance.borrow().env.now.mono >= until => {
                 return ResponseKind::Draft(status);
             }
-            Ok(_) => wait::pause_for(instance, delay).await,
+            Ok(_) => {}
         }
-        delay += delay / DELAY_GROWTH_DIVISOR;
+        // Most attempts wait for a schema entry. Each entry is awaited only once, because that wait
+        // ends immediately on a replica that is no longer the leader.
+        let entry = instance.borrow().replicas.shard.as_ref().and_then(|s| s.uncommitted_schema());
+        match entry.filter(|_| entry != awaited) {
+            Some(index) => {
+                awaited = entry;
+                wait_committed(instance, index, until).await;
+            }
+            None => {
+                wait::pause_for(instance, delay).await;
+                delay += delay / DELAY_GROWTH_DIVISOR;
+            }
+        }
     }
+}
+
+/// Waits until the outcome of the replica set's entry at `index` is known, or until `deadline`.
+async fn wait_committed(instance: &InstanceHandle, index: LogIndex, deadline: Mono) {
+    let (outcome, timer) = {
+        let state = &mut *instance.borrow_mut();
+        let Some(shard) = &mut state.replicas.shard else { return };
+        (shard.wait_committed(&state.env.spawner, index), state.env.deadline(deadline))
+    };
+    let _ = wait::with_timeout(outcome, timer).await;
 }
 
 fn led_shard(replicas: &Replicas) -> SqlResult<&ShardReplica> {
@@ -120,7 +144,7 @@ fn owned_in_homes(replicas: &Replicas) -> SqlResult<Vec<(TierBuckets, u16)>> {
     let ledger = &led_shard(replicas)?.ledger;
     let tiers = replicas.ring.iter().flat_map(|ring| ring.state.tiers.values());
     let homes = tiers.flat_map(|tier| tier.homes());
-    let counts = homes.map(|home| (home, home.ids().filter(|at| ledger.owns(*at)).count() as u16));
+    let counts = homes.map(|home| (home, ledger.owned_count(home) as u16));
     Ok(counts.filter(|(_, count)| *count > 0).collect())
 }
 
@@ -204,6 +228,7 @@ impl State {
             .then_some(led_shard(&self.replicas)?.ledger.copied_at());
         status.schema = led_shard(&self.replicas)?.schema;
         if matches!(request, DraftRequest::Lock { .. } | DraftRequest::Install { .. })
+            && status.is_ready
             && self.replicas.cluster_format() >= HOME_LOCKS_SINCE
         {
             status.homes = owned_in_homes(&self.replicas)?;

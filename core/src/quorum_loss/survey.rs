@@ -94,7 +94,7 @@ impl State {
                 .map(|(id, own)| (*id, log_end(&own.group)))
                 .collect(),
             catalog_schema: catalog.schema_version,
-            schema_commits: metadata.drafts.committed.clone(),
+            schema_commits: (*metadata.drafts.committed).clone(),
             bucket_owners: owners.collect(),
             shard_schema,
             prepared,

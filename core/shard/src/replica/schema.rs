@@ -58,6 +58,11 @@ impl ShardReplica {
         self.applied < self.last_schema_entry
     }
 
+    /// Returns the index of the schema entry that this leader has proposed, until it is committed.
+    pub fn uncommitted_schema(&self) -> Option<LogIndex> {
+        Some(self.last_schema_entry).filter(|index| *index > self.group.committed())
+    }
+
     /// Returns whether any index is being built.
     pub fn is_building_indexes(&self) -> bool {
         !self.index_builds.is_empty()
