@@ -100,6 +100,13 @@ pub fn eval(expr: &Expr, batch: &Batch<'_>, context: &EvalContext<'_>) -> SqlRes
     if let Some(values) = eval_vectorized(expr, batch, context)? {
         return Ok(values);
     }
+    if expr.is_row_independent() && !expr.is_volatile() && !expr.calls_user_code() {
+        // A value such as `now() - $1` is the same for all rows.
+        let value = expr.eval(&NoRow, context)?;
+        if value.memory_bytes() * batch.len() <= BATCH_BYTES {
+            return Ok(Rc::new(Vector::repeated(expr.ty(), &value, batch.len())));
+        }
+    }
     let (mut values, mut bytes) = (Vec::with_capacity(batch.len()), 0);
     for row in batch.rows() {
         let value = expr.eval(&row, context)?;
