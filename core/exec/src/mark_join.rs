@@ -1,5 +1,7 @@
 //! Mark joins, which evaluate an `IN` subquery or a correlated subquery for each row.
 
+use std::borrow::Cow;
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::task::{Poll, ready};
 
@@ -251,6 +253,8 @@ struct MatchSet {
     rows: Vec<Row>,
     /// The indexes of the rows that contain a NULL.
     with_null: Vec<usize>,
+    /// A buffer for the hash key of one row.
+    sought: RefCell<Vec<u8>>,
 }
 
 impl MatchSet {
@@ -259,22 +263,19 @@ impl MatchSet {
         MatchSet {
             types: types.clone().map(|(key, found)| compare::common_type(key, found)).collect(),
             hashable: types.clone().all(|(key, found)| is_hashable(key, found)),
-            keys: KeyTable::default(),
-            rows: Vec::new(),
-            with_null: Vec::new(),
+            ..MatchSet::default()
         }
     }
 
     fn add(&mut self, exprs: &[Expr], row: &Row, context: &ExecContext<'_>) -> SqlResult<()> {
-        let (values, key) = eval_keys(exprs, row, context)?;
+        let values = eval_keys(exprs, row, context)?;
         context.memory.reserve_row(&values)?;
-        match key {
-            None => self.with_null.push(self.rows.len()),
-            Some(key) if self.hashable => {
-                context.memory.reserve_key(&key)?;
-                self.keys.insert(&key);
-            }
-            Some(_) => {}
+        let key = self.sought.get_mut();
+        if !write_key(exprs, &values, key)? {
+            self.with_null.push(self.rows.len());
+        } else if self.hashable {
+            context.memory.reserve_key(key)?;
+            self.keys.insert(key);
         }
         self.rows.push(values);
         Ok(())
@@ -284,48 +285,48 @@ impl MatchSet {
     /// Returns true if a subquery row equals the values of `keys`, NULL if one could equal them
     /// depending on NULLs on either side, and false otherwise.
     fn find(&self, keys: &[Expr], row: &Row, context: &ExecContext<'_>) -> SqlResult<Datum> {
-        let (values, key) = eval_keys(keys, row, context)?;
-        let maybe = match key {
-            Some(key) if self.hashable => {
-                if self.keys.find(&key).is_some() {
-                    return Ok(Datum::Bool(true));
-                }
-                self.with_null.iter().any(|at| self.may_equal(&values, &self.rows[*at]))
+        // The usual key is one column, which need not be copied.
+        let values = match keys {
+            [Expr::Column { index, .. }] => Cow::Borrowed(&row[*index..=*index]),
+            _ => Cow::Owned(eval_keys(keys, row, context)?),
+        };
+        let key = &mut *self.sought.borrow_mut();
+        let maybe = if write_key(keys, &values, key)? && self.hashable {
+            if self.keys.find(key).is_some() {
+                return Ok(Datum::Bool(true));
             }
-            _ => {
-                let mut candidates = self.rows.iter().filter(|row| self.may_equal(&values, row));
-                let has_null = |row: &Row| row.iter().chain(&values).any(Datum::is_null);
-                match candidates.clone().any(|row| !has_null(row)) {
-                    true => return Ok(Datum::Bool(true)),
-                    false => candidates.next().is_some(),
-                }
+            self.with_null.iter().any(|at| self.may_equal(&values, &self.rows[*at]))
+        } else {
+            let mut candidates = self.rows.iter().filter(|row| self.may_equal(&values, row));
+            let has_null = |row: &Row| row.iter().chain(values.iter()).any(Datum::is_null);
+            if candidates.clone().any(|row| !has_null(row)) {
+                return Ok(Datum::Bool(true));
             }
+            candidates.next().is_some()
         };
         Ok(if maybe { Datum::Null } else { Datum::Bool(false) })
     }
 
     /// Returns whether rows `a` and `b` are equal in every column where neither is NULL, so that
     /// comparing them yields true or NULL rather than false.
-    fn may_equal(&self, a: &Row, b: &Row) -> bool {
+    fn may_equal(&self, a: &[Datum], b: &[Datum]) -> bool {
         let mut columns = self.types.iter().zip(a.iter().zip(b));
         columns.all(|(ty, (a, b))| a.is_null() || b.is_null() || compare::equal(*ty, a, b))
     }
 }
 
-/// Evaluates `exprs` over `row`. Returns the values and their hash key, which is `None` if any
-/// value is NULL.
-fn eval_keys(
-    exprs: &[Expr],
-    row: &Row,
-    context: &ExecContext<'_>,
-) -> SqlResult<(Row, Option<Vec<u8>>)> {
-    let mut values = Vec::with_capacity(exprs.len());
-    let mut key = Vec::new();
-    let mut has_key = true;
-    for expr in exprs {
-        let value = expr.eval(row, &context.eval)?;
-        has_key = has_key && hash_key(expr.ty(), &value, &mut key)?;
-        values.push(value);
+fn eval_keys(exprs: &[Expr], row: &Row, context: &ExecContext<'_>) -> SqlResult<Row> {
+    exprs.iter().map(|expr| expr.eval(row, &context.eval)).collect()
+}
+
+/// Replaces `key` with the hash key of `values`, which are those of `exprs`. Returns false if there is
+/// none because a value is NULL.
+fn write_key(exprs: &[Expr], values: &[Datum], key: &mut Vec<u8>) -> SqlResult<bool> {
+    key.clear();
+    for (expr, value) in exprs.iter().zip(values) {
+        if !hash_key(expr.ty(), value, key)? {
+            return Ok(false);
+        }
     }
-    Ok((values, has_key.then_some(key)))
+    Ok(true)
 }
