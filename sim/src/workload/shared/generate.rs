@@ -89,6 +89,10 @@ impl Template {
                 "$WITH",
                 if features.contains(&Feature::Upgrade) { "" } else { "[[with (global);;]]" },
             ),
+            (
+                "$GENERATED",
+                if features.contains(&Feature::Upgrade) { "stored" } else { "[[stored;;virtual]]" },
+            ),
             ("$DROPPED", when(Feature::DroppedColumns, "<<unused int,~~>>")),
         ] {
             text = text.replace(name, value);

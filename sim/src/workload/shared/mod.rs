@@ -15,12 +15,13 @@ pub use client::{clients, installer};
 pub use generate::{generate, invariants};
 
 /// Each table, with the query for its contents. `log` is only ever read through sums.
-pub const CONTENTS: [(&str, &str); 7] = [
+pub const CONTENTS: [(&str, &str); 8] = [
     ("account", "select * from account order by id"),
     ("folder", "select * from folder order by id"),
     ("item", "select * from item order by id"),
     ("seat", "select id, place, span from seat order by id"),
     ("booking", "select * from booking order by id"),
+    ("place", "select * from place order by id"),
     ("setting", "select * from setting"),
     ("log", "select source s, id, sum(delta), sum(n) from log group by s, id order by s, id"),
 ];

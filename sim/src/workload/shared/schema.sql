@@ -10,6 +10,8 @@ create table log (source text, id int, delta int, n int) $STORAGE;
 create table seat (id int primary key, place int, span int4range) $STORAGE;
 create table booking (id int primary key, seat int, place int, span int4range, is_active bool)
     $STORAGE;
+create table place (id int primary key, n int not null) $STORAGE;
+insert into place select g, g from generate_series(1, 4) g;
 <<create view setting as~~create table setting as>> select 1 as n
 
 --: !partitions
@@ -79,7 +81,7 @@ create function pass() returns trigger language plpgsql as $$
     begin if tg_op = 'DELETE' then return old; end if; return new; end $$
 
 --: constraints
-<<alter table seat add twice int generated always as (2 * place) stored
+<<alter table seat add twice int generated always as (2 * place) $GENERATED
     check (twice = 2 * place)~~>>;
 alter table seat add unique (place) [[;;deferrable;;initially deferred]];
 alter table seat add exclude using gist (span with &&) [[;;initially deferred]];
@@ -120,7 +122,17 @@ create extension if not exists ltree schema pg_catalog;
 create extension if not exists vector schema pg_catalog;
 <<create index on item using [[gist;;spgist]] (int4range(v, v + 3))~~>>;
 <<create index on item using gist (text2ltree(replace(body, ' ', '.')))~~>>;
-<<create index on item using [[hnsw;;ivfflat]] (($VECTOR) vector_l2_ops)~~>>
+<<create index on item using [[hnsw;;ivfflat]] (($VECTOR) vector_l2_ops)~~>>;
+alter table place add at vector(3), add half halfvec(2), add path ltree, add net cidr, add note xml;
+update place set at = array[n, id, 300], path = text2ltree('w1.v' || id), net = '10.1.0.0/16';
+<<create index on place using hnsw (at vector_l2_ops)~~>>;
+<<create index on place using gist (path)~~>>;
+<<create index on place using [[gist (net inet_ops);;spgist (net)]]~~>>
+
+--: !upgrade
+<<alter table place set (row_versions = true)~~>>;
+<<create function plus(x int, y int) returns int language sql immutable as 'select x + y'~~>>;
+<<create operator #+ (leftarg = int, rightarg = int, function = plus)~~>>
 
 --: triggers
 create function revise() returns trigger language plpgsql as $$
@@ -202,7 +214,7 @@ create function bump(f int) returns int language sql as
 
 --: policies
 grant usage on schema shared to sim_tenant;
-grant all on account, folder, item, log, seat, booking, setting<<, marker~~>> to sim_tenant;
+grant all on account, folder, item, log, seat, booking, place, setting<<, marker~~>> to sim_tenant;
 alter table item enable row level security;
 create policy own on item using ([[id;;<<same(id)~~id>>]] % 3 <> 0) with check (true);
 <<alter table account enable row level security~~>>;

@@ -367,6 +367,34 @@ select id, v from item [[where $SPATIAL;;$NEAREST]]
 update item set v = $n where [[id = $i;;$SPATIAL;;id in (select id from item $NEAREST)]];
 select id, v from item [[where $SPATIAL;;$NEAREST]]
 
+--: search !upgrade place=$a
+insert into place values ($a, $n, '[$n,$i,300]', '[0.5,$b]', 'w$f.v$b', '10.$f.$b.0/24', '<a>$n</a>')
+    on conflict (id) do update set (at, half, path, net, note)
+    = (excluded.at, excluded.half, excluded.path, excluded.net, excluded.note) returning *
+
+--: search !upgrade any-level
+select id, half from place [[where path [[<@ 'w$f';;~ '*.v$a']];;where net && '10.$f.$a.1';;order by
+    at <-> '[$n,$i,300]', id limit $f]]
+
+--: !upgrade place=$a
+update place set n = <<n #+ $f~~n + $f>> where id = $a
+    returning <<old.n~~n - $f>> as before, <<new.n~~n>> as after
+
+--: !upgrade place=$a
+with u as (update place set n = n where id = $a returning id<<, xmin as version~~>>)
+    select <<version::text <> place.xmin::text~~true>> as is_new from u join place using (id)
+
+--: !upgrade place=*
+merge into place using (select id, v from account where zone = $f) a on place.id = a.id
+    when matched then update set n = v % 20 when not matched then insert (id, n) values (a.id, v)
+    when not matched by source and n > $n then delete returning merge_action(), place.id, n
+
+--: !upgrade any-level
+select [[id, <<n from item, json_table(data, '$' columns (n int path '$.n')) j~~(data -> 'n')::int
+    as n from item where data is not null>>;;<<any_value(zone)~~zone>> as zone, count(*)
+    from (select zone from account) <<~~s>> group by zone;;<<json_array(id, v returning
+    jsonb)~~jsonb_build_array(id, v)>> as pair from account]]
+
 --: statement-snapshots any-level frequent
 select v + <<[[others;;others_later]]~~others>>(id) = 600 as holds from account where id = $a
 
