@@ -27,11 +27,9 @@ fn schema_of_an_earlier_release_cannot_replace_the_objects_of_an_extension() {
             &mut instance.borrow_mut().replicas.ring.as_mut().unwrap().state.catalog,
         )
         .apply(&SchemaOp::PutNamespace(schema));
-        let objects = format!(
-            r#"create operator "${oid}".= (function = never, leftarg = citext, rightarg = citext);
-            create type "${oid}".citext as enum ('y')"#
-        );
-        session.expect(&objects, "CREATE TYPE");
+        let operands = "function = never, leftarg = citext, rightarg = citext";
+        session.expect(&format!(r#"create operator "${oid}".= ({operands})"#), "CREATE OPERATOR");
+        session.expect(&format!(r#"create type "${oid}".citext as enum ('y')"#), "CREATE TYPE");
     }
     session.expect("select * from v", "\nt | x\n");
     session.expect(&format!(r#"alter schema "${}" rename to s"#, oids[0]), "ALTER SCHEMA");
