@@ -115,6 +115,54 @@ def test_follower_with_a_lower_limit_stops_and_resumes():
         wait_until(lambda: "Nothing needs attention" in cluster.command("status"))
 
 
+def test_restart_with_a_limit_below_the_rows_is_refused_and_loses_nothing():
+    with Cluster(1) as cluster:
+        node = cluster.nodes[0]
+        with psycopg.connect(node.url(), autocommit=True) as db:
+            load_megabytes(db, 70)
+        node.admin("CHECKPOINT;\n")
+        node.stop()
+        node.flags = ["--memory=64M"]
+        node.start()
+        assert node.process.wait(20) == 1
+        assert "do not fit in --memory" in node.log.read_text()
+        node.flags = []
+        node.start()
+        node.wait_ready()
+        assert node.value("SELECT count(*) FROM t") == "70000"
+
+
+def resident_peak(node):
+    """Returns the most memory that the process has allocated at once, without its mapped files."""
+    status = pathlib.Path(f"/proc/{node.process.pid}/status").read_text()
+    kilobytes = {name: int(size) for name, size in re.findall(r"(\w+):\s+(\d+) kB", status)}
+    return (kilobytes["VmHWM"] - kilobytes["RssFile"]) << 10
+
+
+@pytest.mark.optional
+@pytest.mark.needs("strace")
+def test_follower_with_a_slow_disk_stays_within_its_limit():
+    cluster = Cluster(3)
+    for node in cluster.nodes:
+        node.flags = ["--memory=64M"]
+    with cluster, psycopg.connect(cluster.leader().url(), autocommit=True) as db:
+        load_megabytes(db, 2)
+        slow = next(node for node in cluster.nodes if node is not cluster.leader())
+        tasks = pathlib.Path(f"/proc/{slow.process.pid}/task").iterdir()
+        threads = [f"-p{task.name}" for task in tasks if "disk" in (task / "comm").read_text()]
+        delay = ["-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_enter=1500000"]
+        with subprocess.Popen(["strace", "-qo", os.devnull, *delay, *threads]) as strace:
+            try:
+                for number in range(200):
+                    db.execute("UPDATE t SET v = repeat(%s::text, 250)", [f"{number:04}"])
+                assert strace.poll() is None
+            finally:
+                strace.terminate()
+        print(f"peak: {resident_peak(slow) / (64 << 20):.2f} of the limit")
+        assert resident_peak(slow) <= 1.1 * (64 << 20)
+        wait_until(lambda: "Nothing needs attention" in cluster.command("status"))
+
+
 def test_instances_of_one_process_join_different_replica_sets():
     cluster = Cluster(1, factor=2)
     node = cluster.nodes[0]
@@ -122,6 +170,18 @@ def test_instances_of_one_process_join_different_replica_sets():
     node.domain = None
     with cluster:
         assert node.value("SELECT count(DISTINCT replicaset_name) FROM _pico_instance") == "2"
+
+
+def test_writes_survive_the_loss_of_one_of_three_processes_with_two_instances():
+    cluster = Cluster(3, factor=3)
+    for node in cluster.nodes:
+        node.use_cores(two_cores())
+        node.domain, node.peer = None, cluster.nodes[0].peer
+    with cluster:
+        cluster.wait_balanced()
+        cluster.live().admin("CREATE TABLE t (id int PRIMARY KEY) DISTRIBUTED BY (id);\n")
+        cluster.nodes[0].kill()
+        cluster.live().admin("INSERT INTO t SELECT generate_series(1, 100);\n")
 
 
 def test_open_transaction_can_use_every_instance_of_a_stopping_process():

@@ -11,6 +11,7 @@ use basalt_pgwire::client::{self, BindRequest, Client, ClientEvent, Login, Reply
 use bytes::BytesMut;
 
 use super::distributed::replica_sets;
+use super::world::TableKind;
 use super::*;
 
 type Store = BTreeMap<String, Bytes>;
@@ -764,15 +765,22 @@ fn restore_repeats_the_stages_of_concurrent_index_builds() {
 /// Returns a cluster and its backup, after the clock of its first instance has been a day ahead for
 /// a while. The history has the states before and after that.
 fn backup_after_a_clock_jump(sets: usize) -> (Cluster, Store) {
-    let (mut source, mut store) = (Cluster::empty(sets, 60), Store::new());
-    source.run("create table t (id int primary key)");
+    backup_after_a_jump_at(Cluster::empty(sets, 60), 0, TableKind::Sharded)
+}
+
+/// Like [`backup_after_a_clock_jump`], for the clock of node `at` and a table of this `kind`.
+fn backup_after_a_jump_at(mut source: Cluster, at: usize, kind: TableKind) -> (Cluster, Store) {
+    let mut store = Store::new();
+    for statement in kind.statements("t (id int primary key)") {
+        source.run(&statement);
+    }
     source.back_up(&mut store, Mode::Incremental).unwrap();
     source.world.run(Duration::from_secs(1));
     source.remember();
-    source.world.nodes[0].clock_offset_us = super::clocks::DAY_US;
+    source.world.nodes[at].clock_offset_us = super::clocks::DAY_US;
     source.world.run(Duration::from_secs(1));
     source.run("insert into t select generate_series(1, 10)");
-    source.world.nodes[0].clock_offset_us = 0;
+    source.world.nodes[at].clock_offset_us = 0;
     source.world.run(Duration::from_secs(1));
     source.run("insert into t select generate_series(11, 100)");
     source.remember();
@@ -783,11 +791,17 @@ fn backup_after_a_clock_jump(sets: usize) -> (Cluster, Store) {
 
 #[test]
 fn one_wrong_clock_does_not_affect_a_restore_to_a_time() {
-    let (mut source, mut store) = backup_after_a_clock_jump(2);
-    source.back_up(&mut store, Mode::Incremental).unwrap();
-    let mut target = Cluster::empty(1, 60);
-    target.restore(&mut store, Some(source.history[1].0)).unwrap();
-    assert_eq!(target.sql("select count(*) from t"), "100");
+    use TableKind::{Cold, Home, Sharded};
+    for (sets, factor, at, kind) in
+        [(2, 1, 0, Sharded), (2, 1, 1, Cold), (2, 1, 0, Home), (1, 3, 0, Cold), (1, 3, 2, Sharded)]
+    {
+        let source = Cluster::new(super::world::cluster_of(sets, factor, |_| {}));
+        let (mut source, mut store) = backup_after_a_jump_at(source, at, kind);
+        source.back_up(&mut store, Mode::Incremental).unwrap();
+        let mut target = Cluster::empty(1, 60);
+        target.restore(&mut store, Some(source.history[1].0)).unwrap();
+        assert_eq!(target.sql("select count(*) from t"), "100", "{kind:?}, node {at}");
+    }
 }
 
 #[test]

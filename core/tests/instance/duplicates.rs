@@ -3,21 +3,21 @@
 use basalt_core::Config;
 
 use super::controls::ask;
-use super::world::replica_sets;
+use super::world::{TableKind, cluster_of, replica_sets};
 use super::*;
 
 const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);
 
-/// Creates the table `t` with 100 rows through node 0.
-fn with_rows(mut world: World) -> World {
+/// Creates the sharded table `t` with 100 rows through node 0.
+fn with_rows(world: World) -> World {
+    with_rows_in(world, TableKind::Sharded)
+}
+
+fn with_rows_in(mut world: World, kind: TableKind) -> World {
     world.connect(0, A);
-    let fill = "insert into t select generate_series(1, 100)";
-    world.expect(
-        0,
-        A,
-        &[("create table t (id int primary key)", "CREATE"), (fill, "INSERT 0 100")],
-    );
+    kind.create(&mut world, A, "t (id int primary key)");
+    world.expect(0, A, &[("insert into t select generate_series(1, 100)", "INSERT 0 100")]);
     world
 }
 
@@ -69,8 +69,11 @@ fn assert_originals_serve(world: &mut World, count: usize) {
 
 #[test]
 fn copies_of_running_instances_stop_for_good() {
-    for world in [one_replica_set_of(1), three_instances(), replica_sets(2)] {
-        let mut world = with_rows(world);
+    use TableKind::{Cold, Home, Sharded};
+    for (sets, factor, kind) in
+        [(1, 1, Sharded), (1, 3, Sharded), (1, 3, Cold), (2, 1, Sharded), (2, 1, Home)]
+    {
+        let mut world = with_rows_in(cluster_of(sets, factor, |_| {}), kind);
         let originals: Vec<usize> = (0..world.nodes.len()).collect();
         let copies = copy(&mut world, &originals);
         copies.iter().for_each(|at| world.start(*at));
@@ -216,7 +219,11 @@ fn damaged_copy_does_not_replace_an_original_that_restarts() {
 
 #[test]
 fn detached_copies_form_a_separate_cluster() {
-    let mut world = with_rows(three_instances());
+    TableKind::ALL.into_iter().for_each(detach_copies);
+}
+
+fn detach_copies(kind: TableKind) {
+    let mut world = with_rows_in(three_instances(), kind);
     let copies = copy(&mut world, &[0, 1, 2]);
     // One copy was started by mistake, and another one is detached twice.
     world.start(copies[0]);

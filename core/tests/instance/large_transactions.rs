@@ -152,7 +152,8 @@ fn readers_see_all_deferred_writes_or_none() {
 #[test]
 fn reader_that_retains_the_replaced_rows_loses_its_snapshot() {
     const READER: ConnId = ConnId(77);
-    let sleeping = "select 'sum=' || sum(v), count(pg_sleep(case id when 1 then 20 else 0 end)) from t";
+    let sleeping =
+        "select 'sum=' || sum(v), count(pg_sleep(case id when 1 then 20 else 0 end)) from t";
     for (replicas, at, begin, outcome) in [
         (1, 0, "begin; select count(*) from t", Some("C40001")),
         (

@@ -4,6 +4,7 @@ use basalt_core::internals::membership::shutdown_file;
 use basalt_core::offline::{self, OfflineError};
 
 use super::controls::ask;
+use super::world::TableKind;
 use super::*;
 
 const A: ConnId = ConnId(1);
@@ -19,9 +20,9 @@ const DAMAGES: [Damage; 4] = [
 ];
 
 /// Commits 20 rows through node 0, each in its own WAL batch.
-fn with_rows(mut world: World) -> World {
+fn with_rows(mut world: World, kind: TableKind) -> World {
     world.connect(0, A);
-    world.expect(0, A, &[("create table t (id int primary key)", "CREATE TABLE")]);
+    kind.create(&mut world, A, "t (id int primary key)");
     for id in 0..20 {
         world.query(0, A, &format!("insert into t values ({id})"));
         world.run(Duration::from_millis(20));
@@ -29,10 +30,10 @@ fn with_rows(mut world: World) -> World {
     world
 }
 
-fn single_instance() -> World {
+fn single_instance(kind: TableKind) -> World {
     let mut world = one_replica_set_of(1);
     world.run(Duration::from_secs(1));
-    with_rows(world)
+    with_rows(world, kind)
 }
 
 fn shut_down(world: &mut World, at: usize) {
@@ -69,8 +70,8 @@ fn contents(disk: &mut ModelDisk) -> Vec<Vec<u8>> {
 
 #[test]
 fn only_replica_refuses_to_start_until_the_loss_is_accepted() {
-    for damage in DAMAGES {
-        let mut world = single_instance();
+    for (damage, kind) in DAMAGES.into_iter().zip(TableKind::ALL.into_iter().cycle()) {
+        let mut world = single_instance(kind);
         shut_down(&mut world, 0);
         let disk = &mut world.nodes[0].disk;
         verify_offline(disk).unwrap();
@@ -92,7 +93,7 @@ fn only_replica_refuses_to_start_until_the_loss_is_accepted() {
 
 #[test]
 fn torn_write_after_a_restart_is_not_damage() {
-    let mut world = single_instance();
+    let mut world = single_instance(TableKind::Sharded);
     shut_down(&mut world, 0);
     restart(&mut world, 0);
     world.connect(0, A);
@@ -106,8 +107,8 @@ fn torn_write_after_a_restart_is_not_damage() {
 
 #[test]
 fn one_of_three_replicas_rejoins() {
-    for at in [0, 2] {
-        let mut world = with_rows(three_instances());
+    for (at, kind) in [(0, TableKind::Sharded), (2, TableKind::Cold), (2, TableKind::Home)] {
+        let mut world = with_rows(three_instances(), kind);
         shut_down(&mut world, at);
         damage_end(&mut world.nodes[at].disk, DAMAGES[0]);
         // No leader remembers what the instance has acknowledged.
@@ -125,7 +126,7 @@ fn one_of_three_replicas_rejoins() {
 #[test]
 fn verify_finds_the_lost_end_of_a_running_instance() {
     for damage in DAMAGES {
-        let mut world = single_instance();
+        let mut world = single_instance(TableKind::Sharded);
         damage_end(&mut world.nodes[0].disk, damage);
         let error = ask(&mut world, Body::Verify { request: 1 }).unwrap_err();
         assert!(error.message.contains("wal/"), "{error}");

@@ -2,7 +2,7 @@
 //! logs them, and a follower with a lower limit stops before it exceeds it.
 
 use super::operations::{health, metric, status};
-use super::world::change_limits;
+use super::world::{TableKind, change_limits, cluster_of};
 use super::*;
 
 const CONN: ConnId = ConnId(7);
@@ -16,10 +16,15 @@ pub(super) fn set_memory(world: &World, at: usize, bytes: u64) {
 /// Returns three instances with table `t`, and the leader's index. All have
 /// [`HEADROOM_BYTES`] of free memory.
 fn three_near_memory_limit() -> (World, usize) {
+    three_near_memory_limit_with(TableKind::Sharded)
+}
+
+fn three_near_memory_limit_with(kind: TableKind) -> (World, usize) {
     let mut world = three_instances();
     let leader = world.leaders(GroupId(1))[0];
     world.connect(leader, CONN);
-    assert!(world.returns(leader, CONN, "create table t (id int primary key, v text)", "CREATE"));
+    let [place, create] = kind.statements("t (id int primary key, v text)");
+    world.expect(leader, CONN, &[(&place, "ALTER"), (&create, "CREATE")]);
     let used = world.state(leader, |state| state.memory.counted_bytes(&state.replicas));
     for at in 0..3 {
         set_memory(&world, at, used + HEADROOM_BYTES);
@@ -475,8 +480,41 @@ fn update_beside_a_slow_follower(engine: &str) {
 }
 
 #[test]
+fn leader_with_a_slow_disk_stays_within_its_limit() {
+    const LIMIT: u64 = 16 << 20;
+    for (factor, kind) in [(1, TableKind::Home), (3, TableKind::Sharded), (3, TableKind::Cold)] {
+        let mut world = cluster_of(1, factor, |limits| {
+            (limits.memory, limits.log_before_snapshot) = (LIMIT, LIMIT / 8);
+            limits.wal_segment = 4 << 20;
+        });
+        kind.create(&mut world, ConnId(1), "t (id int primary key, v text)");
+        let fill = "insert into t select g, '' from generate_series(2, 11) g";
+        world.expect(0, ConnId(1), &[(fill, "INSERT 0 10")]);
+        (2..12).for_each(|id| world.connect(0, ConnId(id)));
+        let slow = world.leaders(GroupId(1))[0];
+        world.nodes[slow].write_time = 1_500 * MS;
+        for _ in 0..25 {
+            for id in (2..12).filter(|id| world.is_ready(0, ConnId(*id))).collect::<Vec<_>>() {
+                let update = format!("update t set v = repeat('x', 100000) where id = {id}");
+                world.query(0, ConnId(id), &update);
+            }
+            world.run(Duration::from_millis(100));
+            let allocated = held_bytes(&world, slow);
+            assert!(allocated <= LIMIT + LIMIT / 10, "{factor} replicas: {allocated} bytes");
+            // A leader learns of its WAL buffers from the host's measurements.
+            let measured = basalt_runtime::AllocatorMemory { allocated, resident: allocated };
+            world.push(slow, 0, NodeInput::Event(Box::new(Event::Memory(measured))));
+        }
+    }
+}
+
+#[test]
 fn leadership_goes_to_a_replica_with_room_and_stays_there() {
-    let (mut world, leader) = three_near_memory_limit();
+    [TableKind::Sharded, TableKind::Home].into_iter().for_each(lead_with_room);
+}
+
+fn lead_with_room(kind: TableKind) {
+    let (mut world, leader) = three_near_memory_limit_with(kind);
     fill(&mut world, leader);
     let held = world.state(leader, |state| state.memory.counted_bytes(&state.replicas));
     (0..3).for_each(|at| set_memory(&world, at, held));

@@ -185,6 +185,22 @@ fn a_vote_that_is_down_blocks_only_the_tables_of_its_transaction() {
 }
 
 #[test]
+fn an_in_doubt_transaction_is_reported_by_replica_sets_of_three() {
+    use super::world::{TableKind, cluster_of};
+    let mut world = cluster_of(2, 3, |_| {});
+    TableKind::Cold.create(&mut world, A, "t (id int primary key)");
+    world.expect(0, A, &[("begin; insert into t select generate_series(1, 20)", "INSERT 0 20")]);
+    // The second replica set loses its quorum, but the ring does not.
+    let leader = world.leaders(GroupId(2))[0];
+    world.kill(leader);
+    world.kill(if leader == 5 { 4 } else { 5 });
+    world.query(0, A, "commit");
+    world.run(Duration::from_secs(25));
+    let report = status(&mut world);
+    assert!(report.contains("default_1 has 1 in-doubt transaction(s)"), "{report}");
+}
+
+#[test]
 fn an_in_doubt_transaction_is_reported_until_it_is_resolved() {
     let (mut world, _) = with_open_transaction();
     world.kill(2);

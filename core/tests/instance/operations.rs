@@ -4,6 +4,7 @@ use basalt_base::format::{FormatRange, FormatVersion};
 use basalt_base::{SqlResult, SqlState};
 
 use super::controls::{ask, set_weight};
+use super::world::{TableKind, cluster_of};
 use super::*;
 
 const CONN: ConnId = ConnId(1);
@@ -57,6 +58,19 @@ fn instance_that_cannot_send_is_ready_only_while_it_has_a_relay() {
     }
 }
 
+#[test]
+fn leader_that_cannot_send_is_not_ready() {
+    for (sets, factor, at) in [(1, 3, 0), (3, 1, 0), (3, 1, 2)] {
+        let mut world = cluster_of(sets, factor, |_| {});
+        world.nodes[at].unreachable = (0..3).filter(|other| *other != at).collect();
+        world.run(Duration::from_secs(5));
+        assert!(health(&mut world, at).contains(r#""ready":false"#), "node {at} of {sets} sets");
+        world.nodes[at].unreachable.clear();
+        world.run(Duration::from_secs(5));
+        assert!(health(&mut world, at).contains(r#""ready":true"#), "node {at} of {sets} sets");
+    }
+}
+
 /// Returns two replica sets of one instance, each with 8 MB of memory, and the table `t`, which is
 /// created with `clauses` and has `rows` rows of 4 kB.
 fn two_small_sets(clauses: &str, rows: u32) -> World {
@@ -99,6 +113,33 @@ fn drain_without_room_is_refused_and_a_forced_one_is_reported_and_canceled() {
     assert_eq!(world.state(1, |s| s.replicas.owned_bucket_count()), 30);
     assert_eq!(metric(&mut world, 0, "basalt_drains_stalled"), 0);
     world.expect(0, CONN, &[("select 'n=' || count(*) from t", "n=1900")]);
+}
+
+#[test]
+fn drain_is_refused_if_any_replica_lacks_room_for_any_kind_of_table() {
+    for (factor, kind, resource) in [
+        (3, TableKind::Sharded, "memory"),
+        (1, TableKind::Home, "memory"),
+        (3, TableKind::Cold, "disk space"),
+    ] {
+        let mut world = cluster_of(2, factor, |limits| limits.log_before_snapshot = 128 << 10);
+        kind.create(&mut world, CONN, "t (id int primary key, v text)");
+        let rows = "select g, repeat(md5(g::text), 125) from generate_series(1, 500) g";
+        world.expect(0, CONN, &[(&format!("insert into t {rows}"), "INSERT 0 500")]);
+        world.expect(0, CONN, &[("checkpoint", "CHECKPOINT")]);
+        // The last node is in the second replica set, and a follower if there are any.
+        let last = world.nodes.len() - 1;
+        if kind == TableKind::Cold {
+            world.nodes[last].disk.capacity = Some(0);
+        } else {
+            let held = world.state(last, |state| state.replicas.row_bytes());
+            super::memory_limit::set_memory(&world, last, held / 4 * 5 + (256 << 10));
+        }
+        world.run(Duration::from_secs(12));
+        let expel = Body::ExpelReplicaset { request: 1, name: "default_1".into(), force: false };
+        let message = ask(&mut world, expel).unwrap_err().message;
+        assert!(message.contains(&format!("of {resource}, but")), "{kind:?}: {message}");
+    }
 }
 
 #[test]
@@ -201,10 +242,15 @@ fn status_warns_of_instances_that_can_exceed_their_machine() {
 
 #[test]
 fn leader_with_a_full_disk_also_gives_up_the_ring() {
-    let mut world = three_instances();
-    world.nodes[0].disk.capacity = Some(0);
-    world.run(Duration::from_secs(16));
-    for group in [GroupId::RING, GroupId(1)] {
-        assert!(matches!(world.leaders(group)[..], [1 | 2]), "group {group}");
+    for (sets, factor) in [(1, 3), (3, 1)] {
+        let mut world = cluster_of(sets, factor, |_| {});
+        assert_eq!(world.leaders(GroupId::RING), [0]);
+        world.nodes[0].disk.capacity = Some(0);
+        world.run(Duration::from_secs(16));
+        assert!(matches!(world.leaders(GroupId::RING)[..], [1 | 2]), "{sets} sets");
+        assert!(factor == 1 || matches!(world.leaders(GroupId(1))[..], [1 | 2]));
+        let report = status(&mut world);
+        assert!(report.contains("default_1_1 is out of disk space"), "{report}");
+        assert_eq!(metric(&mut world, 0, "basalt_disk_available_bytes"), 0);
     }
 }

@@ -333,7 +333,14 @@ fn a_damaged_wal_segment_is_found() {
 
 #[test]
 fn a_damaged_wal_is_reported_until_it_is_replaced() {
+    [false, true].into_iter().for_each(report_damaged_wal);
+}
+
+fn report_damaged_wal(is_leader: bool) {
     let mut world = with_table("");
+    if is_leader {
+        world.transfer_leadership(GroupId(1), 1);
+    }
     damage_file(&mut world, "wal/", 3);
     verify(&mut world).unwrap_err();
     let report = status(&mut world);
@@ -359,9 +366,12 @@ fn differing_rows_are_reported_until_a_verification_finds_none() {
 }
 
 #[test]
-fn a_followers_damaged_file_is_reported_although_it_gets_repaired() {
-    let mut world = with_table("using vinyl");
-    super::cold_faults::damage_files(&mut world, 1);
-    let message = verify(&mut world).unwrap_err();
-    assert!(message.contains("of instance default_1_2 is damaged. The instance repl"), "{message}");
+fn a_damaged_file_is_reported_although_it_gets_repaired() {
+    for (at, name) in [(0, "default_1_1"), (1, "default_1_2")] {
+        let mut world = with_table("using vinyl");
+        super::cold_faults::damage_files(&mut world, at);
+        let message = verify(&mut world).unwrap_err();
+        let finding = format!("of instance {name} is damaged. The instance repl");
+        assert!(message.contains(&finding), "{message}");
+    }
 }

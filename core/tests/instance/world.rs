@@ -560,6 +560,51 @@ pub fn replica_sets(count: usize) -> World {
     panic!("buckets were not rebalanced: {counts:?}");
 }
 
+/// A way to store a table, over which the tests of operational faults vary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TableKind {
+    Sharded,
+    Cold,
+    Home,
+}
+
+impl TableKind {
+    pub const ALL: [TableKind; 3] = [TableKind::Sharded, TableKind::Cold, TableKind::Home];
+
+    /// Returns the statements that create a table of this kind with the name and columns
+    /// `definition`. Each must be sent on its own.
+    pub fn statements(self, definition: &str) -> [String; 2] {
+        let placement = if self == TableKind::Home { "home" } else { "sharded" };
+        let engine = if self == TableKind::Cold { "using vinyl" } else { "" };
+        [
+            format!("alter system set default_placement = {placement}"),
+            format!("create table {definition} {engine}"),
+        ]
+    }
+
+    /// Runs [`TableKind::statements`] on the connection `conn` of node 0.
+    pub fn create(self, world: &mut World, conn: ConnId, definition: &str) {
+        let [place, create] = self.statements(definition);
+        world.expect(0, conn, &[(&place, "ALTER SYSTEM"), (&create, "CREATE TABLE")]);
+    }
+}
+
+/// Returns `sets` replica sets of `factor` instances, which share 120 buckets and have the limits
+/// that `change` sets. Connection 1 is connected to node 0.
+pub fn cluster_of(sets: u8, factor: u8, change: impl Fn(&mut Limits)) -> World {
+    let mut world = World::new();
+    for _ in 0..sets * factor {
+        world.add_with(|config| {
+            (config.replication_factor, config.limits.buckets) = (factor, 120);
+            change(&mut config.limits);
+        });
+        world.run(Duration::from_secs(1));
+    }
+    world.run(Duration::from_secs(3));
+    world.connect(0, ConnId(1));
+    world
+}
+
 /// Applies `change` to the limits of every instance, now and after its restarts.
 pub fn change_limits(world: &mut World, change: impl Fn(&mut Limits)) {
     for node in &mut world.nodes {
