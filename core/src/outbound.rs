@@ -8,13 +8,17 @@ use crate::state::State;
 
 /// Passes `request` to the process. Returns its number and the completion for its result.
 pub fn start(state: &mut State, request: &NetworkRequest) -> (u64, Completion<NetworkResult>) {
-    let (network, (result, resolver)) = (&mut state.outbound, state.env.spawner.completion());
-    network.last_request += 1;
-    let number = network.last_request;
-    network.pending.insert(number, resolver);
+    let (number, (result, resolver)) = (next_number(state), state.env.spawner.completion());
+    state.outbound.pending.insert(number, resolver);
     let (exchange, message) = (PluginExchange::Outbound(number), encode(request).into());
     state.env.effects.push(Effect::Plugin { exchange, message });
     (number, result)
+}
+
+/// Returns a number that this instance has not passed to its process yet.
+pub fn next_number(state: &mut State) -> u64 {
+    state.outbound.last_request += 1;
+    state.outbound.last_request
 }
 
 /// Completes the request `number` with the encoded result `message`.

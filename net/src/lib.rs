@@ -66,6 +66,7 @@ pub use instance_thread::{InstanceThread, ThreadConfig};
 pub use mailbox::Neighbors;
 pub use memory::ProcessMemory;
 pub use platform::{Platform, TlsRequired};
+pub use plugin_network::BackupCall;
 pub use reactor::{BoundAddresses, Config, StartError};
 pub use secret::Secrets;
 pub use state_machine::{Machine, Wire};

@@ -1,6 +1,6 @@
 //! The network operations of plugins: outbound HTTP requests, and TCP connections to their ports.
 //! Subscriptions use the same operations on their connections to publishers, and logins add those
-//! for their rules and for LDAP.
+//! for their rules and for LDAP. The tasks of backups are passed to a thread of the server.
 //!
 //! Nothing is accepted or read until a plugin asks for it, so the kernel's queues provide the
 //! backpressure.
@@ -10,12 +10,13 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::rc::Rc;
+use std::sync::mpsc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use basalt_core::plugin::abi::network::{NetworkRequest, NetworkResult};
 use basalt_core::plugin::abi::protocol::{Reply, encode};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use crate::http;
 use crate::inbox::{Inbox, ReactorInput};
@@ -27,6 +28,14 @@ pub const CONNECTIONS_MAX: usize = 512;
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// The delay before another attempt to accept, after an error or at the connection limit.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// A message for the thread that runs an instance's tasks of backups and restores.
+pub struct BackupCall {
+    /// The arguments of [`Worker::step`](basalt_core::backup::worker::Worker::step).
+    pub task: u64,
+    pub input: Vec<u8>,
+    pub reply: oneshot::Sender<Vec<u8>>,
+}
 
 /// The sockets of one instance's plugins.
 pub struct PluginNetwork<P: Platform, M> {
@@ -40,6 +49,7 @@ pub struct PluginNetwork<P: Platform, M> {
     last_connection: Cell<u64>,
     /// The text of the host-based rules. It is `None` while a request waits for a reload.
     access_rules: Cell<Option<watch::Receiver<String>>>,
+    backup_worker: Option<mpsc::Sender<BackupCall>>,
 }
 
 struct Connection<P: Platform> {
@@ -62,6 +72,7 @@ impl<P: Platform, M: 'static> PluginNetwork<P, M> {
         ports: BTreeMap<String, P::Listener>,
         connections_max: usize,
         access_rules: Option<watch::Receiver<String>>,
+        backup_worker: Option<mpsc::Sender<BackupCall>>,
     ) -> Rc<Self> {
         Rc::new(PluginNetwork {
             platform,
@@ -72,6 +83,7 @@ impl<P: Platform, M: 'static> PluginNetwork<P, M> {
             connections_max,
             last_connection: Cell::new(0),
             access_rules: Cell::new(access_rules),
+            backup_worker,
         })
     }
 
@@ -146,6 +158,13 @@ impl<P: Platform, M: 'static> PluginNetwork<P, M> {
             }
             NetworkRequest::CheckLdap(login) => {
                 self.platform.check_ldap(*login).await.map(Reply::Flag)
+            }
+            NetworkRequest::BackupTask { task, input } => {
+                let worker = self.backup_worker.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+                let (reply, output) = oneshot::channel();
+                // If the thread has ended, the reply is dropped with the call.
+                drop(worker.send(BackupCall { task, input, reply }));
+                output.await.map(Reply::Bytes).map_err(io::Error::other)
             }
             NetworkRequest::DescribeClient { .. } => unreachable!("the reactor has the clients"),
         }

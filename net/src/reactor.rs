@@ -84,6 +84,8 @@ pub struct Config {
     pub secrets: watch::Receiver<Secrets>,
     /// The text of the host-based rules, if there are any. The machine can wait for its reloads.
     pub access_rules: Option<watch::Receiver<String>>,
+    /// The thread that transfers the objects of backups. With `None`, the instance declines to.
+    pub backup_worker: Option<std::sync::mpsc::Sender<plugin_network::BackupCall>>,
 }
 
 /// The addresses that a reactor's listeners are bound to, and its limit on clients.
@@ -160,6 +162,7 @@ async fn open_plugin_ports<P: Platform, M: 'static>(
         ports,
         connections_max,
         config.access_rules.take(),
+        config.backup_worker.take(),
     ))
 }
 

@@ -252,6 +252,7 @@ fn config(data_dir: &Path) -> Config {
         http_listen: Some("127.0.0.1:0".to_owned()),
         http_auth: basalt_net::HttpAuth::None,
         access_rules: None,
+        backup_worker: None,
         plugin_listen: Default::default(),
         admin_socket: Some(data_dir.join("admin.sock")),
         connections_max: 1000,

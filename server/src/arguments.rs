@@ -273,6 +273,9 @@ pub struct SessionArguments {
     /// Maximum number of replica sets whose rows are transferred at the same time
     #[arg(short, long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub jobs: u16,
+    /// Pass all data through this command, instead of letting the instances access the store
+    #[arg(long)]
+    pub through_command: bool,
 }
 
 /// The arguments of `basalt plugin build`.

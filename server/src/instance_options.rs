@@ -141,6 +141,7 @@ fn instance_options(
         memory: None,
         secrets,
         access_rules: None,
+        backup_worker: None,
     };
     let instance = basalt_core::Config {
         address: address.to_string(),

@@ -65,6 +65,8 @@ impl Process {
                 DataDir::lock(&options.data_dir)?.with_wal_in(options.wal_dir.as_deref())?;
             allocator::raise_limit(options.instance.limits.memory);
             options.reactor.memory = Some(MEMORY.clone());
+            let worker = crate::backup::start_worker(format!("backup-{}", options.number));
+            options.reactor.backup_worker = Some(worker.map_err(StartError::Thread)?);
             let name = format!("basalt-{}", options.number);
             let recording = options.record.map(|directory| new_recording(&directory, &name));
             let recording = recording.transpose()?;

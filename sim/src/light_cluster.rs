@@ -6,10 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use basalt_core::backup::worker::Worker;
 use basalt_core::base::format::probe;
 use basalt_core::base::{ConnId, GroupId};
 use basalt_core::message::Body;
 use basalt_core::pgwire::client::{self, Client, ClientEvent, Reply};
+use basalt_core::plugin::abi;
 use basalt_core::plugin::abi::network::{NetworkRequest, NetworkResult};
 use basalt_core::plugin::abi::protocol::{decode, encode};
 use basalt_core::runtime::{
@@ -17,7 +19,7 @@ use basalt_core::runtime::{
 };
 use basalt_core::storage::lsm::Archive;
 use basalt_core::{Config, Instance, Limits, Msg, Times};
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 
 use crate::disk::{Disk, PowerLoss};
 use crate::workload::wire::start_connection;
@@ -59,6 +61,9 @@ pub struct Cluster {
     conn: ConnId,
     /// The requests for connections to other servers, each with its machine and its number.
     network_requests: Vec<(u16, u64, NetworkRequest)>,
+    /// The objects that the machines' workers can restore.
+    pub backup_objects: BTreeMap<String, Bytes>,
+    backup_workers: BTreeMap<u16, Worker>,
     is_measuring: bool,
     /// The requests and responses that have been sent.
     pub rpc_messages: u64,
@@ -84,6 +89,8 @@ impl Cluster {
             clients: Vec::new(),
             conn: ConnId(0),
             network_requests: Vec::new(),
+            backup_objects: BTreeMap::new(),
+            backup_workers: BTreeMap::new(),
             is_measuring: false,
             rpc_messages: 0,
             replication_messages: 0,
@@ -117,6 +124,7 @@ impl Cluster {
     pub fn restart(&mut self, node: u16) {
         self.queue.retain(|(_, to), _| *to != node);
         self.network_requests.retain(|(from, ..)| *from != node);
+        self.backup_workers.remove(&node);
         self.clients.retain(|(connected, ..)| *connected != node);
         let machine = &mut self.machines[usize::from(node)];
         machine.disk.power_failed(PowerLoss::generate(&mut self.rng));
@@ -303,7 +311,13 @@ impl Cluster {
             Effect::Stop(reason) => return Err(format!("instance {node} stopped: {reason:?}")),
             Effect::Plugin { exchange: PluginExchange::Outbound(number), message } => {
                 let request = decode(&message).expect("an instance encodes its requests correctly");
-                self.network_requests.push((node, number, request));
+                match request {
+                    NetworkRequest::BackupTask { task, input } => {
+                        let result = Ok(self.step_backup_task(node, task, input.into()));
+                        self.complete_network_request(node, number, &result);
+                    }
+                    request => self.network_requests.push((node, number, request)),
+                }
             }
             Effect::Plugin { .. }
             | Effect::Close { .. }
@@ -311,6 +325,18 @@ impl Cluster {
             | Effect::Inspected { .. } => {}
         }
         Ok(())
+    }
+
+    /// Advances a task of a restore on `node`. Its grant is the name of its object.
+    fn step_backup_task(&mut self, node: u16, task: u64, input: Bytes) -> abi::protocol::Reply {
+        let objects = &self.backup_objects;
+        let open = |grant: Bytes| {
+            let name = String::from_utf8_lossy(&grant).into_owned();
+            let object = objects.get(&name).cloned();
+            Ok(BTreeMap::from_iter(object.map(|object| (name, object))))
+        };
+        let output = self.backup_workers.entry(node).or_default().step(task, input, open);
+        abi::protocol::Reply::Bytes(output.into())
     }
 
     fn send(&mut self, from: u16, peer: PeerAddr, msg: Msg) {

@@ -6,8 +6,8 @@
 //!   20261227-095100-123456/start              the cluster, and whether the backup is incremental
 //!                          recipients         the public keys, if the backup is encrypted
 //!                          data-0000000001    consecutive batches of the stream
-//!                          rows-5e1f…         copied rows of one replica set, named by their hash
-//!                          data-0000000002    more batches, and the list of the rows that follow
+//!                          rows-5e1f…         copied rows of one replica set
+//!                          data-0000000002    the list of the rows that follow those batches
 //!                          complete           the first time to which it can be restored
 //!                          data-0000000003    later transactions
 //!                          closed             the slot is gone, so no data can follow
@@ -31,7 +31,7 @@ use uuid::Uuid;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128};
 
 use crate::compression;
-use crate::environment::{Cipher, Decrypted, ObjectStore, overtaken};
+use crate::environment::{Cipher, Decrypted, ObjectStore, Objects, overtaken};
 use crate::protocol::{self, Batch, Boundary};
 
 const OBJECT_VERSION: u8 = 1;
@@ -39,6 +39,8 @@ const MAGIC: &[u8; 8] = b"BASALTBK";
 const ENCRYPTED_MAGIC: &[u8] = b"age-encryption.org/";
 const DATA_PREFIX: &str = "data-";
 const ROWS_PREFIX: &str = "rows-";
+/// The number of objects that are verified between two reports of progress.
+pub(crate) const OBJECTS_PER_STEP: usize = 64;
 pub(crate) const START: &str = "start";
 pub(crate) const RECIPIENTS: &str = "recipients";
 pub(crate) const COMPLETE: &str = "complete";
@@ -93,15 +95,41 @@ pub struct Backup {
     pub damage: Option<SqlError>,
 }
 
-/// The batches that restore a backup as of some stamp.
+/// The properties of a data object that a restore is planned with.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Outline {
+    batches: Vec<BatchOutline>,
+    row_files: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct BatchOutline {
+    part: u32,
+    has_changes: bool,
+    /// The stamp of the batch's boundary and whether that is consistent, if it has one.
+    end: Option<(Timestamp, bool)>,
+}
+
+/// The parts of a backup that restore it as of some stamp.
 #[derive(Clone, Debug, Default)]
-pub struct RestorePlan {
-    /// The last batch to apply.
-    pub last: BatchNumber,
-    /// The batches with parts of a transaction that was later read again from its start.
-    pub abandoned: BTreeSet<BatchNumber>,
-    /// The files with copied rows.
+pub(crate) struct RestorePlan {
+    /// The parts of each data object, starting with the first.
+    pub objects: Vec<ObjectPlan>,
+    /// Whether the objects reach the stamp.
+    pub is_complete: bool,
+    /// The batches since the last boundary.
+    unfinished: Vec<BatchNumber>,
+}
+
+/// The parts of one data object that a restore needs.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ObjectPlan {
+    /// The indexes of the batches to apply, in ascending order.
+    pub batches: Vec<u32>,
+    /// The files with the round of copied rows that follows them.
     pub row_files: Vec<String>,
+    /// The index that stands for that round.
+    pub round: u32,
 }
 
 /// The location of a batch within a backup. The copied rows of an object count as its last batch.
@@ -208,7 +236,7 @@ fn decompress<T: Wire>(name: &str, body: &Bytes) -> SqlResult<T> {
 }
 
 /// Returns the object `name`, or its summary if it is encrypted for other keys.
-async fn fetch_readable(store: &mut impl ObjectStore, name: &str) -> SqlResult<Decrypted> {
+async fn fetch_readable(store: &mut impl Objects, name: &str) -> SqlResult<Decrypted> {
     let file = store.get(name).await?.ok_or_else(|| damaged(name, "is missing"))?;
     match store.cipher().filter(|_| file.starts_with(ENCRYPTED_MAGIC)) {
         Some(cipher) => cipher.decrypt(&file).ok_or_else(|| damaged(name, "cannot be decrypted")),
@@ -217,7 +245,7 @@ async fn fetch_readable(store: &mut impl ObjectStore, name: &str) -> SqlResult<D
 }
 
 /// Returns the object `name`, or fails with `28000` if it is encrypted for other keys.
-async fn fetch(store: &mut impl ObjectStore, name: &str) -> SqlResult<Bytes> {
+async fn fetch(store: &mut impl Objects, name: &str) -> SqlResult<Bytes> {
     let Decrypted::Object(object) = fetch_readable(store, name).await? else {
         let message = format!("backup object \"{name}\" is encrypted, and no identity matches");
         return Err(SqlError::new(SqlState::InvalidAuthorizationSpecification, message)
@@ -226,8 +254,65 @@ async fn fetch(store: &mut impl ObjectStore, name: &str) -> SqlResult<Bytes> {
     Ok(object)
 }
 
+/// Returns the contents of the object `name`.
+///
+/// # Errors
+/// `XX001` if it is missing or damaged, or `28000` if it is encrypted for other keys.
+pub(crate) async fn read<T: Wire>(store: &mut impl Objects, name: &str) -> SqlResult<T> {
+    decompress(name, &unseal(name, &fetch(store, name).await?)?)
+}
+
+/// Checks the object `name` without decoding it, with the errors of [`read`].
+pub(crate) async fn check(store: &mut impl Objects, name: &str) -> SqlResult<()> {
+    unseal(name, &fetch(store, name).await?).map(drop)
+}
+
+/// Stores `batches` of copied rows as the object `name`, as [`create`] does. The object is not part
+/// of the backup until a data object lists it.
+pub(crate) async fn write_rows(
+    store: &mut impl Objects,
+    name: &str,
+    batches: Vec<Bytes>,
+) -> SqlResult<u64> {
+    let contents = protocol::encode_rows(&batches, batches.iter().map(Bytes::len).sum());
+    drop(batches);
+    let mut object = seal(name, &contents);
+    drop(contents);
+    if let Some(cipher) = encryption(store) {
+        object = cipher.encrypt(&object, &[]);
+    }
+    create(store, name, object).await
+}
+
+/// Stores `segment` as the data object `name`, as [`create`] does.
+pub(crate) async fn write_segment(
+    store: &mut impl Objects,
+    name: &str,
+    segment: &Segment,
+) -> SqlResult<u64> {
+    let mut object = seal(name, &protocol::encode(segment));
+    if let Some(cipher) = encryption(store) {
+        let mut summary = Segment { last: segment.last.clone(), ..Segment::default() };
+        // Until the copy is complete, the cursor has the keys of rows.
+        if let Some(last) = summary.last.as_mut().filter(|last| !last.is_consistent) {
+            last.cursor.clear();
+        }
+        object = cipher.encrypt(&object, &seal(name, &protocol::encode(&summary)));
+    }
+    create(store, name, object).await
+}
+
+/// Creates the object `name` and returns its size in bytes, or fails with `40001` if it exists.
+async fn create(store: &mut impl Objects, name: &str, object: Bytes) -> SqlResult<u64> {
+    let bytes = object.len() as u64;
+    match store.create(name, object).await? {
+        true => Ok(bytes),
+        false => Err(overtaken(format!("backup object \"{name}\" already exists"))),
+    }
+}
+
 /// Returns the cipher for new objects in `store`, or `None` if they are not encrypted.
-fn encryption(store: &impl ObjectStore) -> Option<&dyn Cipher> {
+fn encryption(store: &impl Objects) -> Option<&dyn Cipher> {
     store.cipher().filter(|cipher| !cipher.recipients().is_empty())
 }
 
@@ -285,6 +370,48 @@ pub fn expired(backups: &[Backup], keep: usize) -> Vec<&Backup> {
     backups.iter().filter(is_expired).collect()
 }
 
+impl Outline {
+    pub fn of(segment: Segment) -> Outline {
+        let outline = |batch: &Batch| BatchOutline {
+            part: batch.part,
+            has_changes: !batch.changes.is_empty(),
+            end: batch.end.as_ref().map(|end| (end.stamp, end.is_consistent)),
+        };
+        let batches = segment.batches.iter().map(outline).collect();
+        Outline { batches, row_files: segment.row_files }
+    }
+}
+
+impl RestorePlan {
+    /// Adds the next data object, `name`, up to the first consistent boundary that reaches `until`.
+    /// Fails with `XX001` if it does not continue the previous one.
+    pub fn add(&mut self, name: &str, outline: Outline, until: Timestamp) -> SqlResult<()> {
+        let at = self.objects.len();
+        self.objects.push(ObjectPlan { round: outline.batches.len() as u32, ..Default::default() });
+        for (index, batch) in (0..).zip(outline.batches) {
+            if batch.part == 0 {
+                // The unfinished transaction was read again from its start.
+                for BatchNumber { object, index } in self.unfinished.drain(..) {
+                    self.objects[object as usize - 1].batches.retain(|other| *other != index);
+                }
+            } else if batch.part as usize != self.unfinished.len() {
+                return Err(damaged(name, "is out of sequence"));
+            }
+            self.objects[at].batches.extend(batch.has_changes.then_some(index));
+            match batch.end {
+                Some((stamp, true)) if stamp >= until => {
+                    self.is_complete = true;
+                    return Ok(());
+                }
+                Some(_) => self.unfinished.clear(),
+                None => self.unfinished.push(BatchNumber { object: at as u64 + 1, index }),
+            }
+        }
+        self.objects[at].row_files = outline.row_files;
+        Ok(())
+    }
+}
+
 impl Backup {
     /// Returns the name of the replication slot that feeds this backup.
     pub fn slot(&self) -> String {
@@ -301,46 +428,20 @@ impl Backup {
         format!("{}/{file}", self.id)
     }
 
-    /// Returns the contents of `file`, or fails with `XX001` if it is missing or damaged.
-    pub(crate) async fn read<T: Wire>(
-        &self,
-        store: &mut impl ObjectStore,
-        file: &str,
-    ) -> SqlResult<T> {
-        let name = self.name(file);
-        decompress(&name, &unseal(&name, &fetch(store, &name).await?)?)
+    /// Returns the contents of `file`, with the errors of [`read`].
+    async fn read<T: Wire>(&self, store: &mut impl ObjectStore, file: &str) -> SqlResult<T> {
+        read(store, &self.name(file)).await
     }
 
-    /// Fails with `XX001` if `file` is missing or damaged.
-    pub(crate) async fn check(&self, store: &mut impl ObjectStore, file: &str) -> SqlResult<()> {
-        let name = self.name(file);
-        unseal(&name, &fetch(store, &name).await?).map(drop)
+    /// Returns the name of the next data object.
+    pub(crate) fn next_object(&self) -> String {
+        self.name(&data_file(self.objects + 1))
     }
 
-    /// Stores `batches` of copied rows, and returns their file and its size in bytes. The file is
-    /// not part of the backup until a data object lists it.
-    pub(crate) async fn write_rows(
-        &self,
-        store: &mut impl ObjectStore,
-        batches: Vec<Bytes>,
-    ) -> SqlResult<(String, u64)> {
-        let contents = protocol::encode_rows(&batches, batches.iter().map(Bytes::len).sum());
-        drop(batches);
-        // A hash would let a reader of an encrypted backup confirm a guess of the rows.
-        let number =
-            encryption(store).map_or_else(|| xxh3_128(&contents), |cipher| cipher.random());
-        let file = format!("{ROWS_PREFIX}{number:032x}");
-        let mut object = seal(&self.name(&file), &contents);
-        drop(contents);
-        if let Some(cipher) = encryption(store) {
-            object = cipher.encrypt(&object, &[]);
-        }
-        let bytes = object.len() as u64;
-        // If the file exists, an earlier attempt has stored the same rows.
-        if !store.create(&self.name(&file), object).await? {
-            self.check(store, &file).await?;
-        }
-        Ok((file, bytes))
+    /// Returns a name for a file of rows that the next data object may list. `attempt` must differ
+    /// from that of every other task that has run since the last data object.
+    pub(crate) fn row_file(&self, attempt: (Timestamp, u64)) -> String {
+        format!("{ROWS_PREFIX}{:032x}", xxh3_128(&protocol::encode(&(self.objects, attempt))))
     }
 
     /// Creates the next data object, or fails with `40001` if it exists.
@@ -349,19 +450,14 @@ impl Backup {
         store: &mut impl ObjectStore,
         segment: &Segment,
     ) -> SqlResult<()> {
-        let name = self.name(&data_file(self.objects + 1));
-        let mut object = seal(&name, &protocol::encode(segment));
-        if let Some(cipher) = encryption(store) {
-            let mut summary = Segment { last: segment.last.clone(), ..Segment::default() };
-            // Until the copy is complete, the cursor has the keys of rows.
-            if let Some(last) = summary.last.as_mut().filter(|last| !last.is_consistent) {
-                last.cursor.clear();
-            }
-            object = cipher.encrypt(&object, &seal(&name, &protocol::encode(&summary)));
-        }
-        self.create(store, &name, object).await?;
-        (self.objects, self.last) = (self.objects + 1, segment.last.clone());
+        let bytes = write_segment(store, &self.next_object(), segment).await?;
+        self.record_object(bytes, segment.last.clone());
         Ok(())
+    }
+
+    /// Records that the next data object has been created with `bytes`, and ends at `last`.
+    pub(crate) fn record_object(&mut self, bytes: u64, last: Option<Boundary>) {
+        (self.objects, self.bytes, self.last) = (self.objects + 1, self.bytes + bytes, last);
     }
 
     /// Creates `file`, which is never encrypted, or fails with `40001` if it exists.
@@ -372,20 +468,8 @@ impl Backup {
         value: &impl Wire,
     ) -> SqlResult<()> {
         let name = self.name(file);
-        self.create(store, &name, seal(&name, &protocol::encode(value))).await
-    }
-
-    async fn create(
-        &mut self,
-        store: &mut impl ObjectStore,
-        name: &str,
-        object: Bytes,
-    ) -> SqlResult<()> {
-        self.bytes += object.len() as u64;
-        match store.create(name, object).await? {
-            true => Ok(()),
-            false => Err(overtaken(format!("backup object \"{name}\" already exists"))),
-        }
+        self.bytes += create(store, &name, seal(&name, &protocol::encode(value))).await?;
+        Ok(())
     }
 
     /// Reads the markers and the last data object. `files` is the listing of the folder.
@@ -430,42 +514,40 @@ impl Backup {
     /// # Errors
     /// `XX001` if one is missing or damaged, or `55000` if the backup does not reach `until`.
     pub async fn verify(&self, store: &mut impl ObjectStore, until: Timestamp) -> SqlResult<()> {
-        for file in self.plan(store, until).await?.row_files {
-            self.check(store, &file).await?;
+        let mut plan = self.begin_plan(store).await?;
+        while let Some(object) = self.unplanned_objects(&plan, until)?.first() {
+            let outline = Outline::of(read(store, object).await?);
+            plan.add(object, outline, until)?;
+        }
+        for file in plan.objects.iter().flat_map(|object| &object.row_files) {
+            check(store, &self.name(file)).await?;
         }
         Ok(())
     }
 
-    /// Like [`Backup::verify`], but only lists the files with copied rows.
-    pub(crate) async fn plan(
-        &self,
-        store: &mut impl ObjectStore,
-        until: Timestamp,
-    ) -> SqlResult<RestorePlan> {
+    /// Checks the markers that a restore needs, and returns a plan without objects.
+    pub(crate) async fn begin_plan(&self, store: &mut impl ObjectStore) -> SqlResult<RestorePlan> {
         self.read::<Origin>(store, START).await?;
         self.read::<Marker>(store, COMPLETE).await?;
-        let (mut abandoned, mut parts, mut row_files) = (BTreeSet::new(), Vec::new(), Vec::new());
-        for object in 1..=self.objects {
-            let segment: Segment = self.read(store, &data_file(object)).await?;
-            for (index, batch) in (0..).zip(segment.batches) {
-                if batch.part == 0 {
-                    abandoned.extend(parts.drain(..));
-                } else if batch.part as usize != parts.len() {
-                    return Err(damaged(&self.name(&data_file(object)), "is out of sequence"));
-                }
-                let last = BatchNumber { object, index };
-                match batch.end {
-                    Some(end) if end.is_consistent && end.stamp >= until => {
-                        return Ok(RestorePlan { last, abandoned, row_files });
-                    }
-                    Some(_) => parts.clear(),
-                    None => parts.push(last),
-                }
-            }
-            row_files.extend(segment.row_files);
+        Ok(RestorePlan::default())
+    }
+
+    /// Returns the names of the next few data objects that `plan` lacks, which are none once it is
+    /// complete. Fails with `55000` if the backup does not reach `until`.
+    pub(crate) fn unplanned_objects(
+        &self,
+        plan: &RestorePlan,
+        until: Timestamp,
+    ) -> SqlResult<Vec<String>> {
+        let first = plan.objects.len() as u64 + 1;
+        if plan.is_complete {
+            return Ok(Vec::new());
+        } else if first > self.objects {
+            let message = format!("backup {} ends before {}", self.id, format_stamp(until));
+            return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message));
         }
-        let message = format!("backup {} ends before {}", self.id, format_stamp(until));
-        Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message))
+        let numbers = (first..=self.objects).take(OBJECTS_PER_STEP);
+        Ok(numbers.map(|number| self.name(&data_file(number))).collect())
     }
 
     /// Deletes the backup. If that is interrupted, the rest cannot be restored.
@@ -491,5 +573,7 @@ wire_struct!(Segment {
     #[since(2)]
     row_files
 });
+wire_struct!(Outline { batches, row_files });
+wire_struct!(BatchOutline { part, has_changes, end });
 wire_struct!(Marker { objects, stamp });
 wire_struct!(BatchNumber { object, index });

@@ -10,14 +10,13 @@ use basalt_base::{SqlError, SqlResult, SqlState, Timestamp};
 use bytes::Bytes;
 
 use crate::archive::{self, Backup, CLOSED, COMPLETE, Marker, Origin, RECIPIENTS, START, Segment};
-use crate::environment::{Failures, ObjectStore, Progress, Workers, call, overtaken};
-use crate::protocol::{Batch, Boundary, Copier, CopyAssignment, Description, Read, Request, Start};
-use crate::tasks::{StoreRows, StoredRows};
+use crate::environment::{Failures, ObjectStore, Progress, call, overtaken};
+use crate::protocol::{Batch, Boundary, CopyAssignment, Description, Place, Request};
+use crate::tasks::{StoredChanges, StreamPosition, Task, Work, Workers};
 
-/// The size in bytes, before compression, at which an object is written.
-const OBJECT_BYTES: usize = 16 << 20;
-/// The interval at which a continuous backup of an idle cluster records that time has passed.
-const IDLE_INTERVAL: Duration = Duration::from_secs(30);
+/// The size in bytes above which a job's last data object is followed by an empty one, because every
+/// later job reads the last object of each backup.
+const LAST_OBJECT_BYTES_MAX: u64 = 16 << 10;
 /// The pause before a continuous backup that has caught up asks for more.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of times that a job starts a new backup because it has lost its slot.
@@ -52,8 +51,8 @@ pub async fn back_up<O: ObjectStore>(
     store: &mut O,
     options: Options,
 ) -> SqlResult<Backup> {
-    let mut job =
-        Job { session, store, options, began: None, failures: Failures::default(), restarts: 0 };
+    let failures = Failures::default();
+    let mut job = Job { session, store, options, began: None, failures, restarts: 0, row_tasks: 0 };
     loop {
         match job.attempt().await {
             Ok(Some(backup)) => return Ok(backup),
@@ -71,6 +70,8 @@ struct Job<'a, S, O> {
     began: Option<(Timestamp, String)>,
     failures: Failures,
     restarts: u32,
+    /// The number of tasks that the job has started to store rows.
+    row_tasks: u64,
 }
 
 /// Returns whether `error` means that a slot no longer has the changes that its backup needs.
@@ -193,53 +194,81 @@ impl<S: Workers<O>, O: ObjectStore> Job<'_, S, O> {
 
     /// Appends to `backup` until it can restore the cluster as of `target`.
     async fn extend(&mut self, backup: &mut Backup, target: Timestamp) -> SqlResult<()> {
-        let is_reached = |last: &Option<Boundary>| {
-            last.as_ref().is_some_and(|last| last.is_consistent && last.stamp >= target)
+        let interval = match self.options.mode {
+            Mode::Continuous(interval) => Some(interval),
+            Mode::Full | Mode::Incremental => None,
         };
-        let mut segment = Segment { last: backup.last.clone(), ..Segment::default() };
-        let (mut part, mut bytes) = (0, 0);
+        let interval_micros = interval.map(|time| time.as_micros().try_into().unwrap_or(u64::MAX));
+        let (slot, last) = (backup.slot(), backup.last.clone());
+        let mut position =
+            StreamPosition { slot, stored: None, last, part: 0, target, interval_micros };
         self.confirm(backup).await?;
-        while !is_reached(&backup.last) {
-            let confirmed = match basalt_runtime::canary!(BackupConfirmsEarly) {
-                true => segment.last.as_ref().map(|last| last.stamp).unwrap_or_default(),
-                false => Timestamp(0),
-            };
-            let read = Read { part, confirmed, ..segment.next_read(backup, Vec::new()) };
-            let mut batch = self.read(backup, read).await?;
-            let assignments = std::mem::take(&mut batch.assignments);
-            let is_current = batch.end.as_ref().is_some_and(|end| end.is_current);
-            part = if batch.end.is_some() { 0 } else { part + 1 };
-            bytes += batch.changes.len();
-            segment.push(batch);
-            self.copy_round(backup, &mut segment, assignments).await?;
-            if is_reached(&segment.last) || self.is_due(backup, &segment, bytes) {
-                backup.append(self.store, &segment).await?;
-                (segment.batches, segment.row_files, bytes) = (Vec::new(), Vec::new(), 0);
+        while !position.is_reached_at(backup.last.as_ref()) {
+            let objects = backup.objects;
+            let stored = self.store_changes(backup, &mut position).await?;
+            self.copy_round(backup, &mut position, stored.assignments).await?;
+            let has_grown = backup.objects > objects;
+            if has_grown {
                 self.failures.reset();
                 self.confirm(backup).await?;
-            } else if is_current && target == Timestamp::MAX {
-                self.session.sleep(POLL_INTERVAL).await;
+            }
+            if stored.is_current && target == Timestamp::MAX {
+                let pause = interval.filter(|_| has_grown).unwrap_or(POLL_INTERVAL);
+                self.session.sleep(pause).await;
             }
         }
         Ok(())
     }
 
-    /// Stores the rows of `assignments`, and adds them to the end of `segment`. Fails only if all
+    /// Adds the batches after `position` to `backup` if they are due, and advances `position`.
+    async fn store_changes(
+        &mut self,
+        backup: &mut Backup,
+        position: &mut StreamPosition,
+    ) -> SqlResult<StoredChanges> {
+        position.stored.clone_from(&backup.last);
+        let work = Work::StoreChanges(Box::new(position.clone()));
+        let task = Task { object: backup.next_object(), place: Place::Coordinator, work };
+        let outcome = self.session.run(self.store, task).await;
+        let outcome = self.unless_overtaken(backup, outcome).await?;
+        let created_bytes = outcome.created_bytes;
+        let stored: StoredChanges = outcome.value()?;
+        (position.last, position.part) = (stored.last.clone(), stored.part);
+        if let Some(bytes) = created_bytes {
+            backup.record_object(bytes, stored.last.clone());
+            if bytes > LAST_OBJECT_BYTES_MAX && position.is_reached_at(backup.last.as_ref()) {
+                let end = Segment { last: stored.last.clone(), ..Segment::default() };
+                backup.append(self.store, &end).await?;
+            }
+        }
+        Ok(stored)
+    }
+
+    /// Stores the rows of `assignments`, and adds them to `backup` at `position`. Fails only if all
     /// assignments do, because the next round repeats the others.
     async fn copy_round(
         &mut self,
         backup: &mut Backup,
-        segment: &mut Segment,
+        position: &mut StreamPosition,
         assignments: Vec<CopyAssignment>,
     ) -> SqlResult<()> {
-        let tasks = assignments.into_iter().map(|assignment| StoreRows { backup, assignment });
-        let (mut finished, mut failure) = (Vec::new(), None);
-        for stored in self.session.run_all(self.store, tasks.collect()).await {
-            match stored {
-                Ok(StoredRows { task, file }) => {
-                    finished.push(task);
-                    backup.bytes += file.as_ref().map_or(0, |(_, bytes)| *bytes);
-                    segment.row_files.extend(file.map(|(file, _)| file));
+        let began = self.began.as_ref().map(|(stamp, _)| *stamp).unwrap_or_default();
+        let (mut files, mut tasks) = (Vec::new(), Vec::new());
+        for (at, CopyAssignment { address, task }) in (0..).zip(assignments) {
+            self.row_tasks += 1;
+            let file = backup.row_file((began, self.row_tasks));
+            let (place, work) = (Place::Near { address, position: at }, Work::StoreRows { task });
+            tasks.push(Task { object: backup.name(&file), place, work });
+            files.push(file);
+        }
+        let (mut finished, mut row_files, mut failure) = (Vec::new(), Vec::new(), None);
+        let outcomes = self.session.run_all(self.store, tasks).await;
+        for (file, outcome) in files.into_iter().zip(outcomes) {
+            match outcome {
+                Ok(outcome) => {
+                    backup.bytes += outcome.created_bytes.unwrap_or(0);
+                    row_files.extend(outcome.created_bytes.map(|_| file));
+                    finished.push(outcome.value::<Bytes>()?);
                 }
                 Err(error) => failure = Some(error),
             }
@@ -247,38 +276,25 @@ impl<S: Workers<O>, O: ObjectStore> Job<'_, S, O> {
         if finished.is_empty() {
             return failure.map_or(Ok(()), Err);
         }
+        let batch = call::<Batch>(self.session, &Request::Read(position.next_read(finished))).await;
+        let end = self.unless_overtaken(backup, batch).await?.end;
+        position.last = Some(end.ok_or_else(|| SqlError::internal("a round has no boundary"))?);
+        if row_files.is_empty() {
+            return Ok(());
+        }
         // The files and the cursor that follows them are stored together, so no key is copied twice.
-        let end = self.read(backup, segment.next_read(backup, finished)).await?.end;
-        segment.last = Some(end.ok_or_else(|| SqlError::internal("a round has no boundary"))?);
-        Ok(())
+        let segment = Segment { batches: Vec::new(), last: position.last.clone(), row_files };
+        backup.append(self.store, &segment).await
     }
 
-    /// Reads the next batch of `backup`. Fails with `40001` if its slot is ahead because another
-    /// job has extended it, so that the slot is not mistaken for a lost one.
-    async fn read(&mut self, backup: &Backup, read: Read) -> SqlResult<Batch> {
-        let batch = call::<Batch>(self.session, &Request::Read(read)).await;
-        let next = backup.name(&archive::data_file(backup.objects + 1));
-        if batch.as_ref().is_err_and(is_slot_gone) && self.store.get(&next).await?.is_some() {
+    /// Returns the `result` of reading the stream of `backup`. Fails with `40001` instead if its slot
+    /// is ahead because another job has extended it, so that the slot is not mistaken for a lost one.
+    async fn unless_overtaken<T>(&mut self, backup: &Backup, result: SqlResult<T>) -> SqlResult<T> {
+        let next = backup.next_object();
+        if result.as_ref().is_err_and(is_slot_gone) && self.store.get(&next).await?.is_some() {
             return Err(overtaken(format!("another job has extended backup {}", backup.id)));
         }
-        batch
-    }
-
-    /// Returns whether `segment`, which has `bytes` of changes, must now be added to `backup`.
-    fn is_due(&self, backup: &Backup, segment: &Segment, bytes: usize) -> bool {
-        let Some((stored, read)) = backup.last.as_ref().zip(segment.last.as_ref()) else {
-            return true;
-        };
-        let age = Duration::from_micros(read.stamp.micros().saturating_sub(stored.stamp.micros()));
-        let is_old = match self.options.mode {
-            Mode::Continuous(interval) => age >= interval && (bytes > 0 || age >= IDLE_INTERVAL),
-            _ => false,
-        };
-        is_old
-            || !segment.row_files.is_empty()
-            || bytes >= OBJECT_BYTES
-            || read.is_consistent != stored.is_consistent
-            || basalt_runtime::buggify!("backup: a small object")
+        result
     }
 
     /// Marks `backup` as complete if it is, and advances its slot to the end of its objects.
@@ -309,22 +325,5 @@ impl<S: Workers<O>, O: ObjectStore> Job<'_, S, O> {
             Err(error) if error.state == SqlState::SerializationFailure => Ok(()),
             written => written,
         }
-    }
-}
-
-impl Segment {
-    /// Returns the request that continues `backup` after this segment and the `finished` tasks.
-    fn next_read(&self, backup: &Backup, finished: Vec<Bytes>) -> Read {
-        let from = self.last.as_ref().map_or(Start::Copy, |last| Start::After(last.cursor.clone()));
-        let copier = Copier::Client { finished };
-        Read { slot: backup.slot(), from, part: 0, confirmed: Timestamp(0), copier }
-    }
-
-    /// Appends `batch`. An empty batch replaces an empty predecessor, because it only advances time.
-    fn push(&mut self, batch: Batch) {
-        let is_idle = |batch: &Batch| batch.changes.is_empty() && batch.part == 0;
-        self.batches.pop_if(|previous| is_idle(previous) && is_idle(&batch));
-        self.last = batch.end.clone().or(self.last.take());
-        self.batches.push(batch);
     }
 }

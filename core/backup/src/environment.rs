@@ -2,8 +2,10 @@
 
 #![expect(async_fn_in_trait, reason = "a future stays on its thread")]
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
+use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -19,16 +21,24 @@ const CLUSTER_FAILURES_MAX: u32 = 120;
 /// The same for an object store, whose client has retries of its own.
 const STORE_FAILURES_MAX: u32 = 6;
 
-/// A directory or a bucket. The name of an object has the form `folder/file`.
+/// The access to objects that a task needs. The name of an object has the form `folder/file`.
 ///
 /// All methods fail with `58030`. A change that has failed may have taken effect.
-pub trait ObjectStore {
+pub trait Objects {
     /// Durably and atomically creates an object. Returns `false` if it already exists.
     async fn create(&mut self, name: &str, contents: Bytes) -> SqlResult<bool>;
 
     /// Returns the contents of an object, or `None` if it does not exist.
     async fn get(&mut self, name: &str) -> SqlResult<Option<Bytes>>;
 
+    /// Returns the keys for the objects in this store, or `None` if encryption is unavailable.
+    fn cipher(&self) -> Option<&dyn Cipher> {
+        None
+    }
+}
+
+/// A directory or a bucket. Its methods fail like those of [`Objects`].
+pub trait ObjectStore: Objects {
     /// Returns the names of all folders, in any order.
     async fn folders(&mut self) -> SqlResult<Vec<String>>;
 
@@ -37,11 +47,6 @@ pub trait ObjectStore {
 
     /// Deletes an object if it exists.
     async fn delete(&mut self, name: &str) -> SqlResult<()>;
-
-    /// Returns the keys for the objects in this store, or `None` if encryption is unavailable.
-    fn cipher(&self) -> Option<&dyn Cipher> {
-        None
-    }
 }
 
 /// The encryption of objects as age files.
@@ -50,15 +55,12 @@ pub trait Cipher {
     /// objects are not encrypted.
     fn recipients(&self) -> &[String];
 
-    /// Returns a file with `object` for the recipients, and with `summary` for every reader. This
-    /// cipher can decrypt it.
+    /// Returns a file with `object` for the recipients, and with `summary` for every reader. The job
+    /// that writes the backup can decrypt it.
     fn encrypt(&self, object: &[u8], summary: &[u8]) -> Bytes;
 
     /// Returns the readable contents of `file`, or `None` if it is damaged.
     fn decrypt(&self, file: &[u8]) -> Option<Decrypted>;
-
-    /// Returns an unpredictable number.
-    fn random(&self) -> u128;
 }
 
 /// The part of an encrypted file that a [`Cipher`] can read.
@@ -70,7 +72,7 @@ pub enum Decrypted {
 }
 
 /// A store in memory, for tests.
-impl ObjectStore for BTreeMap<String, Bytes> {
+impl Objects for BTreeMap<String, Bytes> {
     async fn create(&mut self, name: &str, contents: Bytes) -> SqlResult<bool> {
         let is_new = !self.contains_key(name);
         self.entry(name.to_owned()).or_insert(contents);
@@ -80,7 +82,9 @@ impl ObjectStore for BTreeMap<String, Bytes> {
     async fn get(&mut self, name: &str) -> SqlResult<Option<Bytes>> {
         Ok(BTreeMap::get(self, name).cloned())
     }
+}
 
+impl ObjectStore for BTreeMap<String, Bytes> {
     async fn folders(&mut self) -> SqlResult<Vec<String>> {
         let folders = self.keys().filter_map(|name| Some(name.split_once('/')?.0.to_owned()));
         Ok(BTreeSet::from_iter(folders).into_iter().collect())
@@ -96,6 +100,31 @@ impl ObjectStore for BTreeMap<String, Bytes> {
     async fn delete(&mut self, name: &str) -> SqlResult<()> {
         self.remove(name);
         Ok(())
+    }
+}
+
+/// An unencrypted store that a job shares with simulated instances. The methods of `O` must block.
+impl<O: Objects> Objects for Rc<RefCell<O>> {
+    async fn create(&mut self, name: &str, contents: Bytes) -> SqlResult<bool> {
+        run_blocking(self.borrow_mut().create(name, contents))
+    }
+
+    async fn get(&mut self, name: &str) -> SqlResult<Option<Bytes>> {
+        run_blocking(self.borrow_mut().get(name))
+    }
+}
+
+impl<O: ObjectStore> ObjectStore for Rc<RefCell<O>> {
+    async fn folders(&mut self) -> SqlResult<Vec<String>> {
+        run_blocking(self.borrow_mut().folders())
+    }
+
+    async fn files(&mut self, folder: &str) -> SqlResult<Vec<(String, u64)>> {
+        run_blocking(self.borrow_mut().files(folder))
+    }
+
+    async fn delete(&mut self, name: &str) -> SqlResult<()> {
+        run_blocking(self.borrow_mut().delete(name))
     }
 }
 
@@ -117,33 +146,6 @@ pub trait Session {
     fn report(&mut self, progress: Progress<'_>);
 }
 
-/// A part of a job that can run on another thread, with another session and handle of the store.
-pub trait Task: Send {
-    type Output: Send;
-
-    async fn run(
-        self,
-        session: &mut impl Session,
-        store: &mut impl ObjectStore,
-    ) -> SqlResult<Self::Output>;
-}
-
-/// A session that can also run tasks on a store of type `O`.
-pub trait Workers<O: ObjectStore>: Session + Sized {
-    /// Runs all `tasks`, by default one by one, and returns their results in order.
-    async fn run_all<T: Task>(
-        &mut self,
-        store: &mut O,
-        tasks: Vec<T>,
-    ) -> Vec<SqlResult<T::Output>> {
-        let mut results = Vec::new();
-        for task in tasks {
-            results.push(task.run(self, store).await);
-        }
-        results
-    }
-}
-
 /// An event of a running job.
 #[derive(Clone, Copy, Debug)]
 pub enum Progress<'a> {
@@ -155,7 +157,7 @@ pub enum Progress<'a> {
     Archived(Timestamp),
     /// The objects of the backup with this ID are being checked.
     Verifying(&'a str),
-    /// A restore has checked `done` of `total` objects with copied rows.
+    /// A restore has checked `done` of `total` objects.
     Verified { done: u64, total: u64 },
     /// A restore has applied `done` of `total` objects.
     Restored { done: u64, total: u64 },

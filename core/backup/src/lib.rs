@@ -10,8 +10,11 @@
 //!      └──── Confirm ──────┘  once the object is durable
 //! ```
 //!
-//! The rows of sharded tables bypass that connection. Between two batches of the stream, a backup
-//! fetches a *round* of them from all leaders at once, and a restore loads the round in the same way.
+//! The rows of sharded tables bypass the stream. Between two of its batches, a backup stores a
+//! *round* of them from all replica sets at once, and a restore loads the round in the same way.
+//!
+//! A job only coordinates. *Tasks* carry all data, one object each, and run in the processes of the
+//! instances if those can reach the store. Otherwise they run in the job's process.
 //!
 //! | module | contents |
 //! |---|---|
@@ -20,7 +23,8 @@
 //! | [`archive`] | the objects of a backup; listing, verifying and deleting backups |
 //! | [`backup`], [`restore`] | the two jobs |
 //! | `compression` | the LZ4 block within an object |
-//! | `tasks` | the parts of a job that run concurrently |
+//! | [`tasks`] | the transfer of one object |
+//! | [`worker`] | the execution of tasks on behalf of an instance |
 //!
 //! # Invariants
 //!
@@ -38,4 +42,5 @@ mod compression;
 pub mod environment;
 pub mod protocol;
 pub mod restore;
-mod tasks;
+pub mod tasks;
+pub mod worker;

@@ -4,7 +4,7 @@
 //! The protocol therefore uses the authentication and encryption of an ordinary connection. A
 //! request that has failed, or whose response was lost, can be repeated on any instance.
 
-use basalt_base::codec::CodecError;
+use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_base::format;
 use basalt_base::{SqlError, SqlResult, SqlState, Timestamp, Wire, wire_enum, wire_struct};
 use bytes::Bytes;
@@ -51,6 +51,54 @@ pub enum Request {
     RecordVerification {
         has_failed: bool,
     },
+    /// Makes an instance run a task in its [worker](crate::worker), and returns the outcome.
+    Delegate(Delegation),
+}
+
+/// The arguments of [`Request::Delegate`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Delegation {
+    pub place: Place,
+    pub order: Order,
+}
+
+/// The instance that should run a task. If that is unreachable, another one does.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Place {
+    /// The instance to which the job is connected, where its stream is open.
+    Coordinator,
+    /// The only instance that accepts clients at the `host:port` of `address`, which may be empty.
+    /// Otherwise, the leader of the replica set at `position`, modulo the number of replica sets.
+    Near { address: String, position: u32 },
+}
+
+/// An encoded task with the grant for its object, which debug output omits.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Order(pub Bytes);
+
+impl Place {
+    /// Returns the `host:port` of the preferred instance, or an empty string if there is none.
+    pub fn address(&self) -> &str {
+        match self {
+            Place::Coordinator => "",
+            Place::Near { address, .. } => address,
+        }
+    }
+}
+
+impl std::fmt::Debug for Order {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Order(…)")
+    }
+}
+
+impl Wire for Order {
+    fn write(&self, w: &mut Writer) {
+        self.0.write(w);
+    }
+    fn read(r: &mut Reader) -> CodecResult<Order> {
+        Wire::read(r).map(Order)
+    }
 }
 
 /// The arguments of [`Request::Read`].
@@ -80,8 +128,8 @@ pub enum Copier {
 /// Rows of one replica set, which belong in the stream after the batch that has this assignment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CopyAssignment {
-    /// The `host:port` of the instance that has the rows, or an empty string if it is unknown. Any
-    /// other instance fetches them from there.
+    /// The `host:port` of an instance that has the rows, preferably a follower, or an empty string
+    /// if none is known. An instance that does not have them fetches them from their leader.
     pub address: String,
     /// The argument of the first [`Request::Copy`].
     pub task: Bytes,
@@ -248,6 +296,13 @@ wire_enum!(Request {
     9 = Load(load),
     #[since(4)]
     26 = RecordVerification { has_failed },
+    #[since(4)]
+    11 = Delegate(delegation),
+});
+wire_struct!(Delegation { place, order });
+wire_enum!(Place {
+    0 = Coordinator,
+    1 = Near { address, position },
 });
 wire_struct!(Read {
     slot,

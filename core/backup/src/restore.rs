@@ -9,13 +9,10 @@ use std::collections::BTreeSet;
 use basalt_base::{SqlError, SqlResult, SqlState, Timestamp};
 use bytes::Bytes;
 
-use crate::archive::{self, Backup, BatchNumber, RestorePlan, Segment, format_stamp};
-use crate::environment::{Failures, ObjectStore, Progress, Workers, call};
-use crate::protocol::{self, Apply, Description, Request, RestorePoint};
-use crate::tasks::{LoadRows, VerifyRows};
-
-/// The number of objects that are verified between two reports of progress.
-const VERIFIED_PER_REPORT: usize = 64;
+use crate::archive::{self, Backup, BatchNumber, OBJECTS_PER_STEP, RestorePlan, format_stamp};
+use crate::environment::{Failures, ObjectStore, Progress, call};
+use crate::protocol::{self, Description, Place, Request, RestorePoint};
+use crate::tasks::{Destination, Outcome, Task, Work, Workers};
 
 /// The state to restore.
 #[derive(Clone, Debug, Default)]
@@ -43,23 +40,16 @@ pub async fn restore<O: ObjectStore>(
             Err(error) => failures.wait(session, error).await?,
         }
     };
-    let mut job = Job {
-        session,
-        store,
-        backup,
-        point,
-        plan,
-        failures,
-        addresses: Vec::new(),
-        loaded: BTreeSet::new(),
-    };
-    while let Err(error) = job.apply_batches().await {
+    let (destination, addresses, loaded) =
+        (Destination { point, expected: None }, Vec::new(), BTreeSet::new());
+    let mut job = Job { session, store, backup, destination, failures, addresses, loaded };
+    while let Err(error) = job.apply_batches(&plan).await {
         job.failures.wait(job.session, error).await?;
     }
     while let Err(error) = call::<bool>(job.session, &Request::FinishRestore).await {
         job.failures.wait(job.session, error).await?;
     }
-    Ok(job.point)
+    Ok(job.destination.point)
 }
 
 /// Returns the error (`55000`) for a cluster that is being restored to another point.
@@ -106,16 +96,48 @@ async fn prepare<O: ObjectStore>(
         check_clock(&backup, until)?;
     }
     session.report(Progress::Verifying(&backup.id));
-    let plan = backup.plan(store, until).await?;
-    let (mut done, total) = (0, plan.row_files.len() as u64);
-    for files in plan.row_files.chunks(VERIFIED_PER_REPORT) {
-        let tasks = files.iter().map(|file| VerifyRows { backup: &backup, file }).collect();
-        session.run_all(store, tasks).await.into_iter().collect::<SqlResult<()>>()?;
-        done += files.len() as u64;
-        session.report(Progress::Verified { done, total });
-    }
+    let plan = verify(session, store, &backup, until).await?;
     let point = RestorePoint { backup: backup.id.clone(), until };
     Ok((backup, point, plan))
+}
+
+/// Does the work of [`Backup::verify`] in concurrent tasks, and returns the plan of the restore.
+async fn verify<O: ObjectStore>(
+    session: &mut impl Workers<O>,
+    store: &mut O,
+    backup: &Backup,
+    until: Timestamp,
+) -> SqlResult<RestorePlan> {
+    let tasks = |objects: &[String], work: Work| {
+        let task = |(at, object): (u32, &String)| Task {
+            object: object.clone(),
+            place: Place::Near { address: String::new(), position: at },
+            work: work.clone(),
+        };
+        Vec::from_iter((0..).zip(objects).map(task))
+    };
+    let mut plan = backup.begin_plan(store).await?;
+    while !plan.is_complete {
+        let objects = backup.unplanned_objects(&plan, until)?;
+        let outlines = session.run_all(store, tasks(&objects, Work::Outline)).await;
+        for (object, outline) in objects.iter().zip(outlines) {
+            // Damage after `until` does not matter.
+            if !plan.is_complete {
+                plan.add(object, outline.and_then(Outcome::value)?, until)?;
+            }
+        }
+    }
+    let files = plan.objects.iter().flat_map(|object| &object.row_files);
+    let objects = Vec::from_iter(files.map(|file| backup.name(file)));
+    let (mut done, total) = (0, objects.len() as u64);
+    for step in objects.chunks(OBJECTS_PER_STEP) {
+        for checked in session.run_all(store, tasks(step, Work::Check)).await {
+            checked?;
+        }
+        done += step.len() as u64;
+        session.report(Progress::Verified { done, total });
+    }
+    Ok(plan)
 }
 
 /// Checks that the stamps in `backup` tell which transactions had committed at the time `until`.
@@ -187,8 +209,7 @@ struct Job<'a, S, O> {
     session: &'a mut S,
     store: &'a mut O,
     backup: Backup,
-    point: RestorePoint,
-    plan: RestorePlan,
+    destination: Destination,
     failures: Failures,
     /// The best instance for each file of the last round.
     addresses: Vec<String>,
@@ -197,31 +218,25 @@ struct Job<'a, S, O> {
 }
 
 impl<S: Workers<O>, O: ObjectStore> Job<'_, S, O> {
-    /// Applies the batches of the plan that the cluster does not have yet.
-    async fn apply_batches(&mut self) -> SqlResult<()> {
-        let begin = Request::BeginRestore(self.point.clone());
-        let mut expected: Option<Bytes> = call(self.session, &begin).await?;
-        let applied: Option<BatchNumber> = expected.clone().map(protocol::decode).transpose()?;
-        let total = self.plan.last.object;
-        for object in applied.map_or(1, |applied| applied.object)..=total {
-            let segment: Segment =
-                self.backup.read(self.store, &archive::data_file(object)).await?;
-            let round = BatchNumber { object, index: segment.batches.len() as u32 };
-            for (index, batch) in (0..).zip(segment.batches) {
-                let number = BatchNumber { object, index };
-                let is_abandoned = self.plan.abandoned.contains(&number);
-                if Some(number) <= applied
-                    || number > self.plan.last
-                    || is_abandoned
-                    || batch.changes.is_empty()
-                {
-                    continue;
-                }
-                expected = Some(self.apply(expected, number, batch.changes).await?);
-            }
-            if !segment.row_files.is_empty() && Some(round) > applied {
-                self.load_round(&expected.clone().unwrap_or_default(), &segment.row_files).await?;
-                expected = Some(self.apply(expected, round, Bytes::new()).await?);
+    /// Applies the parts of `plan` that the cluster does not have yet.
+    async fn apply_batches(&mut self, plan: &RestorePlan) -> SqlResult<()> {
+        let begin = Request::BeginRestore(self.destination.point.clone());
+        let recorded: Option<Bytes> = call(self.session, &begin).await?;
+        if recorded != self.destination.expected {
+            // A task that has failed or timed out has made progress.
+            self.failures.reset();
+        }
+        self.destination.expected.clone_from(&recorded);
+        let applied: Option<BatchNumber> = recorded.map(protocol::decode).transpose()?;
+        let total = plan.objects.len() as u64;
+        for (object, parts) in (1..).zip(&plan.objects) {
+            let is_missing = |index: &u32| Some(BatchNumber { object, index: *index }) > applied;
+            let batches = Vec::from_iter(parts.batches.iter().copied().filter(is_missing));
+            self.apply_object(object, batches).await?;
+            if !parts.row_files.is_empty() && is_missing(&parts.round) {
+                self.load_round(&parts.row_files).await?;
+                let round = BatchNumber { object, index: parts.round };
+                self.destination.apply(self.session, round, Bytes::new()).await?;
                 self.loaded.clear();
             }
             self.session.report(Progress::Restored { done: object, total });
@@ -229,35 +244,35 @@ impl<S: Workers<O>, O: ObjectStore> Job<'_, S, O> {
         Ok(())
     }
 
-    /// Applies the `changes` of the batch `number` if the cluster is at the `expected` position, and
-    /// returns the new position.
-    async fn apply(
-        &mut self,
-        expected: Option<Bytes>,
-        number: BatchNumber,
-        changes: Bytes,
-    ) -> SqlResult<Bytes> {
-        let (point, position) = (self.point.clone(), protocol::encode(&number));
-        let apply = Apply { point, expected, position: position.clone(), changes };
-        call::<bool>(self.session, &Request::Apply(apply)).await?;
+    /// Applies the `batches` with these indexes of the data object `number`.
+    async fn apply_object(&mut self, number: u64, batches: Vec<u32>) -> SqlResult<()> {
+        let Some(index) = batches.last().copied() else { return Ok(()) };
+        let object = self.backup.name(&archive::data_file(number));
+        let work = Work::ApplyChanges { destination: self.destination.clone(), number, batches };
+        self.session.run(self.store, Task { object, place: Place::Coordinator, work }).await?;
+        self.destination.expected = Some(protocol::encode(&BatchNumber { object: number, index }));
         self.failures.reset();
-        Ok(position)
+        Ok(())
     }
 
-    /// Loads `files` concurrently, if the cluster is at the `expected` position.
-    async fn load_round(&mut self, expected: &Bytes, files: &[String]) -> SqlResult<()> {
-        let Job { session, store, backup, point, failures, addresses, loaded, .. } = self;
+    /// Loads `files` concurrently.
+    async fn load_round(&mut self, files: &[String]) -> SqlResult<()> {
+        let Job { session, store, backup, destination, failures, addresses, loaded } = self;
         addresses.resize(files.len(), String::new());
         let missing: Vec<usize> =
             (0..files.len()).filter(|at| !loaded.contains(&files[*at])).collect();
-        let task = |at: &usize| {
-            let address = std::mem::take(&mut addresses[*at]);
-            LoadRows { backup, file: &files[*at], point, expected, address }
+        let task = |at: &usize| Task {
+            object: backup.name(&files[*at]),
+            place: Place::Near {
+                address: std::mem::take(&mut addresses[*at]),
+                position: *at as u32,
+            },
+            work: Work::LoadRows(destination.clone()),
         };
         let results = session.run_all(store, missing.iter().map(task).collect()).await;
         let mut outcome = Ok(());
         for (at, result) in missing.into_iter().zip(results) {
-            match result {
+            match result.and_then(Outcome::value) {
                 Ok(address) => {
                     addresses[at] = address;
                     loaded.insert(files[at].clone());

@@ -4,26 +4,32 @@
 //! tables in the order of their IDs. It follows a bucket that has moved since to its new owner.
 //!
 //! A [`CopyTask`] has all that is needed to advance a lane, so any instance can run it. A backup
-//! sends it to the leader of the lane's replica set, and a live copy leaves it to its
-//! [producer](super::producer).
+//! sends it to a follower of the lane's replica set, or to its leader if there is none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use basalt_base::codec::FormatVersion;
 use basalt_base::limits::FORWARDED_BYTES_MAX;
 use basalt_base::{
     BucketId, CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId, TierBuckets,
     Timestamp, Wire, format, wire_struct,
 };
+use basalt_session::Interrupt;
+use basalt_session::follower_reads::{FollowerPolicy, ReadPreference, SnapshotKind, Staleness};
+use basalt_shard::transactions::transaction_lost;
 use basalt_types::schema::TableRef;
 
 use super::stream::{Message, Row, Rows, Shape};
+use crate::cold::page_scan::read_page;
 use crate::feed::position::group_end;
 use crate::feed::slots::call;
+use crate::feed::source::scan_copy;
 use crate::message::ResponseKind;
-use crate::message::feed::{BucketRanges, CopyPosition, FeedRequest};
+use crate::message::feed::{BucketRanges, CopiedRows, CopyPosition, FeedRequest};
 use crate::replicas::bucket_map::BucketMap;
-use crate::state::InstanceHandle;
+use crate::state::{InstanceHandle, State};
+use crate::txn::follower_read_index::catch_up_strictly;
 use crate::wait;
 
 /// The size in bytes at which a batch ends, of changes and again of copied rows.
@@ -147,18 +153,15 @@ impl CopyTask {
     /// # Errors
     /// `57P03` if a replica set has no leader, or as [`check_batch_size`].
     pub async fn run(&mut self, instance: &InstanceHandle, size: usize) -> SqlResult<Vec<u8>> {
+        let mut reader = PageReader::new(instance, self.position()).await;
         let (mut out, end) = (Vec::new(), instance.borrow().env.now.mono + COPY_TIME);
         while out.len() < size
             && instance.borrow().env.now.mono < end
             && let Some((from, next)) = self.position().zip(self.tables.last())
         {
-            let TableToCopy { id: table, version, shape, buckets } = *next;
-            let owner = instance.borrow().replicas.bucket_map.owner(from.bucket);
-            let request =
-                FeedRequest::Copy { table, version, from, buckets: self.lane.buckets.clone() };
-            let page = match call(instance, owner, request).await {
-                Ok(ResponseKind::CopiedRows(page)) => *page,
-                Ok(_) => return Err(SqlError::internal("unexpected response type")),
+            let TableToCopy { id: table, shape, buckets, .. } = *next;
+            let page = match reader.page(next, from, &self.lane.buckets).await {
+                Ok(page) => page,
                 Err(error) if error.is_table_changed() || error.is_bucket_not_owned() => {
                     basalt_runtime::sometimes!(
                         "backup: the copy waits for a schema change or a migration"
@@ -189,8 +192,96 @@ impl CopyTask {
             self.lane.from = page.next.unwrap_or_default();
             wait::yield_if_slice_spent(instance).await;
         }
+        self.clock = self.clock.max(group_end(reader.local_clock().await?));
         check_batch_size(out.len()).map(|()| out)
     }
+}
+
+/// The source of a batch's pages: this instance if it follows their owner, or else the leader.
+///
+/// A page must reflect every transaction that precedes it in the stream. Those have all committed
+/// before its task was assigned, so a follower has them once it has reached a new read index.
+struct PageReader<'a> {
+    instance: &'a InstanceHandle,
+    /// The replica set with which this instance has caught up as a follower, if any.
+    followed: Option<GroupId>,
+    has_local_pages: bool,
+}
+
+impl<'a> PageReader<'a> {
+    /// Prepares to read the pages from `first` on.
+    async fn new(instance: &'a InstanceHandle, first: Option<CopyPosition>) -> PageReader<'a> {
+        let mut followed = {
+            let State { followers, env, replicas, .. } = &*instance.borrow();
+            let owner = first.map(|first| replicas.bucket_map.owner(first.bucket));
+            owner.filter(|owner| followers.prefers_itself(env, replicas, *owner))
+        };
+        if followed.is_some() && !catch_up_strictly(instance, &Interrupt::default()).await {
+            let State { followers, env, .. } = &mut *instance.borrow_mut();
+            let own_id = env.instance_id();
+            followers.suspect(env, own_id);
+            followed = None;
+        }
+        PageReader { instance, followed, has_local_pages: false }
+    }
+
+    /// Returns the next rows of `table` in `buckets`. A local page has no clock.
+    async fn page(
+        &mut self,
+        table: &TableToCopy,
+        from: CopyPosition,
+        buckets: &BucketRanges,
+    ) -> SqlResult<CopiedRows> {
+        let (instance, TableToCopy { id: table, version, .. }) = (self.instance, table.clone());
+        let owner = instance.borrow().replicas.bucket_map.owner(from.bucket);
+        if self.followed == Some(owner) {
+            let read = || {
+                let state = instance.borrow();
+                let shard = state.replicas.shard.as_ref().filter(|_| state.follows_group(owner));
+                scan_copy(shard.ok_or_else(transaction_lost)?, table, version, &from, buckets)
+            };
+            // After any failure, the leader has the authoritative answer.
+            if let Ok((page, next)) = read_page(instance, read).await {
+                basalt_runtime::sometimes!("backup: a follower reads the rows");
+                self.has_local_pages = true;
+                return Ok(CopiedRows { rows: page.rows, next, clock: Timestamp(0) });
+            }
+        }
+        let request = FeedRequest::Copy { table, version, from, buckets: buckets.clone() };
+        match call(instance, owner, request).await? {
+            ResponseKind::CopiedRows(page) => Ok(*page),
+            _ => Err(SqlError::internal("unexpected response type")),
+        }
+    }
+
+    /// Returns a stamp that is at least that of every transaction that the local pages reflect, and
+    /// that the replica set's log has reached.
+    async fn local_clock(self) -> SqlResult<Timestamp> {
+        let Some(group) = self.followed.filter(|_| self.has_local_pages) else {
+            return Ok(Timestamp(0));
+        };
+        let ResponseKind::Stamp(clock) = call(self.instance, group, FeedRequest::Clock).await?
+        else {
+            return Err(SqlError::internal("unexpected response type"));
+        };
+        call(self.instance, group, FeedRequest::Advance { to: clock }).await.map(|_| clock)
+    }
+}
+
+/// Returns the `host:port` at which a follower of `group` accepts clients, or `None` if no follower
+/// can read its rows.
+pub fn follower_address(state: &State, group: GroupId) -> Option<String> {
+    let State { followers, env, replicas, rpc, .. } = state;
+    let policy = FollowerPolicy {
+        preference: ReadPreference::Replica,
+        staleness: Staleness::Strict,
+        kind: SnapshotKind::Copied,
+        backend_pid: 0,
+    };
+    let follower = *followers.preferred_followers(env, replicas, rpc, group, policy).first()?;
+    let address = &replicas.ring.as_ref()?.state.instances.get(&follower)?.endpoints.pg;
+    // A follower of the previous release would fetch the rows from its leader.
+    (replicas.cluster_format() >= FormatVersion(4) && !address.is_empty()).then(|| address.clone())
 }
 
 wire_struct!(Lane { buckets, table, from });

@@ -4,10 +4,12 @@
 //! |---|---|
 //! | the source, which reads the [change feed](crate::feed) | [`stream`], `producer`, `copy` |
 //! | the destination | [`applier`], `net_order`, [`loader`], `importer` |
+//! | either, when it accesses the store itself | [`delegation`] |
 //! | a subscription to a whole cluster | [`live_copy`] |
 
 pub mod applier;
 pub mod copy;
+pub mod delegation;
 pub mod importer;
 pub mod live_copy;
 pub mod loader;
@@ -96,9 +98,9 @@ impl Backups {
     }
 }
 
-async fn handle(
-    backups: &Backups,
-    client: SlotClient<'_>,
+async fn handle<'a>(
+    backups: &'a Backups,
+    client: SlotClient<'a>,
     caller: Caller,
     request: Request,
 ) -> SqlResult<Bytes> {
@@ -115,6 +117,11 @@ async fn handle(
         }
         Request::Load(request) => {
             return load(client.instance, request).await.map(|address| protocol::encode(&address));
+        }
+        Request::Delegate(task) => {
+            let execute: &dyn Fn(Request) -> Task<'a, SqlResult<Bytes>> =
+                &move |request| Box::pin(handle(backups, client, caller, request));
+            return delegation::run(client.instance, task, execute).await;
         }
         Request::BeginRestore(point) => {
             let restore = begin_restore(client, &point).await?;

@@ -24,7 +24,9 @@ use basalt_catalog::ddl::import::ImportRequest;
 use basalt_shard::feed::Previous;
 use basalt_types::schema::{TableDef, TableRef};
 
-use super::copy::{BATCH_BYTES_MAX, CopyTask, Lane, batch_bytes, check_batch_size};
+use super::copy::{
+    BATCH_BYTES_MAX, CopyTask, Lane, batch_bytes, check_batch_size, follower_address,
+};
 use super::stream::{Message, Row, Rows, Shape};
 use crate::feed::position::Position;
 use crate::feed::reader::{Change, FeedEvent, FeedReader, FeedScope, is_permanent};
@@ -319,7 +321,8 @@ impl Producer {
                 let state = instance.borrow();
                 let owner =
                     state.replicas.bucket_map.owner(task.position().unwrap_or_default().bucket);
-                let address = leader_address(&state, owner);
+                let address = follower_address(&state, owner)
+                    .unwrap_or_else(|| leader_address(&state, owner));
                 assignments.push(CopyAssignment { address, task: protocol::encode(&task) });
             }
             self.cursor.lanes.push(lane);

@@ -18,7 +18,7 @@ use bytes::Bytes;
 
 use self::follower::snapshot_position;
 use crate::advisory::service;
-use crate::backup_service::loader;
+use crate::backup_service::{delegation, loader};
 use crate::ddl::{self, decision};
 use crate::errors::{check_ring_change_size, outcome_unknown};
 use crate::membership::resignation;
@@ -266,6 +266,9 @@ pub async fn dispatch(
             let written =
                 boxed(|| crate::replication::checkpoint::write_locally(instance, interrupt)).await;
             written.map_or_else(ResponseKind::Failed, |()| ResponseKind::Done)
+        }
+        RequestKind::BackupTask(order) => {
+            boxed(|| delegation::handle_request(instance, order)).await
         }
         RequestKind::CheckRoom => {
             let State { disk_space, memory, env, replicas, .. } = &*instance.borrow();

@@ -220,26 +220,7 @@ impl Leader<'_> {
         from: CopyPosition,
         buckets: &BucketRanges,
     ) -> SqlResult<ResponseKind> {
-        let read = |shard: &ShardReplica| {
-            let stored = shard.store.table(table).filter(|stored| stored.version == version);
-            let tier = stored.ok_or_else(SqlError::table_changed)?.buckets();
-            if !shard.ledger.owns(from.bucket) {
-                return Err(SqlError::bucket_not_owned());
-            }
-            let (mut page, mut after) = (PageScan::at(Timestamp::MAX), from.after.clone());
-            for bucket in buckets.of_table(tier, from.bucket) {
-                if !shard.ledger.owns(bucket) {
-                    return Ok((page, Some(CopyPosition { bucket, after })));
-                }
-                page.last_key = None;
-                if !page.scan(&shard.store, table, bucket, &after, Bound::Unbounded)? {
-                    let after = page.last_key.take().unwrap_or(after);
-                    return Ok((page, Some(CopyPosition { bucket, after })));
-                }
-                after.clear();
-            }
-            Ok((page, None))
-        };
+        let read = |shard: &ShardReplica| scan_copy(shard, table, version, &from, buckets);
         let (PageScan { rows, .. }, next) = self.with_blocks(read).await?;
         // The copy is consistent only once the feed has passed `clock`. A wall clock can be set
         // back and a leader can be replaced, so the feed is sure to reach only a logged stamp.
@@ -251,6 +232,38 @@ impl Leader<'_> {
         let rows = ResponseKind::CopiedRows(Box::new(CopiedRows { rows, next, clock }));
         Ok(self.when_committed(rows).await)
     }
+}
+
+/// Returns the newest rows of `table` in `buckets` from `from` on, and the position at which to
+/// continue. The page ends before a bucket that the replica set does not own.
+///
+/// # Errors
+/// `40001` if the table does not have `version`, or if the first bucket is not owned.
+pub fn scan_copy(
+    shard: &ShardReplica,
+    table: TableId,
+    version: CatalogVersion,
+    from: &CopyPosition,
+    buckets: &BucketRanges,
+) -> SqlResult<(PageScan, Option<CopyPosition>)> {
+    let stored = shard.store.table(table).filter(|stored| stored.version == version);
+    let tier = stored.ok_or_else(SqlError::table_changed)?.buckets();
+    if !shard.ledger.owns(from.bucket) {
+        return Err(SqlError::bucket_not_owned());
+    }
+    let (mut page, mut after) = (PageScan::at(Timestamp::MAX), from.after.clone());
+    for bucket in buckets.of_table(tier, from.bucket) {
+        if !shard.ledger.owns(bucket) {
+            return Ok((page, Some(CopyPosition { bucket, after })));
+        }
+        page.last_key = None;
+        if !page.scan(&shard.store, table, bucket, &after, Bound::Unbounded)? {
+            let after = page.last_key.take().unwrap_or(after);
+            return Ok((page, Some(CopyPosition { bucket, after })));
+        }
+        after.clear();
+    }
+    Ok((page, None))
 }
 
 fn serving_shard<'a>(env: &Env, replicas: &'a mut Replicas) -> SqlResult<&'a mut ShardReplica> {

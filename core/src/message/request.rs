@@ -190,6 +190,8 @@ pub enum RequestKind {
         /// The sizes of the table and its indexes, in bytes.
         Vec<((basalt_base::TableId, Option<basalt_base::IndexId>), u64)>,
     ),
+    /// Has the recipient run a task of a backup or a restore. The response is a payload.
+    BackupTask(basalt_backup::protocol::Order),
     /// Has the recipient write a snapshot of its replica set.
     Checkpoint,
     /// Fails with `53100` if the recipient's disk is too full for some of its tables to grow, and
@@ -212,6 +214,7 @@ impl RequestKind {
     /// is the leader, and that can take longer than an election.
     pub fn survives_leader_change(&self) -> bool {
         matches!(self, RequestKind::Verify(_) | RequestKind::Checkpoint | RequestKind::Analyze(_))
+            || matches!(self, RequestKind::BackupTask(_))
             || self.is_for_follower()
     }
 
@@ -401,6 +404,11 @@ impl RequestKind {
                 w.u8(172);
                 tables.write(w);
             }
+            RequestKind::BackupTask(order) => {
+                w.require(FormatVersion(4));
+                w.u8(187);
+                order.write(w);
+            }
             RequestKind::Checkpoint => w.u8(154),
             RequestKind::CheckRoom => w.u8(155),
             RequestKind::CheckRemoval(removal) => {
@@ -489,6 +497,7 @@ impl RequestKind {
             163 => RequestKind::Batch { group: Wire::read(r)?, batch: Wire::read(r)? },
             171 => RequestKind::Sample { table: Wire::read(r)?, total_keys: Wire::read(r)? },
             172 => RequestKind::PublishStatistics(Wire::read(r)?),
+            187 if r.format() >= FormatVersion(4) => RequestKind::BackupTask(Wire::read(r)?),
             154 => RequestKind::Checkpoint,
             155 => RequestKind::CheckRoom,
             166 if r.format() >= CHECKED_REMOVAL_FORMAT => {

@@ -1,10 +1,13 @@
 //! Tests of backups and restores, which run the real jobs between two clusters.
 
+mod delegation;
+
 use basalt_backup::archive::{self, Backup};
 use basalt_backup::backup::{Mode, Options, back_up};
-use basalt_backup::environment::{ObjectStore, Progress, Session, Workers, run_blocking};
+use basalt_backup::environment::{ObjectStore, Objects, Progress, Session, run_blocking};
 use basalt_backup::protocol::{self, Request as BackupRequest, RestorePoint, STATEMENT};
 use basalt_backup::restore::{self, restore};
+use basalt_backup::tasks::Workers;
 use basalt_base::{SqlError, SqlResult, SqlState, Timestamp};
 use basalt_pgwire::Format;
 use basalt_pgwire::client::{self, BindRequest, Client, ClientEvent, Login, Reply};
@@ -50,6 +53,7 @@ struct Cluster {
     directed: Vec<(String, Bytes)>,
     /// The size of the other requests and of their responses, in bytes.
     stream_bytes: usize,
+    hosts: delegation::Hosts,
 }
 
 impl Cluster {
@@ -65,6 +69,7 @@ impl Cluster {
             directed,
             stream_bytes,
             requests_left: usize::MAX,
+            hosts: Default::default(),
         };
         cluster.connect("admin", "basalt");
         cluster
@@ -98,6 +103,7 @@ impl Cluster {
         self.world.send(0, self.conn, out.to_vec());
         for _ in 0..60_000 {
             self.world.run(Duration::from_millis(1));
+            self.hosts.serve(&mut self.world);
             let (output, _) = self.world.nodes[0].output.remove(&self.conn).unwrap_or_default();
             self.client.receive(output.into(), &mut out).unwrap();
             match self.client.event() {
@@ -169,8 +175,6 @@ impl Cluster {
         self.world.state(0, |state| state.replicas.ring.as_ref().unwrap().state.slots.by_name.len())
     }
 }
-
-impl<O: ObjectStore> Workers<O> for Cluster {}
 
 impl Session for Cluster {
     async fn execute(&mut self, request: Bytes) -> SqlResult<Bytes> {
@@ -619,15 +623,17 @@ struct Overtaken {
     store: Store,
 }
 
-impl ObjectStore for Overtaken {
+impl Objects for Overtaken {
     async fn create(&mut self, name: &str, contents: Bytes) -> SqlResult<bool> {
         self.store.create(name, contents).await
     }
 
     async fn get(&mut self, name: &str) -> SqlResult<Option<Bytes>> {
-        ObjectStore::get(&mut self.store, name).await
+        Objects::get(&mut self.store, name).await
     }
+}
 
+impl ObjectStore for Overtaken {
     async fn folders(&mut self) -> SqlResult<Vec<String>> {
         self.store.folders().await
     }
@@ -647,16 +653,18 @@ impl ObjectStore for Overtaken {
 /// A store that overwrites objects, and fails to delete a missing one.
 struct Unconditional(Store);
 
-impl ObjectStore for Unconditional {
+impl Objects for Unconditional {
     async fn create(&mut self, name: &str, contents: Bytes) -> SqlResult<bool> {
         self.0.insert(name.to_owned(), contents);
         Ok(true)
     }
 
     async fn get(&mut self, name: &str) -> SqlResult<Option<Bytes>> {
-        ObjectStore::get(&mut self.0, name).await
+        Objects::get(&mut self.0, name).await
     }
+}
 
+impl ObjectStore for Unconditional {
     async fn folders(&mut self) -> SqlResult<Vec<String>> {
         self.0.folders().await
     }

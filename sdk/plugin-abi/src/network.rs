@@ -55,6 +55,13 @@ pub enum NetworkRequest {
     /// Asks for the process's part of a debug bundle. The reply is `Bytes`, an encoded map of file
     /// names to their text.
     Diagnostics,
+    /// Advances a `task` of a backup or a restore in the process's worker. The reply is `Bytes`,
+    /// the worker's output.
+    BackupTask {
+        task: u64,
+        #[serde(with = "serde_bytes")]
+        input: Vec<u8>,
+    },
 }
 
 /// The protection of a client's connection.

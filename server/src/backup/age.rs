@@ -18,6 +18,7 @@ use age_core::format::{FILE_KEY_BYTES, Stanza, read, write};
 use age_core::primitives::{aead_decrypt, aead_encrypt, hkdf};
 use anyhow::{Context, Result, ensure};
 use basalt_core::backup::environment::{Cipher, Decrypted};
+use basalt_core::base::wire_struct;
 use basalt_net::tokio_platform::fresh_seed;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
@@ -34,8 +35,10 @@ const NONCE_BYTES: usize = 16;
 const CHUNK_BYTES: usize = 64 << 10;
 /// The maximum number of recipients. It limits the work that a forged header can cause.
 const RECIPIENTS_MAX: usize = 64;
+/// The sizes of the starts of a file that have the stanzas of a few recipients, and of all.
+pub const HEADER_PREFIX_BYTES: [u64; 2] = [512, 8 << 10];
 
-/// The keys of one command.
+/// The keys of one command, or of one task in an instance.
 pub struct Keys {
     /// The user's recipients as text, sorted.
     names: Vec<String>,
@@ -43,7 +46,19 @@ pub struct Keys {
     recipients: Vec<PublicKey>,
     /// The user's identities, and the command's own.
     identities: Vec<StaticSecret>,
+    /// The key of the only file to decrypt, in an instance.
+    file_key: Option<Bytes>,
 }
+
+/// The keys that an instance gets for one object. They decrypt no other object.
+pub struct ObjectKeys {
+    names: Vec<String>,
+    recipients: Vec<Bytes>,
+    /// The key of the object, if the instance is to read it and an identity matches.
+    pub file_key: Option<Bytes>,
+}
+
+wire_struct!(ObjectKeys { names, recipients, file_key });
 
 /// The parts of an age file.
 struct File<'a> {
@@ -85,12 +100,38 @@ impl Keys {
             let read = std::fs::read_to_string(path).map_err(Into::into).and_then(parse_identities);
             identities.extend(read.with_context(|| format!("--identity {}", path.display()))?);
         }
-        Ok(Keys { names, recipients: public_keys, identities })
+        Ok(Keys { names, recipients: public_keys, identities, file_key: None })
     }
 
-    /// Returns the key of `file`, or `None` if no identity is among its recipients.
-    fn unwrap_file_key(&self, file: &File<'_>) -> Option<Vec<u8>> {
-        let mut stanzas = file.stanzas.iter().filter(|stanza| stanza.tag == X25519_TAG);
+    /// Returns the keys that an instance has been given for one object, or `None` if they are invalid.
+    pub fn for_object(keys: ObjectKeys) -> Option<Keys> {
+        let ObjectKeys { names, recipients, file_key } = keys;
+        let parse = |key: &Bytes| <[u8; 32]>::try_from(&key[..]).ok().map(PublicKey::from);
+        let recipients = recipients.iter().map(parse).collect::<Option<Vec<_>>>()?;
+        Some(Keys { names, recipients, identities: Vec::new(), file_key })
+    }
+
+    /// Returns the keys with which another process can encrypt objects as this one does.
+    pub fn public_part(&self) -> ObjectKeys {
+        let encode = |key: &PublicKey| Bytes::copy_from_slice(key.as_bytes());
+        let recipients = self.recipients.iter().map(encode).collect();
+        ObjectKeys { names: self.names.clone(), recipients, file_key: None }
+    }
+
+    /// Returns whether the user has given any identity.
+    pub fn has_identities(&self) -> bool {
+        self.identities.len() > 1
+    }
+
+    /// Returns the key of the file that begins with `prefix`, or `None` if no identity is among the
+    /// recipients there.
+    pub fn file_key(&self, prefix: &[u8]) -> Option<Bytes> {
+        self.unwrap_file_key(&read_stanzas(prefix)?.0).map(Bytes::from)
+    }
+
+    /// Returns the key of a file with `stanzas`, or `None` if no identity is among its recipients.
+    fn unwrap_file_key(&self, stanzas: &[Stanza]) -> Option<Vec<u8>> {
+        let mut stanzas = stanzas.iter().filter(|stanza| stanza.tag == X25519_TAG);
         stanzas.find_map(|stanza| {
             let [share] = stanza.args.as_slice() else { return None };
             let share = PublicKey::from(<[u8; 32]>::try_from(BASE64.decode(share).ok()?).ok()?);
@@ -145,7 +186,8 @@ impl Cipher for Keys {
 
     fn decrypt(&self, file: &[u8]) -> Option<Decrypted> {
         let file = File::parse(file)?;
-        let Some(file_key) = self.unwrap_file_key(&file) else {
+        let granted = self.file_key.as_ref().map(|key| key.to_vec());
+        let Some(file_key) = granted.or_else(|| self.unwrap_file_key(&file.stanzas)) else {
             let summary = file.stanzas.into_iter().find(|stanza| stanza.tag == SUMMARY_TAG);
             let (hashes, body) = summary.map(|found| (found.args, found.body)).unwrap_or_default();
             let is_intact = hashes.first().is_none_or(|hash| *hash == payload_hash(file.payload));
@@ -164,27 +206,32 @@ impl Cipher for Keys {
         }
         (count > 0).then(|| Decrypted::Object(object.into()))
     }
-
-    fn random(&self) -> u128 {
-        u128::from_le_bytes(*fresh_seed().first_chunk().expect("a seed has 32 bytes"))
-    }
 }
 
 impl File<'_> {
     /// Splits `bytes`, or returns `None` if their header is malformed.
     fn parse(bytes: &[u8]) -> Option<File<'_>> {
-        let (mut rest, mut stanzas) = (bytes.strip_prefix(VERSION_LINE)?, Vec::new());
-        while !rest.starts_with(MAC_TAG) && stanzas.len() < RECIPIENTS_MAX + 2 {
-            let (after, stanza) = read::age_stanza(rest).ok()?;
-            stanzas.push(Stanza::from(stanza));
-            rest = after;
-        }
+        let (stanzas, rest) = read_stanzas(bytes)?;
         let rest = rest.strip_prefix(MAC_TAG)?;
         let header = &bytes[..bytes.len() - rest.len()];
         let mut parts = rest.strip_prefix(b" ")?.splitn(2, |byte| *byte == b'\n');
         let mac = BASE64.decode(parts.next()?).ok()?;
         Some(File { stanzas, header, mac, payload: parts.next()? })
     }
+}
+
+/// Returns the valid stanzas at the start of `file` and the bytes after them, or `None` if it is not
+/// an age file.
+fn read_stanzas(file: &[u8]) -> Option<(Vec<Stanza>, &[u8])> {
+    let (mut rest, mut stanzas) = (file.strip_prefix(VERSION_LINE)?, Vec::new());
+    while !rest.starts_with(MAC_TAG)
+        && stanzas.len() < RECIPIENTS_MAX + 2
+        && let Ok((after, stanza)) = read::age_stanza(rest)
+    {
+        stanzas.push(Stanza::from(stanza));
+        rest = after;
+    }
+    Some((stanzas, rest))
 }
 
 /// Parses a file that `age-keygen` has written.
@@ -257,6 +304,18 @@ mod tests {
             assert_eq!(own.decrypt(&file), Some(Decrypted::Object(object)));
             assert_eq!(other.decrypt(&file), Some(Decrypted::Summary(summary)));
         }
+    }
+
+    #[test]
+    fn keys_for_an_object_decrypt_no_other() {
+        let command = keys();
+        let writer = Keys::for_object(command.public_part()).unwrap();
+        let [first, second] = [b"one", b"two"].map(|object| writer.encrypt(object, b""));
+        assert_eq!(writer.decrypt(&first), Some(Decrypted::Summary(Bytes::new())));
+        let file_key = command.file_key(&first[..130]);
+        let reader = Keys::for_object(ObjectKeys { file_key, ..command.public_part() }).unwrap();
+        assert_eq!(reader.decrypt(&first), Some(Decrypted::Object("one".into())));
+        assert_eq!(reader.decrypt(&second), None);
     }
 
     #[test]

@@ -2,9 +2,11 @@
 //! and object stores.
 
 mod age;
+mod grant;
 mod report;
 mod session;
 mod store;
+mod worker;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -29,6 +31,7 @@ use crate::shell::{Connection, Target, text_table};
 use age::Keys;
 use session::ClusterSession;
 use store::Store;
+pub use worker::start_worker;
 
 /// Runs `basalt backup` or one of its subcommands.
 pub fn run_backup(arguments: BackupArguments) -> Result<ExitCode> {
@@ -89,7 +92,7 @@ fn create(arguments: &BackupArguments) -> Result<()> {
     let others = rustix::fs::Mode::RWXO;
     rustix::process::umask(rustix::process::umask(others) | others);
     let mut store = Store::create(arguments.to.as_deref().context("--to is required")?, keys)?;
-    if store.is_remote() {
+    if store.directory().is_none() {
         warn_about_overwrites(&mut store)?;
     }
     let backup =
@@ -104,7 +107,8 @@ fn create(arguments: &BackupArguments) -> Result<()> {
 fn warn_about_overwrites(store: &mut Store) -> Result<()> {
     let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
     let unique = format!("{}-{}", now.as_nanos(), std::process::id());
-    if !complete(archive::has_conditional_writes(store, &unique))? {
+    store.has_conditional_writes = complete(archive::has_conditional_writes(store, &unique))?;
+    if !store.has_conditional_writes {
         eprintln!(
             "warning: the store ignores conditional writes (If-None-Match), so two backup commands \
              that run at once could damage a backup"
@@ -168,7 +172,8 @@ fn recorded_backup(address: &str) -> Result<Option<RecordedBackup>> {
     let Some(end_micros) = reply.single_value().map(str::parse).transpose()? else {
         return Ok(None);
     };
-    let arguments = SessionArguments { connect: vec![address.to_owned()], jobs: 1 };
+    let arguments =
+        SessionArguments { connect: vec![address.to_owned()], jobs: 1, through_command: true };
     let mut session = ClusterSession::open(&arguments, "basalt backup")?;
     let described = complete(session.execute(Request::Describe.encode()))?;
     let Description { cluster, .. } = decode(described).map_err(with_hint)?;
@@ -177,7 +182,7 @@ fn recorded_backup(address: &str) -> Result<Option<RecordedBackup>> {
 
 /// Tells the cluster at the admin socket or URL `address` whether a verification has failed.
 fn record_verification(address: String, has_failed: bool) -> Result<()> {
-    let arguments = SessionArguments { connect: vec![address], jobs: 1 };
+    let arguments = SessionArguments { connect: vec![address], jobs: 1, through_command: true };
     let mut session = ClusterSession::open(&arguments, "basalt backup")?;
     complete(session.execute(Request::RecordVerification { has_failed }.encode())).map(drop)
 }

@@ -1,18 +1,22 @@
 //! A job's connections to a cluster, and the threads that run its tasks.
 //!
-//! The main connection moves to the next given address after a failure. Tasks connect directly to
-//! the leaders if the user has given a URL, and otherwise take turns among the given addresses.
+//! The main connection moves to the next given address after a failure. A task is delegated to the
+//! cluster, and runs here only if its instance declines. It then connects directly to that instance
+//! if the user has given a URL, and otherwise to one of the given addresses.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use basalt_core::backup::environment::{Progress, Session, Task, Workers, run_blocking};
+use basalt_core::backup::environment::{Progress, Session, call, run_blocking};
 use basalt_core::backup::protocol::{Description, Request, STATEMENT, decode};
+use basalt_core::backup::tasks::{Outcome, Task, Workers};
+use basalt_core::backup::worker::{delegation, is_declined};
 use basalt_core::base::{SqlError, SqlResult, SqlState};
 use bytes::Bytes;
 
+use super::grant;
 use super::report::Report;
 use super::store::Store;
 use crate::arguments::SessionArguments;
@@ -21,7 +25,7 @@ use crate::shell::{Address, Connection, Target};
 
 /// How long an instance may take to respond before the next one is tried.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The time for which no direct connection to an instance is attempted after one has failed.
+/// The time for which an instance gets no direct connection, or no task, after one has failed.
 const DIRECT_RETRY_INTERVAL: Duration = Duration::from_secs(300);
 
 /// A superuser's session on one of several instances.
@@ -31,6 +35,8 @@ pub struct ClusterSession {
     connection: Option<Connection>,
     /// The sessions of the threads that run tasks. They connect on first use.
     workers: Vec<ClusterSession>,
+    /// Whether tasks are offered to the instances.
+    delegates: bool,
     shared: Arc<Mutex<SharedState>>,
 }
 
@@ -42,6 +48,8 @@ struct SharedState {
     idle: BTreeMap<String, Vec<Connection>>,
     /// The time of the last failed attempt to connect to each address.
     unreachable: BTreeMap<String, Instant>,
+    /// The time at which a task was last declined, by the address of its place.
+    declined: BTreeMap<String, Instant>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -65,6 +73,7 @@ impl ClusterSession {
             targets: targets.iter().cycle().skip(number).take(targets.len()).cloned().collect(),
             connection: None,
             workers: Vec::new(),
+            delegates: !arguments.through_command,
             shared: Arc::clone(&shared),
         };
         let workers = (0..arguments.jobs.into()).map(new_session).collect();
@@ -83,6 +92,19 @@ impl ClusterSession {
             });
         }
         Ok(self.connection.insert(connection?))
+    }
+
+    /// Has an instance run `task`. Returns `None` if `store` cannot give it access.
+    async fn delegate(&mut self, store: &Store, task: &Task) -> SqlResult<Option<Outcome>> {
+        let Some(grant) = grant::issue(store, task)? else { return Ok(None) };
+        let outcome: Outcome = call(self, &delegation(task, grant)).await?;
+        // On the instance's machine, the same path or host name can lead to another store.
+        if outcome.created_bytes.is_some() && store.size_of(&task.object)? != outcome.created_bytes
+        {
+            let message = "its objects do not appear at the location that this command sees";
+            return Err(SqlError::new(SqlState::IoError, message));
+        }
+        Ok(Some(outcome))
     }
 
     /// Returns a connection to the instance at `address`, or `None` if that is not possible.
@@ -183,16 +205,33 @@ impl Session for ClusterSession {
 }
 
 impl Workers<Store> for ClusterSession {
-    async fn run_all<T: Task>(
-        &mut self,
-        store: &mut Store,
-        tasks: Vec<T>,
-    ) -> Vec<SqlResult<T::Output>> {
+    async fn run(&mut self, store: &mut Store, task: Task) -> SqlResult<Outcome> {
+        let address = task.place.address();
+        let declined = lock(&self.shared).declined.get(address).copied();
+        if self.delegates && declined.is_none_or(|at| at.elapsed() >= DIRECT_RETRY_INTERVAL) {
+            match self.delegate(store, &task).await {
+                Ok(Some(outcome)) => return Ok(outcome),
+                Ok(None) => {}
+                Err(error) if is_declined(&error) => {
+                    let mut shared = lock(&self.shared);
+                    shared.declined.insert(address.to_owned(), Instant::now());
+                    shared.report.print_event(format!(
+                        "An instance cannot use the store, so data passes through this command: {}",
+                        error.message
+                    ));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        task.run(self, store).await
+    }
+
+    async fn run_all(&mut self, store: &mut Store, tasks: Vec<Task>) -> Vec<SqlResult<Outcome>> {
         let (count, queue) = (tasks.len(), Mutex::new(tasks.into_iter().enumerate()));
         let results = Mutex::new(BTreeMap::new());
         let work = |session: &mut ClusterSession| {
             for (position, task) in std::iter::from_fn(|| lock(&queue).next()) {
-                let result = run_blocking(task.run(session, &mut store.clone()));
+                let result = run_blocking(session.run(&mut store.clone(), task));
                 lock(&results).insert(position, result);
             }
         };

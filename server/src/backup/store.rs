@@ -8,12 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use basalt_core::backup::environment::{Cipher, ObjectStore};
+use basalt_core::backup::environment::{Cipher, ObjectStore, Objects};
+use basalt_core::backup::tasks::Task;
 use basalt_core::base::{SqlError, SqlResult, SqlState};
 use bytes::Bytes;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
+use object_store::signer::{HeaderName, HeaderValue, Method, SignedUrlOptions, Signer};
 use object_store::{Error, GetResultPayload, ListResult, ObjectStoreExt, PutMode, RetryConfig};
 use rustix::fs::{Advice, fadvise};
 use tokio::runtime::Runtime;
@@ -22,6 +24,8 @@ use super::age::Keys;
 
 /// How long one request to S3 is repeated before the job sees an error.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a presigned URL is valid. S3 tolerates as much skew of the command's clock.
+const URL_LIFETIME: Duration = Duration::from_secs(15 * 60);
 
 /// The location of a set of backups. Several threads can use its clones at once.
 #[derive(Clone)]
@@ -29,10 +33,14 @@ pub struct Store {
     objects: Arc<dyn object_store::ObjectStore>,
     /// The folder of the backups within `objects`.
     prefix: Path,
-    /// The directory of the backups, or `None` for S3.
+    /// The absolute path of the directory of the backups, or `None` for S3.
     directory: Option<PathBuf>,
+    /// The signer of URLs, unless this is a directory or a URL would not suffice for a request.
+    signer: Option<Arc<dyn Signer>>,
+    /// Whether the store is assumed to refuse the creation of an object that exists.
+    pub has_conditional_writes: bool,
     runtime: Arc<Runtime>,
-    keys: Arc<Keys>,
+    pub keys: Arc<Keys>,
 }
 
 /// Returns the directory that `location` names, or `None` if it is a URL of another kind.
@@ -65,8 +73,15 @@ impl Store {
             let files = LocalFileSystem::new_with_prefix(path)?
                 .with_fsync(true)
                 .with_automatic_cleanup(true);
-            let (objects, directory) = (Arc::new(files), Some(path.into()));
-            return Ok(Store { objects, prefix: Path::default(), directory, runtime, keys });
+            return Ok(Store {
+                objects: Arc::new(files),
+                prefix: Path::default(),
+                directory: Some(std::fs::canonicalize(path)?),
+                signer: None,
+                has_conditional_writes: true,
+                runtime,
+                keys,
+            });
         }
         // The URL is not quoted, because it may have credentials.
         let Some(path) = location.strip_prefix("s3://").filter(|path| !path.contains(['@', '?']))
@@ -84,9 +99,17 @@ impl Store {
         if endpoint.is_some_and(|url| url.contains('@')) {
             bail!("AWS_ENDPOINT must not contain a user name or password");
         }
-        let s3 = builder.with_bucket_name(bucket).with_retry(retry).build()?;
+        // A presigned request would silently lack the headers for encryption by the store.
+        let encryption: AmazonS3ConfigKey = "aws_server_side_encryption".parse()?;
+        let skips_signature = builder.get_config_value(&AmazonS3ConfigKey::SkipSignature);
+        let can_sign = builder.get_config_value(&encryption).is_none()
+            && skips_signature.is_none_or(|value| value == "false");
+        let s3 = Arc::new(builder.with_bucket_name(bucket).with_retry(retry).build()?);
+        let signer: Arc<dyn Signer> = s3.clone();
         Ok(Store {
-            objects: Arc::new(s3),
+            objects: s3,
+            signer: can_sign.then_some(signer),
+            has_conditional_writes: true,
             prefix: Path::parse(prefix)?,
             directory: None,
             runtime,
@@ -94,9 +117,39 @@ impl Store {
         })
     }
 
-    /// Returns whether this is an S3 bucket.
-    pub fn is_remote(&self) -> bool {
-        self.directory.is_none()
+    /// Returns the absolute path of the backups, or `None` if they are in an S3 bucket.
+    pub fn directory(&self) -> Option<&std::path::Path> {
+        self.directory.as_deref()
+    }
+
+    /// Returns a URL that allows exactly the request that `task` makes, or `None` if there is none.
+    pub fn presign(&self, task: &Task) -> SqlResult<Option<String>> {
+        let Some(signer) = &self.signer else { return Ok(None) };
+        let (path, mut method, mut options) =
+            (self.path(&task.object), Method::GET, SignedUrlOptions::new());
+        if task.is_write() {
+            // With this header in its signature, the URL cannot replace an object.
+            let name = HeaderName::from_static("if-none-match");
+            options = options.with_signed_header(name, HeaderValue::from_static("*"));
+            method = Method::PUT;
+        }
+        let signing = signer.signed_url_opts(method, &path, URL_LIFETIME, &options);
+        Ok(Some(self.runtime.block_on(signing).map_err(failed)?.to_string()))
+    }
+
+    /// Returns the first `bytes` of the object `name`, or all of a shorter one.
+    pub fn prefix_of(&self, name: &str, bytes: u64) -> SqlResult<Bytes> {
+        let path = self.path(name);
+        self.runtime.block_on(self.objects.get_range(&path, 0..bytes)).map_err(failed)
+    }
+
+    /// Returns the size of the object `name` in bytes, or `None` if it does not exist.
+    pub fn size_of(&self, name: &str) -> SqlResult<Option<u64>> {
+        let path = self.path(name);
+        match self.runtime.block_on(self.objects.head(&path)) {
+            Err(Error::NotFound { .. }) => Ok(None),
+            found => found.map(|object| Some(object.size)).map_err(failed),
+        }
     }
 
     fn path(&self, name: &str) -> Path {
@@ -142,7 +195,7 @@ fn failed(error: Error) -> SqlError {
     SqlError::new(SqlState::IoError, crate::format_error_chain(&error.into()))
 }
 
-impl ObjectStore for Store {
+impl Objects for Store {
     async fn create(&mut self, name: &str, contents: Bytes) -> SqlResult<bool> {
         let path = self.path(name);
         match self.runtime.block_on(self.objects.put_opts(
@@ -172,6 +225,12 @@ impl ObjectStore for Store {
         Ok(Some(contents.into()))
     }
 
+    fn cipher(&self) -> Option<&dyn Cipher> {
+        Some(&*self.keys)
+    }
+}
+
+impl ObjectStore for Store {
     async fn folders(&mut self) -> SqlResult<Vec<String>> {
         let folders = self.list("")?.common_prefixes;
         Ok(folders.iter().filter_map(Path::filename).map(str::to_owned).collect())
@@ -192,10 +251,6 @@ impl ObjectStore for Store {
         // This fails if the folder is gone or another job has just written to it.
         let _ = self.remove_unfinished(name);
         Ok(())
-    }
-
-    fn cipher(&self) -> Option<&dyn Cipher> {
-        Some(&*self.keys)
     }
 }
 

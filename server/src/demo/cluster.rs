@@ -143,6 +143,7 @@ impl Layout {
             http_listen: Some(http.to_string()),
             http_auth: basalt_net::HttpAuth::Auto,
             access_rules: None,
+            backup_worker: None,
             plugin_listen: member.plugin_listen.clone(),
             admin_socket: Some(data_dir.join("admin.sock")),
             connections_max: limits.connections,

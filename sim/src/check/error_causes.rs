@@ -8,6 +8,7 @@
 //! |---|---|
 //! | a fault or a change of leader that touched a participant | any other error and any unknown outcome |
 //! | a full or failing disk of a participant | 53100 or 58030, which nothing else explains |
+//! | a failure of the object store of backups | the 58030 that reports it |
 //! | earlier damage to the files of a cold table | XX001, which nothing else explains |
 //! | an earlier fault | the disconnection of a listener, and the loss of a transaction ID |
 //! | a bucket migration that may not wait for transactions | 40001 and 40P01 |
@@ -40,7 +41,7 @@ use crate::faults::FaultKind;
 use crate::feature::Feature;
 use crate::plan::{Limit, Plan, ServerTimeouts};
 use crate::workload::RequestRecord;
-use crate::workload::wire::{AT_COMMIT, DEGRADED};
+use crate::workload::wire::{AT_COMMIT, DEGRADED, STORE_FAILURE};
 use crate::workload::{DatabaseAction, Ending, History, Op, Step, TIMED_OUT, TightLimit};
 
 /// The SQLSTATEs of a serialization failure and of a deadlock.
@@ -313,6 +314,11 @@ impl ErrorCauses {
             }
             _ if error.ends_with(DEGRADED) => self.has_redundant_writes && is_disturbed,
             "53100" => has_struck(&[FaultKind::DiskFull]),
+            "58030" if error.contains(STORE_FAILURE) => true,
+            // The job then runs the task itself, and must still succeed.
+            "53200" if request.workload == Feature::Backup && error.contains("too little free") => {
+                return Some(Waiver::ResourceLimit);
+            }
             "58030" => has_struck(&[
                 FaultKind::DiskReadError,
                 FaultKind::DiskWriteError,

@@ -1,17 +1,24 @@
 //! A client that backs up the cluster, and checks that it can be restored.
 //!
 //! During the faults, it runs the real backup job against an object store that fails requests and
-//! loses responses, and kills the job at random. Between two jobs, it reads the shared tables in the
+//! loses responses, and kills the job at random. Most tasks run in the instances' workers, and so
+//! are lost with their processes. Between two jobs, the client reads the shared tables in the
 //! snapshot of a slot, which has an exact position. Afterward, it restores the newest state and
 //! earlier ones, while the target loses responses and its instances lose power.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::Duration;
 
 use basalt_core::backup::archive;
 use basalt_core::backup::backup::{Mode, Options, back_up};
-use basalt_core::backup::environment::{self, ObjectStore, Progress, run_blocking};
+use basalt_core::backup::environment::{self, ObjectStore, Objects, Progress, run_blocking};
+use basalt_core::backup::protocol::decode;
 use basalt_core::backup::restore;
+use basalt_core::backup::tasks::{Outcome, Task, Workers};
+use basalt_core::backup::worker::{Worker, delegation, is_declined};
+use basalt_core::base::format::probe;
 use basalt_core::base::{SqlError, SqlResult, SqlState, Timestamp};
 use basalt_core::cluster::feed_position::Position;
 use basalt_core::runtime::{Rng, sometimes};
@@ -38,10 +45,13 @@ struct Snapshot {
 }
 
 /// Takes backups until the cluster is healthy, and then checks them.
-pub(super) async fn run(session: Session, reference: Reference) -> Result<(), Problem> {
+pub(super) async fn run(
+    session: Session,
+    reference: Reference,
+    mut store: Rc<RefCell<FaultyStore>>,
+) -> Result<(), Problem> {
     let (rng, may_lose_slot) = (&mut session.rng.fork("jobs"), reference.may_lose_slot);
-    let mut store =
-        FaultyStore { objects: BTreeMap::new(), rng: rng.fork("store"), is_faulty: true };
+    store.borrow_mut().faults = Some(rng.fork("store"));
     let mut source = Source { session, requests_left: 0, problem: None, abandoned: Vec::new() };
     let (mut snapshots, mut next_mode) = (Vec::new(), Mode::Full);
     while source.session.view().healthy_since_ns.is_none() {
@@ -50,7 +60,7 @@ pub(super) async fn run(session: Session, reference: Reference) -> Result<(), Pr
             [rng.below(8).min(2) as usize];
         // A drained replica set waits for old slots, which only a finished job of their mode drops.
         if source.session.is_after_faults() {
-            (source.requests_left, store.is_faulty) = (u64::MAX, false);
+            (source.requests_left, store.borrow_mut().faults) = (u64::MAX, None);
             mode = std::mem::replace(&mut next_mode, Mode::Incremental);
         }
         let options = Options { mode, starts_over: rng.below(6) == 0 };
@@ -65,7 +75,7 @@ pub(super) async fn run(session: Session, reference: Reference) -> Result<(), Pr
             snapshots.extend(source.snapshot().await?);
         }
     }
-    (source.requests_left, store.is_faulty) = (u64::MAX, false);
+    (source.requests_left, store.borrow_mut().faults) = (u64::MAX, None);
     let (expected, from_ns, newest) = loop {
         let (before, from_ns) =
             (dump::of_source(&mut source.session).await?, source.session.now_ns());
@@ -84,10 +94,11 @@ pub(super) async fn run(session: Session, reference: Reference) -> Result<(), Pr
     if let Some((id, cause)) = source.abandoned.iter().find(|(id, _)| is_continuable(id)) {
         return Err(Problem::Feed(format!("backup {id} could not be continued: {cause}")));
     }
-    let mut target = restore(&mut store.objects, &newest.id, None, rng).map_err(Problem::Feed)?;
+    let objects = &mut store.borrow().objects.clone();
+    let mut target = restore(objects, &newest.id, None, rng).map_err(Problem::Feed)?;
     reference.check_final_state(&mut target, &expected, from_ns, &source.session)?;
-    check_earlier_state(&mut store.objects, &reference, &snapshots, rng)
-        .and_then(|()| check_damage_is_noticed(&mut store.objects))
+    check_earlier_state(objects, &reference, &snapshots, rng)
+        .and_then(|()| check_damage_is_noticed(objects))
         .map_err(Problem::Feed)
 }
 
@@ -159,6 +170,7 @@ fn restore(
     rng: &mut Rng,
 ) -> Result<Target, String> {
     let mut target = Target::start(rng)?;
+    target.cluster.backup_objects.clone_from(store);
     let options = restore::Options { backup: Some(backup.to_owned()), until };
     run_blocking(restore::restore(&mut target, store, &options))
         .map_err(|error| format!("restoring backup {backup} fails: {error:?}"))?;
@@ -273,26 +285,73 @@ impl environment::Session for Target {
     fn report(&mut self, _: Progress<'_>) {}
 }
 
-impl<O: ObjectStore> environment::Workers<O> for Source {}
-impl<O: ObjectStore> environment::Workers<O> for Target {}
+impl<O: ObjectStore> Workers<O> for Source {
+    async fn run(&mut self, store: &mut O, task: Task) -> SqlResult<Outcome> {
+        let delegates = self.session.rng.below(4) != 0;
+        run_task(self, store, task, delegates).await
+    }
+}
+
+impl<O: ObjectStore> Workers<O> for Target {
+    async fn run(&mut self, store: &mut O, task: Task) -> SqlResult<Outcome> {
+        let delegates = self.rng.below(4) != 0;
+        run_task(self, store, task, delegates).await
+    }
+}
+
+/// Runs `task` in an instance if the job `delegates` it and the instance accepts, and otherwise here.
+async fn run_task(
+    session: &mut impl environment::Session,
+    store: &mut impl Objects,
+    task: Task,
+    delegates: bool,
+) -> SqlResult<Outcome> {
+    if delegates {
+        let request = delegation(&task, task.object.clone().into()).encode();
+        // Unlike an instance, a client may use a format that the cluster does not have yet.
+        probe::take_newest_encoded();
+        match session.execute(request).await {
+            Err(error) if is_declined(&error) => sometimes!("backup: an instance declines a task"),
+            response => return response.and_then(decode),
+        }
+    }
+    task.run(session, store).await
+}
+
+/// The workers of the simulated processes, and the store that they share with the job.
+#[derive(Default)]
+pub struct BackupWorkers {
+    pub(super) store: Rc<RefCell<FaultyStore>>,
+    /// The workers, by host and incarnation.
+    workers: BTreeMap<(u16, u32), Worker>,
+}
+
+impl BackupWorkers {
+    /// Calls [`Worker::step`] in `process`, which is a host and its incarnation.
+    pub fn step(&mut self, process: (u16, u32), task: u64, input: Bytes) -> Bytes {
+        let store = self.store.clone();
+        self.workers.entry(process).or_default().step(task, input, |_| Ok(store))
+    }
+}
 
 /// An object store that fails requests, before or after they take effect.
-struct FaultyStore {
+#[derive(Default)]
+pub(super) struct FaultyStore {
     objects: BTreeMap<String, Bytes>,
-    rng: Rng,
-    is_faulty: bool,
+    /// The source of failures, or `None` while there are none.
+    faults: Option<Rng>,
 }
 
 impl FaultyStore {
     fn maybe_fail(&mut self) -> SqlResult<()> {
-        if self.is_faulty && self.rng.below(25) == 0 {
-            return Err(SqlError::new(SqlState::IoError, "injected failure of the object store"));
+        if self.faults.as_mut().is_some_and(|rng| rng.below(25) == 0) {
+            return Err(SqlError::new(SqlState::IoError, wire::STORE_FAILURE));
         }
         Ok(())
     }
 }
 
-impl ObjectStore for FaultyStore {
+impl Objects for FaultyStore {
     async fn create(&mut self, name: &str, contents: Bytes) -> SqlResult<bool> {
         self.maybe_fail()?;
         let is_new = self.objects.create(name, contents).await?;
@@ -302,7 +361,9 @@ impl ObjectStore for FaultyStore {
     async fn get(&mut self, name: &str) -> SqlResult<Option<Bytes>> {
         self.maybe_fail().map(|()| BTreeMap::get(&self.objects, name).cloned())
     }
+}
 
+impl ObjectStore for FaultyStore {
     async fn folders(&mut self) -> SqlResult<Vec<String>> {
         self.maybe_fail().and(self.objects.folders().await)
     }

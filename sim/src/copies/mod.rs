@@ -26,6 +26,7 @@ use crate::workload::feed::history::SharedHistory;
 use crate::workload::feed::replica::Replica;
 use crate::workload::shared::{self, Execution};
 use crate::workload::{Client, Problem, Session};
+pub use backup::BackupWorkers;
 use target::Target;
 
 /// Returns the observers that `plan` asks for. `feed` and `shared` are the histories of those
@@ -34,6 +35,7 @@ pub fn clients(
     plan: &Plan,
     feed: &SharedHistory,
     shared: &Rc<RefCell<Vec<Execution>>>,
+    workers: &BackupWorkers,
     rng: &Rng,
 ) -> Vec<Client> {
     let reference = || Reference {
@@ -48,10 +50,10 @@ pub fn clients(
     };
     let start = |feature: Feature| {
         Client::new(plan, feature, rng.fork(feature.name()), |session| {
-            let reference = reference();
+            let (reference, store) = (reference(), workers.store.clone());
             async move {
                 match feature {
-                    Feature::Backup => backup::run(session, reference).await,
+                    Feature::Backup => backup::run(session, reference, store).await,
                     _ => live_copy::run(session, reference).await,
                 }
             }

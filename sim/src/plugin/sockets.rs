@@ -58,7 +58,9 @@ impl Sockets {
         let resets = is_faulty && rng.below(RESET_EVERY) == 0;
         let mut events = Vec::new();
         let result = match request {
-            NetworkRequest::Fetch(_) => Err("not a socket operation".to_owned()),
+            NetworkRequest::Fetch(_) | NetworkRequest::BackupTask { .. } => {
+                Err("not a socket operation".to_owned())
+            }
             NetworkRequest::ConnectPostgres { .. } => Err("connection refused".to_owned()),
             NetworkRequest::DescribeClient { .. } => {
                 Ok(Reply::Bytes(encode(&Transport::Plaintext)))

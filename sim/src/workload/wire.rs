@@ -153,6 +153,8 @@ pub fn bytea(text: &str) -> Bytes {
 pub const AT_COMMIT: &str = " at commit";
 /// The end of the message with which a degraded replica set refuses a write.
 pub const DEGRADED: &str = "while degraded_writes is off";
+/// The message of a failure that the simulated object store injects.
+pub const STORE_FAILURE: &str = "injected failure of the object store";
 
 /// Appends the evidence for a serialization failure to its message, which is all that histories
 /// keep of an error. `sql` is the statement that `reply` answers. A refusal by a degraded replica

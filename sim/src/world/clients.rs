@@ -67,7 +67,13 @@ impl World<'_> {
         );
         all.extend(greedy::client(plan, root.fork("greedy"), false));
         all.extend(greedy::client(plan, root.fork("hoarder"), true));
-        all.extend(crate::copies::clients(plan, &self.feed, &self.shared, root));
+        all.extend(crate::copies::clients(
+            plan,
+            &self.feed,
+            &self.shared,
+            &self.backup_workers,
+            root,
+        ));
         for client in all {
             self.add_endpoint(0, Some(client));
         }

@@ -204,6 +204,7 @@ pub struct World<'a> {
     upstreams: upstreams::Upstreams,
     /// The TCP ports of plugins, by host and incarnation.
     plugin_sockets: BTreeMap<(u16, u32), crate::plugin::sockets::Sockets>,
+    backup_workers: crate::copies::BackupWorkers,
     connections: Vec<Connection>,
     history: Rc<RefCell<History>>,
     /// The instances chosen for partial healing, or `None` if everything heals or the fault phase
@@ -331,6 +332,7 @@ impl<'a> World<'a> {
             spans: Vec::new(),
             upstreams: BTreeMap::new(),
             plugin_sockets: BTreeMap::new(),
+            backup_workers: Default::default(),
             connections: Vec::new(),
             history: Rc::default(),
             chosen_core: None,

@@ -107,6 +107,11 @@ impl World<'_> {
                     let Some(result) = self.call_stub(at_ns, &fetch) else { return };
                     self.result_event(host, number, &result)
                 }
+                Some(NetworkRequest::BackupTask { task, input }) => {
+                    let process = (host, self.hosts[usize::from(host)].incarnation);
+                    let output = self.backup_workers.step(process, task, input.into());
+                    self.result_event(host, number, &Ok(Reply::Bytes(output.into())))
+                }
                 request => {
                     let request = request.expect("an instance encodes its requests correctly");
                     let Some(request) = self.execute_upstream(host, number, request) else {

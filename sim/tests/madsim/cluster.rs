@@ -137,6 +137,7 @@ pub fn reactor_config(machine: &Machine, connections_max: usize) -> Config {
         http_listen: None,
         http_auth: basalt_net::HttpAuth::Auto,
         access_rules: None,
+        backup_worker: None,
         plugin_listen: Default::default(),
         admin_socket: Some(PathBuf::from("admin.sock")),
         connections_max,

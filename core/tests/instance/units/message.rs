@@ -463,6 +463,7 @@ fn every_body_round_trips() {
         RequestKind::PublishStatistics(vec![(basalt_base::TableId(16_384), true)]),
         RequestKind::Checkpoint,
         RequestKind::CheckRoom,
+        RequestKind::BackupTask(basalt_backup::protocol::Order("order".into())),
         table_statistics(),
     ] {
         round_trip(Body::Request(Request { id: 6, boot: None, kind }));
