@@ -319,6 +319,12 @@ impl Reader {
         self.rest
     }
 
+    /// Returns the unread bytes without consuming them.
+    #[inline]
+    pub fn peek(&self) -> &[u8] {
+        &self.rest
+    }
+
     /// Checks that the input was consumed completely. Errors: [`CodecError::TrailingBytes`].
     #[inline]
     pub fn finish(self) -> CodecResult<()> {

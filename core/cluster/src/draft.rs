@@ -329,6 +329,11 @@ pub struct Draft {
     /// The committed catalog version with which the draft was found to conflict, and the error.
     conflict: Option<(CatalogVersion, SqlError)>,
     relations: BTreeMap<TableId, DraftRelation>,
+    /// The relations that have private storage and no buffered writes, each with the number of the
+    /// statement that created the storage.
+    private_since: BTreeMap<TableId, u64>,
+    /// The earliest such number among the relations of a load that has not ended.
+    incomplete_load: Option<u64>,
     /// The version under which replica sets serve each relation to this transaction. `None` while
     /// an installation is incomplete.
     pub installed: BTreeMap<TableId, Option<CatalogVersion>>,
@@ -353,6 +358,8 @@ impl Draft {
             state: Rc::new(ring),
             conflict: None,
             relations: BTreeMap::new(),
+            private_since: BTreeMap::new(),
+            incomplete_load: None,
             installed: BTreeMap::new(),
             groups: BTreeSet::new(),
             needs_writable_cluster: false,
@@ -427,8 +434,41 @@ impl Draft {
         &self.base
     }
 
-    /// Fails with `40001` if the draft is known to conflict with a committed change.
+    /// Returns the number of the statement that gave `table` private storage. Returns `None` if it
+    /// has none, or if the transaction may have buffered writes to it since.
+    pub fn private_since(&self, table: TableId) -> Option<u64> {
+        self.private_since.get(&table).copied()
+    }
+
+    /// Records that the transaction may buffer writes to `tables`.
+    pub fn note_buffered_writes(&mut self, tables: impl IntoIterator<Item = TableId>) {
+        for table in tables {
+            self.private_since.remove(&table);
+        }
+    }
+
+    /// Returns the storage of `table`, which must be [private](Draft::private_since). The draft cannot
+    /// commit until [`Draft::end_load`], unless that storage is rolled back.
+    pub fn begin_load(&mut self, table: TableId) -> TableId {
+        let since = self.private_since[&table];
+        self.incomplete_load = Some(self.incomplete_load.map_or(since, |other| other.min(since)));
+        self.relations[&table].storage
+    }
+
+    /// Records that all rows of a load are stored.
+    pub fn end_load(&mut self) {
+        self.incomplete_load = None;
+    }
+
+    /// Fails with `40001` if the draft is known to conflict with a committed change, or if it has
+    /// only a part of the rows of a load.
     pub fn check_conflict(&self) -> SqlResult<()> {
+        if self.incomplete_load.is_some() {
+            return Err(SqlError::new(
+                SqlState::SerializationFailure,
+                "a COPY has been interrupted",
+            ));
+        }
         self.conflict.as_ref().map_or(Ok(()), |(_, error)| Err(error.clone()))
     }
 
@@ -455,6 +495,11 @@ impl Draft {
         self.consume(resolution);
         self.used += resolution.oids.max(1);
         self.record_relations(&effect);
+        let creates_storage =
+            |op: &&SchemaOp| matches!(op, SchemaOp::CreateTable(_)) || op.new_storage().is_some();
+        let created = effect.ops().iter().filter(creates_storage).filter_map(SchemaOp::relation);
+        self.private_since
+            .extend(created.filter(|id| self.relations.contains_key(id)).map(|id| (id, statement)));
         self.steps.push(AppliedStep { statement, step: resolution.step.clone(), effect });
         self.set_state(state);
         Ok(())
@@ -485,6 +530,8 @@ impl Draft {
         steps.retain(|applied| applied.statement <= done);
         let mut state = self.base.clone();
         self.relations.clear();
+        self.private_since.retain(|_, since| *since <= done);
+        self.incomplete_load.take_if(|since| *since > done);
         for AppliedStep { effect, .. } in &steps {
             state.apply_change(effect).expect("the step was resolved against this base");
             self.record_relations(effect);

@@ -58,12 +58,22 @@ pub fn primary_key_by<'v>(
 ) -> SqlResult<Vec<u8>> {
     // The capacity suffices for a UUID, which is the type of a hidden key, and its marker byte.
     let mut key = Vec::with_capacity(24 * table.primary_key.len());
+    encode_primary_key(table, value, &mut key)?;
+    Ok(key)
+}
+
+/// Like [`primary_key_by`], but encodes the key into `key`, which must be empty.
+#[inline(always)]
+pub fn encode_primary_key<'v>(
+    table: &TableDef,
+    value: impl Fn(ColumnIndex) -> &'v Datum,
+    key: &mut Vec<u8>,
+) -> SqlResult<()> {
     for column in &table.primary_key {
         let ty = table.columns[usize::from(*column)].ty;
-        memcomparable::encode(ty, value(*column), KeyOrder::ASCENDING, &mut key)?;
+        memcomparable::encode(ty, value(*column), KeyOrder::ASCENDING, key)?;
     }
-    check_length(&key)?;
-    Ok(key)
+    check_length(key)
 }
 
 /// Fails with 54000 if an encoded key exceeds the maximum length.

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use basalt_base::{SqlError, SqlResult};
 use basalt_expr::Expr;
 use basalt_plan::{RowCheckStep, layout_of};
-use basalt_types::byte_arena::ByteArena;
 use basalt_types::row::RowLayout;
 use basalt_types::schema::{CheckDef, ColumnIndex, TableDef, TableRef};
 use basalt_types::sequence::SequenceValue;
 use basalt_types::user_type::DomainDef;
+use basalt_types::write_block::BlockBuilder;
 use basalt_types::{Datum, RowRef, RowWrite, SqlType};
 
 use super::ExecContext;
@@ -27,12 +27,12 @@ pub struct TableRewrite {
     into: TableRef,
     layout: Arc<RowLayout>,
     columns: Vec<Expr>,
-    /// The row that `columns` compute, and its encoding.
+    /// The row that `columns` compute, its encoding and its key.
     new: DerivedRow,
     encoded: Vec<u8>,
+    key: Vec<u8>,
     pub sequence_columns: Vec<SequenceColumn>,
     checks: Vec<RowCheckStep>,
-    arena: ByteArena,
     /// Whether the table, or an ancestor, is becoming a partition.
     is_attach: bool,
 }
@@ -74,7 +74,7 @@ impl TableRewrite {
             columns,
             sequence_columns: Vec::new(),
             checks,
-            arena: ByteArena::default(),
+            key: Vec::new(),
         })
     }
 
@@ -116,8 +116,8 @@ impl TableRewrite {
         Ok(true)
     }
 
-    /// Converts one encoded row of the old definition, and returns the write that stores the new
-    /// row. Returns `None` if rows are only validated.
+    /// Converts one encoded row of the old definition, and appends the write that stores the new
+    /// row to `output`, unless rows are only validated.
     ///
     /// # Errors
     /// Fails if the row does not satisfy the new definition.
@@ -125,7 +125,8 @@ impl TableRewrite {
         &mut self,
         row: &[u8],
         context: &ExecContext<'_>,
-    ) -> SqlResult<Option<RowWrite>> {
+        output: &mut BlockBuilder,
+    ) -> SqlResult<()> {
         let rules = RowRules::new(&self.into, &self.layout, &self.checks);
         let reword = |error| constraint_errors::for_existing_row(error, self.is_attach);
         if self.columns.is_empty() {
@@ -134,7 +135,7 @@ impl TableRewrite {
             if !self.is_valid(row, context).map_err(reword)? {
                 rules.complete_row(&mut row.datums()?, context).map_err(reword)?;
             }
-            return Ok(None);
+            return Ok(());
         }
         let old = RowRef::new(&self.from_layout, row)?;
         self.new.compute(old, context).map_err(reword)?;
@@ -151,9 +152,9 @@ impl TableRewrite {
             self.layout.encode(row, &mut self.encoded)?;
             row
         };
-        let (bucket, key) = rules.locate(row)?;
-        let (key, row) = (self.arena.copy(&key), Some(self.arena.copy(&self.encoded)));
-        Ok(Some(RowWrite { table: self.into.id, bucket, key, row }))
+        let bucket = rules.locate_into(row, &mut self.key)?;
+        output.push(self.into.id, bucket, &self.key, Some(&self.encoded));
+        Ok(())
     }
 }
 

@@ -199,6 +199,15 @@ impl Connection {
         }
     }
 
+    /// Takes the `CopyData` messages that are next among the first `bytes_max` buffered bytes, and
+    /// passes their data to `take`. Clients often send one message per row, and this costs less
+    /// than [`Connection::next`], which returns them too.
+    pub fn take_copy_data(&mut self, bytes_max: usize, take: impl FnMut(&[u8])) {
+        if matches!(self.state, State::Open) && !self.skipping_to_sync {
+            self.input.take_bodies(b'd', bytes_max.min(self.message_limit), take);
+        }
+    }
+
     /// Accepts the client without a password (trust authentication). Appends `AuthenticationOk` to
     /// `out` and returns [`ConnectionEvent::Authenticated`] for the session to handle.
     pub fn trust(&mut self, out: &mut Vec<u8>) -> ConnectionEvent {

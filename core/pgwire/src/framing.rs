@@ -125,6 +125,25 @@ impl FrameBuffer {
         is_next
     }
 
+    /// Consumes the leading complete frames with `tag` that are within the first `bytes_max` bytes,
+    /// and passes their bodies to `take`.
+    pub fn take_bodies(&mut self, tag: u8, bytes_max: usize, mut take: impl FnMut(&[u8])) {
+        let head = &self.head()[..self.len().min(bytes_max)];
+        let mut rest = head;
+        while let Some((&[found, a, b, c, d], after)) = rest.split_first_chunk::<5>()
+            && found == tag
+            && let Some(length) = (u32::from_be_bytes([a, b, c, d]) as usize).checked_sub(4)
+            && let Some((body, after)) = after.split_at_checked(length)
+        {
+            take(body);
+            rest = after;
+        }
+        let taken = head.len() - rest.len();
+        if taken > 0 {
+            self.take(taken);
+        }
+    }
+
     /// Returns copies of the complete frames among the first `bytes_max` bytes, and keeps them.
     pub fn peek_frames(&self, bytes_max: usize) -> impl Iterator<Item = Frame> {
         let (head, mut start) = (&self.head()[..self.len().min(bytes_max)], 0);

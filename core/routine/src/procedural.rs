@@ -24,10 +24,11 @@ use basalt_plan::procedural::{ChangedTable, RowChange};
 use basalt_plan::{Physical, Plan, Prepared, TableAccess};
 use basalt_session::routines::{CopyEvents, DeferredTriggers};
 use basalt_session::{Call, Tag, runner};
+use basalt_types::Datum;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::{ColumnDef, TableDef, TableRef};
 use basalt_types::trigger::TriggerEvent;
-use basalt_types::{Datum, RowWrite};
+use basalt_types::write_block::{BlockBuilder, WriteBlock};
 use bytes::Bytes;
 
 use crate::engine::{BuiltInFunctions, Evaluation};
@@ -247,7 +248,7 @@ impl RoutineContext<'_> {
         prepared: &Arc<Prepared>,
         rewrite: &mut TableRewrite,
         rows: &[Bytes],
-    ) -> SqlResult<Vec<RowWrite>> {
+    ) -> SqlResult<WriteBlock> {
         let TableDef { owner, columns, .. } = rewrite.table();
         let calls_routine =
             |of: &ColumnDef| of.hidden && !of.calls.is_empty() && !is_computable(of);
@@ -267,16 +268,16 @@ impl RoutineContext<'_> {
         prepared: &Arc<Prepared>,
         rewrite: &mut TableRewrite,
         rows: &[Bytes],
-    ) -> SqlResult<Vec<RowWrite>> {
+    ) -> SqlResult<WriteBlock> {
         self.frames.is_in_schema_change = true;
         // The rollback of a query that fails must not undo the work of the schema change so far.
         self.transaction()?.next_statement();
         let (slice, memory) =
             (&Slice::unlimited(), &self.engine.statement_memory(&self.context.memory));
         let (cte_rows, virtual_cache) = (&CteRows::default(), &VirtualRows::default());
-        let mut writes = Vec::new();
+        let mut writes = BlockBuilder::default();
         for row in rows {
-            writes.extend(self.with_callbacks(prepared, &[], |reader, eval| {
+            self.with_callbacks(prepared, &[], |reader, eval| {
                 let context = ExecContext {
                     reader,
                     eval,
@@ -289,10 +290,10 @@ impl RoutineContext<'_> {
                     interleaving: None,
                     procedural: None,
                 };
-                rewrite.convert(row, &context)
-            })?);
+                rewrite.convert(row, &context, &mut writes)
+            })?;
         }
-        Ok(writes)
+        Ok(writes.finish())
     }
 
     /// Evaluates the sole expression of `query`, which has no side effects other than those of the

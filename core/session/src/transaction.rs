@@ -125,8 +125,8 @@ pub struct Transaction {
     /// The history of `SET CONSTRAINTS` modes, each with the number of the statement after which it
     /// applies.
     constraint_modes: RefCell<Vec<(u64, ConstraintModes)>>,
-    /// Whether a `COPY FROM` is running.
-    is_copying: Cell<bool>,
+    /// The argument of [`Transaction::begin_copy`], while a `COPY FROM` is running.
+    copy: Cell<Option<u64>>,
     /// The number of the first statement that locked rows, if any.
     first_locking_statement: Cell<Option<u64>>,
     /// The replica set that executed the last completed statement, if there was only one.
@@ -238,7 +238,7 @@ impl Transaction {
             deferred_owner: OnceCell::new(),
             violated_keys: RefCell::default(),
             constraint_modes: RefCell::default(),
-            is_copying: Cell::new(false),
+            copy: Cell::new(None),
             first_locking_statement: Cell::default(),
             last_executor: Cell::default(),
             clock: Cell::default(),
@@ -814,13 +814,22 @@ impl Transaction {
             |(_, modes)| modes.clone(),
         );
         let (is_copy_batch, has_pending_checks) =
-            (self.is_copying.get(), self.has_deferred_checks());
+            (self.copy.get().is_some(), self.has_deferred_checks());
         ConstraintModes { is_copy_batch, has_pending_checks, ..modes }
     }
 
     /// Marks the following statements as the batches of one `COPY FROM`.
-    pub fn begin_copy(&self) {
-        self.is_copying.set(true);
+    ///
+    /// A savepoint or a cursor may need the tables of the first `retained` statements without the
+    /// copied rows.
+    pub fn begin_copy(&self, retained: u64) {
+        self.copy.set(Some(retained));
+    }
+
+    /// Returns whether the running `COPY` may store its rows irrevocably in storage that the statement
+    /// with the number `statement` has created.
+    pub fn may_load_since(&self, statement: u64) -> bool {
+        self.copy.get().is_some_and(|retained| statement > retained)
     }
 
     /// Returns whether any foreign key check waits for the end of the running `COPY`.
@@ -830,7 +839,7 @@ impl Transaction {
 
     /// Ends a `COPY FROM`, and discards the checks that have waited for its end.
     pub fn end_copy(&self) {
-        self.is_copying.set(false);
+        self.copy.set(None);
         self.drop_checks(0, |check| check.ends_with_copy);
     }
 
@@ -844,7 +853,7 @@ impl Transaction {
             plan.keys.iter().any(|key| modes.waits_for_copy(plan, key))
         };
         plan.moves_children && self.has_deferred_checks()
-            || self.is_copying.get() && waits_for_copy()
+            || self.copy.get().is_some() && waits_for_copy()
     }
 
     /// Records that the last completed statement was a `SET CONSTRAINTS` of `names`, or of all

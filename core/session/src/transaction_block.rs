@@ -517,6 +517,12 @@ impl<E: Engine> Session<E> {
         }
     }
 
+    /// Returns the number of statements that precede the newest savepoint, or 0 if there is none.
+    pub(super) fn statements_before_savepoint(&self) -> u64 {
+        let newest = self.block.as_ref().and_then(|block| block.savepoints.last());
+        newest.map_or(0, |savepoint| savepoint.completed_statements)
+    }
+
     /// Returns the number of active savepoints.
     pub(super) fn savepoint_count(&self) -> usize {
         self.block.as_ref().map_or(0, |block| block.savepoints.len())

@@ -50,7 +50,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::index_build::IndexBuild;
 use crate::bucket_load::BucketLoad;
 use crate::feed::{FeedLog, ReplacedRowReads, WriteHistory};
-use crate::schema_change::ShardDraft;
+use crate::schema_change::{ShardDraft, tables_of};
 use crate::txn::ledger::{BucketChange, FinalVote, PreparedTransaction};
 use crate::txn::receipts::{Receipt, Receipts};
 use crate::txn::{HybridClock, Ledger, ReadSet, ShardEntry};
@@ -107,6 +107,8 @@ pub struct ShardReplica {
     formats: FormatHistory,
     index_builds: Vec<IndexBuild>,
     drafts: BTreeMap<TransactionId, ShardDraft>,
+    /// The tables of these drafts that may have been [filled](ShardReplica::fill).
+    filled_tables: BTreeSet<TableId>,
     /// The index of the last schema entry that this replica proposed in its current leader term.
     last_schema_entry: LogIndex,
     /// The index of the last entry in this leader term that gives up frozen buckets.
@@ -304,6 +306,7 @@ impl ShardReplica {
             commit_waiters: CommitWaiters::default(),
             formats: FormatHistory::new(position.format),
             index_builds: Vec::new(),
+            filled_tables: tables_of(&position.drafts),
             drafts: position.drafts,
             last_schema_entry: LogIndex(0),
             last_release: LogIndex(0),
@@ -396,24 +399,6 @@ impl ShardReplica {
         let timestamp = self.next_stamp(now, history.changes_with(writes));
         let index = self.append(now, ShardEntry::encode_write(timestamp, writes, history))?;
         self.load.record_writes(writes);
-        self.store.apply(index, timestamp, writes);
-        Ok(index)
-    }
-
-    /// Proposes and applies writes to storage that is private to the uncommitted schema changes of
-    /// `transaction`, and returns the entry's index.
-    ///
-    /// # Errors
-    /// Fails without any effect if this replica is not the leader.
-    pub fn fill(
-        &mut self,
-        now: Now,
-        transaction: TransactionId,
-        writes: &[RowWrite],
-    ) -> Result<LogIndex, ProposeError> {
-        let timestamp = self.next_stamp(now, writes.len() as u64);
-        let entry = ShardEntry::Fill { timestamp, transaction, writes: writes.to_vec() };
-        let index = self.append(now, entry.encode())?;
         self.store.apply(index, timestamp, writes);
         Ok(index)
     }
@@ -886,6 +871,7 @@ impl ShardReplica {
             self.applied
         );
         self.index_builds.clear();
+        self.filled_tables = tables_of(&position.drafts);
         self.drafts = position.drafts;
         self.formats = FormatHistory::new(position.format);
         self.backlog.clear();

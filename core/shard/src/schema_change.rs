@@ -40,6 +40,11 @@ impl ShardDraft {
     }
 }
 
+/// Returns the stored tables that `drafts` have created or extended.
+pub(crate) fn tables_of(drafts: &BTreeMap<TransactionId, ShardDraft>) -> BTreeSet<TableId> {
+    drafts.values().flat_map(|draft| &draft.tables).copied().collect()
+}
+
 /// One change to a replica set's stored tables.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StorageOp {

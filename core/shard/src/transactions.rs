@@ -378,6 +378,10 @@ impl OpenTransaction {
         if self.is_up_to_date(shard) {
             return ReadValidity::Valid;
         }
+        // Only the transaction itself writes to its private storage.
+        let is_seen = |row: &(TableId, BucketId, &[u8])| {
+            is_seen(row) || self.draft.storage.contains(&row.0) && self.draft.is_private(row.0)
+        };
         let holds = |reads: &ReadSet| {
             if reads.is_empty() {
                 return true;

@@ -18,7 +18,7 @@ use bytes::Bytes;
 
 use super::net_order;
 use super::stream::{Message, Row, Rows};
-use crate::ddl::{self, backfill};
+use crate::ddl;
 use crate::feed::slots::sync_with_ring;
 use crate::message::{Lookup, LookupKind, ResponseKind, ShardRequest, WaitingSession};
 use crate::query::commit;
@@ -216,8 +216,9 @@ impl<'a> Applier<'a> {
             let count =
                 entry_batch_len(&writes, self.instance.borrow().env.config.limits.page_rows);
             self.transaction.next_attempt();
-            backfill::fill(self.owners(), writes.drain(..count.min(writes.len())).collect())
-                .await?;
+            let block = basalt_types::write_block::WriteBlock::of(&writes[..count]);
+            txn::fill::fill(self.owners(), block).await?;
+            writes.drain(..count);
         }
         Ok(())
     }

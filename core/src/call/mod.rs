@@ -29,8 +29,9 @@ use basalt_session::{
 };
 use basalt_shard::transactions::transaction_lost;
 use basalt_subscriber::subscription_statement;
+use basalt_types::Datum;
 use basalt_types::function_def::FunctionBody;
-use basalt_types::{Datum, RowWrite};
+use basalt_types::write_block::WriteBlock;
 use bytes::Bytes;
 
 use self::routed_statement::as_notice;
@@ -70,7 +71,7 @@ impl RoutineRunner for Routines {
         call: &'a Call<'_>,
         rewrite: &'a mut TableRewrite,
         rows: &'a [Bytes],
-    ) -> Task<'a, SqlResult<Vec<RowWrite>>> {
+    ) -> Task<'a, SqlResult<WriteBlock>> {
         let Call { prepared, context, interrupt, .. } = *call;
         let convert = move |routine_context: &mut RoutineContext<'_>| {
             routine_context.convert_rows(prepared, rewrite, rows)

@@ -6,7 +6,6 @@
 //! private storage on the replica sets that own their new keys. They are sorted in large batches
 //! first, so that the replica sets can merge them into their trees one leaf at a time.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use basalt_base::{BucketId, GroupId, SqlError, SqlResult, SqlState, TableId, Timestamp};
@@ -17,21 +16,22 @@ use basalt_exec::constraint_queries::{Constraint, ConstraintKind};
 use basalt_exec::global_index::IndexTable;
 use basalt_exec::table_rewrite::{SequenceColumn, TableRewrite};
 use basalt_exec::write_sorter::WriteSorter;
-use basalt_exec::{CteRows, ExecContext, KeyRange, ScanSource, Slice, VirtualRows};
+use basalt_exec::{CteRows, ExecContext, KeyRange, Memory, ScanSource, Slice, VirtualRows};
 use basalt_expr::Expr;
 use basalt_plan::layout_of;
 use basalt_runtime::memory::MemoryDemand;
 use basalt_session::{Call, SessionContext, Transaction};
+use basalt_shard::TURN_BYTES;
 use basalt_shard::reader::StoreReader;
-use basalt_shard::write_buffer::size_of_write;
 use basalt_types::bucket::BucketUsage;
 use basalt_types::schema::{ColumnIndex, ForeignKeyDef, IndexDef, TableDef, TableRef};
+use basalt_types::write_block::{BlockBuilder, WriteBlock};
 use basalt_types::{Datum, RowRef, RowWrite};
 use bytes::Bytes;
 
 use super::validation::read_separately;
 use crate::fiber::FiberConfig;
-use crate::message::ddl::{DraftRequest, Installation};
+use crate::message::ddl::Installation;
 use crate::message::{
     Lookup, LookupKind, LookupResult, ResponseKind, ShardRequest, WaitingSession,
 };
@@ -40,14 +40,9 @@ use crate::query::distributed::coordinator;
 use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
 use crate::state::InstanceHandle;
-use crate::txn::large_commit::entry_batch_len;
+use crate::txn::fill::fill;
 use crate::txn::table_owners::Owners;
 use crate::wait;
-
-/// The maximum size in bytes of the rewritten rows that are sorted together.
-const SORTED_BYTES_MAX: usize = 128 << 20;
-/// The memory in bytes that a row needs in a sorter, apart from its key and values.
-const SORTED_ROW_BYTES: usize = 32;
 
 /// Whether other transactions can write to a table while a schema change reads its rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,14 +81,21 @@ pub async fn run(
     }
     let mut rewrite = plan_rewrite(old, into, spec, ops)?;
     let time = owners.instance.borrow().env.now.wall.since_2000();
-    let mut bucket_rows: BTreeMap<BucketId, u64> = BTreeMap::new();
+    let mut bucket_rows: Vec<u64> = Vec::new();
     let convert = async |rows: &[Bytes]| {
         let writes = convert_page(owners.instance, call, time, &mut rewrite, rows).await?;
-        writes.iter().for_each(|write| *bucket_rows.entry(write.bucket).or_default() += 1);
+        for write in &writes.writes() {
+            let at = usize::from(write.bucket.0);
+            if at >= bucket_rows.len() {
+                bucket_rows.resize(at + 1, 0);
+            }
+            bucket_rows[at] += 1;
+        }
         Ok(writes)
     };
     fill_from(owners, old, access, convert).await?;
-    let warning = skew_warning(old, &spec.table, BucketUsage::of(bucket_rows.into_values()));
+    let usage = BucketUsage::of(bucket_rows.into_iter().filter(|rows| *rows > 0));
+    let warning = skew_warning(old, &spec.table, usage);
     Ok(Backfilled { sequences: rewrite.sequence_columns, warning })
 }
 
@@ -103,35 +105,31 @@ pub async fn fill_from(
     owners: Owners<'_>,
     table: &TableDef,
     access: RowAccess,
-    mut convert: impl AsyncFnMut(&[Bytes]) -> SqlResult<Vec<RowWrite>>,
+    mut convert: impl AsyncFnMut(&[Bytes]) -> SqlResult<WriteBlock>,
 ) -> SqlResult<()> {
     let (memory, bytes_max) = {
         let state = owners.instance.borrow();
-        // Leave most of the free memory for the rows that are written.
+        // Each batch after the first rebuilds most leaves, so the batches are as large as possible.
+        // Half of the free memory is left for other sessions and for the log.
         let free = usize::try_from(
             state.memory.usage(&state.env, &state.replicas).available(MemoryDemand::Delete),
         );
         let usable = state.env.config.limits.statement_memory.min(free.unwrap_or(usize::MAX));
-        (
-            state.env.statement_memory(&state.memory.budgets.instance),
-            SORTED_BYTES_MAX.min(usable / 4),
-        )
+        (state.env.statement_memory(&state.memory.budgets.instance), usable / 2)
     };
-    let (mut sorter, mut target) = (WriteSorter::default(), table.id);
+    let mut sorter = WriteSorter::default();
     let store = async |rows: &[Bytes]| {
-        let mut bytes = 0;
-        for write in convert(rows).await? {
-            sorter.push(write.bucket, &write.key, write.row.as_deref());
-            (target, bytes) = (write.table, bytes + size_of_write(&write) + SORTED_ROW_BYTES);
+        let block = convert(rows).await?;
+        for write in &block.writes() {
+            sorter.push(write);
         }
-        if memory.reserve(bytes).is_err() || memory.used() >= bytes_max {
-            fill_sorted(owners, std::mem::take(&mut sorter), target).await?;
-            memory.shrink_to(0);
+        if memory.reserve(sorter_memory(block.size())).is_err() || memory.used() >= bytes_max {
+            fill_sorted(owners, std::mem::take(&mut sorter), &memory).await?;
         }
         Ok(())
     };
     for_each_page(owners, table, access, store).await?;
-    fill_sorted(owners, sorter, target).await
+    fill_sorted(owners, sorter, &memory).await
 }
 
 /// Calls `visit` with the encoded rows of each page of `table`, in separate turns.
@@ -165,25 +163,33 @@ pub async fn for_each_page(
     Ok(())
 }
 
-/// Stores the rows of `sorter` in the private storage `table`, one log entry at a time.
-async fn fill_sorted(owners: Owners<'_>, mut sorter: WriteSorter, table: TableId) -> SqlResult<()> {
-    let (mut writes, page_rows) =
-        (Vec::new(), owners.instance.borrow().env.config.limits.page_rows);
-    while !sorter.is_drained() || !writes.is_empty() {
+/// Stores the writes of `sorter`, one log entry at a time, and releases their `memory`.
+async fn fill_sorted(
+    owners: Owners<'_>,
+    mut sorter: WriteSorter,
+    memory: &Memory,
+) -> SqlResult<()> {
+    let page_rows = owners.instance.borrow().env.config.limits.page_rows;
+    let mut capacity = 0;
+    while sorter.bytes() > 0 {
+        // Only full entries are sent. A short first one would not count as a bulk load, so the
+        // replica set would list every later key in the table's directory.
+        let mut block = BlockBuilder::with_capacity(capacity);
         wait::next_turn(owners.instance).await;
-        if writes.len() < page_rows {
-            sorter.drain(table, 2 * page_rows, &mut |_, write| writes.push(write));
+        while !sorter.drain(&mut block, page_rows, TURN_BYTES) {
+            wait::next_turn(owners.instance).await;
         }
-        // A step that only sorts yields few rows. A short first entry would not count as a bulk
-        // load, so the replica set would list every later key in the table's directory.
-        if writes.len() < page_rows && !sorter.is_drained() {
-            continue;
-        }
-        let count = entry_batch_len(&writes, page_rows).min(writes.len());
+        capacity = (block.size() + block.size() / 8).min(TURN_BYTES);
+        memory.shrink_to(sorter_memory(sorter.bytes()));
         owners.transaction.next_attempt();
-        fill(owners, writes.drain(..count).collect()).await?;
+        fill(owners, block.finish()).await?;
     }
     Ok(())
+}
+
+/// Returns the memory that a sorter needs for writes of this size. Its blocks are partly empty.
+fn sorter_memory(bytes: usize) -> usize {
+    bytes + bytes / 8
 }
 
 /// Returns the warning for a rewrite from `old` to `new` that has changed the distribution key and
@@ -231,7 +237,7 @@ pub async fn fill_global_index(
             let entry = hidden.entry_for(&RowRef::new(&layout, row)?.datums()?)?;
             writes.extend(entry.map(|entry| RowWrite { table: storage, ..entry }));
         }
-        Ok(writes)
+        Ok(WriteBlock::of(&writes))
     };
     match fill_from(owners, table, RowAccess::Exclusive, convert).await {
         Err(error) if error.state == SqlState::UniqueViolation => {
@@ -291,28 +297,6 @@ pub async fn read_page(
     pages.pop().ok_or_else(|| SqlError::internal("lookup has no result"))
 }
 
-/// Sends rewritten rows to the replica sets that own them.
-pub async fn fill(owners: Owners<'_>, writes: Vec<RowWrite>) -> SqlResult<()> {
-    let mut by_group: BTreeMap<GroupId, Vec<RowWrite>> = BTreeMap::new();
-    let (map, deadline) = {
-        let state = owners.instance.borrow();
-        (state.replicas.bucket_map.clone(), state.env.leader_wait_deadline())
-    };
-    // A replica set may buffer the rows until the commit.
-    owners.transaction.count_written(writes.len(), writes.iter().map(size_of_write).sum());
-    for same_bucket in writes.chunk_by(|a, b| a.bucket == b.bucket) {
-        for group in map.owners(same_bucket[0].bucket) {
-            by_group.entry(*group).or_default().extend_from_slice(same_bucket);
-        }
-    }
-    let send = async |(group, writes): (&GroupId, &Vec<RowWrite>)| {
-        let transaction = owners.transaction.progress(*group);
-        let request = || DraftRequest::Fill { transaction, writes: writes.clone() };
-        owners.complete(*group, request, deadline).await.map(drop)
-    };
-    wait::join(by_group.iter().map(send)).await.into_iter().collect()
-}
-
 /// Converts the encoded `rows` in the session of `call`, whose statement began at `time`.
 ///
 /// # Errors
@@ -323,7 +307,7 @@ pub async fn convert_page(
     time: i64,
     rewrite: &mut TableRewrite,
     rows: &[Bytes],
-) -> SqlResult<Vec<RowWrite>> {
+) -> SqlResult<WriteBlock> {
     let writes = if rewrite.calls_user_code() {
         let user_code = instance.borrow().user_code;
         user_code.convert_rows(instance, call, rewrite, rows).await
@@ -342,7 +326,7 @@ async fn convert_rows(
     time: i64,
     rewrite: &mut TableRewrite,
     rows: &[Bytes],
-) -> SqlResult<Vec<RowWrite>> {
+) -> SqlResult<WriteBlock> {
     let Call { prepared, params, context, interrupt, .. } = *call;
     let (ring, memory) = {
         let state = instance.borrow();
@@ -370,7 +354,11 @@ async fn convert_rows(
                     interleaving: None,
                     procedural: None,
                 };
-                rows.iter().filter_map(|row| rewrite.convert(row, &context).transpose()).collect()
+                let mut writes = BlockBuilder::with_capacity(rows.iter().map(Bytes::len).sum());
+                for row in rows {
+                    rewrite.convert(row, &context, &mut writes)?;
+                }
+                SqlResult::Ok(writes.finish())
             })
         });
     let writes = writes.await?;

@@ -26,6 +26,7 @@ use basalt_plan::{Ddl, Plan, Prepared, layout_of};
 use basalt_runtime::Mono;
 use basalt_session::Call;
 use basalt_types::schema::TableDef;
+use basalt_types::write_block::WriteBlock;
 use basalt_types::{Array, Datum, Record, RowRef, RowWrite, SqlType};
 use bytes::Bytes;
 
@@ -232,7 +233,8 @@ async fn copy_table(
     };
     let convert = async |rows: &[Bytes]| {
         owners.instance.borrow().env.charge_rows(rows.len());
-        rows.iter().map(write).collect()
+        let writes: Vec<RowWrite> = rows.iter().map(write).collect::<SqlResult<_>>()?;
+        Ok(WriteBlock::of(&writes))
     };
     fill_from(owners, source, RowAccess::Exclusive, convert).await
 }
@@ -244,7 +246,7 @@ async fn copy_sequence(owners: Owners<'_>, source: &TableDef, copy: &TableDef) -
         if let Some(row) = rows.first() {
             values = RowRef::new(&layout, row)?.datums()?;
         }
-        Ok(Vec::new())
+        Ok(WriteBlock::default())
     };
     fill_from(owners, source, RowAccess::Exclusive, read).await?;
     // A sequence that has never been used has no row.

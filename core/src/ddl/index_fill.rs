@@ -103,6 +103,7 @@ impl IndexFill<'_> {
                 }
             }
             let writes = convert_page(instance, call, time, &mut rewrite, &unfilled).await?;
+            let writes = writes.to_row_writes();
             self.write_in_batches(&writes, &updates).await?;
             // The snapshot of the statement would retain the old version of every row. All rows of
             // a page have the same owners.

@@ -25,11 +25,13 @@ use basalt_storage::Store;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::sequence::SequenceValue;
+use basalt_types::write_block::WriteBlock;
 use basalt_types::{RowRef, RowWrite};
 
 use crate::cold::read::find_existing;
 use crate::cold::spill::wait_until_spilled;
 use crate::env::Env;
+use crate::memory::{wait_for_memory, with_size_hint};
 use crate::message::ResponseKind;
 use crate::message::ddl::{
     DraftRequest, DraftStatus, HOME_LOCKS_SINCE, Installation, SequenceOperation,
@@ -65,10 +67,7 @@ pub async fn handle_request(
     let (until, mut delay) = (instance.borrow().env.now.mono + ATTEMPT_PERIOD, FIRST_DELAY);
     let duplicate = match &request {
         DraftRequest::Fill { transaction, writes } => {
-            match wait_until_spilled(instance, transaction.id, interrupt).await {
-                Ok(()) => find_existing(instance, transaction.id, writes).await,
-                Err(error) => Err(error),
-            }
+            prepare_fill(instance, transaction.id, writes, interrupt).await
         }
         _ => Ok(None),
     };
@@ -119,6 +118,29 @@ async fn wait_committed(instance: &InstanceHandle, index: LogIndex, deadline: Mo
         (shard.wait_committed(&state.env.spawner, index), state.env.deadline(deadline))
     };
     let _ = wait::with_timeout(outcome, timer).await;
+}
+
+/// Waits until the transaction `id` can store or buffer `block`. Returns the position of a write whose
+/// key a cold table or the transaction's buffer already has.
+async fn prepare_fill(
+    instance: &InstanceHandle,
+    id: TransactionId,
+    block: &WriteBlock,
+    interrupt: &Interrupt,
+) -> SqlResult<Option<usize>> {
+    wait_until_spilled(instance, id, interrupt).await?;
+    let Some(table) = block.write_at(0).map(|write| write.table) else { return Ok(None) };
+    let is_stored_in_memory = {
+        let state = instance.borrow();
+        let is_cold = state.replicas.shard.as_ref().is_some_and(|shard| shard.store.is_cold(table));
+        !is_cold && !must_buffer_fill(&state, id, table)
+    };
+    if !is_stored_in_memory {
+        return find_existing(instance, id, &block.to_row_writes()).await;
+    }
+    // The attempt reports a shortage that remains.
+    wait_for_memory(instance, Store::memory_to_fill(block), interrupt).await.ok();
+    Ok(None)
 }
 
 fn led_shard(replicas: &Replicas) -> SqlResult<&ShardReplica> {
@@ -413,69 +435,66 @@ impl State {
         proposed.map(|_| false).map_err(|_| transaction_lost())
     }
 
-    /// Logs and applies rewritten rows, which must be in bucket and key order. They need no locks,
-    /// because their storage is private, and are buffered only if memory is short. Returns `false`
-    /// if they must wait for replication to catch up.
+    /// Logs and applies rows for private storage, which must be in bucket and key order. They need no
+    /// locks, and are buffered only if memory is short. Returns `false` if they must wait for
+    /// replication to catch up.
     ///
     /// # Errors
     /// `23505` if two rows have the same primary key, or `53200` if they do not fit in memory.
     fn try_fill(
         &mut self,
         progress: TransactionProgress,
-        writes: &[RowWrite],
+        block: &WriteBlock,
         duplicate: Option<usize>,
     ) -> SqlResult<bool> {
         self.begin_statement(progress, std::iter::empty())?;
+        let writes = block.writes();
+        let Some(table) = writes.first().map(|write| write.table) else { return Ok(true) };
         if self.admission().is_log_full()
-            || self.cold.is_write_delayed(&self.replicas, writes.iter().map(|write| write.table))
+            || self.cold.is_write_delayed(&self.replicas, [table].into_iter())
         {
             return Ok(false);
         }
-        let (mut wanted, store) = (Store::memory_for(writes), &led_shard(&self.replicas)?.store);
-        if writes.iter().all(|write| store.is_cold(write.table)) {
-            // Moving a table to the disk frees memory, so it may use the reserve of deletes.
-            wanted.demand = MemoryDemand::Delete;
-        }
-        let is_buffered =
-            writes.first().is_some_and(|write| must_buffer_fill(self, progress.id, write.table));
-        let admitted = if is_buffered { Ok(()) } else { self.admit(wanted) };
-        if admitted.is_err() && wanted.demand == MemoryDemand::Delete && self.is_reclaiming_memory()
-        {
+        let (wanted, store) = (Store::memory_to_fill(block), &led_shard(&self.replicas)?.store);
+        // Moving a table to the disk frees memory, so it may use the reserve of deletes.
+        let demand = if store.is_cold(table) { MemoryDemand::Delete } else { wanted.demand };
+        let total = store.bytes() + wanted.bytes;
+        let is_buffered = must_buffer_fill(self, progress.id, table);
+        let admitted =
+            if is_buffered { Ok(()) } else { self.admit(MemoryRequest { demand, ..wanted }) };
+        if admitted.is_err() && demand == MemoryDemand::Delete && self.is_reclaiming_memory() {
             return Ok(false);
         }
         if !self.transactions.is_new_fill(progress) {
             return Ok(true);
         }
-        if !self.replicas.owns_all_of(writes) {
+        // The remaining checks depend only on the table and the bucket of a write.
+        let buckets = writes.chunk_by(|a, b| a.table == b.table && a.bucket == b.bucket);
+        let firsts: Vec<RowWrite> = buckets.map(|of_bucket| block.share(&of_bucket[0])).collect();
+        if !self.replicas.owns_all_of(&firsts) {
             return Err(transaction_lost());
         }
         let store = &led_shard(&self.replicas)?.store;
-        let mut previous = None;
-        for (at, RowWrite { table, bucket, key, row }) in writes.iter().enumerate() {
-            let is_stored = duplicate == Some(at)
-                || !store.is_cold(*table)
-                    && store.get(*table, *bucket, key, Timestamp::MAX).is_some();
-            if is_stored || previous.replace((bucket, key)) == Some((bucket, key)) {
-                let table = store.table(*table).ok_or_else(transaction_lost)?;
-                let layout = layout_of(table);
-                let row = RowRef::new(&layout, row.as_deref().unwrap_or_default())?.datums()?;
-                let (name, columns) = (&table.primary_key_name, table.declared_key());
-                return Err(constraint_errors::duplicated(table, name, columns, &row));
-            }
+        if let Some(at) = duplicate.or_else(|| store.find_duplicate(&writes)) {
+            let table = store.table(writes[at].table).ok_or_else(transaction_lost)?;
+            let layout = layout_of(table);
+            let row = RowRef::new(&layout, writes[at].row.unwrap_or_default())?.datums()?;
+            let (name, columns) = (&table.primary_key_name, table.declared_key());
+            return Err(constraint_errors::duplicated(table, name, columns, &row));
         }
         self.env.charge_rows(writes.len());
-        admitted?;
-        self.disk_space.check(&self.env, &self.replicas, writes)?;
+        admitted.map_err(|error| with_size_hint(error, total))?;
+        self.disk_space.check(&self.env, &self.replicas, &firsts)?;
         if is_buffered {
             basalt_runtime::sometimes!("schema: rewritten rows are buffered");
             let (transactions, shard) = self.transactions_and_shard()?;
             // Validation would otherwise take an earlier copy of the global tables for a later one.
             transactions.allow_global_writes(shard, progress.id)?;
-            return transactions.buffer_fill(progress.id, writes).map(|()| true);
+            return transactions.buffer_fill(progress.id, &block.to_row_writes()).map(|()| true);
         }
         let now = self.env.now;
         let shard = self.replicas.shard.as_mut().ok_or_else(transaction_lost)?;
-        shard.fill(now, progress.id, writes).map(|_| true).map_err(|_| transaction_lost())
+        shard.fill(now, progress.id, block).map(|_| true).map_err(|_| transaction_lost())
     }
 
     /// Applies `operation` to a sequence under the definition of the transaction `id`, logs the
@@ -524,7 +543,10 @@ impl State {
         }
         let now = self.env.now;
         let shard = self.replicas.shard.as_mut().ok_or_else(transaction_lost)?;
-        shard.fill(now, id, &[write]).map(|_| values).map_err(|_| transaction_lost())
+        shard
+            .fill(now, id, &WriteBlock::of(&[write]))
+            .map(|_| values)
+            .map_err(|_| transaction_lost())
     }
 
     /// Takes one step toward fencing `tables` for the transaction, and returns whether that is done.

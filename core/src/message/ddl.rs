@@ -7,9 +7,9 @@ use basalt_base::{
     CatalogVersion, LogIndex, TableId, TierBuckets, TransactionId, TransactionProgress, wire_enum,
     wire_struct,
 };
-use basalt_types::RowWrite;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::TableRef;
+use basalt_types::write_block::WriteBlock;
 
 /// The format from which the locks and schema changes of a table in a home involve only the owners
 /// of that home.
@@ -43,7 +43,7 @@ pub enum DraftRequest {
     /// The coordinator repeats it until the response has [`DraftStatus::is_ready`].
     Install { transaction: TransactionProgress, opened_at: LogIndex, tables: Vec<Installation> },
     /// Stores rewritten rows in private storage, which their `table` field names.
-    Fill { transaction: TransactionProgress, writes: Vec<RowWrite> },
+    Fill { transaction: TransactionProgress, writes: WriteBlock },
     /// Advances or sets a sequence that the draft has created or altered.
     Sequence { transaction: TransactionId, sequence: TableId, operation: SequenceOperation },
     /// Keeps other statements away from the changed `tables` until the draft is decided. Each maps

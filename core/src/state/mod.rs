@@ -48,7 +48,7 @@ use basalt_runtime::{Lane, Mono, PeerAddr};
 use basalt_session::{Call, Outcome};
 use basalt_shard::ShardReplica;
 use basalt_shard::transactions::{Transactions, transaction_lost};
-use basalt_types::RowWrite;
+use basalt_types::write_block::WriteBlock;
 use bytes::Bytes;
 
 use self::advisory::AdvisoryState;
@@ -103,7 +103,7 @@ pub trait RoutineRunner {
         call: &'a Call<'_>,
         rewrite: &'a mut TableRewrite,
         rows: &'a [Bytes],
-    ) -> Task<'a, SqlResult<Vec<RowWrite>>>;
+    ) -> Task<'a, SqlResult<WriteBlock>>;
 }
 
 /// The server of backups, restores and live copies. Its requests arrive as calls of an SQL

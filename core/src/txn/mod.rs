@@ -20,6 +20,7 @@ pub mod coordinator;
 pub mod deadlocks;
 pub mod definitions;
 pub mod exported_snapshot;
+pub mod fill;
 pub mod follower_client;
 pub mod follower_read_index;
 pub mod forwarded_write;

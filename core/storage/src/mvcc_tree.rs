@@ -24,6 +24,9 @@ use crate::btree::{self, AllVisibleRows, PackedTree, PutAction, Record};
 use crate::inline_key::{Key, KeyRef};
 use crate::ordered_map::{ALL_KEYS, KeyRange, map_entry_bytes};
 
+/// The length from which a run after the last key is appended, which rebuilds the last leaf.
+const APPENDED_ROWS_MIN: usize = if cfg!(test) { 3 } else { 64 };
+
 /// The version chain of a key.
 #[derive(Clone, Copy, Debug)]
 pub struct VersionChain<'a> {
@@ -205,6 +208,13 @@ impl MvccTree {
     /// Inserts each version of `rows`, whose keys must be strictly ascending, if it is the newest of
     /// its key. Returns for each whether its key existed, or `None` if it was not inserted.
     pub fn put_run(&mut self, rows: &[(&[u8], VersionRef<'_>)]) -> Vec<Option<bool>> {
+        let precedes_run = |(last, _): (KeyRef<'_>, Record<'_>)| last < KeyRef::from(rows[0].0);
+        if rows.len() >= APPENDED_ROWS_MIN
+            && self.newest.range(ALL_KEYS).next_back().is_none_or(precedes_run)
+        {
+            self.append(rows);
+            return vec![Some(false); rows.len()];
+        }
         let keys: Vec<&[u8]> = rows.iter().map(|(key, _)| *key).collect();
         let mut existed = vec![None; rows.len()];
         self.newest.change_run(&keys, &mut |at, found| {

@@ -25,6 +25,7 @@
 //!
 //! The store's contents are identical on all replicas, except for uncollected garbage.
 
+mod fill;
 mod garbage;
 mod ordered_scan;
 mod recent_writes;
@@ -40,6 +41,7 @@ use basalt_expr::index_expression::unfilled_column;
 use basalt_runtime::{WorkKind, WorkMeter};
 use basalt_types::byte_arena::ByteArena;
 use basalt_types::schema::TableRef;
+use basalt_types::write_block::WriteBlock;
 use basalt_types::{RowLayout, RowWrite};
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
@@ -195,6 +197,8 @@ pub struct Store {
     pub(super) committed: LogIndex,
     /// The keys written by entries after `committed`, in log order.
     undo: SegmentedQueue<WrittenKey>,
+    /// The [fills](fill) after `committed`, in log order.
+    uncommitted_fills: VecDeque<(LogIndex, WriteBlock)>,
     /// The written keys that garbage collection or read validation still needs, in log order.
     superseded: SegmentedQueue<WrittenKey>,
     /// The counterpart of `superseded` for cold tables. A flush also lets keys leave this queue.
@@ -1058,6 +1062,9 @@ impl Store {
             self.queued_bytes -= written_key.bytes();
             self.undo.pop_front();
         }
+        while self.uncommitted_fills.front().is_some_and(|(log_index, _)| *log_index <= index) {
+            self.uncommitted_fills.pop_front();
+        }
     }
 
     /// Rolls back the entries after `index`, which must not precede the commit index, in at most
@@ -1071,7 +1078,9 @@ impl Store {
         );
         self.undo_decision_above(index);
         self.undo_staging_above(index);
-        for _ in 0..budget {
+        let mut steps = 0;
+        while steps < budget {
+            steps += 1;
             let queued = pop_above(&mut self.superseded, index);
             if let Some(written_key) =
                 queued.or_else(|| pop_above(&mut self.superseded_cold, index))
@@ -1081,6 +1090,10 @@ impl Store {
                 self.queued_bytes -= written_key.bytes();
                 self.remove_versions(written_key, |version| version.log_index <= index);
             } else if !self.undo_intent_above(index) {
+                if let Some(rows) = self.undo_fill_above(index) {
+                    steps += rows;
+                    continue;
+                }
                 self.applied = self.applied.min(index);
                 return true;
             }

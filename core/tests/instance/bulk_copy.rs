@@ -174,3 +174,77 @@ fn schema_change_of_another_partition_does_not_fail_a_load() {
         finish(&mut world, &["COPY 20"]);
     }
 }
+
+/// Returns the number of rows that the transactions on all leaders have buffered for `t`.
+fn buffered_rows(world: &World) -> u64 {
+    let on_node = |state: &State| -> u64 {
+        let shard = state.replicas.shard.as_ref().unwrap();
+        let buffers = shard.drafts().keys().filter_map(|id| state.transactions.writes_of(*id));
+        buffers.flat_map(|own| own.tables().map(move |table| own.table_keys(table.id))).sum()
+    };
+    (0..world.nodes.len()).map(|at| world.state(at, on_node)).sum()
+}
+
+const COUNT: &str = "select 'n', count(*), 'x' from t";
+
+#[test]
+fn new_or_truncated_table_is_loaded_without_a_buffer() {
+    let indexed = "create unique index on t (s); create index on t (n)";
+    for (sets, level) in [(1, "serializable"), (3, "serializable"), (3, "read committed")] {
+        let mut world = replica_sets(sets);
+        world.connect(0, B);
+        let begin = format!("begin isolation level {level}");
+        world.expect(0, A, &[(&begin, "BEGIN"), (CREATE, "CREATE"), (indexed, "CREATE INDEX")]);
+        copy(&mut world, &lines(1..=2_100), &["COPY 2100"]);
+        world.expect(0, A, &[(COUNT, "n2100x")]);
+        copy(&mut world, &lines(2_101..=3_000), &["COPY 900"]);
+        assert_eq!(buffered_rows(&world), 0);
+        let delete = ("delete from t where n = 0", "DELETE 428");
+        world.expect(0, A, &[delete, ("commit", "COMMIT"), (COUNT, "n2572x")]);
+        for (end, count) in [("rollback", "n2572x"), ("commit", "n1000x")] {
+            world.expect(0, A, &[(&begin, "BEGIN"), ("savepoint s; truncate t", "TRUNCATE")]);
+            copy(&mut world, &lines(1..=1_000), &["COPY 1000"]);
+            assert_eq!(buffered_rows(&world), 0);
+            world.expect(0, B, &[(COUNT, "n2572x")]);
+            world.expect(0, A, &[(end, &end.to_uppercase()), (COUNT, count)]);
+        }
+        world.expect(0, A, &[(&begin, "BEGIN"), ("savepoint s; truncate t", "TRUNCATE")]);
+        copy(&mut world, &(lines(1..=2_500) + &lines([7, 3])), &["(id)=(7)", "line 2501"]);
+        world.expect(0, A, &[("rollback to s; commit", "COMMIT"), (COUNT, "n1000x")]);
+        world.check_stores();
+    }
+}
+
+#[test]
+fn load_is_buffered_if_its_rows_must_be_undone_hidden_or_decoded() {
+    let mut world = replica_sets(1);
+    world.expect(0, A, &[(CREATE, "CREATE")]);
+    let slot = "select 'made' from pg_create_logical_replication_slot('s', 'test_decoding')";
+    let changes = "commit; select 'n', count(*), 'x' from pg_logical_slot_get_changes('s', null, null) \
+                   where data like '%INSERT%'";
+    for (setup, before, after, expected) in [
+        ("select", "savepoint s", format!("rollback to s; {COUNT}"), "n0x"),
+        ("select", &*format!("declare c cursor for {COUNT}"), "fetch c".to_owned(), "n0x"),
+        ("select", "insert into t values (1, 0); delete from t", COUNT.to_owned(), "n1000x"),
+        (slot, "select", changes.to_owned(), "n1000x"),
+    ] {
+        world.expect(0, A, &[(setup, "SELECT"), ("begin; truncate t", "TRUNCATE"), (before, "Z")]);
+        copy(&mut world, &lines(1..=1_000), &["COPY 1000"]);
+        assert_eq!(buffered_rows(&world), 1_000, "after {before}");
+        world.expect(0, A, &[(&after, expected), ("commit", "COMMIT")]);
+    }
+}
+
+#[test]
+fn snapshot_from_the_middle_of_a_load_does_not_see_a_part_of_it() {
+    let mut world = replica_sets(1);
+    world.connect(0, B);
+    world.expect(0, B, &[("create table u (id int primary key)", "CREATE")]);
+    world.expect(0, A, &[("begin", "BEGIN"), (CREATE, "CREATE")]);
+    copy(&mut world, &lines(1..=1_000), &["COPY 1000"]);
+    world.expect(0, B, &[("begin; select 'n', count(*), 'x' from u", "n0x")]);
+    world.expect(0, A, &[("insert into u values (1)", "INSERT")]);
+    copy(&mut world, &lines(1_001..=2_000), &["COPY 1000"]);
+    world.expect(0, A, &[("commit", "COMMIT")]);
+    world.expect(0, B, &[(COUNT, "40001")]);
+}

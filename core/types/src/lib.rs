@@ -16,6 +16,7 @@
 //! | [`text_format`], [`binary_format`], [`format_settings`] | input and output formats |
 //! | [`compare`], [`memcomparable`] | value ordering and order-preserving keys |
 //! | [`row`], [`row_write`], `datum_codec` | the encodings of rows, row writes and single values |
+//! | [`write_block`] | lists of row writes that are read in place |
 //! | [`key_decoder`] | the reconstruction of rows from index keys |
 //! | [`byte_arena`] | shared allocations for the keys and rows of many writes |
 //! | [`bucket`] | the hash that maps a row to its bucket |
@@ -101,6 +102,7 @@ pub mod transaction_snapshot;
 pub mod trigger;
 pub mod typmod;
 pub mod user_type;
+pub mod write_block;
 mod xml;
 
 pub use array::Array;

@@ -44,7 +44,8 @@ impl LoggedWrites {
         use ShardEntry::*;
         let mut take_intents = || self.pending.remove(&(group, None)).unwrap_or_default();
         let (stamp, writes) = match entry {
-            Write { timestamp, writes, .. } | Fill { timestamp, writes, .. } => (timestamp, writes),
+            Write { timestamp, writes, .. } => (timestamp, writes),
+            Fill { timestamp, writes, .. } => (timestamp, writes.to_row_writes()),
             Forwarded { timestamp, writes, .. } => (timestamp, writes.unwrap_or_else(take_intents)),
             Decision { commit: Some(stamp) } => (stamp, take_intents()),
             End { commit: Some(stamp), transaction, .. } => {

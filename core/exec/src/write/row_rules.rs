@@ -8,7 +8,7 @@ use basalt_types::row::assembler::RowAssembler;
 use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::{Datum, RowLayout, RowRef};
 
-use crate::key_encoding::{bucket, primary_key_by};
+use crate::key_encoding::{bucket, encode_primary_key, primary_key_by};
 use crate::operator::Row;
 use crate::{ExecContext, constraint_errors};
 
@@ -42,6 +42,14 @@ impl<'p> RowRules<'p> {
     /// Computes the bucket and encoded primary key of a row.
     pub fn locate(&self, row: &[Datum]) -> SqlResult<RowLocation> {
         self.locate_by(|column| &row[usize::from(column)])
+    }
+
+    /// Like [`RowRules::locate`], but replaces the contents of `key` and returns only the bucket.
+    pub fn locate_into(&self, row: &[Datum], key: &mut Vec<u8>) -> SqlResult<BucketId> {
+        let value = |column: ColumnIndex| &row[usize::from(column)];
+        let bucket = bucket(self.table, value)?;
+        key.clear();
+        encode_primary_key(self.table, value, key).map(|()| bucket)
     }
 
     /// Like [`RowRules::locate`], for the row in which each column has this `value`.

@@ -184,6 +184,9 @@ impl Line<'_> {
                 batch.values.push_stored(None);
                 continue;
             }
+            if batch.values.push_simple_text(column.ty, column.typmod, bytes) {
+                continue;
+            }
             let text = utf8(bytes).map_err(|error| self.error(copy, error))?;
             let is_text = matches!(column.ty, SqlType::Text | SqlType::Varchar);
             if is_text && column.typmod < 0 && !bytes.contains(&0) {

@@ -68,7 +68,8 @@ const VALUES_MAX: usize = 4_096;
 const BATCH_BYTES: usize = 1 << 20;
 /// The size of the buffered input, in bytes, above which it is reserved and parsed in time slices.
 const LONG_INPUT_BYTES: usize = 256 << 10;
-/// The number of result bytes written before yielding to other sessions.
+/// The number of result bytes written before yielding to other sessions, and the size of the short
+/// input messages that are parsed together.
 const CHUNK_BYTES: usize = 32 << 10;
 /// The size in bytes of the packed rows at which they are inserted.
 const PACKED_BYTES_MAX: usize = 16 << 20;
@@ -129,7 +130,10 @@ impl<E: Engine> Session<E> {
     async fn copy_in(&mut self, copy: &CopyIn) -> SqlResult<u64> {
         let encoding = self.copy_encoding(&copy.format)?;
         self.begin_implicit();
-        self.context.transaction.iter().for_each(|transaction| transaction.begin_copy());
+        let has_cursor = self.cursors().active_queries().next().is_some()
+            || self.portals.active_queries().next().is_some();
+        let retained = if has_cursor { u64::MAX } else { self.statements_before_savepoint() };
+        self.context.transaction.iter().for_each(|transaction| transaction.begin_copy(retained));
         // With triggers, the batches count as one statement, which this one ends.
         let ending = format!("INSERT INTO {} SELECT WHERE false", copy.target);
         let ending =
@@ -152,8 +156,14 @@ impl<E: Engine> Session<E> {
             let decoded = self.client.encoding.decode_frame(&frame)?;
             match decoded.message()? {
                 Message::CopyData(data) => {
-                    self.client.shared.status.count_copied(|done| done.bytes += data.len() as u64);
-                    input.push(data);
+                    let mut bytes = 0;
+                    let mut push = |data: &[u8]| {
+                        bytes += data.len() as u64;
+                        input.push(data);
+                    };
+                    push(data);
+                    self.client.connection.take_copy_data(CHUNK_BYTES, push);
+                    self.client.shared.status.count_copied(|done| done.bytes += bytes);
                 }
                 Message::CopyDone => {
                     input.finish();
@@ -242,7 +252,8 @@ impl<E: Engine> Session<E> {
         let batches = std::mem::take(&mut loader.pending);
         let rows: usize = batches.iter().map(CopyBatch::row_count).sum();
         // Short input is not worth planning another statement for.
-        let is_long = batches.len() > 1 || rows >= loader.rows_max;
+        let is_long =
+            batches.len() > 1 || rows >= loader.rows_max || rows > 0 && loader.received > 0;
         let packed = match is_long && loader.may_pack {
             true => self.plan_insert(loader, 1).await?.with_packed_rows(batches.len()),
             false => None,

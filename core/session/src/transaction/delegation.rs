@@ -62,8 +62,11 @@ impl Transaction {
             || !self.constraint_modes.borrow().is_empty()
             || !self.audit_records.borrow().is_empty()
             || self.assigned_id.get().is_some();
-        let is_within_statement =
-            depth > 0 || outer_calls > 0 || is_committing || is_read_only || self.is_copying.get();
+        let is_within_statement = depth > 0
+            || outer_calls > 0
+            || is_committing
+            || is_read_only
+            || self.copy.get().is_some();
         self.involves_only(group)
             && reads_newest_rows
             && !has_deferred_work

@@ -253,11 +253,16 @@ impl ShardReplica {
             }
             Ok(
                 ShardEntry::Write { timestamp, writes, .. }
-                | ShardEntry::Fill { timestamp, writes, .. }
                 | ShardEntry::Forwarded { timestamp, writes: Some(writes), .. },
             ) => {
                 self.clock.observe(timestamp);
                 self.store.apply(index, timestamp, &writes);
+                self.applied_at = timestamp;
+                writes.len()
+            }
+            Ok(ShardEntry::Fill { timestamp, writes, .. }) => {
+                self.clock.observe(timestamp);
+                self.store_fill(index, timestamp, &writes);
                 self.applied_at = timestamp;
                 writes.len()
             }

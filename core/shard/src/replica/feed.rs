@@ -222,7 +222,7 @@ impl ShardReplica {
                     store,
                     at.index,
                     transaction,
-                    writes.into_iter().map(insert).collect(),
+                    writes.to_row_writes().into_iter().map(insert).collect(),
                 );
             }
             Some(ShardEntry::Prepare { transaction, .. }) => {

@@ -18,11 +18,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use basalt_base::{CatalogVersion, LogIndex, SqlError, SqlResult, TableId, TransactionId};
+use basalt_base::{
+    CatalogVersion, LogIndex, SqlError, SqlResult, TableId, Timestamp, TransactionId,
+};
 use basalt_cluster::RingState;
 use basalt_consensus::raft::ProposeError;
 use basalt_runtime::Now;
 use basalt_types::schema::{IndexDef, TableDef, TableRef};
+use basalt_types::write_block::WriteBlock;
 
 use super::ShardReplica;
 use crate::index_build::IndexBuild;
@@ -92,6 +95,35 @@ impl ShardReplica {
         let entry = ShardEntry::Schema { version, change: change.encode() };
         self.last_schema_entry = self.append(now, entry.encode())?;
         Ok(self.last_schema_entry)
+    }
+
+    /// Proposes and applies `writes` to storage that is private to the uncommitted schema changes of
+    /// `transaction`, and returns the entry's index. They must all belong to one table.
+    ///
+    /// # Errors
+    /// Fails without any effect if this replica is not the leader.
+    pub fn fill(
+        &mut self,
+        now: Now,
+        transaction: TransactionId,
+        writes: &WriteBlock,
+    ) -> Result<LogIndex, ProposeError> {
+        let timestamp = self.next_stamp(now, writes.len() as u64);
+        let entry = ShardEntry::Fill { timestamp, transaction, writes: writes.clone() };
+        let index = self.append(now, entry.encode())?;
+        self.store_fill(index, timestamp, writes);
+        Ok(index)
+    }
+
+    /// Applies the `writes` of the fill at `index`.
+    pub(super) fn store_fill(
+        &mut self,
+        index: LogIndex,
+        timestamp: Timestamp,
+        writes: &WriteBlock,
+    ) {
+        self.filled_tables.extend(writes.write_at(0).map(|write| write.table));
+        self.store.fill(index, timestamp, writes);
     }
 
     /// Returns the next operations that give a stored table the definition `wanted`, or none if it
@@ -326,7 +358,13 @@ impl ShardReplica {
                     self.drafts.insert(transaction, draft);
                 }
                 StorageOp::PutDraft { transaction, draft: None } => {
-                    self.drafts.remove(&transaction);
+                    for table in
+                        self.drafts.remove(&transaction).into_iter().flat_map(|draft| draft.tables)
+                    {
+                        if self.filled_tables.remove(&table) {
+                            self.store.renew_generation(table);
+                        }
+                    }
                     // A draft that was never prepared leaves the rows that it has staged.
                     self.feed.take_undecided(transaction);
                 }

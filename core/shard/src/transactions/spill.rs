@@ -111,7 +111,7 @@ impl Transactions {
     }
 
     /// Estimates the bytes by which the writes that the transaction `id` has spilled change the
-    /// tables in memory. Rewrites and the storage that they have replaced are not included.
+    /// tables in memory. Storage that is still being rewritten or has been replaced is not included.
     pub fn spilled_growth(&self, id: TransactionId) -> i64 {
         let open = self.open.get(&id);
         let Some((open, buffer)) = open.and_then(|open| Some((open, open.writes.built_store()?)))
@@ -119,9 +119,12 @@ impl Transactions {
             return 0;
         };
         let is_counted = |table: &TableId| {
-            let is_current = !open.draft.storage.contains(table)
-                || open.draft.definitions.values().any(|definition| definition.id == *table);
-            is_current && !open.spill.filled.contains(table)
+            // The target of a rewrite is also installed under its own ID, and stays so.
+            let is_filled = open.spill.filled.contains(table);
+            let mut definitions = open.draft.definitions.iter();
+            !open.draft.storage.contains(table)
+                || definitions
+                    .any(|(id, stored)| stored.id == *table && (id != table || !is_filled))
         };
         let tables = buffer.tables().map(|table| table.id).filter(is_counted);
         tables.filter_map(|table| buffer.spilled_writes(table)).map(|writes| writes.growth()).sum()

@@ -36,6 +36,7 @@ use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::format::{self, FormatVersion};
 use basalt_base::{CatalogVersion, GroupId, Timestamp, TransactionId, Wire};
 use basalt_types::RowWrite;
+use basalt_types::write_block::WriteBlock;
 use bytes::Bytes;
 
 use super::ledger::{BucketChange, FinalVote};
@@ -127,7 +128,7 @@ pub enum ShardEntry {
     Fill {
         timestamp: Timestamp,
         transaction: TransactionId,
-        writes: Vec<RowWrite>,
+        writes: WriteBlock,
     },
     Feed(FeedChange),
     /// Switches the replica set to a newer format, which is that of the entry itself.
@@ -308,7 +309,7 @@ impl ShardEntry {
                 with_history(w, history)
             }
             ShardEntry::Fill { timestamp, transaction, writes } => {
-                let mut w = write_header(FILL, encoded_capacity(writes) + 40);
+                let mut w = write_header(FILL, writes.size() + 48);
                 timestamp.write(&mut w);
                 transaction.write(&mut w);
                 writes.write(&mut w);
@@ -495,7 +496,11 @@ mod tests {
                 "020601040300000000000003020100000000000001 02 0500000000000000",
             ),
             (
-                ShardEntry::Fill { timestamp: Timestamp(5), transaction, writes: Vec::new() },
+                ShardEntry::Fill {
+                    timestamp: Timestamp(5),
+                    transaction,
+                    writes: WriteBlock::default(),
+                },
                 "02d2 0500000000000000 030201000000000000 00",
             ),
             (ShardEntry::Feed(FeedChange::Tick(Timestamp(5))), "02d3 00 0500000000000000"),

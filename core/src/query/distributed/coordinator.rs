@@ -30,7 +30,7 @@ use super::fetch::{ROWS_PER_TURN, RemoteExecutor};
 use super::reader::DistributedReader;
 use super::row_cache::RemoteRowCache;
 use super::streaming::{ResultStream, is_paged};
-use super::{deferred_fk, stages};
+use super::{deferred_fk, direct_load, stages};
 use crate::fiber::FiberConfig;
 use crate::message::WaitingSession;
 use crate::query::call_context::{CallContext, CallMode};
@@ -41,6 +41,7 @@ use crate::state::{InstanceHandle, State};
 use crate::txn::definitions::check_definitions;
 use crate::txn::global_snapshot::{SnapshotKind, SnapshotRequest};
 use crate::txn::large_commit::is_large;
+use crate::txn::table_owners::Owners;
 use crate::txn::unsent_writes::UnsentWrites;
 use crate::txn::{commit, coordinator, global_snapshot, outcomes, shared_snapshot};
 use crate::wait::{self, boxed, next_turn};
@@ -109,6 +110,10 @@ pub async fn run(
         }
         let outcome = result?;
         transaction.next_statement();
+        if !outcome.writes.is_empty() {
+            let owners = Owners { instance, transaction, interrupt };
+            boxed(|| direct_load::store(owners, outcome.writes)).await?;
+        }
         return Ok(outcome.tag);
     }
     let mut retry = RetryPolicy::new(RetryScope::Transaction);
@@ -514,9 +519,14 @@ async fn attempt(
     }
     executor.lock_selected(&cache).await?;
     statement.side_effects.has_sent_shares.set(true);
-    let (locks, writes) = (std::mem::take(&mut outcome.locks), std::mem::take(&mut outcome.writes));
-    let shares =
-        executor.divide(&cache, locks, writes, std::mem::take(&mut outcome.orders)).await?;
+    // The writes of a direct load stay in the outcome until no retry is possible.
+    let owners = Owners { instance, transaction, interrupt };
+    let is_direct = statement.prepared.access.has_packed_rows
+        && transaction.has_draft()
+        && boxed(|| direct_load::is_possible(owners, &outcome.writes)).await?;
+    let writes = if is_direct { Vec::new() } else { std::mem::take(&mut outcome.writes) };
+    let (locks, orders) = (std::mem::take(&mut outcome.locks), std::mem::take(&mut outcome.orders));
+    let shares = executor.divide(&cache, locks, writes, orders).await?;
     if let Some(unsent) = unsent.filter(|_| shares.may_go_with_commit()) {
         *unsent = executor.leave_unsent(shares);
     } else if (is_lockless && shares.is_small()

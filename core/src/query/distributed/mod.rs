@@ -13,6 +13,7 @@
 
 pub mod coordinator;
 pub mod deferred_fk;
+mod direct_load;
 pub mod explain;
 pub mod fetch;
 pub mod fragment;

@@ -71,14 +71,19 @@ impl Store {
 
     /// Defers the directories of the empty tables among `writes`, if those are a bulk load.
     pub(crate) fn defer_directories(&mut self, writes: &[RowWrite]) {
-        if writes.len() >= BULK_WRITES_MIN
-            || writes.len() > 1 && basalt_runtime::buggify!("storage: few rows are a bulk load")
-        {
+        if is_bulk_load(writes.len()) {
             for id in writes.iter().map(|write| write.table).dedup() {
                 self.change(id, Table::defer_directory);
             }
         }
     }
+}
+
+/// Returns whether a log entry with this number of `writes` counts as a bulk load.
+#[inline(always)]
+pub(super) fn is_bulk_load(writes: usize) -> bool {
+    writes >= BULK_WRITES_MIN
+        || writes > 1 && basalt_runtime::buggify!("storage: few rows are a bulk load")
 }
 
 fn in_direction<I: DoubleEndedIterator>(all: I, backwards: bool) -> impl Iterator<Item = I::Item> {

@@ -4,6 +4,7 @@ use basalt_base::{BucketId, TableId};
 use basalt_runtime::memory::{MemoryDemand, MemoryRequest, allocation_bytes};
 use basalt_types::RowWrite;
 use basalt_types::bucket::BucketUsage;
+use basalt_types::write_block::WriteBlock;
 
 use super::{Store, WrittenKey};
 use crate::ordered_map::ALL_KEYS;
@@ -81,6 +82,12 @@ impl Store {
     pub fn write_bytes(write: &RowWrite) -> u64 {
         let row = write.row.as_ref().map_or(0, |row| row.len());
         allocation_bytes(write.key.len() + row + ENTRY_BYTES) + 2 * size_of::<WrittenKey>() as u64
+    }
+
+    /// Returns the admission control request for [filling](Store::fill) a table with `block`.
+    pub fn memory_to_fill(block: &WriteBlock) -> MemoryRequest {
+        let bytes = (block.size() + block.len() * ENTRY_BYTES) as u64;
+        MemoryRequest { bytes, demand: MemoryDemand::Growth }
     }
 
     /// Returns the admission control request for applying `writes` together: their estimated size

@@ -271,7 +271,10 @@ fn shard_requests(transaction: TransactionProgress) -> Vec<ShardRequest> {
         },
         ShardRequest::QueryVote { transaction: id },
         ShardRequest::Validate { transaction },
-        ShardRequest::Draft(DraftRequest::Fill { transaction, writes: arrival.rows.clone() }),
+        ShardRequest::Draft(DraftRequest::Fill {
+            transaction,
+            writes: basalt_types::write_block::WriteBlock::of(&arrival.rows),
+        }),
         ShardRequest::Decide { transaction: id, others: vec![other], clock },
         ShardRequest::Outcomes(vec![OutcomeNotice::End {
             transaction: id,

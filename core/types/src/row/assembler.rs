@@ -7,7 +7,10 @@ use super::{
     ColumnSlot, END_BYTES, FIXED_BYTES_MAX, HEADER_BYTES, RowLayout, RowRef, check_readable,
     end_width, row_end,
 };
-use crate::{Datum, SqlType, binary_format};
+use crate::{Datum, SqlType, binary_format, text_format};
+
+/// The padding of a `character` value.
+const BLANKS: &[u8] = &[b' '; 128];
 
 /// The values of one row, in column order. The buffers are reused for the next row.
 #[derive(Debug, Default)]
@@ -44,12 +47,52 @@ impl RowAssembler {
     /// Errors: as [`RowLayout::encode`].
     pub fn push(&mut self, ty: SqlType, value: &Datum) -> SqlResult<()> {
         let start = self.bytes.len();
-        if !value.is_null() {
-            check_readable(value)?;
-            binary_format::encode_column(ty, value, &mut self.bytes)?;
+        match (ty, value) {
+            (_, Datum::Null) => {}
+            (SqlType::Int4, Datum::Int4(value)) => {
+                self.bytes.extend_from_slice(&value.to_be_bytes())
+            }
+            (SqlType::Int8, Datum::Int8(value)) => {
+                self.bytes.extend_from_slice(&value.to_be_bytes())
+            }
+            (SqlType::Uuid, Datum::Uuid(value)) => self.bytes.extend_from_slice(value),
+            _ => {
+                check_readable(value)?;
+                binary_format::encode_column(ty, value, &mut self.bytes)?;
+            }
         }
         self.values.push((!value.is_null()).then_some((start, self.bytes.len())));
         Ok(())
+    }
+
+    /// Appends the value that [`text_format::parse_in`] returns for `text`, if it is a plain integer
+    /// or an ASCII string that fits `typmod`. Returns `false` and appends nothing otherwise.
+    #[inline]
+    pub fn push_simple_text(&mut self, ty: SqlType, typmod: i32, text: &[u8]) -> bool {
+        let start = self.bytes.len();
+        if matches!(ty, SqlType::Text | SqlType::Varchar | SqlType::Bpchar) {
+            let length = usize::try_from(typmod - 4).ok().filter(|_| ty != SqlType::Text);
+            if length.is_some_and(|length| text.len() > length)
+                || !text.is_ascii()
+                || text.contains(&0)
+            {
+                return false;
+            }
+            self.bytes.extend_from_slice(text);
+            if let Some(length) = length.filter(|_| ty == SqlType::Bpchar) {
+                for blanks in (text.len()..length).step_by(BLANKS.len()) {
+                    self.bytes.extend_from_slice(&BLANKS[..BLANKS.len().min(length - blanks)]);
+                }
+            }
+        } else {
+            match text_format::parse_short_integer(ty, text) {
+                Some(Datum::Int4(value)) => self.bytes.extend_from_slice(&value.to_be_bytes()),
+                Some(Datum::Int8(value)) => self.bytes.extend_from_slice(&value.to_be_bytes()),
+                _ => return false,
+            }
+        }
+        self.values.push(Some((start, self.bytes.len())));
+        true
     }
 
     /// Returns whether the value at the position `column` is NULL.
@@ -90,7 +133,13 @@ impl RowAssembler {
             match (bytes, *slot) {
                 (None, _) => out[bitmap + column / 8] |= 1 << (column % 8),
                 (Some(bytes), ColumnSlot::Fixed { offset, width }) => {
-                    out[fixed + offset..][..width].copy_from_slice(bytes);
+                    // A copy of a constant size needs no call.
+                    let slot = &mut out[fixed + offset..][..width];
+                    match width {
+                        4 => slot[..4].copy_from_slice(&bytes[..4]),
+                        8 => slot[..8].copy_from_slice(&bytes[..8]),
+                        _ => slot.copy_from_slice(bytes),
+                    }
                 }
                 (Some(bytes), ColumnSlot::Variable { .. }) => out.extend_from_slice(bytes),
             }
@@ -145,6 +194,21 @@ mod tests {
                 assert_eq!(found, [7]);
                 assert!(values.len() > 1 || old[..HEADER_BYTES] != expected[1..=HEADER_BYTES]);
             }
+        }
+
+        #[test]
+        fn simple_text_is_stored_like_its_parsed_value(
+            ty in prop::sample::select(
+                vec![SqlType::Int4, SqlType::Int8, SqlType::Text, SqlType::Varchar, SqlType::Bpchar],
+            ),
+            typmod in prop_oneof![Just(-1), 5..12, Just(300)],
+            text in "-?[0-9]{0,20}|[a é\\x00]{0,9}",
+        ) {
+            let (mut simple, mut parsed) = (RowAssembler::default(), RowAssembler::default());
+            if simple.push_simple_text(ty, typmod, text.as_bytes()) {
+                parsed.push(ty, &text_format::parse(ty, typmod, &text).unwrap()).unwrap();
+            }
+            assert_eq!((simple.bytes, simple.values), (parsed.bytes, parsed.values));
         }
 
         #[test]
