@@ -277,10 +277,17 @@ def test_another_user_cannot_join_or_control_a_local_cluster():
         ports = "--pg-listen :0 --http-listen :0"
         with servers(home, f"run --listen :{port} {ports}"):
             wait_until(lambda: basalt(home, "status", f"--peer=:{port}").returncode == 0)
-            for command in ("status", f"run --data-dir other --listen :{other} {ports}"):
+            uuid = basalt(home, "status", f"--peer=:{port}").stdout.split(f":{port} ")[1].split()[0]
+            join = f"run --data-dir other --listen :{other} {ports}"
+            for command in ("status", f"expel --instance-uuid {uuid}", join):
                 arguments = [*command.split(), f"--peer=:{port}"]
                 refused = basalt(home, *arguments, binary=binary, user=65534, timeout=60)
                 assert refused.returncode == 1 and "--cluster-secret-file" in refused.stderr
+            (socket,) = home.rglob("admin.sock")
+            query = ["admin", socket, "-c", "SELECT 1"]
+            assert basalt(home, *query).returncode == 0
+            refused = basalt(home, *query, binary=binary, user=65534, timeout=60)
+            assert refused.returncode == 1 and "ermission denied" in refused.stderr
 
 
 def test_debug_bundle_covers_reachable_instances_and_has_no_secrets_or_values(tmp_path):
