@@ -77,6 +77,7 @@ def run(command, directory):
         "docs/sql/vector-search.md",
         "docs/sql/extensions.md",
         "docs/operating/monitoring.md",
+        "docs/reference/picodata-dialect.md",
     ],
 )
 def test_sql_examples_print_the_documented_output(document, tmp_path):
@@ -89,7 +90,7 @@ def test_sql_examples_print_the_documented_output(document, tmp_path):
 @pytest.mark.needs("psql", "curl")
 @pytest.mark.parametrize(
     "document",
-    ["docs/tutorial.md", "docs/cluster/tiers.md"]
+    ["docs/tutorial.md", "docs/cluster/tiers.md", "docs/reference/shell.md"]
     + [f"docs/operating/{name}.md" for name in ("operations", "backup", "live-copy")],
 )
 def test_shell_examples_succeed(document, tmp_path):
