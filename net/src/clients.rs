@@ -19,12 +19,13 @@
 use std::future::poll_fn;
 use std::io::IoSlice;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use basalt_core::base::ConnId;
 use basalt_core::plugin::abi::network::Transport;
-use basalt_core::runtime::{ConnKind, Event};
+use basalt_core::runtime::{ConnKind, Event, PeerAddr};
 use bytes::Bytes;
 
 use crate::flow_control::FlowControl;
@@ -32,7 +33,7 @@ use crate::greeting::read_greeting;
 use crate::inbox::{Inbox, READ_BYTES_MAX, ReactorInput, WriteBufferId, yield_once};
 use crate::metrics::add;
 use crate::platform::{Listener, Platform, Reader, TlsNegotiation, Writer, with_timeout};
-use crate::shared_port::Greeting;
+use crate::shared_port::{Greeting, HandshakePermit};
 use crate::slab::ConnSlab;
 use crate::write_buffer::WriteBuffer;
 
@@ -340,43 +341,69 @@ pub async fn accept<P: Platform, M: 'static>(
     listener: P::Listener,
     port: ClientPort,
 ) {
-    let (ClientPort { kind, is_shared, handshakes_max }, handshakes) = (port, Rc::new(()));
+    let ClientPort { kind, is_shared, handshakes_max } = port;
+    let handshakes = HandshakePermit::default();
     accept_each(&platform, &listener, |reader, writer, remote| {
         let has_tls = kind == ConnKind::Postgres && platform.has_tls();
-        let is_busy = Rc::strong_count(&handshakes) > handshakes_max;
+        let is_busy = Arc::strong_count(&handshakes) > handshakes_max;
         if !has_tls && (!is_shared || is_busy) {
-            let greeting = Greeting::default();
-            return inbox.push(ReactorInput::Accepted { kind, reader, writer, remote, greeting });
+            let (greeting, acceptor) = (Greeting::default(), None);
+            let accepted =
+                ReactorInput::Accepted { kind, reader, writer, remote, greeting, acceptor };
+            return inbox.push(accepted);
         }
         if is_busy {
             return add(&inbox.counters.connections_refused, 1);
         }
-        let (task_platform, inbox, permit) = (platform.clone(), inbox.clone(), handshakes.clone());
-        platform.spawn(async move {
-            let _permit = permit;
-            let admitted = async {
-                let (mut reader, mut writer) =
-                    task_platform.negotiate_tls(TlsNegotiation::SslRequest, reader, writer).await?;
-                let greeting = match is_shared {
-                    true => read_greeting(&inbox, &mut reader, &mut writer).await?,
-                    false => Greeting::default(),
-                };
-                std::io::Result::Ok((reader, writer, greeting))
-            };
-            match with_timeout(&task_platform, NEGOTIATION_TIMEOUT, admitted).await {
-                Some(Ok((reader, writer, greeting))) => {
-                    inbox.push(ReactorInput::Accepted { kind, reader, writer, remote, greeting });
-                }
-                Some(Err(error)) => {
-                    let is_refused = error.kind() == std::io::ErrorKind::PermissionDenied;
-                    add(&inbox.counters.connections_refused, usize::from(is_refused));
-                    tracing::debug!(remote, %error, "client failed before starting a session")
-                }
-                None => tracing::debug!(remote, "client timed out before starting a session"),
-            }
-        });
+        let permit = handshakes.clone();
+        if has_tls && is_shared {
+            return inbox.push(ReactorInput::Unencrypted { reader, writer, remote, permit });
+        }
+        let handshake = Handshake { remote, is_shared, acceptor: None, permit };
+        platform.spawn(negotiate(platform.clone(), inbox.clone(), (reader, writer), handshake));
     })
     .await;
+}
+
+/// A PostgreSQL client that has yet to negotiate encryption.
+pub struct Handshake {
+    pub remote: String,
+    /// Whether it has connected to the shared port, so that its startup message must be read too.
+    pub is_shared: bool,
+    /// The instance that has accepted the connection, unless this one has.
+    pub acceptor: Option<PeerAddr>,
+    pub permit: HandshakePermit,
+}
+
+/// Completes the `handshake` of a connection, and passes it to the reactor through `inbox`.
+pub async fn negotiate<P: Platform, M: 'static>(
+    platform: P,
+    inbox: Rc<Inbox<P, M>>,
+    (reader, writer): (P::Reader, P::Writer),
+    handshake: Handshake,
+) {
+    let Handshake { remote, is_shared, acceptor, permit: _permit } = handshake;
+    let admitted = async {
+        let (mut reader, mut writer) =
+            platform.negotiate_tls(TlsNegotiation::SslRequest, reader, writer).await?;
+        let greeting = match is_shared {
+            true => read_greeting(&inbox, &mut reader, &mut writer).await?,
+            false => Greeting::default(),
+        };
+        std::io::Result::Ok((reader, writer, greeting))
+    };
+    match with_timeout(&platform, NEGOTIATION_TIMEOUT, admitted).await {
+        Some(Ok((reader, writer, greeting))) => {
+            let kind = ConnKind::Postgres;
+            inbox.push(ReactorInput::Accepted { kind, reader, writer, remote, greeting, acceptor });
+        }
+        Some(Err(error)) => {
+            let is_refused = error.kind() == std::io::ErrorKind::PermissionDenied;
+            add(&inbox.counters.connections_refused, usize::from(is_refused));
+            tracing::debug!(remote, %error, "client failed before starting a session")
+        }
+        None => tracing::debug!(remote, "client timed out before starting a session"),
+    }
 }
 
 /// Accepts connections on `listener` forever, and calls `take` with each one's read half, write

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use crate::flow_control::FlowControl;
 use crate::metrics::Counters;
 use crate::platform::Platform;
-use crate::shared_port::Greeting;
+use crate::shared_port::{Greeting, HandshakePermit};
 use crate::wakeup::Doorbell;
 
 /// The maximum number of bytes that a connection's task reads at once.
@@ -43,6 +43,15 @@ pub enum ReactorInput<P: Platform, M> {
         writer: P::Writer,
         remote: String,
         greeting: Greeting,
+        /// The instance that has accepted the connection and waits for it, unless this one has.
+        acceptor: Option<PeerAddr>,
+    },
+    /// A client of the shared port that may want TLS.
+    Unencrypted {
+        reader: P::Reader,
+        writer: P::Writer,
+        remote: String,
+        permit: HandshakePermit,
     },
     Bytes {
         conn: ConnId,

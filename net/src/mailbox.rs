@@ -201,7 +201,7 @@ impl<M> Neighbors<M> {
         let Some(position) = self.positions.get(to).copied().filter(can_take) else {
             return Err(client);
         };
-        self.all[position].clients.fetch_add(1, Ordering::Relaxed);
+        self.all[position].clients.fetch_add(client.is_final().into(), Ordering::Relaxed);
         self.push(position, Mail::Client(Box::new(client)));
         self.flush();
         Ok(())
@@ -253,7 +253,8 @@ impl<M> Neighbors<M> {
             while let Ok(frame) = neighbor.incoming.pop() {
                 frames += 1;
                 for mail in frame {
-                    self.counted_clients += usize::from(matches!(mail, Mail::Client(_)));
+                    self.counted_clients += 
+                        usize::from(matches!(&mail, Mail::Client(client) if client.is_final()));
                     take(&neighbor.address, mail);
                 }
             }
@@ -282,6 +283,7 @@ impl<M> Drop for Neighbors<M> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::shared_port::HandoverStep;
 
     #[test]
     fn messages_arrive_in_order_before_the_exit_notice() {
@@ -315,8 +317,10 @@ mod tests {
         let addresses = ["a:1", "b:2"].map(PeerAddr::new);
         let mut sets = Neighbors::<usize>::connect(&addresses);
         let (mut second, mut first) = (sets.pop().unwrap(), sets.pop().unwrap());
-        let (socket, (remote, received)) = (Box::new(()), Default::default());
-        assert!(first.hand_over(&addresses[1], Handover { socket, remote, received }).is_ok());
+        for next in [HandoverStep::Negotiate(Arc::default()), HandoverStep::Serve("".into())] {
+            let client = Handover { socket: Box::new(()), remote: String::new(), next };
+            assert!(first.hand_over(&addresses[1], client).is_ok());
+        }
         second.publish_client_count(2);
         assert_eq!(first.client_counts(), [(addresses[1].clone(), 3)]);
         second.receive(|_, _| {}, |_| {});

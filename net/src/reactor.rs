@@ -28,7 +28,7 @@ use basalt_core::runtime::{
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 
-use crate::clients::{self, ClientPort, Clients};
+use crate::clients::{self, ClientPort, Clients, Handshake};
 use crate::inbox::{Inbox, ReactorInput, WriteBufferId};
 use crate::mailbox::{Mail, Neighbors};
 use crate::memory::{MemoryShare, ProcessMemory};
@@ -39,7 +39,7 @@ use crate::platform::{Disk, Endpoint, Listener, Platform};
 use crate::plugin_network::{self, PluginNetwork};
 use crate::saturation::SaturationDetector;
 use crate::secret::Secrets;
-use crate::shared_port::{Greeting, Handover, SharedPorts};
+use crate::shared_port::{Greeting, Handover, HandoverStep, SharedPorts};
 use crate::state_machine::Machine;
 use crate::wakeup::Doorbell;
 use crate::{http, inbound};
@@ -315,6 +315,8 @@ struct Reactor<P: Platform, M: Machine> {
     neighbors: Neighbors<M::Msg>,
     /// The number of sessions that have been assigned to an instance of the process.
     assigned_sessions: usize,
+    /// The number of TLS handshakes that have been given to an instance of the process.
+    assigned_handshakes: usize,
     succession: Option<PortSuccession>,
     authenticator: Rc<PeerAuthenticator>,
     inspections: BTreeMap<u64, oneshot::Sender<String>>,
@@ -355,6 +357,7 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
             links: OutboundLinks::new(platform.clone(), inbox.clone(), authenticator.clone()),
             neighbors,
             assigned_sessions: 0,
+            assigned_handshakes: 0,
             succession: PortSuccession::new(config),
             authenticator,
             inspections: BTreeMap::new(),
@@ -484,15 +487,15 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
                     add(&counters.peer_messages_received, 1);
                     events.push(Event::Peer { from: from.clone(), msg });
                 }
-                Mail::Client(client) => handovers.push(client),
+                Mail::Client(client) => handovers.push((from.clone(), client)),
             },
             |peer| exited.push(peer.clone()),
         );
         for peer in exited {
             self.on_neighbor_exit(peer);
         }
-        for client in handovers {
-            self.take_over(*client);
+        for (from, client) in handovers {
+            self.take_over(Some(from), *client);
         }
         self.disk.take_completions(&mut self.completions);
         self.spin.last_turn_inputs += self.completions.len();
@@ -513,46 +516,31 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
         self.events.push(Event::LinkDown { peer });
     }
 
-    /// Gives a new client to the instance that should serve it, which is this one unless its
-    /// `greeting` has been read on the shared port.
-    fn assign(
+    /// Has the instance `to` of this process take the `next` step with a PostgreSQL client. This
+    /// instance takes it if `to` is `None` or cannot receive the client.
+    fn pass_on(
         &mut self,
-        kind: ConnKind,
-        mut halves: (P::Reader, P::Writer),
+        to: Option<PeerAddr>,
+        halves: (P::Reader, P::Writer),
         remote: String,
-        greeting: Greeting,
+        next: HandoverStep,
     ) {
-        let Greeting { received, startup } = greeting;
-        let server = startup.and_then(|startup| {
-            self.assigned_sessions = self.assigned_sessions.wrapping_add(1);
-            let clients = ProcessClients {
-                own: self.clients.count(),
-                neighbors: self.neighbors.client_counts(),
-                assigned: self.assigned_sessions,
-            };
-            self.machine.assign_session(&startup, &clients)
-        });
-        if let Some(server) = server {
-            match self.platform.detach(halves.0, halves.1) {
-                Ok(socket) => {
-                    let client = Handover { socket, remote, received };
-                    if let Err(client) = self.neighbors.hand_over(&server, client) {
-                        self.take_over(client);
-                    }
-                    return;
+        let Some(to) = to else { return self.take_step(None, halves, remote, next) };
+        match self.platform.detach(halves.0, halves.1) {
+            Ok(socket) => {
+                let client = Handover { socket, remote, next };
+                if let Err(client) = self.neighbors.hand_over(&to, client) {
+                    self.take_over(None, client);
                 }
-                Err(returned) => halves = returned,
             }
+            Err(halves) => self.take_step(None, halves, remote, next),
         }
-        self.clients.accept(kind, halves, remote, received, &mut self.events);
     }
 
-    /// Starts to serve a client of the shared port.
-    fn take_over(&mut self, Handover { socket, remote, received }: Handover) {
+    /// Continues with a client of the shared port, which comes from the instance `from`.
+    fn take_over(&mut self, from: Option<PeerAddr>, Handover { socket, remote, next }: Handover) {
         match self.platform.attach(socket) {
-            Ok(halves) => {
-                self.clients.accept(ConnKind::Postgres, halves, remote, received, &mut self.events);
-            }
+            Ok(halves) => self.take_step(from, halves, remote, next),
             Err(error) => {
                 add(&self.inbox.counters.connections_refused, 1);
                 tracing::warn!(remote, %error, "could not take over a connection; closing it");
@@ -560,11 +548,56 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
         }
     }
 
+    /// Takes the `next` step with a PostgreSQL client, which comes from the instance `from`.
+    fn take_step(
+        &mut self,
+        from: Option<PeerAddr>,
+        halves: (P::Reader, P::Writer),
+        remote: String,
+        next: HandoverStep,
+    ) {
+        match next {
+            HandoverStep::Negotiate(permit) => {
+                let handshake = Handshake { remote, is_shared: true, acceptor: from, permit };
+                let (platform, inbox) = (self.platform.clone(), self.inbox.clone());
+                self.platform.spawn(clients::negotiate(platform, inbox, halves, handshake));
+            }
+            HandoverStep::Assign(Greeting { received, startup }) => {
+                // There is a startup message only if the client has connected to the shared port.
+                let server = startup.and_then(|startup| {
+                    self.assigned_sessions = self.assigned_sessions.wrapping_add(1);
+                    let clients = ProcessClients {
+                        own: self.clients.count(),
+                        neighbors: self.neighbors.client_counts(),
+                        assigned: self.assigned_sessions,
+                    };
+                    self.machine.assign_session(&startup, &clients)
+                });
+                self.pass_on(server, halves, remote, HandoverStep::Serve(received));
+            }
+            HandoverStep::Serve(received) => {
+                self.clients.accept(ConnKind::Postgres, halves, remote, received, &mut self.events);
+            }
+        }
+    }
+
     /// Updates the connection state for `input` and returns the event for the machine, if any.
     fn input_to_event(&mut self, input: ReactorInput<P, M::Msg>) -> Option<Event<M::Msg>> {
         match input {
-            ReactorInput::Accepted { kind, reader, writer, remote, greeting } => {
-                self.assign(kind, (reader, writer), remote, greeting);
+            ReactorInput::Accepted { kind, reader, writer, remote, greeting, acceptor } => {
+                let halves = (reader, writer);
+                if kind == ConnKind::Postgres {
+                    self.pass_on(acceptor, halves, remote, HandoverStep::Assign(greeting));
+                } else {
+                    self.clients.accept(kind, halves, remote, greeting.received, &mut self.events);
+                }
+                None
+            }
+            ReactorInput::Unencrypted { reader, writer, remote, permit } => {
+                self.assigned_handshakes = self.assigned_handshakes.wrapping_add(1);
+                let turn = self.assigned_handshakes % (self.neighbors.addresses().count() + 1);
+                let neighbor = self.neighbors.addresses().nth(turn).cloned();
+                self.pass_on(neighbor, (reader, writer), remote, HandoverStep::Negotiate(permit));
                 None
             }
             ReactorInput::Bytes { conn, bytes } => {

@@ -6,17 +6,20 @@
 //! over before any session exists:
 //!
 //! ```text
-//!   instance 0   accept ─► TLS ─► startup message ─► assign ─┬► its own session
-//!                                                            └► mailbox ─► session on instance k
+//!   instance 0   accept ─┐                         ┌► assign ─┬► its own session
+//!   any instance         └► TLS ─► startup message ┘          └► mailbox ─► session on instance k
 //! ```
 //! The client notices nothing. The receiving instance gets the startup message again, and
-//! authenticates the client itself.
+//! authenticates the client itself. A TLS handshake costs as much as dozens of statements, so the
+//! instances take turns at it. They return the socket afterward, because the assignment is even only
+//! if one instance makes it.
 //!
 //! The first instance can be expelled while the process keeps running. The next one then takes over
 //! this port and the first HTTP and peer ports, because applications, load balancers, commands and
 //! joining instances know only those.
 
 use std::any::Any;
+use std::sync::Arc;
 
 use basalt_core::pgwire::Startup;
 use basalt_core::runtime::PeerAddr;
@@ -42,8 +45,27 @@ pub struct Handover {
     pub socket: DetachedSocket,
     /// The client's address.
     pub remote: String,
-    /// The bytes that have been read from `socket`.
-    pub received: Bytes,
+    pub next: HandoverStep,
+}
+
+/// A token that counts a connection toward its port's limit on handshakes, until it is dropped.
+pub type HandshakePermit = Arc<()>;
+
+/// The work that the recipient of a [`Handover`] does.
+pub enum HandoverStep {
+    /// Negotiate TLS, read the startup message, and return the client to the sender.
+    Negotiate(HandshakePermit),
+    /// Choose the instance that serves the client.
+    Assign(Greeting),
+    /// Serve the client, from which these bytes have been read.
+    Serve(Bytes),
+}
+
+impl Handover {
+    /// Returns whether the client stays with the recipient.
+    pub fn is_final(&self) -> bool {
+        matches!(self.next, HandoverStep::Serve(_))
+    }
 }
 
 /// The start of a client's input.

@@ -5,6 +5,7 @@ import os
 import socket
 import struct
 import time
+import urllib.request
 
 import psycopg
 import pytest
@@ -16,13 +17,11 @@ from tests.harness.process import run
 INSTANCE = "SELECT pg_backend_pid() >> 18"
 
 
-@pytest.fixture(scope="module")
-def node(tmp_path_factory):
-    """Yields a process with two replica sets of one instance each, which offers TLS."""
+def cluster_with_tls(directory):
+    """Returns a process with two replica sets of one instance each, which offers TLS."""
     cores = sorted(os.sched_getaffinity(0))[:2]
     if len(cores) < 2:
         pytest.skip("needs two cores")
-    directory = tmp_path_factory.mktemp("tls")
     certificate, key = directory / "certificate.pem", directory / "key.pem"
     run(
         "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes",
@@ -31,6 +30,12 @@ def node(tmp_path_factory):
     cluster = Cluster(1)
     cluster.nodes[0].use_cores(cores)
     cluster.nodes[0].flags += ["--tls-cert", str(certificate), "--tls-key", str(key)]
+    return cluster
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    cluster = cluster_with_tls(tmp_path_factory.mktemp("tls"))
     with cluster:
         cluster.wait_balanced()
         cluster.live().admin(f"ALTER ROLE {USER} SUPERUSER;\n")
@@ -134,3 +139,17 @@ def test_startup_message_can_arrive_in_pieces(node, distant):
             client.sendall(message[start : start + 9])
             time.sleep(0.01)
         assert b"SCRAM-SHA-256" in client.recv(1000)
+
+
+def test_instances_take_turns_at_tls_handshakes(tmp_path):
+    cluster = cluster_with_tls(tmp_path)
+    (node,) = cluster.nodes
+    node.flags += ["--tls-required", "clients"]
+    with cluster:
+        # A client without TLS is counted by the instance that negotiates with it.
+        for _ in range(6):
+            with pytest.raises(psycopg.OperationalError):
+                connect(node, sslmode="disable")
+        for port in (node.http, node.http + 1):
+            metrics = urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics").read().decode()
+            assert "\nbasalt_net_connections_refused_total 3\n" in metrics
