@@ -253,7 +253,7 @@ impl<M> Neighbors<M> {
             while let Ok(frame) = neighbor.incoming.pop() {
                 frames += 1;
                 for mail in frame {
-                    self.counted_clients += 
+                    self.counted_clients +=
                         usize::from(matches!(&mail, Mail::Client(client) if client.is_final()));
                     take(&neighbor.address, mail);
                 }

@@ -7,7 +7,7 @@ use basalt_jepsen::nemesis::{Release, data_center};
 use tempfile::TempDir;
 
 use super::disks::{self, Disks};
-use super::network::{Network, NetworkKind};
+use super::network::{Network, NetworkKind, instance_address};
 use super::node::{Executables, Node, SECRET};
 use super::session::Session;
 
@@ -19,6 +19,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub struct ClusterConfig {
     pub basalt: Executables,
     pub nodes: usize,
+    /// Number of instances per node, each of which is pinned to a core if there are several.
+    pub instances: u16,
     /// Number of replicas of each row.
     pub replication_factor: u8,
     /// Whether the nodes of the third data center are arbiters.
@@ -33,6 +35,8 @@ pub struct Cluster {
     // Fields are dropped in order, so the processes are killed before their directory is removed.
     pub nodes: Vec<Node>,
     pub network: Network,
+    /// Number of instances per node.
+    instances: u16,
     /// A message for each process that exited unexpectedly, and for an upgrade that failed.
     failures: Vec<String>,
     basalt: Executables,
@@ -44,10 +48,11 @@ impl Cluster {
     /// Starts the nodes and waits until all are online. Bucket rebalancing is initially disabled.
     pub async fn start(config: ClusterConfig) -> Result<Cluster, String> {
         let ClusterConfig { basalt, nodes: count, replication_factor, has_arbiters, .. } = config;
+        let instances = config.instances;
         let folder = tempfile::Builder::new().prefix("basalt-jepsen-").tempdir();
         let folder =
             folder.map_err(|error| format!("cannot create a temporary directory: {error}"))?;
-        let network = Network::start(config.network, count)?;
+        let network = Network::start(config.network, count, instances)?;
         let nodes = network.hosts.iter().zip(&network.advertised).enumerate();
         let nodes = nodes.map(|(number, (host, advertised))| {
             let mut flags = vec![
@@ -64,11 +69,13 @@ impl Cluster {
             let mut node =
                 Node::new(format!("n{}", number + 1), &basalt, folder.path(), host.clone(), flags);
             node.accepts_clients = !is_arbiter;
+            node.instances = instances;
             node
         });
         let nodes = nodes.collect();
         let disks = Disks::default();
-        let mut cluster = Cluster { nodes, network, failures: Vec::new(), basalt, disks, folder };
+        let mut cluster =
+            Cluster { nodes, network, instances, failures: Vec::new(), basalt, disks, folder };
         if config.has_disks {
             cluster.disks = disks::mount(&cluster.nodes)?;
         }
@@ -99,8 +106,10 @@ impl Cluster {
             }
             if let Ok(session) = Session::open_admin(&self.nodes[0].folder).await {
                 match session.query_texts(ONLINE).await {
-                    Ok(online) if online.len() == count => return Ok(()),
-                    Ok(online) => last = format!("{} are online", online.len()),
+                    Ok(online) if online.len() == count * usize::from(self.instances) => {
+                        return Ok(());
+                    }
+                    Ok(online) => last = format!("{} instances are online", online.len()),
                     Err(error) => last = error,
                 }
             }
@@ -121,7 +130,7 @@ impl Cluster {
                 Ok(session) => session.query_texts(MEMBERS).await.unwrap_or_default(),
                 Err(_) => Vec::new(),
             };
-            let all_online = members.len() == self.nodes.len()
+            let all_online = members.len() == self.nodes.len() * usize::from(self.instances)
                 && members.iter().all(|member| member.ends_with(" Online"));
             if all_online && agreed.as_ref().is_none_or(|agreed| *agreed == members) {
                 agreed = Some(members);
@@ -133,21 +142,23 @@ impl Cluster {
         }
     }
 
-    /// Permanently removes a node from the cluster by running `basalt expel --force` against
-    /// another node.
+    /// Permanently removes the instances of a node from the cluster by running `basalt expel --force`
+    /// against another node.
     pub async fn expel(&mut self, node: usize) -> Result<(), String> {
-        let advertised = &self.network.advertised;
-        let other = (node + 1) % advertised.len();
-        let address = advertised[node];
-        let uuid = format!(
-            "SELECT i.uuid FROM _pico_instance i JOIN _pico_peer_address a ON a.raft_id = i.raft_id \
-             WHERE a.address = '{address}' AND i.current_state->>0 <> 'Expelled'"
-        );
+        let other = (node + 1) % self.nodes.len();
         let session = Session::open_admin(&self.nodes[other].folder).await?;
-        let uuid =
-            session.query_texts(&uuid).await?.pop().ok_or("node not found in the cluster")?;
-        self.nodes[node].mark_expelled();
-        self.run_command(&["expel", "--force", &uuid], other).await.map(drop)
+        for number in 0..self.instances {
+            let address = instance_address(self.network.advertised[node], number);
+            let uuid = format!(
+                "SELECT i.uuid FROM _pico_instance i JOIN _pico_peer_address a USING (raft_id) \
+                 WHERE a.address = '{address}' AND i.current_state->>0 <> 'Expelled'"
+            );
+            let uuid =
+                session.query_texts(&uuid).await?.pop().ok_or("node not found in the cluster")?;
+            self.nodes[node].mark_expelled();
+            self.run_command(&["expel", "--force", &uuid], other).await?;
+        }
+        Ok(())
     }
 
     /// Runs `basalt upgrade finalize` until it succeeds, which takes all nodes to have registered

@@ -55,6 +55,7 @@ pub fn run(arguments: &Arguments) -> Result<(), String> {
     let config = ClusterConfig {
         basalt: Executables { old: find_basalt(arguments.basalt.as_deref())?, new: None },
         nodes: NODES,
+        instances: 1,
         replication_factor: DATA_CENTERS as u8,
         has_arbiters: false,
         has_disks: false,

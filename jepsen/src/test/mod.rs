@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use basalt_jepsen::nemesis::{FaultKind, plan};
 use basalt_jepsen::workload::Workload;
-use clap::{Args, value_parser};
+use clap::{Args, ValueEnum, value_parser};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::LocalSet;
@@ -67,6 +67,10 @@ pub struct Arguments {
     /// Number of server processes, from 1 to 30, distributed across three simulated data centers.
     #[arg(long, value_name = "N", default_value_t = 6, value_parser = value_parser!(u8).range(1..=30))]
     nodes: u8,
+    /// Number of instances in each process, from 1 to 64. Several are pinned to the first cores of
+    /// the machine, and share the port to which the clients connect.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u16).range(1..=64))]
+    cores: u16,
     /// Number of replicas of each row, from 1 to 9. Defaults to 3, or to --nodes if that is
     /// smaller.
     #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(1..=9))]
@@ -111,7 +115,7 @@ pub struct Arguments {
     /// a failed check.
     #[arg(long)]
     keep: bool,
-    /// Number of concurrent clients, from 1 to 1000. Defaults to two per node.
+    /// Number of concurrent clients, from 1 to 1000. Defaults to two per instance.
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=1000))]
     clients: Option<u16>,
     /// Path of the `basalt` executable. Defaults to the one in the same directory as this program.
@@ -175,6 +179,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         let plan = ClusterConfig {
             basalt: basalt.clone(),
             nodes: arguments.nodes.into(),
+            instances: arguments.cores,
             replication_factor: replicas,
             has_arbiters: arguments.arbiter,
             has_disks,
@@ -268,7 +273,7 @@ async fn run_once(
     }
 
     let run = Run::new(arguments.workload, arguments.sql_options(), seed);
-    let clients = arguments.clients.map_or(2 * nodes, usize::from);
+    let clients = arguments.clients.map_or(2 * nodes * usize::from(arguments.cores), usize::from);
     run.start_clients(clients, &cluster);
     let node_dirs = cluster.nodes.iter().map(|node| node.folder.clone()).collect();
     let server_dirs = cluster.servers().map(|node| node.folder.clone()).collect();
@@ -334,6 +339,13 @@ fn repeat_command(arguments: &Arguments, seed: u64) -> String {
     }
     if arguments.read_preference != ReadPreference::Leader {
         command += &format!(" --read-preference {}", arguments.read_preference.name());
+    }
+    if arguments.cores > 1 {
+        command += &format!(" --cores {}", arguments.cores);
+    }
+    let placement = arguments.placement.to_possible_value();
+    if let Some(placement) = placement.filter(|_| arguments.placement != Placement::Sharded) {
+        command += &format!(" --placement {}", placement.get_name());
     }
     if arguments.global_tables {
         command += " --global-tables";

@@ -24,6 +24,8 @@ pub struct Node {
     pub pg: SocketAddr,
     /// Whether the node serves `pg`, which an arbiter does not.
     pub accepts_clients: bool,
+    /// Number of instances in the process.
+    pub instances: u16,
     /// The address of the web UI.
     pub http: SocketAddr,
     /// The directory that holds the node's data directory and admin socket.
@@ -108,6 +110,7 @@ impl Node {
             name,
             pg,
             accepts_clients: true,
+            instances: 1,
             http,
             folder,
             log,
@@ -131,6 +134,14 @@ impl Node {
         let errors: File = log.try_clone().map_err(failed)?;
         let mut command = self.executables.command(self.release);
         command.arg("run").args(&self.flags).stdin(Stdio::null()).stdout(log).stderr(errors);
+        if self.instances > 1 {
+            command.arg(format!("--cores=0-{}", self.instances - 1));
+            // Each instance appends its number to the name of the admin socket.
+            let link = self.folder.join(ADMIN_SOCKET);
+            if !link.is_symlink() {
+                std::os::unix::fs::symlink(format!("{ADMIN_SOCKET}.0"), link).map_err(failed)?;
+            }
+        }
         if !self.peers.is_empty() {
             let peers: Vec<String> = self.peers.iter().map(SocketAddr::to_string).collect();
             command.arg("--peer").arg(peers.join(","));

@@ -54,14 +54,15 @@ enum Forwarder {
 }
 
 impl Network {
-    /// Creates a network for `count` nodes, which need not be running yet.
-    pub fn start(kind: NetworkKind, count: usize) -> Result<Network, String> {
+    /// Creates a network for `count` nodes, which need not be running yet. Each has `instances`
+    /// instances, whose ports follow those of the first.
+    pub fn start(kind: NetworkKind, count: usize, instances: u16) -> Result<Network, String> {
         let NetworkKind::Namespaces { round_trip } = kind else {
-            let ports = free_ports(PORTS.len() * count)?;
+            let mut ports = free_ports((PORTS.len() + 1) * count, instances)?;
+            let advertised = ports.split_off(PORTS.len() * count);
             let host = |&addresses| Host { addresses, namespace: None };
             let hosts: Vec<Host> = ports.as_chunks().0.iter().map(host).collect();
-            let proxy = Proxy::start(peer_addresses(&hosts))?;
-            let advertised = proxy.advertised.clone();
+            let proxy = Proxy::start(&advertised, &peer_addresses(&hosts), instances)?;
             return Ok(Network { hosts, advertised, forwarder: Forwarder::Proxy(proxy) });
         };
         let (router, namespaces) = Router::start(count, round_trip)
@@ -108,16 +109,23 @@ fn peer_addresses(hosts: &[Host]) -> Vec<SocketAddr> {
     hosts.iter().map(|host| host.addresses[0]).collect()
 }
 
-/// Returns `count` loopback addresses whose ports are currently free. They are below the ephemeral
-/// port range, so that an outgoing connection cannot take one while its node is down.
-fn free_ports(count: usize) -> Result<Vec<SocketAddr>, String> {
+/// Returns the address of the instance `number` of a node whose first instance has `first`.
+pub fn instance_address(first: SocketAddr, number: u16) -> SocketAddr {
+    SocketAddr::new(first.ip(), first.port() + number)
+}
+
+/// Returns `count` loopback addresses, each of which begins a block of `width` free ports. They are
+/// below the ephemeral port range, so that an outgoing connection cannot take one while its node is
+/// down.
+fn free_ports(count: usize, width: u16) -> Result<Vec<SocketAddr>, String> {
     const RANGE: std::ops::Range<u16> = 10_000..32_000;
     // Derive the starting port from the process ID, so that concurrent tests are unlikely to
     // collide.
     let offset = std::process::id() as usize * 997 % RANGE.len();
     let ports: Vec<SocketAddr> = (RANGE.skip(offset).chain(RANGE))
+        .filter(|port| port.is_multiple_of(width))
         .map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
-        .filter(|address| TcpListener::bind(address).is_ok())
+        .filter(|first| (0..width).all(|k| TcpListener::bind(instance_address(*first, k)).is_ok()))
         .take(count)
         .collect();
     match ports.len() == count {

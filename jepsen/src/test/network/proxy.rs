@@ -1,6 +1,6 @@
 //! A TCP proxy between the nodes, which lets the nemesis partition the network.
 //!
-//! Each node advertises a proxy port, and the proxy forwards traffic from there to the node:
+//! Each instance advertises a proxy port, and the proxy forwards traffic from there to the instance:
 //!
 //! ```text
 //!   n1 ──▶ port that n2 advertises ──▶ port that n2 listens on
@@ -22,46 +22,54 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{LocalSet, spawn_local};
 
+use super::instance_address;
+
 /// Buffer size for the first frame of a connection, which is always smaller.
 const HELLO_BYTES_MAX: usize = 4096;
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// A proxy with one port per node. A background thread serves it until this is dropped.
+/// A proxy with one port per instance. A background thread serves it until this is dropped.
 pub struct Proxy {
-    /// The proxy address that each node advertises to its peers.
-    pub advertised: Vec<SocketAddr>,
     cuts: Option<watch::Sender<BTreeSet<Link>>>,
     thread: Option<JoinHandle<()>>,
 }
 
-struct Routes {
-    /// The advertised address of each node, as it appears in the node's first frame.
-    advertised: Vec<String>,
-    /// The real listen address of each node.
-    nodes: Vec<SocketAddr>,
+/// The way to one instance.
+struct Route {
+    /// The index of the instance's node.
+    node: usize,
+    /// The advertised address, as it appears in the instance's first frame.
+    advertised: String,
+    listen: SocketAddr,
 }
 
 impl Proxy {
-    /// Opens a proxy port for each listen address in `nodes`. The nodes need not be running yet.
-    pub fn start(nodes: Vec<SocketAddr>) -> Result<Proxy, String> {
+    /// Forwards the `advertised` address of each node to its address in `listen`, and likewise the
+    /// following ports, `instances` in all. The nodes need not be running yet.
+    pub fn start(
+        advertised: &[SocketAddr],
+        listen: &[SocketAddr],
+        instances: u16,
+    ) -> Result<Proxy, String> {
         let failed = |error: std::io::Error| format!("cannot open a port: {error}");
-        let open = |_: &SocketAddr| -> std::io::Result<(StdListener, SocketAddr)> {
-            let listener = StdListener::bind(("127.0.0.1", 0))?;
-            listener.set_nonblocking(true)?;
-            let address = listener.local_addr()?;
-            Ok((listener, address))
-        };
-        let opened: Result<Vec<_>, _> = nodes.iter().map(open).collect();
-        let (listeners, advertised): (Vec<_>, Vec<_>) = opened.map_err(failed)?.into_iter().unzip();
+        let (mut listeners, mut routes) = (Vec::new(), Vec::new());
+        for (node, (advertised, listen)) in advertised.iter().zip(listen).enumerate() {
+            for number in 0..instances {
+                let advertised = instance_address(*advertised, number);
+                let listener = StdListener::bind(advertised).map_err(failed)?;
+                listener.set_nonblocking(true).map_err(failed)?;
+                listeners.push(listener);
+                let listen = instance_address(*listen, number);
+                routes.push(Route { node, advertised: advertised.to_string(), listen });
+            }
+        }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(failed)?;
         let (cuts, receiver) = watch::channel(BTreeSet::new());
-        let names = advertised.iter().map(ToString::to_string).collect();
         let thread = std::thread::spawn(move || {
-            let routes = Rc::new(Routes { advertised: names, nodes });
-            LocalSet::new().block_on(&runtime, serve(listeners, routes, receiver));
+            LocalSet::new().block_on(&runtime, serve(listeners, routes.into(), receiver));
         });
-        Ok(Proxy { advertised, cuts: Some(cuts), thread: Some(thread) })
+        Ok(Proxy { cuts: Some(cuts), thread: Some(thread) })
     }
 
     /// Replaces the set of blocked links. Data held back on links that are no longer blocked is
@@ -85,10 +93,10 @@ impl Drop for Proxy {
 
 type Cuts = watch::Receiver<BTreeSet<Link>>;
 
-/// Accepts connections on `listeners`, one per node, and proxies each to that node's real address
-/// in `routes`. `cuts` publishes the set of blocked links. Returns when its sender is dropped.
-async fn serve(listeners: Vec<StdListener>, routes: Rc<Routes>, mut cuts: Cuts) {
-    for (node, listener) in listeners.into_iter().enumerate() {
+/// Accepts connections on `listeners`, and proxies each along the route with the same position in
+/// `routes`. `cuts` publishes the set of blocked links. Returns when its sender is dropped.
+async fn serve(listeners: Vec<StdListener>, routes: Rc<[Route]>, mut cuts: Cuts) {
+    for (position, listener) in listeners.into_iter().enumerate() {
         let listener = TcpListener::from_std(listener).expect("the listener is nonblocking");
         let (routes, cuts) = (routes.clone(), cuts.clone());
         spawn_local(async move {
@@ -99,7 +107,7 @@ async fn serve(listeners: Vec<StdListener>, routes: Rc<Routes>, mut cuts: Cuts) 
                         // Errors are expected, because either side may close the connection at any
                         // time.
                         spawn_local(async move {
-                            proxy_connection(caller, node, &routes, cuts).await.ok()
+                            proxy_connection(caller, &routes[position], &routes, cuts).await.ok()
                         });
                     }
                     // Retry after a delay, because errors such as running out of file descriptors
@@ -112,25 +120,27 @@ async fn serve(listeners: Vec<StdListener>, routes: Rc<Routes>, mut cuts: Cuts) 
     while cuts.changed().await.is_ok() {}
 }
 
-/// Proxies the connection `caller` to node `callee` until either side closes it. Data is held back
+/// Proxies the connection `caller` to the instance `callee` until either side closes it. Data is held back
 /// in each direction while `cuts` lists that link as blocked.
 async fn proxy_connection(
     mut caller: TcpStream,
-    callee: usize,
-    routes: &Routes,
+    callee: &Route,
+    routes: &[Route],
     mut cuts: Cuts,
 ) -> std::io::Result<()> {
     // The first frame is sent in a single write, so one read is assumed to return all of it.
     let mut hello = vec![0; HELLO_BYTES_MAX];
     let count = caller.read(&mut hello).await?;
     let hello = &hello[..count];
-    let from = identify_caller(hello, &routes.advertised);
+    let from = identify_caller(hello, routes);
     let [forward, reverse] = match from {
-        Some(from) => [(from, callee), (callee, from)].map(|(from, to)| Some(Link { from, to })),
+        Some(from) => {
+            [(from, callee.node), (callee.node, from)].map(|(from, to)| Some(Link { from, to }))
+        }
         None => [None; 2],
     };
     wait_until_healed(&mut cuts, forward).await;
-    let mut node = TcpStream::connect(routes.nodes[callee]).await?;
+    let mut node = TcpStream::connect(callee.listen).await?;
     caller.set_nodelay(true)?;
     node.set_nodelay(true)?;
     node.write_all(hello).await?;
@@ -142,12 +152,11 @@ async fn proxy_connection(
     }
 }
 
-/// Returns the index of the node whose `advertised` address appears in `hello`, the first frame of
-/// a connection. Returns `None` for another client, such as `basalt status`.
-fn identify_caller(hello: &[u8], advertised: &[String]) -> Option<usize> {
-    let is_from =
-        |address: &String| hello.windows(address.len()).any(|part| part == address.as_bytes());
-    advertised.iter().position(is_from)
+/// Returns the index of the node whose instance is named in `hello`, the first frame of a
+/// connection. Returns `None` for another client, such as `basalt status`.
+fn identify_caller(hello: &[u8], routes: &[Route]) -> Option<usize> {
+    let is_named = |address: &[u8]| hello.windows(address.len()).any(|part| part == address);
+    routes.iter().find(|route| is_named(route.advertised.as_bytes())).map(|route| route.node)
 }
 
 async fn pump(
