@@ -67,6 +67,9 @@ pub async fn boot(instance: InstanceHandle) {
             BootError::Stop(reason) => reason,
             BootError::Corrupt(detail) => StopReason::Unusable(detail),
         };
+        if reason == StopReason::OutOfMemory {
+            basalt_runtime::sometimes!("boot: the data does not fit in memory");
+        }
         instance.borrow_mut().env.stop(reason);
     }
 }

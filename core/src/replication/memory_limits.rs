@@ -108,6 +108,13 @@ pub fn advance(state: &mut State) {
 /// Revokes the old snapshots of readers if the log has been waiting for memory. Returns whether it
 /// has gone on waiting although nothing else is about to free memory.
 fn relieve_waiting_log(state: &mut State) -> bool {
+    if let Some(shard) = &mut state.replicas.shard
+        && basalt_runtime::buggify!("memory: old snapshots are revoked without need")
+        && shard.applied.0.is_multiple_of(8)
+        && !state.transactions.has_read_committed()
+    {
+        state.transactions.revoke_old_snapshots(shard);
+    }
     let (now, waiting) = (state.env.now.mono, &mut state.memory.replica.waiting);
     let is_waiting =
         |shard: &&mut ShardReplica| shard.is_out_of_memory() || shard.holds_back_deferred_writes();

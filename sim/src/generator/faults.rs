@@ -120,7 +120,9 @@ fn adapt_to_faults(plan: &mut Plan, rng: &mut Rng) {
 fn add_operator_mistake(plan: &mut Plan, keeps_members: bool, rng: &mut Rng) {
     let nodes = [rng.below(plan.topology.nodes.len() as u64) as u16];
     if plan.limits.contains_key(&Limit::MemoryBytes) && keeps_members {
-        let fault = Fault::new(FaultKind::ProcessLowMemory, 0, plan.chaos_ms, &nodes);
+        // A later restart finds rows that may exceed the new limit.
+        let at_ms = if plan.seed.is_multiple_of(2) { 0 } else { plan.chaos_ms / 2 };
+        let fault = Fault::new(FaultKind::ProcessLowMemory, at_ms, plan.chaos_ms - at_ms, &nodes);
         plan.faults.insert(0, Fault { amount: rng.range(20, 70), ..fault });
     } else if plan.faults.iter().all(|fault| fault.kind.area() == FaultArea::Process)
         && plan.is_one_plain_set()

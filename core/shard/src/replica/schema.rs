@@ -376,7 +376,10 @@ impl ShardReplica {
     /// Advances the index builds by about `rows` rows in total.
     pub(super) fn build_indexes(&mut self, rows: usize) {
         let share = (rows / self.index_builds.len().max(1)).max(1);
-        let bytes_max = self.row_bytes_max;
+        let has_no_room = self.is_building_indexes()
+            && self.leader_term.is_none()
+            && basalt_runtime::buggify!("shard: a follower has no memory for an index");
+        let bytes_max = if has_no_room { 0 } else { self.row_bytes_max };
         self.index_builds.retain_mut(|build| !build.advance(&mut self.store, share, bytes_max));
     }
 }

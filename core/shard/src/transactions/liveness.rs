@@ -53,6 +53,11 @@ impl Transactions {
         open.unanswered >= UNANSWERED_MAX
     }
 
+    /// Returns whether a transaction at READ COMMITTED is open.
+    pub fn has_read_committed(&self) -> bool {
+        self.open.values().any(|open| open.is_read_committed)
+    }
+
     /// Frees the row versions that only snapshots from before the last applied write need. Their
     /// transactions are aborted, but one at READ COMMITTED only loses those snapshots.
     pub fn revoke_old_snapshots(&mut self, shard: &mut ShardReplica) {
