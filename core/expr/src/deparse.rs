@@ -141,6 +141,10 @@ impl Deparser<'_> {
             Expr::Call { function, args } if matches!(function.body, Body::User(_)) => {
                 format!("{}({})", self.function_name(function), self.list(args, expr))
             }
+            Expr::Call { function, args } if function.name == crate::RANGE_CONSTRUCTOR => {
+                let bounds: Vec<String> = args.iter().skip(1).map(text).collect();
+                format!("{}({})", self.type_name(expr.ty(), -1), bounds.join(", "))
+            }
             // The type checker adds the third argument.
             Expr::Call { function, args }
                 if function.oid == hstore::POPULATE_RECORD && self.style != DeparseStyle::Plan =>

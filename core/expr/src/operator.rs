@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use basalt_types::SqlType;
 use basalt_types::extension::{self, Extension, ExtensionSet};
-use basalt_types::sql_type::RANGE_FAMILIES;
+use basalt_types::sql_type::{RANGE_FAMILIES, RangeFamily};
 
 use super::function::{self, Function};
 use super::functions::{bit_string, extensions, macaddr, money, point, range, text_search};
@@ -369,20 +369,38 @@ fn calls_by_type(name: &str, installed: ExtensionSet) -> impl Iterator<Item = Op
     });
     functions.flat_map(|(name, function)| {
         let count = if function.args[0].is_polymorphic() { RANGE_FAMILIES.len() } else { 1 };
-        RANGE_FAMILIES[..count].iter().map(move |family| Operator {
-            name,
-            left: (function.args.len() == 2).then(|| family.resolve(function.args[0])),
-            right: family.resolve(function.args[function.args.len() - 1]),
-            result: family.resolve(function.result),
-            action: OperatorAction::Call(function),
-        })
+        RANGE_FAMILIES[..count].iter().map(move |family| call_in_family(name, function, family))
     })
 }
 
+/// Returns the operator `name` that calls `function`, with the types of `family` if it is polymorphic.
+fn call_in_family(name: &'static str, function: &'static Function, family: &RangeFamily) -> Operator {
+    Operator {
+        name,
+        left: (function.args.len() == 2).then(|| family.resolve(function.args[0])),
+        right: family.resolve(function.args[function.args.len() - 1]),
+        result: family.resolve(function.result),
+        action: OperatorAction::Call(function),
+    }
+}
+
+/// Returns the overloads of the binary operator `name` for the first of `operands` that has a
+/// user-defined range type, other than the comparisons.
+pub fn of_user_range(name: &str, operands: [SqlType; 2]) -> Vec<Operator> {
+    let mut own = operands.into_iter().filter(|ty| ty.is_user_range());
+    let Some(family) = own.find_map(SqlType::range_family) else { return Vec::new() };
+    let mut overloads = Vec::new();
+    for (name, oid) in range::OPERATORS.iter().filter(|(candidate, _)| *candidate == name) {
+        let function = function::by_oid(*oid).filter(|function| family.provides(&function.args));
+        overloads.extend(function.map(|function| call_in_family(name, function, &family)));
+    }
+    overloads
+}
+
 /// Returns the comparison operator `name` if both operands have the same type, which is an enum,
-/// a row, or an array of either.
+/// a row, a user-defined range, or an array of one.
 pub fn user_type_comparison(name: &str, left: Option<SqlType>, right: SqlType) -> Option<Operator> {
-    let is_user_type = right.is_enum() || right.has_rows();
+    let is_user_type = right.is_enum() || right.has_rows() || right.is_user_range();
     let op = compare_named(name).filter(|_| is_user_type && left == Some(right))?;
     Some(bool_operator(op.name(), right, right, OperatorAction::Compare(op)))
 }

@@ -52,15 +52,15 @@ pub fn resolve_operator(
         return Ok(comparison);
     }
     // Fast path: rule 1 almost always decides, without building a candidate list.
-    let mut all = operator::named(name, left.is_some(), installed);
-    if let Some(exact) = all.find(|o| (o.left, o.right) == assumed) {
+    let own = left.map_or_else(Vec::new, |left| operator::of_user_range(name, [left, right]));
+    let all = || own.iter().copied().chain(operator::named(name, left.is_some(), installed));
+    if let Some(exact) = all().find(|o| (o.left, o.right) == assumed) {
         return Ok(exact);
     }
     let operands = |left: Option<SqlType>, right| left.into_iter().chain([right]).collect();
     let given: Vec<SqlType> = operands(left, right);
     let candidates: Vec<(Operator, Vec<SqlType>)> =
-        operator::named(name, left.is_some(), installed)
-            .map(|o| (o, operands(o.left, o.right)))
+        all().map(|o| (o, operands(o.left, o.right)))
             .collect();
     match choose_overload(candidates, &given, &operands(assumed.0, assumed.1)) {
         OverloadChoice::One(operator) => Ok(operator),

@@ -30,6 +30,7 @@ impl Aggregate {
         let last = *args.last()?;
         let result = match self.result {
             SqlType::AnyArray if last.element().is_none() => last.array()?,
+            SqlType::AnyMultirange if last.is_user_range() => return None,
             SqlType::AnyMultirange => last.range_family()?.multirange,
             declared if declared.is_polymorphic() => last,
             declared => declared.collated_like(input),

@@ -433,6 +433,9 @@ impl ExprBuilder {
         };
         let declared = &*function.args;
         let family = args.iter().find_map(|arg| arg.ty().range_family());
+        if family.is_some_and(|of| !of.provides(declared) || !of.provides(&[function.result])) {
+            return Err(SqlError::unsupported("a multirange of a user-defined range type"));
+        }
         let mut converted = Vec::with_capacity(args.len());
         for (k, arg) in args.into_iter().enumerate() {
             let target = declared.get(k).or(declared.last());

@@ -401,6 +401,11 @@ pub enum TypeStmt {
         name: QualifiedName,
         fields: Vec<AttributeDef>,
     },
+    /// `CREATE TYPE … AS RANGE`.
+    CreateRange {
+        name: QualifiedName,
+        subtype: TypeName,
+    },
     Collation(CollationStmt),
     CreateDomain {
         name: QualifiedName,

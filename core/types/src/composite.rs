@@ -320,7 +320,7 @@ impl CompositeType {
     fn find_shape(self) -> Option<Arc<CompositeShape>> {
         self.handle.with(!self.is_anonymous, |definition| match definition? {
             Definition::Composite(shape) => Some(shape.clone()),
-            Definition::Enum(_) => None,
+            Definition::Enum(_) | Definition::Range(_) => None,
         })
     }
 

@@ -124,16 +124,25 @@ impl Interval {
 
 /// Maps a value of the subtype of a range to 64 bits. A greater value never gets a lesser result.
 fn position(value: &Datum) -> Option<u64> {
+    let of_float = |float: f64| {
+        let magnitude = float.abs().to_bits().cast_signed();
+        if float < 0.0 { -magnitude } else { magnitude }
+    };
+    let leading = |bytes: &[u8]| bytes.first_chunk().copied().map(u64::from_be_bytes);
     let signed = match value {
+        Datum::Int2(number) => i64::from(*number),
         Datum::Int4(number) | Datum::Date(number) => i64::from(*number),
-        Datum::Int8(number) | Datum::Timestamp(number) => *number,
+        Datum::Int8(number) | Datum::Timestamp(number) | Datum::Time(number) => *number,
         Datum::Numeric(Numeric::NaN) => i64::MAX,
-        Datum::Numeric(number) => {
-            // This also rounds a number that is out of range to zero or to infinity.
-            let float: f64 = number.to_string().parse().ok()?;
-            let magnitude = float.abs().to_bits().cast_signed();
-            if float < 0.0 { -magnitude } else { magnitude }
-        }
+        // This also rounds a number that is out of range to zero or to infinity.
+        Datum::Numeric(number) => of_float(number.to_string().parse().ok()?),
+        Datum::Float4(number) if number.is_nan() => i64::MAX,
+        Datum::Float8(number) if number.is_nan() => i64::MAX,
+        Datum::Float4(number) => of_float(f64::from(*number)),
+        Datum::Float8(number) => of_float(*number),
+        Datum::Interval(length) => length.span().clamp(i64::MIN.into(), i64::MAX.into()) as i64,
+        Datum::Uuid(bytes) => return leading(bytes),
+        Datum::Bytea(address) => return leading(address),
         _ => return None,
     };
     Some(signed.cast_unsigned() ^ 1 << 63)
@@ -158,13 +167,13 @@ fn network(stored: &[u8]) -> Option<Interval> {
 }
 
 /// Returns intervals that cover a range, a multirange, a network or an element of a range.
-fn intervals(value: &Datum) -> Option<Vec<Interval>> {
+fn intervals(column: InvertedColumn, value: &Datum) -> Option<Vec<Interval>> {
     Some(match value {
         Datum::Ranges(ranges) if ranges.len() > INTERVALS_MAX => {
             vec![span(ranges.first()?, ranges.last()?)]
         }
         Datum::Ranges(ranges) => ranges.iter().map(|range| span(range, range)).collect(),
-        Datum::Bytea(stored) => vec![network(stored)?],
+        Datum::Bytea(stored) if column.ty.subtype().is_none() => vec![network(stored)?],
         element => {
             let point = u128::from(position(element)?);
             vec![Interval { bits: 64, first: point, last: point }]
@@ -172,8 +181,8 @@ fn intervals(value: &Datum) -> Option<Vec<Interval>> {
     })
 }
 
-fn tokens(_: InvertedColumn, value: &Datum, add: TokenSink<'_>) {
-    let intervals = intervals(value).unwrap_or_default();
+fn tokens(column: InvertedColumn, value: &Datum, add: TokenSink<'_>) {
+    let intervals = intervals(column, value).unwrap_or_default();
     if intervals.is_empty() {
         add(&[]);
     }
@@ -186,7 +195,7 @@ fn tokens(_: InvertedColumn, value: &Datum, add: TokenSink<'_>) {
 }
 
 fn query(column: InvertedColumn, strategy: Strategy, value: &Datum) -> Option<TermQuery> {
-    let mut intervals = intervals(value)?;
+    let mut intervals = intervals(column, value)?;
     let mut terms = Vec::new();
     match (strategy, intervals.first().copied()) {
         (Contains, None) => return None,

@@ -292,7 +292,7 @@ fn class_input(ty: SqlType) -> u32 {
         SqlType::Enum(_) => SqlType::AnyEnum,
         SqlType::Composite(_) => SqlType::Record,
         array if array.element().is_some() && !array.is_vector() => SqlType::AnyArray,
-        ty if ty.name().ends_with("multirange") => return ANY_MULTIRANGE,
+        ty if ty.is_multirange() => return ANY_MULTIRANGE,
         ty if ty.subtype().is_some() => return ANY_RANGE,
         ty if ty.name().starts_with("reg") => SqlType::Oid,
         ty => ty,

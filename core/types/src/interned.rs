@@ -1,4 +1,4 @@
-//! The interned definitions of enum and composite types, and their lifetimes.
+//! The interned definitions of user-defined types, and their lifetimes.
 //!
 //! A [`SqlType`] is copied for every expression and value, so it has no reference count. It holds a
 //! [`Handle`] into a table of the current thread instead. The definitions in that table are freed
@@ -28,6 +28,7 @@ use basalt_base::{SqlError, SqlState, TableId};
 use crate::SqlType;
 use crate::composite::CompositeShape;
 use crate::enum_type::EnumDef;
+use crate::range_type::RangeDef;
 
 /// The number of further objects and definitions for which an unpinned object is kept. It bridges
 /// the moment between the end of a transaction's own catalog and the arrival of the committed one.
@@ -43,6 +44,7 @@ thread_local! {
 pub(crate) enum Definition {
     Enum(Arc<EnumDef>),
     Composite(Arc<CompositeShape>),
+    Range(Arc<RangeDef>),
 }
 
 impl Definition {
@@ -53,6 +55,7 @@ impl Definition {
     fn is_shared(&self) -> bool {
         match self {
             Definition::Enum(def) => Arc::strong_count(def) > 1,
+            Definition::Range(def) => Arc::strong_count(def) > 1,
             Definition::Composite(shape) => Arc::strong_count(shape) > 1,
         }
     }

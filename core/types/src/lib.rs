@@ -84,6 +84,7 @@ pub mod privilege;
 pub mod quoted_tokens;
 pub mod range;
 pub mod range_format;
+pub mod range_type;
 pub mod record;
 pub mod replica_identity;
 pub mod row;

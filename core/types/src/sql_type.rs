@@ -2,7 +2,8 @@
 //!
 //! [`SqlType::info`] is the single source of a type's OID, length and category. To add a
 //! built-in type, add a row to the `sql_types!` table. User-defined types are represented by
-//! [`EnumType`] and [`CompositeType`], and strings with a collation by [`CollatedType`].
+//! [`EnumType`], [`CompositeType`] and [`RangeType`], and strings with a collation by
+//! [`CollatedType`].
 
 use std::borrow::Cow;
 
@@ -15,6 +16,7 @@ use super::composite::CompositeType;
 use super::enum_type::EnumType;
 use super::interned::Handle;
 use super::quote_identifier;
+use super::range_type::RangeType;
 
 /// The `pg_type` properties of a type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,6 +87,9 @@ macro_rules! sql_types {
             CompositeArray(CompositeType),
             /// A string type, or an array of one, with a collation other than its default.
             Collated(CollatedType),
+            /// A user-defined range type.
+            Range(RangeType),
+            RangeArray(RangeType),
         }
 
         static TYPES: [BuiltIn; [$($tag),*].len()] = [$($info),*];
@@ -108,6 +113,8 @@ macro_rules! sql_types {
                     SqlType::Composite(ty) => ty.info(),
                     SqlType::CompositeArray(ty) => ty.array_info(),
                     SqlType::Collated(ty) => *ty.info(),
+                    SqlType::Range(ty) => ty.info(),
+                    SqlType::RangeArray(ty) => ty.array_info(),
                 }
             }
 
@@ -151,12 +158,16 @@ macro_rules! sql_types {
                     SqlType::Composite(_) => COMPOSITE_TAG,
                     SqlType::CompositeArray(_) => COMPOSITE_ARRAY_TAG,
                     SqlType::Collated(_) => COLLATED_TAG,
+                    SqlType::Range(_) => RANGE_TAG,
+                    SqlType::RangeArray(_) => RANGE_ARRAY_TAG,
                 }
             }
         }
     };
 }
 
+const RANGE_TAG: u8 = 249;
+const RANGE_ARRAY_TAG: u8 = 250;
 const COLLATED_TAG: u8 = 251;
 const COMPOSITE_ARRAY_TAG: u8 = 252;
 const COMPOSITE_TAG: u8 = 253;
@@ -352,14 +363,20 @@ sql_types! {
 }
 
 /// A range type with its multirange type and the type of their bounds.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RangeFamily {
     pub range: SqlType,
+    /// `anymultirange` for a user-defined range type, which has no multirange type.
     pub multirange: SqlType,
     pub subtype: SqlType,
 }
 
 impl RangeFamily {
+    /// Returns whether a function with the `declared` types can be called with this family.
+    pub fn provides(&self, declared: &[SqlType]) -> bool {
+        self.multirange != SqlType::AnyMultirange || !declared.contains(&SqlType::AnyMultirange)
+    }
+
     /// Returns the member that the polymorphic type `declared` stands for, or else `declared`.
     pub fn resolve(&self, declared: SqlType) -> SqlType {
         match declared {
@@ -392,7 +409,7 @@ impl SqlType {
         Self::ALL.into_iter().find(|t| t.info().oid == oid)
     }
 
-    /// Returns the format that added this built-in type, or the base format for a user-defined one.
+    /// Returns the format that added this type, or its kind if it is user-defined.
     #[inline]
     pub fn since(self) -> FormatVersion {
         match self {
@@ -400,7 +417,7 @@ impl SqlType {
             | SqlType::PgSnapshotArray
             | SqlType::TxidSnapshot
             | SqlType::TxidSnapshotArray => FormatVersion(3),
-            SqlType::Xml | SqlType::Cid => FormatVersion(4),
+            SqlType::Xml | SqlType::Cid | SqlType::Range(_) | SqlType::RangeArray(_) => FormatVersion(4),
             _ => {
                 self.extension().map_or(FormatVersion::BASE, |extension| extension.manifest().since)
             }
@@ -480,6 +497,7 @@ impl SqlType {
             SqlType::TsRangeArray => Some(SqlType::TsRange),
             SqlType::TstzRangeArray => Some(SqlType::TstzRange),
             SqlType::EnumArray(ty) => Some(SqlType::Enum(ty)),
+            SqlType::RangeArray(ty) => Some(SqlType::Range(ty)),
             _ => self.provided_element(),
         }
     }
@@ -489,6 +507,7 @@ impl SqlType {
     pub fn array(self) -> Option<SqlType> {
         match self {
             SqlType::Enum(ty) => return Some(SqlType::EnumArray(ty)),
+            SqlType::Range(ty) => return Some(SqlType::RangeArray(ty)),
             SqlType::Composite(ty) if ty.is_anonymous() => return Some(SqlType::RecordArray),
             SqlType::Composite(ty) => return Some(SqlType::CompositeArray(ty)),
             SqlType::Collated(ty) => return Some(ty.base().array()?.collated_like(self)),
@@ -505,11 +524,14 @@ impl SqlType {
 
     /// Returns the family of a range or multirange type, or `None` for other types.
     #[inline]
-    pub fn range_family(self) -> Option<&'static RangeFamily> {
+    pub fn range_family(self) -> Option<RangeFamily> {
+        if let SqlType::Range(ty) = self {
+            return Some(family(self, SqlType::AnyMultirange, ty.subtype()));
+        }
         if self.info().category != 'R' {
             return None;
         }
-        RANGE_FAMILIES.iter().find(|family| family.range == self || family.multirange == self)
+        RANGE_FAMILIES.iter().find(|of| of.range == self || of.multirange == self).copied()
     }
 
     pub fn is_multirange(self) -> bool {
@@ -557,7 +579,7 @@ impl SqlType {
     pub fn name(self) -> Cow<'static, str> {
         match (self.built_in(), self) {
             (Some(built_in), _) => built_in.name.into(),
-            (None, SqlType::Enum(_) | SqlType::Composite(_)) => self.defined_name().into(),
+            (None, SqlType::Enum(_) | SqlType::Composite(_) | SqlType::Range(_)) => self.defined_name().into(),
             (None, _) => format!("_{}", self.defined_name()).into(),
         }
     }
@@ -567,7 +589,7 @@ impl SqlType {
         let quoted = || quote_identifier(&self.defined_name());
         match (self.built_in(), self) {
             (Some(built_in), _) => built_in.sql_name.into(),
-            (None, SqlType::Enum(_) | SqlType::Composite(_)) => quoted().into(),
+            (None, SqlType::Enum(_) | SqlType::Composite(_) | SqlType::Range(_)) => quoted().into(),
             (None, _) => (quoted() + "[]").into(),
         }
     }
@@ -577,11 +599,12 @@ impl SqlType {
         match self {
             SqlType::Enum(ty) | SqlType::EnumArray(ty) => ty.def().name.clone(),
             SqlType::Composite(ty) | SqlType::CompositeArray(ty) => ty.shape().name.clone(),
+            SqlType::Range(ty) | SqlType::RangeArray(ty) => ty.def().name.clone(),
             _ => unreachable!("{self:?} is built in"),
         }
     }
 
-    /// Returns the OID of the enum, composite type or collation whose definition this type embeds.
+    /// Returns the OID of the user-defined type or collation whose definition this type embeds.
     pub fn definition_oid(self) -> Option<u32> {
         match self {
             SqlType::Enum(ty) | SqlType::EnumArray(ty) => Some(ty.oid()),
@@ -589,6 +612,7 @@ impl SqlType {
                 Some(ty.oid())
             }
             SqlType::Collated(ty) => Some(ty.collation().def().oid),
+            SqlType::Range(ty) | SqlType::RangeArray(ty) => Some(ty.oid()),
             _ => None,
         }
     }
@@ -622,6 +646,7 @@ impl SqlType {
         match self {
             SqlType::Enum(ty) | SqlType::EnumArray(ty) => Some(ty.handle()),
             SqlType::Composite(ty) | SqlType::CompositeArray(ty) => Some(ty.handle()),
+            SqlType::Range(ty) | SqlType::RangeArray(ty) => Some(ty.handle()),
             _ => None,
         }
     }
@@ -633,6 +658,7 @@ impl SqlType {
     pub fn check_defined(self) -> SqlResult<()> {
         match self {
             SqlType::Enum(ty) | SqlType::EnumArray(ty) => ty.with_def(|_| ()),
+            SqlType::Range(ty) | SqlType::RangeArray(ty) => ty.try_def().map(drop),
             SqlType::Composite(ty) | SqlType::CompositeArray(ty) => {
                 ty.try_shape()?.fields.iter().try_for_each(|field| field.ty.check_defined())
             }
@@ -644,6 +670,12 @@ impl SqlType {
     #[inline]
     pub fn is_enum(self) -> bool {
         matches!(self, SqlType::Enum(_) | SqlType::EnumArray(_))
+    }
+
+    /// Returns whether this is a user-defined range type or an array of one.
+    #[inline]
+    pub fn is_user_range(self) -> bool {
+        matches!(self, SqlType::Range(_) | SqlType::RangeArray(_))
     }
 
     /// Returns whether the type can occur only in the signature of a routine.
@@ -671,6 +703,9 @@ impl Wire for SqlType {
         if let SqlType::Collated(ty) = self {
             ty.write(w);
         }
+        if let SqlType::Range(ty) | SqlType::RangeArray(ty) = self {
+            ty.write(w);
+        }
     }
     fn read(r: &mut Reader) -> CodecResult<Self> {
         Ok(match r.u8()? {
@@ -678,6 +713,8 @@ impl Wire for SqlType {
             ENUM_ARRAY_TAG => SqlType::EnumArray(Wire::read(r)?),
             COMPOSITE_TAG => SqlType::Composite(Wire::read(r)?),
             COMPOSITE_ARRAY_TAG => SqlType::CompositeArray(Wire::read(r)?),
+            RANGE_TAG => SqlType::Range(Wire::read(r)?),
+            RANGE_ARRAY_TAG => SqlType::RangeArray(Wire::read(r)?),
             COLLATED_TAG => SqlType::Collated(Wire::read(r)?),
             tag => match SqlType::from_tag(tag) {
                 Some(ty) => ty,

@@ -52,6 +52,8 @@ pub fn type_name(ty: SqlType, typmod: i32) -> String {
         SqlType::EnumArray(of) => reference(of.oid(), &of.def().name) + "[]",
         SqlType::Composite(of) if !of.is_anonymous() => reference(of.oid(), &of.shape().name),
         SqlType::CompositeArray(of) => reference(of.oid(), &of.shape().name) + "[]",
+        SqlType::Range(of) => reference(of.oid(), &of.def().name),
+        SqlType::RangeArray(of) => reference(of.oid(), &of.def().name) + "[]",
         ty if ty.extension().is_some() => match ty.element() {
             Some(element) => type_name(element, typmod) + "[]",
             None => reference(ty.info().oid, &ty.name()) + &typmod::provided_suffix(typmod),

@@ -1,10 +1,10 @@
-//! Catalog definitions of user-defined types: enums, domains and composite types. A collation is
-//! stored in the same way, because column types embed its definition too.
+//! Catalog definitions of user-defined types: enums, domains, composite types and ranges. A
+//! collation is stored in the same way, because column types embed its definition too.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::codec::{CodecResult, FormatVersion, Reader, Writer};
 use basalt_base::encode::Wire;
 use basalt_base::ids::{CatalogVersion, UserId};
 use basalt_base::wire_struct;
@@ -12,6 +12,7 @@ use basalt_base::wire_struct;
 use super::collation::{Collation, CollationDef};
 use super::composite::{CompositeDef, CompositeType};
 use super::enum_type::{EnumDef, EnumType};
+use super::range_type::{RangeDef, RangeType};
 use super::schema::CheckDef;
 use crate::interned::TypePins;
 use crate::sql_type::SqlType;
@@ -38,6 +39,7 @@ pub enum TypeKind {
     Domain(Arc<DomainDef>),
     Composite(CompositeDef),
     Collation(CollationDef),
+    Range(RangeDef),
 }
 
 /// A domain: a base type with optional constraints and a default.
@@ -139,6 +141,7 @@ impl TypeDef {
     pub fn oid(&self) -> u32 {
         match &self.kind {
             TypeKind::Enum(def) => def.oid,
+            TypeKind::Range(def) => def.oid,
             TypeKind::Domain(def) => def.oid,
             TypeKind::Composite(def) => def.oid,
             TypeKind::Collation(def) => def.oid,
@@ -149,6 +152,7 @@ impl TypeDef {
     pub fn array_oid(&self) -> u32 {
         match &self.kind {
             TypeKind::Enum(def) => def.array_oid,
+            TypeKind::Range(def) => def.array_oid,
             TypeKind::Domain(def) => def.array_oid,
             TypeKind::Composite(def) => def.array_oid,
             TypeKind::Collation(def) => def.oid,
@@ -158,6 +162,7 @@ impl TypeDef {
     pub fn name(&self) -> &str {
         match &self.kind {
             TypeKind::Enum(def) => &def.name,
+            TypeKind::Range(def) => &def.name,
             TypeKind::Domain(def) => &def.name,
             TypeKind::Composite(def) => &def.name,
             TypeKind::Collation(def) => &def.name,
@@ -167,6 +172,7 @@ impl TypeDef {
     pub fn rename(&mut self, to: &str) {
         match &mut self.kind {
             TypeKind::Enum(def) => to.clone_into(&mut def.name),
+            TypeKind::Range(def) => to.clone_into(&mut def.name),
             TypeKind::Domain(def) => to.clone_into(&mut Arc::make_mut(def).name),
             TypeKind::Composite(def) => to.clone_into(&mut def.name),
             TypeKind::Collation(def) => to.clone_into(&mut def.name),
@@ -181,10 +187,7 @@ impl TypeDef {
 
     /// Returns the OID of a composite type's `pg_class` entry, or `None` for other types.
     pub fn relation_oid(&self) -> Option<u32> {
-        match &self.kind {
-            TypeKind::Composite(def) => Some(def.relation_oid),
-            TypeKind::Enum(_) | TypeKind::Domain(_) | TypeKind::Collation(_) => None,
-        }
+        if let TypeKind::Composite(def) = &self.kind { Some(def.relation_oid) } else { None }
     }
 
     pub fn collation(&self) -> Option<&CollationDef> {
@@ -197,10 +200,7 @@ impl TypeDef {
     }
 
     pub fn domain(&self) -> Option<&Arc<DomainDef>> {
-        match &self.kind {
-            TypeKind::Enum(_) | TypeKind::Composite(_) | TypeKind::Collation(_) => None,
-            TypeKind::Domain(def) => Some(def),
-        }
+        if let TypeKind::Domain(def) = &self.kind { Some(def) } else { None }
     }
 }
 
@@ -210,6 +210,7 @@ impl TypeKind {
         match self {
             TypeKind::Enum(def) => SqlType::Enum(EnumType::intern(def.clone())),
             TypeKind::Domain(def) => def.ty,
+            TypeKind::Range(def) => SqlType::Range(RangeType::intern(def.clone())),
             TypeKind::Composite(def) => SqlType::Composite(CompositeType::intern(def.clone())),
             TypeKind::Collation(def) => {
                 SqlType::Text.with_collation(Some(Collation::intern(def.clone())))
@@ -233,6 +234,11 @@ impl Wire for TypeKind {
                 w.u8(2);
                 def.write(w);
             }
+            TypeKind::Range(def) => {
+                w.require_in_frame(FormatVersion(4));
+                w.u8(3);
+                def.write(w);
+            }
             TypeKind::Collation(def) => {
                 w.u8(150);
                 def.write(w);
@@ -244,6 +250,7 @@ impl Wire for TypeKind {
             0 => TypeKind::Enum(Wire::read(r)?),
             1 => TypeKind::Domain(Wire::read(r)?),
             2 => TypeKind::Composite(Wire::read(r)?),
+            3 => TypeKind::Range(RangeDef::read_checked(r)?),
             150 => TypeKind::Collation(Wire::read(r)?),
             tag => return r.unknown_tag(tag),
         })

@@ -124,6 +124,11 @@ pub enum DdlRequest {
         name: ObjectName,
         fields: Vec<super::Attribute>,
     },
+    /// `CREATE TYPE … AS RANGE`.
+    CreateRange {
+        name: ObjectName,
+        subtype: basalt_types::SqlType,
+    },
     Collation(CollationRequest),
     Extension(super::ExtensionRequest),
     /// `CREATE FUNCTION`. The definition has no OID yet.
@@ -781,6 +786,12 @@ impl Wire for DdlRequest {
                 name.write(w);
                 fields.write(w);
             }
+            DdlRequest::CreateRange { name, subtype } => {
+                w.require_in_frame(basalt_base::codec::FormatVersion(4));
+                w.u8(96);
+                name.write(w);
+                subtype.write(w);
+            }
             DdlRequest::Extension(request) => {
                 w.u8(110);
                 request.write(w);
@@ -882,6 +893,7 @@ impl Wire for DdlRequest {
             },
             71 => DdlRequest::MoveFunction { oid: Wire::read(r)?, to: Wire::read(r)? },
             20 => DdlRequest::CreateComposite { name: Wire::read(r)?, fields: Wire::read(r)? },
+            96 => DdlRequest::CreateRange { name: Wire::read(r)?, subtype: Wire::read(r)? },
             110 => DdlRequest::Extension(Wire::read(r)?),
             150 => DdlRequest::Collation(Wire::read(r)?),
             21 => DdlRequest::AlterFunctionsOwner { oids: Wire::read(r)?, owner: Wire::read(r)? },

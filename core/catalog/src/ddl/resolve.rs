@@ -125,6 +125,7 @@ impl Resolver<'_> {
             }
             DdlRequest::CreateDomain(request) => self.create_domain(request),
             DdlRequest::CreateComposite { name, fields } => self.create_composite(name, fields),
+            DdlRequest::CreateRange { name, subtype } => self.create_range(name, *subtype),
             DdlRequest::Extension(request) => self.change_extension(request),
             DdlRequest::Collation(request) => self.change_collation(request),
             DdlRequest::CreateFunction { def, or_replace } => {

@@ -23,11 +23,11 @@ use super::definitions::find_owner;
 use super::{Resolver, SchemaOp};
 use crate::catalog::Catalog;
 
-/// Returns `ty` with the definition that `current` has: an enum, a composite type or a collation.
+/// Returns `ty` with the definition that `current` has: a user-defined type or a collation.
 pub(super) fn with_definition(ty: SqlType, current: SqlType) -> SqlType {
     match ty {
         SqlType::Collated(_) => ty.collated_like(current),
-        SqlType::EnumArray(_) | SqlType::CompositeArray(_) => current.array().unwrap_or(ty),
+        SqlType::EnumArray(_) | SqlType::CompositeArray(_) | SqlType::RangeArray(_) => current.array().unwrap_or(ty),
         _ => current,
     }
 }

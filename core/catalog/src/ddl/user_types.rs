@@ -11,6 +11,7 @@ use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId, Wire};
 use basalt_types::SqlType;
 use basalt_types::composite::CompositeDef;
 use basalt_types::enum_type::{EnumDef, EnumLabel, LABELS_MAX};
+use basalt_types::range_type::{RangeDef, SUBTYPES};
 use basalt_types::schema::{CheckDef, ColumnDef, TableDef};
 use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
 
@@ -194,6 +195,25 @@ impl Resolver<'_> {
         let mut def = TypeDef::new(schema, owner, version, TypeKind::Composite(def));
         let additions = Vec::from_iter(fields.iter().cloned().map(AttributeChange::Add));
         self.alter_attributes(&mut def, &additions)?;
+        Ok(Some(SchemaOp::PutType(def.into())))
+    }
+
+    pub(super) fn create_range(
+        &mut self,
+        name: &ObjectName,
+        subtype: SqlType,
+    ) -> SqlResult<Option<SchemaOp>> {
+        let namespace = self.catalog.namespaces.require(&name.schema)?;
+        self.catalog.check(self.requester, Access::CreateIn(namespace))?;
+        self.check_new_type(&name.schema, &name.name)?;
+        let Some(position) = SUBTYPES.iter().position(|ty| *ty == subtype) else {
+            let feature = format!("a range type over {}", subtype.sql_name());
+            return Err(SqlError::unsupported(feature));
+        };
+        let (oid, array_oid) = (self.allocate_oid(), self.allocate_oid());
+        let def = RangeDef { oid, array_oid, name: name.name.clone(), subtype: position as u8 };
+        let def =
+            TypeDef::new(name.schema.clone(), self.requester, self.version, TypeKind::Range(def));
         Ok(Some(SchemaOp::PutType(def.into())))
     }
 

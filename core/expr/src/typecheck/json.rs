@@ -138,8 +138,10 @@ impl ExprBuilder {
 
     fn call_with_type_oid(&mut self, oid: u32, value: Expr) -> SqlResult<Expr> {
         let value = match value.ty() {
-            SqlType::Enum(_) => self.coerce(value, SqlType::Text, -1, CastContext::Explicit)?,
-            SqlType::EnumArray(_) => {
+            SqlType::Enum(_) | SqlType::Range(_) => {
+                self.coerce(value, SqlType::Text, -1, CastContext::Explicit)?
+            }
+            SqlType::EnumArray(_) | SqlType::RangeArray(_) => {
                 self.coerce(value, SqlType::TextArray, -1, CastContext::Explicit)?
             }
             _ => self.output(value)?,

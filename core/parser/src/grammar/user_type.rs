@@ -1,6 +1,6 @@
-//! Parsing of `CREATE`, `ALTER` and `DROP` for enum types, composite types and domains.
+//! Parsing of `CREATE`, `ALTER` and `DROP` for enums, composite types, ranges and domains.
 
-use basalt_base::{SqlError, SqlResult};
+use basalt_base::{SqlError, SqlResult, SqlState};
 use sqlparser::ast::{ColumnOptionDef, Ident};
 use sqlparser::tokenizer::Token;
 
@@ -34,10 +34,11 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
 fn create(cursor: &mut Cursor<'_>) -> SqlResult<TypeStmt> {
     let name = cursor.qualified_name()?;
     if !cursor.consume_keywords(&["AS", "ENUM"]) {
-        if cursor.peek_keywords(&["AS", "RANGE"]) || !cursor.consume_keyword("AS") {
-            let is_range = cursor.peek_keywords(&["AS"]);
-            let feature = if is_range { "a range type" } else { "a base type" };
-            return Err(SqlError::unsupported(feature));
+        if cursor.consume_keywords(&["AS", "RANGE"]) {
+            return create_range(cursor, name);
+        }
+        if !cursor.consume_keyword("AS") {
+            return Err(SqlError::unsupported("a base type"));
         }
         return Ok(TypeStmt::CreateComposite { name, fields: fields(cursor)? });
     }
@@ -50,6 +51,26 @@ fn create(cursor: &mut Cursor<'_>) -> SqlResult<TypeStmt> {
         labels.push(cursor.string()?);
     }
     Ok(TypeStmt::CreateEnum { name, labels, if_not_exists: false })
+}
+
+/// Parses the attributes of the range type `name`: `(subtype = type, …)`.
+fn create_range(cursor: &mut Cursor<'_>, name: QualifiedName) -> SqlResult<TypeStmt> {
+    cursor.expect_token(&Token::LParen)?;
+    let mut subtype = None;
+    cursor.list(|cursor| {
+        let attribute = cursor.name()?;
+        cursor.expect_token(&Token::Eq)?;
+        match attribute.as_str() {
+            "subtype" => subtype = Some(cursor.type_name()?),
+            // The first only guides PostgreSQL's GiST, and every dump has the second.
+            "subtype_diff" | "multirange_type_name" => drop(cursor.qualified_name()?),
+            other => return Err(SqlError::unsupported(format!("type attribute \"{other}\""))),
+        }
+        Ok(())
+    })?;
+    cursor.expect_token(&Token::RParen)?;
+    let missing = || SqlError::new(SqlState::SyntaxError, "type attribute \"subtype\" is required");
+    Ok(TypeStmt::CreateRange { name, subtype: subtype.ok_or_else(missing)? })
 }
 
 /// Parses the field list of a composite type: `(name type, …)`.

@@ -465,7 +465,7 @@ pub(super) fn data_type(ty: SqlType) -> Cow<'static, str> {
     match ty.info().category {
         'A' => "ARRAY".into(),
         'C' | 'E' => "USER-DEFINED".into(),
-        _ if ty.extension().is_some() => "USER-DEFINED".into(),
+        _ if ty.extension().is_some() || ty.is_user_range() => "USER-DEFINED".into(),
         _ => ty.sql_name(),
     }
 }

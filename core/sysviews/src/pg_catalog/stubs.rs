@@ -187,20 +187,23 @@ fn name(name: &str) -> Datum {
     text(name)
 }
 
-fn ranges(_: &VirtualTableContext<'_>) -> Vec<SparseRow> {
-    let row = |family: &RangeFamily| {
+fn ranges(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
+    let row = |family: RangeFamily| {
+        let multirange = Some(family.multirange).filter(|ty| ty.is_multirange());
         let class = TreeClass::default_for(TreeMethod::Btree, family.subtype);
         vec![
             ("rngtypid", Datum::Oid(family.range.info().oid)),
             ("rngsubtype", Datum::Oid(family.subtype.info().oid)),
-            ("rngmultitypid", Datum::Oid(family.multirange.info().oid)),
+            ("rngmultitypid", multirange.map_or(Datum::Null, |ty| Datum::Oid(ty.info().oid))),
             ("rngcanonical", no_function()),
             ("rngsubdiff", no_function()),
             ("rngcollation", Datum::Oid(0)),
             ("rngsubopc", Datum::Oid(class.map_or(0, |class| class.oid))),
         ]
     };
-    RANGE_FAMILIES.iter().map(row).collect()
+    let own = view.ring.catalog.types.iter().filter(|def| def.domain().is_none());
+    let own = own.filter_map(|def| def.ty().range_family());
+    RANGE_FAMILIES.into_iter().chain(own).map(row).collect()
 }
 
 fn default_acls(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {

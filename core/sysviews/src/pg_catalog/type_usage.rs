@@ -60,7 +60,7 @@ fn descriptors<'a>(view: &VirtualTableContext<'a>) -> Vec<Descriptor<'a>> {
                     );
                 }
             }
-            TypeKind::Enum(_) | TypeKind::Collation(_) => {}
+            TypeKind::Enum(_) | TypeKind::Collation(_) | TypeKind::Range(_) => {}
         }
     }
     for function in visible_functions(view) {

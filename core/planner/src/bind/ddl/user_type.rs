@@ -1,4 +1,4 @@
-//! The DDL of user-defined types: enums, composite types and domains.
+//! The DDL of user-defined types: enums, composite types, ranges and domains.
 
 use basalt_ast::{self as ast, QualifiedName, TypeName};
 use basalt_base::{SqlError, SqlResult, SqlState};
@@ -42,6 +42,7 @@ impl DdlBinder<'_, '_> {
                 Ok(Ddl::new(tag, DdlRequest::CreateEnum { name, owner, labels }))
             }
             TypeStmt::CreateComposite { name, fields } => self.create_composite(name, fields),
+            TypeStmt::CreateRange { name, subtype } => self.create_range(name, subtype),
             TypeStmt::Collation(stmt) => self.collation_statement(stmt),
             TypeStmt::CreateDomain { name, data_type, options } => {
                 self.create_domain(name, data_type, options)
@@ -108,6 +109,16 @@ impl DdlBinder<'_, '_> {
             known.push(self.attribute(field)?);
         }
         Ok(Ddl::new("CREATE TYPE", DdlRequest::CreateComposite { name, fields: known }))
+    }
+
+    fn create_range(&mut self, name: &QualifiedName, subtype: &TypeName) -> SqlResult<Ddl> {
+        self.check_new_syntax("a range type")?;
+        let name = ObjectName { schema: self.creation_schema(name)?, name: name.name.clone() };
+        let ResolvedType { ty, domain, .. } = self.resolve_type(subtype)?;
+        if domain.is_some() {
+            return Err(SqlError::unsupported("a range type over a domain"));
+        }
+        Ok(Ddl::new("CREATE TYPE", DdlRequest::CreateRange { name, subtype: ty }))
     }
 
     fn attribute(&mut self, def: &AttributeDef) -> SqlResult<Attribute> {

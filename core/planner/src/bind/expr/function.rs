@@ -133,6 +133,9 @@ impl Binder<'_> {
         name: &QualifiedName,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
+        if let Some(range) = self.constructed_range(call, at)? {
+            return Ok(range);
+        }
         if !self.may_be_built_in(name) && self.sql_functions(name).is_empty() {
             let mut types = Vec::new();
             for arg in &call.args.exprs {

@@ -17,7 +17,7 @@ use crate::bind::Binder;
 #[derive(Clone, Copy, Default)]
 pub(super) struct Polymorphs {
     element: Option<SqlType>,
-    family: Option<&'static RangeFamily>,
+    family: Option<RangeFamily>,
     compatible: Option<SqlType>,
 }
 
@@ -63,7 +63,9 @@ impl Polymorphs {
         match declared {
             SqlType::AnyElement | SqlType::AnyNonArray | SqlType::AnyEnum => self.element,
             SqlType::AnyArray => self.element?.array(),
-            SqlType::AnyRange | SqlType::AnyMultirange => Some(self.family?.resolve(declared)),
+            SqlType::AnyRange | SqlType::AnyMultirange => {
+                self.family.filter(|of| of.provides(&[declared])).map(|of| of.resolve(declared))
+            }
             SqlType::AnyCompatible => Some(compatible),
             SqlType::AnyCompatibleArray => compatible.array(),
             ty => Some(ty),

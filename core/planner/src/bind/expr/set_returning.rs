@@ -344,7 +344,13 @@ impl Binder<'_> {
             sets.push(self.srf_array(&call.name, args)?);
         } else {
             self.require_built_in(&call.name);
-            let scalar = self.exprs.call(&call.name, args)?;
+            let scalar = self.exprs.call(&call.name, args).map_err(|error| {
+                let def = self.find_type(&QualifiedName::plain(&call.name));
+                match def.filter(|def| def.ty().is_user_range()) {
+                    Some(_) => SqlError::unsupported("the constructor of a range type in FROM"),
+                    None => error,
+                }
+            })?;
             value = Some(self.with_transaction_ids(scalar, at)?);
         }
         // A scalar function appends its value to each input row.

@@ -1,19 +1,21 @@
-//! User-defined types (enums, composite types and domains): name resolution, and casts to domains.
+//! User-defined types: name resolution, casts to domains, and the constructors of ranges.
 
 use std::sync::Arc;
 
-use basalt_ast::{QualifiedName, TypeName};
+use basalt_ast::{self as ast, QualifiedName, TypeName};
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::check_condition;
-use basalt_expr::{CaseArm, DOMAIN_CHECK, Expr};
+use basalt_expr::{CaseArm, DOMAIN_CHECK, Expr, RANGE_CONSTRUCTOR, overload};
 use basalt_plan::RowCheckStep;
 use basalt_plan::catalog::Relation;
 use basalt_types::composite::CompositeField;
-use basalt_types::user_type::{DomainDef, TypeDef};
+use basalt_types::function_def::FunctionDef;
+use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
 use basalt_types::{Datum, SqlType};
 
+use super::function::is_built_in;
 use super::sql_function::check_depth;
-use crate::bind::{Binder, type_names};
+use crate::bind::{Binder, ExprBinder, type_names};
 use crate::optimizer::is_volatile;
 
 /// The maximum number of expression nodes that one cast to a domain may expand to (54001).
@@ -80,6 +82,44 @@ impl Binder<'_> {
                 ResolvedType { ty, typmod: type_names::NO_TYPMOD, domain: None }
             }
         })
+    }
+
+    /// Binds `call` if it is the constructor of a user-defined range type, as in `timerange(a, b)`.
+    pub(super) fn constructed_range(
+        &mut self,
+        call: &ast::Function,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Option<Expr>> {
+        let (name, written) = (&call.name, &call.args.exprs);
+        if !(2..=3).contains(&written.len()) || name.schema.is_none() && is_built_in(&name.name) {
+            return Ok(None);
+        }
+        let def = match name.oid() {
+            Some(oid) => self.context.catalog.user_type_by_oid(oid),
+            None => self.find_type(name),
+        };
+        let Some(def) = def.filter(|def| matches!(def.kind, TypeKind::Range(_))) else {
+            return Ok(None);
+        };
+        // A function with other clauses or another signature can have the same name.
+        let is_plain = *call == ast::Function::new(name.clone(), written.clone());
+        let has_as_many = |other: &Arc<FunctionDef>| other.inputs().count() == written.len();
+        if !is_plain || self.sql_functions(name).iter().any(has_as_many) {
+            return Ok(None);
+        }
+        self.access.relations.definitions.push(def.version);
+        self.record_reference(name, def.oid());
+        let mut args = vec![Expr::null(def.ty())];
+        for arg in written {
+            args.push(self.expr(arg, at)?);
+        }
+        let types = Vec::from_iter(args[1..].iter().map(Expr::ty));
+        match self.exprs.call(RANGE_CONSTRUCTOR, args) {
+            Err(error) if error.state == SqlState::UndefinedFunction => {
+                Err(overload::no_function(&name.name, &types))
+            }
+            range => range.map(Some),
+        }
     }
 
     /// Resolves a parameter type of `PREPARE`, ignoring its type modifier. Returns `0A000` for a

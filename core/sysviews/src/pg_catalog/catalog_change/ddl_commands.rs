@@ -331,7 +331,7 @@ impl CatalogChange {
             DdlRequest::CreateNamespace { name, .. } => {
                 Address::new(PG_NAMESPACE, catalog.namespaces.get(name)?.id.0)
             }
-            DdlRequest::CreateEnum { name, .. } | DdlRequest::CreateComposite { name, .. } => {
+            DdlRequest::CreateEnum { name, .. } | DdlRequest::CreateComposite { name, .. } | DdlRequest::CreateRange { name, .. } => {
                 Address::of_type(of_type(name)?)
             }
             DdlRequest::CreateDomain(domain) => Address::of_type(of_type(&domain.name)?),
