@@ -8,6 +8,7 @@
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_base::{Wire, limits};
 use basalt_types::composite::CompositeType;
+use basalt_types::text_search::MAPPING_OID;
 use basalt_types::{Datum, SqlType, binary_format};
 use bytes::Bytes;
 
@@ -70,6 +71,9 @@ pub fn write_datum(w: &mut Writer, ty: SqlType, value: &Datum) {
     if !value.is_null() {
         let mut bytes = Vec::new();
         binary_format::encode(ty, value, &mut bytes).expect("the value must match its type");
+        if let (SqlType::Regconfig, Datum::Object { oid: MAPPING_OID, name }) = (ty, value) {
+            bytes.extend_from_slice(name.as_bytes());
+        }
         w.bytes(&bytes);
     }
 }
@@ -80,6 +84,11 @@ pub fn read_datum(r: &mut Reader, ty: SqlType) -> CodecResult<Datum> {
         return Ok(Datum::Null);
     }
     let bytes: Bytes = r.bytes()?;
+    if ty == SqlType::Regconfig
+        && let Some(mapping) = bytes.strip_prefix(&MAPPING_OID.to_be_bytes())
+    {
+        return Ok(Datum::Object { oid: MAPPING_OID, name: String::from_utf8_lossy(mapping).into() });
+    }
     binary_format::decode(ty, &bytes).or(invalid("invalid value for its type"))
 }
 

@@ -208,6 +208,8 @@ pub enum FunctionStmt {
     Create(Box<CreateFunctionStmt>),
     CreateAggregate(Box<CreateAggregateStmt>),
     Alias(Box<AliasStmt>),
+    /// A statement on a text search configuration, which is stored as a routine.
+    SearchConfiguration(QualifiedName, Box<ConfigurationAction>),
     /// `DROP FUNCTION`.
     Drop {
         functions: Vec<FunctionName>,
@@ -232,6 +234,32 @@ pub enum FunctionStmt {
         name: Option<String>,
         kind: RoutineKind,
     },
+}
+
+/// The action of a statement on a text search configuration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ConfigurationAction {
+    /// `CREATE … (COPY = name)`.
+    Copy(QualifiedName),
+    /// `CREATE … (PARSER = name)`, which indexes no tokens.
+    CreateEmpty(QualifiedName),
+    /// Changes the mapping of the named types of tokens, or of all types if there are no names.
+    Map(Vec<String>, MappingChange),
+    /// `RENAME TO`, `OWNER TO` or `SET SCHEMA`.
+    Alter(TypeChange),
+    Drop {
+        if_exists: bool,
+        cascade: bool,
+    },
+}
+
+/// A change to the dictionaries for one type of token.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MappingChange {
+    Add(Vec<QualifiedName>),
+    Set(Vec<QualifiedName>),
+    Replace { old: QualifiedName, new: QualifiedName },
+    Drop { if_exists: bool },
 }
 
 /// A statement on a user-defined operator or cast.

@@ -26,6 +26,7 @@ mod prepare_cursor;
 mod replication;
 mod role;
 mod schema;
+mod search_configuration;
 mod sequence;
 mod session;
 mod statistics;
@@ -84,6 +85,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
         policy::parse,
         function::parse,
         alias::parse,
+        search_configuration::parse,
         role::parse_owned,
         database::parse,
     ] {

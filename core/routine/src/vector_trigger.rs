@@ -5,20 +5,26 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::built_in_routines::VECTOR_TRIGGER_COLUMN;
+use basalt_exec::SqlRunner;
 use basalt_exec::procedural::TriggerCall;
 use basalt_expr::context::{NoRow, with_detached_context};
 use basalt_expr::step_budget::STEPS_MAX;
 use basalt_expr::{Expr, ExprBuilder};
 use basalt_types::collation::Ctype;
 use basalt_types::trigger::TriggerTiming;
-use basalt_types::{Datum, SqlType, text_search};
+use basalt_types::{Datum, SqlType, quote_literal, text_search};
 
-/// Returns the new row of `call` with its vector computed, in a database with `ctype`.
-pub(crate) fn update_vector(call: &TriggerCall<'_>, ctype: Ctype) -> SqlResult<Vec<Datum>> {
+/// Returns the new row of `call` with its vector computed, in a database with `ctype`. `runner`
+/// runs the query that applies a user-defined configuration.
+pub(crate) fn update_vector(
+    call: &TriggerCall<'_>,
+    ctype: Ctype,
+    runner: &mut impl SqlRunner,
+) -> SqlResult<Vec<Datum>> {
     let misuse = |reason: &str| SqlError::internal(format!("tsvector_update_trigger: {reason}"));
     let row = call.new_fields().filter(|_| call.trigger.timing == TriggerTiming::Before);
     let mut row = row.ok_or_else(|| misuse("must be fired BEFORE INSERT or UPDATE for row"))?;
-    let [target, configuration, sources @ ..] = &call.trigger.arguments[..] else {
+    let [target, named, sources @ ..] = &call.trigger.arguments[..] else {
         return Err(misuse("arguments must be tsvector_field, ts_config, text_field1, ..."));
     };
     let is_vector = |ty| ty == SqlType::TsVector;
@@ -26,7 +32,7 @@ pub(crate) fn update_vector(call: &TriggerCall<'_>, ctype: Ctype) -> SqlResult<V
     let is_text = |ty: SqlType| ty.info().category == 'S';
     let sources = sources.iter().map(|name| column(call, "column", name, is_text, "a character"));
     let sources = sources.collect::<SqlResult<Vec<usize>>>()?;
-    let configuration = configuration_of(call, configuration, &row)?;
+    let configuration = configuration_of(call, named, &row)?;
     // An update of only the vector is kept, as in PostgreSQL.
     let old = call.old_fields();
     let is_changed = |at: &usize| old.as_ref().is_none_or(|old| old[*at] != row[*at]);
@@ -38,6 +44,13 @@ pub(crate) fn update_vector(call: &TriggerCall<'_>, ctype: Ctype) -> SqlResult<V
         _ => None,
     });
     let text = Datum::text(texts.collect::<Vec<_>>().join("\n"));
+    let Some(configuration) = configuration else {
+        let sql = format!("SELECT pg_catalog.to_tsvector({}, $1)", quote_literal(named));
+        let (prepared, mut rows) = (runner.prepare(&sql, &[SqlType::Text])?, Vec::<Vec<Datum>>::new());
+        runner.execute(&prepared, &[text], &mut rows)?;
+        row[target] = rows.concat().pop().unwrap_or(Datum::Null);
+        return Ok(row);
+    };
     let args = vec![
         Expr::constant(configuration, SqlType::Regconfig),
         Expr::constant(text, SqlType::Text),
@@ -70,12 +83,13 @@ fn column(
     Err(SqlError::new(SqlState::DatatypeMismatch, message))
 }
 
-fn configuration_of(call: &TriggerCall<'_>, argument: &str, row: &[Datum]) -> SqlResult<Datum> {
+/// Returns the configuration that `argument` selects for `row`, or `None` if it is not built in.
+fn configuration_of(call: &TriggerCall<'_>, argument: &str, row: &[Datum]) -> SqlResult<Option<Datum>> {
     if call.trigger.function == VECTOR_TRIGGER_COLUMN {
         let is_configuration = |ty| ty == SqlType::Regconfig;
         let at = column(call, "configuration column", argument, is_configuration, "regconfig")?;
         if !row[at].is_null() {
-            return Ok(row[at].clone());
+            return Ok(Some(row[at].clone()));
         }
         let message = format!("configuration column \"{argument}\" must not be null");
         return Err(SqlError::new(SqlState::NullValueNotAllowed, message));
@@ -85,5 +99,6 @@ fn configuration_of(call: &TriggerCall<'_>, argument: &str, row: &[Datum]) -> Sq
             format!("text search configuration name \"{argument}\" must be schema-qualified");
         return Err(SqlError::new(SqlState::InvalidParameterValue, message));
     }
-    Ok(text_search::object(SqlType::Regconfig, text_search::configuration(argument)?.oid()))
+    let built_in = text_search::configuration(argument).ok();
+    Ok(built_in.map(|found| text_search::object(SqlType::Regconfig, found.oid())))
 }

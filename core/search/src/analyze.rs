@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use basalt_fiber::preemption::retain;
 
-use crate::dictionary::{Configuration, Dictionary};
+use crate::dictionary::{Chain, Configuration};
 use crate::error::{Budget, Result};
 use crate::parser::{Parser, Token};
 use crate::query::{self, Operand, Operator, Query, Term};
@@ -14,9 +14,9 @@ use crate::vector::{self, LEXEME_BYTES_MAX, Lexeme, POSITIONS_MAX, Position};
 /// The cost of normalizing one word and recording its lexeme.
 const STEPS_PER_WORD: usize = 100;
 
-/// Returns the dictionary for `token`, or `None` if the token occupies no position.
-pub(crate) fn dictionary_of(configuration: Configuration, token: Token<'_>) -> Option<Dictionary> {
-    configuration.dictionary(token.kind).filter(|_| token.text.len() <= LEXEME_BYTES_MAX)
+/// Returns the dictionaries for `token`, or `None` if the token occupies no position.
+pub(crate) fn dictionary_of(configuration: Configuration, token: Token<'_>) -> Option<Chain> {
+    configuration.chain(token.kind).filter(|_| token.text.len() <= LEXEME_BYTES_MAX)
 }
 
 /// Calls `visit` with the lexeme of each word in `text`, or with `None` for a stop word.

@@ -1,5 +1,5 @@
-//! The built-in dictionaries, which turn words into lexemes, and the configurations, which choose a
-//! dictionary for each type of token. Their names and OIDs are those of PostgreSQL 15.
+//! The built-in dictionaries, which turn words into lexemes, and the configurations, which choose
+//! dictionaries for each type of token. The built-in names and OIDs are those of PostgreSQL 15.
 
 use std::sync::OnceLock;
 
@@ -182,10 +182,86 @@ impl Dictionary {
     }
 }
 
-/// A text search configuration: `simple`, or that of a language.
+/// The dictionaries through which a token passes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Chain {
+    /// Whether [`Dictionary::Unaccent`] comes first, which only filters the word.
+    pub removes_accents: bool,
+    /// The dictionary that yields the lexeme. It recognizes every word.
+    pub last: Dictionary,
+}
+
+impl Chain {
+    /// Returns the chain for a list of `dictionaries`, without those that no word reaches. Returns
+    /// `None` if it has only filters.
+    pub fn new(dictionaries: &[Dictionary]) -> Option<Chain> {
+        let at = dictionaries.iter().position(|of| *of != Dictionary::Unaccent)?;
+        Some(Chain { removes_accents: at > 0, last: dictionaries[at] })
+    }
+
+    pub fn dictionaries(self) -> impl Iterator<Item = Dictionary> {
+        self.removes_accents.then_some(Dictionary::Unaccent).into_iter().chain([self.last])
+    }
+
+    /// Returns the lexeme of `word`, as [`Dictionary::lexeme`] does.
+    pub fn lexeme(self, word: &str, is_c_locale: bool) -> Option<String> {
+        if self.removes_accents {
+            return self.last.lexeme(&unaccent(word), is_c_locale);
+        }
+        self.last.lexeme(word, is_c_locale)
+    }
+}
+
+/// The chain of each type of token in a user-defined configuration.
+///
+/// Each byte is 0 for a type that is not indexed, 1 for `simple`, or 2 plus the number of a language,
+/// and may have the bit [`REMOVES_ACCENTS`]. The catalog stores these numbers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Mapping([u8; TokenKind::ALL.len()]);
+
+const REMOVES_ACCENTS: u8 = 32;
+
+impl Mapping {
+    /// Returns the chain for tokens of this kind, or `None` if they are not indexed.
+    pub fn get(&self, kind: TokenKind) -> Option<Chain> {
+        let code = self.0[kind as usize - 1];
+        let last = match code % REMOVES_ACCENTS {
+            0 => return None,
+            1 => Dictionary::Simple,
+            number => Dictionary::Snowball(Language(number - 2)),
+        };
+        Some(Chain { removes_accents: code >= REMOVES_ACCENTS, last })
+    }
+
+    pub fn set(&mut self, kind: TokenKind, chain: Option<Chain>) {
+        self.0[kind as usize - 1] = chain.map_or(0, |Chain { removes_accents, last }| {
+            let number = if let Dictionary::Snowball(language) = last { language.0 + 2 } else { 1 };
+            number + if removes_accents { REMOVES_ACCENTS } else { 0 }
+        });
+    }
+
+    /// Returns the stored form, which has one printable character for each type of token.
+    pub fn to_text(self) -> String {
+        self.0.iter().map(|code| char::from(b'0' + code)).collect()
+    }
+
+    /// Reverses [`Mapping::to_text`]. Returns `None` if `text` is invalid.
+    pub fn from_text(text: &str) -> Option<Mapping> {
+        let codes = text.as_bytes().try_into().ok();
+        let codes = codes.map(|codes: [u8; TokenKind::ALL.len()]| codes.map(|of| of.wrapping_sub(b'0')))?;
+        let is_valid = |code: &u8| {
+            *code < 2 * REMOVES_ACCENTS && usize::from(code % REMOVES_ACCENTS) < LANGUAGE_COUNT + 2
+        };
+        codes.iter().all(is_valid).then_some(Mapping(codes))
+    }
+}
+
+/// A text search configuration: `simple`, that of a language, or a user-defined one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Configuration {
     language: Option<Language>,
+    /// The mapping of a user-defined configuration, which has the name and OID of `simple`.
+    own: Option<Mapping>,
     /// Whether words are recognized and normalized as in a database with the locale `C`.
     pub is_c_locale: bool,
 }
@@ -194,7 +270,19 @@ impl Configuration {
     pub const ENGLISH: Configuration = Configuration::new(Some(ENGLISH));
 
     const fn new(language: Option<Language>) -> Configuration {
-        Configuration { language, is_c_locale: false }
+        Configuration { language, own: None, is_c_locale: false }
+    }
+
+    pub fn user_defined(mapping: Mapping) -> Configuration {
+        Configuration { own: Some(mapping), ..Configuration::new(None) }
+    }
+
+    pub fn mapping(&self) -> Mapping {
+        let mut mapping = Mapping::default();
+        for (kind, ..) in TokenKind::ALL {
+            mapping.set(kind, self.chain(kind));
+        }
+        mapping
     }
 
     pub fn all() -> impl Iterator<Item = Configuration> {
@@ -214,9 +302,12 @@ impl Configuration {
         self.language.map_or("simple", Language::name)
     }
 
-    /// Returns the dictionary for tokens of this kind, or `None` if they are not indexed.
-    pub fn dictionary(self, kind: TokenKind) -> Option<Dictionary> {
+    /// Returns the chain for tokens of this kind, or `None` if they are not indexed.
+    pub fn chain(&self, kind: TokenKind) -> Option<Chain> {
         use TokenKind as K;
+        if let Some(mapping) = &self.own {
+            return mapping.get(kind);
+        }
         let language = match kind {
             K::Blank | K::Tag | K::Protocol | K::Entity => return None,
             // The ASCII words of a Hindi or Russian text are usually English.
@@ -230,6 +321,7 @@ impl Configuration {
             }
             _ => None,
         };
-        Some(language.map_or(Dictionary::Simple, Dictionary::Snowball))
+        let last = language.map_or(Dictionary::Simple, Dictionary::Snowball);
+        Some(Chain { removes_accents: false, last })
     }
 }

@@ -51,6 +51,9 @@ pub struct FunctionDef {
 /// A user-defined operator or cast, which is another way to call a function. It is stored as a
 /// routine, so that it has an owner and dependencies like one. Its two parameters are the operands, or
 /// the source and the target of the cast.
+///
+/// A text search configuration is stored in the same way. It has no parameters and no function, and
+/// its `query` is the text of its [mapping](FunctionDef::search_mapping).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Alias {
     pub kind: AliasKind,
@@ -65,6 +68,7 @@ pub enum AliasKind {
     ImplicitCast,
     AssignmentCast,
     ExplicitCast,
+    SearchConfiguration,
 }
 
 /// The way in which an aggregate computes its result (PostgreSQL manual, "User-Defined
@@ -332,13 +336,27 @@ impl FunctionDef {
     }
 
     pub fn is_cast(&self) -> bool {
-        self.alias.is_some_and(|alias| alias.kind != AliasKind::Operator)
+        self.alias.is_some() && !self.is_operator() && !self.is_search_configuration()
     }
 
-    /// Returns `function`, `procedure`, `operator` or `cast`, for messages.
+    pub fn is_operator(&self) -> bool {
+        self.alias.is_some_and(|alias| alias.kind == AliasKind::Operator)
+    }
+
+    pub fn is_search_configuration(&self) -> bool {
+        self.alias.is_some_and(|alias| alias.kind == AliasKind::SearchConfiguration)
+    }
+
+    /// Returns the mapping of a text search configuration, or `None` for any other routine.
+    pub fn search_mapping(&self) -> Option<crate::text_search::Mapping> {
+        crate::text_search::Mapping::from_text(&self.query).filter(|_| self.is_search_configuration())
+    }
+
+    /// Returns the kind of the routine for messages, such as `procedure` or `cast`.
     pub fn noun(&self) -> &'static str {
         match self.alias {
             Some(_) if self.is_cast() => "cast",
+            Some(_) if self.is_search_configuration() => "text search configuration",
             Some(_) => "operator",
             None if self.is_procedure => "procedure",
             None => "function",
@@ -354,6 +372,7 @@ impl FunctionDef {
                     self.arguments(ArgumentStyle::TypesOnly).replace(", ", " to ")
                 )
             }
+            Some(_) if self.is_search_configuration() => format!("{} {}", self.noun(), self.name),
             Some(_) => format!("operator {}", self.signature()),
             None => format!("function {}", self.signature()),
         }
@@ -563,6 +582,6 @@ wire_struct!(FunctionDef {
     alias,
 });
 wire_struct!(Alias { kind, function });
-wire_tags!(AliasKind { Operator = 0, ImplicitCast = 1, AssignmentCast = 2, ExplicitCast = 3 });
+wire_tags!(AliasKind { Operator = 0, ImplicitCast = 1, AssignmentCast = 2, ExplicitCast = 3, SearchConfiguration = 4 });
 wire_tags!(ParallelSafety { Unsafe = 0, Restricted = 1, Safe = 2 });
 wire_struct!(PlannerHints { cost, rows, parallel, is_leakproof });

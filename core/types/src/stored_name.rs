@@ -97,7 +97,8 @@ pub fn referenced_oids(text: &str) -> impl Iterator<Item = u32> {
 }
 
 /// Replaces each reference in `text` with `name(oid)`, or with its stored name if that is `None`.
-/// A reference to an operator becomes its plain name.
+/// A reference to an operator becomes its plain name. A text search configuration is stored as a call
+/// without arguments, which is replaced as a whole if its name is a `regconfig` literal.
 pub fn display(text: &str, name: impl Fn(u32) -> Option<String>) -> String {
     let plain = with_operator_schemas(text, |_| None);
     let text = plain.as_str();
@@ -105,8 +106,12 @@ pub fn display(text: &str, name: impl Fn(u32) -> Option<String>) -> String {
     for found in references(text) {
         let Some(before) = text.get(from..found.start) else { continue };
         result.push_str(before);
-        result.push_str(name(found.oid).as_deref().unwrap_or(&text[found.name.clone()]));
+        let shown = name(found.oid);
+        result.push_str(shown.as_deref().unwrap_or(&text[found.name.clone()]));
         from = found.name.end;
+        if shown.is_some_and(|shown| shown.starts_with('\'')) && text[from..].starts_with("()") {
+            from += "()".len();
+        }
     }
     result + &text[from..]
 }

@@ -1,7 +1,7 @@
 //! The SQL types and settings of text search. The algorithms are in [`basalt_search`].
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-pub use basalt_search::dictionary::{Configuration, Dictionary};
+pub use basalt_search::dictionary::{Chain, Configuration, Dictionary, Mapping};
 pub use basalt_search::parser::TokenKind;
 use basalt_search::query::Query;
 use basalt_search::vector::{self, Vector};
@@ -11,6 +11,10 @@ use crate::{Datum, SqlType};
 
 /// The OID of the parser `default`, which is the only one.
 pub const PARSER_OID: u32 = 3722;
+
+/// The OID of a `regconfig` constant that stands for a user-defined configuration. Its name is the
+/// [text of the mapping](Mapping::to_text), so that it can be evaluated without the catalog.
+pub const MAPPING_OID: u32 = u32::MAX;
 
 /// Converts an error of the search library.
 pub fn sql_error(error: basalt_search::Error) -> SqlError {
@@ -76,7 +80,8 @@ fn built_in_name(text: &str) -> Option<String> {
     schema.is_none_or(|schema| schema == "pg_catalog").then_some(name)
 }
 
-/// Looks up a configuration by its name, which may be qualified. Fails with `42704` if there is none.
+/// Looks up a built-in configuration by its name, which may be qualified. Fails with `42704` if there
+/// is none.
 pub fn configuration(text: &str) -> SqlResult<Configuration> {
     let name = built_in_name(text);
     let found = Configuration::all().find(|known| Some(known.name()) == name.as_deref());
@@ -89,8 +94,9 @@ pub fn check_parser(text: &str) -> SqlResult<()> {
     found.map(drop).ok_or_else(|| undefined("parser", text))
 }
 
-/// Parses a value of `regconfig` or `regdictionary`, which is a name or an OID.
-pub(crate) fn parse_object(ty: SqlType, text: &str) -> SqlResult<Datum> {
+/// Parses a value of `regconfig` or `regdictionary`, which is a name or an OID. Fails with `42704`
+/// unless the name is that of a built-in object.
+pub fn parse_object(ty: SqlType, text: &str) -> SqlResult<Datum> {
     let oid = match text.parse() {
         Ok(oid) => oid,
         Err(_) if text == "-" => 0,

@@ -565,11 +565,11 @@ impl<'a> Resolver<'a> {
         if let Some(schema) = self.catalog.namespaces.by_id(NamespaceId(id.0)) {
             return format!("schema {}", schema.name);
         }
-        let function = || self.catalog.functions.by_oid(id.0).map(|def| def.signature());
+        let function = || self.catalog.functions.by_oid(id.0).map(|def| def.description());
         match (self.catalog.tables.get(id), self.catalog.types.by_oid(id.0)) {
             (Some(table), _) => describe_relation(table),
             (None, Some(def)) => format!("{} {}", def.noun(), def.name()),
-            (None, None) => format!("function {}", function().unwrap_or_default()),
+            (None, None) => function().unwrap_or_default(),
         }
     }
 

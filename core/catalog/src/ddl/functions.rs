@@ -46,7 +46,7 @@ impl Functions {
         self.iter().filter(|def| def.alias.is_none())
     }
 
-    /// Iterates over the operators and casts.
+    /// Iterates over the operators, casts and text search configurations.
     pub fn aliases(&self) -> impl Iterator<Item = &Arc<FunctionDef>> {
         self.aliases.iter().filter_map(|oid| self.by_oid(*oid))
     }
@@ -124,7 +124,7 @@ impl Resolver<'_> {
             }
             Some(_) => {
                 let message = match def.alias {
-                    Some(_) => format!("operator {} already exists", def.name),
+                    Some(_) => format!("{} {} already exists", def.noun(), def.name),
                     None => {
                         format!("function \"{}\" already exists with same argument types", def.name)
                     }
@@ -262,7 +262,7 @@ fn check_not_inlined(
     } else {
         return Ok(());
     };
-    let message = format!("cannot change function {} because {user} uses it", existing.signature());
+    let message = format!("cannot change {} because {user} uses it", existing.description());
     Err(SqlError::new(SqlState::FeatureNotSupported, message).with_hint(
         "Drop the constraint, index or generated column first, and add it again afterward.",
     ))
@@ -277,7 +277,7 @@ fn check_replaceable(existing: &FunctionDef, new: &FunctionDef) -> SqlResult<()>
             .with_hint(format!("Use DROP {kind} {} first.", existing.signature())))
     };
     if existing.is_procedure != new.is_procedure
-        || existing.alias.is_some()
+        || existing.alias != new.alias
         || existing.aggregate.is_some() != new.aggregate.is_some()
     {
         let kind = if existing.aggregate.is_some() { "an aggregate" } else { "a" };

@@ -37,6 +37,8 @@ pub(super) struct Resolution {
     pub relations: BTreeMap<u32, Relation>,
     /// The function of each user-defined operator, by the first token of its right operand.
     pub operators: BTreeMap<u32, QualifiedName>,
+    /// The stored name of each user-defined text search configuration, by its first token.
+    pub configurations: BTreeMap<u32, QualifiedName>,
     /// The columns and parameters, by the first part of their names.
     pub references: BTreeMap<u32, Reference>,
     /// The `FROM` items that are used as a whole row.

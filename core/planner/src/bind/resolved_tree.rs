@@ -65,6 +65,9 @@ impl Binder<'_> {
         if !resolution.operators.is_empty() {
             definition.visit(&mut |node| replace_operator(node, &resolution.operators));
         }
+        if !resolution.configurations.is_empty() {
+            definition.visit(&mut |node| replace_configuration(node, &resolution.configurations));
+        }
         let mut literals = BTreeMap::new();
         for tracked in self.exprs.tracked_literals() {
             let needs = &mut resolution.dependencies;
@@ -149,6 +152,22 @@ fn replace_operator(node: NodeMut<'_>, operators: &BTreeMap<u32, QualifiedName>)
     {
         let call = basalt_ast::Function::new(name.clone(), vec![left.take(), right.take()]);
         *expr = Expr::Function(Box::new(call));
+    }
+}
+
+/// Replaces the first argument of the call `node` with a call without arguments if it names one of the
+/// text search `configurations`.
+fn replace_configuration(node: NodeMut<'_>, configurations: &BTreeMap<u32, QualifiedName>) {
+    let args = match node {
+        NodeMut::Expr(Expr::Function(call)) => &mut call.args.exprs,
+        NodeMut::Table(TableFactor { source: TableSource::Function { args, .. }, .. }) => &mut args.exprs,
+        _ => return,
+    };
+    if let Some(first) = args.first_mut()
+        && !first.span().is_empty()
+        && let Some(name) = configurations.get(&first.span().start)
+    {
+        *first = Expr::Function(Box::new(basalt_ast::Function::new(name.clone(), Vec::new())));
     }
 }
 

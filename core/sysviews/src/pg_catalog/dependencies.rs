@@ -39,6 +39,7 @@ const PG_LANGUAGE: u32 = 2612;
 const PG_OPCLASS: u32 = 2616;
 const PG_OPERATOR: u32 = 2617;
 const PG_CAST: u32 = 2605;
+const PG_TS_CONFIG: u32 = 3602;
 pub(super) const PG_PUBLICATION: u32 = 6104;
 pub(super) const PG_PUBLICATION_REL: u32 = 6106;
 pub(super) const PG_PUBLICATION_NAMESPACE: u32 = 6237;
@@ -76,6 +77,7 @@ impl Address {
     fn of_function(def: &FunctionDef) -> Address {
         let class = match def.alias {
             Some(_) if def.is_cast() => PG_CAST,
+            Some(_) if def.is_search_configuration() => PG_TS_CONFIG,
             Some(_) => PG_OPERATOR,
             None => PG_PROC,
         };
@@ -211,6 +213,9 @@ impl<'a> Dependencies<'a> {
         for oid in oids.into_iter().collect::<BTreeSet<u32>>() {
             let referenced = match catalog.types.by_oid(oid) {
                 _ if catalog.by_id(TableId(oid)).is_some() => Address::new(PG_CLASS, oid),
+                _ if catalog.functions.by_oid(oid).is_some_and(|def| def.is_search_configuration()) => {
+                    Address::new(PG_TS_CONFIG, oid)
+                }
                 _ if catalog.functions.by_oid(oid).is_some() => Address::new(PG_PROC, oid),
                 Some(def) => Address::of_type(def),
                 None if catalog.namespaces.by_id(NamespaceId(oid)).is_some() => {

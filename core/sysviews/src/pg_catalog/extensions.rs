@@ -7,7 +7,7 @@ use basalt_catalog::roles::ADMIN;
 use basalt_expr::aggregate::AGGREGATES;
 use basalt_expr::function;
 use basalt_types::extension::Extension;
-use basalt_types::text_search::{Configuration, Dictionary, PARSER_OID, TokenKind};
+use basalt_types::text_search::{Chain, Configuration, Dictionary, PARSER_OID, TokenKind};
 use basalt_types::{Datum, SqlType};
 
 use super::{PG_CATALOG_OID, operator_classes, schema_oid};
@@ -120,23 +120,33 @@ pub(super) fn available_versions(view: &VirtualTableContext<'_>) -> Rows {
 }
 
 /// Returns the rows of `pg_ts_config`.
-pub(super) fn configurations(_: &VirtualTableContext<'_>) -> Rows {
-    let row = |of: Configuration| {
-        let rest = [PG_CATALOG_OID, ADMIN.0, PARSER_OID].map(Datum::Oid);
-        [Datum::Oid(of.oid()), text(of.name())].into_iter().chain(rest).collect()
+pub(super) fn configurations(view: &VirtualTableContext<'_>) -> Rows {
+    let catalog = &view.ring.catalog;
+    let row = |oid: u32, name: &str, schema: u32, owner: u32| -> Vec<Datum> {
+        let rest = [schema, owner, PARSER_OID].map(Datum::Oid);
+        [Datum::Oid(oid), text(name)].into_iter().chain(rest).collect()
     };
-    Configuration::all().map(row).collect()
+    let built_in = Configuration::all().map(|of| row(of.oid(), of.name(), PG_CATALOG_OID, ADMIN.0));
+    let own = catalog.functions.aliases().filter(|def| def.is_search_configuration());
+    let own = own.map(|def| row(def.oid, &def.name, schema_oid(catalog, &def.schema), def.owner.0));
+    built_in.chain(own).collect()
 }
 
 /// Returns the rows of `pg_ts_config_map`.
-pub(super) fn mappings(_: &VirtualTableContext<'_>) -> Rows {
-    let rows = Configuration::all().flat_map(|of| {
-        TokenKind::ALL.into_iter().filter_map(move |(kind, ..)| {
-            let dictionary = Datum::Oid(of.dictionary(kind)?.oid());
-            Some(vec![Datum::Oid(of.oid()), Datum::Int4(kind.id()), Datum::Int4(1), dictionary])
-        })
-    });
-    rows.collect()
+pub(super) fn mappings(view: &VirtualTableContext<'_>) -> Rows {
+    let own = view.ring.catalog.functions.aliases();
+    let own = own.filter_map(|def| Some((def.oid, def.search_mapping()?)));
+    let mut rows = Vec::new();
+    for (oid, mapping) in Configuration::all().map(|of| (of.oid(), of.mapping())).chain(own) {
+        for (kind, ..) in TokenKind::ALL {
+            let dictionaries = mapping.get(kind).into_iter().flat_map(Chain::dictionaries);
+            rows.extend((1..).zip(dictionaries).map(|(number, dictionary)| {
+                let [kind, number] = [kind.id(), number].map(Datum::Int4);
+                vec![Datum::Oid(oid), kind, number, Datum::Oid(dictionary.oid())]
+            }));
+        }
+    }
+    rows
 }
 
 /// Returns the rows of `pg_ts_dict`.

@@ -103,7 +103,7 @@ pub(super) fn operators(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         let function = if let OperatorAction::Call(called) = of.action { called.oid } else { 0 };
         [function, operand_oid(of.left)].into_iter().all(|oid| installed.provides(oid))
     };
-    let own = view.ring.catalog.functions.aliases().filter(|def| !def.is_cast());
+    let own = view.ring.catalog.functions.aliases().filter(|def| def.is_operator());
     all().filter(exists).map(row).chain(own.map(|def| user_operator_row(view, def))).collect()
 }
 

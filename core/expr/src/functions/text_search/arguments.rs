@@ -6,7 +6,7 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_fiber::preemption::Charging;
 use basalt_search::query::Query;
 use basalt_search::vector::Vector;
-use basalt_types::text_search::{Configuration, sql_error};
+use basalt_types::text_search::{Configuration, MAPPING_OID, Mapping, sql_error};
 use basalt_types::{Datum, SqlType};
 
 use crate::context::EvalContext;
@@ -83,8 +83,11 @@ pub fn configured<'a>(
     context: &EvalContext,
 ) -> SqlResult<(Configuration, &'a [Datum])> {
     let (mut configuration, rest) = match args {
-        [Datum::Object { oid, .. }, rest @ ..] => {
-            let found = Configuration::by_oid(*oid);
+        [Datum::Object { oid, name }, rest @ ..] => {
+            let found = match *oid {
+                MAPPING_OID => Mapping::from_text(name).map(Configuration::user_defined),
+                oid => Configuration::by_oid(oid),
+            };
             (found.ok_or_else(|| no_such_object("configuration", *oid))?, rest)
         }
         _ => (context.session.current_style().search.configuration, args),

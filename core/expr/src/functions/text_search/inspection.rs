@@ -3,7 +3,7 @@
 use basalt_base::SqlResult;
 use basalt_search::parser::{Parser, Token, TokenKind};
 use basalt_search::vector::Entry;
-use basalt_types::text_search::{self, Configuration, Dictionary, PARSER_OID, sql_error};
+use basalt_types::text_search::{self, Chain, Configuration, Dictionary, PARSER_OID, sql_error};
 use basalt_types::{Datum, SqlType};
 
 use super::arguments::{
@@ -81,17 +81,22 @@ fn debug(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
 }
 
 fn debug_fields(configuration: Configuration, token: Token<'_>) -> Vec<Datum> {
-    let dictionary = configuration.dictionary(token.kind);
-    let name = dictionary.map(|dictionary| text_search::object(DICTIONARY, dictionary.oid()));
+    let (chain, is_c_locale) = (configuration.chain(token.kind), configuration.is_c_locale);
+    let name = |dictionary: Dictionary| text_search::object(DICTIONARY, dictionary.oid());
+    let dictionaries = || chain.into_iter().flat_map(Chain::dictionaries);
+    // As in PostgreSQL, a filter that changes the word is shown as having recognized it.
+    let mut results = dictionaries().map(|dictionary| {
+        (name(dictionary), lexize(dictionary, token.text, is_c_locale))
+    });
+    let (first, lexemes) =
+        results.find(|(_, lexemes)| !lexemes.is_null()).unwrap_or((Datum::Null, Datum::Null));
     vec![
         Datum::text(token.kind.alias()),
         Datum::text(token.kind.description()),
         Datum::text(token.text),
-        Datum::Array(name.iter().cloned().collect()),
-        name.unwrap_or(Datum::Null),
-        dictionary.map_or(Datum::Null, |dictionary| {
-            lexize(dictionary, token.text, configuration.is_c_locale)
-        }),
+        Datum::Array(dictionaries().map(name).collect()),
+        first,
+        lexemes,
     ]
 }
 

@@ -27,6 +27,7 @@ mod partition_recursion;
 mod policy;
 mod publication;
 mod routine_definition;
+mod search_configuration;
 mod sequence;
 mod storage_parameters;
 mod subscription;

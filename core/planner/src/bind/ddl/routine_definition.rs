@@ -29,6 +29,9 @@ impl DdlBinder<'_, '_> {
             FunctionStmt::Create(create) => self.create_function(create),
             FunctionStmt::CreateAggregate(create) => self.create_aggregate(create),
             FunctionStmt::Alias(stmt) => self.alias_statement(stmt),
+            FunctionStmt::SearchConfiguration(name, action) => {
+                self.configuration_statement(name, action)
+            }
             FunctionStmt::Drop { functions, if_exists, cascade, kind } => {
                 let (oids, notices) = self.functions_named(functions, *if_exists, *kind)?;
                 let cascade = *cascade;
@@ -268,8 +271,13 @@ impl DdlBinder<'_, '_> {
                     != (new.query.trim(), &new.tree, new.is_strict)
         };
         let old = catalog.functions(&new.schema, &new.name).into_iter().find(is_changed);
+        old.map_or_else(|| Ok(Vec::new()), |old| self.rebuilds_for(old.oid))
+    }
+
+    /// Returns the statements that rebuild the indexes that use the routine `oid`.
+    pub(super) fn rebuilds_for(&self, oid: u32) -> SqlResult<Vec<(UserId, String)>> {
         let mut statements = Vec::new();
-        for table in old.map_or_else(Vec::new, |old| catalog.tables_indexed_by(old.oid)) {
+        for table in self.context.catalog.tables_indexed_by(oid) {
             self.check_new_syntax("changing a function that an index uses")?;
             let (schema, name) = (quote_identifier(&table.schema), quote_identifier(&table.name));
             statements

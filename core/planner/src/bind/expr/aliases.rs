@@ -22,7 +22,7 @@ impl Binder<'_> {
         symbol: &str,
     ) -> Vec<Arc<FunctionDef>> {
         let mut found = self.context.catalog.aliases();
-        found.retain(|def| def.name == symbol);
+        found.retain(|def| def.is_operator() && def.name == symbol);
         if found.is_empty() {
             return found;
         }
@@ -133,7 +133,7 @@ impl Binder<'_> {
                 Some(AliasKind::ImplicitCast) => CastContext::Implicit,
                 Some(AliasKind::AssignmentCast) => CastContext::Assignment,
                 Some(AliasKind::ExplicitCast) => CastContext::Explicit,
-                Some(AliasKind::Operator) | None => return false,
+                Some(AliasKind::Operator | AliasKind::SearchConfiguration) | None => return false,
             };
             needed <= context && def.types() == types && def.domains().next().is_none()
         };

@@ -206,7 +206,8 @@ impl Binder<'_> {
         let mut args = Vec::with_capacity(arguments.exprs.len());
         let first_mark = at.marks.len();
         let first = arguments.exprs.first().map(|arg| arg.span());
-        for arg in &arguments.exprs {
+        args.extend(self.configuration_argument(&name.name, &arguments.exprs)?);
+        for arg in &arguments.exprs[args.len()..] {
             if let ("normalize", [_], ast::Expr::Identifier(word)) = (&*name.name, &args[..], arg)
                 && let Some(form) =
                     NORMAL_FORMS.iter().find(|form| form.eq_ignore_ascii_case(&word.value))

@@ -13,6 +13,7 @@ pub(super) mod result_domain;
 pub(super) mod row_comparison;
 pub(super) mod row_domains;
 pub(super) mod row_values;
+mod search_configuration;
 pub(super) mod sequence;
 pub(super) mod set_returning;
 pub(super) mod sql_defined;

@@ -293,7 +293,8 @@ impl Binder<'_> {
         }
         let mut at = ExprBinder::new(left_scope, "FROM");
         let mut args = Vec::with_capacity(call.args.len());
-        for arg in call.args {
+        args.extend(self.configuration_argument(&call.name, call.args)?);
+        for arg in &call.args[args.len()..] {
             args.push(self.expr(arg, &mut at)?);
         }
         self.check_populated_type(&call.name, call.args, &args, &at)?;

@@ -67,6 +67,10 @@ impl RingFunctions<'_> {
 
     fn object_display_name(&self, oid: u32) -> Option<String> {
         let catalog = &self.ring.catalog;
+        if let Some(def) = catalog.functions.by_oid(oid).filter(|def| def.is_search_configuration()) {
+            let name = format!("{}.{}", quote_identifier(&def.schema), quote_identifier(&def.name));
+            return Some(format!("{}::regconfig", basalt_types::quote_literal(&name)));
+        }
         let (schema, name, is_visible) = if let Some(def) = catalog.types.by_oid(oid) {
             let is_visible = match def.collation() {
                 Some(_) => self.collation_is_visible(oid),
