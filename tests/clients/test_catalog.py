@@ -45,10 +45,6 @@ INTENDED = {
         r"pg_attribute\.(atttypid|attlen|attbyval|attstorage|attalign|attcollation|format_type.*): "
         r"shop.(apart|by_(hash|tags|profile|trigram|words)) \d",
     ],
-    "An exclusion constraint is built as a B-tree.": [
-        r"pg_index\.indclass: shop.apart",
-        r"pg_depend\.missing: pg_class shop.apart 0 pg_opclass .*",
-    ],
     "Operators are listed for each range type, and not for anyrange.": [
         r"pg_constraint\.conexclop: .*",
     ],

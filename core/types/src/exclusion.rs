@@ -2,7 +2,8 @@
 //!
 //! Both forbid two rows to conflict, without storage ever relying on it. A deferrable key is an
 //! exclusion constraint whose operators are all `=`. Each has an ordinary, nonunique index, which
-//! begins with the columns that are compared for equality:
+//! begins with the columns that are compared for equality. It is [inverted](crate::inverted) if the
+//! constraint tests for an overlap and GiST has a class for each column, and otherwise a B-tree:
 //!
 //! ```text
 //!   EXCLUDE USING gist (during WITH &&, room WITH =)        index (room, during)

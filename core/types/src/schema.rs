@@ -396,6 +396,16 @@ impl IndexDef {
         }
     }
 
+    /// Returns the access method, with any operator classes in the order of
+    /// [`IndexDef::written_columns`].
+    pub fn written_method(&self) -> IndexMethod {
+        let (IndexMethod::Inverted(inverted), Some(of)) = (self.method, &self.exclusion) else {
+            return self.method;
+        };
+        let classes = of.elements.iter().filter_map(|at| inverted.classes().nth(at.position.into()));
+        IndexMethod::Inverted(InvertedIndex::new(&Vec::from_iter(classes), inverted.method))
+    }
+
     /// Returns the key columns as declared, excluding the predicate column of a partial index.
     pub fn declared_columns(&self) -> &[IndexColumn] {
         &self.columns[usize::from(self.is_partial)..]

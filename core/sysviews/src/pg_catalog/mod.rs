@@ -219,7 +219,7 @@ pub fn visible_indexes(table: &TableDef) -> Vec<IndexInfo<'_>> {
         columns: i.written_columns(),
         predicate: i.predicate(),
         include: &i.include,
-        method: i.method,
+        method: i.written_method(),
         method_name: i.method_name(),
         options: &i.options,
     }));

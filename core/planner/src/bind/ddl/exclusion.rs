@@ -8,6 +8,7 @@ use basalt_expr::Expr;
 use basalt_parser::{Constraint, ExcludeConstraint};
 use basalt_types::SqlType;
 use basalt_types::exclusion::{Exclusion, ExclusionElement, ExclusionKind};
+use basalt_types::inverted::{InvertedIndex, InvertedMethod, OperatorClass};
 use basalt_types::schema::{ColumnIndex, IndexMethod};
 
 use super::DdlBinder;
@@ -32,11 +33,11 @@ impl DdlBinder<'_, '_> {
             .elements
             .iter()
             .map(|(key, operator)| self.exclusion_element(key, operator, kind, table));
-        let bound: Vec<(IndexKeyRequest, String)> = bound.collect::<SqlResult<_>>()?;
-        // The index can look up only the equal columns, so they come first.
+        let bound: Vec<(IndexKeyRequest, String, SqlType)> = bound.collect::<SqlResult<_>>()?;
+        // A B-tree can look up only the equal columns, so they come first.
         let mut order: Vec<usize> = (0..bound.len()).collect();
         order.sort_by_key(|at| bound[*at].1 != "=");
-        let element = |(at, (_, operator)): (usize, &(IndexKeyRequest, String))| ExclusionElement {
+        let element = |(at, (_, operator, _)): (usize, &(IndexKeyRequest, String, SqlType))| ExclusionElement {
             position: order.iter().position(|of| *of == at).unwrap_or(at) as u16,
             operator: operator.clone(),
         };
@@ -45,7 +46,9 @@ impl DdlBinder<'_, '_> {
         let predicate = stmt.predicate.as_ref().map(|predicate| {
             self.encode_index_expression(|binder| binder.index_predicate(predicate, table))
         });
+        let compared = Vec::from_iter(order.iter().map(|at| (bound[*at].1.as_str(), bound[*at].2)));
         let index = CreateIndexRequest {
+            method: self.overlap_index(&compared).map_or(IndexMethod::Tree, IndexMethod::Inverted),
             columns: order.iter().map(|at| bound[*at].0.clone()).collect(),
             predicate: predicate.transpose()?,
             include: stmt.include.clone(),
@@ -55,14 +58,37 @@ impl DdlBinder<'_, '_> {
         Ok(())
     }
 
-    /// Binds one element of a constraint of `kind`, and returns its key and its operator.
+    /// Returns the inverted index for a constraint with these operators and types of `elements`.
+    /// Returns `None` if none tests for an overlap, or if one has no operator class.
+    fn overlap_index(&self, elements: &[(&str, SqlType)]) -> Option<InvertedIndex> {
+        let (method, exprs) = (InvertedMethod::Gist, &self.exprs);
+        let is_overlap = |operator: &str| matches!(operator, "&&" | "-|-");
+        let is_available = |class: &OperatorClass| {
+            class.exists_for(method)
+                && class.since() <= exprs.cluster_format
+                && class.extension(method).is_none_or(|extension| exprs.installed.contains(extension))
+        };
+        let mut classes = Vec::with_capacity(elements.len());
+        for (operator, ty) in elements {
+            let is_scalar = !is_overlap(operator) && OperatorClass::Scalar.accepts(*ty);
+            let fits = |class: &OperatorClass| {
+                class.accepts(*ty) && (*class == OperatorClass::Scalar) == is_scalar
+            };
+            classes.push(OperatorClass::all().filter(is_available).find(fits)?);
+        }
+        let index = InvertedIndex::new(&classes, method);
+        let has_overlap = elements.iter().any(|(operator, _)| is_overlap(operator));
+        (has_overlap && index.classes().count() == classes.len()).then_some(index)
+    }
+
+    /// Binds one element of a constraint of `kind`, and returns its key, its operator and its type.
     fn exclusion_element(
         &mut self,
         key: &ast::Expr,
         operator: &str,
         kind: ExclusionKind,
         table: &CreateTableRequest,
-    ) -> SqlResult<(IndexKeyRequest, String)> {
+    ) -> SqlResult<(IndexKeyRequest, String, SqlType)> {
         let (column, expression, ty) = match key.without_parens() {
             ast::Expr::Identifier(ident) => {
                 let column = &table.columns[usize::from(self.table_column(ident, table)?)];
@@ -80,6 +106,7 @@ impl DdlBinder<'_, '_> {
         Ok((
             IndexKeyRequest { column, expression, descending: false, nulls_first: false },
             operator.to_owned(),
+            ty,
         ))
     }
 }
