@@ -87,7 +87,10 @@ pub fn read_datum(r: &mut Reader, ty: SqlType) -> CodecResult<Datum> {
     if ty == SqlType::Regconfig
         && let Some(mapping) = bytes.strip_prefix(&MAPPING_OID.to_be_bytes())
     {
-        return Ok(Datum::Object { oid: MAPPING_OID, name: String::from_utf8_lossy(mapping).into() });
+        return Ok(Datum::Object {
+            oid: MAPPING_OID,
+            name: String::from_utf8_lossy(mapping).into(),
+        });
     }
     binary_format::decode(ty, &bytes).or(invalid("invalid value for its type"))
 }

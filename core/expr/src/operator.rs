@@ -374,7 +374,11 @@ fn calls_by_type(name: &str, installed: ExtensionSet) -> impl Iterator<Item = Op
 }
 
 /// Returns the operator `name` that calls `function`, with the types of `family` if it is polymorphic.
-fn call_in_family(name: &'static str, function: &'static Function, family: &RangeFamily) -> Operator {
+fn call_in_family(
+    name: &'static str,
+    function: &'static Function,
+    family: &RangeFamily,
+) -> Operator {
     Operator {
         name,
         left: (function.args.len() == 2).then(|| family.resolve(function.args[0])),

@@ -60,8 +60,7 @@ pub fn resolve_operator(
     let operands = |left: Option<SqlType>, right| left.into_iter().chain([right]).collect();
     let given: Vec<SqlType> = operands(left, right);
     let candidates: Vec<(Operator, Vec<SqlType>)> =
-        all().map(|o| (o, operands(o.left, o.right)))
-            .collect();
+        all().map(|o| (o, operands(o.left, o.right))).collect();
     match choose_overload(candidates, &given, &operands(assumed.0, assumed.1)) {
         OverloadChoice::One(operator) => Ok(operator),
         OverloadChoice::None

@@ -46,7 +46,8 @@ pub(crate) fn update_vector(
     let text = Datum::text(texts.collect::<Vec<_>>().join("\n"));
     let Some(configuration) = configuration else {
         let sql = format!("SELECT pg_catalog.to_tsvector({}, $1)", quote_literal(named));
-        let (prepared, mut rows) = (runner.prepare(&sql, &[SqlType::Text])?, Vec::<Vec<Datum>>::new());
+        let (prepared, mut rows) =
+            (runner.prepare(&sql, &[SqlType::Text])?, Vec::<Vec<Datum>>::new());
         runner.execute(&prepared, &[text], &mut rows)?;
         row[target] = rows.concat().pop().unwrap_or(Datum::Null);
         return Ok(row);
@@ -84,7 +85,11 @@ fn column(
 }
 
 /// Returns the configuration that `argument` selects for `row`, or `None` if it is not built in.
-fn configuration_of(call: &TriggerCall<'_>, argument: &str, row: &[Datum]) -> SqlResult<Option<Datum>> {
+fn configuration_of(
+    call: &TriggerCall<'_>,
+    argument: &str,
+    row: &[Datum],
+) -> SqlResult<Option<Datum>> {
     if call.trigger.function == VECTOR_TRIGGER_COLUMN {
         let is_configuration = |ty| ty == SqlType::Regconfig;
         let at = column(call, "configuration column", argument, is_configuration, "regconfig")?;

@@ -248,7 +248,8 @@ impl Mapping {
     /// Reverses [`Mapping::to_text`]. Returns `None` if `text` is invalid.
     pub fn from_text(text: &str) -> Option<Mapping> {
         let codes = text.as_bytes().try_into().ok();
-        let codes = codes.map(|codes: [u8; TokenKind::ALL.len()]| codes.map(|of| of.wrapping_sub(b'0')))?;
+        let codes =
+            codes.map(|codes: [u8; TokenKind::ALL.len()]| codes.map(|of| of.wrapping_sub(b'0')))?;
         let is_valid = |code: &u8| {
             *code < 2 * REMOVES_ACCENTS && usize::from(code % REMOVES_ACCENTS) < LANGUAGE_COUNT + 2
         };

@@ -349,7 +349,8 @@ impl FunctionDef {
 
     /// Returns the mapping of a text search configuration, or `None` for any other routine.
     pub fn search_mapping(&self) -> Option<crate::text_search::Mapping> {
-        crate::text_search::Mapping::from_text(&self.query).filter(|_| self.is_search_configuration())
+        crate::text_search::Mapping::from_text(&self.query)
+            .filter(|_| self.is_search_configuration())
     }
 
     /// Returns the kind of the routine for messages, such as `procedure` or `cast`.

@@ -402,7 +402,8 @@ impl IndexDef {
         let (IndexMethod::Inverted(inverted), Some(of)) = (self.method, &self.exclusion) else {
             return self.method;
         };
-        let classes = of.elements.iter().filter_map(|at| inverted.classes().nth(at.position.into()));
+        let classes =
+            of.elements.iter().filter_map(|at| inverted.classes().nth(at.position.into()));
         IndexMethod::Inverted(InvertedIndex::new(&Vec::from_iter(classes), inverted.method))
     }
 

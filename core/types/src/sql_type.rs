@@ -417,7 +417,9 @@ impl SqlType {
             | SqlType::PgSnapshotArray
             | SqlType::TxidSnapshot
             | SqlType::TxidSnapshotArray => FormatVersion(3),
-            SqlType::Xml | SqlType::Cid | SqlType::Range(_) | SqlType::RangeArray(_) => FormatVersion(4),
+            SqlType::Xml | SqlType::Cid | SqlType::Range(_) | SqlType::RangeArray(_) => {
+                FormatVersion(4)
+            }
             _ => {
                 self.extension().map_or(FormatVersion::BASE, |extension| extension.manifest().since)
             }
@@ -579,7 +581,9 @@ impl SqlType {
     pub fn name(self) -> Cow<'static, str> {
         match (self.built_in(), self) {
             (Some(built_in), _) => built_in.name.into(),
-            (None, SqlType::Enum(_) | SqlType::Composite(_) | SqlType::Range(_)) => self.defined_name().into(),
+            (None, SqlType::Enum(_) | SqlType::Composite(_) | SqlType::Range(_)) => {
+                self.defined_name().into()
+            }
             (None, _) => format!("_{}", self.defined_name()).into(),
         }
     }

@@ -27,7 +27,9 @@ use crate::catalog::Catalog;
 pub(super) fn with_definition(ty: SqlType, current: SqlType) -> SqlType {
     match ty {
         SqlType::Collated(_) => ty.collated_like(current),
-        SqlType::EnumArray(_) | SqlType::CompositeArray(_) | SqlType::RangeArray(_) => current.array().unwrap_or(ty),
+        SqlType::EnumArray(_) | SqlType::CompositeArray(_) | SqlType::RangeArray(_) => {
+            current.array().unwrap_or(ty)
+        }
         _ => current,
     }
 }

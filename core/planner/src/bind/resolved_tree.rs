@@ -160,7 +160,9 @@ fn replace_operator(node: NodeMut<'_>, operators: &BTreeMap<u32, QualifiedName>)
 fn replace_configuration(node: NodeMut<'_>, configurations: &BTreeMap<u32, QualifiedName>) {
     let args = match node {
         NodeMut::Expr(Expr::Function(call)) => &mut call.args.exprs,
-        NodeMut::Table(TableFactor { source: TableSource::Function { args, .. }, .. }) => &mut args.exprs,
+        NodeMut::Table(TableFactor { source: TableSource::Function { args, .. }, .. }) => {
+            &mut args.exprs
+        }
         _ => return,
     };
     if let Some(first) = args.first_mut()

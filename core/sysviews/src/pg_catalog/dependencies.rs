@@ -213,7 +213,11 @@ impl<'a> Dependencies<'a> {
         for oid in oids.into_iter().collect::<BTreeSet<u32>>() {
             let referenced = match catalog.types.by_oid(oid) {
                 _ if catalog.by_id(TableId(oid)).is_some() => Address::new(PG_CLASS, oid),
-                _ if catalog.functions.by_oid(oid).is_some_and(|def| def.is_search_configuration()) => {
+                _ if catalog
+                    .functions
+                    .by_oid(oid)
+                    .is_some_and(|def| def.is_search_configuration()) =>
+                {
                     Address::new(PG_TS_CONFIG, oid)
                 }
                 _ if catalog.functions.by_oid(oid).is_some() => Address::new(PG_PROC, oid),

@@ -80,6 +80,9 @@ create function noted(k int) returns int language plpgsql as $$
 create function pass() returns trigger language plpgsql as $$
     begin if tg_op = 'DELETE' then return old; end if; return new; end $$
 
+--: constraints !upgrade
+<<[[create extension if not exists btree_gist schema pg_catalog;;]]~~>>
+
 --: constraints
 <<alter table seat add twice int generated always as (2 * place) $GENERATED
     check (twice = 2 * place)~~>>;
@@ -123,10 +126,16 @@ create extension if not exists vector schema pg_catalog;
 <<create index on item using [[gist;;spgist]] (int4range(v, v + 3))~~>>;
 <<create index on item using gist (text2ltree(replace(body, ' ', '.')))~~>>;
 <<create index on item using [[hnsw;;ivfflat]] (($VECTOR) vector_l2_ops)~~>>;
-alter table place add at vector(3), add half halfvec(2), add path ltree, add net cidr, add note xml;
+create type hours as range (subtype = float8);
+create text search configuration shared.own (copy = simple);
+alter text search configuration shared.own drop mapping for email;
+<<create index on item using gin (to_tsvector('shared.own', body))~~>>;
+alter table place add at vector(3), add half halfvec(2), add path ltree, add net cidr, add note xml,
+    add hours hours;
 update place set at = array[n, id, 300], path = text2ltree('w1.v' || id), net = '10.1.0.0/16';
 <<create index on place using hnsw (at vector_l2_ops)~~>>;
 <<create index on place using gist (path)~~>>;
+<<create index on place using gist (hours)~~>>;
 <<create index on place using [[gist (net inet_ops);;spgist (net)]]~~>>
 
 --: !upgrade

@@ -368,13 +368,17 @@ update item set v = $n where [[id = $i;;$SPATIAL;;id in (select id from item $NE
 select id, v from item [[where $SPATIAL;;$NEAREST]]
 
 --: search !upgrade place=$a
-insert into place values ($a, $n, '[$n,$i,300]', '[0.5,$b]', 'w$f.v$b', '10.$f.$b.0/24', '<a>$n</a>')
-    on conflict (id) do update set (at, half, path, net, note)
-    = (excluded.at, excluded.half, excluded.path, excluded.net, excluded.note) returning *
+insert into place values ($a, $n, '[$n,$i,300]', '[0.5,$b]', 'w$f.v$b', '10.$f.$b.0/24', '<a>$n</a>',
+    hours($f, $f + $b / 4.0)) on conflict (id) do update set (at, half, path, net, note, hours)
+    = (excluded.at, excluded.half, excluded.path, excluded.net, excluded.note, excluded.hours)
+    returning *
 
 --: search !upgrade any-level
-select id, half from place [[where path [[<@ 'w$f';;~ '*.v$a']];;where net && '10.$f.$a.1';;order by
-    at <-> '[$n,$i,300]', id limit $f]]
+select id, half from place [[where path [[<@ 'w$f';;~ '*.v$a']];;where net && '10.$f.$a.1';;where
+    hours @> $f.5::float8;;order by at <-> '[$n,$i,300]', id limit $f]]
+
+--: search !upgrade any-level
+select id from item where to_tsvector(<<'shared.own'~~'simple'>>, body) @@ 'w$f & v$a'
 
 --: !upgrade place=$a
 update place set n = <<n #+ $f~~n + $f>> where id = $a

@@ -85,9 +85,8 @@ fn debug_fields(configuration: Configuration, token: Token<'_>) -> Vec<Datum> {
     let name = |dictionary: Dictionary| text_search::object(DICTIONARY, dictionary.oid());
     let dictionaries = || chain.into_iter().flat_map(Chain::dictionaries);
     // As in PostgreSQL, a filter that changes the word is shown as having recognized it.
-    let mut results = dictionaries().map(|dictionary| {
-        (name(dictionary), lexize(dictionary, token.text, is_c_locale))
-    });
+    let mut results = dictionaries()
+        .map(|dictionary| (name(dictionary), lexize(dictionary, token.text, is_c_locale)));
     let (first, lexemes) =
         results.find(|(_, lexemes)| !lexemes.is_null()).unwrap_or((Datum::Null, Datum::Null));
     vec![

@@ -37,9 +37,11 @@ impl DdlBinder<'_, '_> {
         // A B-tree can look up only the equal columns, so they come first.
         let mut order: Vec<usize> = (0..bound.len()).collect();
         order.sort_by_key(|at| bound[*at].1 != "=");
-        let element = |(at, (_, operator, _)): (usize, &(IndexKeyRequest, String, SqlType))| ExclusionElement {
-            position: order.iter().position(|of| *of == at).unwrap_or(at) as u16,
-            operator: operator.clone(),
+        let element = |(at, (_, operator, _)): (usize, &(IndexKeyRequest, String, SqlType))| {
+            ExclusionElement {
+                position: order.iter().position(|of| *of == at).unwrap_or(at) as u16,
+                operator: operator.clone(),
+            }
         };
         let elements = bound.iter().enumerate().map(element).collect();
         let exclusion = Exclusion { kind, deferral: constraint.deferral, elements };
@@ -66,7 +68,9 @@ impl DdlBinder<'_, '_> {
         let is_available = |class: &OperatorClass| {
             class.exists_for(method)
                 && class.since() <= exprs.cluster_format
-                && class.extension(method).is_none_or(|extension| exprs.installed.contains(extension))
+                && class
+                    .extension(method)
+                    .is_none_or(|extension| exprs.installed.contains(extension))
         };
         let mut classes = Vec::with_capacity(elements.len());
         for (operator, ty) in elements {

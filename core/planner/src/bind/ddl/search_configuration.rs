@@ -47,21 +47,26 @@ impl DdlBinder<'_, '_> {
                     TypeAlteration::SetSchema(schema) => ObjectName { schema, name },
                     TypeAlteration::OwnerTo(owner) => {
                         let oids = vec![oid];
-                        return Ok(Ddl::new(ALTER, DdlRequest::AlterFunctionsOwner { oids, owner }));
+                        return Ok(Ddl::new(
+                            ALTER,
+                            DdlRequest::AlterFunctionsOwner { oids, owner },
+                        ));
                     }
                     _ => unreachable!("the change is one of the name or owner"),
                 };
                 Ok(Ddl::new(ALTER, DdlRequest::MoveFunction { oid, to }))
             }
-            ConfigurationAction::Drop { if_exists, cascade } => match self.own_configuration(name) {
-                Err(error) if *if_exists && error.state == SqlState::UndefinedObject => {
-                    Ok(Ddl::skipped(DROP, format!("{}, skipping", error.message)))
+            ConfigurationAction::Drop { if_exists, cascade } => {
+                match self.own_configuration(name) {
+                    Err(error) if *if_exists && error.state == SqlState::UndefinedObject => {
+                        Ok(Ddl::skipped(DROP, format!("{}, skipping", error.message)))
+                    }
+                    found => {
+                        let (oids, cascade) = (vec![found?.oid], *cascade);
+                        Ok(Ddl::new(DROP, DdlRequest::DropFunctions { oids, cascade }))
+                    }
                 }
-                found => {
-                    let (oids, cascade) = (vec![found?.oid], *cascade);
-                    Ok(Ddl::new(DROP, DdlRequest::DropFunctions { oids, cascade }))
-                }
-            },
+            }
         }
     }
 
@@ -110,7 +115,10 @@ impl DdlBinder<'_, '_> {
         }
         let old = std::mem::replace(&mut def.query, stored_mapping(mapping)?);
         let rebuilds = if old == def.query { Vec::new() } else { self.rebuilds_for(def.oid)? };
-        Ok(Ddl { rebuilds, ..Ddl::new(ALTER, DdlRequest::CreateFunction { def, or_replace: true }) })
+        Ok(Ddl {
+            rebuilds,
+            ..Ddl::new(ALTER, DdlRequest::CreateFunction { def, or_replace: true })
+        })
     }
 
     /// Returns the result of applying `change` to the `current` chain of `kind`.

@@ -87,7 +87,8 @@ impl Binder<'_> {
         if !self.marks_expansions() {
             return Ok(Some(value));
         }
-        let call = Expansion { kind: ExpansionKind::Call, oid: def.oid, name: &def.name, args: &[] };
+        let call =
+            Expansion { kind: ExpansionKind::Call, oid: def.oid, name: &def.name, args: &[] };
         self.marked(&call, value).map(Some)
     }
 }

@@ -331,9 +331,9 @@ impl CatalogChange {
             DdlRequest::CreateNamespace { name, .. } => {
                 Address::new(PG_NAMESPACE, catalog.namespaces.get(name)?.id.0)
             }
-            DdlRequest::CreateEnum { name, .. } | DdlRequest::CreateComposite { name, .. } | DdlRequest::CreateRange { name, .. } => {
-                Address::of_type(of_type(name)?)
-            }
+            DdlRequest::CreateEnum { name, .. }
+            | DdlRequest::CreateComposite { name, .. }
+            | DdlRequest::CreateRange { name, .. } => Address::of_type(of_type(name)?),
             DdlRequest::CreateDomain(domain) => Address::of_type(of_type(&domain.name)?),
             DdlRequest::Collation(CollationRequest::Create { schema, def, .. }) => {
                 Address::of_type(catalog.types.collation(schema, &def.name)?)

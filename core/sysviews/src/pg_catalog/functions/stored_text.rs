@@ -67,7 +67,8 @@ impl RingFunctions<'_> {
 
     fn object_display_name(&self, oid: u32) -> Option<String> {
         let catalog = &self.ring.catalog;
-        if let Some(def) = catalog.functions.by_oid(oid).filter(|def| def.is_search_configuration()) {
+        if let Some(def) = catalog.functions.by_oid(oid).filter(|def| def.is_search_configuration())
+        {
             let name = format!("{}.{}", quote_identifier(&def.schema), quote_identifier(&def.name));
             return Some(format!("{}::regconfig", basalt_types::quote_literal(&name)));
         }
