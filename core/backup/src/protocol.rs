@@ -47,6 +47,10 @@ pub enum Request {
     },
     /// Writes copied rows, and returns the address of the best instance for similar ones.
     Load(Load),
+    /// Returns the [`CopiedBatch`] with the next changes of a [`Share`].
+    ReadShare {
+        task: Bytes,
+    },
     /// Records the outcome of a verification of the cluster's backups, for its alerts.
     RecordVerification {
         has_failed: bool,
@@ -123,6 +127,20 @@ pub enum Copier {
     /// Batches have [`CopyAssignment`]s instead. `finished` has the final tasks of the last batch's
     /// assignments whose rows are stored. If there are any, the response only has a new boundary.
     Client { finished: Vec<Bytes> },
+    /// Like `Client`, and batches may also have [`Share`]s instead of their changes.
+    Cluster { finished: Vec<Bytes> },
+}
+
+/// One replica set's part of the changes in a batch. The shares of a batch change different rows, and
+/// must take effect together.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Share {
+    /// The number of the replica set, which rarely differs between batches.
+    pub number: u32,
+    /// The `host:port` of the instance that has the changes, as in a [`CopyAssignment`].
+    pub address: String,
+    /// The argument of the first [`Request::ReadShare`].
+    pub task: Bytes,
 }
 
 /// Rows of one replica set, which belong in the stream after the batch that has this assignment.
@@ -135,14 +153,14 @@ pub struct CopyAssignment {
     pub task: Bytes,
 }
 
-/// The response to [`Request::Copy`].
+/// The response to [`Request::Copy`] and [`Request::ReadShare`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CopiedBatch {
     /// The encoded rows, which only a cluster interprets.
     pub rows: Bytes,
     /// The state of the task after these rows.
     pub task: Bytes,
-    /// Whether the assignment has ended.
+    /// Whether the assignment or the share has ended.
     pub is_last: bool,
 }
 
@@ -179,6 +197,8 @@ pub struct Batch {
     pub end: Option<Boundary>,
     /// The next round of the copy. Assignments that the client does not finish are repeated.
     pub assignments: Vec<CopyAssignment>,
+    /// The changes that precede `changes`. A batch that has any starts and ends at a boundary.
+    pub shares: Vec<Share>,
 }
 
 /// A point between two transactions of a stream.
@@ -295,6 +315,8 @@ wire_enum!(Request {
     #[since(2)]
     9 = Load(load),
     #[since(4)]
+    19 = ReadShare { task },
+    #[since(4)]
     26 = RecordVerification { has_failed },
     #[since(4)]
     11 = Delegate(delegation),
@@ -315,7 +337,10 @@ wire_struct!(Read {
 wire_enum!(Copier {
     0 = Source,
     1 = Client { finished },
+    #[since(4)]
+    2 = Cluster { finished },
 });
+wire_struct!(Share { number, address, task });
 wire_struct!(CopyAssignment { address, task });
 wire_struct!(CopiedBatch { rows, task, is_last });
 wire_struct!(Load { point, expected, rows });
@@ -329,7 +354,9 @@ wire_struct!(Batch {
     part,
     end,
     #[since(2)]
-    assignments
+    assignments,
+    #[since(4)]
+    shares
 });
 wire_struct!(Boundary {
     cursor,

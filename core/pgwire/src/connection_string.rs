@@ -112,6 +112,16 @@ impl ConnectionString {
         (0..count).map(server).collect()
     }
 
+    /// Returns these options with one server, whose `address` has the form of [`Server::address`].
+    #[must_use]
+    pub fn with_server(mut self, address: &str) -> ConnectionString {
+        let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
+        self.0.remove("hostaddr");
+        self.0.insert("host".to_owned(), host.trim_matches(['[', ']']).to_owned());
+        self.0.insert("port".to_owned(), port.to_owned());
+        self
+    }
+
     /// Returns the time allowed for connecting and logging in to each server.
     pub fn connect_timeout(&self) -> Duration {
         let seconds = self.get("connect_timeout").and_then(|seconds| seconds.parse::<u16>().ok());
@@ -217,6 +227,8 @@ mod tests {
         assert_eq!(format!("{uri:?}"), "dbname=d host=a,::1 port=1, user='b c'");
         let addresses: Vec<_> = uri.servers().unwrap().into_iter().map(|of| of.address).collect();
         assert_eq!(addresses, ["a:1", "[::1]:5432"]);
+        let other = Server { name: "::2".into(), address: "[::2]:7".into() };
+        assert_eq!(uri.with_server(&other.address).servers().unwrap(), [other]);
     }
 
     #[test]

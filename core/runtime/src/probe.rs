@@ -79,6 +79,8 @@ canaries! {
     AckAfterStepDown => "acks",
     /// A backup advances its slot before the changes are in the object store.
     BackupConfirmsEarly => "feed",
+    /// A live copy commits one replica set's share of a batch before the others.
+    CommitShareAlone => "feed",
     /// A stream takes any reply as a confirmation of everything that it has sent.
     ConfirmSentPosition => "feed",
     /// A transaction commits although snapshots already show its ID as finished.

@@ -143,6 +143,9 @@ pub struct Transaction {
     /// did so from another replica set.
     pub unlocked_sequences: RefCell<BTreeMap<TableId, basalt_base::CatalogVersion>>,
     pub followers: RefCell<TransactionFollowers>,
+    /// Whether all writers prepare at the same time, even if the transaction is large. Each must then
+    /// finish before the others give it up as in doubt, which also ends a deadlock over its tables.
+    pub prepares_concurrently: Cell<bool>,
     pub routines: Cell<RoutineState>,
     /// The number of function calls whose effects outlast a rollback, such as `setval` and the
     /// acquisition of a session-level advisory lock.
@@ -246,6 +249,7 @@ impl Transaction {
             draft: RefCell::default(),
             definitions: RefCell::default(),
             followers: RefCell::default(),
+            prepares_concurrently: Cell::new(false),
             routines: Cell::default(),
             lasting_calls: Cell::new(0),
             deferred_triggers: RefCell::default(),

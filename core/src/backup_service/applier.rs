@@ -32,7 +32,7 @@ use crate::txn::table_owners::Owners;
 use crate::wait;
 
 /// The applier has no session, and waits for locks until it is interrupted.
-const WAITER: WaitingSession = WaitingSession { pid: 0, timeout_ms: None };
+pub(super) const WAITER: WaitingSession = WaitingSession { pid: 0, timeout_ms: None };
 /// The number of rows that are converted between checks of the time slice.
 const ROWS_PER_STEP: usize = 1_000;
 /// The key of the progress row in its table.
@@ -58,7 +58,8 @@ impl<'a> Applier<'a> {
         Applier { instance, interrupt, owner, transaction, pending: Vec::new() }
     }
 
-    fn owners(&self) -> Owners<'_> {
+    /// Returns the context in which the transaction sends requests.
+    pub(super) fn owners(&self) -> Owners<'_> {
         Owners {
             instance: self.instance,
             transaction: &self.transaction,
@@ -230,9 +231,7 @@ impl<'a> Applier<'a> {
             return Ok(());
         }
         wait::next_turn(self.instance).await;
-        writes.reverse();
-        writes.sort_by(|a, b| (a.table, a.bucket, &a.key).cmp(&(b.table, b.bucket, &b.key)));
-        writes.dedup_by(|a, b| (a.table, a.bucket, &a.key) == (b.table, b.bucket, &b.key));
+        keep_last_writes(&mut writes);
         let Applier { instance, interrupt, ref transaction, .. } = *self;
         if transaction.has_draft() {
             let tables = writes.chunk_by(|a, b| a.table == b.table).map(|run| run[0].table);
@@ -306,6 +305,13 @@ impl<'a> Applier<'a> {
             false => txn::commit::roll_back(self.instance, &self.transaction),
         }
     }
+}
+
+/// Sorts `writes` by table, bucket and key, and keeps only the last one to each key.
+pub(super) fn keep_last_writes(writes: &mut Vec<RowWrite>) {
+    writes.reverse();
+    writes.sort_by(|a, b| a.place().cmp(&b.place()));
+    writes.dedup_by(|a, b| a.place() == b.place());
 }
 
 /// Returns the writes to `table` for the source's `rows`, which are encoded in `format`.

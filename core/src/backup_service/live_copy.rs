@@ -5,6 +5,10 @@
 //! source has had. Until the existing rows are copied, the cluster is closed to clients, as during
 //! a restore.
 //!
+//! The worker only coordinates. Its [helpers](super::helpers) transfer the existing rows, and the
+//! shares into which the source divides the changes of a batch. The batches themselves carry the
+//! existing rows of global tables, and the transactions that change the catalog.
+//!
 //! A transaction can be too large for the memory of the copy, which may have fewer replica sets
 //! than its source. The worker then applies it in parts:
 //!
@@ -16,24 +20,25 @@
 
 use std::rc::Rc;
 
-use basalt_backup::protocol::{self, Batch, Boundary, Copier, Read, Request, RestorePoint, Start};
-use basalt_base::{SqlError, SqlResult, SqlState, Timestamp, wire_struct};
+use basalt_backup::protocol::{self, Batch, Boundary, Copier, CopyAssignment, Description, Read, Request, Share, Start};
+use basalt_base::{SqlError, SqlResult, SqlState, Timestamp, Wire, wire_struct};
 use basalt_cluster::slots::SlotEntry;
 use basalt_session::pid;
-use basalt_subscriber::cluster_source::{call, connect};
+use basalt_shard::transactions::transaction_lost;
+use basalt_subscriber::cluster_source::connect;
 use basalt_subscriber::upstream::Upstream;
 use basalt_subscriber::{SubscriberEngine, Worker};
 use bytes::Bytes;
 
 use crate::backup_service::applier::Applier;
-use crate::backup_service::{begin_restore, recorded_position};
+use crate::backup_service::helpers::{Helpers, progress_owner, restore_point};
+use crate::backup_service::{begin_restore, recorded_position, source_link};
 use crate::feed::position::Position;
 use crate::feed::slots::{SlotClient, with_ring};
+use crate::feed::span;
 use crate::state::InstanceHandle;
-use crate::wait::{unless_interrupted, with_timeout};
+use crate::wait::unless_interrupted;
 
-/// How long the source may take to respond, which is PostgreSQL's `wal_receiver_timeout`.
-const RESPONSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 /// The maximum size of a [`Chunk`] in bytes. A whole batch may exceed the size limit of a value.
 const CHUNK_BYTES: usize = 128 << 10;
 
@@ -74,12 +79,19 @@ struct Follower<'a> {
     /// The progress row as it is stored.
     recorded: Option<Bytes>,
     progress: Progress,
+    /// Whether this worker has reached a boundary.
+    has_committed: bool,
 }
 
 /// The connection to the source, and the next request.
-struct Source {
+struct Source<'a> {
     upstream: Upstream,
     read: Read,
+    helpers: Helpers<'a>,
+    /// Whether the source understands a request for shares.
+    may_divide: bool,
+    /// The assignments of the last batch.
+    assignments: Vec<CopyAssignment>,
 }
 
 /// Applies the source's stream until an error occurs or the worker is interrupted.
@@ -89,60 +101,101 @@ pub async fn run(
     worker: &Worker,
     copies_data: bool,
 ) -> SqlResult<()> {
-    let def = &worker.subscription;
+    let (def, interrupt) = (&worker.subscription, &worker.interrupt);
     let pid = pid::without_session(instance.borrow().env.instance_id()).cast_signed();
-    let client = SlotClient { instance, pid, interrupt: &worker.interrupt };
-    let owner = &format!("subscription {}", def.oid);
+    let client = SlotClient { instance, pid, interrupt };
+    let owner = &progress_owner(def.oid);
     let recorded = recorded_position(client, owner).await?;
     let progress = recorded.clone().map(protocol::decode).transpose()?.unwrap_or_default();
-    let mut follower = Follower { client, worker, owner, recorded, progress };
+    let mut follower = Follower { client, worker, owner, recorded, progress, has_committed: false };
     follower.finish_stored().await?;
-    let connected = unless_interrupted(&worker.interrupt, connect(engine, def)).await;
-    let Some(upstream) = connected.transpose()? else { return Ok(()) };
+    let connected = unless_interrupted(interrupt, connect(engine, def)).await;
+    let Some(mut upstream) = connected.transpose()? else { return Ok(()) };
     worker.activity.borrow_mut().pid = Some(pid);
+    let Description { cluster, .. } = follower.call(&mut upstream, &Request::Describe).await?;
     let from = match follower.progress.cursor.clone() {
         Some(cursor) => Start::After(cursor),
         None if copies_data => {
-            let point =
-                RestorePoint { backup: format!("the source of {owner}"), until: Timestamp::MAX };
-            begin_restore(client, &point).await.map(|_| Start::Copy)?
+            begin_restore(client, &restore_point(def.oid)).await.map(|_| Start::Copy)?
         }
         None => Start::Changes,
     };
-    let read = Read {
-        slot: def.slot.clone().unwrap_or_default(),
-        from,
-        part: 0,
-        confirmed: Timestamp(0),
-        copier: Copier::Source,
-    };
-    let source = &mut Source { upstream, read };
+    let slot = def.slot.clone().unwrap_or_default();
+    let read = Read { slot, from, part: 0, confirmed: Timestamp(0), copier: undivided() };
+    let helpers = Helpers { instance, engine, interrupt, subscription: def.oid, cluster };
+    let source = &mut Source { upstream, read, helpers, may_divide: true, assignments: Vec::new() };
     loop {
-        let end = follower.apply_next(source).await?;
-        let read = &mut source.read;
-        (read.from, read.part, read.confirmed) = (Start::After(end.cursor), 0, end.stamp);
+        follower.advance(source, Vec::new()).await?;
+        follower.load_rows(source).await?;
     }
 }
 
+/// Returns the request for batches that contain all their changes.
+fn undivided() -> Copier {
+    Copier::Client { finished: Vec::new() }
+}
+
+/// Returns whether this cluster can apply shares. The readers of its own slots need the changes of
+/// unique keys in an [order](super::net_order), which only the whole batch determines.
+fn accepts_shares(instance: &InstanceHandle) -> SqlResult<bool> {
+    with_ring(instance, |ring| ring.format() >= span::SINCE && !ring.slots.has_decoding_slot())
+}
+
 impl<'a> Follower<'a> {
-    /// Applies the stream up to its next boundary, and returns that.
-    async fn apply_next(&mut self, source: &mut Source) -> SqlResult<Boundary> {
-        let first = self.next_batch(source).await?;
-        let is_large = first.end.is_none();
-        if is_large && basalt_runtime::buggify!("live copy: a transaction is applied in parts") {
-            return self.apply_in_parts(source, first).await;
-        }
-        let mut applier = self.begin();
-        let applied = self.apply_to_boundary(&mut applier, source, first).await;
-        let cursor = applied.as_ref().ok().map(|end| end.cursor.clone());
-        match self.commit(applier, applied, Progress { cursor, stored: None }).await {
-            Ok(end) => self.report(&end).await.map(|()| end),
-            Err(error) if is_large && error.state == SqlState::OutOfMemory => {
-                source.read.part = 0;
-                let first = self.next_batch(source).await?;
-                self.apply_in_parts(source, first).await
+    /// Reports the `finished` tasks of the last assignments, and advances to the next boundary.
+    async fn advance(&mut self, source: &mut Source<'_>, finished: Vec<Bytes>) -> SqlResult<()> {
+        source.read.copier = if source.may_divide && accepts_shares(self.client.instance)? {
+            Copier::Cluster { finished }
+        } else {
+            Copier::Client { finished }
+        };
+        let end = self.apply_next(source).await?;
+        let read = &mut source.read;
+        (read.from, read.part, read.confirmed) = (Start::After(end.cursor), 0, end.stamp);
+        self.has_committed = true;
+        Ok(())
+    }
+
+    /// Has the helpers load existing rows for the assignments of the last batch, if there are any,
+    /// and records how far they have got.
+    async fn load_rows(&mut self, source: &mut Source<'_>) -> SqlResult<()> {
+        let assignments = std::mem::take(&mut source.assignments);
+        let expected = self.recorded.clone().unwrap_or_default();
+        let (mut finished, mut outcome) = (Vec::new(), Ok(()));
+        for result in source.helpers.load(assignments, &expected).await {
+            match result {
+                Ok(task) => finished.push(task),
+                Err(error) => outcome = Err(error),
             }
-            Err(error) => Err(error),
+        }
+        if !finished.is_empty() {
+            self.advance(source, finished).await?;
+        }
+        outcome
+    }
+
+    /// Applies the stream up to its next boundary, and returns that.
+    async fn apply_next(&mut self, source: &mut Source<'_>) -> SqlResult<Boundary> {
+        loop {
+            let first = self.next_batch(source).await?;
+            let (is_large, has_shares) = (first.end.is_none(), !first.shares.is_empty());
+            if is_large && basalt_runtime::buggify!("live copy: a transaction is applied in parts") {
+                return self.apply_in_parts(source, first).await;
+            }
+            let mut applier = self.begin();
+            let applied = self.apply_to_boundary(&mut applier, source, first).await;
+            let cursor = applied.as_ref().ok().map(|end| end.cursor.clone());
+            match self.commit(applier, applied, Progress { cursor, stored: None }).await {
+                Ok(end) => return self.report(&end).await.map(|()| end),
+                Err(error) if (is_large || has_shares) && error.state == SqlState::OutOfMemory => {}
+                Err(error) => return Err(error),
+            }
+            // Without shares, the same changes come in smaller batches, which can also be stored.
+            (source.read.part, source.read.copier) = (0, undivided());
+            if is_large {
+                let first = self.next_batch(source).await?;
+                return self.apply_in_parts(source, first).await;
+            }
         }
     }
 
@@ -184,7 +237,7 @@ impl<'a> Follower<'a> {
     /// Stores the stream from `batch` to the next boundary, applies it, and returns the boundary.
     async fn apply_in_parts(
         &mut self,
-        source: &mut Source,
+        source: &mut Source<'_>,
         mut batch: Batch,
     ) -> SqlResult<Boundary> {
         let attempt = u64::from_be_bytes(self.client.instance.borrow_mut().env.random::<8>());
@@ -258,33 +311,59 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
-    async fn next_batch(&self, source: &mut Source) -> SqlResult<Batch> {
+    /// Sends `request` to the source, and returns its response unless the worker is interrupted.
+    async fn call<T: Wire>(&self, upstream: &mut Upstream, request: &Request) -> SqlResult<T> {
         let SlotClient { instance, interrupt, .. } = self.client;
-        let timer = {
-            let state = &mut *instance.borrow_mut();
-            state.env.deadline(state.env.now.mono + RESPONSE_TIMEOUT)
-        };
-        let request = Request::Read(source.read.clone());
-        let response = with_timeout(
-            unless_interrupted(interrupt, call(&mut source.upstream, &request)),
-            timer,
-        );
-        let batch: Option<SqlResult<Batch>> = response.await;
+        let response = unless_interrupted(interrupt, source_link::call::<T>(instance, upstream, request));
+        let response = response.await;
         interrupt.check()?;
-        let timeout =
-            || SqlError::new(SqlState::ConnectionFailure, "the publisher does not respond");
         self.worker.activity.borrow_mut().received_at = instance.borrow().env.now.wall.since_2000();
-        batch.ok_or_else(timeout)?
+        response.unwrap_or_else(|| Err(transaction_lost()))
+    }
+
+    async fn next_batch(&self, source: &mut Source<'_>) -> SqlResult<Batch> {
+        let mut batch: Batch = loop {
+            let request = Request::Read(source.read.clone());
+            match (self.call::<Batch>(&mut source.upstream, &request).await, &mut source.read.copier) {
+                // Release 0.2 cannot decode the request.
+                (Err(error), Copier::Cluster { finished })
+                    if error.state == SqlState::FeatureNotSupported =>
+                {
+                    source.read.copier = Copier::Client { finished: std::mem::take(finished) };
+                    source.may_divide = false;
+                }
+                (response, _) => break response?,
+            }
+        };
+        let may_have_shares = matches!(source.read.copier, Copier::Cluster { .. })
+            && source.read.part == 0
+            && batch.end.is_some();
+        if !batch.shares.is_empty() && !may_have_shares {
+            return Err(SqlError::new(SqlState::ProtocolViolation, "unexpected shares of a batch"));
+        }
+        source.assignments = std::mem::take(&mut batch.assignments);
+        Ok(batch)
     }
 
     /// Applies `batch` and, if it ends within a transaction, the batches that complete that.
     async fn apply_to_boundary(
         &self,
         applier: &mut Applier<'_>,
-        source: &mut Source,
+        source: &mut Source<'_>,
         mut batch: Batch,
     ) -> SqlResult<Boundary> {
+        if batch.shares.len() > 1 && basalt_runtime::canary!(CommitShareAlone) {
+            let alone = self.begin();
+            if let Err(error) = self.write_shares(&alone, source, batch.shares.split_off(1)).await {
+                alone.roll_back();
+                return Err(error);
+            }
+            alone.commit(&protocol::encode(&self.progress)).await?;
+        }
         applier.expect(self.recorded.as_ref()).await?;
+        if !batch.shares.is_empty() {
+            self.write_shares(applier, source, std::mem::take(&mut batch.shares)).await?;
+        }
         loop {
             applier.apply(batch.changes, Timestamp::MAX).await?;
             if let Some(end) = batch.end {
@@ -294,6 +373,21 @@ impl<'a> Follower<'a> {
             source.read.part += 1;
             batch = self.next_batch(source).await?;
         }
+    }
+
+    /// Has the helpers write `shares` in the transaction of `applier`.
+    async fn write_shares(
+        &self,
+        applier: &Applier<'_>,
+        source: &Source<'_>,
+        shares: Vec<Share>,
+    ) -> SqlResult<()> {
+        let owners = applier.owners();
+        let is_quick = source.helpers.write(owners, shares).await?;
+        // A worker that has just started may be repeating a batch that was too slow for that.
+        owners.transaction.prepares_concurrently.set(is_quick && self.has_committed);
+        // A slot may have been created in the meantime.
+        if accepts_shares(self.client.instance)? { Ok(()) } else { Err(transaction_lost()) }
     }
 
     /// Takes note that everything up to `end` is committed, and opens the cluster if it is

@@ -2,19 +2,23 @@
 //!
 //! | role | modules |
 //! |---|---|
-//! | the source, which reads the [change feed](crate::feed) | [`stream`], `producer`, `copy` |
+//! | the source, which reads the [change feed](crate::feed) | [`stream`], `producer`, `copy`, [`share`] |
 //! | the destination | [`applier`], `net_order`, [`loader`], `importer` |
 //! | either, when it accesses the store itself | [`delegation`] |
-//! | a subscription to a whole cluster | [`live_copy`] |
+//! | a subscription to a whole cluster | [`live_copy`], [`helpers`], [`source_link`], [`shared_statement`] |
 
 pub mod applier;
 pub mod copy;
 pub mod delegation;
+pub mod helpers;
 pub mod importer;
 pub mod live_copy;
 pub mod loader;
 pub mod net_order;
 pub mod producer;
+pub mod share;
+pub mod shared_statement;
+pub mod source_link;
 pub mod stream;
 
 use std::cell::RefCell;
@@ -38,6 +42,7 @@ use bytes::Bytes;
 use self::applier::Applier;
 use self::copy::{CopyTask, batch_bytes};
 use self::producer::{Producer, leader_address};
+use self::share::ShareTask;
 use crate::errors::{no_leader, starting};
 use crate::feed::position::Position;
 use crate::feed::reader::{FeedReader, FeedScope};
@@ -113,6 +118,10 @@ async fn handle<'a>(
         }
         Request::Copy { task } => {
             let batch = copy(client.instance, task).await?;
+            return Ok(protocol::encode_rows(&batch, batch.rows.len()));
+        }
+        Request::ReadShare { task } => {
+            let batch = protocol::decode::<ShareTask>(task)?.run(client.instance).await?;
             return Ok(protocol::encode_rows(&batch, batch.rows.len()));
         }
         Request::Load(request) => {

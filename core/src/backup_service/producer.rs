@@ -11,26 +11,30 @@
 //! the whole row, so applying them again is harmless. Once the feed has passed the clocks of all
 //! pages, the stream yields exactly the source's state. A table that is truncated or rewritten needs
 //! no further pages, because the feed has its new contents.
+//!
+//! For a live copy, a batch only lists the [shares](super::share) of its changes wherever the feed
+//! can be [divided](crate::feed::span).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_backup::protocol::{self, Batch, Boundary, Copier, CopyAssignment, Read, Start};
+use basalt_backup::protocol::{self, Batch, Boundary, Copier, CopyAssignment, Read, Share, Start};
 use basalt_base::format;
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState, TableId, Timestamp, Wire, wire_struct};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::import::ImportRequest;
-use basalt_shard::feed::Previous;
 use basalt_types::schema::{TableDef, TableRef};
 
 use super::copy::{
     BATCH_BYTES_MAX, CopyTask, Lane, batch_bytes, check_batch_size, follower_address,
 };
+use super::share::ShareTask;
 use super::stream::{Message, Row, Rows, Shape};
 use crate::feed::position::Position;
 use crate::feed::reader::{Change, FeedEvent, FeedReader, FeedScope, is_permanent};
 use crate::feed::slots::{IfActive, SlotClient, call, with_ring};
+use crate::feed::span::{self, Span};
 use crate::message::ResponseKind;
 use crate::message::feed::FeedRequest;
 use crate::state::{InstanceHandle, State};
@@ -183,8 +187,8 @@ impl Producer {
         instance: &InstanceHandle,
         copier: &Copier,
     ) -> SqlResult<Batch> {
-        let (mut is_current, mut assignments) = (false, Vec::new());
-        if let Copier::Client { finished } = copier
+        let (mut is_current, mut assignments, mut shares) = (false, Vec::new(), Vec::new());
+        if let Copier::Client { finished } | Copier::Cluster { finished } = copier
             && !finished.is_empty()
         {
             if !self.out.is_empty() {
@@ -194,9 +198,19 @@ impl Producer {
             for task in finished {
                 self.cursor.advance(protocol::decode(task.clone())?);
             }
-        } else if self.out.is_empty() && self.fill(instance).await? {
-            is_current = self.is_consistent();
-            assignments = self.copy_rows(instance, copier).await?;
+        } else if self.out.is_empty() {
+            let has_caught_up = match self.next_span(instance, copier).await? {
+                Some(span) => {
+                    let is_current = span.is_current;
+                    shares = self.send_span(instance, span);
+                    is_current
+                }
+                None => self.fill(instance).await?,
+            };
+            if has_caught_up {
+                is_current = self.is_consistent();
+                assignments = self.copy_rows(instance, copier).await?;
+            }
         }
         check_batch_size(self.out.len())?;
         let clock_errors = with_ring(instance, |ring| ring.slots.clock_errors.clone())?;
@@ -215,7 +229,7 @@ impl Producer {
             Some(end) => self.next = (Start::After(end.cursor.clone()), 0),
             None => self.next.1 += 1,
         }
-        Ok(Batch { changes: std::mem::take(&mut self.out).into(), part, end, assignments })
+        Ok(Batch { changes: std::mem::take(&mut self.out).into(), part, end, assignments, shares })
     }
 
     fn is_copying(&self) -> bool {
@@ -225,6 +239,37 @@ impl Producer {
     fn is_consistent(&self) -> bool {
         let has_passed = self.cursor.stamp >= self.cursor.copy_clock;
         !self.is_copying() && has_passed
+    }
+
+    /// Returns the next changes as a span, or `None` if the batch must contain them.
+    async fn next_span(
+        &mut self,
+        instance: &InstanceHandle,
+        copier: &Copier,
+    ) -> SqlResult<Option<Span>> {
+        let is_divided = matches!(copier, Copier::Cluster { .. })
+            && instance.borrow().replicas.cluster_format() >= span::SINCE
+            && with_ring(instance, |ring| ring.feed_sources().len() > 1)?;
+        if !is_divided {
+            return Ok(None);
+        }
+        if !self.is_consistent() {
+            self.reader.skip_wait();
+        }
+        self.reader.next_span(instance, batch_bytes() as u64).await
+    }
+
+    /// Advances the stream to the end of `span`, and returns its shares.
+    fn send_span(&mut self, instance: &InstanceHandle, span: Span) -> Vec<Share> {
+        assert!(self.open_group.is_none(), "a span begins within a transaction");
+        self.cursor.stamp = span.through;
+        let shares = span.shares.into_iter().map(|share| {
+            let address = leader_address(&instance.borrow(), share.changes.group);
+            let number = share.number as u32;
+            let task = ShareTask::new(self.reader.slot_name(), share, self.reader.catalog());
+            Share { number, address, task: protocol::encode(&task) }
+        });
+        shares.collect()
     }
 
     /// Writes the messages of one batch, and returns whether it has caught up with the feed.
@@ -283,10 +328,7 @@ impl Producer {
     }
 
     fn send_changes(&mut self, changes: Vec<Change>) {
-        let row = |Change { write, previous, .. }: &Change| match (&write.row, previous) {
-            (None, Previous::Row(old)) => Row { values: old.clone(), ..Row::from(write.clone()) },
-            _ => Row::from(write.clone()),
-        };
+        let row = |change: &Change| Row::of_change(change.write.clone(), &change.previous);
         for run in changes.chunk_by(|a, b| (a.table.id, a.is_fill) == (b.table.id, b.is_fill)) {
             self.send_rows(&run[0].table, run[0].is_fill, run.iter().map(row).collect());
         }

@@ -6,6 +6,7 @@
 use basalt_base::codec::Writer;
 use basalt_base::{BucketId, TableId, TierBuckets, Timestamp, Wire, wire_enum, wire_struct};
 use basalt_catalog::ddl::import::ImportRequest;
+use basalt_shard::feed::Previous;
 use basalt_types::RowWrite;
 use basalt_types::schema::TableDef;
 use bytes::Bytes;
@@ -40,6 +41,18 @@ pub struct Row {
     pub is_delete: bool,
     /// The new row or, for a delete, the old one. That is empty if it was in a corrupt block.
     pub values: Bytes,
+}
+
+impl Row {
+    /// Returns the row for a change of the feed, which has replaced `previous` with `write`.
+    pub fn of_change(write: RowWrite, previous: &Previous) -> Row {
+        match previous {
+            Previous::Row(old) if write.row.is_none() => {
+                Row { values: old.clone(), ..Row::from(write) }
+            }
+            _ => Row::from(write),
+        }
+    }
 }
 
 impl From<RowWrite> for Row {

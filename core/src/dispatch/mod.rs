@@ -1,5 +1,6 @@
 //! The RPC server: dispatches requests from other instances, and from this one, to their handlers.
 
+mod feed;
 mod follower;
 mod shard;
 
@@ -18,11 +19,10 @@ use bytes::Bytes;
 
 use self::follower::snapshot_position;
 use crate::advisory::service;
-use crate::backup_service::{delegation, loader};
+use crate::backup_service::delegation;
 use crate::ddl::{self, decision};
 use crate::errors::{check_ring_change_size, outcome_unknown};
 use crate::membership::resignation;
-use crate::message::feed::FeedRequest;
 use crate::message::{Body, Request, RequestKind, Response, ResponseKind, ShardRequest};
 use crate::monitor::activity::is_large_report;
 use crate::monitor::signals;
@@ -302,11 +302,8 @@ pub async fn dispatch(
             boxed(|| crate::query::remote_sequences::handle_request(instance, request, interrupt))
                 .await
         }
-        RequestKind::Shard { request: ShardRequest::Feed(FeedRequest::Load(request)), .. } => {
-            boxed(|| loader::handle_request(instance, &request, interrupt)).await
-        }
         RequestKind::Shard { request: ShardRequest::Feed(request), .. } => {
-            boxed(|| crate::feed::source::handle_request(instance, request, interrupt)).await
+            boxed(|| feed::handle_request(instance, request, interrupt)).await
         }
         RequestKind::Shard { request: kind, .. } => {
             boxed(|| shard::handle_request(instance, kind, interrupt)).await

@@ -9,8 +9,8 @@ use std::collections::VecDeque;
 use basalt_base::{GroupId, LogIndex, SqlResult};
 use basalt_shard::feed::{ChangePosition, RowChange, StagedChanges};
 
-use super::merge::{ReadSlot, decode};
-use crate::message::feed::FeedRequest;
+use super::merge::ReadSlot;
+use crate::message::feed::{FeedRequest, decode_value};
 use crate::state::InstanceHandle;
 use crate::wait;
 
@@ -49,7 +49,7 @@ impl Source {
         let page = slot.fetch(instance, group, FeedRequest::ReadStaged { staged, after }).await?;
         let mut changes = VecDeque::new();
         for (key, batch) in page.values {
-            let batch = decode::<Vec<RowChange>>(batch)?;
+            let batch = decode_value::<Vec<RowChange>>(batch)?;
             after = (batch.first().map_or(after.0, RowChange::position), key.index);
             changes.extend(batch.into_iter().map(|change| (group, change)));
         }

@@ -5,24 +5,25 @@
 //! inherits a higher clock, and a table that is created later has no rows up to that stamp, so the
 //! round misses neither.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use basalt_base::format;
-use basalt_base::{GroupId, SqlError, SqlResult, SqlState, Timestamp, Wire};
+use basalt_base::{GroupId, SqlError, SqlResult, Timestamp};
 use basalt_catalog::catalog::Catalog;
+use basalt_catalog::ddl::SchemaOp;
+use basalt_catalog::ddl::import::is_local_schema;
 use basalt_cluster::RingState;
 use basalt_cluster::catalog_history::CatalogChange;
 use basalt_cluster::slots::{SlotLease, slot_in_use, slot_lost};
 use basalt_shard::feed::{FeedRecord, RecordKey};
-use bytes::Bytes;
 
 use super::slots::{call, latest_stamp, sync_with_ring, with_ring};
+use super::span::{Division, GROUP_STAMPS, Span, Survey, end_before};
 use crate::message::ResponseKind;
-use crate::message::feed::{FeedPage, FeedRequest};
+use crate::message::feed::{FeedPage, FeedRequest, decode_value};
 use crate::state::InstanceHandle;
 use crate::wait;
 
@@ -92,10 +93,15 @@ pub struct Merge {
     round: Option<Round>,
 }
 
-/// Decodes a value of a [`FeedPage`], or fails with `XX001`.
-pub fn decode<T: Wire>(value: Bytes) -> SqlResult<T> {
-    let decoded = format::decode(value, "change feed record");
-    decoded.map_err(|error| SqlError::new(SqlState::DataCorrupted, error.to_string()))
+/// Returns whether `change`, which is about to change `catalog`, concerns only temporary objects.
+pub fn is_temporary(change: &CatalogChange, catalog: &Catalog) -> bool {
+    change.has_only(|op| match op {
+        SchemaOp::PutNamespace(namespace) => is_local_schema(&namespace.name),
+        _ => {
+            let table = op.new_definition().or(op.relation().and_then(|id| catalog.by_id(id)));
+            table.is_some_and(|table| is_local_schema(&table.schema))
+        }
+    })
 }
 
 impl ReadSlot {
@@ -119,22 +125,32 @@ impl ReadSlot {
         group: GroupId,
         request: FeedRequest,
     ) -> SqlResult<FeedPage> {
-        match call(instance, group, request).await {
-            Ok(ResponseKind::FeedPage(page)) => Ok(page),
-            Ok(_) => Err(SqlError::internal("unexpected response type")),
-            Err(error) => {
-                sync_with_ring(instance).await?;
-                let is_source = with_ring(instance, |ring| {
-                    self.check(ring).map(|()| ring.feed_sources().contains(&group))
-                })??;
-                // A replica set leaves only after all slots have confirmed its last record.
-                if is_source {
-                    Err(error)
-                } else {
-                    Ok(FeedPage { values: Vec::new(), is_last: true })
-                }
-            }
+        match self.request(instance, group, request).await? {
+            Some(ResponseKind::FeedPage(page)) => Ok(page),
+            Some(_) => Err(SqlError::internal("unexpected response type")),
+            None => Ok(FeedPage { values: Vec::new(), is_last: true }),
         }
+    }
+
+    /// Returns the response of `group` to `request`, or `None` if it has left the cluster. It does so
+    /// only after all slots have confirmed its last record. Fails like [`ReadSlot::fetch`].
+    async fn request(
+        &self,
+        instance: &InstanceHandle,
+        group: GroupId,
+        request: FeedRequest,
+    ) -> SqlResult<Option<ResponseKind>> {
+        let error = match call(instance, group, request).await {
+            Ok(response) => return Ok(Some(response)),
+            Err(error) => error,
+        };
+        if self.current_sources(instance).await?.contains(&group) { Err(error) } else { Ok(None) }
+    }
+
+    /// Catches up with the ring, checks the slot, and returns the replica sets that record changes.
+    async fn current_sources(&self, instance: &InstanceHandle) -> SqlResult<BTreeSet<GroupId>> {
+        sync_with_ring(instance).await?;
+        with_ring(instance, |ring| self.check(ring).map(|()| ring.feed_sources()))?
     }
 }
 
@@ -193,6 +209,93 @@ impl Merge {
         Ok(Some(committed))
     }
 
+    /// Skips the next round, or as much of it as can be divided with about `bytes_max` per replica
+    /// set, and returns that span. Returns `None` if [`Merge::next`] must return the next stamps,
+    /// because a round has begun or the next group cannot be divided.
+    pub async fn next_span(
+        &mut self,
+        instance: &InstanceHandle,
+        bytes_max: u64,
+    ) -> SqlResult<Option<Span>> {
+        if self.round.is_some() {
+            return Ok(None);
+        }
+        let round = self.begin_round(instance).await?;
+        let mut division = Division::of(self.survey(instance, &round, bytes_max).await?, round.through);
+        let disjoint = division.through;
+        division.through = with_ring(instance, |ring| self.skip_temporary_changes(ring, disjoint))?;
+        let (after, through) = (self.position, division.through);
+        if through <= after {
+            basalt_runtime::sometimes!("feed: a group of transactions is not divided");
+            self.round = Some(Round { through: self.next_group_end(), ..round });
+            return Ok(None);
+        }
+        let (shares, is_current) = (division.into_shares(after), through == round.through);
+        self.position = through;
+        if is_current {
+            self.pace = if shares.is_empty() { Pace::OnChange } else { Pace::AfterPause };
+        }
+        Ok(Some(Span { through, is_current, shares }))
+    }
+
+    /// Surveys all replica sets for `round`, including new ones, and then catches up with the ring.
+    async fn survey(
+        &self,
+        instance: &InstanceHandle,
+        round: &Round,
+        bytes_max: u64,
+    ) -> SqlResult<BTreeMap<GroupId, Survey>> {
+        // The span will end before the next change of the catalog, and a backlog can have many.
+        let next_change = with_ring(instance, |ring| {
+            let history = ring.slots.history.iter();
+            let mut later = history.skip_while(|change| change.version <= self.catalog.version);
+            later.find(|change| !is_temporary(change, &self.catalog)).map(|change| change.stamp)
+        })?;
+        let limit = next_change.map_or(round.through, end_before).max(self.next_group_end());
+        let (after, through) = (self.position, round.through.min(limit));
+        let take = async |group: GroupId| -> SqlResult<(GroupId, Survey)> {
+            let request = FeedRequest::Survey { after, through, bytes_max };
+            match self.slot.request(instance, group, request).await? {
+                Some(ResponseKind::Payload(survey)) => Ok((group, decode_value(survey)?)),
+                Some(_) => Err(SqlError::internal("unexpected response type")),
+                None => Ok((group, Survey::empty(through))),
+            }
+        };
+        let mut surveys = BTreeMap::new();
+        let mut missing: BTreeSet<GroupId> = round.sources.keys().copied().collect();
+        while !missing.is_empty() {
+            for survey in wait::join(missing.iter().map(|group| take(*group))).await {
+                let (group, survey) = survey?;
+                surveys.insert(group, survey);
+            }
+            missing = self.slot.current_sources(instance).await?;
+            missing.retain(|group| !surveys.contains_key(group));
+        }
+        Ok(surveys)
+    }
+
+    /// Applies the changes of temporary objects in `ring` up to the stamp `through`. Returns that
+    /// stamp, or else the end of the group before the first other change of the catalog.
+    fn skip_temporary_changes(&mut self, ring: &RingState, through: Timestamp) -> Timestamp {
+        let version = self.catalog.version;
+        if ring.slots.base_catalog.as_ref().is_some_and(|base| base.version > version) {
+            return self.position;
+        }
+        let later = ring.slots.history.iter().skip_while(|change| change.version <= version);
+        for change in later.take_while(|change| change.stamp <= through) {
+            if !is_temporary(change, &self.catalog) {
+                return end_before(change.stamp);
+            }
+            change.apply_to(&mut self.catalog);
+        }
+        through
+    }
+
+    /// Returns the end of the group after the position, which must be the end of a group.
+    fn next_group_end(&self) -> Timestamp {
+        Timestamp(self.position.0 + GROUP_STAMPS)
+    }
+
     async fn begin_round(&mut self, instance: &InstanceHandle) -> SqlResult<Round> {
         let groups = with_ring(instance, RingState::feed_sources)?;
         if self.pace == Pace::OnChange {
@@ -211,7 +314,7 @@ impl Merge {
         }
         self.pace = Pace::Immediately;
         let groups = with_ring(instance, RingState::feed_sources)?;
-        let through = latest_stamp(instance, &groups).await?.max(Timestamp(self.position.0 + 8));
+        let through = latest_stamp(instance, &groups).await?.max(self.next_group_end());
         let mut round = Round { through, sources: BTreeMap::new(), catalog_changes: None };
         for group in groups {
             round.add_source(group, self.position);
@@ -228,7 +331,7 @@ impl Merge {
                 let request = FeedRequest::Read { after: source.after, through };
                 let FeedPage { values, is_last } = slot.fetch(instance, *group, request).await?;
                 for (key, value) in values {
-                    source.records.push_back((key.stamp, decode(value)?));
+                    source.records.push_back((key.stamp, decode_value(value)?));
                     source.after = key;
                 }
                 source.is_complete = is_last;

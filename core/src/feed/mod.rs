@@ -20,7 +20,7 @@
 //!
 //! | role | modules |
 //! |---|---|
-//! | a consumer's instance | [`slots`], [`reader`], [`merge`], `change_merge`, [`position`] |
+//! | a consumer's instance | [`slots`], [`reader`], [`merge`], `change_merge`, [`span`], [`position`] |
 //! | a replica set's leader | [`source`] |
 //! | every instance | [`maintenance`] |
 
@@ -30,5 +30,6 @@ pub mod merge;
 pub mod reader;
 pub mod slots;
 pub mod source;
+pub mod span;
 
 pub use basalt_cluster::feed_position as position;

@@ -28,9 +28,10 @@ use basalt_types::RowWrite;
 use basalt_types::schema::{RelationKind, TableDef, TableRef};
 
 use super::change_merge::{ChangeMerge, RecordedChange};
-use super::merge::{Committed, Merge, Pace, ReadSlot};
+use super::merge::{Committed, Merge, Pace, ReadSlot, is_temporary};
 use super::position::{Position, group_end};
 use super::slots::{IfActive, SlotClient, with_ring};
+use super::span::Span;
 use crate::state::InstanceHandle;
 use crate::state::feed::Lease;
 use crate::wait;
@@ -248,6 +249,11 @@ impl FeedReader {
         Position::after_group(self.returned)
     }
 
+    /// Returns the name of the slot.
+    pub fn slot_name(&self) -> &str {
+        &self.merge.slot().name
+    }
+
     /// Returns the lease under which the slot is read.
     pub fn lease(&self) -> &Lease {
         &self.lease
@@ -299,6 +305,27 @@ impl FeedReader {
                 }
             }
         }
+    }
+
+    /// Returns the next transactions as a span, with about `bytes_max` per replica set, instead of
+    /// as events. Returns `None` if [`FeedReader::next`] must return some events first.
+    ///
+    /// # Errors
+    /// As [`FeedReader::next`].
+    pub async fn next_span(
+        &mut self,
+        instance: &InstanceHandle,
+        bytes_max: u64,
+    ) -> SqlResult<Option<Span>> {
+        assert_eq!(self.scope, FeedScope::Storage, "a span has only the net effect on each row");
+        if !self.events.is_empty() || !self.steps.is_empty() || self.waiting.is_some() {
+            return Ok(None);
+        }
+        let span = self.merge.next_span(instance, bytes_max).await?;
+        if let Some(span) = &span {
+            self.returned = span.through;
+        }
+        Ok(span)
     }
 
     /// Returns the position of the group that has the current stamp.
@@ -358,7 +385,7 @@ impl FeedReader {
     ) {
         let mut is_permanent = false;
         for change in catalog_changes {
-            is_permanent |= !change.has_only(|op| is_temporary_change(&self.merge.catalog, op));
+            is_permanent |= !is_temporary(change, &self.merge.catalog);
             change.apply_to(&mut self.merge.catalog);
             change.ops().for_each(|op| self.context.add_storage(op));
         }
@@ -524,15 +551,4 @@ fn join_halves(first: RowChange, second: RowChange) -> [Option<RowChange>; 2] {
 /// Returns whether `table` stores rows, and is neither temporary nor a subscription's own.
 pub fn is_permanent(table: &TableDef) -> bool {
     table.has_storage() && !is_local_schema(&table.schema)
-}
-
-/// Returns whether `op`, which is about to change `catalog`, concerns only temporary objects.
-fn is_temporary_change(catalog: &Catalog, op: &SchemaOp) -> bool {
-    match op {
-        SchemaOp::PutNamespace(namespace) => is_local_schema(&namespace.name),
-        _ => {
-            let table = op.new_definition().or(op.relation().and_then(|id| catalog.by_id(id)));
-            table.is_some_and(|table| is_local_schema(&table.schema))
-        }
-    }
 }

@@ -14,6 +14,7 @@ use basalt_shard::feed::{FeedChange, FeedRetention, RecordKey};
 use basalt_shard::transactions::transaction_lost;
 use basalt_types::RowWrite;
 
+use super::span::Survey;
 use crate::cold::page_scan::{PageScan, read_page};
 use crate::env::Env;
 use crate::message::ResponseKind;
@@ -56,7 +57,17 @@ pub async fn handle_request(
             let rows: u64 = sharded.map(|table| store.table_keys(table.id)).sum();
             ResponseKind::Payload(basalt_base::format::encode(&rows))
         }),
-        FeedRequest::Load(_) => Err(SqlError::internal("misrouted request")),
+        FeedRequest::Survey { after, through, bytes_max } => {
+            let group = instance.borrow().replicas.own_group();
+            let survey = Box::pin(Survey::take(instance, group, after, through, bytes_max));
+            let survey = wait::unless_interrupted(interrupt, survey).await;
+            (survey.unwrap_or_else(|| Err(transaction_lost())))
+                .map(|survey| ResponseKind::Payload(basalt_base::format::encode(&survey)))
+        }
+        FeedRequest::Load(_)
+        | FeedRequest::Help(_)
+        | FeedRequest::Write { .. }
+        | FeedRequest::EndWrites { .. } => Err(SqlError::internal("misrouted request")),
     };
     as_response(response)
 }

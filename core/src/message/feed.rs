@@ -1,13 +1,15 @@
 //! Requests to a replica set's leader for its part of the change feed, and for copies of its rows.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use basalt_base::{
-    BucketId, CatalogVersion, LogIndex, TableId, TierBuckets, Timestamp, wire_enum, wire_struct,
+    BucketId, CatalogVersion, GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId, TierBuckets, Timestamp, TransactionProgress, Wire, format, wire_enum, wire_struct,
 };
 use basalt_shard::feed::{ChangePosition, RecordKey, StagedChanges};
 use basalt_types::RowWrite;
 use bytes::Bytes;
+use uuid::Uuid;
 
 /// A request about the change feed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +33,41 @@ pub enum FeedRequest {
     CountRows,
     /// Writes rows that a backup has copied.
     Load(Arc<LoadRequest>),
+    /// Returns a payload with a survey of the changes that follow the stamp `after`, up to `through`
+    /// or to about `bytes_max`.
+    Survey { after: Timestamp, through: Timestamp, bytes_max: u64 },
+    /// Runs a job for the worker of a live copy, and returns a payload with its result.
+    Help(Arc<HelperJob>),
+    /// Buffers a batch of a statement whose writes come from several instances.
+    Write { transaction: TransactionProgress, writes: Arc<Vec<RowWrite>> },
+    /// Completes such a statement.
+    EndWrites { transaction: TransactionProgress },
+}
+
+/// The transfer of rows from one replica set of a live copy's source.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HelperJob {
+    /// The OID of the subscription, whose connection string the helper finds in its catalog.
+    pub subscription: u32,
+    /// The UUID of the source.
+    pub cluster: Uuid,
+    /// The index up to which the helper must have applied the ring.
+    pub ring_index: LogIndex,
+    /// The `host:port` of the source's instance, and the task to send to it.
+    pub address: String,
+    pub task: Bytes,
+    pub kind: JobKind,
+}
+
+/// The use of the rows of a [`HelperJob`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JobKind {
+    /// They are existing rows, which are loaded while the progress row is `expected`. The result is
+    /// the task for the remaining ones.
+    Load { expected: Bytes },
+    /// They are changes, which are written in the statement that has begun on `participants`. The
+    /// result has the amount for each of them.
+    Write { participants: BTreeMap<GroupId, TransactionProgress> },
 }
 
 /// The rows of a restore that belong to one replica set.
@@ -86,6 +123,12 @@ pub struct FeedPage {
     pub is_last: bool,
 }
 
+/// Decodes a value of a [`FeedPage`], or fails with `XX001`.
+pub fn decode_value<T: Wire>(value: Bytes) -> SqlResult<T> {
+    let decoded = format::decode(value, "change feed record");
+    decoded.map_err(|error| SqlError::new(SqlState::DataCorrupted, error.to_string()))
+}
+
 /// A position in the copy of a table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CopyPosition {
@@ -115,6 +158,19 @@ wire_enum!(FeedRequest {
     6 = Copy { table, version, from, buckets },
     7 = CountRows,
     8 = Load(request),
+    #[since(4)]
+    20 = Survey { after, through, bytes_max },
+    #[since(4)]
+    21 = Help(job),
+    #[since(4)]
+    22 = Write { transaction, writes },
+    #[since(4)]
+    23 = EndWrites { transaction },
+});
+wire_struct!(HelperJob { subscription, cluster, ring_index, address, task, kind });
+wire_enum!(JobKind {
+    0 = Load { expected },
+    1 = Write { participants },
 });
 wire_struct!(LoadRequest { owner, expected, versions, writes });
 wire_struct!(BucketRanges { ranges });

@@ -276,7 +276,8 @@ async fn prepare_writers(
         }
     };
     let mut readers = Vec::new();
-    if instance.borrow().may_be_large(transaction) {
+    let is_concurrent = transaction.prepares_concurrently.get();
+    if !is_concurrent && instance.borrow().may_be_large(transaction) {
         // Prepare sequentially in a fixed order, because large transactions lock tables and could
         // otherwise deadlock.
         for (at, group) in writers.iter().enumerate() {
@@ -288,7 +289,7 @@ async fn prepare_writers(
         return Ok(readers);
     }
     let deadline = instance.borrow().env.leader_wait_deadline();
-    let last = Some(primary).filter(|primary| instance.borrow().serves_group(*primary));
+    let last = Some(primary).filter(|primary| !is_concurrent && instance.borrow().serves_group(*primary));
     let first = writers.iter().copied().filter(|group| Some(*group) != last);
     for prepared in wait::join(first.map(|group| prepare(group, deadline))).await {
         readers.extend(prepared?);

@@ -20,6 +20,16 @@ pub async fn connect(
     Upstream::connect(engine, &options, &def.name, SessionKind::Ordinary).await
 }
 
+/// Like [`connect`], but to the source's instance at `address`, which has the form `host:port`.
+pub async fn connect_to(
+    engine: &Rc<dyn SubscriberEngine>,
+    def: &SubscriptionDef,
+    address: &str,
+) -> SqlResult<Upstream> {
+    let options = ConnectionString::parse(&def.connection.0)?.with_server(address);
+    Upstream::connect(engine, &options, &def.name, SessionKind::Ordinary).await
+}
+
 /// Sends `request` to the source, and returns its response.
 pub async fn call<T: Wire>(source: &mut Upstream, request: &Request) -> SqlResult<T> {
     let reply = source.query_binary(protocol::STATEMENT, vec![Some(request.encode())]).await?;

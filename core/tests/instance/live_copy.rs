@@ -3,7 +3,7 @@
 use basalt_plugin_abi::network::{NetworkRequest, NetworkResult};
 use basalt_plugin_abi::protocol::{Reply, decode, encode};
 
-use super::distributed::replica_sets;
+use super::distributed::{bucket_of, move_bucket, replica_sets};
 use super::*;
 
 const CONN: ConnId = ConnId(7);
@@ -11,52 +11,120 @@ const PUBLISH: &str = "create publication live for all tables with (publish_sche
 const SUBSCRIBE: &str = "create subscription standby \
                          connection 'host=source user=admin dbname=basalt' publication live";
 
-/// A cluster and its copy, which has one instance.
+/// A connection from an instance of the copy to the instance `to` of the source.
+struct Link {
+    to: usize,
+    conn: ConnId,
+    /// The number of the read that waits for input, if any.
+    waiting_read: Option<u64>,
+}
+
+/// A cluster and its copy.
 struct Pair {
     source: World,
     copy: World,
-    /// The copy's current connection to the source, and the number of its waiting read, if any.
-    connection: ConnId,
-    waiting_read: Option<u64>,
+    /// The connections, by instance of the copy and number.
+    links: BTreeMap<(usize, u64), Link>,
+    last_conn: ConnId,
     is_source_lost: bool,
+    /// Whether the advertised addresses of the source's instances can be reached.
+    has_direct_routes: bool,
+    /// The instance of the source whose responses are withheld, if any.
+    stalled: Option<usize>,
+    /// The bytes that each instance of the source has sent, and each of the copy has received.
+    traffic: [BTreeMap<usize, u64>; 2],
 }
 
 impl Pair {
+    fn new(source: World, copy: World) -> Pair {
+        Pair {
+            source,
+            copy,
+            links: BTreeMap::new(),
+            last_conn: ConnId(100),
+            is_source_lost: false,
+            has_direct_routes: true,
+            stalled: None,
+            traffic: Default::default(),
+        }
+    }
+
     /// Runs both clusters for a millisecond.
     fn step(&mut self) {
         self.source.run(Duration::from_millis(1));
         self.copy.run(Duration::from_millis(1));
-        for (number, request) in std::mem::take(&mut self.copy.nodes[0].network_requests) {
-            match decode(&request).unwrap() {
-                _ if self.is_source_lost => self.respond(number, &Err("unreachable".into())),
-                NetworkRequest::ConnectPostgres { .. } => {
-                    self.connection.0 += 1;
-                    let (conn, kind) = (self.connection, ConnKind::Admin);
-                    let accepted = Event::Accepted { conn, kind, remote: "copy".into() };
-                    self.source.push(0, 0, NodeInput::Event(Box::new(accepted)));
-                    let peer = "source".into();
-                    self.respond(number, &Ok(Reply::Accepted { connection: number, peer }));
+        for at in 0..self.copy.nodes.len() {
+            for (number, request) in std::mem::take(&mut self.copy.nodes[at].network_requests) {
+                if let Some(result) = self.perform(at, number, decode(&request).unwrap()) {
+                    respond(&mut self.copy, at, number, &result);
                 }
-                NetworkRequest::Receive { .. } => self.waiting_read = Some(number),
-                NetworkRequest::Send { bytes, .. } => {
-                    let event = Event::Bytes { conn: self.connection, bytes: bytes.into() };
-                    self.source.push(0, 0, NodeInput::Event(Box::new(event)));
-                    self.respond(number, &Ok(Reply::Done));
-                }
-                _ => self.respond(number, &Ok(Reply::Done)),
             }
         }
-        if let Some(number) = self.waiting_read
-            && let Some((bytes, _)) = self.source.nodes[0].output.remove(&self.connection)
-        {
-            self.waiting_read = None;
-            self.respond(number, &Ok(Reply::Bytes(bytes)));
+        for ((at, _), link) in &mut self.links {
+            if let Some(number) = link.waiting_read.filter(|_| self.stalled != Some(link.to))
+                && let Some((bytes, _)) = self.source.nodes[link.to].output.remove(&link.conn)
+            {
+                link.waiting_read = None;
+                *self.traffic[0].entry(link.to).or_default() += bytes.len() as u64;
+                *self.traffic[1].entry(*at).or_default() += bytes.len() as u64;
+                respond(&mut self.copy, *at, number, &Ok(Reply::Bytes(bytes)));
+            }
         }
     }
 
-    fn respond(&mut self, number: u64, result: &NetworkResult) {
-        let (exchange, message) = (PluginExchange::Outbound(number), encode(result).into());
-        self.copy.push(0, 0, NodeInput::Event(Box::new(Event::Plugin { exchange, message })));
+    /// Performs a request of the copy's instance `at`. Returns its result, unless it waits for input.
+    fn perform(&mut self, at: usize, number: u64, request: NetworkRequest) -> Option<NetworkResult> {
+        match request {
+            _ if self.is_source_lost => return Some(Err("unreachable".into())),
+            NetworkRequest::ConnectPostgres { address, .. } => {
+                let to = self.source.nodes.iter().position(|node| node.config.pg_address == address);
+                if to.is_some() && !self.has_direct_routes {
+                    return Some(Err("no route to host".into()));
+                }
+                self.last_conn.0 += 1;
+                let (to, conn) = (to.unwrap_or(0), self.last_conn);
+                let accepted = Event::Accepted { conn, kind: ConnKind::Admin, remote: "copy".into() };
+                self.source.push(to, 0, NodeInput::Event(Box::new(accepted)));
+                self.links.insert((at, number), Link { to, conn, waiting_read: None });
+                return Some(Ok(Reply::Accepted { connection: number, peer: "source".into() }));
+            }
+            NetworkRequest::Receive { connection } => {
+                self.links.get_mut(&(at, connection)).unwrap().waiting_read = Some(number);
+                return None;
+            }
+            NetworkRequest::Send { connection, bytes } => {
+                let Link { to, conn, .. } = self.links[&(at, connection)];
+                let event = Event::Bytes { conn, bytes: bytes.into() };
+                self.source.push(to, 0, NodeInput::Event(Box::new(event)));
+            }
+            NetworkRequest::Close { connection } => {
+                self.links.remove(&(at, connection));
+            }
+            _ => {}
+        }
+        Some(Ok(Reply::Done))
+    }
+
+    /// Runs `sql` on the source while the copy follows it, and checks that it succeeds.
+    fn change_source(&mut self, sql: &str) {
+        self.source.query(0, CONN, sql);
+        while !self.source.is_ready(0, CONN) {
+            self.step();
+        }
+        assert!(!self.source.received(0, CONN, "ERROR"), "{:?}", self.source.response(0, CONN));
+    }
+
+    /// Returns the percentages of the busiest instances since the last call: in the metered work of
+    /// the source and of the copy, and in the bytes that the source has sent and the copy received.
+    fn take_largest_shares(&mut self) -> [u64; 4] {
+        let work = |world: &mut World| -> Vec<u64> {
+            let instances = world.nodes.iter_mut().map(|node| node.instance.as_mut().unwrap());
+            instances.map(|instance| instance.take_work().cost_ns()).collect()
+        };
+        let [sent, received] =
+            std::mem::take(&mut self.traffic).map(|bytes| Vec::from_iter(bytes.into_values()));
+        [work(&mut self.source), work(&mut self.copy), sent, received]
+            .map(|all| 100 * all.iter().max().unwrap_or(&0) / all.iter().sum::<u64>().max(1))
     }
 
     /// Runs `sql` on the copy, and returns its response.
@@ -83,6 +151,115 @@ impl Pair {
     }
 }
 
+fn respond(copy: &mut World, at: usize, number: u64, result: &NetworkResult) {
+    let (exchange, message) = (PluginExchange::Outbound(number), encode(result).into());
+    copy.push(at, 0, NodeInput::Event(Box::new(Event::Plugin { exchange, message })));
+}
+
+/// Returns a source with `sets[0]` replica sets that has run `statements`, and an empty cluster with
+/// `sets[1]` of them.
+fn pair_of(sets: [usize; 2], statements: &[&str]) -> Pair {
+    let [mut source, mut copy] = sets.map(replica_sets);
+    source.connect(0, CONN);
+    copy.connect(0, CONN);
+    copy.expect(0, CONN, &[("drop table account", "DROP TABLE")]);
+    let mut pair = Pair::new(source, copy);
+    statements.iter().chain([&PUBLISH]).for_each(|sql| pair.change_source(sql));
+    pair
+}
+
+#[test]
+fn no_instance_does_much_more_than_its_share_of_a_copy_between_four_replica_sets() {
+    let create = "create table m (id int primary key, v int, pad text)";
+    let insert = "insert into m select g, 0, repeat('x', 100) from generate_series(1, 20000) g";
+    let mut pair = pair_of([4, 4], &[create, insert]);
+    let total = "select 'total=' || sum(v) || '.' from m having count(*) = 20000";
+    // A query of the tables would count as work.
+    let finish = |pair: &mut Pair, phase: &str, wanted: &str| {
+        (0..2_000).for_each(|_| pair.step());
+        let shares = pair.take_largest_shares();
+        println!("{phase}: {shares:?}");
+        assert!(pair.ask_copy(total).contains(wanted), "{phase} is incomplete");
+        assert!(shares.iter().all(|share| (25..=35).contains(share)), "{phase}: {shares:?}");
+        pair.take_largest_shares();
+    };
+    pair.take_largest_shares();
+    assert!(pair.ask_copy(SUBSCRIBE).contains("CREATE SUBSCRIPTION"));
+    finish(&mut pair, "the initial copy", "total=0.");
+
+    // The work of the source's own statements does not count.
+    pair.source.expect(0, CONN, &[("update m set v = 1", "UPDATE 20000")]);
+    pair.take_largest_shares();
+    finish(&mut pair, "a large transaction", "total=20000.");
+
+    let updates = "do $$ begin for k in 1..2000 loop \
+                   update m set v = 2 where id = k; commit; end loop; end $$";
+    pair.source.query(0, CONN, updates);
+    while !pair.source.is_ready(0, CONN) {
+        pair.source.run(Duration::from_millis(100));
+    }
+    pair.take_largest_shares();
+    finish(&mut pair, "small transactions", "total=22000.");
+    pair.copy.check_stores();
+}
+
+const BALANCES: &str = "select 'sum=' || sum(balance) || ',' || (select sum(v) from g) || '.' from account";
+const CREATE_GLOBAL: &str = "create table g (id int primary key, v int) distributed globally; \
+                             insert into g values (1, 0)";
+
+#[test]
+fn readers_see_no_share_of_a_transaction_until_all_have_arrived() {
+    let mut pair = pair_of([3, 2], &[CREATE_GLOBAL]);
+    assert!(pair.ask_copy(SUBSCRIBE).contains("CREATE SUBSCRIPTION"));
+    pair.wait_for(BALANCES, "ERROR", "sum=100000,0.");
+    pair.stalled = Some(1);
+    pair.change_source("update account set balance = 101; update g set v = 1");
+    (0..1_000).for_each(|_| pair.step());
+    let batches = |at| pair.copy.state(at, |state| state.logical.shared_statements.len());
+    assert!(batches(0) + batches(1) > 0, "the other shares should have been written");
+    assert!(pair.ask_copy(BALANCES).contains("sum=100000,0."));
+    pair.stalled = None;
+    pair.wait_for(BALANCES, "sum=100000,0.", "sum=101000,1.");
+    pair.copy.check_stores();
+}
+
+#[test]
+fn changes_of_a_row_keep_their_order_when_its_bucket_moves() {
+    let mut pair = pair_of([3, 2], &[CREATE_GLOBAL]);
+    assert!(pair.ask_copy(SUBSCRIBE).contains("CREATE SUBSCRIPTION"));
+    pair.wait_for(BALANCES, "ERROR", "sum=100000,0.");
+    let owner = |pair: &Pair| pair.source.state(0, |s| s.replicas.bucket_map.owner(bucket_of(1)));
+    let freeze = "alter system set governor_move_buckets = false";
+    pair.source.expect(0, CONN, &[(freeze, "ALTER SYSTEM")]);
+    // The copy stands still, so that it finds the changes on both owners in one backlog.
+    let increment = ("update account set balance = balance + 1 where id = 1", "UPDATE 1");
+    for to in [GroupId(2), GroupId(3)] {
+        if owner(&pair) != to {
+            move_bucket(&mut pair.source, bucket_of(1), to);
+        }
+        pair.source.expect(0, CONN, &[increment]);
+    }
+    // The older change would arrive last if both were in one batch.
+    pair.stalled = Some(1);
+    (0..1_000).for_each(|_| pair.step());
+    pair.stalled = None;
+    pair.wait_for(BALANCES, "sum=10000", "sum=100002,0.");
+}
+
+#[test]
+fn rows_take_a_detour_if_the_instances_of_the_source_cannot_be_reached() {
+    let mut pair = pair_of([2, 2], &[CREATE_GLOBAL]);
+    pair.has_direct_routes = false;
+    assert!(pair.ask_copy(SUBSCRIBE).contains("CREATE SUBSCRIPTION"));
+    pair.wait_for(BALANCES, "ERROR", "sum=100000,0.");
+    pair.change_source("delete from account where id > 500; update g set v = 1");
+    pair.wait_for(BALANCES, "sum=100000,0.", "sum=50000,1.");
+
+    assert!(pair.ask_copy("drop subscription standby").contains("DROP SUBSCRIPTION"));
+    (0..2_000).for_each(|_| pair.step());
+    assert!(pair.links.is_empty(), "connections outlast their subscription");
+}
+
 #[test]
 fn transaction_that_exceeds_the_memory_limit_is_applied_even_if_the_source_is_then_lost() {
     let (mut source, mut copy) = (replica_sets(2), World::new());
@@ -96,8 +273,7 @@ fn transaction_that_exceeds_the_memory_limit_is_applied_even_if_the_source_is_th
     });
     copy.run(Duration::from_secs(2));
     copy.connect(0, CONN);
-    let mut pair =
-        Pair { source, copy, connection: ConnId(100), waiting_read: None, is_source_lost: false };
+    let mut pair = Pair::new(source, copy);
     assert!(pair.ask_copy(SUBSCRIBE).contains("CREATE SUBSCRIPTION"));
     let total = "select 'total=' || sum(v) || '.' from m having count(*) = 700";
     pair.wait_for(total, "ERROR", "total=0.");
@@ -115,7 +291,8 @@ fn transaction_that_exceeds_the_memory_limit_is_applied_even_if_the_source_is_th
     let response = pair.ask_copy(total);
     assert!(response.contains("57P03"), "the copy should not have finished: {response}");
     pair.copy.nodes[0].write_time = MS / 5;
-    (pair.is_source_lost, pair.waiting_read) = (true, None);
+    pair.is_source_lost = true;
+    pair.links.clear();
     pair.copy.kill(0);
     pair.copy.start(0);
     pair.copy.run(Duration::from_millis(500));
@@ -142,8 +319,7 @@ fn subscription_finds_a_publication_that_its_publisher_has_yet_to_receive() {
     source.run(Duration::from_secs(8));
     assert!(source.received(1, CONN, "CREATE PUBLICATION"));
 
-    let mut pair =
-        Pair { source, copy, connection: ConnId(100), waiting_read: None, is_source_lost: false };
+    let mut pair = Pair::new(source, copy);
     pair.copy.query(0, CONN, SUBSCRIBE);
     (0..4_000).for_each(|_| pair.step());
     pair.source.nodes[0].drops_raft = |_, _| false;
@@ -164,8 +340,7 @@ fn slot_of_a_copy_releases_unique_keys_before_other_rows_take_them() {
     copy.add(1);
     copy.run(Duration::from_secs(2));
     copy.connect(0, CONN);
-    let mut pair =
-        Pair { source, copy, connection: ConnId(100), waiting_read: None, is_source_lost: false };
+    let mut pair = Pair::new(source, copy);
     assert!(pair.ask_copy(SUBSCRIBE).contains("CREATE SUBSCRIPTION"));
     let total = "select 'total=' || sum(u) || '.' from m";
     pair.wait_for(total, "ERROR", "total=6.");
