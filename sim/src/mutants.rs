@@ -151,6 +151,7 @@ fn recipe_for(name: &str) -> Recipe {
         "SkipSyncDir" | "SnapshotDropsRow" | "LeakGcPin" => &[Inserts, Replicated, SmallFiles],
         "AssumeColocation" | "SkipGlobalIndexFill" => &[Programs, Sharded],
         "BackupConfirmsEarly" => &[Feed, Backup],
+        "CommitShareAlone" => &[Feed, LiveCopy, Sharded],
         "ConfirmSentPosition" => &[Feed],
         "CommitAbandonedTransactionId" => &[Outbox, Replicated, Buggify],
         "ExpireRenewedRow" => &[Expiry, Paced],

@@ -130,7 +130,8 @@ impl Helpers<'_> {
         let deadline = instance.borrow().env.leader_wait_deadline();
         // A job whose outcome is unknown may still be writing, so it is not repeated.
         let request = ShardRequest::Feed(FeedRequest::Help(Arc::new(job)));
-        let outcome = unless_interrupted(interrupt, call_shard(instance, helper, request, deadline));
+        let outcome =
+            unless_interrupted(interrupt, call_shard(instance, helper, request, deadline));
         let outcome = outcome.await;
         interrupt.check()?;
         match outcome.unwrap_or(RpcOutcome::Unknown) {
@@ -157,8 +158,13 @@ pub async fn run_job(
         }
         let subscription =
             enabled_subscription(instance, job.subscription).ok_or_else(transaction_lost)?;
-        let link =
-            SourceLink { instance, engine, subscription, cluster: job.cluster, address: &job.address };
+        let link = SourceLink {
+            instance,
+            engine,
+            subscription,
+            cluster: job.cluster,
+            address: &job.address,
+        };
         match &job.kind {
             JobKind::Load { expected } => load(&link, job.task.clone(), expected).await,
             JobKind::Write { participants } => write(&link, job.task.clone(), participants).await,

@@ -20,7 +20,9 @@
 
 use std::rc::Rc;
 
-use basalt_backup::protocol::{self, Batch, Boundary, Copier, CopyAssignment, Description, Read, Request, Share, Start};
+use basalt_backup::protocol::{
+    self, Batch, Boundary, Copier, CopyAssignment, Description, Read, Request, Share, Start,
+};
 use basalt_base::{SqlError, SqlResult, SqlState, Timestamp, Wire, wire_struct};
 use basalt_cluster::slots::SlotEntry;
 use basalt_session::pid;
@@ -179,7 +181,8 @@ impl<'a> Follower<'a> {
         loop {
             let first = self.next_batch(source).await?;
             let (is_large, has_shares) = (first.end.is_none(), !first.shares.is_empty());
-            if is_large && basalt_runtime::buggify!("live copy: a transaction is applied in parts") {
+            if is_large && basalt_runtime::buggify!("live copy: a transaction is applied in parts")
+            {
                 return self.apply_in_parts(source, first).await;
             }
             let mut applier = self.begin();
@@ -314,7 +317,8 @@ impl<'a> Follower<'a> {
     /// Sends `request` to the source, and returns its response unless the worker is interrupted.
     async fn call<T: Wire>(&self, upstream: &mut Upstream, request: &Request) -> SqlResult<T> {
         let SlotClient { instance, interrupt, .. } = self.client;
-        let response = unless_interrupted(interrupt, source_link::call::<T>(instance, upstream, request));
+        let response =
+            unless_interrupted(interrupt, source_link::call::<T>(instance, upstream, request));
         let response = response.await;
         interrupt.check()?;
         self.worker.activity.borrow_mut().received_at = instance.borrow().env.now.wall.since_2000();
@@ -324,7 +328,10 @@ impl<'a> Follower<'a> {
     async fn next_batch(&self, source: &mut Source<'_>) -> SqlResult<Batch> {
         let mut batch: Batch = loop {
             let request = Request::Read(source.read.clone());
-            match (self.call::<Batch>(&mut source.upstream, &request).await, &mut source.read.copier) {
+            match (
+                self.call::<Batch>(&mut source.upstream, &request).await,
+                &mut source.read.copier,
+            ) {
                 // Release 0.2 cannot decode the request.
                 (Err(error), Copier::Cluster { finished })
                     if error.state == SqlState::FeatureNotSupported =>

@@ -16,7 +16,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use basalt_base::{BucketId, GroupId, SqlError, SqlResult, SqlState, TransactionProgress, wire_struct};
+use basalt_base::{
+    BucketId, GroupId, SqlError, SqlResult, SqlState, TransactionProgress, wire_struct,
+};
 use basalt_plan::RowLock;
 use basalt_session::Interrupt;
 use basalt_shard::transactions::transaction_lost;

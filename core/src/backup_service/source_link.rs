@@ -83,7 +83,10 @@ impl SourceLink<'_> {
                 }
                 // The connection may have ended long ago.
                 Err(error)
-                    if matches!(error.state, SqlState::ConnectionFailure | SqlState::AdminShutdown) => {}
+                    if matches!(
+                        error.state,
+                        SqlState::ConnectionFailure | SqlState::AdminShutdown
+                    ) => {}
                 Err(error) => return Err(error),
             }
         }

@@ -221,7 +221,8 @@ impl Merge {
             return Ok(None);
         }
         let round = self.begin_round(instance).await?;
-        let mut division = Division::of(self.survey(instance, &round, bytes_max).await?, round.through);
+        let mut division =
+            Division::of(self.survey(instance, &round, bytes_max).await?, round.through);
         let disjoint = division.through;
         division.through = with_ring(instance, |ring| self.skip_temporary_changes(ring, disjoint))?;
         let (after, through) = (self.position, division.through);

@@ -14,7 +14,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use basalt_base::format::FormatVersion;
-use basalt_base::{BucketId, GroupId, LogIndex, SqlError, SqlResult, TableId, Timestamp, wire_struct};
+use basalt_base::{
+    BucketId, GroupId, LogIndex, SqlError, SqlResult, TableId, Timestamp, wire_struct,
+};
 use basalt_shard::feed::{ChangePosition, FeedRecord, RecordKey, RowChange, StagedChanges};
 use basalt_shard::write_buffer::size_of_write;
 use bytes::Bytes;
@@ -258,7 +260,8 @@ fn global_source(
             all.dedup();
         }
     }
-    let matching = |survey: &Survey| all.iter().zip(&survey.global).take_while(|(a, b)| a == b).count();
+    let matching =
+        |survey: &Survey| all.iter().zip(&survey.global).take_while(|(a, b)| a == b).count();
     match surveys.iter().map(|(group, survey)| (matching(survey), *group)).max() {
         Some((count, group)) if count > 0 => {
             (Some(group), all.get(count).map_or(through, |missing| end_before(*missing)))

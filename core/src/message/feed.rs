@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use basalt_base::{
-    BucketId, CatalogVersion, GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId, TierBuckets, Timestamp, TransactionProgress, Wire, format, wire_enum, wire_struct,
+    BucketId, CatalogVersion, GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId,
+    TierBuckets, Timestamp, TransactionProgress, Wire, format, wire_enum, wire_struct,
 };
 use basalt_shard::feed::{ChangePosition, RecordKey, StagedChanges};
 use basalt_types::RowWrite;

@@ -289,7 +289,8 @@ async fn prepare_writers(
         return Ok(readers);
     }
     let deadline = instance.borrow().env.leader_wait_deadline();
-    let last = Some(primary).filter(|primary| !is_concurrent && instance.borrow().serves_group(*primary));
+    let last =
+        Some(primary).filter(|primary| !is_concurrent && instance.borrow().serves_group(*primary));
     let first = writers.iter().copied().filter(|group| Some(*group) != last);
     for prepared in wait::join(first.map(|group| prepare(group, deadline))).await {
         readers.extend(prepared?);

@@ -73,17 +73,24 @@ impl Pair {
     }
 
     /// Performs a request of the copy's instance `at`. Returns its result, unless it waits for input.
-    fn perform(&mut self, at: usize, number: u64, request: NetworkRequest) -> Option<NetworkResult> {
+    fn perform(
+        &mut self,
+        at: usize,
+        number: u64,
+        request: NetworkRequest,
+    ) -> Option<NetworkResult> {
         match request {
             _ if self.is_source_lost => return Some(Err("unreachable".into())),
             NetworkRequest::ConnectPostgres { address, .. } => {
-                let to = self.source.nodes.iter().position(|node| node.config.pg_address == address);
+                let to =
+                    self.source.nodes.iter().position(|node| node.config.pg_address == address);
                 if to.is_some() && !self.has_direct_routes {
                     return Some(Err("no route to host".into()));
                 }
                 self.last_conn.0 += 1;
                 let (to, conn) = (to.unwrap_or(0), self.last_conn);
-                let accepted = Event::Accepted { conn, kind: ConnKind::Admin, remote: "copy".into() };
+                let accepted =
+                    Event::Accepted { conn, kind: ConnKind::Admin, remote: "copy".into() };
                 self.source.push(to, 0, NodeInput::Event(Box::new(accepted)));
                 self.links.insert((at, number), Link { to, conn, waiting_read: None });
                 return Some(Ok(Reply::Accepted { connection: number, peer: "source".into() }));
@@ -203,7 +210,8 @@ fn no_instance_does_much_more_than_its_share_of_a_copy_between_four_replica_sets
     pair.copy.check_stores();
 }
 
-const BALANCES: &str = "select 'sum=' || sum(balance) || ',' || (select sum(v) from g) || '.' from account";
+const BALANCES: &str =
+    "select 'sum=' || sum(balance) || ',' || (select sum(v) from g) || '.' from account";
 const CREATE_GLOBAL: &str = "create table g (id int primary key, v int) distributed globally; \
                              insert into g values (1, 0)";
 

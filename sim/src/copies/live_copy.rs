@@ -1,19 +1,21 @@
 //! A client that keeps a second cluster subscribed to the simulated one, as a live copy.
 //!
-//! The client carries the copy's connection to its source, which therefore meets the faults of all
-//! client connections. An instance of the copy loses power from time to time. Between two batches,
-//! the copy must have exactly the transactions before the position that it reports. In the end, the
-//! client waits for the slot as an operator does before a switchover, and compares both clusters.
+//! The copy's [connections](super::relay) to its source meet the faults of all client connections,
+//! and an instance of the copy loses power from time to time. A reader of the copy must see exactly
+//! the transactions before a position that the copy reports, also while a batch is being written or
+//! committed, and never an earlier position than the reader before it. In the end, the client waits
+//! for the slot as an operator does before a switchover, and compares both clusters.
 
-use basalt_core::plugin::abi::network::{NetworkRequest, NetworkResult};
-use basalt_core::plugin::abi::protocol::Reply as HostReply;
+use std::ops::Range;
+
 use basalt_core::runtime::sometimes;
 use basalt_core::types::lsn;
 use basalt_sqlgen::program::Reply;
 
+use super::relay::Relay;
 use super::target::Target;
 use super::{Reference, drop_slots, dump};
-use crate::workload::{Input, Problem, Retries, SECOND_NS, Session, wire};
+use crate::workload::{Problem, Retries, SECOND_NS, Session, wire};
 
 const PUBLISH: &str = "CREATE PUBLICATION live FOR ALL TABLES WITH (publish_schema = true)";
 const SUBSCRIBE: &str = "CREATE SUBSCRIPTION standby \
@@ -26,61 +28,59 @@ const IS_OPEN: &str = "SELECT NOT pg_is_in_recovery()";
 const LAST_ERROR: &str = "SELECT last_error FROM pg_stat_subscription_stats";
 /// The time by which the copy's clock advances between two looks at its connection.
 const STEP_NS: u64 = SECOND_NS / 100;
-/// The silence after which the connection counts as broken, as with a TCP keepalive.
-const SILENCE_NS_MAX: u64 = 3 * SECOND_NS;
+/// The time within which the copy reports a batch that a reader has seen, by its own clock.
+const REPORT_NS_MAX: u64 = SECOND_NS / 2;
 /// The longest that the copy may take to catch up with an idle source, by its own clock.
 const CATCH_UP_NS_MAX: u64 = 180 * SECOND_NS;
 /// The average intervals between two checks of the copy, and between two of its crashes.
-const CHECK_INTERVAL_NS: u64 = SECOND_NS / 2;
+const CHECK_INTERVAL_NS: u64 = SECOND_NS / 4;
 const CRASH_INTERVAL_NS: u64 = 2 * SECOND_NS;
 /// The number of checks that join the history of the shared tables, whose oracle they slow down.
 const READS_MAX: usize = 2;
 
 type Outcome<T = ()> = Result<T, Problem>;
 
-/// The connection of the instance `node` of the copy to the source.
-struct Connection {
-    node: u16,
-    id: u64,
-    /// The number of the request that waits for input, and the time at which it began.
-    receive: Option<(u64, u64)>,
-    unread: Vec<u8>,
-}
-
 struct Operator {
     session: Session,
     copy: Target,
-    /// The copy's only connection. It uses that of `session`, so a query of the source breaks it.
-    connection: Option<Connection>,
+    relay: Relay,
+    /// The position of the copy after the last check.
+    checked_position: u64,
+    /// The numbers of the checks that may still join the history of the shared tables.
+    reads: Range<usize>,
 }
 
 /// Creates and checks the copy, and drops its slot at the end of the run.
-pub(super) async fn run(mut session: Session, reference: Reference) -> Outcome {
-    let copy = Target::start(&mut session.rng).map_err(Problem::Feed)?;
-    let mut operator = Operator { session, copy, connection: None };
-    operator.subscribe().await?;
-    operator.follow(&reference).await?;
-    loop {
-        operator.disconnect();
-        let expected = dump::of_source(&mut operator.session).await?;
-        let from_ns = operator.session.now_ns();
-        if !operator.catch_up(reference.may_lose_slot).await? {
-            break;
-        }
-        // A transaction that its client has abandoned can still commit.
-        if dump::of_source(&mut operator.session).await? == expected {
-            sometimes!("live copy: the final state is compared");
-            let Operator { copy, session, .. } = &mut operator;
-            reference.check_final_state(copy, &expected, from_ns, session)?;
-            break;
-        }
-    }
+pub(super) async fn run(mut session: Session, reference: Reference, mut relay: Relay) -> Outcome {
+    let copy = Target::start(&mut session.rng).inspect_err(|_| relay.end(&session));
+    let copy = copy.map_err(Problem::Feed)?;
+    let mut operator = Operator { session, copy, relay, checked_position: 0, reads: 0..READS_MAX };
+    let outcome = operator.operate(&reference).await;
+    operator.relay.end(&operator.session);
+    outcome?;
     drop_slots(&mut operator.session, "standby").await
 }
 
 impl Operator {
+    async fn operate(&mut self, reference: &Reference) -> Outcome {
+        self.subscribe().await?;
+        self.follow(reference).await?;
+        loop {
+            let expected = dump::of_source(&mut self.session).await?;
+            let from_ns = self.session.now_ns();
+            if !self.catch_up(reference.may_lose_slot).await? {
+                return Ok(());
+            }
+            // A transaction that its client has abandoned can still commit.
+            if dump::of_source(&mut self.session).await? == expected {
+                sometimes!("live copy: the final state is compared");
+                let Operator { copy, session, .. } = self;
+                return reference.check_final_state(copy, &expected, from_ns, session);
+            }
+        }
+    }
+
     async fn ask_source(&mut self, sql: &str) -> Outcome<Reply> {
-        self.disconnect();
         self.session.require(&self.session.simple_query(sql)).await
     }
 
@@ -104,7 +104,7 @@ impl Operator {
                 return Ok(());
             }
             // An attempt that has lost its connection can leave the slot behind.
-            self.disconnect();
+            self.relay.disconnect(&self.session);
             drop_slots(&mut self.session, "standby").await?;
             self.session.back_off(&mut retries, &format!("to subscribe with: {reply}")).await?;
         }
@@ -113,34 +113,60 @@ impl Operator {
     /// Relays the stream until the workloads have ended, and checks and crashes the copy meanwhile.
     async fn follow(&mut self, reference: &Reference) -> Outcome {
         // A slow copy receives several transactions in each batch.
-        let pause_ns = STEP_NS << self.session.rng.below(5);
-        let started_ns = self.session.now_ns();
-        let (mut check_ns, mut crash_ns, mut reads) = (0, started_ns, 0..READS_MAX);
+        let pause_ns = STEP_NS / 4 * self.session.rng.below(5);
+        let (mut check_ns, mut crash_ns) = (0, self.session.now_ns());
         crash_ns += self.session.rng.below(2 * CRASH_INTERVAL_NS);
         while !self.session.view().is_quiet {
-            self.step().await?;
+            let has_input = self.step()?;
             let (now_ns, has_faults) = (self.session.now_ns(), !self.session.is_after_faults());
             if has_faults && now_ns >= crash_ns {
                 crash_ns = now_ns + self.session.rng.below(2 * CRASH_INTERVAL_NS);
                 let node = self.copy.crash().map_err(Problem::Feed)?;
-                if self.connection.take_if(|connection| connection.node == node).is_some() {
-                    self.session.close();
-                }
-            } else if has_faults && now_ns >= check_ns && self.is_waiting() {
+                self.relay.forget(node, &self.session);
+            } else if has_faults && now_ns >= check_ns && has_input {
+                // The copy has just received a batch or some of its shares.
                 check_ns = now_ns + self.session.rng.below(2 * CHECK_INTERVAL_NS);
-                let position = self.ask_copy(POSITION)?.and_then(|text| lsn::parse(&text).ok());
-                let Some(position) = position.filter(|position| *position > 0) else { continue };
-                sometimes!("live copy: a state is checked during the faults");
-                let mut checked = reference.check_state(&mut self.copy, "the live copy", position);
-                if checked.is_ok() && reference.has_one_log && reads.next().is_some() {
-                    checked = reference.record_read(&mut self.copy, 0, now_ns);
-                }
-                checked.map_err(Problem::Feed)?;
+                self.check_reader(reference)?;
             }
-            self.wait_for_source().await;
-            if !self.is_waiting() {
-                self.receive(pause_ns).await;
+            self.wait_for_source().await?;
+            if !self.relay.is_waiting() {
+                self.session.sleep(pause_ns).await?;
             }
+        }
+        Ok(())
+    }
+
+    fn position(&mut self) -> Outcome<Option<u64>> {
+        let position = self.ask_copy(POSITION)?.and_then(|text| lsn::parse(&text).ok());
+        Ok(position.filter(|position| *position > 0))
+    }
+
+    /// Reads the copy while it applies its input. It gets no further input meanwhile, so it commits
+    /// at most one batch.
+    fn check_reader(&mut self, reference: &Reference) -> Outcome {
+        let Some(before) = self.position()? else { return Ok(()) };
+        let delay_ns = self.session.rng.below(3 * STEP_NS);
+        self.copy.cluster.run_for(delay_ns).map_err(Problem::Feed)?;
+        let tables = reference.read_state(&mut self.copy).map_err(|problem| {
+            Problem::Feed(format!("in the live copy after {before:X}, {problem}"))
+        })?;
+        if reference.has_one_log && self.reads.next().is_some() {
+            let now_ns = self.session.now_ns();
+            reference.record_read(&mut self.copy, 0, now_ns).map_err(Problem::Feed)?;
+        }
+        self.copy.cluster.run_for(REPORT_NS_MAX).map_err(Problem::Feed)?;
+        let Some(after) = self.position()? else { return Ok(()) };
+        sometimes!("live copy: a state is checked during the faults");
+        if after != before {
+            sometimes!("live copy: a reader runs beside a commit");
+        }
+        let earlier = std::mem::replace(&mut self.checked_position, after);
+        if before < earlier || after < before {
+            let positions = format!("{earlier:X}, {before:X} and {after:X}");
+            return Err(Problem::Feed(format!("the live copy goes back: it was at {positions}")));
+        }
+        if let Some((feed, tables)) = reference.feed.as_ref().zip(tables) {
+            feed.borrow_mut().live_reads.push(([before, after], tables));
         }
         Ok(())
     }
@@ -155,7 +181,6 @@ impl Operator {
             position.value().unwrap_or_default()
         );
         let deadline_ns = self.copy.cluster.now_ns + CATCH_UP_NS_MAX;
-        // Each query breaks the copy's connection, so a large transaction needs longer intervals.
         for interval_ns in (0..9).map(|doublings| (SECOND_NS / 8) << doublings) {
             let until_ns = self.session.now_ns() + interval_ns;
             while self.session.now_ns() < until_ns && self.copy.cluster.now_ns < deadline_ns {
@@ -173,96 +198,25 @@ impl Operator {
         Err(Problem::Feed(format!("the live copy does not catch up. Last error: {error:?}")))
     }
 
-    /// Returns whether the copy waits for the source, and so cannot commit anything.
-    fn is_waiting(&self) -> bool {
-        self.connection.as_ref().is_some_and(|connection| connection.receive.is_some())
-    }
-
     async fn relay(&mut self) -> Outcome {
-        self.step().await?;
-        self.wait_for_source().await;
-        Ok(())
+        self.step()?;
+        self.wait_for_source().await
     }
 
-    /// Runs the copy for a step, and performs its network requests.
-    async fn step(&mut self) -> Outcome {
-        let step_ns = if self.connection.is_some() { STEP_NS } else { 10 * STEP_NS };
+    /// Runs the copy for a step, and performs its network requests. Returns whether it has input.
+    fn step(&mut self) -> Outcome<bool> {
+        let step_ns = if self.relay.is_connected() { STEP_NS } else { 10 * STEP_NS };
         self.copy.cluster.run_for(step_ns).map_err(Problem::Feed)?;
-        for (node, number, request) in self.copy.cluster.take_network_requests() {
-            if let Some(result) = self.perform(node, number, request).await {
-                self.copy.cluster.complete_network_request(node, number, &result);
-            }
-        }
-        Ok(())
+        Ok(self.relay.exchange(&mut self.copy.cluster, &self.session))
     }
 
     /// Waits for the input that the copy needs, or only briefly if it can proceed.
-    async fn wait_for_source(&mut self) {
-        let has_input = self.connection.as_ref().is_some_and(|own| !own.unread.is_empty());
-        self.receive(if self.is_waiting() && !has_input { 10 * STEP_NS } else { STEP_NS / 10 })
-            .await;
-    }
-
-    /// Performs the request `number` of `node`. Returns its result, unless it waits for input.
-    async fn perform(
-        &mut self,
-        node: u16,
-        number: u64,
-        request: NetworkRequest,
-    ) -> Option<NetworkResult> {
-        let now_ns = self.session.now_ns();
-        match (request, self.connection.as_mut().filter(|own| own.node == node)) {
-            (NetworkRequest::ConnectPostgres { .. }, _) => {
-                self.disconnect();
-                let source = self.session.choose_node().unwrap_or_default();
-                if !self.session.dial(source, false).await {
-                    return Some(Err("connection refused".to_owned()));
-                }
-                self.connection =
-                    Some(Connection { node, id: number, receive: None, unread: Vec::new() });
-                return Some(Ok(HostReply::Accepted { connection: number, peer: "source".into() }));
-            }
-            (NetworkRequest::Receive { connection }, Some(own)) if own.id == connection => {
-                own.receive = Some((number, now_ns));
-                return None;
-            }
-            (NetworkRequest::Send { connection, bytes }, Some(own)) if own.id == connection => {
-                self.session.send_bytes(|out| out.extend_from_slice(&bytes));
-            }
-            (NetworkRequest::Close { connection }, Some(own)) if own.id == connection => {
-                self.disconnect();
-            }
-            _ => return Some(Err("connection reset".to_owned())),
+    async fn wait_for_source(&mut self) -> Outcome {
+        let deadline_ns = self.session.now_ns() + 10 * STEP_NS;
+        self.session.sleep(STEP_NS / 10).await?;
+        while self.relay.is_waiting() && self.session.now_ns() < deadline_ns {
+            self.session.sleep(STEP_NS / 5).await?;
         }
-        Some(Ok(HostReply::Done))
-    }
-
-    /// Waits up to `timeout_ns` for the source, and passes its bytes on if the copy waits for them.
-    async fn receive(&mut self, timeout_ns: u64) {
-        let input = self.session.raw_input(timeout_ns).await;
-        let Some(own) = &mut self.connection else { return };
-        match input {
-            Some(Input::Bytes(bytes)) => own.unread.extend_from_slice(&bytes),
-            Some(_) => return self.disconnect(),
-            None => {}
-        }
-        let Some((number, since_ns)) = own.receive else { return };
-        if !own.unread.is_empty() {
-            let bytes = Ok(HostReply::Bytes(std::mem::take(&mut own.unread)));
-            self.copy.cluster.complete_network_request(own.node, number, &bytes);
-            own.receive = None;
-        } else if self.session.now_ns() > since_ns + SILENCE_NS_MAX {
-            self.disconnect();
-        }
-    }
-
-    /// Breaks the copy's connection, if it has one.
-    fn disconnect(&mut self) {
-        let Some(Connection { node, receive, .. }) = self.connection.take() else { return };
-        self.session.close();
-        if let Some((number, _)) = receive {
-            let end = Ok(HostReply::Bytes(Vec::new()));
-            self.copy.cluster.complete_network_request(node, number, &end);
-        }
+        Ok(())
     }
 }

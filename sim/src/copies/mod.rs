@@ -2,6 +2,7 @@
 //!
 //! - `backup`: takes backups during the faults, and restores them afterward.
 //! - `live_copy`: keeps a second cluster subscribed during the faults.
+//! - `relay`: carries the connections of that cluster.
 //! - `target`: the cluster that receives a copy, whose instances also lose power.
 //! - `dump`: the rows and definitions of a cluster, as sorted lines of text.
 //!
@@ -12,6 +13,7 @@
 mod backup;
 mod dump;
 mod live_copy;
+mod relay;
 mod target;
 
 use std::cell::RefCell;
@@ -23,16 +25,18 @@ use basalt_core::runtime::Rng;
 use crate::feature::Feature;
 use crate::plan::Plan;
 use crate::workload::feed::history::SharedHistory;
-use crate::workload::feed::replica::Replica;
+use crate::workload::feed::replica::{Replica, Tables};
 use crate::workload::shared::{self, Execution};
 use crate::workload::{Client, Problem, Session};
 pub use backup::BackupWorkers;
+use relay::{Backlog, CARRIERS, Relay};
 use target::Target;
 
 /// Returns the observers that `plan` asks for. `feed` and `shared` are the histories of those
-/// workloads.
+/// workloads. The observers must get consecutive client IDs from `first_id` on.
 pub fn clients(
     plan: &Plan,
+    first_id: u16,
     feed: &SharedHistory,
     shared: &Rc<RefCell<Vec<Execution>>>,
     workers: &BackupWorkers,
@@ -48,18 +52,22 @@ pub fn clients(
         has_one_log: !plan.topology.has_several_sets(),
         may_lose_slot: plan.may_lose_slots(),
     };
-    let start = |feature: Feature| {
-        Client::new(plan, feature, rng.fork(feature.name()), |session| {
-            let (reference, store) = (reference(), workers.store.clone());
-            async move {
-                match feature {
-                    Feature::Backup => backup::run(session, reference, store).await,
-                    _ => live_copy::run(session, reference).await,
-                }
-            }
-        })
-    };
-    plan.features.iter().copied().filter(|feature| feature.is_copy()).map(start).collect()
+    let mut clients = Vec::new();
+    if plan.has(Feature::LiveCopy) {
+        let backlog = Rc::new(Backlog::default());
+        for number in 0..CARRIERS {
+            let rng = rng.fork(&format!("carrier/{number}"));
+            let carry = |session| relay::carry(session, backlog.clone());
+            clients.push(Client::new(plan, Feature::LiveCopy, rng, carry));
+        }
+        let run = |session| live_copy::run(session, reference(), Relay::new(backlog, first_id));
+        clients.push(Client::new(plan, Feature::LiveCopy, rng.fork(Feature::LiveCopy.name()), run));
+    }
+    if plan.has(Feature::Backup) {
+        let run = |session| backup::run(session, reference(), workers.store.clone());
+        clients.push(Client::new(plan, Feature::Backup, rng.fork(Feature::Backup.name()), run));
+    }
+    clients
 }
 
 /// Returns the statement that executes the encoded `request`, for the simple query protocol.
@@ -102,18 +110,29 @@ impl Reference {
     /// Checks `copy`, which has exactly the transactions before `position`. The comparison with the
     /// histories follows when they are complete. `name` describes the copy in a failure.
     fn check_state(&self, copy: &mut Target, name: &str, position: u64) -> Result<(), String> {
-        let describe = |problem| format!("in {name} at {position:X}, {problem}");
-        if let Some(feed) = &self.feed {
-            let replica = Replica { position, tables: copy.feed_tables()?.into() };
-            replica.check().map_err(describe)?;
-            feed.borrow_mut().copies.push((name.to_owned(), position, replica.tables));
+        let read = self.read_state(copy);
+        let tables = read.map_err(|problem| format!("in {name} at {position:X}, {problem}"))?;
+        if let Some((feed, tables)) = self.feed.as_ref().zip(tables) {
+            feed.borrow_mut().copies.push((name.to_owned(), position, tables));
+        }
+        Ok(())
+    }
+
+    /// Checks the invariants that hold in every state of `copy`. Returns the tables of the `feed`
+    /// workload, if the run has it.
+    fn read_state(&self, copy: &mut Target) -> Result<Option<Rc<Tables>>, String> {
+        let mut tables = None;
+        if self.feed.is_some() {
+            let replica = Replica { position: 0, tables: copy.feed_tables()?.into() };
+            replica.check()?;
+            tables = Some(replica.tables);
         }
         for query in &self.invariants {
             if copy.require(query)?.value() != Some("t") {
-                return Err(describe(format!("this is not true: {query}")));
+                return Err(format!("this is not true: {query}"));
             }
         }
-        Ok(())
+        Ok(tables)
     }
 
     /// Adds the shared tables of `copy` to their history, as a read between the two times.

@@ -73,10 +73,16 @@ impl Target {
 
     /// Returns the tables of the `feed` workload.
     pub fn feed_tables(&mut self) -> Result<Tables, String> {
-        let names = self.require(FEED_TABLES)?.results.remove(0).rows;
-        let names: Vec<_> =
-            names.iter().flatten().flatten().filter(|name| is_tracked(name)).collect();
-        Ok(parse_tables(&self.require(&select_tables(&names))?))
+        loop {
+            let rows = self.require(FEED_TABLES)?.results.remove(0).rows;
+            let names: Vec<_> =
+                rows.iter().flatten().flatten().filter(|name| is_tracked(name)).collect();
+            let tables = parse_tables(&self.require(&select_tables(&names))?);
+            // A live copy can create a table between the two queries.
+            if self.require(FEED_TABLES)?.results[0].rows == rows {
+                return Ok(tables);
+            }
+        }
     }
 
     /// Checks the indexes of all tables, and that a read by key finds the bucket of its row.

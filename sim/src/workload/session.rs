@@ -242,10 +242,20 @@ impl Session {
         .await
     }
 
-    /// Returns the next input of a connection whose protocol the caller handles, or `None` after
-    /// `timeout_ns`.
-    pub async fn raw_input(&mut self, timeout_ns: u64) -> Option<Input> {
-        let input = self.input(self.set_timer(timeout_ns)).await;
+    /// Wakes the client with the ID `other`.
+    pub fn notify(&self, other: u16) {
+        self.act(ClientAction::Notify(other));
+    }
+
+    /// Returns the next input of a connection whose protocol the caller handles. Returns `None` after
+    /// `timeout_ns`, or once the client is notified and `is_over` holds.
+    pub async fn raw_input_unless(
+        &mut self,
+        timeout_ns: u64,
+        is_over: impl Fn() -> bool,
+    ) -> Option<Input> {
+        let deadline_ns = self.set_timer(timeout_ns);
+        let input = self.input_unless(|session| session.now_ns() >= deadline_ns || is_over()).await;
         if matches!(input, Some(Input::Closed)) {
             self.connection = None;
         }

@@ -67,8 +67,10 @@ impl World<'_> {
         );
         all.extend(greedy::client(plan, root.fork("greedy"), false));
         all.extend(greedy::client(plan, root.fork("hoarder"), true));
+        let first_id = (self.endpoints.len() + all.len()) as u16;
         all.extend(crate::copies::clients(
             plan,
+            first_id,
             &self.feed,
             &self.shared,
             &self.backup_workers,

@@ -20,8 +20,11 @@ pub struct CommittedHistory {
     states: BTreeMap<u64, Rc<Tables>>,
     /// The first and last positions of the ranges in which `states` has every change.
     ranges: BTreeMap<u64, u64>,
-    /// The restored backups and the states of the live copy, each with its name and position.
+    /// The restored backups, each with its name and position.
     pub copies: Vec<(String, u64, Rc<Tables>)>,
+    /// The reads of the live copy, each with the positions of the copy before and after it. The copy
+    /// has had no position in between.
+    pub live_reads: Vec<([u64; 2], Rc<Tables>)>,
     /// The successive reads of each table of the subscription.
     pub mirrored: BTreeMap<String, Vec<Tables>>,
 }
@@ -62,6 +65,15 @@ impl CommittedHistory {
             basalt_core::runtime::sometimes!("feed: a copy is compared with the history");
             if let Some(difference) = difference(expected, tables) {
                 return Err(format!("in {name} at {position:X}, {difference}"));
+            }
+        }
+        for ([before, after], tables) in &self.live_reads {
+            let Some((old, new)) = self.state_at(*before).zip(self.state_at(*after)) else {
+                continue;
+            };
+            basalt_core::runtime::sometimes!("feed: a live copy is compared with the history");
+            if let Some(difference) = difference(old, tables).filter(|_| new != &**tables) {
+                return Err(format!("in the live copy from {before:X} to {after:X}, {difference}"));
             }
         }
         for (name, reads) in &self.mirrored {
@@ -110,6 +122,12 @@ mod tests {
         };
         assert!(copies(19, 1) && copies(20, 2) && copies(36, 9));
         assert!(!copies(19, 2) && !copies(20, 1));
+        let is_live_read = |positions, version| {
+            let live_reads = vec![(positions, counter(version).into())];
+            CommittedHistory { live_reads, ..history() }.check().is_ok()
+        };
+        assert!(is_live_read([10, 30], 1) && is_live_read([10, 30], 3));
+        assert!(!is_live_read([10, 30], 2) && !is_live_read([20, 20], 1));
         let mirrors = |versions: &[i64]| {
             let reads = versions.iter().copied().map(counter).collect();
             CommittedHistory { mirrored: [("counter".to_owned(), reads)].into(), ..history() }
