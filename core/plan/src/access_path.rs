@@ -1019,3 +1019,9 @@ fn indexed_columns(table: &TableDef, index: &IndexDef) -> Vec<ColumnIndex> {
     };
     index.declared_columns().iter().take_while(is_ordered).map(|c| c.column).collect()
 }
+
+/// Returns whether `column` is part of the primary key or of an index of `table`.
+pub fn is_indexed(table: &TableDef, column: usize) -> bool {
+    let indexed = table.indexes.iter().flat_map(|index| &index.columns).map(|key| &key.column);
+    table.primary_key.iter().chain(indexed).any(|at| usize::from(*at) == column)
+}

@@ -13,6 +13,7 @@ use crate::logical::{CteScan, LockedTable, OwnChanges};
 use crate::lower::add_limit;
 use crate::physical::{Access, Buckets, LockPhase, TableScan};
 use crate::procedural::PART_PARAM;
+use crate::session_inputs::reads_roles;
 use crate::{Logical, Physical, Plan, Prepared, SubqueryKind};
 
 impl Logical {
@@ -94,6 +95,11 @@ impl Physical {
     }
 }
 
+/// Returns whether `expr` calls a built-in function that uses the session or its roles.
+fn reads_session(expr: &Expr) -> bool {
+    expr.uses_session() || expr.has_call(reads_roles)
+}
+
 /// Returns the tier and the distribution key of the only bucket that `scan` reads, if it has one.
 pub(crate) fn bucket_key(scan: &TableScan) -> Option<(TierBuckets, Vec<&Expr>)> {
     let key = match &scan.access {
@@ -112,7 +118,7 @@ pub(crate) fn bucket_key(scan: &TableScan) -> Option<(TierBuckets, Vec<&Expr>)> 
 }
 
 impl Prepared {
-    /// Returns whether the statement is a query that calls a volatile routine, locks rows or uses its
+    /// Returns whether the statement is a query that calls a routine, locks rows or uses its
     /// session, so that it can matter which of its rows are computed, and when.
     pub fn depends_on_demand(&self) -> bool {
         let (Plan::Query(plan), effects) = (&self.plan, &self.access.effects) else { return false };
@@ -125,12 +131,13 @@ impl Prepared {
             });
             nodes.any(|plan| {
                 let Physical::Project { exprs, .. } = plan else { return false };
-                exprs.iter().any(Expr::uses_session)
+                exprs.iter().any(reads_session)
             })
         };
         (self.has_effects_on_demand()
             || effects.inlines_volatile_query
-            || effects.session_use.is_some() && outputs_setting())
+            || effects.calls_stable_routine
+            || outputs_setting())
             && self.access.relations.direct_writes.is_empty()
             && self.analyze.is_none()
     }
@@ -185,7 +192,7 @@ impl Prepared {
     /// has returned its first row.
     fn works_per_row(&self, plan: &mut Physical) -> bool {
         let is_call =
-            |expr: &Expr| expr.calls_user_code() || expr.has_side_effects() || expr.uses_session();
+            |expr: &Expr| expr.calls_user_code() || expr.has_side_effects() || reads_session(expr);
         match &*plan {
             _ if self.has_at_most(plan, 1, &[]) => return false,
             Physical::ProjectSet(expand) if self.has_at_most(&expand.input, 1, &[]) => {

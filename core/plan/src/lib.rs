@@ -26,6 +26,7 @@
 //! | `routing_key` | the parameters from which a driver can compute a statement's bucket |
 //! | `bulk` | the properties of large writes, and the plans of `COPY` batches and pages |
 //! | `early_stop` | the work that a plan can leave undone if its consumer stops early |
+//! | [`session_inputs`] | the roles and settings on which the rows of a cursor depend |
 //! | [`catalog`] | the planner's view of the schema |
 //! | [`explain`] | `EXPLAIN` output |
 //!
@@ -73,6 +74,7 @@ mod routing_key;
 mod row_lock;
 pub mod row_security;
 pub mod selectivity;
+pub mod session_inputs;
 pub mod spans;
 mod table_access;
 pub mod window;

@@ -202,22 +202,6 @@ impl Prepared {
         limited.into_procedural(None)
     }
 
-    /// Returns whether this query, a subquery or a part has an expression node that satisfies
-    /// `is_wanted`.
-    pub fn has_expr_node(&self, is_wanted: &dyn Fn(&Expr) -> bool) -> bool {
-        fn has_node(plan: &mut Physical, is_wanted: &dyn Fn(&Expr) -> bool) -> bool {
-            let mut is_found = false;
-            for expr in plan.exprs_mut() {
-                expr.walk(&mut |node| is_found |= is_wanted(node));
-            }
-            is_found || plan.inputs_mut().into_iter().any(|input| has_node(input, is_wanted))
-        }
-        let plans = self.subqueries.iter().map(|subquery| &subquery.plan).chain([&self.plan]);
-        let mut parts = self.procedural.iter().flat_map(|procedural| &procedural.parts);
-        plans.filter_map(Plan::source).any(|plan| has_node(&mut plan.clone(), is_wanted))
-            || parts.any(|part| part.statement.has_expr_node(is_wanted))
-    }
-
     /// Returns this query as a procedural statement with the given [`ProceduralPlan::command_id`].
     /// The result is never forwarded, so its plan need not correspond to its text.
     pub fn into_procedural(mut self, command_id: Option<u64>) -> Prepared {

@@ -69,6 +69,8 @@ pub struct Relations {
     pub changes_only_temporary_tables: bool,
     /// Whether the statement may update a column of a primary key.
     pub changes_keys: bool,
+    pub deletes_rows: bool,
+    pub inserts_rows: bool,
     /// The privileges that the statement needs, in the order in which they are checked.
     pub required: Vec<Required>,
     /// The catalog version of each referenced table's definition. If these are equal on two
@@ -136,11 +138,15 @@ pub struct SideEffects {
     pub is_volatile: bool,
     /// Whether the statement calls a routine that is declared `VOLATILE` and is not inlined.
     pub calls_volatile_routine: bool,
-    /// Whether such a routine is inlined and reads tables, so that it uses the statement's snapshot
+    /// Whether the statement calls a routine that is declared `STABLE` and is not inlined.
+    pub calls_stable_routine: bool,
+    /// Whether a volatile routine is inlined and reads tables, so that it uses the statement's snapshot
     /// instead of a new one.
     pub inlines_volatile_query: bool,
     /// Whether the statement calls `pg_export_snapshot`, which needs a global snapshot.
     pub exports_snapshot: bool,
+    /// Whether the only purpose of the statement is to take the snapshot that a cursor reads later.
+    pub fixes_snapshot: bool,
     /// Whether the statement calls `pg_listening_channels`.
     pub reads_channels: bool,
     /// Whether the statement calls a function such as `inet_client_addr`. It is never forwarded,

@@ -14,13 +14,14 @@
 
 use basalt_expr::Expr;
 use basalt_expr::function::{Body, Function};
+use basalt_plan::access_path::is_indexed;
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_plan::logical::{Scan, SetKind, SortKey, WORKING_TABLE};
 use basalt_plan::procedural::{LazyPlan, PART_PARAM, Part};
 use basalt_plan::{Logical, Physical, Prepared};
 use basalt_types::function_def::FunctionVolatility;
 
-use crate::lifting::{is_indexed, lift_calls};
+use crate::lifting::lift_calls;
 
 /// Returns whether `expr` must be evaluated only for the rows that are fetched.
 pub fn is_effect(expr: &Expr) -> bool {

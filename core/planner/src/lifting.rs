@@ -2,10 +2,10 @@
 
 use basalt_expr::Expr;
 use basalt_plan::Logical;
+use basalt_plan::access_path::is_indexed;
 use basalt_plan::catalog::Relation;
 use basalt_plan::logical::Scan;
 use basalt_types::SqlType;
-use basalt_types::schema::TableDef;
 
 /// Rewrites the root of `plan` so that more of it can become a part. `is_call` selects the expressions
 /// that cannot.
@@ -61,10 +61,4 @@ fn filter_above(mut scan: Scan, is_call: fn(&Expr) -> bool) -> Logical {
         input: Box::new(Logical::Filter { input: Box::new(Logical::Scan(scan)), conditions }),
         exprs,
     }
-}
-
-/// Returns whether `column` is part of the primary key or of an index of `table`.
-pub fn is_indexed(table: &TableDef, column: usize) -> bool {
-    let indexed = table.indexes.iter().flat_map(|index| &index.columns).map(|key| &key.column);
-    table.primary_key.iter().chain(indexed).any(|at| usize::from(*at) == column)
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use basalt_base::{SqlResult, SqlState, UserId};
 use basalt_parser::VariableConflict;
 use basalt_plan::Prepared;
+use basalt_plan::session_inputs::{FetchStage, SessionInputs};
 use basalt_types::SqlType;
 use basalt_types::composite::CompositeType;
 use basalt_types::function_def::DomainRef;
@@ -162,6 +163,8 @@ pub struct CachedPlan {
     pub is_expression: bool,
     /// The type of a result row, once it has been needed.
     pub row_type: Cell<Option<CompositeType>>,
+    /// The result of [`CachedPlan::needs_cursor`], once it has been needed.
+    pub needs_cursor: Cell<Option<bool>>,
     pub uses: Cell<u32>,
 }
 
@@ -171,6 +174,17 @@ impl CachedPlan {
         let ty = self.row_type.get().map_or_else(|| self.prepared.row_type(), Ok)?;
         self.row_type.set(Some(ty));
         Ok(ty)
+    }
+
+    /// Returns whether a loop must read the statement through a cursor, because it matters when its
+    /// rows are computed. The cursor also checks that the body changes no setting that they depend on.
+    pub fn needs_cursor(&self) -> bool {
+        let needs_cursor = self.needs_cursor.get().unwrap_or_else(|| {
+            self.prepared.depends_on_demand()
+                || self.prepared.early_inputs(FetchStage::Later) != SessionInputs::default()
+        });
+        self.needs_cursor.set(Some(needs_cursor));
+        needs_cursor
     }
 }
 

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_exec::procedural::SuspendedQuery;
-use basalt_exec::{CommandTag, RowSink};
-use basalt_plan::Prepared;
+use basalt_exec::{CommandTag, NullSink, RowSink};
+use basalt_plan::{Physical, Plan, Prepared, TableAccess};
 use basalt_session::Tag;
 use basalt_session::lazy_query::{LazyStep, OpenQuery};
-use basalt_session::statement_snapshot::SnapshotExtent;
+use basalt_session::statement_snapshot::{SnapshotExtent, StatementSnapshot};
 use basalt_shard::transactions::transaction_lost;
 use basalt_types::Datum;
 
@@ -25,7 +25,9 @@ impl RoutineContext<'_> {
         rows: &mut dyn RowSink,
     ) -> SqlResult<Tag> {
         let (query, count) = match step {
-            LazyStep::Open => (Some(Box::new(self.open_lazy(prepared, params)?)), 0),
+            LazyStep::Open(snapshot) => {
+                (Some(Box::new(self.open_lazy(prepared, params, snapshot)?)), 0)
+            }
             LazyStep::Fetch(mut query, wanted) => {
                 let count = self.fetch_lazy(&mut query, wanted, rows)?;
                 ((count >= wanted).then_some(query), count)
@@ -36,7 +38,13 @@ impl RoutineContext<'_> {
         Ok(CommandTag::Select(count as u64).into())
     }
 
-    fn open_lazy(&mut self, prepared: &Arc<Prepared>, params: &[Datum]) -> SqlResult<OpenQuery> {
+    /// Opens the query on `snapshot`, or on a new one for `None`.
+    fn open_lazy(
+        &mut self,
+        prepared: &Arc<Prepared>,
+        params: &[Datum],
+        snapshot: Option<StatementSnapshot>,
+    ) -> SqlResult<OpenQuery> {
         let plan = prepared.procedural.as_ref().expect("a lazy query is procedural");
         let lazy = plan.lazy.expect("the query is lazy");
         // A fetch cannot restart, so the shares of the replica sets must agree from the start.
@@ -45,7 +53,21 @@ impl RoutineContext<'_> {
         } else {
             SnapshotExtent::Optimistic
         };
-        self.with_snapshot_from(plan.command_id, extent, &mut |routine_context| {
+        // A leader takes its share of a snapshot only when that is first read.
+        let early_parts = plan.parts.iter().filter(|part| part.is_early);
+        let mut early_reads = early_parts.flat_map(|part| part.statement.access.tables());
+        let must_fix_snapshot = lazy.has_late_reads
+            && snapshot.is_none()
+            && self.transaction()?.is_read_committed()
+            && !early_reads.any(|table| table >= TableId::FIRST_USER);
+        let mut open = |routine_context: &mut Self| -> SqlResult<OpenQuery> {
+            if must_fix_snapshot {
+                let mut access = TableAccess::default();
+                access.effects.fixes_snapshot = true;
+                let plan = Plan::Query(Physical::Values { rows: Vec::new() });
+                let query = Arc::new(prepared.internal(plan, access));
+                routine_context.read_snapshot(&query, &[], &mut NullSink)?;
+            }
             let memory = routine_context.engine.statement_memory(&routine_context.context.memory);
             let operators =
                 routine_context.with_query(prepared, params, &memory, SuspendedQuery::open)?;
@@ -57,7 +79,11 @@ impl RoutineContext<'_> {
                 snapshot: routine_context.snapshot_for_cursor(lazy.has_late_reads)?,
                 draft_steps: routine_context.draft_steps(),
             })
-        })
+        };
+        match snapshot {
+            Some(mut snapshot) => self.with_cursor_snapshot(&mut snapshot, &mut open),
+            None => self.with_snapshot_from(plan.command_id, extent, &mut open),
+        }
     }
 
     /// Sends at least `wanted` further rows of `query` to `rows`, or fewer at its end. Returns their

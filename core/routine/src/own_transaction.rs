@@ -65,7 +65,7 @@ impl RoutineContext<'_> {
         }
         self.require_session()?;
         self.with_runner(&mut NullSink, async |frontend| {
-            runner::hold_pinned_cursors(frontend).await
+            runner::hold_cursors(frontend).await
         })?;
         if commits {
             self.commit_durably()?;

@@ -18,23 +18,22 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
+use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_exec::memory::row_bytes;
 use basalt_exec::{Memory, RowSink};
 use basalt_parser::{CursorOptions, Fetch};
 use basalt_pgwire::{Encoding, Format};
 use basalt_plan::{Prepared, ResultColumn};
 use basalt_sysviews::virtual_table::CursorRow;
-use basalt_types::{Datum, FormatSettings};
+use basalt_types::Datum;
 
 use super::engine::{Engine, Tag};
 use super::execution::{self, Execution, RowDestination};
-use crate::filter_settings::FilterSettings;
+use crate::early_settings::EarlySettings;
 use crate::lazy_query::LazyQuery;
 use crate::message_loop::{Session, execution};
 use crate::portal::PortalState;
 use crate::result_rows::ResultFormats;
-use crate::settings::SettingOverrides;
 use crate::spooled_rows::SpooledRows;
 
 /// The format and the client encoding in which result values are encoded.
@@ -80,11 +79,13 @@ pub(super) struct Cursor {
     pub is_pinned: bool,
     /// See [`CursorDefinition::query_loop`].
     pub query_loop: Option<LoopBatch>,
-    /// The state in which the query was opened, or `None` after the first fetch.
+    /// The inputs with which the query was opened, or `None` after the first fetch.
     pub opening: Option<Box<Opening>>,
-    /// The number of rows that fetches have asked for, and the settings of the first of them.
+    /// The number of rows that fetches have asked for.
     pub requested: usize,
-    pub filter_settings: FilterSettings,
+    /// The state of the session at the first fetch, or until then at the opening. It is `None` for a
+    /// cursor that was declared outside a transaction.
+    pub early_settings: Option<Box<EarlySettings>>,
     pub current_key: KeyState,
 }
 
@@ -92,6 +93,8 @@ pub(super) struct Cursor {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KeyState {
     Valid,
+    /// The row may have been deleted, so an insert could reuse its key.
+    Deletable,
     /// A statement that may change it has started after this many completed statements.
     Changing(u64),
     /// The row may have another key now, and another row may have this one.
@@ -102,13 +105,9 @@ pub(super) enum KeyState {
 /// first fetch, so it is opened again if the session has changed by then.
 #[derive(Debug)]
 pub(super) struct Opening {
-    pub plan: Arc<Prepared>,
     pub params: Vec<Datum>,
     /// The last statement of the transaction whose writes the cursor sees.
     pub command_id: u64,
-    pub settings: SettingOverrides,
-    pub style: FormatSettings,
-    pub user: UserId,
 }
 
 /// The number of rows that a `FOR` loop over a query computes at a time.
@@ -306,13 +305,16 @@ impl Cursors {
     pub(crate) fn track_key_changes(&mut self, statement: &Prepared, completed: u64) {
         let relations = &statement.access.relations;
         for cursor in self.by_name.values_mut() {
-            let is_affected = relations.changes_keys
-                && cursor.prepared.access.tables().any(|table| relations.writes.contains(&table));
+            let is_written =
+                cursor.prepared.access.tables().any(|table| relations.writes.contains(&table));
+            let may_be_deleted = relations.deletes_rows || cursor.current_key == KeyState::Deletable;
+            let is_affected =
+                is_written && (relations.changes_keys || relations.inserts_rows && may_be_deleted);
             cursor.current_key = match cursor.current_key {
                 KeyState::Changing(before) if before < completed => KeyState::Stale,
-                KeyState::Valid | KeyState::Changing(_) if is_affected => {
-                    KeyState::Changing(completed)
-                }
+                KeyState::Stale => KeyState::Stale,
+                _ if is_affected => KeyState::Changing(completed),
+                KeyState::Valid if is_written && relations.deletes_rows => KeyState::Deletable,
                 state => state,
             };
         }
@@ -356,8 +358,10 @@ impl Cursors {
             ));
         }
         if cursor.current_key == KeyState::Stale {
-            return Err(SqlError::unsupported("WHERE CURRENT OF after an update of a primary key")
-                .with_hint("Change the key in the last statement before the next fetch."));
+            let feature = "WHERE CURRENT OF after a change of a primary key";
+            return Err(SqlError::unsupported(feature)
+                .with_detail("A key was updated, or rows were deleted and inserted, since the fetch.")
+                .with_hint("Make such changes after the last use of the current row."));
         }
         let references = "FOR UPDATE/SHARE reference";
         match &mut lazy.state.operators.locked_keys(table)[..] {
@@ -445,7 +449,7 @@ impl Cursor {
             query_loop,
             opening: None,
             requested: 0,
-            filter_settings: FilterSettings::default(),
+            early_settings: None,
             current_key: KeyState::Valid,
         }
     }

@@ -19,7 +19,7 @@ use super::spooled_rows::SpooledRows;
 use crate::client_frontend::{ClientFrontend, needs_finishing};
 use crate::engine::Tag;
 use crate::fairness::{TEXT_BYTES_PER_TURN, is_long_text};
-use crate::filter_settings::FilterSettings;
+use crate::early_settings::EarlySettings;
 use crate::lazy_query::{self, LazyQuery};
 use crate::message_loop::{Session, execution};
 use crate::parameter_domains::{self, ParameterDomains};
@@ -387,9 +387,9 @@ impl<E: Engine> Session<E> {
                 Box::pin(lazy_query::plan(frontend, &prepared, &params, wanted)).await?;
             match lazy_plan {
                 Some(plan) if has_block => {
-                    let lazy = Some(Box::pin(LazyQuery::open(frontend, &plan, &params)).await?);
+                    let lazy = Some(Box::pin(LazyQuery::open(frontend, &plan, &params, None)).await?);
                     let portal = self.portals.get_mut(name)?;
-                    portal.filter_settings = FilterSettings::of(&plan, &self.context);
+                    portal.early_settings = Some(EarlySettings::for_portal(&plan, &self.context));
                     portal.state = PortalState::Suspended { rows, lazy, tag };
                     return Ok(());
                 }
@@ -398,11 +398,8 @@ impl<E: Engine> Session<E> {
             }
         }
         // Without a block, a change could only come from the query itself.
-        self.portals.get_mut(name)?.filter_settings = if has_block {
-            FilterSettings::of(&prepared, &self.context)
-        } else {
-            FilterSettings::default()
-        };
+        self.portals.get_mut(name)?.early_settings =
+            has_block.then(|| EarlySettings::for_portal(&prepared, &self.context));
         if self.may_suspend(&prepared) {
             let Portal { params, formats, .. } = self.portals.get_mut(name)?;
             let (params, formats) = (params.clone(), formats.clone());
@@ -424,10 +421,10 @@ impl<E: Engine> Session<E> {
     /// Computes further rows of the portal `name`, unless it has rows ready. A lazy query computes
     /// `wanted` of them.
     pub(super) async fn compute_portal_rows(&mut self, name: &str, wanted: usize) -> SqlResult<()> {
-        if let Portal { state: state @ PortalState::Suspended { .. }, filter_settings, .. } =
+        if let Portal { state: state @ PortalState::Suspended { .. }, early_settings: Some(settings), .. } =
             self.portals.get_mut(name)?
         {
-            filter_settings.check(&self.context).inspect_err(|_| *state = PortalState::Failed)?;
+            settings.check(&self.context).inspect_err(|_| *state = PortalState::Failed)?;
         }
         if self.producer.is_some() {
             self.produce_for_portal(name).await?;

@@ -30,7 +30,8 @@ use crate::statement_snapshot::StatementSnapshot;
 /// The work that a session asks of the next statement with a lazy plan, and the reply to it.
 #[derive(Debug)]
 pub enum LazyStep {
-    Open,
+    /// A request to open the query, on the given snapshot if it has been open before.
+    Open(Option<StatementSnapshot>),
     /// A request for at least this many further rows.
     Fetch(Box<OpenQuery>, usize),
     /// The reply if the query may have further rows.
@@ -91,6 +92,7 @@ pub(crate) async fn replan(
 
 impl LazyQuery {
     /// Opens the query with the lazy `plan` in the current transaction. That has no side effects.
+    /// It reads `snapshot`, or a new one for `None`.
     ///
     /// # Errors
     /// The errors of reading its tables, except for those that a particular row causes.
@@ -98,8 +100,9 @@ impl LazyQuery {
         frontend: &mut impl Frontend,
         plan: &Arc<Prepared>,
         params: &[Datum],
+        snapshot: Option<StatementSnapshot>,
     ) -> SqlResult<LazyQuery> {
-        frontend.context().routines.lazy_step.replace(Some(LazyStep::Open));
+        frontend.context().routines.lazy_step.replace(Some(LazyStep::Open(snapshot)));
         let opened = frontend.collect(plan, params, &mut NullSink).await;
         let state = take_reply(frontend.context());
         let state = opened.and(state.ok_or_else(|| SqlError::internal("the query is not open")))?;

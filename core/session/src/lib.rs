@@ -25,7 +25,7 @@
 //! | `lifecycle`, `message_loop`, `client_stream` | the session task and message dispatch |
 //! | `simple_query`, `extended_query`, [`batch`], `query_text` | the query protocols |
 //! | `portal`, `cursors`, `parameter_domains` | prepared statements, portals and cursors |
-//! | [`lazy_query`], `filter_settings` | the work that waits for a fetch, and the settings that cannot |
+//! | [`lazy_query`], `early_settings` | the work that waits for a fetch, and the settings that cannot |
 //! | `planning`, `execution`, [`result_rows`], `spooled_rows` | planning, execution, and the encoding and buffering of results |
 //! | `streamed_rows`, `producer` | the rows that leave a running query, and the queries that wait for a fetch |
 //! | `replication`, `replication_client` | the commands of the replication protocol |
@@ -65,12 +65,12 @@ mod client_stream;
 mod context;
 mod copy;
 pub mod cursors;
+mod early_settings;
 pub mod engine;
 mod execution;
 mod exported_snapshot;
 mod extended_query;
 mod fairness;
-mod filter_settings;
 pub mod follower_reads;
 pub mod functions;
 pub mod handle;

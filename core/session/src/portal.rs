@@ -12,7 +12,7 @@ use basalt_types::Datum;
 use basalt_types::text_format::truncate_name;
 
 use super::engine::Tag;
-use crate::filter_settings::FilterSettings;
+use crate::early_settings::EarlySettings;
 use crate::lazy_query::LazyQuery;
 use crate::parameter_domains::ParameterDomains;
 use crate::plan_memory::StatementMemory;
@@ -167,7 +167,7 @@ pub(super) struct Portal {
     pub formats: ResultFormats,
     pub state: PortalState,
     /// The settings to check before a suspended portal continues.
-    pub filter_settings: FilterSettings,
+    pub early_settings: Option<Box<EarlySettings>>,
     /// The creation time, in microseconds since 2000-01-01.
     pub created_at: i64,
 }

@@ -151,6 +151,24 @@ impl SettingOverrides {
         Rc::ptr_eq(&self.current, &other.current)
     }
 
+    /// Returns the names of the settings that `self` and `other` do not assign the same value.
+    pub fn differences<'a>(&'a self, other: &'a SettingOverrides) -> Vec<&'a str> {
+        let mut names = Vec::new();
+        for (first, second) in [(&self.current, &other.current), (&other.current, &self.current)] {
+            for (at, value) in &first.builtin {
+                if second.builtin.get(at) != Some(value) {
+                    names.push(SETTINGS[*at].name);
+                }
+            }
+            for (name, value) in &first.custom {
+                if second.custom.get(name) != Some(value) {
+                    names.push(name.as_str());
+                }
+            }
+        }
+        names
+    }
+
     /// Returns the approximate size in bytes.
     pub fn bytes(&self) -> usize {
         self.current.custom_bytes() + self.current.builtin.values().map(String::len).sum::<usize>()

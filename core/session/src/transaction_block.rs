@@ -28,6 +28,7 @@ use super::client_stream::IdleLimit;
 use super::engine::{Engine, InterruptReason, LockReleaseScope, Notice, Tag};
 use super::execution;
 use super::settings::SettingOverrides;
+use crate::client_frontend::ClientFrontend;
 use crate::exported_snapshot;
 use crate::listen_notify::ChannelAction;
 use crate::message_loop::Session;
@@ -210,6 +211,11 @@ impl<E: Engine> Session<E> {
     async fn commit_block(&mut self) -> SqlResult<Tag> {
         if self.producer.is_some() {
             Box::pin(self.stop_producer()).await.inspect_err(|_| self.roll_back())?;
+        }
+        if self.cursors().has_new_holdable() {
+            let frontend = &mut ClientFrontend { session: self, formats: &ResultFormats::default() };
+            let held = Box::pin(runner::hold_cursors(frontend)).await;
+            held.inspect_err(|_| self.roll_back())?;
         }
         self.fire_deferred_triggers(true).await.inspect_err(|_| self.roll_back())?;
         let Some(block) = self.take_block() else { return Ok(tag("COMMIT")) };

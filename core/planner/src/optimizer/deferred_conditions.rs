@@ -96,7 +96,7 @@ fn has_order(mut rows: &Logical, keys: &[SortKey]) -> bool {
     else {
         return false;
     };
-    crate::lifting::is_indexed(table, columns[first])
+    basalt_plan::access_path::is_indexed(table, columns[first])
 }
 
 /// Removes the conditions with side effects from `scan`, and returns them as conditions on its

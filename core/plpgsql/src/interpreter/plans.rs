@@ -177,8 +177,8 @@ impl Interpreter<'_> {
         tables: Vec<(String, CompositeType)>,
     ) -> CachedPlan {
         let (user, is_expression) = (self.sql_runner.user(), prepared.is_expression());
-        let (row_type, uses) = (Cell::new(None), Cell::new(0));
-        CachedPlan { prepared, user, types, tables, is_expression, row_type, uses }
+        let (row_type, needs_cursor, uses) = (Cell::new(None), Cell::new(None), Cell::new(0));
+        CachedPlan { prepared, user, types, tables, is_expression, row_type, needs_cursor, uses }
     }
 
     /// Plans `text` with one parameter for each of the variables `named`, followed by two for each

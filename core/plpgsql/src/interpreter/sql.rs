@@ -266,14 +266,9 @@ impl Interpreter<'_> {
     /// computed.
     pub(super) fn start_loop(&mut self, query: &Query) -> SqlResult<(Rc<CachedPlan>, LoopRows)> {
         let (bound, kind, source) = self.bind_query(query)?;
-        let (plan, prepared) = (query_plan(Some(bound.plan.clone()))?, &bound.plan.prepared);
-        // The cursor also checks that the body changes no setting that a condition reads.
-        let is_lazy = prepared.depends_on_demand()
-            || prepared.access.effects.session_use.is_some()
-                && matches!(prepared.plan, Plan::Query(_))
-                && prepared.access.relations.direct_writes.is_empty();
+        let plan = query_plan(Some(bound.plan.clone()))?;
         let rows = self.quoting(kind, &source, |this| {
-            if !is_lazy {
+            if !plan.needs_cursor() {
                 let mut buffer = RowBuffer { rows: Vec::new(), memory: this.sql_runner.memory() };
                 return this.execute(&bound, &mut buffer).map(|_| LoopRows::Buffered(buffer));
             }

@@ -49,7 +49,9 @@ pub fn check(caller: Caller, context: &mut SessionContext, prepared: &Prepared) 
         context.objects = Rc::new(context.routines.objects());
     }
     // A statement with `WHERE CURRENT OF` is among those that read the connection.
-    if (prepared.access.relations.changes_keys || prepared.access.effects.reads_connection)
+    let relations = &prepared.access.relations;
+    let may_move_key = relations.changes_keys || relations.deletes_rows || relations.inserts_rows;
+    if (may_move_key || prepared.access.effects.reads_connection)
         && let Some(transaction) = &context.transaction
     {
         let completed = transaction.completed_statements();

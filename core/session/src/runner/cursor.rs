@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_exec::is_deferrable_error;
-use basalt_expr::Expr;
-use basalt_expr::function::Body;
 use basalt_parser::{CursorOptions, Fetch};
+use basalt_plan::session_inputs::FetchStage;
 use basalt_plan::{Plan, Prepared};
 use basalt_types::Datum;
 
@@ -17,10 +16,11 @@ use crate::cursors::{
     Cursor, CursorDefinition, CursorRows, INVALID_CURSOR_STATE, KeyState, Opening, ValueRows,
     duplicate, no_cursor,
 };
+use crate::early_settings::{EarlySettings, outdated_rows};
 use crate::engine::{StatementEngine, Tag};
-use crate::filter_settings::{FilterSettings, reads_role};
 use crate::lazy_query::{self, LazyQuery};
 use crate::portal::cannot_run;
+use crate::statement_snapshot::StatementSnapshot;
 
 /// The number of rows sent before yielding to other sessions.
 const CHUNK_ROWS: usize = 256;
@@ -75,47 +75,44 @@ pub async fn open_cursor(
 ) -> SqlResult<String> {
     let (routines, limit) = (frontend.context().routines.clone(), frontend.cursors_max());
     routines.cursors.borrow().check_new(name, limit)?;
-    let (query, is_complete) = (&definition.query, definition.options.with_hold);
+    let (query, with_hold) = (&definition.query, definition.options.with_hold);
     let first_rows = definition.query_loop.map_or(0, |batch| batch.computed_at(1));
-    // PostgreSQL too computes all rows of a holdable cursor, when its transaction commits.
-    let lazy_plan = if is_complete {
-        None
-    } else {
+    let command_id = frontend.context().transaction.as_ref().map(|own| own.completed_statements());
+    // The commit of a client's block computes the remaining rows of a holdable cursor. A lazy query
+    // keeps them in memory, so it is used only if the time of its effects can be observed.
+    let may_be_lazy = !with_hold
+        || command_id.is_some()
+            && frontend.caller() == Caller::Client
+            && (query.has_effects_on_demand() || query.access.effects.inlines_volatile_query);
+    let lazy_plan = if may_be_lazy {
         lazy_query::plan(frontend, query, params, first_rows).await?
+    } else {
+        None
     };
-    let context = frontend.context();
-    let is_committed = context.transaction.is_none();
-    // A loop fetches at once.
-    let mut opening = context.transaction.as_ref().filter(|_| first_rows == 0).map(|transaction| {
-        Box::new(Opening {
-            plan: lazy_plan.as_ref().unwrap_or(query).clone(),
-            params: params.to_vec(),
-            command_id: transaction.completed_statements(),
-            settings: context.settings.borrow().overrides(),
-            style: context.values.style.clone(),
-            user: context.user,
-        })
-    });
-    let (rows, lazy) = match (&lazy_plan, name.filter(|_| !is_complete)) {
-        (None, Some(name)) => {
+    let plan = lazy_plan.as_ref().unwrap_or(query);
+    let mut early_settings = EarlySettings::for_cursor(plan, frontend.context());
+    let (rows, lazy) = match name.filter(|_| !with_hold && lazy_plan.is_none()) {
+        Some(name) => {
             let rows = frontend.open_cursor_rows(name, query, params).await;
             match rows {
                 // The cursor may never reach the row that has caused the error.
                 Err(error) if is_deferrable_error(&error) && is_repeatable(query) => {
-                    let plan = Box::pin(lazy_query::replan(frontend, query)).await?;
-                    if let Some(opening) = &mut opening {
-                        opening.plan = plan.clone();
-                    }
-                    Box::pin(open_query(frontend, &plan, params)).await?
+                    early_settings.query = Box::pin(lazy_query::replan(frontend, query)).await?;
+                    Box::pin(open_query(frontend, &early_settings.query, params, None)).await?
                 }
                 rows => (rows?, None),
             }
         }
-        (plan, _) => open_query(frontend, plan.as_ref().unwrap_or(query), params).await?,
+        None => open_query(frontend, plan, params, None).await?,
     };
+    // A loop fetches at once.
+    let opening = command_id
+        .filter(|_| first_rows == 0)
+        .map(|command_id| Box::new(Opening { params: params.to_vec(), command_id }));
+    let (is_committed, early_settings) = (command_id.is_none(), command_id.and(Some(early_settings)));
     let created_at = frontend.engine().wall();
     let cursor =
-        Cursor { opening, lazy, is_committed, ..Cursor::new(definition, rows, created_at) };
+        Cursor { opening, early_settings, lazy, is_committed, ..Cursor::new(definition, rows, created_at) };
     let mut cursors = routines.cursors.borrow_mut();
     // The query's functions may have opened cursors too.
     cursors.check_new(name, limit)?;
@@ -131,46 +128,56 @@ fn is_repeatable(query: &Prepared) -> bool {
 }
 
 /// Opens the query with `plan` if that is lazy, and otherwise computes all of its rows.
+/// `snapshot` is as in [`LazyQuery::open`].
 async fn open_query(
     frontend: &mut impl Frontend,
     plan: &Arc<Prepared>,
     params: &[Datum],
+    snapshot: Option<StatementSnapshot>,
 ) -> SqlResult<(CursorRows, Option<LazyQuery>)> {
     if !plan.is_lazy() {
         return Ok((frontend.materialize(plan, params).await?, None));
     }
-    let lazy = LazyQuery::open(frontend, plan, params).await?;
+    let lazy = LazyQuery::open(frontend, plan, params, snapshot).await?;
     Ok((CursorRows::Values(ValueRows::new(frontend.memory())), Some(lazy)))
 }
 
-/// Returns whether the query of `opening` could have other rows in the session's current state.
-fn is_outdated(opening: &Opening, context: &SessionContext) -> bool {
-    let has_other_settings = !context.settings.borrow().overrides().shares(&opening.settings);
-    let has_other_style = context.values.style != opening.style;
-    let has_other_user = context.user != opening.user;
-    let is_affected = |node: &Expr| match node {
-        Expr::Call { function, .. } => match &*function.name {
-            name if reads_role(name) => has_other_user,
-            "current_setting" => true,
-            _ if matches!(function.body, Body::User(_)) => true,
-            _ => has_other_style && node.depends_on_session(),
-        },
-        Expr::Param { .. } => false,
-        _ => has_other_style && node.depends_on_session(),
-    };
-    (has_other_settings || has_other_user) && opening.plan.has_expr_node(&is_affected)
-}
-
-/// Computes the remaining rows of the cursors that loops are reading, because their transaction is
-/// about to end.
+/// Runs `plan`, the query of `cursor`, again in the session's current state. It reads the snapshot
+/// of its `opening`, which a serializable transaction may have advanced like any other.
 ///
 /// # Errors
-/// The errors of their functions and locks.
-pub async fn hold_pinned_cursors(frontend: &mut impl Frontend) -> SqlResult<()> {
+/// The errors of the query, or 0A000 if the snapshot is gone or side effects would be repeated.
+async fn reopen(
+    frontend: &mut impl Frontend,
+    cursor: &mut Cursor,
+    plan: &Prepared,
+    opening: &Opening,
+) -> SqlResult<()> {
+    let snapshot = cursor.lazy.take().map(|lazy| lazy.state.snapshot);
+    let reads_rows = plan.access.effects.calls_stable_routine
+        || plan.access.tables().any(|table| table >= TableId::FIRST_USER);
+    let is_snapshot_lost = frontend.context().settings.borrow().is_read_committed()
+        && !snapshot.as_ref().is_some_and(StatementSnapshot::is_retained);
+    if reads_rows && is_snapshot_lost || !plan.is_lazy() && plan.has_effects_on_demand() {
+        return Err(outdated_rows());
+    }
+    let plan = Arc::new(plan.clone().into_procedural(Some(opening.command_id)));
+    (cursor.rows, cursor.lazy) = open_query(frontend, &plan, &opening.params, snapshot).await?;
+    Ok(())
+}
+
+/// Computes the remaining rows of the cursors that outlast their transaction, which is about to end:
+/// those that loops are reading, and for a client those that are declared `WITH HOLD`.
+///
+/// # Errors
+/// The errors of their functions and locks, or 0A000 if their rows are outdated.
+pub async fn hold_cursors(frontend: &mut impl Frontend) -> SqlResult<()> {
+    let is_client = frontend.caller() == Caller::Client;
     let routines = frontend.context().routines.clone();
     let mut names = Vec::new();
     for (name, cursor) in &routines.cursors.borrow().by_name {
-        if cursor.is_pinned && cursor.lazy.is_some() {
+        let is_held = cursor.is_pinned || is_client && cursor.options.with_hold;
+        if is_held && !cursor.is_committed && !cursor.has_failed {
             names.push(name.clone());
         }
     }
@@ -283,20 +290,20 @@ async fn compute_rows(
     }
     let computed: SqlResult<()> = async {
         if let Some(opening) = cursor.opening.take().filter(|_| !cursor.is_committed)
-            && is_outdated(&opening, frontend.context())
+            && let Some(old) = cursor.early_settings.take()
         {
-            let plan = Prepared::clone(&opening.plan).into_procedural(Some(opening.command_id));
-            (cursor.rows, cursor.lazy) =
-                Box::pin(open_query(frontend, &Arc::new(plan), &opening.params)).await?;
+            if old.is_outdated(FetchStage::First, frontend.context()) {
+                Box::pin(reopen(frontend, cursor, &old.query, &opening)).await?;
+            }
+            cursor.early_settings = Some(EarlySettings::for_cursor(&old.query, frontend.context()));
         }
         let count = cursor.rows.count() as usize;
-        if cursor.requested == 0 {
-            let query = cursor.lazy.as_ref().map_or(&cursor.prepared, |lazy| &lazy.fetch);
-            cursor.filter_settings = FilterSettings::of(query, frontend.context());
-        }
         // A query that has been asked for more rows than it has is complete.
-        if cursor.requested < needed && cursor.requested <= count && !cursor.is_committed {
-            cursor.filter_settings.check(frontend.context())?;
+        if let Some(settings) = cursor.early_settings.as_ref().filter(|_| !cursor.is_committed)
+            && cursor.requested < needed
+            && cursor.requested <= count
+        {
+            settings.check(frontend.context())?;
         }
         cursor.requested = cursor.requested.max(needed);
         let wanted = needed.saturating_sub(count);

@@ -24,7 +24,7 @@ pub use checks::{
     Caller, check, check_caller, check_changes_view, needs_session_instance, write_command,
 };
 pub(crate) use checks::{only_in_block, reads_session_views, standalone_command};
-pub use cursor::{close_cursor, fetch_first, hold_pinned_cursors, open_cursor};
+pub use cursor::{close_cursor, fetch_first, hold_cursors, open_cursor};
 pub use ddl::finish_ddl;
 pub use frontend::Frontend;
 pub use lifecycle::{catalog_doubt, end_transaction, is_current, record_result};

@@ -59,6 +59,10 @@ impl Binder<'_> {
         self.access.relations.changes_keys = changes.iter().any(|(table, kind)| {
             matches!(kind, DmlKind::Update(_)) && kind.writes_any(&table.primary_key)
         });
+        for (_, kind) in &changes {
+            self.access.relations.deletes_rows |= matches!(kind, DmlKind::Delete);
+            self.access.relations.inserts_rows |= matches!(kind, DmlKind::Insert);
+        }
         let is_replica_session = self.context.catalog.is_replica_session();
         let fires = |table: &TableRef, def: &TriggerDef| {
             let mut kinds = changes.iter().filter(|(changed, _)| changed.id == table.id);

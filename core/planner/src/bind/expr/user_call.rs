@@ -88,6 +88,7 @@ impl Binder<'_> {
         self.calls_user_code = true;
         self.access.effects.calls_volatile_routine |=
             def.volatility == FunctionVolatility::Volatile;
+        self.access.effects.calls_stable_routine |= def.volatility == FunctionVolatility::Stable;
         user_function::call(
             def.oid,
             name,
