@@ -100,6 +100,8 @@ pub struct Transaction {
     /// Whether the next statement must read the snapshot of the first query, although that is not a
     /// global one.
     keeps_snapshot: Cell<bool>,
+    /// Whether the client has rolled back to a savepoint.
+    has_rolled_back: Cell<bool>,
     /// The snapshot that the next statement reads.
     snapshot: Cell<SnapshotRef>,
     /// Whether that snapshot is retained, and must become a global one before it is read.
@@ -230,6 +232,7 @@ impl Transaction {
             last_report: Cell::default(),
             is_read_committed: Cell::new(false),
             keeps_snapshot: Cell::new(false),
+            has_rolled_back: Cell::new(false),
             snapshot: Cell::new(SnapshotRef::NEWEST),
             wants_global_snapshot: Cell::new(false),
             snapshot_slots: RefCell::default(),
@@ -693,7 +696,15 @@ impl Transaction {
     /// transaction has only read since. [`Transaction::leave_shared_snapshot`] ends that.
     pub fn keep_snapshot(&self) {
         let has_only_read = !self.has_changed_database() && !self.has_locked();
-        self.keeps_snapshot.set(has_only_read && self.has_read() && !self.has_global_snapshot());
+        // A first query that is planned again has read too, but the client has seen nothing of it.
+        let has_queried =
+            self.has_read() && (self.completed_statements() > 0 || self.has_rolled_back.get());
+        self.keeps_snapshot.set(has_only_read && has_queried && !self.has_global_snapshot());
+    }
+
+    /// Records that the client has rolled back to a savepoint, which does not undo its first query.
+    pub fn record_savepoint_rollback(&self) {
+        self.has_rolled_back.set(true);
     }
 
     /// Ends the use of a shared or kept snapshot, if there is one, so that the transaction can write

@@ -415,6 +415,7 @@ impl<E: Engine> Session<E> {
                 block.channel_actions.truncate(actions);
                 let transaction = block.transaction.clone();
                 transaction.roll_back_to(completed_statements);
+                transaction.record_savepoint_rollback();
                 self.engine.rollback_to_savepoint(&transaction);
                 self.engine.wait_for_rollback(&transaction).await;
                 self.context.transaction = Some(transaction);

@@ -743,7 +743,7 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowS
                 return user_code.execute(instance, call, rows).await;
             }
             Step::TakeSnapshot => {
-                boxed(|| exported_snapshot::take_pending_snapshot(instance, call)).await.map(drop)
+                boxed(|| crate::txn::pending_snapshot::take(instance, call)).await
             }
             Step::AdmitSender => {
                 boxed(|| notify::admit_sender(instance, &call.context.channels, call.interrupt))

@@ -8,7 +8,7 @@ use basalt_session::Call;
 use crate::query::planning::needs_routine_context;
 use crate::read_only::check_cluster_writable;
 use crate::state::State;
-use crate::txn::exported_snapshot;
+use crate::txn::pending_snapshot;
 
 /// The steps before a statement is dispatched, in their order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -16,9 +16,9 @@ pub(super) enum Step {
     Begin,
     /// Wait until a rollback to a savepoint has finished in the background.
     AwaitRollback,
+    TakeSnapshot,
     /// Leave the statement to a routine context, whose own statements take the remaining steps.
     RunUserCode,
-    TakeSnapshot,
     /// Prepare the instance for the first notification of the session.
     AdmitSender,
     /// Wait for a turn, because a locking clause could find the locks of an ended transaction.
@@ -40,10 +40,10 @@ pub(super) fn next_step(state: &State, call: &Call<'_>, done: Step) -> SqlResult
         return Ok(Step::AwaitRollback);
     }
     check_cluster_writable(&state.replicas, prepared, context)?;
-    Ok(if needs_routine_context(prepared) {
-        Step::RunUserCode
-    } else if done < Step::TakeSnapshot && exported_snapshot::pending_snapshot(call).is_some() {
+    Ok(if done < Step::TakeSnapshot && pending_snapshot::is_needed(call) {
         Step::TakeSnapshot
+    } else if needs_routine_context(prepared) {
+        Step::RunUserCode
     } else if done < Step::AdmitSender
         && prepared.access.effects.notifies
         && !context.channels.may_notify()

@@ -3,7 +3,7 @@
 //!
 //! | role | modules |
 //! |---|---|
-//! | the session's instance | [`commit`], [`coordinator`], [`one_round`], [`outcomes`], [`global_snapshot`], [`shared_snapshot`], [`exported_snapshot`], [`definitions`], [`table_owners`], [`global_copies`] |
+//! | the session's instance | [`commit`], [`coordinator`], [`one_round`], [`outcomes`], [`global_snapshot`], [`shared_snapshot`], [`pending_snapshot`], [`exported_snapshot`], [`definitions`], [`table_owners`], [`global_copies`] |
 //! | a replica set's leader | [`participant`], [`open_transactions`], [`remote_read`], [`apply`], [`local_commit`], [`large_commit`], [`history`] |
 //! | waiting | [`write_admission`], [`table_admission`], [`freeze`], [`migration_gate`], [`lock_wait`], [`deadlocks`] |
 //! | reads on [followers](crate::follower) | [`follower_client`], [`follower_read_index`] |
@@ -36,6 +36,7 @@ pub mod migration_gate;
 pub mod one_round;
 pub mod open_transactions;
 pub mod outcomes;
+pub mod pending_snapshot;
 pub mod participant;
 pub mod reached_tables;
 pub mod read_age;

@@ -803,19 +803,54 @@ fn transaction_that_only_reads_keeps_its_first_snapshot() {
 }
 
 #[test]
-fn repeatable_read_takes_its_snapshot_at_a_query_without_tables() {
+fn transaction_that_only_reads_takes_its_snapshot_at_any_first_query() {
+    let queries = [
+        "select 1 => 1",
+        "select count(*) from pg_class where relname = 't' => 1",
+        "do 'begin null; end' => DO",
+        "savepoint s; select from t; rollback to s => ROLLBACK",
+    ];
+    for mode in ["isolation level repeatable read", "read only"] {
+        for query in queries {
+            run_local_and_forwarded(&format!(
+                "a: begin {mode} => BEGIN
+                 a: {query}
+                 b: update t set v = v + 1 => UPDATE 3
+                 a: select sum(v) from t => 60
+                 a: select 'exported' where pg_export_snapshot() <> '' => exported
+                 a: select sum(v) from t => 60
+                 a: commit => COMMIT"
+            ));
+        }
+    }
     run_local_and_forwarded(
         "a: begin isolation level repeatable read => BEGIN
          a: select 1 => 1
-         b: update t set v = v + 1 => UPDATE 3
-         a: select sum(v) from t => 60
-         a: commit => COMMIT
-         a: begin isolation level repeatable read => BEGIN
-         a: select 1 => 1
          b: update t set v = 0 where id = 2 => UPDATE 1
-         a: update t set v = v + 1 where id = 3 returning v => 32
+         a: update t set v = v + 1 where id = 3 returning v => 31
          a: commit => COMMIT",
     );
+}
+
+#[test]
+fn cursor_at_read_committed_never_sees_commits_after_its_declare() {
+    let cases = [
+        ("total()", "60"),
+        ("sum(v) from t where id <> skipped()", "40"),
+        ("sum(v) from t where id <> current_setting('my.id')::int", "0A000"),
+    ];
+    for (query, result) in cases {
+        run_local_and_forwarded(&format!(
+            "c: create function total() returns int stable language plpgsql as 'begin return (select sum(v) from t); end' => CREATE
+             c: create function skipped() returns int stable language plpgsql as 'begin loop return current_setting(''my.id''); end loop; end' => CREATE
+             a: begin isolation level read committed; set my.id = 1 => SET
+             a: declare c cursor for select {query} => DECLARE
+             b: update t set v = v + 1 => UPDATE 3
+             a: set my.id = 2 => SET
+             a: fetch c => {result}
+             a: rollback => ROLLBACK"
+        ));
+    }
 }
 
 #[test]

@@ -8,6 +8,7 @@ use basalt_runtime::Mono;
 use basalt_storage::Store;
 use basalt_types::lock_tag::TableLockMode;
 
+use super::missing_writes::MissingWrites;
 use super::{
     OpenTransaction, ReadValidity, Transactions, conflict, read_conflict, transaction_lost,
 };
@@ -74,7 +75,6 @@ impl OpenTransaction {
             // At READ COMMITTED, a slot has no snapshot until its first read on this leader.
             && (!self.is_read_committed || self.gc_pin.is_some())
             && progress.first_answered.is_some()
-            && progress.completed_statements > 0
             && !self.is_snapshot_incomplete(shard)
             && !self.has_moved_tables(shard)
     }
@@ -227,7 +227,7 @@ impl Transactions {
         open.check_tables(shard, newest_table)
     }
 
-    /// Refreshes the transaction's snapshot to the latest timestamp and pins it there, as part of a
+    /// Refreshes the transaction's snapshot, unless it keeps that, and pins it as part of a
     /// global snapshot. If the transaction is not yet open on this leader, opens it with the
     /// reservation that `memory` creates.
     ///
@@ -253,10 +253,15 @@ impl Transactions {
         } else if let Some(open) = self.open.get_mut(&progress.id) {
             open.is_pinned = false;
         }
+        let is_complete = self.open.get(&progress.id).is_some_and(|open| {
+            matches!(open.missing_writes, MissingWrites::None)
+                && open.bucket_changes == shard.ledger.changes()
+        });
+        let keeps_snapshot = progress.keeps_snapshot && !progress.is_read_committed && is_complete;
         let (newest, progress) =
-            (shard.clock.last(), TransactionProgress { keeps_snapshot: false, ..progress });
+            (shard.clock.last(), TransactionProgress { keeps_snapshot, ..progress });
         let at = self.begin_statement(shard, &progress, std::iter::empty(), now, memory)?;
-        if at < newest {
+        if at < newest && !keeps_snapshot {
             return Err(read_conflict());
         }
         let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };

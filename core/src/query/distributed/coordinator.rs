@@ -365,6 +365,10 @@ async fn run_on_global_snapshot(
         let needed = state.predict_buckets(&statement).unwrap_or_default();
         state.replicas.bucket_map.groups() - &predicted_groups(&state.replicas, &needed, &statement)
     };
+    if !transaction.is_read_committed() {
+        // The snapshot of an earlier query would not agree with the other replica sets.
+        transaction.leave_shared_snapshot();
+    }
     let request = SnapshotRequest { kind: SnapshotKind::Strict, tables, optional };
     global_snapshot::take(instance, transaction, request, interrupt).await?;
     run_once(instance, statement, transaction, interrupt, rows).await
