@@ -28,7 +28,7 @@ pub struct ForeignKeyPlan {
     /// its transaction has any, it must run on the coordinator, which keeps them.
     pub moves_children: bool,
     /// Whether every instance follows that rule, so that a child is [checked
-    /// again](FkConstraint::rechecks_moved_children) only if the transaction has pending checks.
+    /// again](FkConstraint::rechecks_moved_children) only if it has a pending check.
     pub omits_rechecks: bool,
 }
 

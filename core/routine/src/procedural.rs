@@ -11,7 +11,7 @@ use basalt_exec::procedural::{
 };
 use basalt_exec::table_rewrite::TableRewrite;
 use basalt_exec::{
-    CteRows, ExecContext, Memory, NullSink, Reader, RowSink, ScanPosition, ScanRequest, ScanSink,
+    CteRows, ExecContext, Memory, NullSink, PendingChildren, Reader, RowSink, ScanPosition, ScanRequest, ScanSink,
     Slice, SqlRunner, VirtualRows,
 };
 use basalt_expr::context::NoRow;
@@ -553,8 +553,9 @@ impl ProceduralRunner for Callbacks<'_, '_> {
         Ok(routine_context.transaction()?.has_written().then_some(command_id))
     }
 
-    fn has_pending_checks(&self) -> bool {
-        self.routine_context.borrow().transaction().is_ok_and(|own| own.has_deferred_checks())
+    fn pending_children(&self) -> PendingChildren {
+        let transaction = self.routine_context.borrow().transaction();
+        transaction.map(|own| own.pending_children()).unwrap_or_default()
     }
 
     fn flush(&self) -> SqlResult<()> {

@@ -13,7 +13,7 @@ use basalt_base::{
     TransactionProgress,
 };
 use basalt_cluster::draft::Draft;
-use basalt_exec::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck, Memory};
+use basalt_exec::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck, Memory, PendingChildren};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::Prepared;
 use basalt_runtime::Resolver;
@@ -120,6 +120,8 @@ pub struct Transaction {
     /// Foreign key checks deferred to commit, each with the number of the statement that deferred
     /// it, in the order of those numbers.
     deferred_checks: RefCell<Vec<(u64, DeferredFkCheck)>>,
+    /// The rows of `deferred_checks`.
+    pending_children: RefCell<PendingChildren>,
     /// The owner of `deferred_checks`, once there have been any.
     deferred_owner: OnceCell<Box<CheckOwner>>,
     /// The foreign keys to validate at commit, each with the number of the statement that added it.
@@ -241,6 +243,7 @@ impl Transaction {
             participants: RefCell::default(),
             contacted: RefCell::default(),
             deferred_checks: RefCell::default(),
+            pending_children: RefCell::default(),
             deferred_owner: OnceCell::new(),
             violated_keys: RefCell::default(),
             constraint_modes: RefCell::default(),
@@ -773,6 +776,9 @@ impl Transaction {
         let (pid, settings) = (context.values.backend_pid, context.settings.clone());
         let owner = || Box::new(CheckOwner { memory: memory(), pid, settings });
         self.deferred_owner.get_or_init(owner).memory.reserve(bytes)?;
+        for check in &checks {
+            self.pending_children.borrow_mut().add(check.child());
+        }
         let number = self.completed_statements.get() + 1;
         self.deferred_checks.borrow_mut().extend(checks.into_iter().map(|check| (number, check)));
         Ok(())
@@ -784,8 +790,10 @@ impl Transaction {
         let Some(owner) = self.deferred_owner.get() else { return };
         let mut checks = self.deferred_checks.borrow_mut();
         let first = checks.partition_point(|(number, _)| *number <= done);
-        let dropped = checks.extract_if(first.., |(_, check)| is_obsolete(check));
-        owner.memory.release(dropped.map(|(_, check)| check.bytes()).sum());
+        for (_, check) in checks.extract_if(first.., |(_, check)| is_obsolete(check)) {
+            self.pending_children.borrow_mut().remove(check.child());
+            owner.memory.release(check.bytes());
+        }
     }
 
     /// Returns up to `count` of the foreign key checks deferred until commit, after the first
@@ -821,6 +829,11 @@ impl Transaction {
         !self.deferred_checks.borrow().is_empty()
     }
 
+    /// Returns the rows that have deferred checks.
+    pub fn pending_children(&self) -> PendingChildren {
+        self.pending_children.borrow().clone()
+    }
+
     /// Returns the constraint modes (immediate or deferred) that apply to the next statement.
     pub fn constraint_modes(&self) -> ConstraintModes {
         let modes = self.constraint_modes.borrow();
@@ -828,9 +841,9 @@ impl Transaction {
             || ConstraintModes::all(ConstraintMode::AsDeclared),
             |(_, modes)| modes.clone(),
         );
-        let (is_copy_batch, has_pending_checks) =
-            (self.copy.get().is_some(), self.has_deferred_checks());
-        ConstraintModes { is_copy_batch, has_pending_checks, ..modes }
+        let (is_copy_batch, pending_children) =
+            (self.copy.get().is_some(), self.pending_children());
+        ConstraintModes { is_copy_batch, pending_children, ..modes }
     }
 
     /// Marks the following statements as the batches of one `COPY FROM`.

@@ -874,4 +874,19 @@ fn child_that_changes_its_key_locks_its_parent_only_for_a_pending_check() {
          a: do 'begin update k set id = 2; end' => DO
          a: commit => 23503",
     );
+    run_local_and_forwarded(
+        "c: create table k (id int primary key, up int) => CREATE TABLE
+         c: insert into k values (1, 1), (2, 1), (3, 99) => INSERT
+         c: alter table k add foreign key (up) references t initially deferred not valid => ALTER
+         a: begin; select from t where id = 1 for update => SELECT 1
+         b: update k set id = id + 10 => UPDATE 3
+         b: begin; insert into k values (4, 5) => INSERT
+         b: update k set id = 21 where id = 11 => UPDATE 1
+         b: do 'begin update k set id = 22 where id = 12; end' => DO
+         b: insert into t values (5, 0); commit => COMMIT
+         a: commit => COMMIT
+         b: begin; delete from t where id = 5 => DELETE 1
+         b: update k set id = 14 where id = 4 => UPDATE 1
+         b: commit => 23503",
+    );
 }

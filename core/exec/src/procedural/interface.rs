@@ -16,7 +16,7 @@ use basalt_types::trigger::{TriggerDef, TriggerEvent};
 
 use crate::operator::Row;
 use crate::time_slice::SLICE_ROWS;
-use crate::{ExecContext, Memory, Reader, ReturningSink, RowSink};
+use crate::{ExecContext, Memory, PendingChildren, Reader, ReturningSink, RowSink};
 
 /// A procedural statement and its environment.
 #[derive(Clone, Copy)]
@@ -137,8 +137,8 @@ pub trait ProceduralRunner {
     /// transaction has written nothing.
     fn command_id(&self) -> SqlResult<Option<u64>>;
 
-    /// Returns whether foreign key checks wait for the commit or for the end of a `COPY`.
-    fn has_pending_checks(&self) -> bool;
+    /// Returns the rows whose foreign key checks wait for the commit or for the end of a `COPY`.
+    fn pending_children(&self) -> PendingChildren;
 
     /// Writes all pending writes.
     fn flush(&self) -> SqlResult<()>;

@@ -430,9 +430,15 @@ impl<'p> TableWriter<'p> {
         }
         if let (Some(table), Some(plan)) = (self.related, &writes.prepared.foreign_keys) {
             let (keys, bytes) = (&mut writes.events.keys, &mut writes.key_bytes);
-            keys.follows_pending_checks = !plan.omits_rechecks
-                || writes.modes.has_pending_checks
-                || context.procedural.is_some_and(|own| own.sql_runner().has_pending_checks());
+            keys.has_pending_check = !plan.omits_rechecks;
+            if let Some(old) = change.old.filter(|_| plan.omits_rechecks) {
+                let pending = match context.procedural {
+                    Some(procedural) => procedural.sql_runner().pending_children(),
+                    None => writes.modes.pending_children.clone(),
+                };
+                keys.has_pending_check = !pending.is_empty()
+                    && pending.contains(self.rules.table.id, self.rules.locate(old)?.1);
+            }
             context.memory.track(bytes, || keys.add(plan, table, change, context))?;
         }
         if let Some(old) = change.old.filter(|_| self.mode.precedes_locks && !self.is_view()) {

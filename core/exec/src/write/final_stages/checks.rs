@@ -168,8 +168,6 @@ impl<'p> KeyTaskExec<'p> {
                         let check = self.check_of(*position, child.clone());
                         require_parent(&key, check, &row, writes, context)?;
                     }
-                    None if key.constraint.rechecks_moved_children()
-                        && !key.constraint.is_validated => {}
                     // The row may have moved without being checked again.
                     None => match key.types().parent_key(values, &context.eval)? {
                         Some((encoded, values))
@@ -181,7 +179,8 @@ impl<'p> KeyTaskExec<'p> {
                                 .or_default()
                                 .insert(encoded, missing);
                         }
-                        _ if key.constraint.is_validated => {}
+                        _ if key.constraint.is_validated
+                            || key.constraint.rechecks_moved_children() => {}
                         _ => return Err(key.no_parent(values.clone())),
                     },
                 }

@@ -21,6 +21,6 @@ pub mod parents;
 mod queue;
 pub mod values;
 
-pub use modes::{ConstraintMode, ConstraintModes, ConstraintName};
+pub use modes::{ConstraintMode, ConstraintModes, ConstraintName, PendingChildren};
 pub use parents::DeferredFkCheck;
 pub use queue::KeyQueue;

@@ -1,5 +1,11 @@
 //! The times at which constraints are checked (PostgreSQL manual, "SET CONSTRAINTS").
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::rc::Rc;
+
+use basalt_base::TableId;
 use basalt_plan::foreign_key::{FkConstraint, ForeignKeyPlan};
 use basalt_types::schema::{Deferral, TableDef};
 
@@ -11,8 +17,42 @@ pub struct ConstraintModes {
     pub named: Vec<(ConstraintName, ConstraintMode)>,
     /// Whether the statement inserts a batch of a `COPY`, whose later batches may bring parent rows.
     pub is_copy_batch: bool,
-    /// Whether earlier statements have left checks for the commit or for the end of a `COPY`.
-    pub has_pending_checks: bool,
+    pub pending_children: PendingChildren,
+}
+
+/// The rows for which earlier statements have left checks for the commit or for the end of a `COPY`.
+/// Clones share one set, which has the number of checks for each table and primary key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PendingChildren(Option<Rc<RefCell<CheckCounts>>>);
+
+type CheckCounts = BTreeMap<(TableId, Vec<u8>), usize>;
+
+impl PendingChildren {
+    /// Adds a check of `child`, which is a table and an encoded primary key.
+    pub fn add(&mut self, child: (TableId, Vec<u8>)) {
+        *self.0.get_or_insert_default().borrow_mut().entry(child).or_default() += 1;
+    }
+
+    /// Removes a check of `child` that has been added.
+    pub fn remove(&mut self, child: (TableId, Vec<u8>)) {
+        let mut counts = self.0.get_or_insert_default().borrow_mut();
+        let Entry::Occupied(mut entry) = counts.entry(child) else {
+            unreachable!("the check was added");
+        };
+        *entry.get_mut() -= 1;
+        if *entry.get() == 0 {
+            entry.remove();
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.as_ref().is_none_or(|counts| counts.borrow().is_empty())
+    }
+
+    /// Returns whether the row of `table` with the encoded primary `key` has a check.
+    pub(crate) fn contains(&self, table: TableId, key: Vec<u8>) -> bool {
+        self.0.as_ref().is_some_and(|counts| counts.borrow().contains_key(&(table, key)))
+    }
 }
 
 /// The time at which a foreign key is checked.

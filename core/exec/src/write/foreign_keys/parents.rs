@@ -242,9 +242,15 @@ impl DeferredFkCheck {
         }
     }
 
-    /// Returns the approximate memory use in bytes, without the plan, which checks share.
+    /// Returns the table and the encoded primary key of the child.
+    pub fn child(&self) -> (TableId, Vec<u8>) {
+        (self.constraint().0, self.location.1.clone())
+    }
+
+    /// Returns the approximate memory use in bytes, including the entry among the
+    /// [pending children](super::PendingChildren), but without the plan, which checks share.
     pub fn bytes(&self) -> usize {
-        size_of::<DeferredFkCheck>() + self.location.1.capacity()
+        size_of::<(DeferredFkCheck, TableId, Vec<u8>, usize)>() + 2 * self.location.1.capacity()
     }
 
     /// Adds the columns that this check depends on to `read`.

@@ -34,8 +34,9 @@ pub struct KeyQueue {
     /// Whether a row is moving to another partition. Its actions follow the triggers of both halves
     /// of the move.
     pub(crate) is_moving_row: bool,
-    /// Whether other statements may have left checks for the commit or for the end of a `COPY`.
-    pub(crate) follows_pending_checks: bool,
+    /// Whether another statement may have left a check of the row that is being changed for the
+    /// commit or for the end of a `COPY`.
+    pub(crate) has_pending_check: bool,
 }
 
 /// The earlier work that can have left a check at the old location of a child.
@@ -43,7 +44,7 @@ pub struct KeyQueue {
 struct EarlierWork {
     /// Whether an earlier command of the statement can have written the child.
     has_command: bool,
-    has_pending_checks: bool,
+    has_pending_check: bool,
 }
 
 /// The parent keys of one foreign key that a finished command has either deleted or updated.
@@ -121,7 +122,7 @@ impl KeyQueue {
         let rules = RowRules::new(&plan.tables[table].table, &plan.tables[table].layout, &[]);
         let earlier = EarlierWork {
             has_command: self.follows_command,
-            has_pending_checks: self.follows_pending_checks,
+            has_pending_check: self.has_pending_check,
         };
         for (key, state) in plan.keys.iter().zip(&mut self.keys) {
             if key.is_disabled_on(rules.table) {
@@ -309,10 +310,10 @@ impl KeyState {
             // parent.
             Some(_) => {
                 let values = key_values(new, &key.columns);
-                key.rechecks_moved_children() && (earlier.has_pending_checks || !key.is_validated)
+                let may_be_queued = earlier.has_command && !self.references.is_empty();
+                key.rechecks_moved_children() && (earlier.has_pending_check || may_be_queued)
                     || key.is_validated
-                        && (earlier.has_command && !self.references.is_empty()
-                            || self.types.parent_key(&values, &context.eval)?.is_none())
+                        && (may_be_queued || self.types.parent_key(&values, &context.eval)?.is_none())
             }
         };
         if needs_check {
