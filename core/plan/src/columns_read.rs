@@ -9,12 +9,16 @@
 //!
 //! A write replaces the whole row, so a statement depends on every column of the tables that it
 //! writes.
+//!
+//! A scan for the children of a few removed keys depends only on the rows that reference those keys.
 
 use std::collections::BTreeMap;
 use std::ops::BitOr;
+use std::sync::Arc;
 
 use basalt_base::{TableId, wire_struct};
 use basalt_types::schema::{ColumnIndex, TableDef};
+use bytes::Bytes;
 
 use super::foreign_key::{FkConstraint, ForeignKeyPlan};
 use super::physical::{Physical, TableScan};
@@ -62,9 +66,26 @@ impl BitOr for ColumnSet {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ColumnsRead {
     tables: BTreeMap<TableId, ColumnSet>,
+    /// The purpose of all scans of one table by its primary key, if they search for children.
+    pub child_search: Option<Arc<ChildSearch>>,
 }
 
-wire_struct!(ColumnsRead { tables });
+/// A search for the rows of `table` that reference one of `keys` through `columns`.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ChildSearch {
+    pub table: TableId,
+    pub columns: Vec<ColumnIndex>,
+    /// The keys, in the encoding of the executor's constraint locks.
+    pub keys: Vec<Bytes>,
+}
+
+wire_struct!(ChildSearch { table, columns, keys });
+
+wire_struct!(ColumnsRead {
+    tables,
+    #[since(4)]
+    child_search
+});
 
 impl ColumnsRead {
     /// Collects the columns that the plans and foreign key checks of `prepared` use.

@@ -82,7 +82,7 @@ pub mod window;
 pub use arbiters::{Arbiter, Arbiters};
 pub use bulk::preserves_keys;
 pub use call::{BlockStep, CallArguments, CallPlan, CallRoute};
-pub use columns_read::{ColumnSet, ColumnsRead};
+pub use columns_read::{ChildSearch, ColumnSet, ColumnsRead};
 pub use copy::Copy;
 pub use ddl::{Ddl, OnCommit, Populate};
 pub use foreign_key::ForeignKeyPlan;

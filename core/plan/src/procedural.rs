@@ -270,7 +270,7 @@ impl Prepared {
     }
 
     /// Returns the internal statement of this one that runs a foreign key `task`.
-    pub fn key_statement(&self, task: Arc<KeyTask>) -> Arc<Prepared> {
+    pub fn key_statement(&self, task: Arc<KeyTask>) -> Prepared {
         let mut access = TableAccess::default();
         if let KeyTask::FindChildren { purpose: ChildUse::Action(mode), .. } = *task {
             access.add_lock(mode);
@@ -278,7 +278,7 @@ impl Prepared {
         for related in self.foreign_keys.iter().flat_map(|plan| &plan.tables) {
             access.add_with_indexes(&related.table, false);
         }
-        Arc::new(self.internal(Plan::Step(Box::new(Step::ForeignKey(task))), access))
+        self.internal(Plan::Step(Box::new(Step::ForeignKey(task))), access)
     }
 
     /// Returns an internal statement of this one that has no parameters.

@@ -817,6 +817,12 @@ impl StoreReader<'_> {
             return;
         };
         let table = request.table.id;
+        if let Some(search) = self.columns.and_then(|columns| columns.child_search.as_deref())
+            && search.table == table
+            && !matches!(request.source, ScanSource::Index(_) | ScanSource::IndexInBucket(..))
+        {
+            return own.reads.borrow_mut().add_child_search(search);
+        }
         let by_key = ReadSource { table, index: None, columns: self.columns_of(table) };
         let source = match request.source {
             ScanSource::Index(id) | ScanSource::IndexInBucket(id, _) => {

@@ -854,6 +854,33 @@ fn cursor_at_read_committed_never_sees_commits_after_its_declare() {
 }
 
 #[test]
+fn search_for_children_conflicts_only_with_rows_that_reference_the_key() {
+    // Deleting a row of `t` scans `job`, which has no index on `worker`.
+    let setup = "c: create table job (id int primary key, worker int references t on delete set null) => CREATE
+         c: create function pass() returns trigger language plpgsql as 'begin return new; end' => CREATE
+         c: create trigger pass before update on job for each row execute function pass() => CREATE
+         c: insert into job values (1, 1), (2, 2), (3, null) => INSERT";
+    run_local_and_forwarded(&format!(
+        "{setup}
+         a: begin; delete from t where id = 1 => DELETE 1
+         b: delete from t where id = 2 => DELETE 1
+         b: update job set worker = 3 where id = 3; insert into job values (4, 3) => INSERT
+         a: commit => COMMIT
+         c: select count(*) from job where worker is null => 2"
+    ));
+    // A replica session takes no lock on the parent, so only validation can find its child.
+    for change in ["insert into job values (4, 1)", "update job set worker = 1 where id = 3"] {
+        run_local_and_forwarded(&format!(
+            "{setup}
+             a: begin; delete from t where id = 1 => DELETE 1
+             b: set session_replication_role = replica => SET
+             b: {change}; select 'done' => done
+             a: commit => 40001"
+        ));
+    }
+}
+
+#[test]
 fn child_that_changes_its_key_locks_its_parent_only_for_a_pending_check() {
     for deferral in ["", "initially deferred"] {
         run_local_and_forwarded(&format!(

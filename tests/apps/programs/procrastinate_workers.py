@@ -31,8 +31,9 @@ async def run_jobs():
                 assert [worker.poll() for worker in workers] == [None, None]
                 await asyncio.sleep(0.5)
     finally:
-        # A worker that stops scans all jobs for its own, which conflicts with another's changes.
-        outputs = [worker.terminate() or worker.communicate()[0] for worker in workers]
+        for worker in workers:
+            worker.terminate()
+        outputs = [worker.communicate()[0] for worker in workers]
     assert [worker.returncode for worker in workers] == [0, 0]
     return [list(map(int, output.split())) for output in outputs]
 

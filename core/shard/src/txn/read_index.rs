@@ -17,11 +17,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use basalt_base::{BucketId, IndexId, TableId, TierBuckets, Timestamp};
-use basalt_plan::ColumnSet;
+use basalt_exec::constraint_locks;
+use basalt_plan::{ChildSearch, ColumnSet};
 use basalt_storage::Store;
 use basalt_storage::inline_key::Key;
 use basalt_types::RowWrite;
-use basalt_types::schema::TableDef;
+use basalt_types::schema::{ColumnIndex, TableDef};
 use itertools::Itertools;
 
 /// The maximum number of ranges per table or index, beyond which they are widened to cover all
@@ -46,6 +47,8 @@ pub enum Revealed {
 #[derive(Debug, Default)]
 pub(super) struct ReadIndex {
     ranges: BTreeMap<ReadSource, RangeSet>,
+    /// The keys whose children were searched for, by table and referencing columns.
+    searches: BTreeMap<(TableId, Vec<ColumnIndex>), RangeSet>,
     /// The primary keys for which only the existence of a row was read.
     presences: BTreeSet<(TableId, BucketId, Key)>,
     /// The heap bytes of the keys in `presences`. Every statement asks for the size of the set.
@@ -149,10 +152,54 @@ impl ReadIndex {
         self.ranges.entry(source).or_default().add(Key::new(start), end);
     }
 
+    /// Records a scan whose result depends only on the rows that `search` describes.
+    pub fn add_child_search(&mut self, search: &ChildSearch) {
+        let keys = self.searches.entry((search.table, search.columns.clone())).or_default();
+        for key in &search.keys {
+            keys.add(Key::new(key), RangeEnd::AtStart);
+        }
+    }
+
+    /// Returns whether `row` of `table` may be a child that was searched for, at the snapshot `at`
+    /// or in one of its later `versions`.
+    fn has_searched_for<'v>(
+        &self,
+        store: &Store,
+        table: TableId,
+        row: RowLocation<'_>,
+        at: Timestamp,
+        versions: impl Iterator<Item = Option<&'v [u8]>>,
+    ) -> bool {
+        let Ok(read) = store.cached_row(table, row.0, row.1, at) else { return true };
+        let is_child = |version: &[u8]| {
+            let (Some(child), Some(version)) = (store.table(table), store.decode_row(table, version))
+            else {
+                return true;
+            };
+            self.table_searches(table).any(|(columns, keys)| {
+                columns.iter().any(|column| usize::from(*column) >= child.columns.len())
+                    || constraint_locks::reference(child, columns, |column| version.datum(column))
+                        .map_or(true, |key| key.is_some_and(|key| keys.contains(&key)))
+            })
+        };
+        read.as_deref().is_some_and(is_child) || versions.flatten().any(is_child)
+    }
+
+    /// Returns the referencing columns of `table` by which children were searched for, with the keys.
+    fn table_searches(&self, table: TableId) -> impl Iterator<Item = (&[ColumnIndex], &RangeSet)> {
+        let searches = self.searches.iter().filter(move |((child, _), _)| *child == table);
+        searches.map(|((_, columns), keys)| (&columns[..], keys))
+    }
+
+    fn has_searched(&self, table: TableId) -> bool {
+        !self.searches.is_empty() && self.table_searches(table).next().is_some()
+    }
+
     /// Returns whether any read of `table` is recorded.
     pub fn has_read(&self, table: TableId) -> bool {
         let first_presence = self.presences.range((table, BucketId(0), Key::new(&[]))..).next();
         self.table_ranges(table).next().is_some()
+            || self.has_searched(table)
             || first_presence.is_some_and(|(found, ..)| *found == table)
     }
 
@@ -178,6 +225,12 @@ impl ReadIndex {
             self.add_presence(table, bucket, key.as_slice());
         }
         other.scanned_buckets.into_iter().for_each(|buckets| self.add_buckets(buckets));
+        for (source, keys) in other.searches {
+            let known = self.searches.entry(source).or_default();
+            for (start, end) in keys.ends {
+                known.add(start, end);
+            }
+        }
         if self.ranges.is_empty() {
             self.ranges = other.ranges;
             return;
@@ -196,7 +249,7 @@ impl ReadIndex {
         let of = |ranges: &RangeSet| {
             ranges.ends.len() * size_of::<(Key, RangeEnd)>() + ranges.key_bytes as usize
         };
-        self.ranges.values().map(of).sum::<usize>()
+        self.ranges.values().chain(self.searches.values()).map(of).sum::<usize>()
             + self.presences.len() * size_of::<(TableId, BucketId, Key)>()
             + self.presence_key_bytes as usize
             + self.buckets.len() * size_of::<BucketId>()
@@ -204,10 +257,15 @@ impl ReadIndex {
 
     /// Implements [`ReadSet::conflicts_with`](super::ReadSet::conflicts_with).
     pub fn conflicts_with(&self, store: &Store, write: &RowWrite, at: Timestamp) -> bool {
+        let (row, new) = ((write.bucket, &write.key[..]), write.row.as_deref());
+        if self.has_searched(write.table)
+            && self.has_searched_for(store, write.table, row, at, std::iter::once(new))
+        {
+            return true;
+        }
         self.presence_changed(store, write.table, write.bucket, &write.key, at, || {
             Some(write.row.is_some())
         }) || self.table_ranges(write.table).any(|(source, ranges)| {
-            let (row, new) = ((write.bucket, &write.key[..]), write.row.as_deref());
             let enters_range = || {
                 let mut keys = store.index_keys(write.table, source.index?, new?, &write.key);
                 Some(keys.any(|key| ranges.contains(&key)))
@@ -226,6 +284,7 @@ impl ReadIndex {
             };
             index.is_none() && ranges.ends.iter().all(is_one)
         }) && self.presences.iter().all(|(table, _, key)| is_written(*table, key.as_slice()))
+            && self.searches.is_empty()
     }
 
     /// Implements [`ReadSet::is_valid_despite`](super::ReadSet::is_valid_despite).
@@ -253,7 +312,7 @@ impl ReadIndex {
         let sources = LazyCell::new(|| self.ranges.iter().collect::<Vec<_>>());
         // Each comparison covers all of a row's versions, so a frequently updated row needs only
         // one.
-        let mut unchanged = BTreeSet::new();
+        let (mut unchanged, mut compared_children) = (BTreeSet::new(), BTreeSet::new());
         let buckets = self.bucket_filter();
         written.find(|&(table, bucket, key)| {
             if buckets & bucket_bit(bucket) == 0 {
@@ -263,9 +322,12 @@ impl ReadIndex {
             let exists = || exists_at(store, table, row, Timestamp::MAX);
             let later = &sources[sources.partition_point(|(source, _)| source.table < table)..];
             let mut of_table = later.iter().copied().take_while(|(of, _)| of.table == table);
+            let versions = || store.rows_after(table, bucket, key, at);
             self.presence_changed(store, table, bucket, key, at, exists)
+                || self.has_searched(table)
+                    && compared_children.insert((table, key))
+                    && self.has_searched_for(store, table, row, at, versions())
                 || of_table.any(|(source, ranges)| {
-                    let versions = || store.rows_after(table, bucket, key, at);
                     !unchanged.contains(&(*source, key))
                         && source.covers(ranges, store, row, at)
                         && unchanged.insert((*source, key))
@@ -279,7 +341,10 @@ impl ReadIndex {
         let is_scan = |(source, ranges): (&ReadSource, &RangeSet)| {
             source.index.is_some() || ranges.has_intervals
         };
-        if self.buckets.len() > u64::BITS as usize || self.ranges.iter().any(is_scan) {
+        if self.buckets.len() > u64::BITS as usize
+            || self.ranges.iter().any(is_scan)
+            || !self.searches.is_empty()
+        {
             return u64::MAX;
         }
         self.buckets.iter().fold(0, |bits, bucket| bits | bucket_bit(*bucket))
@@ -290,7 +355,7 @@ impl ReadIndex {
         let of_key = |table, bucket, key: &[u8], revealed| {
             newest_change_of_row(store, table, (bucket, key), revealed)
         };
-        if self.presences.len() > VERSION_LOOKUPS_MAX {
+        if self.presences.len() > VERSION_LOOKUPS_MAX || !self.searches.is_empty() {
             return self.tables().map(|table| store.newest_write(table)).max().unwrap_or_default();
         }
         let mut newest = Timestamp(0);
@@ -322,7 +387,8 @@ impl ReadIndex {
         };
         let checked =
             std::iter::successors(first_after(0), move |last| first_after(last.0.checked_add(1)?));
-        self.ranges.keys().map(|source| source.table).chain(checked)
+        let searched = self.searches.keys().map(|(table, _)| *table);
+        self.ranges.keys().map(|source| source.table).chain(checked).chain(searched)
     }
 
     /// Returns the ranges read from `table`, for the primary key and for each index.

@@ -17,10 +17,13 @@
 //! row is a conflict only if it changes one of them. Some reads only check that a row exists, such
 //! as the lookup of a foreign key's parent, and conflict with no update.
 //!
+//! A [search for children](ChildSearch) conflicts only with the writes to rows that have referenced
+//! one of its keys at some time since the snapshot.
+//!
 //! The buckets that were read are also recorded, because migrating a bucket invalidates its reads.
 
 use basalt_base::{BucketId, TableId, TierBuckets, Timestamp};
-use basalt_plan::ColumnSet;
+use basalt_plan::{ChildSearch, ColumnSet};
 use basalt_storage::Store;
 use basalt_storage::inline_key::Key;
 use basalt_types::RowWrite;
@@ -146,6 +149,11 @@ impl ReadSet {
         if end.is_none_or(|end| start < end) {
             self.index_mut().add_range(source, start, end);
         }
+    }
+
+    /// Records a scan whose result depends only on the rows that `search` describes.
+    pub fn add_child_search(&mut self, search: &ChildSearch) {
+        self.index_mut().add_child_search(search);
     }
 
     /// Returns whether the reads are invalid once `bucket` has arrived or left.

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use basalt_base::format::FormatVersion;
 use basalt_base::{BucketId, GroupId, SqlError, SqlResult};
 use basalt_exec::KeyProbe;
 use basalt_exec::RowOrder;
@@ -108,7 +109,11 @@ impl RemoteExecutor<'_> {
                 ShardRequest::ReadUnchecked { transaction, waiter: self.waiter, mode, lookups }
             }
             ReadKind::Checked => {
-                let columns = self.access.relations.columns_read.clone();
+                let mut columns = self.access.relations.columns_read.clone();
+                if self.instance.borrow().replicas.cluster_format() < FormatVersion(4) {
+                    // The leader then validates the whole scan.
+                    columns.child_search = None;
+                }
                 ShardRequest::Read { transaction, waiter: self.waiter, columns, lookups }
             }
         };

@@ -11,7 +11,7 @@ use basalt_expr::EvalContext;
 use basalt_plan::foreign_key::{
     ChildUse, ForeignKeyPlan, KeyTask, NewReference, RemovedKey, RemovedKeys,
 };
-use basalt_plan::{Physical, Plan};
+use basalt_plan::{ChildSearch, Physical, Plan};
 use basalt_types::Datum;
 
 use crate::operator::{ExecNode, Row, open};
@@ -24,6 +24,30 @@ use crate::{ExecContext, RowSink, constraint_locks, prefetch};
 /// The number of children of removed keys at which a search stops and fails. One that no other
 /// transaction has locked makes the error final, so the first is not always enough.
 const VIOLATIONS_MAX: usize = 8;
+
+/// The number of removed keys beyond which a scan for their children depends on the whole table.
+const SEARCHED_KEYS_MAX: usize = 16;
+
+/// Returns the keys on whose children `task` depends, if it scans a whole table for those of a few.
+/// Concurrent changes of other rows then cause no conflict, as if the table had an index.
+pub(super) fn child_search(plan: &ForeignKeyPlan, task: &KeyTask) -> SqlResult<Option<ChildSearch>> {
+    let KeyTask::FindChildren { key, removed, .. } = task else { return Ok(None) };
+    let key = ForeignKey::new(plan, *key);
+    let (child, parent) = (key.child().table, key.parent().table);
+    let (columns, referenced) = (&key.constraint.columns, &key.constraint.referenced);
+    if key.constraint.finds_by_key || removed.len() > SEARCHED_KEYS_MAX {
+        return Ok(None);
+    }
+    let mut keys = Vec::new();
+    for RemovedKey { values, .. } in removed.values() {
+        let (.., encoded) = constraint_locks::removed_key(child, columns, parent, referenced, values)?;
+        if encoded == constraint_locks::any_reference(columns) {
+            return Ok(None);
+        }
+        keys.push(encoded.into());
+    }
+    Ok(Some(ChildSearch { table: child.id, columns: columns.clone(), keys }))
+}
 
 /// An executing [`KeyTask`].
 pub struct KeyTaskExec<'p> {

@@ -193,7 +193,10 @@ impl<'p> KeyStage<'p> {
             _ => None,
         };
         if context.procedural.is_some() {
-            let children = context.fetch(&writes.prepared.key_statement(task))?;
+            let search = checks::child_search(plan, &task)?;
+            let mut statement = writes.prepared.key_statement(task);
+            statement.access.relations.columns_read.child_search = search.map(Arc::new);
+            let children = context.fetch(&Arc::new(statement))?;
             writes.read_after = Some(context.sql_runner()?.completed_statements()?);
             if let Some(action) = action.as_ref().filter(|_| !children.is_empty()) {
                 action.check_transition_tables(writes)?;
