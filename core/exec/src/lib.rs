@@ -124,7 +124,9 @@ pub use storage_reader::{
 };
 pub use time_slice::Slice;
 pub use write::change_order::{Rank, RankedWrite, RowOrder};
-pub use write::foreign_keys::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck, PendingChildren};
+pub use write::foreign_keys::{
+    ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck, PendingChildren,
+};
 pub use write::point::{PointScratch, PointStatement, send_point_row};
 
 use std::cell::RefCell;

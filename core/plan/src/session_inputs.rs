@@ -69,7 +69,8 @@ fn reads_search_path(function: &Function) -> bool {
     let prefixes = ["reg", "to_reg", "current_schema", "pg_get_", "pg_describe_"];
     name == "format_type"
         || matches!(function.body, Body::Catalog)
-            && (name.ends_with("_is_visible") || prefixes.iter().any(|start| name.starts_with(start)))
+            && (name.ends_with("_is_visible")
+                || prefixes.iter().any(|start| name.starts_with(start)))
 }
 
 /// Returns whether the text of a value of type `ty` depends on the format settings.
@@ -100,7 +101,9 @@ impl InputSearch {
 
     fn add_plan(&mut self, plan: &mut Physical, mut is_early: bool) {
         let order = match &*plan {
-            Physical::Sort { input, keys, .. } => Some((&**input, keys.first().map(|key| &key.expr))),
+            Physical::Sort { input, keys, .. } => {
+                Some((&**input, keys.first().map(|key| &key.expr)))
+            }
             Physical::Aggregate(node) => Some((&*node.input, node.keys.first())),
             _ => None,
         };
@@ -158,7 +161,9 @@ fn may_be_indexed(rows: &Physical, key: &Expr) -> bool {
             scan.columns.get(at).is_none_or(|column| is_indexed(&scan.table, usize::from(*column)))
         }
         Physical::Project { input, exprs } => may_be_indexed(input, &exprs[at]),
-        Physical::Filter { input, .. } | Physical::Limit { input, .. } => may_be_indexed(input, key),
+        Physical::Filter { input, .. } | Physical::Limit { input, .. } => {
+            may_be_indexed(input, key)
+        }
         Physical::Aggregate(node) => {
             node.keys.get(at).is_some_and(|key| may_be_indexed(&node.input, key))
         }

@@ -393,6 +393,8 @@ impl<'a> Planner<'a> {
                     inner.analyze = analyze;
                     return inner;
                 }
+                // The subqueries belong to the statement that is explained, and must not run.
+                prepared.subqueries.clear();
                 let plan = Explain { statement: Arc::new(inner), buckets, json, costs };
                 (Plan::Explain(plan), Some(vec![column]))
             }

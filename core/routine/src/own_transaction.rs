@@ -64,9 +64,7 @@ impl RoutineContext<'_> {
             return invalid(&format!("cannot {verb} while a subtransaction is active"));
         }
         self.require_session()?;
-        self.with_runner(&mut NullSink, async |frontend| {
-            runner::hold_cursors(frontend).await
-        })?;
+        self.with_runner(&mut NullSink, async |frontend| runner::hold_cursors(frontend).await)?;
         if commits {
             self.commit_durably()?;
             self.frames.has_committed = true;

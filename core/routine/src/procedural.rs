@@ -11,8 +11,8 @@ use basalt_exec::procedural::{
 };
 use basalt_exec::table_rewrite::TableRewrite;
 use basalt_exec::{
-    CteRows, ExecContext, Memory, NullSink, PendingChildren, Reader, RowSink, ScanPosition, ScanRequest, ScanSink,
-    Slice, SqlRunner, VirtualRows,
+    CteRows, ExecContext, Memory, NullSink, PendingChildren, Reader, RowSink, ScanPosition,
+    ScanRequest, ScanSink, Slice, SqlRunner, VirtualRows,
 };
 use basalt_expr::context::NoRow;
 use basalt_expr::function::{Body, Function, Volatility};

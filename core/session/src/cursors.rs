@@ -307,7 +307,8 @@ impl Cursors {
         for cursor in self.by_name.values_mut() {
             let is_written =
                 cursor.prepared.access.tables().any(|table| relations.writes.contains(&table));
-            let may_be_deleted = relations.deletes_rows || cursor.current_key == KeyState::Deletable;
+            let may_be_deleted =
+                relations.deletes_rows || cursor.current_key == KeyState::Deletable;
             let is_affected =
                 is_written && (relations.changes_keys || relations.inserts_rows && may_be_deleted);
             cursor.current_key = match cursor.current_key {
@@ -360,7 +361,9 @@ impl Cursors {
         if cursor.current_key == KeyState::Stale {
             let feature = "WHERE CURRENT OF after a change of a primary key";
             return Err(SqlError::unsupported(feature)
-                .with_detail("A key was updated, or rows were deleted and inserted, since the fetch.")
+                .with_detail(
+                    "A key was updated, or rows were deleted and inserted, since the fetch.",
+                )
                 .with_hint("Make such changes after the last use of the current row."));
         }
         let references = "FOR UPDATE/SHARE reference";

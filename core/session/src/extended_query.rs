@@ -17,9 +17,9 @@ use super::engine::Engine;
 use super::execution::{self, RowDestination, complete};
 use super::spooled_rows::SpooledRows;
 use crate::client_frontend::{ClientFrontend, needs_finishing};
+use crate::early_settings::EarlySettings;
 use crate::engine::Tag;
 use crate::fairness::{TEXT_BYTES_PER_TURN, is_long_text};
-use crate::early_settings::EarlySettings;
 use crate::lazy_query::{self, LazyQuery};
 use crate::message_loop::{Session, execution};
 use crate::parameter_domains::{self, ParameterDomains};
@@ -387,7 +387,8 @@ impl<E: Engine> Session<E> {
                 Box::pin(lazy_query::plan(frontend, &prepared, &params, wanted)).await?;
             match lazy_plan {
                 Some(plan) if has_block => {
-                    let lazy = Some(Box::pin(LazyQuery::open(frontend, &plan, &params, None)).await?);
+                    let lazy =
+                        Some(Box::pin(LazyQuery::open(frontend, &plan, &params, None)).await?);
                     let portal = self.portals.get_mut(name)?;
                     portal.early_settings = Some(EarlySettings::for_portal(&plan, &self.context));
                     portal.state = PortalState::Suspended { rows, lazy, tag };
@@ -421,8 +422,11 @@ impl<E: Engine> Session<E> {
     /// Computes further rows of the portal `name`, unless it has rows ready. A lazy query computes
     /// `wanted` of them.
     pub(super) async fn compute_portal_rows(&mut self, name: &str, wanted: usize) -> SqlResult<()> {
-        if let Portal { state: state @ PortalState::Suspended { .. }, early_settings: Some(settings), .. } =
-            self.portals.get_mut(name)?
+        if let Portal {
+            state: state @ PortalState::Suspended { .. },
+            early_settings: Some(settings),
+            ..
+        } = self.portals.get_mut(name)?
         {
             settings.check(&self.context).inspect_err(|_| *state = PortalState::Failed)?;
         }

@@ -13,7 +13,9 @@ use basalt_base::{
     TransactionProgress,
 };
 use basalt_cluster::draft::Draft;
-use basalt_exec::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck, Memory, PendingChildren};
+use basalt_exec::{
+    ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck, Memory, PendingChildren,
+};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::Prepared;
 use basalt_runtime::Resolver;

@@ -213,7 +213,8 @@ impl<E: Engine> Session<E> {
             Box::pin(self.stop_producer()).await.inspect_err(|_| self.roll_back())?;
         }
         if self.cursors().has_new_holdable() {
-            let frontend = &mut ClientFrontend { session: self, formats: &ResultFormats::default() };
+            let frontend =
+                &mut ClientFrontend { session: self, formats: &ResultFormats::default() };
             let held = Box::pin(runner::hold_cursors(frontend)).await;
             held.inspect_err(|_| self.roll_back())?;
         }

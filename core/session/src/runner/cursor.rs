@@ -109,10 +109,16 @@ pub async fn open_cursor(
     let opening = command_id
         .filter(|_| first_rows == 0)
         .map(|command_id| Box::new(Opening { params: params.to_vec(), command_id }));
-    let (is_committed, early_settings) = (command_id.is_none(), command_id.and(Some(early_settings)));
+    let (is_committed, early_settings) =
+        (command_id.is_none(), command_id.and(Some(early_settings)));
     let created_at = frontend.engine().wall();
-    let cursor =
-        Cursor { opening, early_settings, lazy, is_committed, ..Cursor::new(definition, rows, created_at) };
+    let cursor = Cursor {
+        opening,
+        early_settings,
+        lazy,
+        is_committed,
+        ..Cursor::new(definition, rows, created_at)
+    };
     let mut cursors = routines.cursors.borrow_mut();
     // The query's functions may have opened cursors too.
     cursors.check_new(name, limit)?;

@@ -172,7 +172,8 @@ impl ReadIndex {
     ) -> bool {
         let Ok(read) = store.cached_row(table, row.0, row.1, at) else { return true };
         let is_child = |version: &[u8]| {
-            let (Some(child), Some(version)) = (store.table(table), store.decode_row(table, version))
+            let (Some(child), Some(version)) =
+                (store.table(table), store.decode_row(table, version))
             else {
                 return true;
             };

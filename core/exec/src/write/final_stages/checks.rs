@@ -30,7 +30,10 @@ const SEARCHED_KEYS_MAX: usize = 16;
 
 /// Returns the keys on whose children `task` depends, if it scans a whole table for those of a few.
 /// Concurrent changes of other rows then cause no conflict, as if the table had an index.
-pub(super) fn child_search(plan: &ForeignKeyPlan, task: &KeyTask) -> SqlResult<Option<ChildSearch>> {
+pub(super) fn child_search(
+    plan: &ForeignKeyPlan,
+    task: &KeyTask,
+) -> SqlResult<Option<ChildSearch>> {
     let KeyTask::FindChildren { key, removed, .. } = task else { return Ok(None) };
     let key = ForeignKey::new(plan, *key);
     let (child, parent) = (key.child().table, key.parent().table);
@@ -40,7 +43,8 @@ pub(super) fn child_search(plan: &ForeignKeyPlan, task: &KeyTask) -> SqlResult<O
     }
     let mut keys = Vec::new();
     for RemovedKey { values, .. } in removed.values() {
-        let (.., encoded) = constraint_locks::removed_key(child, columns, parent, referenced, values)?;
+        let (.., encoded) =
+            constraint_locks::removed_key(child, columns, parent, referenced, values)?;
         if encoded == constraint_locks::any_reference(columns) {
             return Ok(None);
         }

@@ -313,7 +313,8 @@ impl KeyState {
                 let may_be_queued = earlier.has_command && !self.references.is_empty();
                 key.rechecks_moved_children() && (earlier.has_pending_check || may_be_queued)
                     || key.is_validated
-                        && (may_be_queued || self.types.parent_key(&values, &context.eval)?.is_none())
+                        && (may_be_queued
+                            || self.types.parent_key(&values, &context.eval)?.is_none())
             }
         };
         if needs_check {
