@@ -104,6 +104,8 @@ pub struct Transaction {
     keeps_snapshot: Cell<bool>,
     /// Whether the client has rolled back to a savepoint.
     has_rolled_back: Cell<bool>,
+    /// Whether a statement has done more than read, even if it was rolled back.
+    has_left_snapshot: Cell<bool>,
     /// The snapshot that the next statement reads.
     snapshot: Cell<SnapshotRef>,
     /// Whether that snapshot is retained, and must become a global one before it is read.
@@ -237,6 +239,7 @@ impl Transaction {
             is_read_committed: Cell::new(false),
             keeps_snapshot: Cell::new(false),
             has_rolled_back: Cell::new(false),
+            has_left_snapshot: Cell::new(false),
             snapshot: Cell::new(SnapshotRef::NEWEST),
             wants_global_snapshot: Cell::new(false),
             snapshot_slots: RefCell::default(),
@@ -700,11 +703,19 @@ impl Transaction {
     /// Makes the next statements read the snapshot of the first query, if there has been one and the
     /// transaction has only read since. [`Transaction::leave_shared_snapshot`] ends that.
     pub fn keep_snapshot(&self) {
-        let has_only_read = !self.has_changed_database() && !self.has_locked();
+        let has_only_read =
+            !self.has_left_snapshot.get() && !self.has_changed_database() && !self.has_locked();
         // A first query that is planned again has read too, but the client has seen nothing of it.
         let has_queried =
             self.has_read() && (self.completed_statements() > 0 || self.has_rolled_back.get());
         self.keeps_snapshot.set(has_only_read && has_queried && !self.has_global_snapshot());
+    }
+
+    /// Returns whether the next statement reads the snapshot of the transaction's first query, and
+    /// that is not a global one.
+    #[inline]
+    pub fn keeps_first_snapshot(&self) -> bool {
+        self.keeps_snapshot.get() && !self.is_read_committed()
     }
 
     /// Records that the client has rolled back to a savepoint, which does not undo its first query.
@@ -718,6 +729,7 @@ impl Transaction {
     /// present.
     #[inline]
     pub fn leave_shared_snapshot(&self) {
+        self.has_left_snapshot.set(true);
         self.keeps_snapshot.set(false);
         if self.shared_snapshot.take().is_some_and(|shared| shared.guard.is_some()) {
             self.reads.set(ReadConsistency::Consistent);

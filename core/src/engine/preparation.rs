@@ -3,12 +3,13 @@
 //! `execute` carries out each step that it returns. `try_execute` continues only if there is none.
 
 use basalt_base::SqlResult;
+use basalt_cluster::draft::concurrent_change;
 use basalt_session::Call;
 
 use crate::query::planning::needs_routine_context;
 use crate::read_only::check_cluster_writable;
 use crate::state::State;
-use crate::txn::pending_snapshot;
+use crate::txn::{definitions, pending_snapshot};
 
 /// The steps before a statement is dispatched, in their order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -29,7 +30,7 @@ pub(super) enum Step {
 /// Returns the first step after `done` that the statement of `call` needs.
 ///
 /// # Errors
-/// As [`check_cluster_writable`].
+/// As [`check_cluster_writable`], or `40001` if a definition is newer than a snapshot that is kept.
 #[inline(always)]
 pub(super) fn next_step(state: &State, call: &Call<'_>, done: Step) -> SqlResult<Step> {
     let Call { prepared, context, .. } = *call;
@@ -40,6 +41,12 @@ pub(super) fn next_step(state: &State, call: &Call<'_>, done: Step) -> SqlResult
         return Ok(Step::AwaitRollback);
     }
     check_cluster_writable(&state.replicas, prepared, context)?;
+    if context.transaction.as_ref().is_some_and(|own| own.keeps_first_snapshot())
+        && definitions::may_postdate_snapshot(prepared, context)
+    {
+        // Only a later snapshot would agree with the definition, as for a global snapshot.
+        return Err(concurrent_change());
+    }
     Ok(if done < Step::TakeSnapshot && pending_snapshot::is_needed(call) {
         Step::TakeSnapshot
     } else if needs_routine_context(prepared) {

@@ -127,11 +127,17 @@ pub fn must_take_global_snapshot(replicas: &Replicas, statement: &Statement<'_>)
         settings.read_preference() == ReadPreference::Leader
             && replicas.owner_of_home(context.database).is_some_and(is_alone)
     };
+    // The database has gained a table outside its home since the first query.
+    let stays_in_home = || {
+        context.transaction.as_ref().is_some_and(|own| own.keeps_first_snapshot())
+            && home_owner_for(replicas, statement).is_some()
+    };
     (settings.requires_snapshot() || settings.is_repeatable_read() && is_first_query())
         && may_take_snapshot(statement)
         && !reads_ring_only(statement.prepared)
         && (replicas.bucket_map.sole_owner().is_none() || has_unlisted_copy())
         && !is_on_one_leader()
+        && !stays_in_home()
 }
 
 /// Returns the replica set that owns the whole home in which `statement` has all its tables and

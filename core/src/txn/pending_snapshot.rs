@@ -11,7 +11,8 @@
 
 use basalt_base::{GroupId, SqlError, SqlResult};
 use basalt_plan::{ColumnsRead, Plan};
-use basalt_session::{Call, Transaction};
+use basalt_session::follower_reads::ReadPreference;
+use basalt_session::{Call, SessionContext, Transaction};
 use basalt_shard::transactions::transaction_lost;
 
 use super::global_snapshot::{self, SnapshotKind, SnapshotRequest};
@@ -55,11 +56,18 @@ fn is_first_query(call: &Call<'_>, transaction: &Transaction) -> bool {
         && !transaction.is_read_committed()
         && !transaction.has_read()
         && shared_snapshot::kind_for(context).is_some()
+        && !may_use_followers(context)
         && (reads_ring_only(prepared) || prepared.procedural.is_some())
         && prepared.access.relations.writes.is_empty()
         && !prepared.access.locks_any_rows()
         && !(context.is_remote || prepared.access.is_internal)
         && !(transaction.has_written() || transaction.has_locked())
+}
+
+/// Returns whether followers may serve the transaction of `context`, which needs no leader then.
+fn may_use_followers(context: &SessionContext) -> bool {
+    let settings = context.settings.borrow();
+    settings.read_only() && settings.read_preference() != ReadPreference::Leader
 }
 
 /// Takes the snapshot that the statement of `call` [needs](is_needed), if any.

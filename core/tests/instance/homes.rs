@@ -407,6 +407,16 @@ fn a_reader_at_a_home_keeps_its_snapshot_after_a_table_lock() {
     world.expect(1, A, &[("begin; lock team nowait; commit", "COMMIT")]);
 }
 
+#[test]
+fn a_reader_at_a_home_keeps_its_snapshot_when_its_database_gains_a_sharded_table() {
+    let (mut world, ..) = cluster_without_rebalancing();
+    let sum = "select '<' || sum(size) || '>' from team";
+    world.expect(0, A, &[("begin read only", "BEGIN"), ("select from member", "SELECT 400")]);
+    let create = "create table account (id int primary key) distributed by (id)";
+    world.expect(0, B, &[("update team set size = 1", "UPDATE 20"), (create, "CREATE")]);
+    world.expect(0, A, &[(sum, "<0>"), ("select from account", "40001")]);
+}
+
 /// A prepared write would make the snapshots of the home's readers unusable.
 #[test]
 fn a_writer_at_a_home_does_not_prepare_because_of_a_table_lock() {

@@ -385,11 +385,11 @@ impl ErrorCauses {
                 .is_none_or(|op| op.is_multi_statement() || matches!(op, Op::Message { .. }));
         let is_flushed =
             self.has_flushes && (error.contains("flushed") || error.contains("snapshot too old"));
-        // A snapshot that was taken while any schema change was committing cannot outlive a
-        // conflict. The workers of subscriptions change the catalog without any client's request.
+        // A snapshot that was taken while any schema change was committing can neither be kept nor
+        // outlive a conflict. The workers of subscriptions change the catalog without any client's request.
         let has_lost_snapshot = || {
-            overlaps_write
-                && named_row(error).is_some()
+            (overlaps_write && named_row(error).is_some()
+                || error.contains("while a schema change was committing"))
                 && (self.concurrent(request, GRACE_NS, faults).any(is_ddl)
                     || self.disturbances.has_catalog_changed(during))
         };

@@ -62,21 +62,35 @@ impl OpenTransaction {
 
     #[inline(always)]
     fn is_snapshot_incomplete(&self, shard: &ShardReplica) -> bool {
+        self.draft.pins_buckets || self.lacks_prepared_writes(shard)
+    }
+
+    #[inline(always)]
+    fn lacks_prepared_writes(&self, shard: &ShardReplica) -> bool {
         // At READ COMMITTED, only the read set has the tables of a snapshot's earlier statements.
         let used = self.table_versions.keys().copied().chain(self.reads.tables());
-        let tables = used.map(|table| shard.store.table(table));
-        self.draft.pins_buckets || self.missing_writes.affects(tables)
+        self.missing_writes.affects(used.map(|table| shard.store.table(table)))
     }
 
     /// Returns whether the statement of `progress` must read the snapshot of an earlier one, and can.
+    ///
+    /// # Errors
+    /// SQLSTATE `40001` if that snapshot lacks writes that may have been acknowledged before it.
     #[inline(always)]
-    fn keeps_snapshot(&self, shard: &ShardReplica, progress: &TransactionProgress) -> bool {
-        progress.keeps_snapshot
+    fn keeps_snapshot(
+        &self,
+        shard: &ShardReplica,
+        progress: &TransactionProgress,
+    ) -> SqlResult<bool> {
+        let is_kept = progress.keeps_snapshot
             // At READ COMMITTED, a slot has no snapshot until its first read on this leader.
             && (!self.is_read_committed || self.gc_pin.is_some())
-            && progress.first_answered.is_some()
-            && !self.is_snapshot_incomplete(shard)
-            && !self.has_moved_tables(shard)
+            && progress.first_answered.is_some();
+        if is_kept && self.lacks_prepared_writes(shard) {
+            return Err(conflict("its snapshot was taken while a schema change was committing"));
+        }
+        // A handover waits for such a transaction, or aborts it.
+        Ok(is_kept && !self.draft.pins_buckets && !self.has_moved_tables(shard))
     }
 
     /// Returns the error for a statement of the transaction `id` that needs a newer snapshot.
@@ -191,7 +205,7 @@ impl Transactions {
         let mut validity = ReadValidity::Valid;
         let is_old =
             open.snapshot_ts < newest || open.bucket_changes != moves || open.gc_pin.is_none();
-        if is_old && !open.keeps_snapshot(shard, progress) {
+        if is_old && !open.keeps_snapshot(shard, progress)? {
             validity = open.validity(shard);
             if validity == ReadValidity::Valid {
                 open.advance_snapshot(shard);
