@@ -128,7 +128,8 @@ def peer_bytes(cluster):
     return sum(int(pattern.search(node.get("/metrics"))[1]) for node in cluster.nodes)
 
 
-def test_rows_bypass_the_instance_of_the_url(tmp_path):
+@pytest.mark.parametrize("options", [[], ["--through-command"]], ids=["direct", "command"])
+def test_rows_bypass_the_instance_of_the_url(tmp_path, options):
     size, digest = 24_000_000, "SELECT md5(string_agg(md5(t::text), '' ORDER BY id)) FROM t"
 
     def admin_url(cluster):
@@ -145,10 +146,10 @@ def test_rows_bypass_the_instance_of_the_url(tmp_path):
             "ANALYZE t;\n"
         )
         expected, before = source.live().value(digest), peer_bytes(source)
-        basalt("backup", "--to", tmp_path, "--connect", url)
+        basalt("backup", "--to", tmp_path, "--connect", url, *options)
         assert peer_bytes(source) - before < size / 10
     with empty_cluster(2) as target:
-        basalt("restore", "--from", tmp_path, "--connect", admin_url(target))
+        basalt("restore", "--from", tmp_path, "--connect", admin_url(target), *options)
         # Through one instance, half of the rows would be forwarded.
         assert peer_bytes(target) < size / 4
         assert target.live().value(digest) == expected
