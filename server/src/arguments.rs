@@ -229,6 +229,12 @@ pub struct RestoreArguments {
     /// Restore the transactions before this position, as returned by pg_current_wal_lsn()
     #[arg(long, alias = "stamp", value_name = "LSN", conflicts_with = "time")]
     pub lsn: Option<String>,
+    /// Restore only this database. The cluster can then have other databases and be in use
+    #[arg(long, value_name = "NAME")]
+    pub database: Option<String>,
+    /// Name for the restored database. Defaults to its name in the backup
+    #[arg(long = "as", value_name = "NAME", requires = "database")]
+    pub new_name: Option<String>,
 }
 
 /// The arguments of `basalt advise`.

@@ -22,7 +22,7 @@ use basalt_core::{Config, Instance, Limits, Msg, Times};
 use bytes::{Bytes, BytesMut};
 
 use crate::disk::{Disk, PowerLoss};
-use crate::workload::wire::start_connection;
+use crate::workload::wire::start_connection_to;
 
 /// The duration of a disk operation, and the latency within a data center.
 const STEP_NS: u64 = 500_000;
@@ -61,6 +61,8 @@ pub struct Cluster {
     conn: ConnId,
     /// The requests for connections to other servers, each with its machine and its number.
     network_requests: Vec<(u16, u64, NetworkRequest)>,
+    /// The database of new connections.
+    pub database: &'static str,
     /// The objects that the machines' workers can restore.
     pub backup_objects: BTreeMap<String, Bytes>,
     backup_workers: BTreeMap<u16, Worker>,
@@ -89,6 +91,7 @@ impl Cluster {
             clients: Vec::new(),
             conn: ConnId(0),
             network_requests: Vec::new(),
+            database: "basalt",
             backup_objects: BTreeMap::new(),
             backup_workers: BTreeMap::new(),
             is_measuring: false,
@@ -210,7 +213,7 @@ impl Cluster {
 
     /// Opens another connection to `node`, which serves the requests until it is closed.
     pub fn add_connection(&mut self, node: u16) -> Result<(), String> {
-        let (client, startup) = start_connection();
+        let (client, startup) = start_connection_to(self.database);
         self.conn.0 += 1;
         self.clients.push((node, self.conn, client));
         let (conn, kind, remote) = (self.conn, ConnKind::Admin, "client".into());

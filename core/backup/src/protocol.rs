@@ -4,9 +4,13 @@
 //! The protocol therefore uses the authentication and encryption of an ordinary connection. A
 //! request that has failed, or whose response was lost, can be repeated on any instance.
 
+use std::collections::BTreeMap;
+
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_base::format;
-use basalt_base::{SqlError, SqlResult, SqlState, Timestamp, Wire, wire_enum, wire_struct};
+use basalt_base::{
+    DatabaseId, SqlError, SqlResult, SqlState, TableId, Timestamp, Wire, wire_enum, wire_struct,
+};
 use bytes::Bytes;
 use uuid::Uuid;
 
@@ -57,6 +61,51 @@ pub enum Request {
     },
     /// Makes an instance run a task in its [worker](crate::worker), and returns the outcome.
     Delegate(Delegation),
+    Database(DatabaseRequest),
+}
+
+/// A step of the restore of one database, into a cluster that may be in use.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DatabaseRequest {
+    /// Returns the [`RestoredDatabase`] called `name`, or `None` if there is no such database. Fails
+    /// with `42P04` if it is not being restored.
+    Find { name: String },
+    /// Returns the tables that a batch truncates or rewrites up to `until`, or `None` if it does not
+    /// change the catalog.
+    Survey { changes: Bytes, until: Timestamp },
+    /// Creates the database with empty tables, closed to clients. Fails with `40001` if it exists.
+    Create(Box<NewDatabase>),
+    /// Like [`Request::Load`], for the rows that belong to `database`. Returns no address.
+    Load { database: DatabaseId, load: Load },
+    /// Like [`Request::Apply`], for the rows that belong to `database`.
+    Apply { database: DatabaseId, apply: Apply },
+    /// Opens `database` to clients.
+    Finish { database: DatabaseId },
+}
+
+/// The arguments of [`DatabaseRequest::Create`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NewDatabase {
+    pub point: RestorePoint,
+    /// The names of the database in the backup and in the cluster.
+    pub source: String,
+    pub name: String,
+    /// The last batch that changes the catalog.
+    pub changes: Bytes,
+    /// The last batch that truncates or rewrites each table, if any, as the number of its object and
+    /// its index there.
+    pub emptied: BTreeMap<TableId, (u64, u32)>,
+}
+
+/// A database that is being restored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RestoredDatabase {
+    pub id: DatabaseId,
+    pub point: RestorePoint,
+    /// The name of the database in the backup.
+    pub source: String,
+    /// The `position` of the last [`DatabaseRequest::Apply`].
+    pub position: Option<Bytes>,
 }
 
 /// The arguments of [`Request::Delegate`].
@@ -320,7 +369,19 @@ wire_enum!(Request {
     26 = RecordVerification { has_failed },
     #[since(4)]
     11 = Delegate(delegation),
+    #[since(4)]
+    12 = Database(request),
 });
+wire_enum!(DatabaseRequest {
+    0 = Find { name },
+    1 = Survey { changes, until },
+    2 = Create(new),
+    3 = Load { database, load },
+    4 = Apply { database, apply },
+    5 = Finish { database },
+});
+wire_struct!(NewDatabase { point, source, name, changes, emptied });
+wire_struct!(RestoredDatabase { id, point, source, position });
 wire_struct!(Delegation { place, order });
 wire_enum!(Place {
     0 = Coordinator,

@@ -1,18 +1,20 @@
-//! The job that loads a backup into an empty cluster.
+//! The job that loads a backup into an empty cluster, or one of its databases into any cluster.
 //!
 //! The cluster records the number of each batch in the transaction that applies it, so an
 //! interrupted restore continues with the next one. A round of copied rows is recorded once all its
 //! objects are loaded, and is otherwise repeated.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::{SqlError, SqlResult, SqlState, Timestamp};
 use bytes::Bytes;
 
 use crate::archive::{self, Backup, BatchNumber, OBJECTS_PER_STEP, RestorePlan, format_stamp};
-use crate::environment::{Failures, ObjectStore, Progress, call};
-use crate::protocol::{self, Description, Place, Request, RestorePoint};
-use crate::tasks::{Destination, Outcome, Task, Work, Workers};
+use crate::environment::{Failures, ObjectStore, Progress, Session, call};
+use crate::protocol::{
+    self, DatabaseRequest, Description, NewDatabase, Place, Request, RestorePoint, RestoredDatabase,
+};
+use crate::tasks::{Destination, Outcome, Survey, Task, Work, Workers};
 
 /// The state to restore.
 #[derive(Clone, Debug, Default)]
@@ -21,32 +23,47 @@ pub struct Options {
     pub backup: Option<String>,
     /// The stamp of the last transaction to restore, or `None` for all.
     pub until: Option<Timestamp>,
+    /// The only database to restore, or `None` for the whole cluster.
+    pub database: Option<Selection>,
+}
+
+/// The database that a restore is limited to.
+#[derive(Clone, Debug)]
+pub struct Selection {
+    /// Its name in the backup, at the restored time.
+    pub source: String,
+    /// Its name in the cluster, which must not have such a database yet.
+    pub name: String,
 }
 
 /// Restores a backup, or resumes doing so, and returns the point that the cluster has reached.
 ///
 /// # Errors
-/// `55000` if the cluster is not empty or no backup matches, and `XX001` if the backup is damaged. The
-/// cluster is then unchanged. After any other error, running the job again resumes it.
+/// `55000` if the cluster is not empty or no backup matches, `42P04` if the selected database exists,
+/// `42704` if one of its roles does not, and `XX001` if the backup is damaged. The cluster is then
+/// unchanged. After any other error, running the job again resumes it.
 pub async fn restore<O: ObjectStore>(
     session: &mut impl Workers<O>,
     store: &mut O,
     options: &Options,
 ) -> SqlResult<RestorePoint> {
     let mut failures = Failures::default();
-    let (backup, point, plan) = loop {
-        match prepare(session, store, options).await {
+    let (backup, destination, plan) = loop {
+        match prepare(session, store, &mut failures, options).await {
             Ok(prepared) => break prepared,
             Err(error) => failures.wait(session, error).await?,
         }
     };
-    let (destination, addresses, loaded) =
-        (Destination { point, expected: None }, Vec::new(), BTreeSet::new());
+    let finish = match destination.database {
+        Some(database) => Request::Database(DatabaseRequest::Finish { database }),
+        None => Request::FinishRestore,
+    };
+    let (addresses, loaded) = (Vec::new(), BTreeSet::new());
     let mut job = Job { session, store, backup, destination, failures, addresses, loaded };
-    while let Err(error) = job.apply_batches(&plan).await {
+    while let Err(error) = job.apply_batches(&plan, options).await {
         job.failures.wait(job.session, error).await?;
     }
-    while let Err(error) = call::<bool>(job.session, &Request::FinishRestore).await {
+    while let Err(error) = call::<bool>(job.session, &finish).await {
         job.failures.wait(job.session, error).await?;
     }
     Ok(job.destination.point)
@@ -62,49 +79,152 @@ fn refused(message: String) -> SqlError {
     SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
 }
 
-/// Chooses and verifies the backup, without changing the cluster.
+/// Returns the restore into the database that `selection` names, or `None` if that does not exist.
+async fn find_database(
+    session: &mut impl Session,
+    selection: &Selection,
+) -> SqlResult<Option<RestoredDatabase>> {
+    call(session, &Request::Database(DatabaseRequest::Find { name: selection.name.clone() })).await
+}
+
+/// Returns the interrupted restore that `options` resume, or `None` if they begin a new one.
+async fn find_resumed(
+    session: &mut impl Session,
+    options: &Options,
+) -> SqlResult<Option<Destination>> {
+    let is_wanted = |point: &RestorePoint| {
+        options.backup.as_ref().is_none_or(|backup| *backup == point.backup)
+            && options.until.is_none_or(|until| until == point.until)
+    };
+    if let Some(selection) = &options.database {
+        let Some(found) = find_database(session, selection).await? else { return Ok(None) };
+        if found.source != selection.source || !is_wanted(&found.point) {
+            let (name, backup) = (&selection.name, &found.point.backup);
+            return Err(refused(format!("database \"{name}\" is being restored from {backup}"))
+                .with_hint("Resume that with the same options, or drop the database."));
+        }
+        let (point, database) = (found.point, Some(found.id));
+        return Ok(Some(Destination { point, database, expected: None }));
+    }
+    let description: Description = call(session, &Request::Describe).await?;
+    match description.restore {
+        Some(point) if is_wanted(&point) => {
+            Ok(Some(Destination { point, database: None, expected: None }))
+        }
+        Some(point) => Err(restore_in_progress(&point)),
+        None if description.is_empty => Ok(None),
+        None => Err(refused("the cluster is not empty".to_owned())
+            .with_detail("It has tables, roles or other objects that a new cluster lacks.")
+            .with_hint("Restore into a new cluster, or select one database with --database.")),
+    }
+}
+
+/// Chooses and verifies the backup. Only then does it create the selected database, if any.
 async fn prepare<O: ObjectStore>(
     session: &mut impl Workers<O>,
     store: &mut O,
+    failures: &mut Failures,
     options: &Options,
-) -> SqlResult<(Backup, RestorePoint, RestorePlan)> {
-    let description: Description = call(session, &Request::Describe).await?;
-    let is_resumed = description.restore.is_some();
-    let options = match description.restore {
-        // The backup may have grown since the restore began, so the defaults are not chosen again.
-        Some(point)
-            if options.backup.as_ref().is_none_or(|backup| *backup == point.backup)
-                && options.until.is_none_or(|until| until == point.until) =>
-        {
-            Options { backup: Some(point.backup), until: Some(point.until) }
-        }
-        Some(point) => return Err(restore_in_progress(&point)),
-        None if description.is_empty => options.clone(),
-        None => {
-            return Err(refused("the cluster is not empty".to_owned())
-                .with_detail("It has tables, roles or other objects that a new cluster lacks.")
-                .with_hint("Restore into a new cluster."));
-        }
-    };
+) -> SqlResult<(Backup, Destination, RestorePlan)> {
+    let (resumed, mut options) = (find_resumed(session, options).await?, options.clone());
+    // The backup may have grown since the restore began, so the defaults are not chosen again.
+    if let Some(Destination { point, .. }) = &resumed {
+        (options.backup, options.until) = (Some(point.backup.clone()), Some(point.until));
+    }
     let backup = choose(archive::list(store).await?, &options)?;
     let until = match (options.until, &backup.damage) {
         (Some(until), _) => until,
         (None, Some(damage)) => return Err(damage.clone()),
         (None, None) => backup.latest().unwrap_or_default(),
     };
-    if !is_resumed {
+    if resumed.is_none() {
         check_clock(&backup, until)?;
     }
     session.report(Progress::Verifying(&backup.id));
-    let plan = verify(session, store, &backup, until).await?;
+    let plan = verify(session, store, failures, &backup, until).await?;
     let point = RestorePoint { backup: backup.id.clone(), until };
-    Ok((backup, point, plan))
+    let mut destination = resumed.unwrap_or(Destination { point, database: None, expected: None });
+    if let Some(selection) = options.database.filter(|_| destination.database.is_none()) {
+        let new = NewDatabase {
+            point: destination.point.clone(),
+            source: selection.source.clone(),
+            name: selection.name.clone(),
+            changes: Bytes::new(),
+            emptied: BTreeMap::new(),
+        };
+        create_database(session, store, failures, &backup, &plan, new).await?;
+        let created = find_database(session, &selection).await?;
+        let created = created
+            .filter(|found| found.point == destination.point && found.source == selection.source);
+        destination.database = Some(created.ok_or_else(|| dropped(&selection))?.id);
+    }
+    Ok((backup, destination, plan))
+}
+
+fn dropped(selection: &Selection) -> SqlError {
+    refused(format!("database \"{}\" was dropped or renamed during its restore", selection.name))
+}
+
+/// Finds the changes of the catalog among the batches of `plan`, and creates `new` from the last one.
+async fn create_database<O: ObjectStore>(
+    session: &mut impl Workers<O>,
+    store: &mut O,
+    failures: &mut Failures,
+    backup: &Backup,
+    plan: &RestorePlan,
+    mut new: NewDatabase,
+) -> SqlResult<()> {
+    let (until, mut last) = (new.point.until, BatchNumber { object: 1, index: 0 });
+    let objects = (1u64..).zip(&plan.objects).filter(|(_, parts)| !parts.batches.is_empty());
+    for step in Vec::from_iter(objects).chunks(OBJECTS_PER_STEP) {
+        let mut tasks = Vec::new();
+        for (position, (number, parts)) in (0..).zip(step) {
+            let (object, batches) =
+                (backup.name(&archive::data_file(*number)), parts.batches.clone());
+            let place = Place::Near { address: String::new(), position };
+            tasks.push(Task { object, place, work: Work::Survey { batches, until } });
+        }
+        let outcomes = run_with_retries(session, store, failures, tasks).await;
+        for ((object, _), outcome) in step.iter().zip(outcomes) {
+            for (index, tables) in outcome?.value::<Survey>()? {
+                last = BatchNumber { object: *object, index };
+                new.emptied.extend(tables.into_iter().map(|table| (table, (*object, index))));
+            }
+        }
+    }
+    let object = backup.name(&archive::data_file(last.object));
+    let work = Work::CreateDatabase { new: Box::new(new), index: last.index };
+    session.run(store, Task { object, place: Place::Coordinator, work }).await.map(drop)
+}
+
+/// Runs `tasks`, which change nothing, and repeats each one that fails for as long as `failures`
+/// allows. Starting the preparation over instead could take hours for each lost instance.
+async fn run_with_retries<O: ObjectStore>(
+    session: &mut impl Workers<O>,
+    store: &mut O,
+    failures: &mut Failures,
+    tasks: Vec<Task>,
+) -> Vec<SqlResult<Outcome>> {
+    let mut results = session.run_all(store, tasks.clone()).await;
+    for (task, result) in tasks.into_iter().zip(&mut results) {
+        while let Some(error) = result.as_ref().err().cloned() {
+            if failures.wait(session, error).await.is_err() {
+                break;
+            }
+            *result = session.run(store, task.clone()).await;
+            if result.is_ok() {
+                failures.reset();
+            }
+        }
+    }
+    results
 }
 
 /// Does the work of [`Backup::verify`] in concurrent tasks, and returns the plan of the restore.
 async fn verify<O: ObjectStore>(
     session: &mut impl Workers<O>,
     store: &mut O,
+    failures: &mut Failures,
     backup: &Backup,
     until: Timestamp,
 ) -> SqlResult<RestorePlan> {
@@ -119,7 +239,8 @@ async fn verify<O: ObjectStore>(
     let mut plan = backup.begin_plan(store).await?;
     while !plan.is_complete {
         let objects = backup.unplanned_objects(&plan, until)?;
-        let outlines = session.run_all(store, tasks(&objects, Work::Outline)).await;
+        let outlines =
+            run_with_retries(session, store, failures, tasks(&objects, Work::Outline)).await;
         for (object, outline) in objects.iter().zip(outlines) {
             // Damage after `until` does not matter.
             if !plan.is_complete {
@@ -131,7 +252,7 @@ async fn verify<O: ObjectStore>(
     let objects = Vec::from_iter(files.map(|file| backup.name(file)));
     let (mut done, total) = (0, objects.len() as u64);
     for step in objects.chunks(OBJECTS_PER_STEP) {
-        for checked in session.run_all(store, tasks(step, Work::Check)).await {
+        for checked in run_with_retries(session, store, failures, tasks(step, Work::Check)).await {
             checked?;
         }
         done += step.len() as u64;
@@ -219,9 +340,17 @@ struct Job<'a, S, O> {
 
 impl<S: Workers<O>, O: ObjectStore> Job<'_, S, O> {
     /// Applies the parts of `plan` that the cluster does not have yet.
-    async fn apply_batches(&mut self, plan: &RestorePlan) -> SqlResult<()> {
-        let begin = Request::BeginRestore(self.destination.point.clone());
-        let recorded: Option<Bytes> = call(self.session, &begin).await?;
+    async fn apply_batches(&mut self, plan: &RestorePlan, options: &Options) -> SqlResult<()> {
+        let recorded: Option<Bytes> = match &options.database {
+            Some(selection) => {
+                let found = find_database(self.session, selection).await?;
+                let found = found.filter(|found| Some(found.id) == self.destination.database);
+                found.ok_or_else(|| dropped(selection))?.position
+            }
+            None => {
+                call(self.session, &Request::BeginRestore(self.destination.point.clone())).await?
+            }
+        };
         if recorded != self.destination.expected {
             // A task that has failed or timed out has made progress.
             self.failures.reset();

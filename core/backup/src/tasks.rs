@@ -6,14 +6,16 @@
 
 #![expect(async_fn_in_trait, reason = "a future stays on its thread")]
 
-use basalt_base::{SqlResult, Timestamp, Wire, wire_enum, wire_struct};
+use std::collections::BTreeSet;
+
+use basalt_base::{DatabaseId, SqlResult, TableId, Timestamp, Wire, wire_enum, wire_struct};
 use bytes::Bytes;
 
 use crate::archive::{self, BatchNumber, Outline, Segment};
 use crate::environment::{ObjectStore, Objects, Session, call};
 use crate::protocol::{
-    Apply, Batch, Boundary, CopiedBatch, Copier, CopyAssignment, Load, Place, Read, Request,
-    RestorePoint, Start, decode, encode,
+    Apply, Batch, Boundary, CopiedBatch, Copier, CopyAssignment, DatabaseRequest, Load,
+    NewDatabase, Place, Read, Request, RestorePoint, Start, decode, encode,
 };
 
 /// The number of batches, of about a megabyte each, in an object of rows.
@@ -51,7 +53,14 @@ pub(crate) enum Work {
     LoadRows(Destination),
     /// Applies the `batches` with these indexes of the data object `number`.
     ApplyChanges { destination: Destination, number: u64, batches: Vec<u32> },
+    /// Returns the [`Survey`] of the `batches` with these indexes of a data object.
+    Survey { batches: Vec<u32>, until: Timestamp },
+    /// Creates the database `new`, after filling in the changes of the batch with `index`.
+    CreateDatabase { new: Box<NewDatabase>, index: u32 },
 }
+
+/// The indexes of the batches that change the catalog, each with the tables that it empties.
+pub(crate) type Survey = Vec<(u32, BTreeSet<TableId>)>;
 
 /// The state of a backup's stream between two tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,6 +94,8 @@ pub(crate) struct StoredChanges {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Destination {
     pub point: RestorePoint,
+    /// The database that is being restored, or `None` for the whole cluster.
+    pub database: Option<DatabaseId>,
     /// The position that the cluster has recorded.
     pub expected: Option<Bytes>,
 }
@@ -174,6 +185,25 @@ impl Task {
                         destination.apply(session, number, batch.changes).await?;
                     }
                 }
+                Ok(Outcome::new(None, &true))
+            }
+            Work::Survey { batches, until } => {
+                let (segment, mut survey) =
+                    (archive::read::<Segment>(store, &object).await?, Survey::new());
+                for (index, Batch { changes, .. }) in (0..).zip(segment.batches) {
+                    if batches.contains(&index) {
+                        let request = Request::Database(DatabaseRequest::Survey { changes, until });
+                        let emptied: Option<BTreeSet<TableId>> = call(session, &request).await?;
+                        survey.extend(emptied.map(|tables| (index, tables)));
+                    }
+                }
+                Ok(Outcome::new(None, &survey))
+            }
+            Work::CreateDatabase { mut new, index } => {
+                let segment: Segment = archive::read(store, &object).await?;
+                let batch = segment.batches.into_iter().nth(index as usize);
+                new.changes = batch.map(|batch| batch.changes).unwrap_or_default();
+                call::<bool>(session, &Request::Database(DatabaseRequest::Create(new))).await?;
                 Ok(Outcome::new(None, &true))
             }
         }
@@ -278,7 +308,11 @@ impl Destination {
         let (point, expected, position) =
             (self.point.clone(), self.expected.clone(), encode(&number));
         let apply = Apply { point, expected, position: position.clone(), changes };
-        call::<bool>(session, &Request::Apply(apply)).await?;
+        let request = match self.database {
+            Some(database) => Request::Database(DatabaseRequest::Apply { database, apply }),
+            None => Request::Apply(apply),
+        };
+        call::<bool>(session, &request).await?;
         self.expected = Some(position);
         Ok(())
     }
@@ -292,7 +326,11 @@ impl Destination {
     ) -> SqlResult<String> {
         let expected = self.expected.clone().unwrap_or_default();
         let load = Load { point: self.point.clone(), expected, rows };
-        decode(session.execute_at(address, Request::Load(load).encode()).await?)
+        let Some(database) = self.database else {
+            return decode(session.execute_at(address, Request::Load(load).encode()).await?);
+        };
+        let request = Request::Database(DatabaseRequest::Load { database, load });
+        call::<bool>(session, &request).await.map(|_| String::new())
     }
 }
 
@@ -304,8 +342,10 @@ wire_enum!(Work {
     3 = Outline,
     4 = LoadRows(destination),
     5 = ApplyChanges { destination, number, batches },
+    6 = Survey { batches, until },
+    7 = CreateDatabase { new, index },
 });
 wire_struct!(StreamPosition { slot, stored, last, part, target, interval_micros });
 wire_struct!(StoredChanges { last, part, is_current, assignments });
-wire_struct!(Destination { point, expected });
+wire_struct!(Destination { point, database, expected });
 wire_struct!(Outcome { created_bytes, value });

@@ -240,6 +240,9 @@ pub trait Relocation: Debug + Send + Sync {
     /// Returns the OID that replaces `oid`, which is `oid` itself for an object that keeps it.
     fn oid(&self, oid: u32) -> u32;
 
+    /// Returns the OID of the role that replaces the role `oid`.
+    fn role(&self, oid: u32) -> u32;
+
     /// Returns `text` with the OIDs in it replaced.
     fn text(&self, text: String) -> String;
 }
@@ -288,7 +291,7 @@ impl Reader {
         Reader { format: nested_format(self.format), ..Reader::new(bytes, subject) }
     }
 
-    /// Returns a reader that applies `relocation` to the IDs of relations and to strings.
+    /// Returns a reader that applies `relocation` to the IDs of relations and roles, and to strings.
     pub fn with_relocation(self, relocation: Arc<dyn Relocation>) -> Reader {
         Reader { relocation: Some(relocation), ..self }
     }
@@ -297,6 +300,12 @@ impl Reader {
     #[inline]
     pub fn relocate(&self, oid: u32) -> u32 {
         self.relocation.as_ref().map_or(oid, |relocation| relocation.oid(oid))
+    }
+
+    /// Returns the replacement for the decoded `oid` of a role.
+    #[inline]
+    pub fn relocate_role(&self, oid: u32) -> u32 {
+        self.relocation.as_ref().map_or(oid, |relocation| relocation.role(oid))
     }
 
     /// Returns the replacement for the decoded `text`, which may refer to relations.

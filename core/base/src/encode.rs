@@ -174,10 +174,19 @@ wire_id!(
     GroupId,
     InstanceId,
     LogIndex,
-    NamespaceId,
-    UserId
+    NamespaceId
 );
 wire_relation_id!(IndexId, TableId);
+
+impl Wire for UserId {
+    fn write(&self, w: &mut Writer) {
+        self.0.write(w);
+    }
+    #[inline]
+    fn read(r: &mut Reader) -> CodecResult<Self> {
+        u32::read(r).map(|oid| UserId(r.relocate_role(oid)))
+    }
+}
 
 impl Wire for Timestamp {
     fn write(&self, w: &mut Writer) {

@@ -211,7 +211,10 @@ impl Catalog {
                 }
                 SchemaOp::PutComment(comment) => self.comments_mut(comment.class).put(comment),
                 SchemaOp::ChangePlugin(change) => change.apply(&mut self.plugins),
-                SchemaOp::CreateDatabase(new) => self.databases.create(&new.def, &new.objects),
+                SchemaOp::CreateDatabase(new) => {
+                    self.databases.create(&new.def, &new.objects);
+                    new.access.iter().for_each(|op| self.apply_access_op(op));
+                }
                 SchemaOp::AlterDatabase(def) => {
                     self.databases.alter(def);
                     self.set_scope(self.scope);

@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
-use basalt_base::{DatabaseId, SqlError, SqlResult, SqlState, TableId, UserId, Wire, wire_struct};
+use basalt_base::{
+    DatabaseId, SqlError, SqlResult, SqlState, TableId, Timestamp, UserId, Wire, wire_struct,
+};
 use basalt_types::collation::Ctype;
 use basalt_types::extension::ExtensionDef;
 use basalt_types::schema::TableRef;
@@ -71,6 +73,36 @@ pub struct DatabaseDef {
     pub connection_limit: i32,
     /// Never changes, because stored expressions have been bound with it.
     pub ctype: Ctype,
+    /// The restore that is still loading the database's rows, if any.
+    pub restore: Option<Arc<DatabaseRestore>>,
+}
+
+/// The [restore](crate::ddl::restore) of one database of a backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DatabaseRestore {
+    /// The ID of the backup.
+    pub backup: String,
+    /// The stamp of the last transaction to restore.
+    pub until: Timestamp,
+    /// The name of the database in the backup.
+    pub database: String,
+    /// The last batch that truncates or rewrites each table of the backup, if any, as the number of
+    /// its object and its index there.
+    pub emptied: BTreeMap<TableId, (u64, u32)>,
+    /// The table with the position of the restore.
+    pub progress: TableId,
+    /// The OID in this cluster of each relation and index of the backup's database.
+    pub relations: BTreeMap<u32, u32>,
+    /// This cluster's counterpart, if any, of each role of the backup that is not built in.
+    pub roles: BTreeMap<UserId, Option<UserId>>,
+}
+
+impl DatabaseRestore {
+    /// Returns whether the rows of the backup's `table` in `batch` may be part of the final state.
+    pub fn needs_rows(&self, table: TableId, batch: (u64, u32)) -> bool {
+        self.relations.contains_key(&table.0)
+            && self.emptied.get(&table).is_none_or(|emptied| *emptied <= batch)
+    }
 }
 
 impl DatabaseDef {
@@ -84,7 +116,25 @@ impl DatabaseDef {
             allows_connections: true,
             connection_limit: -1,
             ctype: Ctype::default(),
+            restore: None,
         }
+    }
+
+    /// Returns whether sessions can connect to the database.
+    pub fn is_open(&self) -> bool {
+        self.allows_connections && self.restore.is_none()
+    }
+
+    /// Fails with `55000` if the database is being restored, so that its rows are incomplete.
+    pub fn check_complete(&self) -> SqlResult<()> {
+        let Some(restore) = &self.restore else { return Ok(()) };
+        let message = format!("database \"{}\" is being restored", self.name);
+        Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
+            .with_detail(format!(
+                "Its tables are incomplete until {} has been copied.",
+                restore.backup
+            ))
+            .with_hint("If the restore was interrupted, run it again, or drop the database."))
     }
 }
 
@@ -190,6 +240,11 @@ impl Databases {
     /// Returns the database that has the table or index table `id`.
     pub fn database_of(&self, id: TableId) -> Option<DatabaseId> {
         self.table(id).map(|_| self.home(id))
+    }
+
+    /// Returns whether `table` belongs to a database that is being restored.
+    pub fn is_restoring(&self, table: TableId) -> bool {
+        self.get(self.home(table)).is_some_and(|def| def.restore.is_some())
     }
 
     fn home(&self, id: TableId) -> DatabaseId {
@@ -311,5 +366,8 @@ wire_struct!(DatabaseDef {
     allows_connections,
     connection_limit,
     #[since(2)]
-    ctype
+    ctype,
+    #[since(4)]
+    restore
 });
+wire_struct!(DatabaseRestore { backup, until, database, emptied, progress, relations, roles });

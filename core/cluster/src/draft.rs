@@ -22,6 +22,7 @@ use basalt_base::{
 use basalt_catalog::access::{AccessOutcome, AccessRequest};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::import::{ImportRequest, TABLE_COPIES};
+use basalt_catalog::ddl::restore::RestoreRequest;
 use basalt_catalog::ddl::{DdlRequest, Resolver, SchemaOp, write_bindings};
 use basalt_catalog::roles::ADMIN;
 use xxhash_rust::xxh3::xxh3_64;
@@ -58,6 +59,8 @@ pub enum Change {
     Access(Box<AccessRequest>),
     /// The catalog of another cluster, which replaces this one.
     Import(ImportRequest),
+    /// The start or the end of the restore of one database.
+    RestoreDatabase(RestoreRequest),
 }
 
 /// A change together with everything that is needed to resolve it again.
@@ -116,6 +119,11 @@ impl RingState {
                 let mut resolver = resolver(ADMIN);
                 let import = resolver.import(request)?;
                 (Some(ResolvedChange::Import(import)), resolver.next_oid, Vec::new())
+            }
+            Change::RestoreDatabase(request) => {
+                let mut resolver = resolver(ADMIN);
+                let op = resolver.restore_database(request)?;
+                (op.map(ResolvedChange::Schema), resolver.next_oid, Vec::new())
             }
             Change::Schema { requester, request } => {
                 let mut resolver = resolver(*requester);
@@ -572,6 +580,8 @@ wire_enum!(Change {
     0 = Schema { requester, request },
     1 = Access(request),
     2 = Import(request),
+    #[since(4)]
+    11 = RestoreDatabase(request),
 });
 wire_struct!(Step { change, first_oid, version, digest });
 wire_struct!(CommitRequest {

@@ -45,6 +45,7 @@ pub struct Applier<'a> {
     interrupt: &'a Interrupt,
     /// The restore or subscription on whose behalf the progress row is written.
     owner: &'a str,
+    progress_table: TableId,
     transaction: Transaction,
     /// The writes that have not been sent yet, in the order of the stream.
     pending: Vec<RowWrite>,
@@ -55,7 +56,13 @@ impl<'a> Applier<'a> {
         let state = &mut *instance.borrow_mut();
         let id = state.transactions.begin(state.env.instance_id());
         let transaction = Transaction::begin(id, state.env.now.wall.since_2000());
-        Applier { instance, interrupt, owner, transaction, pending: Vec::new() }
+        let progress_table = TableId::IMPORT_PROGRESS;
+        Applier { instance, interrupt, owner, progress_table, transaction, pending: Vec::new() }
+    }
+
+    /// Makes the transaction use the progress row in `table` instead of the cluster's.
+    pub fn with_progress_table(self, table: TableId) -> Self {
+        Applier { progress_table: table, ..self }
     }
 
     /// Returns the context in which the transaction sends requests.
@@ -101,7 +108,7 @@ impl<'a> Applier<'a> {
 
     /// Returns the value that the owner has stored under `id` in the progress table, if any.
     pub async fn read_value(&self, id: i32) -> SqlResult<Option<Bytes>> {
-        let Some(table) = self.table(TableId::IMPORT_PROGRESS)? else { return Ok(None) };
+        let Some(table) = self.table(self.progress_table)? else { return Ok(None) };
         let RowWrite { bucket, key, .. } = self.progress_row(&table, id, &[])?;
         let group = self.instance.borrow().replicas.bucket_map.owner(bucket);
         let kind = LookupKind::Key { bucket, key: key.to_vec() };
@@ -138,7 +145,7 @@ impl<'a> Applier<'a> {
     /// Stores `value` under `id` in the progress table, or deletes that row for `None`. The IDs
     /// above 0 are free for the owner's use.
     pub fn write_value(&mut self, id: i32, value: Option<&[u8]>) -> SqlResult<()> {
-        let table = self.table(TableId::IMPORT_PROGRESS)?.ok_or_else(|| diverged("the catalog"))?;
+        let table = self.table(self.progress_table)?.ok_or_else(|| diverged("the catalog"))?;
         let write = self.progress_row(&table, id, value.unwrap_or_default())?;
         self.pending.push(RowWrite { row: value.and(write.row), ..write });
         Ok(())
@@ -183,7 +190,8 @@ impl<'a> Applier<'a> {
         Ok(())
     }
 
-    async fn add_rows(&mut self, rows: Rows, format: FormatVersion) -> SqlResult<()> {
+    /// Adds `rows`, which are encoded in `format`, to the transaction.
+    pub(super) async fn add_rows(&mut self, rows: Rows, format: FormatVersion) -> SqlResult<()> {
         let table = self.table(rows.table)?.ok_or_else(|| diverged("the set of tables"))?;
         let mut writes = convert_rows(self.instance, &table, &rows, format).await?;
         // A sequence can be filled with several values in turn.
@@ -262,11 +270,16 @@ impl<'a> Applier<'a> {
     /// # Errors
     /// `08007` if the outcome is unknown. After any other error, the transaction is rolled back.
     pub async fn commit(mut self, position: &[u8]) -> SqlResult<()> {
-        let recorded = async {
-            self.write_value(PROGRESS_ROW, Some(position))?;
-            self.flush().await
-        };
-        if let Err(error) = recorded.await {
+        if let Err(error) = self.write_value(PROGRESS_ROW, Some(position)) {
+            self.roll_back();
+            return Err(error);
+        }
+        self.commit_in_place().await
+    }
+
+    /// Like [`Applier::commit`], but leaves the position as it is.
+    pub async fn commit_in_place(mut self) -> SqlResult<()> {
+        if let Err(error) = self.flush().await {
             self.roll_back();
             return Err(error);
         }

@@ -4,11 +4,13 @@
 //! |---|---|
 //! | the source, which reads the [change feed](crate::feed) | [`stream`], `producer`, `copy`, [`share`] |
 //! | the destination | [`applier`], `net_order`, [`loader`], `importer` |
+//! | the destination of one database | [`database`] |
 //! | either, when it accesses the store itself | [`delegation`] |
 //! | a subscription to a whole cluster | [`live_copy`], [`helpers`], [`source_link`], [`shared_statement`] |
 
 pub mod applier;
 pub mod copy;
+pub mod database;
 pub mod delegation;
 pub mod helpers;
 pub mod importer;
@@ -127,6 +129,7 @@ async fn handle<'a>(
         Request::Load(request) => {
             return load(client.instance, request).await.map(|address| protocol::encode(&address));
         }
+        Request::Database(request) => return Box::pin(database::handle(client, request)).await,
         Request::Delegate(task) => {
             let execute: &dyn Fn(Request) -> Task<'a, SqlResult<Bytes>> =
                 &move |request| Box::pin(handle(backups, client, caller, request));

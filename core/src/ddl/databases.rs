@@ -175,37 +175,51 @@ fn relation_oids(catalog: &Catalog, new: &NewDatabase) -> BTreeMap<u32, u32> {
     oids
 }
 
-/// Returns whether a value of type `ty` can name a relation or its row type.
-fn names_relations(ty: SqlType) -> bool {
-    ty.contains(&|ty| {
-        matches!(ty.element().unwrap_or(ty), SqlType::Oid | SqlType::Regclass | SqlType::Regtype)
-    })
+/// Returns whether a value of type `ty` can name a relation, its row type or a role.
+pub fn has_oids(ty: SqlType) -> bool {
+    use SqlType::{Oid, Regclass, Regrole, Regtype};
+    ty.contains(&|ty| matches!(ty.element().unwrap_or(ty), Oid | Regclass | Regtype | Regrole))
 }
 
-/// Returns `value`, of type `ty`, with the relations that it names replaced according to `oids`.
-///
-/// # Errors
-/// 0A000 for a plain `oid` of such a relation, because it can also be an unrelated number.
-fn relocated(ty: SqlType, value: &Datum, oids: &BTreeMap<u32, u32>) -> SqlResult<Datum> {
+/// Returns `value`, of type `ty`, with `new(type, oid)` in place of each OID that may name a
+/// relation or a role.
+pub fn with_oids(
+    ty: SqlType,
+    value: &Datum,
+    new: &dyn Fn(SqlType, u32) -> SqlResult<u32>,
+) -> SqlResult<Datum> {
+    let element = ty.element().unwrap_or(ty);
     Ok(match value {
-        _ if !names_relations(ty) => value.clone(),
-        Datum::Oid(oid) if oids.contains_key(oid) => {
-            let feature = "copying a value of type oid that names a relation of the template";
-            return Err(SqlError::unsupported(feature).with_hint("Use the type regclass instead."));
-        }
+        _ if !has_oids(ty) => value.clone(),
+        Datum::Oid(oid) => Datum::Oid(new(element, *oid)?),
         Datum::Object { oid, name } => {
-            Datum::Object { oid: *oids.get(oid).unwrap_or(oid), name: name.clone() }
+            Datum::Object { oid: new(element, *oid)?, name: name.clone() }
         }
         Datum::Array(array) => {
-            let elements = array.iter().map(|element| relocated(ty, element, oids));
+            let elements = array.iter().map(|element| with_oids(ty, element, new));
             Datum::Array(Array::new(array.lengths(), elements.collect::<SqlResult<_>>()?))
         }
         Datum::Record(record) => {
-            let fields = record.entries().map(|(field, value)| relocated(field.ty, value, oids));
+            let fields = record.entries().map(|(field, value)| with_oids(field.ty, value, new));
             Datum::Record(Record::new(record.ty(), fields.collect::<SqlResult<Vec<_>>>()?))
         }
         _ => value.clone(),
     })
+}
+
+/// Returns the OID in a copy for the value `oid` of type `ty`. `oids` has those of the relations.
+///
+/// # Errors
+/// 0A000 for a plain `oid` of such a relation, because it can also be an unrelated number.
+fn copied_oid(oids: &BTreeMap<u32, u32>, ty: SqlType, oid: u32) -> SqlResult<u32> {
+    match (ty, oids.get(&oid)) {
+        (SqlType::Oid, Some(_)) => {
+            let feature = "copying a value of type oid that names a relation of the template";
+            Err(SqlError::unsupported(feature).with_hint("Use the type regclass instead."))
+        }
+        (SqlType::Regclass | SqlType::Regtype, Some(new)) => Ok(*new),
+        _ => Ok(oid),
+    }
 }
 
 async fn copy_table(
@@ -216,12 +230,12 @@ async fn copy_table(
 ) -> SqlResult<()> {
     let layout = layout_of(source);
     // The definitions differ only in their IDs, so any other row keeps its encoding.
-    let has_names = source.columns.iter().any(|column| names_relations(column.ty));
+    let has_names = source.columns.iter().any(|column| has_oids(column.ty));
     let write = |row: &Bytes| {
         let (mut values, mut row) = (RowRef::new(&layout, row)?.datums()?, row.clone());
         if has_names {
             for (value, column) in values.iter_mut().zip(&source.columns) {
-                *value = relocated(column.ty, value, oids)?;
+                *value = with_oids(column.ty, value, &|ty, oid| copied_oid(oids, ty, oid))?;
             }
             let mut encoded = Vec::new();
             layout.encode(&values, &mut encoded)?;

@@ -11,6 +11,7 @@ use basalt_base::{
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::import::ImportRequest;
 use basalt_catalog::ddl::replication_request::ReplicationRequest;
+use basalt_catalog::ddl::restore::RestoreRequest;
 use basalt_catalog::ddl::{
     CreateTableRequest, DdlRequest, DistributionRequest, SchemaOp, TableAlteration, descendants,
 };
@@ -259,11 +260,23 @@ async fn lock_for_refresh(
 /// # Errors
 /// `55000` if the current catalog is not the one that `request` expects, or as [`Owners::lock`].
 pub async fn import(owners: Owners<'_>, request: ImportRequest) -> SqlResult<()> {
-    // The draft's database must survive the import. The first one is a template.
+    apply_without_session(owners, lasting_database(owners)?, Change::Import(request)).await
+}
+
+/// Begins or finishes the restore of one database, in a transaction that has no draft yet.
+pub async fn restore_database(owners: Owners<'_>, request: RestoreRequest) -> SqlResult<()> {
+    let database = match &request {
+        RestoreRequest::Begin(_) => lasting_database(owners)?,
+        RestoreRequest::Finish(database) => *database,
+    };
+    apply_without_session(owners, database, Change::RestoreDatabase(request)).await
+}
+
+/// Returns a database for a draft that needs none. It is a template, and so survives an import.
+fn lasting_database(owners: Owners<'_>) -> SqlResult<DatabaseId> {
     let catalog =
         RingView::new(owners.instance.borrow().replicas.ring.as_ref(), None)?.catalog.clone();
-    let database = catalog.databases.iter().next().map_or(DatabaseId::DEFAULT, |def| def.id);
-    apply_without_session(owners, database, Change::Import(request)).await
+    Ok(catalog.databases.iter().next().map_or(DatabaseId::DEFAULT, |def| def.id))
 }
 
 /// Gives the tables of `database` new versions in a transaction that has no draft yet. Once it has

@@ -104,8 +104,9 @@ fn find_database<'a>(
         return found.ok_or_else(|| databases::undefined(databases::DEFAULT_NAME));
     };
     match catalog.databases.require(name) {
-        Ok(def) if def.allows_connections => Ok(def),
-        Ok(_) => {
+        Ok(def) if def.is_open() => Ok(def),
+        Ok(def) => {
+            def.check_complete()?;
             let message = format!("database \"{name}\" is not currently accepting connections");
             Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message))
         }

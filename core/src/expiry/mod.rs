@@ -161,7 +161,8 @@ fn update_tables(state: &mut State) {
         };
         Rc::new(RefCell::new(TableExpiry { progress, due, pass: None, is_restored: false }))
     };
-    let expiring = declared.iter().filter_map(|id| databases.table(*id));
+    let complete = declared.iter().filter(|id| !databases.is_restoring(**id));
+    let expiring = complete.filter_map(|id| databases.table(*id));
     let expiring = expiring.filter(|table| !table.is_partitioned() && is_responsible(state, table));
     let tables =
         expiring.map(|table| (table.id, known.remove(&table.id).unwrap_or_else(|| new(table.id))));

@@ -109,7 +109,7 @@ pub fn choose_password_source(
 /// Returns the name of the database of a client that names none. The admin socket must find a
 /// database, whichever of them have been dropped or closed.
 pub fn default_database(catalog: &Catalog) -> Option<&str> {
-    let open = || catalog.databases.iter().filter(|def| def.allows_connections);
+    let open = || catalog.databases.iter().filter(|def| def.is_open());
     let default = open().find(|def| def.id == DatabaseId::DEFAULT);
     let found = default.or_else(|| open().min_by_key(|def| def.is_template));
     found.or_else(|| catalog.databases.iter().next()).map(|def| def.name.as_str())

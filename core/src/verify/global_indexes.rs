@@ -116,11 +116,10 @@ impl IndexComparison<'_> {
             validate_participants(instance, transaction, &Interrupt::default()).await?;
             // A restore fills the two tables independently.
             let state = instance.borrow();
-            state
-                .replicas
-                .ring
-                .iter()
-                .try_for_each(|ring| ring.state.slots.check_not_restoring())?;
+            if let Some(ring) = &state.replicas.ring {
+                ring.state.slots.check_not_restoring()?;
+                return Ok(!ring.state.catalog.databases.is_restoring(index.table_of(side).id));
+            }
             Ok(true)
         });
         is_damaged.await

@@ -1,5 +1,6 @@
 //! Tests of backups and restores, which run the real jobs between two clusters.
 
+mod databases;
 mod delegation;
 
 use basalt_backup::archive::{self, Backup};
@@ -53,6 +54,8 @@ struct Cluster {
     directed: Vec<(String, Bytes)>,
     /// The size of the other requests and of their responses, in bytes.
     stream_bytes: usize,
+    /// Those other requests.
+    sent: Vec<Bytes>,
     hosts: delegation::Hosts,
 }
 
@@ -69,6 +72,7 @@ impl Cluster {
             directed,
             stream_bytes,
             requests_left: usize::MAX,
+            sent: Vec::new(),
             hosts: Default::default(),
         };
         cluster.connect("admin", "basalt");
@@ -168,7 +172,7 @@ impl Cluster {
     }
 
     fn restore(&mut self, store: &mut Store, until: Option<Timestamp>) -> SqlResult<RestorePoint> {
-        run_blocking(restore(self, store, &restore::Options { backup: None, until }))
+        run_blocking(restore(self, store, &restore::Options { until, ..Default::default() }))
     }
 
     fn slots(&self) -> usize {
@@ -179,6 +183,7 @@ impl Cluster {
 impl Session for Cluster {
     async fn execute(&mut self, request: Bytes) -> SqlResult<Bytes> {
         self.stream_bytes += request.len();
+        self.sent.push(request.clone());
         let response = self.execute_at("", request).await;
         self.directed.pop();
         response.inspect(|response| self.stream_bytes += response.len())

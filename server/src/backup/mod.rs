@@ -64,11 +64,17 @@ pub fn run_restore(arguments: RestoreArguments) -> Result<ExitCode> {
     };
     let mut store = open(&arguments.from, &arguments.keys.identity)?;
     let mut session = ClusterSession::open(&arguments.cluster, "basalt restore")?;
-    let options = restore::Options { backup: arguments.backup, until };
+    let database = arguments.database.map(|source| {
+        let name = arguments.new_name.unwrap_or_else(|| source.clone());
+        restore::Selection { source, name }
+    });
+    let subject = database.as_ref().map(|selection| format!("database {} from ", selection.name));
+    let options = restore::Options { backup: arguments.backup, until, database };
     let point = complete(restore::restore(&mut session, &mut store, &options))?;
     drop(session);
     print_stdout(&format!(
-        "Restored backup {} as of {}\n",
+        "Restored {}backup {} as of {}\n",
+        subject.unwrap_or_default(),
         point.backup,
         format_stamp(point.until)
     ));

@@ -97,6 +97,9 @@ pub(super) async fn run(
     let objects = &mut store.borrow().objects.clone();
     let mut target = restore(objects, &newest.id, None, rng).map_err(Problem::Feed)?;
     reference.check_final_state(&mut target, &expected, from_ns, &source.session)?;
+    if rng.below(2) == 0 {
+        check_one_database(objects, &newest.id, &mut target, rng).map_err(Problem::Feed)?;
+    }
     check_earlier_state(objects, &reference, &snapshots, rng)
         .and_then(|()| check_damage_is_noticed(objects))
         .map_err(Problem::Feed)
@@ -171,10 +174,40 @@ fn restore(
 ) -> Result<Target, String> {
     let mut target = Target::start(rng)?;
     target.cluster.backup_objects.clone_from(store);
-    let options = restore::Options { backup: Some(backup.to_owned()), until };
+    let options = restore::Options { backup: Some(backup.to_owned()), until, database: None };
     run_blocking(restore::restore(&mut target, store, &options))
         .map_err(|error| format!("restoring backup {backup} fails: {error:?}"))?;
     Ok(target)
+}
+
+/// Restores only the default database of `backup` into a cluster whose OIDs and roles differ, and
+/// compares it with the restore of the `whole` backup.
+fn check_one_database(
+    store: &mut BTreeMap<String, Bytes>,
+    backup: &str,
+    whole: &mut Target,
+    rng: &mut Rng,
+) -> Result<(), String> {
+    let mut target = Target::start(rng)?;
+    target.cluster.backup_objects.clone_from(store);
+    target.require("create table if not exists public.own (id int primary key)")?;
+    target.require("insert into public.own values (1) on conflict do nothing")?;
+    let roles = "select quote_ident(rolname) from pg_roles where oid >= 16384 order by oid desc";
+    for role in whole.require(roles)?.results.remove(0).rows.into_iter().flatten().flatten() {
+        target.require(&format!("drop role if exists {role}; create role {role}"))?;
+    }
+    let before = dump::of_database(&mut target)?;
+    let database = Some(restore::Selection { source: "basalt".into(), name: "restored".into() });
+    let options = restore::Options { backup: Some(backup.to_owned()), until: None, database };
+    run_blocking(restore::restore(&mut target, store, &options))
+        .map_err(|error| format!("restoring a database of backup {backup} fails: {error:?}"))?;
+    sometimes!("backup: one database is restored into a cluster in use");
+    let describe = |problem| format!("after the restore of one database, {problem}");
+    before.compare(&dump::of_database(&mut target)?).map_err(describe)?;
+    target.cluster.database = "restored";
+    target.connect()?;
+    dump::of_database(whole)?.compare(&dump::of_database(&mut target)?).map_err(describe)?;
+    target.check_storage()
 }
 
 /// Decodes the reply to a [`statement`], which is a `bytea` value in text format.

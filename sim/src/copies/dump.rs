@@ -15,12 +15,12 @@ const RELATIONS: &str = "pg_class c join pg_namespace n on n.oid = c.relnamespac
 /// The query for the relations that store rows.
 const TABLES: &str = "select format('%I.%I', n.nspname, c.relname) from {relations} \
                       where c.relkind in ('r', 'm') and c.relispopulated";
-/// The queries for definitions. A copy keeps the OIDs of its source.
-const DEFINITIONS: [&str; 10] = [
-    "select c.oid, n.nspname, c.relname, c.relkind, c.relowner, c.relacl, c.relrowsecurity, c.relam, \
+/// The queries for the definitions in a database, without the OIDs of relations and roles.
+const DEFINITIONS: [&str; 8] = [
+    "select n.nspname, c.relname, c.relkind, c.relowner::regrole, c.relacl, c.relrowsecurity, c.relam, \
      pg_get_expr(c.relpartbound, c.oid), case when c.relkind = 'i' then pg_get_indexdef(c.oid) \
      when c.relkind in ('v', 'm') then pg_get_viewdef(c.oid) end from {relations}",
-    "select c.relname, a.attnum, a.attname, a.atttypid, a.atttypmod, a.attnotnull, a.attacl \
+    "select c.relname, a.attnum, a.attname, a.atttypid::regtype, a.atttypmod, a.attnotnull, a.attacl \
      from {relations} join pg_attribute a on a.attrelid = c.oid and a.attrelid >= 16384 \
      and a.attnum > 0 and c.relkind = 'r'",
     "select c.relname, k.conname, pg_get_constraintdef(k.oid) from {relations} \
@@ -33,6 +33,10 @@ const DEFINITIONS: [&str; 10] = [
     "select schemaname, sequencename, increment_by from pg_sequences \
      where schemaname not like 'pg_temp%'",
     "select oid, proname, prosrc, proacl from pg_proc where oid >= 16384",
+];
+/// The queries for the OIDs that a copy of the whole cluster keeps too.
+const OIDS: [&str; 3] = [
+    "select c.oid, n.nspname, c.relname from {relations}",
     "select oid, rolname from pg_roles where oid >= 16384",
     "select oid, datname from pg_database",
 ];
@@ -87,10 +91,15 @@ pub fn select_rows<'a>(tables: impl Iterator<Item = &'a str>) -> String {
     union_all(tables.map(select))
 }
 
-/// Dumps the default database with `query`, which must fail if the reply is an error.
-async fn read<E>(mut query: impl AsyncFnMut(&str) -> Result<Reply, E>) -> Result<Dump, E> {
+/// Dumps the session's database with `query`, which must fail if the reply is an error. `more` are
+/// further queries for definitions.
+async fn read<E>(
+    more: &[&str],
+    mut query: impl AsyncFnMut(&str) -> Result<Reply, E>,
+) -> Result<Dump, E> {
     // Definitions omit the schemas that are in the search path.
-    let definitions = format!("set local search_path = ''; {}", DEFINITIONS.join("; "));
+    let definitions =
+        format!("set local search_path = ''; {}", [&DEFINITIONS[..], more].concat().join("; "));
     let definitions = query(&definitions.replace("{relations}", RELATIONS)).await?;
     let tables = Dump::of(&[query(&TABLES.replace("{relations}", RELATIONS)).await?]);
     let rows = query(&select_rows(tables.lines.iter().map(String::as_str))).await?;
@@ -103,11 +112,16 @@ async fn read<E>(mut query: impl AsyncFnMut(&str) -> Result<Reply, E>) -> Result
 /// Waits until the workloads have ended, and dumps the simulated cluster.
 pub async fn of_source(session: &mut Session) -> Result<Dump, Problem> {
     session.wait_until(|view| view.is_quiet).await?;
-    read(async |sql| session.require(&session.simple_query(sql)).await).await
+    read(&OIDS, async |sql| session.require(&session.simple_query(sql)).await).await
 }
 
 pub fn of_target(target: &mut Target) -> Result<Dump, String> {
-    run_blocking(read(async |sql| target.require(sql)))
+    run_blocking(read(&OIDS, async |sql| target.require(sql)))
+}
+
+/// Dumps the parts of the client's database that a restore of only that database keeps.
+pub fn of_database(target: &mut Target) -> Result<Dump, String> {
+    run_blocking(read(&[], async |sql| target.require(sql)))
 }
 
 #[test]

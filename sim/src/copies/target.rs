@@ -37,7 +37,8 @@ impl Target {
         Ok(target)
     }
 
-    fn connect(&mut self) -> Result<(), String> {
+    /// Replaces the client's connection.
+    pub fn connect(&mut self) -> Result<(), String> {
         for _ in 0..ATTEMPTS_MAX {
             if self.cluster.connect(0).is_ok() {
                 // The invariants of the shared tables do not name their schema.

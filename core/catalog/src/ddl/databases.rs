@@ -13,7 +13,7 @@ use basalt_types::collation::Ctype;
 use basalt_types::privilege::RoleAttribute;
 
 use super::{Comment, PG_DATABASE, Resolver, SchemaOp, check_name};
-use crate::access::{Access, denied};
+use crate::access::{Access, AccessOp, denied};
 use crate::databases::{self, DATABASES_MAX, DatabaseDef, DatabaseObjects};
 
 /// A statement about the database `name`.
@@ -58,8 +58,11 @@ pub struct DatabaseProperties {
 pub struct NewDatabase {
     pub def: DatabaseDef,
     pub objects: Arc<DatabaseObjects>,
-    /// For each stored table in `objects`, the table of the template whose rows it gets.
+    /// For each stored table in `objects`, the table of the template whose rows it gets. A restored
+    /// table starts empty, and is its own source.
     pub sources: BTreeMap<TableId, TableId>,
+    /// The privileges on a restored database, and its session defaults.
+    pub access: Vec<AccessOp>,
 }
 
 impl DatabaseRequest {
@@ -149,6 +152,7 @@ impl<'a> Resolver<'a> {
         if !source.is_template && !catalog.rights(self.requester).includes(source.owner) {
             return Err(denied(format!("permission denied to copy database \"{template}\"")));
         }
+        source.check_complete()?;
         let ctype = ctype.unwrap_or(source.ctype);
         // The expressions and indexes of a template are valid only with its own classification.
         let objects = catalog.databases.objects(source.id);
@@ -166,8 +170,15 @@ impl<'a> Resolver<'a> {
         for def in &objects.extensions {
             super::extensions::check_ctype(def.extension, ctype)?;
         }
-        self.check_new_database_name(&def.name)?;
-        if catalog.databases.iter().len() >= DATABASES_MAX {
+        let id = self.new_database_id(&def.name)?;
+        let new = self.copy_template(source.id, DatabaseDef { id, ctype, ..def })?;
+        Ok(SchemaOp::CreateDatabase(Box::new(new)))
+    }
+
+    /// Checks that the cluster can have another database called `name`, and returns its ID.
+    pub(super) fn new_database_id(&mut self, name: &str) -> SqlResult<DatabaseId> {
+        self.check_new_database_name(name)?;
+        if self.catalog.databases.iter().len() >= DATABASES_MAX {
             let message = format!("a cluster can have at most {DATABASES_MAX} databases");
             return Err(SqlError::new(SqlState::ConfigurationLimitExceeded, message));
         }
@@ -175,8 +186,7 @@ impl<'a> Resolver<'a> {
         if id == DatabaseId::DEFAULT {
             id = DatabaseId(self.allocate_oid());
         }
-        let new = self.copy_template(source.id, DatabaseDef { id, ctype, ..def })?;
-        Ok(SchemaOp::CreateDatabase(Box::new(new)))
+        Ok(id)
     }
 
     fn set_database_properties(
@@ -274,4 +284,10 @@ wire_enum!(DatabaseAction {
     5 = Drop { if_exists, force },
 });
 wire_struct!(DatabaseProperties { is_template, allows_connections, connection_limit });
-wire_struct!(NewDatabase { def, objects, sources });
+wire_struct!(NewDatabase {
+    def,
+    objects,
+    sources,
+    #[since(4)]
+    access
+});

@@ -178,7 +178,13 @@ fn encoded(value: &impl Wire) -> Vec<u8> {
     basalt_base::format::encode(value).into()
 }
 
-fn tier_of(table: &TableDef) -> Option<&TierRef> {
+/// Returns the columns of a table that records the progress of a restore or a live copy.
+pub(super) fn progress_columns() -> Vec<ColumnDef> {
+    let columns = [("id", SqlType::Int4), ("owner", SqlType::Text), ("position", SqlType::Bytea)];
+    columns.map(|(name, ty)| ColumnDef::plain(name, ty, -1)).into()
+}
+
+pub(super) fn tier_of(table: &TableDef) -> Option<&TierRef> {
     match &table.distribution {
         Distribution::Sharded { tier, .. } => Some(tier),
         Distribution::Global => None,
@@ -248,19 +254,25 @@ impl Resolver<'_> {
         current.filter(|table| !is_local_schema(&table.schema) && !request.replaced.contains(&id))
     }
 
-    /// Returns the source's `table` with a version and a tier of this cluster. That is the tier of the
-    /// same name if it can store rows, and otherwise the default tier. A table at home stays there.
+    /// Returns this cluster's tier for a table of `database` that another cluster has in `tier`. That
+    /// is the tier of the same name if it can store rows, and otherwise the default tier. A table at
+    /// home stays there.
+    pub(super) fn local_tier(&self, tier: &TierRef, database: DatabaseId) -> SqlResult<TierRef> {
+        if tier.is_home {
+            return self.home(database);
+        }
+        let exists = self.tiers.get(&tier.name).is_some_and(|own| !own.buckets.is_empty());
+        self.tier(exists.then_some(&tier.name))
+    }
+
+    /// Returns the source's `table` with a version and a tier of this cluster.
     fn localized(&self, table: &TableDef, request: &ImportRequest) -> SqlResult<TableDef> {
         let kept = self.kept(table.id, request);
         let tier = match (kept.and_then(|kept| tier_of(kept)), tier_of(table)) {
             (Some(tier), _) => Some(tier.clone()),
-            (None, Some(TierRef { is_home: true, .. })) => {
+            (None, Some(tier)) => {
                 let database = request.catalog.databases.database_of(table.id);
-                Some(self.home(database.unwrap_or(DatabaseId::DEFAULT))?)
-            }
-            (None, Some(TierRef { name, .. })) => {
-                let exists = self.tiers.get(name).is_some_and(|tier| !tier.buckets.is_empty());
-                Some(self.tier(exists.then_some(name))?)
+                Some(self.local_tier(tier, database.unwrap_or(DatabaseId::DEFAULT))?)
             }
             (None, None) => None,
         };
@@ -277,9 +289,7 @@ impl Resolver<'_> {
     /// Returns the table whose first row records how far the source's stream has been applied. A
     /// live copy also stores large transactions in it until they are applied, so its table is cold.
     fn progress_table(&self, is_live_copy: bool) -> SqlResult<TableRef> {
-        let columns =
-            [("id", SqlType::Int4), ("owner", SqlType::Text), ("position", SqlType::Bytea)];
-        let columns = columns.map(|(name, ty)| ColumnDef::plain(name, ty, -1)).into();
+        let columns = progress_columns();
         Ok(Arc::new(TableDef {
             schema: PROGRESS_SCHEMA.to_owned(),
             distribution: Distribution::Sharded { columns: vec![0], tier: self.tier(None)? },

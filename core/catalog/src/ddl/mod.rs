@@ -45,6 +45,7 @@ mod replica_identity;
 pub mod replication_request;
 mod request;
 mod resolve;
+pub mod restore;
 pub mod sequences;
 mod subscriptions;
 mod table_builder;

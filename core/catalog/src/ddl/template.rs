@@ -1,4 +1,5 @@
-//! Copies the objects of a template for `CREATE DATABASE`.
+//! Copies the objects of a template for `CREATE DATABASE`, and those of a [restored](super::restore)
+//! database.
 //!
 //! As in PostgreSQL, an object has the same OID in the copy. Tables and indexes are the exception,
 //! because replica sets store them by ID. To update the references to them, the objects are encoded
@@ -7,37 +8,47 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Relocation};
 use basalt_base::format;
 use basalt_base::limits::WRITE_BYTES_MAX;
-use basalt_base::{DatabaseId, SqlError, SqlResult, SqlState, TableId, Wire};
+use basalt_base::{DatabaseId, SqlError, SqlResult, SqlState, TableId, UserId, Wire};
 use basalt_expr::Expr;
 use basalt_types::object_kind::ObjectKind;
-use basalt_types::schema::{CheckDef, TableDef};
+use basalt_types::schema::{CheckDef, TableDef, TableRef};
 use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
 use basalt_types::{Datum, SqlType, stored_name};
 use bytes::Bytes;
 
-use super::import::redefined;
-use super::namespaces::TEMPORARY_PREFIX;
+use super::import::{is_local_schema, redefined};
 use super::{DdlRequest, DropRequest, NewDatabase, ObjectName, PG_SUBSCRIPTION, Resolver};
 use crate::catalog::Catalog;
 use crate::databases::{DatabaseDef, DatabaseObjects};
-use crate::replication::PROGRESS_SCHEMA;
 use crate::roles::ADMIN;
 use crate::stored_tree;
 
 /// The maximum encoded size of a template's objects, which must fit in one log entry.
 const TEMPLATE_BYTES_MAX: usize = WRITE_BYTES_MAX / 2;
 
-/// The OID in the copy of each table and index of the template.
+/// The OIDs that differ in the copy.
 #[derive(Debug)]
-struct NewOids(BTreeMap<u32, u32>);
+struct NewOids {
+    /// The new OID of each table and index.
+    relations: BTreeMap<u32, u32>,
+    /// The counterpart, if any, of each role of another cluster, and whether the role has been met.
+    roles: BTreeMap<UserId, (Option<UserId>, AtomicBool)>,
+}
 
 impl Relocation for NewOids {
     fn oid(&self, oid: u32) -> u32 {
-        self.0.get(&oid).copied().unwrap_or(oid)
+        self.relations.get(&oid).copied().unwrap_or(oid)
+    }
+
+    fn role(&self, oid: u32) -> u32 {
+        let Some((new, is_used)) = self.roles.get(&UserId(oid)) else { return oid };
+        is_used.store(true, Ordering::Relaxed);
+        new.map_or(oid, |role| role.0)
     }
 
     fn text(&self, text: String) -> String {
@@ -56,13 +67,30 @@ impl Resolver<'_> {
         def: DatabaseDef,
     ) -> SqlResult<NewDatabase> {
         let source = self.without_temporary_schemas(template)?;
+        let (mut objects, copier) = self.copy_objects(&source, &BTreeMap::new())?;
+        let new_id = |table: &TableRef| TableId(copier.0.oid(table.id.0));
+        let sources = source.tables.stored().map(|table| (new_id(table), table.id)).collect();
+        for table in Vec::from_iter(objects.tables.iter().filter(|of| of.is_at_home()).cloned()) {
+            let moved = redefined(&table, table.version, Some(&self.home(def.id)?));
+            objects.tables.put(Arc::new(moved));
+        }
+        Ok(NewDatabase { def, objects: Arc::new(objects), sources, access: Vec::new() })
+    }
+
+    /// Returns copies of the objects of the database that `source` is the view of, in which `roles`
+    /// are replaced. Fails like [`Resolver::copy_template`].
+    pub(super) fn copy_objects(
+        &mut self,
+        source: &Catalog,
+        roles: &BTreeMap<UserId, Option<UserId>>,
+    ) -> SqlResult<(DatabaseObjects, Copier)> {
         self.check_table_count(source.tables.len())?;
-        let encoded = format::frame(|w| DatabaseObjects::write(&source, w));
+        let encoded = format::frame(|w| DatabaseObjects::write(source, w));
         if encoded.len() > TEMPLATE_BYTES_MAX {
             let message = format!("database \"{}\" has too many objects", source.database_name());
             return Err(SqlError::new(SqlState::ProgramLimitExceeded, message).with_detail(
                 format!(
-                    "The definitions in a template can take at most {} MB.",
+                    "The definitions in a copied database can take at most {} MB.",
                     TEMPLATE_BYTES_MAX >> 20
                 ),
             ));
@@ -70,32 +98,20 @@ impl Resolver<'_> {
         let mut old: Vec<u32> = source.tables.iter().flat_map(|table| oids_of(table)).collect();
         // Keep the order of creation, which determines the order of checks and of catalog rows.
         old.sort_unstable();
-        let oids =
-            Arc::new(NewOids(old.into_iter().map(|old| (old, self.allocate_oid())).collect()));
-        let sources = source.tables.stored().map(|table| (TableId(oids.oid(table.id.0)), table.id));
-        let sources = sources.collect();
-        let objects = Copier(oids.clone()).objects(encoded);
-        let mut objects =
-            objects.map_err(|error: CodecError| SqlError::internal(error.to_string()))?;
-        objects.replace_trees(&mut |_, tree| stored_tree::with_oids(tree, &|oid| oids.oid(oid)))?;
-        for table in Vec::from_iter(objects.tables.iter().filter(|of| of.is_at_home()).cloned()) {
-            let moved = redefined(&table, table.version, Some(&self.home(def.id)?));
-            objects.tables.put(Arc::new(moved));
-        }
-        Ok(NewDatabase { def, objects: Arc::new(objects), sources })
+        let relations = old.into_iter().map(|old| (old, self.allocate_oid())).collect();
+        let roles = roles.iter().map(|(old, new)| (*old, (*new, AtomicBool::new(false)))).collect();
+        let copier = Copier(Arc::new(NewOids { relations, roles }));
+        let mut objects = copier.objects(encoded).map_err(undecodable)?;
+        let new_oid = |oid| copier.0.oid(oid);
+        objects.replace_trees(&mut |_, tree| stored_tree::with_oids(tree, &new_oid))?;
+        Ok((objects, copier))
     }
 
     /// Returns the view of `database` after its temporary schemas and the progress tables of its
     /// subscriptions have been dropped.
     pub(super) fn without_temporary_schemas(&self, database: DatabaseId) -> SqlResult<Catalog> {
         let mut view = self.catalog.in_database(database);
-        let names = view.namespaces.iter().map(|schema| &schema.name);
-        let names =
-            names.filter(|name| name.starts_with(TEMPORARY_PREFIX) || *name == PROGRESS_SCHEMA);
-        let names = names.map(|name| ObjectName { schema: String::new(), name: name.clone() });
-        let (kind, names) = (ObjectKind::Schema, names.collect());
-        let request =
-            DdlRequest::Drop(DropRequest { kind, names, if_exists: false, cascade: true });
+        let request = drop_local_schemas(&view);
         let mut resolver =
             Resolver { catalog: &view, requester: ADMIN, notices: Vec::new(), ..*self };
         if let Some(op) = resolver.resolve(&request)? {
@@ -103,6 +119,19 @@ impl Resolver<'_> {
         }
         Ok(view)
     }
+}
+
+/// Returns the request that drops the temporary schemas and the progress tables in `view`.
+pub(super) fn drop_local_schemas(view: &Catalog) -> DdlRequest {
+    let names =
+        view.namespaces.iter().map(|schema| &schema.name).filter(|name| is_local_schema(name));
+    let names = names.map(|name| ObjectName { schema: String::new(), name: name.clone() });
+    let (kind, names) = (ObjectKind::Schema, names.collect());
+    DdlRequest::Drop(DropRequest { kind, names, if_exists: false, cascade: true })
+}
+
+fn undecodable(error: CodecError) -> SqlError {
+    SqlError::internal(error.to_string())
 }
 
 /// Returns the OIDs of a relation, its indexes and its index tables.
@@ -113,9 +142,28 @@ fn oids_of(table: &TableDef) -> impl Iterator<Item = u32> {
 }
 
 /// Decodes definitions with new OIDs.
-struct Copier(Arc<NewOids>);
+pub(super) struct Copier(Arc<NewOids>);
 
 impl Copier {
+    /// Returns the new OID of each table and index.
+    pub(super) fn relations(&self) -> &BTreeMap<u32, u32> {
+        &self.0.relations
+    }
+
+    /// Iterates over the roles that the copied values refer to, and that have no counterpart.
+    pub(super) fn missing_roles(&self) -> impl Iterator<Item = UserId> {
+        let roles = self.0.roles.iter();
+        let missing =
+            roles.filter(|(_, (new, is_used))| new.is_none() && is_used.load(Ordering::Relaxed));
+        missing.map(|(old, _)| *old)
+    }
+
+    /// Returns `value` with new OIDs. It must have no encoded expressions.
+    pub(super) fn copy<T: Wire>(&self, value: &T) -> SqlResult<T> {
+        let reader = format::open(format::encode(value), "template").map_err(undecodable)?;
+        T::read(&mut reader.with_relocation(self.0.clone())).map_err(undecodable)
+    }
+
     fn objects(&self, encoded: Bytes) -> CodecResult<DatabaseObjects> {
         let mut reader = format::open(encoded, "template")?.with_relocation(self.0.clone());
         let mut copy = DatabaseObjects::read(&mut reader)?;

@@ -235,7 +235,7 @@ fn databases(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             Datum::Int4(UTF8),
             letter('c'),
             Datum::Bool(def.is_template),
-            Datum::Bool(def.allows_connections),
+            Datum::Bool(def.is_open()),
             Datum::Int4(def.connection_limit),
             Datum::Oid(0),
             Datum::Oid(0),

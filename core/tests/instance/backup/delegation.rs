@@ -24,6 +24,11 @@ pub struct Hosts {
     bytes: BTreeMap<usize, usize>,
     /// The node that restarts once it has exchanged more than a batch of rows.
     victim: Option<usize>,
+    /// Whether the first attempt of each task fails, and the tasks that have had one.
+    is_flaky: bool,
+    attempted: Vec<Task>,
+    /// The number of attempts that were not made to fail.
+    runs: usize,
 }
 
 impl Hosts {
@@ -55,6 +60,11 @@ impl Hosts {
 
 impl<O: ObjectStore> Workers<O> for Cluster {
     async fn run(&mut self, store: &mut O, task: Task) -> SqlResult<Outcome> {
+        if self.hosts.is_flaky && !self.hosts.attempted.contains(&task) {
+            self.hosts.attempted.push(task);
+            return Err(SqlError::new(SqlState::ConnectionFailure, "lost"));
+        }
+        self.hosts.runs += 1;
         if self.hosts.store.is_some() {
             match self.execute(worker::delegation(&task, Bytes::new()).encode()).await {
                 Err(error) if is_declined(&error) => {}
@@ -110,6 +120,19 @@ fn jobs_survive_the_loss_of_a_worker_within_a_task() {
     target.restore_directly(&store);
     assert_eq!((source.hosts.victim, target.hosts.victim), (None, None));
     assert_eq!(target.dump(), source.dump());
+}
+
+#[test]
+fn failed_task_does_not_start_the_verification_over() {
+    let (mut source, store) = (source(2), SharedStore::default());
+    source.back_up_directly(&store);
+    let runs = [false, true].map(|is_flaky| {
+        let mut target = Cluster::empty(1, 7);
+        target.hosts.is_flaky = is_flaky;
+        target.restore_directly(&store);
+        target.hosts.runs
+    });
+    assert_eq!(runs[0], runs[1]);
 }
 
 /// Returns a replica set of three with the table `large`, whose leader is node 1.
