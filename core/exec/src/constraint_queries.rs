@@ -86,7 +86,6 @@ impl Constraint {
             ConstraintKind::ForeignKey { key, parent }
             | ConstraintKind::Unreferenced { key, partition: parent } => {
                 let needs_parent = matches!(self.kind, ConstraintKind::ForeignKey { .. });
-                let test = if needs_parent { "IS NULL" } else { "IS NOT NULL" };
                 let own = names(&self.table, &key.columns, "c");
                 let other = names(parent, &key.referenced, "p");
                 let pairs = (0..own.len()).map(|at| {
@@ -99,11 +98,12 @@ impl Constraint {
                 let pairs = pairs.collect::<Vec<_>>().join(" AND ");
                 let conditions = not_null_conditions(&self.table, &key.columns, "c");
                 let conditions = conditions.join(if key.match_full { " OR " } else { " AND " });
+                let [is_null, is_not_null] = null_tests(parent, key.referenced[0], "p");
+                let test = if needs_parent { is_null } else { is_not_null };
                 let sql = format!(
-                    "SELECT {} FROM {table} c LEFT JOIN {} p ON {pairs} WHERE ({conditions}) AND {} {test} LIMIT 1",
+                    "SELECT {} FROM {table} c LEFT JOIN {} p ON {pairs} WHERE ({conditions}) AND {test} LIMIT 1",
                     own.join(", "),
                     relation(parent),
-                    other[0]
                 );
                 (sql, key.columns.clone())
             }
@@ -155,5 +155,20 @@ fn names(table: &TableDef, columns: &[ColumnIndex], alias: &str) -> Vec<String> 
 }
 
 fn not_null_conditions(table: &TableDef, columns: &[ColumnIndex], alias: &str) -> Vec<String> {
-    names(table, columns, alias).iter().map(|name| format!("{name} IS NOT NULL")).collect()
+    let condition = |column: &ColumnIndex| {
+        let [_, is_not_null] = null_tests(table, *column, alias);
+        is_not_null
+    };
+    columns.iter().map(condition).collect()
+}
+
+/// Returns the conditions that the value of `column` is NULL, and that it is not.
+fn null_tests(table: &TableDef, column: ColumnIndex, alias: &str) -> [String; 2] {
+    let definition = &table.columns[usize::from(column)];
+    // `IS NULL` would test the fields of a row value, but keys with NULL fields can be equal.
+    let tests = match definition.ty {
+        SqlType::Composite(_) => ["IS NOT DISTINCT FROM NULL", "IS DISTINCT FROM NULL"],
+        _ => ["IS NULL", "IS NOT NULL"],
+    };
+    tests.map(|test| format!("{alias}.{} {test}", quote_identifier(&definition.name)))
 }
