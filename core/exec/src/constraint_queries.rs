@@ -114,6 +114,9 @@ impl Constraint {
 /// Returns SQL that selects the constrained columns of two conflicting rows, and those columns.
 fn exclusion_query(table: &TableDef, index: &IndexDef) -> (String, Vec<ColumnIndex>) {
     let columns: Vec<ColumnIndex> = index.written_columns().iter().map(|key| key.column).collect();
+    if let Some(sql) = neighbor_query(table, index, &columns) {
+        return (sql, columns);
+    }
     let both = |columns: &[ColumnIndex]| ["a", "b"].map(|alias| names(table, columns, alias));
     let ([first, second], [first_key, second_key]) = (both(&columns), both(&table.primary_key));
     let elements = index.exclusion.iter().flat_map(|exclusion| &exclusion.elements).enumerate();
@@ -130,6 +133,43 @@ fn exclusion_query(table: &TableDef, index: &IndexDef) -> (String, Vec<ColumnInd
         conditions.join(" AND ")
     );
     (sql, columns)
+}
+
+/// Returns SQL with the result of [`exclusion_query`] that sorts the rows instead of comparing all
+/// pairs. Returns `None` unless the constraint tests one range for an overlap, and all other
+/// `columns` for equality.
+///
+/// If any two ranges overlap, then so do two that are neighbors in the order of their lower bounds.
+fn neighbor_query(table: &TableDef, index: &IndexDef, columns: &[ColumnIndex]) -> Option<String> {
+    let elements = &index.exclusion.as_ref()?.elements;
+    let (equal, others): (Vec<usize>, Vec<usize>) =
+        (0..elements.len()).partition(|at| elements[*at].is_equality());
+    let [range] = others[..] else { return None };
+    let type_at = |at: usize| table.columns[usize::from(columns[at])].ty;
+    let is_range = type_at(range).range_family().is_some() && !type_at(range).is_multirange();
+    if !is_range || elements[range].operator != "&&" {
+        return None;
+    }
+    let own = names(table, columns, "a");
+    let operator = |at: usize| stored_name::operator(&elements[at].operator, type_at(at));
+    // A row that does not conflict with itself has a NULL or an empty range, and conflicts with none.
+    let can_conflict = (0..elements.len()).map(|at| format!("{0} {1} {0}", own[at], operator(at)));
+    let is_indexed = names(table, index.predicate().as_slice(), "a");
+    let conditions = can_conflict.chain(is_indexed).collect::<Vec<_>>().join(" AND ");
+    let groups = equal.iter().map(|at| own[*at].as_str()).collect::<Vec<_>>().join(", ");
+    let partition = if equal.is_empty() { groups } else { format!("PARTITION BY {groups}") };
+    let previous = own.iter().map(|name| format!("pg_catalog.lag({name}) OVER w"));
+    let outputs = previous.chain(own.iter().cloned()).enumerate();
+    let outputs: Vec<String> = outputs.map(|(at, value)| format!("{value} AS c{at}")).collect();
+    Some(format!(
+        "SELECT * FROM (SELECT {} FROM {} a WHERE {conditions} \
+         WINDOW w AS ({partition} ORDER BY {})) s WHERE c{range} {} c{} LIMIT 1",
+        outputs.join(", "),
+        relation(table),
+        own[range],
+        operator(range),
+        own.len() + range,
+    ))
 }
 
 /// Returns the cast, if any, that makes `=` compare a referencing column of type `child` with a

@@ -151,9 +151,20 @@ impl ErrorCauses {
                     continue;
                 }
                 let error = request.error.as_deref().unwrap_or("40001 invented");
-                let own: Vec<_> = self.requests.iter().filter(|other| is_same_transaction(request, other) && other.until_ns <= request.until_ns).collect();
-                let others: Vec<_> = self.concurrent(request, RELEASE_NS, &faults).filter(|other| other.workload == request.workload).collect();
-                let near = [false, true].map(|slow| self.disturbances.dump(&self.participants(request, slow), request.until_ns));
+                let own: Vec<_> = self
+                    .requests
+                    .iter()
+                    .filter(|other| {
+                        is_same_transaction(request, other) && other.until_ns <= request.until_ns
+                    })
+                    .collect();
+                let others: Vec<_> = self
+                    .concurrent(request, RELEASE_NS, &faults)
+                    .filter(|other| other.workload == request.workload)
+                    .collect();
+                let near = [false, true].map(|slow| {
+                    self.disturbances.dump(&self.participants(request, slow), request.until_ns)
+                });
                 let line = serde_json::json!({
                     "w": request.workload.name(), "op": format!("{:?}", request.op), "read": request.op.map(|op| op.is_read()),
                     "text": request.text.chars().take(90).collect::<String>(), "error": request.error,
