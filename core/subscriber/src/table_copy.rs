@@ -4,23 +4,23 @@
 //! tables are copied from that snapshot, and each records the position. The stream, which starts
 //! earlier, then ignores a table's changes before it.
 //!
-//! A copy into an empty table commits in parts, so that the table can be of any size. If the copy is
-//! interrupted, its snapshot is lost, and the next worker empties the table and starts over. A copy
-//! into any other table is one transaction, because its rows could not be told from the others.
+//! Each table is copied in one transaction, which spills like any other large one, unless the
+//! subscription upserts. Release 0.2 also committed a copy into an empty table in parts, so a worker
+//! empties a table that such a copy has left behind.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::replication_request::WorkerReport;
 use basalt_catalog::replication::SubscriptionDef;
-use basalt_exec::{NullSink, SqlRunner};
+use basalt_exec::SqlRunner;
 use basalt_pgwire::client::CopyEvent;
 use basalt_pgwire::pgoutput::Value;
 use basalt_pgwire::protocol_violation;
 use basalt_routine::{RoutineContext, random_bytes};
 use basalt_types::schema::{TableDef, TableRef};
-use basalt_types::{Datum, lsn, quote_identifier, stored_name};
+use basalt_types::{Datum, lsn, quote_identifier};
 use bytes::Bytes;
 
 use crate::engine::SubscriberEngine;
@@ -29,12 +29,10 @@ use crate::target_table::Target;
 use crate::upstream::Upstream;
 use crate::worker_session::{self, Progress, ensure_transaction, literal, query, quoted_name};
 
-/// The input size at which a part of a copy is committed.
+/// The input size at which the collected rows of a copy are written.
 const PART_BYTES: usize = 2 << 20;
 /// The least that a row counts toward [`PART_BYTES`].
 const ROW_BYTES_MIN: usize = 128;
-/// The number of rows of an interrupted copy that one transaction deletes.
-const DELETED_ROWS_MAX: usize = 8_192;
 
 /// Copies the tables of the worker's subscription that have not been copied yet.
 pub fn copy_tables(
@@ -95,7 +93,7 @@ fn open_snapshot(routine_context: &RoutineContext<'_>, upstream: &mut Upstream) 
     lsn::parse(position.ok_or_else(|| protocol_violation("the new slot has no position"))?)
 }
 
-/// Empties `table`, which has the rows of an interrupted copy.
+/// Empties `table`, which has the rows of an interrupted copy of release 0.2.
 ///
 /// # Errors
 /// `55000` if it may also have other rows.
@@ -104,8 +102,7 @@ fn discard_partial_copy(
     table: &TableDef,
     progress: &mut Progress,
 ) -> SqlResult<()> {
-    let (name, (id, mut rows)) =
-        (quoted_name(table), progress.partial_copy.unwrap_or((TableId(0), 0)));
+    let (name, (_, rows)) = (quoted_name(table), progress.partial_copy.take().unwrap_or_default());
     let count = query(routine_context, &format!("SELECT count(*) FROM {name}"))?;
     if count == [[Datum::Int8(0)]] {
         return Ok(());
@@ -116,34 +113,9 @@ fn discard_partial_copy(
         return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
             .with_hint("Empty the table, so that the copy can start over."));
     }
-    basalt_runtime::sometimes!("subscription: an interrupted copy starts over");
-    let (mut selected, mut matched) = (Vec::new(), Vec::new());
-    for column in table.primary_key.iter().map(|at| &table.columns[usize::from(*at)]) {
-        let (name, equals) =
-            (quote_identifier(&column.name), stored_name::operator("=", column.ty));
-        selected.push(format!("t.{name}"));
-        matched.push(format!("t.{name} {equals} v.{name}"));
-    }
-    // A table that foreign keys reference cannot be truncated.
-    let sql = match table.referencing_tables().is_empty() {
-        true => format!("TRUNCATE {name}"),
-        false => format!(
-            "DELETE FROM {name} AS t USING (SELECT {} FROM {name} AS t LIMIT {DELETED_ROWS_MAX}) AS v WHERE {}",
-            selected.join(", "),
-            matched.join(" AND ")
-        ),
-    };
-    while rows > 0 {
-        ensure_transaction(routine_context);
-        let statement = routine_context.prepare(&sql, &[])?;
-        rows = match routine_context.execute(&statement, &[], &mut NullSink)? {
-            0 => 0,
-            deleted => rows.saturating_sub(deleted),
-        };
-        progress.partial_copy = Some((id, rows));
-        progress.commit(routine_context)?;
-    }
-    Ok(())
+    ensure_transaction(routine_context);
+    routine_context.execute_text(&format!("DELETE FROM {name}"))?;
+    progress.commit(routine_context)
 }
 
 /// Copies the rows of `table` and returns their number. The last of them are left uncommitted.
@@ -158,11 +130,9 @@ fn copy_table(
     let names: Vec<&str> = source.columns.iter().map(String::as_str).collect();
     let mut target =
         Target::new(&worker_session::catalog(routine_context)?, table, &names, &[], def.is_upsert)?;
-    let was_empty =
-        query(routine_context, &format!("SELECT FROM {} LIMIT 1", quoted_name(table)))?.is_empty();
-    // A trigger may add or suppress rows, and its other effects could not be undone.
-    let commits_parts =
-        !target.has_triggers() && (was_empty || def.is_upsert && table.has_primary_key());
+    // Upserts can be repeated, and their table may have other writers, with which one large
+    // transaction would keep conflicting. The effects of a trigger must not be repeated.
+    let commits_parts = def.is_upsert && table.has_primary_key() && !target.has_triggers();
     let part_bytes =
         if basalt_runtime::buggify!("subscription: small parts") { 512 } else { PART_BYTES };
     routine_context.wait(upstream.start_copy(&source.statement(table)))??;
@@ -180,7 +150,6 @@ fn copy_table(
             bytes = 0;
             target.flush(routine_context)?;
             if commits_parts {
-                progress.partial_copy = was_empty.then_some((table.id, rows));
                 progress.commit(routine_context)?;
             }
         }

@@ -36,7 +36,7 @@ pub struct Progress {
     pub epoch: i64,
     /// The publisher's position before which all transactions have been applied.
     pub lsn: u64,
-    /// The table that was empty when its unfinished copy began, and the rows committed since.
+    /// The table of an unfinished copy of release 0.2, and the rows that this has committed.
     pub partial_copy: Option<(TableId, u64)>,
 }
 
