@@ -30,6 +30,17 @@ pub enum ConstraintKind {
     },
 }
 
+/// The SQL that checks the existing rows against a [`Constraint`].
+pub struct ViolationQueries {
+    /// A query for a number that is 0 if there is no violation. It is the faster way to confirm that,
+    /// because the plan of `first` expects to stop early.
+    pub count: Option<String>,
+    /// The query for at most one violating row.
+    pub first: String,
+    /// The table columns that `first` outputs.
+    pub columns: Vec<ColumnIndex>,
+}
+
 impl Constraint {
     /// Returns the error for a row found by [`Self::query`]. `values` are the row's values in
     /// `columns`.
@@ -61,11 +72,14 @@ impl Constraint {
         }
     }
 
-    /// Returns SQL that selects at most one violating row, and the table columns that it outputs.
-    pub fn query(&self) -> (String, Vec<ColumnIndex>) {
+    /// Returns the queries that search for violations.
+    pub fn queries(&self) -> ViolationQueries {
         let table = relation(&self.table);
         match &self.kind {
-            ConstraintKind::Exclusion(index) => exclusion_query(&self.table, index),
+            ConstraintKind::Exclusion(index) => {
+                let (first, columns) = exclusion_query(&self.table, index);
+                ViolationQueries { count: None, first, columns }
+            }
             ConstraintKind::Unique(index) => {
                 let columns = index.declared_columns().iter().map(|c| c.column);
                 let columns: Vec<ColumnIndex> = columns.collect();
@@ -78,10 +92,13 @@ impl Constraint {
                 };
                 let conditions = conditions.into_iter().chain(in_index);
                 let conditions = conditions.collect::<Vec<String>>().join(" AND ");
-                let sql = format!(
-                    "SELECT {names} FROM {table} c WHERE {conditions} GROUP BY {names} HAVING count(*) > 1 LIMIT 1"
-                );
-                (sql, columns)
+                let rows = format!("FROM {table} c WHERE {conditions}");
+                let distinct =
+                    format!("SELECT count(*) FROM (SELECT DISTINCT {names} {rows}) keys");
+                let count = Some(format!("SELECT (SELECT count(*) {rows}) - ({distinct})"));
+                let first =
+                    format!("SELECT {names} {rows} GROUP BY {names} HAVING count(*) > 1 LIMIT 1");
+                ViolationQueries { count, first, columns }
             }
             ConstraintKind::ForeignKey { key, parent }
             | ConstraintKind::Unreferenced { key, partition: parent } => {
@@ -100,12 +117,15 @@ impl Constraint {
                 let conditions = conditions.join(if key.match_full { " OR " } else { " AND " });
                 let [is_null, is_not_null] = null_tests(parent, key.referenced[0], "p");
                 let test = if needs_parent { is_null } else { is_not_null };
-                let sql = format!(
-                    "SELECT {} FROM {table} c LEFT JOIN {} p ON {pairs} WHERE ({conditions}) AND {test} LIMIT 1",
-                    own.join(", "),
+                let rows = format!(
+                    "FROM {table} c LEFT JOIN {} p ON {pairs} WHERE ({conditions}) AND {test}",
                     relation(parent),
                 );
-                (sql, key.columns.clone())
+                ViolationQueries {
+                    count: Some(format!("SELECT count(*) {rows}")),
+                    first: format!("SELECT {} {rows} LIMIT 1", own.join(", ")),
+                    columns: key.columns.clone(),
+                }
             }
         }
     }

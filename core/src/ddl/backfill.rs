@@ -12,7 +12,7 @@ use basalt_base::{BucketId, GroupId, SqlError, SqlResult, SqlState, TableId, Tim
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::{BackfillSpec, SchemaOp};
 use basalt_catalog::roles::ADMIN;
-use basalt_exec::constraint_queries::{Constraint, ConstraintKind};
+use basalt_exec::constraint_queries::{Constraint, ConstraintKind, ViolationQueries};
 use basalt_exec::global_index::IndexTable;
 use basalt_exec::table_rewrite::{SequenceColumn, TableRewrite};
 use basalt_exec::write_sorter::WriteSorter;
@@ -452,11 +452,26 @@ pub async fn validate_key(
     context: &SessionContext,
     key: &Constraint,
 ) -> SqlResult<()> {
-    let (sql, columns) = key.query();
+    let ViolationQueries { count, first, columns } = key.queries();
+    if let Some(count) = count
+        && query_as_superuser(owners, context, &count).await? == Some(vec![Datum::Int8(0)])
+    {
+        return Ok(());
+    }
+    let violation = query_as_superuser(owners, context, &first).await?;
+    violation.map_or(Ok(()), |values| Err(key.violation(&columns, values)))
+}
+
+/// Runs `sql` in the transaction of `context`, and returns its last row.
+async fn query_as_superuser(
+    owners: Owners<'_>,
+    context: &SessionContext,
+    sql: &str,
+) -> SqlResult<Option<Vec<Datum>>> {
     // Only `pg_catalog` is searched, so that no user's function runs as the superuser.
     let search_path = Arc::new([]);
     let context = SessionContext { user: ADMIN, superuser: true, search_path, ..context.clone() };
-    let prepared = owners.instance.borrow_mut().prepare(&context, &sql, &[])?;
+    let prepared = owners.instance.borrow_mut().prepare(&context, sql, &[])?;
     let tables: Vec<TableId> = prepared.access.tables().collect();
     if owners.transaction.has_draft() {
         owners.install(tables).await?;
@@ -471,7 +486,7 @@ pub async fn validate_key(
     };
     let mut rows: Vec<Vec<Datum>> = Vec::new();
     coordinator::run(owners.instance, statement, owners.interrupt, &mut rows).await?;
-    rows.pop().map_or(Ok(()), |values| Err(key.violation(&columns, values)))
+    Ok(rows.pop())
 }
 
 /// Like [`validate_key`], but reads the committed rows in a transaction of its own.
