@@ -27,6 +27,7 @@
 //! row's other columns, so that a new index needs no rewrite of its table.
 
 pub mod assembler;
+pub mod splice;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -252,6 +253,10 @@ impl RowLayout {
         out: &mut Vec<u8>,
     ) -> SqlResult<()> {
         match (self.types[column], value) {
+            (SqlType::Uuid, Datum::Uuid(value)) => {
+                out[slot..slot + 16].copy_from_slice(value);
+                return Ok(());
+            }
             (SqlType::Int4, Datum::Int4(value)) => {
                 out[slot..slot + 4].copy_from_slice(&value.to_be_bytes());
                 return Ok(());

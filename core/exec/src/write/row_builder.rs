@@ -9,6 +9,7 @@ use basalt_expr::Expr;
 use basalt_plan::physical::TableScan;
 use basalt_plan::{Insert, Prepared};
 use basalt_types::row::assembler::RowAssembler;
+use basalt_types::row::splice::RowSplice;
 use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::trigger::TriggerEvent;
 use basalt_types::{Datum, RowLayout, RowRef, SqlType};
@@ -50,6 +51,8 @@ pub struct DerivedRow {
     counter: Option<usize>,
     /// The values of the current row. Copied columns are only filled in when they are needed.
     values: Row,
+    /// The shortcut for encoding the row, if all of its variable-width columns are copies.
+    splice: Option<RowSplice>,
     assembler: RowAssembler,
 }
 
@@ -193,6 +196,7 @@ impl DerivedRow {
             };
         }
         DerivedRow {
+            splice: RowSplice::new(source, target, &copies),
             copies,
             computed,
             values: vec![Datum::Null; target.len()],
@@ -235,6 +239,12 @@ impl DerivedRow {
         rules: RowRules<'_>,
         encoded: &mut Vec<u8>,
     ) -> SqlResult<bool> {
+        let is_nullable = |at: usize| rules.table.columns[at].nullable;
+        if let Some(splice) = &self.splice
+            && splice.encode(source, rules.layout, &self.values, is_nullable, encoded)?
+        {
+            return Ok(true);
+        }
         let value = |at: usize| match self.copies[at] {
             Some(from) => NewValue::Stored(from),
             None => NewValue::Computed(&self.values[at]),
