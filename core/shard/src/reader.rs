@@ -5,8 +5,11 @@
 //! because the reply must wait for that index to commit. In a multi-statement transaction, it also
 //! records the read set.
 //!
+//! Deferred writes that have committed but are not applied yet are overlaid in the same way, from the
+//! files to which their transaction has spilled them.
+//!
 //! A read fails if it needs cold rows or spilled writes that are not in memory, or deferred writes
-//! that are not applied yet. The caller must then [take the wait](StoreReader::take_wait), and can
+//! of which this replica has no such files. The caller must then [take the wait](StoreReader::take_wait), and can
 //! repeat the read after it.
 
 mod cold;
@@ -377,9 +380,10 @@ impl<'a> StoreReader<'a> {
         })
     }
 
-    /// Returns the timestamp at which the writes of the transaction itself are read.
-    fn writes_ts(&self) -> Timestamp {
-        self.overlay.map_or(Timestamp::MAX, |own| own.writes_ts)
+    /// Returns the timestamp at which the [overlaid writes](StoreReader::own_store) to `table` are read.
+    fn writes_ts(&self, table: TableId) -> Timestamp {
+        let own = self.overlay.filter(|_| self.unapplied_writes(table).is_none());
+        own.map_or(Timestamp::MAX, |own| own.writes_ts)
     }
 
     fn observe_row<'s>(&self, seen: &VisibleVersion<'s>) -> Option<&'s [u8]> {
@@ -401,15 +405,52 @@ impl<'a> StoreReader<'a> {
     }
 
     /// Returns the transaction's buffered writes for a scan of `table`, unless it is known to have
-    /// none there.
+    /// none there. [Unapplied writes](StoreReader::unapplied_writes) take their place.
     fn own_store(&self, table: TableId) -> Option<&'a Store> {
-        self.overlay?.writes.store_with(table)
+        self.unapplied_writes(table).or_else(|| self.overlay?.writes.store_with(table))
     }
 
-    /// Returns the writes to `table` that the transaction has spilled, if there are any.
+    /// Returns the spilled writes that overlay `table`, if there are any.
     #[inline(always)]
     fn spilled_writes(&self, table: TableId) -> Option<&'a SpilledWrites> {
-        self.overlay.as_ref()?.writes.built_store()?.spilled_writes(table)
+        match self.unapplied_writes(table) {
+            Some(committed) => committed.spilled_writes(table),
+            None => self.overlay.as_ref()?.writes.built_store()?.spilled_writes(table),
+        }
+    }
+
+    /// Returns the write buffer of another transaction, whose deferred writes to `table` the snapshot
+    /// includes but the store still lacks. Returns `None` if the reading transaction has writes to the
+    /// table itself, because there can be only one overlay.
+    #[inline(always)]
+    fn unapplied_writes(&self, table: TableId) -> Option<&'a Store> {
+        let shard = self.shard?;
+        let committed = shard.spilled_writes()?;
+        self.sees_unapplied_writes(shard, committed, table).then_some(committed)
+    }
+
+    #[cold]
+    fn sees_unapplied_writes(
+        &self,
+        shard: &ShardReplica,
+        committed: &Store,
+        table: TableId,
+    ) -> bool {
+        shard.store.has_unapplied_writes_in(table, self.snapshot_ts)
+            && committed.spilled_writes(table).is_some()
+            && self.overlay.is_none_or(|own| own.writes.table(table).is_none())
+    }
+
+    /// Fails with a wait unless the rows of `table` can be read although `shard` has unapplied writes.
+    #[cold]
+    fn check_unapplied_writes(&self, shard: &ShardReplica, table: TableId) -> SqlResult<()> {
+        let has_none = |committed: &Store| committed.spilled_writes(table).is_none();
+        if !shard.spilled_writes().is_some_and(has_none) && self.unapplied_writes(table).is_none() {
+            return Err(self.fail(ColdWait::for_unapplied_writes().into()));
+        }
+        basalt_runtime::sometimes!("cold: a read sees deferred writes before they are applied");
+        self.observe(shard.store.intents_decided_at().expect("the writes have committed"));
+        Ok(())
     }
 
     /// Returns whether `table` is cold or has spilled writes, so that a read of it may need the
@@ -448,7 +489,7 @@ impl<'a> StoreReader<'a> {
             }
         }
         if shard.store.has_unapplied_writes_in(table.id, self.snapshot_ts) {
-            return Err(self.fail(ColdWait::for_unapplied_writes().into()));
+            self.check_unapplied_writes(shard, table.id)?;
         }
         match shard.store.table(table.id) {
             Some(known) if known.version == table.version => Ok(shard),
@@ -492,7 +533,9 @@ impl Reader for StoreReader<'_> {
         self.owner_of(table, bucket)?;
         let newest =
             self.overlay.and_then(|own| own.writes.get(table.id, bucket, key, Timestamp::MAX));
-        let written = match (newest, self.spilled_writes(table.id)) {
+        let spilled =
+            self.overlay.and_then(|own| own.writes.built_store()?.spilled_writes(table.id));
+        let written = match (newest, spilled) {
             (None, Some(spilled)) => {
                 let newest = spilled.newest_version(bucket, key, Timestamp::MAX);
                 let newest = newest.map_err(|wait| self.fail(wait.into()))?;
@@ -610,7 +653,8 @@ impl Reader for StoreReader<'_> {
                     shard.load.count_scanned_bucket();
                     let is_resumed = after.as_ref().is_some_and(|(b, _)| *b == bucket);
                     batch.position.buckets += usize::from(!is_resumed);
-                    let range = rest(resume.filter(|_| is_resumed));
+                    // A scan of files can stop at the start of a bucket.
+                    let range = rest(resume.filter(|key| is_resumed && !key.is_empty()));
                     batch.add_bucket(store, table, bucket, range)
                 })
             }
@@ -904,7 +948,7 @@ impl<'s> ScanBatch<'s, '_> {
         let backwards = self.position.backwards;
         let rows = store.scan(table, bucket, range, self.snapshot);
         let own = self.reader.own_store(table);
-        let own = own.map(|own| own.scan(table, bucket, range, self.reader.writes_ts()));
+        let own = own.map(|own| own.scan(table, bucket, range, self.reader.writes_ts(table)));
         let own = own.filter(|own| own.clone().next().is_some());
         if own.is_none() && !backwards {
             return self.add_stored(bucket, rows);
@@ -931,7 +975,7 @@ impl<'s> ScanBatch<'s, '_> {
             (bucket, key, if shard.ledger.owns(bucket) { seen } else { VisibleVersion::NONE })
         });
         let own = self.reader.own_store(table).filter(|own| own.bucket_count(table) > 0);
-        let at = self.reader.writes_ts();
+        let at = self.reader.writes_ts(table);
         let Some(own) = own else { return self.add_all(rows) };
         let own = own.scan_ordered(table, range, at, backwards, Fetch::Always);
         let own = own.map(|(bucket, key, seen)| (bucket, key, seen.into_overlay()));

@@ -193,6 +193,8 @@ struct DeferredProgress {
     /// rows.
     bytes_max: Option<u64>,
     is_held_back: bool,
+    /// The writes as their transaction has spilled them, if this leader has logged them.
+    spilled: Option<Box<Store>>,
 }
 
 /// The sizes of the leader's log entries that are not yet known to be committed.

@@ -41,8 +41,8 @@ use basalt_shard::txn::entry::DEFERRED_WRITES_SINCE;
 use basalt_shard::txn::receipts::Receipt;
 use basalt_shard::write_buffer::{WriteBuffer, statement_at};
 use basalt_shard::{ShardReplica, TURN_BYTES, TURN_ROWS};
-use basalt_storage::Store;
 use basalt_storage::cold::{SpilledRows, SpilledVersion};
+use basalt_storage::{DIRECTORY_INDEX, Store};
 use basalt_types::RowWrite;
 
 use super::history::HistoryScope;
@@ -431,6 +431,40 @@ impl<'a> LargeCommit<'a> {
                 }
             }
         }
+        if self.deferred.is_some() {
+            self.keep_spilled_writes(progress.id).await?;
+        }
+        Ok(())
+    }
+
+    /// Hands the spilled writes of the transaction `id` to the replica, so that readers need not wait
+    /// while the deferred ones are applied.
+    async fn keep_spilled_writes(&self, id: TransactionId) -> Result<(), LargeCommitError> {
+        {
+            let state = self.instance.borrow();
+            let buffer = state.transactions.writes_of(id).and_then(WriteBuffer::built_store);
+            let (buffer, shard) = buffer
+                .zip(state.replicas.shard.as_ref())
+                .ok_or(LargeCommitError::LeadershipLost)?;
+            // A scan in key order needs a directory of the spilled keys, which is built on demand.
+            for table in buffer.tables().filter(|table| shard.store.is_directory_used(table.id)) {
+                buffer.spilled_index(table.id, DIRECTORY_INDEX).ok();
+            }
+        }
+        // A running task has one more piece of work now, and any other must be started.
+        cold::spill::resume_idle(self.instance);
+        while self.instance.borrow().transactions.has_spill_task(id) {
+            wait::pause(self.instance).await;
+            self.next_turn().await?;
+        }
+        self.next_turn().await?;
+        let state = &mut *self.instance.borrow_mut();
+        let (transactions, shard) =
+            state.transactions_and_shard().map_err(LargeCommitError::Failed)?;
+        let buffer = transactions.writes_of(id).and_then(WriteBuffer::built_store);
+        let buffer = buffer.ok_or(LargeCommitError::LeadershipLost)?;
+        let spilled = buffer.copy_spilled_writes(|table| !shard.store.is_cold(table));
+        shard.keep_spilled_writes(spilled);
         Ok(())
     }
 

@@ -9,8 +9,10 @@
 //! ```text
 //!   log        I  W  W  W  …  W  D            I: intents    W: deferred writes    D: the decision
 //!   memory     ──────────────────┬─ apply W ─ free the replaced rows ─ apply W ─ … ─ resolve I
-//!   readers    see the old rows  │ wait, unless their snapshot precedes D        │ see the new rows
+//!   readers    see the old rows  │ see the spilled writes over the table         │ see the new rows
 //! ```
+//! Only the leader that has logged the writes has their [spilled](crate::cold::SpilledWrites) form. On
+//! any other replica, readers wait meanwhile, unless their snapshot precedes the decision.
 //!
 //! The intents keep other writers and bucket moves away from the tables, and they are what a
 //! rollback or a new leader acts on. Only committed entries are stored, so the hidden table is

@@ -150,6 +150,40 @@ fn readers_see_all_deferred_writes_or_none() {
 }
 
 #[test]
+fn readers_do_not_wait_for_deferred_writes() {
+    let mut world = loaded_replica_set(1).world;
+    let (reader, old_reader) = (ConnId(7), ConnId(8));
+    world.connect(0, reader);
+    world.connect(0, old_reader);
+    world.expect(0, reader, &[("select id from t order by id limit 1", "1")]);
+    // This snapshot retains the replaced rows, which holds the writes back.
+    world.expect(0, old_reader, &[("begin; select sum(v) from t", "SELECT")]);
+    let changes = "delete from t where id = 2; insert into t values (0, 5, '')";
+    let update =
+        format!("begin; {} {changes}; savepoint s; delete from t where id = 3;", updates());
+    run_until(&mut world, &format!("{update} rollback to s; commit"), |world| {
+        store(world, 0, |s| s.has_unapplied_writes())
+    });
+    for (query, expected) in [
+        ("select 'n', v, 'x' from t where id = 2399", "n1x"),
+        ("select 'n', count(*), 'x' from t where id in (0, 2, 3)", "n2x"),
+        ("select 'n', id, 'x' from t where v = 5", "n0x"),
+        ("select 'n', sum(id), 'x' from (select id from t order by id limit 3) first", "n4x"),
+    ] {
+        world.query(0, reader, query);
+        step_until(&mut world, |world| world.is_ready(0, reader));
+        assert!(world.received(0, reader, expected), "{query}: {:?}", world.response(0, reader));
+        assert!(store(&world, 0, |s| s.has_unapplied_writes()), "{query} has waited");
+    }
+    // A long scan can begin in the files and end in memory.
+    world.query(0, reader, "select 'n', sum(v), 'x' from t");
+    world.query(0, old_reader, "rollback");
+    step_until(&mut world, |world| world.is_ready(0, reader));
+    assert!(world.received(0, reader, "n2404x"));
+    check_clean(&mut world);
+}
+
+#[test]
 fn reader_that_retains_the_replaced_rows_loses_its_snapshot() {
     const READER: ConnId = ConnId(77);
     let sleeping =

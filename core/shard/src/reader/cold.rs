@@ -81,8 +81,9 @@ impl StoreReader<'_> {
         key: &[u8],
     ) -> SqlResult<Option<Bytes>> {
         if let Some(spilled) = self.spilled_writes(table)
-            && let Some(row) =
-                spilled.get(bucket, key, self.writes_ts()).map_err(|wait| self.fail(wait.into()))?
+            && let Some(row) = spilled
+                .get(bucket, key, self.writes_ts(table))
+                .map_err(|wait| self.fail(wait.into()))?
         {
             return Ok(row);
         }
@@ -289,7 +290,7 @@ impl<'c> ColdScan<'c> {
     }
 
     fn own_version(&self, table: TableId) -> OwnVersion {
-        OwnVersion { table, ts: self.reader.writes_ts() }
+        OwnVersion { table, ts: self.reader.writes_ts(table) }
     }
 
     fn own_writes(&self) -> Option<&'c Store> {
@@ -337,8 +338,9 @@ impl<'c> ColdScan<'c> {
 
     fn bucket(&self, bucket: BucketId, batch: &mut Batch<'_, '_>) -> Result<bool, ColdWait> {
         let (table, range, plan) = (self.request.table.id, self.rest_of(Some(bucket)), self.plan());
-        let own =
-            self.own_writes().map(|own| own.scan(table, bucket, range, self.reader.writes_ts()));
+        let own = self
+            .own_writes()
+            .map(|own| own.scan(table, bucket, range, self.reader.writes_ts(table)));
         let own = own.into_iter().flat_map(|own| in_direction(own, plan.is_backward));
         let own = own.filter(|(_, seen)| is_written(seen));
         let own = own.map(|(key, seen)| ColdEntry::of_row(bucket, key.to_key(), own_row(seen)));
@@ -419,7 +421,7 @@ impl<'c> ColdScan<'c> {
             None => Either::Right(stored),
         };
         let own = writes.filter(|own| own.bucket_count(table) > 0);
-        let own = own.map(|own| self.entries_in(own, index, self.reader.writes_ts()));
+        let own = own.map(|own| self.entries_in(own, index, self.reader.writes_ts(table)));
         let own = own.into_iter().flatten().filter(|(_, is_visible)| *is_visible);
         let own = own.map(|(mut entry, _)| {
             // A position in the buffer is not an index of the log.

@@ -365,6 +365,7 @@ impl ShardReplica {
             self.last_release = LogIndex(0);
             self.ledger.thaw();
         }
+        self.deferred.spilled = None;
         self.deferred.ended.take_if(|(index, _)| *index > keep);
         if !self.store.has_unapplied_writes() {
             self.promise_bytes(0);

@@ -8,6 +8,7 @@
 use basalt_base::{LogIndex, TableId};
 use basalt_consensus::raft::ProposeError;
 use basalt_runtime::{Now, WorkKind};
+use basalt_storage::Store;
 use basalt_types::RowWrite;
 use bytes::Bytes;
 
@@ -34,6 +35,20 @@ impl ShardReplica {
         self.intent_changes += history.changes_with(writes);
         self.store.announce_deferred_writes(index);
         Ok(index)
+    }
+
+    /// Lets readers find the deferred writes in `spilled`, a copy of their transaction's write buffer,
+    /// until they are applied or discarded. All of them must have been logged.
+    pub fn keep_spilled_writes(&mut self, spilled: Store) {
+        if self.store.has_deferred_writes() {
+            self.deferred.spilled = Some(Box::new(spilled));
+        }
+    }
+
+    /// Returns the argument of [`ShardReplica::keep_spilled_writes`], if it is still kept.
+    #[inline(always)]
+    pub fn spilled_writes(&self) -> Option<&Store> {
+        self.deferred.spilled.as_deref()
     }
 
     /// Returns the memory in bytes that other writes must leave for the deferred ones.

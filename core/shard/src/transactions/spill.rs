@@ -184,6 +184,11 @@ impl Transactions {
         Some((task, true))
     }
 
+    /// Returns whether the transaction `id` has a running task.
+    pub fn has_spill_task(&self, id: TransactionId) -> bool {
+        self.open.get(&id).is_some_and(|open| open.spill.task.strong_count() > 0)
+    }
+
     /// Returns the transactions that have spilled writes and no running task.
     pub fn with_idle_spills(&self) -> Vec<TransactionId> {
         let is_idle = |open: &OpenTransaction| {

@@ -249,6 +249,24 @@ impl Store {
         self.tables.values().any(|table| table.spilled.is_some())
     }
 
+    /// Returns a write buffer that has only the spilled writes of this one to the tables that
+    /// `is_wanted` accepts. It shares their files.
+    pub fn copy_spilled_writes(&self, is_wanted: impl Fn(TableId) -> bool) -> Store {
+        let mut copy = Store::with_work(self.work());
+        for table in self.tables.values().filter(|table| table.spilled.is_some()) {
+            let id = table.def().id;
+            if is_wanted(id) {
+                copy.create_table(table.def().clone());
+                copy.tables
+                    .get_mut(&id)
+                    .expect("it was created")
+                    .spilled
+                    .clone_from(&table.spilled);
+            }
+        }
+        copy
+    }
+
     /// Rolls back the spilled writes whose position is above `position`.
     pub fn undo_spilled_above(&mut self, position: LogIndex) {
         for table in self.tables.values_mut() {

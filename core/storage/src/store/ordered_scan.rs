@@ -54,6 +54,12 @@ impl Store {
         Either::Right(Some(Box::new(listed.merge_by(unlisted, precedes))).into_iter().flatten())
     }
 
+    /// Returns whether a scan has used the key directory of `table`.
+    pub fn is_directory_used(&self, table: TableId) -> bool {
+        let directory = self.tables.get(&table).and_then(Table::directory);
+        directory.is_some_and(|directory| directory.is_used.get())
+    }
+
     /// Returns whether [`Store::build_directories`] has work to do.
     pub fn wants_directories(&self) -> bool {
         !self.wanted_directories.borrow().is_empty()
