@@ -474,7 +474,7 @@ impl Draft {
         if self.incomplete_load.is_some() {
             return Err(SqlError::new(
                 SqlState::SerializationFailure,
-                "a COPY has been interrupted",
+                "the load of a table was interrupted",
             ));
         }
         self.conflict.as_ref().map_or(Ok(()), |(_, error)| Err(error.clone()))

@@ -86,6 +86,15 @@ impl Prepared {
         Some(packed)
     }
 
+    /// Returns whether the statement is an `INSERT` of the user that only adds rows and runs no user
+    /// code.
+    pub fn is_plain_insert(&self) -> bool {
+        matches!(&self.plan, Plan::Insert(insert) if matches!(insert.on_conflict, OnConflict::Error))
+            && self.procedural.is_none()
+            && !self.access.is_internal
+            && !self.has_modifying_cte()
+    }
+
     /// Returns whether the statement does nothing but read and write rows and advance sequences, so
     /// that it can run before the statements that precede it in a pipeline have been answered.
     pub fn may_run_ahead(&self) -> bool {

@@ -451,6 +451,13 @@ impl<E: Engine> Session<E> {
     pub(super) fn check_may_run(&mut self, prepared: &Prepared) -> SqlResult<()> {
         runner::check_changes_view(prepared)?;
         self.check_statement(prepared)?;
+        if matches!(prepared.plan, Plan::Insert(_))
+            && let Some(transaction) =
+                self.context.transaction.as_ref().filter(|own| own.has_draft())
+            && prepared.is_plain_insert()
+        {
+            transaction.allow_direct_load(self.retained_statements());
+        }
         if !matches!(prepared.plan, Plan::Ddl(..)) {
             return Ok(());
         }

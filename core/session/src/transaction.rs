@@ -135,6 +135,8 @@ pub struct Transaction {
     constraint_modes: RefCell<Vec<(u64, ConstraintModes)>>,
     /// The argument of [`Transaction::begin_copy`], while a `COPY FROM` is running.
     copy: Cell<Option<u64>>,
+    /// The number of completed statements at [`Transaction::allow_direct_load`], and its argument.
+    direct_load: Cell<Option<(u64, u64)>>,
     /// The number of the first statement that locked rows, if any.
     first_locking_statement: Cell<Option<u64>>,
     /// The replica set that executed the last completed statement, if there was only one.
@@ -253,6 +255,7 @@ impl Transaction {
             violated_keys: RefCell::default(),
             constraint_modes: RefCell::default(),
             copy: Cell::new(None),
+            direct_load: Cell::new(None),
             first_locking_statement: Cell::default(),
             last_executor: Cell::default(),
             clock: Cell::default(),
@@ -606,6 +609,7 @@ impl Transaction {
     pub fn roll_back_to(&self, done: u64) {
         assert!(done <= self.completed_statements.get(), "cannot roll back to a future statement");
         self.completed_statements.set(done);
+        self.direct_load.set(None);
         self.draft.borrow_mut().iter_mut().for_each(|draft| draft.roll_back_to(done));
         for part in self.participants.borrow_mut().values_mut() {
             part.statements
@@ -868,10 +872,21 @@ impl Transaction {
         self.copy.set(Some(retained));
     }
 
-    /// Returns whether the running `COPY` may store its rows irrevocably in storage that the statement
-    /// with the number `statement` has created.
-    pub fn may_load_since(&self, statement: u64) -> bool {
-        self.copy.get().is_some_and(|retained| statement > retained)
+    /// Lets the next statement load its rows directly, if it is a plain `INSERT`. `retained` is as for
+    /// [`Transaction::begin_copy`].
+    pub fn allow_direct_load(&self, retained: u64) {
+        self.direct_load.set(Some((self.completed_statements.get(), retained)));
+    }
+
+    /// Returns the number of statements after which `prepared`, the current statement, may store its
+    /// rows irrevocably in any new storage. Returns `None` if it may not do so at all.
+    pub fn direct_load_after(&self, prepared: &Prepared) -> Option<u64> {
+        if prepared.access.has_packed_rows {
+            return self.copy.get();
+        }
+        let (completed, retained) = self.direct_load.get()?;
+        (completed == self.completed_statements.get() && prepared.is_plain_insert())
+            .then_some(retained)
     }
 
     /// Returns whether any foreign key check waits for the end of the running `COPY`.

@@ -525,8 +525,13 @@ impl<E: Engine> Session<E> {
         }
     }
 
-    /// Returns the number of statements that precede the newest savepoint, or 0 if there is none.
-    pub(super) fn statements_before_savepoint(&self) -> u64 {
+    /// Returns the number of leading statements whose tables a savepoint or a cursor may need without
+    /// the rows of the next statement.
+    pub(super) fn retained_statements(&self) -> u64 {
+        let cursors = self.cursors();
+        if cursors.active_queries().chain(self.portals.active_queries()).next().is_some() {
+            return u64::MAX;
+        }
         let newest = self.block.as_ref().and_then(|block| block.savepoints.last());
         newest.map_or(0, |savepoint| savepoint.completed_statements)
     }

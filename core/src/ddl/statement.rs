@@ -55,9 +55,6 @@ use crate::wait::{self, unless_interrupted};
 /// `SET CONSTRAINTS`, also runs the checks that the statement's coordinator does not keep.
 pub async fn prepare_for(owners: Owners<'_>, prepared: &Prepared) -> SqlResult<()> {
     let mut tables: Vec<TableId> = prepared.access.tables().collect();
-    if !prepared.access.relations.writes.is_empty() && !prepared.access.has_packed_rows {
-        owners.with_draft(|draft, _| draft.note_buffered_writes(tables.iter().copied()))?;
-    }
     if prepared.access.effects.uses_sequences {
         // Which sequences it uses may be known only while it runs.
         owners.with_draft(|draft, ring| {

@@ -41,6 +41,9 @@ pub async fn fill(owners: Owners<'_>, block: WriteBlock) -> SqlResult<()> {
 
 /// Returns the part of `block` that each replica set owns.
 fn divide(map: &BucketMap, block: &WriteBlock) -> Vec<(GroupId, WriteBlock)> {
+    if let Some(only) = map.groups().first().filter(|_| map.groups().len() == 1) {
+        return vec![(*only, block.clone())];
+    }
     let writes = block.writes();
     let Some(first) = writes.first().map(|write| map.owners(write.bucket)) else {
         return Vec::new();

@@ -216,6 +216,18 @@ fn new_or_truncated_table_is_loaded_without_a_buffer() {
 }
 
 #[test]
+fn large_insert_is_loaded_directly_unless_a_routine_may_undo_it() {
+    let mut world = replica_sets(3);
+    let insert = "insert into t select g from generate_series(1, 1500) g";
+    let create = "begin; create table t as select g id from generate_series(1, 1500) g";
+    world.expect(0, A, &[(create, "SELECT 1500"), (insert, "INSERT 0 1500")]);
+    assert_eq!(buffered_rows(&world), 0);
+    let undone = format!("do $$ begin {insert}; raise 'undo'; exception when others then end $$");
+    world.expect(0, A, &[(&undone, "DO"), ("commit", "COMMIT"), (COUNT, "n3000x")]);
+    world.check_stores();
+}
+
+#[test]
 fn load_is_buffered_if_its_rows_must_be_undone_hidden_or_decoded() {
     let mut world = replica_sets(1);
     world.expect(0, A, &[(CREATE, "CREATE")]);

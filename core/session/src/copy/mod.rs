@@ -130,9 +130,7 @@ impl<E: Engine> Session<E> {
     async fn copy_in(&mut self, copy: &CopyIn) -> SqlResult<u64> {
         let encoding = self.copy_encoding(&copy.format)?;
         self.begin_implicit();
-        let has_cursor = self.cursors().active_queries().next().is_some()
-            || self.portals.active_queries().next().is_some();
-        let retained = if has_cursor { u64::MAX } else { self.statements_before_savepoint() };
+        let retained = self.retained_statements();
         self.context.transaction.iter().for_each(|transaction| transaction.begin_copy(retained));
         // With triggers, the batches count as one statement, which this one ends.
         let ending = format!("INSERT INTO {} SELECT WHERE false", copy.target);

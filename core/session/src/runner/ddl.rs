@@ -32,18 +32,32 @@ pub async fn finish_ddl(
     let context = frontend.context();
     context.routines.temporary.borrow_mut().register(prepared, context.transaction.is_some());
     if let Some(revoke) = revoke {
-        run_generated(frontend, None, revoke, &[], &[]).await?;
+        run_generated(frontend, None, Generated::plain(revoke), &[], &[]).await?;
     }
     for (owner, statement) in rebuilds {
-        run_generated(frontend, Some(*owner), statement, &[], &[]).await?;
+        run_generated(frontend, Some(*owner), Generated::plain(statement), &[], &[]).await?;
     }
     let Some(populate) = populate else { return Ok(tag) };
     if let Some(clear) = &populate.clear {
-        run_generated(frontend, populate.owner, clear, &[], &[]).await?;
+        run_generated(frontend, populate.owner, Generated::plain(clear), &[], &[]).await?;
     }
+    let insert = Generated { sql: &populate.insert, fills_new_table: populate.clear.is_none() };
     let Tag { rows, .. } =
-        run_generated(frontend, populate.owner, &populate.insert, &prepared.params, params).await?;
+        run_generated(frontend, populate.owner, insert, &prepared.params, params).await?;
     Ok(if populate.clear.is_some() { tag } else { Tag { command: "SELECT", rows } })
+}
+
+/// A statement that completes a schema change.
+struct Generated<'a> {
+    sql: &'a str,
+    /// Whether it inserts the rows of the table that the change has created.
+    fills_new_table: bool,
+}
+
+impl Generated<'_> {
+    fn plain(sql: &str) -> Generated<'_> {
+        Generated { sql, fills_new_table: false }
+    }
 }
 
 /// Runs generated `sql` in the caller's transaction as `owner`, or as the current user for `None`.
@@ -51,13 +65,20 @@ pub async fn finish_ddl(
 async fn run_generated(
     frontend: &mut impl Frontend,
     owner: Option<UserId>,
-    sql: &str,
+    Generated { sql, fills_new_table }: Generated<'_>,
     types: &[SqlType],
     params: &[Datum],
 ) -> SqlResult<Tag> {
     let saved = owner.map(|owner| become_owner(frontend, owner)).transpose()?;
     let result = async {
         let generated = frontend.plan(sql, types).await?;
+        if fills_new_table
+            && generated.is_plain_insert()
+            && let Some(transaction) = &frontend.context().transaction
+        {
+            // No savepoint or cursor lies between this statement and the creation of its table.
+            transaction.allow_direct_load(0);
+        }
         frontend.execute(&generated, params.get(..generated.params.len()).unwrap_or(params)).await
     }
     .await;

@@ -525,9 +525,9 @@ async fn attempt(
     statement.side_effects.has_sent_shares.set(true);
     // The writes of a direct load stay in the outcome until no retry is possible.
     let owners = Owners { instance, transaction, interrupt };
-    let is_direct = statement.prepared.access.has_packed_rows
-        && transaction.has_draft()
-        && boxed(|| direct_load::is_possible(owners, &outcome.writes)).await?;
+    let is_direct = transaction.has_draft()
+        && !outcome.writes.is_empty()
+        && boxed(|| direct_load::is_possible(owners, statement.prepared, &outcome.writes)).await?;
     let writes = if is_direct { Vec::new() } else { std::mem::take(&mut outcome.writes) };
     let (locks, orders) = (std::mem::take(&mut outcome.locks), std::mem::take(&mut outcome.orders));
     let shares = executor.divide(&cache, locks, writes, orders).await?;

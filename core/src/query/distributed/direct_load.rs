@@ -1,10 +1,11 @@
-//! Direct loads: the batches of a `COPY` into a table that is new or truncated in its transaction.
+//! Direct loads: a `COPY` or a large `INSERT` into a table that is new or truncated in its transaction.
 //!
-//! Such a batch is an ordinary `INSERT` until it has succeeded. Its writes then [fill](crate::txn::fill)
-//! the table's private storage instead of the transaction's buffer. They cannot be undone or hidden
-//! there, so the conditions resemble those of PostgreSQL's `COPY FREEZE`:
+//! The `INSERT`, or each batch of the `COPY`, is an ordinary statement until it has succeeded. Its
+//! writes then [fill](crate::txn::fill) the table's private storage instead of the transaction's buffer.
+//! They cannot be undone or hidden there, so the conditions resemble those of PostgreSQL's
+//! `COPY FREEZE`:
 //!
-//! - Every rollback of the batch also discards the storage: there is no later savepoint.
+//! - Every rollback of the statement also discards the storage: there is no later savepoint.
 //! - No cursor is open, because it must not see the rows.
 //! - The transaction has no fixed snapshot, which would lack them.
 //! - No statement has buffered writes to the table, which would hide the rows.
@@ -13,13 +14,14 @@
 use basalt_base::format::FormatVersion;
 use basalt_base::{SqlResult, TableId};
 use basalt_cluster::draft::Draft;
+use basalt_plan::Prepared;
 use basalt_shard::transactions::transaction_lost;
 use basalt_types::RowWrite;
 use basalt_types::write_block::WriteBlock;
 
 use crate::readiness;
 use crate::txn::fill::fill;
-use crate::txn::large_commit::entry_batch_len;
+use crate::txn::large_commit::{entry_batch_len, is_large};
 use crate::txn::table_owners::Owners;
 use crate::wait::{self, unless_interrupted};
 
@@ -31,15 +33,27 @@ fn by_table(writes: &[RowWrite]) -> impl Iterator<Item = &[RowWrite]> {
     writes.chunk_by(|a, b| a.table == b.table)
 }
 
-/// Returns whether the `writes` of a batch can be loaded directly. Otherwise records that their tables
+/// Returns whether the `writes` of `prepared` can be loaded directly. Otherwise records that their tables
 /// have buffered writes. The transaction must have a draft, and the tables must be installed.
-pub async fn is_possible(owners: Owners<'_>, writes: &[RowWrite]) -> SqlResult<bool> {
+pub async fn is_possible(
+    owners: Owners<'_>,
+    prepared: &Prepared,
+    writes: &[RowWrite],
+) -> SqlResult<bool> {
     let Owners { instance, transaction, interrupt } = owners;
     let tables: Vec<TableId> = by_table(writes).map(|of_table| of_table[0].table).collect();
-    let is_private = |draft: &Draft, table: &TableId| {
-        draft.private_since(*table).is_some_and(|since| transaction.may_load_since(since))
+    let (format, entry_rows) = {
+        let state = instance.borrow();
+        (state.replicas.cluster_format(), state.env.config.limits.entry_rows)
     };
-    let mut is_possible = instance.borrow().replicas.cluster_format() >= DIRECT_LOADS_SINCE
+    // A few rows would not repay a log entry of their own. The first batches of a `COPY` are small,
+    // but must not keep the later ones from being loaded.
+    let is_large = prepared.access.has_packed_rows || is_large(writes, entry_rows);
+    let retained = transaction.direct_load_after(prepared).filter(|_| is_large);
+    let is_private = |draft: &Draft, table: &TableId| {
+        draft.private_since(*table).zip(retained).is_some_and(|(since, retained)| since > retained)
+    };
+    let mut is_possible = format >= DIRECT_LOADS_SINCE
         && !transaction.has_global_snapshot()
         && owners.with_draft(|draft, _| tables.iter().all(|table| is_private(draft, table)))?;
     if is_possible {
@@ -58,7 +72,7 @@ pub async fn is_possible(owners: Owners<'_>, writes: &[RowWrite]) -> SqlResult<b
     Ok(is_possible)
 }
 
-/// Stores the `writes` of a batch that has succeeded, and for which that [`is_possible`].
+/// Stores the `writes` of a statement that has succeeded, and for which that [`is_possible`].
 ///
 /// # Errors
 /// As [`fill`]. The transaction can then commit only if it rolls back the storage.
