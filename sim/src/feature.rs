@@ -92,6 +92,7 @@ features! {
         Locks "locks" 6 [] "contended advisory locks, NOWAIT and SKIP LOCKED";
         Outbox "outbox" 5 [] "rows with transaction IDs, compared with pg_current_snapshot()";
         Expiry "expiry" 5 [] "rows that expire while they are renewed and referenced";
+        Loads "loads" 5 [] "a table that is truncated and loaded again while it is read";
         HotSpots "hot-spots" 5 [Sharded] "busy tenants that change, and buckets that move by load";
         Plugin "plugin" 7 [] "a plugin's procedures, routes and job during its upgrade";
     }
@@ -230,7 +231,8 @@ impl Feature {
             // copies in it.
             (
                 TierOutage,
-                Shared | Programs | Plugin | Feed | Outbox | Expiry | HotSpots | GlobalTables,
+                Shared | Programs | Plugin | Feed | Outbox | Expiry | Loads | HotSpots
+                | GlobalTables,
             ) => true,
             // These are sized for the latencies and timeouts of a dense run.
             (Paced, Timeouts | Stalls | Outage | QuorumLoss | Arbiter | Tiers) => true,

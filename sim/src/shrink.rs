@@ -33,6 +33,7 @@ const RUNTIME_FEATURES: &[Feature] = {
         Locks,
         Outbox,
         Expiry,
+        Loads,
         HotSpots,
         Keyless,
         GlobalIndex,

@@ -97,6 +97,7 @@ const REGRESSIONS: &[(&str, &[Feature])] = &[
     ("live copy: a helper writes a share of the changes", &[Feed, LiveCopy, Moves]),
     ("statement: forwarded result is streamed", &[Bank, Replicated, Failovers, Buggify]),
     ("governor: buckets move by load", &[HotSpots, Paced]),
+    ("copy: rows are loaded directly", &[Loads]),
     ("expiry: a row cannot be deleted", &[Expiry, Paced]),
     ("relay: envelope forwarded", &[Mixed, Permanent]),
     ("forwarded write: lost response is found in the log", &[Notifications, Failovers]),

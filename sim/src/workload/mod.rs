@@ -9,6 +9,7 @@
 //! - [`locks`]: clients that compete for advisory locks and row locks.
 //! - [`outbox`]: clients that compare rows with the snapshots of transaction IDs.
 //! - [`expiry`]: clients that renew rows while they expire.
+//! - [`loads`]: clients that read a table while it is loaded again.
 //! - [`hot_spots`]: clients whose load makes buckets move.
 //! - [`greedy`]: a client that asks for too much memory.
 //! - [`intruder`]: a client that guesses passwords.
@@ -29,6 +30,7 @@ pub mod greedy;
 mod history;
 pub mod hot_spots;
 pub mod intruder;
+pub mod loads;
 pub mod locks;
 mod multi_statement;
 mod notifications;

@@ -531,7 +531,8 @@ impl Session {
         request: &Request,
         timeout_ns: u64,
     ) -> Result<Result<Reply, Interruption>, Problem> {
-        let prepared = self.prepared.as_mut().and_then(|cache| cache.encode(&request.text));
+        let cache = self.prepared.as_mut().filter(|_| request.copy_data.is_none());
+        let prepared = cache.and_then(|cache| cache.encode(&request.text));
         let bytes = prepared.unwrap_or_else(|| wire::encode(request, self.uses_extended_protocol));
         self.act(ClientAction::Send(bytes.freeze()));
         let reply = match self.event(timeout_ns).await? {

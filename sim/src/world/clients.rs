@@ -8,8 +8,8 @@ use crate::plan::ClientPlan;
 use crate::plugin::clients as scripts;
 use crate::workload::operations::{self, Mailbox, Role};
 use crate::workload::{
-    Client, ClientAction, ClusterView, Input, Problem, expiry, greedy, hot_spots, intruder, locks,
-    operator, outbox, program, shared,
+    Client, ClientAction, ClusterView, Input, Problem, expiry, greedy, hot_spots, intruder, loads,
+    locks, operator, outbox, program, shared,
 };
 
 /// The time that a cluster gets to notice the loss of an instance and to replace the ring's leader.
@@ -41,6 +41,7 @@ impl World<'_> {
             .chain(outbox::installer(plan, rng()))
             .chain(expiry::installer(plan, rng()))
             .chain(hot_spots::installer(plan, rng()))
+            .chain(loads::installer(plan, rng()))
             .nth(self.endpoints.len());
         next.map(|client| self.add_endpoint(0, Some(client))).is_some()
     }
@@ -54,6 +55,7 @@ impl World<'_> {
         all.extend(locks::clients(plan, &root.fork("locks")));
         all.extend(outbox::clients(plan, &root.fork("outbox")));
         all.extend(hot_spots::clients(plan, &root.fork("hot-spots")));
+        all.extend(loads::clients(plan, &root.fork("loads")));
         all.extend(expiry::clients(plan, &root.fork("expiry")));
         for spec in plan.plugin.iter().chain(&plan.feed) {
             let rng = root.fork(&format!("script/{}", spec.plugin));
