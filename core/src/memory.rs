@@ -260,6 +260,21 @@ impl MemoryState {
         }
     }
 
+    /// Tells a replica how much memory its index builds may take beside the logs and the sessions.
+    pub fn limit_index_builds(&self, env: &Env, replicas: &mut Replicas) {
+        let is_building = replicas.shard.as_ref().is_some_and(ShardReplica::is_building_indexes);
+        let bytes_max = if is_building {
+            let current = self.usage(env, replicas);
+            let held = current.held - replicas.row_bytes();
+            MemoryUse { held, ..current }.available(MemoryDemand::Delete)
+        } else {
+            u64::MAX
+        };
+        if let Some(shard) = &mut replicas.shard {
+            shard.index_bytes_max = bytes_max;
+        }
+    }
+
     /// Returns whether a write was recently refused for lack of memory.
     pub fn is_under_pressure(&self, env: &Env) -> bool {
         env.now.mono < self.sample.pressure_until

@@ -151,6 +151,9 @@ pub struct ShardReplica {
     /// The bytes of the store above which log entries with rows wait, and index builds stop. Only
     /// the writes that this replica has admitted as the leader are exempt.
     pub row_bytes_max: u64,
+    /// The bytes of the store for which the instance's other uses of memory leave room. An index
+    /// build stops there, unless a log entry waits for it.
+    pub index_bytes_max: u64,
     /// Whether the last attempt to apply the log has stopped at `row_bytes_max`.
     is_out_of_memory: bool,
     /// Whether the rows of the snapshot at `applied` are still being loaded. The store is then
@@ -328,6 +331,7 @@ impl ShardReplica {
             snapshot_is_due: false,
             is_apply_paused: false,
             row_bytes_max: u64::MAX,
+            index_bytes_max: u64::MAX,
             is_out_of_memory: false,
             is_loading: false,
             budget: ApplyBudget::PER_TURN,

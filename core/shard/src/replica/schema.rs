@@ -32,6 +32,10 @@ use crate::index_build::IndexBuild;
 use crate::schema_change::{FENCED, SchemaChange, ShardDraft, StorageOp};
 use crate::txn::ShardEntry;
 
+/// The share of the memory for rows, in percent, up to which an index build runs while no log entry
+/// waits for it. The leader is likely to roll back an index that needs more.
+const TENTATIVE_PERCENT: u64 = 90;
+
 impl ShardReplica {
     /// Returns the drafts that have state on this replica set.
     pub fn drafts(&self) -> &BTreeMap<TransactionId, ShardDraft> {
@@ -380,7 +384,11 @@ impl ShardReplica {
             && self.leader_term.is_none()
             && basalt_runtime::buggify!("shard: a follower has no memory for an index");
         let bytes_max = if has_no_room { 0 } else { self.row_bytes_max };
-        self.index_builds.retain_mut(|build| !build.advance(&mut self.store, share, bytes_max));
+        let tentative_max = self.index_bytes_max.min(bytes_max / 100 * TENTATIVE_PERCENT);
+        self.index_builds.retain_mut(|build| {
+            let bytes_max = if build.is_awaited { bytes_max } else { tentative_max };
+            !build.advance(&mut self.store, share, bytes_max)
+        });
     }
 }
 
