@@ -70,9 +70,19 @@ pub struct VectorPosition {
     pub last: Option<Bytes>,
     /// The bits of the bound of that entry, an `f32`.
     pub last_bound: u32,
+    /// Whether the transaction has spilled writes to the table, whose entries are not searched.
+    pub is_incomplete: bool,
 }
 
-wire_struct!(VectorPosition { reads_own_writes, finished_chunks, start, end, last, last_bound });
+wire_struct!(VectorPosition {
+    reads_own_writes,
+    finished_chunks,
+    start,
+    end,
+    last,
+    last_bound,
+    is_incomplete,
+});
 
 /// Returns the encoding of a [`VectorSearch`] or a [`VectorPosition`].
 pub fn encode(value: &impl Wire) -> Vec<u8> {
@@ -249,7 +259,11 @@ impl<'p> NearestScan<'p> {
             || self.nearest.iter().map(|(_, row)| row.len()).sum::<usize>() > HELD_BYTES_MAX;
         if self.column.class.metric().is_some() {
             self.is_complete = self.position.done;
-            let chunks = 1 + VectorPosition::of(&self.position)?.finished_chunks as usize;
+            let at = VectorPosition::of(&self.position)?;
+            if at.is_incomplete {
+                return Ok(Progress::Abandoned);
+            }
+            let chunks = 1 + at.finished_chunks as usize;
             is_costly |= self.candidates > chunks * (CHUNK_CANDIDATES_MAX + 2 * self.wanted);
         } else if self.position.done {
             // A row that was not proposed has a lower similarity, and so a greater distance.

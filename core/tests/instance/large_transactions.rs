@@ -142,6 +142,25 @@ fn spilled_writes_are_read_in_every_way_and_rolled_back() {
 }
 
 #[test]
+fn vector_search_sees_spilled_writes() {
+    let mut session = small_replica_set(1);
+    session.expect("create extension vector; alter table t add at vector(2)", "ALTER TABLE");
+    session.expect("create index on t using hnsw (at vector_l2_ops)", "CREATE INDEX");
+    let place = |offset: u32| {
+        in_batches(ROWS, |first, last| {
+            format!("update t set at = array[id + {offset}, 1] where id between {first} and {last}")
+        })
+    };
+    session.expect(&format!("begin; {} commit", inserts(ROWS)), "COMMIT");
+    session.expect(&format!("begin; {} commit; analyze t", place(0)), "ANALYZE");
+    let search = "select id from t order by at <-> '[107,1]' limit 1";
+    session.expect(&format!("explain {search}"), "Index Scan");
+    session.run(&format!("begin; {}", place(100)));
+    assert_ne!(cold_paths(&session.world, 0), [""; 0]);
+    session.expect(search, "\n7\n");
+}
+
+#[test]
 fn readers_see_all_deferred_writes_or_none() {
     let mut session = loaded_replica_set(1);
     let update = format!("begin; {} commit", updates());

@@ -123,6 +123,11 @@ impl<'s> VectorScan<'s, '_> {
     ) -> SqlResult<usize> {
         let (search, mut at) =
             (decode::<VectorSearch>(&self.request.range.start)?, VectorPosition::of(position)?);
+        if self.reader.reads_files(self.request.table.id) {
+            at.is_incomplete = true;
+            position.after = Some((BucketId(0), encode(&at)));
+            return Ok(1);
+        }
         let estimator = Estimator::new(self.metric, &elements(self.column.1.ty, &search.vector));
         let limit = estimator.rank(f64::from_bits(search.cutoff));
         let mut page =
