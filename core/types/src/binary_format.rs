@@ -31,6 +31,9 @@ use super::{Array, Datum, Numeric, Record, SqlType, json, range_format};
 
 /// The version byte that starts a binary `jsonb` value. PostgreSQL defines no other version.
 pub const JSONB_VERSION: u8 = 1;
+/// The OIDs from this one on differ between databases, so the sender of an array may know the type of
+/// its elements by another OID.
+const FIXED_OIDS_END: u32 = 10_000;
 const NUMERIC_NEGATIVE: u16 = 0x4000;
 const NUMERIC_NAN: u16 = 0xC000;
 const NUMERIC_INFINITY: u16 = 0xD000;
@@ -629,9 +632,11 @@ fn decode_array(
 ) -> SqlResult<Datum> {
     let mut words = WordReader(bytes);
     let (dimensions, _has_nulls, oid) = (words.word()?, words.word()?, words.word()?);
-    let is_same = oid as u32 == element.info().oid;
-    let given = SqlType::from_oid(oid as u32).map(representation);
-    if !is_same && given != Some(representation(element)) {
+    let (given, wanted) = (oid as u32, element.info().oid);
+    if given != wanted
+        && given.max(wanted) < FIXED_OIDS_END
+        && SqlType::from_oid(given).map(representation) != Some(representation(element))
+    {
         return Err(SqlError::new(SqlState::DatatypeMismatch, "wrong element type"));
     }
     let dimensions = usize::try_from(dimensions).map_err(|_| wrong_length())?;
