@@ -91,7 +91,7 @@ pub use event_trigger_ast::{EventTriggerAction, EventTriggerStmt};
 pub use normalize::{normalize, query_id};
 pub use parameterize::{Parameterized, parameterize};
 pub use partition_clauses::{AttachAction, AttachStmt, BoundClause, PartitionClauses};
-pub use picodata::{Block, BlockStep, ForwardMode, ReadPreference, StepKind};
+pub use picodata::{Block, BlockStep, ForwardMode, ReadPreference, StepKind, translate_plugin_sql};
 pub use plugin_ast::{PluginAction, PluginSetting, PluginStmt};
 pub use policy_ast::{PolicyAction, PolicyClauses, PolicyStmt};
 pub use sentinels::CURRENT_OF;

@@ -24,7 +24,7 @@
 //! | `supervisor`, `modules` | starting, configuring and stopping this instance's services |
 //! | `admission` | the choice of a running service for a call |
 //! | `invoke`, `host_calls` | running plugin code on a fiber, and its requests |
-//! | `queries`, `tables`, `dialect`, `values` | SQL and typed access for plugin code |
+//! | `queries`, `tables`, `values` | SQL and typed access for plugin code |
 //! | `network` | outbound HTTP requests, and the TCP connections of services |
 //! | `procedure`, `http`, `rpc`, `metrics` | the ways in which services are called |
 //! | `remote_call` | a `CALL` from a tier that does not run the procedure's service |
@@ -43,7 +43,6 @@
 
 mod admission;
 mod definition;
-pub mod dialect;
 mod engine;
 mod host_calls;
 pub mod http;

@@ -18,7 +18,6 @@ use basalt_parser::split::lexemes;
 use basalt_session::SessionContext;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::dialect;
 
 const UP_MARKER: &str = "-- pico.UP";
 const DOWN_MARKER: &str = "-- pico.DOWN";
@@ -129,7 +128,7 @@ impl MigrationStatement {
         context: &BTreeMap<String, String>,
         is_postgresql: bool,
     ) -> SqlResult<String> {
-        let text = dialect::translate(&self.text, is_postgresql, false);
+        let text = basalt_parser::translate_plugin_sql(&self.text, is_postgresql, false);
         let all: Vec<&str> = lexemes(&text).collect();
         let (mut sql, mut rest) = (String::new(), &all[..]);
         while let [first, others @ ..] = rest {

@@ -13,7 +13,6 @@ use basalt_types::row::RowRef;
 use basalt_types::schema::ColumnIndex;
 use basalt_types::{Datum, SqlType};
 
-use crate::dialect;
 use crate::manager::PluginManager;
 use crate::state::{Module, PlannedStatement};
 use crate::values::{natural_type, to_datums, to_value};
@@ -57,7 +56,7 @@ fn prepare(
     sql: &str,
     params: &[Value],
 ) -> SqlResult<Arc<Prepared>> {
-    let text = dialect::translate(sql, module.is_postgresql, !params.is_empty());
+    let text = basalt_parser::translate_plugin_sql(sql, module.is_postgresql, !params.is_empty());
     if basalt_parser::split_statements(&text)?.next().is_none() {
         return Err(SqlError::new(SqlState::SyntaxError, "the plugin's statement is empty"));
     }

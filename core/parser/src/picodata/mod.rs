@@ -14,10 +14,11 @@
 //! | `DO` with `LET`, `RETURN QUERY` or parameters | a [`block`] |
 //!
 //! Whether a name such as `total` or `bucket_id` is Picodata's depends on the catalog, so the
-//! planner's `bind::picodata` decides that.
+//! planner's `bind::picodata` decides that. The SQL of plugins has [further rules](plugin_sql).
 
 mod block;
 mod options;
+mod plugin_sql;
 
 use std::ops::Range;
 
@@ -27,6 +28,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 pub use self::block::{Block, BlockStep, StepKind};
 pub use self::options::{ForwardMode, ReadPreference, StatementOptions};
+pub use self::plugin_sql::translate_plugin_sql;
 use crate::TOKEN_STEPS;
 use crate::ast::{Definition, FunctionStmt, Stmt};
 use crate::lexer::is_word;

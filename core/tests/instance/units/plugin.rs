@@ -1,7 +1,7 @@
 //! Tests of the SQL dialect, HTTP routes and migrations of plugins.
 
 mod dialect {
-    use basalt_plugin_runtime::dialect::translate;
+    use basalt_parser::translate_plugin_sql as translate;
 
     #[test]
     fn only_code_is_translated() {
