@@ -11,7 +11,7 @@ use std::time::Duration;
 use basalt_plugin::http::Response;
 use basalt_plugin::prelude::*;
 use basalt_plugin::transport::rpc::{self, RequestBuilder, RequestTarget, RouteBuilder};
-use basalt_plugin::{fiber, internal, worker};
+use basalt_plugin::{background, fiber, internal, worker};
 use basalt_shors::transport::{self, http as shors};
 use serde::{Deserialize, Serialize};
 
@@ -88,6 +88,15 @@ fn act(context: &PicoContext, action: &str) -> CallbackResult<String> {
             let is_missing = |id: Option<i64>| sql::query("SELECT ? IS NULL").bind(id).fetch();
             let results: [Vec<(bool,)>; 2] = [is_missing(None)?, is_missing(Some(1))?];
             format!("{results:?}")
+        }
+        "picodata" => {
+            let (service, timeout) = (context.make_service_id(), Duration::from_secs(1));
+            let wait = move |token: background::CancellationToken| while token.wait_timeout(timeout).is_err() {};
+            background::register_tagged_job(&service, wait, "waiting")?;
+            let canceled = background::cancel_jobs_by_tag(&service, "waiting", timeout)?;
+            tarantool::say_info!("canceled {} jobs", canceled.n_total);
+            let has_version = internal::picodata_version() == internal::server_version()?;
+            format!("{} {} {has_version}", canceled.n_total, canceled.n_timeouts)
         }
         "worker" => worker::run(|| "worked".to_owned())?,
         "instance" => internal::instance_info()?.name().to_owned(),
