@@ -18,7 +18,6 @@ use basalt_parser::split::lexemes;
 use basalt_session::SessionContext;
 use xxhash_rust::xxh3::xxh3_128;
 
-
 const UP_MARKER: &str = "-- pico.UP";
 const DOWN_MARKER: &str = "-- pico.DOWN";
 /// The lexemes that precede the name of a migration parameter.

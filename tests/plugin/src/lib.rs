@@ -91,7 +91,9 @@ fn act(context: &PicoContext, action: &str) -> CallbackResult<String> {
         }
         "picodata" => {
             let (service, timeout) = (context.make_service_id(), Duration::from_secs(1));
-            let wait = move |token: background::CancellationToken| while token.wait_timeout(timeout).is_err() {};
+            let wait = move |token: background::CancellationToken| {
+                while token.wait_timeout(timeout).is_err() {}
+            };
             background::register_tagged_job(&service, wait, "waiting")?;
             let canceled = background::cancel_jobs_by_tag(&service, "waiting", timeout)?;
             tarantool::say_info!("canceled {} jobs", canceled.n_total);
