@@ -1,9 +1,14 @@
 """Runs the generators that compare Basalt with PostgreSQL: briefly, and in full if optional."""
 
+import datetime
+import re
+import subprocess
+
 import pytest
 
 from tests.differential import places, schema_changes
 from tests.differential.sessions import TOPOLOGIES, basalt_urls, postgres_url
+from tests.harness.paths import simulator_binary
 
 pytestmark = pytest.mark.needs("initdb", "psql")
 
@@ -16,6 +21,26 @@ def in_full(*values):
 def postgres():
     with postgres_url() as url:
         yield url
+
+
+def compare_programs(postgres, first_seed, count):
+    seeds = f"{first_seed}..{first_seed + count}"
+    command = [simulator_binary(), "sql", "--seeds", seeds, "--postgres", postgres]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
+    totals = re.search(r"statements (\d+), of which failed (\d+)", result.stdout)
+    statements, failed = map(int, totals.groups())
+    # An accepted difference can end a program, and a statement that fails tests little.
+    assert statements > 200 * count and failed < 0.15 * statements, result.stdout
+
+
+def test_programs_have_the_results_of_postgresql(postgres):
+    compare_programs(postgres, 1, 20)
+
+
+@pytest.mark.optional
+def test_new_programs_have_the_results_of_postgresql(postgres):
+    compare_programs(postgres, datetime.date.today().toordinal() * 1000, 600)
 
 
 @pytest.mark.parametrize(
