@@ -169,8 +169,11 @@ impl Servers {
             let script = format!(
                 "-- {deployment}\n{script}{request}\n-- {oracle}: {expected}\n-- Basalt: {actual}\n"
             );
-            let symptom =
-                summary::shape(&format!("{oracle}: {}; Basalt: {}", results[0], results[1]));
+            let [first, second] = &results;
+            let symptom = summary::shape(&match request.purpose {
+                Purpose::Statement(kind) if first == second => format!("{first} of {}", kind.name()),
+                _ => format!("{oracle}: {first}; Basalt: {second}"),
+            });
             outcome.mismatch = Some(Mismatch { symptom, script, transaction });
             break;
         }

@@ -34,7 +34,7 @@ const PORTABLE: [&str; 13] = [
     "select k.conname, k.contype, k.convalidated, k.condeferred, k.confupdtype, k.confdeltype, \
      nullif(k.conrelid, 0)::regclass::text, nullif(k.confrelid, 0)::regclass::text as parent \
      from pg_constraint k join pg_namespace n on n.oid = k.connamespace \
-     where starts_with(n.nspname, 'app_') and k.conparentid = 0",
+     where starts_with(n.nspname, 'app_') and (k.conparentid = 0 or k.contype = 't')",
     "select c.relname, i.indrelid::regclass::text, i.indisunique, i.indisprimary, i.indisvalid, \
      i.indnatts, i.indpred is not null as is_partial from {relations} \
      join pg_index i on i.indexrelid = c.oid",
