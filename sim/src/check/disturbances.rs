@@ -159,22 +159,6 @@ impl Disturbances {
         periods.filter(|period| period.from_ns <= until_ns).map(|period| period.until_ns).max()
     }
 
-    pub fn dump(&self, hosts: &[u16], until_ns: u64) -> Vec<(&'static str, u64, u64)> {
-        let touches = self
-            .touches
-            .iter()
-            .filter(|(_, host)| hosts.contains(host))
-            .map(|(period, _)| ("touch", *period));
-        let faults = self
-            .active_faults
-            .iter()
-            .filter(|(_, fault, leader)| may_affect(fault, *leader, hosts));
-        let all = touches.chain(faults.map(|(period, fault, _)| (fault.kind.name(), *period)));
-        all.filter(|(_, period)| period.from_ns <= until_ns)
-            .map(|(name, period)| (name, period.from_ns, period.until_ns))
-            .collect()
-    }
-
     /// Returns whether a fault of one of `kinds` has struck one of `hosts` by `until_ns`.
     pub fn has_struck(&self, kinds: &[FaultKind], hosts: &[u16], until_ns: u64) -> bool {
         self.active_faults.iter().any(|(period, fault, leader)| {

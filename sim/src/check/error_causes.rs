@@ -145,40 +145,7 @@ impl ErrorCauses {
     /// Checks that every error and unknown outcome has a cause, and counts the causes.
     pub fn check(&self) -> Result<(), String> {
         let faults = self.fault_periods();
-        if std::env::var_os("BASALT_SIM_CAUSES").is_some() {
-            for (at, request) in self.requests.iter().enumerate() {
-                if request.error.is_none() && at % 8 != 0 {
-                    continue;
-                }
-                let error = request.error.as_deref().unwrap_or("40001 invented");
-                let own: Vec<_> = self
-                    .requests
-                    .iter()
-                    .filter(|other| {
-                        is_same_transaction(request, other) && other.until_ns <= request.until_ns
-                    })
-                    .collect();
-                let others: Vec<_> = self
-                    .concurrent(request, RELEASE_NS, &faults)
-                    .filter(|other| other.workload == request.workload)
-                    .collect();
-                let near = [false, true].map(|slow| {
-                    self.disturbances.dump(&self.participants(request, slow), request.until_ns)
-                });
-                let line = serde_json::json!({
-                    "w": request.workload.name(), "op": format!("{:?}", request.op), "read": request.op.map(|op| op.is_read()),
-                    "text": request.text.chars().take(90).collect::<String>(), "error": request.error,
-                    "from": request.from_ns, "until": request.until_ns, "answered": request.last_answered_ns,
-                    "own": own.iter().map(|other| (other.text.chars().take(45).collect::<String>(), other.until_ns)).collect::<Vec<_>>(),
-                    "others": others.len(), "near": near, "latency": self.latency_ns, "sets": self.has_several_sets,
-                    "timeouts": self.timeouts.map(|of| (of.leader_wait_ms, of.in_doubt_ms)),
-                    "cause": format!("{:?}", self.cause_of(request, error, &faults)),
-                    "ddl": self.overlaps_schema_change(request, &faults), "buggify": self.buggify,
-                    "interrupted": self.is_interrupted(request, &faults),
-                });
-                eprintln!("{line}");
-            }
-        }
+        self.offer_invented_errors(&faults);
         for request in &self.requests {
             let RequestRecord { client, error: Some(error), .. } = request else { continue };
             let Some(cause) = self.cause_of(request, error, &faults) else {

@@ -171,7 +171,9 @@ impl Servers {
             );
             let [first, second] = &results;
             let symptom = summary::shape(&match request.purpose {
-                Purpose::Statement(kind) if first == second => format!("{first} of {}", kind.name()),
+                Purpose::Statement(kind) if first == second => {
+                    format!("{first} of {}", kind.name())
+                }
                 _ => format!("{oracle}: {first}; Basalt: {second}"),
             });
             outcome.mismatch = Some(Mismatch { symptom, script, transaction });
