@@ -644,7 +644,7 @@ fn print_summary(summary: &SweepSummary, gaps: &[String]) {
     for gap in gaps {
         print_line!("{gap}");
     }
-    for line in summary.waiver_lines() {
+    for line in [summary.waiver_lines(), summary.excuse_lines()].concat() {
         print_line!("{line}");
     }
     for (workload, percent) in summary.success_rates.percentages() {

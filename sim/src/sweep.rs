@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use basalt_core::base::limits::STACK_BYTES;
 
-use crate::check::{Check, Failure, SuccessRates, Waiver};
+use crate::check::{Check, Failure, INVENTED, OFFERS, SuccessRates, Waiver};
 use crate::determinism::{ChildCommand, compare};
 use crate::faults::{FaultCounts, FaultKind};
 use crate::feature::Features;
@@ -89,6 +89,20 @@ impl SweepSummary {
             format!("{:<56} {uses:>7} times, in {} seeds", waiver.mark(), self.runs_using(waiver))
         };
         Waiver::ALL.into_iter().map(line).collect()
+    }
+
+    /// Returns a line for each invented error, with the share of the requests for which the checks
+    /// would have accepted it.
+    pub fn excuse_lines(&self) -> Vec<String> {
+        let count = |mark: &str| self.marks.get(mark).copied().unwrap_or(0) as f64;
+        let line = |(error, marks): (&str, [&str; 2])| {
+            let [calm, faulty] =
+                [0, 1].map(|at| 100.0 * count(marks[at]) / count(OFFERS[at]).max(1.0));
+            format!(
+                "excused: {faulty:>5.1}% with faults, {calm:>5.1}% without: an invented {error}"
+            )
+        };
+        INVENTED.into_iter().map(line).collect()
     }
 
     fn runs_using(&self, waiver: Waiver) -> u64 {

@@ -17,7 +17,8 @@
 //! | a concurrent write to the named row, or else to the same table | 40001 and 40P01, if the operation can conflict |
 //! | a concurrent write that may have been flushed | a 40001 that says so |
 //! | a timeout that the operation outlasted | the errors of that timeout, in plans with faults |
-//! | a low resource limit or a cancellation | their own errors |
+//! | a low resource limit | its own errors |
+//! | a concurrent cancellation, or a statement timeout that the operation outlasted | 57014, which nothing else explains |
 //!
 //! The participants of a request are the instance that received it, the instances that this one has
 //! called during the transaction, directly or indirectly, and their replicas. A request that has
@@ -28,11 +29,16 @@
 //! failed `COMMIT` must name a row unless buckets have moved. Faults of wall clocks explain
 //! nothing. The requests of all workloads are judged by the same rules.
 //!
+//! A query cannot have an unknown outcome, and a `READ ONLY` transaction cannot conflict with a write.
+//! To show how much these rules still accept, each run also [invents](INVENTED) errors for some of its
+//! successful requests, and counts those that would have been excused.
+//!
 //! Errors that depend on the rows or the schema are accepted, because other checks verify them.
 
 use std::collections::BTreeSet;
 
 use basalt_core::base::{GroupId, SqlError};
+use basalt_core::runtime::probe;
 
 use super::conflict_evidence::named_row;
 use super::disturbances::{Disturbances, GRACE_NS, Period};
@@ -71,6 +77,30 @@ const UNKNOWN_GRACE_NS: u64 = 500_000_000;
 const RELEASE_NS: u64 = 500_000_000;
 const RELEASE_HOPS: u64 = 20;
 
+/// The start of the message of a statement that was canceled or has timed out.
+const CANCELED: &str = "57014 canceling statement";
+
+/// One in this many requests is offered the [`INVENTED`] errors.
+const INVENTION_INTERVAL: usize = 16;
+/// The coverage marks that count these requests, in runs without and with faults.
+pub const OFFERS: [&str; 2] = ["invented: offers without faults", "invented: offers with faults"];
+
+macro_rules! invented {
+    ($($error:literal,)*) => {
+        [$(($error, [concat!("invented, calm: ", $error), concat!("invented: ", $error)]),)*]
+    };
+}
+
+/// Errors without any cause. Each has the coverage marks that count how often it is excused all the
+/// same, in runs without and with faults.
+pub const INVENTED: [(&str, [&str; 2]); 5] = invented![
+    "40001 data that it read was changed by another transaction",
+    "40P01 deadlock detected",
+    "57014 canceling statement due to user request",
+    "57P03 could not reach a leader of replica set 1",
+    "08007 outcome of the transaction is unknown",
+];
+
 /// The properties of a run that determine which errors are legitimate.
 #[derive(Clone, Debug, Default)]
 pub struct ErrorCauses {
@@ -81,6 +111,8 @@ pub struct ErrorCauses {
     tight_limit: Option<TightLimit>,
     /// Whether statements can be canceled or time out, and sessions can be terminated.
     is_interrupted: bool,
+    /// The statement timeout of the clients with fixed operations, if they set one.
+    statement_timeout_ms: Option<u64>,
     /// Whether `buggify!` is enabled, which can abort transactions early, among other things.
     buggify: bool,
     has_several_sets: bool,
@@ -127,6 +159,7 @@ impl ErrorCauses {
             timeouts: (!plan.faults.is_empty()).then(|| ServerTimeouts::of(&plan.limits)),
             tight_limit: options.tight_limit,
             is_interrupted: options.may_be_canceled || options.timeout_ms.is_some(),
+            statement_timeout_ms: options.timeout_ms,
             buggify: plan.has(Feature::Buggify),
             has_several_sets: plan.topology.has_several_sets(),
             has_impatient_moves: plan.has(Feature::ImpatientMoves),
@@ -158,6 +191,21 @@ impl ErrorCauses {
             cause.record();
         }
         Ok(())
+    }
+
+    /// Counts the [`INVENTED`] errors that would have been excused for successful requests.
+    fn offer_invented_errors(&self, faults: &[Period]) {
+        let has_faults = usize::from(self.timeouts.is_some());
+        let sample = self.requests.iter().step_by(INVENTION_INTERVAL);
+        for request in sample.filter(|request| request.error.is_none()) {
+            probe::reached(OFFERS[has_faults]);
+            for (error, marks) in INVENTED {
+                let failed = RequestRecord { error: Some(error.to_owned()), ..request.clone() };
+                if self.cause_of(&failed, error, faults).is_some() {
+                    probe::reached(marks[has_faults]);
+                }
+            }
+        }
     }
 
     /// Returns `history` without the catalog lookups that ran during a fault, because a partitioned
@@ -297,6 +345,34 @@ impl ErrorCauses {
         }
     }
 
+    /// Returns whether a client may have canceled `request`, or it has outlasted its own timeout.
+    fn is_canceled(&self, request: &RequestRecord, faults: &[Period]) -> bool {
+        let cancels = |other: &RequestRecord| {
+            matches!(other.op, Some(Op::Cancel { .. })) || other.text.contains("pg_cancel_backend")
+        };
+        let sets_timeout = |own: &RequestRecord| {
+            own.client == request.client && own.text.contains("statement_timeout")
+        };
+        // The clock of an instance can be fast, or jump.
+        let lasted_ms = (request.until_ns - request.from_ns) / 1_000_000;
+        let has_expired = |timeout_ms: u64| {
+            2 * lasted_ms >= timeout_ms
+                || self.disturbances.has_struck(&[FaultKind::MonoJump], &[request.node], u64::MAX)
+        };
+        self.concurrent(request, GRACE_NS, faults).any(cancels)
+            || request.op.is_some() && self.statement_timeout_ms.is_some_and(has_expired)
+            || request.op.is_none() && self.requests.iter().any(sets_timeout)
+    }
+
+    /// Returns whether `request` belongs to a block that was declared `READ ONLY`.
+    fn is_read_only(&self, request: &RequestRecord) -> bool {
+        self.requests.iter().any(|own| {
+            is_same_transaction(request, own)
+                && own.text.starts_with("begin")
+                && own.text.ends_with("read only")
+        })
+    }
+
     /// Returns the most specific cause of the `error` of `request`, or `None` if it has none.
     fn cause_of(&self, request: &RequestRecord, error: &str, faults: &[Period]) -> Option<Waiver> {
         let (code, during) = (error.split(' ').next().unwrap_or_default(), request_period(request));
@@ -314,6 +390,10 @@ impl ErrorCauses {
                     && self.disturbances.cold_damage_ns.is_some_and(|at| at <= during.until_ns)
             }
             _ if error.ends_with(DEGRADED) => self.has_redundant_writes && is_disturbed,
+            _ if error.starts_with(CANCELED) => {
+                return self.is_canceled(request, faults).then_some(Waiver::Interruption);
+            }
+            "08007" if request.op.is_some_and(is_query) || self.is_read_only(request) => false,
             "53100" => has_struck(&[FaultKind::DiskFull]),
             "58030" if error.contains(STORE_FAILURE) => true,
             // The job then runs the task itself, and must still succeed.
@@ -389,7 +469,7 @@ impl ErrorCauses {
         // A snapshot that was taken while any schema change was committing can neither be kept nor
         // outlive a conflict. The workers of subscriptions change the catalog without any client's request.
         let has_lost_snapshot = || {
-            (overlaps_write && named_row(error).is_some()
+            (overlaps_write && (named_row(error).is_some() || self.is_read_only(request))
                 || error.contains("while a schema change was committing"))
                 && (self.concurrent(request, GRACE_NS, faults).any(is_ddl)
                     || self.disturbances.has_catalog_changed(during))
@@ -403,7 +483,9 @@ impl ErrorCauses {
                     && !migrations().any(|of| of.overlaps(during))
             }
         };
+        let is_read_only = self.is_read_only(request);
         if overlaps_write
+            && !is_read_only
             && !is_misrouted
             && !lacks_evidence
             && request.op.is_none_or(|op| self.can_conflict(request, op, faults))
@@ -467,6 +549,11 @@ fn may_write_row(op: Op, table: &str, key: u64) -> bool {
         }),
         _ => true,
     }
+}
+
+/// Returns whether `op` is a single query, which has nothing to commit.
+fn is_query(op: Op) -> bool {
+    matches!(op, Op::Read { .. } | Op::StaleRead { .. } | Op::BankRead | Op::BulkRead)
 }
 
 fn writes_or_locks(op: Op) -> bool {
@@ -637,6 +724,21 @@ mod tests {
         assert!(!accepts(&causes, &[unknown(20, "08007 unknown")]));
         assert!(accepts(&causes, &[done(5, WRITE), unknown(20, "connection closed")]));
         assert!(!accepts(&causes, &[done(19, WRITE), unknown(20, "connection closed")]));
+    }
+
+    #[test]
+    fn fault_explains_neither_a_cancellation_nor_the_unknown_outcome_of_a_query() {
+        let (mut causes, cancel) = (after_fault_at(10), Op::Cancel { part: 0, ends: false });
+        let canceled = || failed(10, WRITE, CANCELED);
+        assert!(!accepts(&causes, &[canceled()]));
+        assert!(accepts(&causes, &[done(10, cancel), canceled()]));
+        assert!(!accepts(&causes, &[done(1, cancel), canceled()]));
+        causes.statement_timeout_ms = Some(500);
+        assert!(!accepts(&causes, &[canceled()]));
+        causes.statement_timeout_ms = Some(1);
+        assert!(accepts(&causes, &[canceled()]));
+        assert!(accepts(&causes, &[failed(10, WRITE, "08007")]));
+        assert!(!accepts(&causes, &[failed(10, Op::BankRead, "08007")]));
     }
 
     #[test]

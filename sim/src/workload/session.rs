@@ -575,12 +575,17 @@ impl Session {
 
     /// Sends `request`, which must be safe to repeat, until it succeeds, and returns the reply.
     ///
-    /// All errors are retried, because an earlier attempt can still be creating the same object.
+    /// Other errors than transient ones are retried too, because an earlier attempt can still be
+    /// creating the same object. An internal error, a syntax error or a data exception is final.
     pub async fn require(&mut self, request: &Request) -> Result<Reply, Problem> {
+        let is_final = |state: &str| ["XX", "42601", "22"].iter().any(|of| state.starts_with(of));
         let mut retries = Retries::default();
         loop {
             match self.insist(request.clone()).await? {
                 reply if reply.error.is_none() => return Ok(reply),
+                reply if reply.sqlstate().is_some_and(is_final) => {
+                    return Err(Problem::Wrong(format!("{request} returned {reply}")));
+                }
                 reply => self.back_off(&mut retries, &format!("{request} with: {reply}")).await?,
             }
         }
