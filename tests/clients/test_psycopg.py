@@ -447,3 +447,15 @@ def test_parameter_declared_with_a_user_defined_type(connection, binary):
         assert to_json("spots[]", b"{(7)}", False) == b'[{"x":7}]'
     finally:
         connection.execute("DROP TYPE shade, spot; DROP TABLE spots")
+
+
+def test_block_of_picodata_takes_parameters_and_returns_rows(connection):
+    block = """DO $$ BEGIN
+        LET next = (SELECT $1 + 1);
+        IF $2 = 'twice' THEN RETURN QUERY SELECT next AS n; END IF;
+        RETURN QUERY SELECT next * 5000000000;
+    END $$"""
+    with psycopg.RawCursor(connection) as cursor:
+        for values, rows in [((1, "twice"), [(2,), (10**10,)]), ((3, "once"), [(2 * 10**10,)])]:
+            assert cursor.execute(block, values, prepare=True, binary=True).fetchall() == rows
+            assert [column.name for column in cursor.description] == ["n"]
