@@ -213,24 +213,49 @@ def test_backups_of_all_releases_are_restored(releases):
             assert answers(target.live()) == expected
 
 
+def prepare_history(version, scratch, target):
+    """Unpacks the incremental backup of `version`, and returns its answers once `target` has it."""
+    with tarfile.open(FORMATS / version / "history.tar.xz") as tar:
+        tar.extractall(scratch)
+    expected = json.loads((FORMATS / version / "history.json").read_text())
+    # Release 0.1 had no homes. Its tables stay sharded, which `reloptions` would now mention.
+    if version == "1":
+        target.live().admin("ALTER SYSTEM SET default_placement = sharded;\n")
+        # It also omitted constraint triggers from `pg_constraint`.
+        (query,) = (of for of in expected if "conrelid = 'shop.booking'" in of)
+        expected[query] = sorted([*expected[query], "TRIGGER DEFERRABLE"])
+        # And it printed conditions and bodies as they were written, without parentheses.
+        operators = r"new\.room > 2|(?<=RETURN )2 \* n|booking\.id = booked"
+        expected = json.loads(re.sub(operators, r"(\g<0>)", json.dumps(expected)))
+    return expected
+
+
 @pytest.mark.usefixtures("releases")
 @pytest.mark.parametrize("version", sorted(path.name for path in FORMATS.iterdir()))
 def test_incremental_backup_is_restored(version, tmp_path):
-    with tarfile.open(FORMATS / version / "history.tar.xz") as tar:
-        tar.extractall(tmp_path)
-    expected = json.loads((FORMATS / version / "history.json").read_text())
     with empty_cluster() as target:
-        # Release 0.1 had no homes. Its tables stay sharded, which `reloptions` would now mention.
-        if version == "1":
-            target.live().admin("ALTER SYSTEM SET default_placement = sharded;\n")
-            # It also omitted constraint triggers from `pg_constraint`.
-            (query,) = (of for of in expected if "conrelid = 'shop.booking'" in of)
-            expected[query] = sorted([*expected[query], "TRIGGER DEFERRABLE"])
-            # And it printed conditions and bodies as they were written, without parentheses.
-            operators = r"new\.room > 2|(?<=RETURN )2 \* n|booking\.id = booked"
-            expected = json.loads(re.sub(operators, r"(\g<0>)", json.dumps(expected)))
+        expected = prepare_history(version, tmp_path, target)
         basalt("restore", "--from", tmp_path / "history", *sockets(target))
         assert history_answers(target.live()) == expected
+
+
+@pytest.mark.usefixtures("releases")
+@pytest.mark.parametrize("version", sorted(path.name for path in FORMATS.iterdir()))
+def test_databases_of_an_incremental_backup_are_restored_one_by_one(version, tmp_path):
+    with Cluster(1) as target:
+        make_superuser(target)
+        expected = prepare_history(version, tmp_path, target)
+        with psycopg.connect(target.live().url(), dbname="postgres", autocommit=True) as db:
+            db.execute("CREATE TABLE own AS SELECT 1 AS id")
+            db.execute("CREATE ROLE clerk; CREATE ROLE plugin_testbed; CREATE ROLE auditor")
+            db.execute("ALTER ROLE clerk SET work_mem = '5MB'")
+            db.execute("DROP DATABASE basalt WITH (FORCE)")
+        for name in ("basalt", "annex"):
+            basalt("restore", "--from", tmp_path / "history", "--database", name, *sockets(target))
+        found = history_answers(target.live())
+    # Roles and plugins belong to the cluster.
+    shared = [query for query in expected if "pg_authid" in query or "_pico_" in query]
+    assert found | dict.fromkeys(shared) == expected | dict.fromkeys(shared)
 
 
 def test_data_directory_of_release_0_1_is_refused_unchanged(releases, tmp_path):
