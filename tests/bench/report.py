@@ -69,6 +69,7 @@ SECTIONS = {
     "search": Section("search", "--documents 1000 --queries 200"),
     "cold": Section("cold", "--rows 10000 --seconds 1", ("PostgreSQL", "RocksDB")),
     "backup": Section("backup", "--rows 10000"),
+    "live-copy": Section("live_copy", "--rows 10000 --replica-sets 2", ()),
     "large": Section(
         "large --memory-gb 1.2 --cold-gb 6", "--memory-gb 0.01 --cold-gb 0.01 --deferral 0", ()
     ),
