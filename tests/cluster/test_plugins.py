@@ -291,7 +291,7 @@ def test_handlers(enabled):
     url = f"http://127.0.0.1:{second.http}/testbed/label"
     assert http(first, f"/testbed/fetch?url={url}") == (200, "first")
     assert first.value("CALL testbed.act('worker', NULL)") == "worked"
-    assert first.value("CALL testbed.act('picodata', NULL)") == "1 0 true"
+    assert first.value("CALL testbed.act('version', NULL)") == "true"
     assert first.value("CALL testbed.act('optional', NULL)") == "[[(true,)], [(false,)]]"
     refused(first, "SET statement_timeout = 50; CALL testbed.act('sleep', NULL)", "57014")
     refused(first, "CALL testbed.act('rpc', NULL)", "25001")

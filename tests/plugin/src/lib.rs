@@ -89,16 +89,9 @@ fn act(context: &PicoContext, action: &str) -> CallbackResult<String> {
             let results: [Vec<(bool,)>; 2] = [is_missing(None)?, is_missing(Some(1))?];
             format!("{results:?}")
         }
-        "picodata" => {
-            let (service, timeout) = (context.make_service_id(), Duration::from_secs(1));
-            let wait = move |token: background::CancellationToken| {
-                while token.wait_timeout(timeout).is_err() {}
-            };
-            background::register_tagged_job(&service, wait, "waiting")?;
-            let canceled = background::cancel_jobs_by_tag(&service, "waiting", timeout)?;
-            tarantool::say_info!("canceled {} jobs", canceled.n_total);
-            let has_version = internal::picodata_version() == internal::server_version()?;
-            format!("{} {} {has_version}", canceled.n_total, canceled.n_timeouts)
+        "version" => {
+            tarantool::say_info!("the interface has version {}", internal::rpc_version());
+            (internal::picodata_version() == internal::server_version()?).to_string()
         }
         "worker" => worker::run(|| "worked".to_owned())?,
         "instance" => internal::instance_info()?.name().to_owned(),
@@ -192,7 +185,11 @@ impl Testbed {
             }
             sender.close();
         })?;
-        context.register_job(move |_| {
+        let service = context.make_service_id();
+        background::register_tagged_job(&service, |_| unreachable!("it is canceled"), "unused")?;
+        let canceled = background::cancel_jobs_by_tag(&service, "unused", Duration::ZERO)?;
+        assert_eq!((canceled.n_total, canceled.n_timeouts), (1, 0));
+        background::register_job(&service, move |_| {
             while channel.recv().is_some() {
                 *counted.lock() += 1;
             }
