@@ -65,10 +65,6 @@ impl StoreReader<'_> {
         if let Some(&[column]) = def.map(|def| def.inverted_columns(request.table)).as_deref()
             && let Some(metric) = column.1.class.metric()
         {
-            // The posting lists of a vector index cover only the rows in memory.
-            if self.unapplied_writes(request.table.id).is_some() {
-                return Err(self.fail(ColdWait::for_unapplied_writes().into()));
-            }
             let scan = VectorScan { reader: self, shard, request, index, column, metric };
             return scan.run(position, rows);
         }
