@@ -21,6 +21,7 @@ RECORDED = pathlib.Path(__file__).with_name("instructions.json")
 # Leaves room for other compilers and C libraries, and for timers that fire during a workload.
 TOLERANCE = 1.3
 ROWS = 2_500
+LOADED_ROWS = 10_000
 STATEMENTS = 20
 
 
@@ -33,6 +34,22 @@ def copy_from(db):
 def copy_to(db):
     with db.cursor().copy("COPY t TO STDOUT") as copy:
         return sum(1 for _ in copy)
+
+
+def load(db):
+    with db.transaction():
+        db.execute("CREATE TABLE loaded (id int NOT NULL, n int, pad char(84))")
+        with db.cursor().copy("COPY loaded FROM STDIN") as copy:
+            copy.write("".join(f"{id}\t{id % 1000}\t\n" for id in range(LOADED_ROWS)))
+    return LOADED_ROWS
+
+
+def after_load(statement):
+    def workload(db):
+        db.execute(statement)
+        return LOADED_ROWS
+
+    return workload
 
 
 def bulk(statement):
@@ -80,6 +97,10 @@ WORKLOADS = {
     "UPDATE": bulk("UPDATE t SET n = n + 1"),
     "DELETE": bulk("DELETE FROM t"),
     "function": bulk(f"SELECT increment(id - 1) FROM generate_series(1, {ROWS}) id"),
+    "COPY into a new table": load,
+    "ADD PRIMARY KEY": after_load("ALTER TABLE loaded ADD PRIMARY KEY (id)"),
+    "ADD FOREIGN KEY": after_load("ALTER TABLE loaded ADD FOREIGN KEY (n) REFERENCES u"),
+    "ADD UNIQUE": after_load("ALTER TABLE loaded ADD UNIQUE (n, id)"),
 }
 
 
