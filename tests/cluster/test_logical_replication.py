@@ -137,6 +137,28 @@ def test_rows_are_copied_and_then_changed(urls, source, options):
         wait_equal(publisher, target, "emptied", "item", "keyless")
 
 
+def test_copy_and_transaction_exceed_a_quarter_of_the_memory(postgres):
+    cluster, count = Cluster(1), "SELECT count(*) FROM wide"
+    cluster.nodes[0].flags += ["--memory", "128M"]
+    insert = "INSERT INTO wide SELECT g, repeat('x', 4000) FROM generate_series({}, {}) g"
+    with cluster:
+        make_superuser(cluster)
+        urls = new_databases(cluster.nodes[0], postgres)
+        with (
+            psycopg.connect(urls["postgres"], autocommit=True) as publisher,
+            psycopg.connect(urls["basalt"], autocommit=True) as target,
+        ):
+            for db in (publisher, target):
+                db.execute("CREATE TABLE wide (id int PRIMARY KEY, body text)")
+            publisher.execute(f"{insert.format(1, 9600)}; CREATE PUBLICATION p FOR ALL TABLES")
+            target.execute(f"CREATE SUBSCRIPTION s CONNECTION '{urls['postgres']}' PUBLICATION p")
+            wait_for(lambda: value(target, count) > 0, True)
+            assert value(target, count) == 9600
+            publisher.execute(insert.format(9601, 19200))
+            wait_for(lambda: value(target, count), 19200)
+            target.execute("DROP SUBSCRIPTION s")
+
+
 def test_subscriber_receives_the_deletions_of_expired_rows(urls):
     schema = "CREATE TABLE t (id int PRIMARY KEY, ends timestamptz)"
     before = "INSERT INTO t SELECT generate_series(1, 50); ALTER TABLE t SET (expires_at = 'ends')"
