@@ -7,6 +7,7 @@ load of the machine. After an intended change, record the new counts with `--upd
 import json
 import pathlib
 import platform
+import random
 import re
 
 import psycopg
@@ -23,6 +24,8 @@ TOLERANCE = 1.3
 ROWS = 2_500
 LOADED_ROWS = 10_000
 STATEMENTS = 20
+SCANS = 50
+DIMENSIONS = 64
 
 
 def copy_from(db):
@@ -72,6 +75,24 @@ def keyed(*statements):
     return workload
 
 
+def scan(statement):
+    def workload(db):
+        for id in range(SCANS):
+            db.execute(statement, {"id": id})
+        return SCANS * ROWS
+
+    return workload
+
+
+def load_vectors(db):
+    generator = random.Random(0)
+    db.execute(f"CREATE TABLE v (id int PRIMARY KEY, e vector({DIMENSIONS}))")
+    with db.cursor().copy("COPY v FROM STDIN") as copy:
+        for id in range(ROWS):
+            copy.write_row([id, str([generator.randint(-9, 9) for _ in range(DIMENSIONS)])])
+    db.execute("CREATE INDEX ON v USING hnsw (e vector_l2_ops)")
+
+
 SELECT = "SELECT n FROM t WHERE id = %(id)s"
 UPDATE = "UPDATE t SET n = n + 1 WHERE id = %(id)s"
 FUNCTION = """
@@ -94,6 +115,13 @@ WORKLOADS = {
     "point update": keyed(UPDATE),
     "transaction": keyed("BEGIN", UPDATE, SELECT, "COMMIT"),
     "insert with keys": keyed("INSERT INTO child VALUES (%(id)s, %(id)s, %(id)s)"),
+    "computed bound": scan("SELECT count(*) FROM u WHERE n + 0 > length(%(id)s::text)"),
+    "IN under OR": scan(
+        "SELECT count(*) FROM u WHERE n = %(id)s OR n IN (SELECT u FROM child WHERE n < 100)"
+    ),
+    "vector search": scan(
+        "SELECT id FROM v ORDER BY e <-> (SELECT e FROM v WHERE id = %(id)s) LIMIT 10"
+    ),
     "UPDATE": bulk("UPDATE t SET n = n + 1"),
     "DELETE": bulk("DELETE FROM t"),
     "function": bulk(f"SELECT increment(id - 1) FROM generate_series(1, {ROWS}) id"),
@@ -122,6 +150,8 @@ def test_instruction_counts(request, tmp_path):
             db.execute(f"CREATE TABLE {table} (id int PRIMARY KEY, n int, pad text)")
         db.execute("CREATE TABLE child (id int PRIMARY KEY, n int UNIQUE, u int REFERENCES u)")
         db.execute(FUNCTION)
+        node.admin("CREATE EXTENSION vector")
+        load_vectors(db)
         run("vgdb", f"--pid={node.process.pid}", "instrumentation", "on")
         for number, (name, workload) in enumerate(WORKLOADS.items(), 1):
             operations = workload(db)
