@@ -9,9 +9,10 @@
 //!   copy     X        Y        X       helpers
 //!            └─► the owners of the rows ◄─┘
 //! ```
-//! The existing rows are [loaded](super::loader) while the copy is closed. Later changes are written
-//! in a [shared statement](super::shared_statement) of the worker's transaction. A helper records
-//! nothing, so the worker's progress row alone determines where the copy continues after a failure.
+//! The existing rows are [loaded](super::loader) while the copy is closed. Later changes are
+//! written in a [shared statement](super::shared_statement) of the worker's transaction. A helper
+//! records nothing, so the worker's progress row alone determines where the copy continues after a
+//! failure.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -49,8 +50,8 @@ use crate::transport::pending_requests::RpcOutcome;
 use crate::txn::table_owners::Owners;
 use crate::wait::{self, unless_interrupted};
 
-/// The time after which a job stops loading, so that the worker can record its progress and catch up
-/// with the source's changes.
+/// The time after which a job stops loading, so that the worker can record its progress and catch
+/// up with the source's changes.
 const LOAD_TIME: Duration = Duration::from_secs(2);
 
 /// Returns the owner of the progress row of the subscription `oid`.
@@ -76,8 +77,8 @@ pub struct Helpers<'a> {
 }
 
 impl Helpers<'_> {
-    /// Advances `assignments` while the progress row is `expected`. Returns, for each, the task that
-    /// follows its loaded rows, or the error if it has loaded none.
+    /// Advances `assignments` while the progress row is `expected`. Returns, for each, the task
+    /// that follows its loaded rows, or the error if it has loaded none.
     pub async fn load(
         &self,
         assignments: Vec<CopyAssignment>,

@@ -2,9 +2,9 @@
 //! the coordinator of its transaction.
 //!
 //! ```text
-//!   coordinator   begin on all leaders ─┬───────────────────────────┬─► end where rows were written
-//!   writer 1                            ├─► batch ─► batch ─► done ─┤
-//!   writer 2                            └─► batch ─────────► done ──┘
+//!   coordinator   begin on all leaders ─┬───────────────────────────┬─► end where rows were
+//! written   writer 1                            ├─► batch ─► batch ─► done ─┤   writer 2
+//! └─► batch ─────────► done ──┘
 //! ```
 //! Each leader numbers the batches as they arrive, and buffers them in that order like those of any
 //! statement. A writer sends a leader one batch at a time, so its own writes keep their order. No
@@ -161,8 +161,8 @@ pub async fn end(owners: Owners<'_>, written: &BTreeMap<GroupId, Written>) -> Sq
 /// Buffers one batch of `writes` on this leader, after those that have arrived earlier.
 ///
 /// # Errors
-/// `40001` unless the statement of `progress` has begun here, `54000` if it has too many batches, or
-/// as [`apply`].
+/// `40001` unless the statement of `progress` has begun here, `54000` if it has too many batches,
+/// or as [`apply`].
 pub async fn buffer_batch(
     instance: &InstanceHandle,
     progress: TransactionProgress,

@@ -118,7 +118,8 @@ impl ReadSlot {
     /// Fetches a page from `group`.
     ///
     /// # Errors
-    /// `55000` if the slot is invalid, `55006` or `42704` if it was taken over or dropped, or `57P03`.
+    /// `55000` if the slot is invalid, `55006` or `42704` if it was taken over or dropped, or
+    /// `57P03`.
     pub async fn fetch(
         &self,
         instance: &InstanceHandle,
@@ -132,8 +133,8 @@ impl ReadSlot {
         }
     }
 
-    /// Returns the response of `group` to `request`, or `None` if it has left the cluster. It does so
-    /// only after all slots have confirmed its last record. Fails like [`ReadSlot::fetch`].
+    /// Returns the response of `group` to `request`, or `None` if it has left the cluster. It does
+    /// so only after all slots have confirmed its last record. Fails like [`ReadSlot::fetch`].
     async fn request(
         &self,
         instance: &InstanceHandle,
@@ -174,8 +175,8 @@ impl Merge {
         self.position
     }
 
-    /// Returns what was committed with the next stamp, or `None` at the end of a round. The position
-    /// is then the end of a group. The call can be canceled, and repeated after an error.
+    /// Returns what was committed with the next stamp, or `None` at the end of a round. The
+    /// position is then the end of a group. The call can be canceled, and repeated after an error.
     pub async fn next(&mut self, instance: &InstanceHandle) -> SqlResult<Option<Committed>> {
         if self.round.is_none() {
             self.round = Some(self.begin_round(instance).await?);

@@ -207,8 +207,8 @@ pub struct FeedReader {
 }
 
 impl FeedReader {
-    /// Starts reading the slot `name` at `from`, or at the position that it has confirmed if that is
-    /// later.
+    /// Starts reading the slot `name` at `from`, or at the position that it has confirmed if that
+    /// is later.
     ///
     /// # Errors
     /// As [`SlotClient::acquire`].
@@ -271,8 +271,8 @@ impl FeedReader {
         self.merge.pace = Pace::Immediately;
     }
 
-    /// Returns the next event. An idle feed has a `Keepalive` about twice per second. The future can
-    /// be dropped without losing an event.
+    /// Returns the next event. An idle feed has a `Keepalive` about twice per second. The future
+    /// can be dropped without losing an event.
     ///
     /// # Errors
     /// `57P03` if the ring or a replica set has no leader, after which the call can be repeated.

@@ -72,7 +72,8 @@ impl Pair {
         }
     }
 
-    /// Performs a request of the copy's instance `at`. Returns its result, unless it waits for input.
+    /// Performs a request of the copy's instance `at`. Returns its result, unless it waits for
+    /// input.
     fn perform(
         &mut self,
         at: usize,
@@ -163,8 +164,8 @@ fn respond(copy: &mut World, at: usize, number: u64, result: &NetworkResult) {
     copy.push(at, 0, NodeInput::Event(Box::new(Event::Plugin { exchange, message })));
 }
 
-/// Returns a source with `sets[0]` replica sets that has run `statements`, and an empty cluster with
-/// `sets[1]` of them.
+/// Returns a source with `sets[0]` replica sets that has run `statements`, and an empty cluster
+/// with `sets[1]` of them.
 fn pair_of(sets: [usize; 2], statements: &[&str]) -> Pair {
     let [mut source, mut copy] = sets.map(replica_sets);
     source.connect(0, CONN);

@@ -1,8 +1,8 @@
 //! Carries the connections of a live copy to its source.
 //!
-//! A simulated client has one connection, so each of the copy's connections is passed to a *carrier*,
-//! which is a client of its own. It therefore meets the faults of all client connections. The client
-//! that runs the copy performs its network requests through the [`Relay`].
+//! A simulated client has one connection, so each of the copy's connections is passed to a
+//! *carrier*, which is a client of its own. It therefore meets the faults of all client
+//! connections. The client that runs the copy performs its network requests through the [`Relay`].
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
